@@ -31,12 +31,18 @@ const GROUPS: [(&str, &[Entry]); 5] = [
     (
         "Keep it running",
         &[
-            ("status", "Show the cluster's problems, and the fix for each"),
+            (
+                "status",
+                "Show the cluster's problems, and the fix for each",
+            ),
             ("backup", "Save, list, verify and restore backups"),
             ("member", "List and remove servers"),
             ("rotate", "Replace the cluster's keys"),
             ("recover", "Go on with one server after the quorum is lost"),
-            ("reset", "Remove Kontiki's pods, rules and data from this machine"),
+            (
+                "reset",
+                "Remove Kontiki's pods, rules and data from this machine",
+            ),
             ("bench", "Benchmark a cluster, or test its fail-over"),
         ],
     ),
@@ -52,7 +58,10 @@ const GROUPS: [(&str, &[Entry]); 5] = [
     (
         "Other",
         &[
-            ("snapshot", "Save, inspect and restore snapshots of the store"),
+            (
+                "snapshot",
+                "Save, inspect and restore snapshots of the store",
+            ),
             ("completion", "Print the completion script of a shell"),
         ],
     ),
@@ -86,13 +95,22 @@ mod tests {
         let mut program = crate::Arguments::command();
         let help = program.render_help().to_string();
 
-        let visible =
-            program.get_subcommands().filter(|command| !command.is_hide_set() && command.get_name() != "help");
+        let visible = program
+            .get_subcommands()
+            .filter(|command| !command.is_hide_set() && command.get_name() != "help");
         let mut visible = Vec::from_iter(visible.map(clap::Command::get_name));
-        let mut listed = Vec::from_iter(GROUPS.iter().flat_map(|(_, entries)| *entries).map(|(name, _)| *name));
+        let mut listed = Vec::from_iter(
+            GROUPS
+                .iter()
+                .flat_map(|(_, entries)| *entries)
+                .map(|(name, _)| *name),
+        );
         visible.sort_unstable();
         listed.sort_unstable();
         assert_eq!(listed, visible);
-        assert!(help.contains("Start a cluster:\n  up          Run a server"), "{help}");
+        assert!(
+            help.contains("Start a cluster:\n  up          Run a server"),
+            "{help}"
+        );
     }
 }

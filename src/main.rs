@@ -1,8 +1,8 @@
 //! `kontiki`: an etcd, a Kubernetes API and the machine that runs your commands, in one program.
 //!
-//! Each of the [`commands`] parses its arguments, builds a configuration, runs, and drains on SIGTERM. Started as
-//! `etcd`, the program is `kontiki store`. `kontiki shim` is the single-threaded process that holds a pod's containers;
-//! nothing else may run before it.
+//! Each of the [`commands`] parses its arguments, builds a configuration, runs, and drains on
+//! SIGTERM. Started as `etcd`, the program is `kontiki store`. `kontiki shim` is the
+//! single-threaded process that holds a pod's containers; nothing else may run before it.
 
 #![allow(clippy::disallowed_methods, reason = "the program is an edge")]
 #![allow(unreachable_pub, reason = "a program exports nothing")]
@@ -18,14 +18,22 @@ use clap::{CommandFactory as _, Parser, Subcommand};
 use kontiki_admin::{local, net};
 
 use crate::commands::inspect::{check, history, plan, status, why};
-use crate::commands::operate::{image, kubeconfig, member, recover, reset, rotate, snapshot, token, undo};
+use crate::commands::operate::{
+    image, kubeconfig, member, recover, reset, rotate, snapshot, token, undo,
+};
 use crate::commands::run::{control, dev, node_agent, proxy, server, store, up};
 use crate::commands::{completion, man_pages};
 use crate::process::{allocator, config_file, logging, signals};
 
 /// An etcd, a Kubernetes API and the machine that runs your commands, in one program.
 #[derive(Parser)]
-#[command(name = "kontiki", version, about, arg_required_else_help = true, propagate_version = true)]
+#[command(
+    name = "kontiki",
+    version,
+    about,
+    arg_required_else_help = true,
+    propagate_version = true
+)]
 #[command(help_template = help::template())]
 struct Arguments {
     #[command(subcommand)]
@@ -34,15 +42,18 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Run a server and a node. One machine is a cluster; three survive the loss of any one. Start here.
+    /// Run a server and a node. One machine is a cluster; three survive the loss of any one. Start
+    /// here.
     #[command(disable_help_flag = true)]
     Up(Box<up::Arguments>),
-    /// Run a whole cluster on this machine: three servers and two node agents. Ctrl-C stops everything.
+    /// Run a whole cluster on this machine: three servers and two node agents. Ctrl-C stops
+    /// everything.
     Dev(dev::Arguments),
     /// Run a server: a store member with the control plane embedded. It runs no pods.
     #[command(disable_help_flag = true)]
     Server(Box<server::Arguments>),
-    /// Run a store member without the control plane. Takes etcd's flags; a symlink named `etcd` runs this subcommand.
+    /// Run a store member without the control plane. Takes etcd's flags; a symlink named `etcd`
+    /// runs this subcommand.
     #[command(disable_help_flag = true, disable_version_flag = true)]
     Store(store::Arguments),
     /// Run the control plane alone, on any etcd v3 cluster.
@@ -50,7 +61,8 @@ enum Command {
     /// Run pods on this Linux machine.
     #[command(disable_help_flag = true)]
     NodeAgent(Box<node_agent::Arguments>),
-    /// Show the cluster's state, and the command that fixes each problem. Exits with 1 on warnings, 2 if critical.
+    /// Show the cluster's state, and the command that fixes each problem. Exits with 1 on warnings,
+    /// 2 if critical.
     Status(status::Arguments),
     /// List and remove the servers of the cluster.
     Member(member::Arguments),
@@ -64,9 +76,11 @@ enum Command {
     Ui(crate::commands::run::ui::Arguments),
     /// Show who changed what, with diffs; by default, a cluster keeps 24 hours.
     History(history::Arguments),
-    /// Give an object an earlier version again, or bring a deleted one back. Shows the diff and asks.
+    /// Give an object an earlier version again, or bring a deleted one back. Shows the diff and
+    /// asks.
     Undo(undo::Arguments),
-    /// Show what applying a manifest would do to objects and pods. Exits with 3 if it would fail or not fit.
+    /// Show what applying a manifest would do to objects and pods. Exits with 3 if it would fail or
+    /// not fit.
     Plan(plan::Arguments),
     /// Explain, node by node, where a pod can run and what is in its way.
     Why(why::Arguments),
@@ -85,7 +99,8 @@ enum Command {
     Backup(kontiki_backup::Arguments),
     /// Make this stopped server the only one of its cluster, after the quorum is lost for good.
     Recover(recover::Arguments),
-    /// Replace the cluster's CAs, token key and encryption key without downtime. Also turns encryption of Secrets on.
+    /// Replace the cluster's CAs, token key and encryption key without downtime. Also turns
+    /// encryption of Secrets on.
     Rotate(rotate::Arguments),
     /// Save, inspect and restore snapshots of the store.
     Snapshot(snapshot::Arguments),
@@ -109,13 +124,21 @@ fn main() -> ExitCode {
 
 fn run(mut arguments: Vec<OsString>) -> ExitCode {
     let named_etcd = net::is_named_etcd(&arguments);
-    if named_etcd || arguments.get(1).is_some_and(|first| first == "store" || first == "server") {
+    if named_etcd
+        || arguments
+            .get(1)
+            .is_some_and(|first| first == "store" || first == "server")
+    {
         allocator::disable_huge_pages();
     }
     if named_etcd {
         arguments.insert(1, "store".into());
     }
-    let serves_clients = |first: &OsString| ["store", "server", "control"].iter().any(|command| first == command);
+    let serves_clients = |first: &OsString| {
+        ["store", "server", "control"]
+            .iter()
+            .any(|command| first == command)
+    };
     if named_etcd || arguments.get(1).is_some_and(serves_clients) {
         kontiki_connections::raise_descriptor_limit();
     }
@@ -134,7 +157,10 @@ fn run(mut arguments: Vec<OsString>) -> ExitCode {
         Command::Dev(arguments) => dev::run(&arguments),
         Command::Server(arguments) => server::run(&arguments),
         Command::Store(arguments) => {
-            return store::main(&arguments, if named_etcd { "etcd" } else { "kontiki store" });
+            return store::main(
+                &arguments,
+                if named_etcd { "etcd" } else { "kontiki store" },
+            );
         }
         Command::Control(arguments) => control::run(&arguments),
         Command::NodeAgent(arguments) => node_agent::run(&arguments),
@@ -149,10 +175,12 @@ fn run(mut arguments: Vec<OsString>) -> ExitCode {
         Command::Token(arguments) => token::run(&arguments),
         Command::Kubeconfig(arguments) => kubeconfig::run(&arguments),
         Command::Image(arguments) => image::run(&arguments),
-        Command::Bench(arguments) => {
-            kontiki_bench::run_beside(&arguments, &|access| local::Server::here().store_access(access))
+        Command::Bench(arguments) => kontiki_bench::run_beside(&arguments, &|access| {
+            local::Server::here().store_access(access)
+        }),
+        Command::Backup(arguments) => {
+            kontiki_backup::run(&arguments, node_agent::has_foreign_credentials)
         }
-        Command::Backup(arguments) => kontiki_backup::run(&arguments, node_agent::has_foreign_credentials),
         Command::Recover(arguments) => recover::run(&arguments),
         Command::Rotate(arguments) => rotate::run(&arguments),
         Command::Snapshot(arguments) => snapshot::run(&arguments),
@@ -162,7 +190,13 @@ fn run(mut arguments: Vec<OsString>) -> ExitCode {
         }
         Command::ManPages(arguments) => man_pages::run(&arguments),
     };
-    match result.and_then(|()| if signals::is_restarting() { Err(signals::execute_again()) } else { Ok(()) }) {
+    match result.and_then(|()| {
+        if signals::is_restarting() {
+            Err(signals::execute_again())
+        } else {
+            Ok(())
+        }
+    }) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             print_error(&error);
@@ -176,7 +210,10 @@ fn print_error(error: &anyhow::Error) {
     logging::flush();
     // An error may quote what a server, a registry or an archive has said.
     let text = format!("{error:#}");
-    eprintln!("kontiki: {}", Vec::from_iter(text.lines().map(kontiki_rules::text::escaped)).join("\n"));
+    eprintln!(
+        "kontiki: {}",
+        Vec::from_iter(text.lines().map(kontiki_rules::text::escaped)).join("\n")
+    );
 }
 
 #[cfg(test)]

@@ -1,8 +1,9 @@
 //! Compiles RocksDB in a few large units, once per machine and optimisation level.
 //!
-//! Its 343 C++ files include mostly the same headers, so compiling many in one go takes a fraction of the time that
-//! `librocksdb-sys` needs. `.cargo/config.toml` tells that crate to leave the library to this script, which, unlike the
-//! configuration, knows the profile. Without that file, as in `cargo install --git`, this script does nothing.
+//! Its 343 C++ files include mostly the same headers, so compiling many in one go takes a fraction
+//! of the time that `librocksdb-sys` needs. `.cargo/config.toml` tells that crate to leave the
+//! library to this script, which, unlike the configuration, knows the profile. Without that file,
+//! as in `cargo install --git`, this script does nothing.
 
 #![allow(clippy::disallowed_methods, reason = "a build script only does I/O")]
 
@@ -10,13 +11,15 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 use std::{env, fs, io};
 
-/// The value of `ROCKSDB_LIB_DIR` in `.cargo/config.toml`. Any other value names a library of the user's choice.
+/// The value of `ROCKSDB_LIB_DIR` in `.cargo/config.toml`. Any other value names a library of the
+/// user's choice.
 const LEFT_TO_THIS_SCRIPT: &str = "compiled-by-kontiki-store";
 const LIBRARY: &str = "librocksdb.a";
-/// Files compiled together share their headers and templates. With 86, a compiler needs 2 to 4 GB of memory.
+/// Files compiled together share their headers and templates. With 86, a compiler needs 2 to 4 GB
+/// of memory.
 const FILES_PER_UNIT: usize = 86;
-/// Starts of the names of files that a release leaves unoptimised, because the store runs them only when it opens or
-/// copies the database, or never. They are a third of the code.
+/// Starts of the names of files that a release leaves unoptimised, because the store runs them only
+/// when it opens or copies the database, or never. They are a third of the code.
 const COLD: &[&str] = &[
     "cache/clock_cache",
     "cache/compressed_secondary_cache",
@@ -75,7 +78,8 @@ const DEFINES: &[&str] = &[
 fn main() -> io::Result<()> {
     println!("cargo::rerun-if-env-changed=ROCKSDB_LIB_DIR");
     println!("cargo::rerun-if-env-changed=ROCKSDB_COMPILE");
-    let compiles_itself = env::var("ROCKSDB_COMPILE").is_ok_and(|on| on == "1" || on.eq_ignore_ascii_case("true"));
+    let compiles_itself =
+        env::var("ROCKSDB_COMPILE").is_ok_and(|on| on == "1" || on.eq_ignore_ascii_case("true"));
     if compiles_itself || !env::var("ROCKSDB_LIB_DIR").is_ok_and(|dir| dir == LEFT_TO_THIS_SCRIPT) {
         return Ok(());
     }
@@ -93,7 +97,8 @@ fn main() -> io::Result<()> {
     // Notices a cache that was removed.
     println!("cargo::rerun-if-changed={}", library.display());
     println!("cargo::rustc-link-search=native={}", home.display());
-    // The linker meets this crate before those that call RocksDB, so it cannot know yet which objects it needs.
+    // The linker meets this crate before those that call RocksDB, so it cannot know yet which
+    // objects it needs.
     println!("cargo::rustc-link-lib=static:+whole-archive,-bundle=rocksdb");
     Ok(())
 }
@@ -102,11 +107,16 @@ fn from_cargo(variable: &str) -> String {
     env::var(variable).unwrap_or_else(|error| panic!("cargo sets {variable}: {error}"))
 }
 
-/// The library's directory. It lies in the user's cache if possible, where all clones and target directories share it.
+/// The library's directory. It lies in the user's cache if possible, where all clones and target
+/// directories share it.
 fn home(sources: &Path, level: u32) -> PathBuf {
     let package = sources.file_name().unwrap_or_default().to_string_lossy();
     let target = from_cargo("TARGET");
-    let suffix = if target == from_cargo("HOST") { String::new() } else { format!("-{target}") };
+    let suffix = if target == from_cargo("HOST") {
+        String::new()
+    } else {
+        format!("-{target}")
+    };
     let cache = env::var_os("XDG_CACHE_HOME").map(PathBuf::from);
     let cache = cache.or_else(|| Some(env::home_dir()?.join(".cache")));
     // Only a registry's directories have the version in their name; vendored sources do not.
@@ -120,23 +130,40 @@ fn home(sources: &Path, level: u32) -> PathBuf {
 fn compile(sources: &Path, level: u32, scratch: &Path) -> io::Result<()> {
     let list = fs::read_to_string(sources.join("rocksdb_lib_sources.txt"))?;
     // The package has its own version of this file.
-    let files = list.split_whitespace().filter(|file| *file != "util/build_version.cc");
-    let is_cold = |file: &&str| COLD.iter().any(|start| file.starts_with(start)) && *file != HOT_UTILITY;
+    let files = list
+        .split_whitespace()
+        .filter(|file| *file != "util/build_version.cc");
+    let is_cold =
+        |file: &&str| COLD.iter().any(|start| file.starts_with(start)) && *file != HOT_UTILITY;
     let (cold, hot): (Vec<&str>, Vec<&str>) = files.partition(is_cold);
     fs::create_dir_all(scratch)?;
     let mut unoptimised = compiler(sources, 0, scratch);
-    unoptimised.files(write_units(&cold, &scratch.join("cold"))?).file(sources.join("build_version.cc"));
+    unoptimised
+        .files(write_units(&cold, &scratch.join("cold"))?)
+        .file(sources.join("build_version.cc"));
     let mut build = compiler(sources, level, scratch);
     // The linker keeps the first copy of each template, and objects follow files in the library.
-    build.files(write_units(&hot, &scratch.join("hot"))?).objects(unoptimised.compile_intermediates());
+    build
+        .files(write_units(&hot, &scratch.join("hot"))?)
+        .objects(unoptimised.compile_intermediates());
     build.compile("rocksdb");
     Ok(())
 }
 
 fn compiler(sources: &Path, level: u32, scratch: &Path) -> cc::Build {
     let mut build = cc::Build::new();
-    build.cpp(true).std("c++20").opt_level(level).debug(false).warnings(false).out_dir(scratch).cargo_metadata(false);
-    build.flag("-include").flag("cstdint").include(from_cargo("DEP_LZ4_INCLUDE"));
+    build
+        .cpp(true)
+        .std("c++20")
+        .opt_level(level)
+        .debug(false)
+        .warnings(false)
+        .out_dir(scratch)
+        .cargo_metadata(false);
+    build
+        .flag("-include")
+        .flag("cstdint")
+        .include(from_cargo("DEP_LZ4_INCLUDE"));
     build.includes(["rocksdb/include", "rocksdb", "."].map(|folder| sources.join(folder)));
     // For checksums in hardware.
     match from_cargo("CARGO_CFG_TARGET_ARCH").as_str() {
@@ -155,7 +182,14 @@ fn write_units(files: &[&str], stem: &Path) -> io::Result<Vec<PathBuf>> {
     let share = files.len().div_ceil(files.len().div_ceil(FILES_PER_UNIT));
     let write = |(number, files): (usize, &[&str])| {
         let unit = stem.with_extension(format!("{number}.cc"));
-        fs::write(&unit, String::from_iter(files.iter().map(|file| format!("#include \"rocksdb/{file}\"\n"))))?;
+        fs::write(
+            &unit,
+            String::from_iter(
+                files
+                    .iter()
+                    .map(|file| format!("#include \"rocksdb/{file}\"\n")),
+            ),
+        )?;
         Ok(unit)
     };
     files.chunks(share).enumerate().map(write).collect()
@@ -165,7 +199,8 @@ fn write_units(files: &[&str], stem: &Path) -> io::Result<Vec<PathBuf>> {
 fn publish(built: &Path, library: &Path) -> io::Result<()> {
     let partial = library.with_extension(std::process::id().to_string());
     fs::copy(built, &partial)?;
-    // Cargo would take a file that is newer than this run for a change, and compile the store again.
+    // Cargo would take a file that is newer than this run for a change, and compile the store
+    // again.
     fs::File::open(&partial)?.set_modified(SystemTime::UNIX_EPOCH)?;
     fs::rename(partial, library)
 }

@@ -1,4 +1,5 @@
-//! The two promises to users: programs keep working, and stored data opens. `docs/guide/upgrades.md` has the rules.
+//! The two promises to users: programs keep working, and stored data opens.
+//! `docs/guide/upgrades.md` has the rules.
 
 mod fixture;
 mod newer_data;

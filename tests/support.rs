@@ -1,4 +1,5 @@
-//! Shared by the suites: child processes that are killed on drop, free ports, polling with a deadline.
+//! Shared by the suites: child processes that are killed on drop, free ports, polling with a
+//! deadline.
 
 pub mod dev;
 pub mod footprint;
@@ -27,14 +28,21 @@ pub struct Process {
 impl Process {
     /// Starts a program; its output goes to `log`.
     pub fn spawn(name: &str, command: &mut Command, log: &Path) -> Self {
-        let file = std::fs::OpenOptions::new().create(true).append(true).open(log).unwrap();
+        let file = std::fs::OpenOptions::new()
+            .create(true)
+            .append(true)
+            .open(log)
+            .unwrap();
         let child = command
             .stdin(Stdio::null())
             .stdout(file.try_clone().unwrap())
             .stderr(file)
             .spawn()
             .unwrap_or_else(|error| panic!("cannot start {name}: {error}"));
-        Self { name: name.to_owned(), child }
+        Self {
+            name: name.to_owned(),
+            child,
+        }
     }
 
     pub fn pid(&self) -> u32 {
@@ -54,12 +62,18 @@ impl Process {
     /// Sends SIGTERM, and waits for the exit status.
     pub fn terminate(&mut self, limit: Duration) -> std::process::ExitStatus {
         self.signal(rustix::process::Signal::TERM);
-        wait_for(&format!("{} to exit after SIGTERM", self.name), limit, || self.child.try_wait().unwrap())
+        wait_for(
+            &format!("{} to exit after SIGTERM", self.name),
+            limit,
+            || self.child.try_wait().unwrap(),
+        )
     }
 
     /// Waits for the process to exit by itself.
     pub fn exited(&mut self, limit: Duration) -> std::process::ExitStatus {
-        wait_for(&format!("{} to exit by itself", self.name), limit, || self.child.try_wait().unwrap())
+        wait_for(&format!("{} to exit by itself", self.name), limit, || {
+            self.child.try_wait().unwrap()
+        })
     }
 
     pub fn is_running(&mut self) -> bool {
@@ -83,7 +97,9 @@ pub fn variable(name: &str) -> PathBuf {
 /// Polls until `answer` returns a value. Fails the test after `limit`.
 #[track_caller]
 pub fn wait_for<T>(what: &str, limit: Duration, answer: impl FnMut() -> Option<T>) -> T {
-    let Some(answer) = poll(limit, answer) else { panic!("waited {limit:?} for {what}") };
+    let Some(answer) = poll(limit, answer) else {
+        panic!("waited {limit:?} for {what}")
+    };
     answer
 }
 
@@ -105,13 +121,20 @@ pub fn poll<T>(limit: Duration, mut answer: impl FnMut() -> Option<T>) -> Option
             return answer;
         }
         // Running kubectl back to back would take a core away from the cluster under test.
-        let pause = (2 * start.elapsed()).clamp(Duration::from_millis(5), Duration::from_millis(200));
-        std::thread::sleep(if first.elapsed().as_secs() < 6 { pause } else { 8 * pause });
+        let pause =
+            (2 * start.elapsed()).clamp(Duration::from_millis(5), Duration::from_millis(200));
+        std::thread::sleep(if first.elapsed().as_secs() < 6 {
+            pause
+        } else {
+            8 * pause
+        });
     }
 }
 
 pub fn free_ports(count: usize) -> Vec<u16> {
-    std::iter::repeat_with(kontiki_eventually::free_port).take(count).collect()
+    std::iter::repeat_with(kontiki_eventually::free_port)
+        .take(count)
+        .collect()
 }
 
 /// The path of a client program. Fails the test if it is missing; `cargo xtask test` installs it.
@@ -130,7 +153,10 @@ pub fn client(name: &str) -> PathBuf {
 /// Runs a command to the end. Fails the test with the output if the command fails.
 #[track_caller]
 pub fn succeed(command: &mut Command) -> Output {
-    let output = command.stdin(Stdio::null()).output().unwrap_or_else(|error| panic!("{command:?}: {error}"));
+    let output = command
+        .stdin(Stdio::null())
+        .output()
+        .unwrap_or_else(|error| panic!("{command:?}: {error}"));
     assert!(
         output.status.success(),
         "{command:?}: {}\n--- stderr\n{}\n--- stdout\n{}",

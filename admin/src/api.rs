@@ -31,8 +31,14 @@ impl Access {
     /// A client, and the namespace.
     pub async fn connect(&self) -> Result<(Client, String)> {
         let config = kubeconfig::load(self.kubeconfig.as_deref()).await?;
-        let namespace = self.namespace.clone().unwrap_or_else(|| config.default_namespace.clone());
-        Ok((Client::try_from(config).context("invalid kubeconfig")?, namespace))
+        let namespace = self
+            .namespace
+            .clone()
+            .unwrap_or_else(|| config.default_namespace.clone());
+        Ok((
+            Client::try_from(config).context("invalid kubeconfig")?,
+            namespace,
+        ))
     }
 }
 
@@ -45,7 +51,10 @@ pub struct Failure {
 
 impl Failure {
     pub fn unanswered(message: impl ToString) -> Self {
-        Self { code: None, message: message.to_string() }
+        Self {
+            code: None,
+            message: message.to_string(),
+        }
     }
 
     /// Whether trying again may help.
@@ -57,10 +66,14 @@ impl Failure {
 impl From<kube::Error> for Failure {
     fn from(error: kube::Error) -> Self {
         match error {
-            kube::Error::Api(status) => Self { code: Some(status.code), message: status.message },
-            other => {
-                Self::unanswered(format!("cannot reach the API server: {}", anyhow::Error::new(other).root_cause()))
-            }
+            kube::Error::Api(status) => Self {
+                code: Some(status.code),
+                message: status.message,
+            },
+            other => Self::unanswered(format!(
+                "cannot reach the API server: {}",
+                anyhow::Error::new(other).root_cause()
+            )),
         }
     }
 }
@@ -77,9 +90,18 @@ pub async fn get<T: DeserializeOwned>(client: &Client, path: &str) -> Result<T, 
     send(client, http::Request::get(path), Vec::new()).await
 }
 
-pub async fn post<T: DeserializeOwned>(client: &Client, path: &str, body: &impl Serialize) -> Result<T, Failure> {
+pub async fn post<T: DeserializeOwned>(
+    client: &Client,
+    path: &str,
+    body: &impl Serialize,
+) -> Result<T, Failure> {
     let request = http::Request::post(path).header(http::header::CONTENT_TYPE, "application/json");
-    send(client, request, serde_json::to_vec(body).map_err(Failure::unanswered)?).await
+    send(
+        client,
+        request,
+        serde_json::to_vec(body).map_err(Failure::unanswered)?,
+    )
+    .await
 }
 
 pub async fn send<T: DeserializeOwned>(
@@ -87,8 +109,13 @@ pub async fn send<T: DeserializeOwned>(
     request: http::request::Builder,
     body: Vec<u8>,
 ) -> Result<T, Failure> {
-    let answer = tokio::time::timeout(TIMEOUT, client.request_text(request.body(body).map_err(Failure::unanswered)?));
-    let text = answer.await.map_err(|_| Failure::unanswered("the API server does not answer"))??;
+    let answer = tokio::time::timeout(
+        TIMEOUT,
+        client.request_text(request.body(body).map_err(Failure::unanswered)?),
+    );
+    let text = answer
+        .await
+        .map_err(|_| Failure::unanswered("the API server does not answer"))??;
     serde_json::from_str(&text)
         .map_err(|error| Failure::unanswered(format!("cannot read the server's answer: {error}")))
 }
@@ -101,6 +128,11 @@ pub fn encoded(text: &str) -> String {
 /// The path with those parameters that are not empty.
 pub fn with_query(path: &str, parameters: &[(&str, &str)]) -> String {
     let given = parameters.iter().filter(|(_, value)| !value.is_empty());
-    let query = Vec::from_iter(given.map(|(name, value)| format!("{name}={}", encoded(value)))).join("&");
-    if query.is_empty() { path.to_owned() } else { format!("{path}?{query}") }
+    let query =
+        Vec::from_iter(given.map(|(name, value)| format!("{name}={}", encoded(value)))).join("&");
+    if query.is_empty() {
+        path.to_owned()
+    } else {
+        format!("{path}?{query}")
+    }
 }

@@ -1,7 +1,7 @@
 //! A file that reserves disk space for the server's next start.
 //!
-//! A start writes certificates and opens the state database. On a disk that a pod has filled it would fail, and without
-//! the server nobody would evict the pod.
+//! A start writes certificates and opens the state database. On a disk that a pod has filled it
+//! would fail, and without the server nobody would evict the pod.
 
 use std::fs::{self, File};
 use std::io;
@@ -19,10 +19,15 @@ const RELEASE_BELOW_BYTES: u64 = SIZE_BYTES / 2;
 const CREATE_ABOVE_BYTES: u64 = 3 * SIZE_BYTES;
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Includes the blocks that are reserved for root, if this is root. `None` if the file system reports no sizes.
+/// Includes the blocks that are reserved for root, if this is root. `None` if the file system
+/// reports no sizes.
 pub fn free_bytes(dir: &Path) -> Option<u64> {
     let disk = statvfs(dir).ok().filter(|disk| disk.f_blocks > 0)?;
-    let blocks = if rustix::process::geteuid().is_root() { disk.f_bfree } else { disk.f_bavail };
+    let blocks = if rustix::process::geteuid().is_root() {
+        disk.f_bfree
+    } else {
+        disk.f_bavail
+    };
     Some(blocks.saturating_mul(disk.f_frsize))
 }
 
@@ -30,7 +35,10 @@ pub fn free_bytes(dir: &Path) -> Option<u64> {
 pub fn release_if_full(data_dir: &Path) {
     let is_full = free_bytes(data_dir).is_some_and(|free| free < RELEASE_BELOW_BYTES);
     if is_full && fs::remove_file(data_dir.join(FILE)).is_ok() {
-        tracing::warn!("the disk of {} is full: using the space that was reserved for this", data_dir.display());
+        tracing::warn!(
+            "the disk of {} is full: using the space that was reserved for this",
+            data_dir.display()
+        );
     }
 }
 

@@ -20,7 +20,10 @@ impl Confirm {
             return Ok(());
         }
         let input = std::io::stdin();
-        print!("Continue? [y/N] {}", if input.is_terminal() { "" } else { "\n" });
+        print!(
+            "Continue? [y/N] {}",
+            if input.is_terminal() { "" } else { "\n" }
+        );
         std::io::stdout().flush().context("cannot ask")?;
         agree(input.lock())
     }
@@ -28,7 +31,11 @@ impl Confirm {
 
 fn agree(mut input: impl BufRead) -> Result<()> {
     let mut answer = String::new();
-    if input.read_line(&mut answer).context("cannot read the answer")? == 0 {
+    if input
+        .read_line(&mut answer)
+        .context("cannot read the answer")?
+        == 0
+    {
         bail!("no answer, so nothing was changed: pass --yes to go on without one");
     }
     if !matches!(answer.trim().to_lowercase().as_str(), "y" | "yes") {
@@ -44,6 +51,9 @@ mod tests {
     #[test]
     fn only_yes_agrees() {
         let answers = ["y\n", "YES\r\n", "\n", "no\n", "yes please\n", ""];
-        assert_eq!(answers.map(|answer| agree(answer.as_bytes()).is_ok()), [true, true, false, false, false, false]);
+        assert_eq!(
+            answers.map(|answer| agree(answer.as_bytes()).is_ok()),
+            [true, true, false, false, false, false]
+        );
     }
 }

@@ -39,14 +39,19 @@ impl Mark {
 /// `null` is an object that does not exist.
 pub fn lines(before: &Value, after: &Value) -> Vec<Line> {
     let (before, after) = (yaml(before), yaml(after));
-    let diff = TextDiff::configure().timeout(SEARCH_MAX).diff_lines(&before, &after);
+    let diff = TextDiff::configure()
+        .timeout(SEARCH_MAX)
+        .diff_lines(&before, &after);
     let all = Vec::from_iter(diff.iter_all_changes().map(|change| {
         let mark = match change.tag() {
             ChangeTag::Equal => Mark::Same,
             ChangeTag::Delete => Mark::Removed,
             ChangeTag::Insert => Mark::Added,
         };
-        Line { mark, text: escaped(change.value().trim_end_matches('\n')).into_owned() }
+        Line {
+            mark,
+            text: escaped(change.value().trim_end_matches('\n')).into_owned(),
+        }
     }));
     // Backwards, so that each shown line can ask for the nearest line that is less indented.
     let (mut shown, mut depth_wanted, mut has_skipped) = (Vec::new(), 0, false);
@@ -55,7 +60,10 @@ pub fn lines(before: &Value, after: &Value) -> Vec<Line> {
         let depth = depth(&line.text);
         if near.iter().any(|line| line.mark != Mark::Same) || depth < depth_wanted {
             if std::mem::take(&mut has_skipped) && !shown.is_empty() {
-                shown.push(Line { mark: Mark::Same, text: format!("{:1$}…", "", depth_wanted & !1) });
+                shown.push(Line {
+                    mark: Mark::Same,
+                    text: format!("{:1$}…", "", depth_wanted & !1),
+                });
             }
             depth_wanted = depth;
             shown.push(line.clone());
@@ -82,14 +90,20 @@ fn yaml(object: &Value) -> String {
     // An empty side of a partial object would differ from the key above the other side's fields.
     let text = kontiki_schema::yaml::to_string(&sorted);
     text.lines()
-        .map(|line| line.strip_suffix(" {}").filter(|key| key.ends_with(':')).unwrap_or(line).to_owned() + "\n")
+        .map(|line| {
+            line.strip_suffix(" {}")
+                .filter(|key| key.ends_with(':'))
+                .unwrap_or(line)
+                .to_owned()
+                + "\n"
+        })
         .collect()
 }
 
 /// For standard output: indented, and coloured on a terminal.
 pub fn text(before: &Value, after: &Value) -> String {
-    let has_colour =
-        std::io::stdout().is_terminal() && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());
+    let has_colour = std::io::stdout().is_terminal()
+        && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());
     let shown = |Line { mark, text }: Line| match mark {
         Mark::Removed if has_colour => format!("  \x1b[31m- {text}\x1b[0m\n"),
         Mark::Added if has_colour => format!("  \x1b[32m+ {text}\x1b[0m\n"),
@@ -106,13 +120,17 @@ mod tests {
     use super::*;
 
     fn plain(before: &Value, after: &Value) -> String {
-        lines(before, after).iter().map(|line| format!("{} {}\n", line.mark.sign(), line.text)).collect()
+        lines(before, after)
+            .iter()
+            .map(|line| format!("{} {}\n", line.mark.sign(), line.text))
+            .collect()
     }
 
     #[test]
     fn a_change_is_shown_under_its_keys() {
         let object = |image: &str| {
-            let container = json!({"args": ["a", "b", "c"], "env": [], "image": image, "name": "web"});
+            let container =
+                json!({"args": ["a", "b", "c"], "env": [], "image": image, "name": "web"});
             json!({"kind": "Pod", "spec": {"a": 1, "b": 2, "containers": [container], "x": 1, "y": 2, "z": 3}})
         };
         expect![[r#"
@@ -133,8 +151,14 @@ mod tests {
 
     #[test]
     fn a_value_cannot_forge_lines_or_command_the_terminal() {
-        let shown = plain(&json!({"data": {}}), &json!({"data": {"a": "\u{1b}[2J\u{202e}", "b": "x\n- y: 1"}}));
+        let shown = plain(
+            &json!({"data": {}}),
+            &json!({"data": {"a": "\u{1b}[2J\u{202e}", "b": "x\n- y: 1"}}),
+        );
         assert!(shown.lines().all(kontiki_rules::text::is_plain), "{shown}");
-        assert!(shown.lines().skip(1).all(|line| line.starts_with("+  ")), "{shown}");
+        assert!(
+            shown.lines().skip(1).all(|line| line.starts_with("+  ")),
+            "{shown}"
+        );
     }
 }

@@ -1,8 +1,9 @@
 //! Forwards TCP connections to the first healthy API server.
 //!
-//! TLS passes through, so clients keep their own credentials and the proxy grants nothing. It follows that a request in
-//! flight fails with its server; clients retry reads and watches by themselves. The servers are those of the kubeconfig,
-//! plus those that the cluster lists in `endpoints/kubernetes`.
+//! TLS passes through, so clients keep their own credentials and the proxy grants nothing. It
+//! follows that a request in flight fails with its server; clients retry reads and watches by
+//! themselves. The servers are those of the kubeconfig, plus those that the cluster lists in
+//! `endpoints/kubernetes`.
 
 use std::cell::{Cell, RefCell};
 use std::io;
@@ -28,7 +29,8 @@ use crate::net;
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Timeout of a health check, and of connecting to a server.
 const TIMEOUT: Duration = Duration::from_secs(2);
-/// Connections to a server are closed once it has been unhealthy for this long, if another one is healthy.
+/// Connections to a server are closed once it has been unhealthy for this long, if another one is
+/// healthy.
 const UNHEALTHY_MAX: Duration = Duration::from_secs(8);
 /// A client's further data waits until a server has answered.
 const HELLO_BYTES_MAX: usize = 64 << 10;
@@ -51,16 +53,32 @@ struct Server {
 
 impl Failover {
     pub async fn bind(listen: SocketAddr, file: Kubeconfig) -> Result<Self> {
-        let listener = TcpListener::bind(listen).await.map_err(|error| net::cannot_listen(listen, error))?;
+        let listener = TcpListener::bind(listen)
+            .await
+            .map_err(|error| net::cannot_listen(listen, error))?;
         let address = listener.local_addr()?;
         let mut configured = servers_of(&file).context("the kubeconfig has no current cluster")?;
-        configured.retain(|server| ![address.to_string(), format!("localhost:{}", address.port())].contains(server));
-        ensure!(!configured.is_empty(), "the kubeconfig names no server other than this proxy");
+        configured.retain(|server| {
+            ![address.to_string(), format!("localhost:{}", address.port())].contains(server)
+        });
+        ensure!(
+            !configured.is_empty(),
+            "the kubeconfig names no server other than this proxy"
+        );
         let config = kontiki_kubeconfig::direct(file, &KubeConfigOptions::default()).await;
         let mut config = config.context("invalid kubeconfig")?;
         config.tls_server_name = Some(API_SERVER_NAME.to_owned());
-        let servers = configured.iter().map(|address| Server::new(address, &config)).collect::<Result<_>>()?;
-        Ok(Self { listener, address, config, configured, servers: RefCell::new(servers) })
+        let servers = configured
+            .iter()
+            .map(|address| Server::new(address, &config))
+            .collect::<Result<_>>()?;
+        Ok(Self {
+            listener,
+            address,
+            config,
+            configured,
+            servers: RefCell::new(servers),
+        })
     }
 
     pub fn address(&self) -> SocketAddr {
@@ -94,7 +112,10 @@ impl Failover {
         servers.sort_by_key(|server| !server.is_healthy());
         let mut hello = Vec::new();
         for server in servers {
-            let Ok(Ok(mut upstream)) = timeout(TIMEOUT, TcpStream::connect(&server.address)).await else { continue };
+            let Ok(Ok(mut upstream)) = timeout(TIMEOUT, TcpStream::connect(&server.address)).await
+            else {
+                continue;
+            };
             let _ = (client.set_nodelay(true), upstream.set_nodelay(true));
             tokio::select! {
                 relayed = relay(&mut client, &mut upstream, &mut hello) => if relayed.is_ok() { return },
@@ -109,7 +130,10 @@ impl Failover {
             let servers = self.servers.borrow().clone();
             join_all(servers.iter().map(|server| server.check())).await;
             if let Some(healthy) = servers.iter().find(|server| server.is_healthy()) {
-                servers.iter().filter(|server| server.is_lost()).for_each(|server| server.disconnect.notify_waiters());
+                servers
+                    .iter()
+                    .filter(|server| server.is_lost())
+                    .for_each(|server| server.disconnect.notify_waiters());
                 // Credentials that may not read the list leave only the configured servers.
                 if let Ok(listed) = healthy.listed_servers().await {
                     self.follow(&listed);
@@ -123,7 +147,9 @@ impl Failover {
     fn follow(&self, listed: &[String]) {
         let mut servers = self.servers.borrow_mut();
         servers.retain(|server| {
-            !server.is_lost() || listed.contains(&server.address) || self.configured.contains(&server.address)
+            !server.is_lost()
+                || listed.contains(&server.address)
+                || self.configured.contains(&server.address)
         });
         for address in listed {
             if servers.iter().all(|server| server.address != *address) {
@@ -134,9 +160,13 @@ impl Failover {
     }
 }
 
-/// Copies data until the connection ends. Fails only if the server closes it before sending anything, as a dying one does.
-/// `hello` then has what the client has sent, for the next server.
-async fn relay(client: &mut TcpStream, upstream: &mut TcpStream, hello: &mut Vec<u8>) -> io::Result<()> {
+/// Copies data until the connection ends. Fails only if the server closes it before sending
+/// anything, as a dying one does. `hello` then has what the client has sent, for the next server.
+async fn relay(
+    client: &mut TcpStream,
+    upstream: &mut TcpStream,
+    hello: &mut Vec<u8>,
+) -> io::Result<()> {
     let (mut sent, mut first_byte) = (0, [0]);
     loop {
         upstream.write_all(&hello[sent..]).await?;
@@ -171,7 +201,9 @@ impl Server {
     }
 
     fn is_lost(&self) -> bool {
-        self.unhealthy_since.get().is_some_and(|since| since.elapsed() >= UNHEALTHY_MAX)
+        self.unhealthy_since
+            .get()
+            .is_some_and(|since| since.elapsed() >= UNHEALTHY_MAX)
     }
 
     async fn check(&self) {
@@ -189,32 +221,51 @@ impl Server {
     }
 
     async fn listed_servers(&self) -> Result<Vec<String>> {
-        let endpoints = self.get("/api/v1/namespaces/default/endpoints/kubernetes?resourceVersion=0").await?;
+        let endpoints = self
+            .get("/api/v1/namespaces/default/endpoints/kubernetes?resourceVersion=0")
+            .await?;
         let endpoints: Value = serde_json::from_str(&endpoints)?;
         let mut listed = Vec::new();
         for subset in endpoints["subsets"].as_array().into_iter().flatten() {
             let port = serde_json::from_value(subset["ports"][0]["port"].clone())?;
             for address in subset["addresses"].as_array().into_iter().flatten() {
-                listed.push(SocketAddr::new(serde_json::from_value(address["ip"].clone())?, port).to_string());
+                listed.push(
+                    SocketAddr::new(serde_json::from_value(address["ip"].clone())?, port)
+                        .to_string(),
+                );
             }
         }
         Ok(listed)
     }
 
     async fn get(&self, path: &str) -> Result<String> {
-        Ok(timeout(TIMEOUT, self.client.request_text(Request::get(path).body(Vec::new())?)).await??)
+        Ok(timeout(
+            TIMEOUT,
+            self.client
+                .request_text(Request::get(path).body(Vec::new())?),
+        )
+        .await??)
     }
 }
 
 /// `host:port` of the current cluster, and of all entries with the same certificate authority.
 fn servers_of(file: &Kubeconfig) -> Option<Vec<String>> {
-    let context = file.contexts.iter().find(|context| Some(&context.name) == file.current_context.as_ref())?;
+    let context = file
+        .contexts
+        .iter()
+        .find(|context| Some(&context.name) == file.current_context.as_ref())?;
     let name = &context.context.as_ref()?.cluster;
-    let current = file.clusters.iter().find(|entry| entry.name == *name)?.cluster.as_ref()?;
+    let current = file
+        .clusters
+        .iter()
+        .find(|entry| entry.name == *name)?
+        .cluster
+        .as_ref()?;
     let servers = file.clusters.iter().filter_map(|entry| {
         let cluster = entry.cluster.as_ref()?;
         let authority = &cluster.certificate_authority_data;
-        let is_same = entry.name == *name || (authority.is_some() && *authority == current.certificate_authority_data);
+        let is_same = entry.name == *name
+            || (authority.is_some() && *authority == current.certificate_authority_data);
         let url: Uri = cluster.server.as_ref().filter(|_| is_same)?.parse().ok()?;
         Some(format!("{}:{}", url.host()?, url.port_u16().unwrap_or(443)))
     });
@@ -227,7 +278,12 @@ mod tests {
 
     async fn pair() -> (TcpStream, TcpStream) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        (TcpStream::connect(listener.local_addr().unwrap()).await.unwrap(), listener.accept().await.unwrap().0)
+        (
+            TcpStream::connect(listener.local_addr().unwrap())
+                .await
+                .unwrap(),
+            listener.accept().await.unwrap().0,
+        )
     }
 
     #[tokio::test]
@@ -236,8 +292,9 @@ mod tests {
             tokio::join!(pair(), pair(), pair());
         let mut hello = Vec::new();
         user.write_u8(1).await.unwrap();
-        let (relayed, _) =
-            tokio::join!(relay(&mut client, &mut first, &mut hello), async move { dying.read_u8().await });
+        let (relayed, _) = tokio::join!(relay(&mut client, &mut first, &mut hello), async move {
+            dying.read_u8().await
+        });
         relayed.unwrap_err();
         let (relayed, ()) = tokio::join!(relay(&mut client, &mut second, &mut hello), async move {
             assert_eq!(alive.read_u8().await.unwrap(), 1);

@@ -9,24 +9,54 @@ use crate::api;
 pub const UNDO_PATH: &str = "/kontiki/v1/undo";
 
 pub fn path(subject: &Subject, since: &str, limit: usize) -> String {
-    let (Subject { resource, namespace, name }, limit) = (subject, limit.to_string());
-    let query =
-        [("resource", &**resource), ("namespace", namespace), ("name", name), ("since", since), ("limit", &limit)];
+    let (
+        Subject {
+            resource,
+            namespace,
+            name,
+        },
+        limit,
+    ) = (subject, limit.to_string());
+    let query = [
+        ("resource", &**resource),
+        ("namespace", namespace),
+        ("name", name),
+        ("since", since),
+        ("limit", &limit),
+    ];
     api::with_query("/kontiki/v1/history", &query)
 }
 
 /// `Deployment shop/web`.
-pub fn title(kind: &str, Subject { namespace, name, .. }: &Subject) -> String {
-    if namespace.is_empty() { format!("{kind} {name}") } else { format!("{kind} {namespace}/{name}") }
+pub fn title(
+    kind: &str,
+    Subject {
+        namespace, name, ..
+    }: &Subject,
+) -> String {
+    if namespace.is_empty() {
+        format!("{kind} {name}")
+    } else {
+        format!("{kind} {namespace}/{name}")
+    }
 }
 
 /// The cluster's own components go by their short names.
 pub fn author(user: &str) -> &str {
     let prefixes = ["system:serviceaccount:kube-system:", "system:"];
-    let short = prefixes.iter().find_map(|prefix| user.strip_prefix(prefix)).filter(|short| !short.contains(':'));
-    if user.is_empty() { "unknown" } else { short.unwrap_or(user) }
+    let short = prefixes
+        .iter()
+        .find_map(|prefix| user.strip_prefix(prefix))
+        .filter(|short| !short.contains(':'));
+    if user.is_empty() {
+        "unknown"
+    } else {
+        short.unwrap_or(user)
+    }
 }
 
 pub fn local(time: Timestamp, format: &str) -> String {
-    time.to_zoned(TimeZone::system()).strftime(format).to_string()
+    time.to_zoned(TimeZone::system())
+        .strftime(format)
+        .to_string()
 }

@@ -1,7 +1,8 @@
 //! What the program's commands share, and the crates beside this one build on.
 //!
-//! [`layout`] names the files of a machine, and [`local`] reaches its server through them, or [`stopped`] its data.
-//! [`api`], [`kubeconfig`] and [`etcd`] reach a cluster. [`text`], [`diff`] and [`confirm`] talk to a person.
+//! [`layout`] names the files of a machine, and [`local`] reaches its server through them, or
+//! [`stopped`] its data. [`api`], [`kubeconfig`] and [`etcd`] reach a cluster. [`text`], [`diff`]
+//! and [`confirm`] talk to a person.
 
 #![allow(clippy::disallowed_methods, reason = "commands are an edge")]
 

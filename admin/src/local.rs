@@ -1,4 +1,5 @@
-//! The server on this machine, as the commands for operators reach it: through the files in its data directory.
+//! The server on this machine, as the commands for operators reach it: through the files in its
+//! data directory.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -38,34 +39,47 @@ pub struct Server {
 /// `kontiki up` keeps its server in a subdirectory.
 fn server_dir(text: &str) -> Result<PathBuf, std::convert::Infallible> {
     let below = Path::new(text).join("server");
-    Ok(if below.join("format").exists() || Path::new(text) == Path::new(crate::layout::UP_DIR) {
-        below
-    } else {
-        text.into()
-    })
+    Ok(
+        if below.join("format").exists() || Path::new(text) == Path::new(crate::layout::UP_DIR) {
+            below
+        } else {
+            text.into()
+        },
+    )
 }
 
 impl Server {
     /// The server on this machine, in the default directory.
     pub fn here() -> Self {
-        Self { data_dir: SERVER_DIR.into() }
+        Self {
+            data_dir: SERVER_DIR.into(),
+        }
     }
 
     /// Connects to the server's member.
     pub async fn store(&self) -> Result<Connection> {
         let (endpoint, access) = self.store_access(Access::from_environment()?)?;
-        access.connect(&endpoint).await.context("the server on this machine does not answer")
+        access
+            .connect(&endpoint)
+            .await
+            .context("the server on this machine does not answer")
     }
 
-    /// The endpoint of the server's member, and `access` with its certificates unless they are the user's own.
+    /// The endpoint of the server's member, and `access` with its certificates unless they are the
+    /// user's own.
     pub fn store_access(&self, access: Access) -> Result<(String, Access)> {
         let file = self.data_dir.join(ETCDCTL_ENV);
         let text = std::fs::read_to_string(&file).with_context(|| self.absent(&file))?;
-        let endpoint = etcd::first_endpoint(&text).with_context(|| format!("{} has no endpoint", file.display()))?;
+        let endpoint = etcd::first_endpoint(&text)
+            .with_context(|| format!("{} has no endpoint", file.display()))?;
 
         let files = StoreFiles::in_folder(&self.data_dir.join("pki"));
         let is_certified = text.contains("ETCDCTL_CERT");
-        let access = if is_certified { access.with_certificate(files.authority, files.client) } else { access };
+        let access = if is_certified {
+            access.with_certificate(files.authority, files.client)
+        } else {
+            access
+        };
         Ok((endpoint.to_owned(), access))
     }
 
@@ -76,12 +90,18 @@ impl Server {
 
         let mut kubeconfig = kubeconfig::read(Some(&file))?;
         kubeconfig.current_context = kubeconfig.contexts.last().map(|own| own.name.clone());
-        kontiki_kubeconfig::direct(kubeconfig, &KubeConfigOptions::default()).await.context("invalid kubeconfig")
+        kontiki_kubeconfig::direct(kubeconfig, &KubeConfigOptions::default())
+            .await
+            .context("invalid kubeconfig")
     }
 
     /// The URL of the cluster's `--api-address`, if it has one.
     pub fn shared_url(&self) -> Option<String> {
-        match kubeconfig::read(Some(&self.data_dir.join(KUBECONFIG))).ok()?.clusters.as_slice() {
+        match kubeconfig::read(Some(&self.data_dir.join(KUBECONFIG)))
+            .ok()?
+            .clusters
+            .as_slice()
+        {
             [shared, _own] => shared.cluster.as_ref()?.server.clone(),
             _ => None,
         }
@@ -92,19 +112,25 @@ impl Server {
     }
 
     fn absent(&self, file: &Path) -> String {
-        format!("cannot read {}: run this as root on a server, with its --data-dir", file.display())
+        format!(
+            "cannot read {}: run this as root on a server, with its --data-dir",
+            file.display()
+        )
     }
 }
 
 /// Keeps other processes of Kontiki out of an existing directory until the file is dropped.
 pub fn lock(data_dir: &Path) -> Result<File> {
-    let dir = File::open(data_dir).with_context(|| format!("cannot open {}", data_dir.display()))?;
+    let dir =
+        File::open(data_dir).with_context(|| format!("cannot open {}", data_dir.display()))?;
     match flock(&dir, FlockOperation::NonBlockingLockExclusive) {
         Ok(()) => Ok(dir),
         Err(rustix::io::Errno::WOULDBLOCK) => bail!(
             "{} is in use by another process of Kontiki{}: stop it first, as with `systemctl stop kontiki`",
             data_dir.display(),
-            holder(data_dir).map(|pid| format!(" (pid {})", pid.as_raw_pid())).unwrap_or_default(),
+            holder(data_dir)
+                .map(|pid| format!(" (pid {})", pid.as_raw_pid()))
+                .unwrap_or_default(),
         ),
         Err(error) => Err(error).with_context(|| format!("cannot lock {}", data_dir.display())),
     }
@@ -113,7 +139,10 @@ pub fn lock(data_dir: &Path) -> Result<File> {
 /// [`lock`] for a server or an agent, whose predecessor may still be stopping.
 pub async fn lock_to_run(data_dir: &Path) -> Result<File> {
     if data_dir.join(BEING_RESET).exists() {
-        bail!("{} is half deleted: run `kontiki reset` again", data_dir.display());
+        bail!(
+            "{} is half deleted: run `kontiki reset` again",
+            data_dir.display()
+        );
     }
     let begun = Instant::now();
     while begun.elapsed() < PREDECESSOR_TIMEOUT && holder(data_dir).is_some() {
@@ -122,43 +151,71 @@ pub async fn lock_to_run(data_dir: &Path) -> Result<File> {
     lock(data_dir)
 }
 
-/// For a file that gets its name when it is complete. The rename would replace a pipe, a device or a link to one.
+/// For a file that gets its name when it is complete. The rename would replace a pipe, a device or
+/// a link to one.
 pub fn ensure_replaceable(file: &Path) -> Result<()> {
     // Like `/dev/stdout`, which leads to a regular file if the output is redirected.
-    let is_descriptor = std::fs::read_link(file).is_ok_and(|to| to.starts_with("/proc") || to.starts_with("/dev"));
+    let is_descriptor =
+        std::fs::read_link(file).is_ok_and(|to| to.starts_with("/proc") || to.starts_with("/dev"));
 
-    if is_descriptor || file.metadata().is_ok_and(|found| !found.is_file() && !found.is_dir()) {
-        bail!("{} is not a regular file: name one, which is written under another name first", file.display());
+    if is_descriptor
+        || file
+            .metadata()
+            .is_ok_and(|found| !found.is_file() && !found.is_dir())
+    {
+        bail!(
+            "{} is not a regular file: name one, which is written under another name first",
+            file.display()
+        );
     }
     Ok(())
 }
 
 /// Does not follow a link, and does not trigger an automount.
 pub fn is_mount_point(path: &Path) -> std::io::Result<bool> {
-    let about = statx(CWD, path, AtFlags::SYMLINK_NOFOLLOW | AtFlags::NO_AUTOMOUNT, StatxFlags::empty())?;
+    let about = statx(
+        CWD,
+        path,
+        AtFlags::SYMLINK_NOFOLLOW | AtFlags::NO_AUTOMOUNT,
+        StatxFlags::empty(),
+    )?;
     Ok(about.stx_attributes.contains(StatxAttributes::MOUNT_ROOT))
 }
 
 /// Where `kontiki up` keeps the node agent that belongs to this server's directory.
 pub fn agent_beside(server_dir: &Path) -> Option<PathBuf> {
-    server_dir.ends_with(crate::layout::SERVER).then(|| server_dir.with_file_name(crate::layout::AGENT))
+    server_dir
+        .ends_with(crate::layout::SERVER)
+        .then(|| server_dir.with_file_name(crate::layout::AGENT))
 }
 
 /// The process that has locked a directory.
 pub fn holder(data_dir: &Path) -> Option<Pid> {
     let dir = data_dir.canonicalize().ok()?;
-    if flock(File::open(&dir).ok()?, FlockOperation::NonBlockingLockShared).is_ok() {
+    if flock(
+        File::open(&dir).ok()?,
+        FlockOperation::NonBlockingLockShared,
+    )
+    .is_ok()
+    {
         return None;
     }
     let holds = |process: &Path, fd: std::fs::DirEntry| {
-        let details = || std::fs::read_to_string(process.join("fdinfo").join(fd.file_name())).unwrap_or_default();
+        let details = || {
+            std::fs::read_to_string(process.join("fdinfo").join(fd.file_name())).unwrap_or_default()
+        };
         std::fs::read_link(fd.path()).is_ok_and(|link| link == dir) && details().contains("FLOCK")
     };
-    std::fs::read_dir("/proc").ok()?.flatten().find_map(|process| {
-        let pid = Pid::from_raw(process.file_name().to_str()?.parse().ok()?)?;
-        let mut descriptors = std::fs::read_dir(process.path().join("fd")).ok()?.flatten();
-        descriptors.any(|fd| holds(&process.path(), fd)).then_some(pid)
-    })
+    std::fs::read_dir("/proc")
+        .ok()?
+        .flatten()
+        .find_map(|process| {
+            let pid = Pid::from_raw(process.file_name().to_str()?.parse().ok()?)?;
+            let mut descriptors = std::fs::read_dir(process.path().join("fd")).ok()?.flatten();
+            descriptors
+                .any(|fd| holds(&process.path(), fd))
+                .then_some(pid)
+        })
 }
 
 /// Creates the data directory for the agent alone, unless a newer release has written to it.
@@ -176,7 +233,9 @@ pub fn encryption_configuration(path: &str) -> Result<encryption::Configuration,
 }
 
 pub fn read_text(path: &Path) -> Result<String, String> {
-    std::fs::read(path).and_then(kontiki_encodings::text::decode).map_err(|error| error.to_string())
+    std::fs::read(path)
+        .and_then(kontiki_encodings::text::decode)
+        .map_err(|error| error.to_string())
 }
 
 #[cfg(test)]
@@ -187,7 +246,12 @@ mod tests {
     fn a_directory_has_one_holder_at_a_time() {
         let dir = tempfile::tempdir().unwrap();
         let _held = lock(dir.path()).unwrap();
-        assert!(lock(dir.path()).unwrap_err().to_string().contains("is in use"));
+        assert!(
+            lock(dir.path())
+                .unwrap_err()
+                .to_string()
+                .contains("is in use")
+        );
         assert_eq!(holder(dir.path()), Some(rustix::process::getpid()));
     }
 }

@@ -6,9 +6,12 @@ use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, Result};
 
-/// Documentation addresses (RFC 5737, RFC 3849): no network has them, so they take the default route.
-const ELSEWHERE: [IpAddr; 2] =
-    [IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1))];
+/// Documentation addresses (RFC 5737, RFC 3849): no network has them, so they take the default
+/// route.
+const ELSEWHERE: [IpAddr; 2] = [
+    IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)),
+    IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1)),
+];
 
 /// Timers stop while the machine is suspended, so the wall clock is checked this often.
 const CLOCK_INTERVAL: Duration = Duration::from_secs(600);
@@ -16,12 +19,16 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The source address of the default route.
 pub fn routed_address() -> Option<IpAddr> {
-    ELSEWHERE.iter().find_map(|address| source_address(SocketAddr::new(*address, 9)).ok())
+    ELSEWHERE
+        .iter()
+        .find_map(|address| source_address(SocketAddr::new(*address, 9)).ok())
 }
 
-/// Whether other machines can reach this one at `address`. Binding to it would also succeed with `ip_nonlocal_bind`.
+/// Whether other machines can reach this one at `address`. Binding to it would also succeed with
+/// `ip_nonlocal_bind`.
 pub fn is_own(address: IpAddr) -> bool {
-    !address.is_loopback() && source_address(SocketAddr::new(address, 9)).is_ok_and(|source| source == address)
+    !address.is_loopback()
+        && source_address(SocketAddr::new(address, 9)).is_ok_and(|source| source == address)
 }
 
 /// The source address of the default route, or loopback without one.
@@ -34,17 +41,29 @@ pub fn primary_address() -> IpAddr {
 
 /// The source address of connections to the host of a URL.
 pub fn address_towards(url: &str) -> Result<IpAddr> {
-    let uri: http::Uri = url.parse().with_context(|| format!("{url:?} is not a URL"))?;
-    let host = uri.host().with_context(|| format!("{url:?} has no host"))?.trim_matches(['[', ']']);
-    let mut addresses =
-        (host, uri.port_u16().unwrap_or(443)).to_socket_addrs().with_context(|| format!("cannot resolve {host}"))?;
-    let address = addresses.next().with_context(|| format!("{host} has no address"))?;
+    let uri: http::Uri = url
+        .parse()
+        .with_context(|| format!("{url:?} is not a URL"))?;
+    let host = uri
+        .host()
+        .with_context(|| format!("{url:?} has no host"))?
+        .trim_matches(['[', ']']);
+    let mut addresses = (host, uri.port_u16().unwrap_or(443))
+        .to_socket_addrs()
+        .with_context(|| format!("cannot resolve {host}"))?;
+    let address = addresses
+        .next()
+        .with_context(|| format!("{host} has no address"))?;
     source_address(address).with_context(|| format!("no route to {address}"))
 }
 
 /// Connecting a datagram socket looks up the route without sending anything.
 fn source_address(to: SocketAddr) -> io::Result<IpAddr> {
-    let any: IpAddr = if to.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+    let any: IpAddr = if to.is_ipv4() {
+        Ipv4Addr::UNSPECIFIED.into()
+    } else {
+        Ipv6Addr::UNSPECIFIED.into()
+    };
     let socket = UdpSocket::bind((any, 0))?;
     socket.connect(to)?;
     Ok(socket.local_addr()?.ip())
@@ -74,7 +93,10 @@ mod tests {
 
     #[test]
     fn connections_to_loopback_come_from_loopback() {
-        assert_eq!(address_towards("https://127.0.0.1:6443").unwrap(), Ipv4Addr::LOCALHOST);
+        assert_eq!(
+            address_towards("https://127.0.0.1:6443").unwrap(),
+            Ipv4Addr::LOCALHOST
+        );
         assert!(address_towards("nonsense").is_err());
     }
 }

@@ -36,19 +36,35 @@ pub fn age(seconds: i64) -> String {
 
 /// Aligns the columns, and escapes control characters in the cells.
 pub fn table<const N: usize>(rows: &[[String; N]]) -> String {
-    let rows = Vec::from_iter(rows.iter().map(|row| row.each_ref().map(|cell| escaped(cell).to_string())));
-    let widths: [usize; N] =
-        std::array::from_fn(|at| rows.iter().map(|row| row[at].chars().count()).max().unwrap_or(0));
+    let rows = Vec::from_iter(
+        rows.iter()
+            .map(|row| row.each_ref().map(|cell| escaped(cell).to_string())),
+    );
+    let widths: [usize; N] = std::array::from_fn(|at| {
+        rows.iter()
+            .map(|row| row[at].chars().count())
+            .max()
+            .unwrap_or(0)
+    });
     let line = |row: &[String; N]| {
-        let cells = Vec::from_iter(row.iter().zip(widths).map(|(cell, width)| format!("{cell:<width$}")));
+        let cells = Vec::from_iter(
+            row.iter()
+                .zip(widths)
+                .map(|(cell, width)| format!("{cell:<width$}")),
+        );
         format!("{}\n", cells.join("  ").trim_end())
     };
     rows.iter().map(line).collect()
 }
 
 /// A [`table`] under a row of headings.
-pub fn titled_table<const N: usize>(headings: [&str; N], rows: impl IntoIterator<Item = [String; N]>) -> String {
-    let rows: Vec<[String; N]> = std::iter::once(headings.map(str::to_owned)).chain(rows).collect();
+pub fn titled_table<const N: usize>(
+    headings: [&str; N],
+    rows: impl IntoIterator<Item = [String; N]>,
+) -> String {
+    let rows: Vec<[String; N]> = std::iter::once(headings.map(str::to_owned))
+        .chain(rows)
+        .collect();
     table(&rows)
 }
 

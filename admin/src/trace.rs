@@ -1,7 +1,7 @@
 //! The stages of a pod's start, from the user's request to its first log line.
 //!
-//! The [history](kontiki_control::history) has the requests, the node's agent has the stages from scheduling on, and
-//! the log has its own times. Each is by the clock of the machine that noted it.
+//! The [history](kontiki_control::history) has the requests, the node's agent has the stages from
+//! scheduling on, and the log has its own times. Each is by the clock of the machine that noted it.
 
 use anyhow::Result;
 use k8s_openapi::api::core::v1::Pod;
@@ -15,7 +15,8 @@ use crate::api::{self, Failure, encoded};
 use crate::history;
 
 pub const FIRST_LINE: &str = "first log line";
-/// An owner's change that is older than this has not caused the pod, which may replace one that died.
+/// An owner's change that is older than this has not caused the pod, which may replace one that
+/// died.
 const REACTION_MAX: SignedDuration = SignedDuration::from_secs(30);
 /// A pod, its Job and the CronJob.
 const OWNERS_MAX: usize = 3;
@@ -23,48 +24,96 @@ const CHANGES_READ_MAX: usize = 50;
 
 pub type Stage = (String, Timestamp);
 
-/// In the order of time. Those of the history and the log are left out if the user may not read them.
+/// In the order of time. Those of the history and the log are left out if the user may not read
+/// them.
 pub async fn stages(client: &Client, pod: &Pod) -> Result<Vec<Stage>, Failure> {
     let Some(node) = pod.spec.as_ref().and_then(|spec| spec.node_name.as_ref()) else {
-        return Err(Failure::unanswered("the pod has no node yet: `kontiki why` tells the reason"));
+        return Err(Failure::unanswered(
+            "the pod has no node yet: `kontiki why` tells the reason",
+        ));
     };
-    let path =
-        format!("/api/v1/nodes/{}/proxy/pods/{}/timeline", encoded(node), encoded(&pod.uid().unwrap_or_default()));
-    let (requests, on_node, first_line) =
-        tokio::join!(requests(client, pod), api::get(client, &path), first_line(client, pod));
-    let Timeline(on_node) =
-        on_node.map_err(|why| Failure { message: format!("node {node}: {}", why.message), ..why })?;
+    let path = format!(
+        "/api/v1/nodes/{}/proxy/pods/{}/timeline",
+        encoded(node),
+        encoded(&pod.uid().unwrap_or_default())
+    );
+    let (requests, on_node, first_line) = tokio::join!(
+        requests(client, pod),
+        api::get(client, &path),
+        first_line(client, pod)
+    );
+    let Timeline(on_node) = on_node.map_err(|why| Failure {
+        message: format!("node {node}: {}", why.message),
+        ..why
+    })?;
     // The scheduler notes when it learns of the pod, right after Raft has committed it.
-    let explained =
-        |(stage, time): Stage| (if stage == "saved" { "saved (Raft commit)".to_owned() } else { stage }, time);
-    let mut stages = Vec::from_iter(requests.into_iter().chain(on_node.into_iter().map(explained)).chain(first_line));
+    let explained = |(stage, time): Stage| {
+        (
+            if stage == "saved" {
+                "saved (Raft commit)".to_owned()
+            } else {
+                stage
+            },
+            time,
+        )
+    };
+    let mut stages = Vec::from_iter(
+        requests
+            .into_iter()
+            .chain(on_node.into_iter().map(explained))
+            .chain(first_line),
+    );
     stages.sort_by_key(|(_, time)| *time);
     Ok(stages)
 }
 
 /// The request that created the pod, and those to its owners that led to it.
 async fn requests(client: &Client, pod: &Pod) -> Vec<Stage> {
-    let mut subject =
-        Subject { resource: "pods".to_owned(), namespace: pod.namespace().unwrap_or_default(), name: pod.name_any() };
+    let mut subject = Subject {
+        resource: "pods".to_owned(),
+        namespace: pod.namespace().unwrap_or_default(),
+        name: pod.name_any(),
+    };
     let (mut stages, mut effect) = (Vec::new(), None);
     for _ in 0..OWNERS_MAX {
-        let Ok(Changes { changes, .. }) = api::get(client, &history::path(&subject, "", CHANGES_READ_MAX)).await else {
-            break;
-        };
-        let Some(change) = cause(&changes, effect) else { break };
-        let (name, write) = (format!("{} {}", change.write.kind, subject.name), &change.write);
-        let received =
-            change.time.checked_sub(std::time::Duration::from_micros(write.admission_us)).unwrap_or(change.time);
-        stages.push((format!("{name}: request by {}", history::author(&write.user)), received));
-        stages.push((format!("{name}: admitted"), change.time));
-        let created = changes.iter().rfind(|change| change.write.verb == Verb::Created);
-        let owner = created.map_or(&Value::Null, |created| &created.write.after["metadata"]["ownerReferences"][0]);
-        let (Some(kind), Some(name), true) = (owner["kind"].as_str(), owner["name"].as_str(), write.is_automatic())
+        let Ok(Changes { changes, .. }) =
+            api::get(client, &history::path(&subject, "", CHANGES_READ_MAX)).await
         else {
             break;
         };
-        let group =
-            owner["apiVersion"].as_str().and_then(|version| version.split_once('/')).map_or("", |(group, _)| group);
+        let Some(change) = cause(&changes, effect) else {
+            break;
+        };
+        let (name, write) = (
+            format!("{} {}", change.write.kind, subject.name),
+            &change.write,
+        );
+        let received = change
+            .time
+            .checked_sub(std::time::Duration::from_micros(write.admission_us))
+            .unwrap_or(change.time);
+        stages.push((
+            format!("{name}: request by {}", history::author(&write.user)),
+            received,
+        ));
+        stages.push((format!("{name}: admitted"), change.time));
+        let created = changes
+            .iter()
+            .rfind(|change| change.write.verb == Verb::Created);
+        let owner = created.map_or(&Value::Null, |created| {
+            &created.write.after["metadata"]["ownerReferences"][0]
+        });
+        let (Some(kind), Some(name), true) = (
+            owner["kind"].as_str(),
+            owner["name"].as_str(),
+            write.is_automatic(),
+        ) else {
+            break;
+        };
+        let group = owner["apiVersion"]
+            .as_str()
+            .and_then(|version| version.split_once('/'))
+            .map_or("", |(group, _)| group);
         (subject.resource, subject.name) = (format!("{kind}.{group}"), name.to_owned());
         effect = Some((change.version, change.time));
     }
@@ -74,7 +123,9 @@ async fn requests(client: &Client, pod: &Pod) -> Vec<Stage> {
 /// The object's creation, or its last change before the version and time of an `effect`.
 fn cause(changes: &[Change], effect: Option<(i64, Timestamp)>) -> Option<&Change> {
     let Some((version, time)) = effect else {
-        return changes.iter().rfind(|change| change.write.verb == Verb::Created);
+        return changes
+            .iter()
+            .rfind(|change| change.write.verb == Verb::Created);
     };
     changes
         .iter()
@@ -87,9 +138,26 @@ async fn first_line(client: &Client, pod: &Pod) -> Option<Stage> {
     let container = &pod.spec.as_ref()?.containers.first()?.name;
     let mut statuses = pod.status.as_ref()?.container_statuses.iter().flatten();
     statuses.find(|status| status.name == *container && status.restart_count == 0)?;
-    let path = format!("/api/v1/namespaces/{}/pods/{}/log", encoded(&pod.namespace()?), encoded(&pod.name_any()));
+    let path = format!(
+        "/api/v1/namespaces/{}/pods/{}/log",
+        encoded(&pod.namespace()?),
+        encoded(&pod.name_any())
+    );
     // As long as a time and a space.
-    let path = api::with_query(&path, &[("container", container), ("timestamps", "true"), ("limitBytes", "31")]);
-    let start = client.request_text(http::Request::get(path).body(Vec::new()).ok()?).await.ok()?;
-    Some((format!("{container}: {FIRST_LINE}"), start.split(' ').next()?.parse().ok()?))
+    let path = api::with_query(
+        &path,
+        &[
+            ("container", container),
+            ("timestamps", "true"),
+            ("limitBytes", "31"),
+        ],
+    );
+    let start = client
+        .request_text(http::Request::get(path).body(Vec::new()).ok()?)
+        .await
+        .ok()?;
+    Some((
+        format!("{container}: {FIRST_LINE}"),
+        start.split(' ').next()?.parse().ok()?,
+    ))
 }

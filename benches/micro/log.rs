@@ -27,31 +27,54 @@ impl Log {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let options = WalOptions {
             dir: dir.path().join("log"),
-            owner: Owner { cluster: 1, member: 1 },
+            owner: Owner {
+                cluster: 1,
+                member: 1,
+            },
             segment_bytes: LOG_SEGMENT_BYTES,
             cache_bytes: 1 << 20,
             fsync,
         };
-        let wal = Wal::open(Arc::new(LocalDisk), &SystemRandom, options).expect("a fresh log opens");
-        Self { wal, next: 0, _dir: dir }
+        let wal =
+            Wal::open(Arc::new(LocalDisk), &SystemRandom, options).expect("a fresh log opens");
+        Self {
+            wal,
+            next: 0,
+            _dir: dir,
+        }
     }
 
     /// Appends `count` entries separately, and waits until all are durable.
     fn append(&mut self, count: u64) {
         let (done, wait) = mpsc::channel();
         for _ in 0..count {
-            let id = EntryId { term: 1, leader: 1, index: self.next };
+            let id = EntryId {
+                term: 1,
+                leader: 1,
+                index: self.next,
+            };
             self.next += 1;
-            let entry = Entry { id, kind: 1, payload: Bytes::from_static(&[b'v'; 256]) };
+            let entry = Entry {
+                id,
+                kind: 1,
+                payload: Bytes::from_static(&[b'v'; 256]),
+            };
             let done = done.clone();
-            self.wal.append(vec![entry], Box::new(move || done.send(()).expect("the benchmark waits")));
+            self.wal.append(
+                vec![entry],
+                Box::new(move || done.send(()).expect("the benchmark waits")),
+            );
         }
         for _ in 0..count {
             wait.recv().expect("every append is reported");
         }
         // Purge, so that long runs recycle segments as a member does.
         if self.next.is_multiple_of(1 << 14) {
-            self.wal.purge(EntryId { term: 1, leader: 1, index: self.next - 1 });
+            self.wal.purge(EntryId {
+                term: 1,
+                leader: 1,
+                index: self.next - 1,
+            });
         }
     }
 }

@@ -1,4 +1,5 @@
-//! Cost of encoding and decoding a request: from the wire to a command, from there to the log, and back on followers.
+//! Cost of encoding and decoding a request: from the wire to a command, from there to the log, and
+//! back on followers.
 
 #![allow(clippy::disallowed_methods, reason = "benchmarks do I/O")]
 
@@ -13,7 +14,11 @@ use prost::Message;
 const KEY: &str = "/registry/pods/default/nginx-7c5ddbdf54-8x2lq";
 
 fn put() -> pb::PutRequest {
-    pb::PutRequest { key: KEY.into(), value: Bytes::from_static(&[b'v'; 256]), ..pb::PutRequest::default() }
+    pb::PutRequest {
+        key: KEY.into(),
+        value: Bytes::from_static(&[b'v'; 256]),
+        ..pb::PutRequest::default()
+    }
 }
 
 /// An update as Kubernetes does it: put if the revision matches, else get.
@@ -25,8 +30,15 @@ fn update() -> pb::TxnRequest {
         target_union: Some(pb::compare::TargetUnion::ModRevision(1_234_567)),
         ..pb::Compare::default()
     };
-    let get = pb::RangeRequest { key: KEY.into(), ..pb::RangeRequest::default() };
-    let op = |request| vec![pb::RequestOp { request: Some(request) }];
+    let get = pb::RangeRequest {
+        key: KEY.into(),
+        ..pb::RangeRequest::default()
+    };
+    let op = |request| {
+        vec![pb::RequestOp {
+            request: Some(request),
+        }]
+    };
     pb::TxnRequest {
         compare: vec![unchanged],
         success: op(pb::request_op::Request::RequestPut(put())),
@@ -39,14 +51,23 @@ fn requests(criterion: &mut Criterion) {
     request(criterion, "update_256_bytes", &update(), Command::Txn);
 }
 
-fn request<R: Message + Default>(criterion: &mut Criterion, name: &str, request: &R, command: impl Fn(R) -> Command) {
+fn request<R: Message + Default>(
+    criterion: &mut Criterion,
+    name: &str,
+    request: &R,
+    command: impl Fn(R) -> Command,
+) {
     let wire = Bytes::from(request.encode_to_vec());
     let from_wire = || command(R::decode(black_box(&wire).clone()).expect("just encoded"));
     let log = from_wire().encode();
     let mut group = criterion.benchmark_group("request");
-    group.bench_function(format!("{name}/wire_to_command"), |bencher| bencher.iter(from_wire));
+    group.bench_function(format!("{name}/wire_to_command"), |bencher| {
+        bencher.iter(from_wire)
+    });
     let command = from_wire();
-    group.bench_function(format!("{name}/command_to_log"), |bencher| bencher.iter(|| command.encode()));
+    group.bench_function(format!("{name}/command_to_log"), |bencher| {
+        bencher.iter(|| command.encode())
+    });
     group.bench_function(format!("{name}/log_to_command"), |bencher| {
         bencher.iter(|| Command::decode(black_box(&log).clone()).expect("just encoded"));
     });

@@ -1,7 +1,10 @@
 //! Cost of scheduling one pod on a cluster of many nodes.
 
 #![allow(clippy::disallowed_methods, reason = "benchmarks do I/O")]
-#![allow(missing_docs, reason = "criterion's macros generate undocumented items")]
+#![allow(
+    missing_docs,
+    reason = "criterion's macros generate undocumented items"
+)]
 
 use std::hint::black_box;
 use std::sync::Arc;
@@ -72,9 +75,12 @@ fn scheduling(criterion: &mut Criterion) {
     let wanted = pod("wanted");
     for nodes in [10, 1000, 5000] {
         let view = cluster(nodes);
-        group.bench_function(BenchmarkId::from_parameter(format!("{nodes} nodes")), |bencher| {
-            bencher.iter(|| schedule(black_box(&view), black_box(&wanted), &mut |_| 0));
-        });
+        group.bench_function(
+            BenchmarkId::from_parameter(format!("{nodes} nodes")),
+            |bencher| {
+                bencher.iter(|| schedule(black_box(&view), black_box(&wanted), &mut |_| 0));
+            },
+        );
     }
     group.finish();
 
@@ -85,9 +91,12 @@ fn scheduling(criterion: &mut Criterion) {
         for n in (0..nodes).step_by(2) {
             view.place(&lonely_pod(&format!("lonely-{n}")), &format!("node-{n:05}"));
         }
-        group.bench_function(BenchmarkId::from_parameter(format!("{nodes} nodes")), |bencher| {
-            bencher.iter(|| schedule(black_box(&view), black_box(&wanted), &mut |_| 0));
-        });
+        group.bench_function(
+            BenchmarkId::from_parameter(format!("{nodes} nodes")),
+            |bencher| {
+                bencher.iter(|| schedule(black_box(&view), black_box(&wanted), &mut |_| 0));
+            },
+        );
     }
     group.finish();
 }

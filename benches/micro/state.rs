@@ -1,4 +1,5 @@
-//! Cost of the store's state machine alone: applying puts, reading them, and delivering them to watchers.
+//! Cost of the store's state machine alone: applying puts, reading them, and delivering them to
+//! watchers.
 //!
 //! Without log, network and fsync, so these figures are the lower bound of every write and watch.
 
@@ -30,7 +31,11 @@ impl Applier {
     fn new() -> Self {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let state = State::open(dir.path(), StateOptions::default()).expect("a fresh state opens");
-        Self { state, index: 0, _dir: dir }
+        Self {
+            state,
+            index: 0,
+            _dir: dir,
+        }
     }
 
     fn apply(&mut self, batch: &[Command]) {
@@ -38,13 +43,20 @@ impl Applier {
             self.state.apply(command).expect("a put succeeds");
         }
         self.index += 1;
-        self.state.commit(Applied { index: LogIndex(self.index), consensus: Bytes::new() });
+        self.state.commit(Applied {
+            index: LogIndex(self.index),
+            consensus: Bytes::new(),
+        });
     }
 }
 
 fn put(n: u64) -> Command {
     let key = format!("/registry/pods/default/{:06}", n.wrapping_mul(7919) % KEYS).into();
-    Command::Put(pb::PutRequest { key, value: Bytes::from_static(&[b'v'; 256]), ..pb::PutRequest::default() })
+    Command::Put(pb::PutRequest {
+        key,
+        value: Bytes::from_static(&[b'v'; 256]),
+        ..pb::PutRequest::default()
+    })
 }
 
 fn apply(criterion: &mut Criterion) {
@@ -70,22 +82,43 @@ fn range(criterion: &mut Criterion) {
     let mut applier = Applier::new();
     applier.apply(&(0..KEYS).map(put).collect::<Vec<_>>());
     let reader = applier.state.reader();
-    let one = pb::RangeRequest { key: "/registry/pods/default/000042".into(), ..pb::RangeRequest::default() };
-    let page = pb::RangeRequest { key: "/".into(), range_end: "0".into(), limit: 500, ..pb::RangeRequest::default() };
-    let count = pb::RangeRequest { count_only: true, ..page.clone() };
+    let one = pb::RangeRequest {
+        key: "/registry/pods/default/000042".into(),
+        ..pb::RangeRequest::default()
+    };
+    let page = pb::RangeRequest {
+        key: "/".into(),
+        range_end: "0".into(),
+        limit: 500,
+        ..pb::RangeRequest::default()
+    };
+    let count = pb::RangeRequest {
+        count_only: true,
+        ..page.clone()
+    };
     for (name, request) in [("one", one), ("page_of_500", page), ("count", count)] {
-        criterion.bench_function(&format!("range/{name}"), |bencher| bencher.iter(|| reader.range(&request)));
+        criterion.bench_function(&format!("range/{name}"), |bencher| {
+            bencher.iter(|| reader.range(&request))
+        });
     }
 }
 
 fn count(criterion: &mut Criterion) {
-    let all =
-        pb::RangeRequest { key: "/".into(), range_end: "0".into(), count_only: true, ..pb::RangeRequest::default() };
+    let all = pb::RangeRequest {
+        key: "/".into(),
+        range_end: "0".into(),
+        count_only: true,
+        ..pb::RangeRequest::default()
+    };
     // Lazy, because the benchmark may be filtered out.
     let filled = LazyCell::new(|| {
         let mut applier = Applier::new();
         for batch in 0..MANY_KEYS / 1000 {
-            applier.apply(&(batch * 1000..(batch + 1) * 1000).map(new_key).collect::<Vec<_>>());
+            applier.apply(
+                &(batch * 1000..(batch + 1) * 1000)
+                    .map(new_key)
+                    .collect::<Vec<_>>(),
+            );
         }
         applier
     });
@@ -99,7 +132,11 @@ fn count(criterion: &mut Criterion) {
 
 fn new_key(n: u64) -> Command {
     let key = format!("/registry/pods/default/{n:08}").into();
-    Command::Put(pb::PutRequest { key, value: Bytes::from_static(b"v"), ..pb::PutRequest::default() })
+    Command::Put(pb::PutRequest {
+        key,
+        value: Bytes::from_static(b"v"),
+        ..pb::PutRequest::default()
+    })
 }
 
 fn watch(criterion: &mut Criterion) {
@@ -127,7 +164,10 @@ fn watch(criterion: &mut Criterion) {
                 for stream in &mut streams {
                     wire.clear();
                     let answer = stream.ready().expect("every watcher has an event");
-                    answer.put_frame(&mut HeaderCache::new(pb::ResponseHeader::default()), &mut wire);
+                    answer.put_frame(
+                        &mut HeaderCache::new(pb::ResponseHeader::default()),
+                        &mut wire,
+                    );
                     stream.sent();
                 }
             });
@@ -138,7 +178,11 @@ fn watch(criterion: &mut Criterion) {
 fn watching(applier: &Applier) -> WatchStream {
     let mut stream = applier.state.reader().watch().stream();
     let (key, range_end) = ("/registry/pods/".into(), "/registry/pods0".into());
-    stream.create(pb::WatchCreateRequest { key, range_end, ..pb::WatchCreateRequest::default() });
+    stream.create(pb::WatchCreateRequest {
+        key,
+        range_end,
+        ..pb::WatchCreateRequest::default()
+    });
     stream.ready().expect("the created response");
     stream
 }

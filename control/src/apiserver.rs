@@ -1,7 +1,8 @@
 //! The Kubernetes API server.
 //!
-//! A request enters through [`http`], and [`api`] executes its verb against [`crate::storage`] or the [`watch_cache`]. These
-//! modules and their helpers do I/O. [`kontiki_auth::admission`], [`audit`], [`fairness`] and [`openapi`] are pure.
+//! A request enters through [`http`], and [`api`] executes its verb against [`crate::storage`] or
+//! the [`watch_cache`]. These modules and their helpers do I/O. [`kontiki_auth::admission`],
+//! [`audit`], [`fairness`] and [`openapi`] are pure.
 
 pub(crate) mod api;
 pub mod audit;

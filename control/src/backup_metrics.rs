@@ -18,11 +18,15 @@ pub fn count_failure() {
 
 pub(crate) fn write(page: &mut Page) {
     let newest = NEWEST_UNIX_S.load(Ordering::Relaxed);
-    page.family("kontiki_backup_last_success_timestamp_seconds", "Unix time of this server's newest backup.");
+    page.family(
+        "kontiki_backup_last_success_timestamp_seconds",
+        "Unix time of this server's newest backup.",
+    );
     // A new server would otherwise look as if its backups were overdue.
     if newest > 0 {
         page.add(&[], newest as f64);
     }
     let help = "Scheduled backups, and their uploads, that have failed.";
-    page.family("kontiki_backup_failures_total", help).add(&[], FAILURES.load(Ordering::Relaxed) as f64);
+    page.family("kontiki_backup_failures_total", help)
+        .add(&[], FAILURES.load(Ordering::Relaxed) as f64);
 }

@@ -1,6 +1,9 @@
 //! Clock and randomness for requests.
 
-#![allow(clippy::disallowed_methods, reason = "draws random numbers and reads the clock")]
+#![allow(
+    clippy::disallowed_methods,
+    reason = "draws random numbers and reads the clock"
+)]
 
 use k8s_openapi::jiff::Timestamp;
 use kontiki_kinds::catalog::{Context, User};
@@ -41,14 +44,22 @@ pub(crate) fn unix_us() -> u64 {
 #[must_use]
 pub(crate) fn new_uid() -> String {
     // `Uuid::new_v4` makes a system call.
-    uuid::Builder::from_random_bytes(rand::random()).into_uuid().to_string()
+    uuid::Builder::from_random_bytes(rand::random())
+        .into_uuid()
+        .to_string()
 }
 
 /// The time, identity and random values that the verbs use for a request.
 #[must_use]
 pub(crate) fn context(user: &User) -> Context {
     let mut random = rand::rng();
-    let name_suffix =
-        (0..5).map(|_| char::from(SUFFIX_ALPHABET[random.random_range(0..SUFFIX_ALPHABET.len())])).collect();
-    Context { now: now(), uid: new_uid(), name_suffix, user: user.clone() }
+    let name_suffix = (0..5)
+        .map(|_| char::from(SUFFIX_ALPHABET[random.random_range(0..SUFFIX_ALPHABET.len())]))
+        .collect();
+    Context {
+        now: now(),
+        uid: new_uid(),
+        name_suffix,
+        user: user.clone(),
+    }
 }

@@ -1,8 +1,10 @@
-//! Flags that must be the same on all servers. They are kept in the store, and a server without them adopts them.
+//! Flags that must be the same on all servers. They are kept in the store, and a server without
+//! them adopts them.
 //!
-//! A server that joins with another value is refused. A member that restarts with one changes the setting, and the
-//! others follow at their next start; only the IPv4 network of Services can never change. A setting other than a
-//! network is forgotten when the server that gave it starts without it.
+//! A server that joins with another value is refused. A member that restarts with one changes the
+//! setting, and the others follow at their next start; only the IPv4 network of Services can never
+//! change. A setting other than a network is forgotten when the server that gave it starts without
+//! it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -52,7 +54,8 @@ pub fn text_of(networks: Networks) -> String {
     Vec::from_iter(networks.iter().map(|network| network.to_string())).join(",")
 }
 
-/// The cluster's settings, after those `given` to this `server` are stored. Waits for a store with a leader.
+/// The cluster's settings, after those `given` to this `server` are stored. Waits for a store with
+/// a leader.
 ///
 /// # Errors
 /// A [`Conflict`], or what `check` finds wrong with the result. Nothing is stored then.
@@ -74,8 +77,13 @@ pub async fn adopt(
             tokio::time::sleep(RETRY_INTERVAL).await;
             continue;
         };
-        let record = settle(&stored, given, &implied, server).map_err(|conflict| conflict.to_string())?;
-        let flags = Flags::from_iter(record.iter().map(|(flag, setting)| (flag.clone(), setting.value.clone())));
+        let record =
+            settle(&stored, given, &implied, server).map_err(|conflict| conflict.to_string())?;
+        let flags = Flags::from_iter(
+            record
+                .iter()
+                .map(|(flag, setting)| (flag.clone(), setting.value.clone())),
+        );
         check(&flags)?;
         if record == stored {
             return Ok(flags);
@@ -97,13 +105,21 @@ pub async fn adopt(
 }
 
 /// The first flag of a joining server that contradicts the cluster.
-pub(crate) async fn conflict_of_joiner(storage: &Storage, given: &Flags) -> Result<Option<Conflict>, StoreFailure> {
+pub(crate) async fn conflict_of_joiner(
+    storage: &Storage,
+    given: &Flags,
+) -> Result<Option<Conflict>, StoreFailure> {
     Ok(conflicts(&read(storage).await?.0, given).next())
 }
 
 async fn read(storage: &Storage) -> Result<(Record, i64), StoreFailure> {
-    let Some(stored) = storage.get(KEY).await?.0 else { return Ok((Record::new(), 0)) };
-    Ok((serde_json::from_slice(&stored.value).unwrap_or_default(), stored.mod_revision))
+    let Some(stored) = storage.get(KEY).await?.0 else {
+        return Ok((Record::new(), 0));
+    };
+    Ok((
+        serde_json::from_slice(&stored.value).unwrap_or_default(),
+        stored.mod_revision,
+    ))
 }
 
 /// Also returns the networks that the cluster has without a record: the defaults if it is new.
@@ -112,13 +128,25 @@ async fn read_with_implied(storage: &Storage) -> Result<(Record, i64, Flags), St
     let find = async |key: &'static str| match storage.get(key).await {
         Err(error @ StoreFailure::Unavailable(_)) => Err(error),
         Err(_) => Ok(Some(Value::Null)),
-        Ok((found, _)) => Ok(found.map(|found| serde_json::from_slice(&found.value).unwrap_or_default())),
+        Ok((found, _)) => {
+            Ok(found.map(|found| serde_json::from_slice(&found.value).unwrap_or_default()))
+        }
     };
     let mut implied = Flags::new();
-    if let Some(Value::Array(cidrs)) = find(SERVICE_CIDR).await?.as_ref().map(|object| &object["spec"]["cidrs"]) {
-        implied.insert(SERVICE_NETWORK.to_owned(), Vec::from_iter(cidrs.iter().filter_map(Value::as_str)).join(","));
+    if let Some(Value::Array(cidrs)) = find(SERVICE_CIDR)
+        .await?
+        .as_ref()
+        .map(|object| &object["spec"]["cidrs"])
+    {
+        implied.insert(
+            SERVICE_NETWORK.to_owned(),
+            Vec::from_iter(cidrs.iter().filter_map(Value::as_str)).join(","),
+        );
     } else if find(FIRST_NAMESPACE).await?.is_none() {
-        implied.insert(SERVICE_NETWORK.to_owned(), text_of(Ranges::default().services));
+        implied.insert(
+            SERVICE_NETWORK.to_owned(),
+            text_of(Ranges::default().services),
+        );
         implied.insert(POD_NETWORK.to_owned(), text_of(PodNetwork::default().0));
     }
     Ok((record, revision, implied))
@@ -127,22 +155,37 @@ async fn read_with_implied(storage: &Storage) -> Result<(Record, i64, Flags), St
 fn conflicts(record: &Record, given: &Flags) -> impl Iterator<Item = Conflict> {
     given.iter().filter_map(|(flag, given)| {
         let stored = record.get(flag).filter(|stored| stored.value != *given)?;
-        Some(Conflict { flag: flag.clone(), given: given.clone(), stored: stored.value.clone() })
+        Some(Conflict {
+            flag: flag.clone(),
+            given: given.clone(),
+            stored: stored.value.clone(),
+        })
     })
 }
 
 /// The record after a start of a member.
-fn settle(stored: &Record, given: &Flags, implied: &Flags, server: &str) -> Result<Record, Conflict> {
+fn settle(
+    stored: &Record,
+    given: &Flags,
+    implied: &Flags,
+    server: &str,
+) -> Result<Record, Conflict> {
     let moves_services = |conflict: &Conflict| {
-        conflict.flag == SERVICE_NETWORK && conflict.given.split(',').next() != conflict.stored.split(',').next()
+        conflict.flag == SERVICE_NETWORK
+            && conflict.given.split(',').next() != conflict.stored.split(',').next()
     };
     if let Some(conflict) = conflicts(stored, given).find(moves_services) {
         return Err(conflict);
     }
     let mut record = stored.clone();
     let is_network = |flag: &str| [POD_NETWORK, SERVICE_NETWORK].contains(&flag);
-    record.retain(|flag, setting| is_network(flag) || setting.server != server || given.contains_key(flag));
-    let setting = |value: &String| Setting { value: value.clone(), server: server.to_owned() };
+    record.retain(|flag, setting| {
+        is_network(flag) || setting.server != server || given.contains_key(flag)
+    });
+    let setting = |value: &String| Setting {
+        value: value.clone(),
+        server: server.to_owned(),
+    };
     for (flag, value) in given {
         if record.get(flag).is_none_or(|stored| stored.value != *value) {
             record.insert(flag.clone(), setting(value));
@@ -159,7 +202,10 @@ mod tests {
     use super::*;
 
     fn flags(text: &str) -> Flags {
-        let pair = |word: &str| word.split_once('=').map(|(flag, value)| (flag.to_owned(), value.to_owned()));
+        let pair = |word: &str| {
+            word.split_once('=')
+                .map(|(flag, value)| (flag.to_owned(), value.to_owned()))
+        };
         text.split_whitespace().filter_map(pair).collect()
     }
 
@@ -168,9 +214,15 @@ mod tests {
         let mut record = Record::new();
         for (server, given) in starts {
             let implied = flags("service-network=default");
-            record = settle(&record, &flags(given), &implied, server).map_err(|conflict| conflict.to_string())?;
+            record = settle(&record, &flags(given), &implied, server)
+                .map_err(|conflict| conflict.to_string())?;
         }
-        Ok(Vec::from_iter(record.iter().map(|(flag, setting)| format!("{flag}={}", setting.value))).join(" "))
+        Ok(Vec::from_iter(
+            record
+                .iter()
+                .map(|(flag, setting)| format!("{flag}={}", setting.value)),
+        )
+        .join(" "))
     }
 
     #[test]
@@ -181,15 +233,25 @@ mod tests {
 
     #[test]
     fn a_flag_that_is_taken_away_is_forgotten_unless_it_is_a_network() {
-        let starts = [("a", "node-grace=9 pod-network=p service-network=x"), ("b", ""), ("a", "")];
+        let starts = [
+            ("a", "node-grace=9 pod-network=p service-network=x"),
+            ("b", ""),
+            ("a", ""),
+        ];
         assert_eq!(after(&starts).unwrap(), "pod-network=p service-network=x");
     }
 
     #[test]
     fn a_member_changes_a_setting_but_does_not_move_services() {
-        let starts = [("a", "node-grace=9 service-network=x"), ("b", "node-grace=5 service-network=x,v6")];
+        let starts = [
+            ("a", "node-grace=9 service-network=x"),
+            ("b", "node-grace=5 service-network=x,v6"),
+        ];
         assert_eq!(after(&starts).unwrap(), "node-grace=5 service-network=x,v6");
         let refused = after(&[("a", ""), ("a", "service-network=y")]).unwrap_err();
-        assert!(refused.starts_with("--service-network y differs from the cluster's default"), "{refused}");
+        assert!(
+            refused.starts_with("--service-network y differs from the cluster's default"),
+            "{refused}"
+        );
     }
 }

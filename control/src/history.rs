@@ -1,11 +1,13 @@
 //! The history of objects: who changed what and when, and how to get an earlier version back.
 //!
-//! The store's own revisions will not do: they are compacted after minutes, and do not know the user. So each write
-//! stores a [`record`] in its own transaction. A record has only the fields that changed ([`delta`]), which keeps
-//! writes cheap; whole versions are computed backwards from the present object ([`restore`]).
+//! The store's own revisions will not do: they are compacted after minutes, and do not know the
+//! user. So each write stores a [`record`] in its own transaction. A record has only the fields
+//! that changed ([`delta`]), which keeps writes cheap; whole versions are computed backwards from
+//! the present object ([`restore`]).
 //!
-//! This module is pure, and has the messages of `/kontiki/v1/history` and `/kontiki/v1/undo`. The API server writes in
-//! `api/journal.rs`, reads in `api/past.rs`, and decides who may see what in `http/history.rs`.
+//! This module is pure, and has the messages of `/kontiki/v1/history` and `/kontiki/v1/undo`. The
+//! API server writes in `api/journal.rs`, reads in `api/past.rs`, and decides who may see what in
+//! `http/history.rs`.
 
 pub mod delta;
 pub(crate) mod record;
@@ -59,7 +61,8 @@ pub struct Write {
 }
 
 impl Write {
-    /// Whether a controller, the scheduler or a node wrote, rather than a person or a program of theirs.
+    /// Whether a controller, the scheduler or a node wrote, rather than a person or a program of
+    /// theirs.
     #[must_use]
     pub fn is_automatic(&self) -> bool {
         is_component(&self.user)
@@ -67,7 +70,12 @@ impl Write {
 }
 
 pub(crate) fn is_component(user: &str) -> bool {
-    let own = ["system:apiserver", "system:kube-", "system:node:", "system:serviceaccount:kube-system:"];
+    let own = [
+        "system:apiserver",
+        "system:kube-",
+        "system:node:",
+        "system:serviceaccount:kube-system:",
+    ];
     own.iter().any(|prefix| user.starts_with(prefix))
 }
 
@@ -124,7 +132,8 @@ pub struct UndoRequest {
     pub subject: Subject,
     #[serde(default)]
     pub point: Point,
-    /// [`Undo::basis`] of the preview that the user has agreed to. Without it, this is that preview, and a dry run.
+    /// [`Undo::basis`] of the preview that the user has agreed to. Without it, this is that
+    /// preview, and a dry run.
     pub basis: Option<i64>,
 }
 

@@ -1,7 +1,7 @@
 //! Speaks HTTP/1.1 over a connection that the caller has opened.
 //!
-//! Each caller reaches and verifies its server in its own way, some through a node agent's tunnel, and a response may
-//! take the connection over.
+//! Each caller reaches and verifies its server in its own way, some through a node agent's tunnel,
+//! and a response may take the connection over.
 
 #![allow(clippy::disallowed_methods, reason = "spawns tasks")]
 
@@ -12,7 +12,8 @@ use hyper::client::conn::http1::SendRequest;
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite};
 
-/// The connection ends with the response's body, or with its upgrade. `peer` names the server in the log.
+/// The connection ends with the response's body, or with its upgrade. `peer` names the server in
+/// the log.
 pub(crate) async fn send_once(
     stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
     peer: &'static str,

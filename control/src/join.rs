@@ -1,6 +1,7 @@
 //! Joining a cluster: tokens that admit machines, and members for new servers.
 //!
-//! [`kontiki_auth::join_token`] and [`members`] are pure. [`client`] talks to the server in `apiserver::http::join`.
+//! [`kontiki_auth::join_token`] and [`members`] are pure. [`client`] talks to the server in
+//! `apiserver::http::join`.
 
 pub mod client;
 pub(crate) mod members;
@@ -15,6 +16,15 @@ use crate::storage::{Storage, StoreFailure};
 pub(crate) const NODE_AUTHORITIES: &str = "/kontiki/node-authorities/";
 
 /// Notes that a node has a certificate of this CA, and trusts it.
-pub(crate) async fn record_node(storage: &Storage, node: &str, authority: String) -> Result<(), StoreFailure> {
-    storage.put_all(&[], vec![(format!("{NODE_AUTHORITIES}{node}"), authority.into())]).await
+pub(crate) async fn record_node(
+    storage: &Storage,
+    node: &str,
+    authority: String,
+) -> Result<(), StoreFailure> {
+    storage
+        .put_all(
+            &[],
+            vec![(format!("{NODE_AUTHORITIES}{node}"), authority.into())],
+        )
+        .await
 }

@@ -21,7 +21,8 @@ pub const STORE_DEADLINE: Duration = Duration::from_secs(10);
 pub const STORE_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3);
 /// For TCP alone, across up to a second of round trip.
 pub const STORE_CONNECT_TIMEOUT: Duration = Duration::from_millis(1200);
-/// A silent connection to the store is probed after this time, and closed after the same time again.
+/// A silent connection to the store is probed after this time, and closed after the same time
+/// again.
 pub const STORE_KEEP_ALIVE: Duration = Duration::from_secs(3);
 /// Keys per shared lease. The next key gets a new lease.
 pub const KEYS_PER_SHARED_LEASE_MAX: usize = 1000;
@@ -32,11 +33,13 @@ pub const STORE_PAGE: i64 = 1000;
 pub const WATCH_WINDOW_CHANGES_MAX: usize = 8192;
 /// Total size of these changes.
 pub const WATCH_WINDOW_BYTES_MAX: usize = 16 << 20;
-/// Older changes are dropped. Otherwise every resource that changes at all would fill its window in the end.
+/// Older changes are dropped. Otherwise every resource that changes at all would fill its window in
+/// the end.
 pub const WATCH_WINDOW_AGE_MAX: Duration = Duration::from_secs(300);
 /// Changes that are kept at any age, so that watches of a quiet resource resume without a list.
 pub const WATCH_WINDOW_CHANGES_MIN: usize = 100;
-/// Slots for the revisions of recent writes. Objects that share one are read from the store more often.
+/// Slots for the revisions of recent writes. Objects that share one are read from the store more
+/// often.
 pub const RECENT_WRITES: usize = 4096;
 /// Initial room for an encoded object. A larger one is copied as it grows.
 pub const ENCODING_BUFFER_SIZE: usize = 4096;
@@ -44,7 +47,8 @@ pub const ENCODING_BUFFER_SIZE: usize = 4096;
 pub const CACHE_WAIT: Duration = Duration::from_secs(3);
 /// Interval between bookmarks on a watch that requests them.
 pub const BOOKMARK_INTERVAL: Duration = Duration::from_secs(60);
-/// Watches without `timeoutSeconds` end after one to two times this, which spreads clients over the servers.
+/// Watches without `timeoutSeconds` end after one to two times this, which spreads clients over the
+/// servers.
 pub const WATCH_TIMEOUT_MIN_S: u64 = 1800;
 /// Size of a chunk of watch events.
 pub const WATCH_CHUNK_SIZE: usize = 64 << 10;
@@ -57,7 +61,8 @@ pub const GENERATED_NAME_TRIES_MAX: usize = 8;
 pub const OBJECT_SIZE_MAX: usize = (3 << 20) / 2;
 /// Deadline of a TLS handshake.
 pub const TLS_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// A connection without any request is closed after this time. Upstream's timeout for request headers.
+/// A connection without any request is closed after this time. Upstream's timeout for request
+/// headers.
 pub const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(32);
 /// An idle connection is closed after this time. Upstream's value.
 pub const IDLE_TIMEOUT: Duration = Duration::from_secs(90);
@@ -67,12 +72,14 @@ pub const UNREAD_TIMEOUT: Duration = Duration::from_secs(60);
 pub const CLIENT_KEEP_ALIVE: Duration = Duration::from_secs(30);
 /// How long a node agent may take to start its response.
 pub const AGENT_TIMEOUT: Duration = Duration::from_secs(10);
-/// Size of the web pages in which a proxy rewrites links. Larger ones are passed on as they are, or fail if their size
-/// is not known in advance.
+/// Size of the web pages in which a proxy rewrites links. Larger ones are passed on as they are, or
+/// fail if their size is not known in advance.
 pub const PROXIED_PAGE_SIZE_MAX: usize = 8 << 20;
-/// A client of a watch or a log that sends a larger WebSocket message is disconnected. None is ever read.
+/// A client of a watch or a log that sends a larger WebSocket message is disconnected. None is ever
+/// read.
 pub const IGNORED_MESSAGE_SIZE_MAX: usize = 4 << 10;
-/// A kubelet that sends a larger message in a connection to a pod is disconnected. Its own have 32 KiB.
+/// A kubelet that sends a larger message in a connection to a pod is disconnected. Its own have 32
+/// KiB.
 pub const POD_MESSAGE_SIZE_MAX: usize = 1 << 20;
 /// A longer `Audit-Id` in a request is replaced.
 pub const AUDIT_ID_SIZE_MAX: usize = 128;
@@ -87,17 +94,20 @@ pub const WITHDRAW_DELAY: Duration = Duration::from_millis(300);
 /// How long the store keeps old revisions. The leader compacts what is older.
 pub const COMPACTION_INTERVAL: Duration = Duration::from_secs(300);
 
-/// Total size of the `Warning` headers of a response. Beyond it each is truncated to [`WARNING_SIZE_MAX`], and what
-/// still does not fit is dropped. Upstream's values, because clients reject responses with too many headers.
+/// Total size of the `Warning` headers of a response. Beyond it each is truncated to
+/// [`WARNING_SIZE_MAX`], and what still does not fit is dropped. Upstream's values, because clients
+/// reject responses with too many headers.
 pub const WARNINGS_SIZE_MAX: usize = 4 << 10;
 pub const WARNING_SIZE_MAX: usize = 256;
-/// How long a request may take, unless it is a watch or a stream, or asks for less. Then 504. Upstream's value.
+/// How long a request may take, unless it is a watch or a stream, or asks for less. Then 504.
+/// Upstream's value.
 pub const REQUEST_TIMEOUT_MAX: Duration = Duration::from_secs(60);
 /// How long a client may take to send a body. Then 504.
 pub const BODY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Larger bodies are decoded off the async threads.
 pub const LARGE_BODY_SIZE: usize = 64 << 10;
-/// Total size of large bodies processed at once, each of which needs many times its size. Further ones wait.
+/// Total size of large bodies processed at once, each of which needs many times its size. Further
+/// ones wait.
 pub const LARGE_BODIES_SIZE_MAX: usize = 12 << 20;
 /// The share of one user in it.
 pub const LARGE_BODIES_SIZE_PER_USER_MAX: usize = 2 * REQUEST_BODY_SIZE_MAX;
@@ -108,29 +118,35 @@ pub const UNREADABLE_NAMED_MAX: usize = 10;
 /// How long the response to a request that has panicked waits for its Event to be written.
 pub const PANIC_EVENT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Larger bodies are left out of audit events, which then have the annotation `audit.k8s.io/truncated`.
+/// Larger bodies are left out of audit events, which then have the annotation
+/// `audit.k8s.io/truncated`.
 pub const AUDITED_BODY_SIZE_MAX: usize = REQUEST_BODY_SIZE_MAX;
 /// Smaller responses are never compressed. Upstream's value.
 pub const COMPRESSED_SIZE_MIN: u64 = 128 << 10;
 
 /// How long an OpenID Connect provider may take to send its keys.
 pub const PROVIDER_TIMEOUT: Duration = Duration::from_secs(10);
-/// Shortest interval between requests for a provider's keys. Anybody can send a token with an unknown key.
+/// Shortest interval between requests for a provider's keys. Anybody can send a token with an
+/// unknown key.
 pub const PROVIDER_INTERVAL: Duration = Duration::from_secs(10);
 /// Size of a provider's configuration and keys.
 pub const PROVIDER_ANSWER_SIZE_MAX: usize = 1 << 20;
 
-/// Cached verdicts per authentication or authorization webhook. A full cache is emptied, of refused tokens first.
+/// Cached verdicts per authentication or authorization webhook. A full cache is emptied, of refused
+/// tokens first.
 pub const CACHED_VERDICTS_MAX: usize = 8192;
-/// JSON of the objects of one resource that stay parsed for admission and authentication. Past it, all are dropped.
+/// JSON of the objects of one resource that stay parsed for admission and authentication. Past it,
+/// all are dropped.
 pub const PARSED_JSON_SIZE_MAX: usize = 256 << 10;
-/// Idle connections to webhooks and aggregated API servers, all together. Past it, the oldest is closed.
+/// Idle connections to webhooks and aggregated API servers, all together. Past it, the oldest is
+/// closed.
 pub const OUTGOING_IDLE_MAX: usize = 64;
 /// How long such a connection is kept without a request.
 pub const OUTGOING_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long their TLS settings are used. Then they are built again, and new connections are opened.
 pub const OUTGOING_TLS_AGE_MAX: Duration = Duration::from_secs(300);
-/// Rounds of concurrent writes behind one fence, after which the server pauses so that others get their turn.
+/// Rounds of concurrent writes behind one fence, after which the server pauses so that others get
+/// their turn.
 pub const FENCE_ROUNDS_MAX: u32 = 8;
 /// That pause lasts twice as long as a leader has taken to commit, up to this.
 pub const FENCE_PAUSE_MAX: Duration = Duration::from_millis(500);
@@ -140,7 +156,8 @@ pub const REVIEW_ANSWER_SIZE_MAX: usize = 1 << 20;
 pub const REVIEW_ATTEMPTS_MAX: usize = 5;
 pub const REVIEW_RETRY_FIRST: Duration = Duration::from_millis(500);
 pub const REVIEW_RETRY_MAX: Duration = Duration::from_secs(1);
-/// Time for the authentication webhook's verdict, with waiting and retries. Then the token is refused.
+/// Time for the authentication webhook's verdict, with waiting and retries. Then the token is
+/// refused.
 pub const TOKEN_REVIEW_TIMEOUT: Duration = Duration::from_secs(30);
 /// Calls of it in flight; further ones wait.
 pub const TOKEN_REVIEWS_AT_ONCE_MAX: usize = 64;
@@ -169,7 +186,8 @@ pub const UNSTARTED_MEMBER_TIMEOUT: Duration = Duration::from_secs(1);
 /// It is removed once it has been silent, and in the way of another server's join, for this long.
 pub const UNSTARTED_MEMBER_GRACE: Duration = Duration::from_secs(20);
 
-/// Longest node name that can join. The certificate adds a suffix, and Linux host names are no longer either.
+/// Longest node name that can join. The certificate adds a suffix, and Linux host names are no
+/// longer either.
 pub const JOINING_NODE_NAME_MAX: usize = 64;
 
 /// How long a joining machine waits for a response.
@@ -177,8 +195,8 @@ pub const JOIN_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// How long a request waits for a seat. Then 429.
 pub const SEAT_WAIT: Duration = Duration::from_secs(15);
-/// Waiting requests per user and priority level, not counting writes to other namespaces. Further ones get 429 at once.
-/// Upstream's queue length.
+/// Waiting requests per user and priority level, not counting writes to other namespaces. Further
+/// ones get 429 at once. Upstream's queue length.
 pub const WAITING_PER_USER_MAX: usize = 50;
 /// The same in all namespaces together.
 pub const WAITING_PER_USER_TOTAL_MAX: usize = 200;
@@ -226,11 +244,14 @@ pub const RECORDS_SIZE_DEFAULT: usize = 96 << 20;
 pub(crate) const RECORDS_QUOTA_DIVISOR: u64 = 16;
 /// The default retention. Older records are not shown, and go with the next trim.
 pub const RECORDS_AGE_MAX: Duration = Duration::from_secs(24 * 60 * 60);
-/// Counted for each record besides its value. It also bounds their number, and so the store's index.
+/// Counted for each record besides its value. It also bounds their number, and so the store's
+/// index.
 pub(crate) const RECORD_OVERHEAD: usize = 1024;
-/// If object and record are larger together, the record has no content. Stores refuse requests above 1.5 MiB.
+/// If object and record are larger together, the record has no content. Stores refuse requests
+/// above 1.5 MiB.
 pub(crate) const RECORDS_TRANSACTION_SIZE_MAX: usize = OBJECT_SIZE_MAX - (16 << 10);
-/// A server trims a pool after it has added the pool's size divided by this, and at least once an interval.
+/// A server trims a pool after it has added the pool's size divided by this, and at least once an
+/// interval.
 pub(crate) const RECORDS_TRIMS_PER_BUDGET: usize = 8;
 pub(crate) const RECORDS_TRIM_INTERVAL: Duration = Duration::from_secs(600);
 /// An answer has only the newest changes within both limits, and says so.
@@ -243,11 +264,13 @@ pub(crate) const RECORDS_WATCH_RETRY: Duration = Duration::from_millis(250);
 /// Keys in one page of a listing without values.
 pub(crate) const STORE_KEYS_PAGE: i64 = 5000;
 
-/// `kontiki plan` ends its forecast after so many new pods, or reconciles and scheduling attempts, and says so.
+/// `kontiki plan` ends its forecast after so many new pods, or reconciles and scheduling attempts,
+/// and says so.
 pub(crate) const PLAN_PODS_MAX: usize = 5000;
 pub(crate) const PLAN_STEPS_MAX: usize = 100_000;
 
-/// How often a server reads the cluster's identity, which changes when its store is restored under it.
+/// How often a server reads the cluster's identity, which changes when its store is restored under
+/// it.
 pub(crate) const IDENTITY_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// The same while the store has no record of it.
 pub(crate) const IDENTITY_RETRY_INTERVAL: Duration = Duration::from_millis(500);

@@ -1,8 +1,8 @@
 //! `kontiki plan`: what applying some objects would do, without doing it.
 //!
-//! The API server judges each object in a dry run ([`dry_run`]). The results go into a copy of the cluster
-//! ([`sandbox`]), on which the real controllers and the real scheduler run until they have nothing left to do
-//! ([`simulation`]). Pods become ready at once there, and never end.
+//! The API server judges each object in a dry run ([`dry_run`]). The results go into a copy of the
+//! cluster ([`sandbox`]), on which the real controllers and the real scheduler run until they have
+//! nothing left to do ([`simulation`]). Pods become ready at once there, and never end.
 
 mod dry_run;
 mod removals;
@@ -71,8 +71,13 @@ pub struct Placement {
 /// # Errors
 /// If the API server cannot be asked.
 #[inline(never)]
-pub fn plan<'a>(client: &'a Client, objects: Vec<Value>, namespace: &'a str) -> BoxFuture<'a, kube::Result<Plan>> {
-    // An `async fn` is compiled in the crate that awaits it: this one would be optimised for speed with the program.
+pub fn plan<'a>(
+    client: &'a Client,
+    objects: Vec<Value>,
+    namespace: &'a str,
+) -> BoxFuture<'a, kube::Result<Plan>> {
+    // An `async fn` is compiled in the crate that awaits it: this one would be optimised for speed
+    // with the program.
     Box::pin(async move {
         let (mut dry_run, mut answers) = (DryRun::new(client, namespace, &objects), Vec::new());
         for object in objects {
@@ -91,19 +96,35 @@ fn foresee(mut sandbox: Sandbox, answers: Vec<Answer>, failure: Option<String>) 
     let mut plan = Plan::default();
     sandbox.changes.clear();
     for answer in answers {
-        let title = title(text(&answer.given, "/kind"), meta(&answer.given, "namespace"), meta(&answer.given, "name"));
+        let title = title(
+            text(&answer.given, "/kind"),
+            meta(&answer.given, "namespace"),
+            meta(&answer.given, "name"),
+        );
         match carry_out(&mut sandbox, &answer, &mut plan) {
             Ok(result) => {
                 let mut before = answer.live.as_ref().map(essence).unwrap_or_default();
                 // Defaults would bury what the file says.
-                let mut after = essence(if answer.live.is_some() { &result } else { &answer.given });
-                // kubectl's copy is no change, but a Secret's values are compared before they are hidden.
+                let mut after = essence(if answer.live.is_some() {
+                    &result
+                } else {
+                    &answer.given
+                });
+                // kubectl's copy is no change, but a Secret's values are compared before they are
+                // hidden.
                 mask(false, &mut before, &mut after);
                 let changes = before != after;
                 mask(answer.given["kind"] == "Secret", &mut before, &mut after);
-                plan.objects.push(Planned { title, before, after, changes });
+                plan.objects.push(Planned {
+                    title,
+                    before,
+                    after,
+                    changes,
+                });
             }
-            Err(why) => plan.problems.push(format!("{title} would be refused: {why}")),
+            Err(why) => plan
+                .problems
+                .push(format!("{title} would be refused: {why}")),
         }
     }
     if failure.is_none() {
@@ -121,16 +142,21 @@ fn carry_out(sandbox: &mut Sandbox, answer: &Answer, plan: &mut Plan) -> Result<
         Err(dry_run::Refusal::Final(why)) => return Err(why.clone()),
         Err(dry_run::Refusal::Premature { needs, is_planned }) => {
             let (list, line) = match is_planned {
-                true => {
-                    (&mut plan.notes, format!("webhooks and policies were not asked about objects that need {needs}"))
-                }
+                true => (
+                    &mut plan.notes,
+                    format!("webhooks and policies were not asked about objects that need {needs}"),
+                ),
                 false => (&mut plan.problems, format!("{needs} does not exist")),
             };
             if !list.contains(&line) {
                 list.push(line);
             }
             if !is_planned && !sandbox.has_namespace(namespace) {
-                sandbox.create(&Resource::NAMESPACE, "", json!({"metadata": {"name": namespace}}))?;
+                sandbox.create(
+                    &Resource::NAMESPACE,
+                    "",
+                    json!({"metadata": {"name": namespace}}),
+                )?;
             }
             return match (kind, &answer.resource) {
                 (Some(_), Some(resource)) if answer.live.is_none() => {
@@ -141,7 +167,10 @@ fn carry_out(sandbox: &mut Sandbox, answer: &Answer, plan: &mut Plan) -> Result<
         }
     };
     if let Some((resource, kind)) = answer.resource.as_ref().zip(kind)
-        && answer.live.as_ref().is_none_or(|live| essence(live) != essence(&result))
+        && answer
+            .live
+            .as_ref()
+            .is_none_or(|live| essence(live) != essence(&result))
     {
         sandbox.check_quota(kind, answer.live.as_ref(), &result)?;
         sandbox.put(resource, result.clone());
@@ -150,13 +179,21 @@ fn carry_out(sandbox: &mut Sandbox, answer: &Answer, plan: &mut Plan) -> Result<
 }
 
 /// Reads what the answers can affect. Objects without pods need only the rights of their namespace.
-async fn copy_cluster(client: &Client, answers: &[Answer], sandbox: &mut Sandbox) -> kube::Result<()> {
+async fn copy_cluster(
+    client: &Client,
+    answers: &[Answer],
+    sandbox: &mut Sandbox,
+) -> kube::Result<()> {
     let changes = |answer: &&Answer| match (&answer.live, &answer.result) {
         (Some(live), Ok(result)) => essence(live) != essence(result),
         _ => true,
     };
-    let changed =
-        || answers.iter().filter(changes).filter_map(|answer| Some((answer.resource.as_ref()?, &answer.given)));
+    let changed = || {
+        answers
+            .iter()
+            .filter(changes)
+            .filter_map(|answer| Some((answer.resource.as_ref()?, &answer.given)))
+    };
     let has_pods = changed().any(|(resource, _)| sandbox::WORKLOADS.contains(resource));
     for namespace in BTreeSet::from_iter(changed().map(|(_, object)| meta(object, "namespace"))) {
         if namespace.is_empty() {
@@ -166,24 +203,45 @@ async fn copy_cluster(client: &Client, answers: &[Answer], sandbox: &mut Sandbox
             Err(kube::Error::Api(status)) if status.code == 403 => Vec::new(),
             quotas => quotas?,
         };
-        let is_limited = !quotas.is_empty() || changed().any(|(resource, _)| *resource == Resource::RESOURCE_QUOTA);
-        quotas.into_iter().for_each(|quota| sandbox.put(&Resource::RESOURCE_QUOTA, quota));
-        let made = [Resource::POD, Resource::PERSISTENT_VOLUME_CLAIM, Resource::REPLICA_SET];
-        let own = changed().map(|(resource, _)| resource).chain(made.iter().filter(|_| has_pods));
-        for resource in BTreeSet::from_iter(own.filter(|resource| is_limited && resource.namespaced)) {
-            sandbox.count(resource, namespace, &list(client, &resource.path(namespace)).await?);
+        let is_limited = !quotas.is_empty()
+            || changed().any(|(resource, _)| *resource == Resource::RESOURCE_QUOTA);
+        quotas
+            .into_iter()
+            .for_each(|quota| sandbox.put(&Resource::RESOURCE_QUOTA, quota));
+        let made = [
+            Resource::POD,
+            Resource::PERSISTENT_VOLUME_CLAIM,
+            Resource::REPLICA_SET,
+        ];
+        let own = changed()
+            .map(|(resource, _)| resource)
+            .chain(made.iter().filter(|_| has_pods));
+        for resource in
+            BTreeSet::from_iter(own.filter(|resource| is_limited && resource.namespaced))
+        {
+            sandbox.count(
+                resource,
+                namespace,
+                &list(client, &resource.path(namespace)).await?,
+            );
         }
     }
     if !has_pods {
         return Ok(());
     }
     for resource in sandbox::consulted() {
-        list(client, &resource.path("")).await?.into_iter().for_each(|object| sandbox.put(&resource, object));
+        list(client, &resource.path(""))
+            .await?
+            .into_iter()
+            .for_each(|object| sandbox.put(&resource, object));
     }
     for resource in sandbox::WORKLOADS.iter().chain(&sandbox::SURROUNDINGS) {
         // Not as trees of JSON values, which would take gigabytes for a large cluster's pods.
         let objects: Items<Untyped> = get(client, &resource.path("")).await?;
-        objects.items.into_iter().for_each(|object| sandbox.feed(resource, object));
+        objects
+            .items
+            .into_iter()
+            .for_each(|object| sandbox.feed(resource, object));
     }
     Ok(())
 }
@@ -198,5 +256,9 @@ async fn list(client: &Client, path: &str) -> kube::Result<Vec<Value>> {
 }
 
 fn title(kind: &str, namespace: &str, name: &str) -> String {
-    if namespace.is_empty() { format!("{kind} {name}") } else { format!("{kind} {namespace}/{name}") }
+    if namespace.is_empty() {
+        format!("{kind} {name}")
+    } else {
+        format!("{kind} {namespace}/{name}")
+    }
 }

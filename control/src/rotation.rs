@@ -1,10 +1,12 @@
 //! Replaces the cluster's keys while it runs, and brings keys to the servers that lack them.
 //!
-//! A [`Record`] in the store takes one key after another through the [`Phase`]s. Every server does what the phase asks
-//! (`follow.rs`) and says so in its [`Report`]. The leader moves on once all members have (`lead.rs`). No step depends
-//! on anything but the store and the disks, so any server may stop at any time. `kontiki rotate` only starts and shows.
+//! A [`Record`] in the store takes one key after another through the [`Phase`]s. Every server does
+//! what the phase asks (`follow.rs`) and says so in its [`Report`]. The leader moves on once all
+//! members have (`lead.rs`). No step depends on anything but the store and the disks, so any server
+//! may stop at any time. `kontiki rotate` only starts and shows.
 //!
-//! The encryption key and the store's CA must not be in snapshots, so they travel sealed (`sealed.rs`).
+//! The encryption key and the store's CA must not be in snapshots, so they travel sealed
+//! (`sealed.rs`).
 
 mod clients;
 mod follow;
@@ -22,8 +24,8 @@ pub use self::state::{Report, State};
 pub use crate::local_member::LocalMember;
 use crate::storage::Storage;
 
-/// The keys that can be replaced, in the order in which they are. The store's CA comes first, because a server that has
-/// been removed could ask for the others with it.
+/// The keys that can be replaced, in the order in which they are. The store's CA comes first,
+/// because a server that has been removed could ask for the others with it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Target {
@@ -56,7 +58,8 @@ impl fmt::Display for Target {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Phase {
-    /// Servers only answer, which shows that they run and know rotations. The command ends this phase.
+    /// Servers only answer, which shows that they run and know rotations. The command ends this
+    /// phase.
     Check,
     /// The leader makes the new key.
     Create,
@@ -95,8 +98,21 @@ impl Record {
     #[must_use]
     pub fn new(targets: &[Target], phase: Phase, is_forced: bool) -> Option<Self> {
         let (target, queue) = targets.split_first()?;
-        let (step, since_s, waiting) = (crate::clock::new_uid(), crate::clock::unix_s(), String::new());
-        Some(Self { target: *target, queue: queue.to_vec(), phase, step, new: None, since_s, is_forced, waiting })
+        let (step, since_s, waiting) = (
+            crate::clock::new_uid(),
+            crate::clock::unix_s(),
+            String::new(),
+        );
+        Some(Self {
+            target: *target,
+            queue: queue.to_vec(),
+            phase,
+            step,
+            new: None,
+            since_s,
+            is_forced,
+            waiting,
+        })
     }
 
     /// The keys that are still to be replaced.
@@ -107,7 +123,10 @@ impl Record {
 
     fn at(&self, phase: Phase) -> Self {
         let next = Self::new(&self.targets(), phase, self.is_forced).expect("there is a target");
-        Self { new: self.new.clone().filter(|_| phase > Phase::Create), ..next }
+        Self {
+            new: self.new.clone().filter(|_| phase > Phase::Create),
+            ..next
+        }
     }
 
     /// The phase, in words.
@@ -130,7 +149,11 @@ impl Record {
 impl fmt::Display for Record {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.doing())?;
-        if self.waiting.is_empty() { Ok(()) } else { write!(f, ", waiting for {}", self.waiting) }
+        if self.waiting.is_empty() {
+            Ok(())
+        } else {
+            write!(f, ", waiting for {}", self.waiting)
+        }
     }
 }
 

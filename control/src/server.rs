@@ -1,6 +1,8 @@
-//! Runs the control plane: watch caches and API server always, controllers and scheduler while this server leads.
+//! Runs the control plane: watch caches and API server always, controllers and scheduler while this
+//! server leads.
 //!
-//! [`ControlPlane::start`] returns once HTTPS is served. Requests that need the store wait for its leader, or get 503.
+//! [`ControlPlane::start`] returns once HTTPS is served. Requests that need the store wait for its
+//! leader, or get 503.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
@@ -45,13 +47,16 @@ pub struct ControlConfig {
     pub listen: SocketAddr,
     /// A second listener, through which pods reach a server that is on loopback.
     pub listen_for_pods: Option<SocketAddr>,
-    /// Addresses that clients use; the first goes into `endpoints/kubernetes`. Defaults to the listener's.
+    /// Addresses that clients use; the first goes into `endpoints/kubernetes`. Defaults to the
+    /// listener's.
     pub advertise: Vec<SocketAddr>,
     /// This machine's address, used when the listener binds to all interfaces.
     pub address: IpAddr,
-    /// A DNS name of this machine, which agents and kubeconfigs then use. It must be one of `names`.
+    /// A DNS name of this machine, which agents and kubeconfigs then use. It must be one of
+    /// `names`.
     pub advertise_name: Option<String>,
-    /// A virtual address of the leading server, for certificates and kubeconfigs. The embedding program holds it.
+    /// A virtual address of the leading server, for certificates and kubeconfigs. The embedding
+    /// program holds it.
     pub api_address: Option<Ipv4Addr>,
     /// Additional names and addresses for the serving certificate.
     pub names: Vec<String>,
@@ -74,7 +79,8 @@ pub struct ControlConfig {
     pub certificate_lifetime: Duration,
     pub ranges: Ranges,
     pub controllers: ControllersConfig,
-    /// Whether the nodes of a large cluster are asked for fewer heartbeats, which lengthens their grace period.
+    /// Whether the nodes of a large cluster are asked for fewer heartbeats, which lengthens their
+    /// grace period.
     pub stretches_heartbeats: bool,
     /// Of the history of objects, in bytes. 0 keeps none.
     pub history_size_max: usize,
@@ -119,7 +125,10 @@ impl ControlConfig {
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     #[error("listen on {address}: {source}")]
-    Listen { address: SocketAddr, source: std::io::Error },
+    Listen {
+        address: SocketAddr,
+        source: std::io::Error,
+    },
     #[error("kubeconfig of an authorization webhook: {0}")]
     Authorizer(String),
     #[error("kubeconfig of the authentication webhook: {0}")]
@@ -147,8 +156,8 @@ pub struct Running {
 }
 
 impl ControlPlane {
-    /// `storage` is [`Storage::new`] over a store in this process, or [`Storage::connect`]. Controllers run while
-    /// `leadership` is `true`; a single control plane sends `true` once.
+    /// `storage` is [`Storage::new`] over a store in this process, or [`Storage::connect`].
+    /// Controllers run while `leadership` is `true`; a single control plane sends `true` once.
     ///
     /// Waits for a store with a leader, which holds the cluster's keys.
     ///
@@ -160,7 +169,8 @@ impl ControlPlane {
         storage: Storage,
         leadership: watch::Receiver<bool>,
     ) -> BoxFuture<'static, Result<Running, StartError>> {
-        // An `async fn` is compiled in the crate that awaits it, which would get its own copy of the API server.
+        // An `async fn` is compiled in the crate that awaits it, which would get its own copy of
+        // the API server.
         Box::pin(Self::launch(config, storage, leadership))
     }
 
@@ -170,11 +180,21 @@ impl ControlPlane {
         leadership: watch::Receiver<bool>,
     ) -> Result<Running, StartError> {
         let listener = bind(config.listen).await?;
-        let listener_for_pods = OptionFuture::from(config.listen_for_pods.map(bind)).await.transpose()?;
-        let address = listener.local_addr().map_err(|source| StartError::Listen { address: config.listen, source })?;
-        let authorizers = authorizers::connect(&config.authorizers).await.map_err(StartError::Authorizer)?;
-        let token_webhook = OptionFuture::from(config.token_webhook.as_ref().map(TokenWebhookClient::open)).await;
-        let token_webhook = token_webhook.transpose().map_err(StartError::TokenWebhook)?;
+        let listener_for_pods = OptionFuture::from(config.listen_for_pods.map(bind))
+            .await
+            .transpose()?;
+        let address = listener.local_addr().map_err(|source| StartError::Listen {
+            address: config.listen,
+            source,
+        })?;
+        let authorizers = authorizers::connect(&config.authorizers)
+            .await
+            .map_err(StartError::Authorizer)?;
+        let token_webhook =
+            OptionFuture::from(config.token_webhook.as_ref().map(TokenWebhookClient::open)).await;
+        let token_webhook = token_webhook
+            .transpose()
+            .map_err(StartError::TokenWebhook)?;
         for warning in &config.admission.warnings {
             tracing::warn!("admission configuration: {warning}");
         }
@@ -183,10 +203,17 @@ impl ControlPlane {
         let shutdown = &tasks.shutdown;
 
         let folder = config.data_dir.join("pki");
-        let pki = Arc::new(bootstrap::open_pki(&storage, &folder, config.certificate_lifetime).await?);
+        let pki =
+            Arc::new(bootstrap::open_pki(&storage, &folder, config.certificate_lifetime).await?);
         let (hostnames, addresses) = certificate_names(&config, &advertised);
-        let shared_addresses = addresses.iter().copied().filter(|address| *address != config.address).collect();
-        let tls = Arc::new(CurrentTls::new(pki.clone(), move |pki| pki.api_tls(hostnames.clone(), addresses.clone()))?);
+        let shared_addresses = addresses
+            .iter()
+            .copied()
+            .filter(|address| *address != config.address)
+            .collect();
+        let tls = Arc::new(CurrentTls::new(pki.clone(), move |pki| {
+            pki.api_tls(hostnames.clone(), addresses.clone())
+        })?);
         let key_settings = crate::rotation::Settings {
             folder: config.data_dir.join("pki"),
             given: config.encryption.clone(),
@@ -204,55 +231,145 @@ impl ControlPlane {
             config.history_retention,
             tasks.clone(),
         );
-        tasks.spawn_essential("history", api.journal().clone().trim_history(shutdown.clone()));
-        tasks.spawn_essential("history watch", api.journal().clone().follow_history(shutdown.clone()));
+        tasks.spawn_essential(
+            "history",
+            api.journal().clone().trim_history(shutdown.clone()),
+        );
+        tasks.spawn_essential(
+            "history watch",
+            api.journal().clone().follow_history(shutdown.clone()),
+        );
         let server_keys = config.admits_servers.then_some(folder);
         let encryption = crate::storage::encryption::digest(config.encryption.as_ref());
-        let join =
-            JoinConfig { pki: pki.clone(), server_keys, shared_addresses, encryption, unstarted: Default::default() };
-        let access = Access::new(join, &config.providers, token_webhook, authorizers, config.audit.clone())?;
+        let join = JoinConfig {
+            pki: pki.clone(),
+            server_keys,
+            shared_addresses,
+            encryption,
+            unstarted: Default::default(),
+        };
+        let access = Access::new(
+            join,
+            &config.providers,
+            token_webhook,
+            authorizers,
+            config.audit.clone(),
+        )?;
         let pace = Announcer::new(config.member.clone());
-        let http = HttpServer::new(api.clone(), access, watchdog.clone(), pace.clone(), shutdown.clone());
-        let pace = pace.run(storage.clone(), leadership.clone(), config.stretches_heartbeats, shutdown.clone());
+        let http = HttpServer::new(
+            api.clone(),
+            access,
+            watchdog.clone(),
+            pace.clone(),
+            shutdown.clone(),
+        );
+        let pace = pace.run(
+            storage.clone(),
+            leadership.clone(),
+            config.stretches_heartbeats,
+            shutdown.clone(),
+        );
         tasks.spawn_essential("pace of heartbeats", pace);
         let server = http.clone();
-        let clients = ClientFactory::new(move |name| server.in_process_client(user::component(name)));
+        let clients =
+            ClientFactory::new(move |name| server.in_process_client(user::component(name)));
         // An embedding program holds the CA key anyway, so full access gives nothing away.
         let groups = vec![MASTERS.to_owned(), AUTHENTICATED.to_owned()];
         let client = http.in_process_client(User::new("kontiki:embedder", groups));
-        tasks.spawn_essential("revocations", http.revocations().load(storage.clone(), shutdown.clone()).await);
-        let identity = http.identity().load(api.clone(), config.data_dir.clone(), shutdown.clone()).await;
+        tasks.spawn_essential(
+            "revocations",
+            http.revocations()
+                .load(storage.clone(), shutdown.clone())
+                .await,
+        );
+        let identity = http
+            .identity()
+            .load(api.clone(), config.data_dir.clone(), shutdown.clone())
+            .await;
         tasks.spawn_essential("identity", identity);
         tasks.spawn_essential("availability", http.aggregator().watch_availability());
         for listener in [listener].into_iter().chain(listener_for_pods) {
-            tasks.spawn_essential("listener", http.clone().serve(listener, tls.clone(), shutdown.clone()));
+            tasks.spawn_essential(
+                "listener",
+                http.clone().serve(listener, tls.clone(), shutdown.clone()),
+            );
         }
-        tasks.spawn_essential("keys", keys.run(api.clone(), leadership.clone(), shutdown.clone()));
-        tasks.spawn_essential("definitions", definitions::follow(api.clone(), leadership.clone(), shutdown.clone()));
+        tasks.spawn_essential(
+            "keys",
+            keys.run(api.clone(), leadership.clone(), shutdown.clone()),
+        );
+        tasks.spawn_essential(
+            "definitions",
+            definitions::follow(api.clone(), leadership.clone(), shutdown.clone()),
+        );
         let first = advertised.first().copied().unwrap_or(address);
-        tasks.spawn("default roles", bootstrap::create_roles(api.clone(), shutdown.clone()));
-        tasks.spawn("built-in APIServices", bootstrap::create_api_services(api.clone(), shutdown.clone()));
+        tasks.spawn(
+            "default roles",
+            bootstrap::create_roles(api.clone(), shutdown.clone()),
+        );
+        tasks.spawn(
+            "built-in APIServices",
+            bootstrap::create_api_services(api.clone(), shutdown.clone()),
+        );
         if config.run_controllers {
             // Without controllers, nothing would act on their objects.
-            tasks.spawn("default classes", bootstrap::create_classes(api.clone(), shutdown.clone()));
+            tasks.spawn(
+                "default classes",
+                bootstrap::create_classes(api.clone(), shutdown.clone()),
+            );
         }
-        let named = config.advertise_name.as_ref().map(|name| format!("{name}:{}", first.port()));
-        let registration = Registration { api, address: first, named, withdrawn: CancellationToken::new() };
-        let objects =
-            bootstrap::maintain_cluster_objects(registration.clone(), pki.ca_pem().to_owned(), shutdown.clone());
+        let named = config
+            .advertise_name
+            .as_ref()
+            .map(|name| format!("{name}:{}", first.port()));
+        let registration = Registration {
+            api,
+            address: first,
+            named,
+            withdrawn: CancellationToken::new(),
+        };
+        let objects = bootstrap::maintain_cluster_objects(
+            registration.clone(),
+            pki.ca_pem().to_owned(),
+            shutdown.clone(),
+        );
         tasks.spawn_essential("cluster objects", objects);
-        tasks.spawn_essential("compaction", compaction::run(storage.clone(), leadership.clone(), shutdown.clone()));
+        tasks.spawn_essential(
+            "compaction",
+            compaction::run(storage.clone(), leadership.clone(), shutdown.clone()),
+        );
         let collection = revocation::collect(storage.clone(), leadership.clone(), shutdown.clone());
         tasks.spawn_essential("expired certificates", collection);
-        let (member, api_address) = (config.member.as_ref().map(|member| member.id()), config.api_address);
+        let (member, api_address) = (
+            config.member.as_ref().map(|member| member.id()),
+            config.api_address,
+        );
 
         let (mut config, revocations) = (config, http.revocations().clone());
-        config.controllers.signer = Some(pki.signer_with_epochs(move |node| revocations.epoch(node)));
-        let leading =
-            run_while_leading(config, pki.clone(), clients.clone(), storage, leadership, watchdog, shutdown.clone());
+        config.controllers.signer =
+            Some(pki.signer_with_epochs(move |node| revocations.epoch(node)));
+        let leading = run_while_leading(
+            config,
+            pki.clone(),
+            clients.clone(),
+            storage,
+            leadership,
+            watchdog,
+            shutdown.clone(),
+        );
         tasks.spawn_essential("controllers and scheduler", leading);
         tracing::info!(%address, "serving the Kubernetes API");
-        Ok(Running { address, api_address, registration, pki, client, clients, http, member, tasks })
+        Ok(Running {
+            address,
+            api_address,
+            registration,
+            pki,
+            client,
+            clients,
+            http,
+            member,
+            tasks,
+        })
     }
 }
 
@@ -272,17 +389,24 @@ impl Running {
     /// [`ControlConfig::api_address`], with the API's port.
     #[must_use]
     pub fn api_address(&self) -> Option<SocketAddr> {
-        self.api_address.map(|address| (address, self.address.port()).into())
+        self.api_address
+            .map(|address| (address, self.address.port()).into())
     }
 
     /// The URL that other machines use.
     #[must_use]
     pub fn url(&self) -> String {
-        format!("https://{}", self.registration.named.clone().unwrap_or_else(|| self.advertised().to_string()))
+        format!(
+            "https://{}",
+            self.registration
+                .named
+                .clone()
+                .unwrap_or_else(|| self.advertised().to_string())
+        )
     }
 
-    /// An in-process client with full access, for embedding programs and tests. The control plane itself does not use
-    /// it.
+    /// An in-process client with full access, for embedding programs and tests. The control plane
+    /// itself does not use it.
     #[must_use]
     pub fn client(&self) -> kube::Client {
         self.client.clone()
@@ -299,7 +423,8 @@ impl Running {
         &self.pki
     }
 
-    /// An administrator's kubeconfig for these URLs (`https://host:port`); the first is the default.
+    /// An administrator's kubeconfig for these URLs (`https://host:port`); the first is the
+    /// default.
     ///
     /// # Errors
     /// When the certificate cannot be signed.
@@ -307,15 +432,20 @@ impl Running {
         self.pki.admin_kubeconfig(servers)
     }
 
-    /// The certificate for this server's own `admin.kubeconfig`. It is revoked when the server's member is removed.
+    /// The certificate for this server's own `admin.kubeconfig`. It is revoked when the server's
+    /// member is removed.
     ///
     /// # Errors
     /// When the certificate cannot be signed.
     pub fn issue_own_admin(&self) -> Result<Identity, PkiError> {
-        self.member.map_or_else(|| self.pki.issue_admin(), |member| self.pki.issue_member_admin(member))
+        self.member.map_or_else(
+            || self.pki.issue_admin(),
+            |member| self.pki.issue_member_admin(member),
+        )
     }
 
-    /// Why this server cannot decrypt objects: one reason for each such resource that has been read.
+    /// Why this server cannot decrypt objects: one reason for each such resource that has been
+    /// read.
     #[must_use]
     pub fn undecryptable(&self) -> Vec<String> {
         self.registration.api.undecryptable()
@@ -329,13 +459,16 @@ impl Running {
     /// Lets `survey` tell `/kontiki/v1/status` the state of the store's members.
     pub fn set_survey(
         &self,
-        survey: impl Fn() -> BoxFuture<'static, Result<serde_json::Value, String>> + Send + Sync + 'static,
+        survey: impl Fn() -> BoxFuture<'static, Result<serde_json::Value, String>>
+        + Send
+        + Sync
+        + 'static,
     ) {
         self.http.monitoring().set_survey(Arc::new(survey));
     }
 
-    /// Waits until a task has ended that the control plane cannot do without. The program should then exit, so that
-    /// another server takes over and this one is restarted.
+    /// Waits until a task has ended that the control plane cannot do without. The program should
+    /// then exit, so that another server takes over and this one is restarted.
     pub async fn failed(&self) -> TaskFailure {
         self.tasks.failed().await
     }
@@ -348,12 +481,15 @@ impl Running {
 }
 
 async fn bind(address: SocketAddr) -> Result<TcpListener, StartError> {
-    TcpListener::bind(address).await.map_err(|source| StartError::Listen { address, source })
+    TcpListener::bind(address)
+        .await
+        .map_err(|source| StartError::Listen { address, source })
 }
 
 fn history_size_max(config: &ControlConfig) -> usize {
     let quota = config.member.as_ref().and_then(|member| member.quota());
-    let share = quota.and_then(|quota| usize::try_from(quota / crate::limits::RECORDS_QUOTA_DIVISOR).ok());
+    let share =
+        quota.and_then(|quota| usize::try_from(quota / crate::limits::RECORDS_QUOTA_DIVISOR).ok());
     config.history_size_max.min(share.unwrap_or(usize::MAX))
 }
 
@@ -362,13 +498,27 @@ fn advertised(config: &ControlConfig, bound: SocketAddr) -> Vec<SocketAddr> {
         return config.advertise.clone();
     }
     // 0.0.0.0 is not routable.
-    let ip = if bound.ip().is_unspecified() { config.address } else { bound.ip() };
-    config.listen_for_pods.into_iter().chain([SocketAddr::new(ip, bound.port())]).collect()
+    let ip = if bound.ip().is_unspecified() {
+        config.address
+    } else {
+        bound.ip()
+    };
+    config
+        .listen_for_pods
+        .into_iter()
+        .chain([SocketAddr::new(ip, bound.port())])
+        .collect()
 }
 
-fn certificate_names(config: &ControlConfig, advertised: &[SocketAddr]) -> (Vec<String>, Vec<std::net::IpAddr>) {
+fn certificate_names(
+    config: &ControlConfig,
+    advertised: &[SocketAddr],
+) -> (Vec<String>, Vec<std::net::IpAddr>) {
     let mut addresses: Vec<std::net::IpAddr> = advertised.iter().map(SocketAddr::ip).collect();
-    addresses.extend([config.address, bootstrap::kubernetes_service_ip(&config.ranges)]);
+    addresses.extend([
+        config.address,
+        bootstrap::kubernetes_service_ip(&config.ranges),
+    ]);
     addresses.extend(config.api_address.map(IpAddr::from));
     let mut hostnames = Vec::new();
     for name in &config.names {
@@ -401,7 +551,10 @@ async fn run_while_leading(
         let term = shutdown.child_token();
         let mut authorities = pki.ca_changes();
         pki.ca_pem().clone_into(&mut controllers.root_ca_pem);
-        controllers.steady_revision = config.member.as_ref().and_then(|member| member.steady_revision());
+        controllers.steady_revision = config
+            .member
+            .as_ref()
+            .and_then(|member| member.steady_revision());
         let mut restores = storage.restores().subscribe();
         let work = async {
             if config.run_controllers {

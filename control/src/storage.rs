@@ -1,8 +1,8 @@
 //! The store client of the API server: a few typed operations on etcd v3.
 //!
-//! It connects to any etcd over TCP, with fail-over between endpoints, or to the store member in the same process.
-//! Every write is a transaction on `mod_revision`, so it can be retried when its response is lost: a retry that finds
-//! its own value has succeeded.
+//! It connects to any etcd over TCP, with fail-over between endpoints, or to the store member in
+//! the same process. Every write is a transaction on `mod_revision`, so it can be retried when its
+//! response is lost: a retry that finds its own value has succeeded.
 
 #![allow(clippy::disallowed_methods, reason = "reads the clock")]
 
@@ -67,15 +67,24 @@ pub enum Written {
 pub enum Precondition {
     /// The key was last written at this revision.
     At { key: Bytes, mod_revision: i64 },
-    /// The key was not written after this revision. The write also touches the key, so of all writes that were decided at
-    /// the same revision, only one succeeds.
+    /// The key was not written after this revision. The write also touches the key, so of all
+    /// writes that were decided at the same revision, only one succeeds.
     Fence { key: Bytes, revision: i64 },
     /// Like `Fence`, and the write leaves a token in the key.
-    TakeFence { key: Bytes, revision: i64, token: Bytes },
-    /// The key still has this token, so only writes that know it have touched the key since it was taken.
+    TakeFence {
+        key: Bytes,
+        revision: i64,
+        token: Bytes,
+    },
+    /// The key still has this token, so only writes that know it have touched the key since it was
+    /// taken.
     HoldFence { key: Bytes, token: Bytes },
     /// Like `At`, with 0 for a key that does not exist. The write also gives the key this value.
-    Replace { key: Bytes, mod_revision: i64, value: Bytes },
+    Replace {
+        key: Bytes,
+        mod_revision: i64,
+        value: Bytes,
+    },
     /// Always holds. The write also gives the key this value.
     Put { key: Bytes, value: Bytes },
 }
@@ -84,17 +93,19 @@ impl Precondition {
     fn compare(&self) -> Option<pb::Compare> {
         Some(match self {
             Self::Put { .. } => return None,
-            Self::At { key, mod_revision } | Self::Replace { key, mod_revision, .. } => {
-                mod_revision_is(key.clone(), *mod_revision)
-            }
+            Self::At { key, mod_revision }
+            | Self::Replace {
+                key, mod_revision, ..
+            } => mod_revision_is(key.clone(), *mod_revision),
             Self::HoldFence { key, token } => pb::Compare {
                 target: CompareTarget::Value.into(),
                 target_union: Some(TargetUnion::Value(token.clone())),
                 ..mod_revision_is(key.clone(), 0)
             },
-            Self::Fence { key, revision } | Self::TakeFence { key, revision, .. } => {
-                pb::Compare { result: CompareResult::Less.into(), ..mod_revision_is(key.clone(), revision + 1) }
-            }
+            Self::Fence { key, revision } | Self::TakeFence { key, revision, .. } => pb::Compare {
+                result: CompareResult::Less.into(),
+                ..mod_revision_is(key.clone(), revision + 1)
+            },
         })
     }
 
@@ -103,11 +114,18 @@ impl Precondition {
             Self::At { .. } => None,
             Self::Replace { key, value, .. }
             | Self::Put { key, value }
-            | Self::TakeFence { key, token: value, .. }
-            | Self::HoldFence { key, token: value } => {
-                Some(Op::RequestPut(pb::PutRequest { key: key.clone(), value: value.clone(), ..Default::default() }))
+            | Self::TakeFence {
+                key, token: value, ..
             }
-            Self::Fence { key, .. } => Some(Op::RequestPut(pb::PutRequest { key: key.clone(), ..Default::default() })),
+            | Self::HoldFence { key, token: value } => Some(Op::RequestPut(pb::PutRequest {
+                key: key.clone(),
+                value: value.clone(),
+                ..Default::default()
+            })),
+            Self::Fence { key, .. } => Some(Op::RequestPut(pb::PutRequest {
+                key: key.clone(),
+                ..Default::default()
+            })),
         }
     }
 }
@@ -120,7 +138,8 @@ pub struct Storage {
 
 struct Inner {
     endpoints: Endpoints,
-    /// Keys written within a minute share a lease, as in Kubernetes. A lease per Event would double the writes.
+    /// Keys written within a minute share a lease, as in Kubernetes. A lease per Event would double
+    /// the writes.
     shared_leases: Mutex<Vec<SharedLease>>,
     encryption: Encryption,
     restores: tokio::sync::watch::Sender<()>,
@@ -136,7 +155,9 @@ struct SharedLease {
 
 impl std::fmt::Debug for Storage {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Storage").field("endpoints", &self.inner.endpoints.len()).finish()
+        f.debug_struct("Storage")
+            .field("endpoints", &self.inner.endpoints.len())
+            .finish()
     }
 }
 
@@ -149,12 +170,19 @@ impl Storage {
     /// Like [`Storage::new`], for a connection with any type of response body.
     pub fn over<S, B>(connection: S) -> Self
     where
-        S: tower::Service<http::Request<Body>, Response = http::Response<B>> + Clone + Send + Sync + 'static,
+        S: tower::Service<http::Request<Body>, Response = http::Response<B>>
+            + Clone
+            + Send
+            + Sync
+            + 'static,
         S::Error: Into<StdError>,
         S::Future: Send + 'static,
         B: http_body::Body<Data = Bytes, Error: Into<StdError>> + Send + 'static,
     {
-        Self::new(tower::util::MapResponse::new(connection, |response: http::Response<B>| response.map(Body::new)))
+        Self::new(tower::util::MapResponse::new(
+            connection,
+            |response: http::Response<B>| response.map(Body::new),
+        ))
     }
 
     /// Connects lazily to `http://host:port` endpoints.
@@ -169,13 +197,23 @@ impl Storage {
     ///
     /// # Errors
     /// Also for unusable certificates.
-    pub fn connect_with(endpoints: &[String], tls: Option<&ClientTlsConfig>) -> Result<Self, StoreFailure> {
+    pub fn connect_with(
+        endpoints: &[String],
+        tls: Option<&ClientTlsConfig>,
+    ) -> Result<Self, StoreFailure> {
         Endpoints::connect(endpoints, tls).map(Self::from_endpoints)
     }
 
     fn from_endpoints(endpoints: Endpoints) -> Self {
         let (shared_leases, encryption, restores) = Default::default();
-        Self { inner: Arc::new(Inner { endpoints, shared_leases, encryption, restores }) }
+        Self {
+            inner: Arc::new(Inner {
+                endpoints,
+                shared_leases,
+                encryption,
+                restores,
+            }),
+        }
     }
 
     /// The keys for stored objects. The operations here pass values on as they are.
@@ -197,8 +235,15 @@ impl Storage {
 
     /// Linearizable read of a key. Also returns the store's revision.
     pub async fn get(&self, key: impl Into<Bytes>) -> Result<(Option<Stored>, i64), StoreFailure> {
-        let request = pb::RangeRequest { key: key.into(), ..Default::default() };
-        let (response, _) = self.inner.endpoints.call(|e| range_call(e, request.clone())).await?;
+        let request = pb::RangeRequest {
+            key: key.into(),
+            ..Default::default()
+        };
+        let (response, _) = self
+            .inner
+            .endpoints
+            .call(|e| range_call(e, request.clone()))
+            .await?;
         let revision = header_revision(response.header.as_ref());
         Ok((response.kvs.into_iter().next().map(stored), revision))
     }
@@ -208,8 +253,15 @@ impl Storage {
         Ok(self.get(&b"/kontiki/revision"[..]).await?.1)
     }
 
-    /// Reads keys from `start` to the end of `prefix`, at `revision` (0 for the latest), up to `limit` (0 for all).
-    pub async fn range(&self, prefix: &str, start: &str, limit: i64, revision: i64) -> Result<Page, StoreFailure> {
+    /// Reads keys from `start` to the end of `prefix`, at `revision` (0 for the latest), up to
+    /// `limit` (0 for all).
+    pub async fn range(
+        &self,
+        prefix: &str,
+        start: &str,
+        limit: i64,
+        revision: i64,
+    ) -> Result<Page, StoreFailure> {
         let request = pb::RangeRequest {
             key: Bytes::from(start.to_owned()),
             range_end: prefix_end(prefix.as_bytes()),
@@ -217,10 +269,19 @@ impl Storage {
             revision,
             ..Default::default()
         };
-        let (response, _) = self.inner.endpoints.call(|e| range_call(e, request.clone())).await?;
-        let remaining = response.count - i64::try_from(response.kvs.len()).expect("a page's length fits");
+        let (response, _) = self
+            .inner
+            .endpoints
+            .call(|e| range_call(e, request.clone()))
+            .await?;
+        let remaining =
+            response.count - i64::try_from(response.kvs.len()).expect("a page's length fits");
         let revision = header_revision(response.header.as_ref());
-        Ok(Page { items: response.kvs.into_iter().map(stored).collect(), revision, remaining: remaining.max(0) })
+        Ok(Page {
+            items: response.kvs.into_iter().map(stored).collect(),
+            revision,
+            remaining: remaining.max(0),
+        })
     }
 
     /// Creates `key` unless it exists. It expires after about `ttl_s` seconds, if positive.
@@ -231,7 +292,8 @@ impl Storage {
         preconditions: &[Precondition],
         ttl_s: i64,
     ) -> Result<Written, StoreFailure> {
-        self.write(key.into(), Some(value.into()), 0, preconditions, ttl_s).await
+        self.write(key.into(), Some(value.into()), 0, preconditions, ttl_s)
+            .await
     }
 
     /// Overwrites `key` if it is at `expected`.
@@ -243,11 +305,22 @@ impl Storage {
         preconditions: &[Precondition],
         ttl_s: i64,
     ) -> Result<Written, StoreFailure> {
-        self.write(key.into(), Some(value.into()), expected, preconditions, ttl_s).await
+        self.write(
+            key.into(),
+            Some(value.into()),
+            expected,
+            preconditions,
+            ttl_s,
+        )
+        .await
     }
 
     /// Deletes `key` if it is at `expected`.
-    pub async fn delete(&self, key: impl Into<Bytes>, expected: i64) -> Result<Written, StoreFailure> {
+    pub async fn delete(
+        &self,
+        key: impl Into<Bytes>,
+        expected: i64,
+    ) -> Result<Written, StoreFailure> {
         self.write(key.into(), None, expected, &[], 0).await
     }
 
@@ -257,11 +330,28 @@ impl Storage {
         expected: &[(&'static str, i64)],
         values: Vec<(String, Bytes)>,
     ) -> Result<(), StoreFailure> {
-        let compare = expected.iter().map(|(key, revision)| mod_revision_is((*key).into(), *revision)).collect();
-        let put = |(key, value): (String, Bytes)| pb::PutRequest { key: key.into(), value, ..Default::default() };
-        let success = values.into_iter().map(|entry| pb::RequestOp { request: Some(Op::RequestPut(put(entry))) });
-        let txn = pb::TxnRequest { compare, success: success.collect(), failure: Vec::new() };
-        self.inner.endpoints.call(|e| txn_call(e, txn.clone())).await.map(drop)
+        let compare = expected
+            .iter()
+            .map(|(key, revision)| mod_revision_is((*key).into(), *revision))
+            .collect();
+        let put = |(key, value): (String, Bytes)| pb::PutRequest {
+            key: key.into(),
+            value,
+            ..Default::default()
+        };
+        let success = values.into_iter().map(|entry| pb::RequestOp {
+            request: Some(Op::RequestPut(put(entry))),
+        });
+        let txn = pb::TxnRequest {
+            compare,
+            success: success.collect(),
+            failure: Vec::new(),
+        };
+        self.inner
+            .endpoints
+            .call(|e| txn_call(e, txn.clone()))
+            .await
+            .map(drop)
     }
 
     /// Stores `value`, or deletes `key` without one.
@@ -273,23 +363,45 @@ impl Storage {
         preconditions: &[Precondition],
         ttl_s: i64,
     ) -> Result<Written, StoreFailure> {
-        let lease = if ttl_s > 0 { self.shared_lease(ttl_s).await? } else { 0 };
+        let lease = if ttl_s > 0 {
+            self.shared_lease(ttl_s).await?
+        } else {
+            0
+        };
         let mut compare = vec![mod_revision_is(key.clone(), expected)];
         compare.extend(preconditions.iter().filter_map(Precondition::compare));
         let op = match &value {
-            Some(value) => {
-                Op::RequestPut(pb::PutRequest { key: key.clone(), value: value.clone(), lease, ..Default::default() })
-            }
-            None => Op::RequestDeleteRange(pb::DeleteRangeRequest { key: key.clone(), ..Default::default() }),
+            Some(value) => Op::RequestPut(pb::PutRequest {
+                key: key.clone(),
+                value: value.clone(),
+                lease,
+                ..Default::default()
+            }),
+            None => Op::RequestDeleteRange(pb::DeleteRangeRequest {
+                key: key.clone(),
+                ..Default::default()
+            }),
         };
-        let read = Op::RequestRange(pb::RangeRequest { key: key.clone(), ..Default::default() });
-        let writes = std::iter::once(op).chain(preconditions.iter().filter_map(Precondition::effect));
+        let read = Op::RequestRange(pb::RangeRequest {
+            key: key.clone(),
+            ..Default::default()
+        });
+        let writes =
+            std::iter::once(op).chain(preconditions.iter().filter_map(Precondition::effect));
         let txn = pb::TxnRequest {
             compare,
-            success: writes.map(|op| pb::RequestOp { request: Some(op) }).collect(),
-            failure: vec![pb::RequestOp { request: Some(read) }],
+            success: writes
+                .map(|op| pb::RequestOp { request: Some(op) })
+                .collect(),
+            failure: vec![pb::RequestOp {
+                request: Some(read),
+            }],
         };
-        let (response, tries) = self.inner.endpoints.call(|e| txn_call(e, txn.clone())).await?;
+        let (response, tries) = self
+            .inner
+            .endpoints
+            .call(|e| txn_call(e, txn.clone()))
+            .await?;
         Ok(outcome(response, value.as_ref(), expected, tries))
     }
 
@@ -301,40 +413,76 @@ impl Storage {
         {
             let mut leases = self.inner.shared_leases.lock();
             leases.retain(|l| now - l.granted < reuse_of(l.ttl_s));
-            if let Some(lease) =
-                leases.iter_mut().find(|l| l.ttl_s == ttl_s && l.keys < limits::KEYS_PER_SHARED_LEASE_MAX)
+            if let Some(lease) = leases
+                .iter_mut()
+                .find(|l| l.ttl_s == ttl_s && l.keys < limits::KEYS_PER_SHARED_LEASE_MAX)
             {
                 lease.keys += 1;
                 return Ok(lease.id);
             }
         }
         let granted = ttl_s + i64::try_from(reuse.as_secs()).expect("at most 60");
-        let request = pb::LeaseGrantRequest { ttl: granted, id: 0 };
-        let (response, _) =
-            self.inner.endpoints.call(|mut e| Box::pin(async move { e.lease.lease_grant(request).await })).await?;
+        let request = pb::LeaseGrantRequest {
+            ttl: granted,
+            id: 0,
+        };
+        let (response, _) = self
+            .inner
+            .endpoints
+            .call(|mut e| Box::pin(async move { e.lease.lease_grant(request).await }))
+            .await?;
         if reuse > Duration::ZERO {
-            self.inner.shared_leases.lock().push(SharedLease { ttl_s, id: response.id, granted: now, keys: 1 });
+            self.inner.shared_leases.lock().push(SharedLease {
+                ttl_s,
+                id: response.id,
+                granted: now,
+                keys: 1,
+            });
         }
         Ok(response.id)
     }
 
     /// Restarts the time to live of `key`, without a write. False if it has expired.
     pub(crate) async fn keep_alive(&self, key: String) -> Result<bool, StoreFailure> {
-        let request = pb::RangeRequest { key: key.into(), ..Default::default() };
-        let (found, _) = self.inner.endpoints.call(|e| range_call(e, request.clone())).await?;
-        let Some(id) = found.kvs.first().map(|kv| kv.lease).filter(|id| *id != 0) else { return Ok(false) };
-        let (answer, _) = self.inner.endpoints.call(|e| keep_alive_call(e, id)).await?;
+        let request = pb::RangeRequest {
+            key: key.into(),
+            ..Default::default()
+        };
+        let (found, _) = self
+            .inner
+            .endpoints
+            .call(|e| range_call(e, request.clone()))
+            .await?;
+        let Some(id) = found.kvs.first().map(|kv| kv.lease).filter(|id| *id != 0) else {
+            return Ok(false);
+        };
+        let (answer, _) = self
+            .inner
+            .endpoints
+            .call(|e| keep_alive_call(e, id))
+            .await?;
         Ok(answer.is_some_and(|answer| answer.ttl > 0))
     }
 
     /// Compacts the history before `revision`.
     pub async fn compact(&self, revision: i64) -> Result<(), StoreFailure> {
-        let request = pb::CompactionRequest { revision, physical: false };
-        self.inner.endpoints.call(|mut e| Box::pin(async move { e.kv.compact(request).await })).await.map(|_| ())
+        let request = pb::CompactionRequest {
+            revision,
+            physical: false,
+        };
+        self.inner
+            .endpoints
+            .call(|mut e| Box::pin(async move { e.kv.compact(request).await }))
+            .await
+            .map(|_| ())
     }
 
     /// Watches `prefix` from `start_revision` on; 0 starts at the next revision.
-    pub async fn watch(&self, prefix: &str, start_revision: i64) -> Result<StoreWatch, StoreFailure> {
+    pub async fn watch(
+        &self,
+        prefix: &str,
+        start_revision: i64,
+    ) -> Result<StoreWatch, StoreFailure> {
         let (index, endpoint) = self.inner.endpoints.current();
         let opened = StoreWatch::open(&mut endpoint.watch.clone(), prefix, start_revision).await;
         if opened.is_err() {
@@ -343,7 +491,8 @@ impl Storage {
         opened
     }
 
-    /// Changes whenever a watch cache has found older data in the store than it had, and has taken that over.
+    /// Changes whenever a watch cache has found older data in the store than it had, and has taken
+    /// that over.
     pub(crate) fn restores(&self) -> &tokio::sync::watch::Sender<()> {
         &self.inner.restores
     }
@@ -356,22 +505,39 @@ impl Storage {
 
 /// How long a lease with this TTL accepts more keys.
 fn reuse_of(ttl_s: i64) -> Duration {
-    Duration::from_secs(u64::try_from(ttl_s / 60).expect("a TTL is positive").min(60))
+    Duration::from_secs(
+        u64::try_from(ttl_s / 60)
+            .expect("a TTL is positive")
+            .min(60),
+    )
 }
 
-/// Interprets the response to a write. A retry that finds its own value succeeded in an earlier attempt.
-fn outcome(response: pb::TxnResponse, value: Option<&Bytes>, expected: i64, tries: usize) -> Written {
+/// Interprets the response to a write. A retry that finds its own value succeeded in an earlier
+/// attempt.
+fn outcome(
+    response: pb::TxnResponse,
+    value: Option<&Bytes>,
+    expected: i64,
+    tries: usize,
+) -> Written {
     let revision = header_revision(response.header.as_ref());
     if response.succeeded {
         return Written::Done(revision);
     }
-    let present = response.responses.into_iter().find_map(|r| match r.response {
-        Some(pb::response_op::Response::ResponseRange(range)) => range.kvs.into_iter().next().map(stored),
-        _ => None,
-    });
+    let present = response
+        .responses
+        .into_iter()
+        .find_map(|r| match r.response {
+            Some(pb::response_op::Response::ResponseRange(range)) => {
+                range.kvs.into_iter().next().map(stored)
+            }
+            _ => None,
+        });
     if tries > 1 {
         match (&present, value) {
-            (Some(present), Some(value)) if present.value == *value => return Written::Done(present.mod_revision),
+            (Some(present), Some(value)) if present.value == *value => {
+                return Written::Done(present.mod_revision);
+            }
             (None, None) => return Written::Done(revision),
             _ => {}
         }
@@ -394,7 +560,11 @@ fn mod_revision_is(key: Bytes, revision: i64) -> pb::Compare {
 }
 
 fn stored(kv: kontiki_api::mvccpb::KeyValue) -> Stored {
-    Stored { key: kv.key, value: kv.value, mod_revision: kv.mod_revision }
+    Stored {
+        key: kv.key,
+        value: kv.value,
+        mod_revision: kv.mod_revision,
+    }
 }
 
 fn header_revision(header: Option<&pb::ResponseHeader>) -> i64 {
@@ -434,24 +604,48 @@ mod tests {
             })
             .into_iter()
             .collect();
-        let range = pb::RangeResponse { kvs, ..Default::default() };
+        let range = pb::RangeResponse {
+            kvs,
+            ..Default::default()
+        };
         let response = Some(pb::response_op::Response::ResponseRange(range));
-        pb::TxnResponse { responses: vec![pb::ResponseOp { response }], ..Default::default() }
+        pb::TxnResponse {
+            responses: vec![pb::ResponseOp { response }],
+            ..Default::default()
+        }
     }
 
     #[test]
     fn a_retried_write_that_finds_its_own_value_has_succeeded() {
         let value = Bytes::from_static(b"mine");
-        assert!(matches!(outcome(refused(Some((b"mine", 7))), Some(&value), 0, 2), Written::Done(7)));
-        assert!(matches!(outcome(refused(Some((b"mine", 7))), Some(&value), 0, 1), Written::Conflict(Some(_))));
-        assert!(matches!(outcome(refused(Some((b"other", 7))), Some(&value), 0, 2), Written::Conflict(Some(_))));
-        assert!(matches!(outcome(refused(None), None, 5, 2), Written::Done(_)));
+        assert!(matches!(
+            outcome(refused(Some((b"mine", 7))), Some(&value), 0, 2),
+            Written::Done(7)
+        ));
+        assert!(matches!(
+            outcome(refused(Some((b"mine", 7))), Some(&value), 0, 1),
+            Written::Conflict(Some(_))
+        ));
+        assert!(matches!(
+            outcome(refused(Some((b"other", 7))), Some(&value), 0, 2),
+            Written::Conflict(Some(_))
+        ));
+        assert!(matches!(
+            outcome(refused(None), None, 5, 2),
+            Written::Done(_)
+        ));
     }
 
     #[test]
     fn conflicts_are_told_from_failed_preconditions() {
         let value = Bytes::from_static(b"v");
-        assert!(matches!(outcome(refused(None), Some(&value), 0, 1), Written::PreconditionFailed));
-        assert!(matches!(outcome(refused(None), Some(&value), 4, 1), Written::Conflict(None)));
+        assert!(matches!(
+            outcome(refused(None), Some(&value), 0, 1),
+            Written::PreconditionFailed
+        ));
+        assert!(matches!(
+            outcome(refused(None), Some(&value), 4, 1),
+            Written::Conflict(None)
+        ));
     }
 }

@@ -1,8 +1,9 @@
 //! The background tasks of a control plane. None of them dies unnoticed.
 //!
-//! A server that has lost its scheduler or a watch cache would stay leader and look healthy. So the first task that
-//! ends early is reported through [`Tasks::failed`], and the program exits. What a single object can cause must
-//! therefore not end a task, or it would do so at every start: such work runs in [`kontiki_informers::panics::contained`].
+//! A server that has lost its scheduler or a watch cache would stay leader and look healthy. So the
+//! first task that ends early is reported through [`Tasks::failed`], and the program exits. What a
+//! single object can cause must therefore not end a task, or it would do so at every start: such
+//! work runs in [`kontiki_informers::panics::contained`].
 
 use futures::FutureExt as _;
 use kontiki_informers::panics::contained_async;
@@ -29,7 +30,11 @@ pub(crate) struct Tasks {
 
 impl Tasks {
     /// Starts a task that has to run until the shutdown.
-    pub(crate) fn spawn_essential(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
+    pub(crate) fn spawn_essential(
+        &self,
+        name: &'static str,
+        task: impl Future<Output = ()> + Send + 'static,
+    ) {
         let tasks = self.clone();
         self.spawn(name, async move {
             task.await;
@@ -40,7 +45,11 @@ impl Tasks {
     }
 
     /// Starts a task that may finish, but not panic.
-    pub(crate) fn spawn(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
+    pub(crate) fn spawn(
+        &self,
+        name: &'static str,
+        task: impl Future<Output = ()> + Send + 'static,
+    ) {
         let (tasks, task) = (self.clone(), task.boxed());
         self.tracker.spawn(async move {
             if contained_async(task).await.is_none() {
@@ -59,7 +68,10 @@ impl Tasks {
     /// Waits for the first failure.
     pub(crate) async fn failed(&self) -> TaskFailure {
         let mut failures = self.failure.subscribe();
-        let first = failures.wait_for(Option::is_some).await.expect("the sender is ours");
+        let first = failures
+            .wait_for(Option::is_some)
+            .await
+            .expect("the sender is ours");
         first.clone().expect("waited for")
     }
 

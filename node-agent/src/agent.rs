@@ -1,7 +1,7 @@
 //! Configures the agent's features and runs them together.
 //!
-//! [`run`] opens the runtime, adopts the pods of a previous agent, registers the Node and then starts the driver of
-//! each feature. Pods keep running when the agent stops.
+//! [`run`] opens the runtime, adopts the pods of a previous agent, registers the Node and then
+//! starts the driver of each feature. Pods keep running when the agent stops.
 
 pub mod erase;
 mod former_paths;
@@ -64,27 +64,33 @@ use crate::supervision::essential;
 use crate::volume::csi::Csi;
 use crate::volume::nfs;
 
-/// Runs the agent until `shutdown`; pods keep running unless the whole machine shuts down. Fails only if the machine or the
-/// configuration prevents a start, or the cluster revokes the node's certificate.
+/// Runs the agent until `shutdown`; pods keep running unless the whole machine shuts down. Fails
+/// only if the machine or the configuration prevents a start, or the cluster revokes the node's
+/// certificate.
 #[inline(never)]
 pub fn run(
     config: AgentConfig,
     images: Arc<dyn Images>,
     shutdown: CancellationToken,
 ) -> LocalBoxFuture<'static, Result<(), AgentError>> {
-    // An `async fn` is compiled in the crate that awaits it: this one would be optimised for speed with the program.
+    // An `async fn` is compiled in the crate that awaits it: this one would be optimised for speed
+    // with the program.
     Box::pin(async move {
         // The provider is process-wide, so a second agent finds it installed.
         let _ = rustls::crypto::ring::default_provider().install_default();
         let files = config.files();
-        files
-            .make_directories()
-            .map_err(|source| AgentError::Io { what: "cannot create the agent's directories".to_owned(), source })?;
+        files.make_directories().map_err(|source| AgentError::Io {
+            what: "cannot create the agent's directories".to_owned(),
+            source,
+        })?;
         let data_dir = config.data_dir.clone();
         tokio::task::spawn_blocking(move || check::log_findings(&data_dir));
         let (lock_out, mut locked_out) = watch::channel(None);
-        let what = "cannot tell which cluster this node belongs to; without the file, it follows any".to_owned();
-        let cluster = KnownCluster::open(&config.data_dir).map_err(|source| AgentError::Io { what, source })?;
+        let what =
+            "cannot tell which cluster this node belongs to; without the file, it follows any"
+                .to_owned();
+        let cluster = KnownCluster::open(&config.data_dir)
+            .map_err(|source| AgentError::Io { what, source })?;
         let client = failover::client(config.cluster.clone(), cluster, lock_out);
         let client = client.map_err(|error| AgentError::Client(Box::new(error)))?;
         let runtime = Runtime::open(runtime_config(&config)).await?;
@@ -92,11 +98,19 @@ pub fn run(
         for warning in runtime.warnings() {
             tracing::warn!(warning, "this machine limits the runtime");
         }
-        let devices = Devices::open(&files)
-            .map_err(|source| AgentError::Io { what: files.device_record().display().to_string(), source })?;
+        let devices = Devices::open(&files).map_err(|source| AgentError::Io {
+            what: files.device_record().display().to_string(),
+            source,
+        })?;
         let restored = recover(&runtime, files).await?;
         let config = Arc::new(config);
-        let agent = Agent { config: config.clone(), client, runtime: runtime.clone(), images, devices };
+        let agent = Agent {
+            config: config.clone(),
+            client,
+            runtime: runtime.clone(),
+            images,
+            devices,
+        };
         let lock_out = tokio::select! {
             served = Box::pin(agent.serve(restored, shutdown)) => return served,
             Ok(lock_out) = locked_out.wait_for(Option::is_some) => lock_out.clone().expect("waited for"),
@@ -106,12 +120,17 @@ pub fn run(
     })
 }
 
-/// Adopts the pods of the previous agent, and deletes the writable layers that a crash or a reboot has orphaned.
+/// Adopts the pods of the previous agent, and deletes the writable layers that a crash or a reboot
+/// has orphaned.
 async fn recover(runtime: &Runtime, files: Files) -> Result<HashMap<String, Restored>, AgentError> {
     // Listed first, so that the shims know every one that is in use.
     let mut orphans = files.writable_layers();
     let pods = runtime.recover().await?;
-    orphans.retain(|id| pods.iter().flat_map(|pod| &pod.containers).all(|container| container.plan.id != *id));
+    orphans.retain(|id| {
+        pods.iter()
+            .flat_map(|pod| &pod.containers)
+            .all(|container| container.plan.id != *id)
+    });
     tokio::task::spawn_blocking(move || {
         for id in orphans {
             if let Err(error) = files.remove_writable_layer(&id) {
@@ -122,7 +141,8 @@ async fn recover(runtime: &Runtime, files: Files) -> Result<HashMap<String, Rest
     Ok(pods.into_iter().map(restore).collect())
 }
 
-/// Removes all pods from this machine, including those of a previous agent, without contacting the API.
+/// Removes all pods from this machine, including those of a previous agent, without contacting the
+/// API.
 pub async fn remove_pods(config: &AgentConfig) -> Result<(), AgentError> {
     let runtime = Runtime::open(runtime_config(config)).await?;
     for pod in runtime.recover().await? {
@@ -131,7 +151,10 @@ pub async fn remove_pods(config: &AgentConfig) -> Result<(), AgentError> {
     let files = config.files();
     for uid in files.pods_with_shares() {
         let unmounted = nfs::unmount(&files, &uid).await;
-        unmounted.map_err(|source| AgentError::Io { what: format!("cannot unmount a share of pod {uid}"), source })?;
+        unmounted.map_err(|source| AgentError::Io {
+            what: format!("cannot unmount a share of pod {uid}"),
+            source,
+        })?;
     }
     runtime.tear_down().await?;
     Ok(())
@@ -148,7 +171,12 @@ fn runtime_config(config: &AgentConfig) -> RuntimeConfig {
 }
 
 fn starting() -> Note {
-    Note { is_warning: false, reason: "Starting", message: "Starting kubelet.".to_owned(), field_path: None }
+    Note {
+        is_warning: false,
+        reason: "Starting",
+        message: "Starting kubelet.".to_owned(),
+        field_path: None,
+    }
 }
 
 struct Agent {
@@ -160,17 +188,33 @@ struct Agent {
 }
 
 impl Agent {
-    async fn serve(self, restored: HashMap<String, Restored>, shutdown: CancellationToken) -> Result<(), AgentError> {
+    async fn serve(
+        self,
+        restored: HashMap<String, Restored>,
+        shutdown: CancellationToken,
+    ) -> Result<(), AgentError> {
         let config = &self.config;
         let events = self.runtime.events();
-        let (recorder, recording) = recorder::recorder(self.client.clone(), config.node_name.clone());
+        let (recorder, recording) =
+            recorder::recorder(self.client.clone(), config.node_name.clone());
         let pod_table = Arc::new(PodTable::default());
         let files = config.files();
         let (access, sessions) = (config.cluster.clone(), Arc::new(self.runtime.clone()));
-        let usage = UsageMonitor::new(&config.node_name, Arc::new(self.runtime.clone()), pod_table.clone());
+        let usage = UsageMonitor::new(
+            &config.node_name,
+            Arc::new(self.runtime.clone()),
+            pod_table.clone(),
+        );
         let usage = Arc::new(usage);
-        let server =
-            KubeletApi::bind(config.listen, access, pod_table.clone(), files.clone(), sessions, usage.clone()).await?;
+        let server = KubeletApi::bind(
+            config.listen,
+            access,
+            pod_table.clone(),
+            files.clone(),
+            sessions,
+            usage.clone(),
+        )
+        .await?;
         let network = NetworkReports::default();
         let (pressures, pressures_now) = watch::channel(Vec::new());
         let reporter = Arc::new(NodeReporter::new(
@@ -202,7 +246,8 @@ impl Agent {
             let node = reporter.register().await;
             recorder.record_node(&config.node_name, starting());
             let (client, runtime) = (self.client.clone(), self.runtime.clone());
-            let lease = NodeLease::acquire(client, node.clone(), runtime, recorder.clone(), config).await;
+            let lease =
+                NodeLease::acquire(client, node.clone(), runtime, recorder.clone(), config).await;
             let pods = async {
                 let (host, damage) = Host::watch(config, self.runtime.clone());
                 let range = self.set_up_network(&node, &network.routes).await;
@@ -211,9 +256,24 @@ impl Agent {
                 let inputs = (host_ports, damage.clone());
                 tokio::join!(
                     Box::pin(pods.run(self.client.clone(), &config.node_name, events)),
-                    policies::driver::follow(self.client.clone(), config, own_pods, recorder.clone(), damage),
-                    Box::pin(self.serve_network(&node, range, &network.routes, &services, inputs, &recorder)),
-                    OptionFuture::from(range.map(|range| Box::pin(host.keep(range, &network.firewall)))),
+                    policies::driver::follow(
+                        self.client.clone(),
+                        config,
+                        own_pods,
+                        recorder.clone(),
+                        damage
+                    ),
+                    Box::pin(self.serve_network(
+                        &node,
+                        range,
+                        &network.routes,
+                        &services,
+                        inputs,
+                        &recorder
+                    )),
+                    OptionFuture::from(
+                        range.map(|range| Box::pin(host.keep(range, &network.firewall)))
+                    ),
                 );
             };
             tokio::join!(
@@ -246,8 +306,16 @@ impl Agent {
         pod_rules: PodRules,
     ) -> Result<Arc<Context>, AgentError> {
         let files = self.config.files();
-        let csi = Csi::open(self.client.clone(), api.clone(), &self.config.node_name, &files)
-            .map_err(|source| AgentError::Io { what: files.csi_records().display().to_string(), source })?;
+        let csi = Csi::open(
+            self.client.clone(),
+            api.clone(),
+            &self.config.node_name,
+            &files,
+        )
+        .map_err(|source| AgentError::Io {
+            what: files.csi_records().display().to_string(),
+            source,
+        })?;
         Ok(Arc::new(Context {
             api,
             images: self.images.clone(),
@@ -267,12 +335,18 @@ impl Agent {
     /// Ends at `shutdown`, or it would replace the pods that are being stopped.
     async fn static_pods(&self, pod_table: &PodTable, shutdown: &CancellationToken) {
         if let Some(dir) = &self.config.manifest_dir {
-            let following = static_pods::follow(self.client.clone(), dir, &self.config.node_name, pod_table);
+            let following =
+                static_pods::follow(self.client.clone(), dir, &self.config.node_name, pod_table);
             shutdown.run_until_cancelled(following).await;
         }
     }
 
-    async fn await_shutdown(&self, shutdown: &CancellationToken, reporter: &NodeReporter, evictor: &Evictor) {
+    async fn await_shutdown(
+        &self,
+        shutdown: &CancellationToken,
+        reporter: &NodeReporter,
+        evictor: &Evictor,
+    ) {
         shutdown.cancelled().await;
         if !self.config.shutdown_grace.is_zero() && machine::is_shutting_down().await {
             tracing::info!("the machine is shutting down: stopping all pods");
@@ -281,7 +355,8 @@ impl Agent {
         }
     }
 
-    /// Serves DNS, Services, Ingresses and Gateways, and keeps the routes to other nodes and a spare sandbox. Never returns.
+    /// Serves DNS, Services, Ingresses and Gateways, and keeps the routes to other nodes and a
+    /// spare sandbox. Never returns.
     async fn serve_network(
         &self,
         node: &Node,
@@ -294,15 +369,35 @@ impl Agent {
         let (config, client) = (&self.config, || self.client.clone());
         let (dns, view) = self.listen_for_dns().await;
         let routed = ranges.filter(|_| config.network != Mode::Cni);
-        let gateways = |address| ingress::driver::gateways::serve(client(), address, services.clone());
-        let resolve =
-            |dns: DnsListener| dns.serve(services.clone(), &config.cluster_domain, config.resolv_conf.as_deref());
-        let router = Router::new(view, node, self.service_rules(ranges), recorder.clone(), &config.run_dir);
-        let route = |ranges| routes::driver::follow(client(), config, node, ranges, outcome, damage.clone());
+        let gateways =
+            |address| ingress::driver::gateways::serve(client(), address, services.clone());
+        let resolve = |dns: DnsListener| {
+            dns.serve(
+                services.clone(),
+                &config.cluster_domain,
+                config.resolv_conf.as_deref(),
+            )
+        };
+        let router = Router::new(
+            view,
+            node,
+            self.service_rules(ranges),
+            recorder.clone(),
+            &config.run_dir,
+        );
+        let route = |ranges| {
+            routes::driver::follow(client(), config, node, ranges, outcome, damage.clone())
+        };
         tokio::join!(
             Box::pin(self.runtime.keep_spare()),
             services.follow(client(), router, host_ports, damage.clone()),
-            Box::pin(ingress::driver::serve(client(), config, node, services.clone(), recorder.clone())),
+            Box::pin(ingress::driver::serve(
+                client(),
+                config,
+                node,
+                services.clone(),
+                recorder.clone()
+            )),
             OptionFuture::from(self.runtime.gateway().map(gateways)),
             OptionFuture::from(dns.map(resolve)),
             OptionFuture::from(routed.map(route)),
@@ -310,22 +405,36 @@ impl Agent {
     }
 
     fn service_rules(&self, ranges: Option<Networks>) -> ServiceRules {
-        let families: &[Family] =
-            if ranges.is_some_and(|ranges| ranges.ipv6.is_some()) { &Family::BOTH } else { &[Family::V4] };
+        let families: &[Family] = if ranges.is_some_and(|ranges| ranges.ipv6.is_some()) {
+            &Family::BOTH
+        } else {
+            &[Family::V4]
+        };
         let rules = ServiceRules::new(&self.config.bridge, families);
-        if self.config.network == Mode::Cni { rules.for_any_interface() } else { rules }
+        if self.config.network == Mode::Cni {
+            rules.for_any_interface()
+        } else {
+            rules
+        }
     }
 
     fn names(&self) -> NodeNames {
         NodeNames {
-            hostname: rustix::system::uname().nodename().to_string_lossy().into_owned(),
+            hostname: rustix::system::uname()
+                .nodename()
+                .to_string_lossy()
+                .into_owned(),
             hosts: machine::read("/etc/hosts"),
-            resolv_conf: self
+            resolv_conf: self.config.resolv_conf.as_ref().map_or_else(
+                crate::network::dns::server::resolv_conf_for_pods,
+                machine::read,
+            ),
+            cluster_dns: self
                 .config
-                .resolv_conf
-                .as_ref()
-                .map_or_else(crate::network::dns::server::resolv_conf_for_pods, machine::read),
-            cluster_dns: self.config.cluster_dns.iter().map(ToString::to_string).collect(),
+                .cluster_dns
+                .iter()
+                .map(ToString::to_string)
+                .collect(),
             cluster_domain: self.config.cluster_domain.clone(),
         }
     }
@@ -340,7 +449,9 @@ impl Agent {
             tracing::error!(%error, "cannot serve DNS to pods");
             None
         });
-        let dns = listener.as_ref().and_then(|listener| listener.backends().ok());
+        let dns = listener
+            .as_ref()
+            .and_then(|listener| listener.backends().ok());
         (
             listener,
             NodeView {
@@ -352,14 +463,21 @@ impl Agent {
         )
     }
 
-    /// Sets up the range of addresses that the cluster has assigned to the node's pods, and returns it.
-    async fn set_up_network(&self, node: &Node, outcome: &watch::Sender<Outcome>) -> Option<Networks> {
+    /// Sets up the range of addresses that the cluster has assigned to the node's pods, and returns
+    /// it.
+    async fn set_up_network(
+        &self,
+        node: &Node,
+        outcome: &watch::Sender<Outcome>,
+    ) -> Option<Networks> {
         let range = match self.config.pod_cidr {
             Some(ranges) => chosen_range(ranges, node),
             None => self.await_range(node, outcome).await,
         };
         let set_up = async {
-            let ranges = range.parse().map_err(|why| RuntimeError::InvalidPlan(format!("spec.podCIDRs: {why}")))?;
+            let ranges = range
+                .parse()
+                .map_err(|why| RuntimeError::InvalidPlan(format!("spec.podCIDRs: {why}")))?;
             self.runtime.set_pod_cidr(ranges).await.map(|()| ranges)
         };
         match set_up.await {
@@ -389,7 +507,8 @@ impl Agent {
                     tokio::time::sleep(API_RETRY_MAX).await;
                 }
                 Err(_) => {
-                    let why = "the cluster has not assigned a podCIDR to the node: pods cannot start";
+                    let why =
+                        "the cluster has not assigned a podCIDR to the node: pods cannot start";
                     tracing::warn!("{why}");
                     outcome.send_replace(Some(Err(why.to_owned())));
                 }
@@ -416,15 +535,23 @@ fn assigned_range(node: &Node) -> Option<String> {
 /// Converts a recovered pod for [`crate::pod::machine::Machine::restore`].
 fn restore(pod: RecoveredPod) -> (String, Restored) {
     let plans = pod.containers.iter().map(|container| &container.plan);
-    let images =
-        plans.filter_map(|plan| Some((plan.id.clone(), plan.annotations.get(start::IMAGE)?.clone()))).collect();
+    let images = plans
+        .filter_map(|plan| Some((plan.id.clone(), plan.annotations.get(start::IMAGE)?.clone())))
+        .collect();
     let containers = pod.containers.into_iter().map(|container| {
         let time = |at| Timestamp::try_from(at).ok();
         let (state, started_at) = match container.state {
             ContainerState::Running(started) => (RestoredState::Running, time(started.started_at)),
             ContainerState::Exited(exit) => {
                 let finished_at = time(exit.finished_at);
-                (RestoredState::Exited { exit_code: exit.code, is_oom: exit.oom, finished_at }, time(exit.started_at))
+                (
+                    RestoredState::Exited {
+                        exit_code: exit.code,
+                        is_oom: exit.oom,
+                        finished_at,
+                    },
+                    time(exit.started_at),
+                )
             }
             ContainerState::Unknown => (RestoredState::Unknown, None),
         };
@@ -437,7 +564,8 @@ fn restore(pod: RecoveredPod) -> (String, Restored) {
         }
     });
     let restored = Restored {
-        sandbox_ips: (!pod.lost).then(|| pod.sandbox.ips().iter().map(ToString::to_string).collect()),
+        sandbox_ips: (!pod.lost)
+            .then(|| pod.sandbox.ips().iter().map(ToString::to_string).collect()),
         is_sandbox_lost: pod.lost,
         containers: containers.collect(),
         log_attempts: Default::default(),

@@ -1,7 +1,7 @@
 //! Examines whether a machine can run a cluster, and names the remedy for each problem.
 //!
-//! [`facts`] looks at the machine, and this module judges. `kontiki check` prints all findings. An agent logs those that
-//! its own start would not reveal.
+//! [`facts`] looks at the machine, and this module judges. `kontiki check` prints all findings. An
+//! agent logs those that its own start would not reveal.
 
 mod facts;
 
@@ -30,7 +30,11 @@ pub struct Finding {
 
 impl fmt::Display for Finding {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let severity = if self.severity == Severity::Error { "error" } else { "warning" };
+        let severity = if self.severity == Severity::Error {
+            "error"
+        } else {
+            "warning"
+        };
         write!(formatter, "{severity}: {}", self.text)
     }
 }
@@ -38,7 +42,8 @@ impl fmt::Display for Finding {
 /// What was examined, each with its findings.
 pub type Report = Vec<(&'static str, Vec<Finding>)>;
 
-/// For a machine on which Kontiki is yet to start. It leaves nothing behind, but the kernel may load modules.
+/// For a machine on which Kontiki is yet to start. It leaves nothing behind, but the kernel may
+/// load modules.
 #[must_use]
 pub fn examine(data_dir: &Path, bridge: &str) -> Report {
     judge(&Facts::read(data_dir).with_probes(bridge))
@@ -46,7 +51,9 @@ pub fn examine(data_dir: &Path, bridge: &str) -> Report {
 
 pub(crate) fn log_findings(data_dir: &Path) {
     for (subject, findings) in judge(&Facts::read(data_dir)) {
-        findings.iter().for_each(|finding| tracing::warn!(subject, "{}", finding.text));
+        findings
+            .iter()
+            .for_each(|finding| tracing::warn!(subject, "{}", finding.text));
     }
 }
 
@@ -55,32 +62,60 @@ fn judge(facts: &Facts) -> Report {
     let clock = "no NTP daemon sets the clock, and certificates and tokens fail where clocks differ. Run: timedatectl \
                  set-ntp true";
     vec![
-        ("user", Vec::from_iter((!facts.is_root).then(|| error(root)))),
+        (
+            "user",
+            Vec::from_iter((!facts.is_root).then(|| error(root))),
+        ),
         ("kernel", kernel(facts)),
-        ("cgroups", Vec::from_iter(facts.missing_controllers.iter().map(|name| controller(name)))),
+        (
+            "cgroups",
+            Vec::from_iter(
+                facts
+                    .missing_controllers
+                    .iter()
+                    .map(|name| controller(name)),
+            ),
+        ),
         ("ports", Vec::from_iter(facts.taken_ports.iter().map(port))),
         ("firewall", firewall(facts)),
         ("file system", Vec::from_iter(file_system(facts))),
-        ("clock", Vec::from_iter((!facts.is_clock_synchronised).then(|| warning(clock)))),
+        (
+            "clock",
+            Vec::from_iter((!facts.is_clock_synchronised).then(|| warning(clock))),
+        ),
     ]
 }
 
 fn error(text: impl Into<String>) -> Finding {
-    Finding { severity: Severity::Error, text: text.into() }
+    Finding {
+        severity: Severity::Error,
+        text: text.into(),
+    }
 }
 
 fn warning(text: impl Into<String>) -> Finding {
-    Finding { severity: Severity::Warning, text: text.into() }
+    Finding {
+        severity: Severity::Warning,
+        text: text.into(),
+    }
 }
 
 fn kernel(facts: &Facts) -> Vec<Finding> {
     let (release, (major, minor)) = (&facts.kernel_release, KERNEL_MIN);
     let is_old = kernel_version(release).is_some_and(|version| version < KERNEL_MIN);
-    let old =
-        is_old.then(|| warning(format!("Linux {release} is not supported. Install Linux {major}.{minor} or later")));
+    let old = is_old.then(|| {
+        warning(format!(
+            "Linux {release} is not supported. Install Linux {major}.{minor} or later"
+        ))
+    });
     let missing = facts.missing_modules.iter().map(|(modules, why)| {
-        let text = format!("{why}. Install the kernel's extra modules, and run: modprobe --all {modules}");
-        if *modules == "vxlan" { warning(text) } else { error(text) }
+        let text =
+            format!("{why}. Install the kernel's extra modules, and run: modprobe --all {modules}");
+        if *modules == "vxlan" {
+            warning(text)
+        } else {
+            error(text)
+        }
     });
     old.into_iter().chain(missing).collect()
 }
@@ -109,8 +144,11 @@ fn firewall(facts: &Facts) -> Vec<Finding> {
         }
         Firewall::Other => format!("Allow TCP {tcp} and UDP {udp} from them"),
     });
-    let closed =
-        remedy.map(|remedy| warning(format!("the firewall may keep out the cluster's other machines. {remedy}")));
+    let closed = remedy.map(|remedy| {
+        warning(format!(
+            "the firewall may keep out the cluster's other machines. {remedy}"
+        ))
+    });
     facts.obstacle.iter().map(error).chain(closed).collect()
 }
 
@@ -118,8 +156,12 @@ fn file_system(facts: &Facts) -> Option<Finding> {
     let (directory, kind) = (facts.data_dir.display(), facts.file_system?);
     let remedy = "Choose a --data-dir on a local disk, such as ext4 or XFS";
     Some(match kind {
-        "tmpfs" => warning(format!("{directory} is on tmpfs, so a reboot loses all data. {remedy}")),
-        _ => error(format!("{directory} is on {kind}, which cannot hold the writable layers of containers. {remedy}")),
+        "tmpfs" => warning(format!(
+            "{directory} is on tmpfs, so a reboot loses all data. {remedy}"
+        )),
+        _ => error(format!(
+            "{directory} is on {kind}, which cannot hold the writable layers of containers. {remedy}"
+        )),
     })
 }
 
@@ -130,13 +172,22 @@ mod tests {
     use super::*;
 
     fn findings(facts: &Facts) -> String {
-        judge(facts).into_iter().flat_map(|(_, findings)| findings).map(|finding| format!("{finding}\n")).collect()
+        judge(facts)
+            .into_iter()
+            .flat_map(|(_, findings)| findings)
+            .map(|finding| format!("{finding}\n"))
+            .collect()
     }
 
     #[test]
     fn each_problem_comes_with_its_remedy() {
         let kernel_release = "6.1.0-28-amd64".to_owned();
-        let good = Facts { is_root: true, is_clock_synchronised: true, kernel_release, ..Facts::default() };
+        let good = Facts {
+            is_root: true,
+            is_clock_synchronised: true,
+            kernel_release,
+            ..Facts::default()
+        };
         assert_eq!(findings(&good), "");
         let bad = Facts {
             kernel_release: "5.15.0-91".to_owned(),

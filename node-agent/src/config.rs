@@ -25,7 +25,8 @@ use crate::runtime::plan::LogLimits;
 pub struct AgentConfig {
     /// Name of this machine's Node object.
     pub node_name: String,
-    /// Persistent data: pod volumes, container file systems and logs, in `pods/`, `scratch/` and `logs/`.
+    /// Persistent data: pod volumes, container file systems and logs, in `pods/`, `scratch/` and
+    /// `logs/`.
     pub data_dir: PathBuf,
     /// Sockets and journals of the runtime. Must be on a tmpfs.
     pub run_dir: PathBuf,
@@ -55,7 +56,8 @@ pub struct AgentConfig {
     /// Where Ingresses are served over HTTP and HTTPS, while there are any.
     pub ingress_http: Option<SocketAddr>,
     pub ingress_https: Option<SocketAddr>,
-    /// The proxies in front of Ingresses whose `X-Forwarded-For` and `X-Forwarded-Proto` are believed.
+    /// The proxies in front of Ingresses whose `X-Forwarded-For` and `X-Forwarded-Proto` are
+    /// believed.
     pub ingress_trusted_proxies: Vec<Network>,
     pub capacity: CapacityOverrides,
     pub pod_limits: PodLimits,
@@ -72,7 +74,8 @@ pub struct AgentConfig {
     pub lease_renew_interval: Duration,
     /// Time without a renewal after which the node's lease expires.
     pub lease_duration: Duration,
-    /// Whether a slower [pace](kontiki_rules::heartbeat) that the cluster announces replaces these two.
+    /// Whether a slower [pace](kontiki_rules::heartbeat) that the cluster announces replaces these
+    /// two.
     pub follows_pace: bool,
     pub status_interval: Duration,
     /// Such as `/var/log`. `None` keeps container logs in the data directory.
@@ -129,14 +132,20 @@ impl AgentConfig {
             bridge: "kontiki0".to_owned(),
             pod_cidr: None,
             network: Mode::default(),
-            cni: Cni { config_dir: "/etc/cni/net.d".into(), bin_dir: "/opt/cni/bin".into() },
+            cni: Cni {
+                config_dir: "/etc/cni/net.d".into(),
+                bin_dir: "/opt/cni/bin".into(),
+            },
             cluster_dns: Vec::new(),
             cluster_domain: "cluster.local".to_owned(),
             resolv_conf: None,
             ingress_http: None,
             ingress_https: None,
             ingress_trusted_proxies: Vec::new(),
-            capacity: CapacityOverrides { pods: Some(PODS_MAX_DEFAULT), ..CapacityOverrides::default() },
+            capacity: CapacityOverrides {
+                pods: Some(PODS_MAX_DEFAULT),
+                ..CapacityOverrides::default()
+            },
             pod_limits: PodLimits::default(),
             eviction_hard: Thresholds::default(),
             image_collection: Policy::DEFAULT,
@@ -159,15 +168,23 @@ impl AgentConfig {
 
     pub fn files(&self) -> Files {
         let files = Files::new(self.data_dir.clone(), self.run_dir.clone());
-        let files = self.log_dir.as_deref().into_iter().fold(files, Files::with_logs_in);
-        self.kubelet_dir.as_deref().into_iter().fold(files, Files::with_kubelet_dir)
+        let files = self
+            .log_dir
+            .as_deref()
+            .into_iter()
+            .fold(files, Files::with_logs_in);
+        self.kubelet_dir
+            .as_deref()
+            .into_iter()
+            .fold(files, Files::with_kubelet_dir)
     }
 }
 
 /// `kontiki node-agent --network`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Mode {
-    /// Direct routes to machines on the same link, and tunnels to others: WireGuard if both have it, else VXLAN.
+    /// Direct routes to machines on the same link, and tunnels to others: WireGuard if both have
+    /// it, else VXLAN.
     #[default]
     Auto,
     /// Only direct routes, to machines on the same link. Routers must know the way to others.

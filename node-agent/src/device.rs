@@ -1,10 +1,12 @@
 //! Device plugins: gives containers devices such as GPUs, through the kubelet's API `v1beta1`.
 //!
-//! A plugin registers (`registration`) and lists its devices (`plugins`), which the Node then reports as a resource. A
-//! pod gets all its devices when its first container starts, and holds them until it ends. `inventory` chooses them,
-//! and `access` turns the plugin's response into parts of a container's plan.
+//! A plugin registers (`registration`) and lists its devices (`plugins`), which the Node then
+//! reports as a resource. A pod gets all its devices when its first container starts, and holds
+//! them until it ends. `inventory` chooses them, and `access` turns the plugin's response into
+//! parts of a container's plan.
 //!
-//! An assignment is on disk before a container uses it, so no restart of agent or plugin gives a device to two pods.
+//! An assignment is on disk before a container uses it, so no restart of agent or plugin gives a
+//! device to two pods.
 
 #![allow(clippy::disallowed_methods, reason = "uses the disk")]
 
@@ -74,35 +76,57 @@ impl Devices {
     }
 
     /// Reason and message, if a new pod cannot have its devices beside the `others`.
-    pub(crate) fn rejection(&self, pod: &Pod, others: impl FnOnce() -> Vec<Pod>) -> Option<(&'static str, String)> {
+    pub(crate) fn rejection(
+        &self,
+        pod: &Pod,
+        others: impl FnOnce() -> Vec<Pod>,
+    ) -> Option<(&'static str, String)> {
         if self.inventory.borrow().wanted_by(pod).is_empty() {
             return None;
         }
         let others = others();
-        self.inventory.borrow().shortage(pod, &others).map(|why| rejection(&why))
+        self.inventory
+            .borrow()
+            .shortage(pod, &others)
+            .map(|why| rejection(&why))
     }
 
     /// Prepares the devices of a container that is about to start.
-    pub(crate) async fn prepare(&self, pod: &Pod, container: &str) -> Result<Additions, StartFailure> {
+    pub(crate) async fn prepare(
+        &self,
+        pod: &Pod,
+        container: &str,
+    ) -> Result<Additions, StartFailure> {
         let mut accesses = Vec::new();
         // All pods take resources in the same order, so two never wait for each other.
         let wanted = self.inventory.borrow().wanted_by(pod);
         for name in wanted {
             let (plugin, mut held) = Box::pin(self.assign(&name, pod)).await?;
-            let Some(Assignment { ids, access }) = held.remove(container) else { continue };
-            Box::pin(plugin.pre_start(ids)).await.map_err(StartFailure::Config)?;
+            let Some(Assignment { ids, access }) = held.remove(container) else {
+                continue;
+            };
+            Box::pin(plugin.pre_start(ids))
+                .await
+                .map_err(StartFailure::Config)?;
             accesses.push(access);
         }
         if accesses.is_empty() {
             return Ok(Additions::default());
         }
-        blocking(move || Additions::resolve(&accesses)).await.map_err(StartFailure::Create)
+        blocking(move || Additions::resolve(&accesses))
+            .await
+            .map_err(StartFailure::Create)
     }
 
     /// Frees the devices of a pod whose containers are gone.
     pub(crate) async fn release(&self, pod_uid: &str) {
         let has_held = self.inventory.send_if_modified(|inventory| {
-            inventory.resources.values_mut().filter_map(|resource| resource.holders.remove(pod_uid)).count() > 0
+            inventory
+                .resources
+                .values_mut()
+                .filter_map(|resource| resource.holders.remove(pod_uid))
+                .count()
+                > 0
         });
         // The next agent would release them again.
         if has_held && let Err(error) = self.save().await {
@@ -112,21 +136,40 @@ impl Devices {
 
     /// The uids of pods that hold devices.
     pub(crate) fn pods(&self) -> BTreeSet<String> {
-        self.inventory.borrow().resources.values().flat_map(|resource| resource.holders.keys().cloned()).collect()
+        self.inventory
+            .borrow()
+            .resources
+            .values()
+            .flat_map(|resource| resource.holders.keys().cloned())
+            .collect()
     }
 
     /// The resource's plugin, and the devices of the pod's containers. The first call chooses them.
-    async fn assign(&self, name: &str, pod: &Pod) -> Result<(Plugin, BTreeMap<String, Assignment>), StartFailure> {
+    async fn assign(
+        &self,
+        name: &str,
+        pod: &Pod,
+    ) -> Result<(Plugin, BTreeMap<String, Assignment>), StartFailure> {
         let mut changes = self.inventory.subscribe();
-        let is_possible = |inventory: &Inventory| inventory.resources[name].obstacle(name, pod).is_none();
-        let _ = tokio::time::timeout(DEVICE_WAIT_TIMEOUT, async { changes.wait_for(is_possible).await.is_ok() }).await;
+        let is_possible =
+            |inventory: &Inventory| inventory.resources[name].obstacle(name, pod).is_none();
+        let _ = tokio::time::timeout(DEVICE_WAIT_TIMEOUT, async {
+            changes.wait_for(is_possible).await.is_ok()
+        })
+        .await;
 
         let _assigning = self.assigning.lock(name.to_owned()).await;
-        let (uid, resource) = (pod.uid().unwrap_or_default(), self.inventory.borrow().resources[name].clone());
+        let (uid, resource) = (
+            pod.uid().unwrap_or_default(),
+            self.inventory.borrow().resources[name].clone(),
+        );
         if let Some(obstacle) = resource.obstacle(name, pod) {
             return Err(StartFailure::Config(obstacle));
         }
-        let plugin = resource.plugin.clone().expect("invariant: a missing plugin is an obstacle");
+        let plugin = resource
+            .plugin
+            .clone()
+            .expect("invariant: a missing plugin is an obstacle");
         if let Some(held) = resource.holders.get(&uid) {
             return Ok((plugin, held.clone()));
         }
@@ -136,15 +179,22 @@ impl Devices {
             StartFailure::Rejected { reason, message }
         };
         for (kind, container, count) in inventory::requests(pod, name) {
-            let preferred = plugin.preferred(chooser.candidates(count)).await.map_err(rejected)?;
+            let preferred = plugin
+                .preferred(chooser.candidates(count))
+                .await
+                .map_err(rejected)?;
             let ids = chooser.take(kind, count, &preferred);
             let access = plugin.allocate(ids.clone()).await.map_err(rejected)?;
             held.insert(container.to_owned(), Assignment { ids, access });
         }
-        self.change(name, |resource| drop(resource.holders.insert(uid.clone(), held.clone())));
+        self.change(name, |resource| {
+            drop(resource.holders.insert(uid.clone(), held.clone()))
+        });
         if let Err(error) = self.save().await {
             self.change(name, |resource| drop(resource.holders.remove(&uid)));
-            return Err(StartFailure::Create(format!("cannot record the pod's devices: {error}")));
+            return Err(StartFailure::Create(format!(
+                "cannot record the pod's devices: {error}"
+            )));
         }
         Ok((plugin, held))
     }
@@ -154,16 +204,19 @@ impl Devices {
         self.inventory.send_modify(|inventory| {
             change(inventory.resources.entry(name.to_owned()).or_default());
             let new = inventory.counts();
-            self.counts.send_if_modified(|counts| std::mem::replace(counts, new) != *counts);
+            self.counts
+                .send_if_modified(|counts| std::mem::replace(counts, new) != *counts);
         });
     }
 
     async fn save(&self) -> Result<(), String> {
         let _saving = self.saving.lock().await;
-        let bytes = serde_json::to_vec(&*self.inventory.borrow()).map_err(|error| error.to_string())?;
+        let bytes =
+            serde_json::to_vec(&*self.inventory.borrow()).map_err(|error| error.to_string())?;
         let path = self.record.clone();
         let write = move || {
-            kontiki_data_dir::durable::write(&path, &bytes).map_err(|error| format!("{}: {error}", path.display()))
+            kontiki_data_dir::durable::write(&path, &bytes)
+                .map_err(|error| format!("{}: {error}", path.display()))
         };
         blocking(write).await
     }
@@ -171,5 +224,8 @@ impl Devices {
 
 /// Reason and message, in a kubelet's words.
 fn rejection(why: &str) -> (&'static str, String) {
-    ("UnexpectedAdmissionError", format!("Pod was rejected: Allocate failed due to {why}, which is unexpected"))
+    (
+        "UnexpectedAdmissionError",
+        format!("Pod was rejected: Allocate failed due to {why}, which is unexpected"),
+    )
 }

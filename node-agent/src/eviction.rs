@@ -1,8 +1,8 @@
 //! Decides when the node runs short of a resource, and which pod must go.
 //!
-//! [`threshold`] compares what is left with the settings, [`pressure`] turns shortages into the Node's conditions,
-//! [`ranking`] chooses a pod, and [`storage`] finds pods that exceed their own limits. These are pure:
-//! [`crate::node::eviction`] measures and acts.
+//! [`threshold`] compares what is left with the settings, [`pressure`] turns shortages into the
+//! Node's conditions, [`ranking`] chooses a pod, and [`storage`] finds pods that exceed their own
+//! limits. These are pure: [`crate::node::eviction`] measures and acts.
 
 pub mod images;
 pub(crate) mod message;
@@ -42,7 +42,10 @@ pub fn is_critical(pod: &Pod) -> bool {
 }
 
 fn priority(pod: &Pod) -> i32 {
-    pod.spec.as_ref().and_then(|spec| spec.priority).unwrap_or(0)
+    pod.spec
+        .as_ref()
+        .and_then(|spec| spec.priority)
+        .unwrap_or(0)
 }
 
 /// What a pod uses.
@@ -76,7 +79,10 @@ pub struct DiskUse {
 impl DiskUse {
     #[must_use]
     pub fn plus(self, other: Self) -> Self {
-        Self { bytes: self.bytes.saturating_add(other.bytes), inodes: self.inodes.saturating_add(other.inodes) }
+        Self {
+            bytes: self.bytes.saturating_add(other.bytes),
+            inodes: self.inodes.saturating_add(other.inodes),
+        }
     }
 }
 

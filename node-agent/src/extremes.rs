@@ -1,7 +1,9 @@
-//! Passes seeded objects with the longest lists, largest numbers and oddest strings through the agent's pure functions.
+//! Passes seeded objects with the longest lists, largest numbers and oddest strings through the
+//! agent's pure functions.
 //!
-//! Nothing may panic, and what is built must be bounded by a named limit or by the sum of the object's lists. The
-//! objects ignore the API's limits, as stored ones may. `KONTIKI_EXTREME_SEEDS=1000` runs more seeds.
+//! Nothing may panic, and what is built must be bounded by a named limit or by the sum of the
+//! object's lists. The objects ignore the API's limits, as stored ones may.
+//! `KONTIKI_EXTREME_SEEDS=1000` runs more seeds.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
@@ -9,7 +11,9 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::jiff::Timestamp;
 use kontiki_rules::ingress::HostOwners;
-use kontiki_rules::network::limits::{POLICY_ENTRIES_MAX, SERVICE_FRONTENDS_MAX, SERVICE_SOURCES_MAX};
+use kontiki_rules::network::limits::{
+    POLICY_ENTRIES_MAX, SERVICE_FRONTENDS_MAX, SERVICE_SOURCES_MAX,
+};
 use kontiki_rules::text::is_plain;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
@@ -53,7 +57,20 @@ impl Dice {
     }
 
     fn text(&mut self) -> &'static str {
-        self.pick(&["", "a", "a b", "a\nb", "\x1b[2J", "\0", "%", "%ff", "é\u{202e}", "/", "/a/", "$(A)"])
+        self.pick(&[
+            "",
+            "a",
+            "a b",
+            "a\nb",
+            "\x1b[2J",
+            "\0",
+            "%",
+            "%ff",
+            "é\u{202e}",
+            "/",
+            "/a/",
+            "$(A)",
+        ])
     }
 
     fn quantities(&mut self) -> Value {
@@ -63,7 +80,8 @@ impl Dice {
 }
 
 fn for_each_seed(check: impl Fn(&mut Dice)) {
-    let seeds = std::env::var("KONTIKI_EXTREME_SEEDS").map_or(SEEDS_DEFAULT, |text| text.parse().unwrap());
+    let seeds =
+        std::env::var("KONTIKI_EXTREME_SEEDS").map_or(SEEDS_DEFAULT, |text| text.parse().unwrap());
     for seed in 0..seeds {
         println!("seed {seed}");
         check(&mut Dice(StdRng::seed_from_u64(seed)));
@@ -88,21 +106,41 @@ fn a_policy_becomes_no_more_rules_than_it_has_entries() {
             }
         });
         let except = dice.list(|_, n| format!("{}/32", address(n)).into());
-        peers.as_array_mut().unwrap().push(json!({"ipBlock": {"cidr": "0.0.0.0/0", "except": except}}));
+        peers
+            .as_array_mut()
+            .unwrap()
+            .push(json!({"ipBlock": {"cidr": "0.0.0.0/0", "except": except}}));
         let ports = dice.list(|dice, n| {
-            let port = [dice.port().into(), dice.port().into(), format!("p{n}").into()];
+            let port = [
+                dice.port().into(),
+                dice.port().into(),
+                format!("p{n}").into(),
+            ];
             json!({"protocol": dice.protocol(), "port": dice.pick::<Value>(&port)})
         });
         let spec = json!({"ingress": [{"from": peers, "ports": ports}], "egress": [{"to": peers, "ports": ports}]});
-        let named = dice.list(|dice, n| json!({"name": format!("p{n}"), "containerPort": dice.port()}));
-        let pod =
-            typed(json!({"metadata": {"namespace": "n"}, "spec": {"containers": [{"name": "c", "ports": named}]}}));
+        let named =
+            dice.list(|dice, n| json!({"name": format!("p{n}"), "containerPort": dice.port()}));
+        let pod = typed(
+            json!({"metadata": {"namespace": "n"}, "spec": {"containers": [{"name": "c", "ports": named}]}}),
+        );
         let mut table = policies::table::Table::default();
         let policy = typed(json!({"metadata": {"namespace": "n"}, "spec": spec}));
         table.set_policy("n/p", Some(policies::objects::Policy::new(&policy)));
-        table.set_pod("p", policies::objects::Pod::with_addresses(&pod, vec![address(0)]), true);
+        table.set_pod(
+            "p",
+            policies::objects::Pod::with_addresses(&pod, vec![address(0)]),
+            true,
+        );
         let changes = table.update();
-        assert!(changes.new_chains.iter().map(|chain| chain.steps.len()).sum::<usize>() <= POLICY_ENTRIES_MAX);
+        assert!(
+            changes
+                .new_chains
+                .iter()
+                .map(|chain| chain.steps.len())
+                .sum::<usize>()
+                <= POLICY_ENTRIES_MAX
+        );
         assert!(changes.added.len() <= 2 * LONG);
     });
 }
@@ -119,14 +157,33 @@ fn the_routes_of_a_service_stay_within_the_limits() {
             "externalTrafficPolicy": dice.pick(&["Local", "Cluster"]), "sessionAffinity": "ClientIP",
             "sessionAffinityConfig": {"clientIP": {"timeoutSeconds": dice.pick(&[i32::MIN, 0, i32::MAX])}},
         });
-        let service = typed(json!({"spec": spec, "status": {"loadBalancer": {"ingress": [{"ip": "192.0.2.1"}]}}}));
-        let endpoints = dice.list(|dice, n| json!({"addresses": [address(n)], "nodeName": dice.pick(&["", "other"])}));
+        let service = typed(
+            json!({"spec": spec, "status": {"loadBalancer": {"ingress": [{"ip": "192.0.2.1"}]}}}),
+        );
+        let endpoints = dice.list(
+            |dice, n| json!({"addresses": [address(n)], "nodeName": dice.pick(&["", "other"])}),
+        );
         let slice = typed(json!({"addressType": "IPv4", "ports": ports, "endpoints": endpoints}));
-        let name = ServiceName { namespace: "n".to_owned(), name: "s".to_owned() };
+        let name = ServiceName {
+            namespace: "n".to_owned(),
+            name: "s".to_owned(),
+        };
         let routes = routes(&name, &service, [&slice].into_iter(), &NodeView::default());
         assert!(routes.len() <= 5 * SERVICE_FRONTENDS_MAX);
-        assert!(routes.values().map(|route| route.backends.len()).sum::<usize>() <= SERVICE_CHOICES_MAX);
-        assert!(routes.values().flat_map(|route| route.sources.iter().flatten()).count() <= 2 * SERVICE_SOURCES_MAX);
+        assert!(
+            routes
+                .values()
+                .map(|route| route.backends.len())
+                .sum::<usize>()
+                <= SERVICE_CHOICES_MAX
+        );
+        assert!(
+            routes
+                .values()
+                .flat_map(|route| route.sources.iter().flatten())
+                .count()
+                <= 2 * SERVICE_SOURCES_MAX
+        );
     });
 }
 
@@ -138,26 +195,36 @@ fn any_ingress_answers_any_request() {
             let kind = dice.pick(&["Exact", "Prefix"]);
             json!({"path": dice.text(), "pathType": kind, "backend": backend})
         };
-        let mut rules = dice.list(|dice, n| json!({"host": format!("{}{n}.org", dice.pick(&["", "*.", "a."]))}));
-        rules.as_array_mut().unwrap().push(json!({"http": {"paths": dice.list(path)}}));
+        let mut rules = dice
+            .list(|dice, n| json!({"host": format!("{}{n}.org", dice.pick(&["", "*.", "a."]))}));
+        rules
+            .as_array_mut()
+            .unwrap()
+            .push(json!({"http": {"paths": dice.list(path)}}));
         let spec = json!({"rules": rules, "defaultBackend": backend});
-        let all = ["a", "b"].map(|namespace| typed(json!({"metadata": {"namespace": namespace}, "spec": spec})));
+        let all = ["a", "b"]
+            .map(|namespace| typed(json!({"metadata": {"namespace": namespace}, "spec": spec})));
         let table = ingress::table::Table::new(&all, &HostOwners::new(&all, [dice.text()]));
         for host in ["a.1.org", "1.org", dice.text()] {
             let target = table.find(host, dice.text()).unwrap().unwrap();
-            let ingress::Backend::Service { name, .. } = &target.backend else { panic!("{host}") };
+            let ingress::Backend::Service { name, .. } = &target.backend else {
+                panic!("{host}")
+            };
             assert_eq!(name.namespace, "a");
         }
     });
 }
 
 fn pod(dice: &mut Dice) -> Pod {
-    let ports = dice.list(|dice, _| json!({"containerPort": 1, "hostPort": dice.port(), "hostIP": dice.text()}));
+    let ports = dice.list(
+        |dice, _| json!({"containerPort": 1, "hostPort": dice.port(), "hostIP": dice.text()}),
+    );
     let container = |dice: &mut Dice, name: &str| {
         let resources = json!({"requests": dice.quantities(), "limits": dice.quantities()});
         json!({"name": name, "ports": ports, "resources": resources})
     };
-    let options = dice.list(|dice, n| json!({"name": format!("o{n}{}", dice.text()), "value": dice.text()}));
+    let options =
+        dice.list(|dice, n| json!({"name": format!("o{n}{}", dice.text()), "value": dice.text()}));
     let spec = json!({
         "containers": [container(dice, "a"), container(dice, "b")], "initContainers": [container(dice, "i")],
         "overhead": dice.quantities(), "hostnameOverride": dice.text(), "dnsConfig": {"options": options},
@@ -176,14 +243,34 @@ fn any_pod_is_admitted_or_rejected_and_gets_plain_files() {
     for_each_seed(|dice| {
         let (pod, now) = (Arc::new(pod(dice)), Timestamp::UNIX_EPOCH);
         let (spec, node) = (spec_of(&pod), NodeNames::default());
-        rejection(Usage::of(&pod), Usage::of(&pod), &resources::Allocatable::default());
-        let _ = (resources::pod_limits(spec), resources::ephemeral_storage(spec));
-        resources::oom_score_adj(spec, &resources::pod_amounts(spec), dice.pick(&[1, u64::MAX]));
+        rejection(
+            Usage::of(&pod),
+            Usage::of(&pod),
+            &resources::Allocatable::default(),
+        );
+        let _ = (
+            resources::pod_limits(spec),
+            resources::ephemeral_storage(spec),
+        );
+        resources::oom_score_adj(
+            spec,
+            &resources::pod_amounts(spec),
+            dice.pick(&[1, u64::MAX]),
+        );
         assert!(host_ports::host_ports(&pod, address(0)).len() <= 2 * LONG);
         assert!(is_plain(&name_resolution::names(spec, "p", "n", &node).0));
-        assert!(is_plain(name_resolution::resolv_conf(spec, "n", &node, &[]).0.trim_end()));
+        assert!(is_plain(
+            name_resolution::resolv_conf(spec, "n", &node, &[])
+                .0
+                .trim_end()
+        ));
         let mut machine = Machine::new(pod.clone(), now);
-        for input in [Input::Pod(pod.clone()), Input::VolumesReady, Input::SandboxLost, Input::Gone] {
+        for input in [
+            Input::Pod(pod.clone()),
+            Input::VolumesReady,
+            Input::SandboxLost,
+            Input::Gone,
+        ] {
             machine.next(now);
             machine.handle(input, now);
             status::of(&machine, None, &[], now);

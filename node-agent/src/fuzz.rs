@@ -30,17 +30,28 @@ pub type Target = (fn(&[u8]) -> bool, fn() -> Vec<Vec<u8>>);
 
 pub const DNS: Target = (dns, || {
     let question = b"\x01a\x04test\0\0\x01\0\x01";
-    let (extended, address) = (b"\0\0\x29\x10\0\0\0\0\0\0\0", b"\xc0\x0c\0\x01\0\x01\0\0\0\x1e\0\x04\x0a\0\0\x01");
+    let (extended, address) = (
+        b"\0\0\x29\x10\0\0\0\0\0\0\0",
+        b"\xc0\x0c\0\x01\0\x01\0\0\0\x1e\0\x04\x0a\0\0\x01",
+    );
     vec![
         [&b"\0\x07\x01\0\0\x01\0\0\0\0\0\x01"[..], question, extended].concat(),
-        [&b"\0\x07\x81\x80\0\x01\0\x01\0\0\0\0"[..], question, address].concat(),
+        [
+            &b"\0\x07\x81\x80\0\x01\0\x01\0\0\0\0"[..],
+            question,
+            address,
+        ]
+        .concat(),
     ]
 });
 pub const SPDY: Target = (spdy, || {
     // One header, in an uncompressed block of a zlib stream.
     let headers = b"\x78\x01\0\x0e\0\xf1\xff\0\0\0\x01\0\0\0\x01k\0\0\0\x01v";
     let open = b"\x80\x03\0\x01\0\0\0\x1f\0\0\0\x01\0\0\0\0\0\0";
-    let (data, ping) = (b"\0\0\0\x01\x01\0\0\x02hi", b"\x80\x03\0\x06\0\0\0\x04\0\0\0\x01");
+    let (data, ping) = (
+        b"\0\0\0\x01\x01\0\0\x02hi",
+        b"\x80\x03\0\x06\0\0\0\x04\0\0\0\x01",
+    );
     vec![[&open[..], headers, data, ping].concat()]
 });
 pub const LAYER: Target = (layer, || {
@@ -68,18 +79,36 @@ pub const LAYER: Target = (layer, || {
     vec![archive.into_inner().expect("memory accepts writes")]
 });
 pub const REFERENCE: Target = (reference, || {
-    let pinned = format!("index.docker.io/a--b/c__d.e:v1.2@sha256:{}", "0f".repeat(32));
-    texts(&["debian", "localhost/app:_1", "[::1]:5000/team/app", "127.0.0.1:5000/app", &pinned])
+    let pinned = format!(
+        "index.docker.io/a--b/c__d.e:v1.2@sha256:{}",
+        "0f".repeat(32)
+    );
+    texts(&[
+        "debian",
+        "localhost/app:_1",
+        "[::1]:5000/team/app",
+        "127.0.0.1:5000/app",
+        &pinned,
+    ])
 });
 pub const CHALLENGE: Target = (challenge, || {
-    texts(&[r#"Bearer realm="https://a.test/token?b",service=a.test, scope="repository:a\"b:pull c""#, "Basic realm=a"])
+    texts(&[
+        r#"Bearer realm="https://a.test/token?b",service=a.test, scope="repository:a\"b:pull c""#,
+        "Basic realm=a",
+    ])
 });
 pub const PROBE_URL: Target = (probe_url, || {
-    texts(&["/a/b?c\n../x/./y z?d[]=%zz#top", "a%2Fb (ü)\nHTTPS://user@[::1]:9/a/..", "//h/100%\n//other\n?page=2\n#"])
+    texts(&[
+        "/a/b?c\n../x/./y z?d[]=%zz#top",
+        "a%2Fb (ü)\nHTTPS://user@[::1]:9/a/..",
+        "//h/100%\n//other\n?page=2\n#",
+    ])
 });
 pub const PASSWD: Target = (passwd, || {
     let files = "root:x:0:0:root:/root:/bin/sh\nweb:x:33:34::/var/www:\n\0root:x:0:\nweb:x:34:\nlogs:x:40:root,web\n";
-    ["", "web", "33:40", "web:logs", "0:1"].map(|spec| format!("{spec}\0{files}").into()).into()
+    ["", "web", "33:40", "web:logs", "0:1"]
+        .map(|spec| format!("{spec}\0{files}").into())
+        .into()
 });
 pub const HTPASSWD: Target = (htpasswd, || {
     let hashes = [
@@ -92,7 +121,9 @@ pub const HTPASSWD: Target = (htpasswd, || {
         "$6$x$TEsoY0mMi3T/SpBS1OshUmYKSRvNU4PxisenG2n92X9d3PVL7sD6emWwiDo9KSX/Tls51AWnxokMo/KqMRD.40",
         "$2y$04$abcdefghijklmnopqrstuuinwY/tkBVrn3xrxQI/TgnMHhkvl85RW",
     ];
-    hashes.map(|hash| format!("ann:sesame\n\u{feff}# users\r\nann:{hash}\nbob:").into()).into()
+    hashes
+        .map(|hash| format!("ann:sesame\n\u{feff}# users\r\nann:{hash}\nbob:").into())
+        .into()
 });
 pub const REQUEST: Target = (request, || {
     texts(&[
@@ -111,7 +142,10 @@ fn dns(data: &[u8]) -> bool {
     match &parsed {
         Ok(query) => {
             let answer = query.answer(Code::Success, &Sections::default(), query.datagram_size());
-            assert!(Foreign::parse(answer, data).is_some(), "an answer repeats its question");
+            assert!(
+                Foreign::parse(answer, data).is_some(),
+                "an answer repeats its question"
+            );
             let _ = query.about(&query.name);
         }
         Err(Some(code)) => drop(message::refusal(data, *code)),
@@ -119,7 +153,12 @@ fn dns(data: &[u8]) -> bool {
     }
     let foreign = Foreign::parse(data.to_vec(), data);
     if let Some(answer) = &foreign {
-        let _ = (answer.code(), answer.ttl_s(), answer.aged(1, 1), answer.addresses().count());
+        let _ = (
+            answer.code(),
+            answer.ttl_s(),
+            answer.aged(1, 1),
+            answer.addresses().count(),
+        );
     }
     parsed.is_ok() || foreign.is_some()
 }
@@ -140,10 +179,14 @@ fn spdy(data: &[u8]) -> bool {
     buffer.is_empty()
 }
 
-/// The input as an archive, after mending the checksums of its headers, which a fuzzer cannot guess.
+/// The input as an archive, after mending the checksums of its headers, which a fuzzer cannot
+/// guess.
 fn layer(data: &[u8]) -> bool {
     let mut archive = data.to_vec();
-    for block in archive.chunks_exact_mut(512).filter(|block| block[257..].starts_with(b"ustar")) {
+    for block in archive
+        .chunks_exact_mut(512)
+        .filter(|block| block[257..].starts_with(b"ustar"))
+    {
         let mut header = Header::from_byte_slice(block).clone();
         header.set_cksum();
         block.copy_from_slice(header.as_bytes());
@@ -158,12 +201,27 @@ fn layer(data: &[u8]) -> bool {
 }
 
 fn reference(data: &[u8]) -> bool {
-    let Ok(reference) = Reference::parse(&String::from_utf8_lossy(data)) else { return false };
-    assert_eq!(Reference::parse(&reference.to_string()).as_ref(), Ok(&reference), "what is printed parses to the same");
+    let Ok(reference) = Reference::parse(&String::from_utf8_lossy(data)) else {
+        return false;
+    };
+    assert_eq!(
+        Reference::parse(&reference.to_string()).as_ref(),
+        Ok(&reference),
+        "what is printed parses to the same"
+    );
 
-    let path = format!("/v2/{}/manifests/{}", reference.repository, reference.version());
-    let url = Uri::try_from(format!("https://{}{path}", reference.host())).expect("a reference fits into a URL");
-    assert_eq!(url.authority().map(|host| host.as_str()), Some(reference.host()), "no part changes the host");
+    let path = format!(
+        "/v2/{}/manifests/{}",
+        reference.repository,
+        reference.version()
+    );
+    let url = Uri::try_from(format!("https://{}{path}", reference.host()))
+        .expect("a reference fits into a URL");
+    assert_eq!(
+        url.authority().map(|host| host.as_str()),
+        Some(reference.host()),
+        "no part changes the host"
+    );
     assert_eq!(url.path(), path, "no part ends the path");
     true
 }
@@ -177,7 +235,12 @@ fn challenge(data: &[u8]) -> bool {
 /// The first line as the path of a probe, and each other line as the `Location` of a redirect.
 fn probe_url(data: &[u8]) -> bool {
     let mut lines = data.split(|byte| *byte == b'\n');
-    let first = Url::new("HTTP", "::1", 80, &String::from_utf8_lossy(lines.next().unwrap_or_default()));
+    let first = Url::new(
+        "HTTP",
+        "::1",
+        80,
+        &String::from_utf8_lossy(lines.next().unwrap_or_default()),
+    );
     check_request_target(&first);
 
     let last = lines.try_fold(first, |url, location| {
@@ -185,7 +248,11 @@ fn probe_url(data: &[u8]) -> bool {
         check_request_target(&next);
 
         let printed = url.join(next.to_string().as_bytes());
-        assert_eq!(printed, Ok((next.clone(), true)), "what is printed parses to the same URL");
+        assert_eq!(
+            printed,
+            Ok((next.clone(), true)),
+            "what is printed parses to the same URL"
+        );
         Some(next)
     });
     last.is_some()
@@ -206,14 +273,25 @@ fn passwd(data: &[u8]) -> bool {
     let text = String::from_utf8_lossy(data);
     let mut parts = text.splitn(3, '\0');
     let [spec, passwd, group] = std::array::from_fn(|_| parts.next().unwrap_or_default());
-    let Ok(user) = user::resolve(passwd, group, spec) else { return false };
+    let Ok(user) = user::resolve(passwd, group, spec) else {
+        return false;
+    };
 
     // `runAsUser` is looked up in the same way, and the image must not reinterpret it.
     let (uid, gid) = spec.split_once(':').unwrap_or((spec, ""));
-    assert!(uid.parse().ok().is_none_or(|uid: u32| uid == user.uid), "no file changes a numeric user");
-    assert!(gid.parse().ok().is_none_or(|gid: u32| gid == user.gid), "no file changes a numeric group");
+    assert!(
+        uid.parse().ok().is_none_or(|uid: u32| uid == user.uid),
+        "no file changes a numeric user"
+    );
+    assert!(
+        gid.parse().ok().is_none_or(|gid: u32| gid == user.gid),
+        "no file changes a numeric group"
+    );
 
-    assert!(user.groups.is_sorted_by(|a, b| a < b) && !user.groups.contains(&user.gid), "no group is repeated");
+    assert!(
+        user.groups.is_sorted_by(|a, b| a < b) && !user.groups.contains(&user.gid),
+        "no group is repeated"
+    );
     true
 }
 
@@ -224,48 +302,90 @@ fn htpasswd(data: &[u8]) -> bool {
     let claimed = claim(file, credentials);
 
     let windows_file = Vec::from_iter(file.split(|byte| *byte == b'\n')).join(&b"\r\n"[..]);
-    assert_eq!(claim(&windows_file, credentials), claimed, "line ends do not matter");
+    assert_eq!(
+        claim(&windows_file, credentials),
+        claimed,
+        "line ends do not matter"
+    );
 
-    let Some((hash, password)) = claimed else { return false };
+    let Some((hash, password)) = claimed else {
+        return false;
+    };
     // The schemes that start with `$` are slow by design.
     if !file.contains(&b'$') {
         let longer = [&password[..], b"x"].concat();
-        assert!(!(hash.verify(&password) && hash.verify(&longer)), "a hash accepts one password");
+        assert!(
+            !(hash.verify(&password) && hash.verify(&longer)),
+            "a hash accepts one password"
+        );
     }
     true
 }
 
 fn claim(file: &[u8], credentials: &[u8]) -> Option<(Hash, Vec<u8>)> {
     let data = [("auth".to_owned(), ByteString(file.to_vec()))];
-    let lists = UserLists::new(&Secret { data: Some(data.into()), ..Secret::default() });
-    let auth = BasicAuth { secret: Default::default(), is_map: false, challenge: HeaderValue::from_static("Basic") };
+    let lists = UserLists::new(&Secret {
+        data: Some(data.into()),
+        ..Secret::default()
+    });
+    let auth = BasicAuth {
+        secret: Default::default(),
+        is_map: false,
+        challenge: HeaderValue::from_static("Basic"),
+    };
 
-    let header = HeaderValue::try_from(format!("Basic {}", BASE64_STANDARD.encode(credentials))).ok()?;
-    lists.users(&auth)?.claim(&HeaderMap::from_iter([(AUTHORIZATION, header)]))
+    let header =
+        HeaderValue::try_from(format!("Basic {}", BASE64_STANDARD.encode(credentials))).ok()?;
+    lists
+        .users(&auth)?
+        .claim(&HeaderMap::from_iter([(AUTHORIZATION, header)]))
 }
 
-/// The input as what a client sends to an Ingress. Accepted means that the first request has a valid path.
+/// The input as what a client sends to an Ingress. Accepted means that the first request has a
+/// valid path.
 fn request(data: &[u8]) -> bool {
     let escape_reads = |size: usize| {
         let mut scanner = Scanner::default();
-        Vec::from_iter(data.chunks(size).flat_map(|read| request_lines::escape(read, &scanner.scan(read))))
+        Vec::from_iter(
+            data.chunks(size)
+                .flat_map(|read| request_lines::escape(read, &scanner.scan(read))),
+        )
     };
     let escaped = escape_reads(data.len().max(1));
-    assert!([1, 7].map(escape_reads).iter().all(|other| *other == escaped), "the size of reads does not matter");
+    assert!(
+        [1, 7]
+            .map(escape_reads)
+            .iter()
+            .all(|other| *other == escaped),
+        "the size of reads does not matter"
+    );
 
-    let target = escaped.split(|byte| *byte == b' ').nth(1).and_then(|target| Uri::try_from(target).ok());
-    let Some(normal) = target.and_then(|target| path::normalise(target.path()).ok()) else { return false };
+    let target = escaped
+        .split(|byte| *byte == b' ')
+        .nth(1)
+        .and_then(|target| Uri::try_from(target).ok());
+    let Some(normal) = target.and_then(|target| path::normalise(target.path()).ok()) else {
+        return false;
+    };
     let forwarded = path::escape(&normal);
-    assert_eq!(path::normalise(&forwarded), Ok(normal), "a backend sees the path that the rules saw");
+    assert_eq!(
+        path::normalise(&forwarded),
+        Ok(normal),
+        "a backend sees the path that the rules saw"
+    );
     true
 }
 
 #[test]
 fn each_target_accepts_its_seeds_and_survives_their_prefixes() {
-    for (run, seeds) in [DNS, SPDY, LAYER, REFERENCE, CHALLENGE, PROBE_URL, PASSWD, HTPASSWD, REQUEST] {
+    for (run, seeds) in [
+        DNS, SPDY, LAYER, REFERENCE, CHALLENGE, PROBE_URL, PASSWD, HTPASSWD, REQUEST,
+    ] {
         for seed in seeds() {
             assert!(run(&seed), "{}", seed.escape_ascii());
-            (0..seed.len()).step_by(1 + seed.len() / 200).for_each(|length| _ = run(&seed[..length]));
+            (0..seed.len())
+                .step_by(1 + seed.len() / 200)
+                .for_each(|length| _ = run(&seed[..length]));
         }
     }
 }

@@ -1,8 +1,9 @@
-//! Container images: references, registry pulls, imports and exports, and the store of unpacked layers.
+//! Container images: references, registry pulls, imports and exports, and the store of unpacked
+//! layers.
 //!
-//! Pods use a store through [`Images`], which tests replace. [`Origin`] exists for `imagePullPolicy: Always`: while the
-//! registry is unreachable, an imported image satisfies the policy, because no registry may ever have had it. A pulled
-//! image does not, as with any kubelet.
+//! Pods use a store through [`Images`], which tests replace. [`Origin`] exists for
+//! `imagePullPolicy: Always`: while the registry is unreachable, an imported image satisfies the
+//! policy, because no registry may ever have had it. A pulled image does not, as with any kubelet.
 
 pub mod credential_provider;
 pub mod export;
@@ -122,7 +123,12 @@ pub struct Progress {
 
 impl fmt::Display for Progress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:.1} of {:.1} MB", self.done as f64 / 1e6, self.total as f64 / 1e6)
+        write!(
+            f,
+            "{:.1} of {:.1} MB",
+            self.done as f64 / 1e6,
+            self.total as f64 / 1e6
+        )
     }
 }
 
@@ -134,11 +140,17 @@ pub async fn pull_with_progress(
     interval: Duration,
     report: impl Fn(Progress),
 ) -> Result<Image, PullError> {
-    let mut pull = std::pin::pin!(crate::metrics::operation("pull_image", images.pull(reference, credentials)));
+    let mut pull = std::pin::pin!(crate::metrics::operation(
+        "pull_image",
+        images.pull(reference, credentials)
+    ));
     loop {
         match tokio::time::timeout(interval, &mut pull).await {
             Ok(result) => return result,
-            Err(_) => images.progress(reference, credentials).into_iter().for_each(&report),
+            Err(_) => images
+                .progress(reference, credentials)
+                .into_iter()
+                .for_each(&report),
         }
     }
 }
@@ -150,13 +162,14 @@ pub trait Images: Send + Sync {
     fn check(&self, reference: &str) -> Result<(), PullError>;
     /// Looks up a reference in the local store.
     async fn resolve(&self, reference: &str) -> Option<Image>;
-    /// Resolves a reference at its registry and downloads missing layers. Concurrent pulls of one reference are
-    /// coalesced.
+    /// Resolves a reference at its registry and downloads missing layers. Concurrent pulls of one
+    /// reference are coalesced.
     async fn pull(&self, reference: &str, credentials: &[Credential]) -> Result<Image, PullError>;
     /// Of a pull in flight, once its size is known.
     fn progress(&self, reference: &str, credentials: &[Credential]) -> Option<Progress>;
     /// All local images, for the Node's status.
     async fn list(&self) -> Vec<Image>;
-    /// Removes images by id, with the layers that no other image uses. Containers must not need them any more.
+    /// Removes images by id, with the layers that no other image uses. Containers must not need
+    /// them any more.
     async fn remove(&self, ids: Vec<String>);
 }

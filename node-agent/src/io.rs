@@ -1,4 +1,5 @@
-//! Thin edges that several features share: directories, files, calls to plugins and facts about the machine.
+//! Thin edges that several features share: directories, files, calls to plugins and facts about the
+//! machine.
 
 pub(crate) mod confined;
 pub mod directory;
@@ -12,5 +13,7 @@ pub mod removal;
 pub(crate) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, String> + Send + 'static,
 ) -> Result<T, String> {
-    tokio::task::spawn_blocking(work).await.unwrap_or_else(|error| Err(error.to_string()))
+    tokio::task::spawn_blocking(work)
+        .await
+        .unwrap_or_else(|error| Err(error.to_string()))
 }

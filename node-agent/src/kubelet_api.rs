@@ -1,7 +1,7 @@
 //! The agent's HTTPS server: what API servers request from a kubelet.
 //!
-//! All paths, even `/healthz`, require [`access`]. Responses match the kubelet's, including the errors in plain text,
-//! which the API server returns to the user.
+//! All paths, even `/healthz`, require [`access`]. Responses match the kubelet's, including the
+//! errors in plain text, which the API server returns to the user.
 
 pub(crate) mod access;
 mod containers;
@@ -48,7 +48,8 @@ use crate::client::access::ClusterAccess;
 use crate::error::AgentError;
 use crate::io::files::Files;
 use crate::limits::{
-    GUEST_BUFFER_BYTES, GUEST_CONNECTIONS, GUEST_STREAMS_MAX, GUEST_TIMEOUTS, HANDSHAKES, TLS_HANDSHAKE_TIMEOUT,
+    GUEST_BUFFER_BYTES, GUEST_CONNECTIONS, GUEST_STREAMS_MAX, GUEST_TIMEOUTS, HANDSHAKES,
+    TLS_HANDSHAKE_TIMEOUT,
 };
 use crate::node::usage::driver::UsageMonitor;
 use crate::pod::driver::pod_table::PodTable;
@@ -80,7 +81,10 @@ impl KubeletApi {
         sessions: Arc<dyn Sessions>,
         usage: Arc<UsageMonitor>,
     ) -> Result<Self, AgentError> {
-        let io = |source| AgentError::Io { what: format!("cannot listen on {listen}"), source };
+        let io = |source| AgentError::Io {
+            what: format!("cannot listen on {listen}"),
+            source,
+        };
         let listener = TcpListener::bind(listen).await.map_err(io)?;
         let address = listener.local_addr().map_err(io)?;
         let tls = tls(&access.borrow_and_update()).map_err(|what| AgentError::Config {
@@ -95,14 +99,32 @@ impl KubeletApi {
             .route("/metrics", get(usage::metrics))
             .route("/metrics/{page}", get(usage::metrics))
             .route("/stats/summary", get(usage::summary))
-            .route("/containerLogs/{namespace}/{pod}/{container}", get(logs::read))
+            .route(
+                "/containerLogs/{namespace}/{pod}/{container}",
+                get(logs::read),
+            )
             .route("/exec/{namespace}/{pod}/{container}", any(streams::exec))
-            .route("/attach/{namespace}/{pod}/{container}", any(streams::attach))
+            .route(
+                "/attach/{namespace}/{pod}/{container}",
+                any(streams::attach),
+            )
             .route("/portForward/{namespace}/{pod}", any(streams::port_forward))
             .route("/connect/{namespace}/{pod}/{port}", get(streams::connect))
             .route("/volumes/{name}", delete(remove_volume))
-            .with_state(Served { pod_table, files, sessions, usage, access: access.clone() });
-        Ok(Self { listener, access, acceptor: TlsAcceptor::from(Arc::new(tls)), router, address })
+            .with_state(Served {
+                pod_table,
+                files,
+                sessions,
+                usage,
+                access: access.clone(),
+            });
+        Ok(Self {
+            listener,
+            access,
+            acceptor: TlsAcceptor::from(Arc::new(tls)),
+            router,
+            address,
+        })
     }
 
     pub(crate) fn port(&self) -> u16 {
@@ -111,7 +133,11 @@ impl KubeletApi {
 
     /// Serves until dropped, with one task per connection.
     pub(crate) async fn serve(mut self, reviewer: Reviewer) {
-        let (reviewer, handshakes, guests) = (Arc::new(reviewer), Gate::new(HANDSHAKES), Gate::new(GUEST_CONNECTIONS));
+        let (reviewer, handshakes, guests) = (
+            Arc::new(reviewer),
+            Gate::new(HANDSHAKES),
+            Gate::new(GUEST_CONNECTIONS),
+        );
         let mut connections = tokio::task::JoinSet::new();
         loop {
             tokio::select! {
@@ -139,7 +165,10 @@ impl KubeletApi {
         }
         match tls(&self.access.borrow_and_update()) {
             Ok(tls) => self.acceptor = TlsAcceptor::from(Arc::new(tls)),
-            Err(error) => tracing::error!(error, "cannot use the new certificate in the agent's server"),
+            Err(error) => tracing::error!(
+                error,
+                "cannot use the new certificate in the agent's server"
+            ),
         }
     }
 }
@@ -159,25 +188,38 @@ async fn serve_one(
         () = handshake.must_close(Timeouts { first_request: TLS_HANDSHAKE_TIMEOUT, idle: None, unread: None }) => return,
     };
     let Ok(stream) = accepted else { return };
-    let certificate = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first().cloned());
+    let certificate = stream
+        .get_ref()
+        .1
+        .peer_certificates()
+        .and_then(|chain| chain.first().cloned());
     let user = certificate.as_ref().and_then(access::user_of);
     // Anyone can connect, but nobody may crowd out the API servers.
     if user.as_ref().is_some_and(access::is_api_server) {
         return serve_http(Either::Left(stream), router, None).await;
     }
-    let Some(place) = guests.enter(address) else { return };
+    let Some(place) = guests.enter(address) else {
+        return;
+    };
     let guest = Arc::new(Guest::new(certificate.zip(user), reviewer, place.clone()));
     let router = router.layer(from_fn_with_state(guest.clone(), access::check));
-    // After an upgrade, a handler owns the stream that hyper has got. With a pipe in between, it can still be cut.
+    // After an upgrade, a handler owns the stream that hyper has got. With a pipe in between, it
+    // can still be cut.
     let (near, far) = tokio::io::duplex(GUEST_BUFFER_BYTES as usize);
     let serving = async {
         tokio::select! {
             () = serve_http(Either::Right(far), router, Some(GUEST_BUFFER_BYTES)) => {}
             () = place.clone().must_close(GUEST_TIMEOUTS) => return,
         }
-        // Only a permitted upgrade goes on. Any other client has a moment to read the last response.
+        // Only a permitted upgrade goes on. Any other client has a moment to read the last
+        // response.
         let _active = place.request();
-        tokio::time::sleep(if guest.is_streaming() { Duration::MAX } else { GUEST_TIMEOUTS.first_request }).await;
+        tokio::time::sleep(if guest.is_streaming() {
+            Duration::MAX
+        } else {
+            GUEST_TIMEOUTS.first_request
+        })
+        .await;
     };
     tokio::select! {
         () = serving => {}
@@ -187,13 +229,21 @@ async fn serve_one(
 }
 
 /// `buffer_bytes` is a guest's.
-async fn serve_http(stream: Either<TlsStream<TcpStream>, DuplexStream>, router: Router, buffer_bytes: Option<u32>) {
+async fn serve_http(
+    stream: Either<TlsStream<TcpStream>, DuplexStream>,
+    router: Router,
+    buffer_bytes: Option<u32>,
+) {
     let mut server = hyper_util::server::conn::auto::Builder::new(TokioExecutor::new());
     if let Some(bytes) = buffer_bytes {
         server.http1().max_buf_size(bytes as usize);
-        server.http2().max_concurrent_streams(GUEST_STREAMS_MAX).initial_connection_window_size(bytes);
+        server
+            .http2()
+            .max_concurrent_streams(GUEST_STREAMS_MAX)
+            .initial_connection_window_size(bytes);
     }
-    let serving = server.serve_connection_with_upgrades(TokioIo::new(stream), TowerToHyperService::new(router));
+    let serving = server
+        .serve_connection_with_upgrades(TokioIo::new(stream), TowerToHyperService::new(router));
     if let Err(error) = serving.await {
         tracing::debug!(%error, "a connection to the agent's server failed");
     }
@@ -221,7 +271,9 @@ async fn relay(client: impl AsyncRead + AsyncWrite, server: DuplexStream) {
 fn tls(access: &ClusterAccess) -> Result<ServerConfig, String> {
     let mut roots = RootCertStore::empty();
     for certificate in CertificateDer::pem_slice_iter(&access.client_authority) {
-        roots.add(certificate.map_err(|error| error.to_string())?).map_err(|error| error.to_string())?;
+        roots
+            .add(certificate.map_err(|error| error.to_string())?)
+            .map_err(|error| error.to_string())?;
     }
     let verifier = WebPkiClientVerifier::builder(Arc::new(roots))
         .allow_unauthenticated()
@@ -243,9 +295,10 @@ fn tls(access: &ClusterAccess) -> Result<ServerConfig, String> {
 async fn remove_volume(State(served): State<Served>, Path(name): Path<String>) -> Response {
     let removed = tokio::task::spawn_blocking(move || served.files.remove_persistent(&name)).await;
     match removed.map_err(std::io::Error::other).flatten() {
-        Ok(()) => {
-            axum::Json(serde_json::json!({"kind": "Status", "apiVersion": "v1", "status": "Success"})).into_response()
-        }
+        Ok(()) => axum::Json(
+            serde_json::json!({"kind": "Status", "apiVersion": "v1", "status": "Success"}),
+        )
+        .into_response(),
         Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()).into_response(),
     }
 }
@@ -257,17 +310,28 @@ async fn pods(State(served): State<Served>) -> Response {
 async fn running_pods(State(served): State<Served>) -> Response {
     let mut pods = served.pod_table.all();
     pods.retain(|pod| {
-        let mut states = pod.status.iter().flat_map(all_containers).filter_map(|container| container.state.as_ref());
+        let mut states = pod
+            .status
+            .iter()
+            .flat_map(all_containers)
+            .filter_map(|container| container.state.as_ref());
         states.any(|state| state.running.is_some())
     });
     pod_list(&pods)
 }
 
 fn pod_list(pods: &[Pod]) -> Response {
-    axum::Json(serde_json::json!({"kind": "PodList", "apiVersion": "v1", "metadata": {}, "items": pods}))
-        .into_response()
+    axum::Json(
+        serde_json::json!({"kind": "PodList", "apiVersion": "v1", "metadata": {}, "items": pods}),
+    )
+    .into_response()
 }
 
 async fn timeline(State(served): State<Served>, Path(uid): Path<String>) -> Response {
-    served.pod_table.timeline(&uid).map(axum::Json).ok_or((StatusCode::NOT_FOUND, "pod does not exist")).into_response()
+    served
+        .pod_table
+        .timeline(&uid)
+        .map(axum::Json)
+        .ok_or((StatusCode::NOT_FOUND, "pod does not exist"))
+        .into_response()
 }

@@ -1,14 +1,21 @@
 //! The node agent: runs the pods of one Linux machine.
 //!
-//! [`agent`] starts the features. Read [`pod`] first (a state machine, and the driver that carries out its steps), then
-//! [`image`], [`volume`], [`device`] and [`runtime`] (linux namespaces, cgroups, the shim). [`node`] reports the
-//! machine, and [`check`] says what it lacks. [`network`] connects pods; [`kubelet_api`] serves logs, exec and metrics.
+//! [`agent`] starts the features. Read [`pod`] first (a state machine, and the driver that carries
+//! out its steps), then [`image`], [`volume`], [`device`] and [`runtime`] (linux namespaces,
+//! cgroups, the shim). [`node`] reports the machine, and [`check`] says what it lacks. [`network`]
+//! connects pods; [`kubelet_api`] serves logs, exec and metrics.
 //!
-//! Each feature keeps its decisions in pure modules, apart from those that do I/O. A module that reads the clock, spawns
-//! tasks or processes, or uses `std::fs` says so in an `allow` at its top.
+//! Each feature keeps its decisions in pure modules, apart from those that do I/O. A module that
+//! reads the clock, spawns tasks or processes, or uses `std::fs` says so in an `allow` at its top.
 
 #![deny(unsafe_code)]
-#![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests set up files and processes"))]
+#![cfg_attr(
+    test,
+    allow(
+        clippy::disallowed_methods,
+        reason = "tests set up files and processes"
+    )
+)]
 
 pub mod agent;
 pub mod check;

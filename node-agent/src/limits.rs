@@ -46,7 +46,8 @@ pub const GRACE_DEFAULT_S: i64 = 30;
 
 /// Inputs queued for one pod's worker; a full queue blocks the sender.
 pub const POD_QUEUE_LEN: usize = 64;
-/// Kubernetes Events queued for the API. Further ones are dropped, because recording must never block a pod.
+/// Kubernetes Events queued for the API. Further ones are dropped, because recording must never
+/// block a pod.
 pub const EVENT_QUEUE_LEN: usize = 1024;
 /// Event series whose repeats are counted. When full, the oldest is forgotten.
 pub const EVENT_SERIES_MAX: usize = 4096;
@@ -55,9 +56,10 @@ pub const EVENT_SERIES_AGE: Duration = Duration::from_secs(600);
 
 /// A server that sends no response headers within this time is skipped for the next one.
 pub const API_RESPONSE_TIMEOUT: Duration = Duration::from_secs(8);
-/// The same for the first attempt to renew the node lease, so that the second is in time for the cluster's grace period.
-/// It then follows the time that renewals take. The lower bound keeps a dead server from looking like an outage, which
-/// begins after two seconds without most nodes; the upper one covers a renewal across 500 ms of round trip.
+/// The same for the first attempt to renew the node lease, so that the second is in time for the
+/// cluster's grace period. It then follows the time that renewals take. The lower bound keeps a
+/// dead server from looking like an outage, which begins after two seconds without most nodes; the
+/// upper one covers a renewal across 500 ms of round trip.
 pub const LEASE_RESPONSE_TIMEOUT: Duration = Duration::from_millis(1500);
 pub const LEASE_RESPONSE_TIMEOUT_MIN: Duration = Duration::from_millis(700);
 pub const LEASE_RESPONSE_TIMEOUT_MAX: Duration = Duration::from_secs(3);
@@ -77,9 +79,11 @@ pub const LOG_CHUNKS_IN_FLIGHT: usize = 8;
 pub const PROJECTED_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// How often volumes from ConfigMaps, Secrets and tokens are refreshed.
 pub const VOLUME_REFRESH_S: i64 = 60;
-/// Wait for the signer of a pod's certificate. Then the mount fails, and is retried with the same request.
+/// Wait for the signer of a pod's certificate. Then the mount fails, and is retried with the same
+/// request.
 pub const SIGNER_WAIT: Duration = Duration::from_secs(5);
-/// Minimum grace period for the stop signal after a `preStop` hook or other containers have used up the rest.
+/// Minimum grace period for the stop signal after a `preStop` hook or other containers have used up
+/// the rest.
 pub const GRACE_AFTER_WAIT_S: i64 = 2;
 /// How often a probe that cannot run is attempted before it counts as failed.
 pub const PROBE_ATTEMPTS: u32 = 3;
@@ -92,28 +96,39 @@ pub const PROBE_BODY_TIMEOUT: Duration = Duration::from_millis(100);
 pub const HEALTH_RESPONSE_BYTES_MAX: usize = 4096;
 /// Output of a probe's or hook's command that is kept, for the Event. The rest is discarded.
 pub const COMMAND_OUTPUT_BYTES_MAX: usize = 10 << 10;
-/// How long output is awaited after a command has exited. Only processes that it left in the background delay it.
+/// How long output is awaited after a command has exited. Only processes that it left in the
+/// background delay it.
 pub const COMMAND_OUTPUT_TIMEOUT: Duration = Duration::from_millis(200);
 /// Images listed in the Node's status, largest first.
 pub const NODE_IMAGES_MAX: usize = 50;
-/// How long the cluster may take to assign the Node's `podCIDR`. Then the Node shows that it is missing.
+/// How long the cluster may take to assign the Node's `podCIDR`. Then the Node shows that it is
+/// missing.
 pub const POD_CIDR_TIMEOUT: Duration = Duration::from_secs(3);
 /// Connections to the agent's server that do not complete the handshake in time are dropped.
 pub const TLS_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Such connections at once. More replace the oldest, or are closed. One address cannot take the places of all others.
-pub const HANDSHAKES: Limits = Limits { open_max: 512, per_source_max: 32, spare: 64, buffered_max: 0 };
+/// Such connections at once. More replace the oldest, or are closed. One address cannot take the
+/// places of all others.
+pub const HANDSHAKES: Limits = Limits {
+    open_max: 512,
+    per_source_max: 32,
+    spare: 64,
+    buffered_max: 0,
+};
 
 /// Size of the pieces in which exec, attach and port-forward pass on data.
 pub const STREAM_CHUNK_BYTES: usize = 32 * 1024;
 /// Pieces buffered for a slow reader before the writer has to wait.
 pub const STREAM_CHUNKS_IN_FLIGHT: usize = 8;
-/// Without any data or ping, exec, attach and port-forward end after this time. The kubelet's default.
+/// Without any data or ping, exec, attach and port-forward end after this time. The kubelet's
+/// default.
 pub const STREAM_IDLE_TIMEOUT: Duration = Duration::from_secs(4 * 60 * 60);
 /// How long a client may take to open the streams of an exec. Then the connection is closed.
 pub const STREAMS_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long a client may take to close a connection when everything is sent. Then the agent closes it.
+/// How long a client may take to close a connection when everything is sent. Then the agent closes
+/// it.
 pub const CLOSE_LINGER: Duration = Duration::from_secs(2);
-/// How long a command's output may pause after its exit, if other processes keep it open. Then the session ends.
+/// How long a command's output may pause after its exit, if other processes keep it open. Then the
+/// session ends.
 pub const OUTPUT_LINGER: Duration = Duration::from_secs(1);
 /// Streams that are open at once in a SPDY connection. Further ones are refused.
 pub const SPDY_STREAMS_MAX: usize = 512;
@@ -145,18 +160,20 @@ pub const EVICTION_QUEUE_LEN: usize = 16;
 pub const EVICTION_GRACE_S: i64 = 1;
 /// After measuring what pods have on disk, the agent pauses for this many times as long.
 pub const DISK_MEASURING_PAUSE: i32 = 20;
-/// Directories in directories when measuring, each of which needs two descriptors. A deeper tree counts as infinitely
-/// large: only an attacker makes one.
+/// Directories in directories when measuring, each of which needs two descriptors. A deeper tree
+/// counts as infinitely large: only an attacker makes one.
 pub const MEASURED_DEPTH_MAX: usize = 128;
 
-/// Changes of Services and endpoints that are written to the kernel at once. Further ones follow in another transaction.
+/// Changes of Services and endpoints that are written to the kernel at once. Further ones follow in
+/// another transaction.
 pub const SERVICE_EVENTS_AT_ONCE: usize = 1024;
-/// Kernel entries for the endpoints of one Service, over all its ports and addresses. With more, each node uses a
-/// subset.
+/// Kernel entries for the endpoints of one Service, over all its ports and addresses. With more,
+/// each node uses a subset.
 pub const SERVICE_CHOICES_MAX: usize = 100_000;
 /// The same for one port and address. The kernel's rules number them with 16 bits.
 pub const FRONTEND_CHOICES_MAX: usize = 1 << 16;
-/// Chains that may be added to the rules of Services. Then the table is replaced, which drops the unused ones.
+/// Chains that may be added to the rules of Services. Then the table is replaced, which drops the
+/// unused ones.
 pub const SERVICE_CHAINS_ADDED_MAX: usize = 4096;
 /// Delay before the rules of Services are written again, after the kernel has refused them.
 pub const SERVICE_RULES_RETRY: Duration = Duration::from_secs(5);
@@ -165,7 +182,8 @@ pub const HEALTH_CHECKS_AT_ONCE: usize = 32;
 /// Such a connection is closed after this time.
 pub const HEALTH_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Changes of network policies and pods that are written to the kernel at once. Further ones follow in another transaction.
+/// Changes of network policies and pods that are written to the kernel at once. Further ones follow
+/// in another transaction.
 pub const POLICY_EVENTS_AT_ONCE: usize = 1024;
 /// Ports of a pod that share a name. For further ones, network policies do not know the name.
 pub const POLICY_PORTS_PER_NAME_MAX: usize = 8;
@@ -176,10 +194,12 @@ pub const POLICY_RULES_RETRY: Duration = Duration::from_secs(5);
 pub const NODE_EVENTS_AT_ONCE: usize = 1024;
 /// Nodes that are in memory at once with their whole objects, which list images and more.
 pub const NODES_PER_PAGE: u32 = 100;
-/// Interval at which sysctls and legacy iptables are checked, and failed repairs of the host's network are retried.
+/// Interval at which sysctls and legacy iptables are checked, and failed repairs of the host's
+/// network are retried.
 pub const HOST_POLL_INTERVAL: Duration = Duration::from_millis(800);
 
-/// Delay between a change of the host's links or firewall and its repair, in which related changes gather.
+/// Delay between a change of the host's links or firewall and its repair, in which related changes
+/// gather.
 pub const HOST_SETTLE_TIME: Duration = Duration::from_millis(100);
 
 /// Interval at which the kernel's routes to other nodes are checked.
@@ -195,7 +215,8 @@ pub const DNS_MESSAGE_BYTES_MAX: usize = 4096;
 pub const DNS_TARGETS_MAX: usize = 4096;
 /// Aliases that are followed within the cluster. A longer chain, or a circle, has no addresses.
 pub const DNS_ALIASES_MAX: usize = 8;
-/// DNS queries over UDP that are answered at once. Further ones are dropped, and the clients ask again.
+/// DNS queries over UDP that are answered at once. Further ones are dropped, and the clients ask
+/// again.
 pub const DNS_QUERIES_MAX: usize = 1024;
 /// DNS connections over TCP at once. Further ones wait.
 pub const DNS_CONNECTIONS_MAX: usize = 128;
@@ -210,22 +231,26 @@ pub const DNS_CACHE_ENTRIES_MAX: usize = 10_000;
 /// They are kept at most this long, whatever their lifetime is.
 pub const DNS_CACHE_TTL_MAX_S: u32 = 30;
 
-/// Attempts to open a path while files are being renamed. A pod that does nothing else could otherwise stall the start of
-/// others forever.
+/// Attempts to open a path while files are being renamed. A pod that does nothing else could
+/// otherwise stall the start of others forever.
 pub const OPEN_ATTEMPTS_MAX: u32 = 128;
 
 /// How long a pod may take to accept a connection of the Ingress proxy. Then another one is tried.
 pub const INGRESS_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// A pod that has not accepted a connection in time is tried last for this long, by when its node is NotReady.
+/// A pod that has not accepted a connection in time is tried last for this long, by when its node
+/// is NotReady.
 pub const INGRESS_SUSPECT_FOR: Duration = Duration::from_secs(6);
-/// Time without a response on a kept connection after which the proxy checks that the pod can still be reached.
+/// Time without a response on a kept connection after which the proxy checks that the pod can still
+/// be reached.
 pub const INGRESS_CHECK_AFTER: Duration = Duration::from_secs(1);
 /// Pods that are tried for one request. Then it fails.
 pub const INGRESS_ATTEMPTS_MAX: usize = 3;
-/// Without any data in either direction, the proxy closes its connection to a pod after this time, also during a request.
-/// With HTTP/2, signs of life count as data, since streams of gRPC may be silent for long.
+/// Without any data in either direction, the proxy closes its connection to a pod after this time,
+/// also during a request. With HTTP/2, signs of life count as data, since streams of gRPC may be
+/// silent for long.
 pub const INGRESS_SILENCE_MAX: Duration = Duration::from_secs(10 * 60);
-/// How long an unused connection to a pod is kept for the next request. Some servers close theirs after 5 seconds.
+/// How long an unused connection to a pod is kept for the next request. Some servers close theirs
+/// after 5 seconds.
 pub const INGRESS_KEPT_FOR: Duration = Duration::from_secs(4);
 /// Unused connections that are kept per pod. Further ones are closed.
 pub const INGRESS_KEPT_MAX: usize = 64;
@@ -241,7 +266,8 @@ pub const INGRESS_AUTH_TIMEOUT: Duration = Duration::from_secs(30);
 pub const INGRESS_AUTH_BODY_MAX: usize = 64 << 10;
 /// Bytes of a password, with which the work of some hashes grows. A longer one is wrong.
 pub const INGRESS_PASSWORD_SIZE_MAX: usize = 256;
-/// The cost of a bcrypt hash; this one takes about a second. With a higher one, the user cannot log in.
+/// The cost of a bcrypt hash; this one takes about a second. With a higher one, the user cannot log
+/// in.
 pub const INGRESS_BCRYPT_COST_MAX: u32 = 14;
 /// The same for the rounds of SHA-256 and SHA-512 crypt.
 pub const INGRESS_CRYPT_ROUNDS_MAX: u32 = 1_000_000;
@@ -253,7 +279,8 @@ pub const INGRESS_HASH_WAIT: Duration = Duration::from_secs(10);
 pub const INGRESS_PASSWORDS_REMEMBERED: usize = 1024;
 /// ExternalNames that may lead to each other. With more, the client gets 503.
 pub const INGRESS_ALIASES_MAX: usize = 4;
-/// How often proxies may send one request out of the cluster. Then it is taken for a loop, and gets 508.
+/// How often proxies may send one request out of the cluster. Then it is taken for a loop, and
+/// gets 508.
 pub const INGRESS_PASSES_MAX: usize = 3;
 /// Host names outside of the cluster that are resolved at once. Others wait.
 pub const INGRESS_LOOKUPS_AT_ONCE: usize = 16;
@@ -269,9 +296,11 @@ pub const INGRESS_SECRET_RETRY: Duration = Duration::from_secs(10);
 pub const INGRESS_SECRETS_AT_ONCE: usize = 8;
 /// Delay before the proxy tries again to listen on a port that another program has.
 pub const INGRESS_LISTEN_RETRY: Duration = Duration::from_secs(10);
-/// Ingresses that get an Event when the proxy cannot listen. The others have none, so that the queue keeps room.
+/// Ingresses that get an Event when the proxy cannot listen. The others have none, so that the
+/// queue keeps room.
 pub const INGRESS_EVENTS_MAX: usize = 100;
-/// How often the agent repeats where its proxy listens, because the Node may have been created anew.
+/// How often the agent repeats where its proxy listens, because the Node may have been created
+/// anew.
 pub const INGRESS_REPORT_INTERVAL: Duration = Duration::from_secs(5 * 60);
 /// How long a shutdown waits beyond the grace period, for the API to learn how pods have ended.
 pub const SHUTDOWN_REPORT_TIME: Duration = Duration::from_secs(3);
@@ -294,7 +323,8 @@ pub const CSI_ANNOUNCE_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Mounting an NFS share fails after this, and is retried. The pod's deletion waits for it.
 pub const NFS_MOUNT_TIMEOUT: Duration = Duration::from_secs(30);
-/// The server of a mounted share that takes longer is away: containers do not start, and unmounting goes on without it.
+/// The server of a mounted share that takes longer is away: containers do not start, and unmounting
+/// goes on without it.
 pub const NFS_CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A call to a device plugin fails after this. The API sets it for `PreStartContainer`.
@@ -303,11 +333,13 @@ pub const DEVICE_CALL_TIMEOUT: Duration = Duration::from_secs(30);
 pub const DEVICE_WAIT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Poll interval for the socket of a plugin that has registered.
 pub const DEVICE_RETRY_DELAY: Duration = Duration::from_millis(100);
-/// The devices of a plugin that has stopped are unhealthy for this long, and then leave the Node's capacity.
+/// The devices of a plugin that has stopped are unhealthy for this long, and then leave the Node's
+/// capacity.
 pub const DEVICE_PLUGIN_GRACE: Duration = Duration::from_secs(300);
 /// Connections to `kubelet.sock`. Further ones wait.
 pub const DEVICE_REGISTRATIONS_MAX: usize = 256;
-/// Size of a plugin's registration, which is also HTTP/2's default for frames. More closes the connection.
+/// Size of a plugin's registration, which is also HTTP/2's default for frames. More closes the
+/// connection.
 pub const DEVICE_REQUEST_BYTES_MAX: usize = 16 << 10;
 
 /// Size of all `fileKeyRef` files of a container. With more, it does not start.
@@ -317,33 +349,47 @@ pub const ENV_FILES_BYTES_MAX: usize = 1 << 20;
 pub const PENDING_REPORT_DELAY: Duration = Duration::from_millis(100);
 /// Events are written after this, so that they do not compete with the start that they report.
 pub const EVENT_DELAY: Duration = Duration::from_millis(30);
-/// What references may add to a container's environment, to its argv or to its subpaths. With more, it does not start.
-/// By default, the kernel allows no more for environment and argv together.
+/// What references may add to a container's environment, to its argv or to its subpaths. With more,
+/// it does not start. By default, the kernel allows no more for environment and argv together.
 pub const EXPANDED_BYTES_MAX: usize = 2 << 20;
 /// For reading the Node's labels before a pod is rejected. After it, the pod is admitted.
 pub const NODE_READ_TIMEOUT: Duration = Duration::from_secs(2);
-/// `VOLUME` paths of an image that stay writable in a read-only root. Each takes a mount; further ones are read-only.
+/// `VOLUME` paths of an image that stay writable in a read-only root. Each takes a mount; further
+/// ones are read-only.
 pub const IMAGE_VOLUME_PATHS_MAX: usize = 64;
 /// An older token is renewed, however long it is valid.
 pub const TOKEN_AGE_MAX_S: i64 = 24 * 3600;
 
-/// Connections to the agent's port from others than API servers and administrators. More replace idle ones, or are closed.
-pub const GUEST_CONNECTIONS: Limits = Limits { open_max: 128, per_source_max: 32, spare: 8, buffered_max: 0 };
-/// Requests in flight on such a connection, and its buffer for them. Beyond these, the client waits or is refused.
+/// Connections to the agent's port from others than API servers and administrators. More replace
+/// idle ones, or are closed.
+pub const GUEST_CONNECTIONS: Limits = Limits {
+    open_max: 128,
+    per_source_max: 32,
+    spare: 8,
+    buffered_max: 0,
+};
+/// Requests in flight on such a connection, and its buffer for them. Beyond these, the client waits
+/// or is refused.
 pub const GUEST_STREAMS_MAX: u32 = 8;
 pub const GUEST_BUFFER_BYTES: u32 = 64 << 10;
 /// Only permitted requests keep such a connection open.
-pub const GUEST_TIMEOUTS: Timeouts =
-    Timeouts { first_request: Duration::from_secs(15), idle: Some(Duration::from_secs(90)), unread: None };
-/// Reviews of tokens and permissions in flight. More wait, so that a flood cannot delay the agent's other requests.
+pub const GUEST_TIMEOUTS: Timeouts = Timeouts {
+    first_request: Duration::from_secs(15),
+    idle: Some(Duration::from_secs(90)),
+    unread: None,
+};
+/// Reviews of tokens and permissions in flight. More wait, so that a flood cannot delay the agent's
+/// other requests.
 pub const REVIEWS_AT_ONCE: usize = 2;
 /// For the reviews of one request, with the wait. After it, the answer is 503.
 pub const REVIEW_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often the certificate of a client with a stream, such as `exec`, is checked again.
 pub const CERTIFICATE_REVIEW_INTERVAL: Duration = Duration::from_secs(1);
-/// For the containers of a deleted Node to stop; then they are killed. The cluster replaces their pods after 40 seconds.
+/// For the containers of a deleted Node to stop; then they are killed. The cluster replaces their
+/// pods after 40 seconds.
 pub const LOCK_OUT_GRACE: Duration = Duration::from_secs(10);
-/// For the file systems of all claims to tell their usage. After it, a page of metrics goes without.
+/// For the file systems of all claims to tell their usage. After it, a page of metrics goes
+/// without.
 pub const VOLUME_STATS_TIMEOUT: Duration = Duration::from_secs(2);
 /// A longer token is refused without a review.
 pub const TOKEN_BYTES_MAX: usize = 16 << 10;

@@ -1,4 +1,5 @@
-//! What the agent counts as it happens, under the names and with the buckets of the kubelet and kube-proxy.
+//! What the agent counts as it happens, under the names and with the buckets of the kubelet and
+//! kube-proxy.
 
 #![allow(clippy::disallowed_methods, reason = "reads the clock and /proc")]
 
@@ -11,9 +12,16 @@ use crate::io::machine;
 
 const OPERATION: [&str; 1] = ["operation_type"];
 
-static OPERATIONS: Metric<1> = Metric::counter("kubelet_runtime_operations_total", "Runtime operations.", OPERATION);
-static OPERATION_ERRORS: Metric<1> =
-    Metric::counter("kubelet_runtime_operations_errors_total", "Runtime operations that have failed.", OPERATION);
+static OPERATIONS: Metric<1> = Metric::counter(
+    "kubelet_runtime_operations_total",
+    "Runtime operations.",
+    OPERATION,
+);
+static OPERATION_ERRORS: Metric<1> = Metric::counter(
+    "kubelet_runtime_operations_errors_total",
+    "Runtime operations that have failed.",
+    OPERATION,
+);
 static OPERATION_DURATION: Metric<1> = Metric::histogram(
     "kubelet_runtime_operations_duration_seconds",
     "Duration of runtime operations.",
@@ -25,17 +33,22 @@ pub(crate) static POD_START: Metric<0> = Metric::histogram(
     "Time from the first sight of a pending pod until it is no longer pending.",
     [],
     &[
-        0.5, 1.0, 2.0, 3.0, 4.0, 5.0, 6.0, 8.0, 10.0, 20.0, 30.0, 45.0, 60.0, 120.0, 180.0, 240.0, 300.0, 360.0, 480.0,
-        600.0, 900.0, 1200.0, 1800.0, 2700.0, 3600.0,
+        0.5, 1.0, 2.0, 3.0, 4.0, 5.0, 6.0, 8.0, 10.0, 20.0, 30.0, 45.0, 60.0, 120.0, 180.0, 240.0,
+        300.0, 360.0, 480.0, 600.0, 900.0, 1200.0, 1800.0, 2700.0, 3600.0,
     ],
 );
-pub(crate) static EVICTIONS: Metric<1> =
-    Metric::counter("kubelet_evictions", "Pods evicted because the node was short of something.", ["eviction_signal"]);
+pub(crate) static EVICTIONS: Metric<1> = Metric::counter(
+    "kubelet_evictions",
+    "Pods evicted because the node was short of something.",
+    ["eviction_signal"],
+);
 pub(crate) static STORAGE: Metric<4> = Metric::histogram(
     "storage_operation_duration_seconds",
     "Time to prepare a volume.",
     ["migrated", "operation_name", "status", "volume_plugin"],
-    &[0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 15.0, 25.0, 50.0, 120.0, 300.0, 600.0],
+    &[
+        0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 15.0, 25.0, 50.0, 120.0, 300.0, 600.0,
+    ],
 );
 pub(crate) static SERVICE_RULES: Metric<0> = Metric::histogram(
     "kubeproxy_sync_proxy_rules_duration_seconds",
@@ -51,7 +64,10 @@ pub static RENEWAL_ERRORS: Metric<0> = Metric::counter(
 );
 
 /// Runs an operation of the runtime. `name` is that of the kubelet's call.
-pub(crate) async fn operation<T, E>(name: &str, work: impl Future<Output = Result<T, E>>) -> Result<T, E> {
+pub(crate) async fn operation<T, E>(
+    name: &str,
+    work: impl Future<Output = Result<T, E>>,
+) -> Result<T, E> {
     let started = Instant::now();
     let result = work.await;
     OPERATIONS.add([name], 1.0);
@@ -62,8 +78,17 @@ pub(crate) async fn operation<T, E>(name: &str, work: impl Future<Output = Resul
 
 /// `certificate` is the node's, as PEM.
 pub(crate) fn write(page: &mut Page, certificate: &[u8]) {
-    [&OPERATIONS, &OPERATION_ERRORS, &OPERATION_DURATION, &EVICTIONS].iter().for_each(|metric| metric.write(page));
-    [&POD_START, &SERVICE_RULES, &RENEWAL_ERRORS].iter().for_each(|metric| metric.write(page));
+    [
+        &OPERATIONS,
+        &OPERATION_ERRORS,
+        &OPERATION_DURATION,
+        &EVICTIONS,
+    ]
+    .iter()
+    .for_each(|metric| metric.write(page));
+    [&POD_START, &SERVICE_RULES, &RENEWAL_ERRORS]
+        .iter()
+        .for_each(|metric| metric.write(page));
     STORAGE.write(page);
     if let Some(expires_s) = expiry_s(certificate) {
         // One certificate has both uses.
@@ -76,7 +101,12 @@ pub(crate) fn write(page: &mut Page, certificate: &[u8]) {
         }
     }
     let open_files = std::fs::read_dir("/proc/self/fd").map_or(0, Iterator::count);
-    standard::write(page, kontiki_rules::GIT_VERSION, |path| machine::read(path), open_files);
+    standard::write(
+        page,
+        kontiki_rules::GIT_VERSION,
+        |path| machine::read(path),
+        open_files,
+    );
 }
 
 fn expiry_s(certificate: &[u8]) -> Option<i64> {

@@ -1,8 +1,9 @@
-//! The network of pods: [`routes`] between nodes, [`services`], cluster [`dns`], [`ingress`] and [`policies`].
-//! [`host`] keeps them working beside other programs.
+//! The network of pods: [`routes`] between nodes, [`services`], cluster [`dns`], [`ingress`] and
+//! [`policies`]. [`host`] keeps them working beside other programs.
 //!
-//! In each folder, `driver` follows the API, `kernel` writes rules and routes, `server` owns sockets, and the other
-//! modules decide. The runtime attaches each sandbox to the node's bridge, and has the netlink clients.
+//! In each folder, `driver` follows the API, `kernel` writes rules and routes, `server` owns
+//! sockets, and the other modules decide. The runtime attaches each sandbox to the node's bridge,
+//! and has the netlink clients.
 
 pub(crate) mod dns;
 pub(crate) mod host;

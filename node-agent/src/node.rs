@@ -1,4 +1,5 @@
-//! This machine as a Node: its status, its Lease, its resource usage, and eviction when it runs short.
+//! This machine as a Node: its status, its Lease, its resource usage, and eviction when it runs
+//! short.
 
 pub mod eviction;
 pub(crate) mod lease;

@@ -1,7 +1,7 @@
 //! Pod lifecycle decisions as pure functions, without clock, disk or network.
 //!
-//! [`machine`] is the state machine of a pod. The other modules each implement one aspect of its life, such as
-//! restarts or probes. [`crate::spec`] reads what its spec asks for.
+//! [`machine`] is the state machine of a pod. The other modules each implement one aspect of its
+//! life, such as restarts or probes. [`crate::spec`] reads what its spec asks for.
 
 pub mod machine;
 pub(crate) mod status;

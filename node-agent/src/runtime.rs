@@ -1,9 +1,11 @@
-//! The container runtime: linux namespaces, cgroups, overlayfs and seccomp behind one asynchronous interface.
+//! The container runtime: linux namespaces, cgroups, overlayfs and seccomp behind one asynchronous
+//! interface.
 //!
-//! The agent holds a [`Runtime`] (`client`), which talks to one single-threaded process per pod (`shim`,
-//! [`shim_main`]). The shim holds the pod's linux namespaces, starts its containers (`container`) and journals their
-//! exits, so pods keep running while the agent restarts. A [`plan`] describes what to run, in terms of Linux and not of
-//! Kubernetes. `sys` is the only module with `unsafe`.
+//! The agent holds a [`Runtime`] (`client`), which talks to one single-threaded process per pod
+//! (`shim`, [`shim_main`]). The shim holds the pod's linux namespaces, starts its containers
+//! (`container`) and journals their exits, so pods keep running while the agent restarts. A
+//! [`plan`] describes what to run, in terms of Linux and not of Kubernetes. `sys` is the only
+//! module with `unsafe`.
 
 mod capability;
 mod error;
@@ -26,7 +28,8 @@ mod sys;
 
 pub use cgroup::Usage;
 pub use client::{
-    CommandResult, ContainerState, RecoveredContainer, RecoveredPod, Runtime, RuntimeConfig, RuntimeEvent,
+    CommandResult, ContainerState, RecoveredContainer, RecoveredPod, Runtime, RuntimeConfig,
+    RuntimeEvent,
 };
 pub use container::{User, UserError, lookup_user};
 pub(crate) use error::errno_text;
@@ -34,4 +37,6 @@ pub use error::{RuntimeError, Stage, StartError};
 pub use network::{Cni, Netlink, announce, hold_address};
 pub use shim::shim_main;
 pub(crate) use sys::is_clock_synchronised;
-pub use sys::{freeze_filesystem, thaw_filesystem, unshare_mounts_of_thread, unshare_network_of_thread};
+pub use sys::{
+    freeze_filesystem, thaw_filesystem, unshare_mounts_of_thread, unshare_network_of_thread,
+};

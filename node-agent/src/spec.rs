@@ -1,4 +1,5 @@
-//! What a pod's spec asks for, as pure functions: environment, resources, security context and names.
+//! What a pod's spec asks for, as pure functions: environment, resources, security context and
+//! names.
 //!
 //! Volumes, devices, eviction and the pod's life cycle all read specs through this module.
 use std::path::{Component, Path, PathBuf};
@@ -16,13 +17,20 @@ pub(crate) mod security;
 
 /// `name_namespace(uid)`, as in a kubelet's messages.
 pub fn full_name(pod: &Pod) -> String {
-    format!("{}_{}({})", pod.name_any(), pod.namespace().unwrap_or_default(), pod.uid().unwrap_or_default())
+    format!(
+        "{}_{}({})",
+        pod.name_any(),
+        pod.namespace().unwrap_or_default(),
+        pod.uid().unwrap_or_default()
+    )
 }
 
 /// # Panics
 /// Without a spec, which the API requires of every pod.
 pub fn spec_of(pod: &Pod) -> &PodSpec {
-    pod.spec.as_ref().expect("invariant: a pod that is bound to a node has a spec")
+    pod.spec
+        .as_ref()
+        .expect("invariant: a pod that is bound to a node has a spec")
 }
 
 /// Determines start order and restarts.
@@ -30,7 +38,8 @@ pub fn spec_of(pod: &Pod) -> &PodSpec {
 pub enum ContainerKind {
     /// Must succeed before the next container starts.
     Init,
-    /// An init container with `restartPolicy: Always`. Keeps running, and is ignored when the pod completes.
+    /// An init container with `restartPolicy: Always`. Keeps running, and is ignored when the pod
+    /// completes.
     Sidecar,
     Main,
     /// Added to a running pod for debugging. The pod does not depend on it.
@@ -48,19 +57,34 @@ impl ContainerKind {
 pub fn containers_of(spec: &PodSpec) -> impl Iterator<Item = (ContainerKind, &Container)> {
     let init = spec.init_containers.iter().flatten().map(|container| {
         let is_sidecar = container.restart_policy.as_deref() == Some("Always");
-        (if is_sidecar { ContainerKind::Sidecar } else { ContainerKind::Init }, container)
+        (
+            if is_sidecar {
+                ContainerKind::Sidecar
+            } else {
+                ContainerKind::Init
+            },
+            container,
+        )
     });
-    init.chain(spec.containers.iter().map(|container| (ContainerKind::Main, container)))
+    init.chain(
+        spec.containers
+            .iter()
+            .map(|container| (ContainerKind::Main, container)),
+    )
 }
 
 /// The statuses of all containers, whatever their kind.
 pub(crate) fn all_containers(status: &PodStatus) -> impl Iterator<Item = &ContainerStatus> {
-    let lists = [&status.init_container_statuses, &status.container_statuses, &status.ephemeral_container_statuses];
+    let lists = [
+        &status.init_container_statuses,
+        &status.container_statuses,
+        &status.ephemeral_container_statuses,
+    ];
     lists.into_iter().flatten().flatten()
 }
 
-/// The absolute form of a path in a spec or an image. A relative one counts from the container's root, and `..` is
-/// resolved by name, as runc does with a mount's destination.
+/// The absolute form of a path in a spec or an image. A relative one counts from the container's
+/// root, and `..` is resolved by name, as runc does with a mount's destination.
 pub(crate) fn container_path(text: &str) -> PathBuf {
     let mut path = PathBuf::from("/");
     for component in Path::new(text).components() {
@@ -81,7 +105,13 @@ pub enum StartFailure {
     /// The node failed to create the container. Retried.
     Create(String),
     /// The command could not be executed. Counts as an exit with code 128.
-    Command { container_id: String, message: String },
+    Command {
+        container_id: String,
+        message: String,
+    },
     /// The pod cannot have its devices. It fails.
-    Rejected { reason: &'static str, message: String },
+    Rejected {
+        reason: &'static str,
+        message: String,
+    },
 }

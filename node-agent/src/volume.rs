@@ -1,7 +1,8 @@
 //! The volumes of pods.
 //!
-//! [`plan`] and [`claim`] decide what a volume holds, and are pure. A pod's driver prepares and refreshes volumes,
-//! through [`disk`] for directories of this machine, [`nfs`] for shares, and [`csi`] for the volumes of storage drivers.
+//! [`plan`] and [`claim`] decide what a volume holds, and are pure. A pod's driver prepares and
+//! refreshes volumes, through [`disk`] for directories of this machine, [`nfs`] for shares, and
+//! [`csi`] for the volumes of storage drivers.
 
 pub(crate) mod certificates;
 pub(crate) mod claim;

@@ -1,10 +1,14 @@
 //! Container escapes: each test attempts known attacks from inside a pod and expects them to fail.
 //!
-//! Attacks run from two pods, one with default settings and one that satisfies Pod Security's `restricted` level. Most
-//! are rows of [`fixture::Attack`]; those that need a special plan or a check of the node are separate tests. Write an
-//! attack so that it does no harm if it succeeds. Needs root.
+//! Attacks run from two pods, one with default settings and one that satisfies Pod Security's
+//! `restricted` level. Most are rows of [`fixture::Attack`]; those that need a special plan or a
+//! check of the node are separate tests. Write an attack so that it does no harm if it succeeds.
+//! Needs root.
 
-#![allow(clippy::disallowed_methods, reason = "tests set up files and processes")]
+#![allow(
+    clippy::disallowed_methods,
+    reason = "tests set up files and processes"
+)]
 #![allow(clippy::unwrap_used, reason = "a panic is how a test reports")]
 
 #[cfg(target_arch = "x86_64")]

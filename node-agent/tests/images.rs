@@ -1,9 +1,12 @@
-//! Image pulls and imports end to end, against an in-process registry and generated files. Corrupt, rejected or
-//! interrupted images must leave nothing behind.
+//! Image pulls and imports end to end, against an in-process registry and generated files. Corrupt,
+//! rejected or interrupted images must leave nothing behind.
 //!
 //! Needs root, because layers contain owners and devices.
 
-#![allow(clippy::disallowed_methods, reason = "tests set up their own environment")]
+#![allow(
+    clippy::disallowed_methods,
+    reason = "tests set up their own environment"
+)]
 #![allow(clippy::unwrap_used, reason = "test helpers may panic")]
 
 #[path = "images/artifacts.rs"]

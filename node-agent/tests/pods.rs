@@ -1,6 +1,10 @@
-//! Runs pods with the real worker and runtime. Only the API and the image store are fakes. Needs root.
+//! Runs pods with the real worker and runtime. Only the API and the image store are fakes. Needs
+//! root.
 
-#![allow(clippy::disallowed_methods, reason = "tests set up their own environment")]
+#![allow(
+    clippy::disallowed_methods,
+    reason = "tests set up their own environment"
+)]
 #![allow(clippy::unwrap_used, reason = "test helpers may panic")]
 
 #[allow(dead_code, reason = "shared with suites that use other parts")]
@@ -15,7 +19,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolume, PersistentVolumeClaim, Pod, Secret, Service};
+use k8s_openapi::api::core::v1::{
+    ConfigMap, PersistentVolume, PersistentVolumeClaim, Pod, Secret, Service,
+};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use kontiki_node_agent::device::Devices;
@@ -62,7 +68,11 @@ impl PodApi for Api {
         Ok((name == "keys").then(|| serde_json::from_value(secret).unwrap()))
     }
 
-    async fn claim(&self, _: &str, name: &str) -> Result<Option<PersistentVolumeClaim>, ApiFailure> {
+    async fn claim(
+        &self,
+        _: &str,
+        name: &str,
+    ) -> Result<Option<PersistentVolumeClaim>, ApiFailure> {
         Ok((name == "share").then(nfs::claim))
     }
 
@@ -74,11 +84,22 @@ impl PodApi for Api {
         Ok(class.to_owned())
     }
 
-    async fn token(&self, _: &Pod, _: Option<&str>, _: i64) -> Result<(String, Option<Timestamp>), ApiFailure> {
+    async fn token(
+        &self,
+        _: &Pod,
+        _: Option<&str>,
+        _: i64,
+    ) -> Result<(String, Option<Timestamp>), ApiFailure> {
         Ok(("token".to_owned(), None))
     }
 
-    async fn patch_status(&self, _: &str, _: &str, _: &str, status: &Value) -> Result<(), ApiFailure> {
+    async fn patch_status(
+        &self,
+        _: &str,
+        _: &str,
+        _: &str,
+        status: &Value,
+    ) -> Result<(), ApiFailure> {
         *self.status.lock() = status.clone();
         Ok(())
     }
@@ -90,12 +111,15 @@ impl PodApi for Api {
 
     async fn services(&self) -> Vec<Arc<Service>> {
         let spec = json!({"clusterIP": "10.96.0.1", "ports": [{"name": "https", "port": 443}]});
-        let service = json!({"metadata": {"name": "kubernetes", "namespace": "default"}, "spec": spec});
+        let service =
+            json!({"metadata": {"name": "kubernetes", "namespace": "default"}, "spec": spec});
         vec![Arc::new(serde_json::from_value(service).unwrap())]
     }
 
     fn record(&self, _: &Pod, note: Note) {
-        self.notes.lock().push(format!("{}: {}", note.reason, note.message));
+        self.notes
+            .lock()
+            .push(format!("{}: {}", note.reason, note.message));
     }
 }
 
@@ -108,8 +132,16 @@ impl Images for Busybox {
     }
 
     async fn resolve(&self, _: &str) -> Option<Image> {
-        let config = ImageConfig { cmd: vec!["true".to_owned()], ..ImageConfig::default() };
-        Some(Image { id: "sha256:busybox".to_owned(), layers: vec![self.0.clone()], config, ..Image::default() })
+        let config = ImageConfig {
+            cmd: vec!["true".to_owned()],
+            ..ImageConfig::default()
+        };
+        Some(Image {
+            id: "sha256:busybox".to_owned(),
+            layers: vec![self.0.clone()],
+            config,
+            ..Image::default()
+        })
     }
 
     async fn pull(&self, _: &str, _: &[Credential]) -> Result<Image, PullError> {
@@ -145,14 +177,26 @@ fn run(mut node: Node, spec: Value) -> Run {
     // There are no policies.
     tokio::spawn(async move {
         while let Some(change) = own_pods.recv().await {
-            if let OwnPod::Connected { secured: Some(secured), .. } = change {
+            if let OwnPod::Connected {
+                secured: Some(secured),
+                ..
+            } = change
+            {
                 secured.send(Ok(())).unwrap();
             }
         }
     });
-    let no_server = tower::service_fn(async |_| Err::<http::Response<kube::client::Body>, _>("no CSI volumes here"));
+    let no_server = tower::service_fn(async |_| {
+        Err::<http::Response<kube::client::Body>, _>("no CSI volumes here")
+    });
     let context = Arc::new(Context {
-        csi: Csi::open(kube::Client::new(no_server, "default"), api.clone(), "node", &files).unwrap(),
+        csi: Csi::open(
+            kube::Client::new(no_server, "default"),
+            api.clone(),
+            "node",
+            &files,
+        )
+        .unwrap(),
         devices: Devices::open(&files).unwrap(),
         api: api.clone(),
         images: Arc::new(Busybox(node.directory.join("rootfs"))),
@@ -164,7 +208,10 @@ fn run(mut node: Node, spec: Value) -> Run {
             ..NodeNames::default()
         },
         host_ips: vec!["192.0.2.1".to_owned()],
-        allocatable: Allocatable { memory_bytes: 1 << 30, ..Allocatable::default() },
+        allocatable: Allocatable {
+            memory_bytes: 1 << 30,
+            ..Allocatable::default()
+        },
         pod_limits: kontiki_node_agent::config::PodLimits::default(),
         pod_table: Arc::new(PodTable::default()),
         pod_rules,
@@ -182,7 +229,12 @@ fn run(mut node: Node, spec: Value) -> Run {
             let _ = route.send(message).await;
         }
     });
-    Run { api, inbox, pod, files }
+    Run {
+        api,
+        inbox,
+        pod,
+        files,
+    }
 }
 
 impl Run {
@@ -193,15 +245,24 @@ impl Run {
     async fn until_phase(&self, phase: &str) {
         let started = std::time::Instant::now();
         while self.api.status.lock()["phase"] != phase {
-            let (status, notes) = (self.api.status.lock().clone(), self.api.notes.lock().join("\n"));
-            assert!(started.elapsed().as_secs() < 60, "not {phase}: {status:#}\n{notes}");
+            let (status, notes) = (
+                self.api.status.lock().clone(),
+                self.api.notes.lock().join("\n"),
+            );
+            assert!(
+                started.elapsed().as_secs() < 60,
+                "not {phase}: {status:#}\n{notes}"
+            );
             tokio::time::sleep(std::time::Duration::from_millis(5)).await;
         }
     }
 
     fn log(&self, container: &str) -> String {
-        let log = std::fs::read_to_string(self.files.log(&self.pod, container, 0)).unwrap_or_default();
-        log.lines().map(|line| line.splitn(4, ' ').nth(3).unwrap_or_default().to_owned() + "\n").collect()
+        let log =
+            std::fs::read_to_string(self.files.log(&self.pod, container, 0)).unwrap_or_default();
+        log.lines()
+            .map(|line| line.splitn(4, ' ').nth(3).unwrap_or_default().to_owned() + "\n")
+            .collect()
     }
 
     async fn delete(&self, grace_s: i64) {
@@ -219,11 +280,20 @@ fn the_example_pod_prints_its_hostname_and_the_api_address() {
         // Debian's busybox has no printenv.
         let container = json!({"name": "demo-container", "image": "debian", "imagePullPolicy": "IfNotPresent",
                                "command": ["sh", "-c"], "args": ["echo $HOSTNAME; echo $KUBERNETES_PORT"]});
-        let run = run(node, json!({"restartPolicy": "OnFailure", "containers": [container]}));
+        let run = run(
+            node,
+            json!({"restartPolicy": "OnFailure", "containers": [container]}),
+        );
         run.until_phase("Succeeded").await;
-        assert_eq!(run.log("demo-container"), "command-demo\ntcp://10.96.0.1:443\n");
+        assert_eq!(
+            run.log("demo-container"),
+            "command-demo\ntcp://10.96.0.1:443\n"
+        );
         let ended = run.api.status.lock()["containerStatuses"][0]["state"]["terminated"].clone();
-        assert_eq!((&ended["reason"], &ended["exitCode"]), (&json!("Completed"), &json!(0)));
+        assert_eq!(
+            (&ended["reason"], &ended["exitCode"]),
+            (&json!("Completed"), &json!(0))
+        );
         run.delete(30).await;
         wait_until("the pod is deleted", || *run.api.is_deleted.lock()).await;
         assert!(!run.files.pod_dir("uid-1").exists());
@@ -272,10 +342,16 @@ fn a_command_sees_volumes_variables_and_files_of_init_containers() {
 fn a_missing_command_is_named_in_the_status() {
     on_a_node(|node| async move {
         let container = json!({"name": "c", "image": "busybox:1", "command": ["no-such-command"]});
-        let run = run(node, json!({"restartPolicy": "Never", "containers": [container]}));
+        let run = run(
+            node,
+            json!({"restartPolicy": "Never", "containers": [container]}),
+        );
         run.until_phase("Failed").await;
         let ended = run.api.status.lock()["containerStatuses"][0]["state"]["terminated"].clone();
-        assert_eq!((&ended["reason"], &ended["exitCode"]), (&json!("StartError"), &json!(128)));
+        assert_eq!(
+            (&ended["reason"], &ended["exitCode"]),
+            (&json!("StartError"), &json!(128))
+        );
         assert!(
             ended["message"]
                 .as_str()
@@ -293,7 +369,10 @@ fn a_crashed_container_is_restarted_and_stops_within_its_grace_period() {
         let script = "if [ ! -e /v/seen ]; then touch /v/seen; exit 1; fi
                       trap 'exit 0' TERM; touch /v/trapped; while true; do sleep 0.05; done";
         let container = json!({"name": "c", "image": "busybox:1", "command": ["sh", "-c", script], "volumeMounts": [{"name": "v", "mountPath": "/v"}]});
-        let run = run(node, json!({"containers": [container], "volumes": [{"name": "v", "emptyDir": {}}]}));
+        let run = run(
+            node,
+            json!({"containers": [container], "volumes": [{"name": "v", "emptyDir": {}}]}),
+        );
         let is_restarted = |status: &Value| {
             let container = &status["containerStatuses"][0];
             container["restartCount"] == 1 && container["state"].get("running").is_some()
@@ -301,11 +380,17 @@ fn a_crashed_container_is_restarted_and_stops_within_its_grace_period() {
         run.until("the second start", is_restarted).await;
         let last = run.api.status.lock()["containerStatuses"][0]["lastState"]["terminated"].clone();
         assert_eq!(last["exitCode"], 1);
-        let trapped = run.files.volume_dir("uid-1", "kubernetes.io~empty-dir", "v").join("trapped");
+        let trapped = run
+            .files
+            .volume_dir("uid-1", "kubernetes.io~empty-dir", "v")
+            .join("trapped");
         wait_until("the signal handler", || trapped.exists()).await;
         run.delete(30).await;
         wait_until("the pod is deleted", || *run.api.is_deleted.lock()).await;
-        assert_eq!(run.api.status.lock()["containerStatuses"][0]["state"]["terminated"]["exitCode"], 0);
+        assert_eq!(
+            run.api.status.lock()["containerStatuses"][0]["state"]["terminated"]["exitCode"],
+            0
+        );
     });
 }
 
@@ -323,18 +408,42 @@ fn probes_and_hooks_run_commands_in_the_container() {
             "lifecycle": {"postStart": exec("sleep 0.1; echo hook > /v/1"), "preStop": exec("echo $HOSTNAME > /v/2")},
             "startupProbe": probe("cat /v/1 && touch /v/up"), "readinessProbe": probe("echo not yet; test -e /v/go"),
             "volumeMounts": [{"name": "v", "mountPath": "/v"}]});
-        let run = run(node, json!({"containers": [container], "volumes": [{"name": "v", "emptyDir": {}}]}));
-        run.until("the startup probe", |status| status["containerStatuses"][0]["started"] == true).await;
+        let run = run(
+            node,
+            json!({"containers": [container], "volumes": [{"name": "v", "emptyDir": {}}]}),
+        );
+        run.until("the startup probe", |status| {
+            status["containerStatuses"][0]["started"] == true
+        })
+        .await;
         let unready = "Unhealthy: Readiness probe failed: not yet\n".to_owned();
-        wait_until("a failed readiness probe", || run.api.notes.lock().contains(&unready)).await;
-        assert_eq!(run.api.status.lock()["containerStatuses"][0]["ready"], false);
-        std::fs::write(run.files.volume_dir("uid-1", "kubernetes.io~empty-dir", "v").join("go"), "").unwrap();
-        run.until("readiness", |status| status["containerStatuses"][0]["ready"] == true).await;
+        wait_until("a failed readiness probe", || {
+            run.api.notes.lock().contains(&unready)
+        })
+        .await;
+        assert_eq!(
+            run.api.status.lock()["containerStatuses"][0]["ready"],
+            false
+        );
+        std::fs::write(
+            run.files
+                .volume_dir("uid-1", "kubernetes.io~empty-dir", "v")
+                .join("go"),
+            "",
+        )
+        .unwrap();
+        run.until("readiness", |status| {
+            status["containerStatuses"][0]["ready"] == true
+        })
+        .await;
         run.delete(30).await;
         wait_until("the pod is deleted", || *run.api.is_deleted.lock()).await;
         // The preStop hook has run before the stop signal.
         let ended = run.api.status.lock()["containerStatuses"][0]["state"]["terminated"].clone();
-        assert_eq!((&ended["exitCode"], &ended["message"]), (&json!(0), &json!("hook\ncommand-demo\n")));
+        assert_eq!(
+            (&ended["exitCode"], &ended["message"]),
+            (&json!(0), &json!("hook\ncommand-demo\n"))
+        );
         let notes = run.api.notes.lock().clone();
         assert!(!notes.iter().any(|note| note.contains("Hook")), "{notes:?}");
     });
@@ -343,14 +452,33 @@ fn probes_and_hooks_run_commands_in_the_container() {
 #[test]
 fn a_probe_whose_command_does_not_exist_is_explained() {
     on_a_node(|node| async move {
-        let probe = json!({"exec": {"command": ["nope"]}, "failureThreshold": 1, "periodSeconds": 1});
-        let container =
-            json!({"name": "c", "image": "busybox:1", "command": ["sleep", "1000"], "livenessProbe": probe});
-        let run = run(node, json!({"terminationGracePeriodSeconds": 0, "containers": [container]}));
+        let probe =
+            json!({"exec": {"command": ["nope"]}, "failureThreshold": 1, "periodSeconds": 1});
+        let container = json!({"name": "c", "image": "busybox:1", "command": ["sleep", "1000"], "livenessProbe": probe});
+        let run = run(
+            node,
+            json!({"terminationGracePeriodSeconds": 0, "containers": [container]}),
+        );
         let expected = "Unhealthy: Liveness probe errored and resulted in unknown state: OCI runtime exec failed: exec failed: \
                         unable to start container process: exec: \"nope\": executable file not found in $PATH: unknown";
-        wait_until("two Events", || run.api.notes.lock().iter().filter(|note| *note == expected).count() > 1).await;
-        assert!(!run.api.notes.lock().iter().any(|note| note.starts_with("Killing")), "an error is not a failure");
+        wait_until("two Events", || {
+            run.api
+                .notes
+                .lock()
+                .iter()
+                .filter(|note| *note == expected)
+                .count()
+                > 1
+        })
+        .await;
+        assert!(
+            !run.api
+                .notes
+                .lock()
+                .iter()
+                .any(|note| note.starts_with("Killing")),
+            "an error is not a failure"
+        );
         // Or else its worker would replace the sandbox that is removed after the test.
         run.delete(0).await;
         wait_until("the pod is deleted", || *run.api.is_deleted.lock()).await;

@@ -1,6 +1,9 @@
 //! Runs busybox containers through a real shim. Needs root.
 
-#![allow(clippy::disallowed_methods, reason = "tests set up files and processes")]
+#![allow(
+    clippy::disallowed_methods,
+    reason = "tests set up files and processes"
+)]
 #![allow(clippy::unwrap_used, reason = "a panic is how a test reports")]
 
 #[path = "runtime/attach.rs"]
@@ -27,7 +30,9 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use kontiki_node_agent::runtime::plan::{ContainerKey, Mount, MountSource, Propagation, TerminationLog, UserPlan};
+use kontiki_node_agent::runtime::plan::{
+    ContainerKey, Mount, MountSource, Propagation, TerminationLog, UserPlan,
+};
 use kontiki_node_agent::runtime::{ContainerState, Runtime, RuntimeEvent, Stage, lookup_user};
 use rustix::mount::{MountFlags, UnmountFlags};
 use support::{Node, hierarchies, on_a_node, sandbox, wait_until};
@@ -40,7 +45,10 @@ fn output_and_exit_code_of_a_command_are_recorded() {
         assert_eq!((exit.code, exit.signal, exit.oom), (3, None, false));
         assert_eq!(log, "hello\noops\n");
         let raw = std::fs::read_to_string(node.log_path("p1")).unwrap();
-        assert!(raw.lines().any(|line| line.contains("Z stderr F oops")), "{raw}");
+        assert!(
+            raw.lines().any(|line| line.contains("Z stderr F oops")),
+            "{raw}"
+        );
     });
 }
 
@@ -55,10 +63,21 @@ fn a_container_is_isolated_from_the_node() {
         assert_eq!(exit.code, 0, "{log}");
         let lines: Vec<&str> = log.lines().collect();
         assert_eq!(lines[..3], ["pid 1", "p2-host", "/made/for/me"]);
-        assert_eq!(lines[3].trim(), "fd full mqueue null ptmx pts random shm stderr stdin stdout tty urandom zero");
+        assert_eq!(
+            lines[3].trim(),
+            "fd full mqueue null ptmx pts random shm stderr stdin stdout tty urandom zero"
+        );
         assert_eq!(lines[4], "1");
         // At most the shell, the subshell of $(…), ls and wc.
-        assert!(lines[5].strip_prefix("procs ").unwrap().parse::<u32>().unwrap() <= 5, "{log}");
+        assert!(
+            lines[5]
+                .strip_prefix("procs ")
+                .unwrap()
+                .parse::<u32>()
+                .unwrap()
+                <= 5,
+            "{log}"
+        );
         assert_eq!(lines[6..8], ["home /root", "1"]);
         // Standard streams, and the file that the shell opened for `ls`.
         assert!(["3", "4"].contains(&lines[8]), "leaked descriptors: {log}");
@@ -82,9 +101,15 @@ fn privileges_are_dropped() {
         ] {
             assert!(log.contains(line), "{line} is missing in:\n{log}");
         }
-        assert!(log.contains("Read-only file system") && log.contains("mount: permission denied"), "{log}");
+        assert!(
+            log.contains("Read-only file system") && log.contains("mount: permission denied"),
+            "{log}"
+        );
         assert!(log.contains("\n0\n"), "/proc/keys must be masked: {log}");
-        assert!(log.contains("Permission denied"), "the device must not open: {log}");
+        assert!(
+            log.contains("Permission denied"),
+            "the device must not open: {log}"
+        );
     });
 }
 
@@ -92,16 +117,26 @@ fn privileges_are_dropped() {
 fn users_other_than_root_have_no_capabilities() {
     on_a_node(|mut node| async move {
         let user = lookup_user(&[node.directory.join("rootfs")], "web").unwrap();
-        assert_eq!((user.uid, user.gid, user.groups.as_slice()), (33, 33, [40].as_slice()));
+        assert_eq!(
+            (user.uid, user.gid, user.groups.as_slice()),
+            (33, 33, [40].as_slice())
+        );
         let mut plan = node.shell("p4", "id; cat /proc/self/status; echo home $HOME");
-        plan.user = UserPlan { uid: user.uid, gid: user.gid, groups: user.groups };
+        plan.user = UserPlan {
+            uid: user.uid,
+            gid: user.gid,
+            groups: user.groups,
+        };
         let (_, log) = node.run("p4", plan).await;
         assert!(
             log.contains("uid=33(web) gid=33(web) groups=33(web),40(logs)")
                 || log.contains("uid=33(web) gid=33(web) groups=40"),
             "{log}"
         );
-        assert!(log.contains("CapEff:\t0000000000000000") && log.contains("home /var/www"), "{log}");
+        assert!(
+            log.contains("CapEff:\t0000000000000000") && log.contains("home /var/www"),
+            "{log}"
+        );
     });
 }
 
@@ -110,19 +145,40 @@ fn failures_to_start_are_explained() {
     on_a_node(|node| async move {
         node.runtime.create_sandbox(sandbox("p5")).await.unwrap();
         let cases = [
-            ("nothing-like-it", "exec: \"nothing-like-it\": executable file not found in $PATH"),
-            ("/no/such", "exec: \"/no/such\": stat /no/such: no such file or directory"),
+            (
+                "nothing-like-it",
+                "exec: \"nothing-like-it\": executable file not found in $PATH",
+            ),
+            (
+                "/no/such",
+                "exec: \"/no/such\": stat /no/such: no such file or directory",
+            ),
             ("/etc/passwd", "exec: \"/etc/passwd\": permission denied"),
         ];
         for (command, message) in cases {
-            let error = node.runtime.start_container("p5", node.container("p5", &[command])).await.unwrap_err();
-            assert_eq!((error.stage, error.message.as_str()), (Stage::Exec, message));
+            let error = node
+                .runtime
+                .start_container("p5", node.container("p5", &[command]))
+                .await
+                .unwrap_err();
+            assert_eq!(
+                (error.stage, error.message.as_str()),
+                (Stage::Exec, message)
+            );
         }
         let mut plan = node.container("p5", &["true"]);
         plan.mounts = vec![bind("/no/such/volume", "/mnt")];
         let error = node.runtime.start_container("p5", plan).await.unwrap_err();
-        assert_eq!(error.message, "cannot mount /no/such/volume on /mnt: no such file or directory");
-        assert_eq!(std::fs::read_dir(node.directory.join("scratch")).unwrap().count(), 0);
+        assert_eq!(
+            error.message,
+            "cannot mount /no/such/volume on /mnt: no such file or directory"
+        );
+        assert_eq!(
+            std::fs::read_dir(node.directory.join("scratch"))
+                .unwrap()
+                .count(),
+            0
+        );
     });
 }
 
@@ -146,12 +202,18 @@ fn volumes_are_mounted_and_confined() {
             "p6",
             "cat /data/sub/file /one; echo x > /ro/y; echo bye > /dev/termination-log; touch /data/new; echo x > /z",
         );
-        plan.mounts = vec![bind(&volume, "/data"), bind(volume.join("sub/file"), "/one"), bind(&volume, "/ro")];
+        plan.mounts = vec![
+            bind(&volume, "/data"),
+            bind(volume.join("sub/file"), "/one"),
+            bind(&volume, "/ro"),
+        ];
         plan.mounts[2].read_only = true;
         plan.read_only_root = true;
         let termination = node.directory.join("termination");
-        plan.termination_log =
-            Some(TerminationLog { host_path: termination.clone(), container_path: "/dev/termination-log".into() });
+        plan.termination_log = Some(TerminationLog {
+            host_path: termination.clone(),
+            container_path: "/dev/termination-log".into(),
+        });
         let (_, log) = node.run("p6", plan).await;
         assert_eq!(log.matches("content").count(), 2, "{log}");
         assert_eq!(log.matches("Read-only file system").count(), 2, "{log}");
@@ -159,10 +221,24 @@ fn volumes_are_mounted_and_confined() {
         assert!(volume.join("new").exists());
 
         let mut plan = node.container("p6", &["true"]);
-        let source = MountSource::BindBelow { root: volume, sub_path: "escape/ssl".into() };
-        plan.mounts =
-            vec![Mount { destination: "/x".into(), source, read_only: false, propagation: Propagation::Private }];
-        assert_eq!(node.runtime.start_container("p6", plan).await.unwrap_err().stage, Stage::Mount);
+        let source = MountSource::BindBelow {
+            root: volume,
+            sub_path: "escape/ssl".into(),
+        };
+        plan.mounts = vec![Mount {
+            destination: "/x".into(),
+            source,
+            read_only: false,
+            propagation: Propagation::Private,
+        }];
+        assert_eq!(
+            node.runtime
+                .start_container("p6", plan)
+                .await
+                .unwrap_err()
+                .stage,
+            Stage::Mount
+        );
     });
 }
 
@@ -173,10 +249,17 @@ fn created_directories_are_accessible_to_the_containers_user() {
         let volume = node.directory.join("volume");
         std::fs::create_dir(&volume).unwrap();
         std::fs::write(volume.join("file"), "content\n").unwrap();
-        let mut plan = node.shell("p7", "cat /deep/below/data/file; pwd; touch here && echo made");
+        let mut plan = node.shell(
+            "p7",
+            "cat /deep/below/data/file; pwd; touch here && echo made",
+        );
         plan.mounts = vec![bind(&volume, "/deep/below/data")];
         plan.cwd = PathBuf::from("/made/for/me");
-        plan.user = UserPlan { uid: 33, gid: 33, groups: Vec::new() };
+        plan.user = UserPlan {
+            uid: 33,
+            gid: 33,
+            groups: Vec::new(),
+        };
         let (_, log) = node.run("p7", plan).await;
         assert_eq!(log, "content\n/made/for/me\nmade\n");
     });
@@ -185,18 +268,28 @@ fn created_directories_are_accessible_to_the_containers_user() {
 #[test]
 fn stop_sends_the_stop_signal_and_then_sigkill() {
     on_a_node(|mut node| async move {
-        let plan = node.shell("p8", "trap 'echo bye; exit 7' TERM; echo ready; while :; do sleep 0.05; done");
+        let plan = node.shell(
+            "p8",
+            "trap 'echo bye; exit 7' TERM; echo ready; while :; do sleep 0.05; done",
+        );
         node.runtime.create_sandbox(sandbox("p8")).await.unwrap();
         node.runtime.start_container("p8", plan).await.unwrap();
         wait_until("the signal handler", || node.log("p8").contains("ready")).await;
-        node.runtime.stop("p8", "c", Duration::from_secs(30)).await.unwrap();
+        node.runtime
+            .stop("p8", "c", Duration::from_secs(30))
+            .await
+            .unwrap();
         assert_eq!(node.exit().await.1.code, 7);
 
-        // The first process of a PID namespace ignores signals without a handler, so the grace period expires.
+        // The first process of a PID namespace ignores signals without a handler, so the grace
+        // period expires.
         let mut plan = node.container("p8", &["sleep", "1000"]);
         plan.attempt = 1;
         node.runtime.start_container("p8", plan).await.unwrap();
-        node.runtime.stop("p8", "c", Duration::from_millis(100)).await.unwrap();
+        node.runtime
+            .stop("p8", "c", Duration::from_millis(100))
+            .await
+            .unwrap();
         let (key, exit) = node.exit().await;
         assert_eq!((key.attempt, exit.code, exit.signal), (1, 137, Some(9)));
     });
@@ -204,7 +297,9 @@ fn stop_sends_the_stop_signal_and_then_sigkill() {
 
 /// A script that prints the start page of a web server, and retries until the server is up.
 fn fetch(address: IpAddr) -> String {
-    format!("for i in $(seq 9); do wget -q -O - http://{address}/ 2>/dev/null && exit 0; sleep 0.2; done; exit 1")
+    format!(
+        "for i in $(seq 9); do wget -q -O - http://{address}/ 2>/dev/null && exit 0; sleep 0.2; done; exit 1"
+    )
 }
 
 #[test]
@@ -223,8 +318,17 @@ fn pods_reach_each_other() {
 #[test]
 fn pods_of_two_agents_on_one_machine_reach_each_other() {
     on_a_node(|one| async move {
-        let address = one.runtime.create_sandbox(sandbox("two-a")).await.unwrap().ip.unwrap();
-        let plan = one.shell("two-a", "echo over > /tmp/index.html; httpd -f -p 80 -h /tmp");
+        let address = one
+            .runtime
+            .create_sandbox(sandbox("two-a"))
+            .await
+            .unwrap()
+            .ip
+            .unwrap();
+        let plan = one.shell(
+            "two-a",
+            "echo over > /tmp/index.html; httpd -f -p 80 -h /tmp",
+        );
         one.runtime.start_container("two-a", plan).await.unwrap();
         // On another thread, because each node blocks on its own executor.
         let other = std::thread::spawn(move || {
@@ -234,7 +338,9 @@ fn pods_of_two_agents_on_one_machine_reach_each_other() {
                 assert_eq!((exit.code, log.as_str()), (0, "over\n"));
             });
         });
-        tokio::task::spawn_blocking(|| other.join().unwrap()).await.unwrap();
+        tokio::task::spawn_blocking(|| other.join().unwrap())
+            .await
+            .unwrap();
     });
 }
 
@@ -253,28 +359,46 @@ fn an_incomplete_sandbox_is_cleaned_up() {
 fn containers_survive_the_agent_and_exits_are_redelivered() {
     on_a_node(|node| async move {
         node.runtime.create_sandbox(sandbox("p10")).await.unwrap();
-        let mut plan = node.shell("p10", "while ! test -e /go/now; do sleep 0.02; done; echo done; exit 5");
+        let mut plan = node.shell(
+            "p10",
+            "while ! test -e /go/now; do sleep 0.02; done; echo done; exit 5",
+        );
         let go = node.directory.join("go");
         std::fs::create_dir(&go).unwrap();
         plan.mounts = vec![bind(&go, "/go")];
         node.runtime.start_container("p10", plan).await.unwrap();
         // The agent restarts while the container runs.
-        let Node { runtime, events, directory, config, pod_cidr } = node;
+        let Node {
+            runtime,
+            events,
+            directory,
+            config,
+            pod_cidr,
+        } = node;
         drop((runtime, events));
         let runtime = Runtime::open(config.clone()).await.unwrap();
         let mut events = runtime.events();
         let recovered = runtime.recover().await.unwrap();
         assert_eq!(recovered.len(), 1);
         assert!(!recovered[0].lost && recovered[0].plan == sandbox("p10"));
-        assert!(matches!(recovered[0].containers[0].state, ContainerState::Running(_)));
-        runtime.set_pod_cidr(pod_cidr.parse().unwrap()).await.unwrap();
+        assert!(matches!(
+            recovered[0].containers[0].state,
+            ContainerState::Running(_)
+        ));
+        runtime
+            .set_pod_cidr(pod_cidr.parse().unwrap())
+            .await
+            .unwrap();
         let other = runtime.create_sandbox(sandbox("p11")).await.unwrap();
         assert_ne!(other.ip, recovered[0].sandbox.ip);
         std::fs::write(go.join("now"), "").unwrap();
         let event = events.recv().await.unwrap();
-        let RuntimeEvent::Exited { container, exit } = event.clone() else { panic!("{event:?}") };
+        let RuntimeEvent::Exited { container, exit } = event.clone() else {
+            panic!("{event:?}")
+        };
         assert_eq!(exit.code, 5);
-        // The third agent gets the unacknowledged exit again and acknowledges it, so the fourth does not.
+        // The third agent gets the unacknowledged exit again and acknowledges it, so the fourth
+        // does not.
         let third = Runtime::open(config.clone()).await.unwrap();
         let mut third_events = third.events();
         assert!(matches!(&third.recover().await.unwrap()[..], [_, _]));
@@ -285,7 +409,12 @@ fn containers_survive_the_agent_and_exits_are_redelivered() {
         fourth.recover().await.unwrap();
         fourth.remove_container(&container).await.unwrap();
         assert!(fourth_events.try_recv().is_err());
-        assert_eq!(std::fs::read_dir(directory.join("scratch")).unwrap().count(), 0);
+        assert_eq!(
+            std::fs::read_dir(directory.join("scratch"))
+                .unwrap()
+                .count(),
+            0
+        );
     });
 }
 
@@ -295,7 +424,14 @@ struct SmallDisk(PathBuf);
 impl SmallDisk {
     fn mount(node: &Node) -> Self {
         let path = node.config.run_dir.join("pods");
-        rustix::mount::mount("none", &path, "tmpfs", MountFlags::empty(), Some(c"size=256k")).unwrap();
+        rustix::mount::mount(
+            "none",
+            &path,
+            "tmpfs",
+            MountFlags::empty(),
+            Some(c"size=256k"),
+        )
+        .unwrap();
         Self(path)
     }
 
@@ -303,8 +439,12 @@ impl SmallDisk {
     async fn fill(&self, node: &Node, pod_uid: &str) {
         let full = std::fs::write(self.0.join("filler"), vec![0; 1 << 20]).unwrap_err();
         assert_eq!(full.kind(), std::io::ErrorKind::StorageFull);
-        let container =
-            ContainerKey { pod_uid: pod_uid.to_owned(), name: "none".to_owned(), attempt: 0, id: "0".repeat(64) };
+        let container = ContainerKey {
+            pod_uid: pod_uid.to_owned(),
+            name: "none".to_owned(),
+            attempt: 0,
+            id: "0".repeat(64),
+        };
         for _ in 0..40 {
             let _ = node.runtime.ack(&container).await;
         }
@@ -326,7 +466,10 @@ fn an_exit_is_reported_although_the_journal_is_full() {
     on_a_node(|mut node| async move {
         let disk = SmallDisk::mount(&node);
         node.runtime.create_sandbox(sandbox("p13")).await.unwrap();
-        node.runtime.start_container("p13", node.container("p13", &["sleep", "1000"])).await.unwrap();
+        node.runtime
+            .start_container("p13", node.container("p13", &["sleep", "1000"]))
+            .await
+            .unwrap();
         disk.fill(&node, "p13").await;
         node.runtime.kill("p13", "c").await.unwrap();
         let (_, exit) = node.exit().await;
@@ -339,23 +482,46 @@ fn an_exit_is_reported_although_the_journal_is_full() {
 fn a_container_starts_although_the_journal_is_full() {
     on_a_node(|mut node| async move {
         let disk = SmallDisk::mount(&node);
-        let shim = node.runtime.create_sandbox(sandbox("p14")).await.unwrap().shim_pid;
+        let shim = node
+            .runtime
+            .create_sandbox(sandbox("p14"))
+            .await
+            .unwrap()
+            .shim_pid;
         disk.fill(&node, "p14").await;
         let plan = node.shell("p14", "echo written > /file; cat /file; exit 4");
         node.runtime.start_container("p14", plan).await.unwrap();
         let (key, exit) = node.exit().await;
         assert_eq!((exit.code, node.log("p14").as_str()), (4, "written\n"));
 
-        // What did not fit is written once there is room, so the journal is complete when the shim dies.
+        // What did not fit is written once there is room, so the journal is complete when the shim
+        // dies.
         disk.free();
         node.runtime.ack(&key).await.unwrap();
-        let Node { runtime, events, config, .. } = node;
+        let Node {
+            runtime,
+            events,
+            config,
+            ..
+        } = node;
         drop((runtime, events));
-        assert!(std::process::Command::new("kill").args(["-9", &shim.to_string()]).status().unwrap().success());
+        assert!(
+            std::process::Command::new("kill")
+                .args(["-9", &shim.to_string()])
+                .status()
+                .unwrap()
+                .success()
+        );
         let runtime = Runtime::open(config).await.unwrap();
-        wait_until("the shim's death", || !Path::new(&format!("/proc/{shim}/exe")).exists()).await;
+        wait_until("the shim's death", || {
+            !Path::new(&format!("/proc/{shim}/exe")).exists()
+        })
+        .await;
         let recovered = runtime.recover().await.unwrap();
-        assert_eq!(recovered[0].containers[0].state, ContainerState::Exited(exit));
+        assert_eq!(
+            recovered[0].containers[0].state,
+            ContainerState::Exited(exit)
+        );
         runtime.remove_sandbox("p14").await.unwrap();
     });
 }
@@ -364,18 +530,38 @@ fn a_container_starts_although_the_journal_is_full() {
 fn the_containers_of_a_dead_shim_are_killed() {
     on_a_node(|mut node| async move {
         let created = node.runtime.create_sandbox(sandbox("p12")).await.unwrap();
-        let started = node.runtime.start_container("p12", node.container("p12", &["sleep", "1000"])).await.unwrap();
-        let kill = std::process::Command::new("kill").args(["-9", &created.shim_pid.to_string()]).status().unwrap();
+        let started = node
+            .runtime
+            .start_container("p12", node.container("p12", &["sleep", "1000"]))
+            .await
+            .unwrap();
+        let kill = std::process::Command::new("kill")
+            .args(["-9", &created.shim_pid.to_string()])
+            .status()
+            .unwrap();
         assert!(kill.success());
-        let event = tokio::time::timeout(Duration::from_secs(30), node.events.recv()).await.unwrap();
-        assert_eq!(event, Some(RuntimeEvent::ShimLost { pod_uid: "p12".to_owned() }));
+        let event = tokio::time::timeout(Duration::from_secs(30), node.events.recv())
+            .await
+            .unwrap();
+        assert_eq!(
+            event,
+            Some(RuntimeEvent::ShimLost {
+                pod_uid: "p12".to_owned()
+            })
+        );
         wait_until("the container's exit", || {
-            let status = std::fs::read_to_string(format!("/proc/{}/status", started.pid)).unwrap_or_default();
+            let status = std::fs::read_to_string(format!("/proc/{}/status", started.pid))
+                .unwrap_or_default();
             status.is_empty() || status.contains("State:\tZ")
         })
         .await;
         node.runtime.remove_sandbox("p12").await.unwrap();
-        assert_eq!(std::fs::read_dir(node.config.run_dir.join("pods")).unwrap().count(), 0);
+        assert_eq!(
+            std::fs::read_dir(node.config.run_dir.join("pods"))
+                .unwrap()
+                .count(),
+            0
+        );
     });
 }
 
@@ -392,12 +578,25 @@ fn removed_pods_leave_no_traces() {
         latencies.sort();
         let start = Instant::now();
         futures::future::join_all((15..30).map(|number| start_sleeper(&node, number))).await;
-        println!("sandbox and exec: p50 {:?}, max {:?}; 15 at once {:?}", latencies[7], latencies[14], start.elapsed());
+        println!(
+            "sandbox and exec: p50 {:?}, max {:?}; 15 at once {:?}",
+            latencies[7],
+            latencies[14],
+            start.elapsed()
+        );
         let removals = (0..30).map(|number| remove(&node, number));
         futures::future::join_all(removals).await;
-        assert_eq!(std::fs::read_dir(node.directory.join("scratch")).unwrap().count(), 0);
+        assert_eq!(
+            std::fs::read_dir(node.directory.join("scratch"))
+                .unwrap()
+                .count(),
+            0
+        );
         // The kernel removes network devices in the background.
-        wait_until("the removal of all traces", || Traces::count(&node) == before).await;
+        wait_until("the removal of all traces", || {
+            Traces::count(&node) == before
+        })
+        .await;
         while let Ok(event) = node.events.try_recv() {
             assert!(matches!(event, RuntimeEvent::Exited { exit, .. } if exit.code == 137));
         }
@@ -407,11 +606,17 @@ fn removed_pods_leave_no_traces() {
 async fn start_sleeper(node: &Node, number: u32) {
     let uid = format!("many-{number}");
     node.runtime.create_sandbox(sandbox(&uid)).await.unwrap();
-    node.runtime.start_container(&uid, node.container(&uid, &["sleep", "1000"])).await.unwrap();
+    node.runtime
+        .start_container(&uid, node.container(&uid, &["sleep", "1000"]))
+        .await
+        .unwrap();
 }
 
 async fn remove(node: &Node, number: u32) {
-    node.runtime.remove_sandbox(&format!("many-{number}")).await.unwrap();
+    node.runtime
+        .remove_sandbox(&format!("many-{number}"))
+        .await
+        .unwrap();
 }
 
 /// Counts of resources that pods could leak.
@@ -429,14 +634,27 @@ impl Traces {
         let own = node.config.run_dir.to_string_lossy().into_owned();
         let count = |path: PathBuf| std::fs::read_dir(path).map(Iterator::count).unwrap_or(0);
         let pods_in = |root: PathBuf| {
-            let pods = std::fs::read_dir(root.join(&node.config.cgroup_parent).join("kubepods/besteffort"));
-            pods.into_iter().flatten().flatten().filter(|entry| entry.path().is_dir()).count()
+            let pods = std::fs::read_dir(
+                root.join(&node.config.cgroup_parent)
+                    .join("kubepods/besteffort"),
+            );
+            pods.into_iter()
+                .flatten()
+                .flatten()
+                .filter(|entry| entry.path().is_dir())
+                .count()
         };
         Self {
-            mounts: mountinfo.lines().filter(|line| line.contains(&own) || line.contains("kontiki-runtime")).count(),
+            mounts: mountinfo
+                .lines()
+                .filter(|line| line.contains(&own) || line.contains("kontiki-runtime"))
+                .count(),
             cgroups: hierarchies().into_iter().map(pods_in).sum(),
             pods: count(node.config.run_dir.join("pods")),
-            ports: count(PathBuf::from(format!("/sys/class/net/{}/brif", node.config.bridge))),
+            ports: count(PathBuf::from(format!(
+                "/sys/class/net/{}/brif",
+                node.config.bridge
+            ))),
         }
     }
 }

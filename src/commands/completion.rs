@@ -12,7 +12,12 @@ pub struct Arguments {
 
 pub fn run(arguments: &Arguments) {
     let mut script = Vec::new();
-    clap_complete::generate(arguments.shell, &mut crate::Arguments::command(), "kontiki", &mut script);
+    clap_complete::generate(
+        arguments.shell,
+        &mut crate::Arguments::command(),
+        "kontiki",
+        &mut script,
+    );
     // A reader that stops early, such as `head`, is not an error.
     let _ = std::io::Write::write_all(&mut std::io::stdout(), &script);
 }

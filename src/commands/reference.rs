@@ -1,7 +1,8 @@
-//! Generates `docs/reference/cli.md` from the command line's definition, and checks that no flag of any release is gone.
+//! Generates `docs/reference/cli.md` from the command line's definition, and checks that no flag of
+//! any release is gone.
 //!
-//! The page doubles as a snapshot: it lists hidden commands and flags too, so that a removal shows in review. After a
-//! change, rewrite it with `UPDATE_EXPECT=1 cargo xtask test reference::`.
+//! The page doubles as a snapshot: it lists hidden commands and flags too, so that a removal shows
+//! in review. After a change, rewrite it with `UPDATE_EXPECT=1 cargo xtask test reference::`.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -19,14 +20,20 @@ or `--help-all` where there is one. Those marked *hidden* are left out of the he
 ";
 
 fn repository() -> PathBuf {
-    std::env::var_os("CARGO_MANIFEST_DIR").expect("cargo and xtask set it").into()
+    std::env::var_os("CARGO_MANIFEST_DIR")
+        .expect("cargo and xtask set it")
+        .into()
 }
 
 /// All commands below `command`, depth first, with their full names.
 fn commands(name: &str, command: &Command) -> Vec<(String, Command)> {
-    let below = command.get_subcommands().filter(|below| below.get_name() != "help");
+    let below = command
+        .get_subcommands()
+        .filter(|below| below.get_name() != "help");
     let below = below.flat_map(|below| commands(&format!("{name} {}", below.get_name()), below));
-    std::iter::once((name.to_owned(), command.clone())).chain(below).collect()
+    std::iter::once((name.to_owned(), command.clone()))
+        .chain(below)
+        .collect()
 }
 
 fn all_commands() -> Vec<(String, Command)> {
@@ -41,18 +48,48 @@ fn store_flags() -> impl Iterator<Item = &'static Flag> {
 }
 
 fn row(usage: &str, default: &str, help: &str) -> String {
-    let code = |text: &str| if text.is_empty() { String::new() } else { format!("`{text}`") };
+    let code = |text: &str| {
+        if text.is_empty() {
+            String::new()
+        } else {
+            format!("`{text}`")
+        }
+    };
     let cells = [code(usage), code(default), help.replace('<', "&lt;")];
-    format!("| {} |\n", cells.map(|cell| cell.replace('|', "\\|").replace('\n', " ")).join(" | "))
+    format!(
+        "| {} |\n",
+        cells
+            .map(|cell| cell.replace('|', "\\|").replace('\n', " "))
+            .join(" | ")
+    )
 }
 
 fn argument_row(argument: &Arg) -> String {
-    let short = argument.get_short().map(|short| format!("-{short}, ")).unwrap_or_default();
-    let aliases = argument.get_all_aliases().into_iter().flatten().map(|alias| format!("--{alias}, "));
+    let short = argument
+        .get_short()
+        .map(|short| format!("-{short}, "))
+        .unwrap_or_default();
+    let aliases = argument
+        .get_all_aliases()
+        .into_iter()
+        .flatten()
+        .map(|alias| format!("--{alias}, "));
     let takes_value = argument.get_action().takes_values();
-    let defaults = argument.get_default_values().iter().filter(|_| takes_value).map(|value| value.to_string_lossy());
-    let mut help = argument.get_help().map(ToString::to_string).unwrap_or_default();
-    let values = Vec::from_iter(argument.get_possible_values().iter().map(|value| format!("`{}`", value.get_name())));
+    let defaults = argument
+        .get_default_values()
+        .iter()
+        .filter(|_| takes_value)
+        .map(|value| value.to_string_lossy());
+    let mut help = argument
+        .get_help()
+        .map(ToString::to_string)
+        .unwrap_or_default();
+    let values = Vec::from_iter(
+        argument
+            .get_possible_values()
+            .iter()
+            .map(|value| format!("`{}`", value.get_name())),
+    );
     if takes_value && !values.is_empty() {
         write!(help, " ({})", values.join(", ")).unwrap();
     }
@@ -62,7 +99,11 @@ fn argument_row(argument: &Arg) -> String {
     if argument.is_hide_set() {
         help.push_str(" (*hidden*)");
     }
-    row(&format!("{short}{}{argument}", String::from_iter(aliases)), &Vec::from_iter(defaults).join(","), help.trim())
+    row(
+        &format!("{short}{}{argument}", String::from_iter(aliases)),
+        &Vec::from_iter(defaults).join(","),
+        help.trim(),
+    )
 }
 
 fn store_row(flag: &Flag) -> String {
@@ -89,7 +130,10 @@ fn wrapped(text: &str) -> String {
 }
 
 fn section(name: &str, command: &Command) -> String {
-    let mut about = command.get_about().map(|about| format!("{about}.")).unwrap_or_default();
+    let mut about = command
+        .get_about()
+        .map(|about| format!("{about}."))
+        .unwrap_or_default();
     let is_etcds = |argument: &&Arg| argument.get_long().and_then(flags::find).is_some();
     let is_elsewhere = |argument: &&Arg| match name {
         "kontiki server" => is_etcds(argument),
@@ -97,7 +141,9 @@ fn section(name: &str, command: &Command) -> String {
         _ => false,
     };
     let is_builtin = |argument: &&Arg| ["help", "version"].contains(&argument.get_id().as_str());
-    let arguments = command.get_arguments().filter(|argument| !is_builtin(argument) && !is_elsewhere(argument));
+    let arguments = command
+        .get_arguments()
+        .filter(|argument| !is_builtin(argument) && !is_elsewhere(argument));
     let rows: String = match name {
         "kontiki store" => store_flags().map(store_row).collect(),
         _ => arguments.map(argument_row).collect(),
@@ -106,41 +152,64 @@ fn section(name: &str, command: &Command) -> String {
         about.push_str(
             " It also takes the flags of [`kontiki store`](#kontiki-store). Its defaults differ: TLS, the host",
         );
-        write!(about, " name as `--name`, and `{}` as `--data-dir`.", kontiki_admin::layout::SERVER_DIR).unwrap();
+        write!(
+            about,
+            " name as `--name`, and `{}` as `--data-dir`.",
+            kontiki_admin::layout::SERVER_DIR
+        )
+        .unwrap();
     }
     if name == "kontiki up" {
         about.push_str(" It takes the flags of [`kontiki server`](#kontiki-server) and of");
-        about.push_str(" [`kontiki node-agent`](#kontiki-node-agent); `--kubeconfig` is the server's.");
+        about.push_str(
+            " [`kontiki node-agent`](#kontiki-node-agent); `--kubeconfig` is the server's.",
+        );
     }
     if command.is_hide_set() {
         about.push_str(" (*hidden*)");
     }
-    let table =
-        if rows.is_empty() { rows } else { format!("\n| Argument | Default | Meaning |\n|---|---|---|\n{rows}") };
+    let table = if rows.is_empty() {
+        rows
+    } else {
+        format!("\n| Argument | Default | Meaning |\n|---|---|---|\n{rows}")
+    };
     format!("\n## {name}\n\n{}\n{table}", wrapped(&about))
 }
 
 #[test]
 fn the_reference_is_current() {
-    let sections: String = all_commands().iter().skip(1).map(|(name, command)| section(name, command)).collect();
+    let sections: String = all_commands()
+        .iter()
+        .skip(1)
+        .map(|(name, command)| section(name, command))
+        .collect();
     expect_test::expect_file![repository().join("docs/reference/cli.md")]
         .assert_eq(&format!("{INTRODUCTION}{sections}"));
 }
 
 #[test]
 fn the_flags_of_every_recorded_release_are_accepted() {
-    let mut accepted = BTreeSet::from_iter(store_flags().map(|flag| format!("kontiki store --{}", flag.name)));
+    let mut accepted =
+        BTreeSet::from_iter(store_flags().map(|flag| format!("kontiki store --{}", flag.name)));
     for (name, command) in all_commands() {
         for argument in command.get_arguments() {
-            let names = argument.get_long().into_iter().chain(argument.get_all_aliases().into_iter().flatten());
+            let names = argument
+                .get_long()
+                .into_iter()
+                .chain(argument.get_all_aliases().into_iter().flatten());
             accepted.extend(names.map(|flag| format!("{name} --{flag}")));
         }
     }
     for recording in std::fs::read_dir(repository().join("tests/compatibility/fixtures")).unwrap() {
         let file = recording.unwrap().path().join("flags.gz");
         let mut recorded = String::new();
-        flate2::read::GzDecoder::new(std::fs::File::open(&file).unwrap()).read_to_string(&mut recorded).unwrap();
-        assert!(recorded.contains("kontiki node-agent --data-dir\n"), "{file:?} has no flags");
+        flate2::read::GzDecoder::new(std::fs::File::open(&file).unwrap())
+            .read_to_string(&mut recorded)
+            .unwrap();
+        assert!(
+            recorded.contains("kontiki node-agent --data-dir\n"),
+            "{file:?} has no flags"
+        );
         let gone = Vec::from_iter(recorded.lines().filter(|flag| !accepted.contains(*flag)));
         assert!(gone.is_empty(), "{file:?} has {gone:#?}");
     }

@@ -1,7 +1,8 @@
-//! The configuration file of `up`, `server` and `node-agent`: YAML whose keys are the names of their flags.
+//! The configuration file of `up`, `server` and `node-agent`: YAML whose keys are the names of
+//! their flags.
 //!
-//! Its entries become words of the command line before that is parsed. So every flag can be set in the file, and is
-//! checked in the same way. The command line and the environment take precedence.
+//! Its entries become words of the command line before that is parsed. So every flag can be set in
+//! the file, and is checked in the same way. The command line and the environment take precedence.
 
 mod entries;
 
@@ -18,7 +19,14 @@ use self::entries::Entry;
 pub const DEFAULT_FILE: &str = "/etc/kontiki/config.yaml";
 const COMMANDS: [&str; 3] = ["up", "server", "node-agent"];
 /// Flags that are not settings.
-const NOT_KEYS: [&str; 6] = ["config", "config-file", "help", "help-all", "version", "only-remove-pods"];
+const NOT_KEYS: [&str; 6] = [
+    "config",
+    "config-file",
+    "help",
+    "help-all",
+    "version",
+    "only-remove-pods",
+];
 
 /// The flags of the commands that read the file.
 #[derive(clap::Args, Clone, Debug)]
@@ -36,25 +44,51 @@ pub struct Flags {
     help_all: Option<bool>,
 }
 
-/// Adds the file's entries to the `words` of the command line. `program` is built only if there is a file.
+/// Adds the file's entries to the `words` of the command line. `program` is built only if there is
+/// a file.
 pub fn expand(mut words: Vec<OsString>, program: impl Fn() -> Command) -> Result<Vec<OsString>> {
-    let Some(name) = COMMANDS.into_iter().find(|name| words.get(1).is_some_and(|first| first == name)) else {
+    let Some(name) = COMMANDS
+        .into_iter()
+        .find(|name| words.get(1).is_some_and(|first| first == name))
+    else {
         return Ok(words);
     };
-    let line = Line(Vec::from_iter(words[2..].iter().map(|word| word.to_string_lossy().into_owned())));
-    if line.0.iter().any(|word| ["-h", "--help", "--help-all", "-V", "--version"].contains(&word.as_str())) {
+    let line = Line(Vec::from_iter(
+        words[2..]
+            .iter()
+            .map(|word| word.to_string_lossy().into_owned()),
+    ));
+    if line
+        .0
+        .iter()
+        .any(|word| ["-h", "--help", "--help-all", "-V", "--version"].contains(&word.as_str()))
+    {
         return Ok(words);
     }
-    let default = Some(DEFAULT_FILE).filter(|file| !line.has("data-dir") && Path::new(file).exists());
-    let etcds = line.value("config-file").map(str::to_owned).or(std::env::var("ETCD_CONFIG_FILE").ok());
+    let default =
+        Some(DEFAULT_FILE).filter(|file| !line.has("data-dir") && Path::new(file).exists());
+    let etcds = line
+        .value("config-file")
+        .map(str::to_owned)
+        .or(std::env::var("ETCD_CONFIG_FILE").ok());
     let etcds = etcds.filter(|file| name == "server" && !file.is_empty());
-    let files = [(line.value("config").or(default), Dialect::Own), (etcds.as_deref(), Dialect::Etcd)];
+    let files = [
+        (line.value("config").or(default), Dialect::Own),
+        (etcds.as_deref(), Dialect::Etcd),
+    ];
     let mut line = line.clone();
     for (file, dialect) in files {
         let Some(file) = file else { continue };
         let added = std::fs::read(file).map_err(Into::into).and_then(|text| {
-            let reader = Reader { program: program(), name, line: &line, dialect };
-            reader.words(&text, &mut |warning| eprintln!("kontiki: warning: {file}: {warning}"))
+            let reader = Reader {
+                program: program(),
+                name,
+                line: &line,
+                dialect,
+            };
+            reader.words(&text, &mut |warning| {
+                eprintln!("kontiki: warning: {file}: {warning}")
+            })
         });
         let added = added.with_context(|| format!("the configuration file {file}"))?;
         words.splice(2..2, added.iter().map(OsString::from));
@@ -69,13 +103,20 @@ struct Line(Vec<String>);
 
 impl Line {
     fn has(&self, flag: &str) -> bool {
-        self.0.iter().any(|word| word.split('=').next().and_then(|word| word.strip_prefix("--")) == Some(flag))
+        self.0.iter().any(|word| {
+            word.split('=')
+                .next()
+                .and_then(|word| word.strip_prefix("--"))
+                == Some(flag)
+        })
     }
 
     fn value(&self, flag: &str) -> Option<&str> {
-        self.0.iter().enumerate().rev().find_map(|(at, word)| match word.strip_prefix("--")?.strip_prefix(flag)? {
-            "" => self.0.get(at + 1).map(String::as_str),
-            rest => rest.strip_prefix('='),
+        self.0.iter().enumerate().rev().find_map(|(at, word)| {
+            match word.strip_prefix("--")?.strip_prefix(flag)? {
+                "" => self.0.get(at + 1).map(String::as_str),
+                rest => rest.strip_prefix('='),
+            }
         })
     }
 }
@@ -97,7 +138,8 @@ struct Reader<'a> {
 impl Reader<'_> {
     fn words(&self, text: &[u8], warn: &mut dyn FnMut(String)) -> Result<Vec<String>> {
         let is_wanted = |key: &str| {
-            self.dialect == Dialect::Own || (flags::find(key).is_none() && self.find(self.name, key).is_some())
+            self.dialect == Dialect::Own
+                || (flags::find(key).is_none() && self.find(self.name, key).is_some())
         };
         let mut words = Vec::new();
         for (key, entry) in entries::read(text, &is_wanted)? {
@@ -111,11 +153,24 @@ impl Reader<'_> {
             }
         }
         // Parsed alone, so that a wrong value is blamed on the file.
-        let alone = ["kontiki", self.name].into_iter().chain(words.iter().map(String::as_str));
+        let alone = ["kontiki", self.name]
+            .into_iter()
+            .chain(words.iter().map(String::as_str));
         match self.program.clone().try_get_matches_from(alone) {
-            Err(error) if matches!(error.kind(), ErrorKind::InvalidValue | ErrorKind::ValueValidation) => {
+            Err(error)
+                if matches!(
+                    error.kind(),
+                    ErrorKind::InvalidValue | ErrorKind::ValueValidation
+                ) =>
+            {
                 let text = error.to_string();
-                bail!("{}", text.split("\n\n").next().unwrap_or_default().trim_start_matches("error: "))
+                bail!(
+                    "{}",
+                    text.split("\n\n")
+                        .next()
+                        .unwrap_or_default()
+                        .trim_start_matches("error: ")
+                )
             }
             _ => Ok(words),
         }
@@ -123,42 +178,74 @@ impl Reader<'_> {
 
     fn find(&self, command: &str, key: &str) -> Option<&Arg> {
         let mut all = self.program.find_subcommand(command)?.get_arguments();
-        all.find(|flag| names(flag).any(|name| name == key)).filter(|_| !NOT_KEYS.contains(&key))
+        all.find(|flag| names(flag).any(|name| name == key))
+            .filter(|_| !NOT_KEYS.contains(&key))
     }
 
     fn is_overridden(&self, flag: &Arg) -> bool {
-        let etcds = flag.get_long().and_then(flags::find).filter(|_| self.name != "node-agent");
-        let variable = flag.get_env().map(ToOwned::to_owned).or(etcds.map(|flag| flag.environment().into()));
-        let is_in_environment = variable.and_then(std::env::var_os).is_some_and(|value| !value.is_empty());
+        let etcds = flag
+            .get_long()
+            .and_then(flags::find)
+            .filter(|_| self.name != "node-agent");
+        let variable = flag
+            .get_env()
+            .map(ToOwned::to_owned)
+            .or(etcds.map(|flag| flag.environment().into()));
+        let is_in_environment = variable
+            .and_then(std::env::var_os)
+            .is_some_and(|value| !value.is_empty());
         is_in_environment || names(flag).any(|name| self.line.has(name))
     }
 
     fn advice(&self, key: &str) -> String {
         let plain = |text: &str| text.to_lowercase().replace(['-', '_'], "");
-        let all = self.program.find_subcommand("up").into_iter().flat_map(Command::get_arguments).flat_map(names);
-        match all.filter(|name| !NOT_KEYS.contains(name)).find(|name| plain(name) == plain(key)) {
+        let all = self
+            .program
+            .find_subcommand("up")
+            .into_iter()
+            .flat_map(Command::get_arguments)
+            .flat_map(names);
+        match all
+            .filter(|name| !NOT_KEYS.contains(name))
+            .find(|name| plain(name) == plain(key))
+        {
             Some(name) => format!(": write {name}"),
-            None => format!(": the keys are the flags of `kontiki {} --help-all`, without dashes in front", self.name),
+            None => format!(
+                ": the keys are the flags of `kontiki {} --help-all`, without dashes in front",
+                self.name
+            ),
         }
     }
 }
 
 fn names(flag: &Arg) -> impl Iterator<Item = &str> {
-    flag.get_long().into_iter().chain(flag.get_all_aliases().into_iter().flatten())
+    flag.get_long()
+        .into_iter()
+        .chain(flag.get_all_aliases().into_iter().flatten())
 }
 
 fn words_of(flag: &Arg, key: &str, entry: Entry) -> Result<Vec<String>> {
     let word = |value: &str| format!("--{key}={value}");
     let is_etcds = |kind| flags::find(key).is_some_and(|flag| flag.kind == kind);
-    let is_list = flag.get_value_delimiter().is_some() || is_etcds(flags::Kind::List) || is_etcds(flags::Kind::Urls);
+    let is_list = flag.get_value_delimiter().is_some()
+        || is_etcds(flags::Kind::List)
+        || is_etcds(flags::Kind::Urls);
     Ok(match (flag.get_action(), entry) {
         (_, Entry::Absent) => Vec::new(),
-        (ArgAction::SetTrue, Entry::Switch(is_on, _)) => Vec::from_iter(is_on.then(|| format!("--{key}"))),
+        (ArgAction::SetTrue, Entry::Switch(is_on, _)) => {
+            Vec::from_iter(is_on.then(|| format!("--{key}")))
+        }
         (ArgAction::SetTrue, _) => bail!("{key} must be true or false"),
-        (_, Entry::Switch(is_on, _)) if is_etcds(flags::Kind::Bool) => vec![word(&is_on.to_string())],
+        (_, Entry::Switch(is_on, _)) if is_etcds(flags::Kind::Bool) => {
+            vec![word(&is_on.to_string())]
+        }
         (_, Entry::Switch(_, text) | Entry::One(text)) => vec![word(&text)],
-        (ArgAction::Append, Entry::Many(values)) => values.iter().map(|value| word(value)).collect(),
-        (_, Entry::Many(values)) if is_list || key.ends_with("-network") => vec![word(&values.join(","))],
+        (ArgAction::Append, Entry::Many(values)) => {
+            values.iter().map(|value| word(value)).collect()
+        }
+        (_, Entry::Many(values)) if is_list || key.ends_with("-network") => {
+            vec![word(&values.join(","))]
+        }
         (_, Entry::Many(_)) => bail!("{key} takes one value, not a list or a map"),
     })
 }
@@ -173,7 +260,12 @@ mod tests {
         let (name, line) = command.split_once(' ').unwrap_or((command, ""));
         let line = Line(line.split_whitespace().map(str::to_owned).collect());
         let mut warnings = Vec::new();
-        let reader = Reader { program: crate::Arguments::command(), name, line: &line, dialect };
+        let reader = Reader {
+            program: crate::Arguments::command(),
+            name,
+            line: &line,
+            dialect,
+        };
         match reader.words(text.as_bytes(), &mut |warning| warnings.push(warning)) {
             Ok(words) => [words, warnings].concat().join(" "),
             Err(error) => format!("{error:#}"),
@@ -194,15 +286,28 @@ mod tests {
     #[test]
     fn the_command_line_takes_precedence() {
         let text = "max-pods: 3\nsystem-reserved: cpu=1\nbridge: b";
-        assert_eq!(read("node-agent --max-pods=4 --kube-reserved cpu=2", Dialect::Own, text), "--bridge=b");
+        assert_eq!(
+            read(
+                "node-agent --max-pods=4 --kube-reserved cpu=2",
+                Dialect::Own,
+                text
+            ),
+            "--bridge=b"
+        );
     }
 
     #[test]
     fn mistakes_are_named() {
         for (text, expected) in [
-            ("nmae: a", "unknown key \"nmae\": the keys are the flags of `kontiki server --help-all`"),
+            (
+                "nmae: a",
+                "unknown key \"nmae\": the keys are the flags of `kontiki server --help-all`",
+            ),
             ("nmae:", "unknown key \"nmae\""),
-            ("nodeGrace: 4", "unknown key \"nodeGrace\": write node-grace"),
+            (
+                "nodeGrace: 4",
+                "unknown key \"nodeGrace\": write node-grace",
+            ),
             ("config: other.yaml", "unknown key \"config\""),
             ("max-pods: 4", "max-pods has no effect on `kontiki server`"),
             ("node-grace: soon", "invalid value 'soon' for '--node-grace"),
@@ -218,7 +323,8 @@ mod tests {
 
     #[test]
     fn of_etcds_file_only_the_keys_that_etcd_lacks_are_read() {
-        let text = "name: a\nnode-grace: 9\nunknown: [[1]]\npeer-transport-security: {allowed-cn: [a]}";
+        let text =
+            "name: a\nnode-grace: 9\nunknown: [[1]]\npeer-transport-security: {allowed-cn: [a]}";
         assert_eq!(read("server", Dialect::Etcd, text), "--node-grace=9");
     }
 }

@@ -1,8 +1,8 @@
-//! Log output: etcd's JSON or console format for the store (tools parse `level`, `ts`, `caller` and `msg`), plain text
-//! elsewhere.
+//! Log output: etcd's JSON or console format for the store (tools parse `level`, `ts`, `caller` and
+//! `msg`), plain text elsewhere.
 //!
-//! The members of an object in the field `json` become fields of the line. This allows more fields, and other types,
-//! than a tracing event supports.
+//! The members of an object in the field `json` become fields of the line. This allows more fields,
+//! and other types, than a tracing event supports.
 //!
 //! In every format, an event is one line without control characters, whatever its fields hold.
 
@@ -31,9 +31,9 @@ use self::queue::Queue;
 pub use self::queue::flush;
 pub use self::rotation::LogFile;
 
-/// Default filter for libraries; `KONTIKI_LOG` overrides it. openraft logs every step at `info`. kube's client
-/// warns with the whole body of an answer that it cannot parse, which may be a list of Secrets, and logs each failed
-/// request without its server or cause.
+/// Default filter for libraries; `KONTIKI_LOG` overrides it. openraft logs every step at `info`.
+/// kube's client warns with the whole body of an answer that it cannot parse, which may be a list
+/// of Secrets, and logs each failed request without its server or cause.
 const QUIET_LIBRARIES: &str =
     "openraft=error,h2=warn,hyper=warn,rustls=warn,tower=warn,kube=warn,kube_client::client=off";
 
@@ -45,8 +45,8 @@ macro_rules! fatal {
 }
 pub(crate) use fatal;
 
-/// `level` is `debug`, `info`, `warn` or `error`, or one of etcd's `dpanic`, `panic` and `fatal`, which keep only fatal
-/// lines.
+/// `level` is `debug`, `info`, `warn` or `error`, or one of etcd's `dpanic`, `panic` and `fatal`,
+/// which keep only fatal lines.
 pub fn filter(level: &str) -> EnvFilter {
     let filter = match level {
         level if FATAL_LEVELS.contains(&level) => format!("off,{FATAL}=error"),
@@ -65,34 +65,55 @@ pub fn etcd(settings: &LogSettings) -> Result<()> {
         LogLevel::Fatal => "fatal",
     };
     let writer = Queue::of(outputs::Outputs::open(settings)?)?;
-    let format = EtcdLine { format: settings.format };
-    tracing_subscriber::fmt().with_env_filter(filter(level)).with_writer(writer).event_format(format).init();
+    let format = EtcdLine {
+        format: settings.format,
+    };
+    tracing_subscriber::fmt()
+        .with_env_filter(filter(level))
+        .with_writer(writer)
+        .event_format(format)
+        .init();
     escaping::escape_panics();
     if settings.outputs.contains(&LogOutput::Journal) {
-        tracing::info!("--log-outputs=systemd/journal writes to standard error, which systemd collects");
+        tracing::info!(
+            "--log-outputs=systemd/journal writes to standard error, which systemd collects"
+        );
     }
     Ok(())
 }
 
-/// Logs JSON to standard error, for errors in the flags themselves. Does nothing if logging is set up already.
+/// Logs JSON to standard error, for errors in the flags themselves. Does nothing if logging is set
+/// up already.
 pub fn etcd_default() {
-    let format = EtcdLine { format: LogFormat::Json };
-    let log = tracing_subscriber::fmt().with_env_filter(filter("info")).with_writer(std::io::stderr);
+    let format = EtcdLine {
+        format: LogFormat::Json,
+    };
+    let log = tracing_subscriber::fmt()
+        .with_env_filter(filter("info"))
+        .with_writer(std::io::stderr);
     let _ = log.event_format(format).try_init();
 }
 
 /// Logs plain text to standard error.
 pub fn text(level: &str) -> Result<()> {
     // A filter would take any other word for the name of a module, and log nothing.
-    let is_level = level.contains([',', '=']) || level.parse::<LevelFilter>().is_ok() || FATAL_LEVELS.contains(&level);
+    let is_level = level.contains([',', '='])
+        || level.parse::<LevelFilter>().is_ok()
+        || FATAL_LEVELS.contains(&level);
     if !is_level {
-        eprintln!("kontiki: warning: --log-level {level:?} is not debug, info, warn or error: using info");
+        eprintln!(
+            "kontiki: warning: --log-level {level:?} is not debug, info, warn or error: using info"
+        );
     }
     let level = if is_level { level } else { "info" };
     let colour = std::io::IsTerminal::is_terminal(&std::io::stderr());
     let writer = Queue::of(std::io::stderr())?;
-    let log = tracing_subscriber::fmt().with_ansi(colour).fmt_fields(EscapedFields);
-    log.with_env_filter(filter(level)).with_writer(writer).init();
+    let log = tracing_subscriber::fmt()
+        .with_ansi(colour)
+        .fmt_fields(EscapedFields);
+    log.with_env_filter(filter(level))
+        .with_writer(writer)
+        .init();
     escaping::escape_panics();
     Ok(())
 }
@@ -106,7 +127,12 @@ where
     S: Subscriber + for<'a> LookupSpan<'a>,
     N: for<'a> FormatFields<'a> + 'static,
 {
-    fn format_event(&self, _: &FmtContext<'_, S, N>, mut writer: Writer<'_>, event: &Event<'_>) -> fmt::Result {
+    fn format_event(
+        &self,
+        _: &FmtContext<'_, S, N>,
+        mut writer: Writer<'_>,
+        event: &Event<'_>,
+    ) -> fmt::Result {
         let metadata = event.metadata();
         let mut line = Line::default();
         event.record(&mut line);
@@ -124,20 +150,27 @@ struct Line {
 impl Line {
     fn text(self, format: LogFormat, timestamp: &str, metadata: &Metadata<'_>) -> String {
         let level = level_name(metadata);
-        let file = metadata.file().map_or("?", |path| path.rsplit_once("src/").map_or(path, |(_, rest)| rest));
+        let file = metadata.file().map_or("?", |path| {
+            path.rsplit_once("src/").map_or(path, |(_, rest)| rest)
+        });
         let caller = format!("{file}:{}", metadata.line().unwrap_or(0));
         match format {
             LogFormat::Json => {
                 let mut line = Map::new();
-                for (name, value) in [("level", level), ("ts", timestamp), ("caller", &caller), ("msg", &self.message)]
-                {
+                for (name, value) in [
+                    ("level", level),
+                    ("ts", timestamp),
+                    ("caller", &caller),
+                    ("msg", &self.message),
+                ] {
                     line.insert(name.to_owned(), value.into());
                 }
                 line.extend(self.fields);
                 escaped(&Value::Object(line).to_string()).into_owned()
             }
             LogFormat::Console => {
-                let mut text = format!("{timestamp}\t{level}\t{caller}\t{}", escaped(&self.message));
+                let mut text =
+                    format!("{timestamp}\t{level}\t{caller}\t{}", escaped(&self.message));
                 if !self.fields.is_empty() {
                     text.push('\t');
                     text.push_str(&escaped(&Value::Object(self.fields).to_string()));
@@ -197,7 +230,9 @@ fn level_name(metadata: &Metadata<'_>) -> &'static str {
 
 /// RFC 3339 in UTC with microseconds.
 fn timestamp() -> String {
-    k8s_openapi::jiff::Timestamp::now().strftime("%Y-%m-%dT%H:%M:%S.%6fZ").to_string()
+    k8s_openapi::jiff::Timestamp::now()
+        .strftime("%Y-%m-%dT%H:%M:%S.%6fZ")
+        .to_string()
 }
 
 #[cfg(test)]
@@ -223,7 +258,9 @@ mod tests {
     fn logged(format: LogFormat, log_events: impl FnOnce()) -> String {
         let memory = Memory::default();
         let writer = memory.clone();
-        let log = tracing_subscriber::fmt().with_writer(move || writer.clone()).event_format(EtcdLine { format });
+        let log = tracing_subscriber::fmt()
+            .with_writer(move || writer.clone())
+            .event_format(EtcdLine { format });
         tracing::subscriber::with_default(log.finish(), log_events);
         String::from_utf8(memory.0.lock().unwrap().clone()).unwrap()
     }
@@ -232,15 +269,30 @@ mod tests {
     fn json_lines_start_with_etcds_fields() {
         let line = logged(LogFormat::Json, || {
             let fields = r#"{"cors":["*"],"snapshot-catchup-entries":1000}"#;
-            tracing::info!(json = fields, "local-member-id" = "8e9e05c52164694d", count = 3_u64, ok = true, "starting");
+            tracing::info!(
+                json = fields,
+                "local-member-id" = "8e9e05c52164694d",
+                count = 3_u64,
+                ok = true,
+                "starting"
+            );
         });
         let value: Value = serde_json::from_str(&line).unwrap();
         let names: Vec<&String> = value.as_object().unwrap().keys().collect();
         assert_eq!(names[..4], ["level", "ts", "caller", "msg"]);
-        assert_eq!((&value["level"], &value["msg"]), (&"info".into(), &"starting".into()));
-        assert!(value["caller"].as_str().unwrap().starts_with("logging.rs:"), "{value}");
+        assert_eq!(
+            (&value["level"], &value["msg"]),
+            (&"info".into(), &"starting".into())
+        );
+        assert!(
+            value["caller"].as_str().unwrap().starts_with("logging.rs:"),
+            "{value}"
+        );
         assert!(value["ts"].as_str().unwrap().ends_with('Z') && value["cors"][0] == "*");
-        assert!(line.contains(r#""snapshot-catchup-entries":1000"#), "{line}");
+        assert!(
+            line.contains(r#""snapshot-catchup-entries":1000"#),
+            "{line}"
+        );
         assert_eq!((&value["count"], &value["ok"]), (&3.into(), &true.into()));
     }
 
@@ -248,7 +300,10 @@ mod tests {
     fn console_lines_are_separated_by_tabs() {
         let line = logged(LogFormat::Console, || tracing::warn!(a = 1, "beware"));
         let parts: Vec<&str> = line.trim_end().split('\t').collect();
-        assert_eq!((parts.len(), parts[1], parts[3], parts[4]), (5, "warn", "beware", r#"{"a":1}"#));
+        assert_eq!(
+            (parts.len(), parts[1], parts[3], parts[4]),
+            (5, "warn", "beware", r#"{"a":1}"#)
+        );
     }
 
     #[test]
@@ -257,7 +312,10 @@ mod tests {
             fatal!(error = "no disk", "cannot start");
             tracing::error!("a mistake");
         });
-        let levels: Vec<&str> = lines.lines().map(|line| line.split('"').nth(3).unwrap()).collect();
+        let levels: Vec<&str> = lines
+            .lines()
+            .map(|line| line.split('"').nth(3).unwrap())
+            .collect();
         assert_eq!(levels, ["fatal", "error"]);
     }
 
@@ -269,16 +327,26 @@ mod tests {
             let stream = listener.accept().unwrap().0;
             let mut head = std::io::BufRead::lines(std::io::BufReader::new(&stream));
             head.find(|line| line.as_ref().unwrap().is_empty());
-            (&stream).write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 8\r\n\r\na secret").unwrap();
+            (&stream)
+                .write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 8\r\n\r\na secret")
+                .unwrap();
         });
         let memory = Memory::default();
         let writer = memory.clone();
-        let log = tracing_subscriber::fmt().with_env_filter(filter("debug")).with_writer(move || writer.clone());
+        let log = tracing_subscriber::fmt()
+            .with_env_filter(filter("debug"))
+            .with_writer(move || writer.clone());
         let _logging = tracing::subscriber::set_default(log.finish());
-        let error = kontiki_admin::net::current_thread().unwrap().block_on(async {
-            let client = kube::Client::try_from(kube::Config::new(url.parse().unwrap())).unwrap();
-            client.request::<Value>(http::Request::get("/").body(Vec::new()).unwrap()).await.unwrap_err()
-        });
+        let error = kontiki_admin::net::current_thread()
+            .unwrap()
+            .block_on(async {
+                let client =
+                    kube::Client::try_from(kube::Config::new(url.parse().unwrap())).unwrap();
+                client
+                    .request::<Value>(http::Request::get("/").body(Vec::new()).unwrap())
+                    .await
+                    .unwrap_err()
+            });
         assert!(matches!(error, kube::Error::SerdeError(_)), "{error}");
         server.join().unwrap();
         let logged = String::from_utf8(memory.0.lock().unwrap().clone()).unwrap();
@@ -294,13 +362,25 @@ mod tests {
         };
         let memory = Memory::default();
         let writer = memory.clone();
-        let log = tracing_subscriber::fmt().with_ansi(false).fmt_fields(EscapedFields);
-        tracing::subscriber::with_default(log.with_writer(move || writer.clone()).finish(), log_event);
+        let log = tracing_subscriber::fmt()
+            .with_ansi(false)
+            .fmt_fields(EscapedFields);
+        tracing::subscriber::with_default(
+            log.with_writer(move || writer.clone()).finish(),
+            log_event,
+        );
         let text = String::from_utf8(memory.0.lock().unwrap().clone()).unwrap();
         let json = logged(LogFormat::Json, log_event);
         assert_eq!(serde_json::from_str::<Value>(&json).unwrap()["shown"], TEXT);
-        for line in [text, json, logged(LogFormat::Console, log_event).replace('\t', " ")] {
-            assert!(kontiki_rules::text::is_plain(line.trim_end()) && line.contains(r"\nFORGED"), "{line:?}");
+        for line in [
+            text,
+            json,
+            logged(LogFormat::Console, log_event).replace('\t', " "),
+        ] {
+            assert!(
+                kontiki_rules::text::is_plain(line.trim_end()) && line.contains(r"\nFORGED"),
+                "{line:?}"
+            );
         }
     }
 }

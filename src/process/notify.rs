@@ -11,7 +11,8 @@ pub const SOCKET_VARIABLE: &str = "NOTIFY_SOCKET";
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum State {
     Starting,
-    /// A server that runs without quorum. It counts as started, or it would hold up the machine's boot.
+    /// A server that runs without quorum. It counts as started, or it would hold up the machine's
+    /// boot.
     Waiting,
     Ready,
     /// A server that is no longer a member of its cluster.
@@ -30,24 +31,33 @@ impl State {
 
     pub fn parse(message: &[u8]) -> Option<Self> {
         let all = [Self::Starting, Self::Waiting, Self::Ready, Self::Removed];
-        all.into_iter().find(|state| state.message().as_bytes() == message)
+        all.into_iter()
+            .find(|state| state.message().as_bytes() == message)
     }
 
     /// Does nothing unless somebody listens.
     pub fn send(self) {
         // The status of an earlier state would stay.
         let status = (self == Self::Ready).then_some("STATUS=running");
-        if let Err(error) = [self.message()].into_iter().chain(status).try_for_each(send) {
+        if let Err(error) = [self.message()]
+            .into_iter()
+            .chain(status)
+            .try_for_each(send)
+        {
             tracing::warn!(%error, "cannot notify the service manager");
         }
     }
 }
 
 fn send(message: &str) -> io::Result<()> {
-    let Some(path) = std::env::var_os(SOCKET_VARIABLE).filter(|path| !path.is_empty()) else { return Ok(()) };
+    let Some(path) = std::env::var_os(SOCKET_VARIABLE).filter(|path| !path.is_empty()) else {
+        return Ok(());
+    };
     let address = match path.as_bytes().strip_prefix(b"@") {
         Some(name) => SocketAddr::from_abstract_name(name)?,
         None => SocketAddr::from_pathname(&path)?,
     };
-    UnixDatagram::unbound()?.send_to_addr(message.as_bytes(), &address).map(drop)
+    UnixDatagram::unbound()?
+        .send_to_addr(message.as_bytes(), &address)
+        .map(drop)
 }

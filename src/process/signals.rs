@@ -36,7 +36,11 @@ pub fn shutdown() -> Result<CancellationToken> {
                 _ = terminate.recv() => SignalKind::terminate(),
             };
             if times == 1 {
-                let name = if kind == SignalKind::interrupt() { "interrupt" } else { "terminated" };
+                let name = if kind == SignalKind::interrupt() {
+                    "interrupt"
+                } else {
+                    "terminated"
+                };
                 tracing::info!(signal = name, "received signal; shutting down");
                 // Cannot fail: only the first signal sets it.
                 let _ = FIRST.set(kind);
@@ -50,8 +54,9 @@ pub fn shutdown() -> Result<CancellationToken> {
     Ok(token)
 }
 
-/// Ends the process with the signal that stopped it, as etcd does, so that its parent sees a service that was stopped,
-/// not one that failed. Returns when there was no signal, and as process 1, which default signal handlers cannot end.
+/// Ends the process with the signal that stopped it, as etcd does, so that its parent sees a
+/// service that was stopped, not one that failed. Returns when there was no signal, and as process
+/// 1, which default signal handlers cannot end.
 pub fn exit_by_signal() -> ExitCode {
     logging::flush();
     if let Some(kind) = FIRST.get()
@@ -68,7 +73,8 @@ pub fn end_with_parent() -> Result<()> {
     rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::TERM))
         .context("cannot set the parent death signal")?;
     let parent = rustix::process::Pid::as_raw(rustix::process::getppid());
-    if std::env::var(PARENT_VARIABLE).map_or(parent <= 1, |expected| expected != parent.to_string()) {
+    if std::env::var(PARENT_VARIABLE).map_or(parent <= 1, |expected| expected != parent.to_string())
+    {
         // The parent exited first.
         std::process::exit(0);
     }
@@ -90,18 +96,25 @@ pub fn is_restarting() -> bool {
 pub fn execute_again() -> anyhow::Error {
     logging::flush();
     // After an upgrade, the running file has no name.
-    let program = std::env::current_exe().ok().filter(|program| program.exists());
-    let mut command = std::process::Command::new(program.unwrap_or_else(|| "/proc/self/exe".into()));
+    let program = std::env::current_exe()
+        .ok()
+        .filter(|program| program.exists());
+    let mut command =
+        std::process::Command::new(program.unwrap_or_else(|| "/proc/self/exe".into()));
     let mut words = std::env::args_os();
-    let error = command.arg0(words.next().unwrap_or_default()).args(words).exec();
+    let error = command
+        .arg0(words.next().unwrap_or_default())
+        .args(words)
+        .exec();
     anyhow::Error::new(error).context("cannot restart")
 }
 
 /// How often a server or an agent checks that the machine still has its address.
 const ADDRESS_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Restarts the program once the machine has lost the address `current`, or had none, and `find` returns another.
-/// Listeners, certificates and what the cluster knows of this machine all depend on it.
+/// Restarts the program once the machine has lost the address `current`, or had none, and `find`
+/// returns another. Listeners, certificates and what the cluster knows of this machine all depend
+/// on it.
 pub fn restart_on_move(
     current: IpAddr,
     find: impl Fn() -> Option<IpAddr> + Send + 'static,
@@ -119,5 +132,9 @@ pub fn restart_on_move(
         }
     };
     // `find` may wait for DNS.
-    std::thread::Builder::new().name("address".into()).spawn(watch).map(drop).context("cannot start a thread")
+    std::thread::Builder::new()
+        .name("address".into())
+        .spawn(watch)
+        .map(drop)
+        .context("cannot start a thread")
 }

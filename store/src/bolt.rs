@@ -1,9 +1,10 @@
 //! Reads and writes bbolt files, the format of etcd's database and snapshots.
 //!
-//! Kontiki's snapshots are bbolt files like etcd's, so migrating from etcd, migrating back and making backups all use
-//! one format. [`reader`] and [`writer`] handle pages and buckets and know nothing about etcd. [`schema`] defines what
-//! etcd stores in which bucket. [`export`] and [`import`] convert to and from a state database. [`crate::edge`] streams
-//! exports, [`crate::restore`] creates a data directory from an import.
+//! Kontiki's snapshots are bbolt files like etcd's, so migrating from etcd, migrating back and
+//! making backups all use one format. [`reader`] and [`writer`] handle pages and buckets and know
+//! nothing about etcd. [`schema`] defines what etcd stores in which bucket. [`export`] and
+//! [`import`] convert to and from a state database. [`crate::edge`] streams exports,
+//! [`crate::restore`] creates a data directory from an import.
 
 use std::io;
 

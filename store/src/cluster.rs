@@ -1,9 +1,11 @@
-//! Cluster membership. Pure: the member table, the checks of a change, and the steps by which Raft follows.
+//! Cluster membership. Pure: the member table, the checks of a change, and the steps by which Raft
+//! follows.
 //!
-//! A membership change is an ordinary command that updates the [`MemberTable`], which clients see. The leader then
-//! reconciles Raft's configuration with the table in safe steps ([`raft_config`]). So a new voter counts for the quorum
-//! only once it runs and has caught up with the log (Raft thesis, 4.2.1), which keeps a growing cluster available. If a
-//! leader fails halfway, the next one continues.
+//! A membership change is an ordinary command that updates the [`MemberTable`], which clients see.
+//! The leader then reconciles Raft's configuration with the table in safe steps ([`raft_config`]).
+//! So a new voter counts for the quorum only once it runs and has caught up with the log (Raft
+//! thesis, 4.2.1), which keeps a growing cluster available. If a leader fails halfway, the next one
+//! continues.
 
 pub mod activity;
 pub mod join;
@@ -28,7 +30,10 @@ pub struct MembershipOptions {
 
 impl Default for MembershipOptions {
     fn default() -> Self {
-        Self { strict_reconfig_check: true, max_learners: MAX_LEARNERS }
+        Self {
+            strict_reconfig_check: true,
+            max_learners: MAX_LEARNERS,
+        }
     }
 }
 
@@ -39,7 +44,9 @@ impl Default for MembershipOptions {
 pub fn peer_urls(given: &[String]) -> Result<Vec<String>, StoreError> {
     let is_valid = |url: &str| match url.split_once("://") {
         Some(("http" | "https", host)) => match host.rsplit_once(':') {
-            Some((host, port)) => !host.contains(['/', '?', '#']) && port.bytes().all(|digit| digit.is_ascii_digit()),
+            Some((host, port)) => {
+                !host.contains(['/', '?', '#']) && port.bytes().all(|digit| digit.is_ascii_digit())
+            }
             None => false,
         },
         Some(("unix" | "unixs", path)) => !path.is_empty(),
@@ -65,10 +72,31 @@ mod tests {
 
     #[test]
     fn peer_urls_are_validated_and_sorted() {
-        let check = |given: &[&str]| peer_urls(&given.iter().map(|url| (*url).to_owned()).collect::<Vec<_>>());
-        assert_eq!(check(&["http://b:1 ", "https://a:2"]).unwrap(), ["http://b:1", "https://a:2"]);
-        assert_eq!(check(&["http://[::1]:2380"]).unwrap(), ["http://[::1]:2380"]);
-        for bad in [&[][..], &[""], &["h:1"], &["ftp://h:1"], &["http://h"], &["http://h:1/x"], &["http://h:p"]] {
+        let check = |given: &[&str]| {
+            peer_urls(
+                &given
+                    .iter()
+                    .map(|url| (*url).to_owned())
+                    .collect::<Vec<_>>(),
+            )
+        };
+        assert_eq!(
+            check(&["http://b:1 ", "https://a:2"]).unwrap(),
+            ["http://b:1", "https://a:2"]
+        );
+        assert_eq!(
+            check(&["http://[::1]:2380"]).unwrap(),
+            ["http://[::1]:2380"]
+        );
+        for bad in [
+            &[][..],
+            &[""],
+            &["h:1"],
+            &["ftp://h:1"],
+            &["http://h"],
+            &["http://h:1/x"],
+            &["http://h:p"],
+        ] {
             assert_eq!(check(bad), Err(StoreError::MemberUrlsInvalid), "{bad:?}");
         }
     }

@@ -1,10 +1,11 @@
 //! Encoding of cold data: votes, membership, snapshot metadata, election messages.
 //!
-//! It uses bincode 2 with serde. Entries, appends and replies are on the hot path: `wal_format::frame` and `wire` encode them
-//! by hand, so that keys and values are slices of the received buffer, not copies.
+//! It uses bincode 2 with serde. Entries, appends and replies are on the hot path:
+//! `wal_format::frame` and `wire` encode them by hand, so that keys and values are slices of the
+//! received buffer, not copies.
 //!
-//! Most of these types are the Raft library's, whose alpha releases may change them. `consensus::encoding_tests` pins
-//! their bytes.
+//! Most of these types are the Raft library's, whose alpha releases may change them.
+//! `consensus::encoding_tests` pins their bytes.
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -17,13 +18,15 @@ pub struct CodecError(#[from] bincode::error::DecodeError);
 
 #[must_use]
 pub fn encode<T: Serialize>(value: &T) -> Vec<u8> {
-    bincode::serde::encode_to_vec(value, bincode::config::standard()).expect("encoding into memory cannot fail")
+    bincode::serde::encode_to_vec(value, bincode::config::standard())
+        .expect("encoding into memory cannot fail")
 }
 
 /// # Errors
 /// When `bytes` does not hold a `T`.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
-    // bincode allocates what a length claims before it reads, and a failed allocation aborts the process.
+    // bincode allocates what a length claims before it reads, and a failed allocation aborts the
+    // process.
     let config = bincode::config::standard().with_limit::<PEER_FRAME_BYTES_MAX>();
     let (value, _) = bincode::serde::decode_from_slice(bytes, config)?;
     Ok(value)

@@ -1,7 +1,8 @@
 //! Replicated commands and their replies.
 //!
-//! Apply must be deterministic, or members diverge: it uses no clock, no randomness and no member-local state. The
-//! proposer therefore chooses ids, times and defaults and puts them into the command.
+//! Apply must be deterministic, or members diverge: it uses no clock, no randomness and no
+//! member-local state. The proposer therefore chooses ids, times and defaults and puts them into
+//! the command.
 
 pub mod auth;
 
@@ -150,7 +151,9 @@ impl Command {
             MEMBER_ADD => Self::MemberAdd(AddMember::decode(bytes)?),
             MEMBER_REMOVE => Self::MemberRemove(pb::MemberRemoveRequest::decode(bytes)?),
             MEMBER_CHANGE => Self::MemberChange(ChangeMember::decode(bytes)?),
-            kind @ auth::FIRST_KIND..=auth::LAST_KIND => Self::Auth(AuthCommand::decode(kind, bytes)?),
+            kind @ auth::FIRST_KIND..=auth::LAST_KIND => {
+                Self::Auth(AuthCommand::decode(kind, bytes)?)
+            }
             ALARM => Self::Alarm(pb::AlarmRequest::decode(bytes)?),
             SET_CLUSTER_VERSION => Self::SetClusterVersion(ClusterVersion::decode(bytes)?),
             SET_DOWNGRADE => Self::SetDowngrade(pb::DowngradeInfo::decode(bytes)?),
@@ -181,7 +184,8 @@ impl Command {
 fn encode(kind: u8, body: &impl Message) -> Bytes {
     let mut buffer = BytesMut::with_capacity(1 + body.encoded_len());
     buffer.put_u8(kind);
-    body.encode(&mut buffer).expect("a BytesMut grows as needed");
+    body.encode(&mut buffer)
+        .expect("a BytesMut grows as needed");
     buffer.freeze()
 }
 
@@ -192,8 +196,8 @@ pub struct ClusterVersion {
     pub version: String,
 }
 
-/// Body of the command that raises or clears a member's quarantine after a corruption check. Member 0 stands for the
-/// whole cluster: hashes differ without a majority.
+/// Body of the command that raises or clears a member's quarantine after a corruption check. Member
+/// 0 stands for the whole cluster: hashes differ without a majority.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub struct Quarantine {
     #[prost(uint64, tag = "1")]

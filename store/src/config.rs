@@ -1,9 +1,11 @@
-//! Turns etcd's flags, environment variables and configuration file into the configuration of a member.
+//! Turns etcd's flags, environment variables and configuration file into the configuration of a
+//! member.
 //!
-//! Pure: arguments, variables and file contents in; [`StoreSettings`], and from them [`StoreConfig`], out. [`flags`] is
-//! the table of all flags; [`command_line`], [`environment`] and [`mod@file`] parse them into [`values`]; [`settings`] types
-//! and validates them; [`wiring`] distributes them to the parts of a member. Warnings are returned as notices, because
-//! logging is configured by these flags too.
+//! Pure: arguments, variables and file contents in; [`StoreSettings`], and from them
+//! [`StoreConfig`], out. [`flags`] is the table of all flags; [`command_line`], [`environment`] and
+//! [`mod@file`] parse them into [`values`]; [`settings`] types and validates them; [`wiring`]
+//! distributes them to the parts of a member. Warnings are returned as notices, because logging is
+//! configured by these flags too.
 
 pub mod command_line;
 pub mod dump;
@@ -42,8 +44,8 @@ pub use self::wiring::StoreConfig;
 #[error("{0}")]
 pub struct ConfigError(pub String);
 
-/// Settings from the command line and the environment, or from a configuration file (`--config-file` or
-/// `ETCD_CONFIG_FILE`), which overrides all other flags and variables.
+/// Settings from the command line and the environment, or from a configuration file
+/// (`--config-file` or `ETCD_CONFIG_FILE`), which overrides all other flags and variables.
 ///
 /// # Errors
 /// The first invalid setting; `notices` holds what was found before it.
@@ -66,7 +68,12 @@ pub fn gather(
     read: impl Fn(&Path) -> io::Result<String>,
     notices: &mut Vec<Notice>,
 ) -> Result<Values, ConfigError> {
-    let variable = || variables.iter().find(|(name, _)| name == "ETCD_CONFIG_FILE").map_or("", |(_, value)| value);
+    let variable = || {
+        variables
+            .iter()
+            .find(|(name, _)| name == "ETCD_CONFIG_FILE")
+            .map_or("", |(_, value)| value)
+    };
     let path = match values.text("config-file") {
         "" => variable().to_owned(),
         path => path.to_owned(),
@@ -75,10 +82,13 @@ pub fn gather(
         notices.extend(environment::overlay(&mut values, variables)?);
         return Ok(values);
     }
-    let text = read(Path::new(&path))
-        .map_err(|error| ConfigError(format!("cannot read the configuration file {path}: {error}")))?;
-    let (values, found) =
-        file::parse(&text).map_err(|error| ConfigError(format!("the configuration file {path}: {error}")))?;
+    let text = read(Path::new(&path)).map_err(|error| {
+        ConfigError(format!(
+            "cannot read the configuration file {path}: {error}"
+        ))
+    })?;
+    let (values, found) = file::parse(&text)
+        .map_err(|error| ConfigError(format!("the configuration file {path}: {error}")))?;
     notices.push(Notice::info(
         "loaded server configuration, other configuration command line flags and environment variables will be ignored \
          if provided",

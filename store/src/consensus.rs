@@ -1,9 +1,9 @@
 //! Raft: commits commands on a quorum and applies them in the same order on every member.
 //!
-//! openraft implements it, and only this module uses openraft. `raft` is the handle for everything else, `types` binds
-//! openraft's type parameters, `log_store` keeps its log in our WAL, `state_machine` applies entries to our state,
-//! `network` sends its messages over `transport`, and `wire` encodes them. `transfer` and `fetch` copy the whole state to
-//! another member.
+//! openraft implements it, and only this module uses openraft. `raft` is the handle for everything
+//! else, `types` binds openraft's type parameters, `log_store` keeps its log in our WAL,
+//! `state_machine` applies entries to our state, `network` sends its messages over `transport`, and
+//! `wire` encodes them. `transfer` and `fetch` copy the whole state to another member.
 
 use std::io;
 use std::path::Path;
@@ -43,10 +43,16 @@ pub trait StateMachine: Send + 'static {
 
     /// The position that the last `commit` wrote.
     fn applied(&self) -> &Applied;
-    /// Applies a command deterministically. Later applies see the result immediately, readers after `commit`.
+    /// Applies a command deterministically. Later applies see the result immediately, readers after
+    /// `commit`.
     fn apply(&mut self, context: &Context, command: &Command) -> Reply;
     /// Charges the work of applying a command next.
-    fn charge(&self, _context: &Context, _command: &Command, budget: &mut Budget) -> Result<(), Heavy> {
+    fn charge(
+        &self,
+        _context: &Context,
+        _command: &Command,
+        budget: &mut Budget,
+    ) -> Result<(), Heavy> {
         budget.spend(1, 0)
     }
     /// Adds the members of the initial cluster, which no command has added.
@@ -57,7 +63,8 @@ pub trait StateMachine: Send + 'static {
     fn install(&mut self, dir: &Path) -> io::Result<()>;
 }
 
-/// Blocking disk operations of a state machine, callable from any thread while it is being written to.
+/// Blocking disk operations of a state machine, callable from any thread while it is being written
+/// to.
 pub trait Storage: Clone + Send + Sync + 'static {
     /// Makes everything committed durable and returns its position.
     fn flush(&self) -> io::Result<Applied>;
@@ -77,12 +84,22 @@ impl StateMachine for State {
         State::apply_as(self, context, command)
     }
 
-    fn charge(&self, context: &Context, command: &Command, budget: &mut Budget) -> Result<(), Heavy> {
+    fn charge(
+        &self,
+        context: &Context,
+        command: &Command,
+        budget: &mut Budget,
+    ) -> Result<(), Heavy> {
         State::charge(self, context, command, budget)
     }
 
     fn adopt_members(&mut self, members: &Membership) {
-        State::adopt_members(self, members.nodes().map(|(id, address)| (*id, &address.peer_urls[..])));
+        State::adopt_members(
+            self,
+            members
+                .nodes()
+                .map(|(id, address)| (*id, &address.peer_urls[..])),
+        );
     }
 
     fn commit(&mut self, applied: Applied) {

@@ -1,8 +1,8 @@
 //! etcd's client API: gRPC services and HTTP endpoints on top of a [`Member`].
 //!
-//! This layer only translates: it validates what needs no state, calls the member, and fills in headers. Ordering,
-//! consistency and watch semantics are implemented below it. Everything is a tower service, served over TCP
-//! ([`serve`]) and, in process, to the control plane.
+//! This layer only translates: it validates what needs no state, calls the member, and fills in
+//! headers. Ordering, consistency and watch semantics are implemented below it. Everything is a
+//! tower service, served over TCP ([`serve`]) and, in process, to the control plane.
 
 pub mod access;
 mod auth;
@@ -99,16 +99,23 @@ pub struct Edge {
 /// All gRPC services and HTTP endpoints, for a client port that serves both.
 pub fn surface(member: Member, config: EdgeConfig) -> Surface {
     let edge = Edge::new(member, config);
-    Surface::new(edge.counting().layer(edge.kv()), browser::with_origin_check(&edge, edge.router()))
+    Surface::new(
+        edge.counting().layer(edge.kv()),
+        browser::with_origin_check(&edge, edge.router()),
+    )
 }
 
 /// Only the gRPC services, for a client port next to a separate HTTP port.
 pub fn grpc_surface(member: Member, config: EdgeConfig) -> Surface {
     let edge = Edge::new(member, config);
-    Surface::new(edge.counting().layer(edge.kv()), browser::with_origin_check(&edge, edge.grpc().into_axum_router()))
+    Surface::new(
+        edge.counting().layer(edge.kv()),
+        browser::with_origin_check(&edge, edge.grpc().into_axum_router()),
+    )
 }
 
-/// Only the HTTP endpoints (`--listen-client-http-urls`). The client port then serves [`grpc_surface`].
+/// Only the HTTP endpoints (`--listen-client-http-urls`). The client port then serves
+/// [`grpc_surface`].
 pub fn http_router(member: Member, config: EdgeConfig) -> axum::Router {
     let edge = Edge::new(member, config);
     let grpc = edge.grpc().into_axum_router();
@@ -121,7 +128,10 @@ pub fn metrics_router(member: Member, config: EdgeConfig) -> axum::Router {
 }
 
 /// Makes the text of `/metrics`, for a program that serves it on another port.
-pub fn metrics_text(member: Member, config: EdgeConfig) -> impl Fn() -> String + Send + Sync + 'static {
+pub fn metrics_text(
+    member: Member,
+    config: EdgeConfig,
+) -> impl Fn() -> String + Send + Sync + 'static {
     let edge = Edge::new(member, config);
     move || edge.metrics_text()
 }
@@ -138,7 +148,9 @@ macro_rules! service {
             $edge,
             Offloading(
                 $server::new($edge.clone())
-                    .max_decoding_message_size($edge.config.max_request_bytes + limits::REQUEST_OVERHEAD_BYTES)
+                    .max_decoding_message_size(
+                        $edge.config.max_request_bytes + limits::REQUEST_OVERHEAD_BYTES,
+                    )
                     .accept_compressed(CompressionEncoding::Gzip),
             ),
         )
@@ -147,7 +159,10 @@ macro_rules! service {
 
 impl Edge {
     fn new(member: Member, config: EdgeConfig) -> Self {
-        Self { member, config: Arc::new(config) }
+        Self {
+            member,
+            config: Arc::new(config),
+        }
     }
 
     fn kv(&self) -> Authorized<Offloading<KvServer<Self>>> {
@@ -158,7 +173,8 @@ impl Edge {
     fn router(&self) -> axum::Router {
         // gRPC paths first, so that no HTTP route can shadow them.
         let grpc = self.grpc().into_axum_router();
-        grpc.clone().fallback_service(http::client_routes(self.clone(), grpc))
+        grpc.clone()
+            .fallback_service(http::client_routes(self.clone(), grpc))
     }
 
     fn grpc(&self) -> Routes {
@@ -187,7 +203,12 @@ impl Edge {
     /// The response header at `revision`.
     fn header(&self, revision: i64) -> pb::ResponseHeader {
         let (cluster, member, term) = self.member.place();
-        pb::ResponseHeader { cluster_id: cluster.0, member_id: member.0, revision, raft_term: term.0 }
+        pb::ResponseHeader {
+            cluster_id: cluster.0,
+            member_id: member.0,
+            revision,
+            raft_term: term.0,
+        }
     }
 
     /// The response header for answers that do not concern the key space.
@@ -197,7 +218,10 @@ impl Edge {
 
     /// Fills in a header that contains only a revision.
     fn complete(&self, header: Option<pb::ResponseHeader>) -> Option<pb::ResponseHeader> {
-        let revision = header.map_or_else(|| self.member.reader().revision().0, |header| header.revision);
+        let revision = header.map_or_else(
+            || self.member.reader().revision().0,
+            |header| header.revision,
+        );
         Some(self.header(revision))
     }
 
@@ -223,17 +247,23 @@ impl Edge {
         }
     }
 
-    /// Requests that require a leader are refused while none is known; learners have their own error.
+    /// Requests that require a leader are refused while none is known; learners have their own
+    /// error.
     fn lacks_leader(&self, headers: &HeaderMap) -> bool {
-        wants_leader(headers) && self.member.leadership().borrow().leader.is_none() && !self.member.is_learner()
+        wants_leader(headers)
+            && self.member.leadership().borrow().leader.is_none()
+            && !self.member.is_learner()
     }
 }
 
 fn wants_leader(headers: &HeaderMap) -> bool {
-    headers.get("hasleader").is_some_and(|value| value == "true")
+    headers
+        .get("hasleader")
+        .is_some_and(|value| value == "true")
 }
 
-/// Extracts the body of an applied command's response. Another kind of response is a bug of the state machine.
+/// Extracts the body of an applied command's response. Another kind of response is a bug of the
+/// state machine.
 macro_rules! response {
     ($reply:expr, $kind:ident) => {
         match $reply {

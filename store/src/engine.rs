@@ -1,8 +1,8 @@
 //! The state's database: ordered column families without a log of their own.
 //!
-//! Writes are atomic and visible at once, and durable after a flush. A crash leaves a prefix of them, and the Raft log
-//! has the rest. [`rocks`] is the real database; the simulator has one in memory, and `tests` holds both to this
-//! contract.
+//! Writes are atomic and visible at once, and durable after a flush. A crash leaves a prefix of
+//! them, and the Raft log has the rest. [`rocks`] is the real database; the simulator has one in
+//! memory, and `tests` holds both to this contract.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -24,7 +24,8 @@ mod tests;
 
 pub use self::batch::Batch;
 pub use self::generations::{
-    adopt, current_generation, damage, generation_path, mark_damaged, remove_other_generations, switch_generation,
+    adopt, current_generation, damage, generation_path, mark_damaged, remove_other_generations,
+    switch_generation,
 };
 use self::rocks::Rocks;
 
@@ -41,7 +42,13 @@ pub enum Family {
     Auth,
 }
 
-const FAMILIES: [Family; 5] = [Family::Meta, Family::Records, Family::Leases, Family::Members, Family::Auth];
+const FAMILIES: [Family; 5] = [
+    Family::Meta,
+    Family::Records,
+    Family::Leases,
+    Family::Members,
+    Family::Auth,
+];
 
 /// Memory budgets.
 #[derive(Clone, Copy, Debug)]
@@ -59,7 +66,12 @@ trait Database: Send + Sync {
     fn get(&self, family: Family, key: &[u8]) -> io::Result<Option<Bytes>>;
     /// `None` if any of them is missing.
     fn get_records(&self, stamps: &[Stamp]) -> io::Result<Option<Vec<Bytes>>>;
-    fn scan(&self, family: Family, from: &[u8], visit: &mut dyn FnMut(&[u8], &[u8]) -> Step) -> io::Result<()>;
+    fn scan(
+        &self,
+        family: Family,
+        from: &[u8],
+        visit: &mut dyn FnMut(&[u8], &[u8]) -> Step,
+    ) -> io::Result<()>;
     fn compact(&self, stop: &dyn Fn() -> bool);
     fn unflushed_bytes(&self) -> u64;
 }
@@ -109,11 +121,17 @@ impl Engine {
     }
 
     fn new(db: impl Database + 'static, path: &Path) -> Self {
-        Self { db: Box::new(db), files: Files { path: path.to_owned(), remove_on_drop: AtomicBool::new(false) } }
+        Self {
+            db: Box::new(db),
+            files: Files {
+                path: path.to_owned(),
+                remove_on_drop: AtomicBool::new(false),
+            },
+        }
     }
 
-    /// Passes on the error of a write or flush, but exits the process if the disk is full, since RocksDB accepts no
-    /// writes after that.
+    /// Passes on the error of a write or flush, but exits the process if the disk is full, since
+    /// RocksDB accepts no writes after that.
     pub fn exit_if_full(&self, error: io::Error) -> io::Error {
         crate::io::disk_full::exit_if_full(&error, &self.files.path, "the state database");
         error
@@ -132,8 +150,8 @@ impl Engine {
         self.db.write(&batch)
     }
 
-    /// Like [`Engine::write`], but ends the process on an error: the database accepts no more writes after one, and the
-    /// next start replays what it has lost from the log.
+    /// Like [`Engine::write`], but ends the process on an error: the database accepts no more
+    /// writes after one, and the next start replays what it has lost from the log.
     pub(crate) fn write_or_exit(&self, batch: Batch) {
         if let Err(error) = self.write(batch).map_err(|error| self.exit_if_full(error)) {
             self.abort("written", &error);
@@ -167,11 +185,17 @@ impl Engine {
         self.db.get(family, key)
     }
 
-    /// Visits the pairs of a family in key order, starting at `from`, until `visit` returns [`Step::Stop`].
+    /// Visits the pairs of a family in key order, starting at `from`, until `visit` returns
+    /// [`Step::Stop`].
     ///
     /// # Errors
     /// When an I/O error occurs, or when `visit` fails.
-    pub fn scan<E: From<io::Error>>(&self, family: Family, from: &[u8], visit: &mut Visit<'_, E>) -> Result<(), E> {
+    pub fn scan<E: From<io::Error>>(
+        &self,
+        family: Family,
+        from: &[u8],
+        visit: &mut Visit<'_, E>,
+    ) -> Result<(), E> {
         let mut visited = Ok(Step::Next);
         self.db.scan(family, from, &mut |key, value| {
             visited = visit(key, value);
@@ -180,14 +204,15 @@ impl Engine {
         visited.map(drop)
     }
 
-    /// Compacts the records, reclaiming the space of deleted ones, until `stop` returns true. Slow, but blocks nothing
-    /// else.
+    /// Compacts the records, reclaiming the space of deleted ones, until `stop` returns true. Slow,
+    /// but blocks nothing else.
     pub fn compact(&self, stop: &dyn Fn() -> bool) {
         self.db.compact(stop);
     }
 
-    /// Aborts the process after a read error, so that corrupt data is neither served nor hashed. If the data is
-    /// damaged, the next start finds the marker file and rebuilds this member from the others.
+    /// Aborts the process after a read error, so that corrupt data is neither served nor hashed. If
+    /// the data is damaged, the next start finds the marker file and rebuilds this member from the
+    /// others.
     pub fn abort_unreadable(&self, error: &io::Error) -> ! {
         self.abort("read", error)
     }
@@ -195,13 +220,19 @@ impl Engine {
     /// A write also reports damage, which a background compaction has come across.
     fn abort(&self, access: &str, error: &io::Error) -> ! {
         let remedy = match (error.kind(), self.files.path.parent()) {
-            (io::ErrorKind::InvalidData, Some(dir)) => match mark_damaged(dir, &error.to_string()) {
-                Ok(()) => "the next start rebuilds it from the other members".to_owned(),
-                Err(error) => format!("and cannot be marked as damaged for the next start: {error}"),
-            },
+            (io::ErrorKind::InvalidData, Some(dir)) => {
+                match mark_damaged(dir, &error.to_string()) {
+                    Ok(()) => "the next start rebuilds it from the other members".to_owned(),
+                    Err(error) => {
+                        format!("and cannot be marked as damaged for the next start: {error}")
+                    }
+                }
+            }
             _ => "aborting the process".to_owned(),
         };
-        crate::io::abort(&format!("the state database cannot be {access}: {error}; {remedy}"))
+        crate::io::abort(&format!(
+            "the state database cannot be {access}: {error}; {remedy}"
+        ))
     }
 
     /// Memory used by unflushed writes.
@@ -223,6 +254,8 @@ pub enum Step {
 
 impl Records for Engine {
     fn load(&self, stamps: &[Stamp]) -> Option<Vec<Bytes>> {
-        self.db.get_records(stamps).unwrap_or_else(|error| self.abort_unreadable(&error))
+        self.db
+            .get_records(stamps)
+            .unwrap_or_else(|error| self.abort_unreadable(&error))
     }
 }

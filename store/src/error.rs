@@ -11,7 +11,8 @@ use self::auth::AuthError;
 pub enum StoreError {
     #[error("etcdserver: key is not provided")]
     EmptyKey,
-    /// A put with `ignore_value` or `ignore_lease` on a missing key. etcd's code is InvalidArgument, not NotFound.
+    /// A put with `ignore_value` or `ignore_lease` on a missing key. etcd's code is
+    /// InvalidArgument, not NotFound.
     #[error("etcdserver: key not found")]
     KeyNotFound,
     #[error("etcdserver: value is provided")]
@@ -110,9 +111,11 @@ impl StoreError {
             | Self::LearnerNotReady
             | Self::NotSupportedForLearner => Code::FailedPrecondition,
             Self::UnhealthyCluster => Code::Unavailable,
-            Self::NoLeader | Self::LeaderChanged | Self::Stopped | Self::Timeout | Self::TimeoutLeaderFailure => {
-                Code::Unavailable
-            }
+            Self::NoLeader
+            | Self::LeaderChanged
+            | Self::Stopped
+            | Self::Timeout
+            | Self::TimeoutLeaderFailure => Code::Unavailable,
             Self::Corrupt => Code::DataLoss,
             Self::NotPrimaryLessor => Code::Unknown,
             Self::Auth(error) => error.code(),

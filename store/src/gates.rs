@@ -26,9 +26,20 @@ impl FeatureGates {
     /// When there is no such gate.
     #[must_use]
     pub fn is_enabled(&self, name: &str) -> bool {
-        let (_, stage, default) = KNOWN.iter().find(|(known, ..)| *known == name).expect("the gate is in the table");
-        let all = if *stage == "ALPHA" { "AllAlpha" } else { "AllBeta" };
-        *self.0.get(name).or_else(|| self.0.get(all)).unwrap_or(default)
+        let (_, stage, default) = KNOWN
+            .iter()
+            .find(|(known, ..)| *known == name)
+            .expect("the gate is in the table");
+        let all = if *stage == "ALPHA" {
+            "AllAlpha"
+        } else {
+            "AllBeta"
+        };
+        *self
+            .0
+            .get(name)
+            .or_else(|| self.0.get(all))
+            .unwrap_or(default)
     }
 
     #[must_use]

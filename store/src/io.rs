@@ -1,7 +1,7 @@
 //! The thin edges to the outside world: clock, disk, sockets, threads and randomness.
 //!
-//! In the simulator, [`time`], [`task`], [`worker`], [`disk`] and [`random`] lead to the simulated machine that is
-//! running. A program has only the real ones: the switch exists only in tests.
+//! In the simulator, [`time`], [`task`], [`worker`], [`disk`] and [`random`] lead to the simulated
+//! machine that is running. A program has only the real ones: the switch exists only in tests.
 
 #![allow(clippy::disallowed_methods, reason = "this is the edge")]
 
@@ -28,7 +28,8 @@ pub(crate) fn abort(reason: &str) -> ! {
     std::process::abort()
 }
 
-/// Like [`abort`], for what an operator has to mend: a core dump would not help, and would need disk space.
+/// Like [`abort`], for what an operator has to mend: a core dump would not help, and would need
+/// disk space.
 pub(crate) fn exit(reason: &str) -> ! {
     report_fatal(reason);
     // Not `std::process::exit`, because destructors would race with running threads.

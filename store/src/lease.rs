@@ -1,7 +1,8 @@
 //! Leases: the replicated table, and the leader's expiry timers.
 //!
-//! Only the leader tracks deadlines. It revokes an expired lease with a replicated command, so members never disagree.
-//! A lease may outlive its TTL but never ends early: a new leader restarts every lease at its full TTL.
+//! Only the leader tracks deadlines. It revokes an expired lease with a replicated command, so
+//! members never disagree. A lease may outlive its TTL but never ends early: a new leader restarts
+//! every lease at its full TTL.
 
 mod lessor;
 pub mod table;

@@ -4,10 +4,11 @@ use std::time::Duration;
 
 /// Size at which a group commit is split into frames, each written and synced on its own.
 pub const LOG_FRAME_BYTES_MAX: usize = 8 << 20;
-/// Size of a log segment. New segments are filled with zeros before use until old ones can be recycled; smaller
-/// segments are recycled sooner.
+/// Size of a log segment. New segments are filled with zeros before use until old ones can be
+/// recycled; smaller segments are recycled sooner.
 pub const LOG_SEGMENT_BYTES: u64 = 16 << 20;
-/// Idle time after which the log writes the commit index on its own. Under load, the next write carries it.
+/// Idle time after which the log writes the commit index on its own. Under load, the next write
+/// carries it.
 pub const LOG_MARK_PAUSE: Duration = Duration::from_millis(5);
 /// Upper bound of that pause, which doubles while entries wait for a quorum.
 pub const LOG_MARK_PAUSE_MAX: Duration = Duration::from_secs(1);
@@ -28,11 +29,13 @@ pub const APPLY_BATCH_ENTRIES: usize = 512;
 /// Command bytes applied per batch.
 pub const APPLY_BATCH_BYTES: usize = 2 << 20;
 
-/// Keys that one read may visit on the store's thread; a larger read is offloaded to another thread.
+/// Keys that one read may visit on the store's thread; a larger read is offloaded to another
+/// thread.
 pub const INLINE_READ_KEYS: usize = 256;
 /// The same for the bytes that it copies.
 pub const INLINE_READ_BYTES: usize = 256 << 10;
-/// Keys that a batch of log entries may visit on the store's thread; the rest of the batch is offloaded.
+/// Keys that a batch of log entries may visit on the store's thread; the rest of the batch is
+/// offloaded.
 pub const INLINE_BATCH_KEYS: usize = 2048;
 /// The same for the bytes that it reads.
 pub const INLINE_BATCH_BYTES: usize = 2 << 20;
@@ -40,7 +43,8 @@ pub const INLINE_BATCH_BYTES: usize = 2 << 20;
 pub const INLINE_MESSAGE_BYTES: usize = 64 << 10;
 /// Offloaded requests that use a thread at the same time; more wait.
 pub const OFFLOADED_RUNNING: usize = 4;
-/// Heavy ranges and read-only transactions whose results are in memory before a connection has them; more wait.
+/// Heavy ranges and read-only transactions whose results are in memory before a connection has
+/// them; more wait.
 pub const HEAVY_READS_AT_ONCE: usize = 1;
 /// Bytes written to RocksDB between two checks whether it is about to throttle writes.
 pub const STALL_CHECK_BYTES: usize = 256 << 10;
@@ -55,10 +59,12 @@ pub const PRUNE_SLICE_LEAVES: usize = 8;
 pub const COMPACTION_BATCH_RECORDS: usize = 1000;
 /// Pause of the compactor, which leaves disk and CPU to writes. etcd's default.
 pub const COMPACTION_PAUSE: Duration = Duration::from_millis(10);
-/// Retries of a read of the current revision that compaction overtakes; then it fails with `Compacted`.
+/// Retries of a read of the current revision that compaction overtakes; then it fails with
+/// `Compacted`.
 pub const READ_RETRIES: usize = 16;
-/// Lease changes kept for the lessor; if it falls further behind, it reloads the whole table. It does not read them while
-/// it waits for revocations, which may queue behind a full load of proposals.
+/// Lease changes kept for the lessor; if it falls further behind, it reloads the whole table. It
+/// does not read them while it waits for revocations, which may queue behind a full load of
+/// proposals.
 pub const LEASE_CHANGES_KEPT: usize = 2 * PROPOSALS_MAX;
 
 /// Revisions per watch response.
@@ -67,17 +73,21 @@ pub const WATCH_RESPONSE_REVISIONS: usize = 1000;
 pub const WATCH_RESPONSE_BYTES: usize = 1 << 20;
 /// Size up to which ready responses are coalesced into one write.
 pub const WATCH_CHUNK_BYTES: usize = 32 << 10;
-/// Size above which a response is fragmented, if the watcher allows it: the largest request plus 512 KiB.
+/// Size above which a response is fragmented, if the watcher allows it: the largest request plus
+/// 512 KiB.
 pub const WATCH_FRAGMENT_BYTES: usize = (3 << 19) + (512 << 10);
 /// Matching revisions cached per group of watchers; a watcher further behind replays from disk.
 pub const WATCH_GROUP_REVISIONS: usize = 4096;
-/// Revisions of the ring searched when a watcher starts in the past; one further back replays from disk.
+/// Revisions of the ring searched when a watcher starts in the past; one further back replays from
+/// disk.
 pub const WATCH_BACKFILL_REVISIONS: i64 = 256;
 /// Records read from disk per slice of a replay.
 pub const WATCH_REPLAY_RECORDS: usize = 1000;
-/// Replayed slices cached for other watchers at the same position, each 1 MiB or one large revision.
+/// Replayed slices cached for other watchers at the same position, each 1 MiB or one large
+/// revision.
 pub const WATCH_PASTS_KEPT: usize = 16;
-/// Most keys for which a replay looks up the missed revisions in the index instead of scanning records.
+/// Most keys for which a replay looks up the missed revisions in the index instead of scanning
+/// records.
 pub const WATCH_REPLAY_KEYS: usize = 64;
 /// Watchers of a stream served before the task yields.
 pub const WATCH_SERVED_AT_ONCE: usize = 64;
@@ -92,10 +102,11 @@ pub const PEER_CALLS_RUNNING: usize = 512;
 pub const PEER_APPENDS_IN_FLIGHT: usize = 64;
 /// Timeout of an append; afterwards Raft restarts the replication stream.
 pub const PEER_APPEND_TIMEOUT: Duration = Duration::from_secs(5);
-/// Timeout for connecting, which covers a name lookup, TCP, TLS, the handshake and the lookup of a new key: up to eight
-/// round trips.
+/// Timeout for connecting, which covers a name lookup, TCP, TLS, the handshake and the lookup of a
+/// new key: up to eight round trips.
 pub const PEER_CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// Interval of further attempts beside an unanswered one, because TCP backs off from a lost SYN for much longer.
+/// Interval of further attempts beside an unanswered one, because TCP backs off from a lost SYN for
+/// much longer.
 pub const PEER_CONNECT_STAGGER: Duration = Duration::from_secs(1);
 /// Time for a caller to finish TLS and to introduce itself; then its connection is closed.
 pub const PEER_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -105,15 +116,19 @@ pub const PEER_KEY_LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 pub const PEER_PROBE_INTERVAL: Duration = Duration::from_millis(250);
 /// The other lanes are probed in one round of this many.
 pub const PEER_PROBE_ROUNDS: u64 = 4;
-/// Time without an answer to a probe, to which round trips are added, after which a connection is replaced.
+/// Time without an answer to a probe, to which round trips are added, after which a connection is
+/// replaced.
 pub const PEER_SILENCE: Duration = Duration::from_millis(500);
-/// The slowest link: a connection is not silent while the bytes ahead of a probe may still be under way at this rate.
+/// The slowest link: a connection is not silent while the bytes ahead of a probe may still be under
+/// way at this rate.
 pub const PEER_BYTES_PER_SECOND_MIN: u64 = 200 << 10;
 /// Longest round trip that timeouts follow; a longer one counts as this.
 pub const PEER_ROUND_TRIP_MAX: Duration = Duration::from_secs(1);
-/// Idle time and interval of TCP's keep-alive on the peer port, which ends connections that the caller has replaced.
+/// Idle time and interval of TCP's keep-alive on the peer port, which ends connections that the
+/// caller has replaced.
 pub const PEER_KEEP_ALIVE: Duration = Duration::from_secs(15);
-/// Connections to the peer port that are not admitted yet; above it, new ones are closed, and members retry.
+/// Connections to the peer port that are not admitted yet; above it, new ones are closed, and
+/// members retry.
 pub const PEER_HANDSHAKES_MAX: usize = 256;
 /// Concurrent checks of unknown keys; further callers wait.
 pub const PEER_KEY_LOOKUPS_MAX: usize = 64;
@@ -128,24 +143,30 @@ pub const SNAPSHOT_CHUNK_BYTES: usize = 1 << 20;
 /// Timeout per call of a snapshot transfer; the last call includes installing it.
 pub const SNAPSHOT_CALL_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Timeout of a client request, to which two election timeouts are added: `etcdserver: request timed out`. etcd's
-/// default.
+/// Timeout of a client request, to which two election timeouts are added:
+/// `etcdserver: request timed out`. etcd's default.
 pub const REQUEST_WORK_TIME: Duration = Duration::from_secs(5);
 /// The sum with etcd's default election timeout.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(7);
-/// Round trips that are added to the timeout of a call or of a leadership transfer. A read on a follower takes three.
+/// Round trips that are added to the timeout of a call or of a leadership transfer. A read on a
+/// follower takes three.
 pub const CALL_ROUND_TRIPS: u32 = 5;
-/// Timeout per attempt to reach the leader for a read index or a lease, retried until the request's deadline.
+/// Timeout per attempt to reach the leader for a read index or a lease, retried until the request's
+/// deadline.
 pub const READ_INDEX_TIMEOUT: Duration = Duration::from_secs(1);
-/// Election timeouts without contact to the leader (or, on the leader, to a quorum) after which there is no leader.
+/// Election timeouts without contact to the leader (or, on the leader, to a quorum) after which
+/// there is no leader.
 pub const SILENT_ELECTIONS: u32 = 2;
 /// Least time for the answer to a heartbeat or a vote; a later one is discarded.
 pub const RAFT_CALL_TIMEOUT_MIN: Duration = Duration::from_secs(2);
-/// The Raft core's own leader lease, which is fixed at its start. It is longer than any that the member derives.
+/// The Raft core's own leader lease, which is fixed at its start. It is longer than any that the
+/// member derives.
 pub const RAFT_LEASE_MIN: Duration = Duration::from_secs(6);
-/// Bound up to which hiccups widen the election timeout. One that is configured longer stays as it is.
+/// Bound up to which hiccups widen the election timeout. One that is configured longer stays as it
+/// is.
 pub const ELECTION_TIMEOUT_WIDEST: Duration = Duration::from_millis(2600);
-/// Election timeouts up to which a silence is a hiccup. A longer one is an outage, and widens nothing.
+/// Election timeouts up to which a silence is a hiccup. A longer one is an outage, and widens
+/// nothing.
 pub const HICCUP_TIMEOUTS: u32 = 4;
 /// Time without a hiccup after which a widened election timeout is halved.
 pub const ELECTION_CALM: Duration = Duration::from_secs(60);
@@ -153,8 +174,8 @@ pub const ELECTION_CALM: Duration = Duration::from_secs(60);
 pub const AWAITED_ELECTIONS: u32 = 6;
 /// Pause between attempts at the same leader.
 pub const LEADER_RETRY_PAUSE: Duration = Duration::from_millis(10);
-/// Pauses between checks whether a disconnected leader still listens; if it does after the last one, it counts as
-/// alive.
+/// Pauses between checks whether a disconnected leader still listens; if it does after the last
+/// one, it counts as alive.
 pub const GONE_CHECK_PAUSES: [Duration; 6] = [
     Duration::from_millis(1),
     Duration::from_millis(2),
@@ -169,11 +190,13 @@ pub const CAMPAIGN_PAUSE: Duration = Duration::from_millis(30);
 pub const CAMPAIGNS_MAX: u32 = 10;
 /// Queued disconnects that may mean a dead leader.
 pub const LOST_CONNECTIONS_WAITING: usize = 64;
-/// Time for which a leader without two-way links to a quorum waits before it yields to a member that has them.
+/// Time for which a leader without two-way links to a quorum waits before it yields to a member
+/// that has them.
 pub const YIELD_DELAY: Duration = Duration::from_millis(500);
 /// Timeout of a leadership transfer.
 pub const TRANSFER_TIMEOUT: Duration = Duration::from_millis(500);
-/// Time that a starting member waits for a leader to confirm the commit index; then it serves its local state.
+/// Time that a starting member waits for a leader to confirm the commit index; then it serves its
+/// local state.
 pub const READY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval of the checks whether to flush the state or truncate the log.
 pub const LOG_COMPACTION_INTERVAL: Duration = Duration::from_secs(1);
@@ -193,18 +216,21 @@ pub const APPEND_ENTRIES_MAX: u64 = 4096;
 pub const PROPOSALS_MAX: usize = 16_384;
 /// Timeout of an empty member's question to its peers whether it has been a member before.
 pub const IS_KNOWN_TIMEOUT: Duration = Duration::from_millis(500);
-/// For this long after it has founded a cluster alone, a member believes a caller without a certificate that another
-/// cluster has the same id, and exits. Later it only refuses the caller.
+/// For this long after it has founded a cluster alone, a member believes a caller without a
+/// certificate that another cluster has the same id, and exits. Later it only refuses the caller.
 pub const DUPLICATE_CHECK_TIME: Duration = Duration::from_secs(300);
-/// Learners per cluster; more fail with `etcdserver: too many learner members in cluster`. etcd's default.
+/// Learners per cluster; more fail with `etcdserver: too many learner members in cluster`. etcd's
+/// default.
 pub const MAX_LEARNERS: u32 = 1;
 /// Silence after which a member is inactive. A disconnected member is inactive at once.
 pub const MEMBER_SILENT: Duration = Duration::from_secs(1);
-/// Uninterrupted activity after which the strict reconfiguration check counts a member as healthy. etcd's interval.
+/// Uninterrupted activity after which the strict reconfiguration check counts a member as healthy.
+/// etcd's interval.
 pub const MEMBER_STABLE: Duration = Duration::from_secs(5);
 /// Largest lag, in entries, at which a new member gets its vote.
 pub const PROMOTE_LAG_ENTRIES: u64 = 1000;
-/// Interval at which the leader reconciles Raft's configuration with the member table while they differ.
+/// Interval at which the leader reconciles Raft's configuration with the member table while they
+/// differ.
 pub const RECONFIGURE_INTERVAL: Duration = Duration::from_millis(50);
 /// Interval at which the leader samples its members' activity otherwise.
 pub const ACTIVITY_INTERVAL: Duration = Duration::from_millis(250);
@@ -226,7 +252,8 @@ pub const JOIN_PAUSE: Duration = Duration::from_millis(200);
 pub const JOIN_RESOLVE_TIME: Duration = Duration::from_secs(30);
 /// Pause between its attempts. etcd's value.
 pub const JOIN_RESOLVE_PAUSE: Duration = Duration::from_secs(1);
-/// Largest client request; larger ones fail with `etcdserver: request is too large`. etcd's default.
+/// Largest client request; larger ones fail with `etcdserver: request is too large`. etcd's
+/// default.
 pub const MAX_REQUEST_BYTES: usize = 1_572_864;
 /// Allowance for framing and field headers on top of a request.
 pub const REQUEST_OVERHEAD_BYTES: usize = 512 * 1024;
@@ -245,15 +272,18 @@ pub const LEASE_TTL_MIN_S: i64 = 2;
 pub const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(30);
 /// Time without an answer to a probe after which the connection is closed.
 pub const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(20);
-/// Time for the first call on a client connection, which is then closed with GOAWAY; clients reconnect on demand.
+/// Time for the first call on a client connection, which is then closed with GOAWAY; clients
+/// reconnect on demand.
 pub const FIRST_CALL_TIMEOUT: Duration = Duration::from_secs(300);
 /// HTTP/2 flow control windows for data from clients.
 pub const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
 pub const STREAM_WINDOW_BYTES: u32 = 4 << 20;
 
-/// Largest value in a bbolt file, in bytes of its pages; a file with a larger one is rejected as corrupt.
+/// Largest value in a bbolt file, in bytes of its pages; a file with a larger one is rejected as
+/// corrupt.
 pub const BOLT_PAGE_BYTES_MAX: u64 = 1 << 30;
-/// Deepest tree in a bbolt file; a deeper one is rejected as corrupt. Twenty levels hold more keys than any disk.
+/// Deepest tree in a bbolt file; a deeper one is rejected as corrupt. Twenty levels hold more keys
+/// than any disk.
 pub const BOLT_DEPTH_MAX: usize = 64;
 /// Bytes per write batch when a snapshot is restored.
 pub const IMPORT_BATCH_BYTES: usize = 1 << 20;
@@ -265,19 +295,22 @@ pub const SNAPSHOT_BLOB_BYTES: usize = 32 << 10;
 pub const SNAPSHOT_BLOBS_WAITING: usize = 8;
 /// TTL, in seconds, of the lease created for a lock or campaign without one. etcd's value.
 pub const SESSION_TTL_S: i64 = 60;
-/// Keys in the first part of a streamed range; later parts are filled up to the largest request. etcd's value.
+/// Keys in the first part of a streamed range; later parts are filled up to the largest request.
+/// etcd's value.
 pub const RANGE_PART_KEYS_FIRST: usize = 10;
 /// Most keys in any part of a streamed range.
 pub const RANGE_PART_KEYS_MAX: usize = 10_000;
 /// Timeout of a TLS handshake, and of the first byte, which tells TLS from plain text.
 pub const TLS_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Client versions with a metric of their own; clients choose the string, so the rest are counted together.
+/// Client versions with a metric of their own; clients choose the string, so the rest are counted
+/// together.
 pub const CLIENT_VERSIONS_MAX: usize = 64;
 /// Apply time above which a command is logged. etcd's default.
 pub const WARN_APPLY: Duration = Duration::from_millis(100);
 /// Duration above which a unary request is logged. etcd's default.
 pub const WARN_UNARY: Duration = Duration::from_millis(300);
-/// Simple tokens kept per member; above it, the least recently used is evicted and its client authenticates again.
+/// Simple tokens kept per member; above it, the least recently used is evicted and its client
+/// authenticates again.
 pub const AUTH_TOKENS_MAX: usize = 100_000;
 /// Time that a member waits to apply the entry that assigned a token before it rejects the token.
 pub const AUTH_TOKEN_WAIT: Duration = Duration::from_secs(5);

@@ -1,8 +1,9 @@
-//! Maintenance decisions: alarms, space quota, automatic compaction, corruption checks, cluster version.
+//! Maintenance decisions: alarms, space quota, automatic compaction, corruption checks, cluster
+//! version.
 //!
-//! All of it is pure; `member` provides time and I/O. Alarms and versions are replicated state, so apply can depend on
-//! them. Local observations, like a member's size or its peers' hashes, are replicated as commands before they have an
-//! effect.
+//! All of it is pure; `member` provides time and I/O. Alarms and versions are replicated state, so
+//! apply can depend on them. Local observations, like a member's size or its peers' hashes, are
+//! replicated as commands before they have an effect.
 
 use std::time::Duration;
 
@@ -25,8 +26,8 @@ pub struct MaintenanceOptions {
     pub quota_backend_bytes: i64,
     /// etcd's `--auto-compaction-mode` and `--auto-compaction-retention`.
     pub auto_compaction: AutoCompaction,
-    /// etcd's `--corrupt-check-time`: interval of the corruption check; zero disables it. Unlike etcd, the default is
-    /// not zero but [`limits::BACKGROUND_CHECK_INTERVAL`].
+    /// etcd's `--corrupt-check-time`: interval of the corruption check; zero disables it. Unlike
+    /// etcd, the default is not zero but [`limits::BACKGROUND_CHECK_INTERVAL`].
     pub corrupt_check_time: Option<Duration>,
     /// etcd's `--compact-hash-check-time`: delay of the corruption check after a compaction.
     pub compact_hash_check_time: Duration,
@@ -51,7 +52,8 @@ impl Default for MaintenanceOptions {
     }
 }
 
-/// The pace of the compaction thread: etcd's `--compaction-batch-limit` and `--compaction-sleep-interval`.
+/// The pace of the compaction thread: etcd's `--compaction-batch-limit` and
+/// `--compaction-sleep-interval`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CompactionPace {
     /// Records removed between pauses.
@@ -61,6 +63,9 @@ pub struct CompactionPace {
 
 impl Default for CompactionPace {
     fn default() -> Self {
-        Self { batch: limits::COMPACTION_BATCH_RECORDS, pause: limits::COMPACTION_PAUSE }
+        Self {
+            batch: limits::COMPACTION_BATCH_RECORDS,
+            pause: limits::COMPACTION_PAUSE,
+        }
     }
 }

@@ -1,10 +1,14 @@
 //! A running member of the cluster.
 //!
-//! [`Member`] ties together the Raft core, the log, the state machine and the peer transport, and serves the edges
-//! (gRPC, JSON) and the program. Any member accepts any request: proposals, linearizable reads and lease keep-alives
-//! are forwarded to the leader, and retried until the request's deadline where that is safe.
+//! [`Member`] ties together the Raft core, the log, the state machine and the peer transport, and
+//! serves the edges (gRPC, JSON) and the program. Any member accepts any request: proposals,
+//! linearizable reads and lease keep-alives are forwarded to the leader, and retried until the
+//! request's deadline where that is safe.
 
-#![allow(clippy::disallowed_methods, reason = "the driver passes the time to pure code")]
+#![allow(
+    clippy::disallowed_methods,
+    reason = "the driver passes the time to pure code"
+)]
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -89,16 +93,18 @@ pub struct Peer {
     pub peer_urls: Vec<String>,
 }
 
-/// Raft's timing and the timeout that depends on it. The defaults detect a silent leader within 0.35 s on a small
-/// machine and a LAN. Members add the round trips that they measure.
+/// Raft's timing and the timeout that depends on it. The defaults detect a silent leader within
+/// 0.35 s on a small machine and a LAN. Members add the round trips that they measure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timing {
     pub heartbeat: Duration,
     pub election_min: Duration,
-    /// Also the duration of the leader lease: for this long after contact with a leader, a member votes for no other.
+    /// Also the duration of the leader lease: for this long after contact with a leader, a member
+    /// votes for no other.
     pub election_max: Duration,
-    /// Timeout of a request, which covers the wait for a leader and a quorum: etcd's five seconds plus two election
-    /// timeouts. Unless configured, these are etcd's, which are longer than the ones above.
+    /// Timeout of a request, which covers the wait for a leader and a quorum: etcd's five seconds
+    /// plus two election timeouts. Unless configured, these are etcd's, which are longer than the
+    /// ones above.
     pub request: Duration,
 }
 
@@ -157,7 +163,8 @@ pub struct MemberConfig {
     pub cluster_id: ClusterId,
     pub name: String,
     pub data_dir: PathBuf,
-    /// All members, including this one: those of `--initial-cluster` until this member has a member list of its own.
+    /// All members, including this one: those of `--initial-cluster` until this member has a member
+    /// list of its own.
     pub peers: BTreeMap<MemberId, Peer>,
     pub peer_listen: Vec<Address>,
     /// Published in the member list.
@@ -168,7 +175,8 @@ pub struct MemberConfig {
     pub tuning: Tuning,
     /// TLS for `https` peer URLs; `None` for plain TCP.
     pub peer_tls: Option<TlsSettings>,
-    /// Join a running cluster instead of creating one with `peers`: etcd's `--initial-cluster-state=existing`.
+    /// Join a running cluster instead of creating one with `peers`: etcd's
+    /// `--initial-cluster-state=existing`.
     pub existing: bool,
     /// Start a single-member cluster from this member's data, after the quorum is permanently lost.
     pub force_new_cluster: bool,
@@ -185,16 +193,26 @@ pub struct MemberConfig {
 
 impl MemberConfig {
     fn log_dir(&self) -> PathBuf {
-        self.tuning.log_dir.clone().unwrap_or_else(|| self.data_dir.join("member").join("log"))
+        self.tuning
+            .log_dir
+            .clone()
+            .unwrap_or_else(|| self.data_dir.join("member").join("log"))
     }
 
     /// The configuration of a member of a new cluster, with defaults for everything else.
     #[must_use]
-    pub fn new(id: MemberId, cluster_id: ClusterId, data_dir: PathBuf, peers: BTreeMap<MemberId, Peer>) -> Self {
+    pub fn new(
+        id: MemberId,
+        cluster_id: ClusterId,
+        data_dir: PathBuf,
+        peers: BTreeMap<MemberId, Peer>,
+    ) -> Self {
         Self {
             id,
             cluster_id,
-            name: peers.get(&id).map_or_else(String::new, |peer| peer.name.clone()),
+            name: peers
+                .get(&id)
+                .map_or_else(String::new, |peer| peer.name.clone()),
             data_dir,
             peers,
             peer_listen: Vec::new(),
@@ -218,7 +236,10 @@ impl MemberConfig {
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     #[error("cannot listen on peer address {address}: {source}")]
-    Listen { address: Address, source: std::io::Error },
+    Listen {
+        address: Address,
+        source: std::io::Error,
+    },
     #[error("{0}")]
     Config(String),
     #[error("data directory {dir}: {reason}", dir = .dir.display())]
@@ -270,11 +291,17 @@ impl Member {
     /// Returns once the log is recovered and the peer port listens. There may be no leader yet.
     ///
     /// # Errors
-    /// When the configuration is invalid, the data directory is unusable, or a peer address is taken.
+    /// When the configuration is invalid, the data directory is unusable, or a peer address is
+    /// taken.
     #[inline(never)]
     pub fn start(config: MemberConfig) -> BoxFuture<'static, Result<Self, StartError>> {
-        // An `async fn` is compiled in the crate that awaits it, which would get its own copy of Raft.
-        Box::pin(async move { Ok(Self { shared: start::start(config).await? }) })
+        // An `async fn` is compiled in the crate that awaits it, which would get its own copy of
+        // Raft.
+        Box::pin(async move {
+            Ok(Self {
+                shared: start::start(config).await?,
+            })
+        })
     }
 
     /// [`Member::start`] on another network, without looking at the format of the data directory.
@@ -283,13 +310,20 @@ impl Member {
         config: MemberConfig,
         network: Arc<dyn crate::io::network::Network>,
     ) -> Result<Self, StartError> {
-        Ok(Self { shared: start::start_on(config, cluster::versions::Versions::CURRENT, network).await? })
+        Ok(Self {
+            shared: start::start_on(config, cluster::versions::Versions::CURRENT, network).await?,
+        })
     }
 
     /// The voters of Raft's committed configuration.
     #[cfg(test)]
     pub(crate) fn voters(&self) -> Vec<MemberId> {
-        self.shared.raft.state().committed_membership.voter_ids().collect()
+        self.shared
+            .raft
+            .state()
+            .committed_membership
+            .voter_ids()
+            .collect()
     }
 
     /// [`Member::propose_as`] without a user, which fails while authentication is enabled.
@@ -303,12 +337,14 @@ impl Member {
     /// Replicates `command` with the permissions of `caller` and returns its reply.
     ///
     /// # Errors
-    /// The command's own error, including a denied permission; `NoSpace` when the quota is exceeded; `Timeout` when the
-    /// outcome is still unknown at the deadline.
+    /// The command's own error, including a denied permission; `NoSpace` when the quota is
+    /// exceeded; `Timeout` when the outcome is still unknown at the deadline.
     pub async fn propose_as(&self, caller: &Caller, command: Command) -> Reply {
         self.shared.admit(&command).await?;
         let reply = self.shared.propose_as(caller, &command).await;
-        if let Err(StoreError::Timeout | StoreError::TimeoutLeaderFailure | StoreError::Stopped) = reply {
+        if let Err(StoreError::Timeout | StoreError::TimeoutLeaderFailure | StoreError::Stopped) =
+            reply
+        {
             self.shared.metrics.server.failed.inc();
         }
         reply
@@ -384,10 +420,16 @@ impl Member {
         let (shared, peers) = (&self.shared, &self.shared.metrics.peers);
         let me = shared.config.id.to_string();
         let known = self.members().len().saturating_sub(1);
-        peers.known.with_label_values(&[&me]).set(i64::try_from(known).unwrap_or(i64::MAX));
+        peers
+            .known
+            .with_label_values(&[&me])
+            .set(i64::try_from(known).unwrap_or(i64::MAX));
         peers.active.reset();
         for member in shared.clients.connected() {
-            peers.active.with_label_values(&[&me, &member.to_string()]).inc();
+            peers
+                .active
+                .with_label_values(&[&me, &member.to_string()])
+                .inc();
         }
     }
 
@@ -410,13 +452,22 @@ impl Member {
     #[must_use]
     pub fn place(&self) -> (ClusterId, MemberId, Term) {
         let config = &self.shared.config;
-        (config.cluster_id, config.id, Term(self.shared.raft.vote().leader_id.term))
+        (
+            config.cluster_id,
+            config.id,
+            Term(self.shared.raft.vote().leader_id.term),
+        )
     }
 
     /// The members of the cluster, ordered by id.
     #[must_use]
     pub fn members(&self) -> Vec<pb::Member> {
-        self.shared.reader.members().iter().map(|(_, member)| member.clone()).collect()
+        self.shared
+            .reader
+            .members()
+            .iter()
+            .map(|(_, member)| member.clone())
+            .collect()
     }
 
     #[must_use]
@@ -430,18 +481,26 @@ impl Member {
         self.shared.is_learner()
     }
 
-    /// Adds a member that has not started yet. A voter counts for the quorum once it has caught up with the log.
+    /// Adds a member that has not started yet. A voter counts for the quorum once it has caught up
+    /// with the log.
     ///
     /// # Errors
     /// For URLs that are invalid or in use, too many learners, or an unhealthy cluster.
-    pub async fn add_member(&self, peer_urls: &[String], is_learner: bool) -> Result<pb::Member, StoreError> {
-        self.shared.add_member(cluster::peer_urls(peer_urls)?, is_learner).await
+    pub async fn add_member(
+        &self,
+        peer_urls: &[String],
+        is_learner: bool,
+    ) -> Result<pb::Member, StoreError> {
+        self.shared
+            .add_member(cluster::peer_urls(peer_urls)?, is_learner)
+            .await
     }
 
     /// Removes a member permanently. Returns once it no longer counts for the quorum.
     ///
     /// # Errors
-    /// `MemberNotFound`, also if it was removed before, or when the remaining cluster would be unhealthy.
+    /// `MemberNotFound`, also if it was removed before, or when the remaining cluster would be
+    /// unhealthy.
     pub async fn remove_member(&self, id: MemberId) -> Result<(), StoreError> {
         self.shared.remove_member(id).await
     }
@@ -450,8 +509,14 @@ impl Member {
     ///
     /// # Errors
     /// `MemberNotFound`, `PeerUrlExists`, `MemberUrlsInvalid`.
-    pub async fn update_member(&self, id: MemberId, peer_urls: &[String]) -> Result<(), StoreError> {
-        self.shared.update_member(id, cluster::peer_urls(peer_urls)?).await
+    pub async fn update_member(
+        &self,
+        id: MemberId,
+        peer_urls: &[String],
+    ) -> Result<(), StoreError> {
+        self.shared
+            .update_member(id, cluster::peer_urls(peer_urls)?)
+            .await
     }
 
     /// Promotes a learner to voter.
@@ -481,7 +546,8 @@ impl Member {
         self.shared.transfer_leadership(to).await
     }
 
-    /// First step of a shutdown: transfers leadership, if this member leads, and starts no more elections.
+    /// First step of a shutdown: transfers leadership, if this member leads, and starts no more
+    /// elections.
     pub async fn hand_over(&self) {
         self.shared.hand_over().await;
     }
@@ -491,7 +557,10 @@ impl Member {
     /// # Errors
     /// When it cannot be written.
     pub async fn checkpoint(&self) -> std::io::Result<CheckpointDir> {
-        let (storage, dir) = (self.shared.storage.clone(), self.shared.checkpoints.outgoing());
+        let (storage, dir) = (
+            self.shared.storage.clone(),
+            self.shared.checkpoints.outgoing(),
+        );
         let copy = move || storage.checkpoint(dir.path()).map(|_| dir);
         blocking(copy).await
     }

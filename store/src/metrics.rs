@@ -1,8 +1,9 @@
 //! A member's Prometheus metrics, under etcd's names.
 //!
-//! Every member has its own registry, so that members in one process do not mix. Counters are atomics, looked up once
-//! when the component that counts is created. Values that exist anyway (sizes, indexes, leadership) are read when
-//! `/metrics` is requested ([`crate::edge`]) and cost the write path nothing.
+//! Every member has its own registry, so that members in one process do not mix. Counters are
+//! atomics, looked up once when the component that counts is created. Values that exist anyway
+//! (sizes, indexes, leadership) are read when `/metrics` is requested ([`crate::edge`]) and cost
+//! the write path nothing.
 
 mod apply;
 mod compaction;
@@ -22,7 +23,10 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use prometheus::core::Collector;
-use prometheus::{Gauge, Histogram, HistogramOpts, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry};
+use prometheus::{
+    Gauge, Histogram, HistogramOpts, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts,
+    Registry,
+};
 
 pub use self::apply::ApplyMetrics;
 pub use self::compaction::CompactionMetrics;
@@ -86,7 +90,9 @@ impl Metrics {
 const WELL_FORMED: &str = "metric names are valid and unique";
 
 fn register<C: Collector + Clone + 'static>(registry: &Registry, collector: C) -> C {
-    registry.register(Box::new(collector.clone())).expect(WELL_FORMED);
+    registry
+        .register(Box::new(collector.clone()))
+        .expect(WELL_FORMED);
     collector
 }
 
@@ -95,7 +101,10 @@ fn counter(registry: &Registry, name: &str, help: &str) -> IntCounter {
 }
 
 fn counters(registry: &Registry, name: &str, help: &str, labels: &[&str]) -> IntCounterVec {
-    register(registry, IntCounterVec::new(Opts::new(name, help), labels).expect(WELL_FORMED))
+    register(
+        registry,
+        IntCounterVec::new(Opts::new(name, help), labels).expect(WELL_FORMED),
+    )
 }
 
 fn gauge(registry: &Registry, name: &str, help: &str) -> IntGauge {
@@ -103,7 +112,10 @@ fn gauge(registry: &Registry, name: &str, help: &str) -> IntGauge {
 }
 
 fn gauges(registry: &Registry, name: &str, help: &str, labels: &[&str]) -> IntGaugeVec {
-    register(registry, IntGaugeVec::new(Opts::new(name, help), labels).expect(WELL_FORMED))
+    register(
+        registry,
+        IntGaugeVec::new(Opts::new(name, help), labels).expect(WELL_FORMED),
+    )
 }
 
 fn float_gauge(registry: &Registry, name: &str, help: &str) -> Gauge {
@@ -121,10 +133,20 @@ fn histogram(registry: &Registry, name: &str, help: &str, buckets: Vec<f64>) -> 
 }
 
 /// One of several histograms that share a name and differ in fixed labels.
-fn labelled(registry: &Registry, name: &str, help: &str, buckets: Vec<f64>, labels: &[(&str, &str)]) -> Histogram {
-    let labels: HashMap<String, String> =
-        labels.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
-    let options = HistogramOpts::new(name, help).buckets(buckets).const_labels(labels);
+fn labelled(
+    registry: &Registry,
+    name: &str,
+    help: &str,
+    buckets: Vec<f64>,
+    labels: &[(&str, &str)],
+) -> Histogram {
+    let labels: HashMap<String, String> = labels
+        .iter()
+        .map(|(name, value)| ((*name).to_owned(), (*value).to_owned()))
+        .collect();
+    let options = HistogramOpts::new(name, help)
+        .buckets(buckets)
+        .const_labels(labels);
     register(registry, Histogram::with_opts(options).expect(WELL_FORMED))
 }
 
@@ -136,7 +158,14 @@ mod tests {
     fn members_do_not_share_counters() {
         let (one, other) = (Metrics::new(), Metrics::new());
         one.server.leader_changes.inc();
-        assert!(one.text().contains("\netcd_server_leader_changes_seen_total 1\n"));
-        assert!(other.text().contains("\netcd_server_leader_changes_seen_total 0\n"));
+        assert!(
+            one.text()
+                .contains("\netcd_server_leader_changes_seen_total 1\n")
+        );
+        assert!(
+            other
+                .text()
+                .contains("\netcd_server_leader_changes_seen_total 0\n")
+        );
     }
 }

@@ -1,8 +1,9 @@
-//! Multi-version concurrency control (MVCC): the index, the record format, range reads, transactions and compaction.
+//! Multi-version concurrency control (MVCC): the index, the record format, range reads,
+//! transactions and compaction.
 //!
-//! Every version of every key is a record in RocksDB, ordered by revision. An in-memory B-tree locates them, so current
-//! and historic reads are resolved in memory and the disk only supplies values. Nothing here knows about Raft or
-//! clients.
+//! Every version of every key is a record in RocksDB, ordered by revision. An in-memory B-tree
+//! locates them, so current and historic reads are resolved in memory and the disk only supplies
+//! values. Nothing here knows about Raft or clients.
 
 pub mod compare;
 pub mod cost;

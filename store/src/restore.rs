@@ -1,13 +1,15 @@
-//! Creates a member's data directory from a snapshot: the start of a new cluster with existing data.
+//! Creates a member's data directory from a snapshot: the start of a new cluster with existing
+//! data.
 //!
-//! The state database receives the snapshot's contents. The log is empty and starts after a virtual entry, which is the
-//! same on every member restored from the same file and at which the membership is the initial cluster. To Raft, each
-//! member looks as if it had just installed a snapshot, so any of them can be elected. The directory is renamed to its
-//! final name last, so an interrupted restore leaves nothing that could be started.
+//! The state database receives the snapshot's contents. The log is empty and starts after a virtual
+//! entry, which is the same on every member restored from the same file and at which the membership
+//! is the initial cluster. To Raft, each member looks as if it had just installed a snapshot, so
+//! any of them can be elected. The directory is renamed to its final name last, so an interrupted
+//! restore leaves nothing that could be started.
 //!
-//! The ids of the cluster and its members are derived from the flags and the snapshot. With the flags alone, they would
-//! equal those of the cluster that the snapshot was taken from, whose members would mistake this one for a member that
-//! has lost its log.
+//! The ids of the cluster and its members are derived from the flags and the snapshot. With the
+//! flags alone, they would equal those of the cluster that the snapshot was taken from, whose
+//! members would mistake this one for a member that has lost its log.
 
 #![allow(clippy::disallowed_methods, reason = "writes a data directory")]
 
@@ -110,13 +112,27 @@ pub fn restore(restore: &Restore) -> Result<Restored, RestoreError> {
 /// As [`restore`].
 pub fn restore_from(restore: &Restore, snapshot: &dyn Source) -> Result<Restored, RestoreError> {
     check_directories(restore)?;
-    let Restore { data_dir, wal_dir, .. } = restore;
-    let sum = if restore.skip_hash_check { trailer::sum(snapshot)? } else { trailer::verify(snapshot)? };
-    let place = place_among(&restore.name, restore.peers.clone(), &token(&restore.token, &sum));
+    let Restore {
+        data_dir, wal_dir, ..
+    } = restore;
+    let sum = if restore.skip_hash_check {
+        trailer::sum(snapshot)?
+    } else {
+        trailer::verify(snapshot)?
+    };
+    let place = place_among(
+        &restore.name,
+        restore.peers.clone(),
+        &token(&restore.token, &sum),
+    );
     let db = Db::open(snapshot)?;
     let existed = data_dir.exists();
     let building = data_dir.join("member.restoring");
-    DirBuilder::new().recursive(true).mode(0o700).create(&building).map_err(at(&building))?;
+    DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(&building)
+        .map_err(at(&building))?;
     let built = build(restore, &place, &db, &building);
     if built.is_err() {
         // The original error is the one to report.
@@ -126,17 +142,28 @@ pub fn restore_from(restore: &Restore, snapshot: &dyn Source) -> Result<Restored
             let _ = fs::remove_dir(data_dir);
         }
     }
-    Ok(Restored { imported: built?, place })
+    Ok(Restored {
+        imported: built?,
+        place,
+    })
 }
 
-fn check_directories(Restore { data_dir, wal_dir, .. }: &Restore) -> Result<(), RestoreError> {
+fn check_directories(
+    Restore {
+        data_dir, wal_dir, ..
+    }: &Restore,
+) -> Result<(), RestoreError> {
     if !is_free(data_dir) {
         return Err(RestoreError::DataDir(data_dir.clone()));
     }
-    wal_dir.as_ref().filter(|dir| dir.exists()).map_or(Ok(()), |dir| Err(RestoreError::WalDir(dir.clone())))
+    wal_dir
+        .as_ref()
+        .filter(|dir| dir.exists())
+        .map_or(Ok(()), |dir| Err(RestoreError::WalDir(dir.clone())))
 }
 
-/// The token from which the ids are derived: the same on every member that restores the same snapshot.
+/// The token from which the ids are derived: the same on every member that restores the same
+/// snapshot.
 fn token(configured: &str, sum: &[u8]) -> String {
     let sum: String = sum.iter().map(|byte| format!("{byte:02x}")).collect();
     format!("{configured} restored from {sum}")
@@ -163,7 +190,10 @@ fn build(
     let first = first_entry(&place.peers);
     let state_dir = building.join("state");
     let imported = build_state(restore, &place.peers, db, &state_dir, first)?;
-    let log_dir = restore.wal_dir.clone().unwrap_or_else(|| building.join("log"));
+    let log_dir = restore
+        .wal_dir
+        .clone()
+        .unwrap_or_else(|| building.join("log"));
     build_log(place, &log_dir, first)?;
     let listed = |(id, peer): (&MemberId, &Peer)| ListedMember {
         id: *id,
@@ -171,7 +201,10 @@ fn build(
         peer_urls: peer.peer_urls.clone(),
     };
     // The flags of the next start lead to other ids.
-    let roster = MemberList { cluster: place.cluster_id, members: place.peers.iter().map(listed).collect() };
+    let roster = MemberList {
+        cluster: place.cluster_id,
+        members: place.peers.iter().map(listed).collect(),
+    };
     member_file::save(building, &roster).map_err(at(building))?;
     let member = restore.data_dir.join("member");
     fs::rename(building, &member).map_err(at(&member))?;
@@ -180,11 +213,15 @@ fn build(
     Ok(imported)
 }
 
-/// The virtual entry that every member has applied but none holds. As in etcd's restore, its index is that of the last
-/// of one entry per member, all in term 1.
+/// The virtual entry that every member has applied but none holds. As in etcd's restore, its index
+/// is that of the last of one entry per member, all in term 1.
 fn first_entry(peers: &BTreeMap<MemberId, Peer>) -> EntryId {
     let first = peers.keys().next().expect("a cluster has a member");
-    EntryId { term: 1, leader: first.0, index: peers.len() as u64 }
+    EntryId {
+        term: 1,
+        leader: first.0,
+        index: peers.len() as u64,
+    }
 }
 
 fn build_state(
@@ -196,15 +233,35 @@ fn build_state(
 ) -> Result<Imported, RestoreError> {
     fs::create_dir(dir).map_err(at(dir))?;
     const GENERATION: u64 = 1;
-    let options = EngineOptions { block_cache_bytes: 8 << 20, write_buffer_bytes: limits::RESTORE_BUFFER_BYTES };
-    let engine = Engine::open(&engine::generation_path(dir, GENERATION), options).map_err(at(dir))?;
-    let Restore { bump_revision, mark_compacted, .. } = restore;
+    let options = EngineOptions {
+        block_cache_bytes: 8 << 20,
+        write_buffer_bytes: limits::RESTORE_BUFFER_BYTES,
+    };
+    let engine =
+        Engine::open(&engine::generation_path(dir, GENERATION), options).map_err(at(dir))?;
+    let Restore {
+        bump_revision,
+        mark_compacted,
+        ..
+    } = restore;
     let voters: BTreeSet<MemberId> = peers.keys().copied().collect();
-    let nodes: BTreeMap<MemberId, Address> =
-        peers.iter().map(|(id, peer)| (*id, Address { peer_urls: peer.peer_urls.clone() })).collect();
+    let nodes: BTreeMap<MemberId, Address> = peers
+        .iter()
+        .map(|(id, peer)| {
+            (
+                *id,
+                Address {
+                    peer_urls: peer.peer_urls.clone(),
+                },
+            )
+        })
+        .collect();
     let membership = Membership::new(vec![voters], nodes).expect("every voter has an address");
     let last = log_id(first);
-    let mark = Mark { last: Some(last), membership: StoredMembership::new(Some(last), membership) };
+    let mark = Mark {
+        last: Some(last),
+        membership: StoredMembership::new(Some(last), membership),
+    };
     // Published from the start, as after etcd's restore.
     let member = |(id, peer): (&MemberId, &Peer)| pb::Member {
         id: id.0,
@@ -228,16 +285,24 @@ fn build_state(
 fn build_log(place: &Place, dir: &Path, first: EntryId) -> Result<(), RestoreError> {
     let options = WalOptions {
         dir: dir.to_owned(),
-        owner: Owner { cluster: place.cluster_id.0, member: place.id.0 },
+        owner: Owner {
+            cluster: place.cluster_id.0,
+            member: place.id.0,
+        },
         segment_bytes: limits::LOG_SEGMENT_BYTES,
         cache_bytes: limits::LOG_CACHE_BYTES,
         fsync: true,
     };
-    let wal =
-        Wal::open(Arc::new(LocalDisk), &SystemRandom, options).map_err(|error| RestoreError::Log(error.to_string()))?;
+    let wal = Wal::open(Arc::new(LocalDisk), &SystemRandom, options)
+        .map_err(|error| RestoreError::Log(error.to_string()))?;
     wal.purge(first);
     let (done, durable) = mpsc::channel();
     let vote = Vote::new(first.term, MemberId(first.leader));
-    wal.save_vote(codec::encode(&vote).into(), Box::new(move || done.send(()).unwrap_or_default()));
-    durable.recv().map_err(|error| RestoreError::Log(error.to_string()))
+    wal.save_vote(
+        codec::encode(&vote).into(),
+        Box::new(move || done.send(()).unwrap_or_default()),
+    );
+    durable
+        .recv()
+        .map_err(|error| RestoreError::Log(error.to_string()))
 }

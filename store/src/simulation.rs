@@ -1,8 +1,10 @@
-//! Runs whole members, with the production code from the gRPC services down, on simulated machines in one thread.
+//! Runs whole members, with the production code from the gRPC services down, on simulated machines
+//! in one thread.
 //!
-//! A seed decides everything: the cluster and its limits ([`plan`]), the [`faults`], the [`clients`]' requests, and the
-//! order of all tasks ([`executor`]). `crate::io` leads here while a simulation runs on the current thread.
-//! `docs/reference/guarantees.md` says what is checked and what is not covered.
+//! A seed decides everything: the cluster and its limits ([`plan`]), the [`faults`], the
+//! [`clients`]' requests, and the order of all tasks ([`executor`]). `crate::io` leads here while a
+//! simulation runs on the current thread. `docs/reference/guarantees.md` says what is checked and
+//! what is not covered.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -35,7 +37,9 @@ pub(crate) mod time;
 mod timeline;
 
 use self::cluster::Cluster;
-pub(crate) use self::executor::{below, between, disk, draw, exit_if_running, is_running, now, one_in};
+pub(crate) use self::executor::{
+    below, between, disk, draw, exit_if_running, is_running, now, one_in,
+};
 pub(crate) use self::network::signature;
 use self::plan::Plan;
 pub(crate) use self::planted::{Bug, is_planted};
@@ -57,16 +61,29 @@ struct Run {
 
 fn simulate(plan: Plan, bug: Option<Bug>) -> Run {
     let seed = plan.seed;
-    let history = Rc::new(RefCell::new(kontiki_history::History { revision: 1, ..Default::default() }));
+    let history = Rc::new(RefCell::new(kontiki_history::History {
+        revision: 1,
+        ..Default::default()
+    }));
     let story = story(plan.clone(), history.clone());
-    let (simulated, timeline) = planted::with(bug, || timeline::record(|| executor::run(seed, story)));
+    let (simulated, timeline) =
+        planted::with(bug, || timeline::record(|| executor::run(seed, story)));
     let history = history.take();
     let failure = timeline.failure.clone().or_else(|| {
         let violation = kontiki_history::check(&history).err()?;
-        let lines = violation.operations.iter().map(|index| format!("\n  #{index} {}", history.operations[*index]));
+        let lines = violation
+            .operations
+            .iter()
+            .map(|index| format!("\n  #{index} {}", history.operations[*index]));
         Some(format!("{violation}{}", String::from_iter(lines)))
     });
-    Run { plan, timeline, history, simulated, failure }
+    Run {
+        plan,
+        timeline,
+        history,
+        simulated,
+        failure,
+    }
 }
 
 async fn story(plan: Plan, history: clients::Record) {
@@ -86,6 +103,9 @@ async fn story(plan: Plan, history: clients::Record) {
         clients::read_all_members(&cluster, &history).await;
     };
     if time::timeout(plan::RECOVERY_MAX, recovered).await.is_err() {
-        timeline::fail(format!("the cluster does not serve {:?} after the last fault", plan::RECOVERY_MAX));
+        timeline::fail(format!(
+            "the cluster does not serve {:?} after the last fault",
+            plan::RECOVERY_MAX
+        ));
     }
 }

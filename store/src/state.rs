@@ -1,12 +1,13 @@
 //! The replicated state machine: applies committed log entries and serves reads of the result.
 //!
-//! Each member has one [`State`], owned by the task that applies entries, and any number of [`Reader`]s of what it has
-//! committed. RocksDB runs without its own WAL, because the Raft log is the durable record. The watermark is written in
-//! the same batch as the data, and all column families are flushed together, so a crash leaves a consistent prefix of
-//! the log's effects, and the watermark tells where replay must start.
+//! Each member has one [`State`], owned by the task that applies entries, and any number of
+//! [`Reader`]s of what it has committed. RocksDB runs without its own WAL, because the Raft log is
+//! the durable record. The watermark is written in the same batch as the data, and all column
+//! families are flushed together, so a crash leaves a consistent prefix of the log's effects, and
+//! the watermark tells where replay must start.
 //!
-//! Applying is a pure function of state and command: no clock, no randomness, no iteration over hash maps. Otherwise
-//! the members would diverge.
+//! Applying is a pure function of state and command: no clock, no randomness, no iteration over
+//! hash maps. Otherwise the members would diverge.
 
 pub mod agreed;
 mod apply;
@@ -60,7 +61,8 @@ pub struct StateOptions {
     pub value_cache_bytes: usize,
     /// The ring of recent revisions, from which watchers are served without reading the disk.
     pub watch_ring_bytes: usize,
-    /// Watchers of at most this many keys replay history through the index; others scan all records.
+    /// Watchers of at most this many keys replay history through the index; others scan all
+    /// records.
     pub watch_replay_keys: usize,
     /// Whether physical compaction runs on its own thread. Otherwise, call [`State::compact_step`].
     pub background_compaction: bool,
@@ -84,8 +86,8 @@ impl Default for StateOptions {
     }
 }
 
-/// The log position up to which entries were applied. `consensus` is opaque here: it holds the log id and the
-/// membership.
+/// The log position up to which entries were applied. `consensus` is opaque here: it holds the log
+/// id and the membership.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Applied {
     pub index: LogIndex,
@@ -160,7 +162,10 @@ impl State {
         let found = engine::current_generation(dir)?;
         let generation = found.unwrap_or(1);
         engine::remove_other_generations(dir, generation)?;
-        let engine = Arc::new(Engine::open(&engine::generation_path(dir, generation), engine_options(&options))?);
+        let engine = Arc::new(Engine::open(
+            &engine::generation_path(dir, generation),
+            engine_options(&options),
+        )?);
         if found.is_none() {
             engine::switch_generation(dir, generation)?;
         }
@@ -168,12 +173,24 @@ impl State {
         let (applied, pruned) = (contents.applied.clone(), contents.pruned);
         let (revision, floor) = (contents.index.revision(), contents.index.floor());
         let core = Arc::new(Core::new(engine.clone(), contents, options.metrics.clone()));
-        let hub = Arc::new(Hub::new(core.clone(), revision, options.watch_ring_bytes, options.watch_replay_keys));
+        let hub = Arc::new(Hub::new(
+            core.clone(),
+            revision,
+            options.watch_ring_bytes,
+            options.watch_replay_keys,
+        ));
         let compactor = Arc::new(Compactor::new(core.clone(), pruned));
         let reader = Arc::new(Reader::new(core.clone(), hub.clone(), compactor.clone()));
-        let compaction =
-            options.background_compaction.then(|| compactor.clone().start(options.compaction_pace)).transpose()?;
-        let stage = Stage { revision, floor, auth: core.auth(), ..Stage::default() };
+        let compaction = options
+            .background_compaction
+            .then(|| compactor.clone().start(options.compaction_pace))
+            .transpose()?;
+        let stage = Stage {
+            revision,
+            floor,
+            auth: core.auth(),
+            ..Stage::default()
+        };
         // Resume a compaction that a crash interrupted.
         compactor.wake();
         Ok(Self {
@@ -200,22 +217,36 @@ impl State {
     /// Applies a command of the member itself, without checking permissions.
     pub fn apply(&mut self, command: &Command) -> Reply {
         let index = LogIndex(self.applied.index.0 + 1);
-        self.apply_as(&Context { index, caller: Caller::Internal }, command)
+        self.apply_as(
+            &Context {
+                index,
+                caller: Caller::Internal,
+            },
+            command,
+        )
     }
 
-    /// Applies a command if its caller is permitted to. Later commands see the effect immediately, readers after
-    /// [`State::commit`].
+    /// Applies a command if its caller is permitted to. Later commands see the effect immediately,
+    /// readers after [`State::commit`].
     pub fn apply_as(&mut self, context: &Context, command: &Command) -> Reply {
         let previous_wanted = self.hub.previous_wanted();
-        Writer::new(&self.core, &self.engine, &mut self.stage, previous_wanted).apply(context, command)
+        Writer::new(&self.core, &self.engine, &mut self.stage, previous_wanted)
+            .apply(context, command)
     }
 
-    /// Commits everything applied since the last commit, together with the watermark, in one write, and publishes it to
-    /// readers and watchers. Only then may replies be sent. A failed write ends the process, since the entries must not
-    /// count as applied.
+    /// Commits everything applied since the last commit, together with the watermark, in one write,
+    /// and publishes it to readers and watchers. Only then may replies be sent. A failed write ends
+    /// the process, since the entries must not count as applied.
     pub fn commit(&mut self, applied: Applied) {
-        let Stage { revision, floor, .. } = self.stage;
-        let fresh = Stage { revision, floor, auth: self.stage.auth.clone(), ..Stage::default() };
+        let Stage {
+            revision, floor, ..
+        } = self.stage;
+        let fresh = Stage {
+            revision,
+            floor,
+            auth: self.stage.auth.clone(),
+            ..Stage::default()
+        };
         let Stage {
             mut batch,
             revision,
@@ -229,17 +260,30 @@ impl State {
             auth,
             token_changes,
         } = mem::replace(&mut self.stage, fresh);
-        let watermark = Watermark { revision, floor, applied };
+        let watermark = Watermark {
+            revision,
+            floor,
+            applied,
+        };
         if planted!(WatermarkApart) {
-            Watermark { revision, floor, applied: self.applied.clone() }.put(&mut batch);
+            Watermark {
+                revision,
+                floor,
+                applied: self.applied.clone(),
+            }
+            .put(&mut batch);
         } else {
             watermark.put(&mut batch);
         }
         let writing = Stopwatch::start();
         self.engine.write_or_exit(batch);
-        self.core.metrics.commit.observe(writing.elapsed().as_secs_f64());
+        self.core
+            .metrics
+            .commit
+            .observe(writing.elapsed().as_secs_f64());
         self.core.metrics.add(&counts);
-        // Published before the data, so that whoever sees a change also sees the permissions that preceded it.
+        // Published before the data, so that whoever sees a change also sees the permissions that
+        // preceded it.
         self.core.publish_auth(auth, &token_changes);
         let (compacted, _published) = {
             let mut index = self.core.index.write();
@@ -253,7 +297,9 @@ impl State {
             self.core.notify_members();
         }
         if agreed {
-            self.core.agreed_version.send_modify(|version| *version += 1);
+            self.core
+                .agreed_version
+                .send_modify(|version| *version += 1);
         }
         if compacted {
             self.compactor.wake();
@@ -294,7 +340,9 @@ impl State {
     /// A handle for flushing and checkpointing on another thread.
     #[must_use]
     pub fn storage(&self) -> Storage {
-        Storage { core: self.core.clone() }
+        Storage {
+            core: self.core.clone(),
+        }
     }
 
     #[must_use]
@@ -302,14 +350,18 @@ impl State {
         self.reader.clone()
     }
 
-    /// Replaces the contents with a received checkpoint, whose directory is moved into place. It must be on the same
-    /// file system, with its files synced. Readers and watchers survive: watchers continue from their revision, or are
-    /// cancelled if it was compacted. [`State::applied`] is then the checkpoint's.
+    /// Replaces the contents with a received checkpoint, whose directory is moved into place. It
+    /// must be on the same file system, with its files synced. Readers and watchers survive:
+    /// watchers continue from their revision, or are cancelled if it was compacted.
+    /// [`State::applied`] is then the checkpoint's.
     ///
     /// # Errors
     /// When the checkpoint cannot be opened; the old contents are kept.
     pub fn install(&mut self, checkpoint_dir: &Path) -> Result<(), OpenError> {
-        assert!(self.stage.records.is_empty(), "applied commands must be committed before a checkpoint is installed");
+        assert!(
+            self.stage.records.is_empty(),
+            "applied commands must be committed before a checkpoint is installed"
+        );
         let generation = self.generation + 1;
         let path = engine::generation_path(&self.dir, generation);
         disk().remove_tree(&path)?;
@@ -324,7 +376,8 @@ impl State {
             auth: contents.auth.clone(),
             ..Stage::default()
         };
-        self.compactor.replace(pruned, || self.core.replace(engine.clone(), contents));
+        self.compactor
+            .replace(pruned, || self.core.replace(engine.clone(), contents));
         self.applied = applied;
         // Readers may still use the old engine for a moment.
         mem::replace(&mut self.engine, engine).remove_on_drop();
@@ -333,7 +386,8 @@ impl State {
         Ok(())
     }
 
-    /// Runs one slice of physical compaction, for a state without a compaction thread; returns false when done.
+    /// Runs one slice of physical compaction, for a state without a compaction thread; returns
+    /// false when done.
     pub fn compact_step(&self) -> bool {
         self.compactor.step()
     }
@@ -348,17 +402,21 @@ impl Storage {
         self.core.flush()
     }
 
-    /// See [`State::checkpoint`]. Returns the copy's position, which may be newer than the last flush.
+    /// See [`State::checkpoint`]. Returns the copy's position, which may be newer than the last
+    /// flush.
     ///
     /// # Errors
     /// When an I/O error occurs.
     pub fn checkpoint(&self, dir: &Path) -> io::Result<Applied> {
         let engine = self.core.engine();
-        engine.checkpoint(dir).map_err(|error| engine.exit_if_full(error))?;
+        engine
+            .checkpoint(dir)
+            .map_err(|error| engine.exit_if_full(error))?;
         Ok(watermark::read_applied(dir)?)
     }
 
-    /// Reclaims the disk space freed by compaction, until `stop` returns true. Slow, but blocks nothing else.
+    /// Reclaims the disk space freed by compaction, until `stop` returns true. Slow, but blocks
+    /// nothing else.
     ///
     /// # Errors
     /// When an I/O error occurs.
@@ -376,6 +434,13 @@ impl Storage {
 }
 
 fn engine_options(options: &StateOptions) -> EngineOptions {
-    let StateOptions { block_cache_bytes, write_buffer_bytes, .. } = *options;
-    EngineOptions { block_cache_bytes, write_buffer_bytes }
+    let StateOptions {
+        block_cache_bytes,
+        write_buffer_bytes,
+        ..
+    } = *options;
+    EngineOptions {
+        block_cache_bytes,
+        write_buffer_bytes,
+    }
 }

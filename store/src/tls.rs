@@ -1,7 +1,9 @@
-//! TLS for clients and peers: loads certificates, reloads them when the files change, and verifies callers.
+//! TLS for clients and peers: loads certificates, reloads them when the files change, and verifies
+//! callers.
 //!
-//! As with etcd, renewing a certificate requires no restart. Every handshake compares the files' modification times and
-//! reloads them after a change. If that fails, the previous certificates stay in use and one warning is logged.
+//! As with etcd, renewing a certificate requires no restart. Every handshake compares the files'
+//! modification times and reloads them after a change. If that fails, the previous certificates
+//! stay in use and one warning is logged.
 
 #![allow(clippy::disallowed_methods, reason = "reads and writes certificates")]
 
@@ -72,8 +74,8 @@ impl Certificates {
         Ok(Arc::new(Self { settings, loaded }))
     }
 
-    /// Whether both ends of a connection present a certificate from a known CA. With `--peer-auto-tls`, or without
-    /// `--peer-trusted-ca-file`, connections are only encrypted.
+    /// Whether both ends of a connection present a certificate from a known CA. With
+    /// `--peer-auto-tls`, or without `--peer-trusted-ca-file`, connections are only encrypted.
     fn identify_peers(&self) -> bool {
         self.settings.trusted_ca_file.is_some()
     }
@@ -113,15 +115,36 @@ fn load(settings: &TlsSettings) -> Result<Loaded, TlsError> {
     let stamps = stamps(settings);
     let server = Arc::new(server::config(settings)?);
     let client = connect::config(settings)?.map(Arc::new);
-    Ok(Loaded { stamps, server, client, is_stale: false })
+    Ok(Loaded {
+        stamps,
+        server,
+        client,
+        is_stale: false,
+    })
 }
 
 fn stamps(settings: &TlsSettings) -> Vec<Stamp> {
-    let TlsSettings { cert_file, key_file, trusted_ca_file, client_cert_file, client_key_file, crl_file, .. } =
-        settings;
-    let files = [cert_file, key_file, trusted_ca_file, client_cert_file, client_key_file, crl_file];
+    let TlsSettings {
+        cert_file,
+        key_file,
+        trusted_ca_file,
+        client_cert_file,
+        client_key_file,
+        crl_file,
+        ..
+    } = settings;
+    let files = [
+        cert_file,
+        key_file,
+        trusted_ca_file,
+        client_cert_file,
+        client_key_file,
+        crl_file,
+    ];
     let stamp = |path: &PathBuf| {
-        let meta = fs::metadata(path).ok().and_then(|meta| Some((meta.modified().ok()?, meta.len())));
+        let meta = fs::metadata(path)
+            .ok()
+            .and_then(|meta| Some((meta.modified().ok()?, meta.len())));
         (path.clone(), meta)
     };
     files.into_iter().flatten().map(stamp).collect()

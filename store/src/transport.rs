@@ -1,11 +1,14 @@
-//! RPC between members: framed messages over persistent connections, with responses matched by number.
+//! RPC between members: framed messages over persistent connections, with responses matched by
+//! number.
 //!
-//! A member opens up to three connections to each other member, so that urgent messages never queue behind large ones:
-//! one for votes, heartbeats and read indexes, one for appends, one for snapshots and forwarded proposals. In the
-//! `handshake`, both ends authenticate with their keys, and `admission` rejects callers that are not members. A joiner,
-//! which does not know its id yet, may only fetch the member list. HTTP clients get the `status_pages`.
+//! A member opens up to three connections to each other member, so that urgent messages never queue
+//! behind large ones: one for votes, heartbeats and read indexes, one for appends, one for
+//! snapshots and forwarded proposals. In the `handshake`, both ends authenticate with their keys,
+//! and `admission` rejects callers that are not members. A joiner, which does not know its id yet,
+//! may only fetch the member list. HTTP clients get the `status_pages`.
 //!
-//! This module does not interpret messages: `consensus::network` and `member` send them, [`Service`] handles them.
+//! This module does not interpret messages: `consensus::network` and `member` send them,
+//! [`Service`] handles them.
 
 #![allow(clippy::disallowed_methods, reason = "connects, and reads the clock")]
 
@@ -118,7 +121,10 @@ pub struct Identity {
 }
 
 /// Identity of a member that does not know its ids yet.
-pub const JOINER: Identity = Identity { cluster: ClusterId(0), member: MemberId(0) };
+pub const JOINER: Identity = Identity {
+    cluster: ClusterId(0),
+    member: MemberId(0),
+};
 
 /// Addressee of a call to a URL whose member is unknown.
 pub const ANY_MEMBER: MemberId = JOINER.member;
@@ -142,17 +148,23 @@ pub type Answer = Result<Bytes, String>;
 
 /// Handles calls from other members.
 pub trait Service: Send + Sync + 'static {
-    /// Handles a call. The returned future is polled once before the next message of the connection is read, so
-    /// everything before its first await runs in message order. It returns `None` if the response is sent through
-    /// `deferred`, or if there is none.
-    fn call(&self, from: MemberId, kind: Kind, body: Bytes, deferred: Deferred) -> BoxFuture<'static, Option<Answer>>;
+    /// Handles a call. The returned future is polled once before the next message of the connection
+    /// is read, so everything before its first await runs in message order. It returns `None` if
+    /// the response is sent through `deferred`, or if there is none.
+    fn call(
+        &self,
+        from: MemberId,
+        kind: Kind,
+        body: Bytes,
+        deferred: Deferred,
+    ) -> BoxFuture<'static, Option<Answer>>;
 
     fn connected(&self, member: MemberId);
 
     fn disconnected(&self, member: MemberId);
 
-    /// Whether `member` was removed from the cluster. An unknown id is accepted, because this member may lag behind the
-    /// change that added it.
+    /// Whether `member` was removed from the cluster. An unknown id is accepted, because this
+    /// member may lag behind the change that added it.
     fn is_removed(&self, member: MemberId) -> bool;
 
     /// Whether `member` cannot belong to this cluster, although it has its id.

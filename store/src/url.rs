@@ -65,28 +65,42 @@ impl Url {
     /// In etcd's words.
     pub fn parse(text: &str) -> Result<Self, String> {
         let text = text.trim();
-        let (scheme, rest) = text.split_once("://").unwrap_or_else(|| text.split_once(':').unwrap_or(("", text)));
+        let (scheme, rest) = text
+            .split_once("://")
+            .unwrap_or_else(|| text.split_once(':').unwrap_or(("", text)));
         let scheme = match scheme {
             "http" => Scheme::Http,
             "https" => Scheme::Https,
             "unix" => Scheme::Unix,
             "unixs" => Scheme::Unixs,
-            _ => return Err(format!("URL scheme must be http, https, unix, or unixs: {text}")),
+            _ => {
+                return Err(format!(
+                    "URL scheme must be http, https, unix, or unixs: {text}"
+                ));
+            }
         };
         if scheme.is_unix() {
             if rest.is_empty() {
                 return Err(format!("missing socket path: {text}"));
             }
         } else {
-            let authority = rest.split_once('/').map_or(rest, |(authority, _)| authority);
+            let authority = rest
+                .split_once('/')
+                .map_or(rest, |(authority, _)| authority);
             if split_host_port(authority).is_none() {
-                return Err(format!("URL address does not have the form \"host:port\": {text}"));
+                return Err(format!(
+                    "URL address does not have the form \"host:port\": {text}"
+                ));
             }
             if authority != rest {
                 return Err(format!("URL must not contain a path: {text}"));
             }
         }
-        Ok(Self { text: format!("{}://{rest}", scheme.name()), scheme, rest: rest.to_owned() })
+        Ok(Self {
+            text: format!("{}://{rest}", scheme.name()),
+            scheme,
+            rest: rest.to_owned(),
+        })
     }
 
     /// Parses a comma-separated list into distinct, sorted URLs. Empty text is an empty list.
@@ -97,7 +111,10 @@ impl Url {
         if list.is_empty() {
             return Ok(Vec::new());
         }
-        let mut urls = list.split(',').map(Self::parse).collect::<Result<Vec<_>, _>>()?;
+        let mut urls = list
+            .split(',')
+            .map(Self::parse)
+            .collect::<Result<Vec<_>, _>>()?;
         urls.sort();
         urls.dedup();
         Ok(urls)
@@ -111,11 +128,15 @@ impl Url {
     /// Empty for a unix socket.
     #[must_use]
     pub fn host(&self) -> &str {
-        if self.scheme.is_unix() { "" } else { split_host_port(&self.rest).map_or("", |(host, _)| host) }
+        if self.scheme.is_unix() {
+            ""
+        } else {
+            split_host_port(&self.rest).map_or("", |(host, _)| host)
+        }
     }
 
-    /// The address to listen on. Host names other than `localhost` are refused, because what they resolve to can
-    /// change.
+    /// The address to listen on. Host names other than `localhost` are refused, because what they
+    /// resolve to can change.
     ///
     /// # Errors
     /// In etcd's words.
@@ -123,12 +144,17 @@ impl Url {
         if self.scheme.is_unix() {
             return Ok(Address::Unix(PathBuf::from(&self.rest)));
         }
-        let (host, port) = split_host_port(&self.rest).ok_or_else(|| format!("{self} has no port"))?;
+        let (host, port) =
+            split_host_port(&self.rest).ok_or_else(|| format!("{self} has no port"))?;
         let ip = match host {
             "localhost" => IpAddr::V4(Ipv4Addr::LOCALHOST),
-            _ => host.parse().map_err(|_| format!("expected IP in URL for binding ({self})"))?,
+            _ => host
+                .parse()
+                .map_err(|_| format!("expected IP in URL for binding ({self})"))?,
         };
-        let port = port.parse().map_err(|_| format!("{port:?} is not a port ({self})"))?;
+        let port = port
+            .parse()
+            .map_err(|_| format!("{port:?} is not a port ({self})"))?;
         Ok(Address::Tcp(SocketAddr::new(ip, port)))
     }
 
@@ -171,25 +197,51 @@ mod tests {
 
     #[test]
     fn a_url_gives_the_address_to_bind() {
-        let bound = |text: &str| Url::parse(text).unwrap().bind().map(|address| address.to_string());
+        let bound = |text: &str| {
+            Url::parse(text)
+                .unwrap()
+                .bind()
+                .map(|address| address.to_string())
+        };
         assert_eq!(bound("http://127.0.0.1:2379"), Ok("127.0.0.1:2379".into()));
         assert_eq!(bound("https://localhost:1"), Ok("127.0.0.1:1".into()));
         assert_eq!(bound("http://[::1]:2379"), Ok("[::1]:2379".into()));
         assert_eq!(bound("unix://localhost:2379"), Ok("localhost:2379".into()));
         assert_eq!(bound("unix:///run/etcd.sock"), Ok("/run/etcd.sock".into()));
         assert_eq!(bound("unixs:etcd.sock"), Ok("etcd.sock".into()));
-        assert_eq!(bound("http://example.org:1"), Err("expected IP in URL for binding (http://example.org:1)".into()));
-        assert_eq!(bound("http://:1"), Err("expected IP in URL for binding (http://:1)".into()));
+        assert_eq!(
+            bound("http://example.org:1"),
+            Err("expected IP in URL for binding (http://example.org:1)".into())
+        );
+        assert_eq!(
+            bound("http://:1"),
+            Err("expected IP in URL for binding (http://:1)".into())
+        );
     }
 
     #[test]
     fn invalid_urls_are_refused_in_etcds_words() {
         let refused = |text: &str| Url::parse(text).unwrap_err();
-        assert_eq!(refused("127.0.0.1:1"), "URL scheme must be http, https, unix, or unixs: 127.0.0.1:1");
-        assert_eq!(refused("ftp://a:1"), "URL scheme must be http, https, unix, or unixs: ftp://a:1");
-        assert_eq!(refused("http://a"), "URL address does not have the form \"host:port\": http://a");
-        assert_eq!(refused("http://::1:1"), "URL address does not have the form \"host:port\": http://::1:1");
-        assert_eq!(refused("http://a:1/b"), "URL must not contain a path: http://a:1/b");
+        assert_eq!(
+            refused("127.0.0.1:1"),
+            "URL scheme must be http, https, unix, or unixs: 127.0.0.1:1"
+        );
+        assert_eq!(
+            refused("ftp://a:1"),
+            "URL scheme must be http, https, unix, or unixs: ftp://a:1"
+        );
+        assert_eq!(
+            refused("http://a"),
+            "URL address does not have the form \"host:port\": http://a"
+        );
+        assert_eq!(
+            refused("http://::1:1"),
+            "URL address does not have the form \"host:port\": http://::1:1"
+        );
+        assert_eq!(
+            refused("http://a:1/b"),
+            "URL must not contain a path: http://a:1/b"
+        );
         assert!(refused("unix://").contains("missing"));
     }
 

@@ -1,5 +1,6 @@
-//! The etcd release whose behaviour is served. Clients choose features by it (`Status.version`, `/version`), and etcd's
-//! tools choose flags (`--version`). Set `KONTIKI_ETCD_VERSION` at build time to run the test suite of another release.
+//! The etcd release whose behaviour is served. Clients choose features by it (`Status.version`,
+//! `/version`), and etcd's tools choose flags (`--version`). Set `KONTIKI_ETCD_VERSION` at build
+//! time to run the test suite of another release.
 
 pub const ETCD_VERSION: &str = match option_env!("KONTIKI_ETCD_VERSION") {
     Some(version) => version,
@@ -18,7 +19,10 @@ const STORAGE: ([u8; 16], usize) = {
     let mut storage = [0; 16];
     let (mut at, mut dots) = (0, 0);
     while dots < 2 {
-        assert!(at < version.len() && at < storage.len() - 1, "KONTIKI_ETCD_VERSION is not major.minor.patch");
+        assert!(
+            at < version.len() && at < storage.len() - 1,
+            "KONTIKI_ETCD_VERSION is not major.minor.patch"
+        );
         storage[at] = version[at];
         dots += if version[at] == b'.' { 1 } else { 0 };
         at += 1;
@@ -32,7 +36,8 @@ const STORAGE: ([u8; 16], usize) = {
 pub fn version_json(cluster: Option<String>) -> String {
     let storage = cluster.clone().unwrap_or_else(|| "unknown".to_owned());
     let cluster = cluster.unwrap_or_else(|| "not_decided".to_owned());
-    serde_json::json!({"etcdserver": ETCD_VERSION, "etcdcluster": cluster, "storage": storage}).to_string()
+    serde_json::json!({"etcdserver": ETCD_VERSION, "etcdcluster": cluster, "storage": storage})
+        .to_string()
 }
 
 #[cfg(test)]
@@ -42,6 +47,9 @@ mod tests {
     #[test]
     fn the_storage_version_is_the_minor_release() {
         let (minor, patch) = STORAGE_VERSION.rsplit_once('.').unwrap();
-        assert!(ETCD_VERSION.starts_with(minor) && patch == "0", "{ETCD_VERSION} {STORAGE_VERSION}");
+        assert!(
+            ETCD_VERSION.starts_with(minor) && patch == "0",
+            "{ETCD_VERSION} {STORAGE_VERSION}"
+        );
     }
 }

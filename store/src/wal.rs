@@ -1,13 +1,14 @@
 //! The write-ahead log on disk: group commit on one thread, and readers that never wait for it.
 //!
-//! `append` adds entries to the in-memory tail and to a queue, and returns. The thread takes everything that was queued
-//! during the last sync, writes it as one frame, syncs once, and reports completion. Votes, truncations and purges use
-//! the same queue, so the order on disk is the order of calls. A failed write or sync aborts the process, because the
-//! contents of the disk are unknown afterwards.
+//! `append` adds entries to the in-memory tail and to a queue, and returns. The thread takes
+//! everything that was queued during the last sync, writes it as one frame, syncs once, and reports
+//! completion. Votes, truncations and purges use the same queue, so the order on disk is the order
+//! of calls. A failed write or sync aborts the process, because the contents of the disk are
+//! unknown afterwards.
 //!
-//! The commit index is written with the next frame, or by itself once the log has been idle for a moment. It is never
-//! synced on its own: it survives a crash of the process, but after a power failure it may be as old as the last synced
-//! frame.
+//! The commit index is written with the next frame, or by itself once the log has been idle for a
+//! moment. It is never synced on its own: it survives a crash of the process, but after a power
+//! failure it may be as old as the last synced frame.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -101,8 +102,13 @@ impl Wal {
     /// Recovers the log in `options.dir`, or starts an empty one.
     ///
     /// # Errors
-    /// When the directory is unusable or belongs to another member, or when acknowledged data is lost.
-    pub fn open(disk: Arc<dyn Disk>, random: &dyn Random, options: WalOptions) -> Result<Self, OpenError> {
+    /// When the directory is unusable or belongs to another member, or when acknowledged data is
+    /// lost.
+    pub fn open(
+        disk: Arc<dyn Disk>,
+        random: &dyn Random,
+        options: WalOptions,
+    ) -> Result<Self, OpenError> {
         Self::open_measured(disk, random, options, WalMetrics::default())
     }
 
@@ -165,7 +171,9 @@ impl Wal {
 
     #[must_use]
     pub fn reader(&self) -> WalReader {
-        WalReader { shared: self.shared.clone() }
+        WalReader {
+            shared: self.shared.clone(),
+        }
     }
 }
 
@@ -178,7 +186,10 @@ impl WalReader {
         let done: Done = Box::new(move || {
             let _ = stalled.recv();
         });
-        self.shared.push(Job::Vote { vote: self.vote(), done });
+        self.shared.push(Job::Vote {
+            vote: self.vote(),
+            done,
+        });
         go_on
     }
 
@@ -228,7 +239,8 @@ impl WalReader {
         slice.stored.is_empty().then_some(slice.cached)
     }
 
-    /// The existing entries of `start..end`, ending early once `bytes_max` is exceeded. May read files.
+    /// The existing entries of `start..end`, ending early once `bytes_max` is exceeded. May read
+    /// files.
     ///
     /// # Errors
     /// When a file cannot be read or is damaged.
@@ -236,7 +248,8 @@ impl WalReader {
         let (slice, files) = {
             let tail = self.shared.tail.lock();
             let slice = tail.slice(start, end, bytes_max);
-            // Cloned under the same lock, so a segment that is retired meanwhile stays readable through its handle.
+            // Cloned under the same lock, so a segment that is retired meanwhile stays readable
+            // through its handle.
             let files = match slice.stored.is_empty() {
                 true => BTreeMap::new(),
                 false => self.shared.segments.lock().clone(),
@@ -265,9 +278,12 @@ fn read_run(
     entries: &mut Vec<Entry>,
 ) -> io::Result<()> {
     let (first, last) = (run[0].1, run[run.len() - 1].1);
-    let file = files
-        .get(&first.segment)
-        .ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, format!("log segment {} is gone", first.segment)))?;
+    let file = files.get(&first.segment).ok_or_else(|| {
+        io::Error::new(
+            io::ErrorKind::NotFound,
+            format!("log segment {} is gone", first.segment),
+        )
+    })?;
     let mut buffer = vec![0; (last.offset + last.length - first.offset) as usize];
     file.read_at(&mut buffer, first.offset.into())?;
     let bytes = Bytes::from(buffer);

@@ -1,9 +1,9 @@
 //! The write-ahead log's on-disk format and the rules for recovering it, without any I/O.
 //!
-//! A log is a sequence of segments. A segment is a header followed by frames, and a frame is one group commit: written
-//! and synced as a whole, it holds records (entries, votes, truncations, purges, commit marks). [`crate::wal`]
-//! reads and writes the files; `consensus::log_store` maps the records to Raft's types. Here an entry is an id, a kind
-//! and opaque bytes.
+//! A log is a sequence of segments. A segment is a header followed by frames, and a frame is one
+//! group commit: written and synced as a whole, it holds records (entries, votes, truncations,
+//! purges, commit marks). [`crate::wal`] reads and writes the files; `consensus::log_store` maps
+//! the records to Raft's types. Here an entry is an id, a kind and opaque bytes.
 
 use bytes::Bytes;
 
@@ -38,12 +38,13 @@ pub enum Record {
     },
     /// Entries up to and including this one are removed, and the log continues after it.
     Purge(EntryId),
-    /// Entries up to and including this one are committed, so a restart applies them before it serves requests. Written
-    /// with the next frame; the entry itself may follow later, or never.
+    /// Entries up to and including this one are committed, so a restart applies them before it
+    /// serves requests. Written with the next frame; the entry itself may follow later, or never.
     Commit(EntryId),
 }
 
-/// The location of a record. Kept for every entry in the log, so it is small: 100,000 entries take about a megabyte.
+/// The location of a record. Kept for every entry in the log, so it is small: 100,000 entries take
+/// about a megabyte.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Position {
     pub segment: u32,

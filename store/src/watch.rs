@@ -1,9 +1,10 @@
 //! Delivers committed changes to watchers.
 //!
-//! Apply publishes each revision once, to a ring shared by all watchers. A watcher is a cursor into the ring, not a
-//! queue, so a slow one delays neither writes nor other watchers. One that falls behind the ring replays the missed
-//! revisions from disk, in bounded slices, on its own task. This module alone ensures etcd's delivery guarantees:
-//! events are ordered, unique and without gaps, and a revision is never split over responses.
+//! Apply publishes each revision once, to a ring shared by all watchers. A watcher is a cursor into
+//! the ring, not a queue, so a slow one delays neither writes nor other watchers. One that falls
+//! behind the ring replays the missed revisions from disk, in bounded slices, on its own task. This
+//! module alone ensures etcd's delivery guarantees: events are ordered, unique and without gaps,
+//! and a revision is never split over responses.
 
 pub(crate) mod hub;
 mod intervals;

@@ -9,7 +9,12 @@ async fn run(variable_name: &str) {
     let cluster = StoreCluster::start(3).await;
     for program in std::env::split_paths(&variable(variable_name)) {
         let output = succeed(Command::new(&program).arg(cluster.endpoints()));
-        assert_eq!(text(&output.stdout), "finished\n", "{program:?}: {}", text(&output.stderr));
+        assert_eq!(
+            text(&output.stdout),
+            "finished\n",
+            "{program:?}: {}",
+            text(&output.stderr)
+        );
     }
 }
 

@@ -10,11 +10,24 @@ use crate::support::{succeed, text, variable};
 fn run(class: &str, name: &str, value: impl AsRef<OsStr>) {
     let home = variable("KONTIKI_JAVA").join(class);
     let mut java = Command::new("timeout");
-    java.args(["240", "java", "-XX:TieredStopAtLevel=1", "-enableassertions", "--class-path"]);
-    java.arg(format!("{0}:{0}/*", home.display())).arg(class).env(name, value);
+    java.args([
+        "240",
+        "java",
+        "-XX:TieredStopAtLevel=1",
+        "-enableassertions",
+        "--class-path",
+    ]);
+    java.arg(format!("{0}:{0}/*", home.display()))
+        .arg(class)
+        .env(name, value);
 
     let output = succeed(&mut java);
-    assert_eq!(text(&output.stdout), "finished\n", "{}", text(&output.stderr));
+    assert_eq!(
+        text(&output.stdout),
+        "finished\n",
+        "{}",
+        text(&output.stderr)
+    );
 }
 
 #[test]

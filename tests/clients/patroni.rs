@@ -1,4 +1,5 @@
-//! PostgreSQL under Patroni keeps its primary when our leader dies, and fails over once when the primary does.
+//! PostgreSQL under Patroni keeps its primary when our leader dies, and fails over once when the
+//! primary does.
 
 use std::path::Path;
 use std::time::Duration;
@@ -22,18 +23,36 @@ fn on_the_store() {
     let mut network = Network::enter().unwrap();
     let members = ["a", "b", "c"].map(|name| Machine::boot(&mut network, dir.path(), name));
 
-    let peers = members.each_ref().map(|member| format!("{0}=http://{0}:2380", member.address)).join(",");
+    let peers = members
+        .each_ref()
+        .map(|member| format!("{0}=http://{0}:2380", member.address))
+        .join(",");
     for member in &members {
-        let (name, flags) =
-            (&member.address, "--listen-client-urls http://0.0.0.0:2379 --listen-peer-urls http://0.0.0.0:2380");
-        let urls =
-            format!("--advertise-client-urls http://{name}:2379 --initial-advertise-peer-urls http://{name}:2380");
-        member.spawn("store", &format!("kontiki store --name {name} {flags} {urls} --initial-cluster {peers}"));
+        let (name, flags) = (
+            &member.address,
+            "--listen-client-urls http://0.0.0.0:2379 --listen-peer-urls http://0.0.0.0:2380",
+        );
+        let urls = format!(
+            "--advertise-client-urls http://{name}:2379 --initial-advertise-peer-urls http://{name}:2380"
+        );
+        member.spawn(
+            "store",
+            &format!("kontiki store --name {name} {flags} {urls} --initial-cluster {peers}"),
+        );
     }
 
-    let hosts = members.each_ref().map(|member| format!("{}:2379", member.address));
-    let leads = |member: &Machine| text(&member.run("etcdctl endpoint status").stdout).contains(", true, ");
-    fail_over(&mut network, dir.path(), |_| json!({"etcd3": {"hosts": hosts}}), &members, leads);
+    let hosts = members
+        .each_ref()
+        .map(|member| format!("{}:2379", member.address));
+    let leads =
+        |member: &Machine| text(&member.run("etcdctl endpoint status").stdout).contains(", true, ");
+    fail_over(
+        &mut network,
+        dir.path(),
+        |_| json!({"etcd3": {"hosts": hosts}}),
+        &members,
+        leads,
+    );
 }
 
 #[test]
@@ -42,21 +61,39 @@ fn on_the_kubernetes_api() {
     let mut network = Network::enter().unwrap();
     let servers = ["a", "b", "c"].map(|name| Machine::boot(&mut network, dir.path(), name));
 
-    let join = servers[0].create_cluster(&format!("--api-address {API_ADDRESS}")).swap_remove(0);
-    servers[1..].iter().for_each(|server| server.spawn("server", &join));
-    servers.iter().for_each(|server| server.await_status(0, |report| report["votersUp"] == 3));
+    let join = servers[0]
+        .create_cluster(&format!("--api-address {API_ADDRESS}"))
+        .swap_remove(0);
+    servers[1..]
+        .iter()
+        .for_each(|server| server.spawn("server", &join));
+    servers
+        .iter()
+        .for_each(|server| server.await_status(0, |report| report["votersUp"] == 3));
 
-    // Patroni keeps its state on its Pod, which need not run. Its lock is an Endpoints object without a Service.
+    // Patroni keeps its state on its Pod, which need not run. Its lock is an Endpoints object
+    // without a Service.
     let configure = |database: &Machine| {
         let name = database.succeed("hostname");
-        servers[0].kubectl(&format!("run {} --image none --labels app=db,cluster-name=db", name.trim()));
-        std::fs::write(database.path("/run/kubeconfig"), servers[0].succeed("kontiki kubeconfig")).unwrap();
+        servers[0].kubectl(&format!(
+            "run {} --image none --labels app=db,cluster-name=db",
+            name.trim()
+        ));
+        std::fs::write(
+            database.path("/run/kubeconfig"),
+            servers[0].succeed("kontiki kubeconfig"),
+        )
+        .unwrap();
         json!({"kubernetes": {
             "context": "kontiki", "namespace": "default", "labels": {"app": "db"},
             "use_endpoints": true, "pod_ip": database.address, "ports": [{"name": "postgresql", "port": 5432}],
         }})
     };
-    let leads = |server: &Machine| server.succeed("busybox ip -4 address").contains(API_ADDRESS);
+    let leads = |server: &Machine| {
+        server
+            .succeed("busybox ip -4 address")
+            .contains(API_ADDRESS)
+    };
     fail_over(&mut network, dir.path(), configure, &servers, leads);
 }
 
@@ -73,7 +110,12 @@ fn fail_over(
     start(&replica, configure(&replica));
     await_state(&replica, "replica 1");
 
-    wait_for("our leader", TIMEOUT, || ours.iter().find(|machine| leads(machine))).link.cut().unwrap();
+    wait_for("our leader", TIMEOUT, || {
+        ours.iter().find(|machine| leads(machine))
+    })
+    .link
+    .cut()
+    .unwrap();
     assert_stays(&[(&primary, "primary 1"), (&replica, "replica 1")]);
 
     primary.link.cut().unwrap();
@@ -85,8 +127,7 @@ fn fail_over(
 
 fn start(database: &Machine, mut config: Value) {
     let (name, address) = (database.succeed("hostname"), &database.address);
-    let postgresql =
-        json!({"use_pg_rewind": true, "pg_hba": ["host all all all trust", "host replication all all trust"]});
+    let postgresql = json!({"use_pg_rewind": true, "pg_hba": ["host all all all trust", "host replication all all trust"]});
     let common = json!({
         "scope": "db",
         "name": name.trim(),
@@ -105,20 +146,33 @@ fn start(database: &Machine, mut config: Value) {
         },
         "watchdog": {"mode": "off"},
     });
-    config.as_object_mut().unwrap().extend(common.as_object().unwrap().clone());
+    config
+        .as_object_mut()
+        .unwrap()
+        .extend(common.as_object().unwrap().clone());
     std::fs::write(database.path("/run/patroni.yaml"), config.to_string()).unwrap();
 
     // PostgreSQL refuses root, and its shared memory must not outlive the test.
-    let unprivileged = "mount -t tmpfs tmpfs /dev/shm; KUBECONFIG=/run/kubeconfig unshare --ipc --map-user nobody";
-    database
-        .spawn("patroni", &format!("{unprivileged} {:?} -m patroni /run/patroni.yaml", variable("KONTIKI_PATRONI")));
+    let unprivileged =
+        "mount -t tmpfs tmpfs /dev/shm; KUBECONFIG=/run/kubeconfig unshare --ipc --map-user nobody";
+    database.spawn(
+        "patroni",
+        &format!(
+            "{unprivileged} {:?} -m patroni /run/patroni.yaml",
+            variable("KONTIKI_PATRONI")
+        ),
+    );
 }
 
 /// The role and the timeline, which each fail-over increases.
 fn state(database: &Machine) -> String {
     let report = database.run("curl -s --max-time 20 127.0.0.1:8008/patroni");
     let report: Value = serde_json::from_slice(&report.stdout).unwrap_or_default();
-    format!("{} {}", report["role"].as_str().unwrap_or("none"), report["timeline"])
+    format!(
+        "{} {}",
+        report["role"].as_str().unwrap_or("none"),
+        report["timeline"]
+    )
 }
 
 #[track_caller]
@@ -129,6 +183,10 @@ fn await_state(database: &Machine, expected: &str) {
 
 #[track_caller]
 fn assert_stays(expected: &[(&Machine, &str)]) {
-    let other = || expected.iter().find_map(|(database, kept)| Some(state(database)).filter(|found| found != kept));
+    let other = || {
+        expected
+            .iter()
+            .find_map(|(database, kept)| Some(state(database)).filter(|found| found != kept))
+    };
     assert_eq!(poll(WATCHED, other), None);
 }

@@ -15,11 +15,19 @@ use crate::support::{KONTIKI, Process, client, poll, succeed, text};
 pub const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Fields that change while a cluster runs, or with the member that answers.
-const VOLATILE: [&str; 6] = ["member_id", "raft_term", "ttl", "status", "resourceVersion", "managedFields"];
+const VOLATILE: [&str; 6] = [
+    "member_id",
+    "raft_term",
+    "ttl",
+    "status",
+    "resourceVersion",
+    "managedFields",
+];
 
 const FIXTURES: &str = "tests/compatibility/fixtures";
 
-/// A folder of archives: `format-N` from the first program of a format, or `format-N-COMMIT` from a later release.
+/// A folder of archives: `format-N` from the first program of a format, or `format-N-COMMIT` from a
+/// later release.
 pub struct Recording {
     pub format: u16,
     name: String,
@@ -27,25 +35,39 @@ pub struct Recording {
 
 impl Recording {
     pub fn all() -> Vec<Self> {
-        let names = fs::read_dir(FIXTURES).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap());
-        let mut all = Vec::from_iter(names.map(|name| Self { format: format_of(&name), name }));
+        let names = fs::read_dir(FIXTURES)
+            .unwrap()
+            .map(|entry| entry.unwrap().file_name().into_string().unwrap());
+        let mut all = Vec::from_iter(names.map(|name| Self {
+            format: format_of(&name),
+            name,
+        }));
         all.sort_by(|one, other| one.name.cmp(&other.name));
 
         for format in 1..=NEWEST {
-            assert!(all.iter().any(|recording| recording.format == format), "format {format} has no fixture");
+            assert!(
+                all.iter().any(|recording| recording.format == format),
+                "format {format} has no fixture"
+            );
         }
         all
     }
 
     /// Those that have this archive; there is at least one.
     pub fn with(archive: &str) -> Vec<Self> {
-        let found = Vec::from_iter(Self::all().into_iter().filter(|recording| recording.archive(archive).exists()));
+        let found = Vec::from_iter(
+            Self::all()
+                .into_iter()
+                .filter(|recording| recording.archive(archive).exists()),
+        );
         assert!(!found.is_empty(), "no fixture has the archive {archive}");
         found
     }
 
     fn archive(&self, name: &str) -> PathBuf {
-        Path::new(FIXTURES).join(&self.name).join(format!("{name}.tar.gz"))
+        Path::new(FIXTURES)
+            .join(&self.name)
+            .join(format!("{name}.tar.gz"))
     }
 }
 
@@ -68,10 +90,20 @@ impl Fixture {
         fs::create_dir_all(data.join("tools")).unwrap();
         fs::copy("/bin/busybox", data.join("tools/busybox")).unwrap();
         let archive = recording.archive(name);
-        succeed(Command::new("tar").args(["--extract", "--xattrs", "--file"]).arg(archive).arg("-C").arg(&data));
+        succeed(
+            Command::new("tar")
+                .args(["--extract", "--xattrs", "--file"])
+                .arg(archive)
+                .arg("-C")
+                .arg(&data),
+        );
         unshare_mounts_of_thread().expect("these tests need root");
         succeed(Command::new("mount").arg("--bind").arg(&data).arg("/srv"));
-        Self { format: recording.format, processes: Vec::new(), dir }
+        Self {
+            format: recording.format,
+            processes: Vec::new(),
+            dir,
+        }
     }
 
     /// As in `record.sh`.
@@ -86,7 +118,11 @@ impl Fixture {
     /// Starts `kontiki` with these words.
     pub fn start(&mut self, words: &str) {
         let log = self.dir.path().join("log");
-        self.processes.push(Process::spawn(words, Command::new(KONTIKI).args(words.split_whitespace()), &log));
+        self.processes.push(Process::spawn(
+            words,
+            Command::new(KONTIKI).args(words.split_whitespace()),
+            &log,
+        ));
     }
 
     pub fn log(&self) -> String {
@@ -109,7 +145,11 @@ impl Fixture {
         assert!(!answers.is_empty(), "no answers were recorded");
         for (query, recorded) in answers.lines().map(|line| line.split_once('\t').unwrap()) {
             let parse = |answer: &str| serde_json::from_str::<Value>(answer).unwrap();
-            assert_kept(&parse(recorded), &parse(&client(query)), &format!("format {}: {query}: ", self.format));
+            assert_kept(
+                &parse(recorded),
+                &parse(&client(query)),
+                &format!("format {}: {query}: ", self.format),
+            );
         }
     }
 }
@@ -118,10 +158,19 @@ impl Drop for Fixture {
     fn drop(&mut self) {
         self.stop();
         if std::thread::panicking() {
-            let logs = fs::read_dir("/srv/dev/logs").into_iter().flatten().flatten();
-            for log in logs.map(|log| fs::read_to_string(log.path()).unwrap_or_default()).chain([self.log()]) {
+            let logs = fs::read_dir("/srv/dev/logs")
+                .into_iter()
+                .flatten()
+                .flatten();
+            for log in logs
+                .map(|log| fs::read_to_string(log.path()).unwrap_or_default())
+                .chain([self.log()])
+            {
                 let lines = Vec::from_iter(log.lines());
-                eprintln!("---\n{}", lines[lines.len().saturating_sub(25)..].join("\n"));
+                eprintln!(
+                    "---\n{}",
+                    lines[lines.len().saturating_sub(25)..].join("\n")
+                );
             }
         }
         let _ = Command::new("umount").args(["--lazy", "/srv"]).status();
@@ -132,7 +181,10 @@ impl Drop for Fixture {
 pub fn assert_kept(recorded: &Value, now: &Value, path: &str) {
     match (recorded, now) {
         (Value::Object(fields), Value::Object(_)) => {
-            for (name, value) in fields.iter().filter(|(name, _)| !VOLATILE.contains(&name.as_str())) {
+            for (name, value) in fields
+                .iter()
+                .filter(|(name, _)| !VOLATILE.contains(&name.as_str()))
+            {
                 assert_kept(value, &now[name], &format!("{path}.{name}"));
             }
         }
@@ -147,7 +199,10 @@ pub fn assert_kept(recorded: &Value, now: &Value, path: &str) {
 
 pub fn kubectl(kubeconfig: &str, words: &str) -> Command {
     let mut command = Command::new(client("kubectl"));
-    command.env("HOME", "/srv/home").args(["--kubeconfig", kubeconfig]).args(words.split_whitespace());
+    command
+        .env("HOME", "/srv/home")
+        .args(["--kubeconfig", kubeconfig])
+        .args(words.split_whitespace());
     command
 }
 
@@ -165,7 +220,10 @@ pub fn await_output(command: &mut Command, expected: &str) {
         last = text(&output.stdout) + &text(&output.stderr);
         (output.status.success() && last.contains(expected)).then_some(())
     });
-    assert!(found.is_some(), "{command:?} does not print {expected:?}, but {last}");
+    assert!(
+        found.is_some(),
+        "{command:?} does not print {expected:?}, but {last}"
+    );
 }
 
 #[track_caller]

@@ -13,7 +13,14 @@ use crate::support::{KONTIKI, Process, succeed, text};
 
 /// Names, sizes, modes and times of everything in a directory.
 fn listing(dir: &Path) -> String {
-    text(&succeed(Command::new("find").arg(dir).args(["-printf", "%p %s %m %T@\n"])).stdout)
+    text(
+        &succeed(
+            Command::new("find")
+                .arg(dir)
+                .args(["-printf", "%p %s %m %T@\n"]),
+        )
+        .stdout,
+    )
 }
 
 #[test]
@@ -24,13 +31,28 @@ fn every_command_leaves_a_newer_directory_alone() {
     fs::write(data.join("format"), format!("{}\n", NEWEST + 1)).unwrap();
     fs::write(data.join("kontiki-dev"), "").unwrap();
     let before = listing(&data);
-    for words in ["store", "server", "control", "node-agent", "dev --agents 0", "image list", "kubeconfig"] {
+    for words in [
+        "store",
+        "server",
+        "control",
+        "node-agent",
+        "dev --agents 0",
+        "image list",
+        "kubeconfig",
+    ] {
         let log = dir.path().join(words);
         let mut command = Command::new(KONTIKI);
-        let mut process = Process::spawn(words, command.args(words.split(' ')).arg("--data-dir").arg(&data), &log);
+        let mut process = Process::spawn(
+            words,
+            command.args(words.split(' ')).arg("--data-dir").arg(&data),
+            &log,
+        );
         assert_eq!(process.exited(TIMEOUT).code(), Some(1), "{words}");
         let said = fs::read_to_string(log).unwrap();
-        let expected = format!("has data format {}, but this release of Kontiki reads formats up to", NEWEST + 1);
+        let expected = format!(
+            "has data format {}, but this release of Kontiki reads formats up to",
+            NEWEST + 1
+        );
         assert!(said.contains(&expected), "{words}: {said}");
         assert_eq!(listing(&data), before, "{words}");
     }
@@ -41,9 +63,15 @@ fn every_command_leaves_a_newer_directory_alone() {
 async fn a_newer_log_is_not_taken_for_damage() {
     let mut cluster = StoreCluster::start(1).await;
     cluster.kill(0);
-    let files = fs::read_dir(cluster.data_dir(0).join("member/log")).unwrap().map(|entry| entry.unwrap().path());
+    let files = fs::read_dir(cluster.data_dir(0).join("member/log"))
+        .unwrap()
+        .map(|entry| entry.unwrap().path());
     for path in files {
-        let file = fs::OpenOptions::new().read(true).write(true).open(path).unwrap();
+        let file = fs::OpenOptions::new()
+            .read(true)
+            .write(true)
+            .open(path)
+            .unwrap();
         let mut magic = [0; 8];
         if file.read_exact_at(&mut magic, 0).is_ok() && magic == *b"kontiki\x01" {
             file.write_all_at(b"kontiki\x02", 0).unwrap();
@@ -53,6 +81,9 @@ async fn a_newer_log_is_not_taken_for_damage() {
     cluster.start_member(0);
     assert_eq!(cluster.process(0).exited(TIMEOUT).code(), Some(1));
     let said = fs::read_to_string(cluster.log(0)).unwrap();
-    assert!(said.contains("has log version 2, which only a newer release of Kontiki reads"), "{said}");
+    assert!(
+        said.contains("has log version 2, which only a newer release of Kontiki reads"),
+        "{said}"
+    );
     assert_eq!(listing(&cluster.data_dir(0)), before);
 }

@@ -10,7 +10,10 @@ use crate::support::{KONTIKI, client, succeed, text};
 
 fn etcdctl(endpoint: &str, words: &str) -> Command {
     let mut command = Command::new(client("etcdctl"));
-    command.env("ETCDCTL_API", "3").args(["--endpoints", endpoint]).args(words.split_whitespace());
+    command
+        .env("ETCDCTL_API", "3")
+        .args(["--endpoints", endpoint])
+        .args(words.split_whitespace());
     command
 }
 
@@ -18,7 +21,12 @@ fn etcdctl(endpoint: &str, words: &str) -> Command {
 fn a_store_keeps_its_history_leases_users_and_unflushed_writes() {
     for recording in Recording::all() {
         let mut fixture = Fixture::unpack(&recording, "store");
-        let cluster = format!("m1={},m2={},m3={}", fixture.url(11), fixture.url(12), fixture.url(13));
+        let cluster = format!(
+            "m1={},m2={},m3={}",
+            fixture.url(11),
+            fixture.url(12),
+            fixture.url(13)
+        );
         for i in 1..=3 {
             let (client, peer) = (fixture.url(i), fixture.url(10 + i));
             fixture.start(&format!(
@@ -27,7 +35,10 @@ fn a_store_keeps_its_history_leases_users_and_unflushed_writes() {
             ));
         }
         for i in 1..=3 {
-            await_output(&mut etcdctl(&fixture.url(i), "--user root:root get history"), "history\n5\n");
+            await_output(
+                &mut etcdctl(&fixture.url(i), "--user root:root get history"),
+                "history\n5\n",
+            );
             fixture.compare(|query| output(etcdctl(&fixture.url(i), query)));
             assert_has_format(&format!("/srv/m{i}"), INITIAL);
         }
@@ -35,7 +46,10 @@ fn a_store_keeps_its_history_leases_users_and_unflushed_writes() {
         assert!(refusal("--user alice:secret get history").contains("permission denied"));
         assert!(refusal("--user root:root get history --rev 2").contains("has been compacted"));
         output(etcdctl(&fixture.url(1), "--user root:root put history 6"));
-        assert_eq!(output(etcdctl(&fixture.url(3), "--user root:root get history")), "history\n6\n");
+        assert_eq!(
+            output(etcdctl(&fixture.url(3), "--user root:root get history")),
+            "history\n6\n"
+        );
     }
 }
 
@@ -44,14 +58,19 @@ fn a_server_keeps_its_objects_and_an_agent_its_images_and_volumes() {
     for recording in Recording::all() {
         let (mut fixture, format) = (Fixture::unpack(&recording, "server"), recording.format);
         let authority = || fs::read_to_string("/srv/server/pki/ca.crt");
-        let before = authority().or_else(|_| fs::read_to_string("/srv/server/control/pki/ca.crt")).unwrap();
+        let before = authority()
+            .or_else(|_| fs::read_to_string("/srv/server/control/pki/ca.crt"))
+            .unwrap();
         let (client, peer, api) = (fixture.url(21), fixture.url(22), fixture.port(23));
         fixture.start(&format!(
             "server --name first --data-dir /srv/server --kubeconfig /srv/new.kubeconfig --api-listen 127.0.0.1:{api} \
              --listen-client-urls {client} --advertise-client-urls {client} --listen-peer-urls {peer} \
              --initial-advertise-peer-urls {peer}"
         ));
-        await_output(&mut kubectl("/srv/new.kubeconfig", "get --raw /readyz"), "ok");
+        await_output(
+            &mut kubectl("/srv/new.kubeconfig", "get --raw /readyz"),
+            "ok",
+        );
         assert_eq!(authority().unwrap(), before);
 
         // The recorded certificates expire after a year. These commands use the flags of format 1.
@@ -68,10 +87,17 @@ fn a_server_keeps_its_objects_and_an_agent_its_images_and_volumes() {
              --eviction-hard memory.available<100Mi"
         ));
         use_cluster(&fixture, "/srv/new.kubeconfig");
-        let address = output(kubectl("/srv/new.kubeconfig", "get pod new --output jsonpath={.status.podIP}"));
-        assert!(address.starts_with(&format!("10.77.{format}.")), "{address}");
+        let address = output(kubectl(
+            "/srv/new.kubeconfig",
+            "get pod new --output jsonpath={.status.podIP}",
+        ));
+        assert!(
+            address.starts_with(&format!("10.77.{format}.")),
+            "{address}"
+        );
         assert!(fixture.log().contains("is not the Node's spec.podCIDR"));
-        // Only encryption, which needs a request, keeps a server from going back to an older release.
+        // Only encryption, which needs a request, keeps a server from going back to an older
+        // release.
         assert_has_format("/srv/server", format.max(INITIAL));
         assert_has_format("/srv/agent", INITIAL);
         fixture.stop();
@@ -85,15 +111,23 @@ fn a_development_cluster_starts_again() {
         let (mut fixture, format) = (Fixture::unpack(&recording, "dev"), recording.format);
         fs::remove_file("/srv/dev/admin.kubeconfig").unwrap();
         let (client, api) = (fixture.port(30), fixture.port(40));
-        fixture.start(&format!("dev --data-dir /srv/dev --agents 1 --client-port {client} --api-port {api}"));
-        await_output(&mut kubectl("/srv/dev/admin.kubeconfig", "get --raw /readyz"), "ok");
+        fixture.start(&format!(
+            "dev --data-dir /srv/dev --agents 1 --client-port {client} --api-port {api}"
+        ));
+        await_output(
+            &mut kubectl("/srv/dev/admin.kubeconfig", "get --raw /readyz"),
+            "ok",
+        );
         use_cluster(&fixture, "/srv/dev/admin.kubeconfig");
         assert_has_format("/srv/dev/server-3", format.max(INITIAL));
-        ["/srv/dev", "/srv/dev/node-1"].into_iter().for_each(|dir| assert_has_format(dir, INITIAL));
+        ["/srv/dev", "/srv/dev/node-1"]
+            .into_iter()
+            .for_each(|dir| assert_has_format(dir, INITIAL));
     }
 }
 
-/// The objects are as recorded and can be changed, pods find their volumes, and a new pod runs the stored image.
+/// The objects are as recorded and can be changed, pods find their volumes, and a new pod runs the
+/// stored image.
 pub fn use_cluster(fixture: &Fixture, kubeconfig: &str) {
     let kubectl = |words: &str| kubectl(kubeconfig, words);
     await_output(&mut kubectl("get --filename /srv/objects.yaml"), "settings");
@@ -102,9 +136,15 @@ pub fn use_cluster(fixture: &Fixture, kubeconfig: &str) {
 
     let greeting = format!("hello from format {}", fixture.format);
     let keepers = output(kubectl("get pods --selector keeps=data --output name"));
-    assert_eq!(keepers.lines().count(), if fixture.format == 1 { 1 } else { 2 });
+    assert_eq!(
+        keepers.lines().count(),
+        if fixture.format == 1 { 1 } else { 2 }
+    );
     for pod in keepers.lines() {
-        await_output(&mut kubectl(&format!("logs {pod}")), &format!("found {greeting}"));
+        await_output(
+            &mut kubectl(&format!("logs {pod}")),
+            &format!("found {greeting}"),
+        );
     }
 
     let pod = serde_json::json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "new"}, "spec": {

@@ -1,7 +1,8 @@
-//! Upgrades three machines one at a time, as `docs/guide/operations.md` says, while clients write and pods run.
+//! Upgrades three machines one at a time, as `docs/guide/operations.md` says, while clients write
+//! and pods run.
 //!
-//! `cargo xtask upgrade-test` sets `KONTIKI_PREVIOUS` to the program of a release. Without it, the machines start with
-//! this tree's program too.
+//! `cargo xtask upgrade-test` sets `KONTIKI_PREVIOUS` to the program of a release. Without it, the
+//! machines start with this tree's program too.
 
 use std::path::{Path, PathBuf};
 
@@ -56,7 +57,8 @@ const PODS: usize = 7;
 fn no_pod_restarts_and_no_acknowledged_write_is_lost() {
     let (previous, flags) = match std::env::var_os("KONTIKI_PREVIOUS") {
         Some(program) => (PathBuf::from(program), ""),
-        // Beside other tests, a restart may take longer than the default grace, and replicas would rightly move.
+        // Beside other tests, a restart may take longer than the default grace, and replicas would
+        // rightly move.
         None => (PathBuf::from(KONTIKI), "--node-grace 300"),
     };
     let dir = tempfile::tempdir().unwrap();
@@ -64,13 +66,27 @@ fn no_pod_restarts_and_no_acknowledged_write_is_lost() {
     let machines = NAMES.map(|name| Machine::boot(&mut network, dir.path(), name));
     let first = &machines[0];
 
-    machines.iter().for_each(|machine| machine.install(&previous));
-    start_cluster(&machines, &format!("{flags} --image busybox={}", busybox_image(dir.path()).display()));
+    machines
+        .iter()
+        .for_each(|machine| machine.install(&previous));
+    start_cluster(
+        &machines,
+        &format!(
+            "{flags} --image busybox={}",
+            busybox_image(dir.path()).display()
+        ),
+    );
     first.apply(&WORKLOADS.replace("CONTAINER", CONTAINER));
-    let before = wait_for("the pods", TIMEOUT, || Some(running_pods(first)).filter(|pods| pods.len() == PODS));
+    let before = wait_for("the pods", TIMEOUT, || {
+        Some(running_pods(first)).filter(|pods| pods.len() == PODS)
+    });
 
     // One for each server, so that old and new ones take writes in every mix.
-    let kubeconfig = |name| dir.path().join(name).join("lib/kontiki/server/admin.kubeconfig");
+    let kubeconfig = |name| {
+        dir.path()
+            .join(name)
+            .join("lib/kontiki/server/admin.kubeconfig")
+    };
     let writers = NAMES.map(|name| Writer::start(name, vec![kubeconfig(name)]));
     writers.iter().for_each(Writer::await_write);
 
@@ -84,7 +100,12 @@ fn no_pod_restarts_and_no_acknowledged_write_is_lost() {
         await_all_up(machine);
         assert_runs(machine, Path::new(KONTIKI));
         writers.iter().for_each(Writer::await_write);
-        assert_eq!(running_pods(machine), before, "after the upgrade of {}", NAMES[at]);
+        assert_eq!(
+            running_pods(machine),
+            before,
+            "after the upgrade of {}",
+            NAMES[at]
+        );
     }
 
     first.await_status(0, |_| true);
@@ -94,18 +115,26 @@ fn no_pod_restarts_and_no_acknowledged_write_is_lost() {
 
     // The shims are still those of the previous program.
     for pod in first.kubectl("get pods -o name").lines() {
-        assert_eq!(first.kubectl(&format!("exec {pod} -- cat /data/starts")), "started\n", "{pod}");
+        assert_eq!(
+            first.kubectl(&format!("exec {pod} -- cat /data/starts")),
+            "started\n",
+            "{pod}"
+        );
     }
     assert_eq!(running_pods(first), before);
     first.kubectl("delete pods --all --timeout 60s");
-    wait_for("new pods", TIMEOUT, || (running_pods(first).len() == PODS).then_some(()));
+    wait_for("new pods", TIMEOUT, || {
+        (running_pods(first).len() == PODS).then_some(())
+    });
 }
 
 fn start_cluster([first, others @ ..]: &[Machine; 3], flags: &str) {
     first.spawn_up(&format!("kontiki up {flags}"));
 
     let join = first.join_commands("up").swap_remove(0);
-    others.iter().for_each(|machine| machine.spawn_up(&format!("{join} {flags}")));
+    others
+        .iter()
+        .for_each(|machine| machine.spawn_up(&format!("{join} {flags}")));
     await_all_up(first);
     others.iter().for_each(await_all_up);
 }
@@ -115,15 +144,24 @@ fn start_cluster([first, others @ ..]: &[Machine; 3], flags: &str) {
 fn await_all_up(machine: &Machine) {
     // A Node stays ready for some seconds without its agent, so ask the agents too.
     let answers = |name: &&str| {
-        let kubectl = "kubectl --kubeconfig /var/lib/kontiki/server/admin.kubeconfig --request-timeout 5s";
-        machine.run(&format!("{kubectl} get --raw /api/v1/nodes/{name}/proxy/healthz")).status.success()
+        let kubectl =
+            "kubectl --kubeconfig /var/lib/kontiki/server/admin.kubeconfig --request-timeout 5s";
+        machine
+            .run(&format!(
+                "{kubectl} get --raw /api/v1/nodes/{name}/proxy/healthz"
+            ))
+            .status
+            .success()
     };
     let is_up = |report: &Value| {
         let nodes = report["nodes"].as_array().into_iter().flatten();
-        report["votersUp"] == NAMES.len() && nodes.filter(|node| node["isReady"] == true).count() == NAMES.len()
+        report["votersUp"] == NAMES.len()
+            && nodes.filter(|node| node["isReady"] == true).count() == NAMES.len()
     };
 
-    let reached = poll(TIMEOUT, || (is_up(&machine.status().1) && NAMES.iter().all(answers)).then_some(()));
+    let reached = poll(TIMEOUT, || {
+        (is_up(&machine.status().1) && NAMES.iter().all(answers)).then_some(())
+    });
     assert!(reached.is_some(), "{:#}", machine.status().1);
 }
 
@@ -139,6 +177,8 @@ fn assert_runs(machine: &Machine, program: &Path) {
 fn running_pods(server: &Machine) -> Vec<String> {
     let columns = "NAME:.metadata.name,UID:.metadata.uid,DELETED:.metadata.deletionTimestamp,IP:.status.podIP,\
                    RESTARTS:..restartCount,CONTAINER:..containerID";
-    let get = format!("get pods --field-selector status.phase=Running --no-headers -o custom-columns={columns}");
+    let get = format!(
+        "get pods --field-selector status.phase=Running --no-headers -o custom-columns={columns}"
+    );
     server.kubectl(&get).lines().map(str::to_owned).collect()
 }

@@ -6,10 +6,13 @@ use std::path::Path;
 
 /// Adds valid inputs to the corpus of the target `name`, before libFuzzer reads it.
 pub fn write(name: &str, seeds: Vec<Vec<u8>>) {
-    let corpus = Path::new(env!("CARGO_MANIFEST_DIR")).join("corpus").join(name);
+    let corpus = Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join("corpus")
+        .join(name);
     std::fs::create_dir_all(&corpus).expect("the corpus is writable");
     for (number, seed) in seeds.into_iter().enumerate() {
-        std::fs::write(corpus.join(format!("seed-{number}")), seed).expect("the corpus is writable");
+        std::fs::write(corpus.join(format!("seed-{number}")), seed)
+            .expect("the corpus is writable");
     }
 }
 

@@ -1,10 +1,12 @@
-//! Compares the API server with upstream's kube-apiserver 1.37, whose answers are recorded in `api_conformance/`.
+//! Compares the API server with upstream's kube-apiserver 1.37, whose answers are recorded in
+//! `api_conformance/`.
 //!
-//! `generated/` holds sequences for every kind, `written/` those made by hand. `known_differences.txt` lists the cases that
-//! still differ, with a reason for each. A new difference fails the test, and so does an entry that is no longer needed:
-//! `KONTIKI_UPDATE_DIFFERENCES=1 cargo xtask test api_conformance` rewrites the list. `KONTIKI_CASES=pods` runs only the files
-//! whose names contain `pods`, and prints all differences. `cargo xtask oracle` records upstream's answers. A case without
-//! one fails the test.
+//! `generated/` holds sequences for every kind, `written/` those made by hand.
+//! `known_differences.txt` lists the cases that still differ, with a reason for each. A new
+//! difference fails the test, and so does an entry that is no longer needed:
+//! `KONTIKI_UPDATE_DIFFERENCES=1 cargo xtask test
+//! api_conformance` rewrites the list. `KONTIKI_CASES=pods` runs only the files whose names contain `pods`, and prints all differences. `cargo
+//! xtask oracle` records upstream's answers. A case without one fails the test.
 
 mod answer;
 mod differences;
@@ -38,7 +40,9 @@ async fn answers_match_those_of_kubernetes() {
         }
         return;
     }
-    files.iter().for_each(|path| Transcript::read(path).assert_recorded());
+    files
+        .iter()
+        .for_each(|path| Transcript::read(path).assert_recorded());
     let store = StoreCluster::start(1).await;
     let dir = tempfile::tempdir().unwrap();
     let mut config = ControlConfig::new(([127, 0, 0, 1], 0).into(), dir.path());
@@ -46,8 +50,13 @@ async fn answers_match_those_of_kubernetes() {
     config.run_controllers = false;
     config.ranges.pods = None;
     let (_leader, leadership) = tokio::sync::watch::channel(true);
-    let running =
-        ControlPlane::start(config, Storage::connect(&[store.client_url(0)]).unwrap(), leadership).await.unwrap();
+    let running = ControlPlane::start(
+        config,
+        Storage::connect(&[store.client_url(0)]).unwrap(),
+        leadership,
+    )
+    .await
+    .unwrap();
     let url = format!("https://{}", running.address());
     let client = client(&running.admin_kubeconfig(&[url]).unwrap()).await;
 
@@ -62,7 +71,11 @@ async fn answers_match_those_of_kubernetes() {
 fn check(found: &[Difference]) {
     let known = Known::read(&Path::new(DIRECTORY).join("known_differences.txt"));
     if let Some(report) = std::env::var_os("KONTIKI_DIFFERENCES") {
-        std::fs::write(report, found.iter().map(ToString::to_string).collect::<String>()).unwrap();
+        std::fs::write(
+            report,
+            found.iter().map(ToString::to_string).collect::<String>(),
+        )
+        .unwrap();
     }
     if std::env::var_os("KONTIKI_UPDATE_DIFFERENCES").is_some() {
         return known.rewrite(found);
@@ -79,9 +92,15 @@ fn filter() -> Option<String> {
 
 fn transcripts() -> Vec<PathBuf> {
     let folders = ["generated", "written"].map(|name| Path::new(DIRECTORY).join(name));
-    let files = folders.iter().flat_map(|folder| std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()));
+    let files = folders.iter().flat_map(|folder| {
+        std::fs::read_dir(folder)
+            .unwrap()
+            .map(|entry| entry.unwrap().path())
+    });
     let filter = filter().unwrap_or_default();
-    let mut files: Vec<PathBuf> = files.filter(|path| path.to_str().unwrap().contains(&filter)).collect();
+    let mut files: Vec<PathBuf> = files
+        .filter(|path| path.to_str().unwrap().contains(&filter))
+        .collect();
     files.sort();
     // It lists at the first revision, which is compacted after five minutes.
     files.sort_by_key(|path| !path.ends_with("requests.txt"));
@@ -90,17 +109,25 @@ fn transcripts() -> Vec<PathBuf> {
 }
 
 /// Sends all files to a server. The order of the results is that of the files.
-async fn answers(client: &kube::Client, files: Vec<PathBuf>) -> Vec<(PathBuf, Transcript, Vec<String>)> {
+async fn answers(
+    client: &kube::Client,
+    files: Vec<PathBuf>,
+) -> Vec<(PathBuf, Transcript, Vec<String>)> {
     let sessions = files.into_iter().map(|path| async {
         let transcript = Transcript::read(&path);
         let answers = Session::new(client).run(&transcript).await;
         (path, transcript, answers)
     });
-    futures::stream::iter(sessions).buffered(CONCURRENT_FILES).collect().await
+    futures::stream::iter(sessions)
+        .buffered(CONCURRENT_FILES)
+        .collect()
+        .await
 }
 
 async fn client(kubeconfig: &str) -> kube::Client {
     let kubeconfig = Kubeconfig::from_yaml(kubeconfig).unwrap();
-    let config = kube::Config::from_custom_kubeconfig(kubeconfig, &KubeConfigOptions::default()).await.unwrap();
+    let config = kube::Config::from_custom_kubeconfig(kubeconfig, &KubeConfigOptions::default())
+        .await
+        .unwrap();
     kube::Client::try_from(config).unwrap()
 }

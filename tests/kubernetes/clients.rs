@@ -1,4 +1,5 @@
-//! Helm 3 and 4, client-go, controller-runtime and the JavaScript client. `cargo xtask clients` builds and runs them.
+//! Helm 3 and 4, client-go, controller-runtime and the JavaScript client. `cargo xtask clients`
+//! builds and runs them.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -8,7 +9,9 @@ use crate::support::{succeed, text, wait_for};
 
 /// Where the clients are installed.
 fn clients() -> PathBuf {
-    std::env::var_os("KONTIKI_CLIENTS").expect("KONTIKI_CLIENTS is not set; run `cargo xtask clients`").into()
+    std::env::var_os("KONTIKI_CLIENTS")
+        .expect("KONTIKI_CLIENTS is not set; run `cargo xtask clients`")
+        .into()
 }
 
 mod go {
@@ -25,11 +28,16 @@ mod go {
     #[track_caller]
     fn helm(dev: &Dev, program: &str, arguments: &[&str]) -> String {
         let mut command = Command::new(clients().join(program));
-        command.current_dir(dev.dir.path()).env("HOME", dev.dir.path()).env("KUBECONFIG", dev.kubeconfig());
+        command
+            .current_dir(dev.dir.path())
+            .env("HOME", dev.dir.path())
+            .env("KUBECONFIG", dev.kubeconfig());
         let output = succeed(command.args(arguments));
         let errors = text(&output.stderr);
         // Helm 4 cancels its own watch, and client-go complains if it was just reading an event.
-        let is_quiet = errors.lines().all(|line| line.contains("from the watch stream: context canceled"));
+        let is_quiet = errors
+            .lines()
+            .all(|line| line.contains("from the watch stream: context canceled"));
         assert!(is_quiet, "{program} {arguments:?}: {errors}");
         text(&output.stdout)
     }
@@ -43,12 +51,26 @@ mod go {
             run(&["create", name]);
             // The chart expects nginx, and has no value for a command.
             let template = dev.dir.path().join(name).join("templates/deployment.yaml");
-            let serve =
-                "command: [sh, -c, 'echo hi > index.html; httpd; trap exit TERM; sleep 999 & wait']\n          ports:";
-            std::fs::write(&template, std::fs::read_to_string(&template).unwrap().replace("ports:", serve)).unwrap();
-            let values = "--set=image.repository=busybox,image.tag=latest,readinessProbe.periodSeconds=1";
+            let serve = "command: [sh, -c, 'echo hi > index.html; httpd; trap exit TERM; sleep 999 & wait']\n          ports:";
+            std::fs::write(
+                &template,
+                std::fs::read_to_string(&template)
+                    .unwrap()
+                    .replace("ports:", serve),
+            )
+            .unwrap();
+            let values =
+                "--set=image.repository=busybox,image.tag=latest,readinessProbe.periodSeconds=1";
             run(&["install", name, name, values, "--wait", "--timeout=60s"]);
-            run(&["upgrade", name, name, "--reuse-values", "--set=replicaCount=2", "--wait", "--timeout=60s"]);
+            run(&[
+                "upgrade",
+                name,
+                name,
+                "--reuse-values",
+                "--set=replicaCount=2",
+                "--wait",
+                "--timeout=60s",
+            ]);
             let deployment = format!("deployment/{name}");
             kubectl.await_field(&deployment, ".status.readyReplicas", "2");
             assert!(run(&["test", name, "--timeout=60s"]).contains("Succeeded"));
@@ -69,14 +91,26 @@ mod go {
             HTTPRouteBackendTimeout,HTTPRouteBackendProtocolH2C,HTTPRouteBackendProtocolWebSocket,HTTPRouteParentRefPort";
         let dir = tempfile::tempdir().unwrap();
         let mut network = Network::enter().unwrap();
-        let [server, node] = ["server", "node"].map(|name| Machine::boot(&mut network, dir.path(), name));
+        let [server, node] =
+            ["server", "node"].map(|name| Machine::boot(&mut network, dir.path(), name));
         let read = |path: PathBuf| std::fs::read_to_string(path).unwrap();
-        // The echo server also stands in for the DNS server, which only the tests of UDPRoutes would use.
+        // The echo server also stands in for the DNS server, which only the tests of UDPRoutes
+        // would use.
         let manifests = read(read(clients().join("gateway-manifests")).into());
-        let names = Vec::from_iter(manifests.lines().filter_map(|line| line.trim().strip_prefix("image: ")));
-        let image = image_of(dir.path(), &names, &[("echo-basic", clients().join("echo"))]);
+        let names = Vec::from_iter(
+            manifests
+                .lines()
+                .filter_map(|line| line.trim().strip_prefix("image: ")),
+        );
+        let image = image_of(
+            dir.path(),
+            &names,
+            &[("echo-basic", clients().join("echo"))],
+        );
         node.succeed(&format!("kontiki image import {}", image.display()));
-        node.spawn_agent(&server.create_cluster("--load-balancer-pool 10.0.0.128/26 --node-grace 60")[1]);
+        node.spawn_agent(
+            &server.create_cluster("--load-balancer-pool 10.0.0.128/26 --node-grace 60")[1],
+        );
         let definitions = read(clients().join("gateway-definitions"));
         server.kubectl(&format!("create -f {definitions}"));
         server.kubectl("wait --for=condition=Established crd --all");
@@ -88,11 +122,15 @@ mod go {
             "{} --gateway-class=kontiki {FEATURES} --cleanup-base-resources=false",
             clients().join("gateway").display()
         );
-        let output =
-            server.run(&format!("KUBECONFIG={KUBECONFIG} {suite} -test.v -test.parallel=16 -test.timeout=10m 2>&1"));
+        let output = server.run(&format!(
+            "KUBECONFIG={KUBECONFIG} {suite} -test.v -test.parallel=16 -test.timeout=10m 2>&1"
+        ));
         let log = text(&output.stdout);
         let passed = log.matches("\n    --- PASS").count();
-        assert!(output.status.success() && passed >= 50, "{log}\n{passed} tests passed");
+        assert!(
+            output.status.success() && passed >= 50,
+            "{log}\n{passed} tests passed"
+        );
     }
 
     #[test]
@@ -101,16 +139,50 @@ mod go {
         let kubectl = dev.kubectl();
         let chart = std::path::absolute("tests/kubernetes/clients/chart").unwrap();
         let program = format!("--set=program={}", clients().join("operator").display());
-        helm(&dev, "helm4", &["install", "sites", chart.to_str().unwrap(), &program, "--wait", "--timeout=60s"]);
+        helm(
+            &dev,
+            "helm4",
+            &[
+                "install",
+                "sites",
+                chart.to_str().unwrap(),
+                &program,
+                "--wait",
+                "--timeout=60s",
+            ],
+        );
         let await_page = |title: &str| {
-            let get = ["get", "configmap/home", "--ignore-not-found", "-o", "jsonpath={.data.title}"];
-            wait_for(&format!("the title {title:?}"), TIMEOUT, || (kubectl.run(&get) == title).then_some(()));
+            let get = [
+                "get",
+                "configmap/home",
+                "--ignore-not-found",
+                "-o",
+                "jsonpath={.data.title}",
+            ];
+            wait_for(&format!("the title {title:?}"), TIMEOUT, || {
+                (kubectl.run(&get) == title).then_some(())
+            });
         };
-        kubectl.file("apply", "apiVersion: example.com/v1\nkind: Site\nmetadata: {name: home}");
+        kubectl.file(
+            "apply",
+            "apiVersion: example.com/v1\nkind: Site\nmetadata: {name: home}",
+        );
         await_page("by kubernetes-admin");
-        let refused = kubectl.refused(&["patch", "site/home", "--type=merge", "-p", "spec: {title: rude}"]);
+        let refused = kubectl.refused(&[
+            "patch",
+            "site/home",
+            "--type=merge",
+            "-p",
+            "spec: {title: rude}",
+        ]);
         assert!(refused.contains("be polite"), "{refused}");
-        kubectl.run(&["patch", "site/home", "--type=merge", "-p", "spec: {title: welcome}"]);
+        kubectl.run(&[
+            "patch",
+            "site/home",
+            "--type=merge",
+            "-p",
+            "spec: {title: welcome}",
+        ]);
         kubectl.await_field("site/home", ".status.observedGeneration", "2");
         kubectl.run(&["delete", "configmap/home"]);
         await_page("welcome");
@@ -136,8 +208,17 @@ mod javascript {
         let mut dev = Dev::start(1, 1);
         // Only an evaluated script finds its modules in the working directory.
         let mut node = Command::new("timeout");
-        node.args(["120", "node", "--input-type=module", "--eval", include_str!("clients/everyday.mjs")]);
-        let output = succeed(node.current_dir(clients()).env("KUBECONFIG", dev.kubeconfig()));
+        node.args([
+            "120",
+            "node",
+            "--input-type=module",
+            "--eval",
+            include_str!("clients/everyday.mjs"),
+        ]);
+        let output = succeed(
+            node.current_dir(clients())
+                .env("KUBECONFIG", dev.kubeconfig()),
+        );
         assert_eq!(text(&output.stdout), "finished\n");
         dev.stop();
     }

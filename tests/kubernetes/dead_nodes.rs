@@ -1,6 +1,8 @@
-//! Replicas and fenced pods of a dead node start elsewhere, and the latter never run twice. Other pods wait for it.
+//! Replicas and fenced pods of a dead node start elsewhere, and the latter never run twice. Other
+//! pods wait for it.
 //!
-//! Each fault is tried once. For more trials and their times, set `KONTIKI_TRIALS` and pass `--nocapture`.
+//! Each fault is tried once. For more trials and their times, set `KONTIKI_TRIALS` and pass
+//! `--nocapture`.
 
 use std::path::{Path, PathBuf};
 use std::time::Instant;
@@ -14,8 +16,8 @@ const NODES: [&str; 2] = ["left", "right"];
 /// Selects the two pods that wait for their node.
 const PATIENT: &str = "patient=yes";
 
-/// The database appends its node's name to a file that all machines share, 50 times a second. Only it asks for
-/// fencing.
+/// The database appends its node's name to a file that all machines share, 50 times a second. Only
+/// it asks for fencing.
 const WORKLOADS: &str = r#"
 apiVersion: apps/v1
 kind: StatefulSet
@@ -66,18 +68,27 @@ spec:
 
 #[test]
 fn a_partitioned_node_is_replaced() {
-    trials(|node| node.link.cut().unwrap(), |node| node.link.mend().unwrap());
+    trials(
+        |node| node.link.cut().unwrap(),
+        |node| node.link.mend().unwrap(),
+    );
 }
 
 /// Its pods do not notice.
 #[test]
 fn a_node_with_a_frozen_agent_is_replaced() {
-    trials(|node| node.signal("agent", "STOP"), |node| node.signal("agent", "CONT"));
+    trials(
+        |node| node.signal("agent", "STOP"),
+        |node| node.signal("agent", "CONT"),
+    );
 }
 
 #[test]
 fn a_node_with_a_killed_agent_is_replaced() {
-    trials(|node| node.signal("agent", "KILL"), |node| node.spawn_agent("kontiki node-agent"));
+    trials(
+        |node| node.signal("agent", "KILL"),
+        |node| node.spawn_agent("kontiki node-agent"),
+    );
 }
 
 #[test]
@@ -88,12 +99,23 @@ fn an_outage_of_the_server_evicts_nothing() {
     let before = [PATIENT, "app=web"].map(|selector| cluster.await_ready(selector));
     cluster.server.link.cut().unwrap();
     wait_for("the database to be fenced", TIMEOUT, || {
-        (!cluster.nodes[0].succeed("busybox ps").contains("while usleep")).then_some(())
+        (!cluster.nodes[0]
+            .succeed("busybox ps")
+            .contains("while usleep"))
+        .then_some(())
     });
     cluster.server.link.mend().unwrap();
     cluster.await_fenced_event();
-    assert_eq!([PATIENT, "app=web"].map(|selector| cluster.await_ready(selector)), before);
-    assert_eq!(cluster.server.kubectl("get events --field-selector=reason=TaintManagerEviction -o name"), "");
+    assert_eq!(
+        [PATIENT, "app=web"].map(|selector| cluster.await_ready(selector)),
+        before
+    );
+    assert_eq!(
+        cluster
+            .server
+            .kubectl("get events --field-selector=reason=TaintManagerEviction -o name"),
+        ""
+    );
 }
 
 /// Fails the node that has all pods, so that they move back and forth.
@@ -103,7 +125,11 @@ fn trials(fail: fn(&Machine), repair: fn(&Machine)) {
     let cluster = Cluster::start(&mut network, dir.path());
     let patient = cluster.await_ready(PATIENT);
     for trial in 0..std::env::var("KONTIKI_TRIALS").map_or(1, |count| count.parse().unwrap()) {
-        let (machine, dead, alive) = (&cluster.nodes[trial % 2], NODES[trial % 2], NODES[1 - trial % 2]);
+        let (machine, dead, alive) = (
+            &cluster.nodes[trial % 2],
+            NODES[trial % 2],
+            NODES[1 - trial % 2],
+        );
         let failed = Instant::now();
         fail(machine);
         cluster.await_database(alive);
@@ -116,7 +142,11 @@ fn trials(fail: fn(&Machine), repair: fn(&Machine)) {
         // The agent must not restart the old database when it is back.
         repair(machine);
         cluster.server.await_node(dead);
-        assert_eq!(cluster.turns().len(), trial + 2, "the database ran on both nodes at once");
+        assert_eq!(
+            cluster.turns().len(),
+            trial + 2,
+            "the database ran on both nodes at once"
+        );
         assert_eq!(cluster.await_ready(PATIENT), patient);
         cluster.await_fenced_event();
     }
@@ -131,12 +161,23 @@ struct Cluster {
 impl Cluster {
     /// The second node joins once all pods run on the first.
     fn start(network: &mut Network, dir: &Path) -> Self {
-        let [server, nodes @ ..] = ["server", NODES[0], NODES[1]].map(|name| Machine::boot(network, dir, name));
-        let join = format!("{} --image busybox={}", server.create_cluster("")[1], busybox_image(dir).display());
-        let cluster = Self { nodes, server, beats: dir.join("beats") };
+        let [server, nodes @ ..] =
+            ["server", NODES[0], NODES[1]].map(|name| Machine::boot(network, dir, name));
+        let join = format!(
+            "{} --image busybox={}",
+            server.create_cluster("")[1],
+            busybox_image(dir).display()
+        );
+        let cluster = Self {
+            nodes,
+            server,
+            beats: dir.join("beats"),
+        };
         cluster.nodes[0].spawn_agent(&join);
         cluster.server.await_node(NODES[0]);
-        cluster.server.apply(&WORKLOADS.replace("BEATS", cluster.beats.to_str().unwrap()));
+        cluster
+            .server
+            .apply(&WORKLOADS.replace("BEATS", cluster.beats.to_str().unwrap()));
         cluster.await_web_servers(NODES[0]);
         cluster.await_database(NODES[0]);
         cluster.await_ready(PATIENT);
@@ -146,33 +187,46 @@ impl Cluster {
     }
 
     fn await_web_servers(&self, node: &str) {
-        let get = format!("get pods -l app=web --field-selector=spec.nodeName={node},status.phase=Running -o name");
+        let get = format!(
+            "get pods -l app=web --field-selector=spec.nodeName={node},status.phase=Running -o name"
+        );
         wait_for(&format!("web servers on {node}"), TIMEOUT, || {
             (self.server.kubectl(&get).lines().count() == 2).then_some(())
         });
     }
 
-    /// Waits until two pods are ready, and returns what changes if they are replaced, deleted or restarted.
+    /// Waits until two pods are ready, and returns what changes if they are replaced, deleted or
+    /// restarted.
     fn await_ready(&self, selector: &str) -> String {
-        let fields =
-            r#"{.metadata.uid}{.metadata.deletionTimestamp} {..containerID} {..conditions[?(@.type=="Ready")].status}"#;
-        let get = format!("get pods -l {selector} -o 'jsonpath={{range .items[*]}}{fields};{{end}}'");
-        wait_for(&format!("the pods with {selector} to be ready"), TIMEOUT, || {
-            Some(self.server.kubectl(&get)).filter(|pods| pods.matches("True;").count() == 2)
-        })
+        let fields = r#"{.metadata.uid}{.metadata.deletionTimestamp} {..containerID} {..conditions[?(@.type=="Ready")].status}"#;
+        let get =
+            format!("get pods -l {selector} -o 'jsonpath={{range .items[*]}}{fields};{{end}}'");
+        wait_for(
+            &format!("the pods with {selector} to be ready"),
+            TIMEOUT,
+            || Some(self.server.kubectl(&get)).filter(|pods| pods.matches("True;").count() == 2),
+        )
     }
 
     fn await_fenced_event(&self) {
         let get = "get events --field-selector=reason=Fenced -o jsonpath={..involvedObject.name}";
-        let pods = wait_for("an Event", TIMEOUT, || Some(self.server.kubectl(get)).filter(|pods| !pods.is_empty()));
-        assert!(pods.split(' ').all(|pod| pod == "db-0"), "{pods} were fenced");
+        let pods = wait_for("an Event", TIMEOUT, || {
+            Some(self.server.kubectl(get)).filter(|pods| !pods.is_empty())
+        });
+        assert!(
+            pods.split(' ').all(|pod| pod == "db-0"),
+            "{pods} were fenced"
+        );
     }
 
     fn await_database(&self, node: &str) {
-        wait_for(&format!("the database on {node}"), TIMEOUT, || self.turns().pop().filter(|last| last == node));
+        wait_for(&format!("the database on {node}"), TIMEOUT, || {
+            self.turns().pop().filter(|last| last == node)
+        });
     }
 
-    /// The nodes on which the database has written, in order. Two at once would alternate many times.
+    /// The nodes on which the database has written, in order. Two at once would alternate many
+    /// times.
     fn turns(&self) -> Vec<String> {
         let log = std::fs::read_to_string(self.beats.join("log")).unwrap_or_default();
         let mut turns: Vec<&str> = log.lines().filter(|line| NODES.contains(line)).collect();

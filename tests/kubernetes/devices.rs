@@ -13,7 +13,8 @@ use plugin::{Plugin, RESOURCE};
 const TWO_OF_THREE: [(&str, &str); 3] = [("a", "Healthy"), ("b", "Healthy"), ("c", "Unhealthy")];
 
 /// Opens the device without writing to it.
-const REPORT: &str = "[ -c /dev/widget ] && true > /dev/widget && echo $WIDGETS $(cat /opt/library) || echo none";
+const REPORT: &str =
+    "[ -c /dev/widget ] && true > /dev/widget && echo $WIDGETS $(cat /opt/library) || echo none";
 
 fn container(name: &str, widgets: u32, script: &str) -> Value {
     let (argv, resources) = (["sh", "-c", script], json!({"limits": {RESOURCE: widgets}}));
@@ -22,27 +23,40 @@ fn container(name: &str, widgets: u32, script: &str) -> Value {
 
 fn create(kubectl: &Kubectl<'_>, name: &str, widgets: u32, mut spec: Value) {
     spec["terminationGracePeriodSeconds"] = 0.into();
-    spec["containers"] = json!([container("c", widgets, &format!("{REPORT}; exec sleep 1000"))]);
+    spec["containers"] = json!([container(
+        "c",
+        widgets,
+        &format!("{REPORT}; exec sleep 1000")
+    )]);
     let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name}, "spec": spec});
     kubectl.file("create", &pod.to_string());
 }
 
 fn await_report(kubectl: &Kubectl<'_>, pod: &str, expected: &str) {
     kubectl.await_field(&format!("pod/{pod}"), ".status.phase", "Running");
-    await_eq(|| kubectl.run(&["logs", pod, "-c", "c"]).trim().to_owned(), expected);
+    await_eq(
+        || kubectl.run(&["logs", pod, "-c", "c"]).trim().to_owned(),
+        expected,
+    );
 }
 
 /// `healthy/all`
 fn await_counts(kubectl: &Kubectl<'_>, expected: &str) {
     let counts = r"jsonpath={.status.allocatable.example\.com/widget}/{.status.capacity.example\.com/widget}";
-    await_eq(|| kubectl.run(&["get", "node/node-1", "-o", counts]), expected);
+    await_eq(
+        || kubectl.run(&["get", "node/node-1", "-o", counts]),
+        expected,
+    );
 }
 
 fn await_rejection(kubectl: &Kubectl<'_>, pod: &str, why: &str) {
     create(kubectl, pod, 1, json!({"nodeName": "node-1"}));
     let pod = format!("pod/{pod}");
     kubectl.await_field(&pod, ".status.phase", "Failed");
-    assert_eq!(kubectl.field(&pod, ".status.reason"), "UnexpectedAdmissionError");
+    assert_eq!(
+        kubectl.field(&pod, ".status.reason"),
+        "UnexpectedAdmissionError"
+    );
     let message = kubectl.field(&pod, ".status.message");
     assert!(message.contains(why), "{message}");
 }
@@ -51,17 +65,27 @@ fn await_rejection(kubectl: &Kubectl<'_>, pod: &str, why: &str) {
 fn each_device_of_a_plugin_has_one_pod() {
     let mut dev = Dev::start(1, 1);
     let kubectl = dev.kubectl();
-    let (dir, library) = (dev.dir.path().join("data/node-1/kubelet/device-plugins"), dev.dir.path().join("library"));
+    let (dir, library) = (
+        dev.dir.path().join("data/node-1/kubelet/device-plugins"),
+        dev.dir.path().join("library"),
+    );
     std::fs::write(&library, "library").unwrap();
     let start_plugin = || {
-        wait_for("kubelet.sock", TIMEOUT, || UnixStream::connect(dir.join("kubelet.sock")).ok());
+        wait_for("kubelet.sock", TIMEOUT, || {
+            UnixStream::connect(dir.join("kubelet.sock")).ok()
+        });
         Plugin::start(&dir, &library, &TWO_OF_THREE)
     };
     let plugin = start_plugin();
     await_counts(&kubectl, "2/3");
 
     create(&kubectl, "plain", 0, json!({}));
-    create(&kubectl, "first", 1, json!({"initContainers": [container("init", 1, REPORT)]}));
+    create(
+        &kubectl,
+        "first",
+        1,
+        json!({"initContainers": [container("init", 1, REPORT)]}),
+    );
     await_report(&kubectl, "plain", "none");
     await_report(&kubectl, "first", "b library");
     assert_eq!(kubectl.run(&["logs", "first", "-c", "init"]), "b library\n");
@@ -71,7 +95,9 @@ fn each_device_of_a_plugin_has_one_pod() {
     dev.kill("node-1");
     dev.restart("node-1");
     await_counts(&kubectl, "0/0");
-    wait_for("the sign to register again", TIMEOUT, || (!dir.join("widget.sock").exists()).then_some(()));
+    wait_for("the sign to register again", TIMEOUT, || {
+        (!dir.join("widget.sock").exists()).then_some(())
+    });
     drop(plugin);
     let plugin = start_plugin();
     create(&kubectl, "second", 1, json!({}));
@@ -91,7 +117,14 @@ fn each_device_of_a_plugin_has_one_pod() {
 
     plugin.list(&[("a", "Healthy"), ("b", "Healthy"), ("cdi", "Healthy")]);
     await_counts(&kubectl, "3/3");
-    await_rejection(&kubectl, "with-cdi", "the CDI device \"example.com/widget=0\"");
-    assert_eq!(kubectl.field("pod/second", ".status.containerStatuses[0].restartCount"), "0");
+    await_rejection(
+        &kubectl,
+        "with-cdi",
+        "the CDI device \"example.com/widget=0\"",
+    );
+    assert_eq!(
+        kubectl.field("pod/second", ".status.containerStatuses[0].restartCount"),
+        "0"
+    );
     dev.stop();
 }

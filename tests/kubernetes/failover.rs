@@ -30,9 +30,16 @@ struct Seen {
 
 impl Load {
     fn start(channel: tonic::transport::Channel) -> Self {
-        let (acknowledged, stop) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicBool::new(false)));
+        let (acknowledged, stop) = (
+            Arc::new(AtomicUsize::new(0)),
+            Arc::new(AtomicBool::new(false)),
+        );
         let task = tokio::spawn(put_until(channel, acknowledged.clone(), stop.clone()));
-        Self { acknowledged, stop, task }
+        Self {
+            acknowledged,
+            stop,
+            task,
+        }
     }
 
     /// Waits for `writes` more acknowledgements.
@@ -40,7 +47,10 @@ impl Load {
         let target = self.acknowledged.load(Ordering::Relaxed) + writes;
         let deadline = Instant::now() + Duration::from_secs(20);
         while self.acknowledged.load(Ordering::Relaxed) < target {
-            assert!(Instant::now() < deadline, "fewer than {writes} writes were acknowledged within 20 s");
+            assert!(
+                Instant::now() < deadline,
+                "fewer than {writes} writes were acknowledged within 20 s"
+            );
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     }
@@ -51,12 +61,23 @@ impl Load {
     }
 }
 
-async fn put_until(channel: tonic::transport::Channel, acknowledged: Arc<AtomicUsize>, stop: Arc<AtomicBool>) -> Seen {
+async fn put_until(
+    channel: tonic::transport::Channel,
+    acknowledged: Arc<AtomicUsize>,
+    stop: Arc<AtomicBool>,
+) -> Seen {
     let mut client = KvClient::new(channel);
     let mut last = Instant::now();
-    let mut seen = Seen { gap: Duration::ZERO, errors: 0 };
+    let mut seen = Seen {
+        gap: Duration::ZERO,
+        errors: 0,
+    };
     while !stop.load(Ordering::Relaxed) {
-        let put = pb::PutRequest { key: "k".into(), value: "v".into(), ..Default::default() };
+        let put = pb::PutRequest {
+            key: "k".into(),
+            value: "v".into(),
+            ..Default::default()
+        };
         match client.put(put).await {
             Ok(_) => {
                 seen.gap = seen.gap.max(last.elapsed());
@@ -81,7 +102,10 @@ async fn a_killed_leader_causes_a_gap_below_one_second() {
         let seen = load.stop().await;
         println!("leader killed: {seen:?}");
         assert!(seen.gap < Duration::from_secs(1), "{seen:?}");
-        assert_eq!(seen.errors, 0, "clients of survivors see a delay, not an error");
+        assert_eq!(
+            seen.errors, 0,
+            "clients of survivors see a delay, not an error"
+        );
         cluster.start_member(leader);
         cluster.await_ready(leader).await;
     }
@@ -89,7 +113,8 @@ async fn a_killed_leader_causes_a_gap_below_one_second() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_transfers_leadership_on_sigterm() {
-    // Writeback of what a build or an earlier test has left could stall an fsync for longer than the gap may be.
+    // Writeback of what a build or an earlier test has left could stall an fsync for longer than
+    // the gap may be.
     rustix::fs::sync();
 
     let mut cluster = StoreCluster::start(3).await;
@@ -102,7 +127,11 @@ async fn a_leader_transfers_leadership_on_sigterm() {
     let seen = load.stop().await;
     println!("leader stopped: {seen:?}");
     // Like etcd, the member exits with the signal.
-    assert_eq!(std::os::unix::process::ExitStatusExt::signal(&status), Some(15), "{status}");
+    assert_eq!(
+        std::os::unix::process::ExitStatusExt::signal(&status),
+        Some(15),
+        "{status}"
+    );
     assert_eq!(seen.errors, 0);
     // The gap cannot show this: an election may be quicker than one slow fsync.
     let log = std::fs::read_to_string(cluster.log(leader)).unwrap();
@@ -118,14 +147,18 @@ struct Frozen<'a> {
 
 impl<'a> Frozen<'a> {
     fn freeze(cluster: &'a mut StoreCluster, members: Vec<usize>) -> Self {
-        members.iter().for_each(|i| cluster.process(*i).signal(Signal::STOP));
+        members
+            .iter()
+            .for_each(|i| cluster.process(*i).signal(Signal::STOP));
         Self { cluster, members }
     }
 }
 
 impl Drop for Frozen<'_> {
     fn drop(&mut self) {
-        self.members.iter().for_each(|i| self.cluster.process(*i).signal(Signal::CONT));
+        self.members
+            .iter()
+            .for_each(|i| self.cluster.process(*i).signal(Signal::CONT));
     }
 }
 
@@ -139,12 +172,23 @@ async fn requests_in_flight_at_a_hung_leader_are_answered_by_its_successor() {
     let start = Instant::now();
     let puts = (0..20).map(|number| {
         let mut client = KvClient::new(channel.clone());
-        let put = pb::PutRequest { key: format!("k{number}").into(), value: "v".into(), ..Default::default() };
+        let put = pb::PutRequest {
+            key: format!("k{number}").into(),
+            value: "v".into(),
+            ..Default::default()
+        };
         tokio::spawn(async move { client.put(put).await })
     });
     let reads = (0..5).map(|_| {
         let mut client = KvClient::new(channel.clone());
-        tokio::spawn(async move { client.range(pb::RangeRequest { key: "k0".into(), ..Default::default() }).await })
+        tokio::spawn(async move {
+            client
+                .range(pb::RangeRequest {
+                    key: "k0".into(),
+                    ..Default::default()
+                })
+                .await
+        })
     });
     let (puts, reads): (Vec<_>, Vec<_>) = (puts.collect(), reads.collect());
     for put in puts {
@@ -155,16 +199,33 @@ async fn requests_in_flight_at_a_hung_leader_are_answered_by_its_successor() {
     }
     let took = start.elapsed();
     println!("puts and reads in flight got responses after {took:?}");
-    assert!(took < Duration::from_secs(4), "an election takes less than {took:?}");
-    let range = pb::RangeRequest { key: "k".into(), range_end: "l".into(), ..Default::default() };
-    let kvs = KvClient::new(channel).range(range).await.unwrap().into_inner().kvs;
-    assert!(kvs.len() == 20 && kvs.iter().all(|kv| kv.version == 1), "each put is applied once: {kvs:?}");
+    assert!(
+        took < Duration::from_secs(4),
+        "an election takes less than {took:?}"
+    );
+    let range = pb::RangeRequest {
+        key: "k".into(),
+        range_end: "l".into(),
+        ..Default::default()
+    };
+    let kvs = KvClient::new(channel)
+        .range(range)
+        .await
+        .unwrap()
+        .into_inner()
+        .kvs;
+    assert!(
+        kvs.len() == 20 && kvs.iter().all(|kv| kv.version == 1),
+        "each put is applied once: {kvs:?}"
+    );
     drop(frozen);
 }
 
 fn requires_leader<T>(message: T) -> tonic::Request<T> {
     let mut request = tonic::Request::new(message);
-    request.metadata_mut().insert("hasleader", "true".parse().unwrap());
+    request
+        .metadata_mut()
+        .insert("hasleader", "true".parse().unwrap());
     request
 }
 
@@ -174,13 +235,25 @@ async fn a_leader_without_a_quorum_steps_down() {
     let leader = cluster.leader().await;
     let channel = cluster.channel(leader);
     let grant = pb::LeaseGrantRequest { ttl: 600, id: 7 };
-    LeaseClient::new(channel.clone()).lease_grant(grant).await.unwrap();
+    LeaseClient::new(channel.clone())
+        .lease_grant(grant)
+        .await
+        .unwrap();
     let (requests, waiting) = tokio::sync::mpsc::channel(1);
-    let create = pb::WatchCreateRequest { key: "k".into(), ..Default::default() };
-    let create = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+    let create = pb::WatchCreateRequest {
+        key: "k".into(),
+        ..Default::default()
+    };
+    let create = pb::WatchRequest {
+        request_union: Some(RequestUnion::CreateRequest(create)),
+    };
     requests.send(create).await.unwrap();
     let requests = requires_leader(tokio_stream::wrappers::ReceiverStream::new(waiting));
-    let mut watch = WatchClient::new(channel.clone()).watch(requests).await.unwrap().into_inner();
+    let mut watch = WatchClient::new(channel.clone())
+        .watch(requests)
+        .await
+        .unwrap()
+        .into_inner();
     assert!(watch.message().await.unwrap().unwrap().created);
 
     let others = (0..3).filter(|i| *i != leader).collect();
@@ -188,13 +261,29 @@ async fn a_leader_without_a_quorum_steps_down() {
     // Must not succeed, even while this member still considers itself the leader.
     let renewal = tokio::spawn(renew(channel.clone()));
     let status = until_leaderless(channel.clone()).await;
-    assert_eq!((status.leader, status.errors), (0, vec!["etcdserver: no leader".to_owned()]));
-    let range = pb::RangeRequest { key: "k".into(), serializable: true, ..Default::default() };
-    let refused = KvClient::new(channel.clone()).range(requires_leader(range.clone())).await.unwrap_err();
-    assert_eq!((refused.code(), refused.message()), (Code::Unavailable, "etcdserver: no leader"));
+    assert_eq!(
+        (status.leader, status.errors),
+        (0, vec!["etcdserver: no leader".to_owned()])
+    );
+    let range = pb::RangeRequest {
+        key: "k".into(),
+        serializable: true,
+        ..Default::default()
+    };
+    let refused = KvClient::new(channel.clone())
+        .range(requires_leader(range.clone()))
+        .await
+        .unwrap_err();
+    assert_eq!(
+        (refused.code(), refused.message()),
+        (Code::Unavailable, "etcdserver: no leader")
+    );
     KvClient::new(channel.clone()).range(range).await.unwrap();
     let ended = watch.message().await.unwrap_err();
-    assert_eq!((ended.code(), ended.message()), (Code::Unavailable, "etcdserver: no leader"));
+    assert_eq!(
+        (ended.code(), ended.message()),
+        (Code::Unavailable, "etcdserver: no leader")
+    );
     let renewed = renewal.await.unwrap();
     assert!(!matches!(renewed, Ok(ttl) if ttl > 0), "{renewed:?}");
 
@@ -208,7 +297,10 @@ async fn a_leader_without_a_quorum_steps_down() {
 /// Renews lease 7, and returns its TTL.
 async fn renew(channel: tonic::transport::Channel) -> Result<i64, tonic::Status> {
     let requests = tokio_stream::once(pb::LeaseKeepAliveRequest { id: 7 });
-    let mut answers = LeaseClient::new(channel).lease_keep_alive(requests).await?.into_inner();
+    let mut answers = LeaseClient::new(channel)
+        .lease_keep_alive(requests)
+        .await?
+        .into_inner();
     Ok(answers.message().await?.map_or(0, |answer| answer.ttl))
 }
 
@@ -224,18 +316,33 @@ async fn an_isolated_follower_reports_no_leader() {
     assert_eq!(status.errors, ["etcdserver: no leader"]);
     drop(frozen);
     cluster.await_ready(follower).await;
-    assert_ne!(MaintenanceClient::new(channel).status(pb::StatusRequest {}).await.unwrap().into_inner().leader, 0);
+    assert_ne!(
+        MaintenanceClient::new(channel)
+            .status(pb::StatusRequest {})
+            .await
+            .unwrap()
+            .into_inner()
+            .leader,
+        0
+    );
 }
 
 async fn until_leaderless(channel: tonic::transport::Channel) -> pb::StatusResponse {
     let deadline = Instant::now() + Duration::from_secs(10);
     let mut maintenance = MaintenanceClient::new(channel);
     loop {
-        let status = maintenance.status(pb::StatusRequest {}).await.unwrap().into_inner();
+        let status = maintenance
+            .status(pb::StatusRequest {})
+            .await
+            .unwrap()
+            .into_inner();
         if status.leader == 0 {
             return status;
         }
-        assert!(Instant::now() < deadline, "it still reports a leader after 10 s: {status:?}");
+        assert!(
+            Instant::now() < deadline,
+            "it still reports a leader after 10 s: {status:?}"
+        );
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
 }

@@ -35,13 +35,23 @@ fn words(line: &str) -> Vec<&str> {
 }
 
 fn run(kubeconfig: &Path, line: &str) -> Result<String, String> {
-    let output = Command::new(KONTIKI).args(words(line)).env("KUBECONFIG", kubeconfig).output().unwrap();
+    let output = Command::new(KONTIKI)
+        .args(words(line))
+        .env("KUBECONFIG", kubeconfig)
+        .output()
+        .unwrap();
     let all = text(&output.stdout) + &text(&output.stderr);
-    if output.status.success() { Ok(all) } else { Err(all) }
+    if output.status.success() {
+        Ok(all)
+    } else {
+        Err(all)
+    }
 }
 
 fn changes(kubeconfig: &Path, line: &str) -> Vec<Value> {
-    let answer: Value = serde_json::from_str(&run(kubeconfig, &format!("history -o json {line}")).unwrap()).unwrap();
+    let answer: Value =
+        serde_json::from_str(&run(kubeconfig, &format!("history -o json {line}")).unwrap())
+            .unwrap();
     answer["changes"].as_array().unwrap().clone()
 }
 
@@ -49,39 +59,90 @@ fn changes(kubeconfig: &Path, line: &str) -> Vec<Value> {
 fn changes_and_deletions_are_undone_after_the_loss_of_the_leader() {
     let mut dev = Dev::start(3, 0);
     let (kubectl, admin) = (dev.kubectl(), dev.kubeconfig());
-    let get = |object: &str, path: &str| kubectl.run(&["-n", "shop", "get", object, &format!("-ojsonpath={{{path}}}")]);
+    let get = |object: &str, path: &str| {
+        kubectl.run(&[
+            "-n",
+            "shop",
+            "get",
+            object,
+            &format!("-ojsonpath={{{path}}}"),
+        ])
+    };
     kubectl.file("apply", SHOP);
     kubectl.run(&words("-n shop set image deployment/web web=web:2"));
     kubectl.run(&words("-n shop scale deployment/web --replicas=3"));
-    kubectl.file("apply", &SHOP.replace("horse", "zebra").replace("web:1", "web:3"));
+    kubectl.file(
+        "apply",
+        &SHOP.replace("horse", "zebra").replace("web:1", "web:3"),
+    );
     kubectl.run(&words("-n shop delete configmap/site pvc/data"));
     let leader = dev.kill_leader();
 
-    let shown = wait_for("the history", TIMEOUT, || run(admin, "history -n shop deploy/web").ok());
-    for part in
-        ["created Deployment shop/web  by kubernetes-admin", "image: web:1", "-   replicas: 1", "+   replicas: 3"]
-    {
+    let shown = wait_for("the history", TIMEOUT, || {
+        run(admin, "history -n shop deploy/web").ok()
+    });
+    for part in [
+        "created Deployment shop/web  by kubernetes-admin",
+        "image: web:1",
+        "-   replicas: 1",
+        "+   replicas: 3",
+    ] {
         assert!(shown.contains(part), "{part}: {shown}");
     }
     let versions = changes(admin, "-n shop deploy/web");
     assert_eq!(versions.len(), 4, "statuses stay out: {shown}");
     let all = run(admin, "history -A --since 10m").unwrap();
-    assert!(all.contains("deleted ConfigMap shop/site") && all.contains("created ReplicaSet shop/web-"), "{all}");
+    assert!(
+        all.contains("deleted ConfigMap shop/site") && all.contains("created ReplicaSet shop/web-"),
+        "{all}"
+    );
     assert!(!all.contains("Event") && !all.contains("Lease"), "{all}");
 
-    assert!(run(admin, "undo -n shop deploy/web").unwrap_err().contains("nothing was changed"));
+    assert!(
+        run(admin, "undo -n shop deploy/web")
+            .unwrap_err()
+            .contains("nothing was changed")
+    );
     run(admin, "undo -n shop deploy/web --yes").unwrap();
     assert_eq!(get("deploy/web", "..image"), "web:2");
-    run(admin, &format!("undo -n shop deploy/web --yes --to {}", versions[0]["version"])).unwrap();
-    assert_eq!([get("deploy/web", "..image"), get("deploy/web", ".spec.replicas")], ["web:1", "1"]);
+    run(
+        admin,
+        &format!(
+            "undo -n shop deploy/web --yes --to {}",
+            versions[0]["version"]
+        ),
+    )
+    .unwrap();
+    assert_eq!(
+        [
+            get("deploy/web", "..image"),
+            get("deploy/web", ".spec.replicas")
+        ],
+        ["web:1", "1"]
+    );
     run(admin, "undo -n shop cm/site --yes").unwrap();
     assert_eq!(get("cm/site", ".data.title"), "first");
-    assert!(run(admin, "undo -n shop pvc/data --yes").unwrap().contains("The volume's data does not come back"));
-    assert!(run(admin, "history nothing/x").unwrap_err().contains("no kind \"nothing\""));
+    assert!(
+        run(admin, "undo -n shop pvc/data --yes")
+            .unwrap()
+            .contains("The volume's data does not come back")
+    );
+    assert!(
+        run(admin, "history nothing/x")
+            .unwrap_err()
+            .contains("no kind \"nothing\"")
+    );
 
-    let secret = ["history -n shop secret/key", "history -n shop -o json", "undo -n shop secret/key --yes"];
+    let secret = [
+        "history -n shop secret/key",
+        "history -n shop -o json",
+        "undo -n shop secret/key --yes",
+    ];
     let said = secret.map(|line| run(admin, line).unwrap()).concat();
-    assert!(said.contains("(hidden, changed)") && !VALUES.iter().any(|value| said.contains(value)), "{said}");
+    assert!(
+        said.contains("(hidden, changed)") && !VALUES.iter().any(|value| said.contains(value)),
+        "{said}"
+    );
     assert_eq!(get("secret/key", ".data.word"), "aG9yc2U=");
     dev.restart(&leader);
     let stored = dev.etcdctl("get --prefix /kontiki/history/");
@@ -94,21 +155,46 @@ fn the_past_obeys_rbac_and_undo_obeys_admission() {
     let mut dev = Dev::start(1, 0);
     let (kubectl, admin, ann) = (dev.kubectl(), dev.kubeconfig(), &dev.kubeconfig_of("ann"));
     let allow = || {
-        kubectl.run(&words("-n shop create role reader --verb=get,list --resource=configmaps"));
-        kubectl.run(&words("-n shop create rolebinding ann --role=reader --user=ann"));
+        kubectl.run(&words(
+            "-n shop create role reader --verb=get,list --resource=configmaps",
+        ));
+        kubectl.run(&words(
+            "-n shop create rolebinding ann --role=reader --user=ann",
+        ));
     };
     kubectl.file("apply", SHOP);
-    assert!(run(ann, "history -n shop cm/site").unwrap_err().contains("forbidden"));
+    assert!(
+        run(ann, "history -n shop cm/site")
+            .unwrap_err()
+            .contains("forbidden")
+    );
     assert!(changes(ann, "-A").is_empty());
     allow();
     kubectl.run(&words("-n shop delete cm/site"));
-    let kinds = Vec::from_iter(changes(ann, "-A").into_iter().map(|change| change["write"]["kind"].clone()));
-    assert!(!kinds.is_empty() && kinds.iter().all(|kind| kind == "ConfigMap"), "{kinds:?}");
-    assert!(run(ann, "undo -n shop secret/key --yes").unwrap_err().contains("cannot get"));
-    assert!(run(ann, "undo -n shop cm/site --yes").unwrap_err().contains("cannot create"));
+    let kinds = Vec::from_iter(
+        changes(ann, "-A")
+            .into_iter()
+            .map(|change| change["write"]["kind"].clone()),
+    );
+    assert!(
+        !kinds.is_empty() && kinds.iter().all(|kind| kind == "ConfigMap"),
+        "{kinds:?}"
+    );
+    assert!(
+        run(ann, "undo -n shop secret/key --yes")
+            .unwrap_err()
+            .contains("cannot get")
+    );
+    assert!(
+        run(ann, "undo -n shop cm/site --yes")
+            .unwrap_err()
+            .contains("cannot create")
+    );
     kubectl.run(&words("-n shop create quota none --hard=configmaps=0"));
     wait_for("the quota to refuse", TIMEOUT, || {
-        run(admin, "undo -n shop cm/site").err().filter(|why| why.contains("exceeded quota"))
+        run(admin, "undo -n shop cm/site")
+            .err()
+            .filter(|why| why.contains("exceeded quota"))
     });
 
     // The next owner of the name.
@@ -116,7 +202,11 @@ fn the_past_obeys_rbac_and_undo_obeys_admission() {
     kubectl.run(&words("create namespace shop"));
     allow();
     assert!(changes(ann, "-n shop cm/site").is_empty());
-    assert!(changes(ann, "-n shop").iter().all(|change| change["subject"]["name"] != "site"));
+    assert!(
+        changes(ann, "-n shop")
+            .iter()
+            .all(|change| change["subject"]["name"] != "site")
+    );
     run(admin, "undo -n shop deploy/web --yes").unwrap();
     dev.stop();
 }
@@ -125,7 +215,9 @@ fn the_past_obeys_rbac_and_undo_obeys_admission() {
 fn the_history_keeps_its_size_and_survives_a_new_key() {
     let mut dev = Dev::start_by(Command::new(KONTIKI), 1, 0, &["--history-size=1"]);
     let (kubectl, admin) = (dev.kubectl(), dev.kubeconfig());
-    kubectl.run(&words("create secret generic key --from-literal=word=horse"));
+    kubectl.run(&words(
+        "create secret generic key --from-literal=word=horse",
+    ));
     kubectl.run(&words("delete secret key"));
     let object = |number: usize, size: usize| {
         format!(
@@ -133,15 +225,29 @@ fn the_history_keeps_its_size_and_survives_a_new_key() {
             "x".repeat(size)
         )
     };
-    let flood = String::from_iter((0..20).map(|number| object(number, 50_000))) + &object(20, 200_000);
+    let flood =
+        String::from_iter((0..20).map(|number| object(number, 50_000))) + &object(20, 200_000);
     kubectl.file("create", &flood);
     kubectl.file("delete", &flood);
-    wait_for("the oldest records to go", TIMEOUT, || changes(admin, "cm/c0").is_empty().then_some(()));
-    assert!(run(admin, "undo cm/c20 --yes").unwrap_err().contains("too large to keep"));
+    wait_for("the oldest records to go", TIMEOUT, || {
+        changes(admin, "cm/c0").is_empty().then_some(())
+    });
+    assert!(
+        run(admin, "undo cm/c20 --yes")
+            .unwrap_err()
+            .contains("too large to keep")
+    );
     run(admin, "undo cm/c19 --yes").unwrap();
 
     let server = dev.dir.path().join("data/server-1");
-    run(admin, &format!("rotate encryption-key --yes --data-dir {}", server.display())).unwrap();
+    run(
+        admin,
+        &format!(
+            "rotate encryption-key --yes --data-dir {}",
+            server.display()
+        ),
+    )
+    .unwrap();
     run(admin, "undo secret/key --yes").unwrap();
     assert_eq!(kubectl.field("secret/key", ".data.word"), "aG9yc2U=");
     dev.stop();
@@ -151,10 +257,14 @@ fn the_history_keeps_its_size_and_survives_a_new_key() {
 fn a_change_past_the_retention_is_neither_shown_nor_undone() {
     let mut dev = Dev::start_by(Command::new(KONTIKI), 1, 0, &["--history-retention=1ms"]);
     let (kubectl, admin) = (dev.kubectl(), dev.kubeconfig());
-    kubectl.run(&words("create secret generic key --from-literal=word=horse"));
+    kubectl.run(&words(
+        "create secret generic key --from-literal=word=horse",
+    ));
     kubectl.run(&words("delete secret key"));
 
-    wait_for("the records to expire", TIMEOUT, || changes(admin, "secret/key").is_empty().then_some(()));
+    wait_for("the records to expire", TIMEOUT, || {
+        changes(admin, "secret/key").is_empty().then_some(())
+    });
     run(admin, "undo secret/key --yes").unwrap_err();
     dev.stop();
 }

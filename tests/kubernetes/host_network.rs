@@ -20,8 +20,13 @@ fn pods_keep_their_network_whatever_else_changes_it() {
     let mut network = Network::enter().unwrap();
     let host = Host(Machine::boot(&mut network, dir.path(), "node"));
     host.administer(&format!("ip link set eth0 mtu 1400; {CLOSE}"));
-    let join = &host.0.create_cluster("--pod-network=10.244.0.0/16,fd00:244::/56")[1];
-    host.0.spawn_agent(&format!("{join} --image busybox={}", busybox_image(dir.path()).display()));
+    let join = &host
+        .0
+        .create_cluster("--pod-network=10.244.0.0/16,fd00:244::/56")[1];
+    host.0.spawn_agent(&format!(
+        "{join} --image busybox={}",
+        busybox_image(dir.path()).display()
+    ));
     host.start_pods();
     assert_eq!(host.in_client("cat /sys/class/net/eth0/mtu"), "1340\n");
     host.await_health();
@@ -29,16 +34,22 @@ fn pods_keep_their_network_whatever_else_changes_it() {
     host.a_closed_ruleset_gets_a_condition_with_its_remedy();
     host.a_host_port_stays_with_its_pod_through_a_restart();
     host.0.lose_pods();
-    assert!(!host.administer("iptables-nft -S; iptables-legacy -S").contains("kontiki"));
+    assert!(
+        !host
+            .administer("iptables-nft -S; iptables-legacy -S")
+            .contains("kontiki")
+    );
 }
 
 impl Host {
     fn administer(&self, script: &str) -> String {
-        self.0.succeed(&format!("set -e; PATH=$PATH:/usr/sbin; {script}"))
+        self.0
+            .succeed(&format!("set -e; PATH=$PATH:/usr/sbin; {script}"))
     }
 
     fn in_client(&self, script: &str) -> String {
-        self.0.kubectl(&format!("exec client -- sh -c '{script}' || true"))
+        self.0
+            .kubectl(&format!("exec client -- sh -c '{script}' || true"))
     }
 
     fn start_pods(&self) {
@@ -52,22 +63,31 @@ impl Host {
         let pods = [pod("client", 0), pod("web", 8080), pod("private", 0)];
         self.0.apply(&format!("{policy}{}", pods.concat()));
         self.0.kubectl("expose pod web --port 80");
-        self.0.kubectl("wait --for=condition=Ready --timeout=60s pods --all");
+        self.0
+            .kubectl("wait --for=condition=Ready --timeout=60s pods --all");
         // The client's frames for `private` go straight to it, as those of a packet socket can.
-        let mac = self.0.kubectl("exec private -- cat /sys/class/net/eth0/address");
+        let mac = self
+            .0
+            .kubectl("exec private -- cat /sys/class/net/eth0/address");
         let address = self.address("private", 0);
-        self.0.kubectl(&format!("exec client -- sh -ec 'ip route add {address} dev eth0; arp -s {address} {mac}'"));
+        self.0.kubectl(&format!(
+            "exec client -- sh -ec 'ip route add {address} dev eth0; arp -s {address} {mac}'"
+        ));
     }
 
     fn address(&self, pod: &str, index: usize) -> String {
-        self.0.kubectl(&format!("get pod {pod} -o jsonpath={{.status.podIPs[{index}].ip}}"))
+        self.0.kubectl(&format!(
+            "get pod {pod} -o jsonpath={{.status.podIPs[{index}].ip}}"
+        ))
     }
 
-    /// The client reaches `web` by DNS and its Service, and by IPv6; and it does not reach `private`.
+    /// The client reaches `web` by DNS and its Service, and by IPv6; and it does not reach
+    /// `private`.
     #[track_caller]
     fn await_health(&self) {
         let (web, private) = (self.address("web", 1), self.address("private", 0));
-        let ask = format!("for to in web [{web}] {private}; do timeout 1 wget -qO- http://$to; done");
+        let ask =
+            format!("for to in web [{web}] {private}; do timeout 1 wget -qO- http://$to; done");
         await_eq(|| self.in_client(&ask), "web\nweb\n");
     }
 
@@ -97,7 +117,11 @@ impl Host {
         );
         await_eq(|| condition("status"), "True");
         let (message, check) = (condition("message"), self.0.run("kontiki check"));
-        assert!(!check.status.success() && text(&check.stdout).contains(&message), "{}", text(&check.stdout));
+        assert!(
+            !check.status.success() && text(&check.stdout).contains(&message),
+            "{}",
+            text(&check.stdout)
+        );
         self.administer(message.split_once("Run: ").unwrap().1);
         await_eq(|| condition("status"), "False");
         self.await_health();
@@ -106,17 +130,37 @@ impl Host {
 
     fn a_host_port_stays_with_its_pod_through_a_restart(&self) {
         let address = &self.0.address;
-        self.0.kubectl(&format!("patch service rival -p '{}'", json!({"spec": {"externalIPs": [address]}})));
+        self.0.kubectl(&format!(
+            "patch service rival -p '{}'",
+            json!({"spec": {"externalIPs": [address]}})
+        ));
         let await_conflict = |from: usize| {
-            wait_for("a conflict", TIMEOUT, || self.0.logged("agent")[from..].find("8080/TCP is not served"));
+            wait_for("a conflict", TIMEOUT, || {
+                self.0.logged("agent")[from..].find("8080/TCP is not served")
+            });
         };
         await_conflict(0);
         self.0.stop("agent");
         let before = self.0.logged("agent").len();
         self.0.spawn_agent("kontiki node-agent");
         await_conflict(before);
-        assert!(!self.0.logged("agent").contains("0.0.0.0:8080/TCP is not served"));
-        await_eq(|| text(&self.0.run(&format!("curl --silent --max-time 1 {address}:8080")).stdout), "web\n");
+        assert!(
+            !self
+                .0
+                .logged("agent")
+                .contains("0.0.0.0:8080/TCP is not served")
+        );
+        await_eq(
+            || {
+                text(
+                    &self
+                        .0
+                        .run(&format!("curl --silent --max-time 1 {address}:8080"))
+                        .stdout,
+                )
+            },
+            "web\n",
+        );
     }
 }
 

@@ -13,28 +13,51 @@ fn a_charts_ingress_leads_to_its_application() {
     let mut dev = Dev::start(1, 2);
     let kubectl = dev.kubectl();
     let made = rcgen::generate_simple_self_signed([HOST.to_owned()]).unwrap();
-    let (certificate, key) = (dev.dir.path().join("tls.crt"), dev.dir.path().join("tls.key"));
+    let (certificate, key) = (
+        dev.dir.path().join("tls.crt"),
+        dev.dir.path().join("tls.key"),
+    );
     std::fs::write(&certificate, made.cert.pem()).unwrap();
     std::fs::write(&key, made.signing_key.serialize_pem()).unwrap();
-    let secret = ["create", "secret", "tls", "shop-tls", "--cert", certificate.to_str().unwrap(), "--key"];
+    let secret = [
+        "create",
+        "secret",
+        "tls",
+        "shop-tls",
+        "--cert",
+        certificate.to_str().unwrap(),
+        "--key",
+    ];
     kubectl.run(&[&secret[..], &[key.to_str().unwrap()]].concat());
     kubectl.file("apply", SHOP);
 
-    kubectl.await_field("ingress/shop", ".status.loadBalancer.ingress[*].ip", "127.0.0.1");
+    kubectl.await_field(
+        "ingress/shop",
+        ".status.loadBalancer.ingress[*].ip",
+        "127.0.0.1",
+    );
     let row = kubectl.run(&["get", "ingress", "shop", "--no-headers"]);
     let row: Vec<&str> = row.split_whitespace().take(5).collect();
     assert_eq!(row, ["shop", "kontiki", HOST, "127.0.0.1", "80,"]);
-    let [http, https] = ["http", "https"].map(|scheme| dev.ready["ingress"][scheme].as_str().unwrap().to_owned());
+    let [http, https] =
+        ["http", "https"].map(|scheme| dev.ready["ingress"][scheme].as_str().unwrap().to_owned());
     for url in [&http, &https] {
         // The pods may still be starting.
-        let answer = wait_for("the application", TIMEOUT, || get(url, "/", &certificate).filter(|text| text != "503"));
+        let answer = wait_for("the application", TIMEOUT, || {
+            get(url, "/", &certificate).filter(|text| text != "503")
+        });
         assert_eq!(answer, "web\n200", "{url}");
-        assert_eq!(get(url, "/api/", &certificate).unwrap(), "api\n200", "{url}");
+        assert_eq!(
+            get(url, "/api/", &certificate).unwrap(),
+            "api\n200",
+            "{url}"
+        );
     }
 
     kubectl.file("apply", ANNOTATED);
     let ask = |path: &str, options: &[&str]| get_with(&https, path, &certificate, options).unwrap();
-    // Until the agent knows an Ingress, the application says 404. Until it has the Secret, the proxy says 503.
+    // Until the agent knows an Ingress, the application says 404. Until it has the Secret, the
+    // proxy says 503.
     for (path, status) in [("/private/", "401"), ("/members/", "302")] {
         wait_for(path, TIMEOUT, || (ask(path, &[]) == status).then_some(()));
     }
@@ -50,24 +73,46 @@ fn a_charts_ingress_leads_to_its_application() {
         assert_eq!(ask(path, options), expected, "{path} with {options:?}");
     }
     assert_eq!(get(&http, "/private/", &certificate).unwrap(), "308");
-    let is_told = || kubectl.run(&["get", "events"]).contains("the user of line 2 cannot log in").then_some(());
+    let is_told = || {
+        kubectl
+            .run(&["get", "events"])
+            .contains("the user of line 2 cannot log in")
+            .then_some(())
+    };
     wait_for("an Event about the old hash", TIMEOUT, is_told);
 
     // A load balancer on the proxy's port waits.
     let port = http.rsplit(':').next().unwrap();
-    kubectl.run(&["create", "service", "loadbalancer", "rival", &format!("--tcp={port}:8080")]);
-    let is_told = || kubectl.run(&["get", "events"]).contains("belongs to the Ingress proxy").then_some(());
+    kubectl.run(&[
+        "create",
+        "service",
+        "loadbalancer",
+        "rival",
+        &format!("--tcp={port}:8080"),
+    ]);
+    let is_told = || {
+        kubectl
+            .run(&["get", "events"])
+            .contains("belongs to the Ingress proxy")
+            .then_some(())
+    };
     wait_for("an Event", TIMEOUT, is_told);
-    assert_eq!(kubectl.field("service/rival", ".status.loadBalancer.ingress"), "");
+    assert_eq!(
+        kubectl.field("service/rival", ".status.loadBalancer.ingress"),
+        ""
+    );
     kubectl.run(&["delete", "service", "rival"]);
 
     // Others may use the port when nobody needs it here.
     kubectl.run(&["delete", "ingress", "--all"]);
-    wait_for("the port to be closed", TIMEOUT, || get(&http, "/", &certificate).is_none().then_some(()));
+    wait_for("the port to be closed", TIMEOUT, || {
+        get(&http, "/", &certificate).is_none().then_some(())
+    });
     dev.stop();
 }
 
-/// The body and status of a response, or only the status if it is an error. `None` if the connection fails.
+/// The body and status of a response, or only the status if it is an error. `None` if the
+/// connection fails.
 fn get(url: &str, path: &str, authority: &Path) -> Option<String> {
     get_with(url, path, authority, &[])
 }
@@ -76,7 +121,14 @@ fn get_with(url: &str, path: &str, authority: &Path, options: &[&str]) -> Option
     let (scheme, address) = url.split_once("://").unwrap();
     let port = address.split_once(':').unwrap().1;
     let output = Command::new(client("curl"))
-        .args(["--silent", "--show-error", "--max-time", "30", "--write-out", "%{http_code}"])
+        .args([
+            "--silent",
+            "--show-error",
+            "--max-time",
+            "30",
+            "--write-out",
+            "%{http_code}",
+        ])
         .args(["--resolve", &format!("{HOST}:{port}:127.0.0.1")])
         .args(options)
         .arg("--cacert")
@@ -90,7 +142,10 @@ fn get_with(url: &str, path: &str, authority: &Path, options: &[&str]) -> Option
         Some(0) => Some(answer[answer.len() - 3..].to_owned()),
         // Refused, or closed without an answer.
         Some(7 | 52 | 56) => None,
-        other => panic!("curl {url}{path} exits with {other:?}: {}", text(&output.stderr)),
+        other => panic!(
+            "curl {url}{path} exits with {other:?}: {}",
+            text(&output.stderr)
+        ),
     }
 }
 
@@ -141,7 +196,8 @@ spec:
       - {path: /api, pathType: Prefix, backend: {service: {name: shop, port: {number: 81}}}}
 "#;
 
-/// The first one reaches its pods through an ExternalName. The second one has them authenticate its clients.
+/// The first one reaches its pods through an ExternalName. The second one has them authenticate its
+/// clients.
 const ANNOTATED: &str = r#"apiVersion: v1
 kind: Secret
 metadata: {name: users}

@@ -35,7 +35,8 @@ fn machines_join_with_the_printed_commands() {
     let dir = tempfile::tempdir().unwrap();
     let image = busybox_image(dir.path());
     let mut network = Network::enter().unwrap();
-    let machines = ["first", "second", "third"].map(|name| Machine::boot(&mut network, dir.path(), name));
+    let machines =
+        ["first", "second", "third"].map(|name| Machine::boot(&mut network, dir.path(), name));
     let [first, second, third] = &machines;
 
     let lines = first.create_cluster("");
@@ -44,8 +45,12 @@ fn machines_join_with_the_printed_commands() {
     await_output(first, &format!("{KUBECTL} get nodes --no-headers"), |out| {
         out.contains("third") && out.contains(" Ready")
     });
-    await_output(second, &format!("{ETCDCTL} member list"), |out| out.matches(", started, ").count() == 2);
-    await_output(second, &format!("{KUBECTL} get nodes"), |out| out.contains(" Ready"));
+    await_output(second, &format!("{ETCDCTL} member list"), |out| {
+        out.matches(", started, ").count() == 2
+    });
+    await_output(second, &format!("{KUBECTL} get nodes"), |out| {
+        out.contains(" Ready")
+    });
     a_pod_runs(first, third, &image);
     second.spawn_agent(&lines[1]);
     pods_of_both_agents_reach_each_other(first, [second, third], &image);
@@ -66,13 +71,23 @@ fn await_output(machine: &Machine, line: &str, is_right: impl Fn(&str) -> bool) 
 }
 
 fn a_pod_runs(server: &Machine, agent: &Machine, image: &Path) {
-    agent.succeed(&format!("kontiki image import --name busybox {}", image.display()));
+    agent.succeed(&format!(
+        "kontiki image import --name busybox {}",
+        image.display()
+    ));
     let manifest = image.with_file_name("pod.yaml");
     std::fs::write(&manifest, POD).unwrap();
     server.succeed(&format!("{KUBECTL} apply -f {}", manifest.display()));
-    await_output(server, &format!("{KUBECTL} get pod hello -o jsonpath={{.status.phase}}"), |out| out == "Succeeded");
+    await_output(
+        server,
+        &format!("{KUBECTL} get pod hello -o jsonpath={{.status.phase}}"),
+        |out| out == "Succeeded",
+    );
     // Served by the agent on the other machine.
-    assert_eq!(server.succeed(&format!("{KUBECTL} logs hello")), "hello from hello\n");
+    assert_eq!(
+        server.succeed(&format!("{KUBECTL} logs hello")),
+        "hello from hello\n"
+    );
     server.succeed(&format!("{KUBECTL} delete pod hello"));
 }
 
@@ -88,32 +103,57 @@ fn pods_of_both_agents_reach_each_other(server: &Machine, agents: [&Machine; 2],
     let [web, client] = agents;
     let nodes = format!("{KUBECTL} get nodes -o 'jsonpath={{.items[*].spec.podCIDR}}'");
     await_output(server, &nodes, |out| out.split(' ').count() == 2);
-    web.succeed(&format!("kontiki image import --name busybox {}", image.display()));
-    apply("web", "second", "echo hello from another machine > index.html; httpd -f");
-    let field = |pod: &str, field: &str| format!("{KUBECTL} get pod {pod} -o jsonpath={{.status.{field}}}");
+    web.succeed(&format!(
+        "kontiki image import --name busybox {}",
+        image.display()
+    ));
+    apply(
+        "web",
+        "second",
+        "echo hello from another machine > index.html; httpd -f",
+    );
+    let field =
+        |pod: &str, field: &str| format!("{KUBECTL} get pod {pod} -o jsonpath={{.status.{field}}}");
     await_output(server, &field("web", "phase"), |out| out == "Running");
     let address = server.succeed(&field("web", "podIP"));
-    apply("client", "third", &format!("until wget -qO- http://{address}; do sleep 0.1; done"));
+    apply(
+        "client",
+        "third",
+        &format!("until wget -qO- http://{address}; do sleep 0.1; done"),
+    );
     await_output(server, &field("client", "phase"), |out| out == "Succeeded");
-    assert!(server.succeed(&format!("{KUBECTL} logs client")).contains("hello from another machine"));
+    assert!(
+        server
+            .succeed(&format!("{KUBECTL} logs client"))
+            .contains("hello from another machine")
+    );
     let routes = client.succeed("busybox ip route");
     assert!(routes.contains(&format!("via {}", web.address)), "{routes}");
     server.succeed(&format!("{KUBECTL} delete pod web client"));
 }
 
-/// Checks that unauthenticated clients are rejected, from another machine and from the server's own.
+/// Checks that unauthenticated clients are rejected, from another machine and from the server's
+/// own.
 fn unauthenticated_clients_are_rejected(server: &Machine) {
     let peer_port = format!("{}:2380", server.address);
     let mut plain = TcpStream::connect(&peer_port).unwrap();
-    plain.write_all(b"GET /members HTTP/1.1\r\nhost: a\r\n\r\n").unwrap();
+    plain
+        .write_all(b"GET /members HTTP/1.1\r\nhost: a\r\n\r\n")
+        .unwrap();
     let mut answer = Vec::new();
     // The connection is reset or closed, perhaps after a TLS alert.
     let _ = plain.read_to_end(&mut answer);
     assert!(answer.len() < 16, "{}", text(&answer));
     for path in ["members", "version"] {
-        let output =
-            Command::new(client("curl")).args(["-sk", &format!("https://{peer_port}/{path}")]).output().unwrap();
-        assert!(!output.status.success() && output.stdout.is_empty(), "{}", text(&output.stdout));
+        let output = Command::new(client("curl"))
+            .args(["-sk", &format!("https://{peer_port}/{path}")])
+            .output()
+            .unwrap();
+        assert!(
+            !output.status.success() && output.stdout.is_empty(),
+            "{}",
+            text(&output.stdout)
+        );
     }
     assert!(
         TcpStream::connect(format!("{}:2379", server.address)).is_err(),
@@ -122,13 +162,23 @@ fn unauthenticated_clients_are_rejected(server: &Machine) {
     let without_certificate = "ETCDCTL_API=3 etcdctl --endpoints https://127.0.0.1:2379 --command-timeout 2s \
                   --cacert /var/lib/kontiki/server/pki/store-ca.crt get / --prefix --keys-only";
     let refused = server.run(without_certificate);
-    assert!(!refused.status.success() && refused.stdout.is_empty(), "{}", text(&refused.stdout));
+    assert!(
+        !refused.status.success() && refused.stdout.is_empty(),
+        "{}",
+        text(&refused.stdout)
+    );
     // The administrator's Kubernetes certificate does not give access to the store either.
     let node = "cat /var/lib/kontiki/server/admin.kubeconfig | sed -n 's/.*client-certificate-data: //p' | base64 -d >/run/c.pem; \
                 cat /var/lib/kontiki/server/admin.kubeconfig | sed -n 's/.*client-key-data: //p' | base64 -d >/run/k.pem";
     server.succeed(node);
-    let refused = server.run(&format!("{without_certificate} --cert /run/c.pem --key /run/k.pem"));
-    assert!(!refused.status.success() && refused.stdout.is_empty(), "{}", text(&refused.stdout));
+    let refused = server.run(&format!(
+        "{without_certificate} --cert /run/c.pem --key /run/k.pem"
+    ));
+    assert!(
+        !refused.status.success() && refused.stdout.is_empty(),
+        "{}",
+        text(&refused.stdout)
+    );
 }
 
 fn secrets_are_private_and_not_logged(machines: &[Machine; 3], lines: &[String]) {
@@ -154,8 +204,12 @@ fn a_restart_needs_no_token(server: &Machine, agent: &Machine) {
     agent.stop("agent");
     server.spawn("server", "kontiki server");
     agent.spawn_agent("kontiki node-agent");
-    await_output(server, &format!("{ETCDCTL} endpoint health"), |out| out.contains("is healthy"));
-    await_output(server, &format!("{KUBECTL} get nodes"), |out| out.contains(" Ready"));
+    await_output(server, &format!("{ETCDCTL} endpoint health"), |out| {
+        out.contains("is healthy")
+    });
+    await_output(server, &format!("{KUBECTL} get nodes"), |out| {
+        out.contains(" Ready")
+    });
     // The agent has discovered the second server.
     let servers = "grep -c 'server: https://' /var/lib/kontiki/node-agent/agent.kubeconfig";
     await_output(agent, servers, |out| out.trim() == "2");
@@ -174,12 +228,31 @@ impl Server {
     fn start(further: &[&str]) -> Self {
         let (dir, ports) = (tempfile::tempdir().unwrap(), free_ports(3));
         let mut command = Command::new(KONTIKI);
-        command.arg("server").arg("--data-dir").arg(dir.path().join("data")).args(further);
-        command.args(["--api-listen", &format!("127.0.0.1:{}", ports[0]), "--address", "127.0.0.1"]);
-        command.args(["--listen-client-urls", &format!("https://127.0.0.1:{}", ports[1])]);
-        command.args(["--listen-peer-urls", &format!("https://127.0.0.1:{}", ports[2])]);
+        command
+            .arg("server")
+            .arg("--data-dir")
+            .arg(dir.path().join("data"))
+            .args(further);
+        command.args([
+            "--api-listen",
+            &format!("127.0.0.1:{}", ports[0]),
+            "--address",
+            "127.0.0.1",
+        ]);
+        command.args([
+            "--listen-client-urls",
+            &format!("https://127.0.0.1:{}", ports[1]),
+        ]);
+        command.args([
+            "--listen-peer-urls",
+            &format!("https://127.0.0.1:{}", ports[2]),
+        ]);
         let process = Process::spawn("server", &mut command, &dir.path().join("log"));
-        let server = Self { dir, url: format!("https://127.0.0.1:{}", ports[0]), _process: process };
+        let server = Self {
+            dir,
+            url: format!("https://127.0.0.1:{}", ports[0]),
+            _process: process,
+        };
         wait_for("the server to be ready", TIMEOUT, || {
             let log = std::fs::read_to_string(server.dir.path().join("log")).unwrap();
             log.contains("kubectl get nodes").then_some(())
@@ -193,20 +266,36 @@ impl Server {
 
     fn kubectl(&self, arguments: &[&str]) -> Command {
         let mut command = Command::new(client("kubectl"));
-        command.env("HOME", self.dir.path()).arg("--kubeconfig").arg(self.kubeconfig()).args(arguments);
+        command
+            .env("HOME", self.dir.path())
+            .arg("--kubeconfig")
+            .arg(self.kubeconfig())
+            .args(arguments);
         command
     }
 
     /// `kontiki token …`.
     fn token(&self, arguments: &[&str]) -> String {
         let mut command = Command::new(KONTIKI);
-        text(&succeed(command.arg("token").args(arguments).arg("--kubeconfig").arg(self.kubeconfig())).stdout)
+        text(
+            &succeed(
+                command
+                    .arg("token")
+                    .args(arguments)
+                    .arg("--kubeconfig")
+                    .arg(self.kubeconfig()),
+            )
+            .stdout,
+        )
     }
 
     /// Creates a token.
     fn new_token(&self, arguments: &[&str]) -> String {
         let line = self.token(&[&["create"], arguments].concat());
-        assert!(line.contains(&format!(" --join {} --token K1", self.url)), "{line}");
+        assert!(
+            line.contains(&format!(" --join {} --token K1", self.url)),
+            "{line}"
+        );
         line.trim().rsplit(' ').next().unwrap().to_owned()
     }
 }
@@ -216,10 +305,17 @@ impl Server {
 fn refused(role: &str, url: &str, token: &str) -> String {
     let dir = tempfile::tempdir().unwrap();
     let mut command = Command::new(KONTIKI);
-    command.args([role, "--join", url]).env("KONTIKI_TOKEN", token).arg("--data-dir").arg(dir.path().join("data"));
+    command
+        .args([role, "--join", url])
+        .env("KONTIKI_TOKEN", token)
+        .arg("--data-dir")
+        .arg(dir.path().join("data"));
     let log = dir.path().join("log");
     let status = Process::spawn(role, &mut command, &log).exited(TIMEOUT);
-    assert!(!status.success() && !dir.path().join("data").exists(), "it joined");
+    assert!(
+        !status.success() && !dir.path().join("data").exists(),
+        "it joined"
+    );
     std::fs::read_to_string(log).unwrap()
 }
 
@@ -235,7 +331,10 @@ fn invalid_tokens_are_rejected_with_a_reason() {
 
     let wrong = format!("{}0123456789abcdef", &good[..good.len() - 16]);
     let why = refused("server", &server.url, &wrong);
-    assert!(why.contains("invalid token: it was mistyped or revoked"), "{why}");
+    assert!(
+        why.contains("invalid token: it was mistyped or revoked"),
+        "{why}"
+    );
     let why = refused("server", &server.url, "K1nonsense");
     assert!(why.contains("a join token has the form K1"), "{why}");
 
@@ -247,7 +346,15 @@ fn invalid_tokens_are_rejected_with_a_reason() {
     let name = format!("bootstrap-token-{}", id(&agents_only));
     let expire_at = |time: Timestamp| {
         let patch = format!(r#"{{"stringData": {{"expiration": "{time}"}}}}"#);
-        succeed(&mut server.kubectl(&["patch", "secret", "-n", "kube-system", &name, "-p", &patch]));
+        succeed(&mut server.kubectl(&[
+            "patch",
+            "secret",
+            "-n",
+            "kube-system",
+            &name,
+            "-p",
+            &patch,
+        ]));
     };
     expire_at(Timestamp::now());
     let why = refused("node-agent", &server.url, &agents_only);
@@ -257,7 +364,10 @@ fn invalid_tokens_are_rejected_with_a_reason() {
 
     server.token(&["delete", id(&good)]);
     let why = refused("server", &server.url, &good);
-    assert!(why.contains("invalid token: it was mistyped or revoked"), "{why}");
+    assert!(
+        why.contains("invalid token: it was mistyped or revoked"),
+        "{why}"
+    );
     assert!(!server.token(&["list"]).contains("rack 7"));
 }
 
@@ -268,26 +378,54 @@ fn servers_can_join_concurrently() {
     let ports = free_ports(6);
     let join = |name: &str, ports: &[u16]| {
         let mut command = Command::new(KONTIKI);
-        command.args(["server", "--name", name, "--join", &server.url]).env("KONTIKI_TOKEN", &token);
-        command.arg("--data-dir").arg(server.dir.path().join(name)).args(["--address", "127.0.0.1"]);
+        command
+            .args(["server", "--name", name, "--join", &server.url])
+            .env("KONTIKI_TOKEN", &token);
+        command
+            .arg("--data-dir")
+            .arg(server.dir.path().join(name))
+            .args(["--address", "127.0.0.1"]);
         command.args(["--api-listen", &format!("127.0.0.1:{}", ports[0])]);
-        command.args(["--listen-client-urls", &format!("https://127.0.0.1:{}", ports[1])]);
-        command.args(["--listen-peer-urls", &format!("https://127.0.0.1:{}", ports[2])]);
-        Process::spawn(name, &mut command, &server.dir.path().join(format!("{name}.log")))
+        command.args([
+            "--listen-client-urls",
+            &format!("https://127.0.0.1:{}", ports[1]),
+        ]);
+        command.args([
+            "--listen-peer-urls",
+            &format!("https://127.0.0.1:{}", ports[2]),
+        ]);
+        Process::spawn(
+            name,
+            &mut command,
+            &server.dir.path().join(format!("{name}.log")),
+        )
     };
     let _joined = [join("b", &ports[..3]), join("c", &ports[3..])];
-    let members = format!(". {}/data/etcdctl.env && etcdctl member list", server.dir.path().display());
+    let members = format!(
+        ". {}/data/etcdctl.env && etcdctl member list",
+        server.dir.path().display()
+    );
     wait_for("three members to have started", TIMEOUT, || {
         let listed = Command::new("sh").args(["-c", &members]).output().unwrap();
         (text(&listed.stdout).matches(", started, ").count() == 3).then_some(())
     });
     // The name is in use.
     let mut third = Command::new(KONTIKI);
-    third.args(["server", "--name", "b", "--join", &server.url]).env("KONTIKI_TOKEN", &token);
+    third
+        .args(["server", "--name", "b", "--join", &server.url])
+        .env("KONTIKI_TOKEN", &token);
     let log = server.dir.path().join("d.log");
-    Process::spawn("d", third.arg("--data-dir").arg(server.dir.path().join("d")), &log).exited(TIMEOUT);
+    Process::spawn(
+        "d",
+        third.arg("--data-dir").arg(server.dir.path().join("d")),
+        &log,
+    )
+    .exited(TIMEOUT);
     let why = std::fs::read_to_string(log).unwrap();
-    assert!(why.contains("the name b is taken by the member at"), "{why}");
+    assert!(
+        why.contains("the name b is taken by the member at"),
+        "{why}"
+    );
 }
 
 /// The server has a certificate of another authority.
@@ -295,10 +433,17 @@ fn servers_can_join_concurrently() {
 fn a_man_in_the_middle_does_not_get_the_token() {
     let dir = tempfile::tempdir().unwrap();
     let theirs = Authority::new(dir.path(), "theirs").issue("kubernetes.default.svc", 1);
-    let chain = CertificateDer::pem_file_iter(&theirs.cert).unwrap().collect::<Result<_, _>>().unwrap();
+    let chain = CertificateDer::pem_file_iter(&theirs.cert)
+        .unwrap()
+        .collect::<Result<_, _>>()
+        .unwrap();
     let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let tls = rustls::ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions().unwrap();
-    let tls = tls.with_no_client_auth().with_single_cert(chain, PrivateKeyDer::from_pem_file(&theirs.key).unwrap());
+    let tls = rustls::ServerConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()
+        .unwrap();
+    let tls = tls
+        .with_no_client_auth()
+        .with_single_cert(chain, PrivateKeyDer::from_pem_file(&theirs.key).unwrap());
     let tls = Arc::new(tls.unwrap());
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("https://{}", listener.local_addr().unwrap());
@@ -311,7 +456,10 @@ fn a_man_in_the_middle_does_not_get_the_token() {
     });
     let token = format!("K1{}.abcdef.0123456789abcdef", "a5".repeat(32));
     let why = refused("node-agent", &url, &token);
-    assert!(why.contains("cannot prove that it belongs to this cluster"), "{why}");
+    assert!(
+        why.contains("cannot prove that it belongs to this cluster"),
+        "{why}"
+    );
     let (received, ended) = middle.join().unwrap();
     assert_eq!(received, b"", "data was sent");
     assert!(ended.is_err(), "the handshake succeeded");
@@ -320,31 +468,62 @@ fn a_man_in_the_middle_does_not_get_the_token() {
 #[test]
 fn certificates_are_renewed_without_interruption() {
     const LIFETIME: Duration = Duration::from_secs(20);
-    let server = Server::start(&["--certificate-lifetime", "20", "--pod-network", "10.99.0.0/24"]);
+    let server = Server::start(&[
+        "--certificate-lifetime",
+        "20",
+        "--pod-network",
+        "10.99.0.0/24",
+    ]);
     let begun = Instant::now();
     let agent_dir = server.dir.path().join("agent");
     let run_dir = server.dir.path().join("run");
     let agent = |further: &[&str]| {
         let mut command = Command::new(KONTIKI);
-        command.args(["node-agent", "--node-name", "renewed", "--listen", "127.0.0.1:0", "--bridge", "ktrenew"]);
+        command.args([
+            "node-agent",
+            "--node-name",
+            "renewed",
+            "--listen",
+            "127.0.0.1:0",
+            "--bridge",
+            "ktrenew",
+        ]);
         command.args(["--cgroup-parent", "kontiki-renewed", "--lease-renew", "1"]);
-        command.arg("--data-dir").arg(&agent_dir).arg("--run-dir").arg(&run_dir).args(further);
+        command
+            .arg("--data-dir")
+            .arg(&agent_dir)
+            .arg("--run-dir")
+            .arg(&run_dir)
+            .args(further);
         command
     };
     let token = server.new_token(&[]);
     let _cleanup = Cleanup(agent(&["--only-remove-pods"]));
     let mut joining = agent(&["--join", &server.url]);
-    let _agent = Process::spawn("agent", joining.env("KONTIKI_TOKEN", token), &server.dir.path().join("agent.log"));
+    let _agent = Process::spawn(
+        "agent",
+        joining.env("KONTIKI_TOKEN", token),
+        &server.dir.path().join("agent.log"),
+    );
     let status = "jsonpath={.status.conditions[?(@.type=='Ready')].status}";
     let is_ready = || {
-        let asked = server.kubectl(&["get", "node", "renewed", "-o", status]).output().unwrap();
+        let asked = server
+            .kubectl(&["get", "node", "renewed", "-o", status])
+            .output()
+            .unwrap();
         text(&asked.stdout) == "True"
     };
     wait_for("the node to be ready", TIMEOUT, || is_ready().then_some(()));
-    let files =
-        [agent_dir.join("agent.kubeconfig"), server.kubeconfig(), server.dir.path().join("data/pki/store-member.pem")];
+    let files = [
+        agent_dir.join("agent.kubeconfig"),
+        server.kubeconfig(),
+        server.dir.path().join("data/pki/store-member.pem"),
+    ];
     let before = files.clone().map(|file| std::fs::read(file).unwrap());
-    let health = format!(". {}/data/etcdctl.env && etcdctl endpoint health", server.dir.path().display());
+    let health = format!(
+        ". {}/data/etcdctl.env && etcdctl endpoint health",
+        server.dir.path().display()
+    );
     while begun.elapsed() < 2 * LIFETIME {
         assert!(is_ready(), "the node stays ready");
         succeed(Command::new("sh").args(["-c", &health]));
@@ -360,6 +539,10 @@ struct Cleanup(Command);
 impl Drop for Cleanup {
     fn drop(&mut self) {
         let output = self.0.output().unwrap();
-        assert!(output.status.success() || std::thread::panicking(), "{}", text(&output.stderr));
+        assert!(
+            output.status.success() || std::thread::panicking(),
+            "{}",
+            text(&output.stderr)
+        );
     }
 }

@@ -1,6 +1,8 @@
-//! Common commands of every installed kubectl against a whole cluster, without warnings on standard error.
+//! Common commands of every installed kubectl against a whole cluster, without warnings on standard
+//! error.
 //!
-//! `control/tests/server/kubectl.rs` covers the verbs in detail, against the API server alone. Here the pods run.
+//! `control/tests/server/kubectl.rs` covers the verbs in detail, against the API server alone. Here
+//! the pods run.
 
 use crate::support::dev::{Dev, Kubectl, TIMEOUT};
 use crate::support::wait_for;
@@ -20,7 +22,11 @@ fn workloads(kubectl: &Kubectl, n: usize) {
     kubectl.run(&["create", "namespace", &namespace]);
     let ns = ["-n", &namespace];
     let with = |arguments: &[&str]| -> Vec<String> {
-        arguments.iter().chain(ns.iter()).map(|argument| (*argument).to_owned()).collect()
+        arguments
+            .iter()
+            .chain(ns.iter())
+            .map(|argument| (*argument).to_owned())
+            .collect()
     };
     let run = |arguments: &[&str]| {
         let arguments = with(arguments);
@@ -31,9 +37,11 @@ fn workloads(kubectl: &Kubectl, n: usize) {
     run(&["apply", "-f", manifest.path().to_str().unwrap()]);
     let until = |object: &str, path: &str, expected: &str| {
         let jsonpath = format!("jsonpath={{{path}}}");
-        wait_for(&format!("{object} {path} to be {expected}"), TIMEOUT, || {
-            (run(&["get", object, "-o", &jsonpath]) == expected).then_some(())
-        });
+        wait_for(
+            &format!("{object} {path} to be {expected}"),
+            TIMEOUT,
+            || (run(&["get", object, "-o", &jsonpath]) == expected).then_some(()),
+        );
     };
     until("rc/echo", ".status.readyReplicas", "2");
     run(&["scale", "rc/echo", "--replicas=3"]);
@@ -57,33 +65,65 @@ fn workloads(kubectl: &Kubectl, n: usize) {
         &["api-resources"],
         &["explain", "pod.spec.containers.command"],
     ] {
-        assert!(!run(arguments).is_empty(), "kubectl {}", arguments.join(" "));
+        assert!(
+            !run(arguments).is_empty(),
+            "kubectl {}",
+            arguments.join(" ")
+        );
     }
     if kubectl.minor() >= 23 {
         // Older versions have neither this command nor this condition.
         run(&["events"]);
-        run(&["wait", "--for=jsonpath={.spec.replicas}=1", "rc/echo", "--timeout=60s"]);
+        run(&[
+            "wait",
+            "--for=jsonpath={.spec.replicas}=1",
+            "rc/echo",
+            "--timeout=60s",
+        ]);
     }
 
     let manifest = kubectl.manifest(JOB);
     run(&["create", "-f", manifest.path().to_str().unwrap()]);
     // On a busy machine it may finish between two polls.
-    let phase = ["get", "pods", "-l", "job-name=sum", "-o", "jsonpath={.items[*].status.phase}"];
-    wait_for("the job to start", TIMEOUT, || ["Running", "Succeeded"].contains(&&*run(&phase)).then_some(()));
+    let phase = [
+        "get",
+        "pods",
+        "-l",
+        "job-name=sum",
+        "-o",
+        "jsonpath={.items[*].status.phase}",
+    ];
+    wait_for("the job to start", TIMEOUT, || {
+        ["Running", "Succeeded"]
+            .contains(&&*run(&phase))
+            .then_some(())
+    });
     // Returns when the container exits.
     assert_eq!(run(&["logs", "-f", "job/sum"]), "42\nlast\n");
-    run(&["wait", "--for=condition=Complete", "job/sum", "--timeout=60s"]);
+    run(&[
+        "wait",
+        "--for=condition=Complete",
+        "job/sum",
+        "--timeout=60s",
+    ]);
     run(&["delete", "job/sum", "rc/echo"]);
-    wait_for("the pods to be removed", TIMEOUT, || run(&["get", "pods", "-o", "name"]).is_empty().then_some(()));
+    wait_for("the pods to be removed", TIMEOUT, || {
+        run(&["get", "pods", "-o", "name"]).is_empty().then_some(())
+    });
     kubectl.run(&["delete", "namespace", &namespace]);
 }
 
 fn logs(run: &impl Fn(&[&str]) -> String, pod: &str) {
-    wait_for("three lines of log", TIMEOUT, || (run(&["logs", pod]).lines().count() >= 3).then_some(()));
+    wait_for("three lines of log", TIMEOUT, || {
+        (run(&["logs", pod]).lines().count() >= 3).then_some(())
+    });
     assert!(run(&["logs", pod]).starts_with("line 1\nline 2\n"));
     assert_eq!(run(&["logs", pod, "--tail=1"]).lines().count(), 1);
     let stamped = run(&["logs", pod, "--timestamps", "--limit-bytes=60"]);
-    assert!(stamped.starts_with("20") && stamped.contains("Z line 1"), "{stamped}");
+    assert!(
+        stamped.starts_with("20") && stamped.contains("Z line 1"),
+        "{stamped}"
+    );
 }
 
 const CONTROLLER: &str = r#"apiVersion: v1

@@ -1,4 +1,5 @@
-//! The pod network across machines: routes and tunnels, dual stack, load balancers, policies and CNI plugins.
+//! The pod network across machines: routes and tunnels, dual stack, load balancers, policies and
+//! CNI plugins.
 
 use std::path::Path;
 use std::process::Command;
@@ -10,8 +11,10 @@ use crate::support::images::{busybox_image, image_of};
 use crate::support::machines::{Machine, Network};
 use crate::support::{KONTIKI, await_eq, client, succeed, text, wait_for};
 
-const DUAL_STACK: [&str; 2] =
-    ["--pod-network=10.244.0.0/16,fd00:244::/56", "--service-network=10.96.0.0/16,fd00:96::/112"];
+const DUAL_STACK: [&str; 2] = [
+    "--pod-network=10.244.0.0/16,fd00:244::/56",
+    "--service-network=10.96.0.0/16,fd00:96::/112",
+];
 const BOOK: &str = "http://10.0.0.201/cgi-bin/book";
 
 /// The test's thread is the router. `far` is behind it, and the other machines share a link.
@@ -47,32 +50,65 @@ impl Site {
         let image = image_of(
             dir,
             &["redis:7"],
-            &[("redis-server", client("redis-check-rdb")), ("redis-cli", client("redis-cli"))],
+            &[
+                ("redis-server", client("redis-check-rdb")),
+                ("redis-cli", client("redis-cli")),
+            ],
         );
-        let flags = format!("{} --load-balancer-pool=10.0.0.200/30 --node-grace=60", DUAL_STACK.join(" "));
-        let join = format!("{} --image redis:7={}", server.create_cluster(&flags)[1], image.display());
-        [&left, &right, &far].into_iter().for_each(|node| node.spawn_agent(&join));
-        ["left", "right", "far"].into_iter().for_each(|node| server.await_node(node));
-        Self { left, right, far, server }
+        let flags = format!(
+            "{} --load-balancer-pool=10.0.0.200/30 --node-grace=60",
+            DUAL_STACK.join(" ")
+        );
+        let join = format!(
+            "{} --image redis:7={}",
+            server.create_cluster(&flags)[1],
+            image.display()
+        );
+        [&left, &right, &far]
+            .into_iter()
+            .for_each(|node| node.spawn_agent(&join));
+        ["left", "right", "far"]
+            .into_iter()
+            .for_each(|node| server.await_node(node));
+        Self {
+            left,
+            right,
+            far,
+            server,
+        }
     }
 
     /// The server's machine has no agent, so it is an ordinary client.
     #[track_caller]
     fn await_page(&self, url: &str, expected: &str) {
         await_eq(
-            || text(&self.server.run(&format!("curl --silent --connect-timeout 1 --max-time 10 '{url}'")).stdout),
+            || {
+                text(
+                    &self
+                        .server
+                        .run(&format!(
+                            "curl --silent --connect-timeout 1 --max-time 10 '{url}'"
+                        ))
+                        .stdout,
+                )
+            },
             expected,
         );
     }
 
     fn patch_frontend(&self, spec: &serde_json::Value) {
-        self.server.kubectl(&format!("patch service frontend -p '{}'", json!({"spec": spec})));
+        self.server.kubectl(&format!(
+            "patch service frontend -p '{}'",
+            json!({"spec": spec})
+        ));
     }
 
     /// The follower's one connection passes a Service, a tunnel and the router.
     fn replication_survives_faults(&self) {
-        let connection =
-            || self.server.kubectl("exec leader -- redis-cli client list type replica | cut -d ' ' -f 1,2");
+        let connection = || {
+            self.server
+                .kubectl("exec leader -- redis-cli client list type replica | cut -d ' ' -f 1,2")
+        };
         let before = connection();
         assert!(before.contains("addr=10.244."), "{before}");
         router(
@@ -81,7 +117,13 @@ impl Site {
         self.await_page(&format!("{BOOK}?bob"), "ada\nbob\n");
         router("/usr/sbin/nft delete table loss");
         self.far.link.cut().unwrap();
-        assert!(!self.server.run(&format!("curl --max-time 2 '{BOOK}?cy'")).status.success());
+        assert!(
+            !self
+                .server
+                .run(&format!("curl --max-time 2 '{BOOK}?cy'"))
+                .status
+                .success()
+        );
         self.await_page(BOOK, "ada\nbob\n");
         self.far.link.mend().unwrap();
         for node in [&self.right, &self.far] {
@@ -90,7 +132,13 @@ impl Site {
         }
         // Only a running agent answers.
         for pod in ["follower", "leader"] {
-            await_eq(|| self.server.kubectl(&format!("exec {pod} -- redis-cli -h leader ping || true")), "PONG\n");
+            await_eq(
+                || {
+                    self.server
+                        .kubectl(&format!("exec {pod} -- redis-cli -h leader ping || true"))
+                },
+                "PONG\n",
+            );
         }
         self.await_page(&format!("{BOOK}?cy"), "ada\nbob\ncy\n");
         assert_eq!(connection(), before);
@@ -104,16 +152,26 @@ impl Site {
     }
 
     fn the_address_moves_to_the_node_with_the_pod(&self) {
-        let announcer = || self.server.kubectl("get service frontend -o jsonpath={.status.conditions[0].message}");
-        self.server.kubectl("label node left node.kubernetes.io/exclude-from-external-load-balancers=");
+        let announcer = || {
+            self.server
+                .kubectl("get service frontend -o jsonpath={.status.conditions[0].message}")
+        };
+        self.server
+            .kubectl("label node left node.kubernetes.io/exclude-from-external-load-balancers=");
         await_eq(announcer, "node right answers ARP for the address");
         let url = "http://10.0.0.201/cgi-bin/client";
         self.await_page(url, &format!("[::ffff:{}]\n", self.right.address));
-        self.server.kubectl("label node left node.kubernetes.io/exclude-from-external-load-balancers-");
-        self.patch_frontend(&json!({"externalTrafficPolicy": "Local", "healthCheckNodePort": 30000}));
+        self.server
+            .kubectl("label node left node.kubernetes.io/exclude-from-external-load-balancers-");
+        self.patch_frontend(
+            &json!({"externalTrafficPolicy": "Local", "healthCheckNodePort": 30000}),
+        );
         self.await_page(url, &format!("[::ffff:{}]\n", self.server.address));
         for (node, status) in [(&self.left, "200"), (&self.right, "503")] {
-            let check = format!("curl --silent --output /dev/null --write-out %{{http_code}} {}:30000", node.address);
+            let check = format!(
+                "curl --silent --output /dev/null --write-out %{{http_code}} {}:30000",
+                node.address
+            );
             await_eq(|| text(&self.server.run(&check).stdout), status);
         }
     }
@@ -123,8 +181,8 @@ fn router(script: &str) {
     succeed(Command::new("sh").args(["-ec", script]));
 }
 
-/// A row for each source, and a column for each destination: whether its ports 80 and 81 answer. The pods `a` to `d` are on
-/// the first node.
+/// A row for each source, and a column for each destination: whether its ports 80 and 81 answer.
+/// The pods `a` to `d` are on the first node.
 const VERDICTS: &str = "
        a  b  c  d  e  f  g  h
     a  ++ +- ++ ++ ++ ++ ++ ++
@@ -143,13 +201,27 @@ fn policies_give_the_same_verdicts_for_both_families() {
     let range = |index| kubectl.field("node/node-2", &format!(".spec.podCIDRs[{index}]"));
     kubectl.file(
         "create",
-        &include_str!("network/policies.yaml").replace("SECOND_IPV4", &range(0)).replace("SECOND_IPV6", &range(1)),
+        &include_str!("network/policies.yaml")
+            .replace("SECOND_IPV4", &range(0))
+            .replace("SECOND_IPV6", &range(1)),
     );
-    let pods = ('a'..='h').map(|name| web_server(&name.to_string(), if name <= 'd' { "node-1" } else { "node-2" }));
+    let pods = ('a'..='h').map(|name| {
+        web_server(
+            &name.to_string(),
+            if name <= 'd' { "node-1" } else { "node-2" },
+        )
+    });
     kubectl.file("create", &pods.collect::<String>());
-    kubectl.run(&["wait", "--for=condition=Ready", "--timeout=60s", "pods", "--all"]);
-    let addresses =
-        [0, 1].map(|family| kubectl.field("pods", &format!(".items[*].status.podIPs[{family}].ip"))).join(" ");
+    kubectl.run(&[
+        "wait",
+        "--for=condition=Ready",
+        "--timeout=60s",
+        "pods",
+        "--all",
+    ]);
+    let addresses = [0, 1]
+        .map(|family| kubectl.field("pods", &format!(".items[*].status.podIPs[{family}].ip")))
+        .join(" ");
     let probe = format!(
         "n=10; for ip in {addresses}; do for port in 80 81; do n=$((n + 1))
              (nc -w 1 $ip $port </dev/null >/dev/null 2>&1 && printf + || printf -) > /tmp/$n &
@@ -157,8 +229,16 @@ fn policies_give_the_same_verdicts_for_both_families() {
     );
     for row in VERDICTS.lines().skip(2) {
         let (source, expected) = row.trim().split_at(1);
-        let verdicts = || format!("{source} {}", kubectl.run(&["exec", source, "--", "sh", "-c", &probe]));
-        await_eq(verdicts, &format!("{source} {}", expected.replace(' ', "").repeat(2)));
+        let verdicts = || {
+            format!(
+                "{source} {}",
+                kubectl.run(&["exec", source, "--", "sh", "-c", &probe])
+            )
+        };
+        await_eq(
+            verdicts,
+            &format!("{source} {}", expected.replace(' ', "").repeat(2)),
+        );
     }
     dev.stop();
 }
@@ -168,25 +248,43 @@ fn cni_plugins_connect_pods_that_services_and_dns_still_work_for() {
     let dir = tempfile::tempdir().unwrap();
     let mut network = Network::enter().unwrap();
     let node = Machine::boot(&mut network, dir.path(), "node");
-    let (join, image, here) = (&node.create_cluster("")[1], busybox_image(dir.path()), dir.path().display());
+    let (join, image, here) = (
+        &node.create_cluster("")[1],
+        busybox_image(dir.path()),
+        dir.path().display(),
+    );
     node.spawn_agent(&format!(
         "{join} --image busybox={} --network cni --cni-conf-dir {here} --cni-bin-dir /usr/lib/cni",
         image.display()
     ));
     node.await_node("node");
-    node.apply(&["web", "client"].map(|name| web_server(name, "node")).concat());
-    wait_for("an event", TIMEOUT, || node.kubectl("get events").contains("has no configuration").then_some(()));
+    node.apply(
+        &["web", "client"]
+            .map(|name| web_server(name, "node"))
+            .concat(),
+    );
+    wait_for("an event", TIMEOUT, || {
+        node.kubectl("get events")
+            .contains("has no configuration")
+            .then_some(())
+    });
     let ipam = json!({"type": "host-local", "routes": [{"dst": "0.0.0.0/0"}]});
-    let plugins =
-        json!([{"type": "ptp", "ipam": ipam, "capabilities": {"ipRanges": true}}, {"type": "tuning", "mtu": 1300}]);
+    let plugins = json!([{"type": "ptp", "ipam": ipam, "capabilities": {"ipRanges": true}}, {"type": "tuning", "mtu": 1300}]);
     let configuration = json!({"cniVersion": "0.4.0", "name": "pods", "plugins": plugins});
     std::fs::write(dir.path().join("pods.conflist"), configuration.to_string()).unwrap();
     node.kubectl("expose pod web --port 80");
     await_eq(
-        || node.kubectl("exec client -- sh -c 'timeout 5 wget -qO- web && cat /sys/class/net/eth0/mtu' || true"),
+        || {
+            node.kubectl("exec client -- sh -c 'timeout 5 wget -qO- web && cat /sys/class/net/eth0/mtu' || true")
+        },
         "web\n1300\n",
     );
-    let leases = || node.succeed("ls /var/lib/cni/networks/pods").matches("10.244.").count().to_string();
+    let leases = || {
+        node.succeed("ls /var/lib/cni/networks/pods")
+            .matches("10.244.")
+            .count()
+            .to_string()
+    };
     assert_eq!(leases(), "2");
     node.kubectl("delete pods --all");
     await_eq(leases, "0");
@@ -197,7 +295,8 @@ fn web_server(name: &str, node: &str) -> String {
         "name": "c", "image": "busybox", "imagePullPolicy": "Never", "ports": [{"name": "http", "containerPort": 80}],
         "command": ["sh", "-c", "hostname > index.html; httpd -p 81; httpd -f"],
     });
-    let spec = json!({"nodeName": node, "terminationGracePeriodSeconds": 0, "containers": [container]});
+    let spec =
+        json!({"nodeName": node, "terminationGracePeriodSeconds": 0, "containers": [container]});
     json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name, "labels": {"app": name}}, "spec": spec})
         .to_string()
 }

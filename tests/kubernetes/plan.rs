@@ -67,7 +67,10 @@ fn plan(dev: &Dev, manifest: &str) -> (i32, String) {
         .stdin(input)
         .output()
         .unwrap();
-    (output.status.code().unwrap(), text(&output.stdout) + &text(&output.stderr))
+    (
+        output.status.code().unwrap(),
+        text(&output.stdout) + &text(&output.stderr),
+    )
 }
 
 #[track_caller]
@@ -84,27 +87,92 @@ fn a_plan_foresees_pods_and_changes_nothing_and_a_trace_follows_the_command() {
     let mut dev = Dev::start(3, 1);
     let kubectl = dev.kubectl();
     let windows = format!("\u{feff}{}", SHOP.replace('\n', "\r\n"));
-    check(&dev, &windows, 4, &[("  create web-", 2), (" on node-1", 2), ("horse", 0), ("5 to create", 1)]);
+    check(
+        &dev,
+        &windows,
+        4,
+        &[
+            ("  create web-", 2),
+            (" on node-1", 2),
+            ("horse", 0),
+            ("5 to create", 1),
+        ],
+    );
     kubectl.refused(&["get", "namespace", "shop"]);
 
     kubectl.file("apply", SHOP);
     kubectl.run(&["-n", "shop", "rollout", "status", "deployment/web"]);
-    check(&dev, SHOP, 0, &[("0 to create, 0 to change, 5 unchanged; 0 problems", 1)]);
-    check(&dev, &SHOP.replace(", {name: DROPPED, value: b}", ""), 4, &[("DROPPED", 1), ("  replace web-", 2)]);
-    check(&dev, &SHOP.replace("horse", "zebra"), 4, &[("(hidden, changed)", 1), ("emVicmE", 0), ("pods of", 0)]);
-    check(&dev, &SHOP.replace("replicas: 2", "replicas: 5"), 3, &[("  create web-", 2), ("exceeded quota: small", 1)]);
-    check(&dev, &SHOP.replace("cpu: 1m", "cpu: 9999"), 3, &[("1 pod would not fit", 1), ("  replace", 0)]);
-    check(&dev, &SHOP.replace("replicas:", "replica:"), 3, &[("unknown field \"spec.replica\"", 1)]);
+    check(
+        &dev,
+        SHOP,
+        0,
+        &[("0 to create, 0 to change, 5 unchanged; 0 problems", 1)],
+    );
+    check(
+        &dev,
+        &SHOP.replace(", {name: DROPPED, value: b}", ""),
+        4,
+        &[("DROPPED", 1), ("  replace web-", 2)],
+    );
+    check(
+        &dev,
+        &SHOP.replace("horse", "zebra"),
+        4,
+        &[("(hidden, changed)", 1), ("emVicmE", 0), ("pods of", 0)],
+    );
+    check(
+        &dev,
+        &SHOP.replace("replicas: 2", "replicas: 5"),
+        3,
+        &[("  create web-", 2), ("exceeded quota: small", 1)],
+    );
+    check(
+        &dev,
+        &SHOP.replace("cpu: 1m", "cpu: 9999"),
+        3,
+        &[("1 pod would not fit", 1), ("  replace", 0)],
+    );
+    check(
+        &dev,
+        &SHOP.replace("replicas:", "replica:"),
+        3,
+        &[("unknown field \"spec.replica\"", 1)],
+    );
     check(&dev, "", 1, &[("no objects", 1)]);
-    assert_eq!(kubectl.run(&["-n", "shop", "get", "deployment/web", "-ojsonpath={.metadata.generation}"]), "1");
+    assert_eq!(
+        kubectl.run(&[
+            "-n",
+            "shop",
+            "get",
+            "deployment/web",
+            "-ojsonpath={.metadata.generation}"
+        ]),
+        "1"
+    );
 
     kubectl.file("apply", &holding_a_port("low", 1));
     kubectl.await_field("pod/low", ".spec.nodeName", "node-1");
     dev.kill_leader();
-    wait_for("a plan after the election", TIMEOUT, || (plan(&dev, SHOP).0 == 0).then_some(()));
-    check(&dev, &holding_a_port("high", 2), 4, &[("  preempt low on node-1", 1), ("  create high on node-1", 1)]);
+    wait_for("a plan after the election", TIMEOUT, || {
+        (plan(&dev, SHOP).0 == 0).then_some(())
+    });
+    check(
+        &dev,
+        &holding_a_port("high", 2),
+        4,
+        &[
+            ("  preempt low on node-1", 1),
+            ("  create high on node-1", 1),
+        ],
+    );
 
-    let pod = kubectl.run(&["-n", "shop", "get", "pods", "-ojsonpath={.items[0].metadata.name}"]);
+    let pod = kubectl.run(&[
+        "-n",
+        "shop",
+        "get",
+        "pods",
+        "-ojsonpath={.items[0].metadata.name}",
+    ]);
     let traced = wait_for("the first log line", TIMEOUT, || {
         let output = Command::new(KONTIKI)
             .args(["trace", "pod", "-n", "shop", &pod])

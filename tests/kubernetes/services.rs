@@ -27,9 +27,14 @@ fn pods_reach_services_by_name() {
 /// Runs a shell command once in a pod on a node, and returns its output.
 fn output(kubectl: &Kubectl, name: &str, node: &str, line: &str) -> String {
     // The image has no C library, which kubectl may need.
-    let libraries = libraries_of(&kubectl.program).into_iter().map(|path| (PathBuf::from(&path), path));
+    let libraries = libraries_of(&kubectl.program)
+        .into_iter()
+        .map(|path| (PathBuf::from(&path), path));
     let (mut volumes, mut mounts) = (Vec::new(), Vec::new());
-    for (number, (file, place)) in libraries.chain([(kubectl.program.clone(), "/kubectl".to_owned())]).enumerate() {
+    for (number, (file, place)) in libraries
+        .chain([(kubectl.program.clone(), "/kubectl".to_owned())])
+        .enumerate()
+    {
         let name = format!("file-{number}");
         volumes.push(json!({"name": name, "hostPath": {"path": file.canonicalize().unwrap(), "type": "File"}}));
         mounts.push(json!({"name": name, "mountPath": place, "readOnly": true}));
@@ -55,7 +60,10 @@ fn from_another_node(kubectl: &Kubectl) {
 
 fn through_its_own_service(kubectl: &Kubectl) {
     // There is only one endpoint, so the pod reaches itself.
-    assert_eq!(kubectl.run(&["exec", "web-0", "--", "wget", "-q", "-O", "-", "http://web"]), "hello\n");
+    assert_eq!(
+        kubectl.run(&["exec", "web-0", "--", "wget", "-q", "-O", "-", "http://web"]),
+        "hello\n"
+    );
 }
 
 fn the_api_server(kubectl: &Kubectl) {
@@ -65,11 +73,28 @@ fn the_api_server(kubectl: &Kubectl) {
         -n $(cat namespace) get secrets 2>&1; true";
     let text = output(kubectl, "api-client", "node-1", line);
     assert!(text.starts_with("service/web\n"), "{text}");
-    assert!(text.contains("User \"system:serviceaccount:default:reader\" cannot list resource \"secrets\""), "{text}");
+    assert!(
+        text.contains(
+            "User \"system:serviceaccount:default:reader\" cannot list resource \"secrets\""
+        ),
+        "{text}"
+    );
     let addresses = "jsonpath={.items[*].endpoints[*].addresses[*]}";
-    let slices = ["get", "endpointslices", "-l", "kubernetes.io/service-name=kubernetes", "-o", addresses];
-    let wanted = [kubectl.field("node/node-1", ".status.addresses[0].address").as_str(); 3].join(" ");
-    wait_for("an endpoint for each server", TIMEOUT, || (kubectl.run(&slices) == wanted).then_some(()));
+    let slices = [
+        "get",
+        "endpointslices",
+        "-l",
+        "kubernetes.io/service-name=kubernetes",
+        "-o",
+        addresses,
+    ];
+    let wanted = [kubectl
+        .field("node/node-1", ".status.addresses[0].address")
+        .as_str(); 3]
+        .join(" ");
+    wait_for("an endpoint for each server", TIMEOUT, || {
+        (kubectl.run(&slices) == wanted).then_some(())
+    });
 }
 
 /// As Prometheus does: with the pod's token, and verifying the certificate.
@@ -82,11 +107,17 @@ fn metrics_by_address(kubectl: &Kubectl) {
         "--resource=nodes/metrics",
         "--non-resource-url=/metrics",
     ]);
-    kubectl.run(&["create", "clusterrolebinding", "scrape", "--clusterrole=scrape", "--serviceaccount=default:reader"]);
-    let node =
-        [".status.addresses[0].address", "..kubeletEndpoint.Port"].map(|path| kubectl.field("node/node-2", path));
-    let server =
-        [".endpoints[0].addresses[0]", ".ports[0].port"].map(|path| kubectl.field("endpointslice/kubernetes", path));
+    kubectl.run(&[
+        "create",
+        "clusterrolebinding",
+        "scrape",
+        "--clusterrole=scrape",
+        "--serviceaccount=default:reader",
+    ]);
+    let node = [".status.addresses[0].address", "..kubeletEndpoint.Port"]
+        .map(|path| kubectl.field("node/node-2", path));
+    let server = [".endpoints[0].addresses[0]", ".ports[0].port"]
+        .map(|path| kubectl.field("endpointslice/kubernetes", path));
     let line = format!(
         "cd /var/run/secrets/kubernetes.io/serviceaccount; for target in {} {}; do until /kubectl get --raw /metrics \
          --server https://$target --certificate-authority ca.crt --token $(cat token); do sleep 0.1; done; done",
@@ -94,32 +125,52 @@ fn metrics_by_address(kubectl: &Kubectl) {
         server.join(":"),
     );
     let metrics = output(kubectl, "scraper", "node-1", &line);
-    assert!(metrics.contains("kubelet_running_pods") && metrics.contains("apiserver_request_total"), "{metrics}");
+    assert!(
+        metrics.contains("kubelet_running_pods") && metrics.contains("apiserver_request_total"),
+        "{metrics}"
+    );
 }
 
 fn without_endpoints(kubectl: &Kubectl) {
-    let text = output(kubectl, "lost", "node-2", "wget -O - http://nobody 2>&1; wget -O - http://nothing 2>&1; true");
-    assert!(text.contains("Connection refused") && text.contains("bad address 'nothing'"), "{text}");
+    let text = output(
+        kubectl,
+        "lost",
+        "node-2",
+        "wget -O - http://nobody 2>&1; wget -O - http://nothing 2>&1; true",
+    );
+    assert!(
+        text.contains("Connection refused") && text.contains("bad address 'nothing'"),
+        "{text}"
+    );
 }
 
 fn from_the_node(kubectl: &Kubectl) {
     let address = kubectl.field("service/web", ".spec.clusterIP");
     let port = kubectl.field("service/web", ".spec.ports[0].nodePort");
-    for url in [format!("http://{address}"), format!("http://127.0.0.1:{port}")] {
-        let output =
-            crate::support::succeed(std::process::Command::new("/bin/busybox").args(["wget", "-q", "-O", "-", &url]));
+    for url in [
+        format!("http://{address}"),
+        format!("http://127.0.0.1:{port}"),
+    ] {
+        let output = crate::support::succeed(
+            std::process::Command::new("/bin/busybox").args(["wget", "-q", "-O", "-", &url]),
+        );
         assert_eq!(crate::support::text(&output.stdout), "hello\n", "{url}");
     }
 }
 
 fn with_manual_endpoints(kubectl: &Kubectl) {
-    let subsets =
-        json!([{"addresses": [{"ip": kubectl.field("pod/web-0", ".status.podIP")}], "ports": [{"port": 8080}]}]);
-    let endpoints =
-        json!({"apiVersion": "v1", "kind": "Endpoints", "metadata": {"name": "manual"}, "subsets": subsets});
-    kubectl.file("apply", "apiVersion: v1\nkind: Service\nmetadata: {name: manual}\nspec: {ports: [{port: 80}]}");
+    let subsets = json!([{"addresses": [{"ip": kubectl.field("pod/web-0", ".status.podIP")}], "ports": [{"port": 8080}]}]);
+    let endpoints = json!({"apiVersion": "v1", "kind": "Endpoints", "metadata": {"name": "manual"}, "subsets": subsets});
+    kubectl.file(
+        "apply",
+        "apiVersion: v1\nkind: Service\nmetadata: {name: manual}\nspec: {ports: [{port: 80}]}",
+    );
     // Endpoints are deprecated, so there is a warning.
-    crate::support::succeed(kubectl.command(&["create", "-f"]).arg(kubectl.manifest(&endpoints.to_string()).path()));
+    crate::support::succeed(
+        kubectl
+            .command(&["create", "-f"])
+            .arg(kubectl.manifest(&endpoints.to_string()).path()),
+    );
     let line = "until wget -q -O - http://manual 2>/dev/null; do sleep 0.1; done";
     assert_eq!(output(kubectl, "manual-client", "node-2", line), "hello\n");
 }
@@ -127,7 +178,10 @@ fn with_manual_endpoints(kubectl: &Kubectl) {
 /// Only the endpoint in the client's zone accepts connections.
 fn in_the_same_zone(kubectl: &Kubectl) {
     let spec = "{trafficDistribution: PreferSameZone, ports: [{port: 80}]}";
-    kubectl.file("apply", &format!("apiVersion: v1\nkind: Service\nmetadata: {{name: near}}\nspec: {spec}"));
+    kubectl.file(
+        "apply",
+        &format!("apiVersion: v1\nkind: Service\nmetadata: {{name: near}}\nspec: {spec}"),
+    );
     for (zone, port) in [("east", 8080), ("west", 1)] {
         let slice = json!({
             "apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice", "addressType": "IPv4",
@@ -137,7 +191,12 @@ fn in_the_same_zone(kubectl: &Kubectl) {
         });
         kubectl.file("apply", &slice.to_string());
     }
-    kubectl.run(&["label", "node", "node-2", "topology.kubernetes.io/zone=east"]);
+    kubectl.run(&[
+        "label",
+        "node",
+        "node-2",
+        "topology.kubernetes.io/zone=east",
+    ]);
     let line = "until (for i in $(seq 30); do wget -q -O /dev/null http://near || exit; done); do sleep 0.1; done";
     output(kubectl, "near-client", "node-2", line);
 }
@@ -146,7 +205,10 @@ fn behind_a_policy(kubectl: &Kubectl) {
     kubectl.file("apply", POLICY);
     for node in ["node-1", "node-2"] {
         let line = "while timeout 2 wget -q -O - http://web >/dev/null 2>&1; do sleep 0.1; done; echo cut off";
-        assert_eq!(output(kubectl, &format!("stranger-{node}"), node, line), "cut off\n");
+        assert_eq!(
+            output(kubectl, &format!("stranger-{node}"), node, line),
+            "cut off\n"
+        );
     }
     let line = "until timeout 5 wget -q -O - http://web 2>/dev/null; do sleep 0.1; done";
     assert_eq!(output(kubectl, "friend", "node-2", line), "hello\n");

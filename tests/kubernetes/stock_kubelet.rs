@@ -1,4 +1,5 @@
-//! Follows `docs/guide/kubelet.md` with a real kubelet, kube-proxy and containerd. `cargo xtask kubelet-test` runs it.
+//! Follows `docs/guide/kubelet.md` with a real kubelet, kube-proxy and containerd.
+//! `cargo xtask kubelet-test` runs it.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -62,7 +63,8 @@ spec: {selector: {app: web-NODE}, ports: [{port: 80, targetPort: 8080}]}
 struct Stock(Machine);
 
 impl Stock {
-    /// Has containerd with the images, and programs that keep to the machine's cgroup and ignore the shared disk.
+    /// Has containerd with the images, and programs that keep to the machine's cgroup and ignore
+    /// the shared disk.
     fn boot(network: &mut Network, dir: &Path, images: &[PathBuf]) -> Self {
         let stock = Self(Machine::boot(network, dir, "stock"));
         let Self(machine) = &stock;
@@ -73,17 +75,30 @@ impl Stock {
              --image-gc-high-threshold 100 --fail-swap-on=false --node-ip {}",
             machine.cgroup, machine.address
         );
-        for (name, flags) in [("kubelet", kubelet_flags.as_str()), ("kube-proxy", "--conntrack-max-per-core 0")] {
-            let (script, program) = (dir.join("stock/bin").join(name), variable("KONTIKI_KUBELET").join(name));
+        for (name, flags) in [
+            ("kubelet", kubelet_flags.as_str()),
+            ("kube-proxy", "--conntrack-max-per-core 0"),
+        ] {
+            let (script, program) = (
+                dir.join("stock/bin").join(name),
+                variable("KONTIKI_KUBELET").join(name),
+            );
             let log = dir.join(format!("stock/{name}.err"));
-            fs::write(&script, format!("#!/bin/sh\nexec {program:?} {flags} \"$@\" >>{log:?} 2>&1\n")).unwrap();
+            fs::write(
+                &script,
+                format!("#!/bin/sh\nexec {program:?} {flags} \"$@\" >>{log:?} 2>&1\n"),
+            )
+            .unwrap();
             fs::set_permissions(script, fs::Permissions::from_mode(0o755)).unwrap();
         }
 
         fs::write(machine.path("/run/containerd.toml"), CONTAINERD_CONFIG).unwrap();
         machine.spawn("containerd", "containerd --config /run/containerd.toml");
         for image in images {
-            eventually(machine, &format!("ctr --namespace k8s.io images import {image:?}"));
+            eventually(
+                machine,
+                &format!("ctr --namespace k8s.io images import {image:?}"),
+            );
         }
         stock
     }
@@ -92,12 +107,18 @@ impl Stock {
 impl Drop for Stock {
     fn drop(&mut self) {
         let Self(machine) = self;
-        let cgroups = format!("$(findmnt -nl -t cgroup,cgroup2 -o target | sed 's,$,/{},')", machine.cgroup);
+        let cgroups = format!(
+            "$(findmnt -nl -t cgroup,cgroup2 -o target | sed 's,$,/{},')",
+            machine.cgroup
+        );
         // Only a process that has entered the machine's PID namespace has no parent there.
         machine.run("test $PPID = 0 && kill -KILL -1");
-        let remove =
-            format!("for top in {cgroups}; do ! test -e $top || find $top -depth -type d -delete || exit; done");
-        poll(WATCHED, || machine.run(&remove).status.success().then_some(()));
+        let remove = format!(
+            "for top in {cgroups}; do ! test -e $top || find $top -depth -type d -delete || exit; done"
+        );
+        poll(WATCHED, || {
+            machine.run(&remove).status.success().then_some(())
+        });
     }
 }
 
@@ -105,14 +126,18 @@ impl Drop for Stock {
 #[track_caller]
 fn eventually(machine: &Machine, line: &str) -> String {
     let line = format!("export KUBECONFIG={KUBECONFIG}; {line}");
-    let output = poll(TIMEOUT, || Some(machine.run(&line)).filter(|output| output.status.success()));
+    let output = poll(TIMEOUT, || {
+        Some(machine.run(&line)).filter(|output| output.status.success())
+    });
     output.map_or_else(|| machine.succeed(&line), |output| text(&output.stdout))
 }
 
 fn await_readiness(server: &Machine, expected: &str) {
-    wait_for(&format!("the kubelet's Ready to be {expected}"), TIMEOUT, || {
-        (readiness(server) == expected).then_some(())
-    });
+    wait_for(
+        &format!("the kubelet's Ready to be {expected}"),
+        TIMEOUT,
+        || (readiness(server) == expected).then_some(()),
+    );
 }
 
 fn readiness(server: &Machine) -> String {
@@ -121,7 +146,10 @@ fn readiness(server: &Machine) -> String {
 
 /// The commands of the guide's four steps.
 fn steps() -> [String; 4] {
-    let blocks = GUIDE.split("```sh\n").skip(1).map(|block| format!("set -e\n{}", block.split("```").next().unwrap()));
+    let blocks = GUIDE
+        .split("```sh\n")
+        .skip(1)
+        .map(|block| format!("set -e\n{}", block.split("```").next().unwrap()));
     Vec::from_iter(blocks).try_into().unwrap()
 }
 
@@ -129,11 +157,16 @@ fn steps() -> [String; 4] {
 fn a_kubelet_joins_by_the_guide_and_is_a_node_like_others() {
     let dir = tempfile::tempdir().unwrap();
     let mut network = Network::enter().unwrap();
-    let [server, agent] = ["server", "agent"].map(|name| Machine::boot(&mut network, dir.path(), name));
+    let [server, agent] =
+        ["server", "agent"].map(|name| Machine::boot(&mut network, dir.path(), name));
     let pause = dir.path().join("pause.sh");
     fs::write(&pause, "#!/bin/sh\nexec sleep 100000\n").unwrap();
     fs::set_permissions(&pause, fs::Permissions::from_mode(0o755)).unwrap();
-    let image = image_of(dir.path(), &["busybox:latest", "pause:latest"], &[("pause", pause)]);
+    let image = image_of(
+        dir.path(),
+        &["busybox:latest", "pause:latest"],
+        &[("pause", pause)],
+    );
 
     agent.succeed(&format!("kontiki image import {image:?}"));
     agent.spawn_agent(&server.create_cluster("")[1]);
@@ -145,7 +178,11 @@ fn a_kubelet_joins_by_the_guide_and_is_a_node_like_others() {
     run_a_webhook(&server);
     renew(&server, &stock.0);
 
-    assert_eq!(poll(WATCHED, || Some(readiness(&server)).filter(|ready| ready != "True")), None);
+    assert_eq!(
+        poll(WATCHED, || Some(readiness(&server))
+            .filter(|ready| ready != "True")),
+        None
+    );
     stock.0.link.cut().unwrap();
     await_readiness(&server, "Unknown");
 }
@@ -153,14 +190,24 @@ fn a_kubelet_joins_by_the_guide_and_is_a_node_like_others() {
 fn join(server: &Machine, stock: &Machine) {
     let [credentials, start, approve, connect] = steps();
 
-    server.succeed(&format!("export KUBECONFIG={KUBECONFIG} SERVER={}; cd /run; {credentials}", server.address));
+    server.succeed(&format!(
+        "export KUBECONFIG={KUBECONFIG} SERVER={}; cd /run; {credentials}",
+        server.address
+    ));
     for file in ["ca.crt", "bootstrap.kubeconfig", "kube-proxy.kubeconfig"] {
-        fs::copy(server.path("/run").join(file), stock.path("/etc/kubernetes").join(file)).unwrap();
+        fs::copy(
+            server.path("/run").join(file),
+            stock.path("/etc/kubernetes").join(file),
+        )
+        .unwrap();
     }
     stock.succeed(&start);
     await_readiness(server, "False");
 
-    eventually(server, "kubectl get --raw /api/v1/nodes/stock/proxy/healthz 2>&1 | grep serverTLSBootstrap");
+    eventually(
+        server,
+        "kubectl get --raw /api/v1/nodes/stock/proxy/healthz 2>&1 | grep serverTLSBootstrap",
+    );
     eventually(server, &approve);
 
     stock.succeed(&connect);
@@ -171,27 +218,54 @@ fn reach_pods(server: &Machine) {
     server.apply(&[WEB.replace("NODE", "stock"), WEB.replace("NODE", "agent")].join("---"));
     server.kubectl("wait --for=condition=Ready pod --all --timeout=120s");
 
-    assert_eq!(eventually(server, "kubectl logs web-stock | grep ."), "started\n");
-    assert_eq!(server.kubectl("exec -i web-stock -- cat <<END\ntyped\nEND"), "typed\n");
+    assert_eq!(
+        eventually(server, "kubectl logs web-stock | grep ."),
+        "started\n"
+    );
+    assert_eq!(
+        server.kubectl("exec -i web-stock -- cat <<END\ntyped\nEND"),
+        "typed\n"
+    );
     for (from, to) in [("web-stock", "web-agent"), ("web-agent", "web-stock")] {
-        assert_eq!(eventually(server, &format!("kubectl exec {from} -- timeout 5 wget -qO- {to}")), format!("{to}\n"));
+        assert_eq!(
+            eventually(
+                server,
+                &format!("kubectl exec {from} -- timeout 5 wget -qO- {to}")
+            ),
+            format!("{to}\n")
+        );
     }
 
     for target in ["pods/web-stock:8080", "services/web-stock:80"] {
-        assert_eq!(server.kubectl(&format!("get --raw /api/v1/namespaces/default/{target}/proxy/")), "web-stock\n");
+        assert_eq!(
+            server.kubectl(&format!(
+                "get --raw /api/v1/namespaces/default/{target}/proxy/"
+            )),
+            "web-stock\n"
+        );
     }
-    let closed = server.kubectl("get --raw /api/v1/namespaces/default/pods/web-stock:81/proxy/ 2>&1 || true");
+    let closed = server
+        .kubectl("get --raw /api/v1/namespaces/default/pods/web-stock:81/proxy/ 2>&1 || true");
     assert!(closed.contains("ServiceUnavailable"), "{closed}");
 
-    server.spawn("forward", &format!("KUBECONFIG={KUBECONFIG} kubectl port-forward web-stock 8000:8080"));
+    server.spawn(
+        "forward",
+        &format!("KUBECONFIG={KUBECONFIG} kubectl port-forward web-stock 8000:8080"),
+    );
     assert_eq!(eventually(server, "curl -sf 127.0.0.1:8000"), "web-stock\n");
-    eventually(server, "kubectl top node stock | grep Mi && kubectl top pod web-stock");
+    eventually(
+        server,
+        "kubectl top node stock | grep Mi && kubectl top pod web-stock",
+    );
 }
 
-/// The operator also reaches the API through kube-proxy, with a token that the kubelet has requested.
+/// The operator also reaches the API through kube-proxy, with a token that the kubelet has
+/// requested.
 fn run_a_webhook(server: &Machine) {
-    let (clients, chart) =
-        (variable("KONTIKI_CLIENTS"), std::path::absolute("tests/kubernetes/clients/chart").unwrap());
+    let (clients, chart) = (
+        variable("KONTIKI_CLIENTS"),
+        std::path::absolute("tests/kubernetes/clients/chart").unwrap(),
+    );
     let (helm, operator) = (clients.join("helm4"), clients.join("operator"));
     server.kubectl("cordon agent");
     server.succeed(&format!(
@@ -199,7 +273,13 @@ fn run_a_webhook(server: &Machine) {
     ));
 
     server.apply("apiVersion: example.com/v1\nkind: Site\nmetadata: {name: home}");
-    assert_eq!(eventually(server, "kubectl get configmap home -o 'jsonpath={.data.title}'"), "by kubernetes-admin");
+    assert_eq!(
+        eventually(
+            server,
+            "kubectl get configmap home -o 'jsonpath={.data.title}'"
+        ),
+        "by kubernetes-admin"
+    );
 }
 
 /// Without a token, and with a certificate that is about to expire.
@@ -207,12 +287,22 @@ fn renew(server: &Machine, stock: &Machine) {
     stock.succeed(
         "pkill -x kubelet; while pgrep -x kubelet; do sleep 0.1; done; rm /var/lib/kubelet/pki/kubelet-client-*",
     );
-    let expiring =
-        server.succeed(&format!("kontiki kubeconfig --node stock --ttl 30s --servers https://{}:6443", server.address));
+    let expiring = server.succeed(&format!(
+        "kontiki kubeconfig --node stock --ttl 30s --servers https://{}:6443",
+        server.address
+    ));
     fs::write(stock.path("/etc/kubernetes/kubelet.kubeconfig"), expiring).unwrap();
-    stock.succeed("cd /etc/kubernetes; kubelet --config kubelet.yaml --kubeconfig kubelet.kubeconfig &");
+    stock.succeed(
+        "cd /etc/kubernetes; kubelet --config kubelet.yaml --kubeconfig kubelet.kubeconfig &",
+    );
 
-    eventually(server, "kubectl get csr | grep 'client-kubelet .* system:node:stock .* Approved,Issued'");
-    eventually(stock, "test -e /var/lib/kubelet/pki/kubelet-client-current.pem");
+    eventually(
+        server,
+        "kubectl get csr | grep 'client-kubelet .* system:node:stock .* Approved,Issued'",
+    );
+    eventually(
+        stock,
+        "test -e /var/lib/kubelet/pki/kubelet-client-current.pem",
+    );
     await_readiness(server, "True");
 }

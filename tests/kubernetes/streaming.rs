@@ -1,4 +1,5 @@
-//! exec, attach, cp, port-forward, proxies and `run -it` of every installed kubectl against a whole cluster.
+//! exec, attach, cp, port-forward, proxies and `run -it` of every installed kubectl against a whole
+//! cluster.
 
 use std::fs::File;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
@@ -66,7 +67,12 @@ spec:
 
 /// Runs a command with this standard input.
 fn with_input(command: &mut Command, input: &[u8]) -> Output {
-    let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    let mut child = command
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()
+        .unwrap();
     let mut stdin = child.stdin.take().unwrap();
     std::thread::scope(|scope| {
         scope.spawn(move || stdin.write_all(input).unwrap());
@@ -75,19 +81,42 @@ fn with_input(command: &mut Command, input: &[u8]) -> Output {
 }
 
 fn exit_codes_and_output(kubectl: &Kubectl, pod: &str) {
-    let command = ["exec", pod, "-c", "web", "--", "sh", "-c", "echo out; echo err >&2; exit 3"];
+    let command = [
+        "exec",
+        pod,
+        "-c",
+        "web",
+        "--",
+        "sh",
+        "-c",
+        "echo out; echo err >&2; exit 3",
+    ];
     let output = kubectl.command(&command).output().unwrap();
     assert_eq!(output.status.code(), Some(3), "{}", text(&output.stderr));
     assert_eq!(text(&output.stdout), "out\n");
-    assert_eq!(text(&output.stderr), "err\ncommand terminated with exit code 3\n");
-    assert_eq!(kubectl.run(&["exec", pod, "-c", "web", "--", "hostname"]), format!("{pod}\n"));
+    assert_eq!(
+        text(&output.stderr),
+        "err\ncommand terminated with exit code 3\n"
+    );
+    assert_eq!(
+        kubectl.run(&["exec", pod, "-c", "web", "--", "hostname"]),
+        format!("{pod}\n")
+    );
 }
 
 fn standard_input(kubectl: &Kubectl, pod: &str) {
     let input: Vec<u8> = (0..2_000_000_u32).map(|n| (n * 7 / 3) as u8).collect();
-    let output = with_input(&mut kubectl.command(&["exec", "-i", pod, "-c", "web", "--", "cat"]), &input);
+    let output = with_input(
+        &mut kubectl.command(&["exec", "-i", pod, "-c", "web", "--", "cat"]),
+        &input,
+    );
     assert!(output.status.success(), "{}", text(&output.stderr));
-    assert!(output.stdout == input, "{} of {} bytes came back", output.stdout.len(), input.len());
+    assert!(
+        output.stdout == input,
+        "{} of {} bytes came back",
+        output.stdout.len(),
+        input.len()
+    );
 }
 
 /// A kubectl whose terminal has 45 rows and 123 columns.
@@ -95,10 +124,24 @@ fn in_terminal(command: &mut Command) -> (Child, File) {
     let master = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY).unwrap();
     grantpt(&master).unwrap();
     unlockpt(&master).unwrap();
-    tcsetwinsize(&master, Winsize { ws_row: 45, ws_col: 123, ws_xpixel: 0, ws_ypixel: 0 }).unwrap();
+    tcsetwinsize(
+        &master,
+        Winsize {
+            ws_row: 45,
+            ws_col: 123,
+            ws_xpixel: 0,
+            ws_ypixel: 0,
+        },
+    )
+    .unwrap();
     let name = ptsname(&master, Vec::new()).unwrap().into_string().unwrap();
     let slave = || File::options().read(true).write(true).open(&name).unwrap();
-    let child = command.stdin(slave()).stdout(slave()).stderr(slave()).spawn().unwrap();
+    let child = command
+        .stdin(slave())
+        .stdout(slave())
+        .stderr(slave())
+        .spawn()
+        .unwrap();
     (child, File::from(master))
 }
 
@@ -126,9 +169,15 @@ fn a_terminal(kubectl: &Kubectl, pod: &str) {
 
 fn errors(kubectl: &Kubectl, pod: &str) {
     let missing = kubectl.refused(&["exec", pod, "-c", "web", "--", "no-such-command"]);
-    assert!(missing.contains("\"no-such-command\": executable file not found in $PATH"), "{missing}");
+    assert!(
+        missing.contains("\"no-such-command\": executable file not found in $PATH"),
+        "{missing}"
+    );
     let container = kubectl.refused(&["exec", pod, "-c", "none", "--", "true"]);
-    assert!(container.contains(&format!("container none is not valid for pod {pod}")), "{container}");
+    assert!(
+        container.contains(&format!("container none is not valid for pod {pod}")),
+        "{container}"
+    );
 }
 
 fn copies(kubectl: &Kubectl, pod: &str) {
@@ -136,26 +185,46 @@ fn copies(kubectl: &Kubectl, pod: &str) {
     let (source, target) = (dir.path().join("source"), dir.path().join("target"));
     std::fs::write(&source, vec![b'x'; 300_000]).unwrap();
     let there = format!("{pod}:/tmp/copy");
-    for (from, to) in [(source.to_str().unwrap(), &*there), (&there, target.to_str().unwrap())] {
-        let copied = kubectl.command(&["cp", "-c", "web", from, to]).output().unwrap();
+    for (from, to) in [
+        (source.to_str().unwrap(), &*there),
+        (&there, target.to_str().unwrap()),
+    ] {
+        let copied = kubectl
+            .command(&["cp", "-c", "web", from, to])
+            .output()
+            .unwrap();
         let notes = text(&copied.stderr);
-        // `tar` removes the leading slash, and kubectl up to 1.32 starts to read before it knows its own streams.
-        let is_expected = |line: &str| line.starts_with("tar: Removing") || line.contains("Unknown stream id");
-        assert!(copied.status.success() && notes.lines().all(is_expected), "{notes}");
+        // `tar` removes the leading slash, and kubectl up to 1.32 starts to read before it knows
+        // its own streams.
+        let is_expected =
+            |line: &str| line.starts_with("tar: Removing") || line.contains("Unknown stream id");
+        assert!(
+            copied.status.success() && notes.lines().all(is_expected),
+            "{notes}"
+        );
     }
     assert!(std::fs::read(&source).unwrap() == std::fs::read(&target).unwrap());
 }
 
 fn attach(kubectl: &Kubectl, pod: &str) {
     let mut command = kubectl.command(&["attach", "-i", pod, "-c", "echo"]);
-    let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
+    let mut child = command
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::null())
+        .spawn()
+        .unwrap();
     let mut stdin = child.stdin.take().unwrap();
     stdin.write_all(b"word\n").unwrap();
     let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
     assert_eq!(lines.next().unwrap().unwrap(), "got word");
     child.kill().unwrap();
     child.wait().unwrap();
-    kubectl.await_field(&format!("pod/{pod}"), ".status.containerStatuses[?(@.name==\"echo\")].ready", "true");
+    kubectl.await_field(
+        &format!("pod/{pod}"),
+        ".status.containerStatuses[?(@.name==\"echo\")].ready",
+        "true",
+    );
 }
 
 fn get(port: &str, path: &str) -> Vec<u8> {
@@ -167,11 +236,23 @@ fn get(port: &str, path: &str) -> Vec<u8> {
 }
 
 fn port_forward(kubectl: &Kubectl, pod: &str) {
-    let mut command = kubectl.command(&["port-forward", &format!("pod/{pod}"), ":8080", "--address=127.0.0.1"]);
-    let mut child = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::inherit()).spawn().unwrap();
+    let mut command = kubectl.command(&[
+        "port-forward",
+        &format!("pod/{pod}"),
+        ":8080",
+        "--address=127.0.0.1",
+    ]);
+    let mut child = command
+        .stdin(Stdio::null())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::inherit())
+        .spawn()
+        .unwrap();
     let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
     let line = lines.next().unwrap().unwrap();
-    let port = line.strip_prefix("Forwarding from 127.0.0.1:").and_then(|rest| rest.split(' ').next());
+    let port = line
+        .strip_prefix("Forwarding from 127.0.0.1:")
+        .and_then(|rest| rest.split(' ').next());
     let port = port.unwrap_or_else(|| panic!("{line}"));
     std::thread::scope(|scope| {
         for _ in 0..5 {
@@ -187,17 +268,34 @@ fn port_forward(kubectl: &Kubectl, pod: &str) {
 
 fn proxies(kubectl: &Kubectl, pod: &str) {
     let pods = "/api/v1/namespaces/default/pods";
-    let page = kubectl.run(&["get", "--raw", &format!("{pods}/{pod}:8080/proxy/index.html")]);
-    assert_eq!(page, format!("<a href=\"{pods}/{pod}:8080/proxy/x\">hello</a>\n"));
+    let page = kubectl.run(&[
+        "get",
+        "--raw",
+        &format!("{pods}/{pod}:8080/proxy/index.html"),
+    ]);
+    assert_eq!(
+        page,
+        format!("<a href=\"{pods}/{pod}:8080/proxy/x\">hello</a>\n")
+    );
     let nodes = kubectl.run(&["get", "nodes", "-o", "name"]);
     let node = nodes.lines().next().unwrap().strip_prefix("node/").unwrap();
-    assert_eq!(kubectl.run(&["get", "--raw", &format!("/api/v1/nodes/{node}/proxy/healthz")]), "ok");
+    assert_eq!(
+        kubectl.run(&[
+            "get",
+            "--raw",
+            &format!("/api/v1/nodes/{node}/proxy/healthz")
+        ]),
+        "ok"
+    );
 }
 
 /// Requests that kubectl does not send.
 fn without_kubectl(dev: &Dev, kubectl: &Kubectl, pod: &str) {
     kubectl.run(&["expose", "pod", pod, "--port=80", "--target-port=8080"]);
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .unwrap();
     runtime.block_on(async {
         let client = dev.client(None).await;
         service_proxy(&client, pod).await;
@@ -209,55 +307,98 @@ fn without_kubectl(dev: &Dev, kubectl: &Kubectl, pod: &str) {
 
 async fn service_proxy(client: &kube::Client, service: &str) {
     let proxy = format!("/api/v1/namespaces/default/services/{service}:80/proxy");
-    let request = |method: &str| Request::builder().method(method).uri(format!("{proxy}/index.html"));
+    let request = |method: &str| {
+        Request::builder()
+            .method(method)
+            .uri(format!("{proxy}/index.html"))
+    };
     // The client retries while the Service has no endpoints.
-    let page = client.request_text(request("GET").body(Vec::new()).unwrap()).await.unwrap();
+    let page = client
+        .request_text(request("GET").body(Vec::new()).unwrap())
+        .await
+        .unwrap();
     assert_eq!(page, format!("<a href=\"{proxy}/x\">hello</a>\n"));
-    let answer = client.send(request("OPTIONS").body(Body::empty()).unwrap()).await.unwrap();
-    assert_eq!(answer.status(), StatusCode::NOT_IMPLEMENTED, "what the pod's web server says");
+    let answer = client
+        .send(request("OPTIONS").body(Body::empty()).unwrap())
+        .await
+        .unwrap();
+    assert_eq!(
+        answer.status(),
+        StatusCode::NOT_IMPLEMENTED,
+        "what the pod's web server says"
+    );
 }
 
-async fn open_websocket(client: &kube::Client, path: &str, protocol: &str) -> TokioIo<hyper::upgrade::Upgraded> {
+async fn open_websocket(
+    client: &kube::Client,
+    path: &str,
+    protocol: &str,
+) -> TokioIo<hyper::upgrade::Upgraded> {
     let request = Request::get(format!("/api/v1/namespaces/default/pods/{path}"))
         .header("connection", "Upgrade")
         .header("upgrade", "websocket")
         .header("sec-websocket-version", "13")
         .header("sec-websocket-key", "AAAAAAAAAAAAAAAAAAAAAA==")
         .header("sec-websocket-protocol", protocol);
-    let response = client.send(request.body(Body::empty()).unwrap()).await.unwrap();
+    let response = client
+        .send(request.body(Body::empty()).unwrap())
+        .await
+        .unwrap();
     assert_eq!(response.status(), StatusCode::SWITCHING_PROTOCOLS);
     TokioIo::new(hyper::upgrade::on(response).await.unwrap())
 }
 
 /// As dashboards in a browser do it.
 async fn logs_over_websocket(client: &kube::Client, pod: &str) {
-    let mut socket = open_websocket(client, &format!("{pod}/log?container=echo&limitBytes=3"), "binary.k8s.io").await;
+    let mut socket = open_websocket(
+        client,
+        &format!("{pod}/log?container=echo&limitBytes=3"),
+        "binary.k8s.io",
+    )
+    .await;
     let mut frames = [0; 8];
     socket.read_exact(&mut frames).await.unwrap();
-    assert_eq!(&frames, b"\x82\0\x82\x03got\x88", "an empty frame, a binary one, and then a close frame");
+    assert_eq!(
+        &frames, b"\x82\0\x82\x03got\x88",
+        "an empty frame, a binary one, and then a close frame"
+    );
 }
 
 /// As fabric8 uploads a file: it ends the input by closing the WebSocket, and waits for the answer.
 async fn upload_over_websocket(client: &kube::Client, pod: &str) {
-    let path = format!("{pod}/exec?container=web&command=sh&command=-c&command=cat+%3E/tmp/up&stdin=true&stderr=true");
+    let path = format!(
+        "{pod}/exec?container=web&command=sh&command=-c&command=cat+%3E/tmp/up&stdin=true&stderr=true"
+    );
     let mut socket = open_websocket(client, &path, "v4.channel.k8s.io").await;
     let mut greeting = [0; 3];
     socket.read_exact(&mut greeting).await.unwrap();
 
-    socket.write_all(b"\x82\x83\0\0\0\0\0up\x88\x82\0\0\0\0\x03\xe8").await.unwrap();
+    socket
+        .write_all(b"\x82\x83\0\0\0\0\0up\x88\x82\0\0\0\0\x03\xe8")
+        .await
+        .unwrap();
     socket.flush().await.unwrap();
     let mut answer = [0; 4];
     socket.read_exact(&mut answer).await.unwrap();
     assert_eq!(&answer, b"\x88\x02\x03\xe8");
 }
 
-/// As the Python and JavaScript clients do it: a WebSocket with a channel for data and one for errors.
+/// As the Python and JavaScript clients do it: a WebSocket with a channel for data and one for
+/// errors.
 async fn port_forward_over_channels(client: &kube::Client, pod: &str) {
-    let mut socket = open_websocket(client, &format!("{pod}/portforward?ports=8080"), "v4.channel.k8s.io").await;
+    let mut socket = open_websocket(
+        client,
+        &format!("{pod}/portforward?ports=8080"),
+        "v4.channel.k8s.io",
+    )
+    .await;
     // A binary frame with a mask of zeros, for channel 0.
     let message = b"\0GET / HTTP/1.0\r\n\r\n";
     let head = [0x82, 0x80 | message.len() as u8, 0, 0, 0, 0];
-    socket.write_all(&[&head[..], &message[..]].concat()).await.unwrap();
+    socket
+        .write_all(&[&head[..], &message[..]].concat())
+        .await
+        .unwrap();
     socket.flush().await.unwrap();
     let mut channels = [Vec::new(), Vec::new()];
     while socket.read_u8().await.unwrap() == 0x82 {
@@ -270,25 +411,56 @@ async fn port_forward_over_channels(client: &kube::Client, pod: &str) {
         channels[usize::from(message[0])].extend_from_slice(&message[1..]);
     }
     let [data, errors] = channels;
-    assert!(data.starts_with(&8080_u16.to_le_bytes()) && data.ends_with(b"hello</a>\n"), "{}", text(&data));
+    assert!(
+        data.starts_with(&8080_u16.to_le_bytes()) && data.ends_with(b"hello</a>\n"),
+        "{}",
+        text(&data)
+    );
     assert_eq!(errors, 8080_u16.to_le_bytes());
 }
 
 fn run_interactively(kubectl: &Kubectl, n: usize) {
     let name = format!("once-{n}");
-    let arguments = ["run", &name, "--image=busybox", "--restart=Never", "-i", "--rm", "--quiet", "--"];
+    let arguments = [
+        "run",
+        &name,
+        "--image=busybox",
+        "--restart=Never",
+        "-i",
+        "--rm",
+        "--quiet",
+        "--",
+    ];
     let mut command = kubectl.command(&arguments);
-    let output = with_input(command.args(["sh", "-c", "read -r line; echo \"got $line\"; exit 5"]), b"word\n");
+    let output = with_input(
+        command.args(["sh", "-c", "read -r line; echo \"got $line\"; exit 5"]),
+        b"word\n",
+    );
     assert_eq!(output.status.code(), Some(5), "{}", text(&output.stderr));
-    assert!(text(&output.stdout).contains("got word"), "{}", text(&output.stdout));
-    assert!(kubectl.refused(&["get", "pod", &name]).contains("not found"));
+    assert!(
+        text(&output.stdout).contains("got word"),
+        "{}",
+        text(&output.stdout)
+    );
+    assert!(
+        kubectl
+            .refused(&["get", "pod", &name])
+            .contains("not found")
+    );
 }
 
 fn debug(kubectl: &Kubectl, pod: &str) {
     let debug = |arguments: &[&str], script: &str| {
         let mut command = kubectl.command(&["debug", "-i", "--image=busybox"]);
-        command.args(arguments).args(["--", "sh", "-c", &format!("read -r line; {script}")]);
-        let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+        command
+            .args(arguments)
+            .args(["--", "sh", "-c", &format!("read -r line; {script}")]);
+        let mut child = command
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
+            .spawn()
+            .unwrap();
         // The end of standard input would end the attachment.
         let mut stdin = child.stdin.take().unwrap();
         stdin.write_all(b"word\n").unwrap();
@@ -297,21 +469,40 @@ fn debug(kubectl: &Kubectl, pod: &str) {
         drop(stdin);
         text(&output.stdout)
     };
-    let processes = debug(&[pod, "--target=web", "--container=debugger"], "ps; wget -q -O - 127.0.0.1:8080");
-    assert!(processes.contains("httpd -f -p 8080") && processes.contains("hello"), "{processes}");
+    let processes = debug(
+        &[pod, "--target=web", "--container=debugger"],
+        "ps; wget -q -O - 127.0.0.1:8080",
+    );
+    assert!(
+        processes.contains("httpd -f -p 8080") && processes.contains("hello"),
+        "{processes}"
+    );
     let path = ".status.ephemeralContainerStatuses[0].state.terminated.exitCode";
     kubectl.await_field(&format!("pod/{pod}"), path, "0");
     let copy = format!("{pod}-copy");
     let script = "until ps | grep -v grep | grep 'httpd -f'; do sleep 0.1; done";
-    let processes = debug(&[pod, "--share-processes", &format!("--copy-to={copy}")], script);
+    let processes = debug(
+        &[pod, "--share-processes", &format!("--copy-to={copy}")],
+        script,
+    );
     assert!(processes.contains("httpd -f -p 8080"), "{processes}");
     let nodes = kubectl.run(&["get", "nodes", "-o", "name"]);
     let node = nodes.lines().next().unwrap();
     let release = debug(&[node], "cat /host/proc/sys/kernel/osrelease");
-    assert!(release.contains(std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap().trim()), "{release}");
+    assert!(
+        release.contains(
+            std::fs::read_to_string("/proc/sys/kernel/osrelease")
+                .unwrap()
+                .trim()
+        ),
+        "{release}"
+    );
     kubectl.run(&["delete", "pod", &copy, "--now"]);
     let debuggers = kubectl.run(&["get", "pods", "-o", "name"]);
-    for debugger in debuggers.lines().filter(|name| name.starts_with("pod/node-debugger-")) {
+    for debugger in debuggers
+        .lines()
+        .filter(|name| name.starts_with("pod/node-debugger-"))
+    {
         kubectl.run(&["delete", debugger, "--now"]);
     }
 }

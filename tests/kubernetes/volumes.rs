@@ -113,13 +113,19 @@ fn a_database_keeps_its_data() {
     // Pods with local volumes outlast the node's lease, unlike others that ask for fencing.
     kubectl.file("apply", MOVABLE);
     kubectl.await_field("statefulset/movable", ".status.readyReplicas", "1");
-    let is_running = || text(&succeed(Command::new("busybox").arg("ps")).stdout).contains("sleep 1002");
+    let is_running =
+        || text(&succeed(Command::new("busybox").arg("ps")).stdout).contains("sleep 1002");
     assert!(is_running());
     dev.kill("server-1");
-    wait_for("the lease to expire", TIMEOUT, || (!is_running()).then_some(()));
+    wait_for("the lease to expire", TIMEOUT, || {
+        (!is_running()).then_some(())
+    });
     dev.restart("server-1");
     wait_for("the node to resume", TIMEOUT, || is_running().then_some(()));
-    assert_eq!(kubectl.field("pod/db-0", ".status.containerStatuses[0].restartCount"), "0");
+    assert_eq!(
+        kubectl.field("pod/db-0", ".status.containerStatuses[0].restartCount"),
+        "0"
+    );
 
     kubectl.file("apply", READER);
     kubectl.await_field("pod/reader", ".status.phase", "Succeeded");
@@ -127,28 +133,54 @@ fn a_database_keeps_its_data() {
     kubectl.run(&["delete", "pod", "reader"]);
 
     // A volume that has lost its directory is not replaced by an empty one.
-    let volume = format!("persistentvolume/{}", kubectl.field("pvc/data-db-1", ".spec.volumeName"));
+    let volume = format!(
+        "persistentvolume/{}",
+        kubectl.field("pvc/data-db-1", ".spec.volumeName")
+    );
     let directory = PathBuf::from(kubectl.field(&volume, ".spec.local.path"));
     let elsewhere = directory.with_extension("moved");
     std::fs::rename(&directory, &elsewhere).unwrap();
     kubectl.run(&["delete", "pod", "db-1"]);
-    let failures = ["get", "events", "--field-selector=reason=FailedMount", "-o", "jsonpath={..message}"];
-    wait_for("FailedMount", TIMEOUT, || kubectl.run(&failures).contains(directory.to_str().unwrap()).then_some(()));
+    let failures = [
+        "get",
+        "events",
+        "--field-selector=reason=FailedMount",
+        "-o",
+        "jsonpath={..message}",
+    ];
+    wait_for("FailedMount", TIMEOUT, || {
+        kubectl
+            .run(&failures)
+            .contains(directory.to_str().unwrap())
+            .then_some(())
+    });
     std::fs::rename(&elsewhere, &directory).unwrap();
     kubectl.await_field("pod/db-1", ".status.phase", "Running");
     await_logs(&kubectl, "db-1", "db-1\ndb-1\n");
 
     // The claims of removed pods are deleted, and their directories with them.
     let directories = || -> Vec<PathBuf> {
-        let volumes = kubectl.run(&["get", "persistentvolumes", "-o", "jsonpath={.items[*].spec.local.path}"]);
+        let volumes = kubectl.run(&[
+            "get",
+            "persistentvolumes",
+            "-o",
+            "jsonpath={.items[*].spec.local.path}",
+        ]);
         volumes.split_whitespace().map(PathBuf::from).collect()
     };
     let all = directories();
     kubectl.run(&["scale", "statefulset/db", "--replicas=1"]);
-    wait_for("one volume to be left", TIMEOUT, || (directories().len() == 1).then_some(()));
+    wait_for("one volume to be left", TIMEOUT, || {
+        (directories().len() == 1).then_some(())
+    });
     kubectl.run(&["delete", "statefulset", "db"]);
-    wait_for("all volumes to be deleted", TIMEOUT, || directories().is_empty().then_some(()));
-    assert!(all.len() >= 2 && all.iter().all(|directory| !directory.exists()), "{all:?}");
+    wait_for("all volumes to be deleted", TIMEOUT, || {
+        directories().is_empty().then_some(())
+    });
+    assert!(
+        all.len() >= 2 && all.iter().all(|directory| !directory.exists()),
+        "{all:?}"
+    );
 
     pods_that_share_claims_share_a_node(&kubectl);
     dev.stop();
@@ -157,12 +189,27 @@ fn a_database_keeps_its_data() {
 fn pods_that_share_claims_share_a_node(kubectl: &Kubectl<'_>) {
     kubectl.file("apply", SHARERS);
     kubectl.await_field("job/sharers", ".status.succeeded", "4");
-    let node = kubectl.field("pvc/uploads", r".metadata.annotations.volume\.kubernetes\.io/selected-node");
-    let events = ["get", "events", "--field-selector=reason=SharedOnOneNode", "-o", "jsonpath={..message}"];
-    let expected = format!("ReadWriteMany: the volume is a directory on node {node}, so all its pods run there");
-    wait_for("the claim's Event", TIMEOUT, || kubectl.run(&events).contains(&expected).then_some(()));
+    let node = kubectl.field(
+        "pvc/uploads",
+        r".metadata.annotations.volume\.kubernetes\.io/selected-node",
+    );
+    let events = [
+        "get",
+        "events",
+        "--field-selector=reason=SharedOnOneNode",
+        "-o",
+        "jsonpath={..message}",
+    ];
+    let expected = format!(
+        "ReadWriteMany: the volume is a directory on node {node}, so all its pods run there"
+    );
+    wait_for("the claim's Event", TIMEOUT, || {
+        kubectl.run(&events).contains(&expected).then_some(())
+    });
 }
 
 fn await_logs(kubectl: &Kubectl<'_>, pod: &str, expected: &str) {
-    wait_for(&format!("the output of {pod}"), TIMEOUT, || (kubectl.run(&["logs", pod]) == expected).then_some(()));
+    wait_for(&format!("the output of {pod}"), TIMEOUT, || {
+        (kubectl.run(&["logs", pod]) == expected).then_some(())
+    });
 }

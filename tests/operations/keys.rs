@@ -13,16 +13,28 @@ const TOKEN_SECRET: &str = "---
 /// Repeats kubectl until it prints `expected`, as a result or as an error.
 fn await_kubectl(server: &Machine, words: &str, expected: &str) {
     let line = format!("KUBECONFIG={KUBECONFIG} kubectl --request-timeout 5s {words} 2>&1");
-    wait_for(&line, TIMEOUT, || text(&server.run(&line).stdout).contains(expected).then_some(()));
+    wait_for(&line, TIMEOUT, || {
+        text(&server.run(&line).stdout)
+            .contains(expected)
+            .then_some(())
+    });
 }
 
 fn await_secret(server: &Machine, name: &str, expected: &str) {
-    await_kubectl(server, &format!("get secret {name} -o 'go-template={{{{base64decode .data.word}}}}'"), expected);
+    await_kubectl(
+        server,
+        &format!("get secret {name} -o 'go-template={{{{base64decode .data.word}}}}'"),
+        expected,
+    );
 }
 
 fn key_of(server: &Machine, secret: &str) -> String {
-    let stored = server.succeed(&format!("{ETCDCTL} get --print-value-only /registry/secrets/default/{secret}"));
-    let rest = stored.strip_prefix("k8s:enc:aesgcm:v1:").expect("an encrypted value");
+    let stored = server.succeed(&format!(
+        "{ETCDCTL} get --print-value-only /registry/secrets/default/{secret}"
+    ));
+    let rest = stored
+        .strip_prefix("k8s:enc:aesgcm:v1:")
+        .expect("an encrypted value");
     rest.split(':').next().unwrap().to_owned()
 }
 
@@ -32,7 +44,10 @@ fn token(server: &Machine) -> String {
 
 fn accepts(server: &Machine, token: &str) -> bool {
     let flags = "--kubeconfig /dev/null --server https://127.0.0.1:6443 --certificate-authority /var/lib/old/ca.crt";
-    server.run(&format!("kubectl {flags} --token {token} get --raw /api")).status.success()
+    server
+        .run(&format!("kubectl {flags} --token {token} get --raw /api"))
+        .status
+        .success()
 }
 
 #[test]
@@ -48,13 +63,21 @@ fn all_keys_are_rotated_across_restarts_and_a_lost_one_can_be_put_back() {
     first.apply(TOKEN_SECRET);
     await_kubectl(first, "get secret token -o jsonpath={.data}", "\"token\"");
     let (old_key, old_token) = (key_of(first, "old"), token(first));
-    first.succeed(&format!("cp -r {PKI} /var/lib/old && cp {KUBECONFIG} /var/lib/old"));
+    first.succeed(&format!(
+        "cp -r {PKI} /var/lib/old && cp {KUBECONFIG} /var/lib/old"
+    ));
     assert!(accepts(first, &old_token));
 
-    // A stopped node holds the rotation of the CA. Meanwhile a server joins, and the command and its server are killed.
+    // A stopped node holds the rotation of the CA. Meanwhile a server joins, and the command and
+    // its server are killed.
     first.stop("agent");
     first.spawn("rotate", "kontiki rotate --yes");
-    wait_for("the node to be named", TIMEOUT, || first.printed("rotate").contains("for node first").then_some(()));
+    wait_for("the node to be named", TIMEOUT, || {
+        first
+            .printed("rotate")
+            .contains("for node first")
+            .then_some(())
+    });
     second.spawn("server", &joining[0]);
     await_secret(second, "old", "horse");
     first.kill("rotate");
@@ -62,19 +85,34 @@ fn all_keys_are_rotated_across_restarts_and_a_lost_one_can_be_put_back() {
     first.spawn("server", "kontiki server");
     await_secret(first, "old", "horse");
     second.spawn("rotate", "kontiki rotate");
-    wait_for("the command to resume", TIMEOUT, || second.printed("rotate").contains("Following").then_some(()));
+    wait_for("the command to resume", TIMEOUT, || {
+        second.printed("rotate").contains("Following").then_some(())
+    });
     first.spawn_agent(&joining[1]);
-    wait_for("the rotation to end", 2 * TIMEOUT, || second.printed("rotate").contains("Done").then_some(()));
+    wait_for("the rotation to end", 2 * TIMEOUT, || {
+        second.printed("rotate").contains("Done").then_some(())
+    });
 
     assert!(!accepts(first, &old_token) && accepts(first, &token(first)));
     assert!(
-        !first.run("kubectl --kubeconfig /var/lib/old/admin.kubeconfig get --raw /api </dev/null").status.success()
+        !first
+            .run("kubectl --kubeconfig /var/lib/old/admin.kubeconfig get --raw /api </dev/null")
+            .status
+            .success()
     );
     let old_client = "ETCDCTL_CERT=/var/lib/old/store-client.pem ETCDCTL_KEY=/var/lib/old/store-client.pem etcdctl";
-    let stranger = format!("{} --command-timeout 1s get a", ETCDCTL.replace("&& etcdctl", &format!("&& {old_client}")));
+    let stranger = format!(
+        "{} --command-timeout 1s get a",
+        ETCDCTL.replace("&& etcdctl", &format!("&& {old_client}"))
+    );
     assert!(!first.run(&stranger).status.success());
     assert_ne!(key_of(second, "old"), old_key);
-    assert!(!first.run(&format!("grep -r {old_key} {PKI}")).status.success());
+    assert!(
+        !first
+            .run(&format!("grep -r {old_key} {PKI}"))
+            .status
+            .success()
+    );
     await_kubectl(second, "get --raw /api/v1/nodes/first/proxy/healthz", "ok");
     // Its flags still have the token with the old CA.
     first.stop("agent");
@@ -93,11 +131,17 @@ fn outlive_token_key(server: &Machine) {
     server.kubectl(r#"run holder --image none --overrides '{"spec": {"nodeName": "first"}}'"#);
     let held = token(server);
     for _ in 0..2 {
-        assert!(server.succeed("kontiki rotate --yes token-key").contains("Old tokens stay valid"));
+        assert!(
+            server
+                .succeed("kontiki rotate --yes token-key")
+                .contains("Old tokens stay valid")
+        );
     }
     assert!(accepts(server, &held));
     server.succeed(&format!("{ETCDCTL} put /kontiki/rotation/token-key-end 1"));
-    wait_for("the old key to be retired", TIMEOUT, || (!accepts(server, &held)).then_some(()));
+    wait_for("the old key to be retired", TIMEOUT, || {
+        (!accepts(server, &held)).then_some(())
+    });
     assert!(accepts(server, &token(server)));
 }
 
@@ -112,11 +156,25 @@ fn lose_and_put_back([first, second]: &[Machine; 2]) {
     }
     let error = format!("key \"{lost}\" is missing from {PKI}/encryption.yaml");
     await_secret(first, "old", &error);
-    await_kubectl(first, "get --raw '/api/v1/namespaces/default/secrets/old?resourceVersion=0'", &error);
+    await_kubectl(
+        first,
+        "get --raw '/api/v1/namespaces/default/secrets/old?resourceVersion=0'",
+        &error,
+    );
     // A repeated attempt may find that it exists.
-    await_kubectl(first, "create secret generic new --from-literal word=staple", "new");
+    await_kubectl(
+        first,
+        "create secret generic new --from-literal word=staple",
+        "new",
+    );
     assert_ne!(key_of(first, "new"), lost);
-    assert_eq!(first.logged("server").matches("cannot read some stored objects").count(), 1);
+    assert_eq!(
+        first
+            .logged("server")
+            .matches("cannot read some stored objects")
+            .count(),
+        1
+    );
 
     first.succeed(&format!("cp /var/lib/encryption.yaml {PKI}"));
     for server in [first, second] {

@@ -1,5 +1,5 @@
-//! Follows `docs/guide/operations.md` on three machines, from the first `up` to `reset`, while a client writes and a database
-//! runs.
+//! Follows `docs/guide/operations.md` on three machines, from the first `up` to `reset`, while a
+//! client writes and a database runs.
 
 use std::path::{Path, PathBuf};
 
@@ -69,13 +69,20 @@ fn a_cluster_keeps_its_writes_and_its_database_from_up_to_reset() {
     let dir = tempfile::tempdir().unwrap();
     let mut network = Network::enter().unwrap();
     let machines = NAMES.map(|name| Machine::boot(&mut network, dir.path(), name));
-    let cluster = Cluster { dir: dir.path().to_owned(), machines };
+    let cluster = Cluster {
+        dir: dir.path().to_owned(),
+        machines,
+    };
     let pristine = cluster.machines.each_ref().map(traces);
     cluster.configure(&busybox_image(dir.path()));
 
     cluster.start_and_join();
-    let writer =
-        Writer::start("write", NAMES.map(|name| cluster.file(name, "lib/kontiki/server/admin.kubeconfig")).into());
+    let writer = Writer::start(
+        "write",
+        NAMES
+            .map(|name| cluster.file(name, "lib/kontiki/server/admin.kubeconfig"))
+            .into(),
+    );
     cluster.apply_manifests();
     cluster.restart_one_at_a_time(&writer);
     cluster.move_a_machine();
@@ -87,7 +94,10 @@ fn a_cluster_keeps_its_writes_and_its_database_from_up_to_reset() {
     let first = &cluster.machines[0];
     writer.assert_nothing_lost(&cluster.machines);
     assert_eq!(first.kubectl("exec db-0 -- cat /data/starts"), "started\n");
-    assert_eq!(first.kubectl("get secret password -o 'go-template={{.data.password | base64decode}}'"), PASSWORD);
+    assert_eq!(
+        first.kubectl("get secret password -o 'go-template={{.data.password | base64decode}}'"),
+        PASSWORD
+    );
 
     cluster.reset();
     assert_eq!(cluster.machines.each_ref().map(traces), pristine);
@@ -107,7 +117,9 @@ fn traces(machine: &Machine) -> String {
 /// Waits until these many servers and three nodes are there, without any problem.
 #[track_caller]
 fn await_health(machine: &Machine, servers: u64) {
-    machine.await_status(0, |report| report["voters"] == servers && report["nodes"][2].is_object());
+    machine.await_status(0, |report| {
+        report["voters"] == servers && report["nodes"][2].is_object()
+    });
 }
 
 #[track_caller]
@@ -125,10 +137,15 @@ impl Cluster {
     fn configure(&self, image: &Path) {
         for (name, machine) in NAMES.iter().zip(&self.machines) {
             let home = self.file(name, "home");
-            let config = CONFIG.replace("CGROUP", &machine.cgroup).replace("IMAGE", image.to_str().unwrap());
+            let config = CONFIG
+                .replace("CGROUP", &machine.cgroup)
+                .replace("IMAGE", image.to_str().unwrap());
             let config = config.replace("HOME", home.to_str().unwrap());
-            std::fs::write(home.join("config.yaml"), config + if *name == "first" { CLUSTER_CONFIG } else { "" })
-                .unwrap();
+            std::fs::write(
+                home.join("config.yaml"),
+                config + if *name == "first" { CLUSTER_CONFIG } else { "" },
+            )
+            .unwrap();
         }
     }
 
@@ -151,15 +168,23 @@ impl Cluster {
         assert!(refusal(third, &join).contains("run `kontiki reset`"));
         third.succeed("kontiki reset --yes");
         let why = refusal(second, &format!("{join} --service-network 10.96.0.0/16"));
-        assert!(why.contains("differs from the cluster's 10.200.0.0/16"), "{why}");
+        assert!(
+            why.contains("differs from the cluster's 10.200.0.0/16"),
+            "{why}"
+        );
 
         second.spawn("up", &join);
         third.spawn("up", &join);
         await_health(first, 3);
         assert_eq!(third.status().1["survivesFailures"], 1);
-        let address = second.kubectl("create service clusterip web --tcp 80 -o jsonpath={.spec.clusterIP}");
+        let address =
+            second.kubectl("create service clusterip web --tcp 80 -o jsonpath={.spec.clusterIP}");
         assert!(address.starts_with("10.200."), "{address}");
-        assert!(second.kubectl("get --raw /metrics").contains("\netcd_server_has_leader 1\n"));
+        assert!(
+            second
+                .kubectl("get --raw /metrics")
+                .contains("\netcd_server_has_leader 1\n")
+        );
     }
 
     fn apply_manifests(&self) {
@@ -167,18 +192,29 @@ impl Cluster {
         let file = self.file("first", "home/manifests/db.yaml");
         std::fs::create_dir(file.parent().unwrap()).unwrap();
         std::fs::write(&file, "kind: [").unwrap();
-        first.await_status(1, |report| report["problems"].to_string().contains("db.yaml"));
+        first.await_status(1, |report| {
+            report["problems"].to_string().contains("db.yaml")
+        });
         std::fs::write(&file, MANIFEST.replace("PASSWORD", PASSWORD)).unwrap();
-        let kubectl =
-            |arguments: &str| text(&first.run(&format!("KUBECONFIG={KUBECONFIG} kubectl {arguments}")).stdout);
+        let kubectl = |arguments: &str| {
+            text(
+                &first
+                    .run(&format!("KUBECONFIG={KUBECONFIG} kubectl {arguments}"))
+                    .stdout,
+            )
+        };
         await_eq(|| kubectl("exec db-0 -- cat /data/starts"), "started\n");
         await_eq(
             || kubectl("get --raw /apis/example.com/v1/widgets | grep -o '\"name\":\"early\"'"),
             "\"name\":\"early\"\n",
         );
-        let stored =
-            first.succeed(". /var/lib/kontiki/server/etcdctl.env; etcdctl get /registry/secrets/default/password");
-        assert!(stored.contains("k8s:enc:") && !stored.contains("\"data\""), "{stored}");
+        let stored = first.succeed(
+            ". /var/lib/kontiki/server/etcdctl.env; etcdctl get /registry/secrets/default/password",
+        );
+        assert!(
+            stored.contains("k8s:enc:") && !stored.contains("\"data\""),
+            "{stored}"
+        );
     }
 
     /// As for an upgrade.
@@ -205,9 +241,15 @@ impl Cluster {
     fn replace_a_machine(&self, writer: &Writer) {
         let [first, _, third] = &self.machines;
         third.kill_up();
-        first.await_status(1, |report| report["problems"].to_string().contains("kontiki member remove third"));
+        first.await_status(1, |report| {
+            report["problems"]
+                .to_string()
+                .contains("kontiki member remove third")
+        });
         writer.await_write();
-        assert!(refusal(first, "kontiki member remove second --yes").contains("since third is down"));
+        assert!(
+            refusal(first, "kontiki member remove second --yes").contains("since third is down")
+        );
         assert!(refusal(first, "kontiki member remove third").contains("nothing was changed"));
         first.succeed("kontiki member remove third --yes");
         first.kubectl("delete node third");
@@ -219,13 +261,17 @@ impl Cluster {
     fn lock_out_and_rotate(&self) {
         let first = &self.machines[0];
         let as_alice = "kubectl --kubeconfig alice get nodes";
-        first.succeed("kontiki kubeconfig --user alice --group system:masters --ttl 1h --out alice");
+        first
+            .succeed("kontiki kubeconfig --user alice --group system:masters --ttl 1h --out alice");
         first.succeed(as_alice);
         first.succeed("kontiki kubeconfig revoke --user alice");
-        wait_for("the kubeconfig to be refused", TIMEOUT, || (!first.run(as_alice).status.success()).then_some(()));
+        wait_for("the kubeconfig to be refused", TIMEOUT, || {
+            (!first.run(as_alice).status.success()).then_some(())
+        });
 
-        let keys =
-            || first.succeed("cd /var/lib/kontiki/server/pki; sha256sum ca.key store-ca.key sa.key encryption.yaml");
+        let keys = || {
+            first.succeed("cd /var/lib/kontiki/server/pki; sha256sum ca.key store-ca.key sa.key encryption.yaml")
+        };
         let before = keys();
         first.succeed("kontiki rotate --yes");
         assert!(keys().lines().all(|key| !before.contains(key)), "{before}");
@@ -238,7 +284,11 @@ impl Cluster {
         // It needs the first server, which therefore has all earlier writes.
         writer.await_write();
         third.stop("up");
-        first.await_status(2, |report| report["problems"][0].to_string().contains("kontiki recover"));
+        first.await_status(2, |report| {
+            report["problems"][0]
+                .to_string()
+                .contains("kontiki recover")
+        });
         first.stop("up");
         first.succeed("kontiki recover --yes");
         self.up(0);
@@ -270,9 +320,14 @@ impl Cluster {
         third.succeed("kontiki reset --yes");
         second.succeed("kontiki reset --yes");
         // They have left, so the first still has a quorum.
-        first.await_status(0, |report| report["voters"] == 1 && report["nodes"][1].is_null());
+        first.await_status(0, |report| {
+            report["voters"] == 1 && report["nodes"][1].is_null()
+        });
         let asked = refusal(first, "kontiki reset");
-        assert!(asked.contains("DELETE THE VOLUME") && asked.contains("DELETE THE CLUSTER"), "{asked}");
+        assert!(
+            asked.contains("DELETE THE VOLUME") && asked.contains("DELETE THE CLUSTER"),
+            "{asked}"
+        );
         first.kubectl("exec db-0 -- true");
         first.succeed("kontiki reset --yes");
     }

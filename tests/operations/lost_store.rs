@@ -10,12 +10,17 @@ const DATA_DIR: &str = "/var/lib/kontiki/server";
 fn assert_founds_no_cluster(machine: &Machine, command: &str) {
     let output = machine.run(&format!("timeout 60 {command}"));
     let said = text(&output.stderr);
-    assert!(output.status.code() == Some(1) && said.contains("so it founds no new one"), "{said}");
+    assert!(
+        output.status.code() == Some(1) && said.contains("so it founds no new one"),
+        "{said}"
+    );
 }
 
 fn await_kubectl(server: &Machine, words: &str) {
     let line = format!("KUBECONFIG={KUBECONFIG} kubectl --request-timeout 5s {words}");
-    wait_for(&line, TIMEOUT, || server.run(&line).status.success().then_some(()));
+    wait_for(&line, TIMEOUT, || {
+        server.run(&line).status.success().then_some(())
+    });
 }
 
 #[test]
@@ -37,7 +42,13 @@ fn the_first_of_three_servers_founds_no_second_cluster_and_joins_again() {
     first.succeed("kontiki backup save");
     first.kill("server");
     let asked = text(&first.run("kontiki backup restore 2>&1").stdout);
-    assert!(asked.contains(&format!("second at https://{}:2380: STILL RUNNING", second.address)), "{asked}");
+    assert!(
+        asked.contains(&format!(
+            "second at https://{}:2380: STILL RUNNING",
+            second.address
+        )),
+        "{asked}"
+    );
 
     first.succeed(&format!("rm -r {DATA_DIR}/member"));
     assert_founds_no_cluster(first, "kontiki server");
@@ -69,8 +80,16 @@ fn the_only_server_founds_no_empty_cluster_and_runs_on_without_its_agent() {
 
     machine.succeed("kontiki backup restore last.backup");
     machine.spawn_up("kontiki up --resolv-conf $HOME/resolv.conf");
-    let has_given_up_twice = || machine.logged("up").matches("the node-agent has ended").count() >= 2;
-    wait_for("the agent to fail", TIMEOUT, || has_given_up_twice().then_some(()));
+    let has_given_up_twice = || {
+        machine
+            .logged("up")
+            .matches("the node-agent has ended")
+            .count()
+            >= 2
+    };
+    wait_for("the agent to fail", TIMEOUT, || {
+        has_given_up_twice().then_some(())
+    });
     await_kubectl(machine, "get configmap before");
 
     machine.succeed("touch resolv.conf");
@@ -78,10 +97,20 @@ fn the_only_server_founds_no_empty_cluster_and_runs_on_without_its_agent() {
 
     // No command replaces what is not a regular file.
     machine.succeed("mkfifo pipe && ln -s /proc/self/fd/1 stdout");
-    for save in ["backup save pipe --yes", "backup save stdout --yes >written", "snapshot save pipe"] {
-        let refusal = machine.run(&format!(". {DATA_DIR}/etcdctl.env && kontiki {save}")).stderr;
+    for save in [
+        "backup save pipe --yes",
+        "backup save stdout --yes >written",
+        "snapshot save pipe",
+    ] {
+        let refusal = machine
+            .run(&format!(". {DATA_DIR}/etcdctl.env && kontiki {save}"))
+            .stderr;
         assert!(text(&refusal).contains("is not a regular file"), "{save}");
     }
     machine.succeed("kontiki kubeconfig --out stdout >written && grep -q 'kind: Config' written && test -L stdout");
-    assert!(machine.succeed("kontiki kubeconfig --out pipe & cat pipe; test -p pipe").contains("kind: Config"));
+    assert!(
+        machine
+            .succeed("kontiki kubeconfig --out pipe & cat pipe; test -p pipe")
+            .contains("kind: Config")
+    );
 }

@@ -1,4 +1,5 @@
-//! `kontiki bench` on a cluster that it did not start: it leaves no keys, outlives faults and shows them.
+//! `kontiki bench` on a cluster that it did not start: it leaves no keys, outlives faults and shows
+//! them.
 
 use std::process::Command;
 use std::time::Duration;
@@ -10,16 +11,29 @@ use crate::support::store::StoreCluster;
 use crate::support::{KONTIKI, Process, client, succeed, text, wait_for};
 
 fn etcdctl(endpoints: &str, words: &[&str]) -> String {
-    text(&succeed(Command::new(client("etcdctl")).args(["--endpoints", endpoints]).args(words)).stdout)
+    text(
+        &succeed(
+            Command::new(client("etcdctl"))
+                .args(["--endpoints", endpoints])
+                .args(words),
+        )
+        .stdout,
+    )
 }
 
 fn keys(endpoints: &str) -> Vec<String> {
-    etcdctl(endpoints, &["get", "", "--prefix", "--keys-only"]).split_whitespace().map(str::to_owned).collect()
+    etcdctl(endpoints, &["get", "", "--prefix", "--keys-only"])
+        .split_whitespace()
+        .map(str::to_owned)
+        .collect()
 }
 
 fn bench(endpoints: &str, words: &[&str]) -> Command {
     let mut command = Command::new(KONTIKI);
-    command.arg("bench").args(words).env("ETCDCTL_ENDPOINTS", endpoints);
+    command
+        .arg("bench")
+        .args(words)
+        .env("ETCDCTL_ENDPOINTS", endpoints);
     command
 }
 
@@ -30,15 +44,27 @@ async fn only_named_loads_run_and_their_keys_go_even_after_a_signal() {
     etcdctl(endpoints, &["put", "bench/mine", "kept"]);
 
     let refused = bench(endpoints, &[]).output().unwrap();
-    assert!(!refused.status.success() && text(&refused.stderr).contains("name a load"), "{refused:?}");
+    assert!(
+        !refused.status.success() && text(&refused.stderr).contains("name a load"),
+        "{refused:?}"
+    );
 
-    let loads = ["put:2", "watch-latency:2", "watch-fan-out:2", "watch-resume:1", "range-1k", "fill:2"];
+    let loads = [
+        "put:2",
+        "watch-latency:2",
+        "watch-fan-out:2",
+        "watch-resume:1",
+        "range-1k",
+        "fill:2",
+    ];
     succeed(bench(endpoints, &loads).args(["--keys=100", "--duration=500ms", "--warm-up=0s"]));
     assert_eq!(keys(endpoints), ["bench/mine"]);
 
     let log = tempfile::NamedTempFile::new().unwrap();
     let mut filling = Process::spawn("bench", &mut bench(endpoints, &["fill:1"]), log.path());
-    wait_for("the first keys", TIMEOUT, || (keys(endpoints).len() > 1).then_some(()));
+    wait_for("the first keys", TIMEOUT, || {
+        (keys(endpoints).len() > 1).then_some(())
+    });
     assert!(!filling.terminate(TIMEOUT).success());
     assert_eq!(keys(endpoints), ["bench/mine"]);
 }
@@ -47,45 +73,102 @@ async fn only_named_loads_run_and_their_keys_go_even_after_a_signal() {
 async fn watchers_outlive_their_server_and_the_result_shows_the_outage() {
     let mut cluster = StoreCluster::start(1).await;
     let endpoints = cluster.endpoints();
-    let mut command = bench(&endpoints, &["watch-latency:2", "--rate=20", "--duration=8s", "--warm-up=0s", "-ojson"]);
+    let mut command = bench(
+        &endpoints,
+        &[
+            "watch-latency:2",
+            "--rate=20",
+            "--duration=8s",
+            "--warm-up=0s",
+            "-ojson",
+        ],
+    );
     let running = std::thread::spawn(move || command.output().unwrap());
 
-    wait_for("the first put", TIMEOUT, || (!keys(&endpoints).is_empty()).then_some(()));
+    wait_for("the first put", TIMEOUT, || {
+        (!keys(&endpoints).is_empty()).then_some(())
+    });
     cluster.kill(0);
     cluster.start_member(0);
 
     let output = running.join().unwrap();
-    assert!(!output.status.success() && text(&output.stderr).contains("1 of 1 runs had errors"), "{output:?}");
+    assert!(
+        !output.status.success() && text(&output.stderr).contains("1 of 1 runs had errors"),
+        "{output:?}"
+    );
     let run = &serde_json::from_slice::<Value>(&output.stdout).unwrap()["runs"][0];
-    assert!(run["gap_us"].as_u64() > Some(0) && run["operations"].as_u64() > Some(40), "{run:#}");
+    assert!(
+        run["gap_us"].as_u64() > Some(0) && run["operations"].as_u64() > Some(40),
+        "{run:#}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_failover_is_measured_through_all_members_beside_other_writers() {
     let mut cluster = StoreCluster::start(3).await;
     let (first, report) = (cluster.client_url(0), tempfile::tempdir().unwrap());
-    let pids =
-        String::from_iter((0..3).map(|i| format!("{}={}; ", cluster.name(i).to_owned(), cluster.process(i).pid())));
+    let pids = String::from_iter((0..3).map(|i| {
+        format!(
+            "{}={}; ",
+            cluster.name(i).to_owned(),
+            cluster.process(i).pid()
+        )
+    }));
     let signal = |name: &str| format!("{pids} eval kill -{name} \\$$KONTIKI_LEADER");
-    let fault = format!("{} put other value && {}", client("etcdctl").display(), signal("STOP"));
+    let fault = format!(
+        "{} put other value && {}",
+        client("etcdctl").display(),
+        signal("STOP")
+    );
 
-    let mut command = bench(&first, &["failover", "--duration=15s", "--max-gap=1ms", "-ojson"]);
-    command.args(["--fault", &fault, "--heal", &signal("CONT"), "--url", &format!("{first}/version")]);
+    let mut command = bench(
+        &first,
+        &["failover", "--duration=15s", "--max-gap=1ms", "-ojson"],
+    );
+    command.args([
+        "--fault",
+        &fault,
+        "--heal",
+        &signal("CONT"),
+        "--url",
+        &format!("{first}/version"),
+    ]);
     let output = command.arg("--report").arg(report.path()).output().unwrap();
 
-    let findings: Value = serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{output:?}"));
+    let findings: Value =
+        serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{output:?}"));
     let failures = findings["failures"].as_array().unwrap();
     assert!(
-        !output.status.success() && failures.iter().all(|why| why.to_string().contains("--max-gap")),
+        !output.status.success()
+            && failures
+                .iter()
+                .all(|why| why.to_string().contains("--max-gap")),
         "{findings:#}"
     );
-    assert_eq!((&findings["verdict"], findings["members"].as_array().unwrap().len()), (&"linearizable".into(), 3));
-    assert!(findings["leaders"].as_array().unwrap().len() > 1, "{findings:#}");
-    let is_stopped = |gap: &Value| gap["member"].is_string() && gap["length_s"].as_f64() > Some(4.0);
-    assert!(findings["gaps"].as_array().unwrap().iter().any(is_stopped), "{findings:#}");
+    assert_eq!(
+        (
+            &findings["verdict"],
+            findings["members"].as_array().unwrap().len()
+        ),
+        (&"linearizable".into(), 3)
+    );
+    assert!(
+        findings["leaders"].as_array().unwrap().len() > 1,
+        "{findings:#}"
+    );
+    let is_stopped =
+        |gap: &Value| gap["member"].is_string() && gap["length_s"].as_f64() > Some(4.0);
+    assert!(
+        findings["gaps"].as_array().unwrap().iter().any(is_stopped),
+        "{findings:#}"
+    );
 
     assert!(text(&output.stderr).contains(" s  writes "));
-    assert!(std::fs::read_to_string(report.path().join("index.html")).unwrap().contains(">gap of "));
+    assert!(
+        std::fs::read_to_string(report.path().join("index.html"))
+            .unwrap()
+            .contains(">gap of ")
+    );
     assert_eq!(keys(&first), ["other"]);
 }
 
@@ -93,7 +176,15 @@ async fn a_failover_is_measured_through_all_members_beside_other_writers() {
 fn members_that_are_far_apart_serve_with_default_flags() {
     let round_trip = Duration::from_millis(300);
     let mut command = Command::new(KONTIKI);
-    command.args(["bench", "put:3", "get:3", "--start", "--round-trip=300ms", "--duration=3s", "-ojson"]);
+    command.args([
+        "bench",
+        "put:3",
+        "get:3",
+        "--start",
+        "--round-trip=300ms",
+        "--duration=3s",
+        "-ojson",
+    ]);
     let results: Value = serde_json::from_slice(&succeed(&mut command).stdout).unwrap();
 
     for run in results["runs"].as_array().unwrap() {

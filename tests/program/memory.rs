@@ -15,22 +15,40 @@ const TIMEOUT: Duration = Duration::from_secs(40);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_idle_server_returns_the_memory_of_a_burst() {
-    let dev = tokio::task::spawn_blocking(|| Dev::start(1, 0)).await.unwrap();
+    let dev = tokio::task::spawn_blocking(|| Dev::start(1, 0))
+        .await
+        .unwrap();
     let pid = dev.pid("server-1");
     let maps: Api<ConfigMap> = Api::namespaced(dev.client(None).await, "default");
     let map = ConfigMap {
-        metadata: ObjectMeta { name: Some("many-keys".into()), ..Default::default() },
-        data: Some((0..60_000).map(|number| (format!("k{number}"), "v".into())).collect()),
+        metadata: ObjectMeta {
+            name: Some("many-keys".into()),
+            ..Default::default()
+        },
+        data: Some(
+            (0..60_000)
+                .map(|number| (format!("k{number}"), "v".into()))
+                .collect(),
+        ),
         ..Default::default()
     };
     // Nothing is stored, so all that these requests allocate is free afterwards.
-    let dry_run = PostParams { dry_run: true, ..Default::default() };
+    let dry_run = PostParams {
+        dry_run: true,
+        ..Default::default()
+    };
 
     let before = anonymous_bytes(pid);
-    try_join_all((0..6).map(|_| maps.create(&dry_run, &map))).await.unwrap();
+    try_join_all((0..6).map(|_| maps.create(&dry_run, &map)))
+        .await
+        .unwrap();
     let held = || anonymous_bytes(pid).saturating_sub(before);
     let burst = held();
-    assert!(burst > 32 << 20, "a burst of {} MiB is too small to tell", burst >> 20);
+    assert!(
+        burst > 32 << 20,
+        "a burst of {} MiB is too small to tell",
+        burst >> 20
+    );
 
     let returned = poll(TIMEOUT, || (held() < burst / 4).then_some(()));
     println!("the server holds {} of {} MiB", held() >> 20, burst >> 20);

@@ -1,8 +1,9 @@
 //! Sends the same requests to etcd and to Kontiki, and compares the responses field by field.
 //!
-//! Cluster IDs, member IDs and Raft terms are excluded. Everything else must match: revisions, counts, order, and the
-//! codes and messages of errors. Kontiki follows etcd 3.7, which the slow tier builds. The quick tier compares with
-//! Debian's etcd 3.4, without the requests that it handles differently.
+//! Cluster IDs, member IDs and Raft terms are excluded. Everything else must match: revisions,
+//! counts, order, and the codes and messages of errors. Kontiki follows etcd 3.7, which the slow
+//! tier builds. The quick tier compares with Debian's etcd 3.4, without the requests that it
+//! handles differently.
 
 mod call;
 mod random;
@@ -31,11 +32,27 @@ impl Pair {
     async fn start(etcd: PathBuf) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let ports = free_ports(2);
-        let urls = ports.iter().map(|port| format!("http://127.0.0.1:{port}")).collect::<Vec<_>>();
+        let urls = ports
+            .iter()
+            .map(|port| format!("http://127.0.0.1:{port}"))
+            .collect::<Vec<_>>();
         let mut command = Command::new(etcd);
-        command.arg("--data-dir").arg(dir.path().join("etcd")).args(["--name", "m0", "--log-level", "error"]);
-        command.args(["--listen-client-urls", &urls[0], "--advertise-client-urls", &urls[0]]);
-        command.args(["--listen-peer-urls", &urls[1], "--initial-advertise-peer-urls", &urls[1]]);
+        command
+            .arg("--data-dir")
+            .arg(dir.path().join("etcd"))
+            .args(["--name", "m0", "--log-level", "error"]);
+        command.args([
+            "--listen-client-urls",
+            &urls[0],
+            "--advertise-client-urls",
+            &urls[0],
+        ]);
+        command.args([
+            "--listen-peer-urls",
+            &urls[1],
+            "--initial-advertise-peer-urls",
+            &urls[1],
+        ]);
         command.args(["--initial-cluster", &format!("m0={}", urls[1])]);
         let process = Process::spawn("etcd", &mut command, &dir.path().join("etcd.log"));
         let cluster = StoreCluster::start(1).await;
@@ -43,13 +60,23 @@ impl Pair {
         etcd.await_ready().await;
         let kontiki = Server::new("kontiki", &cluster.client_url(0));
         let is_3_4 = etcd.version().await.starts_with("3.4.");
-        Self { etcd, kontiki, is_3_4, _process: process, _cluster: cluster, _dir: dir }
+        Self {
+            etcd,
+            kontiki,
+            is_3_4,
+            _process: process,
+            _cluster: cluster,
+            _dir: dir,
+        }
     }
 
     /// Compares two responses; `step` is the position in the script.
     #[track_caller]
     fn compare(&self, step: &str, request: &str, etcd: &str, kontiki: &str) {
-        assert_eq!(etcd, kontiki, "\n{step}: {request}\n   etcd: {etcd}\nkontiki: {kontiki}\n");
+        assert_eq!(
+            etcd, kontiki,
+            "\n{step}: {request}\n   etcd: {etcd}\nkontiki: {kontiki}\n"
+        );
     }
 
     async fn call(&self, step: &str, request: &Call) {
@@ -59,8 +86,11 @@ impl Pair {
         }
         let etcd = self.etcd.answer(request).await;
         let kontiki = self.kontiki.answer(request).await;
-        // For a transaction with several errors, 3.7 returns the first, but 3.4 those of puts before those of ranges.
-        let are_errors = [&etcd, &kontiki].iter().all(|answer| !answer.starts_with("TxnResponse"));
+        // For a transaction with several errors, 3.7 returns the first, but 3.4 those of puts
+        // before those of ranges.
+        let are_errors = [&etcd, &kontiki]
+            .iter()
+            .all(|answer| !answer.starts_with("TxnResponse"));
         if self.is_3_4 && matches!(request, Call::Txn(_)) && are_errors {
             return;
         }
@@ -110,7 +140,10 @@ async fn with_current_etcd() -> Option<Pair> {
 
     let pair = Pair::start(program.into()).await;
     let version = pair.etcd.version().await;
-    assert!(version.starts_with("3.7."), "KONTIKI_ETCD_3_7 is etcd {version}");
+    assert!(
+        version.starts_with("3.7."),
+        "KONTIKI_ETCD_3_7 is etcd {version}"
+    );
     Some(pair)
 }
 
@@ -127,21 +160,35 @@ async fn compare_scripted_requests(pair: &Pair) {
 }
 
 async fn compare_random_requests(pair: &Pair) {
-    let seed = std::env::var("KONTIKI_SEED").map_or_else(|_| rand::random(), |seed| seed.parse().unwrap());
+    let seed =
+        std::env::var("KONTIKI_SEED").map_or_else(|_| rand::random(), |seed| seed.parse().unwrap());
     println!("KONTIKI_SEED={seed}");
 
     let mut requests = random::Requests::new(seed);
     for number in 0..3000 {
-        pair.call(&format!("KONTIKI_SEED={seed}, request {number}"), &requests.next()).await;
+        pair.call(
+            &format!("KONTIKI_SEED={seed}, request {number}"),
+            &requests.next(),
+        )
+        .await;
     }
 }
 
 async fn compare_watches(pair: &Pair) {
-    let of_3_7 = if pair.is_3_4 { Vec::new() } else { watches::cases_of_3_7() };
+    let of_3_7 = if pair.is_3_4 {
+        Vec::new()
+    } else {
+        watches::cases_of_3_7()
+    };
     for case in watches::cases().into_iter().chain(of_3_7) {
         let etcd = watches::run(&pair.etcd, &case).await;
         let kontiki = watches::run(&pair.kontiki, &case).await;
-        pair.compare(case.name, &format!("{:?}", case.requests), &etcd.join("\n"), &kontiki.join("\n"));
+        pair.compare(
+            case.name,
+            &format!("{:?}", case.requests),
+            &etcd.join("\n"),
+            &kontiki.join("\n"),
+        );
     }
 }
 

@@ -1,4 +1,5 @@
-//! Disk corruption under a running member: it exits with an error, and its next start rebuilds it from the others.
+//! Disk corruption under a running member: it exits with an error, and its next start rebuilds it
+//! from the others.
 
 use std::os::unix::fs::FileExt;
 use std::time::Duration;
@@ -11,8 +12,14 @@ use kontiki_api::etcdserverpb::kv_client::KvClient;
 const KEYS: usize = 200;
 
 async fn value(cluster: &StoreCluster, i: usize, key: usize) -> Result<Vec<u8>, tonic::Status> {
-    let request = pb::RangeRequest { key: format!("k{key}").into(), ..Default::default() };
-    let answer = KvClient::new(cluster.channel(i)).range(request).await?.into_inner();
+    let request = pb::RangeRequest {
+        key: format!("k{key}").into(),
+        ..Default::default()
+    };
+    let answer = KvClient::new(cluster.channel(i))
+        .range(request)
+        .await?
+        .into_inner();
     Ok(answer.kvs[0].value.to_vec())
 }
 
@@ -29,7 +36,8 @@ fn corrupt(cluster: &StoreCluster, i: usize) {
             if path.extension().is_some_and(|extension| extension == "sst") {
                 let file = std::fs::File::options().write(true).open(&path).unwrap();
                 let length = file.metadata().unwrap().len() / 4;
-                file.write_all_at(&vec![0x55; usize::try_from(length).unwrap()], 0).unwrap();
+                file.write_all_at(&vec![0x55; usize::try_from(length).unwrap()], 0)
+                    .unwrap();
                 corrupted += 1;
             }
         }
@@ -43,9 +51,13 @@ async fn a_member_with_a_corrupt_disk_exits_and_is_rebuilt() {
     let mut kv = KvClient::new(cluster.channel(0));
     for key in 0..KEYS {
         let value = vec![b'v'; 1000];
-        kv.put(pb::PutRequest { key: format!("k{key}").into(), value: value.into(), ..Default::default() })
-            .await
-            .unwrap();
+        kv.put(pb::PutRequest {
+            key: format!("k{key}").into(),
+            value: value.into(),
+            ..Default::default()
+        })
+        .await
+        .unwrap();
     }
     // A clean shutdown flushes the state, so the restarted member reads values from disk.
     let victim = (cluster.leader().await + 1) % 3;
@@ -54,17 +66,34 @@ async fn a_member_with_a_corrupt_disk_exits_and_is_rebuilt() {
     cluster.start_member(victim);
     cluster.await_ready(victim).await;
     corrupt(&cluster, victim);
-    assert!(value(&cluster, victim, 3).await.is_err(), "a corrupt value must not be served");
-    wait_for("the member to exit", Duration::from_secs(20), || (!cluster.process(victim).is_running()).then_some(()));
+    assert!(
+        value(&cluster, victim, 3).await.is_err(),
+        "a corrupt value must not be served"
+    );
+    wait_for("the member to exit", Duration::from_secs(20), || {
+        (!cluster.process(victim).is_running()).then_some(())
+    });
     let log = std::fs::read_to_string(cluster.log(victim)).unwrap();
-    assert!(log.contains("kontiki: the state database cannot be read: Corruption"), "{log}");
-    assert!(log.contains("the next start rebuilds it from the other members"), "{log}");
+    assert!(
+        log.contains("kontiki: the state database cannot be read: Corruption"),
+        "{log}"
+    );
+    assert!(
+        log.contains("the next start rebuilds it from the other members"),
+        "{log}"
+    );
     cluster.forget(victim);
     cluster.start_member(victim);
     cluster.await_ready(victim).await;
     for key in 0..KEYS {
-        assert_eq!(value(&cluster, victim, key).await.unwrap(), vec![b'v'; 1000]);
+        assert_eq!(
+            value(&cluster, victim, key).await.unwrap(),
+            vec![b'v'; 1000]
+        );
     }
     let log = std::fs::read_to_string(cluster.log(victim)).unwrap();
-    assert!(log.contains("the state is corrupt; fetching another member's"), "{log}");
+    assert!(
+        log.contains("the state is corrupt; fetching another member's"),
+        "{log}"
+    );
 }

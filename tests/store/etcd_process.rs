@@ -1,4 +1,5 @@
-//! The program started as `etcd`: flags, environment variables, files, log lines, exit codes and sockets match etcd's.
+//! The program started as `etcd`: flags, environment variables, files, log lines, exit codes and
+//! sockets match etcd's.
 
 use std::fs::{self, OpenOptions};
 use std::io::{ErrorKind, Read, Write};
@@ -35,7 +36,11 @@ impl Place {
     /// Runs `etcd` with these arguments in this directory, with an empty environment.
     fn etcd(&self, words: &[&str]) -> Command {
         let mut command = Command::new(self.path("etcd"));
-        command.args(words).current_dir(self.dir.path()).env_clear().stdin(Stdio::null());
+        command
+            .args(words)
+            .current_dir(self.dir.path())
+            .env_clear()
+            .stdin(Stdio::null());
         command
     }
 
@@ -46,7 +51,10 @@ impl Place {
     /// A running member; its log is `NAME.log`.
     fn start(&self, name: &str, command: &mut Command) -> Member {
         let log = self.path(&format!("{name}.log"));
-        Member { process: Process::spawn(name, command, &log), log }
+        Member {
+            process: Process::spawn(name, command, &log),
+            log,
+        }
     }
 }
 
@@ -62,12 +70,17 @@ impl Member {
         let end = log.rfind('\n').map_or(0, |end| end + 1);
         log[..end]
             .lines()
-            .map(|line| serde_json::from_str(line).unwrap_or_else(|_| panic!("invalid JSON: {line}")))
+            .map(|line| {
+                serde_json::from_str(line).unwrap_or_else(|_| panic!("invalid JSON: {line}"))
+            })
             .collect()
     }
 
     fn messages(&self) -> Vec<String> {
-        self.lines().iter().map(|line| line["msg"].as_str().unwrap().to_owned()).collect()
+        self.lines()
+            .iter()
+            .map(|line| line["msg"].as_str().unwrap().to_owned())
+            .collect()
     }
 
     /// Waits until the log has a line that contains `text`, as etcd's tools do.
@@ -76,7 +89,10 @@ impl Member {
         let log = self.log.clone();
         wait_for(text, TIMEOUT, || {
             let lines = fs::read_to_string(&log).unwrap();
-            assert!(lines.contains(text) || self.process.is_running(), "the member exited before {text:?}:\n{lines}");
+            assert!(
+                lines.contains(text) || self.process.is_running(),
+                "the member exited before {text:?}:\n{lines}"
+            );
             lines.contains(text).then_some(())
         });
     }
@@ -89,7 +105,10 @@ impl Member {
 
 /// Flags of a single-member cluster on these ports.
 fn alone(name: &str, client: u16, peer: u16) -> Vec<String> {
-    let (client, peer) = (format!("http://127.0.0.1:{client}"), format!("http://127.0.0.1:{peer}"));
+    let (client, peer) = (
+        format!("http://127.0.0.1:{client}"),
+        format!("http://127.0.0.1:{peer}"),
+    );
     [
         ("--name", name.to_owned()),
         ("--listen-client-urls", client.clone()),
@@ -109,7 +128,11 @@ fn strs(words: &[String]) -> Vec<&str> {
 /// Status line and body of a GET; `None` if the connection is refused.
 fn get(stream: impl Read + Write, path: &str) -> Option<(String, String)> {
     let mut stream = stream;
-    write!(stream, "GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n").ok()?;
+    write!(
+        stream,
+        "GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n"
+    )
+    .ok()?;
     let mut answer = String::new();
     stream.read_to_string(&mut answer).ok()?;
     let (head, body) = answer.split_once("\r\n\r\n")?;
@@ -122,23 +145,39 @@ fn get_tcp(port: u16, path: &str) -> Option<(String, String)> {
 
 fn etcdctl(endpoint: &str, words: &[&str]) -> Command {
     let mut command = Command::new(client("etcdctl"));
-    command.env("ETCDCTL_API", "3").args(["--endpoints", endpoint]).args(words);
+    command
+        .env("ETCDCTL_API", "3")
+        .args(["--endpoints", endpoint])
+        .args(words);
     command
 }
 
 #[test]
 fn version_output_matches_etcd() {
     let place = Place::new();
-    for words in [&["--version"][..], &["-version", "--name", "a"], &["--version=true"]] {
+    for words in [
+        &["--version"][..],
+        &["-version", "--name", "a"],
+        &["--version=true"],
+    ] {
         let output = place.run(words);
         assert!(output.status.success());
         let lines = text(&output.stdout);
         let lines: Vec<&str> = lines.lines().collect();
         let version = lines[0].strip_prefix("etcd Version: ").unwrap();
-        let numbers: Vec<u32> = version.split('.').map(|number| number.parse().unwrap()).collect();
+        let numbers: Vec<u32> = version
+            .split('.')
+            .map(|number| number.parse().unwrap())
+            .collect();
         assert!(numbers.len() == 3 && numbers >= vec![3, 6, 0], "{version}");
-        assert!(lines[1].starts_with("Git SHA: ") && lines[2].starts_with("Go Version: "), "{lines:?}");
-        assert!(lines[3].starts_with("Go OS/Arch: linux/") && lines.len() == 4, "{lines:?}");
+        assert!(
+            lines[1].starts_with("Git SHA: ") && lines[2].starts_with("Go Version: "),
+            "{lines:?}"
+        );
+        assert!(
+            lines[3].starts_with("Go OS/Arch: linux/") && lines.len() == 4,
+            "{lines:?}"
+        );
     }
 }
 
@@ -146,16 +185,28 @@ fn version_output_matches_etcd() {
 fn invalid_flags_exit_with_code_2_and_usage() {
     let place = Place::new();
     for (words, reason) in [
-        (&["--nonsense"][..], "flag provided but not defined: -nonsense"),
+        (
+            &["--nonsense"][..],
+            "flag provided but not defined: -nonsense",
+        ),
         (&["--name"], "flag needs an argument: -name"),
-        (&["--snapshot-count", "many"], "invalid value \"many\" for flag -snapshot-count: parse error"),
+        (
+            &["--snapshot-count", "many"],
+            "invalid value \"many\" for flag -snapshot-count: parse error",
+        ),
         // etcd 3.5's default, which 3.7 has dropped.
-        (&["--v2-deprecation=not-yet"], "invalid value \"not-yet\" for flag -v2-deprecation: "),
+        (
+            &["--v2-deprecation=not-yet"],
+            "invalid value \"not-yet\" for flag -v2-deprecation: ",
+        ),
     ] {
         let output = place.run(words);
         let errors = text(&output.stderr);
         assert_eq!(output.status.code(), Some(2), "{words:?}");
-        assert!(errors.starts_with(reason) && errors.contains("Usage:\n\n  etcd [flags]"), "{words:?}: {errors}");
+        assert!(
+            errors.starts_with(reason) && errors.contains("Usage:\n\n  etcd [flags]"),
+            "{words:?}: {errors}"
+        );
         assert!(output.stdout.is_empty());
     }
 }
@@ -167,9 +218,16 @@ fn help_exits_with_code_0() {
         let output = place.run(&[word]);
         assert!(output.status.success());
         let help = text(&output.stdout);
-        assert!(help.contains("  etcd [flags]") && help.contains("--initial-cluster-token 'etcd-cluster'"), "{help}");
+        assert!(
+            help.contains("  etcd [flags]")
+                && help.contains("--initial-cluster-token 'etcd-cluster'"),
+            "{help}"
+        );
     }
-    let output = Command::new(KONTIKI).args(["store", "--help"]).output().unwrap();
+    let output = Command::new(KONTIKI)
+        .args(["store", "--help"])
+        .output()
+        .unwrap();
     assert!(output.status.success() && text(&output.stdout).contains("  kontiki store [flags]"));
 }
 
@@ -178,16 +236,46 @@ fn invalid_settings_exit_with_code_1_and_a_reason() {
     let place = Place::new();
     for (words, reason) in [
         (&["start"][..], "\"start\" is not a valid flag"),
-        (&["gateway", "start"], "Kontiki does not include etcd's proxies"),
-        (&["--pre-vote", "false"], "\"false\" is not a valid flag"),
-        (&["--listen-client-urls", "http://127.0.0.1:1"], "--advertise-client-urls is required when"),
-        (&["--heartbeat-interval", "500"], "should be at least as 5 times as"),
-        (&["--name", "z", "--initial-cluster", "a=http://localhost:2380"], "couldn't find local name \"z\""),
-        (&["--feature-gates", "Nonsense=true"], "unrecognized feature gate: Nonsense"),
-        (&["--listen-metrics-urls", "https://127.0.0.1:1"], "must be provided for metrics secure url"),
-        (&["--config-file", "/none"], "cannot read the configuration file /none"),
         (
-            &["--listen-peer-urls", "http://127.0.0.1:1,https://127.0.0.1:2", "--peer-auto-tls"],
+            &["gateway", "start"],
+            "Kontiki does not include etcd's proxies",
+        ),
+        (&["--pre-vote", "false"], "\"false\" is not a valid flag"),
+        (
+            &["--listen-client-urls", "http://127.0.0.1:1"],
+            "--advertise-client-urls is required when",
+        ),
+        (
+            &["--heartbeat-interval", "500"],
+            "should be at least as 5 times as",
+        ),
+        (
+            &[
+                "--name",
+                "z",
+                "--initial-cluster",
+                "a=http://localhost:2380",
+            ],
+            "couldn't find local name \"z\"",
+        ),
+        (
+            &["--feature-gates", "Nonsense=true"],
+            "unrecognized feature gate: Nonsense",
+        ),
+        (
+            &["--listen-metrics-urls", "https://127.0.0.1:1"],
+            "must be provided for metrics secure url",
+        ),
+        (
+            &["--config-file", "/none"],
+            "cannot read the configuration file /none",
+        ),
+        (
+            &[
+                "--listen-peer-urls",
+                "http://127.0.0.1:1,https://127.0.0.1:2",
+                "--peer-auto-tls",
+            ],
             "must be all http or all https",
         ),
     ] {
@@ -195,19 +283,33 @@ fn invalid_settings_exit_with_code_1_and_a_reason() {
         let errors = text(&output.stderr);
         assert_eq!(output.status.code(), Some(1), "{words:?}: {errors}");
         let last = errors.lines().last().unwrap();
-        let line: Value = serde_json::from_str(last).unwrap_or_else(|_| panic!("{words:?}: {errors}"));
-        assert!(line["error"].as_str().unwrap().contains(reason), "{words:?}: {last}");
+        let line: Value =
+            serde_json::from_str(last).unwrap_or_else(|_| panic!("{words:?}: {errors}"));
+        assert!(
+            line["error"].as_str().unwrap().contains(reason),
+            "{words:?}: {last}"
+        );
     }
 }
 
 #[test]
 fn a_flag_and_its_environment_variable_conflict() {
     let place = Place::new();
-    let output = place.etcd(&["--name", "a"]).env("ETCD_NAME", "a").output().unwrap();
+    let output = place
+        .etcd(&["--name", "a"])
+        .env("ETCD_NAME", "a")
+        .output()
+        .unwrap();
     assert_eq!(output.status.code(), Some(1));
     let errors = text(&output.stderr);
-    assert!(errors.contains("conflicting environment variable"), "{errors}");
-    assert!(errors.contains("is shadowed by corresponding command-line flag"), "{errors}");
+    assert!(
+        errors.contains("conflicting environment variable"),
+        "{errors}"
+    );
+    assert!(
+        errors.contains("is shadowed by corresponding command-line flag"),
+        "{errors}"
+    );
 }
 
 #[test]
@@ -217,7 +319,11 @@ fn a_data_directory_of_etcd_is_rejected() {
     fs::write(place.path("default.etcd/member/snap/db"), "x").unwrap();
     let output = place.run(&[]);
     assert_eq!(output.status.code(), Some(1));
-    assert!(text(&output.stderr).contains("kontiki snapshot restore"), "{}", text(&output.stderr));
+    assert!(
+        text(&output.stderr).contains("kontiki snapshot restore"),
+        "{}",
+        text(&output.stderr)
+    );
     assert!(!place.path("default.etcd/member/log").exists());
 }
 
@@ -227,13 +333,25 @@ fn a_member_starts_and_stops_like_etcd() {
     let ports = free_ports(3);
     let mut words = alone("m1", ports[0], ports[1]);
     words.extend(["--snapshot-catchup-entries=1000", "-snapshot-count", "100"].map(str::to_owned));
-    words.extend(["--experimental-initial-corrupt-check=true", "--enable-v2=false"].map(str::to_owned));
-    words.push(format!("--listen-metrics-urls=http://127.0.0.1:{}", ports[2]));
+    words.extend(
+        [
+            "--experimental-initial-corrupt-check=true",
+            "--enable-v2=false",
+        ]
+        .map(str::to_owned),
+    );
+    words.push(format!(
+        "--listen-metrics-urls=http://127.0.0.1:{}",
+        ports[2]
+    ));
     // The socket that systemd would provide.
     let notified = UnixDatagram::bind(place.path("notify")).unwrap();
     notified.set_read_timeout(Some(TIMEOUT)).unwrap();
     let mut command = place.etcd(&strs(&words));
-    command.env("NOTIFY_SOCKET", place.path("notify")).env("ETCD_UNSUPPORTED_ARCH", "arm").env("ETCD_NONSENSE", "1");
+    command
+        .env("NOTIFY_SOCKET", place.path("notify"))
+        .env("ETCD_UNSUPPORTED_ARCH", "arm")
+        .env("ETCD_NONSENSE", "1");
     let mut member = place.start("m1", &mut command);
     member.await_ready();
     let mut notice = [0; 32];
@@ -253,19 +371,38 @@ fn a_member_starts_and_stops_like_etcd() {
     }
     assert!(!log.contains("UNSUPPORTED_ARCH"), "{log}");
     for dir in ["m1.etcd", "m1.etcd/member"] {
-        assert_eq!(fs::metadata(place.path(dir)).unwrap().permissions().mode() & 0o777, 0o700, "{dir}");
+        assert_eq!(
+            fs::metadata(place.path(dir)).unwrap().permissions().mode() & 0o777,
+            0o700,
+            "{dir}"
+        );
     }
     let health = get_tcp(ports[2], "/health?serializable=true").unwrap();
-    assert!(health.0.contains("200") && health.1.contains(r#""health":"true""#), "{health:?}");
+    assert!(
+        health.0.contains("200") && health.1.contains(r#""health":"true""#),
+        "{health:?}"
+    );
     assert!(get_tcp(ports[2], "/version").unwrap().0.contains("404"));
-    assert!(get_tcp(ports[0], "/version").unwrap().1.contains("etcdserver"));
+    assert!(
+        get_tcp(ports[0], "/version")
+            .unwrap()
+            .1
+            .contains("etcdserver")
+    );
     let status = member.process.terminate(TIMEOUT);
-    assert_eq!((status.signal(), status.code()), (Some(15), None), "it exits with the signal");
+    assert_eq!(
+        (status.signal(), status.code()),
+        (Some(15), None),
+        "it exits with the signal"
+    );
     for line in member.lines() {
         for field in ["level", "ts", "caller", "msg"] {
             assert!(line[field].is_string(), "{line}");
         }
-        assert!(line["level"] != "error" && line["level"] != "fatal", "{line}");
+        assert!(
+            line["level"] != "error" && line["level"] != "fatal",
+            "{line}"
+        );
     }
     assert_eq!(member.messages().last().unwrap(), "closed etcd server");
 }
@@ -274,16 +411,25 @@ fn a_member_starts_and_stops_like_etcd() {
 fn a_member_runs_from_a_configuration_file() {
     let place = Place::new();
     let ports = free_ports(2);
-    let (client, peer) = (format!("http://127.0.0.1:{}", ports[0]), format!("http://127.0.0.1:{}", ports[1]));
+    let (client, peer) = (
+        format!("http://127.0.0.1:{}", ports[0]),
+        format!("http://127.0.0.1:{}", ports[1]),
+    );
     let file = format!(
         "name: from-file\ndata-dir: data\nlisten-client-urls: {client}\nadvertise-client-urls: {client}\n\
          listen-peer-urls: {peer}\ninitial-advertise-peer-urls: {peer}\ninitial-cluster: from-file={peer}\n\
          heartbeat-interval: 50\nelection-timeout: 500\nwatch-progress-notify-interval: 5000000000\n\
          log-outputs: [stderr, etcd.log]\nenable-v2: false\nnonsense: 1\n"
     );
-    let utf16: Vec<u8> = format!("\u{feff}{file}---\n").encode_utf16().flat_map(u16::to_le_bytes).collect();
+    let utf16: Vec<u8> = format!("\u{feff}{file}---\n")
+        .encode_utf16()
+        .flat_map(u16::to_le_bytes)
+        .collect();
     fs::write(place.path("etcd.yaml"), utf16).unwrap();
-    let mut member = place.start("m1", &mut place.etcd(&["--config-file", "etcd.yaml", "--name", "ignored"]));
+    let mut member = place.start(
+        "m1",
+        &mut place.etcd(&["--config-file", "etcd.yaml", "--name", "ignored"]),
+    );
     member.await_ready();
     let log = fs::read_to_string(&member.log).unwrap();
     for part in [
@@ -296,7 +442,10 @@ fn a_member_runs_from_a_configuration_file() {
     }
     succeed(&mut etcdctl(&client, &["put", "a", "b"]));
     drop(member);
-    assert_eq!(fs::read_to_string(place.path("etcd.log")).unwrap(), fs::read_to_string(place.path("m1.log")).unwrap());
+    assert_eq!(
+        fs::read_to_string(place.path("etcd.log")).unwrap(),
+        fs::read_to_string(place.path("m1.log")).unwrap()
+    );
     assert!(place.path("data/member/log").is_dir());
 }
 
@@ -328,12 +477,17 @@ fn etcds_sample_configuration_starts_a_member() {
         .as_str();
     for side in ["client", "peer"] {
         let empty = "  cert-file:\n  key-file:\n  trusted-ca-file:\n";
-        file += &format!("\n{side}-transport-security:\n{empty}  client-cert-auth: false\n  auto-tls: false\n");
+        file += &format!(
+            "\n{side}-transport-security:\n{empty}  client-cert-auth: false\n  auto-tls: false\n"
+        );
     }
     fs::write(place.path("etcd.yaml"), file).unwrap();
     let mut member = place.start("m1", &mut place.etcd(&["--config-file", "etcd.yaml"]));
     member.await_ready();
-    succeed(&mut etcdctl(&format!("http://127.0.0.1:{}", ports[0]), &["put", "a", "b"]));
+    succeed(&mut etcdctl(
+        &format!("http://127.0.0.1:{}", ports[0]),
+        &["put", "a", "b"],
+    ));
 }
 
 #[test]
@@ -366,11 +520,20 @@ fn kubeadms_flags_are_accepted() {
     let mut member = place.start("cp1", &mut place.etcd(&strs(&words)));
     member.await_ready();
     // Liveness and startup probes.
-    for path in ["/health?exclude=NOSPACE&serializable=true", "/health?serializable=false", "/livez", "/readyz"] {
+    for path in [
+        "/health?exclude=NOSPACE&serializable=true",
+        "/health?serializable=false",
+        "/livez",
+        "/readyz",
+    ] {
         let (status, _) = get_tcp(ports[2], path).unwrap();
         assert!(status.contains("200"), "{path}: {status}");
     }
-    let levels: Vec<Value> = member.lines().iter().map(|line| line["level"].clone()).collect();
+    let levels: Vec<Value> = member
+        .lines()
+        .iter()
+        .map(|line| line["level"].clone())
+        .collect();
     assert!(!levels.contains(&"error".into()), "{levels:?}");
 }
 
@@ -388,10 +551,16 @@ fn clients_are_served_on_unix_sockets() {
     let mut member = place.start("m1", &mut place.etcd(&strs(&words)));
     member.await_ready();
     let (status, body) = get(UnixStream::connect(&socket).unwrap(), "/version").unwrap();
-    assert!(status.contains("200") && body.contains("etcdserver"), "{status} {body}");
+    assert!(
+        status.contains("200") && body.contains("etcdserver"),
+        "{status} {body}"
+    );
     let mut put = etcdctl(&endpoint, &["put", "a", "b"]);
     succeed(put.current_dir(place.dir.path()));
-    let got = succeed(&mut etcdctl(&format!("http://127.0.0.1:{}", ports[0]), &["get", "a", "--print-value-only"]));
+    let got = succeed(&mut etcdctl(
+        &format!("http://127.0.0.1:{}", ports[0]),
+        &["get", "a", "--print-value-only"],
+    ));
     assert_eq!(text(&got.stdout), "b\n");
     member.process.terminate(TIMEOUT);
     assert!(!socket.exists());
@@ -418,13 +587,23 @@ fn http_can_have_a_separate_port() {
     let place = Place::new();
     let ports = free_ports(3);
     let mut words = alone("m1", ports[0], ports[1]);
-    words.push(format!("--listen-client-http-urls=http://127.0.0.1:{}", ports[2]));
+    words.push(format!(
+        "--listen-client-http-urls=http://127.0.0.1:{}",
+        ports[2]
+    ));
     let mut member = place.start("m1", &mut place.etcd(&strs(&words)));
     member.await_ready();
     assert!(get_tcp(ports[2], "/health").unwrap().0.contains("200"));
     assert_eq!(get_tcp(ports[0], "/health"), None);
-    succeed(&mut etcdctl(&format!("http://127.0.0.1:{}", ports[0]), &["put", "a", "b"]));
-    let http = etcdctl(&format!("http://127.0.0.1:{}", ports[2]), &["--command-timeout=2s", "put", "a", "b"]).output();
+    succeed(&mut etcdctl(
+        &format!("http://127.0.0.1:{}", ports[0]),
+        &["put", "a", "b"],
+    ));
+    let http = etcdctl(
+        &format!("http://127.0.0.1:{}", ports[2]),
+        &["--command-timeout=2s", "put", "a", "b"],
+    )
+    .output();
     assert!(!http.unwrap().status.success());
 }
 
@@ -433,10 +612,21 @@ fn logs_are_written_to_the_configured_file() {
     let place = Place::new();
     let ports = free_ports(2);
     let mut words = alone("m1", ports[0], ports[1]);
-    words.extend(["--log-outputs=log/etcd.log", "--log-format=console", "--log-level=warn"].map(str::to_owned));
+    words.extend(
+        [
+            "--log-outputs=log/etcd.log",
+            "--log-format=console",
+            "--log-level=warn",
+        ]
+        .map(str::to_owned),
+    );
     let refused = place.run(&strs(&words));
     assert_eq!(refused.status.code(), Some(1));
-    assert!(text(&refused.stderr).contains("log/etcd.log"), "{}", text(&refused.stderr));
+    assert!(
+        text(&refused.stderr).contains("log/etcd.log"),
+        "{}",
+        text(&refused.stderr)
+    );
     fs::create_dir(place.path("log")).unwrap();
     words.push("--enable-pprof".into());
     let member = place.start("m1", &mut place.etcd(&strs(&words)));
@@ -444,10 +634,15 @@ fn logs_are_written_to_the_configured_file() {
         get_tcp(ports[0], "/readyz").filter(|(status, _)| status.contains("200"))
     });
     let log = wait_for("a line", TIMEOUT, || {
-        Some(fs::read_to_string(place.path("log/etcd.log")).unwrap()).filter(|log| log.ends_with('\n'))
+        Some(fs::read_to_string(place.path("log/etcd.log")).unwrap())
+            .filter(|log| log.ends_with('\n'))
     });
     let parts: Vec<&str> = log.lines().next().unwrap().split('\t').collect();
-    assert_eq!((parts[1], parts[3]), ("warn", "--enable-pprof is accepted and has no effect"), "{log}");
+    assert_eq!(
+        (parts[1], parts[3]),
+        ("warn", "--enable-pprof is accepted and has no effect"),
+        "{log}"
+    );
     assert_eq!(fs::read_to_string(&member.log).unwrap(), "");
 }
 
@@ -461,7 +656,12 @@ fn a_full_log_pipe_does_not_block_the_member() {
     // Opened for reading and writing, so that the member's open does not block.
     let nonblock = rustix::fs::OFlags::NONBLOCK.bits().cast_signed();
     let mut options = OpenOptions::new();
-    let mut pipe = options.read(true).write(true).custom_flags(nonblock).open(place.path("log")).unwrap();
+    let mut pipe = options
+        .read(true)
+        .write(true)
+        .custom_flags(nonblock)
+        .open(place.path("log"))
+        .unwrap();
     let full = loop {
         if let Err(error) = pipe.write(&[b'\n'; 4096]) {
             break error;
@@ -472,29 +672,43 @@ fn a_full_log_pipe_does_not_block_the_member() {
     wait_for("a client to be served", TIMEOUT, || {
         get_tcp(ports[0], "/readyz").filter(|(status, _)| status.contains("200"))
     });
-    succeed(&mut etcdctl(&format!("http://127.0.0.1:{}", ports[0]), &["put", "a", "b"]));
+    succeed(&mut etcdctl(
+        &format!("http://127.0.0.1:{}", ports[0]),
+        &["put", "a", "b"],
+    ));
     let mut log = Vec::new();
     wait_for("the log to arrive once the pipe is read", TIMEOUT, || {
         // Fails when the pipe is empty, but keeps what was read before.
         let _ = pipe.read_to_end(&mut log);
-        text(&log).contains("ready to serve client requests").then_some(())
+        text(&log)
+            .contains("ready to serve client requests")
+            .then_some(())
     });
     assert!(text(&log).contains("\tRunning: \t"), "{}", text(&log));
     while pipe.write(&[b'\n'; 4096]).is_ok() {}
     member.process.signal(rustix::process::Signal::TERM);
-    wait_for("the member to exit", TIMEOUT, || (!member.process.is_running()).then_some(()));
+    wait_for("the member to exit", TIMEOUT, || {
+        (!member.process.is_running()).then_some(())
+    });
 }
 
 #[test]
 fn a_healthy_cluster_logs_no_errors() {
     let place = Place::new();
     let ports = free_ports(6);
-    let cluster: Vec<String> = (0..3).map(|i| format!("m{i}=http://127.0.0.1:{}", ports[2 * i + 1])).collect();
+    let cluster: Vec<String> = (0..3)
+        .map(|i| format!("m{i}=http://127.0.0.1:{}", ports[2 * i + 1]))
+        .collect();
     let start = |i: usize| {
         let mut words = alone(&format!("m{i}"), ports[2 * i], ports[2 * i + 1]);
         words.extend(["--initial-cluster".to_owned(), cluster.join(",")]);
         words.extend(
-            ["--initial-cluster-token=new", "--heartbeat-interval=29", "--election-timeout=271"].map(str::to_owned),
+            [
+                "--initial-cluster-token=new",
+                "--heartbeat-interval=29",
+                "--election-timeout=271",
+            ]
+            .map(str::to_owned),
         );
         place.start(&format!("m{i}"), &mut place.etcd(&strs(&words)))
     };
@@ -502,29 +716,46 @@ fn a_healthy_cluster_logs_no_errors() {
     // It serves clients already, but is ready only once a quorum has committed its name.
     first.await_line("serving client traffic");
     let health = format!("http://127.0.0.1:{}", ports[0]);
-    let alone = get(TcpStream::connect(health.trim_start_matches("http://")).unwrap(), "/readyz/linearizable_read");
+    let alone = get(
+        TcpStream::connect(health.trim_start_matches("http://")).unwrap(),
+        "/readyz/linearizable_read",
+    );
     assert!(alone.is_some_and(|(status, _)| status.contains("503")));
-    assert!(!first.messages().iter().any(|message| message.contains("ready to serve client requests")));
+    assert!(
+        !first
+            .messages()
+            .iter()
+            .any(|message| message.contains("ready to serve client requests"))
+    );
     let mut members = vec![first, start(1), start(2)];
     members.iter_mut().for_each(Member::await_ready);
     for member in &members {
         let messages = member.messages();
         let at = |text: &str| messages.iter().position(|message| message.contains(text));
         assert!(
-            at("published local member to cluster through raft") < at("ready to serve client requests"),
+            at("published local member to cluster through raft")
+                < at("ready to serve client requests"),
             "{messages:?}"
         );
     }
     for i in 0..3 {
-        succeed(&mut etcdctl(&format!("http://127.0.0.1:{}", ports[2 * i]), &["put", "a", "b"]));
+        succeed(&mut etcdctl(
+            &format!("http://127.0.0.1:{}", ports[2 * i]),
+            &["put", "a", "b"],
+        ));
     }
     for member in &members {
         member.process.signal(rustix::process::Signal::TERM);
     }
     for member in &mut members {
-        wait_for("a member to exit", TIMEOUT, || (!member.process.is_running()).then_some(()));
-        let errors: Vec<Value> =
-            member.lines().into_iter().filter(|line| line["level"] == "error" || line["level"] == "fatal").collect();
+        wait_for("a member to exit", TIMEOUT, || {
+            (!member.process.is_running()).then_some(())
+        });
+        let errors: Vec<Value> = member
+            .lines()
+            .into_iter()
+            .filter(|line| line["level"] == "error" || line["level"] == "fatal")
+            .collect();
         assert!(errors.is_empty(), "{errors:?}");
     }
 }

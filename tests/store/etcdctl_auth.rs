@@ -19,12 +19,18 @@ struct Etcdctl {
 
 impl Etcdctl {
     fn of(cluster: &StoreCluster, member: usize, user: impl Into<Option<&'static str>>) -> Self {
-        Self { endpoint: cluster.client_url(member), user: user.into() }
+        Self {
+            endpoint: cluster.client_url(member),
+            user: user.into(),
+        }
     }
 
     fn command(&self, arguments: &[&str]) -> Command {
         let mut command = Command::new(client("etcdctl"));
-        command.env("ETCDCTL_API", "3").env("ETCDCTL_ENDPOINTS", &self.endpoint).args(arguments);
+        command
+            .env("ETCDCTL_API", "3")
+            .env("ETCDCTL_ENDPOINTS", &self.endpoint)
+            .args(arguments);
         // The default of five seconds is too short while other tests run.
         command.args(["--command-timeout=60s", "--dial-timeout=60s"]);
         if let Some(user) = self.user {
@@ -39,16 +45,28 @@ impl Etcdctl {
         text(&succeed(&mut self.command(arguments)).stdout)
     }
 
-    /// Checks that a command fails with etcd's error `expected`. Retries while there is no leader, since elections happen
-    /// on a busy machine.
+    /// Checks that a command fails with etcd's error `expected`. Retries while there is no leader,
+    /// since elections happen on a busy machine.
     #[track_caller]
     fn refused(&self, arguments: &[&str], expected: &str) {
         let error = wait_for("a leader", Duration::from_secs(60), || {
-            let output = self.command(arguments).stdin(Stdio::null()).output().unwrap();
-            assert!(!output.status.success(), "etcdctl {} succeeded", arguments.join(" "));
+            let output = self
+                .command(arguments)
+                .stdin(Stdio::null())
+                .output()
+                .unwrap();
+            assert!(
+                !output.status.success(),
+                "etcdctl {} succeeded",
+                arguments.join(" ")
+            );
             Some(text(&output.stderr)).filter(|error| !error.contains("etcdserver: no leader"))
         });
-        assert!(error.contains(expected), "etcdctl {}: {error}", arguments.join(" "));
+        assert!(
+            error.contains(expected),
+            "etcdctl {}: {error}",
+            arguments.join(" ")
+        );
     }
 }
 
@@ -77,7 +95,8 @@ async fn permissions_apply_with_signed_tokens() {
     assert_permissions(&cluster).await;
 }
 
-/// Checks the permissions that `set_up` granted, on each member. Disables authentication at the end.
+/// Checks the permissions that `set_up` granted, on each member. Disables authentication at the
+/// end.
 async fn assert_permissions(cluster: &StoreCluster) {
     for member in 0..cluster.len() {
         as_root(cluster, member).await;
@@ -99,10 +118,20 @@ fn set_up(cluster: &StoreCluster) {
     etcdctl.refused(&["auth", "enable"], "root user does not exist");
     etcdctl.run(&["user", "add", ROOT]);
     etcdctl.run(&["user", "add", ALICE]);
-    etcdctl.refused(&["user", "add", ALICE], "etcdserver: user name already exists");
+    etcdctl.refused(
+        &["user", "add", ALICE],
+        "etcdserver: user name already exists",
+    );
     let etcdctl = Etcdctl::of(cluster, 1, None);
     etcdctl.run(&["role", "add", "r"]);
-    etcdctl.run(&["role", "grant-permission", "r", "readwrite", "app/", "--prefix"]);
+    etcdctl.run(&[
+        "role",
+        "grant-permission",
+        "r",
+        "readwrite",
+        "app/",
+        "--prefix",
+    ]);
     etcdctl.run(&["role", "grant-permission", "r", "read", "shared"]);
     etcdctl.run(&["user", "grant-role", "alice", "r"]);
     etcdctl.run(&["put", "shared", "before"]);
@@ -113,28 +142,60 @@ fn set_up(cluster: &StoreCluster) {
 async fn as_root(cluster: &StoreCluster, member: usize) {
     let etcdctl = Etcdctl::of(cluster, member, ROOT);
     etcdctl.run(&["put", "secret", &format!("{member}")]);
-    assert_eq!(etcdctl.run(&["get", "secret"]), format!("secret\n{member}\n"));
+    assert_eq!(
+        etcdctl.run(&["get", "secret"]),
+        format!("secret\n{member}\n")
+    );
     assert_eq!(etcdctl.run(&["user", "list"]), "alice\nroot\n");
     assert_eq!(etcdctl.run(&["role", "list"]), "r\nroot\n");
     let token = log_in(cluster, member, "root", "root's").await;
     let app = (Type::Readwrite, "app/".to_owned(), "app0".to_owned());
     let shared = (Type::Read, "shared".to_owned(), String::new());
-    assert_eq!(permissions(cluster, member, &token, "r").await, [app, shared]);
+    assert_eq!(
+        permissions(cluster, member, &token, "r").await,
+        [app, shared]
+    );
     let everything = (Type::Readwrite, String::new(), "\0".to_owned());
-    assert_eq!(permissions(cluster, member, &token, "root").await, [everything]);
-    etcdctl.refused(&["user", "delete", "root"], "etcdserver: invalid auth management");
+    assert_eq!(
+        permissions(cluster, member, &token, "root").await,
+        [everything]
+    );
+    etcdctl.refused(
+        &["user", "delete", "root"],
+        "etcdserver: invalid auth management",
+    );
 }
 
-/// A role's permissions: type, key and range end. Not from etcdctl, whose versions describe them differently.
-async fn permissions(cluster: &StoreCluster, member: usize, token: &str, role: &str) -> Vec<(Type, String, String)> {
-    let get = with_token(pb::AuthRoleGetRequest { role: role.to_owned() }, token);
-    let role = AuthClient::new(cluster.channel(member)).role_get(get).await.unwrap().into_inner();
-    role.perm.iter().map(|perm| (perm.perm_type(), text(&perm.key), text(&perm.range_end))).collect()
+/// A role's permissions: type, key and range end. Not from etcdctl, whose versions describe them
+/// differently.
+async fn permissions(
+    cluster: &StoreCluster,
+    member: usize,
+    token: &str,
+    role: &str,
+) -> Vec<(Type, String, String)> {
+    let get = with_token(
+        pb::AuthRoleGetRequest {
+            role: role.to_owned(),
+        },
+        token,
+    );
+    let role = AuthClient::new(cluster.channel(member))
+        .role_get(get)
+        .await
+        .unwrap()
+        .into_inner();
+    role.perm
+        .iter()
+        .map(|perm| (perm.perm_type(), text(&perm.key), text(&perm.range_end)))
+        .collect()
 }
 
 fn with_token<T>(message: T, token: &str) -> Request<T> {
     let mut request = Request::new(message);
-    request.metadata_mut().insert("token", token.parse().unwrap());
+    request
+        .metadata_mut()
+        .insert("token", token.parse().unwrap());
     request
 }
 
@@ -162,9 +223,15 @@ fn as_others(cluster: &StoreCluster, member: usize) {
     anonymous.refused(&["get", "shared"], "etcdserver: user name is empty");
     anonymous.refused(&["put", "shared", "x"], "etcdserver: user name is empty");
     let wrong = Etcdctl::of(cluster, member, "alice:wrong");
-    wrong.refused(&["get", "shared"], "etcdserver: authentication failed, invalid user ID or password");
+    wrong.refused(
+        &["get", "shared"],
+        "etcdserver: authentication failed, invalid user ID or password",
+    );
     let unknown = Etcdctl::of(cluster, member, "bob:bob's");
-    unknown.refused(&["get", "shared"], "etcdserver: authentication failed, invalid user ID or password");
+    unknown.refused(
+        &["get", "shared"],
+        "etcdserver: authentication failed, invalid user ID or password",
+    );
 }
 
 async fn tokens_work_everywhere(cluster: &StoreCluster) {
@@ -175,17 +242,37 @@ async fn tokens_work_everywhere(cluster: &StoreCluster) {
         }
     }
     let status = put_with(cluster, 0, "lettersletters.1").await.unwrap_err();
-    assert_eq!((status.code(), status.message()), (Code::Unauthenticated, "etcdserver: invalid auth token"));
+    assert_eq!(
+        (status.code(), status.message()),
+        (Code::Unauthenticated, "etcdserver: invalid auth token")
+    );
 }
 
 async fn log_in(cluster: &StoreCluster, member: usize, name: &str, password: &str) -> String {
-    let login = pb::AuthenticateRequest { name: name.to_owned(), password: password.to_owned() };
-    AuthClient::new(cluster.channel(member)).authenticate(login).await.unwrap().into_inner().token
+    let login = pb::AuthenticateRequest {
+        name: name.to_owned(),
+        password: password.to_owned(),
+    };
+    AuthClient::new(cluster.channel(member))
+        .authenticate(login)
+        .await
+        .unwrap()
+        .into_inner()
+        .token
 }
 
 async fn put_with(cluster: &StoreCluster, member: usize, token: &str) -> Result<(), Status> {
-    let put = with_token(pb::PutRequest { key: "app/token".into(), ..Default::default() }, token);
-    KvClient::new(cluster.channel(member)).put(put).await.map(drop)
+    let put = with_token(
+        pb::PutRequest {
+            key: "app/token".into(),
+            ..Default::default()
+        },
+        token,
+    );
+    KvClient::new(cluster.channel(member))
+        .put(put)
+        .await
+        .map(drop)
 }
 
 /// A signed token contains the auth revision. After a change, clients need a new token.
@@ -197,18 +284,27 @@ async fn a_signed_token_expires_when_auth_changes(cluster: &StoreCluster) {
     }
     let forged = token.split_at(token.len() - 8).0.to_owned() + "AAAAAAAA";
     let status = put_with(cluster, 0, &forged).await.unwrap_err();
-    assert_eq!((status.code(), status.message()), (Code::Unauthenticated, "etcdserver: invalid auth token"));
+    assert_eq!(
+        (status.code(), status.message()),
+        (Code::Unauthenticated, "etcdserver: invalid auth token")
+    );
     Etcdctl::of(cluster, 1, ROOT).run(&["role", "add", "new"]);
     Etcdctl::of(cluster, 2, ROOT).run(&["role", "delete", "new"]);
     let status = put_with(cluster, 2, &token).await.unwrap_err();
     let old = "etcdserver: revision of auth store is old";
-    assert_eq!((status.code(), status.message()), (Code::InvalidArgument, old));
+    assert_eq!(
+        (status.code(), status.message()),
+        (Code::InvalidArgument, old)
+    );
     let renewed = log_in(cluster, 1, "alice", "alice's").await;
     put_with(cluster, 2, &renewed).await.unwrap();
 }
 
 fn changes_apply_at_once(cluster: &StoreCluster) {
-    let (root, alice) = (Etcdctl::of(cluster, 0, ROOT), Etcdctl::of(cluster, 1, ALICE));
+    let (root, alice) = (
+        Etcdctl::of(cluster, 0, ROOT),
+        Etcdctl::of(cluster, 1, ALICE),
+    );
     root.run(&["role", "grant-permission", "r", "write", "shared"]);
     alice.refused(&["get", "shared"], "etcdserver: permission denied");
     alice.run(&["put", "shared", "after"]);

@@ -12,7 +12,11 @@ const LIMIT: Duration = Duration::from_secs(20);
 
 fn etcdctl(endpoint: &str, arguments: &[&str]) -> Command {
     let mut command = Command::new(client("etcdctl"));
-    command.env("ETCDCTL_API", "3").env("ETCDCTL_ENDPOINTS", endpoint).args(arguments).stdin(Stdio::null());
+    command
+        .env("ETCDCTL_API", "3")
+        .env("ETCDCTL_ENDPOINTS", endpoint)
+        .args(arguments)
+        .stdin(Stdio::null());
     command
 }
 
@@ -28,15 +32,25 @@ struct Running {
 
 impl Running {
     fn start(endpoint: &str, arguments: &[&str]) -> Self {
-        let mut child = etcdctl(endpoint, arguments).stdout(Stdio::piped()).spawn().unwrap();
+        let mut child = etcdctl(endpoint, arguments)
+            .stdout(Stdio::piped())
+            .spawn()
+            .unwrap();
         let output = BufReader::new(child.stdout.take().unwrap());
         let (sender, lines) = std::sync::mpsc::channel();
-        std::thread::spawn(move || output.lines().map_while(Result::ok).try_for_each(|line| sender.send(line)));
+        std::thread::spawn(move || {
+            output
+                .lines()
+                .map_while(Result::ok)
+                .try_for_each(|line| sender.send(line))
+        });
         Self { child, lines }
     }
 
     fn line(&self) -> String {
-        self.lines.recv_timeout(LIMIT).expect("no line before the deadline")
+        self.lines
+            .recv_timeout(LIMIT)
+            .expect("no line before the deadline")
     }
 
     fn is_silent(&self) -> bool {
@@ -97,7 +111,15 @@ async fn a_mirror_replicates_puts_and_deletions() {
     let (source, target) = (StoreCluster::start(1).await, StoreCluster::start(1).await);
     let (from, to) = (source.client_url(0), target.client_url(0));
     run(&from, &["put", "m/before", "1"]);
-    let mirror = Running::start(&from, &["make-mirror", to.strip_prefix("http://").unwrap(), "--prefix", "m/"]);
+    let mirror = Running::start(
+        &from,
+        &[
+            "make-mirror",
+            to.strip_prefix("http://").unwrap(),
+            "--prefix",
+            "m/",
+        ],
+    );
     let mirrored = |key: &str, value: &str| {
         wait_for(&format!("{key} to be mirrored"), LIMIT, || {
             (run(&to, &["get", key, "--print-value-only"]) == format!("{value}\n")).then_some(())
@@ -107,7 +129,9 @@ async fn a_mirror_replicates_puts_and_deletions() {
     run(&from, &["put", "m/after", "2"]);
     mirrored("m/after", "2");
     run(&from, &["del", "m/before"]);
-    wait_for("the deletion to be mirrored", LIMIT, || run(&to, &["get", "m/before"]).is_empty().then_some(()));
+    wait_for("the deletion to be mirrored", LIMIT, || {
+        run(&to, &["get", "m/before"]).is_empty().then_some(())
+    });
     drop(mirror);
 }
 
@@ -117,12 +141,27 @@ async fn leadership_moves_to_the_given_member() {
     let target = (cluster.leader().await + 1) % 3;
     let members = run(&cluster.client_url(0), &["member", "list"]);
     let name = format!(" m{target},");
-    let id = members.lines().find(|line| line.contains(&name)).unwrap().split(',').next().unwrap();
+    let id = members
+        .lines()
+        .find(|line| line.contains(&name))
+        .unwrap()
+        .split(',')
+        .next()
+        .unwrap();
     let deadline = Instant::now() + 3 * LIMIT;
     // Repeated, because on a busy machine an election may interfere.
     while cluster.leader().await != target {
-        let moved = etcdctl(&cluster.client_url(cluster.leader().await), &["move-leader", id]).output().unwrap();
-        assert!(moved.status.success() || Instant::now() < deadline, "{}", text(&moved.stderr));
+        let moved = etcdctl(
+            &cluster.client_url(cluster.leader().await),
+            &["move-leader", id],
+        )
+        .output()
+        .unwrap();
+        assert!(
+            moved.status.success() || Instant::now() < deadline,
+            "{}",
+            text(&moved.stderr)
+        );
     }
     let follower = cluster.client_url((target + 1) % 3);
     let refused = etcdctl(&follower, &["move-leader", id]).output().unwrap();

@@ -1,5 +1,5 @@
-//! A full disk: the member exits with an error that names the disk, and the others keep working. Once there is space,
-//! it starts again without having lost an acknowledged write.
+//! A full disk: the member exits with an error that names the disk, and the others keep working.
+//! Once there is space, it starts again without having lost an acknowledged write.
 //!
 //! The disk is a small tmpfs in the mount namespace of the test's thread, and disappears with it.
 
@@ -23,10 +23,18 @@ const SMALL: usize = 1;
 fn in_mount_namespace(test: impl Future<Output = ()> + Send) {
     std::thread::scope(|scope| {
         let thread = scope.spawn(|| {
-            // SAFETY: this thread shares no file descriptors or memory that the namespace would touch.
+            // SAFETY: this thread shares no file descriptors or memory that the namespace would
+            // touch.
             unsafe { rustix::thread::unshare_unsafe(rustix::thread::UnshareFlags::NEWNS) }.unwrap();
-            mount_change("/", MountPropagationFlags::PRIVATE | MountPropagationFlags::REC).unwrap();
-            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+            mount_change(
+                "/",
+                MountPropagationFlags::PRIVATE | MountPropagationFlags::REC,
+            )
+            .unwrap();
+            let runtime = tokio::runtime::Builder::new_current_thread()
+                .enable_all()
+                .build()
+                .unwrap();
             runtime.block_on(test);
         });
         if let Err(panic) = thread.join() {
@@ -43,8 +51,16 @@ struct SmallDisk {
 impl SmallDisk {
     fn mount(dir: &Path, megabytes: u32) -> Self {
         std::fs::create_dir_all(dir).unwrap();
-        let disk = Self { dir: dir.to_owned() };
-        disk.run(&["-t", "tmpfs", "-o", &format!("size={megabytes}m,mode=700"), "small-disk"]);
+        let disk = Self {
+            dir: dir.to_owned(),
+        };
+        disk.run(&[
+            "-t",
+            "tmpfs",
+            "-o",
+            &format!("size={megabytes}m,mode=700"),
+            "small-disk",
+        ]);
         disk
     }
 
@@ -56,7 +72,11 @@ impl SmallDisk {
     fn fill(&self) -> PathBuf {
         let ballast = self.dir.join("ballast");
         let zeros = std::fs::File::open("/dev/zero").unwrap();
-        let error = std::io::copy(&mut { zeros }, &mut std::fs::File::create(&ballast).unwrap()).unwrap_err();
+        let error = std::io::copy(
+            &mut { zeros },
+            &mut std::fs::File::create(&ballast).unwrap(),
+        )
+        .unwrap_err();
         assert_eq!(error.kind(), std::io::ErrorKind::StorageFull);
         ballast
     }
@@ -68,14 +88,22 @@ impl SmallDisk {
 
 async fn start(megabytes: u32) -> (StoreCluster, SmallDisk) {
     let mut disk = None;
-    let prepare = |cluster: &StoreCluster| disk = Some(SmallDisk::mount(&cluster.data_dir(SMALL), megabytes));
+    let prepare =
+        |cluster: &StoreCluster| disk = Some(SmallDisk::mount(&cluster.data_dir(SMALL), megabytes));
     let cluster = StoreCluster::start_on(3, &[], prepare).await;
     (cluster, disk.unwrap())
 }
 
 async fn put(cluster: &StoreCluster, member: usize, key: &str, value: Vec<u8>) {
-    let request = pb::PutRequest { key: key.to_owned().into(), value: value.into(), ..Default::default() };
-    KvClient::new(cluster.channel(member)).put(request).await.unwrap();
+    let request = pb::PutRequest {
+        key: key.to_owned().into(),
+        value: value.into(),
+        ..Default::default()
+    };
+    KvClient::new(cluster.channel(member))
+        .put(request)
+        .await
+        .unwrap();
 }
 
 /// Keys and value sizes, read from one member.
@@ -83,10 +111,20 @@ async fn contents(cluster: &StoreCluster, member: usize) -> BTreeMap<String, usi
     let mut found = BTreeMap::new();
     let mut from = b"k".to_vec();
     loop {
-        let page = pb::RangeRequest { key: from.into(), range_end: "l".into(), limit: 5, ..Default::default() };
-        let page = KvClient::new(cluster.channel(member)).max_decoding_message_size(64 << 20).range(page).await;
+        let page = pb::RangeRequest {
+            key: from.into(),
+            range_end: "l".into(),
+            limit: 5,
+            ..Default::default()
+        };
+        let page = KvClient::new(cluster.channel(member))
+            .max_decoding_message_size(64 << 20)
+            .range(page)
+            .await;
         let page = page.unwrap().into_inner();
-        let Some(last) = page.kvs.last() else { return found };
+        let Some(last) = page.kvs.last() else {
+            return found;
+        };
         from = [&last.key[..], &[0]].concat();
         found.extend(page.kvs.iter().map(|kv| (text(&kv.key), kv.value.len())));
     }
@@ -100,8 +138,14 @@ fn exits_with_disk_full(cluster: &mut StoreCluster, disk: &SmallDisk) {
     assert_eq!(status.code(), Some(1), "{status}\n{log}");
     let dir = disk.dir.display().to_string();
     let expected = format!("kontiki: no space left on small-disk, mounted at {dir}: {dir}");
-    let last = log.lines().rfind(|line| line.starts_with("kontiki: ")).unwrap_or_default();
-    assert!(last.starts_with(&expected), "{last:?} does not start with {expected:?}\n{log}");
+    let last = log
+        .lines()
+        .rfind(|line| line.starts_with("kontiki: "))
+        .unwrap_or_default();
+    assert!(
+        last.starts_with(&expected),
+        "{last:?} does not start with {expected:?}\n{log}"
+    );
     cluster.forget(SMALL);
 }
 
@@ -125,7 +169,10 @@ fn a_member_exits_when_its_log_has_no_space_and_recovers() {
         disk.grow(1000);
         cluster.start_member(SMALL);
         cluster.await_ready(SMALL).await;
-        assert!(contents(&cluster, SMALL).await == written, "no acknowledged write is lost");
+        assert!(
+            contents(&cluster, SMALL).await == written,
+            "no acknowledged write is lost"
+        );
         crate::support::load::same_hash(&cluster).await;
     });
 }
@@ -139,8 +186,11 @@ fn a_member_exits_when_its_state_has_no_space_and_recovers() {
         }
         let before = contents(&cluster, SMALL).await;
         let ballast = disk.fill();
-        // Flushes the state; the log still has preallocated space. The response may come before the flush fails.
-        let _ = MaintenanceClient::new(cluster.channel(SMALL)).defragment(pb::DefragmentRequest {}).await;
+        // Flushes the state; the log still has preallocated space. The response may come before the
+        // flush fails.
+        let _ = MaintenanceClient::new(cluster.channel(SMALL))
+            .defragment(pb::DefragmentRequest {})
+            .await;
         exits_with_disk_full(&mut cluster, &disk);
         put(&cluster, (SMALL + 1) % 3, "kk", vec![8; 100]).await;
         // It fails again while the disk is full.
@@ -151,7 +201,12 @@ fn a_member_exits_when_its_state_has_no_space_and_recovers() {
         cluster.await_ready(SMALL).await;
         let after = contents(&cluster, SMALL).await;
         assert_eq!(after.len(), before.len() + 1);
-        assert!(before.iter().all(|(key, size)| after.get(key) == Some(size)), "{after:?} after {before:?}");
+        assert!(
+            before
+                .iter()
+                .all(|(key, size)| after.get(key) == Some(size)),
+            "{after:?} after {before:?}"
+        );
         crate::support::load::same_hash(&cluster).await;
     });
 }

@@ -28,20 +28,29 @@ async fn request(url: &str, path: &str, body: &str) -> hyper::Response<Incoming>
         .header("host", address)
         .body(Full::new(Bytes::from(body.to_owned())))
         .unwrap();
-    tokio::time::timeout(DEADLINE, sender.send_request(request)).await.unwrap().unwrap()
+    tokio::time::timeout(DEADLINE, sender.send_request(request))
+        .await
+        .unwrap()
+        .unwrap()
 }
 
 pub(super) async fn text(url: &str, path: &str, body: &str) -> (u16, String) {
     let response = request(url, path, body).await;
     let status = response.status().as_u16();
-    let body = tokio::time::timeout(DEADLINE, response.into_body().collect()).await.unwrap().unwrap().to_bytes();
+    let body = tokio::time::timeout(DEADLINE, response.into_body().collect())
+        .await
+        .unwrap()
+        .unwrap()
+        .to_bytes();
     (status, String::from_utf8(body.to_vec()).unwrap())
 }
 
 /// The value of a metric; `name` includes the labels.
 async fn metric(url: &str, name: &str) -> Option<f64> {
     let (_, metrics) = text(url, "/metrics", "").await;
-    metrics.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok())
+    metrics
+        .lines()
+        .find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok())
 }
 
 /// Waits until a metric has this value.
@@ -56,7 +65,10 @@ async fn await_sample(url: &str, name: &str, expected: impl Fn(f64) -> bool) {
         if found.is_some_and(&expected) {
             return;
         }
-        assert!(tokio::time::Instant::now() < deadline, "{name} is {found:?}");
+        assert!(
+            tokio::time::Instant::now() < deadline,
+            "{name} is {found:?}"
+        );
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
 }
@@ -68,15 +80,35 @@ async fn every_member_serves_json_health_and_metrics() {
     for (i, url) in urls.iter().enumerate() {
         let (status, put) = text(url, "/v3/kv/put", r#"{"key":"Zm9v","value":"YmFy"}"#).await;
         let revision = format!("\"revision\":\"{}\"", i + 2);
-        assert!(status == 200 && put.starts_with("{\"header\":{\"cluster_id\":\"") && put.contains(&revision), "{put}");
+        assert!(
+            status == 200
+                && put.starts_with("{\"header\":{\"cluster_id\":\"")
+                && put.contains(&revision),
+            "{put}"
+        );
         let mut client = KvClient::new(cluster.channel(i));
-        let read = client.range(pb::RangeRequest { key: "foo".into(), ..Default::default() }).await.unwrap();
+        let read = client
+            .range(pb::RangeRequest {
+                key: "foo".into(),
+                ..Default::default()
+            })
+            .await
+            .unwrap();
         assert_eq!(read.into_inner().kvs[0].value, "bar");
         let (_, read) = text(url, "/v3/kv/range", r#"{"key":"Zm9v"}"#).await;
-        assert!(read.ends_with("\"value\":\"YmFy\"}],\"count\":\"1\"}"), "{read}");
-        assert_eq!(text(url, "/health", "").await, (200, r#"{"health":"true","reason":""}"#.to_owned()));
+        assert!(
+            read.ends_with("\"value\":\"YmFy\"}],\"count\":\"1\"}"),
+            "{read}"
+        );
+        assert_eq!(
+            text(url, "/health", "").await,
+            (200, r#"{"health":"true","reason":""}"#.to_owned())
+        );
         assert_eq!(text(url, "/readyz", "").await, (200, "ok\n".to_owned()));
-        assert_eq!(text(url, "/nothing", "").await, (404, "404 page not found\n".to_owned()));
+        assert_eq!(
+            text(url, "/nothing", "").await,
+            (404, "404 page not found\n".to_owned())
+        );
         let missing = text(url, "/v3/lease/revoke", r#"{"ID":"77"}"#).await;
         let reason = "etcdserver: requested lease not found";
         let expected = format!(r#"{{"code":5,"message":"{reason}"}}"#);
@@ -90,15 +122,29 @@ async fn leadership(urls: &[String]) {
     let mut leaders = 0.0;
     for url in urls {
         assert_eq!(metric(url, "etcd_server_has_leader").await, Some(1.0));
-        assert_eq!(metric(url, "etcd_server_quota_backend_bytes").await, Some(2_147_483_648.0));
+        assert_eq!(
+            metric(url, "etcd_server_quota_backend_bytes").await,
+            Some(2_147_483_648.0)
+        );
         // Puts are counted on every member.
         await_metric(url, "etcd_mvcc_put_total", 3.0).await;
-        assert_eq!(metric(url, "etcd_debugging_mvcc_keys_total").await, Some(1.0));
-        assert!(metric(url, "etcd_disk_wal_fsync_duration_seconds_count").await.unwrap() > 0.0);
+        assert_eq!(
+            metric(url, "etcd_debugging_mvcc_keys_total").await,
+            Some(1.0)
+        );
+        assert!(
+            metric(url, "etcd_disk_wal_fsync_duration_seconds_count")
+                .await
+                .unwrap()
+                > 0.0
+        );
         assert!(metric(url, "process_resident_memory_bytes").await.unwrap() > 1e6);
         leaders += metric(url, "etcd_server_is_leader").await.unwrap();
         let (_, metrics) = text(url, "/metrics", "").await;
-        for family in ["etcd_network_peer_sent_bytes_total{To=\"", "etcd_network_peer_received_bytes_total{From=\""] {
+        for family in [
+            "etcd_network_peer_sent_bytes_total{To=\"",
+            "etcd_network_peer_received_bytes_total{From=\"",
+        ] {
             assert!(metrics.contains(family), "{family}\n{metrics}");
         }
     }
@@ -110,16 +156,37 @@ async fn watches(url: &str) {
     let watching = "etcd_debugging_mvcc_watcher_total";
     let cancelled = "grpc_server_handled_total{grpc_code=\"Canceled\",grpc_method=\"Watch\",\
                      grpc_service=\"etcdserverpb.Watch\",grpc_type=\"bidi_stream\"}";
-    let mut response = request(url, "/v3/watch", r#"{"create_request":{"key":"d2F0Y2hlZA=="}}"#).await;
+    let mut response = request(
+        url,
+        "/v3/watch",
+        r#"{"create_request":{"key":"d2F0Y2hlZA=="}}"#,
+    )
+    .await;
     let mut line = async || {
-        let frame = tokio::time::timeout(DEADLINE, response.frame()).await.unwrap().unwrap().unwrap();
+        let frame = tokio::time::timeout(DEADLINE, response.frame())
+            .await
+            .unwrap()
+            .unwrap()
+            .unwrap();
         String::from_utf8(frame.into_data().unwrap().to_vec()).unwrap()
     };
     let created = line().await;
-    assert!(created.starts_with("{\"result\":{\"header\":{") && created.ends_with("\"created\":true}}\n"), "{created}");
-    text(url, "/v3/kv/put", r#"{"key":"d2F0Y2hlZA==","value":"MQ=="}"#).await;
+    assert!(
+        created.starts_with("{\"result\":{\"header\":{")
+            && created.ends_with("\"created\":true}}\n"),
+        "{created}"
+    );
+    text(
+        url,
+        "/v3/kv/put",
+        r#"{"key":"d2F0Y2hlZA==","value":"MQ=="}"#,
+    )
+    .await;
     let event = line().await;
-    assert!(event.contains(r#""events":[{"kv":{"key":"d2F0Y2hlZA==","#), "{event}");
+    assert!(
+        event.contains(r#""events":[{"kv":{"key":"d2F0Y2hlZA==","#),
+        "{event}"
+    );
     await_metric(url, watching, 1.0).await;
     drop(response);
     await_metric(url, watching, 0.0).await;
@@ -128,7 +195,10 @@ async fn watches(url: &str) {
     // The runtime drops the connection, as if the client had died.
     let member = url.to_owned();
     let watching_once = move || {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()
+            .unwrap();
         runtime.block_on(watch_once(member));
     };
     tokio::task::spawn_blocking(watching_once).await.unwrap();
@@ -138,12 +208,25 @@ async fn watches(url: &str) {
 
 /// Creates a watcher over gRPC and leaves the stream open.
 async fn watch_once(url: String) {
-    let create = pb::WatchCreateRequest { key: "watched".into(), ..Default::default() };
+    let create = pb::WatchCreateRequest {
+        key: "watched".into(),
+        ..Default::default()
+    };
     let create = pb::watch_request::RequestUnion::CreateRequest(create);
-    let requests = futures::stream::iter([pb::WatchRequest { request_union: Some(create) }]);
+    let requests = futures::stream::iter([pb::WatchRequest {
+        request_union: Some(create),
+    }]);
     let requests = futures::StreamExt::chain(requests, futures::stream::pending());
-    let channel = tonic::transport::Endpoint::from_shared(url).unwrap().connect().await.unwrap();
-    let mut responses = WatchClient::new(channel).watch(requests).await.unwrap().into_inner();
+    let channel = tonic::transport::Endpoint::from_shared(url)
+        .unwrap()
+        .connect()
+        .await
+        .unwrap();
+    let mut responses = WatchClient::new(channel)
+        .watch(requests)
+        .await
+        .unwrap()
+        .into_inner();
     assert!(responses.message().await.unwrap().unwrap().created);
 }
 
@@ -191,8 +274,18 @@ promhttp_metric_handler_requests_in_flight promhttp_metric_handler_requests_tota
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn metrics_match_etcds_names_and_count_events() {
-    let gates = ["--feature-gates", "CompactHashCheck=true,FastLeaseKeepAlive=false"];
-    let often = ["--snapshot-count", "10", "--watch-progress-notify-interval", "100ms", "--metrics", "extensive"];
+    let gates = [
+        "--feature-gates",
+        "CompactHashCheck=true,FastLeaseKeepAlive=false",
+    ];
+    let often = [
+        "--snapshot-count",
+        "10",
+        "--watch-progress-notify-interval",
+        "100ms",
+        "--metrics",
+        "extensive",
+    ];
     let cluster = StoreCluster::start_with(3, &[&gates[..], &often[..]].concat()).await;
     let leader = cluster.leader().await;
     let url = &cluster.client_url(leader);
@@ -217,20 +310,56 @@ async fn metrics_match_etcds_names_and_count_events() {
     reads_in_progress(&cluster, leader).await;
     let (_, metrics) = text(url, "/metrics", "").await;
     for family in FAMILIES.split_whitespace() {
-        assert!(metrics.contains(&format!("# TYPE {family} ")), "{family} is missing");
+        assert!(
+            metrics.contains(&format!("# TYPE {family} ")),
+            "{family} is missing"
+        );
     }
-    assert!(metrics.contains("\netcd_server_quota_backend_bytes 2.147483648e+09\n"), "{metrics}");
+    assert!(
+        metrics.contains("\netcd_server_quota_backend_bytes 2.147483648e+09\n"),
+        "{metrics}"
+    );
 }
 
 async fn requests_and_settings(url: &str, puts: f64) {
-    let check = async |name: &str, expected: f64| assert_eq!(metric(url, name).await, Some(expected), "{name}");
-    check("etcd_server_feature_enabled{name=\"AllAlpha\",stage=\"ALPHA\"}", 0.0).await;
-    check("etcd_server_feature_enabled{name=\"CompactHashCheck\",stage=\"ALPHA\"}", 1.0).await;
-    check("etcd_server_feature_enabled{name=\"InitialCorruptCheck\",stage=\"ALPHA\"}", 0.0).await;
-    check("etcd_server_feature_enabled{name=\"FastLeaseKeepAlive\",stage=\"BETA\"}", 0.0).await;
-    check("etcd_server_request_duration_seconds_count{success=\"true\",type=\"Put\"}", puts).await;
-    check("etcd_server_request_duration_seconds_count{success=\"false\",type=\"Put\"}", 1.0).await;
-    check("etcd_server_request_duration_seconds_count{success=\"true\",type=\"Compaction\"}", 1.0).await;
+    let check = async |name: &str, expected: f64| {
+        assert_eq!(metric(url, name).await, Some(expected), "{name}")
+    };
+    check(
+        "etcd_server_feature_enabled{name=\"AllAlpha\",stage=\"ALPHA\"}",
+        0.0,
+    )
+    .await;
+    check(
+        "etcd_server_feature_enabled{name=\"CompactHashCheck\",stage=\"ALPHA\"}",
+        1.0,
+    )
+    .await;
+    check(
+        "etcd_server_feature_enabled{name=\"InitialCorruptCheck\",stage=\"ALPHA\"}",
+        0.0,
+    )
+    .await;
+    check(
+        "etcd_server_feature_enabled{name=\"FastLeaseKeepAlive\",stage=\"BETA\"}",
+        0.0,
+    )
+    .await;
+    check(
+        "etcd_server_request_duration_seconds_count{success=\"true\",type=\"Put\"}",
+        puts,
+    )
+    .await;
+    check(
+        "etcd_server_request_duration_seconds_count{success=\"false\",type=\"Put\"}",
+        1.0,
+    )
+    .await;
+    check(
+        "etcd_server_request_duration_seconds_count{success=\"true\",type=\"Compaction\"}",
+        1.0,
+    )
+    .await;
     // Starts at 1, and increases with every change.
     check("etcd_debugging_auth_revision", 2.0).await;
     check("promhttp_metric_handler_requests_in_flight", 1.0).await;
@@ -240,9 +369,17 @@ async fn requests_and_settings(url: &str, puts: f64) {
 }
 
 async fn compaction_and_snapshots(url: &str) {
-    let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap().as_secs_f64();
-    let last = metric(url, "etcd_debugging_mvcc_db_compaction_last").await.unwrap();
-    assert!((now - 60.0..=now + 1.0).contains(&last), "compacted at {last}, now {now}");
+    let now = std::time::SystemTime::now()
+        .duration_since(std::time::UNIX_EPOCH)
+        .unwrap()
+        .as_secs_f64();
+    let last = metric(url, "etcd_debugging_mvcc_db_compaction_last")
+        .await
+        .unwrap();
+    assert!(
+        (now - 60.0..=now + 1.0).contains(&last),
+        "compacted at {last}, now {now}"
+    );
     for name in [
         "etcd_debugging_mvcc_db_compaction_pause_duration_milliseconds_count",
         "etcd_debugging_mvcc_index_compaction_pause_duration_milliseconds_sum",
@@ -263,15 +400,26 @@ async fn watch_responses(url: &str) {
     let create = r#"{"create_request":{"key":"d2F0Y2hlZA==","progress_notify":true}}"#;
     let mut response = request(url, "/v3/watch", create).await;
     let mut line = async || {
-        let frame = tokio::time::timeout(DEADLINE, response.frame()).await.unwrap().unwrap().unwrap();
+        let frame = tokio::time::timeout(DEADLINE, response.frame())
+            .await
+            .unwrap()
+            .unwrap()
+            .unwrap();
         String::from_utf8(frame.into_data().unwrap().to_vec()).unwrap()
     };
     assert!(line().await.contains("\"created\":true"));
-    text(url, "/v3/kv/put", r#"{"key":"d2F0Y2hlZA==","value":"MQ=="}"#).await;
+    text(
+        url,
+        "/v3/kv/put",
+        r#"{"key":"d2F0Y2hlZA==","value":"MQ=="}"#,
+    )
+    .await;
     while !line().await.contains("\"events\":[{") {}
-    let sent = |name: &str| format!("etcd_debugging_server_watch_send_loop_{name}_duration_seconds_count");
+    let sent =
+        |name: &str| format!("etcd_debugging_server_watch_send_loop_{name}_duration_seconds_count");
     await_metric(url, &sent("control_stream"), 1.0).await;
-    let per_event = "etcd_debugging_server_watch_send_loop_watch_stream_duration_per_event_seconds_count";
+    let per_event =
+        "etcd_debugging_server_watch_send_loop_watch_stream_duration_per_event_seconds_count";
     await_metric(url, per_event, 1.0).await;
     await_sample(url, &sent("progress"), |rounds| rounds >= 2.0).await;
     // The event and the progress notifications.
@@ -285,9 +433,19 @@ async fn reads_in_progress(cluster: &StoreCluster, i: usize) {
     // More than the buffers of a connection hold.
     for n in 0..8 {
         let (key, value) = (format!("large {n}").into(), vec![b'x'; 1_000_000].into());
-        client.put(pb::PutRequest { key, value, ..Default::default() }).await.unwrap();
+        client
+            .put(pb::PutRequest {
+                key,
+                value,
+                ..Default::default()
+            })
+            .await
+            .unwrap();
     }
-    let mut snapshot = MaintenanceClient::new(cluster.channel(i)).snapshot(pb::SnapshotRequest {}).await.unwrap();
+    let mut snapshot = MaintenanceClient::new(cluster.channel(i))
+        .snapshot(pb::SnapshotRequest {})
+        .await
+        .unwrap();
     assert!(snapshot.get_mut().message().await.unwrap().is_some());
     await_metric(&url, open, 1.0).await;
     drop(snapshot);

@@ -1,5 +1,5 @@
-//! The request patterns of a kube-apiserver: optimistic transactions, paginated lists at one revision, watches with
-//! progress requests, racing compactors, objects with a lease.
+//! The request patterns of a kube-apiserver: optimistic transactions, paginated lists at one
+//! revision, watches with progress requests, racing compactors, objects with a lease.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -24,16 +24,28 @@ const PODS_END: &str = "/registry/pods0";
 const LIMIT: Duration = Duration::from_secs(20);
 
 fn get(key: &str) -> pb::RangeRequest {
-    pb::RangeRequest { key: key.to_owned().into(), ..Default::default() }
+    pb::RangeRequest {
+        key: key.to_owned().into(),
+        ..Default::default()
+    }
 }
 
 fn list(revision: i64, limit: i64, from: &[u8]) -> pb::RangeRequest {
-    pb::RangeRequest { key: from.to_owned().into(), range_end: PODS_END.into(), revision, limit, ..Default::default() }
+    pb::RangeRequest {
+        key: from.to_owned().into(),
+        range_end: PODS_END.into(),
+        revision,
+        limit,
+        ..Default::default()
+    }
 }
 
-/// Applies `change` if the key was last modified at `revision` (0: does not exist), else gets the key.
+/// Applies `change` if the key was last modified at `revision` (0: does not exist), else gets the
+/// key.
 fn guarded(key: &str, revision: i64, change: Request) -> pb::TxnRequest {
-    let op = |request| pb::RequestOp { request: Some(request) };
+    let op = |request| pb::RequestOp {
+        request: Some(request),
+    };
     let unchanged = pb::Compare {
         result: CompareResult::Equal.into(),
         target: CompareTarget::Mod.into(),
@@ -49,19 +61,37 @@ fn guarded(key: &str, revision: i64, change: Request) -> pb::TxnRequest {
 }
 
 fn put(key: &str, value: String, lease: i64) -> Request {
-    Request::RequestPut(pb::PutRequest { key: key.to_owned().into(), value: value.into(), lease, ..Default::default() })
+    Request::RequestPut(pb::PutRequest {
+        key: key.to_owned().into(),
+        value: value.into(),
+        lease,
+        ..Default::default()
+    })
 }
 
 fn delete(key: &str) -> Request {
-    Request::RequestDeleteRange(pb::DeleteRangeRequest { key: key.to_owned().into(), ..Default::default() })
+    Request::RequestDeleteRange(pb::DeleteRangeRequest {
+        key: key.to_owned().into(),
+        ..Default::default()
+    })
 }
 
-/// Increments the counter in `key` as `GuaranteedUpdate` does, retrying on conflicts. Returns the revisions.
+/// Increments the counter in `key` as `GuaranteedUpdate` does, retrying on conflicts. Returns the
+/// revisions.
 async fn count_up(channel: Channel, key: String, times: usize) -> Vec<i64> {
     let mut client = KvClient::new(channel);
     let mut revisions = Vec::new();
-    let found = client.range(get(&key)).await.unwrap().into_inner().kvs.remove(0);
-    let (mut value, mut revision) = (text(&found.value).parse::<u64>().unwrap(), found.mod_revision);
+    let found = client
+        .range(get(&key))
+        .await
+        .unwrap()
+        .into_inner()
+        .kvs
+        .remove(0);
+    let (mut value, mut revision) = (
+        text(&found.value).parse::<u64>().unwrap(),
+        found.mod_revision,
+    );
     while revisions.len() < times {
         let txn = guarded(&key, revision, put(&key, (value + 1).to_string(), 0));
         let answer = client.txn(txn).await.unwrap().into_inner();
@@ -72,7 +102,10 @@ async fn count_up(channel: Channel, key: String, times: usize) -> Vec<i64> {
             let Some(Response::ResponseRange(current)) = &answer.responses[0].response else {
                 panic!("no object in the failure branch: {answer:?}")
             };
-            (value, revision) = (text(&current.kvs[0].value).parse().unwrap(), current.kvs[0].mod_revision);
+            (value, revision) = (
+                text(&current.kvs[0].value).parse().unwrap(),
+                current.kvs[0].mod_revision,
+            );
         }
     }
     revisions
@@ -85,21 +118,43 @@ async fn no_optimistic_update_is_lost() {
     let create = || guarded(&key, 0, put(&key, "0".into(), 0));
     let mut client = KvClient::new(cluster.channel(0));
     assert!(client.txn(create()).await.unwrap().into_inner().succeeded);
-    assert!(!client.txn(create()).await.unwrap().into_inner().succeeded, "it exists already");
-    let workers: Vec<_> = (0..6).map(|n| tokio::spawn(count_up(cluster.channel(n % 3), key.clone(), 50))).collect();
+    assert!(
+        !client.txn(create()).await.unwrap().into_inner().succeeded,
+        "it exists already"
+    );
+    let workers: Vec<_> = (0..6)
+        .map(|n| tokio::spawn(count_up(cluster.channel(n % 3), key.clone(), 50)))
+        .collect();
     let mut revisions = BTreeSet::new();
     for worker in workers {
         for revision in worker.await.unwrap() {
-            assert!(revisions.insert(revision), "two workers got revision {revision}");
+            assert!(
+                revisions.insert(revision),
+                "two workers got revision {revision}"
+            );
         }
     }
-    let counter = client.range(get(&key)).await.unwrap().into_inner().kvs.remove(0);
+    let counter = client
+        .range(get(&key))
+        .await
+        .unwrap()
+        .into_inner()
+        .kvs
+        .remove(0);
     assert_eq!(text(&counter.value), "300");
     assert_eq!(counter.version, 301);
     assert_eq!(Some(&counter.mod_revision), revisions.last());
-    let stale = client.txn(guarded(&key, 2, delete(&key))).await.unwrap().into_inner();
+    let stale = client
+        .txn(guarded(&key, 2, delete(&key)))
+        .await
+        .unwrap()
+        .into_inner();
     assert!(!stale.succeeded, "a stale deletion must not apply");
-    let gone = client.txn(guarded(&key, counter.mod_revision, delete(&key))).await.unwrap().into_inner();
+    let gone = client
+        .txn(guarded(&key, counter.mod_revision, delete(&key)))
+        .await
+        .unwrap()
+        .into_inner();
     assert!(gone.succeeded && gone.header.unwrap().revision == counter.mod_revision + 1);
 }
 
@@ -109,7 +164,10 @@ async fn paginated_lists_are_consistent() {
     let mut client = KvClient::new(cluster.channel(1));
     for n in 0..250 {
         let key = format!("{PODS}default/pod-{n:03}");
-        client.txn(guarded(&key, 0, put(&key, format!("pod {n}"), 0))).await.unwrap();
+        client
+            .txn(guarded(&key, 0, put(&key, format!("pod {n}"), 0)))
+            .await
+            .unwrap();
     }
     let writer = cluster.channel(2);
     let (stop, mut stopped) = tokio::sync::oneshot::channel::<()>();
@@ -120,7 +178,10 @@ async fn paginated_lists_are_consistent() {
                 return;
             }
             let key = format!("{PODS}default/pod-{n:03}");
-            client.txn(guarded(&key, 0, put(&key, "later".into(), 0))).await.unwrap();
+            client
+                .txn(guarded(&key, 0, put(&key, "later".into(), 0)))
+                .await
+                .unwrap();
             client
                 .delete_range(pb::DeleteRangeRequest {
                     key: format!("{PODS}default/pod-{:03}", n - 250).into(),
@@ -134,14 +195,27 @@ async fn paginated_lists_are_consistent() {
         let mut pages = Vec::new();
         let (mut from, mut revision) = (PODS.as_bytes().to_vec(), 0);
         loop {
-            let page = client.range(list(revision, page_size, &from)).await.unwrap().into_inner();
+            let page = client
+                .range(list(revision, page_size, &from))
+                .await
+                .unwrap()
+                .into_inner();
             let header = page.header.unwrap();
             if revision == 0 {
                 revision = header.revision;
             }
-            assert!(header.revision >= revision, "the header has the current revision");
+            assert!(
+                header.revision >= revision,
+                "the header has the current revision"
+            );
             let remaining = page.count - i64::try_from(page.kvs.len()).unwrap();
-            assert_eq!(page.more, remaining > 0, "count {} of {}", page.count, page.kvs.len());
+            assert_eq!(
+                page.more,
+                remaining > 0,
+                "count {} of {}",
+                page.count,
+                page.kvs.len()
+            );
             if let Some(last) = page.kvs.last() {
                 from = [&last.key[..], b"\0"].concat();
             }
@@ -150,10 +224,20 @@ async fn paginated_lists_are_consistent() {
                 break;
             }
         }
-        let whole = client.range(list(revision, 0, PODS.as_bytes())).await.unwrap().into_inner();
+        let whole = client
+            .range(list(revision, 0, PODS.as_bytes()))
+            .await
+            .unwrap()
+            .into_inner();
         assert_eq!(pages, whole.kvs, "pages of {page_size} at {revision}");
-        let count = pb::RangeRequest { count_only: true, ..list(revision, 0, PODS.as_bytes()) };
-        assert_eq!(client.range(count).await.unwrap().into_inner().count, i64::try_from(whole.kvs.len()).unwrap());
+        let count = pb::RangeRequest {
+            count_only: true,
+            ..list(revision, 0, PODS.as_bytes())
+        };
+        assert_eq!(
+            client.range(count).await.unwrap().into_inner().count,
+            i64::try_from(whole.kvs.len()).unwrap()
+        );
     }
     stop.send(()).unwrap();
     writing.await.unwrap();
@@ -176,23 +260,35 @@ impl Cacher {
             prev_kv: true,
             ..Default::default()
         };
-        let create = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+        let create = pb::WatchRequest {
+            request_union: Some(RequestUnion::CreateRequest(create)),
+        };
         requests.send(create).await.unwrap();
         let mut call = tonic::Request::new(tokio_stream::wrappers::ReceiverStream::new(receiver));
-        call.metadata_mut().insert("hasleader", "true".parse().unwrap());
-        let mut responses = WatchClient::new(channel).watch(call).await.unwrap().into_inner();
+        call.metadata_mut()
+            .insert("hasleader", "true".parse().unwrap());
+        let mut responses = WatchClient::new(channel)
+            .watch(call)
+            .await
+            .unwrap()
+            .into_inner();
         let created = responses.message().await.unwrap().unwrap();
         assert!(created.created && created.events.is_empty(), "{created:?}");
-        Self { requests, responses }
+        Self {
+            requests,
+            responses,
+        }
     }
 
     async fn next(&mut self) -> pb::WatchResponse {
-        let next =
-            tokio::time::timeout(LIMIT, self.responses.message()).await.expect("no response before the deadline");
+        let next = tokio::time::timeout(LIMIT, self.responses.message())
+            .await
+            .expect("no response before the deadline");
         next.unwrap().expect("the stream has ended")
     }
 
-    /// Requests progress at the interval of an API server until the watch has reached `revision`. Returns the events.
+    /// Requests progress at the interval of an API server until the watch has reached `revision`.
+    /// Returns the events.
     async fn catch_up(&mut self, revision: i64) -> Vec<kontiki_api::mvccpb::Event> {
         let mut events = Vec::new();
         let mut ticks = tokio::time::interval(Duration::from_millis(100));
@@ -223,13 +319,23 @@ impl Cacher {
 async fn a_watch_cache_is_consistent_at_every_bookmark() {
     let cluster = StoreCluster::start(3).await;
     let mut client = KvClient::new(cluster.channel(0));
-    let first = client.range(list(0, 0, PODS.as_bytes())).await.unwrap().into_inner().header.unwrap().revision;
+    let first = client
+        .range(list(0, 0, PODS.as_bytes()))
+        .await
+        .unwrap()
+        .into_inner()
+        .header
+        .unwrap()
+        .revision;
     let mut cacher = Cacher::open(cluster.channel(1), PODS, PODS_END, first + 1).await;
     let mut cache: BTreeMap<String, i64> = BTreeMap::new();
     for round in 0..20 {
         let mut writes = Vec::new();
         for n in 0..10 {
-            let (mut client, key) = (KvClient::new(cluster.channel(n % 3)), format!("{PODS}default/p{n}"));
+            let (mut client, key) = (
+                KvClient::new(cluster.channel(n % 3)),
+                format!("{PODS}default/p{n}"),
+            );
             writes.push(tokio::spawn(async move {
                 let current = client.range(get(&key)).await.unwrap().into_inner().kvs;
                 let revision = current.first().map_or(0, |kv| kv.mod_revision);
@@ -237,14 +343,29 @@ async fn a_watch_cache_is_consistent_at_every_bookmark() {
                     true => delete(&key),
                     false => put(&key, format!("{round}"), 0),
                 };
-                assert!(client.txn(guarded(&key, revision, change)).await.unwrap().into_inner().succeeded);
+                assert!(
+                    client
+                        .txn(guarded(&key, revision, change))
+                        .await
+                        .unwrap()
+                        .into_inner()
+                        .succeeded
+                );
             }));
         }
         for write in writes {
             write.await.unwrap();
         }
-        // A consistent list from the cache: a linearizable read returns the revision that the watch must reach.
-        let revision = client.range(get(PODS)).await.unwrap().into_inner().header.unwrap().revision;
+        // A consistent list from the cache: a linearizable read returns the revision that the watch
+        // must reach.
+        let revision = client
+            .range(get(PODS))
+            .await
+            .unwrap()
+            .into_inner()
+            .header
+            .unwrap()
+            .revision;
         for event in cacher.catch_up(revision).await {
             let is_delete = event.r#type() == EventType::Delete;
             let kv = event.kv.unwrap();
@@ -261,8 +382,16 @@ async fn a_watch_cache_is_consistent_at_every_bookmark() {
                 cache.insert(text(&kv.key), kv.mod_revision);
             }
         }
-        let stored = client.range(list(revision, 0, PODS.as_bytes())).await.unwrap().into_inner().kvs;
-        let stored: BTreeMap<String, i64> = stored.into_iter().map(|kv| (text(&kv.key), kv.mod_revision)).collect();
+        let stored = client
+            .range(list(revision, 0, PODS.as_bytes()))
+            .await
+            .unwrap()
+            .into_inner()
+            .kvs;
+        let stored: BTreeMap<String, i64> = stored
+            .into_iter()
+            .map(|kv| (text(&kv.key), kv.mod_revision))
+            .collect();
         assert_eq!(cache, stored, "at revision {revision}");
     }
 }
@@ -270,7 +399,9 @@ async fn a_watch_cache_is_consistent_at_every_bookmark() {
 /// Runs one round of an API server's compactor. Returns whether it won.
 async fn compact_as(channel: Channel, version: i64, seen: i64) -> bool {
     let mut client = KvClient::new(channel);
-    let op = |request| pb::RequestOp { request: Some(request) };
+    let op = |request| pb::RequestOp {
+        request: Some(request),
+    };
     let mine = pb::Compare {
         result: CompareResult::Equal.into(),
         target: CompareTarget::Version.into(),
@@ -285,7 +416,13 @@ async fn compact_as(channel: Channel, version: i64, seen: i64) -> bool {
     };
     let won = client.txn(txn).await.unwrap().into_inner().succeeded;
     if won && seen > 0 {
-        client.compact(pb::CompactionRequest { revision: seen, physical: false }).await.unwrap();
+        client
+            .compact(pb::CompactionRequest {
+                revision: seen,
+                physical: false,
+            })
+            .await
+            .unwrap();
     }
     won
 }
@@ -296,7 +433,9 @@ async fn one_racing_compactor_wins_and_old_revisions_are_rejected() {
     let mut client = KvClient::new(cluster.channel(0));
     let mut seen = 0;
     for version in 0..5 {
-        let racers: Vec<_> = (0..3).map(|n| tokio::spawn(compact_as(cluster.channel(n), version, seen))).collect();
+        let racers: Vec<_> = (0..3)
+            .map(|n| tokio::spawn(compact_as(cluster.channel(n), version, seen)))
+            .collect();
         let mut winners = 0;
         for racer in racers {
             winners += usize::from(racer.await.unwrap());
@@ -305,25 +444,63 @@ async fn one_racing_compactor_wins_and_old_revisions_are_rejected() {
         for n in 0..20 {
             let key = format!("{PODS}default/p{n}");
             client
-                .put(pb::PutRequest { key: key.into(), value: version.to_string().into(), ..Default::default() })
+                .put(pb::PutRequest {
+                    key: key.into(),
+                    value: version.to_string().into(),
+                    ..Default::default()
+                })
                 .await
                 .unwrap();
         }
-        seen = client.range(get("compact_rev_key")).await.unwrap().into_inner().header.unwrap().revision;
+        seen = client
+            .range(get("compact_rev_key"))
+            .await
+            .unwrap()
+            .into_inner()
+            .header
+            .unwrap()
+            .revision;
     }
-    let compacted = client.range(get("compact_rev_key")).await.unwrap().into_inner().kvs.remove(0);
+    let compacted = client
+        .range(get("compact_rev_key"))
+        .await
+        .unwrap()
+        .into_inner()
+        .kvs
+        .remove(0);
     let compacted: i64 = text(&compacted.value).parse().unwrap();
     for member in 0..3 {
         let mut client = KvClient::new(cluster.channel(member));
-        let refused = client.range(list(compacted - 1, 0, PODS.as_bytes())).await.unwrap_err();
+        let refused = client
+            .range(list(compacted - 1, 0, PODS.as_bytes()))
+            .await
+            .unwrap_err();
         assert_eq!(refused.code(), Code::OutOfRange);
-        assert_eq!(refused.message(), "etcdserver: mvcc: required revision has been compacted");
-        client.range(list(compacted, 0, PODS.as_bytes())).await.unwrap();
-        let again = client.compact(pb::CompactionRequest { revision: compacted, physical: false }).await.unwrap_err();
-        assert_eq!(again.message(), "etcdserver: mvcc: required revision has been compacted");
+        assert_eq!(
+            refused.message(),
+            "etcdserver: mvcc: required revision has been compacted"
+        );
+        client
+            .range(list(compacted, 0, PODS.as_bytes()))
+            .await
+            .unwrap();
+        let again = client
+            .compact(pb::CompactionRequest {
+                revision: compacted,
+                physical: false,
+            })
+            .await
+            .unwrap_err();
+        assert_eq!(
+            again.message(),
+            "etcdserver: mvcc: required revision has been compacted"
+        );
         let mut cacher = Cacher::open(cluster.channel(member), PODS, PODS_END, compacted - 1).await;
         let cancelled = cacher.next().await;
-        assert!(cancelled.canceled && cancelled.compact_revision == compacted, "{cancelled:?}");
+        assert!(
+            cancelled.canceled && cancelled.compact_revision == compacted,
+            "{cancelled:?}"
+        );
     }
 }
 
@@ -341,18 +518,38 @@ async fn keys_of_an_expired_lease_are_deleted_in_one_revision() {
         Some((pb::LeaseKeepAliveRequest { id: lease.id }, ()))
     });
     let (all_created, stop) = tokio::sync::oneshot::channel::<()>();
-    let mut renewed = leases.lease_keep_alive(renewals.take_until(stop)).await.unwrap().into_inner();
+    let mut renewed = leases
+        .lease_keep_alive(renewals.take_until(stop))
+        .await
+        .unwrap()
+        .into_inner();
     tokio::spawn(async move { while let Ok(Some(_)) = renewed.message().await {} });
-    let start = client.range(get("/registry/events/")).await.unwrap().into_inner().header.unwrap().revision + 1;
-    let mut cacher = Cacher::open(cluster.channel(0), "/registry/events/", "/registry/events0", start).await;
+    let start = client
+        .range(get("/registry/events/"))
+        .await
+        .unwrap()
+        .into_inner()
+        .header
+        .unwrap()
+        .revision
+        + 1;
+    let mut cacher = Cacher::open(
+        cluster.channel(0),
+        "/registry/events/",
+        "/registry/events0",
+        start,
+    )
+    .await;
     let workers: Vec<_> = (0..20)
         .map(|worker| {
             let mut client = KvClient::new(cluster.channel(worker % 3));
             tokio::spawn(async move {
                 for n in (worker..OBJECTS).step_by(20) {
                     let key = format!("/registry/events/default/e{n:04}");
-                    let created =
-                        client.txn(guarded(&key, 0, put(&key, format!("event {n}"), lease.id))).await.unwrap();
+                    let created = client
+                        .txn(guarded(&key, 0, put(&key, format!("event {n}"), lease.id)))
+                        .await
+                        .unwrap();
                     assert!(created.into_inner().succeeded);
                 }
             })
@@ -365,14 +562,29 @@ async fn keys_of_an_expired_lease_are_deleted_in_one_revision() {
     let mut created = 0;
     loop {
         let response = cacher.next().await;
-        if response.events.iter().all(|event| event.r#type() == EventType::Put) {
+        if response
+            .events
+            .iter()
+            .all(|event| event.r#type() == EventType::Put)
+        {
             created += response.events.len();
             continue;
         }
-        let keys: Vec<String> = response.events.iter().map(|event| text(&event.kv.as_ref().unwrap().key)).collect();
-        let revisions: BTreeSet<i64> =
-            response.events.iter().map(|event| event.kv.as_ref().unwrap().mod_revision).collect();
-        assert_eq!((created, keys.len(), revisions.len()), (OBJECTS, OBJECTS, 1), "created, deleted, revisions");
+        let keys: Vec<String> = response
+            .events
+            .iter()
+            .map(|event| text(&event.kv.as_ref().unwrap().key))
+            .collect();
+        let revisions: BTreeSet<i64> = response
+            .events
+            .iter()
+            .map(|event| event.kv.as_ref().unwrap().mod_revision)
+            .collect();
+        assert_eq!(
+            (created, keys.len(), revisions.len()),
+            (OBJECTS, OBJECTS, 1),
+            "created, deleted, revisions"
+        );
         assert!(keys.is_sorted(), "the deletions are in key order");
         assert!(response.events.iter().all(|event| event.prev_kv.is_some()));
         return;

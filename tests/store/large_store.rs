@@ -1,4 +1,5 @@
-//! Many keys and a long history: full scans need little memory, and compaction does not block writes.
+//! Many keys and a long history: full scans need little memory, and compaction does not block
+//! writes.
 
 use std::time::{Duration, Instant};
 
@@ -13,7 +14,8 @@ use tonic::transport::Channel;
 const KEYS: usize = 200_000;
 const VALUE_BYTES: usize = 256;
 const TXN_OPS: usize = 128;
-/// Largest growth of a server's memory for one request: a few messages, regardless of the result's size.
+/// Largest growth of a server's memory for one request: a few messages, regardless of the result's
+/// size.
 const GROWTH_BYTES_MAX: u64 = 16 << 20;
 
 fn key(number: usize) -> String {
@@ -21,7 +23,11 @@ fn key(number: usize) -> String {
 }
 
 fn everything() -> pb::RangeRequest {
-    pb::RangeRequest { key: "registry/".into(), range_end: "registry0".into(), ..Default::default() }
+    pb::RangeRequest {
+        key: "registry/".into(),
+        range_end: "registry0".into(),
+        ..Default::default()
+    }
 }
 
 /// Puts `keys` keys `rounds` times, in concurrent transactions.
@@ -36,14 +42,21 @@ async fn fill(channel: &Channel, keys: usize, rounds: usize) {
                     ..Default::default()
                 })),
             };
-            pb::TxnRequest { success: (first..keys.min(first + TXN_OPS)).map(put).collect(), ..Default::default() }
+            pb::TxnRequest {
+                success: (first..keys.min(first + TXN_OPS)).map(put).collect(),
+                ..Default::default()
+            }
         })
         .collect();
     let put = |txn| {
         let mut client = KvClient::new(channel.clone());
         async move { client.txn(txn).await.map(drop) }
     };
-    futures::stream::iter(puts.into_iter().map(put)).buffer_unordered(8).try_collect::<()>().await.unwrap();
+    futures::stream::iter(puts.into_iter().map(put))
+        .buffer_unordered(8)
+        .try_collect::<()>()
+        .await
+        .unwrap();
 }
 
 /// The growth of a process' peak memory during `work`.
@@ -56,7 +69,11 @@ async fn growth(pid: u32, work: impl Future<Output = ()>) -> u64 {
 
 async fn stream_all(channel: &Channel) {
     let mut client = KvClient::new(channel.clone()).max_decoding_message_size(usize::MAX);
-    let mut parts = client.range_stream(everything()).await.unwrap().into_inner();
+    let mut parts = client
+        .range_stream(everything())
+        .await
+        .unwrap()
+        .into_inner();
     let (mut keys, mut counted) = (0, 0);
     while let Some(part) = parts.message().await.unwrap() {
         let part = part.range_response.unwrap();
@@ -68,12 +85,19 @@ async fn stream_all(channel: &Channel) {
 
 async fn page_all(channel: &Channel) {
     let mut client = KvClient::new(channel.clone());
-    let mut page = pb::RangeRequest { limit: 500, ..everything() };
+    let mut page = pb::RangeRequest {
+        limit: 500,
+        ..everything()
+    };
     let mut keys = 0;
     loop {
         let answer = client.range(page.clone()).await.unwrap().into_inner();
         keys += answer.kvs.len();
-        assert_eq!(answer.count as usize, KEYS - (keys - answer.kvs.len()), "the count covers the rest of the range");
+        assert_eq!(
+            answer.count as usize,
+            KEYS - (keys - answer.kvs.len()),
+            "the count covers the rest of the range"
+        );
         page.revision = answer.header.unwrap().revision;
         if !answer.more {
             break;
@@ -84,8 +108,15 @@ async fn page_all(channel: &Channel) {
 }
 
 async fn count_all(channel: &Channel) {
-    let count = pb::RangeRequest { count_only: true, ..everything() };
-    let answer = KvClient::new(channel.clone()).range(count).await.unwrap().into_inner();
+    let count = pb::RangeRequest {
+        count_only: true,
+        ..everything()
+    };
+    let answer = KvClient::new(channel.clone())
+        .range(count)
+        .await
+        .unwrap()
+        .into_inner();
     assert_eq!((answer.count as usize, answer.kvs.len()), (KEYS, 0));
 }
 
@@ -98,9 +129,15 @@ async fn full_scans_need_little_memory() {
     // Fill the caches first.
     stream_all(&channel).await;
     for (what, grown) in [
-        ("a stream of all keys", growth(pid, stream_all(&channel)).await),
+        (
+            "a stream of all keys",
+            growth(pid, stream_all(&channel)).await,
+        ),
         ("pages of all keys", growth(pid, page_all(&channel)).await),
-        ("a count of all keys", growth(pid, count_all(&channel)).await),
+        (
+            "a count of all keys",
+            growth(pid, count_all(&channel)).await,
+        ),
     ] {
         println!("{what}: peak memory grew by {} KiB", grown >> 10);
         assert!(grown <= GROWTH_BYTES_MAX, "{what} took {} MiB", grown >> 20);
@@ -112,7 +149,11 @@ async fn put_until(channel: Channel, mut done: impl AsyncFnMut() -> bool) -> Vec
     let mut client = KvClient::new(channel);
     let mut took = Vec::new();
     while !done().await {
-        let put = pb::PutRequest { key: "small".into(), value: "v".into(), ..Default::default() };
+        let put = pb::PutRequest {
+            key: "small".into(),
+            value: "v".into(),
+            ..Default::default()
+        };
         let start = Instant::now();
         client.put(put).await.unwrap();
         took.push(start.elapsed());
@@ -133,13 +174,28 @@ async fn compaction_does_not_block_writes() {
     })
     .await;
     let mut client = KvClient::new(channel.clone());
-    let revision = client.range(everything_counted()).await.unwrap().into_inner().header.unwrap().revision;
+    let revision = client
+        .range(everything_counted())
+        .await
+        .unwrap()
+        .into_inner()
+        .header
+        .unwrap()
+        .revision;
     let compaction = tokio::spawn(async move {
-        client.compact(pb::CompactionRequest { revision, physical: true }).await.unwrap();
+        client
+            .compact(pb::CompactionRequest {
+                revision,
+                physical: true,
+            })
+            .await
+            .unwrap();
     });
     let during = put_until(channel, async || compaction.is_finished()).await;
     compaction.await.unwrap();
-    let at = |took: &[Duration], percent: usize| took[took.len() * percent / 100 - usize::from(percent == 100)];
+    let at = |took: &[Duration], percent: usize| {
+        took[took.len() * percent / 100 - usize::from(percent == 100)]
+    };
     println!(
         "puts before: p50 {:?} p99 {:?}; while 80,000 versions are removed: {} puts, p50 {:?} p99 {:?} worst {:?}",
         at(&before, 50),
@@ -149,10 +205,21 @@ async fn compaction_does_not_block_writes() {
         at(&during, 99),
         at(&during, 100)
     );
-    assert!(during.len() > 20, "{} puts while history was removed", during.len());
-    assert!(at(&during, 100) < Duration::from_secs(1), "a put waited {:?} for the compaction", at(&during, 100));
+    assert!(
+        during.len() > 20,
+        "{} puts while history was removed",
+        during.len()
+    );
+    assert!(
+        at(&during, 100) < Duration::from_secs(1),
+        "a put waited {:?} for the compaction",
+        at(&during, 100)
+    );
 }
 
 fn everything_counted() -> pb::RangeRequest {
-    pb::RangeRequest { count_only: true, ..everything() }
+    pb::RangeRequest {
+        count_only: true,
+        ..everything()
+    }
 }

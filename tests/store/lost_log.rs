@@ -1,4 +1,5 @@
-//! A member that has lost its log starts with the same flags, and so with the same ids. It must not take part.
+//! A member that has lost its log starts with the same flags, and so with the same ids. It must not
+//! take part.
 
 use std::time::Duration;
 
@@ -23,8 +24,16 @@ fn assert_exits_with(cluster: &mut StoreCluster, member: usize, reason: &str) {
 async fn await_publication(cluster: &StoreCluster) {
     let request = pb::MemberListRequest { linearizable: true };
     let is_published = async |member| {
-        let listed = ClusterClient::new(cluster.channel(member)).member_list(request).await;
-        listed.is_ok_and(|listed| listed.into_inner().members.iter().all(|one| !one.name.is_empty()))
+        let listed = ClusterClient::new(cluster.channel(member))
+            .member_list(request)
+            .await;
+        listed.is_ok_and(|listed| {
+            listed
+                .into_inner()
+                .members
+                .iter()
+                .all(|one| !one.name.is_empty())
+        })
     };
 
     for member in 0..cluster.len() {
@@ -49,8 +58,16 @@ async fn a_member_that_starts_while_nobody_can_be_asked_is_found_out_later() {
     std::fs::remove_dir_all(dir.join("state")).unwrap();
     std::fs::remove_file(dir.join("members")).ok();
     cluster.start_member(0);
-    let has_started = || std::fs::read_to_string(cluster.log(0)).unwrap().matches("started the member").count() > 1;
-    crate::support::wait_for("the member to start", TIMEOUT, || has_started().then_some(()));
+    let has_started = || {
+        std::fs::read_to_string(cluster.log(0))
+            .unwrap()
+            .matches("started the member")
+            .count()
+            > 1
+    };
+    crate::support::wait_for("the member to start", TIMEOUT, || {
+        has_started().then_some(())
+    });
 
     (1..3).for_each(|member| cluster.start_member(member));
     assert_exits_with(&mut cluster, 0, "has already been bootstrapped");
@@ -63,9 +80,18 @@ async fn a_member_that_starts_while_nobody_can_be_asked_is_found_out_later() {
 async fn a_founder_is_found_out_by_the_member_that_it_has_added() {
     let mut cluster = StoreCluster::start(1).await;
     let added = cluster.prepare_member();
-    let request = pb::MemberAddRequest { peer_ur_ls: vec![cluster.peer_url(added)], is_learner: false };
-    ClusterClient::new(cluster.channel(0)).member_add(request).await.unwrap();
-    cluster.set_initial_cluster(added, &format!("m0={},m1={}", cluster.peer_url(0), cluster.peer_url(added)));
+    let request = pb::MemberAddRequest {
+        peer_ur_ls: vec![cluster.peer_url(added)],
+        is_learner: false,
+    };
+    ClusterClient::new(cluster.channel(0))
+        .member_add(request)
+        .await
+        .unwrap();
+    cluster.set_initial_cluster(
+        added,
+        &format!("m0={},m1={}", cluster.peer_url(0), cluster.peer_url(added)),
+    );
     cluster.start_member(added);
     await_publication(&cluster).await;
 

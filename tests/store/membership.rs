@@ -1,5 +1,5 @@
-//! Membership changes under load, with real processes and unmodified etcdctl: a cluster grows, loses its leader,
-//! replaces a dead member and shrinks without losing an acknowledged write.
+//! Membership changes under load, with real processes and unmodified etcdctl: a cluster grows,
+//! loses its leader, replaces a dead member and shrinks without losing an acknowledged write.
 
 use std::process::{Command, Stdio};
 use std::time::Duration;
@@ -22,13 +22,18 @@ struct Etcdctl {
 impl Etcdctl {
     fn of(cluster: &StoreCluster, members: &[usize]) -> Self {
         let endpoints: Vec<String> = members.iter().map(|i| cluster.client_url(*i)).collect();
-        Self { endpoints: endpoints.join(",") }
+        Self {
+            endpoints: endpoints.join(","),
+        }
     }
 
     /// Standard output, or standard error of a command that fails.
     fn run(&self, arguments: &[&str]) -> Result<String, String> {
         let mut command = Command::new(client("etcdctl"));
-        command.env("ETCDCTL_API", "3").env("ETCDCTL_ENDPOINTS", &self.endpoints).args(arguments);
+        command
+            .env("ETCDCTL_API", "3")
+            .env("ETCDCTL_ENDPOINTS", &self.endpoints)
+            .args(arguments);
         let output = command.stdin(Stdio::null()).output().unwrap();
         match output.status.success() {
             true => Ok(text(&output.stdout)),
@@ -39,19 +44,31 @@ impl Etcdctl {
     /// Retries while the cluster is unhealthy. Any other error fails the test.
     #[track_caller]
     fn when_healthy(&self, arguments: &[&str]) -> String {
-        wait_for(&format!("etcdctl {}", arguments.join(" ")), SETTLED, || match self.run(arguments) {
-            Ok(output) => Some(output),
-            Err(error) => {
-                assert!(error.contains("etcdserver: unhealthy cluster"), "etcdctl {}: {error}", arguments.join(" "));
-                None
-            }
-        })
+        wait_for(
+            &format!("etcdctl {}", arguments.join(" ")),
+            SETTLED,
+            || match self.run(arguments) {
+                Ok(output) => Some(output),
+                Err(error) => {
+                    assert!(
+                        error.contains("etcdserver: unhealthy cluster"),
+                        "etcdctl {}: {error}",
+                        arguments.join(" ")
+                    );
+                    None
+                }
+            },
+        )
     }
 
     #[track_caller]
     fn refused(&self, arguments: &[&str], expected: &str) {
         let error = self.run(arguments).expect_err("it must fail");
-        assert!(error.contains(expected), "etcdctl {}: {error}", arguments.join(" "));
+        assert!(
+            error.contains(expected),
+            "etcdctl {}: {error}",
+            arguments.join(" ")
+        );
     }
 
     /// `id, status, name, peer URLs, client URLs, is learner` of the member with this peer URL.
@@ -69,14 +86,21 @@ impl Etcdctl {
 
 /// `ETCD_INITIAL_CLUSTER` from the output of `etcdctl member add`.
 fn initial_cluster(added: &str) -> String {
-    let line = added.lines().find_map(|line| line.strip_prefix("ETCD_INITIAL_CLUSTER="));
-    line.unwrap_or_else(|| panic!("no initial cluster in\n{added}")).trim_matches('"').to_owned()
+    let line = added
+        .lines()
+        .find_map(|line| line.strip_prefix("ETCD_INITIAL_CLUSTER="));
+    line.unwrap_or_else(|| panic!("no initial cluster in\n{added}"))
+        .trim_matches('"')
+        .to_owned()
 }
 
 /// Adds a member through `etcdctl`, starts it, and returns its index.
 fn grow(cluster: &mut StoreCluster, etcdctl: &Etcdctl, options: &[&str]) -> usize {
     let new = cluster.prepare_member();
-    let (name, url) = (cluster.name(new).to_owned(), format!("--peer-urls={}", cluster.peer_url(new)));
+    let (name, url) = (
+        cluster.name(new).to_owned(),
+        format!("--peer-urls={}", cluster.peer_url(new)),
+    );
     let added = etcdctl.when_healthy(&[&["member", "add", &name, &url], options].concat());
     let listed = etcdctl.member(&cluster.peer_url(new));
     assert_eq!((listed[1].as_str(), listed[2].as_str()), ("unstarted", ""));
@@ -91,7 +115,10 @@ fn exits_after_removal(cluster: &mut StoreCluster, member: usize) {
     assert!(status.success(), "it exited with {status}");
     cluster.forget(member);
     let log = std::fs::read_to_string(cluster.log(member)).unwrap();
-    assert!(log.contains("the member has been permanently removed from the cluster"), "{log}");
+    assert!(
+        log.contains("the member has been permanently removed from the cluster"),
+        "{log}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -130,7 +157,10 @@ async fn no_acknowledged_write_is_lost_during_membership_changes() {
     let etcdctl = Etcdctl::of(&cluster, &rest);
     let id = etcdctl.id(&cluster.peer_url(dead));
     let removed = etcdctl.when_healthy(&["member", "remove", &id]);
-    assert!(removed.starts_with(&format!("Member {id:>16} removed from cluster")), "{removed}");
+    assert!(
+        removed.starts_with(&format!("Member {id:>16} removed from cluster")),
+        "{removed}"
+    );
     etcdctl.refused(&["member", "remove", &id], "etcdserver: member not found");
     let replacement = grow(&mut cluster, &etcdctl, &[]);
     cluster.await_ready(replacement).await;
@@ -158,10 +188,16 @@ async fn no_acknowledged_write_is_lost_during_membership_changes() {
     }
     let last = Etcdctl::of(&cluster, &left);
     let id = last.id(&cluster.peer_url(left[0]));
-    last.refused(&["member", "remove", &id], "re-configuration failed due to not enough started members");
+    last.refused(
+        &["member", "remove", &id],
+        "re-configuration failed due to not enough started members",
+    );
     let acknowledged = load.stop().await;
     verify(&cluster, left[0], &acknowledged).await;
-    println!("{} acknowledged writes, all on the last member", acknowledged.len());
+    println!(
+        "{} acknowledged writes, all on the last member",
+        acknowledged.len()
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -172,68 +208,154 @@ async fn a_learner_rejects_most_requests_until_promoted() {
     let learner = grow(&mut cluster, &first, &["--learner"]);
     let url = cluster.peer_url(learner);
     let id = first.id(&url);
-    first.refused(&["member", "add", "x", "--learner", "--peer-urls=http://127.0.0.1:1"], "too many learner members");
+    first.refused(
+        &[
+            "member",
+            "add",
+            "x",
+            "--learner",
+            "--peer-urls=http://127.0.0.1:1",
+        ],
+        "too many learner members",
+    );
     // With an additional URL: member IDs are derived from the URLs and the time in seconds.
     let taken = format!("--peer-urls=http://127.0.0.1:1,{url}");
-    first.refused(&["member", "add", "x", &taken], "etcdserver: Peer URLs already exists");
+    first.refused(
+        &["member", "add", "x", &taken],
+        "etcdserver: Peer URLs already exists",
+    );
     let own = first.id(&cluster.peer_url(0));
-    first.refused(&["member", "promote", &own], "etcdserver: can only promote a learner member");
-    first.refused(&["member", "promote", "1234"], "etcdserver: member not found");
+    first.refused(
+        &["member", "promote", &own],
+        "etcdserver: can only promote a learner member",
+    );
+    first.refused(
+        &["member", "promote", "1234"],
+        "etcdserver: member not found",
+    );
 
     let there = Etcdctl::of(&cluster, &[learner]);
     wait_for("the learner to have the data", SETTLED, || {
-        there.run(&["get", "k", "--consistency=s", "--print-value-only"]).ok().filter(|value| value == "v\n")
+        there
+            .run(&["get", "k", "--consistency=s", "--print-value-only"])
+            .ok()
+            .filter(|value| value == "v\n")
     });
-    for refused in [&["put", "k", "w"][..], &["get", "k"], &["member", "list"], &["lease", "list"], &["compact", "1"]] {
+    for refused in [
+        &["put", "k", "w"][..],
+        &["get", "k"],
+        &["member", "list"],
+        &["lease", "list"],
+        &["compact", "1"],
+    ] {
         there.refused(refused, "etcdserver: rpc not supported for learner");
     }
-    let status = there.run(&["endpoint", "status", "--write-out=fields"]).unwrap();
+    let status = there
+        .run(&["endpoint", "status", "--write-out=fields"])
+        .unwrap();
     assert!(status.contains("\"IsLearner\" : true"), "{status}");
 
-    let promoted = wait_for("the learner to be in sync", SETTLED, || match first.run(&["member", "promote", &id]) {
-        Ok(output) => Some(output),
-        Err(error) => {
-            assert!(error.contains("can only promote a learner member which is in sync with leader"), "{error}");
-            None
+    let promoted = wait_for("the learner to be in sync", SETTLED, || {
+        match first.run(&["member", "promote", &id]) {
+            Ok(output) => Some(output),
+            Err(error) => {
+                assert!(
+                    error
+                        .contains("can only promote a learner member which is in sync with leader"),
+                    "{error}"
+                );
+                None
+            }
         }
     });
-    assert!(promoted.starts_with(&format!("Member {id:>16} promoted in cluster")), "{promoted}");
+    assert!(
+        promoted.starts_with(&format!("Member {id:>16} promoted in cluster")),
+        "{promoted}"
+    );
     cluster.await_ready(learner).await;
     there.run(&["put", "k", "w"]).unwrap();
-    assert_eq!(first.member(&url)[1..3], ["started".to_owned(), cluster.name(learner).to_owned()]);
+    assert_eq!(
+        first.member(&url)[1..3],
+        ["started".to_owned(), cluster.name(learner).to_owned()]
+    );
 
     let mut members = ClusterClient::new(cluster.channel(learner));
-    let list = members.member_list(pb::MemberListRequest { linearizable: true }).await.unwrap().into_inner();
-    assert_eq!(list.header.as_ref().unwrap().revision, 0, "membership changes have no revision");
-    assert!(list.members.iter().all(|member| !member.is_learner && !member.client_ur_ls.is_empty()));
-    let bad = pb::MemberAddRequest { peer_ur_ls: vec!["127.0.0.1:1".to_owned()], is_learner: false };
+    let list = members
+        .member_list(pb::MemberListRequest { linearizable: true })
+        .await
+        .unwrap()
+        .into_inner();
+    assert_eq!(
+        list.header.as_ref().unwrap().revision,
+        0,
+        "membership changes have no revision"
+    );
+    assert!(
+        list.members
+            .iter()
+            .all(|member| !member.is_learner && !member.client_ur_ls.is_empty())
+    );
+    let bad = pb::MemberAddRequest {
+        peer_ur_ls: vec!["127.0.0.1:1".to_owned()],
+        is_learner: false,
+    };
     let bad = members.member_add(bad).await.unwrap_err();
     assert_eq!(
         (bad.code(), bad.message()),
-        (tonic::Code::InvalidArgument, "etcdserver: given member URLs are invalid")
+        (
+            tonic::Code::InvalidArgument,
+            "etcdserver: given member URLs are invalid"
+        )
     );
 
     let elsewhere = "--peer-urls=http://127.0.0.1:1";
     first.run(&["member", "update", &id, elsewhere]).unwrap();
     assert_eq!(first.member("http://127.0.0.1:1")[0], id);
-    first.run(&["member", "update", &id, &format!("--peer-urls={url}")]).unwrap();
+    first
+        .run(&["member", "update", &id, &format!("--peer-urls={url}")])
+        .unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn membership_responses_have_the_member_and_no_revision() {
     let cluster = StoreCluster::start(1).await;
     let mut members = ClusterClient::new(cluster.channel(0));
-    let add = pb::MemberAddRequest { peer_ur_ls: vec!["http://127.0.0.1:1".to_owned()], is_learner: true };
+    let add = pb::MemberAddRequest {
+        peer_ur_ls: vec!["http://127.0.0.1:1".to_owned()],
+        is_learner: true,
+    };
     let added = members.member_add(add).await.unwrap().into_inner();
     let new = added.member.unwrap();
-    assert!(new.id != 0 && new.name.is_empty() && new.client_ur_ls.is_empty() && new.is_learner, "{new:?}");
+    assert!(
+        new.id != 0 && new.name.is_empty() && new.client_ur_ls.is_empty() && new.is_learner,
+        "{new:?}"
+    );
     assert!(added.members.contains(&new), "{:?}", added.members);
     let peer_ur_ls = vec!["http://127.0.0.1:2".to_owned()];
-    let updated = members.member_update(pb::MemberUpdateRequest { id: new.id, peer_ur_ls }).await.unwrap().into_inner();
-    let kept = updated.members.iter().find(|member| member.id == new.id).unwrap();
+    let updated = members
+        .member_update(pb::MemberUpdateRequest {
+            id: new.id,
+            peer_ur_ls,
+        })
+        .await
+        .unwrap()
+        .into_inner();
+    let kept = updated
+        .members
+        .iter()
+        .find(|member| member.id == new.id)
+        .unwrap();
     assert!(kept.is_learner, "an update changes only the URLs: {kept:?}");
-    let removed = members.member_remove(pb::MemberRemoveRequest { id: new.id }).await.unwrap().into_inner();
+    let removed = members
+        .member_remove(pb::MemberRemoveRequest { id: new.id })
+        .await
+        .unwrap()
+        .into_inner();
     for header in [added.header, updated.header, removed.header] {
-        assert_eq!(header.unwrap().revision, 0, "membership changes have no revision");
+        assert_eq!(
+            header.unwrap().revision,
+            0,
+            "membership changes have no revision"
+        );
     }
 }

@@ -1,5 +1,5 @@
-//! The peer port without TLS serves members only. An attacker on a member's machine who knows all IDs is rejected, and
-//! learns nothing about the members.
+//! The peer port without TLS serves members only. An attacker on a member's machine who knows all
+//! IDs is rejected, and learns nothing about the members.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -38,20 +38,46 @@ fn exchange(peer_url: &str, bytes: &[u8]) -> Vec<u8> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn knowing_all_ids_does_not_give_access() {
     let mut cluster = StoreCluster::start(3).await;
-    let listed = ClusterClient::new(cluster.channel(0)).member_list(pb::MemberListRequest::default()).await.unwrap();
+    let listed = ClusterClient::new(cluster.channel(0))
+        .member_list(pb::MemberListRequest::default())
+        .await
+        .unwrap();
     let listed = listed.into_inner();
     let cluster_id = ClusterId(listed.header.unwrap().cluster_id);
-    let ids: Vec<MemberId> = listed.members.iter().map(|member| MemberId(member.id)).collect();
-    let at = |id: MemberId| listed.members.iter().find(|member| member.id == id.0).unwrap().peer_ur_ls.clone();
+    let ids: Vec<MemberId> = listed
+        .members
+        .iter()
+        .map(|member| MemberId(member.id))
+        .collect();
+    let at = |id: MemberId| {
+        listed
+            .members
+            .iter()
+            .find(|member| member.id == id.0)
+            .unwrap()
+            .peer_ur_ls
+            .clone()
+    };
 
     // HTTP requests.
-    let response = text(&exchange(&cluster.peer_url(0), b"GET /members HTTP/1.0\r\n\r\n"));
+    let response = text(&exchange(
+        &cluster.peer_url(0),
+        b"GET /members HTTP/1.0\r\n\r\n",
+    ));
     assert!(response.starts_with("HTTP/1.0 403"), "{response}");
     for id in &ids {
-        assert!(!response.contains(&id.to_string()) && !response.contains(&id.0.to_string()), "{response}");
+        assert!(
+            !response.contains(&id.to_string()) && !response.contains(&id.0.to_string()),
+            "{response}"
+        );
     }
     // The handshake of the first protocol version, which required only the IDs.
-    let mut hello = [&b"kontikiP"[..], &1u16.to_le_bytes(), &cluster_id.0.to_le_bytes()].concat();
+    let mut hello = [
+        &b"kontikiP"[..],
+        &1u16.to_le_bytes(),
+        &cluster_id.0.to_le_bytes(),
+    ]
+    .concat();
     hello.extend([&ids[1].0.to_le_bytes()[..], &ids[0].0.to_le_bytes(), &[2]].concat());
     assert_eq!(exchange(&at(ids[0])[0], &hello), b"", "it gets no response");
 
@@ -60,18 +86,32 @@ async fn knowing_all_ids_does_not_give_access() {
     let checkpoints = Checkpoints::open(dir.path().to_owned()).unwrap();
     let dialer = || Dialer::new(Tcp::shared(), Arc::new(Keyring::ephemeral().unwrap()));
     for _ in 0..2 {
-        let victim = (0..3).find(|i| at(ids[0])[0] == cluster.peer_url(*i)).unwrap();
+        let victim = (0..3)
+            .find(|i| at(ids[0])[0] == cluster.peer_url(*i))
+            .unwrap();
         for to in &ids[1..] {
-            let clients = Clients::new(dialer(), Identity { cluster: cluster_id, member: ids[0] });
+            let clients = Clients::new(
+                dialer(),
+                Identity {
+                    cluster: cluster_id,
+                    member: ids[0],
+                },
+            );
             let client = clients.get(*to, &Address { peer_urls: at(*to) }, Lane::Bulk);
             let fetched = fetch(&client, &checkpoints, &SnapshotMetrics::default(), false).await;
             let refused = fetched.map(drop).unwrap_err().to_string();
-            let is_refused =
-                ["by another key", "cannot verify this member's key"].iter().any(|why| refused.contains(why));
+            let is_refused = ["by another key", "cannot verify this member's key"]
+                .iter()
+                .any(|why| refused.contains(why));
             assert!(is_refused, "{refused}");
-            let roster =
-                call_url(&dialer(), JOINER, &at(*to)[0], Kind::MemberList, TIMEOUT).await.unwrap_err().to_string();
-            assert!(roster.contains("cannot verify this member's key"), "{roster}");
+            let roster = call_url(&dialer(), JOINER, &at(*to)[0], Kind::MemberList, TIMEOUT)
+                .await
+                .unwrap_err()
+                .to_string();
+            assert!(
+                roster.contains("cannot verify this member's key"),
+                "{roster}"
+            );
         }
         if cluster.is_running(victim) {
             cluster.kill(victim);

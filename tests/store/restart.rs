@@ -13,7 +13,9 @@ const KEYS: usize = 6000;
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Retries until the member responds, and returns the first successful response.
-async fn first<T, F: Future<Output = Result<T, tonic::Status>>>(mut request: impl FnMut() -> F) -> T {
+async fn first<T, F: Future<Output = Result<T, tonic::Status>>>(
+    mut request: impl FnMut() -> F,
+) -> T {
     let answered = async {
         loop {
             match request().await {
@@ -22,7 +24,9 @@ async fn first<T, F: Future<Output = Result<T, tonic::Status>>>(mut request: imp
             }
         }
     };
-    tokio::time::timeout(TIMEOUT, answered).await.expect("no response after the restart")
+    tokio::time::timeout(TIMEOUT, answered)
+        .await
+        .expect("no response after the restart")
 }
 
 /// The revision and the number of keys, from a serializable read.
@@ -40,10 +44,19 @@ async fn read(channel: Channel) -> Result<(i64, i64), tonic::Status> {
 
 /// The revision of the first event of a new watch.
 async fn watch(channel: Channel) -> Result<i64, tonic::Status> {
-    let create = pb::WatchCreateRequest { key: vec![0].into(), range_end: vec![0].into(), ..Default::default() };
-    let create = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+    let create = pb::WatchCreateRequest {
+        key: vec![0].into(),
+        range_end: vec![0].into(),
+        ..Default::default()
+    };
+    let create = pb::WatchRequest {
+        request_union: Some(RequestUnion::CreateRequest(create)),
+    };
     let requests = futures::StreamExt::chain(tokio_stream::once(create), tokio_stream::pending());
-    let mut stream = WatchClient::new(channel).watch(requests).await?.into_inner();
+    let mut stream = WatchClient::new(channel)
+        .watch(requests)
+        .await?
+        .into_inner();
     loop {
         let response = stream.message().await?.expect("the watch has ended");
         if let Some(event) = response.events.first() {
@@ -53,8 +66,19 @@ async fn watch(channel: Channel) -> Result<i64, tonic::Status> {
 }
 
 async fn put(channel: &Channel, key: String) -> i64 {
-    let request = pb::PutRequest { key: key.into(), value: "v".into(), ..Default::default() };
-    KvClient::new(channel.clone()).put(request).await.unwrap().into_inner().header.unwrap().revision
+    let request = pb::PutRequest {
+        key: key.into(),
+        value: "v".into(),
+        ..Default::default()
+    };
+    KvClient::new(channel.clone())
+        .put(request)
+        .await
+        .unwrap()
+        .into_inner()
+        .header
+        .unwrap()
+        .revision
 }
 
 async fn fill(channel: &Channel) {
@@ -82,7 +106,10 @@ async fn a_killed_member_does_not_serve_older_data() {
         async move { first(|| watch(channel.clone())).await }
     });
     let after = first(|| read(channel.clone())).await;
-    assert!(after.0 >= before.0 && after.1 == before.1, "{after:?} after {before:?}");
+    assert!(
+        after.0 >= before.0 && after.1 == before.1,
+        "{after:?} after {before:?}"
+    );
     let watched = loop {
         let revision = put(&channel, "new".to_owned()).await;
         assert!(revision > before.0);
@@ -91,7 +118,10 @@ async fn a_killed_member_does_not_serve_older_data() {
             break watching.await.unwrap();
         }
     };
-    assert!(watched > before.0, "a new watch started at revision {watched}, before {before:?}");
+    assert!(
+        watched > before.0,
+        "a new watch started at revision {watched}, before {before:?}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -120,7 +150,10 @@ async fn a_member_without_a_quorum_serves_committed_data() {
     for member in [leader, (leader + 1) % 3] {
         cluster.start_member(member);
         let after = first(|| read(cluster.channel(member))).await;
-        assert!(after.0 >= before.0 && after.1 == before.1, "{after:?} after {before:?}");
+        assert!(
+            after.0 >= before.0 && after.1 == before.1,
+            "{after:?} after {before:?}"
+        );
         cluster.kill(member);
     }
 }
@@ -141,20 +174,34 @@ async fn is_ready(cluster: &StoreCluster, member: usize) -> [bool; 3] {
     grpc.ready().await.unwrap();
     let path = http::uri::PathAndQuery::from_static("/grpc.health.v1.Health/Check");
     let codec = tonic_prost::ProstCodec::<HealthCheckRequest, HealthCheckResponse>::default();
-    let answer = grpc.unary(tonic::Request::new(HealthCheckRequest {}), path, codec).await.unwrap().into_inner();
+    let answer = grpc
+        .unary(tonic::Request::new(HealthCheckRequest {}), path, codec)
+        .await
+        .unwrap()
+        .into_inner();
     let address = cluster.client_url(member).replace("http://", "");
     let probe = async |path: &str| {
-        let (address, request) = (address.clone(), format!("GET {path} HTTP/1.0\r\nHost: localhost\r\n\r\n"));
+        let (address, request) = (
+            address.clone(),
+            format!("GET {path} HTTP/1.0\r\nHost: localhost\r\n\r\n"),
+        );
         let response = tokio::task::spawn_blocking(move || {
             let mut stream = std::net::TcpStream::connect(address).unwrap();
             std::io::Write::write_all(&mut stream, request.as_bytes()).unwrap();
             std::io::read_to_string(stream).unwrap()
         });
         let answer = response.await.unwrap();
-        assert!(answer[9..].starts_with("200") || answer[9..].starts_with("503"), "{path}: {answer}");
+        assert!(
+            answer[9..].starts_with("200") || answer[9..].starts_with("503"),
+            "{path}: {answer}"
+        );
         answer[9..].starts_with("200")
     };
-    [answer.status == 1, probe("/health").await, probe("/readyz").await]
+    [
+        answer.status == 1,
+        probe("/health").await,
+        probe("/readyz").await,
+    ]
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

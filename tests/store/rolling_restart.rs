@@ -1,7 +1,8 @@
-//! A rolling restart is invisible to clients: each member in turn is stopped and started again, during writes.
+//! A rolling restart is invisible to clients: each member in turn is stopped and started again,
+//! during writes.
 //!
-//! etcdctl watches and writes through all endpoints; another client lists and watches like a Kubernetes informer. There
-//! are no errors, and every change is delivered once and in order.
+//! etcdctl watches and writes through all endpoints; another client lists and watches like a
+//! Kubernetes informer. There are no errors, and every change is delivered once and in order.
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -27,7 +28,10 @@ const ROUNDS: usize = 2;
 
 fn etcdctl(cluster: &StoreCluster) -> Command {
     let mut command = Command::new(client("etcdctl"));
-    command.env("ETCDCTL_API", "3").env("ETCDCTL_ENDPOINTS", cluster.endpoints()).stdin(Stdio::null());
+    command
+        .env("ETCDCTL_API", "3")
+        .env("ETCDCTL_ENDPOINTS", cluster.endpoints())
+        .stdin(Stdio::null());
     // Elections may be slow while other tests run.
     command.env("ETCDCTL_COMMAND_TIMEOUT", "60s");
     command
@@ -42,14 +46,19 @@ struct EtcdctlWatch {
 impl EtcdctlWatch {
     fn start(cluster: &StoreCluster) -> Self {
         let mut command = etcdctl(cluster);
-        command.args(["watch", PREFIX, "--prefix"]).stdout(Stdio::piped());
+        command
+            .args(["watch", PREFIX, "--prefix"])
+            .stdout(Stdio::piped());
         let mut child = command.spawn().unwrap();
-        let mut lines = BufReader::new(child.stdout.take().unwrap()).lines().map_while(Result::ok);
+        let mut lines = BufReader::new(child.stdout.take().unwrap())
+            .lines()
+            .map_while(Result::ok);
         let keys: Arc<Mutex<Vec<String>>> = Arc::default();
         let seen = keys.clone();
         std::thread::spawn(move || {
             // Three lines per event: type, key and value.
-            while let (Some(kind), Some(key), Some(_)) = (lines.next(), lines.next(), lines.next()) {
+            while let (Some(kind), Some(key), Some(_)) = (lines.next(), lines.next(), lines.next())
+            {
                 assert_eq!(kind, "PUT");
                 seen.lock().unwrap().push(key);
             }
@@ -86,17 +95,28 @@ impl Lease {
     const KEY: &str = "leased";
 
     fn hold(cluster: &StoreCluster) -> Self {
-        let granted = text(&crate::support::succeed(etcdctl(cluster).args(["lease", "grant", "10"])).stdout);
-        let id = granted.split_whitespace().nth(1).expect("lease ID granted with TTL(10s)");
+        let granted =
+            text(&crate::support::succeed(etcdctl(cluster).args(["lease", "grant", "10"])).stdout);
+        let id = granted
+            .split_whitespace()
+            .nth(1)
+            .expect("lease ID granted with TTL(10s)");
         crate::support::succeed(etcdctl(cluster).args(["put", Self::KEY, "v", "--lease", id]));
-        Self(etcdctl(cluster).args(["lease", "keep-alive", id]).stdout(Stdio::null()).spawn().unwrap())
+        Self(
+            etcdctl(cluster)
+                .args(["lease", "keep-alive", id])
+                .stdout(Stdio::null())
+                .spawn()
+                .unwrap(),
+        )
     }
 
     #[track_caller]
     fn is_held(&mut self, cluster: &StoreCluster) {
         let ended = self.0.try_wait().unwrap();
         assert!(ended.is_none(), "etcdctl lease keep-alive ended: {ended:?}");
-        let found = text(&crate::support::succeed(etcdctl(cluster).args(["get", Self::KEY])).stdout);
+        let found =
+            text(&crate::support::succeed(etcdctl(cluster).args(["get", Self::KEY])).stdout);
         assert_eq!(found, "leased\nv\n", "the lease expired");
     }
 }
@@ -118,7 +138,10 @@ struct Writing {
 
 impl Writing {
     fn record(&self, key: String, revision: i64) {
-        assert_eq!(self.acknowledged.lock().unwrap().insert(key, revision), None);
+        assert_eq!(
+            self.acknowledged.lock().unwrap().insert(key, revision),
+            None
+        );
         self.count.fetch_add(1, Ordering::SeqCst);
     }
 
@@ -133,7 +156,9 @@ impl Writing {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
         };
-        tokio::time::timeout(TIMEOUT, reached).await.expect("no further writes were acknowledged");
+        tokio::time::timeout(TIMEOUT, reached)
+            .await
+            .expect("no further writes were acknowledged");
     }
 }
 
@@ -144,19 +169,31 @@ fn write_with_etcdctl(mut put: impl FnMut() -> Command, writing: &Writing) {
             return;
         }
         let key = format!("{PREFIX}etcdctl/{n:06}");
-        let output = put().args(["put", &key, "v", "--write-out=json"]).output().unwrap();
-        assert!(output.status.success(), "etcdctl put {key}: {}", text(&output.stderr));
+        let output = put()
+            .args(["put", &key, "v", "--write-out=json"])
+            .output()
+            .unwrap();
+        assert!(
+            output.status.success(),
+            "etcdctl put {key}: {}",
+            text(&output.stderr)
+        );
         let answer: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
         writing.record(key, answer["header"]["revision"].as_i64().unwrap());
     }
 }
 
-/// Whether the connection closed before the request was sent, in which case clients retry on another one.
+/// Whether the connection closed before the request was sent, in which case clients retry on
+/// another one.
 fn was_never_sent(status: &Status) -> bool {
     let mut source = status.source();
     while let Some(error) = source {
-        let refused = error.downcast_ref::<std::io::Error>().map(std::io::Error::kind);
-        let cancelled = error.downcast_ref::<hyper::Error>().is_some_and(hyper::Error::is_canceled);
+        let refused = error
+            .downcast_ref::<std::io::Error>()
+            .map(std::io::Error::kind);
+        let cancelled = error
+            .downcast_ref::<hyper::Error>()
+            .is_some_and(hyper::Error::is_canceled);
         let left_out = error.downcast_ref::<h2::Error>().is_some_and(|error| {
             error.is_go_away() && error.is_remote() && error.reason() == Some(h2::Reason::NO_ERROR)
         });
@@ -177,9 +214,18 @@ async fn write(writer: usize, channels: Vec<Channel>, writing: Arc<Writing>) {
             if writing.is_stopped() {
                 return;
             }
-            let put = pb::PutRequest { key: key.clone().into(), value: "v".into(), ..Default::default() };
-            match KvClient::new(channels[member % channels.len()].clone()).put(put).await {
-                Ok(answer) => break writing.record(key, answer.into_inner().header.unwrap().revision),
+            let put = pb::PutRequest {
+                key: key.clone().into(),
+                value: "v".into(),
+                ..Default::default()
+            };
+            match KvClient::new(channels[member % channels.len()].clone())
+                .put(put)
+                .await
+            {
+                Ok(answer) => {
+                    break writing.record(key, answer.into_inner().header.unwrap().revision);
+                }
                 Err(status) if was_never_sent(&status) => member += 1,
                 Err(status) => panic!("writer {writer}: {status:?}"),
             }
@@ -187,18 +233,41 @@ async fn write(writer: usize, channels: Vec<Channel>, writing: Arc<Writing>) {
     }
 }
 
-/// Lists, then watches, and resumes the watch at another member when it ends. Returns key → revision.
+/// Lists, then watches, and resumes the watch at another member when it ends. Returns key →
+/// revision.
 async fn inform(channels: Vec<Channel>, last: &str) -> BTreeMap<String, i64> {
-    let everything = pb::RangeRequest { key: PREFIX.into(), range_end: PREFIX_END.into(), ..Default::default() };
-    let listed = KvClient::new(channels[0].clone()).range(everything).await.unwrap().into_inner();
-    let mut seen: BTreeMap<String, i64> = listed.kvs.iter().map(|kv| (text(&kv.key), kv.mod_revision)).collect();
+    let everything = pb::RangeRequest {
+        key: PREFIX.into(),
+        range_end: PREFIX_END.into(),
+        ..Default::default()
+    };
+    let listed = KvClient::new(channels[0].clone())
+        .range(everything)
+        .await
+        .unwrap()
+        .into_inner();
+    let mut seen: BTreeMap<String, i64> = listed
+        .kvs
+        .iter()
+        .map(|kv| (text(&kv.key), kv.mod_revision))
+        .collect();
     let mut revision = listed.header.unwrap().revision;
     for member in 0.. {
-        let ended = follow(&channels[member % channels.len()], &mut revision, &mut seen, last).await;
+        let ended = follow(
+            &channels[member % channels.len()],
+            &mut revision,
+            &mut seen,
+            last,
+        )
+        .await;
         let Err(status) = ended else { break };
         // etcd's client resumes a watch after these errors, but not after "no leader".
-        let resumes = matches!(status.code(), Code::Unavailable | Code::Internal) || was_never_sent(&status);
-        assert!(resumes && !status.message().contains("no leader"), "the watch ended: {status:?}");
+        let resumes =
+            matches!(status.code(), Code::Unavailable | Code::Internal) || was_never_sent(&status);
+        assert!(
+            resumes && !status.message().contains("no leader"),
+            "the watch ended: {status:?}"
+        );
     }
     seen
 }
@@ -216,18 +285,40 @@ async fn follow(
         ..Default::default()
     };
     let (sender, requests) = tokio::sync::mpsc::channel(1);
-    sender.send(pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }).await.unwrap();
+    sender
+        .send(pb::WatchRequest {
+            request_union: Some(RequestUnion::CreateRequest(create)),
+        })
+        .await
+        .unwrap();
     let mut request = tonic::Request::new(tokio_stream::wrappers::ReceiverStream::new(requests));
-    request.metadata_mut().insert("hasleader", "true".parse().unwrap());
-    let mut stream = WatchClient::new(channel.clone()).watch(request).await?.into_inner();
+    request
+        .metadata_mut()
+        .insert("hasleader", "true".parse().unwrap());
+    let mut stream = WatchClient::new(channel.clone())
+        .watch(request)
+        .await?
+        .into_inner();
     while !seen.contains_key(last) {
-        let response = stream.message().await?.expect("the watch ended without an error");
+        let response = stream
+            .message()
+            .await?
+            .expect("the watch ended without an error");
         assert!(!response.canceled, "{response:?}");
         for event in response.events {
             let kv = event.kv.unwrap();
-            assert!(kv.mod_revision > *revision, "revision {} after {revision}", kv.mod_revision);
+            assert!(
+                kv.mod_revision > *revision,
+                "revision {} after {revision}",
+                kv.mod_revision
+            );
             *revision = kv.mod_revision;
-            assert_eq!(seen.insert(text(&kv.key), kv.mod_revision), None, "{} was delivered twice", text(&kv.key));
+            assert_eq!(
+                seen.insert(text(&kv.key), kv.mod_revision),
+                None,
+                "{} was delivered twice",
+                text(&kv.key)
+            );
         }
     }
     Ok(())
@@ -241,7 +332,11 @@ async fn a_rolling_restart_is_invisible_to_clients() {
     let mut first = 0;
     wait_for("etcdctl watch to start", TIMEOUT, || {
         first += 1;
-        crate::support::succeed(etcdctl(&cluster).args(["put", &format!("{PREFIX}begin/{first}"), "v"]));
+        crate::support::succeed(etcdctl(&cluster).args([
+            "put",
+            &format!("{PREFIX}begin/{first}"),
+            "v",
+        ]));
         (!watch.keys.lock().unwrap().is_empty()).then_some(())
     });
     let mut lease = Lease::hold(&cluster);
@@ -252,13 +347,18 @@ async fn a_rolling_restart_is_invisible_to_clients() {
         async move { inform(channels, &last).await }
     });
     let writing = Arc::new(Writing::default());
-    let writers: Vec<_> = (0..3).map(|i| tokio::spawn(write(i, channels.clone(), writing.clone()))).collect();
+    let writers: Vec<_> = (0..3)
+        .map(|i| tokio::spawn(write(i, channels.clone(), writing.clone())))
+        .collect();
     let endpoints = cluster.endpoints();
     let with_etcdctl = std::thread::spawn({
         let writing = writing.clone();
         let put = move || {
             let mut command = Command::new(client("etcdctl"));
-            command.env("ETCDCTL_API", "3").env("ETCDCTL_ENDPOINTS", &endpoints).stdin(Stdio::null());
+            command
+                .env("ETCDCTL_API", "3")
+                .env("ETCDCTL_ENDPOINTS", &endpoints)
+                .stdin(Stdio::null());
             command.env("ETCDCTL_COMMAND_TIMEOUT", "60s");
             command
         };
@@ -287,10 +387,25 @@ async fn a_rolling_restart_is_invisible_to_clients() {
         assert_eq!(informed.get(key), Some(revision), "{key} at the informer");
     }
     let watched = watch.until(&last);
-    let mut expected: Vec<(&i64, &String)> = informed.iter().map(|(key, revision)| (revision, key)).collect();
+    let mut expected: Vec<(&i64, &String)> = informed
+        .iter()
+        .map(|(key, revision)| (revision, key))
+        .collect();
     expected.sort();
-    let begun = expected.iter().position(|(_, key)| **key == watched[0]).unwrap();
+    let begun = expected
+        .iter()
+        .position(|(_, key)| **key == watched[0])
+        .unwrap();
     let expected: Vec<&String> = expected[begun..].iter().map(|(_, key)| *key).collect();
-    assert!(watched.iter().eq(expected), "etcdctl watch reported {} of {} changes", watched.len(), informed.len());
-    println!("{} writes during {} restarts", acknowledged.len(), 3 * ROUNDS);
+    assert!(
+        watched.iter().eq(expected),
+        "etcdctl watch reported {} of {} changes",
+        watched.len(),
+        informed.len()
+    );
+    println!(
+        "{} writes during {} restarts",
+        acknowledged.len(),
+        3 * ROUNDS
+    );
 }

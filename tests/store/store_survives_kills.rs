@@ -1,5 +1,5 @@
-//! Durability with real processes: one, two or all members at a time are killed with SIGKILL under load. Afterwards
-//! every acknowledged write must be on every member, at its acknowledged revision.
+//! Durability with real processes: one, two or all members at a time are killed with SIGKILL under
+//! load. Afterwards every acknowledged write must be on every member, at its acknowledged revision.
 
 use crate::support::load::{Load, same_hash, verify};
 use crate::support::store::StoreCluster;
@@ -11,11 +11,17 @@ const ROUNDS: usize = 14;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_acknowledged_write_is_lost() {
-    let seed: u64 = std::env::var("KONTIKI_SEED").ok().and_then(|s| s.parse().ok()).unwrap_or_else(rand::random);
+    let seed: u64 = std::env::var("KONTIKI_SEED")
+        .ok()
+        .and_then(|s| s.parse().ok())
+        .unwrap_or_else(rand::random);
     println!("KONTIKI_SEED={seed}");
     let mut random = StdRng::seed_from_u64(seed);
     let mut cluster = StoreCluster::start(3).await;
-    let load = Load::start(WRITERS, (0..cluster.len()).map(|i| cluster.channel(i)).collect());
+    let load = Load::start(
+        WRITERS,
+        (0..cluster.len()).map(|i| cluster.channel(i)).collect(),
+    );
     for round in 0..ROUNDS {
         load.await_progress(random.random_range(50..400)).await;
         // One, two or all members in turn, chosen at random.
@@ -24,7 +30,10 @@ async fn no_acknowledged_write_is_lost() {
         for k in 0..victims {
             let victim = (first + k) % cluster.len();
             // The other two would hide a member that cannot recover from the kill before.
-            assert!(cluster.process(victim).is_running(), "member {victim} has exited by itself");
+            assert!(
+                cluster.process(victim).is_running(),
+                "member {victim} has exited by itself"
+            );
             cluster.kill(victim);
         }
         for k in 0..victims {
@@ -37,5 +46,8 @@ async fn no_acknowledged_write_is_lost() {
         verify(&cluster, member, &acknowledged).await;
     }
     same_hash(&cluster).await;
-    println!("{} acknowledged writes, all on every member", acknowledged.len());
+    println!(
+        "{} acknowledged writes, all on every member",
+        acknowledged.len()
+    );
 }

@@ -20,17 +20,31 @@ impl Footprint {
     pub fn of(dev: &Dev, links_before: &BTreeSet<String>) -> Self {
         // Its data directory, and the names of its run directory and of its cgroups.
         let name = format!("kontiki-dev-{}", dev.id());
-        let marks = [dev.dir.path().display().to_string(), format!("{name}/"), format!("{name}-")];
+        let marks = [
+            dev.dir.path().display().to_string(),
+            format!("{name}/"),
+            format!("{name}-"),
+        ];
         let is_marked = |text: &str| marks.iter().any(|mark| text.contains(mark));
 
         let mounts = read("/proc/thread-self/mounts");
         // Below the root in version 2, and below each hierarchy in version 1.
-        let cgroups = entries("/sys/fs/cgroup").flat_map(|entry| entries(entry.clone()).chain([entry]));
+        let cgroups =
+            entries("/sys/fs/cgroup").flat_map(|entry| entries(entry.clone()).chain([entry]));
 
         Self {
-            processes: entries("/proc").filter_map(|process| describe(&process, is_marked)).collect(),
-            mounts: mounts.lines().filter(|mount| is_marked(mount)).map(str::to_owned).collect(),
-            cgroups: cgroups.map(|path| path.display().to_string()).filter(|path| is_marked(path)).collect(),
+            processes: entries("/proc")
+                .filter_map(|process| describe(&process, is_marked))
+                .collect(),
+            mounts: mounts
+                .lines()
+                .filter(|mount| is_marked(mount))
+                .map(str::to_owned)
+                .collect(),
+            cgroups: cgroups
+                .map(|path| path.display().to_string())
+                .filter(|path| is_marked(path))
+                .collect(),
             links: &links() - links_before,
         }
     }
@@ -39,15 +53,24 @@ impl Footprint {
 /// The links in the test's own network namespace. `/sys/class/net` would have those of the machine.
 pub fn links() -> BTreeSet<String> {
     let table = read("/proc/thread-self/net/dev");
-    table.lines().filter_map(|line| Some(line.split_once(':')?.0.trim().to_owned())).collect()
+    table
+        .lines()
+        .filter_map(|line| Some(line.split_once(':')?.0.trim().to_owned()))
+        .collect()
 }
 
-/// Servers and agents name their cluster in their arguments, shims in their log, and containers in their cgroup.
+/// Servers and agents name their cluster in their arguments, shims in their log, and containers in
+/// their cgroup.
 fn describe(process: &Path, is_marked: impl Fn(&str) -> bool) -> Option<String> {
     let arguments = read(process.join("cmdline")).replace('\0', " ");
-    let log = fs::read_link(process.join("fd/2")).unwrap_or_default().display().to_string();
+    let log = fs::read_link(process.join("fd/2"))
+        .unwrap_or_default()
+        .display()
+        .to_string();
 
-    let is_own = [&arguments, &log, &read(process.join("cgroup"))].into_iter().any(|text| is_marked(text));
+    let is_own = [&arguments, &log, &read(process.join("cgroup"))]
+        .into_iter()
+        .any(|text| is_marked(text));
     // A zombie has no arguments, and holds nothing.
     (is_own && !arguments.is_empty()).then(|| format!("{} {arguments}", process.display()))
 }
@@ -58,5 +81,9 @@ fn read(file: impl AsRef<Path>) -> String {
 }
 
 fn entries(dir: impl AsRef<Path>) -> impl Iterator<Item = PathBuf> {
-    fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path())
+    fs::read_dir(dir)
+        .into_iter()
+        .flatten()
+        .flatten()
+        .map(|entry| entry.path())
 }

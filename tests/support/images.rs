@@ -15,23 +15,33 @@ pub fn busybox_image(dir: &Path) -> PathBuf {
     for folder in ["bin", "etc", "tmp", "root"] {
         fs::create_dir_all(root.join(folder)).unwrap();
     }
-    fs::copy("/bin/busybox", root.join("bin/busybox")).expect("busybox-static: `cargo xtask setup` installs it");
+    fs::copy("/bin/busybox", root.join("bin/busybox"))
+        .expect("busybox-static: `cargo xtask setup` installs it");
     let applets = succeed(Command::new("/bin/busybox").arg("--list"));
-    for applet in text(&applets.stdout).lines().filter(|applet| *applet != "busybox") {
+    for applet in text(&applets.stdout)
+        .lines()
+        .filter(|applet| *applet != "busybox")
+    {
         symlink("busybox", root.join("bin").join(applet)).unwrap();
     }
-    fs::write(root.join("etc/passwd"), "root:x:0:0:root:/root:/bin/sh\nnobody:x:65534:65534::/:/bin/false\n").unwrap();
+    fs::write(
+        root.join("etc/passwd"),
+        "root:x:0:0:root:/root:/bin/sh\nnobody:x:65534:65534::/:/bin/false\n",
+    )
+    .unwrap();
     fs::write(root.join("etc/group"), "root:x:0:\nnogroup:x:65534:\n").unwrap();
     pack(&root)
 }
 
-/// Builds a docker archive with busybox, and programs with their libraries. The first program is the entry point.
+/// Builds a docker archive with busybox, and programs with their libraries. The first program is
+/// the entry point.
 pub fn image_of(dir: &Path, tags: &[&str], programs: &[(&str, PathBuf)]) -> PathBuf {
     let dir = dir.join(programs[0].0);
     for (name, program) in programs {
         let libraries = libraries_of(program);
         let libraries = libraries.iter().map(|path| (Path::new(path), &path[1..]));
-        for (from, to) in libraries.chain([(program.as_path(), format!("usr/bin/{name}").as_str())]) {
+        for (from, to) in libraries.chain([(program.as_path(), format!("usr/bin/{name}").as_str())])
+        {
             let to = dir.join("busybox").join(to);
             fs::create_dir_all(to.parent().unwrap()).unwrap();
             fs::copy(from, to).unwrap();
@@ -39,7 +49,11 @@ pub fn image_of(dir: &Path, tags: &[&str], programs: &[(&str, PathBuf)]) -> Path
     }
     let digest = text(&succeed(Command::new("sha256sum").arg(busybox_image(&dir))).stdout[..64]);
     fs::remove_dir_all(dir.join("busybox")).unwrap();
-    let architecture = if cfg!(target_arch = "x86_64") { "amd64" } else { "arm64" };
+    let architecture = if cfg!(target_arch = "x86_64") {
+        "amd64"
+    } else {
+        "arm64"
+    };
     let config = json!({
         "os": "linux", "architecture": architecture, "config": {"Entrypoint": [programs[0].0], "Env": ["PATH=/usr/bin:/bin"]},
         "rootfs": {"type": "layers", "diff_ids": [format!("sha256:{digest}")]},
@@ -53,11 +67,22 @@ pub fn image_of(dir: &Path, tags: &[&str], programs: &[(&str, PathBuf)]) -> Path
 /// The absolute paths of a program's shared libraries and dynamic loader; none if it is static.
 pub fn libraries_of(program: &Path) -> Vec<String> {
     let listing = text(&Command::new("ldd").arg(program).output().unwrap().stdout);
-    listing.split_whitespace().filter(|word| word.starts_with('/')).map(str::to_owned).collect()
+    listing
+        .split_whitespace()
+        .filter(|word| word.starts_with('/'))
+        .map(str::to_owned)
+        .collect()
 }
 
 fn pack(dir: &Path) -> PathBuf {
     let archive = dir.with_extension("tar");
-    succeed(Command::new("tar").arg("-cf").arg(&archive).arg("-C").arg(dir).arg("."));
+    succeed(
+        Command::new("tar")
+            .arg("-cf")
+            .arg(&archive)
+            .arg("-C")
+            .arg(dir)
+            .arg("."),
+    );
     archive
 }

@@ -1,5 +1,5 @@
-//! Finds kubectl and etcd in the versions that `cargo xtask setup` downloads, whatever is on PATH. The tests of `control`
-//! use this file too.
+//! Finds kubectl and etcd in the versions that `cargo xtask setup` downloads, whatever is on PATH.
+//! The tests of `control` use this file too.
 
 use std::collections::BTreeMap;
 use std::env;
@@ -7,22 +7,33 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::LazyLock;
 
-/// Where pinned programs are. `KONTIKI_TOOLS` names a directory that comes first, to try another etcd for example.
+/// Where pinned programs are. `KONTIKI_TOOLS` names a directory that comes first, to try another
+/// etcd for example.
 pub fn tool_folders() -> Vec<PathBuf> {
-    let cache = env::var_os("XDG_CACHE_HOME").map_or_else(|| env::home_dir().unwrap().join(".cache"), PathBuf::from);
-    env::var_os("KONTIKI_TOOLS").map(PathBuf::from).into_iter().chain([cache.join("kontiki/bin")]).collect()
+    let cache = env::var_os("XDG_CACHE_HOME")
+        .map_or_else(|| env::home_dir().unwrap().join(".cache"), PathBuf::from);
+    env::var_os("KONTIKI_TOOLS")
+        .map(PathBuf::from)
+        .into_iter()
+        .chain([cache.join("kontiki/bin")])
+        .collect()
 }
 
 /// The path of a pinned program. Fails the test if it is missing.
 #[track_caller]
 pub fn pinned(name: &str) -> PathBuf {
-    let found = tool_folders().into_iter().map(|folder| folder.join(name)).find(|file| file.is_file());
+    let found = tool_folders()
+        .into_iter()
+        .map(|folder| folder.join(name))
+        .find(|file| file.is_file());
     found.unwrap_or_else(|| panic!("{name} is missing: `cargo xtask setup` downloads it"))
 }
 
-/// The oldest and the newest kubectl: of the pinned ones, and of the one that the slow tier builds from source.
+/// The oldest and the newest kubectl: of the pinned ones, and of the one that the slow tier builds
+/// from source.
 ///
-/// With `KONTIKI_EVERY_KUBECTL`, all of them, and also those on PATH and `kubectl.1.NN` beside them.
+/// With `KONTIKI_EVERY_KUBECTL`, all of them, and also those on PATH and `kubectl.1.NN` beside
+/// them.
 pub fn kubectls() -> Vec<PathBuf> {
     static FOUND: LazyLock<Vec<PathBuf>> = LazyLock::new(find);
     FOUND.clone()
@@ -30,7 +41,9 @@ pub fn kubectls() -> Vec<PathBuf> {
 
 fn find() -> Vec<PathBuf> {
     let built = env::var_os("KONTIKI_CLIENTS").map(|clients| Path::new(&clients).join("kubectl"));
-    let newest = built.filter(|built| built.is_file()).unwrap_or_else(|| pinned("kubectl"));
+    let newest = built
+        .filter(|built| built.is_file())
+        .unwrap_or_else(|| pinned("kubectl"));
     let both = vec![pinned("kubectl.1.20"), newest];
     if env::var_os("KONTIKI_EVERY_KUBECTL").is_none() {
         return both;
@@ -43,9 +56,18 @@ fn find() -> Vec<PathBuf> {
 fn on_path() -> Vec<PathBuf> {
     let path = env::var_os("PATH").unwrap();
     let mut found = Vec::new();
-    for kubectl in env::split_paths(&path).filter_map(|folder| folder.join("kubectl").canonicalize().ok()) {
-        let beside = std::fs::read_dir(kubectl.parent().unwrap()).unwrap().flatten();
-        let versions = beside.filter(|entry| entry.file_name().to_string_lossy().starts_with("kubectl.1."));
+    for kubectl in
+        env::split_paths(&path).filter_map(|folder| folder.join("kubectl").canonicalize().ok())
+    {
+        let beside = std::fs::read_dir(kubectl.parent().unwrap())
+            .unwrap()
+            .flatten();
+        let versions = beside.filter(|entry| {
+            entry
+                .file_name()
+                .to_string_lossy()
+                .starts_with("kubectl.1.")
+        });
         found.extend(versions.map(|entry| entry.path()));
         found.push(kubectl);
     }
@@ -54,7 +76,15 @@ fn on_path() -> Vec<PathBuf> {
 
 /// 33 for 1.33.
 pub fn minor_version(kubectl: &Path) -> u32 {
-    let output = Command::new(kubectl).args(["version", "--client", "--output=json"]).output().unwrap();
+    let output = Command::new(kubectl)
+        .args(["version", "--client", "--output=json"])
+        .output()
+        .unwrap();
     let version: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
-    version["clientVersion"]["minor"].as_str().unwrap().trim_end_matches('+').parse().unwrap()
+    version["clientVersion"]["minor"]
+        .as_str()
+        .unwrap()
+        .trim_end_matches('+')
+        .parse()
+        .unwrap()
 }

@@ -26,12 +26,27 @@ pub struct Load {
 impl Load {
     /// Starts writers without a rate limit. Each moves on to the next member after an error.
     pub fn start(writers: usize, channels: Vec<Channel>) -> Self {
-        let (stop, newest) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicI64::new(0)));
+        let (stop, newest) = (
+            Arc::new(AtomicBool::new(false)),
+            Arc::new(AtomicI64::new(0)),
+        );
         let channels = Arc::new(Mutex::new(channels));
         let writers = (0..writers)
-            .map(|writer| tokio::spawn(write(writer, channels.clone(), newest.clone(), stop.clone())))
+            .map(|writer| {
+                tokio::spawn(write(
+                    writer,
+                    channels.clone(),
+                    newest.clone(),
+                    stop.clone(),
+                ))
+            })
             .collect();
-        Self { channels, newest, stop, writers }
+        Self {
+            channels,
+            newest,
+            stop,
+            writers,
+        }
     }
 
     /// Adds a member to write to.
@@ -41,9 +56,15 @@ impl Load {
 
     /// Waits until `writes` more writes are acknowledged.
     pub async fn await_progress(&self, writes: i64) {
-        let (from, deadline) = (self.newest.load(Ordering::SeqCst), Instant::now() + Duration::from_secs(30));
+        let (from, deadline) = (
+            self.newest.load(Ordering::SeqCst),
+            Instant::now() + Duration::from_secs(30),
+        );
         while self.newest.load(Ordering::SeqCst) < from + writes {
-            assert!(Instant::now() < deadline, "no write was acknowledged for 30 s");
+            assert!(
+                Instant::now() < deadline,
+                "no write was acknowledged for 30 s"
+            );
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     }
@@ -70,9 +91,16 @@ async fn write(
         if stop.load(Ordering::Relaxed) {
             break;
         }
-        let (key, value) = (format!("w{writer}/{n:06}"), format!("value {n} of {writer}"));
+        let (key, value) = (
+            format!("w{writer}/{n:06}"),
+            format!("value {n} of {writer}"),
+        );
         let floor = newest.load(Ordering::SeqCst);
-        let put = pb::PutRequest { key: key.clone().into(), value: value.clone().into(), ..Default::default() };
+        let put = pb::PutRequest {
+            key: key.clone().into(),
+            value: value.clone().into(),
+            ..Default::default()
+        };
         let channel = {
             let channels = channels.lock().unwrap();
             channels[member % channels.len()].clone()
@@ -80,7 +108,10 @@ async fn write(
         match KvClient::new(channel).put(put).await {
             Ok(answer) => {
                 let revision = answer.into_inner().header.unwrap().revision;
-                assert!(revision > floor, "revision {revision} after {floor} had been acknowledged");
+                assert!(
+                    revision > floor,
+                    "revision {revision} after {floor} had been acknowledged"
+                );
                 newest.fetch_max(revision, Ordering::SeqCst);
                 acknowledged.insert(key, (value, revision));
             }
@@ -98,7 +129,11 @@ async fn write(
 pub async fn verify(cluster: &StoreCluster, member: usize, acknowledged: &Acknowledged) {
     assert!(!acknowledged.is_empty(), "no write was acknowledged");
     cluster.await_ready(member).await;
-    let all = pb::RangeRequest { key: "w".into(), range_end: "x".into(), ..Default::default() };
+    let all = pb::RangeRequest {
+        key: "w".into(),
+        range_end: "x".into(),
+        ..Default::default()
+    };
     let mut client = KvClient::new(cluster.channel(member)).max_decoding_message_size(256 << 20);
     let found: BTreeMap<String, (String, i64)> = client
         .range(all)
@@ -107,7 +142,12 @@ pub async fn verify(cluster: &StoreCluster, member: usize, acknowledged: &Acknow
         .into_inner()
         .kvs
         .into_iter()
-        .map(|kv| (super::text(&kv.key), (super::text(&kv.value), kv.mod_revision)))
+        .map(|kv| {
+            (
+                super::text(&kv.key),
+                (super::text(&kv.value), kv.mod_revision),
+            )
+        })
         .collect();
     for (key, expected) in acknowledged {
         assert_eq!(found.get(key), Some(expected), "{key} on member {member}");
@@ -120,9 +160,16 @@ pub async fn same_hash(cluster: &StoreCluster) {
     let mut hashes = Vec::new();
     for member in (0..cluster.len()).filter(|member| cluster.is_running(*member)) {
         let mut client = MaintenanceClient::new(cluster.channel(member));
-        let answer = client.hash_kv(pb::HashKvRequest { revision }).await.unwrap().into_inner();
+        let answer = client
+            .hash_kv(pb::HashKvRequest { revision })
+            .await
+            .unwrap()
+            .into_inner();
         revision = answer.hash_revision;
         hashes.push(answer.hash);
     }
-    assert!(hashes.iter().all(|hash| *hash == hashes[0]), "hashes at revision {revision}: {hashes:?}");
+    assert!(
+        hashes.iter().all(|hash| *hash == hashes[0]),
+        "hashes at revision {revision}: {hashes:?}"
+    );
 }

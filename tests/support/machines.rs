@@ -1,5 +1,5 @@
-//! Simulated machines on a common network. Each has its own network, host name, `/var/lib`, `/var/log`, `/run` and
-//! processes, which are removed on drop.
+//! Simulated machines on a common network. Each has its own network, host name, `/var/lib`,
+//! `/var/log`, `/run` and processes, which are removed on drop.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
@@ -16,9 +16,11 @@ pub use kontiki_bench::netns::Network;
 /// On a server.
 pub const KUBECONFIG: &str = "/var/lib/kontiki/server/admin.kubeconfig";
 
-const NO_DISK_THRESHOLDS: &str = "--eviction-hard 'memory.available<100Mi' --image-gc-high-threshold 100";
+const NO_DISK_THRESHOLDS: &str =
+    "--eviction-hard 'memory.available<100Mi' --image-gc-high-threshold 100";
 
-/// `$0` is the host name, `$1` the machine's directory. The shell keeps running to reap orphaned processes.
+/// `$0` is the host name, `$1` the machine's directory. The shell keeps running to reap orphaned
+/// processes.
 const BOOT: &str = "hostname \"$0\" && mount --bind \"$1/lib\" /var/lib && mount --bind \"$1/run\" /run \
                     && mount --bind \"$1/log\" /var/log \
                     && busybox ip route add default via 10.0.0.1 && touch \"$1/up\" && while true; do sleep 1000 & wait; done";
@@ -54,9 +56,14 @@ impl Machine {
             "private",
         ]);
         command.args(["sh", "-c", BOOT, name]).arg(&dir);
-        let power = link.inside(|| Ok(Process::spawn(name, &mut command, &dir.join("boot.log")))).unwrap();
-        wait_for(&format!("{name} to boot"), Duration::from_secs(20), || dir.join("up").exists().then_some(()));
-        let children = std::fs::read_to_string(format!("/proc/{0}/task/{0}/children", power.pid())).unwrap();
+        let power = link
+            .inside(|| Ok(Process::spawn(name, &mut command, &dir.join("boot.log"))))
+            .unwrap();
+        wait_for(&format!("{name} to boot"), Duration::from_secs(20), || {
+            dir.join("up").exists().then_some(())
+        });
+        let children =
+            std::fs::read_to_string(format!("/proc/{0}/task/{0}/children", power.pid())).unwrap();
         let init = children.trim().parse().unwrap();
         Self {
             address: link.address.to_string(),
@@ -92,7 +99,9 @@ impl Machine {
             &format!("cd || exit; {line}"),
         ]);
         let path = std::env::var_os("PATH").unwrap_or_default();
-        let first = [self.dir.join("bin")].into_iter().chain(super::kubectls::tool_folders());
+        let first = [self.dir.join("bin")]
+            .into_iter()
+            .chain(super::kubectls::tool_folders());
         let path = std::env::join_paths(first.chain(std::env::split_paths(&path))).unwrap();
         command.env("PATH", path).env("HOME", self.dir.join("home"));
         command.stdin(Stdio::null());
@@ -107,18 +116,32 @@ impl Machine {
     #[track_caller]
     pub fn succeed(&self, line: &str) -> String {
         let output = self.run(line);
-        assert!(output.status.success(), "{line}: {}\n{}", output.status, text(&output.stderr));
+        assert!(
+            output.status.success(),
+            "{line}: {}\n{}",
+            output.status,
+            text(&output.stderr)
+        );
         text(&output.stdout)
     }
 
     /// Runs a command in the background, with its output in `NAME.out` and `NAME.err`.
     pub fn spawn(&self, name: &str, line: &str) {
-        let (out, err) = (self.dir.join(format!("{name}.out")), self.dir.join(format!("{name}.err")));
-        let line = format!("{line} >>'{}' 2>>'{}' & echo $! >'{}'", out.display(), err.display(), self.pid(name));
+        let (out, err) = (
+            self.dir.join(format!("{name}.out")),
+            self.dir.join(format!("{name}.err")),
+        );
+        let line = format!(
+            "{line} >>'{}' 2>>'{}' & echo $! >'{}'",
+            out.display(),
+            err.display(),
+            self.pid(name)
+        );
         self.succeed(&line);
     }
 
-    /// Starts the first server, and returns the commands that it prints: for servers, and for agents.
+    /// Starts the first server, and returns the commands that it prints: for servers, and for
+    /// agents.
     pub fn create_cluster(&self, flags: &str) -> Vec<String> {
         self.spawn("server", &format!("kontiki server {flags}"));
         self.join_commands("server")
@@ -128,8 +151,13 @@ impl Machine {
     pub fn join_commands(&self, name: &str) -> Vec<String> {
         wait_for("the first server to print the commands", TIMEOUT, || {
             let printed = self.printed(name);
-            let lines = printed.lines().map(str::trim).filter(|line| line.starts_with("kontiki ")).map(str::to_owned);
-            Some(lines.collect::<Vec<_>>()).filter(|lines| lines.len() == 2 && printed.contains("kubectl get nodes"))
+            let lines = printed
+                .lines()
+                .map(str::trim)
+                .filter(|line| line.starts_with("kontiki "))
+                .map(str::to_owned);
+            Some(lines.collect::<Vec<_>>())
+                .filter(|lines| lines.len() == 2 && printed.contains("kubectl get nodes"))
         })
     }
 
@@ -141,29 +169,40 @@ impl Machine {
 
     #[track_caller]
     pub fn apply(&self, manifest: &str) {
-        self.kubectl(&format!("apply --server-side -f - <<'END'\n{manifest}\nEND"));
+        self.kubectl(&format!(
+            "apply --server-side -f - <<'END'\n{manifest}\nEND"
+        ));
     }
 
     /// The exit code and the report of `kontiki status`.
     pub fn status(&self) -> (Option<i32>, Value) {
         let output = self.run("kontiki status -o json");
-        (output.status.code(), serde_json::from_slice(&output.stdout).unwrap_or_else(|_| text(&output.stderr).into()))
+        (
+            output.status.code(),
+            serde_json::from_slice(&output.stdout).unwrap_or_else(|_| text(&output.stderr).into()),
+        )
     }
 
     #[track_caller]
     pub fn await_status(&self, code: i32, is_right: impl Fn(&Value) -> bool) {
-        let is_reached = || Some(self.status()).filter(|(found, report)| *found == Some(code) && is_right(report));
+        let is_reached = || {
+            Some(self.status()).filter(|(found, report)| *found == Some(code) && is_right(report))
+        };
         assert!(poll(TIMEOUT, is_reached).is_some(), "{:#}", self.status().1);
     }
 
     /// On a server: waits until a node has joined and takes pods.
     pub fn await_node(&self, node: &str) {
         let taints = r#"{.spec.taints[?(@.effect!="PreferNoSchedule")]}"#;
-        let get = format!("get node {node} --ignore-not-found -o 'jsonpath={{.metadata.name}}{taints}'");
-        wait_for(&format!("{node} to have no taints"), TIMEOUT, || (self.kubectl(&get) == node).then_some(()));
+        let get =
+            format!("get node {node} --ignore-not-found -o 'jsonpath={{.metadata.name}}{taints}'");
+        wait_for(&format!("{node} to have no taints"), TIMEOUT, || {
+            (self.kubectl(&get) == node).then_some(())
+        });
     }
 
-    /// Starts a `kontiki node-agent` command as `agent`. It ignores the shared disk, which may be almost full.
+    /// Starts a `kontiki node-agent` command as `agent`. It ignores the shared disk, which may be
+    /// almost full.
     pub fn spawn_agent(&self, line: &str) {
         self.spawn_agent_with_thresholds(line, NO_DISK_THRESHOLDS);
     }
@@ -171,7 +210,9 @@ impl Machine {
     /// Ends all its processes at once, and leaves what a reboot would.
     pub fn lose_power(&self) {
         // Only a process that has entered the machine's PID namespace has no parent there.
-        self.succeed("test $PPID = 0 && kill -KILL -1; while busybox pidof kontiki; do sleep 0.05; done");
+        self.succeed(
+            "test $PPID = 0 && kill -KILL -1; while busybox pidof kontiki; do sleep 0.05; done",
+        );
         self.succeed(&format!(
             "kontiki node-agent --only-remove-pods --data-dir /run/none --cgroup-parent {}",
             self.cgroup
@@ -185,22 +226,37 @@ impl Machine {
 
     /// Whether a command of [`Machine::spawn`] still runs.
     pub fn runs(&self, name: &str) -> bool {
-        self.run(&format!("kill -0 $(cat '{}')", self.pid(name))).status.success()
+        self.run(&format!("kill -0 $(cat '{}')", self.pid(name)))
+            .status
+            .success()
     }
 
     /// Starts a `kontiki up` command as `up`, which ignores the shared disk too.
     pub fn spawn_up(&self, line: &str) {
-        self.spawn("up", &format!("{line} --cgroup-parent {} {NO_DISK_THRESHOLDS}", self.cgroup));
+        self.spawn(
+            "up",
+            &format!(
+                "{line} --cgroup-parent {} {NO_DISK_THRESHOLDS}",
+                self.cgroup
+            ),
+        );
     }
 
-    /// Kills the agent and leaves what a reboot would: no shims, containers, pod cgroups, links or run directory.
+    /// Kills the agent and leaves what a reboot would: no shims, containers, pod cgroups, links or
+    /// run directory.
     pub fn lose_pods(&self) {
         self.kill("agent");
-        self.succeed(&format!("kontiki node-agent --only-remove-pods --cgroup-parent {}", self.cgroup));
+        self.succeed(&format!(
+            "kontiki node-agent --only-remove-pods --cgroup-parent {}",
+            self.cgroup
+        ));
     }
 
     pub fn spawn_agent_with_thresholds(&self, line: &str, thresholds: &str) {
-        self.spawn("agent", &format!("{line} --cgroup-parent {} {thresholds}", self.cgroup));
+        self.spawn(
+            "agent",
+            &format!("{line} --cgroup-parent {} {thresholds}", self.cgroup),
+        );
     }
 
     /// Sends a signal, such as `STOP`, to a command of [`Machine::spawn`].
@@ -220,13 +276,18 @@ impl Machine {
     /// Kills `kontiki up` with its server and its agent, so that none of them stops in order.
     pub fn kill_up(&self) {
         let pid = format!("$(cat '{}')", self.pid("up"));
-        self.succeed(&format!("kill -STOP {pid} && kill -KILL $(cat /proc/{pid}/task/*/children)"));
+        self.succeed(&format!(
+            "kill -STOP {pid} && kill -KILL $(cat /proc/{pid}/task/*/children)"
+        ));
         self.kill("up");
     }
 
     fn end(&self, name: &str, signal: &str) {
         self.signal(name, signal);
-        self.succeed(&format!("while kill -0 $(cat '{}') 2>/dev/null; do sleep 0.05; done", self.pid(name)));
+        self.succeed(&format!(
+            "while kill -0 $(cat '{}') 2>/dev/null; do sleep 0.05; done",
+            self.pid(name)
+        ));
     }
 
     fn pid(&self, name: &str) -> String {
@@ -245,13 +306,26 @@ impl Machine {
 impl Drop for Machine {
     fn drop(&mut self) {
         // Pods have cgroups outside the machine's namespaces.
-        let _ = self.run(&format!("test -e '{}' && kontiki reset --keep-data --yes", self.pid("up")));
+        let _ = self.run(&format!(
+            "test -e '{}' && kontiki reset --keep-data --yes",
+            self.pid("up")
+        ));
         let (agent, cgroup) = (self.pid("agent"), &self.cgroup);
         let remove = format!("kontiki node-agent --only-remove-pods --cgroup-parent {cgroup}");
-        let _ = self.run(&format!("test -e '{agent}' || exit; kill -KILL $(cat '{agent}'); {remove}"));
+        let _ = self.run(&format!(
+            "test -e '{agent}' || exit; kill -KILL $(cat '{agent}'); {remove}"
+        ));
         if std::thread::panicking() {
-            for file in std::fs::read_dir(&self.dir).into_iter().flatten().filter_map(Result::ok) {
-                if file.path().extension().is_some_and(|kind| kind == "err" || kind == "log") {
+            for file in std::fs::read_dir(&self.dir)
+                .into_iter()
+                .flatten()
+                .filter_map(Result::ok)
+            {
+                if file
+                    .path()
+                    .extension()
+                    .is_some_and(|kind| kind == "err" || kind == "log")
+                {
                     let log = std::fs::read_to_string(file.path()).unwrap_or_default();
                     let tail: Vec<&str> = log.lines().rev().take(25).collect();
                     let tail: Vec<&str> = tail.into_iter().rev().collect();

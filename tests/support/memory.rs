@@ -23,6 +23,9 @@ pub fn reset_peak(pid: impl Display) {
 
 fn status_bytes(pid: impl Display, field: &str) -> u64 {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
-    let value = status.lines().find_map(|line| line.strip_prefix(field)).unwrap();
+    let value = status
+        .lines()
+        .find_map(|line| line.strip_prefix(field))
+        .unwrap();
     value.trim().trim_end_matches(" kB").parse::<u64>().unwrap() << 10
 }

@@ -4,9 +4,9 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
 
 use rcgen::{
-    BasicConstraints, CertificateParams, CertificateRevocationListParams, DistinguishedName, DnType,
-    ExtendedKeyUsagePurpose, IsCa, Issuer, KeyIdMethod, KeyPair, KeyUsagePurpose, RevokedCertParams, SanType,
-    SerialNumber, date_time_ymd,
+    BasicConstraints, CertificateParams, CertificateRevocationListParams, DistinguishedName,
+    DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyIdMethod, KeyPair, KeyUsagePurpose,
+    RevokedCertParams, SanType, SerialNumber, date_time_ymd,
 };
 
 /// A certificate authority with files in the test's directory.
@@ -33,22 +33,38 @@ impl Authority {
         let certificate = params.self_signed(&key).unwrap();
         let ca = dir.join(format!("{name}.pem"));
         std::fs::write(&ca, certificate.pem()).unwrap();
-        Self { dir: dir.to_owned(), issuer: Issuer::new(params, key), ca }
+        Self {
+            dir: dir.to_owned(),
+            issuer: Issuer::new(params, key),
+            ca,
+        }
     }
 
     /// Issues a server and client certificate for 127.0.0.1 and localhost.
     pub fn issue(&self, name: &str, serial: u64) -> Certificate {
         let mut params = CertificateParams::new(vec!["localhost".to_owned()]).unwrap();
-        params.subject_alt_names.push(SanType::IpAddress(IpAddr::V4(Ipv4Addr::LOCALHOST)));
+        params
+            .subject_alt_names
+            .push(SanType::IpAddress(IpAddr::V4(Ipv4Addr::LOCALHOST)));
         params.distinguished_name = common_name(name);
         params.serial_number = Some(SerialNumber::from(serial));
-        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+        params.extended_key_usages = vec![
+            ExtendedKeyUsagePurpose::ServerAuth,
+            ExtendedKeyUsagePurpose::ClientAuth,
+        ];
         let key = KeyPair::generate().unwrap();
         let certificate = params.signed_by(&key, &self.issuer).unwrap();
-        let (cert, key_file) = (self.dir.join(format!("{name}.crt")), self.dir.join(format!("{name}.key")));
+        let (cert, key_file) = (
+            self.dir.join(format!("{name}.crt")),
+            self.dir.join(format!("{name}.key")),
+        );
         std::fs::write(&cert, certificate.pem()).unwrap();
         std::fs::write(&key_file, key.serialize_pem()).unwrap();
-        Certificate { cert, key: key_file, serial }
+        Certificate {
+            cert,
+            key: key_file,
+            serial,
+        }
     }
 
     /// Writes a revocation list for `certificates`.
@@ -76,14 +92,23 @@ impl Authority {
 /// A self-signed certificate like that of `openssl req -x509`.
 pub fn self_signed(dir: &Path, name: &str) -> Certificate {
     let mut params = CertificateParams::new(vec!["localhost".to_owned()]).unwrap();
-    params.subject_alt_names.push(SanType::IpAddress(IpAddr::V4(Ipv4Addr::LOCALHOST)));
+    params
+        .subject_alt_names
+        .push(SanType::IpAddress(IpAddr::V4(Ipv4Addr::LOCALHOST)));
     params.distinguished_name = common_name(name);
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     let key = KeyPair::generate().unwrap();
-    let (cert, key_file) = (dir.join(format!("{name}.crt")), dir.join(format!("{name}.key")));
+    let (cert, key_file) = (
+        dir.join(format!("{name}.crt")),
+        dir.join(format!("{name}.key")),
+    );
     std::fs::write(&cert, params.self_signed(&key).unwrap().pem()).unwrap();
     std::fs::write(&key_file, key.serialize_pem()).unwrap();
-    Certificate { cert, key: key_file, serial: 0 }
+    Certificate {
+        cert,
+        key: key_file,
+        serial: 0,
+    }
 }
 
 fn common_name(name: &str) -> DistinguishedName {

@@ -39,10 +39,18 @@ impl StoreCluster {
 
     /// Starts a cluster after `prepare`, which can set up the members' directories.
     pub async fn start_on(size: usize, arguments: &[&str], prepare: impl FnOnce(&Self)) -> Self {
-        let arguments = arguments.iter().map(|argument| (*argument).to_owned()).collect();
+        let arguments = arguments
+            .iter()
+            .map(|argument| (*argument).to_owned())
+            .collect();
         let ports = free_ports(2 * size);
         let members: Vec<MemberSetup> = (0..size)
-            .map(|i| MemberSetup { name: format!("m{i}"), client: ports[2 * i], peer: ports[2 * i + 1], joins: None })
+            .map(|i| MemberSetup {
+                name: format!("m{i}"),
+                client: ports[2 * i],
+                peer: ports[2 * i + 1],
+                joins: None,
+            })
             .collect();
         let mut cluster = Self {
             dir: tempfile::tempdir().unwrap(),
@@ -68,15 +76,43 @@ impl StoreCluster {
         assert!(self.processes[i].is_none(), "member {i} is already running");
         let member = &self.members[i];
         let first = self.members.iter().filter(|m| m.joins.is_none());
-        let first: Vec<String> = first.map(|m| format!("{}=http://127.0.0.1:{}", m.name, m.peer)).collect();
+        let first: Vec<String> = first
+            .map(|m| format!("{}=http://127.0.0.1:{}", m.name, m.peer))
+            .collect();
         let cluster = member.joins.clone().unwrap_or_else(|| first.join(","));
-        let state = if member.joins.is_some() { "existing" } else { "new" };
-        let (client, peer) = (self.client_url(i), format!("http://127.0.0.1:{}", member.peer));
+        let state = if member.joins.is_some() {
+            "existing"
+        } else {
+            "new"
+        };
+        let (client, peer) = (
+            self.client_url(i),
+            format!("http://127.0.0.1:{}", member.peer),
+        );
         let mut command = Command::new(KONTIKI);
-        command.arg("store").args(["--name", &member.name]).arg("--data-dir").arg(self.dir.path().join(&member.name));
-        command.args(["--listen-client-urls", &client, "--advertise-client-urls", &client]);
-        command.args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer]);
-        command.args(["--initial-cluster", &cluster, "--initial-cluster-token", "test"]);
+        command
+            .arg("store")
+            .args(["--name", &member.name])
+            .arg("--data-dir")
+            .arg(self.dir.path().join(&member.name));
+        command.args([
+            "--listen-client-urls",
+            &client,
+            "--advertise-client-urls",
+            &client,
+        ]);
+        command.args([
+            "--listen-peer-urls",
+            &peer,
+            "--initial-advertise-peer-urls",
+            &peer,
+        ]);
+        command.args([
+            "--initial-cluster",
+            &cluster,
+            "--initial-cluster-token",
+            "test",
+        ]);
         command.args(["--initial-cluster-state", state]);
         command.args(&self.arguments);
         self.processes[i] = Some(Process::spawn(&member.name, &mut command, &self.log(i)));
@@ -86,7 +122,12 @@ impl StoreCluster {
     pub fn prepare_member(&mut self) -> usize {
         let (i, ports) = (self.members.len(), free_ports(2));
         let joins = Some(String::new());
-        self.members.push(MemberSetup { name: format!("m{i}"), client: ports[0], peer: ports[1], joins });
+        self.members.push(MemberSetup {
+            name: format!("m{i}"),
+            client: ports[0],
+            peer: ports[1],
+            joins,
+        });
         self.processes.push(None);
         i
     }
@@ -126,7 +167,10 @@ impl StoreCluster {
     }
 
     pub fn endpoints(&self) -> String {
-        (0..self.len()).map(|i| self.client_url(i)).collect::<Vec<_>>().join(",")
+        (0..self.len())
+            .map(|i| self.client_url(i))
+            .collect::<Vec<_>>()
+            .join(",")
     }
 
     pub fn data_dir(&self, i: usize) -> PathBuf {
@@ -134,7 +178,9 @@ impl StoreCluster {
     }
 
     pub fn log(&self, i: usize) -> PathBuf {
-        self.dir.path().join(format!("{}.log", self.members[i].name))
+        self.dir
+            .path()
+            .join(format!("{}.log", self.members[i].name))
     }
 
     /// A lazy connection to one member.
@@ -151,7 +197,12 @@ impl StoreCluster {
         let deadline = tokio::time::Instant::now() + Duration::from_secs(20);
         let mut client = KvClient::new(self.channel(i));
         loop {
-            let read = client.range(pb::RangeRequest { key: "ready".into(), ..Default::default() }).await;
+            let read = client
+                .range(pb::RangeRequest {
+                    key: "ready".into(),
+                    ..Default::default()
+                })
+                .await;
             match read {
                 Ok(_) => return,
                 Err(status) if tokio::time::Instant::now() > deadline => {
@@ -169,7 +220,9 @@ impl StoreCluster {
         loop {
             for i in (0..self.len()).filter(|i| self.is_running(*i)) {
                 let mut client = MaintenanceClient::new(self.channel(i));
-                let Ok(status) = client.status(pb::StatusRequest {}).await else { continue };
+                let Ok(status) = client.status(pb::StatusRequest {}).await else {
+                    continue;
+                };
                 let status = status.into_inner();
                 if status.leader == status.header.as_ref().map_or(0, |header| header.member_id) {
                     return i;

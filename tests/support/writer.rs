@@ -35,17 +35,35 @@ impl Writer {
     }
 
     pub fn start_at(pace: Duration, prefix: &'static str, kubeconfigs: Vec<PathBuf>) -> Self {
-        let mut writer = Self { written: Arc::default(), turn: Arc::default(), must_end: Arc::default(), thread: None };
-        let (written, turn, must_end) = (writer.written.clone(), writer.turn.clone(), writer.must_end.clone());
+        let mut writer = Self {
+            written: Arc::default(),
+            turn: Arc::default(),
+            must_end: Arc::default(),
+            thread: None,
+        };
+        let (written, turn, must_end) = (
+            writer.written.clone(),
+            writer.turn.clone(),
+            writer.must_end.clone(),
+        );
         writer.thread = Some(std::thread::spawn(move || {
-            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+            let runtime = tokio::runtime::Builder::new_current_thread()
+                .enable_all()
+                .build()
+                .unwrap();
             let (mut files, mut api) = (kubeconfigs.iter().cycle(), None);
-            for name in (0..).map(|n| format!("{prefix}-{n}")).take_while(|_| !must_end.load(Ordering::Relaxed)) {
+            for name in (0..)
+                .map(|n| format!("{prefix}-{n}"))
+                .take_while(|_| !must_end.load(Ordering::Relaxed))
+            {
                 std::thread::sleep(pace);
                 let _turn = turn.lock();
                 api = api.or_else(|| runtime.block_on(connect(files.next().unwrap())));
                 api = api.filter(|api| runtime.block_on(create(api, &name)));
-                written.lock().unwrap().extend(api.is_some().then_some(name));
+                written
+                    .lock()
+                    .unwrap()
+                    .extend(api.is_some().then_some(name));
             }
         }));
         writer
@@ -77,7 +95,9 @@ impl Writer {
     #[track_caller]
     pub fn await_write(&self) {
         let before = self.count();
-        wait_for("a write to be acknowledged", TIMEOUT, || (self.count() > before + 1).then_some(()));
+        wait_for("a write to be acknowledged", TIMEOUT, || {
+            (self.count() > before + 1).then_some(())
+        });
     }
 
     pub fn pause(&self) -> MutexGuard<'_, ()> {
@@ -89,7 +109,10 @@ impl Drop for Writer {
     fn drop(&mut self) {
         self.must_end.store(true, Ordering::Relaxed);
         let ended = self.thread.take().unwrap().join();
-        assert!(ended.is_ok() || std::thread::panicking(), "the writer has panicked");
+        assert!(
+            ended.is_ok() || std::thread::panicking(),
+            "the writer has panicked"
+        );
     }
 }
 
@@ -97,20 +120,51 @@ impl Drop for Writer {
 pub fn assert_stored(written: &[String], servers: &[Machine]) {
     for server in servers {
         let stored = server.kubectl("get configmaps -o name");
-        let stored = BTreeSet::from_iter(stored.lines().filter_map(|line| line.strip_prefix("configmap/")));
-        let lost = Vec::from_iter(written.iter().filter(|name| !stored.contains(name.as_str())));
-        assert!(lost.is_empty(), "of {} acknowledged writes, {} lacks {lost:?}", written.len(), server.address);
+        let stored = BTreeSet::from_iter(
+            stored
+                .lines()
+                .filter_map(|line| line.strip_prefix("configmap/")),
+        );
+        let lost = Vec::from_iter(
+            written
+                .iter()
+                .filter(|name| !stored.contains(name.as_str())),
+        );
+        assert!(
+            lost.is_empty(),
+            "of {} acknowledged writes, {} lacks {lost:?}",
+            written.len(),
+            server.address
+        );
     }
 }
 
 async fn connect(file: &PathBuf) -> Option<Api<ConfigMap>> {
-    let config =
-        kontiki_kubeconfig::direct(Kubeconfig::read_from(file).ok()?, &KubeConfigOptions::default()).await.ok()?;
-    Some(Api::default_namespaced(kube::Client::try_from(config).ok()?))
+    let config = kontiki_kubeconfig::direct(
+        Kubeconfig::read_from(file).ok()?,
+        &KubeConfigOptions::default(),
+    )
+    .await
+    .ok()?;
+    Some(Api::default_namespaced(
+        kube::Client::try_from(config).ok()?,
+    ))
 }
 
 async fn create(api: &Api<ConfigMap>, name: &str) -> bool {
-    let metadata = ObjectMeta { name: Some(name.to_owned()), ..ObjectMeta::default() };
-    let (object, options) = (ConfigMap { metadata, ..ConfigMap::default() }, PostParams::default());
-    matches!(tokio::time::timeout(REQUEST_TIMEOUT, api.create(&options, &object)).await, Ok(Ok(_)))
+    let metadata = ObjectMeta {
+        name: Some(name.to_owned()),
+        ..ObjectMeta::default()
+    };
+    let (object, options) = (
+        ConfigMap {
+            metadata,
+            ..ConfigMap::default()
+        },
+        PostParams::default(),
+    );
+    matches!(
+        tokio::time::timeout(REQUEST_TIMEOUT, api.create(&options, &object)).await,
+        Ok(Ok(_))
+    )
 }

@@ -12,7 +12,9 @@ pub struct Kubectl {
 
 impl Kubectl {
     pub fn new(kubeconfig: &Path) -> Self {
-        Self { kubeconfig: kubeconfig.to_owned() }
+        Self {
+            kubeconfig: kubeconfig.to_owned(),
+        }
     }
 
     /// Prints a command and its output.
@@ -22,7 +24,8 @@ impl Kubectl {
         Ok(())
     }
 
-    /// Returns standard output. Any warning on standard error is a failure, since users would see it.
+    /// Returns standard output. Any warning on standard error is a failure, since users would see
+    /// it.
     pub fn output(&self, arguments: &[&str]) -> Result<String> {
         self.run(arguments, None)
     }
@@ -36,18 +39,35 @@ impl Kubectl {
         command.arg("--kubeconfig").arg(&self.kubeconfig);
         let mut child = command
             .args(arguments)
-            .stdin(if input.is_some() { Stdio::piped() } else { Stdio::null() })
+            .stdin(if input.is_some() {
+                Stdio::piped()
+            } else {
+                Stdio::null()
+            })
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
             .spawn()
             .context("cannot run kubectl")?;
         if let (Some(text), Some(mut stdin)) = (input, child.stdin.take()) {
-            stdin.write_all(text.as_bytes()).context("cannot write to kubectl")?;
+            stdin
+                .write_all(text.as_bytes())
+                .context("cannot write to kubectl")?;
         }
-        let output = child.wait_with_output().context("cannot wait for kubectl")?;
+        let output = child
+            .wait_with_output()
+            .context("cannot wait for kubectl")?;
         let errors = String::from_utf8_lossy(&output.stderr);
-        ensure!(output.status.success(), "kubectl {}: {}\n{errors}", arguments.join(" "), output.status);
-        ensure!(errors.trim().is_empty(), "kubectl {} printed warnings:\n{errors}", arguments.join(" "));
+        ensure!(
+            output.status.success(),
+            "kubectl {}: {}\n{errors}",
+            arguments.join(" "),
+            output.status
+        );
+        ensure!(
+            errors.trim().is_empty(),
+            "kubectl {} printed warnings:\n{errors}",
+            arguments.join(" ")
+        );
         Ok(String::from_utf8_lossy(&output.stdout).into_owned())
     }
 }

@@ -1,7 +1,8 @@
-//! The demonstration, run by `cargo xtask demo`: a command from manifest to log, and recovery from failures.
+//! The demonstration, run by `cargo xtask demo`: a command from manifest to log, and recovery from
+//! failures.
 //!
-//! It drives `kontiki dev` with an unmodified kubectl and an etcd client, checks every result that it prints, and fails
-//! if one is wrong.
+//! It drives `kontiki dev` with an unmodified kubectl and an etcd client, checks every result that
+//! it prints, and fails if one is wrong.
 
 #![allow(clippy::disallowed_methods, reason = "the demonstration does I/O")]
 #![allow(unreachable_pub, reason = "a program exports nothing")]
@@ -80,7 +81,10 @@ fn main() -> Result<()> {
         }
     }
     let image = image.context("missing --debian-image PATH (tar of a Debian root filesystem)")?;
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(2)
+        .enable_all()
+        .build()?;
     runtime.block_on(async {
         let mut cluster = Cluster::start(&image)?;
         let shown = show(&mut cluster).await;
@@ -95,7 +99,11 @@ fn main() -> Result<()> {
 
 async fn show(cluster: &mut Cluster) -> Result<()> {
     title("A cluster on this machine");
-    println!("ready after {} ms: {}", cluster.ready.ready_ms, cluster.describe());
+    println!(
+        "ready after {} ms: {}",
+        cluster.ready.ready_ms,
+        cluster.describe()
+    );
     let kubectl = Kubectl::new(&cluster.ready.kubeconfig);
     kubectl.show(&["get", "nodes", "-o", "wide"])?;
 
@@ -116,15 +124,25 @@ async fn one_command(cluster: &Cluster, kubectl: &Kubectl) -> Result<()> {
     print!("{EXAMPLE_POD}");
     let applied = Instant::now();
     kubectl.apply(EXAMPLE_POD)?;
-    println!("$ kubectl apply -f pod.yaml      returned after {:.0} ms", millis(applied.elapsed()));
-    let timeline = tokio::time::timeout(STEP_TIMEOUT, watch).await.context("the pod did not finish in time")??;
+    println!(
+        "$ kubectl apply -f pod.yaml      returned after {:.0} ms",
+        millis(applied.elapsed())
+    );
+    let timeline = tokio::time::timeout(STEP_TIMEOUT, watch)
+        .await
+        .context("the pod did not finish in time")??;
     timeline.print(applied);
     let log = kubectl.output(&["logs", "command-demo"])?;
     println!("$ kubectl logs command-demo\n{log}");
     let lines: Vec<&str> = log.lines().collect();
-    ensure!(lines.first() == Some(&"command-demo"), "the log does not start with the pod's host name");
     ensure!(
-        lines.get(1).is_some_and(|line| line.starts_with("tcp://") && line.ends_with(":443")),
+        lines.first() == Some(&"command-demo"),
+        "the log does not start with the pod's host name"
+    );
+    ensure!(
+        lines
+            .get(1)
+            .is_some_and(|line| line.starts_with("tcp://") && line.ends_with(":443")),
         "the log does not show KUBERNETES_PORT"
     );
     kubectl.show(&["delete", "pod", "command-demo"])
@@ -133,8 +151,15 @@ async fn one_command(cluster: &Cluster, kubectl: &Kubectl) -> Result<()> {
 async fn kill_leader(cluster: &mut Cluster) -> Result<()> {
     let credentials = cluster.ready.etcdctl.clone();
     let leader = writes::leader(&cluster.live_endpoints(), &credentials).await?;
-    let survivors: Vec<String> = cluster.live_endpoints().into_iter().filter(|url| *url != leader).collect();
-    let survivor = survivors.first().context("the leader is the only server")?.clone();
+    let survivors: Vec<String> = cluster
+        .live_endpoints()
+        .into_iter()
+        .filter(|url| *url != leader)
+        .collect();
+    let survivor = survivors
+        .first()
+        .context("the leader is the only server")?
+        .clone();
     let writer = writes::Writer::start(&survivor, &credentials)?;
     writer.await_writes(500).await?;
     let name = cluster.kill_server(&leader)?;
@@ -150,7 +175,10 @@ async fn kill_leader(cluster: &mut Cluster) -> Result<()> {
     let lost = report.lost(&survivors, &credentials).await?;
     ensure!(lost == 0, "{lost} acknowledged writes were lost");
     println!("no acknowledged write was lost");
-    ensure!(report.longest_gap < Duration::from_secs(1), "the gap exceeds one second");
+    ensure!(
+        report.longest_gap < Duration::from_secs(1),
+        "the gap exceeds one second"
+    );
     Ok(())
 }
 
@@ -161,12 +189,18 @@ async fn workloads(cluster: &Cluster, kubectl: &Kubectl) -> Result<()> {
     let controllers = Api::<ReplicationController>::namespaced(client.clone(), "default");
     until("three replicas to be ready", || async {
         let controller = controllers.get("sleepers").await?;
-        Ok(controller.status.is_some_and(|status| status.ready_replicas == Some(3)))
+        Ok(controller
+            .status
+            .is_some_and(|status| status.ready_replicas == Some(3)))
     })
     .await?;
     let jobs = Api::<Job>::namespaced(client, "default");
     until("the job to complete", || async {
-        Ok(jobs.get("count").await?.status.is_some_and(|status| status.succeeded == Some(2)))
+        Ok(jobs
+            .get("count")
+            .await?
+            .status
+            .is_some_and(|status| status.succeeded == Some(2)))
     })
     .await?;
     kubectl.show(&["get", "replicationcontrollers,jobs,pods", "-o", "wide"])
@@ -187,25 +221,46 @@ async fn kill_agent(cluster: &mut Cluster, kubectl: &Kubectl) -> Result<()> {
     println!("killed the agent of {victim}");
     until("three replicas to be ready on live nodes", || async {
         let ready = pods.list(&sleepers).await?.items.into_iter().filter(|pod| {
-            let elsewhere = pod.spec.as_ref().is_some_and(|spec| spec.node_name.as_deref() != Some(&victim));
+            let elsewhere = pod
+                .spec
+                .as_ref()
+                .is_some_and(|spec| spec.node_name.as_deref() != Some(&victim));
             elsewhere && pod.metadata.deletion_timestamp.is_none() && is_ready(pod)
         });
         Ok(ready.count() == 3)
     })
     .await?;
-    println!("three replicas are ready on live nodes {:.1} s later", killed.elapsed().as_secs_f64());
+    println!(
+        "three replicas are ready on live nodes {:.1} s later",
+        killed.elapsed().as_secs_f64()
+    );
     kubectl.show(&["get", "nodes"])?;
     kubectl.show(&["get", "pods", "-l", "app=sleepers", "-o", "wide"])?;
-    kubectl.show(&["delete", "replicationcontroller/sleepers", "job/count", "--wait=false"])
+    kubectl.show(&[
+        "delete",
+        "replicationcontroller/sleepers",
+        "job/count",
+        "--wait=false",
+    ])
 }
 
 fn is_ready(pod: &Pod) -> bool {
-    let conditions = pod.status.as_ref().and_then(|status| status.conditions.as_ref());
-    conditions.into_iter().flatten().any(|condition| condition.type_ == "Ready" && condition.status == "True")
+    let conditions = pod
+        .status
+        .as_ref()
+        .and_then(|status| status.conditions.as_ref());
+    conditions
+        .into_iter()
+        .flatten()
+        .any(|condition| condition.type_ == "Ready" && condition.status == "True")
 }
 
-/// Polls until the condition holds. Ignores errors, since an API server fails briefly after losing its leader.
-async fn until<F: Future<Output = kube::Result<bool>>>(what: &str, mut holds: impl FnMut() -> F) -> Result<()> {
+/// Polls until the condition holds. Ignores errors, since an API server fails briefly after losing
+/// its leader.
+async fn until<F: Future<Output = kube::Result<bool>>>(
+    what: &str,
+    mut holds: impl FnMut() -> F,
+) -> Result<()> {
     let deadline = Instant::now() + STEP_TIMEOUT;
     let mut last = None;
     while Instant::now() < deadline {
@@ -217,7 +272,9 @@ async fn until<F: Future<Output = kube::Result<bool>>>(what: &str, mut holds: im
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     match last {
-        Some(error) => Err(error).with_context(|| format!("waited {} s for {what}", STEP_TIMEOUT.as_secs())),
+        Some(error) => {
+            Err(error).with_context(|| format!("waited {} s for {what}", STEP_TIMEOUT.as_secs()))
+        }
         None => anyhow::bail!("waited {} s for {what}", STEP_TIMEOUT.as_secs()),
     }
 }

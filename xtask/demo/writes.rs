@@ -26,9 +26,14 @@ pub struct Credentials {
 /// The leader's client URL.
 pub async fn leader(endpoints: &[String], credentials: &Credentials) -> Result<String> {
     for endpoint in endpoints {
-        let status =
-            MaintenanceClient::new(credentials.channel(endpoint)?).status(pb::StatusRequest {}).await?.into_inner();
-        if status.header.is_some_and(|header| header.member_id == status.leader) {
+        let status = MaintenanceClient::new(credentials.channel(endpoint)?)
+            .status(pb::StatusRequest {})
+            .await?
+            .into_inner();
+        if status
+            .header
+            .is_some_and(|header| header.member_id == status.leader)
+        {
             return Ok(endpoint.clone());
         }
     }
@@ -56,14 +61,21 @@ impl Writer {
     /// Starts to write through one member.
     pub fn start(endpoint: &str, credentials: &Credentials) -> Result<Self> {
         let mut client = KvClient::new(credentials.channel(endpoint)?);
-        let (count, stop) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicBool::new(false)));
+        let (count, stop) = (
+            Arc::new(AtomicUsize::new(0)),
+            Arc::new(AtomicBool::new(false)),
+        );
         let (counter, stopped) = (count.clone(), stop.clone());
         let task = tokio::spawn(async move {
             let mut gaps = Vec::new();
             let mut last = Instant::now();
             while !stopped.load(Ordering::Relaxed) {
                 let n = counter.load(Ordering::Relaxed);
-                let put = pb::PutRequest { key: key(n).into(), value: n.to_string().into(), ..Default::default() };
+                let put = pb::PutRequest {
+                    key: key(n).into(),
+                    value: n.to_string().into(),
+                    ..Default::default()
+                };
                 // Retry the same key until it is acknowledged.
                 if client.put(put).await.is_ok() {
                     gaps.push(last.elapsed());
@@ -81,7 +93,11 @@ impl Writer {
         let target = self.count.load(Ordering::Relaxed) + writes;
         let deadline = Instant::now() + TIMEOUT;
         while self.count.load(Ordering::Relaxed) < target {
-            ensure!(Instant::now() < deadline, "no write was acknowledged within {} s", TIMEOUT.as_secs());
+            ensure!(
+                Instant::now() < deadline,
+                "no write was acknowledged within {} s",
+                TIMEOUT.as_secs()
+            );
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
         Ok(())
@@ -93,7 +109,11 @@ impl Writer {
         gaps.sort_unstable();
         let median = gaps.get(gaps.len() / 2).copied().unwrap_or_default();
         let longest_gap = gaps.last().copied().unwrap_or_default();
-        Ok(Report { acknowledged: gaps.len(), median, longest_gap })
+        Ok(Report {
+            acknowledged: gaps.len(),
+            median,
+            longest_gap,
+        })
     }
 }
 
@@ -108,7 +128,11 @@ impl Report {
                 count_only: true,
                 ..Default::default()
             };
-            let stored = KvClient::new(credentials.channel(endpoint)?).range(range).await?.into_inner().count;
+            let stored = KvClient::new(credentials.channel(endpoint)?)
+                .range(range)
+                .await?
+                .into_inner()
+                .count;
             lost += self.acknowledged - usize::try_from(stored)?.min(self.acknowledged);
         }
         Ok(lost)
@@ -117,7 +141,9 @@ impl Report {
 
 impl Credentials {
     fn channel(&self, endpoint: &str) -> Result<Channel> {
-        let read = |path: &Path| std::fs::read(path).with_context(|| format!("cannot read {}", path.display()));
+        let read = |path: &Path| {
+            std::fs::read(path).with_context(|| format!("cannot read {}", path.display()))
+        };
         let tls = ClientTlsConfig::new()
             .ca_certificate(Certificate::from_pem(read(&self.cacert)?))
             .identity(Identity::from_pem(read(&self.cert)?, read(&self.key)?));

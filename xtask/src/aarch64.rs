@@ -1,12 +1,15 @@
 //! Checks that the node agent compiles for aarch64.
 //!
-//! It has all the code that depends on the architecture: tables of system calls, the calls themselves, and their types.
-//! The other crates would take minutes, and a cross compiler for RocksDB.
+//! It has all the code that depends on the architecture: tables of system calls, the calls
+//! themselves, and their types. The other crates would take minutes, and a cross compiler for
+//! RocksDB.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::process::{Failure, cache, cargo, cargo_at, on_path, output, run, step, target_dir, workspace};
+use crate::process::{
+    Failure, cache, cargo, cargo_at, on_path, output, run, step, target_dir, workspace,
+};
 use crate::runner::report::Report;
 use crate::verdict::Verdict;
 
@@ -22,35 +25,55 @@ pub fn command() -> Result<(), Failure> {
 
 pub fn check() -> Result<Verdict, Failure> {
     let Some(mut command) = cargo_check()? else {
-        return Ok(Verdict::Skipped(format!("Rust's library for {TARGET} is missing; install rustup or micromamba")));
+        return Ok(Verdict::Skipped(format!(
+            "Rust's library for {TARGET} is missing; install rustup or micromamba"
+        )));
     };
     step("checking the node agent for aarch64 (three minutes on two cores the first time)");
-    command.args(["--quiet", "--package=kontiki-node-agent", "--target", TARGET]);
+    command.args([
+        "--quiet",
+        "--package=kontiki-node-agent",
+        "--target",
+        TARGET,
+    ]);
     // Another compiler must not replace what the tests have built.
     command.arg("--target-dir").arg(target_dir()?.join("cross"));
     // Nothing is linked, so the C code of ring and zstd need not be compiled.
-    command.env(format!("CC_{TARGET}"), "true").env(format!("AR_{TARGET}"), "true");
+    command
+        .env(format!("CC_{TARGET}"), "true")
+        .env(format!("AR_{TARGET}"), "true");
     run(&mut command).map(|()| Verdict::Passed)
 }
 
 /// `cargo check` with a standard library for [`TARGET`].
 fn cargo_check() -> Result<Option<Command>, Failure> {
     let mut rustc = Command::new("rustc");
-    let library = output(rustc.current_dir(workspace()).args(["--print=target-libdir", "--target", TARGET]))?;
+    let library =
+        output(
+            rustc
+                .current_dir(workspace())
+                .args(["--print=target-libdir", "--target", TARGET]),
+        )?;
     if Path::new(library.trim()).is_dir() {
         return Ok(Some(cargo("check")));
     }
     if let Some(toolchain) = toolchain_with_sources() {
         let mut command = cargo_at(toolchain.join("bin/cargo"), "check");
-        command.env("RUSTC", toolchain.join("bin/rustc")).env("RUSTC_BOOTSTRAP", "1").arg("-Zbuild-std");
-        // Through rustup's path, the compiler would load rustup's driver, and look for the sources beside that.
+        command
+            .env("RUSTC", toolchain.join("bin/rustc"))
+            .env("RUSTC_BOOTSTRAP", "1")
+            .arg("-Zbuild-std");
+        // Through rustup's path, the compiler would load rustup's driver, and look for the sources
+        // beside that.
         command.env_remove("LD_LIBRARY_PATH");
         return Ok(Some(command));
     }
     if on_path("rustup").is_none() {
         return Ok(None);
     }
-    run(Command::new("rustup").current_dir(workspace()).args(["target", "add", TARGET]))?;
+    run(Command::new("rustup")
+        .current_dir(workspace())
+        .args(["target", "add", TARGET]))?;
     Ok(Some(cargo("check")))
 }
 
@@ -59,10 +82,24 @@ fn toolchain_with_sources() -> Option<PathBuf> {
     let home = cache().join(format!("rust-{RUST_VERSION}"));
     if !home.join("lib/rustlib/src").is_dir() {
         let mut download = Command::new(on_path("micromamba")?);
-        step(&format!("installing Rust {RUST_VERSION} with its sources (once per machine)"));
-        download.args(["create", "--yes", "--quiet", "--no-deps", "--channel=conda-forge", "--prefix"]).arg(&home);
+        step(&format!(
+            "installing Rust {RUST_VERSION} with its sources (once per machine)"
+        ));
+        download
+            .args([
+                "create",
+                "--yes",
+                "--quiet",
+                "--no-deps",
+                "--channel=conda-forge",
+                "--prefix",
+            ])
+            .arg(&home);
         let library = format!("rust-std-{}-unknown-linux-gnu", std::env::consts::ARCH);
-        run(download.args(["rust", "rust-src", &library].map(|package| format!("{package}={RUST_VERSION}")))).ok()?;
+        run(download.args(
+            ["rust", "rust-src", &library].map(|package| format!("{package}={RUST_VERSION}")),
+        ))
+        .ok()?;
     }
     Some(home)
 }

@@ -1,6 +1,8 @@
-//! Compares a release with etcd, runs the criterion benchmarks, and shows the changes since the last run on this machine.
+//! Compares a release with etcd, runs the criterion benchmarks, and shows the changes since the
+//! last run on this machine.
 //!
-//! The history is a file of JSON lines in the target directory, because results of different machines are not comparable.
+//! The history is a file of JSON lines in the target directory, because results of different
+//! machines are not comparable.
 
 mod figures;
 
@@ -28,7 +30,11 @@ const LOADS: &[&str] = &[
     "leader-kill",
     "leader-term",
 ];
-const DEFAULTS: [(&str, &str); 3] = [("--warm-up", "500ms"), ("--duration", "3s"), ("--trials", "10")];
+const DEFAULTS: [(&str, &str); 3] = [
+    ("--warm-up", "500ms"),
+    ("--duration", "3s"),
+    ("--trials", "10"),
+];
 
 /// The comparison with etcd.
 #[derive(Debug, Default, PartialEq)]
@@ -45,12 +51,17 @@ pub fn run_all(rest: &[String]) -> Result<(), Failure> {
     let (only_comparison, target) = (Comparison::parse(rest)?, target_dir()?);
     let mut measured = Vec::new();
     if rest.is_empty() || only_comparison.is_some() {
-        measured = only_comparison.as_ref().unwrap_or(&Comparison::default()).run(&target)?;
+        measured = only_comparison
+            .as_ref()
+            .unwrap_or(&Comparison::default())
+            .run(&target)?;
     }
     if only_comparison.is_none() {
         setup::ensure(setup::BUILD)?;
         let begin = SystemTime::now();
-        run(cargo("bench").arg("--package=kontiki-microbench").args(rest))?;
+        run(cargo("bench")
+            .arg("--package=kontiki-microbench")
+            .args(rest))?;
         measured.extend(criterion_since(&target.join("criterion"), begin));
     }
     let history = target.join(HISTORY);
@@ -68,10 +79,13 @@ impl Comparison {
         let (mut comparison, mut is_asked) = (Self::default(), false);
         let mut words = arguments.iter().map(String::as_str);
         while let Some(word) = words.next() {
-            let (flag, value) = word.split_once('=').map_or((word, None), |(flag, value)| (flag, Some(value)));
+            let (flag, value) = word
+                .split_once('=')
+                .map_or((word, None), |(flag, value)| (flag, Some(value)));
             let mut file = || {
                 let file = value.or_else(|| words.next());
-                file.map(PathBuf::from).ok_or_else(|| Failure::new(format!("{flag} needs a file")))
+                file.map(PathBuf::from)
+                    .ok_or_else(|| Failure::new(format!("{flag} needs a file")))
             };
             match flag {
                 "--compare" => {}
@@ -95,18 +109,37 @@ impl Comparison {
             run(cargo("build").args(["--release", "--bin", "kontiki"]))?;
         }
         step("comparing Kontiki with etcd");
-        let (program, report) = (self.program.clone().unwrap_or(target.join("release/kontiki")), target.join(REPORT));
+        let (program, report) = (
+            self.program
+                .clone()
+                .unwrap_or(target.join("release/kontiki")),
+            target.join(REPORT),
+        );
         let mut command = Command::new(program);
-        run(command.arg("bench").arg("--etcd-bin").arg(etcd).arg("--report").arg(&report).args(self.arguments()))?;
+        run(command
+            .arg("bench")
+            .arg("--etcd-bin")
+            .arg(etcd)
+            .arg("--report")
+            .arg(&report)
+            .args(self.arguments()))?;
         Ok(from_kontiki_bench(&read(&report.join("results.json"))?))
     }
 
     /// Those that were given, with defaults for the others. Loads have to come first.
     fn arguments(&self) -> Vec<String> {
         let has_loads = self.rest.first().is_some_and(|word| !word.starts_with('-'));
-        let loads = LOADS.iter().filter(|_| !has_loads).map(|load| (*load).to_owned());
-        let missing = DEFAULTS.iter().filter(|(flag, _)| !self.rest.iter().any(|word| word.starts_with(flag)));
-        loads.chain(self.rest.iter().cloned()).chain(missing.map(|(flag, value)| format!("{flag}={value}"))).collect()
+        let loads = LOADS
+            .iter()
+            .filter(|_| !has_loads)
+            .map(|load| (*load).to_owned());
+        let missing = DEFAULTS
+            .iter()
+            .filter(|(flag, _)| !self.rest.iter().any(|word| word.starts_with(flag)));
+        loads
+            .chain(self.rest.iter().cloned())
+            .chain(missing.map(|(flag, value)| format!("{flag}={value}")))
+            .collect()
     }
 }
 
@@ -116,12 +149,21 @@ fn criterion_since(dir: &Path, begin: SystemTime) -> Vec<Figure> {
     let mut open = vec![dir.to_owned()];
     while let Some(dir) = open.pop() {
         let entries = fs::read_dir(&dir).into_iter().flatten().flatten();
-        open.extend(entries.map(|entry| entry.path()).filter(|path| path.is_dir()));
+        open.extend(
+            entries
+                .map(|entry| entry.path())
+                .filter(|path| path.is_dir()),
+        );
         let estimates = dir.join("new/estimates.json");
-        let is_new = fs::metadata(&estimates).and_then(|file| file.modified()).is_ok_and(|at| at >= begin);
+        let is_new = fs::metadata(&estimates)
+            .and_then(|file| file.modified())
+            .is_ok_and(|at| at >= begin);
         let read = |file| fs::read_to_string(dir.join(file)).unwrap_or_default();
         if is_new {
-            figures.extend(from_criterion(&read("new/benchmark.json"), &read("new/estimates.json")));
+            figures.extend(from_criterion(
+                &read("new/benchmark.json"),
+                &read("new/estimates.json"),
+            ));
         }
     }
     figures.sort_by(|one, other| one.name.cmp(&other.name));
@@ -129,27 +171,47 @@ fn criterion_since(dir: &Path, begin: SystemTime) -> Vec<Figure> {
 }
 
 fn append(history: &Path, measured: &[Figure]) -> std::io::Result<()> {
-    let time = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs());
+    let time = SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .map_or(0, |since| since.as_secs());
     let commit = commit();
-    let mut file = fs::File::options().create(true).append(true).open(history)?;
-    measured.iter().try_for_each(|figure| writeln!(file, "{}", figure.line(time, &commit)))
+    let mut file = fs::File::options()
+        .create(true)
+        .append(true)
+        .open(history)?;
+    measured
+        .iter()
+        .try_for_each(|figure| writeln!(file, "{}", figure.line(time, &commit)))
 }
 
 /// The current commit, with a plus if the tree has changes.
 fn commit() -> String {
     let git = |words: &[&str]| output(Command::new("git").current_dir(workspace()).args(words));
-    let Ok(commit) = git(&["rev-parse", "--short", "HEAD"]) else { return "unknown".to_owned() };
-    let changed = git(&["status", "--porcelain", "--untracked-files=no"]).is_ok_and(|files| !files.is_empty());
+    let Ok(commit) = git(&["rev-parse", "--short", "HEAD"]) else {
+        return "unknown".to_owned();
+    };
+    let changed = git(&["status", "--porcelain", "--untracked-files=no"])
+        .is_ok_and(|files| !files.is_empty());
     format!("{}{}", commit.trim(), if changed { "+" } else { "" })
 }
 
 /// Each figure next to its last value in the history.
 fn table(measured: &[Figure], history: &str) -> String {
-    let width = measured.iter().map(|figure| figure.name.len()).max().unwrap_or(0);
-    let mut text = format!("{:<width$} {:>14} {:>14} {:>9}\n", "", "before", "now", "change");
+    let width = measured
+        .iter()
+        .map(|figure| figure.name.len())
+        .max()
+        .unwrap_or(0);
+    let mut text = format!(
+        "{:<width$} {:>14} {:>14} {:>9}\n",
+        "", "before", "now", "change"
+    );
     for figure in measured {
         let (before, change) = match figure.before(history) {
-            Some(before) => (format!("{before:.1}"), format!("{:+.1} %", (figure.median / before - 1.0) * 100.0)),
+            Some(before) => (
+                format!("{before:.1}"),
+                format!("{:+.1} %", (figure.median / before - 1.0) * 100.0),
+            ),
             None => ("-".to_owned(), "-".to_owned()),
         };
         let Figure { name, median, unit } = figure;
@@ -164,21 +226,45 @@ mod tests {
 
     #[test]
     fn arguments_choose_between_the_comparison_and_cargo_bench() {
-        let parse = |line: &str| Comparison::parse(&Vec::from_iter(line.split(' ').map(str::to_owned))).ok();
+        let parse = |line: &str| {
+            Comparison::parse(&Vec::from_iter(line.split(' ').map(str::to_owned))).ok()
+        };
         assert_eq!(parse("--bench scheduling"), Some(None));
         assert_eq!(parse("--program"), None);
-        let comparison = parse("--program k put:1 --etcd-bin=e --trials 1").flatten().unwrap();
-        assert_eq!(comparison.arguments().join(" "), "put:1 --trials 1 --warm-up=500ms --duration=3s");
-        assert_eq!((comparison.program, comparison.etcd), (Some("k".into()), Some("e".into())));
-        assert_eq!(parse("--compare").flatten().unwrap().arguments()[..LOADS.len()], *LOADS);
+        let comparison = parse("--program k put:1 --etcd-bin=e --trials 1")
+            .flatten()
+            .unwrap();
+        assert_eq!(
+            comparison.arguments().join(" "),
+            "put:1 --trials 1 --warm-up=500ms --duration=3s"
+        );
+        assert_eq!(
+            (comparison.program, comparison.etcd),
+            (Some("k".into()), Some("e".into()))
+        );
+        assert_eq!(
+            parse("--compare").flatten().unwrap().arguments()[..LOADS.len()],
+            *LOADS
+        );
     }
 
     #[test]
     fn a_figure_is_compared_with_the_last_of_its_name() {
-        let figure = |name: &str, median| Figure { name: name.to_owned(), median, unit: "ns" };
-        let history = [figure("a", 50.0), figure("b", 1.0), figure("a", 100.0)].map(|figure| figure.line(7, "abc"));
-        let table = table(&[figure("a", 110.0), figure("new", 2.0)], &history.join("\n"));
-        let lines: Vec<Vec<&str>> = table.lines().map(|line| line.split_whitespace().collect()).collect();
+        let figure = |name: &str, median| Figure {
+            name: name.to_owned(),
+            median,
+            unit: "ns",
+        };
+        let history = [figure("a", 50.0), figure("b", 1.0), figure("a", 100.0)]
+            .map(|figure| figure.line(7, "abc"));
+        let table = table(
+            &[figure("a", 110.0), figure("new", 2.0)],
+            &history.join("\n"),
+        );
+        let lines: Vec<Vec<&str>> = table
+            .lines()
+            .map(|line| line.split_whitespace().collect())
+            .collect();
         assert_eq!(lines[1], ["a", "100.0", "110.0", "+10.0", "%", "ns"]);
         assert_eq!(lines[2], ["new", "-", "2.0", "-", "ns"]);
     }

@@ -12,8 +12,16 @@ const RUFF: &str = "ruff==0.17.8";
 /// Packages that write committed files.
 const GENERATORS: [&str; 2] = ["kontiki-api-generator", "kontiki-openapi-generator"];
 /// Add new scripts to these lists.
-const PYTHON_SCRIPTS: [&str; 4] = ["tests/conformance", "tests/containerd", "tests/soak", "tests/web_view"];
-const SHELL_SCRIPTS: [&str; 2] = ["xtask/src/vm/systemd.sh", "tests/compatibility/record-cluster.sh"];
+const PYTHON_SCRIPTS: [&str; 4] = [
+    "tests/conformance",
+    "tests/containerd",
+    "tests/soak",
+    "tests/web_view",
+];
+const SHELL_SCRIPTS: [&str; 2] = [
+    "xtask/src/vm/systemd.sh",
+    "tests/compatibility/record-cluster.sh",
+];
 
 pub fn run_all() -> Result<(), Failure> {
     setup::ensure(setup::ALL)?;
@@ -21,15 +29,24 @@ pub fn run_all() -> Result<(), Failure> {
     layers::check()?;
     lint_scripts()?;
     web_view::check_script()?;
-    timed("lints", cargo("clippy").args(["--workspace", "--all-targets", "--", "--deny", "warnings"]))?;
+    timed(
+        "lints",
+        cargo("clippy").args(["--workspace", "--all-targets", "--", "--deny", "warnings"]),
+    )?;
     for generator in GENERATORS {
-        timed(generator, cargo("run").args(["--quiet", "--package", generator, "--", "--check"]))?;
+        timed(
+            generator,
+            cargo("run").args(["--quiet", "--package", generator, "--", "--check"]),
+        )?;
     }
     deny()?;
     let everything = Everything::prepare()?;
     let (report, documented) = std::thread::scope(|scope| {
         let documentation = scope.spawn(documentation);
-        (everything.run(), documentation.join().expect("running cargo does not panic"))
+        (
+            everything.run(),
+            documentation.join().expect("running cargo does not panic"),
+        )
     });
     report.close().and(documented)
 }
@@ -38,28 +55,45 @@ fn lint_scripts() -> Result<(), Failure> {
     let mut ruff = Command::new(suites::virtual_environment("ruff", &[RUFF])?);
     timed(
         "Python lints",
-        ruff.current_dir(workspace()).args(["-m", "ruff", "check", "--no-cache"]).args(PYTHON_SCRIPTS),
+        ruff.current_dir(workspace())
+            .args(["-m", "ruff", "check", "--no-cache"])
+            .args(PYTHON_SCRIPTS),
     )?;
     timed(
         "the soak's verdict",
-        Command::new("python3").current_dir(workspace()).args(["-B", "-m", "doctest", "tests/soak/trend.py"]),
+        Command::new("python3").current_dir(workspace()).args([
+            "-B",
+            "-m",
+            "doctest",
+            "tests/soak/trend.py",
+        ]),
     )?;
     setup::ensure(setup::SHELL_LINTS)?;
     timed(
         "shell lints",
-        Command::new("shellcheck").current_dir(workspace()).arg("--severity=warning").args(SHELL_SCRIPTS),
+        Command::new("shellcheck")
+            .current_dir(workspace())
+            .arg("--severity=warning")
+            .args(SHELL_SCRIPTS),
     )
 }
 
 /// Runs while the tests wait.
 fn documentation() -> Result<(), Failure> {
-    let mut command =
-        in_background(cargo("doc").args(["--quiet", "--workspace", "--no-deps", "--document-private-items"]));
-    timed("documentation", command.env("RUSTDOCFLAGS", "--deny warnings"))
+    let mut command = in_background(cargo("doc").args([
+        "--quiet",
+        "--workspace",
+        "--no-deps",
+        "--document-private-items",
+    ]));
+    timed(
+        "documentation",
+        command.env("RUSTDOCFLAGS", "--deny warnings"),
+    )
 }
 
-/// Checks licences, sources and banned crates. Advisories need a database from the network; run `cargo deny check
-/// advisories` for them.
+/// Checks licences, sources and banned crates. Advisories need a database from the network; run
+/// `cargo deny check advisories` for them.
 fn deny() -> Result<(), Failure> {
     let home = cache().join("cargo-deny");
     let program = on_path("cargo-deny").unwrap_or_else(|| home.join("bin/cargo-deny"));
@@ -67,14 +101,41 @@ fn deny() -> Result<(), Failure> {
         step("installing cargo-deny (once per machine)");
         // Compiling it takes minutes, even without optimisation.
         let mut download = Command::new("micromamba");
-        download.args(["create", "--yes", "--quiet", "--channel=conda-forge", "--prefix"]).arg(&home);
-        if on_path("micromamba").is_none() || run(download.arg(format!("cargo-deny{CARGO_DENY_VERSION}"))).is_err() {
-            let options = ["--debug", "--locked", "cargo-deny", "--version", CARGO_DENY_VERSION, "--root"];
+        download
+            .args([
+                "create",
+                "--yes",
+                "--quiet",
+                "--channel=conda-forge",
+                "--prefix",
+            ])
+            .arg(&home);
+        if on_path("micromamba").is_none()
+            || run(download.arg(format!("cargo-deny{CARGO_DENY_VERSION}"))).is_err()
+        {
+            let options = [
+                "--debug",
+                "--locked",
+                "cargo-deny",
+                "--version",
+                CARGO_DENY_VERSION,
+                "--root",
+            ];
             run(cargo("install").args(options).arg(&home))?;
         }
     }
     // It reads the manifests of crates for other platforms too, which no build has downloaded.
     run(cargo("fetch").args(["--quiet", "--locked"]))?;
-    let checks = ["--offline", "--all-features", "check", "licenses", "bans", "sources"];
-    timed("licences", Command::new(program).current_dir(workspace()).args(checks))
+    let checks = [
+        "--offline",
+        "--all-features",
+        "check",
+        "licenses",
+        "bans",
+        "sources",
+    ];
+    timed(
+        "licences",
+        Command::new(program).current_dir(workspace()).args(checks),
+    )
 }

@@ -1,4 +1,5 @@
-//! Builds the clients of `tests/kubernetes/clients.rs`, which need Go or Node.js, and those of `tests/clients`.
+//! Builds the clients of `tests/kubernetes/clients.rs`, which need Go or Node.js, and those of
+//! `tests/clients`.
 
 pub mod etcd_go;
 pub mod java;
@@ -19,18 +20,40 @@ const GO_PROGRAMS: [(&str, &str); 10] = [
     ("helm3", "helm.sh/helm/v3/cmd/helm"),
     ("helm4", "helm.sh/helm/v4/cmd/helm"),
     ("csi-driver", "./csi-driver"),
-    ("csi-registrar", "github.com/kubernetes-csi/node-driver-registrar/cmd/csi-node-driver-registrar"),
-    ("csi-provisioner", "github.com/kubernetes-csi/external-provisioner/v6/cmd/csi-provisioner"),
+    (
+        "csi-registrar",
+        "github.com/kubernetes-csi/node-driver-registrar/cmd/csi-node-driver-registrar",
+    ),
+    (
+        "csi-provisioner",
+        "github.com/kubernetes-csi/external-provisioner/v6/cmd/csi-provisioner",
+    ),
 ];
 /// Built in its own module, because it needs older Kubernetes libraries.
 const KUEUE: &str = "sigs.k8s.io/kueue@v0.17.8";
 /// Files that tell the tests where data is, with its module and path.
 const GO_DATA: [(&str, &str, &str); 6] = [
-    ("gateway-definitions", "sigs.k8s.io/gateway-api", "config/crd/standard"),
-    ("gateway-manifests", "sigs.k8s.io/gateway-api/conformance", "base/manifests.yaml"),
+    (
+        "gateway-definitions",
+        "sigs.k8s.io/gateway-api",
+        "config/crd/standard",
+    ),
+    (
+        "gateway-manifests",
+        "sigs.k8s.io/gateway-api/conformance",
+        "base/manifests.yaml",
+    ),
     ("kueue-chart", KUEUE, "charts/kueue"),
-    ("cert-manager-definitions", "github.com/cert-manager/cert-manager@v1.21.3", "deploy/crds"),
-    ("argo-definitions", "github.com/argoproj/argo-cd/v3@v3.3.0", "manifests/crds"),
+    (
+        "cert-manager-definitions",
+        "github.com/cert-manager/cert-manager@v1.21.3",
+        "deploy/crds",
+    ),
+    (
+        "argo-definitions",
+        "github.com/argoproj/argo-cd/v3@v3.3.0",
+        "manifests/crds",
+    ),
     (
         "prometheus-definitions",
         "github.com/prometheus-operator/prometheus-operator@v0.91.0",
@@ -51,7 +74,10 @@ pub struct Clients {
 impl Clients {
     pub fn missing_toolchain(&self, title: &str) -> Option<&'static str> {
         let module = title.strip_prefix(tiers::CLIENTS)?.split("::").next()?;
-        self.missing.iter().find(|(missing, _)| *missing == module).map(|(_, toolchain)| *toolchain)
+        self.missing
+            .iter()
+            .find(|(missing, _)| *missing == module)
+            .map(|(_, toolchain)| *toolchain)
     }
 
     pub fn variable(&self) -> (&'static str, PathBuf) {
@@ -96,16 +122,33 @@ fn build_go(home: &Path) -> Result<(), Failure> {
     };
     let download = |dependency: &str| {
         // Inside our module, Go would add those with a version of their own to `go.sum`.
-        let place = if dependency.contains('@') { home } else { &module };
-        let about = output(Command::new("go").current_dir(place).args(["mod", "download", "-json", dependency]))?;
-        let directory = about.split_once("\"Dir\": \"").and_then(|(_, rest)| rest.split('"').next());
-        directory.map(str::to_owned).ok_or_else(|| Failure::new(format!("cannot download {dependency}: {about}")))
+        let place = if dependency.contains('@') {
+            home
+        } else {
+            &module
+        };
+        let about = output(
+            Command::new("go")
+                .current_dir(place)
+                .args(["mod", "download", "-json", dependency]),
+        )?;
+        let directory = about
+            .split_once("\"Dir\": \"")
+            .and_then(|(_, rest)| rest.split('"').next());
+        directory
+            .map(str::to_owned)
+            .ok_or_else(|| Failure::new(format!("cannot download {dependency}: {about}")))
     };
-    GO_PROGRAMS.iter().try_for_each(|(name, package)| build(&module, name, package))?;
-    build(download(KUEUE)?.as_ref(), "kueue", "./cmd/kueue")?;
-    GO_DATA
+    GO_PROGRAMS
         .iter()
-        .try_for_each(|(name, dependency, path)| write(&home.join(name), &format!("{}/{path}", download(dependency)?)))
+        .try_for_each(|(name, package)| build(&module, name, package))?;
+    build(download(KUEUE)?.as_ref(), "kueue", "./cmd/kueue")?;
+    GO_DATA.iter().try_for_each(|(name, dependency, path)| {
+        write(
+            &home.join(name),
+            &format!("{}/{path}", download(dependency)?),
+        )
+    })
 }
 
 fn install_javascript(home: &Path) -> Result<(), Failure> {
@@ -115,7 +158,16 @@ fn install_javascript(home: &Path) -> Result<(), Failure> {
     }
     step("installing the JavaScript client (once per machine)");
     let mut npm = Command::new("npm");
-    npm.args(["install", "--ignore-scripts", "--no-audit", "--no-fund", "--prefix"]).arg(home);
-    run(npm.arg(format!("@kubernetes/client-node@{JAVASCRIPT_CLIENT_VERSION}")))?;
+    npm.args([
+        "install",
+        "--ignore-scripts",
+        "--no-audit",
+        "--no-fund",
+        "--prefix",
+    ])
+    .arg(home);
+    run(npm.arg(format!(
+        "@kubernetes/client-node@{JAVASCRIPT_CLIENT_VERSION}"
+    )))?;
     write(&done, "")
 }

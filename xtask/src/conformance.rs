@@ -12,15 +12,26 @@ pub fn test(rest: &[String]) -> Result<(), Failure> {
         return Err(Failure::new("conformance needs root"));
     }
     if on_path("go").is_none() || on_path("apt-get").is_none() {
-        return Err(Failure::new("conformance needs Go 1.26 for upstream's suite, and Debian's apt for its images"));
+        return Err(Failure::new(
+            "conformance needs Go 1.26 for upstream's suite, and Debian's apt for its images",
+        ));
     }
     setup::ensure(setup::CONFORMANCE)?;
     let mut command = Command::new("python3");
-    command.arg("-B").arg(workspace().join("tests/conformance/run.py"));
-    command.arg("--cache").arg(cache().join("suites/conformance"));
+    command
+        .arg("-B")
+        .arg(workspace().join("tests/conformance/run.py"));
+    command
+        .arg("--cache")
+        .arg(cache().join("suites/conformance"));
     command.arg("--out").arg(target_dir()?.join("conformance"));
-    if !rest.iter().any(|argument| argument.starts_with("--program") || argument == "--help") {
-        command.arg("--program").arg(programs::kontiki(programs::build()?)?);
+    if !rest
+        .iter()
+        .any(|argument| argument.starts_with("--program") || argument == "--help")
+    {
+        command
+            .arg("--program")
+            .arg(programs::kontiki(programs::build()?)?);
     }
     run(command.args(rest))
 }

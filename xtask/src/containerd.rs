@@ -1,4 +1,5 @@
-//! `cargo xtask containerd-test` runs generated images under Kontiki and under containerd, and compares what they see.
+//! `cargo xtask containerd-test` runs generated images under Kontiki and under containerd, and
+//! compares what they see.
 //!
 //! The work is done in `tests/containerd`.
 
@@ -23,6 +24,18 @@ pub fn test(rest: &[String]) -> Result<(), Failure> {
     };
     // All processes and mounts end with the script.
     let mut command = Command::new("unshare");
-    command.args(["--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc", "python3", "-B"]);
-    run(command.arg(workspace().join("tests/containerd/compare.py")).arg(program).env("PATH", path_with_tools()))
+    command.args([
+        "--net",
+        "--mount",
+        "--pid",
+        "--fork",
+        "--kill-child",
+        "--mount-proc",
+        "python3",
+        "-B",
+    ]);
+    run(command
+        .arg(workspace().join("tests/containerd/compare.py"))
+        .arg(program)
+        .env("PATH", path_with_tools()))
 }

@@ -9,7 +9,8 @@ use std::process::{Command, Stdio};
 
 use self::libraries::SymbolVersions;
 use crate::process::{
-    Failure, cargo, create_dir, entries, on_path, output, read, run, step, target_dir, workspace, write,
+    Failure, cargo, create_dir, entries, on_path, output, read, run, step, target_dir, workspace,
+    write,
 };
 use crate::runner::report::Report;
 use crate::verdict::Verdict;
@@ -52,7 +53,8 @@ pub fn command(rest: &[String]) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Makes only the Debian package, in the new directory `dist`. Compression would cost an emulated machine minutes.
+/// Makes only the Debian package, in the new directory `dist`. Compression would cost an emulated
+/// machine minutes.
 pub fn deb_of(program: &Path, dist: &Path) -> Result<PathBuf, Failure> {
     let tree = dist.join("tree");
     stage(program, &tree)?;
@@ -62,7 +64,10 @@ pub fn deb_of(program: &Path, dist: &Path) -> Result<PathBuf, Failure> {
 fn pack_program(program: &Path, dist: &Path) -> Result<Packages, Failure> {
     // Files of an earlier version must not slip into the packages.
     let _ = fs::remove_dir_all(dist);
-    let tree = dist.join(format!("kontiki-{VERSION}-{}-linux", std::env::consts::ARCH));
+    let tree = dist.join(format!(
+        "kontiki-{VERSION}-{}-linux",
+        std::env::consts::ARCH
+    ));
     stage(program, &tree)?;
     let tarball = pack(&tree)?;
     let deb = match on_path("dpkg-deb") {
@@ -83,15 +88,26 @@ fn stage(program: &Path, tree: &Path) -> Result<(), Failure> {
         ("fish", "share/fish/vendor_completions.d/kontiki.fish"),
         ("zsh", "share/zsh/site-functions/_kontiki"),
     ] {
-        place(&tree.join(file), &output(Command::new(&installed).args(["completion", shell]))?, 0o644)?;
+        place(
+            &tree.join(file),
+            &output(Command::new(&installed).args(["completion", shell]))?,
+            0o644,
+        )?;
     }
     let man = tree.join("share/man/man1");
     create_dir(&man)?;
     run(Command::new(&installed).arg("man-pages").arg(&man))?;
     let packaging = workspace().join("xtask/packaging");
-    for (from, to, mode) in [("systemd", "lib/systemd/system", 0o644), ("default", "etc/default", 0o600)] {
+    for (from, to, mode) in [
+        ("systemd", "lib/systemd/system", 0o644),
+        ("default", "etc/default", 0o600),
+    ] {
         for file in entries(&packaging.join(from))? {
-            place(&tree.join(to).join(file.file_name().unwrap_or_default()), &read(&file)?, mode)?;
+            place(
+                &tree.join(to).join(file.file_name().unwrap_or_default()),
+                &read(&file)?,
+                mode,
+            )?;
         }
     }
     place(
@@ -102,14 +118,22 @@ fn stage(program: &Path, tree: &Path) -> Result<(), Failure> {
     for file in ["LICENSE-APACHE", "LICENSE-MIT", "NOTICE", "README.md"] {
         place(&tree.join(file), &read(&workspace().join(file))?, 0o644)?;
     }
-    place(&tree.join("install.sh"), &read(&workspace().join("install.sh"))?, 0o755)
+    place(
+        &tree.join("install.sh"),
+        &read(&workspace().join("install.sh"))?,
+        0o755,
+    )
 }
 
 fn place(file: &Path, text: &str, mode: u32) -> Result<(), Failure> {
     create_dir(file.parent().unwrap_or(Path::new("/")))?;
     write(file, text)?;
-    fs::set_permissions(file, fs::Permissions::from_mode(mode))
-        .map_err(|error| Failure::new(format!("cannot change the mode of {}: {error}", file.display())))
+    fs::set_permissions(file, fs::Permissions::from_mode(mode)).map_err(|error| {
+        Failure::new(format!(
+            "cannot change the mode of {}: {error}",
+            file.display()
+        ))
+    })
 }
 
 /// Packs `tree` beside itself, with the checksum that `install.sh` looks for.
@@ -118,29 +142,74 @@ fn pack(tree: &Path) -> Result<PathBuf, Failure> {
         return Err(Failure::new(format!("{} has no parent", tree.display())));
     };
     let tarball = dist.join(format!("{}.tar.gz", name.to_string_lossy()));
-    let options = ["--create", "--gzip", "--sort=name", "--owner=0", "--group=0", "--numeric-owner"];
-    run(Command::new("tar").args(options).arg("--file").arg(&tarball).arg("--directory").arg(dist).arg(name))?;
-    let checksum = output(Command::new("sha256sum").current_dir(dist).arg(tarball.file_name().unwrap_or_default()))?;
-    write(&dist.join(format!("{}.sha256", tarball.display())), &checksum)?;
+    let options = [
+        "--create",
+        "--gzip",
+        "--sort=name",
+        "--owner=0",
+        "--group=0",
+        "--numeric-owner",
+    ];
+    run(Command::new("tar")
+        .args(options)
+        .arg("--file")
+        .arg(&tarball)
+        .arg("--directory")
+        .arg(dist)
+        .arg(name))?;
+    let checksum = output(
+        Command::new("sha256sum")
+            .current_dir(dist)
+            .arg(tarball.file_name().unwrap_or_default()),
+    )?;
+    write(
+        &dist.join(format!("{}.sha256", tarball.display())),
+        &checksum,
+    )?;
     Ok(tarball)
 }
 
 fn debian_package(tree: &Path, dist: &Path, compression: &str) -> Result<PathBuf, Failure> {
     let root = dist.join("deb");
     create_dir(&root.join("usr"))?;
-    for (from, to) in [("bin", "usr/bin"), ("lib", "usr/lib"), ("share", "usr/share"), ("etc", "etc")] {
-        run(Command::new("cp").arg("-r").arg("--preserve=mode").arg(tree.join(from)).arg(root.join(to)))?;
+    for (from, to) in [
+        ("bin", "usr/bin"),
+        ("lib", "usr/lib"),
+        ("share", "usr/share"),
+        ("etc", "etc"),
+    ] {
+        run(Command::new("cp")
+            .arg("-r")
+            .arg("--preserve=mode")
+            .arg(tree.join(from))
+            .arg(root.join(to)))?;
     }
     // Debian keeps this folder for packages, and the other for the administrator.
     let zsh = root.join("usr/share/zsh");
-    fs::rename(zsh.join("site-functions"), zsh.join("vendor-completions"))
-        .map_err(|error| Failure::new(format!("cannot rename {}/site-functions: {error}", zsh.display())))?;
-    run(Command::new("gzip").args(["--best", "--no-name", "--recursive"]).arg(root.join("usr/share/man")))?;
-    let copyright =
-        format!("Kontiki is licensed under either of Apache-2.0 or MIT.\n\n{}", read(&tree.join("LICENSE-MIT"))?);
-    place(&root.join("usr/share/doc/kontiki/copyright"), &copyright, 0o644)?;
+    fs::rename(zsh.join("site-functions"), zsh.join("vendor-completions")).map_err(|error| {
+        Failure::new(format!(
+            "cannot rename {}/site-functions: {error}",
+            zsh.display()
+        ))
+    })?;
+    run(Command::new("gzip")
+        .args(["--best", "--no-name", "--recursive"])
+        .arg(root.join("usr/share/man")))?;
+    let copyright = format!(
+        "Kontiki is licensed under either of Apache-2.0 or MIT.\n\n{}",
+        read(&tree.join("LICENSE-MIT"))?
+    );
+    place(
+        &root.join("usr/share/doc/kontiki/copyright"),
+        &copyright,
+        0o644,
+    )?;
     for file in ["LICENSE-APACHE", "NOTICE"] {
-        place(&root.join("usr/share/doc/kontiki").join(file), &read(&tree.join(file))?, 0o644)?;
+        place(
+            &root.join("usr/share/doc/kontiki").join(file),
+            &read(&tree.join(file))?,
+            0o644,
+        )?;
     }
 
     let architecture = output(Command::new("dpkg").arg("--print-architecture"))?;
@@ -153,14 +222,25 @@ fn debian_package(tree: &Path, dist: &Path, compression: &str) -> Result<PathBuf
     );
     place(&root.join("DEBIAN/control"), &control, 0o644)?;
     let settings = entries(&tree.join("etc/default"))?;
-    let settings = settings.iter().filter_map(|file| file.file_name()).map(|name| name.to_string_lossy());
+    let settings = settings
+        .iter()
+        .filter_map(|file| file.file_name())
+        .map(|name| name.to_string_lossy());
     place(
         &root.join("DEBIAN/conffiles"),
-        &settings.map(|name| format!("/etc/default/{name}\n")).collect::<String>(),
+        &settings
+            .map(|name| format!("/etc/default/{name}\n"))
+            .collect::<String>(),
         0o644,
     )?;
     for script in entries(&workspace().join("xtask/packaging/deb"))? {
-        place(&root.join("DEBIAN").join(script.file_name().unwrap_or_default()), &read(&script)?, 0o755)?;
+        place(
+            &root
+                .join("DEBIAN")
+                .join(script.file_name().unwrap_or_default()),
+            &read(&script)?,
+            0o755,
+        )?;
     }
     let package = dist.join(format!("kontiki_{VERSION}_{}.deb", architecture.trim()));
     run(Command::new("dpkg-deb")
@@ -171,19 +251,26 @@ fn debian_package(tree: &Path, dist: &Path, compression: &str) -> Result<PathBuf
     Ok(package)
 }
 
-/// Installs packages of the debug build that the tests use, each in its own Debian, and runs the program.
+/// Installs packages of the debug build that the tests use, each in its own Debian, and runs the
+/// program.
 ///
 /// Skips other distributions: a program that is linked there may need a newer C library.
 pub fn test() -> Result<Verdict, Failure> {
-    if !fs::read_to_string("/etc/os-release").is_ok_and(|system| system.contains("VERSION_CODENAME=bookworm")) {
-        return Ok(Verdict::Skipped("they can only be tested on Debian 12, the release of the test image".to_owned()));
+    if !fs::read_to_string("/etc/os-release")
+        .is_ok_and(|system| system.contains("VERSION_CODENAME=bookworm"))
+    {
+        return Ok(Verdict::Skipped(
+            "they can only be tested on Debian 12, the release of the test image".to_owned(),
+        ));
     }
     step("packages");
     setup::ensure(setup::PACKAGES)?;
     let program = programs::kontiki(programs::build()?)?;
     SymbolVersions::of(&program)?.check_baseline()?;
     let packages = pack_program(&program, &target_dir()?.join("dist"))?;
-    let deb = packages.deb.ok_or_else(|| Failure::new("dpkg-deb is not installed"))?;
+    let deb = packages
+        .deb
+        .ok_or_else(|| Failure::new("dpkg-deb is not installed"))?;
     let image = rootfs::debian()?;
     for unit in entries(&workspace().join("xtask/packaging/systemd"))? {
         check_unit(&unit)?;
@@ -197,7 +284,11 @@ pub fn test() -> Result<Verdict, Failure> {
     let checksum = packages.tarball.with_extension("gz.sha256");
     in_debian(
         &image,
-        &[&packages.tarball, &checksum, &workspace().join("install.sh")],
+        &[
+            &packages.tarball,
+            &checksum,
+            &workspace().join("install.sh"),
+        ],
         "./install.sh kontiki-*.tar.gz \
         && kontiki --version && grep --quiet /usr/local/bin/kontiki /usr/local/lib/systemd/system/kontiki-server.service \
         && ./install.sh --uninstall && test ! -e /usr/local/bin/kontiki \
@@ -210,11 +301,20 @@ pub fn test() -> Result<Verdict, Failure> {
 fn in_debian(image: &Path, files: &[&Path], script: &str) -> Result<(), Failure> {
     let root = target_dir()?.join(format!("dist/root.{}", std::process::id()));
     create_dir(&root.join("packages"))?;
-    let result = run(Command::new("tar").arg("--extract").arg("--file").arg(image).arg("--directory").arg(&root))
-        .and_then(|()| run(Command::new("cp").args(files).arg(root.join("packages"))))
-        .and_then(|()| {
-            run(Command::new("chroot").arg(&root).args(["sh", "-euxc", &format!("cd /packages; {script}")]))
-        });
+    let result = run(Command::new("tar")
+        .arg("--extract")
+        .arg("--file")
+        .arg(image)
+        .arg("--directory")
+        .arg(&root))
+    .and_then(|()| run(Command::new("cp").args(files).arg(root.join("packages"))))
+    .and_then(|()| {
+        run(Command::new("chroot").arg(&root).args([
+            "sh",
+            "-euxc",
+            &format!("cd /packages; {script}"),
+        ]))
+    });
     let _ = fs::remove_dir_all(&root);
     result
 }
@@ -224,11 +324,17 @@ fn check_unit(unit: &Path) -> Result<(), Failure> {
     if on_path("systemd-analyze").is_none() {
         return Ok(());
     }
-    let verified = Command::new("systemd-analyze").arg("verify").arg(unit).output();
-    let verified = verified.map_err(|error| Failure::new(format!("cannot run systemd-analyze: {error}")))?;
+    let verified = Command::new("systemd-analyze")
+        .arg("verify")
+        .arg(unit)
+        .output();
+    let verified =
+        verified.map_err(|error| Failure::new(format!("cannot run systemd-analyze: {error}")))?;
     let complaints = String::from_utf8_lossy(&verified.stderr);
     let name = unit.file_name().unwrap_or_default().to_string_lossy();
     // The program need not be installed on this machine.
-    let complaint = complaints.lines().find(|line| line.contains(&*name) && !line.contains(": Command "));
+    let complaint = complaints
+        .lines()
+        .find(|line| line.contains(&*name) && !line.contains(": Command "));
     complaint.map_or(Ok(()), |line| Err(Failure::new(line.to_owned())))
 }

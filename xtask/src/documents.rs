@@ -16,8 +16,9 @@ fn read(file: &str) -> String {
 
 /// The workspace's Rust code.
 fn code() -> String {
-    let mut folders: Vec<PathBuf> =
-        ["admin", "common", "control", "node-agent", "store", "tests"].map(|folder| workspace().join(folder)).to_vec();
+    let mut folders: Vec<PathBuf> = ["admin", "common", "control", "node-agent", "store", "tests"]
+        .map(|folder| workspace().join(folder))
+        .to_vec();
     let mut code = String::new();
     while let Some(folder) = folders.pop() {
         for entry in fs::read_dir(folder).unwrap() {
@@ -36,7 +37,10 @@ fn code() -> String {
 fn tests_named_in_the_advisories_exist() {
     let (document, code) = (read("docs/reference/advisories.md"), code());
     let rows = document.lines().filter(|line| line.starts_with("| CVE-"));
-    let tests: Vec<&str> = rows.filter_map(|row| row.split('|').nth(3)).flat_map(quoted).collect();
+    let tests: Vec<&str> = rows
+        .filter_map(|row| row.split('|').nth(3))
+        .flat_map(quoted)
+        .collect();
     assert!(tests.len() > 20, "the table's format has changed");
     for test in tests {
         assert!(
@@ -50,10 +54,13 @@ fn tests_named_in_the_advisories_exist() {
 fn files_named_in_the_documents_exist() {
     for document in ["ARCHITECTURE.md", "docs/reference/security.md"] {
         let text = read(document);
-        for file in
-            quoted(&text).filter(|word| word.ends_with(".rs") && (word.contains("tests/") || word.contains("/src/")))
-        {
-            assert!(Path::new(&workspace()).join(file).is_file(), "{document} names {file}, which does not exist");
+        for file in quoted(&text).filter(|word| {
+            word.ends_with(".rs") && (word.contains("tests/") || word.contains("/src/"))
+        }) {
+            assert!(
+                Path::new(&workspace()).join(file).is_file(),
+                "{document} names {file}, which does not exist"
+            );
         }
     }
 }

@@ -19,8 +19,14 @@ pub fn command(arguments: &[String]) -> Result<(), Failure> {
         None => ("KONTIKI_PREVIOUS", release::resolve(release::LATEST)?),
     };
 
-    let selection = Selection::prepare(|title| title.starts_with(TEST))?.with_variable(variable, program.path);
-    selection.run_with_each("KONTIKI_DRILL_SEED", seeds.map(|seed| PathBuf::from(seed.to_string())).collect()).close()
+    let selection =
+        Selection::prepare(|title| title.starts_with(TEST))?.with_variable(variable, program.path);
+    selection
+        .run_with_each(
+            "KONTIKI_DRILL_SEED",
+            seeds.map(|seed| PathBuf::from(seed.to_string())).collect(),
+        )
+        .close()
 }
 
 fn parse(arguments: &[String]) -> Option<(Range<u64>, Option<&str>)> {
@@ -49,8 +55,16 @@ mod tests {
 
     #[test]
     fn a_run_without_seeds_is_refused() {
-        let seeds = |line: &str| Some(parse(&Vec::from_iter(line.split_whitespace().map(str::to_owned)))?.0);
-        assert_eq!(["", "--seed 7", "--program x --seeds 2..4"].map(seeds), [Some(SEEDS), Some(7..8), Some(2..4)]);
-        assert_eq!(["--seed", "--seed x", "--seeds 4..4", "7"].map(seeds), [None, None, None, None]);
+        let seeds = |line: &str| {
+            Some(parse(&Vec::from_iter(line.split_whitespace().map(str::to_owned)))?.0)
+        };
+        assert_eq!(
+            ["", "--seed 7", "--program x --seeds 2..4"].map(seeds),
+            [Some(SEEDS), Some(7..8), Some(2..4)]
+        );
+        assert_eq!(
+            ["--seed", "--seed x", "--seeds 4..4", "7"].map(seeds),
+            [None, None, None, None]
+        );
     }
 }

@@ -1,6 +1,7 @@
 //! The etcd that Kontiki is compared with, built from its Go module.
 //!
-//! No distribution has it yet. Go checks the module and its dependencies against its checksum database.
+//! No distribution has it yet. Go checks the module and its dependencies against its checksum
+//! database.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -21,9 +22,12 @@ import (
 func main() { etcdmain.Main(os.Args) }
 "#;
 
-/// The variable that tells `tests/store/conformance.rs` where it is. Without Go there is none, and those tests skip.
+/// The variable that tells `tests/store/conformance.rs` where it is. Without Go there is none, and
+/// those tests skip.
 pub fn variable() -> Result<Option<(&'static str, PathBuf)>, Failure> {
-    on_path("go").map(|_| Ok(("KONTIKI_ETCD_3_7", ensure()?))).transpose()
+    on_path("go")
+        .map(|_| Ok(("KONTIKI_ETCD_3_7", ensure()?)))
+        .transpose()
 }
 
 /// Builds it once per machine, with Go's usual optimisations.
@@ -34,13 +38,20 @@ pub fn ensure() -> Result<PathBuf, Failure> {
         return Ok(program);
     }
     if on_path("go").is_none() {
-        return Err(Failure::new("building etcd needs Go 1.26; or name a program with --etcd-bin"));
+        return Err(Failure::new(
+            "building etcd needs Go 1.26; or name a program with --etcd-bin",
+        ));
     }
     step(&format!("building etcd {CURRENT_ETCD} (once per machine)"));
     create_dir(&home)?;
     write(&home.join("go.mod"), "module etcd\n")?;
     write(&home.join("main.go"), MAIN)?;
-    let go = |words: &[&str]| run(Command::new("go").current_dir(&home).env("CGO_ENABLED", "0").args(words));
+    let go = |words: &[&str]| {
+        run(Command::new("go")
+            .current_dir(&home)
+            .env("CGO_ENABLED", "0")
+            .args(words))
+    };
     go(&["get", &format!("{MODULE}/etcdmain@v{CURRENT_ETCD}")])?;
     go(&["build", "-trimpath", "-buildvcs=false", "-o", "etcd", "."])?;
     Ok(program)

@@ -1,7 +1,8 @@
 //! Checks that the top modules of each crate import each other in one direction only.
 //!
-//! Cargo keeps cycles out between crates, and this between modules. It reads paths as text, and leaves out tests and the
-//! re-exports in `former_paths.rs`. It also insists on `name.rs`, rather than `name/mod.rs`.
+//! Cargo keeps cycles out between crates, and this between modules. It reads paths as text, and
+//! leaves out tests and the re-exports in `former_paths.rs`. It also insists on `name.rs`, rather
+//! than `name/mod.rs`.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -10,7 +11,13 @@ use std::process::Command;
 use crate::process::{Failure, output, step, workspace};
 
 /// Folders that only sort the program's modules. Those inside count as top modules.
-const GROUPS: [&str; 5] = ["commands", "commands::run", "commands::operate", "commands::inspect", "process"];
+const GROUPS: [&str; 5] = [
+    "commands",
+    "commands::run",
+    "commands::operate",
+    "commands::inspect",
+    "process",
+];
 
 /// The segments of a path from the crate's root.
 type ModulePath = Vec<String>;
@@ -23,30 +30,58 @@ type Arrows = BTreeMap<String, BTreeMap<String, String>>;
 
 pub fn check() -> Result<(), Failure> {
     step("layers");
-    let manifests = output(Command::new("git").current_dir(workspace()).args(["ls-files", "*Cargo.toml"]))?;
+    let manifests = output(
+        Command::new("git")
+            .current_dir(workspace())
+            .args(["ls-files", "*Cargo.toml"]),
+    )?;
 
     for manifest in manifests.lines() {
         let sources = workspace().join(manifest).with_file_name("src");
         let roots = ["lib.rs", "main.rs"].map(|name| sources.join(name));
-        let Some(root) = roots.into_iter().find(|root| root.is_file()) else { continue };
+        let Some(root) = roots.into_iter().find(|root| root.is_file()) else {
+            continue;
+        };
 
         let mut modules = Modules::new();
         read_modules(&sources, root, Vec::new(), &mut modules)?;
         if let Some(cycle) = find_cycle(&arrows(&modules)) {
-            return Err(Failure::new(format!("the modules in {} form a cycle:\n{cycle}", sources.display())));
+            return Err(Failure::new(format!(
+                "the modules in {} form a cycle:\n{cycle}",
+                sources.display()
+            )));
         }
     }
     Ok(())
 }
 
-fn read_modules(sources: &Path, file: PathBuf, path: ModulePath, modules: &mut Modules) -> Result<(), Failure> {
+fn read_modules(
+    sources: &Path,
+    file: PathBuf,
+    path: ModulePath,
+    modules: &mut Modules,
+) -> Result<(), Failure> {
     let text = std::fs::read_to_string(&file);
-    let text = text.map_err(|error| Failure::new(format!("cannot read the module {}: {error}", file.display())))?;
+    let text = text.map_err(|error| {
+        Failure::new(format!(
+            "cannot read the module {}: {error}",
+            file.display()
+        ))
+    })?;
     let code = without_tests_and_comments(&text);
 
-    for name in code.lines().filter_map(declared_module).filter(|name| *name != "former_paths") {
+    for name in code
+        .lines()
+        .filter_map(declared_module)
+        .filter(|name| *name != "former_paths")
+    {
         let child = [&path[..], &[name.to_owned()]].concat();
-        read_modules(sources, sources.join(child.join("/") + ".rs"), child, modules)?;
+        read_modules(
+            sources,
+            sources.join(child.join("/") + ".rs"),
+            child,
+            modules,
+        )?;
     }
     modules.insert(path, code);
     Ok(())
@@ -57,11 +92,15 @@ fn declared_module(line: &str) -> Option<&str> {
     (visibility.is_empty() || visibility.starts_with("pub")).then_some(name)
 }
 
-/// Relies on rustfmt: an item of the file ends with the next line that is not indented and ends in `;` or `}`.
+/// Relies on rustfmt: an item of the file ends with the next line that is not indented and ends in
+/// `;` or `}`.
 fn without_tests_and_comments(text: &str) -> String {
     let mut code = String::new();
     let mut is_test = false;
-    for line in text.lines().filter(|line| !line.trim_start().starts_with("//")) {
+    for line in text
+        .lines()
+        .filter(|line| !line.trim_start().starts_with("//"))
+    {
         is_test |= line.starts_with("#[cfg(test)]") || line.starts_with("#[cfg(any(test,");
         if is_test {
             is_test = line.starts_with(' ') || !line.ends_with([';', '}']);
@@ -75,10 +114,15 @@ fn without_tests_and_comments(text: &str) -> String {
 fn arrows(modules: &Modules) -> Arrows {
     let mut arrows = Arrows::new();
     for (path, code) in modules {
-        let Some(from) = top_module(path, modules) else { continue };
+        let Some(from) = top_module(path, modules) else {
+            continue;
+        };
         for used in used_paths(path, code) {
             if let Some(to) = top_module(&used, modules).filter(|to| *to != from) {
-                arrows.entry(from.clone()).or_default().insert(to, path.join("::"));
+                arrows
+                    .entry(from.clone())
+                    .or_default()
+                    .insert(to, path.join("::"));
             }
         }
     }
@@ -94,7 +138,9 @@ fn top_module(path: &[String], modules: &Modules) -> Option<String> {
 
 /// The paths in the code of `module` that start with `crate` or `super`.
 fn used_paths(module: &[String], code: &str) -> Vec<ModulePath> {
-    let starts = code.match_indices("crate::").chain(code.match_indices("super::"));
+    let starts = code
+        .match_indices("crate::")
+        .chain(code.match_indices("super::"));
     let continues_a_path = |before: char| before == ':' || before == '$' || is_in_name(before);
 
     let mut paths = Vec::new();
@@ -126,7 +172,10 @@ fn read_tree<'a>(text: &'a str, mut path: ModulePath, paths: &mut Vec<ModulePath
         "super" => drop(path.pop()),
         _ => path.push(name.to_owned()),
     }
-    match rest.strip_prefix("::").filter(|below| !below.starts_with(['*', '<'])) {
+    match rest
+        .strip_prefix("::")
+        .filter(|below| !below.starts_with(['*', '<']))
+    {
         Some(below) => read_tree(below, path, paths),
         None => {
             paths.push(path);
@@ -143,7 +192,11 @@ fn is_in_name(character: char) -> bool {
 fn find_cycle(arrows: &Arrows) -> Option<String> {
     // What is left once no module lacks an arrow leads into a cycle.
     let mut left = arrows.clone();
-    while let Some(lowest) = left.keys().find(|from| left[*from].keys().all(|to| !left.contains_key(to))).cloned() {
+    while let Some(lowest) = left
+        .keys()
+        .find(|from| left[*from].keys().all(|to| !left.contains_key(to)))
+        .cloned()
+    {
         left.remove(&lowest);
     }
 
@@ -154,7 +207,13 @@ fn find_cycle(arrows: &Arrows) -> Option<String> {
         trail.push((from, format!("  {user} uses {to}\n")));
         from = to;
     }
-    Some(trail.into_iter().skip_while(|(visited, _)| *visited != from).map(|(_, line)| line).collect())
+    Some(
+        trail
+            .into_iter()
+            .skip_while(|(visited, _)| *visited != from)
+            .map(|(_, line)| line)
+            .collect(),
+    )
 }
 
 #[cfg(test)]
@@ -163,7 +222,10 @@ mod tests {
 
     fn cycle(files: &[(&str, &str)]) -> Option<String> {
         let module = |(path, text): &(&str, &str)| {
-            (path.split("::").map(str::to_owned).collect(), without_tests_and_comments(text))
+            (
+                path.split("::").map(str::to_owned).collect(),
+                without_tests_and_comments(text),
+            )
         };
         find_cycle(&arrows(&files.iter().map(module).collect()))
     }
@@ -177,20 +239,36 @@ mod tests {
             "fn f() { crate::b::g::<u8>() }",
             "#[cfg(test)]\nmod tests;\nuse crate::b;",
         ] {
-            let files = [("a", "use crate::b;"), ("b", "use super::c::C;"), ("c", ""), ("c::x", back), ("d", "")];
-            assert_eq!(cycle(&files).as_deref(), Some("  b uses c\n  c::x uses b\n"), "{back}");
+            let files = [
+                ("a", "use crate::b;"),
+                ("b", "use super::c::C;"),
+                ("c", ""),
+                ("c::x", back),
+                ("d", ""),
+            ];
+            assert_eq!(
+                cycle(&files).as_deref(),
+                Some("  b uses c\n  c::x uses b\n"),
+                "{back}"
+            );
         }
     }
 
     #[test]
     fn tests_comments_and_siblings_make_no_cycle() {
         let back = "/// [`crate::a`]\nuse super::a;\n#[cfg(test)]\nmod tests {\n    use crate::a;\n\n    fn f() {}\n}";
-        assert_eq!(cycle(&[("a", "use crate::b;"), ("b", ""), ("b::x", back)]), None);
+        assert_eq!(
+            cycle(&[("a", "use crate::b;"), ("b", ""), ("b::x", back)]),
+            None
+        );
     }
 
     #[test]
     fn commands_count_one_by_one() {
-        let files = [("commands::run::up", "use super::dev;"), ("commands::run::dev", "use crate::commands::run::up;")];
+        let files = [
+            ("commands::run::up", "use super::dev;"),
+            ("commands::run::dev", "use crate::commands::run::up;"),
+        ];
         assert!(cycle(&files).is_some());
     }
 }

@@ -1,6 +1,8 @@
-//! The developer's commands. `cargo xtask demo` and `cargo xtask test` are all a newcomer needs on a bare machine.
+//! The developer's commands. `cargo xtask demo` and `cargo xtask test` are all a newcomer needs on
+//! a bare machine.
 //!
-//! It has no dependencies, so it compiles in seconds and can report progress while everything else builds.
+//! It has no dependencies, so it compiles in seconds and can report progress while everything else
+//! builds.
 
 #![allow(clippy::disallowed_methods, reason = "xtask only does I/O")]
 #![allow(unreachable_pub, reason = "a program exports nothing")]
@@ -121,7 +123,9 @@ fn main() -> ExitCode {
             print!("{USAGE}");
             return ExitCode::SUCCESS;
         }
-        other => Err(Failure::new(format!("unknown command {other:?}\n\n{USAGE}"))),
+        other => Err(Failure::new(format!(
+            "unknown command {other:?}\n\n{USAGE}"
+        ))),
     };
     match result {
         Ok(()) => ExitCode::SUCCESS,
@@ -137,10 +141,25 @@ fn demo(rest: &[String]) -> Result<(), Failure> {
     // Mostly waits for the network.
     let image = std::thread::spawn(rootfs::debian);
     process::step("building kontiki (nine minutes on two cores the first time)");
-    run(cargo("build").args(["--package", "kontiki", "--bin", "kontiki", "--example", "demo"]))?;
+    run(cargo("build").args([
+        "--package",
+        "kontiki",
+        "--bin",
+        "kontiki",
+        "--example",
+        "demo",
+    ]))?;
     let image = image.join().expect("building the image does not panic")?;
     run(cargo("run")
-        .args(["--quiet", "--package", "kontiki", "--example", "demo", "--", "--debian-image"])
+        .args([
+            "--quiet",
+            "--package",
+            "kontiki",
+            "--example",
+            "demo",
+            "--",
+            "--debian-image",
+        ])
         .arg(&image)
         .args(rest))
 }

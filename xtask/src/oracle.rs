@@ -1,6 +1,8 @@
-//! `cargo xtask oracle` records what upstream's API server answers to the cases of `tests/kubernetes/api_conformance.rs`.
+//! `cargo xtask oracle` records what upstream's API server answers to the cases of
+//! `tests/kubernetes/api_conformance.rs`.
 //!
-//! Only this step needs Kubernetes. `tests/kubernetes/api_conformance/README.md` says how to build and start its API server.
+//! Only this step needs Kubernetes. `tests/kubernetes/api_conformance/README.md` says how to build
+//! and start its API server.
 
 use std::process::Command;
 
@@ -8,11 +10,15 @@ use crate::process::{Failure, cargo, run, step, workspace};
 
 pub fn record(rest: &[String]) -> Result<(), Failure> {
     let [kubeconfig] = rest else {
-        return Err(Failure::new("usage: cargo xtask oracle <kubeconfig of a kube-apiserver without controllers>"));
+        return Err(Failure::new(
+            "usage: cargo xtask oracle <kubeconfig of a kube-apiserver without controllers>",
+        ));
     };
-    let kubeconfig = std::path::absolute(kubeconfig).map_err(|error| Failure::new(format!("{kubeconfig}: {error}")))?;
+    let kubeconfig = std::path::absolute(kubeconfig)
+        .map_err(|error| Failure::new(format!("{kubeconfig}: {error}")))?;
     step("generating requests");
-    run(Command::new("python3").arg(workspace().join("tests/kubernetes/api_conformance/generate.py")))?;
+    run(Command::new("python3")
+        .arg(workspace().join("tests/kubernetes/api_conformance/generate.py")))?;
     step("recording answers");
     run(cargo("test")
         .args(["--package", "kontiki", "--test", "e2e", "api_conformance::"])

@@ -1,7 +1,8 @@
-//! Remembers with which inputs a long check has passed on this machine, so that a run of all tests can leave it out.
+//! Remembers with which inputs a long check has passed on this machine, so that a run of all tests
+//! can leave it out.
 //!
-//! The inputs are the contents of source files and the versions of the tools. Without git they are unknown, and the
-//! check runs. So it does when it is asked for by name.
+//! The inputs are the contents of source files and the versions of the tools. Without git they are
+//! unknown, and the check runs. So it does when it is asked for by name.
 
 use std::fs;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
@@ -13,13 +14,19 @@ use crate::process::{Failure, cache, create_dir, output, path_with_tools, worksp
 use crate::verdict::Verdict;
 
 /// Git pathspecs of what the node agent and its suites are built from and run by.
-pub const NODE_AGENT: &[&str] = &["node-agent", "common", "xtask", ".cargo", "Cargo.toml", "Cargo.lock"];
+pub const NODE_AGENT: &[&str] = &[
+    "node-agent",
+    "common",
+    "xtask",
+    ".cargo",
+    "Cargo.toml",
+    "Cargo.lock",
+];
 /// Everything but the manual. The packages contain README.md.
 pub const PROGRAM: &[&str] = &[":!docs", ":!ARCHITECTURE.md", ":!CONTRIBUTING.md"];
 
 /// A tool that is not installed prints nothing.
-const TOOL_VERSIONS: &str =
-    "rustc -vV; cc --version; go version; node --version; python3 --version; uname -r; cat /etc/os-release";
+const TOOL_VERSIONS: &str = "rustc -vV; cc --version; go version; node --version; python3 --version; uname -r; cat /etc/os-release";
 
 /// A check, and the hash that its inputs had when it was about to start.
 pub struct Check {
@@ -30,11 +37,18 @@ pub struct Check {
 
 impl Check {
     pub fn new(name: &'static str, sources: &'static [&'static str]) -> Self {
-        Self { name, sources, hash: hash_inputs(&workspace(), sources) }
+        Self {
+            name,
+            sources,
+            hash: hash_inputs(&workspace(), sources),
+        }
     }
 
     /// Runs the check unless it has passed before, and remembers a pass.
-    pub fn run(&self, check: impl FnOnce() -> Result<Verdict, Failure>) -> Result<Verdict, Failure> {
+    pub fn run(
+        &self,
+        check: impl FnOnce() -> Result<Verdict, Failure>,
+    ) -> Result<Verdict, Failure> {
         if self.has_passed() {
             return Ok(Verdict::Unchanged);
         }
@@ -53,7 +67,9 @@ impl Check {
     pub fn remember(&self) -> Result<(), Failure> {
         // After an edit during the run, it is unknown which version was built.
         let is_current = self.hash == hash_inputs(&workspace(), self.sources);
-        let Some(record) = self.record().filter(|_| is_current) else { return Ok(()) };
+        let Some(record) = self.record().filter(|_| is_current) else {
+            return Ok(());
+        };
 
         create_dir(&records())?;
         write(&record, "")
@@ -74,19 +90,32 @@ fn hash_inputs(repository: &Path, sources: &[&str]) -> Option<u64> {
     let mut hasher = DefaultHasher::new();
 
     let mut versions = Command::new("sh");
-    versions.current_dir(repository).env("PATH", path_with_tools()).args(["-c", TOOL_VERSIONS]);
+    versions
+        .current_dir(repository)
+        .env("PATH", path_with_tools())
+        .args(["-c", TOOL_VERSIONS]);
     versions.output().ok()?.stdout.hash(&mut hasher);
 
     let mut git = Command::new("git");
-    git.current_dir(repository).args(["ls-files", "-z", "--cached", "--others", "--exclude-standard", "--"]);
-    let listing = output(git.args(sources)).ok().filter(|listing| !listing.is_empty())?;
+    git.current_dir(repository).args([
+        "ls-files",
+        "-z",
+        "--cached",
+        "--others",
+        "--exclude-standard",
+        "--",
+    ]);
+    let listing = output(git.args(sources))
+        .ok()
+        .filter(|listing| !listing.is_empty())?;
     // git lists untracked files first, but a commit does not change the inputs.
     let mut names = Vec::from_iter(listing.split_terminator('\0'));
     names.sort_unstable();
 
     for name in names {
         let file = repository.join(name);
-        let is_executable = fs::metadata(&file).map(|about| about.permissions().mode() & 0o100 != 0);
+        let is_executable =
+            fs::metadata(&file).map(|about| about.permissions().mode() & 0o100 != 0);
         (name, is_executable.ok(), fs::read(&file).ok()).hash(&mut hasher);
     }
     Some(hasher.finish())
@@ -103,7 +132,11 @@ mod tests {
         let repository = std::env::temp_dir().join(format!("xtask-passed-{}", std::process::id()));
         fs::create_dir(&repository).unwrap();
         let after = |script: &str| {
-            let status = Command::new("sh").current_dir(&repository).args(["-ec", script]).status().unwrap();
+            let status = Command::new("sh")
+                .current_dir(&repository)
+                .args(["-ec", script])
+                .status()
+                .unwrap();
             hash_inputs(&repository, PROGRAM).filter(|_| status.success())
         };
 
@@ -115,10 +148,23 @@ mod tests {
             "echo ignored >.git/info/exclude; touch ignored",
         ];
         let same = BTreeSet::from(same.map(after));
-        let changes = ["", "echo two >a", "echo two >b", "chmod +x a", "mv b c", "touch d", "rm a"].map(after);
+        let changes = [
+            "",
+            "echo two >a",
+            "echo two >b",
+            "chmod +x a",
+            "mv b c",
+            "touch d",
+            "rm a",
+        ]
+        .map(after);
         fs::remove_dir_all(&repository).unwrap();
 
         assert_eq!(same, BTreeSet::from([changes[0]]));
-        assert_eq!(BTreeSet::from_iter(changes.iter().flatten()).len(), changes.len(), "{changes:?}");
+        assert_eq!(
+            BTreeSet::from_iter(changes.iter().flatten()).len(),
+            changes.len(),
+            "{changes:?}"
+        );
     }
 }

@@ -29,8 +29,14 @@ pub fn step(what: &str) {
 /// Runs a command in the foreground.
 pub fn run(command: &mut Command) -> Result<(), Failure> {
     let line = line(command);
-    let status = command.status().map_err(|error| Failure::new(format!("cannot run {line}: {error}")))?;
-    if status.success() { Ok(()) } else { Err(Failure::new(format!("{line}: {status}"))) }
+    let status = command
+        .status()
+        .map_err(|error| Failure::new(format!("cannot run {line}: {error}")))?;
+    if status.success() {
+        Ok(())
+    } else {
+        Err(Failure::new(format!("{line}: {status}")))
+    }
 }
 
 /// Runs a command and returns its standard output.
@@ -58,17 +64,26 @@ pub fn timed(what: &str, command: &mut Command) -> Result<(), Failure> {
 
 /// `cargo <subcommand>` in the workspace.
 ///
-/// The variables that describe xtask's own package are removed. They would make cargo rebuild `ring`, and everything with
-/// TLS, after each change between `cargo xtask` and plain `cargo`.
+/// The variables that describe xtask's own package are removed. They would make cargo rebuild
+/// `ring`, and everything with TLS, after each change between `cargo xtask` and plain `cargo`.
 pub fn cargo(subcommand: &str) -> Command {
-    cargo_at(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()).into(), subcommand)
+    cargo_at(
+        std::env::var_os("CARGO")
+            .unwrap_or_else(|| "cargo".into())
+            .into(),
+        subcommand,
+    )
 }
 
 /// The same with the cargo of another toolchain.
 pub fn cargo_at(program: PathBuf, subcommand: &str) -> Command {
     let mut command = Command::new(program);
-    command.current_dir(workspace()).arg(subcommand).env("PATH", path_with_tools());
-    let of_package = |name: &str| name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_");
+    command
+        .current_dir(workspace())
+        .arg(subcommand)
+        .env("PATH", path_with_tools());
+    let of_package =
+        |name: &str| name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_");
     for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_str().is_some_and(of_package)) {
         command.env_remove(name);
     }
@@ -78,7 +93,10 @@ pub fn cargo_at(program: PathBuf, subcommand: &str) -> Command {
 /// The same command in the workspace, with only the CPU time that no other process wants.
 pub fn in_background(command: &Command) -> Command {
     let mut idle = Command::new("chrt");
-    idle.args(["--idle", "0"]).arg(command.get_program()).args(command.get_args()).current_dir(workspace());
+    idle.args(["--idle", "0"])
+        .arg(command.get_program())
+        .args(command.get_args())
+        .current_dir(workspace());
     for (name, value) in command.get_envs() {
         match value {
             Some(value) => idle.env(name, value),
@@ -88,18 +106,26 @@ pub fn in_background(command: &Command) -> Command {
     idle
 }
 
-/// The root of the repository. Clones may share a target directory, so this can differ from where xtask was compiled.
+/// The root of the repository. Clones may share a target directory, so this can differ from where
+/// xtask was compiled.
 pub fn workspace() -> PathBuf {
-    let manifest = std::env::var_os("CARGO_MANIFEST_DIR").unwrap_or_else(|| env!("CARGO_MANIFEST_DIR").into());
+    let manifest =
+        std::env::var_os("CARGO_MANIFEST_DIR").unwrap_or_else(|| env!("CARGO_MANIFEST_DIR").into());
     let manifest = PathBuf::from(manifest);
-    manifest.parent().expect("xtask is in the workspace").to_owned()
+    manifest
+        .parent()
+        .expect("xtask is in the workspace")
+        .to_owned()
 }
 
 /// Cargo's target directory.
 pub fn target_dir() -> Result<PathBuf, Failure> {
     let metadata = output(cargo("metadata").args(["--no-deps", "--format-version=1"]))?;
-    let dir = metadata.split_once("\"target_directory\":\"").and_then(|(_, rest)| rest.split('"').next());
-    dir.map(PathBuf::from).ok_or_else(|| Failure::new("`cargo metadata` has no target directory"))
+    let dir = metadata
+        .split_once("\"target_directory\":\"")
+        .and_then(|(_, rest)| rest.split('"').next());
+    dir.map(PathBuf::from)
+        .ok_or_else(|| Failure::new("`cargo metadata` has no target directory"))
 }
 
 /// Downloads and builds that all clones share.
@@ -111,28 +137,34 @@ pub fn cache() -> PathBuf {
     base.join("kontiki")
 }
 
-/// Programs in the versions that the project has chosen. `tests/support/kubectls.rs` knows this place too.
+/// Programs in the versions that the project has chosen. `tests/support/kubectls.rs` knows this
+/// place too.
 pub fn tools() -> PathBuf {
     cache().join("bin")
 }
 
 /// `PATH` with [`tools`] at its start.
 pub fn path_with_tools() -> OsString {
-    let mut paths: Vec<PathBuf> = std::env::split_paths(&std::env::var_os("PATH").unwrap_or_default()).collect();
+    let mut paths: Vec<PathBuf> =
+        std::env::split_paths(&std::env::var_os("PATH").unwrap_or_default()).collect();
     paths.insert(0, tools());
     std::env::join_paths(paths).unwrap_or_else(|_| std::env::var_os("PATH").unwrap_or_default())
 }
 
 /// Finds a program on [`path_with_tools`].
 pub fn on_path(program: &str) -> Option<PathBuf> {
-    std::env::split_paths(&path_with_tools()).map(|dir| dir.join(program)).find(|file| file.is_file())
+    std::env::split_paths(&path_with_tools())
+        .map(|dir| dir.join(program))
+        .find(|file| file.is_file())
 }
 
 /// The sources of a package (`name-version`) in cargo's registry.
 pub fn registry_source(package: &str) -> Result<PathBuf, Failure> {
     let home = std::env::var_os("CARGO_HOME").map(PathBuf::from);
     let home = home.or_else(|| Some(PathBuf::from(std::env::var_os("HOME")?).join(".cargo")));
-    let registries = home.ok_or_else(|| Failure::new("neither CARGO_HOME nor HOME is set"))?.join("registry/src");
+    let registries = home
+        .ok_or_else(|| Failure::new("neither CARGO_HOME nor HOME is set"))?
+        .join("registry/src");
     entries(&registries)?
         .into_iter()
         .map(|registry| registry.join(package))
@@ -142,24 +174,34 @@ pub fn registry_source(package: &str) -> Result<PathBuf, Failure> {
 
 pub fn entries(dir: &Path) -> Result<Vec<PathBuf>, Failure> {
     let entries = std::fs::read_dir(dir);
-    let entries = entries.map_err(|error| Failure::new(format!("cannot list {}: {error}", dir.display())))?;
-    Ok(entries.filter_map(|entry| entry.ok().map(|entry| entry.path())).collect())
+    let entries =
+        entries.map_err(|error| Failure::new(format!("cannot list {}: {error}", dir.display())))?;
+    Ok(entries
+        .filter_map(|entry| entry.ok().map(|entry| entry.path()))
+        .collect())
 }
 
 pub fn create_dir(dir: &Path) -> Result<(), Failure> {
-    std::fs::create_dir_all(dir).map_err(|error| Failure::new(format!("cannot create {}: {error}", dir.display())))
+    std::fs::create_dir_all(dir)
+        .map_err(|error| Failure::new(format!("cannot create {}: {error}", dir.display())))
 }
 
 pub fn read(file: &Path) -> Result<String, Failure> {
-    std::fs::read_to_string(file).map_err(|error| Failure::new(format!("cannot read {}: {error}", file.display())))
+    std::fs::read_to_string(file)
+        .map_err(|error| Failure::new(format!("cannot read {}: {error}", file.display())))
 }
 
 pub fn write(file: &Path, text: &str) -> Result<(), Failure> {
-    std::fs::write(file, text).map_err(|error| Failure::new(format!("cannot write {}: {error}", file.display())))
+    std::fs::write(file, text)
+        .map_err(|error| Failure::new(format!("cannot write {}: {error}", file.display())))
 }
 
 fn line(command: &Command) -> String {
     let mut words = vec![command.get_program().to_string_lossy().into_owned()];
-    words.extend(command.get_args().map(|argument| argument.to_string_lossy().into_owned()));
+    words.extend(
+        command
+            .get_args()
+            .map(|argument| argument.to_string_lossy().into_owned()),
+    );
     words.join(" ")
 }

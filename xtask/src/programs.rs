@@ -1,15 +1,15 @@
 //! Builds all test programs with two cargo commands for the whole workspace.
 //!
-//! `cargo test -p` selects the features of dependencies for that package, so testing the packages one by one would compile
-//! most dependencies several times.
+//! `cargo test -p` selects the features of dependencies for that package, so testing the packages
+//! one by one would compile most dependencies several times.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::process::{Failure, cargo, output, workspace};
 
-/// The packages with tests. The others would turn on features of shared dependencies, so that the tests could not
-/// reuse the build of the program.
+/// The packages with tests. The others would turn on features of shared dependencies, so that the
+/// tests could not reuse the build of the program.
 pub const TESTED: [&str; 4] = [
     "--workspace",
     "--exclude=kontiki-api-generator",
@@ -19,7 +19,10 @@ pub const TESTED: [&str; 4] = [
 
 /// The arguments that make openraft check its state at every access, in a cargo profile.
 pub fn with_raft_checks(profile: &str) -> [String; 2] {
-    ["--config".to_owned(), format!("profile.{profile}.package.validit.debug-assertions=true")]
+    [
+        "--config".to_owned(),
+        format!("profile.{profile}.package.validit.debug-assertions=true"),
+    ]
 }
 
 /// A program that cargo has built.
@@ -33,9 +36,19 @@ pub struct Program {
 
 /// Builds all test programs, and the programs that they start.
 pub fn build() -> Result<Vec<Program>, Failure> {
-    // The store's unit tests, and so its simulator, have openraft's checks. They would slow the program down too much.
-    let mut programs = built(cargo("test").args(TESTED).args(["--no-run", "--lib"]).args(with_raft_checks("dev")))?;
-    programs.extend(built(cargo("test").args(TESTED).args(["--no-run", "--bins", "--test=*"]))?);
+    // The store's unit tests, and so its simulator, have openraft's checks. They would slow the
+    // program down too much.
+    let mut programs = built(
+        cargo("test")
+            .args(TESTED)
+            .args(["--no-run", "--lib"])
+            .args(with_raft_checks("dev")),
+    )?;
+    programs.extend(built(
+        cargo("test")
+            .args(TESTED)
+            .args(["--no-run", "--bins", "--test=*"]),
+    )?);
     match programs.iter().any(|program| program.is_test) {
         true => Ok(programs),
         false => Err(Failure::new("cargo named no test programs")),
@@ -50,20 +63,32 @@ pub fn built(command: &mut Command) -> Result<Vec<Program>, Failure> {
 
 /// The path of `kontiki` among the programs that cargo has built.
 pub fn kontiki(built: Vec<Program>) -> Result<PathBuf, Failure> {
-    let program = built.into_iter().find(|program| program.name == "kontiki" && !program.is_test);
-    program.map(|program| program.path).ok_or_else(|| Failure::new("cargo named no program"))
+    let program = built
+        .into_iter()
+        .find(|program| program.name == "kontiki" && !program.is_test);
+    program
+        .map(|program| program.path)
+        .ok_or_else(|| Failure::new("cargo named no program"))
 }
 
-/// Reads a line of cargo's JSON. A parser would be xtask's only dependency, and paths and names contain no escapes.
+/// Reads a line of cargo's JSON. A parser would be xtask's only dependency, and paths and names
+/// contain no escapes.
 fn program(line: &str) -> Option<Program> {
     let text = |line: &str, key: &str| {
         let start = line.find(&format!("\"{key}\":\""))? + key.len() + 4;
         Some(line[start..].split('"').next()?.to_owned())
     };
-    let (target, profile) = (&line[line.find("\"target\":")?..], &line[line.find("\"profile\":")?..]);
+    let (target, profile) = (
+        &line[line.find("\"target\":")?..],
+        &line[line.find("\"profile\":")?..],
+    );
     let manifest = PathBuf::from(text(line, "manifest_path")?);
     Some(Program {
-        package: manifest.parent()?.strip_prefix(workspace()).unwrap_or(Path::new("")).to_owned(),
+        package: manifest
+            .parent()?
+            .strip_prefix(workspace())
+            .unwrap_or(Path::new(""))
+            .to_owned(),
         name: text(target, "name")?,
         path: text(line, "executable")?.into(),
         is_test: profile.contains("\"test\":true"),

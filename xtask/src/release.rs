@@ -20,14 +20,23 @@ pub struct Program {
 /// Takes the name of a file, or anything that git resolves to a commit.
 pub fn resolve(name: &str) -> Result<Program, Failure> {
     if Path::new(name).is_file() {
-        let path = std::path::absolute(name).map_err(|error| Failure::new(format!("{name}: {error}")))?;
+        let path =
+            std::path::absolute(name).map_err(|error| Failure::new(format!("{name}: {error}")))?;
         return Ok(Program { path, commit: None });
     }
 
     let mut git = Command::new("git");
-    git.current_dir(workspace()).args(["rev-parse", "--quiet", "--verify", "--short=8", "--end-of-options"]);
+    git.current_dir(workspace()).args([
+        "rev-parse",
+        "--quiet",
+        "--verify",
+        "--short=8",
+        "--end-of-options",
+    ]);
     let commit = output(git.arg(format!("{name}^{{commit}}"))).map_err(|_| {
-        Failure::new(format!("{name} is neither a file nor a commit; a shallow clone needs `git fetch --unshallow`"))
+        Failure::new(format!(
+            "{name} is neither a file nor a commit; a shallow clone needs `git fetch --unshallow`"
+        ))
     })?;
 
     let commit = commit.trim().to_owned();
@@ -35,7 +44,10 @@ pub fn resolve(name: &str) -> Result<Program, Failure> {
     if !path.is_file() {
         build(&commit, &path)?;
     }
-    Ok(Program { path, commit: Some(commit) })
+    Ok(Program {
+        path,
+        commit: Some(commit),
+    })
 }
 
 /// A failed or interrupted build stays, and the next one continues it.
@@ -46,13 +58,26 @@ fn build(commit: &str, program: &Path) -> Result<(), Failure> {
     let source = program.with_file_name("source");
     let archive = source.join("source.tar");
     create_dir(&source)?;
-    run(Command::new("git").current_dir(workspace()).args(["archive", commit, "--output"]).arg(&archive))?;
-    run(Command::new("tar").current_dir(&source).args(["--extract", "--file"]).arg(&archive))?;
+    run(Command::new("git")
+        .current_dir(workspace())
+        .args(["archive", commit, "--output"])
+        .arg(&archive))?;
+    run(Command::new("tar")
+        .current_dir(&source)
+        .args(["--extract", "--file"])
+        .arg(&archive))?;
 
     // In a shared target directory, cargo would take newer builds for those of these old files.
     let mut build = cargo("build");
-    build.current_dir(&source).args(["--locked", "--package=kontiki", "--bin=kontiki", "--target-dir=target"]);
-    build.env("CARGO_INCREMENTAL", "0").env("CARGO_PROFILE_DEV_DEBUG", "false");
+    build.current_dir(&source).args([
+        "--locked",
+        "--package=kontiki",
+        "--bin=kontiki",
+        "--target-dir=target",
+    ]);
+    build
+        .env("CARGO_INCREMENTAL", "0")
+        .env("CARGO_PROFILE_DEV_DEBUG", "false");
     let built = programs::kontiki(programs::built(&mut build)?)?;
 
     fs::rename(built, program)

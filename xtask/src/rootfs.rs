@@ -14,22 +14,33 @@ pub fn debian() -> Result<PathBuf, Failure> {
         return Ok(archive);
     }
     step("building the debian image with debootstrap (once per machine, about half a minute)");
-    fs::create_dir_all(&images).map_err(|e| Failure::new(format!("cannot create {}: {e}", images.display())))?;
+    fs::create_dir_all(&images)
+        .map_err(|e| Failure::new(format!("cannot create {}: {e}", images.display())))?;
     let root = images.join(format!("debian.{}", std::process::id()));
     let partial = images.join(format!("debian.tar.{}", std::process::id()));
     let result = debootstrap(&[], "bookworm", &root)
         .and_then(|()| {
             // Without device nodes, anyone can unpack the archive. The runtime creates them.
             run(Command::new("tar")
-                .args(["--exclude=./dev/*", "--exclude=./proc/*", "--exclude=./sys/*"])
-                .args(["--exclude=./var/cache/apt/*", "--exclude=./var/lib/apt/lists/*"])
+                .args([
+                    "--exclude=./dev/*",
+                    "--exclude=./proc/*",
+                    "--exclude=./sys/*",
+                ])
+                .args([
+                    "--exclude=./var/cache/apt/*",
+                    "--exclude=./var/lib/apt/lists/*",
+                ])
                 .args(["--numeric-owner", "--create", "--file"])
                 .arg(&partial)
                 .arg("--directory")
                 .arg(&root)
                 .arg("."))
         })
-        .and_then(|()| fs::rename(&partial, &archive).map_err(|e| Failure::new(format!("cannot keep the image: {e}"))));
+        .and_then(|()| {
+            fs::rename(&partial, &archive)
+                .map_err(|e| Failure::new(format!("cannot keep the image: {e}")))
+        });
     let _ = fs::remove_file(&partial);
     let _ = fs::remove_dir_all(&root);
     result.map(|()| archive)
@@ -38,10 +49,17 @@ pub fn debian() -> Result<PathBuf, Failure> {
 /// Runs debootstrap, with its output in a file that stays after a failure.
 pub fn debootstrap(options: &[&str], suite: &str, root: &Path) -> Result<(), Failure> {
     let log = root.with_added_extension("log");
-    let file = fs::File::create(&log).map_err(|e| Failure::new(format!("cannot create {}: {e}", log.display())))?;
-    let errors = file.try_clone().map_err(|e| Failure::new(format!("cannot write {}: {e}", log.display())))?;
+    let file = fs::File::create(&log)
+        .map_err(|e| Failure::new(format!("cannot create {}: {e}", log.display())))?;
+    let errors = file
+        .try_clone()
+        .map_err(|e| Failure::new(format!("cannot write {}: {e}", log.display())))?;
     let mut command = Command::new("debootstrap");
-    command.args(options).args(["--variant=minbase", suite]).arg(root).args(mirror());
+    command
+        .args(options)
+        .args(["--variant=minbase", suite])
+        .arg(root)
+        .args(mirror());
     run(command.stdin(Stdio::null()).stdout(file).stderr(errors))
         .map_err(|failure| Failure::new(format!("{failure} (see {})", log.display())))?;
     let _ = fs::remove_file(&log);
@@ -50,11 +68,19 @@ pub fn debootstrap(options: &[&str], suite: &str, root: &Path) -> Result<(), Fai
 
 /// The mirror of Debian that apt is configured with, or `None` for debootstrap's default.
 ///
-/// An address does not tell a mirror from a vendor's repository; the release file that apt has read from it does.
+/// An address does not tell a mirror from a vendor's repository; the release file that apt has read
+/// from it does.
 fn mirror() -> Option<String> {
     let filter = ["Origin: Debian", "Label: Debian", "Identifier: Packages"];
-    let sources = output(Command::new("apt-get").args(["indextargets", "--format=$(REPO_URI)"]).args(filter)).ok()?;
+    let sources = output(
+        Command::new("apt-get")
+            .args(["indextargets", "--format=$(REPO_URI)"])
+            .args(filter),
+    )
+    .ok()?;
     // debootstrap knows none of apt's other transports, such as `mirror+file`.
-    let source = sources.lines().find(|source| source.starts_with("http://") || source.starts_with("https://"))?;
+    let source = sources
+        .lines()
+        .find(|source| source.starts_with("http://") || source.starts_with("https://"))?;
     Some(source.trim_end_matches('/').to_owned())
 }

@@ -1,6 +1,8 @@
-//! Runs the tests side by side. Each end-to-end test gets its own process, and each process its own network.
+//! Runs the tests side by side. Each end-to-end test gets its own process, and each process its own
+//! network.
 //!
-//! cargo-nextest would take minutes to compile on a new machine, and starts a process for each of thousands of unit tests.
+//! cargo-nextest would take minutes to compile on a new machine, and starts a process for each of
+//! thousands of unit tests.
 
 mod batch;
 pub mod report;
@@ -31,16 +33,28 @@ pub struct Test {
     pub title: String,
 }
 
-/// Builds all tests. The end-to-end tests come first, so that the many short ones fill the gaps at the end.
+/// Builds all tests. The end-to-end tests come first, so that the many short ones fill the gaps at
+/// the end.
 pub fn list() -> Result<Vec<Test>, Failure> {
     let mut programs = programs::build()?;
     programs.sort_by_key(|program| program.name != END_TO_END);
     let mut tests = Vec::new();
-    for program in programs.into_iter().filter(|program| program.is_test).map(Arc::new) {
+    for program in programs
+        .into_iter()
+        .filter(|program| program.is_test)
+        .map(Arc::new)
+    {
         let listing = output(Command::new(&program.path).arg("--list"))?;
-        for name in listing.lines().filter_map(|line| line.strip_suffix(": test")) {
+        for name in listing
+            .lines()
+            .filter_map(|line| line.strip_suffix(": test"))
+        {
             let title = format!("{} {name}", program.package.join(&program.name).display());
-            tests.push(Test { program: program.clone(), name: name.to_owned(), title });
+            tests.push(Test {
+                program: program.clone(),
+                name: name.to_owned(),
+                title,
+            });
         }
     }
     Ok(tests)
@@ -48,10 +62,18 @@ pub fn list() -> Result<Vec<Test>, Failure> {
 
 /// Runs tests that are in the order of [`list`].
 pub fn run(tests: &[Test], variables: &Variables) -> Vec<Outcome> {
-    let (alone, together): (Vec<&Test>, Vec<&Test>) = tests.iter().partition(|test| tiers::runs_alone(&test.title));
+    let (alone, together): (Vec<&Test>, Vec<&Test>) = tests
+        .iter()
+        .partition(|test| tiers::runs_alone(&test.title));
     let batches = together
         .chunk_by(|one, other| Arc::ptr_eq(&one.program, &other.program))
-        .flat_map(|tests| tests.chunks(if tests[0].program.name == END_TO_END { 1 } else { BATCH_SIZE }));
+        .flat_map(|tests| {
+            tests.chunks(if tests[0].program.name == END_TO_END {
+                1
+            } else {
+                BATCH_SIZE
+            })
+        });
     let run = |tests| batch::run(tests, variables, batch::TIMEOUT);
     let mut outcomes = in_lanes(batches.collect(), lanes(), run);
     outcomes.extend(in_lanes(alone.chunks(1).collect(), 1, run));
@@ -59,11 +81,26 @@ pub fn run(tests: &[Test], variables: &Variables) -> Vec<Outcome> {
 }
 
 /// Runs a test once with each value of a further variable.
-pub fn run_with_each(test: &Test, variables: &Variables, name: &'static str, values: Vec<PathBuf>) -> Vec<Outcome> {
+pub fn run_with_each(
+    test: &Test,
+    variables: &Variables,
+    name: &'static str,
+    values: Vec<PathBuf>,
+) -> Vec<Outcome> {
     in_lanes(values, lanes(), |value| {
         let title = format!("{name}={}", value.display());
-        let outcomes = batch::run(&[test], &[variables, &[(name, value)]].concat(), batch::TIMEOUT);
-        outcomes.into_iter().map(|outcome| Outcome { title: title.clone(), ..outcome }).collect()
+        let outcomes = batch::run(
+            &[test],
+            &[variables, &[(name, value)]].concat(),
+            batch::TIMEOUT,
+        );
+        outcomes
+            .into_iter()
+            .map(|outcome| Outcome {
+                title: title.clone(),
+                ..outcome
+            })
+            .collect()
     })
 }
 
@@ -72,12 +109,25 @@ fn lanes() -> usize {
     (std::thread::available_parallelism().map_or(1, usize::from) * 3 / 2).min(LANES_MAX)
 }
 
-fn in_lanes<Job: Send>(jobs: Vec<Job>, lanes: usize, run: impl Fn(Job) -> Vec<Outcome> + Sync) -> Vec<Outcome> {
+fn in_lanes<Job: Send>(
+    jobs: Vec<Job>,
+    lanes: usize,
+    run: impl Fn(Job) -> Vec<Outcome> + Sync,
+) -> Vec<Outcome> {
     let queue = Mutex::new(jobs.into_iter());
     let next = || queue.lock().expect("no lane panics").next();
-    let lane = || Vec::from_iter(std::iter::from_fn(next).flat_map(&run).inspect(Outcome::print));
+    let lane = || {
+        Vec::from_iter(
+            std::iter::from_fn(next)
+                .flat_map(&run)
+                .inspect(Outcome::print),
+        )
+    };
     std::thread::scope(|scope| {
         let lanes = Vec::from_iter((0..lanes).map(|_| scope.spawn(lane)));
-        lanes.into_iter().flat_map(|lane| lane.join().expect("no lane panics")).collect()
+        lanes
+            .into_iter()
+            .flat_map(|lane| lane.join().expect("no lane panics"))
+            .collect()
     })
 }

@@ -1,4 +1,5 @@
-//! `cargo xtask s3-test` saves and restores backups through a real S3 server: SeaweedFS, from conda-forge.
+//! `cargo xtask s3-test` saves and restores backups through a real S3 server: SeaweedFS, from
+//! conda-forge.
 //!
 //! The work is done in `tests/s3`.
 
@@ -28,6 +29,17 @@ pub fn test(rest: &[String]) -> Result<(), Failure> {
     };
     // All processes end with the script.
     let mut command = Command::new("unshare");
-    command.args(["--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc", "bash"]);
-    run(command.arg(workspace().join("tests/s3/seaweedfs.sh")).arg(program).env("PATH", path))
+    command.args([
+        "--net",
+        "--mount",
+        "--pid",
+        "--fork",
+        "--kill-child",
+        "--mount-proc",
+        "bash",
+    ]);
+    run(command
+        .arg(workspace().join("tests/s3/seaweedfs.sh"))
+        .arg(program)
+        .env("PATH", path))
 }

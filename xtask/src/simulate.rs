@@ -9,15 +9,29 @@ pub fn command(rest: &[String]) -> Result<(), Failure> {
     let arguments = match *Vec::from_iter(rest.iter().map(String::as_str)) {
         [] => "--minutes 1".to_owned(),
         ["--seed", seed] if seed.parse::<u64>().is_ok() => rest.join(" "),
-        ["--minutes", minutes] if minutes.parse::<u32>().is_ok_and(|minutes| minutes > 0) => rest.join(" "),
+        ["--minutes", minutes] if minutes.parse::<u32>().is_ok_and(|minutes| minutes > 0) => {
+            rest.join(" ")
+        }
         ["--planted"] => rest.join(" "),
-        _ => return Err(Failure::new("usage: cargo xtask simulate [--seed NUMBER | --minutes NUMBER | --planted]")),
+        _ => {
+            return Err(Failure::new(
+                "usage: cargo xtask simulate [--seed NUMBER | --minutes NUMBER | --planted]",
+            ));
+        }
     };
     setup::ensure(setup::BUILD)?;
     step("building the store with optimisation");
-    // With `kontiki`, which has no library, the dependencies get the features of a release and share its build.
+    // With `kontiki`, which has no library, the dependencies get the features of a release and
+    // share its build.
     let mut test = cargo("test");
-    test.args(["--release", "--package=kontiki", "--package=kontiki-store", "--lib"]);
+    test.args([
+        "--release",
+        "--package=kontiki",
+        "--package=kontiki-store",
+        "--lib",
+    ]);
     test.args(programs::with_raft_checks("release"));
-    run(test.args(["--", "--exact", TEST, "--nocapture"]).env("KONTIKI_SIMULATE", arguments))
+    run(test
+        .args(["--", "--exact", TEST, "--nocapture"])
+        .env("KONTIKI_SIMULATE", arguments))
 }

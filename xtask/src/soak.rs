@@ -1,4 +1,5 @@
-//! `cargo xtask soak` churns a cluster under faults for 36 minutes, and fails if its use of any resource grows.
+//! `cargo xtask soak` churns a cluster under faults for 36 minutes, and fails if its use of any
+//! resource grows.
 //!
 //! The work is done in `tests/soak`, which also reads the arguments.
 
@@ -14,9 +15,14 @@ pub fn command(rest: &[String]) -> Result<(), Failure> {
     setup::ensure(setup::SOAK)?;
     let target = target_dir()?;
     let mut command = Command::new("unshare");
-    command.args(["--net", "--mount", "python3", "-B"]).arg(workspace().join("tests/soak/run.py"));
+    command
+        .args(["--net", "--mount", "python3", "-B"])
+        .arg(workspace().join("tests/soak/run.py"));
     command.arg("--out").arg(target.join("soak"));
-    if !rest.iter().any(|argument| argument.starts_with("--program") || argument == "--help") {
+    if !rest
+        .iter()
+        .any(|argument| argument.starts_with("--program") || argument == "--help")
+    {
         step("building a release");
         run(cargo("build").args(["--release", "--bin", "kontiki"]))?;
         command.arg("--program").arg(target.join("release/kontiki"));

@@ -1,7 +1,8 @@
-//! Prepares third-party clients for the suites in `tests/`: the test suite that the `etcd-client` crate publishes, and
-//! Python clients in a virtual environment.
+//! Prepares third-party clients for the suites in `tests/`: the test suite that the `etcd-client`
+//! crate publishes, and Python clients in a virtual environment.
 //!
-//! They come from package registries and are built once per machine. Environment variables tell the tests where they are.
+//! They come from package registries and are built once per machine. Environment variables tell the
+//! tests where they are.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -10,15 +11,21 @@ use crate::process::{Failure, cache, create_dir, entries, registry_source, run, 
 use crate::{pinned, setup};
 
 const ETCD_CLIENT_VERSION: &str = "0.21.1";
-/// Its test programs, and the environment variables through which `tests/store/etcd_client_suite.rs` finds them.
-const ETCD_CLIENT_PROGRAMS: [(&str, &str); 2] =
-    [("client", "KONTIKI_ETCD_CLIENT_TESTS"), ("namespace", "KONTIKI_ETCD_CLIENT_NAMESPACE_TESTS")];
+/// Its test programs, and the environment variables through which
+/// `tests/store/etcd_client_suite.rs` finds them.
+const ETCD_CLIENT_PROGRAMS: [(&str, &str); 2] = [
+    ("client", "KONTIKI_ETCD_CLIENT_TESTS"),
+    ("namespace", "KONTIKI_ETCD_CLIENT_NAMESPACE_TESTS"),
+];
 
 /// Clients of etcd over gRPC and over the JSON gateway, and the one of Kubernetes.
 const PYTHON_CLIENTS: [&str; 3] = ["aetcd==1.0.0", "etcd3gw==2.7.0", "kubernetes==37.0.3"];
 const PYTHON: &str = "KONTIKI_PYTHON";
 
-const PATRONI: [&str; 2] = ["patroni[etcd3,kubernetes]==4.1.6", "psycopg2-binary==2.9.13"];
+const PATRONI: [&str; 2] = [
+    "patroni[etcd3,kubernetes]==4.1.6",
+    "psycopg2-binary==2.9.13",
+];
 const POSTGRESQL: &str = "postgresql=17";
 
 /// Builds the suite unless it exists; returns the variables for the tests.
@@ -30,19 +37,32 @@ pub fn etcd_client() -> Result<Vec<(&'static str, PathBuf)>, Failure> {
         return Ok(variables.into());
     }
     setup::ensure(setup::ETCD_CLIENT)?;
-    step(&format!("building the test suite of etcd-client {ETCD_CLIENT_VERSION} (once per machine)"));
+    step(&format!(
+        "building the test suite of etcd-client {ETCD_CLIENT_VERSION} (once per machine)"
+    ));
     let source = home.join("source");
-    unpack_crate("etcd-client", ETCD_CLIENT_VERSION, &home.join("fetch"), &source)?;
+    unpack_crate(
+        "etcd-client",
+        ETCD_CLIENT_VERSION,
+        &home.join("fetch"),
+        &source,
+    )?;
     let target = home.join("target");
     let mut build = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-    build.current_dir(&source).args(["test", "--quiet", "--no-run"]).env("CARGO_TARGET_DIR", &target);
+    build
+        .current_dir(&source)
+        .args(["test", "--quiet", "--no-run"])
+        .env("CARGO_TARGET_DIR", &target);
     for (name, _) in ETCD_CLIENT_PROGRAMS {
         build.args(["--test", name]);
     }
     run(&mut build)?;
     create_dir(&programs)?;
     for (name, _) in ETCD_CLIENT_PROGRAMS {
-        copy(&built(&target.join("debug/deps"), name)?, &programs.join(name))?;
+        copy(
+            &built(&target.join("debug/deps"), name)?,
+            &programs.join(name),
+        )?;
     }
     std::fs::remove_dir_all(&target)
         .map_err(|error| Failure::new(format!("cannot remove {target:?}: {error}")))
@@ -62,9 +82,14 @@ fn unpack_crate(name: &str, version: &str, scratch: &Path, source: &Path) -> Res
     write(&scratch.join("Cargo.toml"), &manifest)?;
     write(&scratch.join("src/lib.rs"), "")?;
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
-    run(Command::new(cargo).current_dir(scratch).args(["fetch", "--quiet"]))?;
+    run(Command::new(cargo)
+        .current_dir(scratch)
+        .args(["fetch", "--quiet"]))?;
     let package = registry_source(&format!("{name}-{version}"))?;
-    run(Command::new("cp").arg("--recursive").arg(package).arg(source))
+    run(Command::new("cp")
+        .arg("--recursive")
+        .arg(package)
+        .arg(source))
 }
 
 /// Finds the test program, whose file name ends in a hash.
@@ -81,13 +106,22 @@ fn built(dir: &Path, name: &str) -> Result<PathBuf, Failure> {
 
 /// Installs the clients unless they exist; returns the variable for the tests.
 pub fn python() -> Result<(&'static str, PathBuf), Failure> {
-    Ok((PYTHON, virtual_environment("suites/python", &PYTHON_CLIENTS)?))
+    Ok((
+        PYTHON,
+        virtual_environment("suites/python", &PYTHON_CLIENTS)?,
+    ))
 }
 
 /// Installs Patroni and PostgreSQL unless they exist; returns the variables for the tests.
 pub fn patroni() -> Result<[(&'static str, PathBuf); 2], Failure> {
     let python = virtual_environment("suites/patroni", &PATRONI)?;
-    Ok([("KONTIKI_PATRONI", python), ("KONTIKI_POSTGRES", pinned::from_conda_forge(POSTGRESQL, "postgres")?)])
+    Ok([
+        ("KONTIKI_PATRONI", python),
+        (
+            "KONTIKI_POSTGRES",
+            pinned::from_conda_forge(POSTGRESQL, "postgres")?,
+        ),
+    ])
 }
 
 /// The interpreter of an environment with these packages, in a folder of the cache.
@@ -96,10 +130,21 @@ pub fn virtual_environment(folder: &str, packages: &[&str]) -> Result<PathBuf, F
     let (python, done) = (home.join("bin/python"), home.join(packages.join("+")));
     if !done.is_file() {
         setup::ensure(setup::PYTHON)?;
-        step(&format!("installing {} (once per machine)", packages.join(", ")));
-        run(Command::new("python3").args(["-m", "venv", "--clear"]).arg(&home))?;
+        step(&format!(
+            "installing {} (once per machine)",
+            packages.join(", ")
+        ));
+        run(Command::new("python3")
+            .args(["-m", "venv", "--clear"])
+            .arg(&home))?;
         run(Command::new(&python)
-            .args(["-m", "pip", "install", "--quiet", "--disable-pip-version-check"])
+            .args([
+                "-m",
+                "pip",
+                "install",
+                "--quiet",
+                "--disable-pip-version-check",
+            ])
             .args(packages))?;
         write(&done, "")?;
     }
@@ -108,5 +153,7 @@ pub fn virtual_environment(folder: &str, packages: &[&str]) -> Result<PathBuf, F
 
 fn copy(from: &Path, to: &Path) -> Result<(), Failure> {
     let copied = std::fs::copy(from, to);
-    copied.map(drop).map_err(|error| Failure::new(format!("cannot copy {}: {error}", from.display())))
+    copied
+        .map(drop)
+        .map_err(|error| Failure::new(format!("cannot copy {}: {error}", from.display())))
 }

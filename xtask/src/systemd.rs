@@ -1,6 +1,7 @@
 //! `cargo xtask systemd-test`: takes the Debian package through its life on Debian 13 with systemd.
 //!
-//! The guest is a whole Debian with its own kernel. `systemd.sh` runs there as a service, on two boots.
+//! The guest is a whole Debian with its own kernel. `systemd.sh` runs there as a service, on two
+//! boots.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -13,12 +14,12 @@ use crate::vm::{Scratch, guest, machine, quietly};
 use crate::{dist, programs, rootfs, setup};
 
 /// Beside the base system. The network is managed as in Debian's cloud images.
-const PACKAGES: &str =
-    "--include=linux-image-cloud-amd64,systemd,systemd-sysv,systemd-resolved,dbus,ca-certificates,libstdc++6";
+const PACKAGES: &str = "--include=linux-image-cloud-amd64,systemd,systemd-sysv,systemd-resolved,dbus,ca-certificates,libstdc++6";
 /// Size of the disk. The file is sparse.
 const DISK_SIZE: &str = "8G";
 /// A login prompt would take the console from the test.
-const KERNEL_ARGUMENTS: &str = "root=/dev/nvme0n1 rootwait rw TERM=dumb systemd.show_status=0 systemd.getty_auto=0";
+const KERNEL_ARGUMENTS: &str =
+    "root=/dev/nvme0n1 rootwait rw TERM=dumb systemd.show_status=0 systemd.getty_auto=0";
 /// Units that are slow to emulate, and that have nothing to do here.
 const MASKED: [&str; 5] = [
     "systemd-udev-trigger.service",
@@ -33,8 +34,14 @@ const SETTINGS: [(&str, &str); 5] = [
     ("etc/hostname", "vm\n"),
     ("etc/hosts", "127.0.0.1 localhost\n127.0.1.1 vm\n"),
     // The machine has no network card.
-    ("etc/systemd/network/eth0.netdev", "[NetDev]\nName=eth0\nKind=dummy\n"),
-    ("etc/systemd/network/eth0.network", "[Match]\nName=eth0\n[Network]\nAddress=192.0.2.10/24\nGateway=192.0.2.1\n"),
+    (
+        "etc/systemd/network/eth0.netdev",
+        "[NetDev]\nName=eth0\nKind=dummy\n",
+    ),
+    (
+        "etc/systemd/network/eth0.network",
+        "[Match]\nName=eth0\n[Network]\nAddress=192.0.2.10/24\nGateway=192.0.2.1\n",
+    ),
     (
         "etc/systemd/system/test.service",
         "[Unit]\nAfter=network-online.target\nWants=network-online.target\n\
@@ -45,7 +52,9 @@ const SETTINGS: [(&str, &str); 5] = [
 /// `cargo xtask systemd-test [PACKAGE.deb | PROGRAM]`
 pub fn test(rest: &[String]) -> Result<(), Failure> {
     if rest.len() > 1 || rest.iter().any(|file| !Path::new(file).is_file()) {
-        return Err(Failure::new("usage: cargo xtask systemd-test [PACKAGE.deb | PROGRAM]"));
+        return Err(Failure::new(
+            "usage: cargo xtask systemd-test [PACKAGE.deb | PROGRAM]",
+        ));
     }
     if std::env::consts::ARCH != "x86_64" || !setup::is_root() {
         return Err(Failure::new("systemd-test needs root on x86-64"));
@@ -55,10 +64,17 @@ pub fn test(rest: &[String]) -> Result<(), Failure> {
     let package = match rest.first().map(PathBuf::from) {
         Some(file) if file.extension().is_some_and(|extension| extension == "deb") => file,
         Some(program) => dist::deb_of(&program, &scratch.0.join("dist"))?,
-        None => dist::deb_of(&programs::kontiki(programs::build()?)?, &scratch.0.join("dist"))?,
+        None => dist::deb_of(
+            &programs::kontiki(programs::build()?)?,
+            &scratch.0.join("dist"),
+        )?,
     };
     let (root, disk) = (scratch.0.join("root"), scratch.0.join("disk"));
-    quietly(Command::new("cp").arg("--archive").args([&debian_13()?, &root]))?;
+    quietly(
+        Command::new("cp")
+            .arg("--archive")
+            .args([&debian_13()?, &root]),
+    )?;
     fill(&root, &package)?;
     guest::make_disk(&root, &disk, DISK_SIZE)?;
     let masks = String::from_iter(MASKED.map(|unit| format!(" systemd.mask={unit}")));
@@ -90,7 +106,8 @@ fn debian_13() -> Result<PathBuf, Failure> {
         let partial = root.with_extension(std::process::id().to_string());
         let result = rootfs::debootstrap(&[PACKAGES], "trixie", &partial).and_then(|()| {
             let _ = fs::remove_dir_all(partial.join("var/cache/apt/archives"));
-            fs::rename(&partial, &root).map_err(|error| Failure::new(format!("cannot keep Debian 13: {error}")))
+            fs::rename(&partial, &root)
+                .map_err(|error| Failure::new(format!("cannot keep Debian 13: {error}")))
         });
         let _ = fs::remove_dir_all(&partial);
         result?;
@@ -99,12 +116,22 @@ fn debian_13() -> Result<PathBuf, Failure> {
 }
 
 fn fill(root: &Path, package: &Path) -> Result<(), Failure> {
-    SETTINGS.iter().try_for_each(|(file, text)| write(&root.join(file), text, 0o644))?;
+    SETTINGS
+        .iter()
+        .try_for_each(|(file, text)| write(&root.join(file), text, 0o644))?;
     write(&root.join("test/run"), SCRIPT, 0o755)?;
     install(package, &root.join("test/kontiki.deb"))?;
     install(Path::new(guest::BUSYBOX), &root.join("test/busybox"))?;
-    install(&tools().join("kubectl"), &root.join("usr/local/bin/kubectl"))?;
+    install(
+        &tools().join("kubectl"),
+        &root.join("usr/local/bin/kubectl"),
+    )?;
     let enable = ["systemctl", "--quiet", "enable", "systemd-networkd", "test"];
     // It would warn that `/proc` is missing.
-    quietly(Command::new("chroot").env("SYSTEMD_LOG_LEVEL", "err").arg(root).args(enable))
+    quietly(
+        Command::new("chroot")
+            .env("SYSTEMD_LOG_LEVEL", "err")
+            .arg(root)
+            .args(enable),
+    )
 }

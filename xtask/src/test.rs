@@ -27,12 +27,15 @@ pub fn command(arguments: &[String]) -> Result<(), Failure> {
     let report = match (filters.is_empty(), is_all) {
         (true, true) => Everything::prepare()?.run(),
         (true, false) => Selection::prepare(tiers::is_quick)?.run(),
-        (false, _) => Selection::prepare(|title| filters.iter().any(|filter| title.contains(*filter)))?.run(),
+        (false, _) => {
+            Selection::prepare(|title| filters.iter().any(|filter| title.contains(*filter)))?.run()
+        }
     };
     report.close()
 }
 
-/// Both tiers, and the checks on other systems. Long checks that have [`passed`] with the same inputs are left out.
+/// Both tiers, and the checks on other systems. Long checks that have [`passed`] with the same
+/// inputs are left out.
 pub struct Everything {
     selection: Selection,
     third_party: Check,
@@ -42,23 +45,37 @@ impl Everything {
     pub fn prepare() -> Result<Self, Failure> {
         let third_party = Check::new("clients", passed::PROGRAM);
         // The clients are prepared in any case, because other tests use their kubectl.
-        Ok(Self { selection: Selection::prepare(|title| !tiers::is_on_request(title))?, third_party })
+        Ok(Self {
+            selection: Selection::prepare(|title| !tiers::is_on_request(title))?,
+            third_party,
+        })
     }
 
     pub fn run(self) -> Report {
-        let Self { mut selection, third_party } = self;
+        let Self {
+            mut selection,
+            third_party,
+        } = self;
         let is_left_out = third_party.has_passed();
-        selection.tests.retain(|test| !(is_left_out && tiers::has_third_party_client(&test.title)));
+        selection
+            .tests
+            .retain(|test| !(is_left_out && tiers::has_third_party_client(&test.title)));
 
         let mut report = selection.run();
         if is_left_out {
             report.run("third-party clients", || Ok(Verdict::Unchanged));
         } else if report.have_passed(tiers::has_third_party_client) {
-            third_party.remember().unwrap_or_else(|failure| eprintln!("xtask: warning: {failure}"));
+            third_party
+                .remember()
+                .unwrap_or_else(|failure| eprintln!("xtask: warning: {failure}"));
         }
 
-        report.run("packages", || Check::new("packages", passed::PROGRAM).run(dist::test));
-        report.run("aarch64", || Check::new("aarch64", passed::NODE_AGENT).run(aarch64::check));
+        report.run("packages", || {
+            Check::new("packages", passed::PROGRAM).run(dist::test)
+        });
+        report.run("aarch64", || {
+            Check::new("aarch64", passed::NODE_AGENT).run(aarch64::check)
+        });
         report.run(crate::tiers::VM_TEST, || {
             Check::new(crate::tiers::VM_TEST, passed::NODE_AGENT).run(vm::test_where_possible)
         });
@@ -71,7 +88,9 @@ impl Selection {
         setup::ensure(setup::TESTS)?;
         step("building the tests");
         let mut tests = runner::list()?;
-        tiers::check(&Vec::from_iter(tests.iter().map(|test| test.title.as_str())))?;
+        tiers::check(&Vec::from_iter(
+            tests.iter().map(|test| test.title.as_str()),
+        ))?;
         tests.retain(|test| is_wanted(&test.title));
         if tests.is_empty() {
             return Err(Failure::new("no test matches"));
@@ -104,11 +123,20 @@ impl Selection {
         }
         if has(tiers::KUBELET) {
             setup::ensure(setup::CONTAINERD)?;
-            variables.push(("KONTIKI_KUBELET", pinned::from_conda_forge(pinned::KUBELET, "kubelet")?));
+            variables.push((
+                "KONTIKI_KUBELET",
+                pinned::from_conda_forge(pinned::KUBELET, "kubelet")?,
+            ));
         }
-        let clients = (has(tiers::CLIENTS) || has(tiers::KUBELET)).then(clients::prepare).transpose()?;
+        let clients = (has(tiers::CLIENTS) || has(tiers::KUBELET))
+            .then(clients::prepare)
+            .transpose()?;
         variables.extend(clients.as_ref().map(Clients::variable));
-        Ok(Self { tests, variables, clients })
+        Ok(Self {
+            tests,
+            variables,
+            clients,
+        })
     }
 
     /// Adds an environment variable for the tests.
@@ -122,7 +150,12 @@ impl Selection {
         step(&format!("running with {} values of {name}", values.len()));
         let mut report = Report::default();
         for test in &self.tests {
-            report.extend(runner::run_with_each(test, &self.variables, name, values.clone()));
+            report.extend(runner::run_with_each(
+                test,
+                &self.variables,
+                name,
+                values.clone(),
+            ));
         }
         report
     }
@@ -130,10 +163,16 @@ impl Selection {
     pub fn run(mut self) -> Report {
         let mut report = Report::default();
         self.tests.retain(|test| {
-            let missing = self.clients.as_ref().and_then(|clients| clients.missing_toolchain(&test.title));
-            let missing = missing.or((tiers::needs_go(&test.title) && on_path("go").is_none()).then_some("Go"));
+            let missing = self
+                .clients
+                .as_ref()
+                .and_then(|clients| clients.missing_toolchain(&test.title));
+            let missing = missing
+                .or((tiers::needs_go(&test.title) && on_path("go").is_none()).then_some("Go"));
             if let Some(toolchain) = missing {
-                report.run(&test.title, || Ok(Verdict::Skipped(format!("{toolchain} is not installed"))));
+                report.run(&test.title, || {
+                    Ok(Verdict::Skipped(format!("{toolchain} is not installed")))
+                });
             }
             missing.is_none()
         });

@@ -1,7 +1,8 @@
 //! Says which tests are slow, and which need the machine to themselves.
 //!
-//! A test is quick unless it is listed here. The quick tier has five minutes on two cores, for kills, watch guarantees,
-//! recorded answers, escapes, one whole cluster and the unit tests. Patterns are starts of titles, as the runner prints them.
+//! A test is quick unless it is listed here. The quick tier has five minutes on two cores, for
+//! kills, watch guarantees, recorded answers, escapes, one whole cluster and the unit tests.
+//! Patterns are starts of titles, as the runner prints them.
 
 use crate::process::Failure;
 
@@ -101,7 +102,8 @@ const ALONE: &[&str] = &[
     "e2e kubernetes::failover::a_leader_transfers_",
     "e2e kubernetes::storm::",
     "e2e program::bench::a_running_server_",
-    // Its fixed rate of puts is more than a debug cluster sustains beside the floods of other tests.
+    // Its fixed rate of puts is more than a debug cluster sustains beside the floods of other
+    // tests.
     "e2e program::bench::every_load_",
     "e2e store::rolling_restart::",
     "e2e store::stalls::a_stall_",
@@ -110,7 +112,10 @@ const ALONE: &[&str] = &[
 ];
 
 pub fn is_quick(title: &str) -> bool {
-    !SLOW.iter().chain(ON_REQUEST).any(|pattern| title.starts_with(pattern))
+    !SLOW
+        .iter()
+        .chain(ON_REQUEST)
+        .any(|pattern| title.starts_with(pattern))
 }
 
 pub fn is_on_request(title: &str) -> bool {
@@ -118,11 +123,15 @@ pub fn is_on_request(title: &str) -> bool {
 }
 
 pub fn has_third_party_client(title: &str) -> bool {
-    [ETCD_CLIENT, PYTHON, CLIENTS, JAVA, ETCD_GO_SAMPLE].iter().any(|pattern| title.starts_with(pattern))
+    [ETCD_CLIENT, PYTHON, CLIENTS, JAVA, ETCD_GO_SAMPLE]
+        .iter()
+        .any(|pattern| title.starts_with(pattern))
 }
 
 pub fn needs_go(title: &str) -> bool {
-    [ETCD_GO_SAMPLE, ETCD_GO, KUBELET].iter().any(|pattern| title.starts_with(pattern))
+    [ETCD_GO_SAMPLE, ETCD_GO, KUBELET]
+        .iter()
+        .any(|pattern| title.starts_with(pattern))
 }
 
 pub fn runs_alone(title: &str) -> bool {
@@ -133,7 +142,13 @@ pub fn runs_alone(title: &str) -> bool {
 pub fn check(titles: &[&str]) -> Result<(), Failure> {
     let is_stale = |pattern: &&&str| !titles.iter().any(|title| title.starts_with(**pattern));
     let stale = Vec::from_iter(SLOW.iter().chain(ALONE).chain(ON_REQUEST).filter(is_stale));
-    if stale.is_empty() { Ok(()) } else { Err(Failure::new(format!("xtask/src/tiers.rs: no test matches {stale:?}"))) }
+    if stale.is_empty() {
+        Ok(())
+    } else {
+        Err(Failure::new(format!(
+            "xtask/src/tiers.rs: no test matches {stale:?}"
+        )))
+    }
 }
 
 /// What the whole run is called in the report of the tests.

@@ -10,10 +10,17 @@ pub fn test(arguments: &[String]) -> Result<(), Failure> {
     let previous = match arguments {
         [] => release::LATEST,
         [name] if !name.starts_with('-') => name,
-        _ => return Err(Failure::new("usage: cargo xtask upgrade-test [COMMIT | PROGRAM]")),
+        _ => {
+            return Err(Failure::new(
+                "usage: cargo xtask upgrade-test [COMMIT | PROGRAM]",
+            ));
+        }
     };
     let previous = release::resolve(previous)?;
 
     let selection = Selection::prepare(|title| title.starts_with(TEST))?;
-    selection.with_variable("KONTIKI_PREVIOUS", previous.path).run().close()
+    selection
+        .with_variable("KONTIKI_PREVIOUS", previous.path)
+        .run()
+        .close()
 }

@@ -1,7 +1,8 @@
 //! Runs the node agent's suites on Debian 12's kernel, in virtual machines without a network.
 //!
-//! The agent supports Linux 6.1 with cgroups v2, while developers have newer kernels and may have cgroups v1. The guest
-//! contains busybox, the test programs with their libraries and a few kernel modules. Neither root nor KVM is needed.
+//! The agent supports Linux 6.1 with cgroups v2, while developers have newer kernels and may have
+//! cgroups v1. The guest contains busybox, the test programs with their libraries and a few kernel
+//! modules. Neither root nor KVM is needed.
 
 pub mod guest;
 mod kernel;
@@ -24,7 +25,9 @@ const SHIM: &str = "kontiki-shim";
 /// `cargo xtask vm-test [--kernel DIR] [arguments of the test programs]`
 pub fn test(rest: &[String]) -> Result<(), Failure> {
     let (kernel, rest) = match rest {
-        [flag, directory, rest @ ..] if flag == "--kernel" => (Some(PathBuf::from(directory)), rest),
+        [flag, directory, rest @ ..] if flag == "--kernel" => {
+            (Some(PathBuf::from(directory)), rest)
+        }
         _ => (None, rest),
     };
     if std::env::consts::ARCH != "x86_64" {
@@ -38,7 +41,8 @@ pub fn test(rest: &[String]) -> Result<(), Failure> {
     run(&kernel, rest)
 }
 
-/// Like [`test()`], but skips machines whose package sources have no such kernel (Ubuntu, other Debian releases).
+/// Like [`test()`], but skips machines whose package sources have no such kernel (Ubuntu, other
+/// Debian releases).
 pub fn test_where_possible() -> Result<Verdict, Failure> {
     if std::env::consts::ARCH != "x86_64" {
         return Ok(Verdict::Skipped("it needs an x86-64 machine".to_owned()));
@@ -53,7 +57,8 @@ pub fn test_where_possible() -> Result<Verdict, Failure> {
 
 /// Each suite gets a machine of its own, so that emulated ones use all cores.
 fn run(kernel: &Kernel, arguments: &[String]) -> Result<(), Failure> {
-    let (suites, shims): (Vec<_>, Vec<_>) = build()?.into_iter().partition(|program| program.is_test);
+    let (suites, shims): (Vec<_>, Vec<_>) =
+        build()?.into_iter().partition(|program| program.is_test);
     step(&format!("virtual machines: Linux {}", kernel.version));
     let scratch = Scratch::new(&cache().join("vm"))?;
     let run_suite = |suite: &Program| {
@@ -73,14 +78,26 @@ fn run(kernel: &Kernel, arguments: &[String]) -> Result<(), Failure> {
     let taken = AtomicUsize::new(0);
     let lane = || {
         let own = std::iter::from_fn(|| suites.get(taken.fetch_add(1, Ordering::Relaxed)));
-        Vec::from_iter(own.filter_map(|suite| run_suite(suite).err().map(|why| format!("{}: {why}", suite.name))))
+        Vec::from_iter(own.filter_map(|suite| {
+            run_suite(suite)
+                .err()
+                .map(|why| format!("{}: {why}", suite.name))
+        }))
     };
     let failures = thread::scope(|scope| {
         let cores = thread::available_parallelism().map_or(1, usize::from);
         let lanes = Vec::from_iter((0..cores).map(|_| scope.spawn(lane)));
-        Vec::from_iter(lanes.into_iter().flat_map(|lane| lane.join().expect("running a machine does not panic")))
+        Vec::from_iter(
+            lanes
+                .into_iter()
+                .flat_map(|lane| lane.join().expect("running a machine does not panic")),
+        )
     });
-    if failures.is_empty() { Ok(()) } else { Err(Failure::new(failures.join("\n"))) }
+    if failures.is_empty() {
+        Ok(())
+    } else {
+        Err(Failure::new(failures.join("\n")))
+    }
 }
 
 /// Builds the agent's suites and the shim that they start.
@@ -88,7 +105,9 @@ fn build() -> Result<Vec<Program>, Failure> {
     step("building the node agent's suites");
     let mut programs = programs::build()?;
     // Binaries have an empty test suite.
-    programs.retain(|program| program.package == Path::new("node-agent") && program.is_test != (program.name == SHIM));
+    programs.retain(|program| {
+        program.package == Path::new("node-agent") && program.is_test != (program.name == SHIM)
+    });
     Ok(programs)
 }
 
@@ -106,7 +125,8 @@ impl Scratch {
             }
         }
         let path = parent.join(own.to_string());
-        std::fs::create_dir_all(&path).map_err(|e| Failure::new(format!("cannot create {}: {e}", path.display())))?;
+        std::fs::create_dir_all(&path)
+            .map_err(|e| Failure::new(format!("cannot create {}: {e}", path.display())))?;
         Ok(Self(path))
     }
 }

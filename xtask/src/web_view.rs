@@ -1,4 +1,5 @@
-//! What the web view needs: a browser for its test, the checks of its script, its screenshot and its benchmark.
+//! What the web view needs: a browser for its test, the checks of its script, its screenshot and
+//! its benchmark.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -14,7 +15,10 @@ const SCREENSHOT: &str = "docs/guide/web-view.png";
 /// The variable that tells the test its Python.
 pub fn browser() -> Result<(&'static str, PathBuf), Failure> {
     setup::ensure(setup::BROWSER)?;
-    Ok(("KONTIKI_BROWSER", suites::virtual_environment("suites/browser", &[PLAYWRIGHT])?))
+    Ok((
+        "KONTIKI_BROWSER",
+        suites::virtual_environment("suites/browser", &[PLAYWRIGHT])?,
+    ))
 }
 
 /// Lints the script, and checks the types in its comments.
@@ -23,19 +27,34 @@ pub fn check_script() -> Result<(), Failure> {
     let done = home.join(CHECKERS.join("+").replace('/', "-"));
     if !done.is_file() {
         setup::ensure(setup::NPM)?;
-        step(&format!("installing {} (once per machine)", CHECKERS.join(", ")));
-        let options = ["install", "--ignore-scripts", "--no-audit", "--no-fund", "--prefix"];
+        step(&format!(
+            "installing {} (once per machine)",
+            CHECKERS.join(", ")
+        ));
+        let options = [
+            "install",
+            "--ignore-scripts",
+            "--no-audit",
+            "--no-fund",
+            "--prefix",
+        ];
         run(Command::new("npm").args(options).arg(&home).args(CHECKERS))?;
         write(&done, "")?;
     }
     let checker = |name: &str, options: &str| {
         let mut command = Command::new(home.join("node_modules/.bin").join(name));
-        command.current_dir(workspace()).args(options.split(' ')).arg(SCRIPT);
+        command
+            .current_dir(workspace())
+            .args(options.split(' '))
+            .arg(SCRIPT);
         command
     };
     let strict = "--noEmit --allowJs --checkJs --strict --target es2022 --moduleDetection force";
     timed("JavaScript types", &mut checker("tsc", strict))?;
-    timed("JavaScript lints", &mut checker("biome", "lint --error-on-warnings"))
+    timed(
+        "JavaScript lints",
+        &mut checker("biome", "lint --error-on-warnings"),
+    )
 }
 
 pub fn screenshot() -> Result<(), Failure> {
@@ -48,8 +67,13 @@ pub fn screenshot() -> Result<(), Failure> {
 pub fn speed(rest: &[String]) -> Result<(), Failure> {
     let mut script = script("speed")?;
     let program = match rest {
-        [] => programs::kontiki(programs::built(cargo("build").args(["--release", "--bin", "kontiki"]))?)?,
-        [program] => std::fs::canonicalize(program).map_err(|error| Failure::new(format!("{program}: {error}")))?,
+        [] => programs::kontiki(programs::built(cargo("build").args([
+            "--release",
+            "--bin",
+            "kontiki",
+        ]))?)?,
+        [program] => std::fs::canonicalize(program)
+            .map_err(|error| Failure::new(format!("{program}: {error}")))?,
         _ => return Err(Failure::new("usage: cargo xtask view-speed [PROGRAM]")),
     };
     run(script.arg(program))
@@ -63,7 +87,11 @@ fn script(name: &str) -> Result<Command, Failure> {
     setup::ensure(setup::SOAK)?;
     let (_, python) = browser()?;
     let mut command = Command::new("unshare");
-    command.current_dir(workspace()).env("PATH", path_with_tools()).args(["--net", "--mount"]).arg(python);
+    command
+        .current_dir(workspace())
+        .env("PATH", path_with_tools())
+        .args(["--net", "--mount"])
+        .arg(python);
     command.args(["-B", &format!("tests/web_view/{name}.py")]);
     Ok(command)
 }

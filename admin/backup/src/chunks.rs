@@ -1,8 +1,9 @@
 //! A stream of bytes in chunks of equal size, each followed by a tag.
 //!
-//! With a passphrase, the chunks are encrypted with ChaCha20-Poly1305. The nonce holds the chunk's index and marks the
-//! last one, as in the STREAM construction, so chunks cannot be swapped or dropped. Without a passphrase, the tag is a
-//! checksum. Any chunk can be read alone: a snapshot is verified and restored without a decrypted copy on disk.
+//! With a passphrase, the chunks are encrypted with ChaCha20-Poly1305. The nonce holds the chunk's
+//! index and marks the last one, as in the STREAM construction, so chunks cannot be swapped or
+//! dropped. Without a passphrase, the tag is a checksum. Any chunk can be read alone: a snapshot is
+//! verified and restored without a decrypted copy on disk.
 
 use std::cell::RefCell;
 use std::fs::File;
@@ -48,7 +49,13 @@ impl Position {
 impl Seal {
     pub(crate) fn derive(passphrase: &[u8], salt: &[u8], iterations: NonZeroU32) -> Self {
         let mut key = [0; 32];
-        pbkdf2::derive(pbkdf2::PBKDF2_HMAC_SHA256, iterations, salt, passphrase, &mut key);
+        pbkdf2::derive(
+            pbkdf2::PBKDF2_HMAC_SHA256,
+            iterations,
+            salt,
+            passphrase,
+            &mut key,
+        );
         let key = UnboundKey::new(&CHACHA20_POLY1305, &key).expect("the key has 32 bytes");
         Self::Key(Box::new(LessSafeKey::new(key)))
     }
@@ -59,7 +66,8 @@ impl Seal {
             Self::Checksum => data.extend(checksum(position, associated, data)),
             Self::Key(key) => {
                 let nonce = Nonce::assume_unique_for_key(position.nonce());
-                key.seal_in_place_append_tag(nonce, Aad::from(associated), data).expect("a chunk is small");
+                key.seal_in_place_append_tag(nonce, Aad::from(associated), data)
+                    .expect("a chunk is small");
             }
         }
     }
@@ -67,12 +75,18 @@ impl Seal {
     /// Reverses [`Seal::close`]. Returns whether the tag is right.
     #[must_use]
     pub(crate) fn open(&self, position: Position, associated: &[u8], data: &mut Vec<u8>) -> bool {
-        let Some(length) = data.len().checked_sub(TAG) else { return false };
+        let Some(length) = data.len().checked_sub(TAG) else {
+            return false;
+        };
         let is_right = match self {
             Self::Checksum => data[length..] == checksum(position, associated, &data[..length]),
-            Self::Key(key) => {
-                key.open_in_place(Nonce::assume_unique_for_key(position.nonce()), Aad::from(associated), data).is_ok()
-            }
+            Self::Key(key) => key
+                .open_in_place(
+                    Nonce::assume_unique_for_key(position.nonce()),
+                    Aad::from(associated),
+                    data,
+                )
+                .is_ok(),
         };
         data.truncate(length);
         is_right
@@ -81,8 +95,12 @@ impl Seal {
 
 fn checksum(position: Position, associated: &[u8], data: &[u8]) -> [u8; TAG] {
     let mut sum = digest::Context::new(&digest::SHA256);
-    [&position.nonce()[..], associated, data].into_iter().for_each(|part| sum.update(part));
-    sum.finish().as_ref()[..TAG].try_into().expect("SHA-256 is longer than a tag")
+    [&position.nonce()[..], associated, data]
+        .into_iter()
+        .for_each(|part| sum.update(part));
+    sum.finish().as_ref()[..TAG]
+        .try_into()
+        .expect("SHA-256 is longer than a tag")
 }
 
 /// The size of `plain_bytes` with their tags.
@@ -99,7 +117,12 @@ pub(crate) struct Writer<'a, W> {
 
 impl<'a, W: Write> Writer<'a, W> {
     pub(crate) fn new(sink: W, seal: &'a Seal) -> Self {
-        Self { sink, seal, index: 0, chunk: Vec::with_capacity(CHUNK + TAG) }
+        Self {
+            sink,
+            seal,
+            index: 0,
+            chunk: Vec::with_capacity(CHUNK + TAG),
+        }
     }
 
     pub(crate) fn write(&mut self, mut bytes: &[u8]) -> io::Result<()> {
@@ -140,7 +163,13 @@ pub(crate) struct Reader<'a> {
 
 impl<'a> Reader<'a> {
     pub(crate) fn new(file: &'a File, seal: &'a Seal, start: u64, plain_bytes: u64) -> Self {
-        Self { file, seal, start, plain_bytes, current: RefCell::default() }
+        Self {
+            file,
+            seal,
+            start,
+            plain_bytes,
+            current: RefCell::default(),
+        }
     }
 
     /// Fills `buffer` from `offset` in the stream.
@@ -166,12 +195,17 @@ impl<'a> Reader<'a> {
 
     fn chunk(&self, index: u64) -> io::Result<Vec<u8>> {
         let left = self.plain_bytes - index * CHUNK as u64;
-        let position = if left > CHUNK as u64 { Position::Chunk(index) } else { Position::LastChunk(index) };
+        let position = if left > CHUNK as u64 {
+            Position::Chunk(index)
+        } else {
+            Position::LastChunk(index)
+        };
         let offset = self.start + index * (CHUNK + TAG) as u64;
         let mut chunk = vec![0; left.min(CHUNK as u64) as usize + TAG];
         self.file.read_exact_at(&mut chunk, offset)?;
         if !self.seal.open(position, &[], &mut chunk) {
-            let what = format!("the backup is damaged: wrong checksum of the chunk at byte {offset}");
+            let what =
+                format!("the backup is damaged: wrong checksum of the chunk at byte {offset}");
             return Err(io::Error::new(io::ErrorKind::InvalidData, what));
         }
         Ok(chunk)
@@ -183,13 +217,18 @@ mod tests {
     use super::*;
 
     fn seals() -> [Seal; 2] {
-        [Seal::Checksum, Seal::derive(b"secret", b"salt", NonZeroU32::MIN)]
+        [
+            Seal::Checksum,
+            Seal::derive(b"secret", b"salt", NonZeroU32::MIN),
+        ]
     }
 
     fn sealed(seal: &Seal, plain: &[u8]) -> Vec<u8> {
         let mut bytes = Vec::new();
         let mut writer = Writer::new(&mut bytes, seal);
-        plain.chunks(50_000).for_each(|piece| writer.write(piece).unwrap());
+        plain
+            .chunks(50_000)
+            .for_each(|piece| writer.write(piece).unwrap());
         writer.finish().unwrap();
         bytes
     }
@@ -197,7 +236,9 @@ mod tests {
     fn opened(seal: &Seal, bytes: &[u8], length: usize) -> io::Result<Vec<u8>> {
         let (mut file, mut plain) = (tempfile::tempfile().unwrap(), vec![0; length]);
         file.write_all(bytes).unwrap();
-        Reader::new(&file, seal, 0, length as u64).read_at(&mut plain, 0).map(|()| plain)
+        Reader::new(&file, seal, 0, length as u64)
+            .read_at(&mut plain, 0)
+            .map(|()| plain)
     }
 
     #[test]
@@ -207,7 +248,10 @@ mod tests {
                 let plain = Vec::from_iter((0..length).map(|at| (at % 251) as u8));
                 let bytes = sealed(seal, &plain);
                 assert_eq!(bytes.len() as u64, sealed_bytes(length as u64));
-                assert!(opened(seal, &bytes, length).unwrap() == plain, "{length} bytes");
+                assert!(
+                    opened(seal, &bytes, length).unwrap() == plain,
+                    "{length} bytes"
+                );
             }
         }
     }

@@ -1,6 +1,7 @@
 //! Finds the credentials for S3, in a file or in the environment.
 //!
-//! They must be explicit. Without any, `object_store` would ask the cloud's metadata service for the machine's own.
+//! They must be explicit. Without any, `object_store` would ask the cloud's metadata service for
+//! the machine's own.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -8,18 +9,25 @@ use std::path::Path;
 use anyhow::{Context, Result};
 use object_store::aws::AwsCredential;
 
-pub(crate) fn find(file: Option<&Path>, variable: impl Fn(&str) -> Option<String>) -> Result<AwsCredential> {
+pub(crate) fn find(
+    file: Option<&Path>,
+    variable: impl Fn(&str) -> Option<String>,
+) -> Result<AwsCredential> {
     let Some(file) = file else {
         return credential(variable).context(
             "no credentials for S3: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or --backup-s3-credentials-file",
         );
     };
     let text = std::fs::read(file).and_then(kontiki_encodings::text::decode);
-    let text = text.with_context(|| format!("cannot read the credentials in {}", file.display()))?;
+    let text =
+        text.with_context(|| format!("cannot read the credentials in {}", file.display()))?;
     let profile = variable("AWS_PROFILE").unwrap_or_else(|| "default".to_owned());
     let values = values(&text, &profile);
     credential(|name| values.get(name).cloned()).with_context(|| {
-        format!("{} needs aws_access_key_id and aws_secret_access_key in the profile [{profile}]", file.display())
+        format!(
+            "{} needs aws_access_key_id and aws_secret_access_key in the profile [{profile}]",
+            file.display()
+        )
     })
 }
 
@@ -36,14 +44,22 @@ fn credential(value: impl Fn(&str) -> Option<String>) -> Option<AwsCredential> {
     })
 }
 
-/// The values of a profile, by name in upper case. A file of environment variables has no profiles, and works too.
+/// The values of a profile, by name in upper case. A file of environment variables has no profiles,
+/// and works too.
 fn values(text: &str, profile: &str) -> BTreeMap<String, String> {
     let (mut values, mut is_wanted) = (BTreeMap::new(), true);
     for line in text.lines().map(str::trim) {
         if let Some((section, _)) = line.strip_prefix('[').and_then(|line| line.split_once(']')) {
             is_wanted = section.trim() == profile;
-        } else if let Some((name, value)) = line.trim_start_matches("export ").split_once('=').filter(|_| is_wanted) {
-            values.insert(name.trim().to_uppercase(), value.trim().trim_matches(['"', '\'']).to_owned());
+        } else if let Some((name, value)) = line
+            .trim_start_matches("export ")
+            .split_once('=')
+            .filter(|_| is_wanted)
+        {
+            values.insert(
+                name.trim().to_uppercase(),
+                value.trim().trim_matches(['"', '\'']).to_owned(),
+            );
         }
     }
     values
@@ -63,8 +79,14 @@ mod tests {
     fn credentials_are_read_from_profiles_and_from_variables() {
         let profiles = "\u{feff}[default]\r\naws_access_key_id = id\r\naws_secret_access_key = a=b\r\n\
                         # aws_access_key_id = old\r\n[other]\r\naws_access_key_id = other\r\n";
-        for text in [profiles, "export AWS_ACCESS_KEY_ID=id\nAWS_SECRET_ACCESS_KEY='a=b'"] {
-            assert_eq!(from_file(text).unwrap(), ("id".to_owned(), "a=b".to_owned()));
+        for text in [
+            profiles,
+            "export AWS_ACCESS_KEY_ID=id\nAWS_SECRET_ACCESS_KEY='a=b'",
+        ] {
+            assert_eq!(
+                from_file(text).unwrap(),
+                ("id".to_owned(), "a=b".to_owned())
+            );
         }
     }
 
@@ -72,6 +94,11 @@ mod tests {
     fn incomplete_credentials_are_refused() {
         assert!(from_file("aws_access_key_id = id").is_err());
         let only_id = |name: &str| (name == "AWS_ACCESS_KEY_ID").then(|| "id".to_owned());
-        assert!(find(None, only_id).unwrap_err().to_string().starts_with("no credentials for S3"));
+        assert!(
+            find(None, only_id)
+                .unwrap_err()
+                .to_string()
+                .starts_with("no credentials for S3")
+        );
     }
 }

@@ -5,8 +5,9 @@
 //! chunks:             snapshot | keys, a JSON object of file names and base64
 //! ```
 //!
-//! The manifest is never encrypted, so that `list` needs no passphrase. The checksum tells damage from a wrong
-//! passphrase, which only the tag reveals. The header is written last, once the rest has been read back.
+//! The manifest is never encrypted, so that `list` needs no passphrase. The checksum tells damage
+//! from a wrong passphrase, which only the tag reveals. The header is written last, once the rest
+//! has been read back.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -60,8 +61,13 @@ pub(crate) struct Encryption {
 
 impl Encryption {
     fn seal(&self, passphrase: &[u8]) -> Result<Seal> {
-        let iterations = NonZeroU32::new(self.iterations).filter(|count| count.get() <= ITERATIONS_MAX);
-        Ok(Seal::derive(passphrase, self.salt.as_bytes(), iterations.context("invalid number of iterations")?))
+        let iterations =
+            NonZeroU32::new(self.iterations).filter(|count| count.get() <= ITERATIONS_MAX);
+        Ok(Seal::derive(
+            passphrase,
+            self.salt.as_bytes(),
+            iterations.context("invalid number of iterations")?,
+        ))
     }
 }
 
@@ -82,11 +88,14 @@ impl Manifest {
     /// Whether it is known to be of another cluster than the server in `data_dir`.
     pub(crate) fn is_foreign(&self, data_dir: &Path) -> bool {
         let own = ClusterIdentity::read(data_dir).ok().flatten();
-        self.cluster_uid().zip(own).is_some_and(|(uid, own)| uid != own.uid)
+        self.cluster_uid()
+            .zip(own)
+            .is_some_and(|(uid, own)| uid != own.uid)
     }
 
     pub(crate) fn file_bytes(&self) -> u64 {
-        chunks::sealed_bytes(self.snapshot_bytes.saturating_add(self.keys_bytes)).saturating_add(HEADER as u64)
+        chunks::sealed_bytes(self.snapshot_bytes.saturating_add(self.keys_bytes))
+            .saturating_add(HEADER as u64)
     }
 }
 
@@ -101,17 +110,32 @@ fn read_header(file: &File) -> Result<(Manifest, Vec<u8>)> {
     let mut header = vec![0; size.min(HEADER as u64) as usize];
     file.read_exact_at(&mut header, 0)?;
     ensure!(header.starts_with(MAGIC), "not a backup of Kontiki");
-    ensure!(header.len() == HEADER, "the backup is truncated: it has only {size} bytes");
+    ensure!(
+        header.len() == HEADER,
+        "the backup is truncated: it has only {size} bytes"
+    );
     let sum = header.split_off(HEADER - SHA256_OUTPUT_LEN);
-    ensure!(digest(&SHA256, &header).as_ref() == sum, "the backup is damaged: wrong checksum of its header");
+    ensure!(
+        digest(&SHA256, &header).as_ref() == sum,
+        "the backup is damaged: wrong checksum of its header"
+    );
     let json: serde_json::Value =
         serde_json::from_slice(&header[MAGIC.len()..MANIFEST_END]).context("invalid manifest")?;
     let (version, release) = (&json["version"], &json["release"]);
-    ensure!(*version == VERSION, "the backup has version {version}, which this release cannot read: use {release}");
+    ensure!(
+        *version == VERSION,
+        "the backup has version {version}, which this release cannot read: use {release}"
+    );
     let manifest: Manifest = serde_json::from_value(json).context("invalid manifest")?;
     let expected = manifest.file_bytes();
-    ensure!(size >= expected, "the backup is truncated: it has {size} of {expected} bytes");
-    ensure!(size == expected, "the backup is damaged: it has {size} bytes instead of {expected}");
+    ensure!(
+        size >= expected,
+        "the backup is truncated: it has {size} of {expected} bytes"
+    );
+    ensure!(
+        size == expected,
+        "the backup is damaged: it has {size} bytes instead of {expected}"
+    );
     Ok((manifest, header))
 }
 
@@ -124,7 +148,10 @@ pub(crate) struct Backup {
 
 impl Backup {
     /// Checks the header and the passphrase. Calls `passphrase` only for an encrypted backup.
-    pub(crate) fn open(file: File, passphrase: impl FnOnce() -> Result<Option<Vec<u8>>>) -> Result<Self> {
+    pub(crate) fn open(
+        file: File,
+        passphrase: impl FnOnce() -> Result<Option<Vec<u8>>>,
+    ) -> Result<Self> {
         let (manifest, mut header) = read_header(&file)?;
         let missing = "the backup is encrypted: pass --backup-passphrase-file";
         let seal = match &manifest.encryption {
@@ -133,16 +160,30 @@ impl Backup {
         };
         let mut tag = header.split_off(MANIFEST_END);
         match (seal.open(Position::Header, &header, &mut tag), &seal) {
-            (true, _) => Ok(Self { manifest, file, seal }),
+            (true, _) => Ok(Self {
+                manifest,
+                file,
+                seal,
+            }),
             (false, Seal::Key(_)) => bail!("wrong passphrase"),
             (false, Seal::Checksum) => bail!("the backup is damaged: wrong tag of its header"),
         }
     }
 
-    /// Starts a backup in an empty file: fill [`Backup::writer`] with a snapshot, then call [`Backup::finish`].
-    pub(crate) fn create(mut file: File, member: &str, data_format: u16, passphrase: Option<&[u8]>) -> Result<Self> {
-        let encryption = Encryption { salt: base64::encode(&rand::random::<[u8; 24]>()), iterations: ITERATIONS };
-        let seal = passphrase.map_or(Ok(Seal::Checksum), |passphrase| encryption.seal(passphrase))?;
+    /// Starts a backup in an empty file: fill [`Backup::writer`] with a snapshot, then call
+    /// [`Backup::finish`].
+    pub(crate) fn create(
+        mut file: File,
+        member: &str,
+        data_format: u16,
+        passphrase: Option<&[u8]>,
+    ) -> Result<Self> {
+        let encryption = Encryption {
+            salt: base64::encode(&rand::random::<[u8; 24]>()),
+            iterations: ITERATIONS,
+        };
+        let seal =
+            passphrase.map_or(Ok(Seal::Checksum), |passphrase| encryption.seal(passphrase))?;
         let manifest = Manifest {
             version: VERSION,
             unix_s: super::catalog::now_s(),
@@ -153,7 +194,11 @@ impl Backup {
             ..Manifest::default()
         };
         file.seek(SeekFrom::Start(HEADER as u64))?;
-        Ok(Self { manifest, file, seal })
+        Ok(Self {
+            manifest,
+            file,
+            seal,
+        })
     }
 
     pub(crate) fn writer(&self) -> chunks::Writer<'_, &File> {
@@ -167,23 +212,37 @@ impl Backup {
         snapshot_bytes: u64,
         keys: &Keys,
     ) -> Result<Manifest> {
-        let encoded: BTreeMap<&String, String> = keys.iter().map(|(name, key)| (name, base64::encode(key))).collect();
+        let encoded: BTreeMap<&String, String> = keys
+            .iter()
+            .map(|(name, key)| (name, base64::encode(key)))
+            .collect();
         let encoded = serde_json::to_vec(&encoded)?;
         writer.write(&encoded)?;
         writer.finish()?;
         self.sync_and_uncache()?;
-        let mut manifest = Manifest { snapshot_bytes, keys_bytes: encoded.len() as u64, ..self.manifest.clone() };
+        let mut manifest = Manifest {
+            snapshot_bytes,
+            keys_bytes: encoded.len() as u64,
+            ..self.manifest.clone()
+        };
         let contents = self.contents_as(&manifest);
         manifest.revision = verify_snapshot(&contents).context("cannot read the backup back")?;
-        ensure!(contents.keys().context("cannot read the backup back")? == *keys, "the keys were read back wrong");
+        ensure!(
+            contents.keys().context("cannot read the backup back")? == *keys,
+            "the keys were read back wrong"
+        );
         let mut header = [MAGIC, &serde_json::to_vec(&manifest)?].concat();
-        ensure!(header.len() <= MANIFEST_END, "the member's name is too long");
+        ensure!(
+            header.len() <= MANIFEST_END,
+            "the member's name is too long"
+        );
         header.resize(MANIFEST_END, b' ');
         let mut tag = Vec::new();
         self.seal.close(Position::Header, &header, &mut tag);
         header.extend(tag);
         let sum = digest(&SHA256, &header);
-        self.file.write_all_at(&[&header, sum.as_ref()].concat(), 0)?;
+        self.file
+            .write_all_at(&[&header, sum.as_ref()].concat(), 0)?;
         self.sync_and_uncache()?;
         Manifest::read(&self.file).context("cannot read the backup back")
     }
@@ -200,9 +259,22 @@ impl Backup {
     }
 
     fn contents_as(&self, manifest: &Manifest) -> Contents<'_> {
-        let Manifest { snapshot_bytes, keys_bytes, .. } = *manifest;
-        let reader = chunks::Reader::new(&self.file, &self.seal, HEADER as u64, snapshot_bytes + keys_bytes);
-        Contents { reader, snapshot_bytes, keys_bytes }
+        let Manifest {
+            snapshot_bytes,
+            keys_bytes,
+            ..
+        } = *manifest;
+        let reader = chunks::Reader::new(
+            &self.file,
+            &self.seal,
+            HEADER as u64,
+            snapshot_bytes + keys_bytes,
+        );
+        Contents {
+            reader,
+            snapshot_bytes,
+            keys_bytes,
+        }
     }
 }
 
@@ -215,13 +287,22 @@ pub(crate) struct Contents<'a> {
 
 impl Contents<'_> {
     pub(crate) fn keys(&self) -> Result<Keys> {
-        ensure!(self.keys_bytes <= KEYS_BYTES_MAX, "the keys take {} bytes, which is too much", self.keys_bytes);
+        ensure!(
+            self.keys_bytes <= KEYS_BYTES_MAX,
+            "the keys take {} bytes, which is too much",
+            self.keys_bytes
+        );
         let mut bytes = vec![0; self.keys_bytes as usize];
         self.reader.read_at(&mut bytes, self.snapshot_bytes)?;
         // The parser's error may quote a key.
-        let encoded: BTreeMap<String, String> = serde_json::from_slice(&bytes).ok().context("invalid list of keys")?;
+        let encoded: BTreeMap<String, String> = serde_json::from_slice(&bytes)
+            .ok()
+            .context("invalid list of keys")?;
         let decode = |(name, key): (String, String)| {
-            ensure!(Path::new(&name).file_name() == Some(name.as_ref()), "{name:?} is not the name of a file");
+            ensure!(
+                Path::new(&name).file_name() == Some(name.as_ref()),
+                "{name:?} is not the name of a file"
+            );
             let key = base64::decode(&key).map_err(|_| anyhow!("{name:?} is not base64"))?;
             Ok((name, key))
         };

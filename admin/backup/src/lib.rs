@@ -1,7 +1,9 @@
-//! `kontiki backup`: saves, lists, verifies and restores backups. Servers take them on a [`schedule`].
+//! `kontiki backup`: saves, lists, verifies and restores backups. Servers take them on a
+//! [`schedule`].
 //!
-//! A backup is one [`mod@file`] with a snapshot of the store and the server's keys. A snapshot alone is not enough:
-//! some keys are only in the data directory. The commands default to the [`settings`] that the server records there.
+//! A backup is one [`mod@file`] with a snapshot of the store and the server's keys. A snapshot
+//! alone is not enough: some keys are only in the data directory. The commands default to the
+//! [`settings`] that the server records there.
 
 #![allow(clippy::disallowed_methods, reason = "backups are files")]
 
@@ -60,7 +62,8 @@ enum Command {
     Save(Save),
     /// List the backups in the directory and in S3, oldest first.
     List(list::Arguments),
-    /// Restore a backup into a scratch directory, and decrypt and count its objects. Changes nothing.
+    /// Restore a backup into a scratch directory, and decrypt and count its objects. Changes
+    /// nothing.
     Verify(verify::Arguments),
     /// Make this machine the only server of a new cluster with the data of a backup.
     Restore(restore::Arguments),
@@ -69,7 +72,8 @@ enum Command {
 #[derive(clap::Args, Clone, Debug)]
 #[group(skip)]
 struct Save {
-    /// The file to write, or its directory [default: a new one in --backup-dir, which also goes to S3].
+    /// The file to write, or its directory [default: a new one in --backup-dir, which also goes to
+    /// S3].
     file: Option<PathBuf>,
     #[command(flatten)]
     destination: Destination,
@@ -91,26 +95,48 @@ pub struct Summary {
 pub fn summary(data_dir: &Path) -> Summary {
     let record = match Record::load(data_dir) {
         Ok(record) => record,
-        Err(error) => return Summary { last_error: Some(format!("{error:#}")), ..Summary::default() },
+        Err(error) => {
+            return Summary {
+                last_error: Some(format!("{error:#}")),
+                ..Summary::default()
+            };
+        }
     };
     let directory = record.destination.directory(data_dir);
     let mut names = catalog::in_directory(&directory).unwrap_or_default();
     // Servers may share the directory.
-    names.retain(|name| record.member.as_ref().is_none_or(|member| name.is_of(member)));
+    names.retain(|name| {
+        record
+            .member
+            .as_ref()
+            .is_none_or(|member| name.is_of(member))
+    });
     names.sort();
 
     let is_good = |name: &&Name| {
-        Manifest::of_file(&directory.join(name.to_string())).is_ok_and(|manifest| !manifest.is_foreign(data_dir))
+        Manifest::of_file(&directory.join(name.to_string()))
+            .is_ok_and(|manifest| !manifest.is_foreign(data_dir))
     };
     let newest_unix_s = names.iter().rev().find(is_good).map(|name| name.unix_s);
-    Summary { newest_unix_s, interval_s: record.interval_s, last_error: record.last_error }
+    Summary {
+        newest_unix_s,
+        interval_s: record.interval_s,
+        last_error: record.last_error,
+    }
 }
 
-/// The files that `kontiki reset` may delete: the server's own backups, unless they are in a `--backup-dir`.
+/// The files that `kontiki reset` may delete: the server's own backups, unless they are in a
+/// `--backup-dir`.
 pub fn disposable(data_dir: &Path) -> Vec<PathBuf> {
     let directory = Destination::default().directory(data_dir);
-    let Ok(record) = Record::load(data_dir) else { return Vec::new() };
-    let named = record.destination.backup_dir.as_ref().and_then(|named| named.canonicalize().ok());
+    let Ok(record) = Record::load(data_dir) else {
+        return Vec::new();
+    };
+    let named = record
+        .destination
+        .backup_dir
+        .as_ref()
+        .and_then(|named| named.canonicalize().ok());
     if named.is_some() && named == directory.canonicalize().ok() {
         return Vec::new();
     }
@@ -118,10 +144,16 @@ pub fn disposable(data_dir: &Path) -> Vec<PathBuf> {
     let finished = record.own_backups(&directory, data_dir).unwrap_or_default();
     let mut unfinished = catalog::files(&directory).unwrap_or_default();
     unfinished.retain(|name| name.starts_with(save::UNFINISHED));
-    finished.iter().map(Name::to_string).chain(unfinished).map(|name| directory.join(name)).collect()
+    finished
+        .iter()
+        .map(Name::to_string)
+        .chain(unfinished)
+        .map(|name| directory.join(name))
+        .collect()
 }
 
-/// Whether the credentials in an agent's directory come from another cluster than the one with this CA certificate.
+/// Whether the credentials in an agent's directory come from another cluster than the one with this
+/// CA certificate.
 pub trait IsForeign: AsyncFn(&Path, &str) -> bool {}
 impl<F: AsyncFn(&Path, &str) -> bool> IsForeign for F {}
 
@@ -131,7 +163,9 @@ pub fn run(arguments: &Arguments, is_foreign: impl IsForeign) -> Result<()> {
         Command::Save(arguments) => runtime.block_on(arguments.run(server)),
         Command::List(arguments) => runtime.block_on(arguments.run(&server.data_dir)),
         Command::Verify(arguments) => runtime.block_on(arguments.run(&server.data_dir)),
-        Command::Restore(arguments) => runtime.block_on(arguments.run(&server.data_dir, is_foreign)),
+        Command::Restore(arguments) => {
+            runtime.block_on(arguments.run(&server.data_dir, is_foreign))
+        }
     }
 }
 
@@ -141,62 +175,112 @@ impl Save {
         let record = Record::load(data_dir)?;
         let destination = self.destination.or(&record.destination);
         let member = record.member.map_or_else(net::host_name, Ok)?;
-        let directory = self.file.clone().unwrap_or_else(|| destination.directory(data_dir));
+        let directory = self
+            .file
+            .clone()
+            .unwrap_or_else(|| destination.directory(data_dir));
         let name = Name::unused(Reason::Manual, &member, &directory);
         let file = match &self.file {
             Some(file) if !file.is_dir() => file.clone(),
             _ => directory.join(name.to_string()),
         };
-        ensure!(!file.starts_with("s3:"), "{} is not a file: pass it as --backup-s3", file.display());
+        ensure!(
+            !file.starts_with("s3:"),
+            "{} is not a file: pass it as --backup-s3",
+            file.display()
+        );
         local::ensure_replaceable(&file)?;
         if file.exists() {
-            self.confirm.ask(&format!("This replaces {}.", file.display()))?;
+            self.confirm
+                .ask(&format!("This replaces {}.", file.display()))?;
         }
         let passphrase = destination.passphrase()?;
-        let order = Order { data_dir, file: &file, member: &member, passphrase, progress: Progress::shown() };
+        let order = Order {
+            data_dir,
+            file: &file,
+            member: &member,
+            passphrase,
+            progress: Progress::shown(),
+        };
         match server.store().await {
             Ok(store) => save_and_print(store, order).await?,
             Err(unreachable) => {
-                let Ok(stopped) = Stopped::lock(data_dir, None) else { return Err(unreachable) };
+                let Ok(stopped) = Stopped::lock(data_dir, None) else {
+                    return Err(unreachable);
+                };
                 eprintln!("The server is not running: saving the data that it has left.");
                 let member = stopped.start().await?;
-                let saved = save_and_print(edge::embedded(member.clone(), EdgeConfig::default()), order).await;
+                let saved =
+                    save_and_print(edge::embedded(member.clone(), EdgeConfig::default()), order)
+                        .await;
                 member.shutdown().await;
                 saved?;
             }
         }
         if self.file.is_none() || self.destination.backup_s3.is_some() {
-            upload(&destination, &file, &name).await.context("the backup is saved, but has not reached S3")?;
+            upload(&destination, &file, &name)
+                .await
+                .context("the backup is saved, but has not reached S3")?;
         }
         Ok(())
     }
 }
 
 async fn upload(destination: &Destination, file: &Path, name: &Name) -> Result<()> {
-    let Some(bucket) = destination.bucket()? else { return Ok(()) };
+    let Some(bucket) = destination.bucket()? else {
+        return Ok(());
+    };
     if destination.backup_passphrase_file.is_none() {
         eprintln!("Warning: {}.", s3::UNENCRYPTED);
     }
-    bucket.upload(file, &name.to_string(), Progress::shown()).await?;
+    bucket
+        .upload(file, &name.to_string(), Progress::shown())
+        .await?;
     println!("Uploaded {}", bucket.url(&name.to_string()));
     Ok(())
 }
 
-async fn save_and_print(store: impl kontiki_auth::pki::StoreTransport + Clone, order: Order<'_>) -> Result<()> {
+async fn save_and_print(
+    store: impl kontiki_auth::pki::StoreTransport + Clone,
+    order: Order<'_>,
+) -> Result<()> {
     let file = order.file;
     let manifest = save::save(store, order).await?;
-    let encrypted = if manifest.encryption.is_some() { "encrypted" } else { "not encrypted" };
-    println!("Saved {} (revision {}, {}, {encrypted})", file.display(), manifest.revision, size(manifest.file_bytes()));
+    let encrypted = if manifest.encryption.is_some() {
+        "encrypted"
+    } else {
+        "not encrypted"
+    };
+    println!(
+        "Saved {} (revision {}, {}, {encrypted})",
+        file.display(),
+        manifest.revision,
+        size(manifest.file_bytes())
+    );
     Ok(())
 }
 
 /// Saves a member that runs in this process, before `kontiki recover` changes it.
-pub async fn before_recovery(member: &Member, name: &str, data_dir: &Path, given: &Destination) -> Result<()> {
+pub async fn before_recovery(
+    member: &Member,
+    name: &str,
+    data_dir: &Path,
+    given: &Destination,
+) -> Result<()> {
     let destination = given.or(&Record::load(data_dir)?.destination);
     let directory = destination.directory(data_dir);
     let backup = Name::unused(Reason::Recover, name, &directory);
-    let (file, passphrase) = (&directory.join(backup.to_string()), destination.passphrase()?);
-    let order = Order { data_dir, file, member: name, passphrase, progress: Progress::shown() };
+    let (file, passphrase) = (
+        &directory.join(backup.to_string()),
+        destination.passphrase()?,
+    );
+    let order = Order {
+        data_dir,
+        file,
+        member: name,
+        passphrase,
+        progress: Progress::shown(),
+    };
     save_and_print(edge::embedded(member.clone(), EdgeConfig::default()), order).await?;
     // Only on request: S3 may be as unreachable as the other servers.
     if given.backup_s3.is_some() {
@@ -213,11 +297,17 @@ struct Progress {
 
 impl Progress {
     fn shown() -> Self {
-        Self { last_shown: Some(Instant::now()) }
+        Self {
+            last_shown: Some(Instant::now()),
+        }
     }
 
     fn show(&mut self, verb: &str, done: u64, all: u64) {
-        if all > LARGE_BYTES && self.last_shown.is_some_and(|last| last.elapsed() >= Duration::from_secs(1)) {
+        if all > LARGE_BYTES
+            && self
+                .last_shown
+                .is_some_and(|last| last.elapsed() >= Duration::from_secs(1))
+        {
             self.last_shown = Some(Instant::now());
             eprintln!("{verb} {} of {}", size(done), size(all));
         }

@@ -1,4 +1,5 @@
-//! `kontiki backup list`. It reads only the headers of local files, and only the names of those in S3.
+//! `kontiki backup list`. It reads only the headers of local files, and only the names of those in
+//! S3.
 
 use std::fs::File;
 use std::path::Path;
@@ -58,7 +59,9 @@ impl Arguments {
         entries.sort_by(|a, b| a.time.cmp(&b.time));
         match self.output {
             Format::Json => println!("{}", serde_json::to_string_pretty(&entries)?),
-            Format::Table if entries.is_empty() => eprintln!("No backups in {}.", directory.display()),
+            Format::Table if entries.is_empty() => {
+                eprintln!("No backups in {}.", directory.display())
+            }
             Format::Table => print!("{}", table(&entries)),
         }
         outcome
@@ -70,7 +73,9 @@ pub(crate) fn local(directory: &Path) -> Result<Vec<Entry>> {
     let mut entries = Vec::new();
     for file in catalog::files(directory)? {
         let (path, name) = (directory.join(&file), Name::parse(&file));
-        if name.is_none() && (file.starts_with('.') || !File::open(&path).is_ok_and(|file| is_backup(&file))) {
+        if name.is_none()
+            && (file.starts_with('.') || !File::open(&path).is_ok_and(|file| is_backup(&file)))
+        {
             continue;
         }
         let mut entry = name.as_ref().map(named).unwrap_or_default();
@@ -78,14 +83,25 @@ pub(crate) fn local(directory: &Path) -> Result<Vec<Entry>> {
         let manifest = Manifest::of_file(&path);
         entry.cluster = manifest.as_ref().ok().and_then(Manifest::cluster_uid);
         match manifest {
-            Ok(Manifest { unix_s, member, revision, release, encryption, .. }) => {
+            Ok(Manifest {
+                unix_s,
+                member,
+                revision,
+                release,
+                encryption,
+                ..
+            }) => {
                 (entry.time, entry.member) = (catalog::timestamp(unix_s).to_string(), member);
                 (entry.revision, entry.release) = (Some(revision), Some(release));
                 entry.encrypted = Some(encryption.is_some());
             }
             Err(error) => entry.error = Some(format!("{error:#}")),
         }
-        entries.push(Entry { name: file, location: path.display().to_string(), ..entry });
+        entries.push(Entry {
+            name: file,
+            location: path.display().to_string(),
+            ..entry
+        });
     }
     entries.sort_by(|a, b| (&a.time, a.revision, &a.name).cmp(&(&b.time, b.revision, &b.name)));
     Ok(entries)
@@ -93,47 +109,89 @@ pub(crate) fn local(directory: &Path) -> Result<Vec<Entry>> {
 
 /// The backup that a restore takes from `entries` of [`local`], if there is any.
 ///
-/// Servers may share a directory, and one that was cut off saves old data under a new time. Revisions are no safer
-/// guide, since they may be of different clusters, so the user has to decide if the two disagree.
+/// Servers may share a directory, and one that was cut off saves old data under a new time.
+/// Revisions are no safer guide, since they may be of different clusters, so the user has to decide
+/// if the two disagree.
 pub(crate) fn newest(entries: &[Entry]) -> Result<Option<&Entry>> {
-    let (Some(latest), Some(highest)) = (entries.last(), entries.iter().max_by_key(|entry| entry.revision)) else {
+    let (Some(latest), Some(highest)) = (
+        entries.last(),
+        entries.iter().max_by_key(|entry| entry.revision),
+    ) else {
         return Ok(None);
     };
 
-    let is_of_other_cluster = |entry: &&Entry| entry.cluster.is_some() && entry.cluster != latest.cluster;
-    if let Some(other) = entries.iter().rev().find(is_of_other_cluster).filter(|_| latest.cluster.is_some()) {
+    let is_of_other_cluster =
+        |entry: &&Entry| entry.cluster.is_some() && entry.cluster != latest.cluster;
+    if let Some(other) = entries
+        .iter()
+        .rev()
+        .find(is_of_other_cluster)
+        .filter(|_| latest.cluster.is_some())
+    {
         let (latest, other) = (escaped(&latest.location), escaped(&other.location));
-        bail!("the latest backup, {latest}, is of another cluster than {other}: name the one to restore");
+        bail!(
+            "the latest backup, {latest}, is of another cluster than {other}: name the one to restore"
+        );
     }
 
     if let (Some(low), Some(high)) = (latest.revision, highest.revision)
         && low < high
     {
         let (latest, highest) = (escaped(&latest.location), escaped(&highest.location));
-        bail!("the latest backup, {latest}, has revision {low}, but {highest} has {high}: name the one to restore");
+        bail!(
+            "the latest backup, {latest}, has revision {low}, but {highest} has {high}: name the one to restore"
+        );
     }
     Ok(Some(latest))
 }
 
 async fn remote(bucket: Option<Bucket>) -> Result<Vec<Entry>> {
-    let Some(bucket) = bucket else { return Ok(Vec::new()) };
-    let entry = |(name, bytes): (Name, u64)| Entry { location: bucket.url(&name.to_string()), bytes, ..named(&name) };
+    let Some(bucket) = bucket else {
+        return Ok(Vec::new());
+    };
+    let entry = |(name, bytes): (Name, u64)| Entry {
+        location: bucket.url(&name.to_string()),
+        bytes,
+        ..named(&name)
+    };
     Ok(bucket.list().await?.into_iter().map(entry).collect())
 }
 
 fn named(name: &Name) -> Entry {
     let time = catalog::timestamp(name.unix_s).to_string();
-    Entry { name: name.to_string(), time, member: name.member.clone(), ..Entry::default() }
+    Entry {
+        name: name.to_string(),
+        time,
+        member: name.member.clone(),
+        ..Entry::default()
+    }
 }
 
 fn table(entries: &[Entry]) -> String {
     let row = |entry: &Entry| {
-        let revision = entry.revision.map_or("-".to_owned(), |revision| revision.to_string());
-        let encrypted = entry.encrypted.map_or("-", |encrypted| if encrypted { "yes" } else { "no" });
-        let error = entry.error.as_ref().map(|error| format!(" ({error})")).unwrap_or_default();
-        [entry.time.clone(), size(entry.bytes), revision, encrypted.to_owned(), format!("{}{error}", entry.location)]
+        let revision = entry
+            .revision
+            .map_or("-".to_owned(), |revision| revision.to_string());
+        let encrypted = entry
+            .encrypted
+            .map_or("-", |encrypted| if encrypted { "yes" } else { "no" });
+        let error = entry
+            .error
+            .as_ref()
+            .map(|error| format!(" ({error})"))
+            .unwrap_or_default();
+        [
+            entry.time.clone(),
+            size(entry.bytes),
+            revision,
+            encrypted.to_owned(),
+            format!("{}{error}", entry.location),
+        ]
     };
-    titled_table(["TIME", "SIZE", "REVISION", "ENCRYPTED", "BACKUP"], entries.iter().map(row))
+    titled_table(
+        ["TIME", "SIZE", "REVISION", "ENCRYPTED", "BACKUP"],
+        entries.iter().map(row),
+    )
 }
 
 #[cfg(test)]
@@ -141,14 +199,23 @@ mod tests {
     use super::*;
 
     fn chosen(revisions: &[Option<i64>]) -> Result<Option<String>, String> {
-        let entry = |(at, revision)| Entry { location: format!("backup-{at}"), revision, ..Entry::default() };
+        let entry = |(at, revision)| Entry {
+            location: format!("backup-{at}"),
+            revision,
+            ..Entry::default()
+        };
         let entries = Vec::from_iter(revisions.iter().copied().enumerate().map(entry));
-        newest(&entries).map(|entry| Some(entry?.location.clone())).map_err(|error| error.to_string())
+        newest(&entries)
+            .map(|entry| Some(entry?.location.clone()))
+            .map_err(|error| error.to_string())
     }
 
     #[test]
     fn none_is_taken_unasked_from_the_backups_of_several_clusters() {
-        let of = |cluster: Option<&str>| Entry { cluster: cluster.map(str::to_owned), ..Entry::default() };
+        let of = |cluster: Option<&str>| Entry {
+            cluster: cluster.map(str::to_owned),
+            ..Entry::default()
+        };
         assert!(newest(&[None, Some("a"), Some("a")].map(of)).is_ok());
         assert!(newest(&[Some("lost"), Some("empty")].map(of)).is_err());
     }
@@ -156,9 +223,15 @@ mod tests {
     #[test]
     fn the_latest_backup_is_not_taken_unasked_if_another_has_newer_data() {
         assert_eq!(chosen(&[]), Ok(None));
-        assert_eq!(chosen(&[Some(5), None, Some(7), Some(7)]), Ok(Some("backup-3".to_owned())));
+        assert_eq!(
+            chosen(&[Some(5), None, Some(7), Some(7)]),
+            Ok(Some("backup-3".to_owned()))
+        );
 
         let refusal = "the latest backup, backup-2, has revision 6, but backup-1 has 7: name the one to restore";
-        assert_eq!(chosen(&[Some(5), Some(7), Some(6)]), Err(refusal.to_owned()));
+        assert_eq!(
+            chosen(&[Some(5), Some(7), Some(6)]),
+            Err(refusal.to_owned())
+        );
     }
 }

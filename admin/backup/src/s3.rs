@@ -1,4 +1,5 @@
-//! Backups in an S3 bucket, through `object_store` and the connector that also reaches image registries.
+//! Backups in an S3 bucket, through `object_store` and the connector that also reaches image
+//! registries.
 
 use std::fs::File;
 use std::io::Write as _;
@@ -13,10 +14,13 @@ use hyper_util::rt::TokioExecutor;
 use kontiki_node_agent::image::{Connector, Proxies};
 use object_store::aws::{AmazonS3, AmazonS3Builder, AwsCredential};
 use object_store::client::{
-    HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpRequestBody, HttpResponse, HttpService,
+    HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpRequestBody,
+    HttpResponse, HttpService,
 };
 use object_store::path::Path as Key;
-use object_store::{ClientOptions, ObjectStore as _, ObjectStoreExt as _, RetryConfig, StaticCredentialProvider};
+use object_store::{
+    ClientOptions, ObjectStore as _, ObjectStoreExt as _, RetryConfig, StaticCredentialProvider,
+};
 
 use super::Progress;
 use super::catalog::Name;
@@ -27,14 +31,22 @@ pub(crate) const UNENCRYPTED: &str = "backups go to S3 unencrypted, so whoever c
 
 /// The bucket and the prefix of `s3://BUCKET/PREFIX`.
 fn split(url: &str) -> Result<(&str, Key)> {
-    let rest = url.strip_prefix("s3://").context("expected s3://BUCKET/PREFIX")?;
+    let rest = url
+        .strip_prefix("s3://")
+        .context("expected s3://BUCKET/PREFIX")?;
     let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
     ensure!(is_label(bucket), "{bucket:?} is not the name of a bucket");
-    Ok((bucket, Key::parse(prefix).map_err(|error| anyhow!("{error}"))?))
+    Ok((
+        bucket,
+        Key::parse(prefix).map_err(|error| anyhow!("{error}"))?,
+    ))
 }
 
 fn is_label(text: &str) -> bool {
-    !text.is_empty() && text.chars().all(|letter| letter.is_ascii_alphanumeric() || "-._".contains(letter))
+    !text.is_empty()
+        && text
+            .chars()
+            .all(|letter| letter.is_ascii_alphanumeric() || "-._".contains(letter))
 }
 
 pub(crate) fn check_url(url: &str) -> Result<String> {
@@ -43,14 +55,28 @@ pub(crate) fn check_url(url: &str) -> Result<String> {
 
 /// A host without a scheme gets TLS.
 pub(crate) fn check_endpoint(endpoint: &str) -> Result<String> {
-    let url = if endpoint.contains("://") { endpoint.to_owned() } else { format!("https://{endpoint}") };
-    let is_server = |uri: http::Uri| {
-        let port = uri.authority().and_then(|authority| authority.as_str().strip_prefix(authority.host()));
-        let is_port = port.is_some_and(|port| port.is_empty() || uri.port_u16().is_some());
-        let is_host = uri.host().is_some_and(|host| is_label(host) || host.starts_with('['));
-        matches!(uri.scheme_str(), Some("http" | "https")) && is_host && is_port && !url.contains(['?', '#'])
+    let url = if endpoint.contains("://") {
+        endpoint.to_owned()
+    } else {
+        format!("https://{endpoint}")
     };
-    ensure!(url.parse().is_ok_and(is_server), "the endpoint of S3 must be a URL like https://s3.example.com:9000");
+    let is_server = |uri: http::Uri| {
+        let port = uri
+            .authority()
+            .and_then(|authority| authority.as_str().strip_prefix(authority.host()));
+        let is_port = port.is_some_and(|port| port.is_empty() || uri.port_u16().is_some());
+        let is_host = uri
+            .host()
+            .is_some_and(|host| is_label(host) || host.starts_with('['));
+        matches!(uri.scheme_str(), Some("http" | "https"))
+            && is_host
+            && is_port
+            && !url.contains(['?', '#'])
+    };
+    ensure!(
+        url.parse().is_ok_and(is_server),
+        "the endpoint of S3 must be a URL like https://s3.example.com:9000"
+    );
     Ok(url)
 }
 
@@ -73,7 +99,10 @@ impl Bucket {
             .with_bucket_name(bucket)
             .with_credentials(Arc::new(StaticCredentialProvider::new(credential)))
             .with_http_connector(Http::new())
-            .with_retry(RetryConfig { max_retries: S3_RETRIES_MAX, ..RetryConfig::default() })
+            .with_retry(RetryConfig {
+                max_retries: S3_RETRIES_MAX,
+                ..RetryConfig::default()
+            })
             // Not every server has it.
             .with_disable_bulk_delete(true);
         if let Some(endpoint) = endpoint {
@@ -83,11 +112,19 @@ impl Bucket {
             ensure!(is_label(&region), "{region:?} is not a region");
             builder = builder.with_region(region);
         }
-        Ok(Self { store: builder.build().map_err(flat)?, prefix, url: url.trim_end_matches('/').to_owned() })
+        Ok(Self {
+            store: builder.build().map_err(flat)?,
+            prefix,
+            url: url.trim_end_matches('/').to_owned(),
+        })
     }
 
     pub(crate) fn url(&self, name: &str) -> String {
-        if name.is_empty() { self.url.clone() } else { format!("{}/{name}", self.url) }
+        if name.is_empty() {
+            self.url.clone()
+        } else {
+            format!("{}/{name}", self.url)
+        }
     }
 
     /// The empty name stands for the prefix itself.
@@ -98,8 +135,13 @@ impl Bucket {
     /// The backups with their sizes, oldest first.
     pub(crate) async fn list(&self) -> Result<Vec<(Name, u64)>> {
         let listed = self.store.list_with_delimiter(Some(&self.prefix)).await;
-        let objects = listed.map_err(flat).with_context(|| format!("cannot list {}", self.url))?.objects;
-        let named = objects.iter().filter_map(|object| Some((Name::parse(object.location.filename()?)?, object.size)));
+        let objects = listed
+            .map_err(flat)
+            .with_context(|| format!("cannot list {}", self.url))?
+            .objects;
+        let named = objects
+            .iter()
+            .filter_map(|object| Some((Name::parse(object.location.filename()?)?, object.size)));
         let mut backups = Vec::from_iter(named);
         backups.sort();
         Ok(backups)
@@ -107,13 +149,17 @@ impl Bucket {
 
     pub(crate) async fn delete(&self, name: &str) -> Result<()> {
         let deleted = self.store.delete(&self.key(name)?).await;
-        deleted.map_err(flat).with_context(|| format!("cannot delete {}", self.url(name)))
+        deleted
+            .map_err(flat)
+            .with_context(|| format!("cannot delete {}", self.url(name)))
     }
 
     /// The server checks each part against the SHA-256 in its signature.
     pub(crate) async fn upload(&self, file: &Path, name: &str, progress: Progress) -> Result<()> {
         let file = File::open(file).with_context(|| format!("cannot read {}", file.display()))?;
-        self.put(&file, &self.key(name)?, progress).await.with_context(|| format!("cannot upload {}", self.url(name)))
+        self.put(&file, &self.key(name)?, progress)
+            .await
+            .with_context(|| format!("cannot upload {}", self.url(name)))
     }
 
     async fn put(&self, file: &File, key: &Key, mut progress: Progress) -> Result<()> {
@@ -123,7 +169,12 @@ impl Bucket {
             file.read_exact_at(&mut part, start).map(|()| part)
         };
         if size <= S3_PART_BYTES {
-            return self.store.put(key, part(0)?.into()).await.map(drop).map_err(flat);
+            return self
+                .store
+                .put(key, part(0)?.into())
+                .await
+                .map(drop)
+                .map_err(flat);
         }
         let mut upload = self.store.put_multipart(key).await.map_err(flat)?;
         let sending = async {
@@ -154,12 +205,23 @@ impl Bucket {
         }
     }
 
-    pub(crate) async fn download(&self, name: &str, size: u64, mut file: &File, mut progress: Progress) -> Result<()> {
+    pub(crate) async fn download(
+        &self,
+        name: &str,
+        size: u64,
+        mut file: &File,
+        mut progress: Progress,
+    ) -> Result<()> {
         let key = self.key(name)?;
         for start in (0..size).step_by(S3_PART_BYTES as usize) {
             progress.show("downloaded", start, size);
-            let part = self.store.get_range(&key, start..size.min(start + S3_PART_BYTES)).await;
-            let part = part.map_err(flat).with_context(|| format!("cannot download {}", self.url(name)))?;
+            let part = self
+                .store
+                .get_range(&key, start..size.min(start + S3_PART_BYTES))
+                .await;
+            let part = part
+                .map_err(flat)
+                .with_context(|| format!("cannot download {}", self.url(name)))?;
             file.write_all(&part).context("cannot store the download")?;
         }
         Ok(())
@@ -182,7 +244,11 @@ impl Http {
 
     async fn exchange(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let response = self.0.request(request).await.map_err(|error| {
-            let kind = if error.is_connect() { HttpErrorKind::Connect } else { HttpErrorKind::Interrupted };
+            let kind = if error.is_connect() {
+                HttpErrorKind::Connect
+            } else {
+                HttpErrorKind::Interrupted
+            };
             // Its own text does not name the cause.
             HttpError::new_boxed(kind, format!("{:#}", anyhow!(error)).into())
         })?;
@@ -216,12 +282,29 @@ mod tests {
         for url in ["s3://bucket", "s3://bucket/", "s3://my.bucket/a/b c/"] {
             assert!(check_url(url).is_ok(), "{url}");
         }
-        for url in ["bucket", "s3://", "s3:///a", "s3://a b/c", "s3://bucket/a/../b", "https://bucket"] {
+        for url in [
+            "bucket",
+            "s3://",
+            "s3:///a",
+            "s3://a b/c",
+            "s3://bucket/a/../b",
+            "https://bucket",
+        ] {
             assert!(check_url(url).is_err(), "{url}");
         }
-        assert_eq!(check_endpoint("s3.example:9000").unwrap(), "https://s3.example:9000");
+        assert_eq!(
+            check_endpoint("s3.example:9000").unwrap(),
+            "https://s3.example:9000"
+        );
         assert!(check_endpoint("http://[::1]:9000/").is_ok());
-        for endpoint in ["", "ftp://a", "http://a b", "http://a:port", "https://user:secret@a", "http://a/?b"] {
+        for endpoint in [
+            "",
+            "ftp://a",
+            "http://a b",
+            "http://a:port",
+            "https://user:secret@a",
+            "http://a/?b",
+        ] {
             assert!(check_endpoint(endpoint).is_err(), "{endpoint}");
         }
     }

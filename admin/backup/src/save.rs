@@ -21,7 +21,8 @@ use tokio::time::timeout;
 
 use super::file::{Backup, Keys, Manifest};
 use super::limits::{
-    ATTEMPTS_MAX, CATCH_UP_TIMEOUT, DISK_CHECK_BYTES, DISK_RESERVE_BYTES, LARGE_BYTES, SNAPSHOT_SILENCE_MAX,
+    ATTEMPTS_MAX, CATCH_UP_TIMEOUT, DISK_CHECK_BYTES, DISK_RESERVE_BYTES, LARGE_BYTES,
+    SNAPSHOT_SILENCE_MAX,
 };
 use super::{Progress, catalog};
 
@@ -36,33 +37,63 @@ pub(crate) struct Order<'a> {
     pub progress: Progress,
 }
 
-pub(crate) async fn save(store: impl StoreTransport + Clone, mut order: Order<'_>) -> Result<Manifest> {
+pub(crate) async fn save(
+    store: impl StoreTransport + Clone,
+    mut order: Order<'_>,
+) -> Result<Manifest> {
     let file = order.file;
-    let directory = file.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    durable::create_dir(directory).with_context(|| format!("cannot create {}", directory.display()))?;
+    let directory = file
+        .parent()
+        .filter(|parent| !parent.as_os_str().is_empty())
+        .unwrap_or(Path::new("."));
+    durable::create_dir(directory)
+        .with_context(|| format!("cannot create {}", directory.display()))?;
     remove_abandoned(directory);
     if !catch_up(store.clone()).await {
-        order.progress.note("No quorum confirms that this server is up to date: saving what it has.");
+        order
+            .progress
+            .note("No quorum confirms that this server is up to date: saving what it has.");
     }
     for _ in 0..ATTEMPTS_MAX {
-        let part = unfinished(directory).with_context(|| format!("cannot write to {}", directory.display()))?;
+        let part = unfinished(directory)
+            .with_context(|| format!("cannot write to {}", directory.display()))?;
         let written = write(store.clone(), part.as_file(), &mut order).await;
-        let Some(manifest) = written.with_context(|| format!("cannot save {}", file.display()))? else { continue };
-        let named = part.persist(file).map_err(io::Error::from).and_then(|_| File::open(directory)?.sync_all());
-        return named.map(|()| manifest).with_context(|| format!("cannot save {}", file.display()));
+        let Some(manifest) = written.with_context(|| format!("cannot save {}", file.display()))?
+        else {
+            continue;
+        };
+        let named = part
+            .persist(file)
+            .map_err(io::Error::from)
+            .and_then(|_| File::open(directory)?.sync_all());
+        return named
+            .map(|()| manifest)
+            .with_context(|| format!("cannot save {}", file.display()));
     }
-    bail!("the keys in {} keep changing: try again after the rotation", order.data_dir.join("pki").display())
+    bail!(
+        "the keys in {} keep changing: try again after the rotation",
+        order.data_dir.join("pki").display()
+    )
 }
 
-/// A snapshot is of the member's own state. After a linearizable read, that has every acknowledged write.
+/// A snapshot is of the member's own state. After a linearizable read, that has every acknowledged
+/// write.
 async fn catch_up(store: impl StoreTransport) -> bool {
-    let request = pb::RangeRequest { key: "/kontiki/revision".into(), ..Default::default() };
-    matches!(timeout(CATCH_UP_TIMEOUT, KvClient::new(store).range(request)).await, Ok(Ok(_)))
+    let request = pb::RangeRequest {
+        key: "/kontiki/revision".into(),
+        ..Default::default()
+    };
+    matches!(
+        timeout(CATCH_UP_TIMEOUT, KvClient::new(store).range(request)).await,
+        Ok(Ok(_))
+    )
 }
 
 /// A private file that is removed on drop. Its lock says that the writer is alive.
 fn unfinished(directory: &Path) -> io::Result<NamedTempFile> {
-    let part = tempfile::Builder::new().prefix(UNFINISHED).tempfile_in(directory)?;
+    let part = tempfile::Builder::new()
+        .prefix(UNFINISHED)
+        .tempfile_in(directory)?;
     // Where there are no locks, no file is taken for abandoned either.
     let _ = flock(&part, FlockOperation::LockExclusive);
     Ok(part)
@@ -70,8 +101,14 @@ fn unfinished(directory: &Path) -> io::Result<NamedTempFile> {
 
 /// Removes what a killed process has left. An empty file may not have its lock yet.
 fn remove_abandoned(directory: &Path) {
-    for name in catalog::files(directory).unwrap_or_default().iter().filter(|name| name.starts_with(UNFINISHED)) {
-        let Ok(file) = File::options().write(true).open(directory.join(name)) else { continue };
+    for name in catalog::files(directory)
+        .unwrap_or_default()
+        .iter()
+        .filter(|name| name.starts_with(UNFINISHED))
+    {
+        let Ok(file) = File::options().write(true).open(directory.join(name)) else {
+            continue;
+        };
         let is_written = file.metadata().is_ok_and(|metadata| metadata.len() > 0);
         if is_written && flock(&file, FlockOperation::NonBlockingLockExclusive).is_ok() {
             // The next backup tries again.
@@ -81,22 +118,45 @@ fn remove_abandoned(directory: &Path) {
 }
 
 /// `None` if the keys changed while the snapshot was taken, so that neither set may fit it.
-async fn write(store: impl StoreTransport, file: &File, order: &mut Order<'_>) -> Result<Option<Manifest>> {
+async fn write(
+    store: impl StoreTransport,
+    file: &File,
+    order: &mut Order<'_>,
+) -> Result<Option<Manifest>> {
     let data_format = format::open(order.data_dir)?;
-    let mut backup = Backup::create(file.try_clone()?, order.member, data_format, order.passphrase.as_deref())?;
+    let mut backup = Backup::create(
+        file.try_clone()?,
+        order.member,
+        data_format,
+        order.passphrase.as_deref(),
+    )?;
     // A backup without it is better than none.
-    backup.manifest.cluster = ClusterIdentity::read(order.data_dir).ok().flatten().map(|identity| identity.to_string());
+    backup.manifest.cluster = ClusterIdentity::read(order.data_dir)
+        .ok()
+        .flatten()
+        .map(|identity| identity.to_string());
     let keys = read_keys(order.data_dir)?;
     let mut client = MaintenanceClient::new(store);
-    let response = timeout(SNAPSHOT_SILENCE_MAX, client.snapshot(pb::SnapshotRequest {})).await;
-    let mut stream = response.context("the store does not answer")?.context("cannot fetch a snapshot")?.into_inner();
+    let response = timeout(
+        SNAPSHOT_SILENCE_MAX,
+        client.snapshot(pb::SnapshotRequest {}),
+    )
+    .await;
+    let mut stream = response
+        .context("the store does not answer")?
+        .context("cannot fetch a snapshot")?
+        .into_inner();
     if read_keys(order.data_dir)? != keys {
         return Ok(None);
     }
     let (mut writer, mut written, mut next_check) = (backup.writer(), 0, 0);
     loop {
-        let message = timeout(SNAPSHOT_SILENCE_MAX, stream.message()).await.context("the store does not answer")?;
-        let Some(message) = message.context("the snapshot was interrupted")? else { break };
+        let message = timeout(SNAPSHOT_SILENCE_MAX, stream.message())
+            .await
+            .context("the store does not answer")?;
+        let Some(message) = message.context("the snapshot was interrupted")? else {
+            break;
+        };
         let missing = message.blob.len() as u64 + message.remaining_bytes;
         if written >= next_check {
             check_room(file, order.data_dir, missing, written + missing)?;
@@ -116,11 +176,17 @@ fn read_keys(data_dir: &Path) -> Result<Keys> {
     let folder = data_dir.join("pki");
     let mut keys = Keys::new();
     // Those are about to replace another file.
-    for name in catalog::files(&folder)?.into_iter().filter(|name| !name.ends_with(".next")) {
+    for name in catalog::files(&folder)?
+        .into_iter()
+        .filter(|name| !name.ends_with(".next"))
+    {
         match fs::read(folder.join(&name)) {
             Ok(key) => drop(keys.insert(name, key)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            Err(error) => return Err(error).with_context(|| format!("cannot read {}", folder.join(name).display())),
+            Err(error) => {
+                return Err(error)
+                    .with_context(|| format!("cannot read {}", folder.join(name).display()));
+            }
         }
     }
     Ok(keys)
@@ -134,16 +200,30 @@ fn check_room(file: &File, data_dir: &Path, missing: u64, total: u64) -> Result<
         return Ok(());
     }
     let is_shared = file.metadata()?.dev() == fs::metadata(data_dir)?.dev();
-    has_room(disk.f_bavail.saturating_mul(disk.f_frsize), missing, is_shared.then_some(total))
+    has_room(
+        disk.f_bavail.saturating_mul(disk.f_frsize),
+        missing,
+        is_shared.then_some(total),
+    )
 }
 
 /// `store_bytes` is the size of the store, if it is on the same disk.
 fn has_room(free: u64, missing: u64, store_bytes: Option<u64>) -> Result<()> {
     let reserve = store_bytes.map_or(0, |bytes| bytes + DISK_RESERVE_BYTES);
-    let reserved =
-        if reserve > 0 { format!(", and must leave {} for the store", size(reserve)) } else { String::new() };
-    let needs = format!("the disk has {} free, but the backup needs {}{reserved}", size(free), size(missing));
-    ensure!(free >= missing + reserve, "{needs}: free some space, or set --backup-dir");
+    let reserved = if reserve > 0 {
+        format!(", and must leave {} for the store", size(reserve))
+    } else {
+        String::new()
+    };
+    let needs = format!(
+        "the disk has {} free, but the backup needs {}{reserved}",
+        size(free),
+        size(missing)
+    );
+    ensure!(
+        free >= missing + reserve,
+        "{needs}: free some space, or set --backup-dir"
+    );
     Ok(())
 }
 
@@ -161,7 +241,10 @@ mod tests {
     #[test]
     fn only_unfinished_files_without_a_writer_are_removed() {
         let dir = tempfile::tempdir().unwrap();
-        let (alive, abandoned) = (unfinished(dir.path()).unwrap(), dir.path().join(format!("{UNFINISHED}x")));
+        let (alive, abandoned) = (
+            unfinished(dir.path()).unwrap(),
+            dir.path().join(format!("{UNFINISHED}x")),
+        );
         let files = [alive.path(), &abandoned, &dir.path().join("other")];
         files.iter().for_each(|file| fs::write(file, "x").unwrap());
         remove_abandoned(dir.path());

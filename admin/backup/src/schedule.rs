@@ -1,7 +1,7 @@
 //! The backups that each server takes by itself.
 //!
-//! The next one is due an interval after the newest on the disk, so restarts neither skip nor repeat one. Old backups
-//! are pruned only where a new one has arrived.
+//! The next one is due an interval after the newest on the disk, so restarts neither skip nor
+//! repeat one. Old backups are pruned only where a new one has arrived.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
@@ -36,14 +36,23 @@ pub struct Schedule {
 fn interval(text: &str) -> Result<Duration, String> {
     let interval = kontiki_encodings::duration::parse(text)?;
     let is_too_short = !interval.is_zero() && interval < Duration::from_secs(1);
-    if is_too_short { Err("must be 0, or at least 1s".to_owned()) } else { Ok(interval) }
+    if is_too_short {
+        Err("must be 0, or at least 1s".to_owned())
+    } else {
+        Ok(interval)
+    }
 }
 
 impl Schedule {
     /// Refuses settings with which no backup could succeed. Sends no request.
     pub fn check(&self) -> Result<()> {
-        let Destination { backup_s3, backup_s3_endpoint, backup_s3_region, backup_s3_credentials_file, .. } =
-            &self.destination;
+        let Destination {
+            backup_s3,
+            backup_s3_endpoint,
+            backup_s3_region,
+            backup_s3_credentials_file,
+            ..
+        } = &self.destination;
         self.destination.resolved()?;
         let is_encrypted = self.destination.passphrase()?.is_some();
         if self.destination.bucket()?.is_some() && !is_encrypted {
@@ -61,19 +70,36 @@ impl Schedule {
         let (name, interval) = (member.name().to_owned(), self.backup_interval);
         let before = Record::load(data_dir).unwrap_or_default();
         let record = Record {
-            destination: self.destination.resolved().unwrap_or_else(|_| self.destination.clone()),
+            destination: self
+                .destination
+                .resolved()
+                .unwrap_or_else(|_| self.destination.clone()),
             member: Some(name.clone()),
             interval_s: (!interval.is_zero()).then_some(interval.as_secs()),
             last_error: before.last_error.clone().filter(|_| !interval.is_zero()),
-            first_start_unix_s: if before.member.is_some() { before.first_start_unix_s } else { catalog::now_s() },
+            first_start_unix_s: if before.member.is_some() {
+                before.first_start_unix_s
+            } else {
+                catalog::now_s()
+            },
         };
         if record != before {
             store(&record, data_dir);
         }
         let metric = keep_metric(data_dir.to_owned());
-        let (member, data_dir, retention) = (member.clone(), data_dir.to_owned(), self.backup_retention);
-        let runner = Runner { member, name, data_dir, interval, retention, record };
-        AbortOnDropHandle::new(tokio::spawn(async move { tokio::join!(runner.run(), metric).0 }))
+        let (member, data_dir, retention) =
+            (member.clone(), data_dir.to_owned(), self.backup_retention);
+        let runner = Runner {
+            member,
+            name,
+            data_dir,
+            interval,
+            retention,
+            record,
+        };
+        AbortOnDropHandle::new(tokio::spawn(
+            async move { tokio::join!(runner.run(), metric).0 },
+        ))
     }
 }
 
@@ -107,12 +133,26 @@ impl Runner {
         loop {
             // The directory may be on a network file system that hangs.
             let runner = self.clone();
-            let last = tokio::task::spawn_blocking(move || runner.last()).await.ok().flatten();
-            let (due, has_failed) = (last.map(|last| self.due_after(&last)), self.record.last_error.is_some());
-            machine::wait_until(next_run(due, SystemTime::now(), pause.min(self.interval), has_failed)).await;
+            let last = tokio::task::spawn_blocking(move || runner.last())
+                .await
+                .ok()
+                .flatten();
+            let (due, has_failed) = (
+                last.map(|last| self.due_after(&last)),
+                self.record.last_error.is_some(),
+            );
+            machine::wait_until(next_run(
+                due,
+                SystemTime::now(),
+                pause.min(self.interval),
+                has_failed,
+            ))
+            .await;
             let (runner, stop) = (self.clone(), stop.clone());
             let outcome = tokio::task::spawn_blocking(move || {
-                net::current_thread()?.block_on(stop.run_until_cancelled(runner.catch_up())).unwrap_or(Ok(()))
+                net::current_thread()?
+                    .block_on(stop.run_until_cancelled(runner.catch_up()))
+                    .unwrap_or(Ok(()))
             });
             self.report(outcome.await.context("the backup has panicked").flatten());
             pause = RETRY_INTERVAL;
@@ -124,7 +164,10 @@ impl Runner {
     }
 
     fn last(&self) -> Option<Name> {
-        let names = self.record.own_backups(&self.directory(), &self.data_dir).ok()?;
+        let names = self
+            .record
+            .own_backups(&self.directory(), &self.data_dir)
+            .ok()?;
         catalog::last_scheduled(&names, &self.name, catalog::now_s()).cloned()
     }
 
@@ -137,22 +180,40 @@ impl Runner {
         SystemTime::UNIX_EPOCH + Duration::from_secs(last.unix_s) + self.interval
     }
 
-    /// Takes a backup if one is due, and does what follows it. So a failed upload is repeated alone.
+    /// Takes a backup if one is due, and does what follows it. So a failed upload is repeated
+    /// alone.
     async fn catch_up(&self) -> Result<()> {
         let directory = self.directory();
-        let latest = match self.last().filter(|last| SystemTime::now() < self.due_after(last)) {
+        let latest = match self
+            .last()
+            .filter(|last| SystemTime::now() < self.due_after(last))
+        {
             Some(last) => last,
             None => self.take(&directory).await?,
         };
-        for old in catalog::expired(self.record.own_backups(&directory, &self.data_dir)?, &latest, self.retention) {
+        for old in catalog::expired(
+            self.record.own_backups(&directory, &self.data_dir)?,
+            &latest,
+            self.retention,
+        ) {
             let file = directory.join(old.to_string());
-            std::fs::remove_file(&file).with_context(|| format!("cannot prune {}", file.display()))?;
+            std::fs::remove_file(&file)
+                .with_context(|| format!("cannot prune {}", file.display()))?;
         }
-        let Some(bucket) = self.record.destination.bucket()? else { return Ok(()) };
+        let Some(bucket) = self.record.destination.bucket()? else {
+            return Ok(());
+        };
         let name = latest.to_string();
-        bucket.upload(&directory.join(&name), &name, Progress::default()).await?;
+        bucket
+            .upload(&directory.join(&name), &name, Progress::default())
+            .await?;
         tracing::info!(url = bucket.url(&name), "uploaded a backup");
-        let uploaded = bucket.list().await?.into_iter().map(|(name, _)| name).collect();
+        let uploaded = bucket
+            .list()
+            .await?
+            .into_iter()
+            .map(|(name, _)| name)
+            .collect();
         for old in catalog::expired(self.since_first_start(uploaded), &latest, self.retention) {
             bucket.delete(&old.to_string()).await?;
         }
@@ -161,10 +222,23 @@ impl Runner {
 
     async fn take(&self, directory: &Path) -> Result<Name> {
         let name = Name::unused(Reason::Scheduled, &self.name, directory);
-        let (file, passphrase) = (&directory.join(name.to_string()), self.record.destination.passphrase()?);
+        let (file, passphrase) = (
+            &directory.join(name.to_string()),
+            self.record.destination.passphrase()?,
+        );
         let (data_dir, progress) = (&self.data_dir, Progress::default());
-        let order = Order { data_dir, file, member: &self.name, passphrase, progress };
-        let manifest = save(edge::embedded(self.member.clone(), EdgeConfig::default()), order).await?;
+        let order = Order {
+            data_dir,
+            file,
+            member: &self.name,
+            passphrase,
+            progress,
+        };
+        let manifest = save(
+            edge::embedded(self.member.clone(), EdgeConfig::default()),
+            order,
+        )
+        .await?;
         backup_metrics::set_newest(Some(name.unix_s));
         tracing::info!(file = %file.display(), revision = manifest.revision, "saved a backup");
         Ok(name)
@@ -191,7 +265,12 @@ fn store(record: &Record, data_dir: &Path) {
 }
 
 /// `due` is `None` without a scheduled backup.
-fn next_run(due: Option<SystemTime>, now: SystemTime, pause: Duration, has_failed: bool) -> SystemTime {
+fn next_run(
+    due: Option<SystemTime>,
+    now: SystemTime,
+    pause: Duration,
+    has_failed: bool,
+) -> SystemTime {
     match due {
         Some(due) if !has_failed => due,
         // What has failed came after the backup, such as its upload.
@@ -207,25 +286,45 @@ mod tests {
     #[tokio::test]
     async fn a_backup_is_taken_when_due_and_only_then_are_old_ones_pruned() {
         let dir = tempfile::tempdir().unwrap();
-        let (member, backups) = (crate::tests::member(dir.path()).await, dir.path().join("backups"));
-        let old = ["manual-a-20200101", "scheduled-a-20200102", "scheduled-a-20200103"];
+        let (member, backups) = (
+            crate::tests::member(dir.path()).await,
+            dir.path().join("backups"),
+        );
+        let old = [
+            "manual-a-20200101",
+            "scheduled-a-20200102",
+            "scheduled-a-20200103",
+        ];
         let old = old.map(|name| backups.join(format!("{name}T000000Z.backup")));
         std::fs::create_dir(&backups).unwrap();
-        old.iter().for_each(|file| std::fs::write(file, "").unwrap());
+        old.iter()
+            .for_each(|file| std::fs::write(file, "").unwrap());
         let passphrase = dir.path().join("passphrase");
-        let destination = Destination { backup_passphrase_file: Some(passphrase.clone()), ..Destination::default() };
+        let destination = Destination {
+            backup_passphrase_file: Some(passphrase.clone()),
+            ..Destination::default()
+        };
         let mut runner = Runner {
             member: member.clone(),
             name: "a".into(),
             data_dir: dir.path().into(),
             interval: Duration::from_secs(3600),
             retention: 2,
-            record: Record { destination, member: Some("a".into()), ..Record::default() },
+            record: Record {
+                destination,
+                member: Some("a".into()),
+                ..Record::default()
+            },
         };
 
         let outcome = runner.catch_up().await;
         runner.report(outcome);
-        assert!(crate::summary(dir.path()).last_error.unwrap().contains("cannot read the passphrase"));
+        assert!(
+            crate::summary(dir.path())
+                .last_error
+                .unwrap()
+                .contains("cannot read the passphrase")
+        );
         assert_eq!(catalog::files(&backups).unwrap().len(), 3);
 
         std::fs::write(passphrase, "secret").unwrap();
@@ -233,10 +332,16 @@ mod tests {
         for _ in 0..2 {
             let outcome = runner.catch_up().await;
             runner.report(outcome);
-            assert_eq!(old.each_ref().map(|file| file.exists()), [true, false, true]);
+            assert_eq!(
+                old.each_ref().map(|file| file.exists()),
+                [true, false, true]
+            );
         }
         let summary = crate::summary(dir.path());
-        assert!(summary.last_error.is_none() && summary.newest_unix_s >= Some(started), "{summary:?}");
+        assert!(
+            summary.last_error.is_none() && summary.newest_unix_s >= Some(started),
+            "{summary:?}"
+        );
         member.shutdown().await;
     }
 
@@ -244,7 +349,10 @@ mod tests {
     async fn backups_from_before_the_first_start_are_pruned_only_after_an_upgrade() {
         for (record, is_kept) in [(None, true), (Some(r#"{"member": "a"}"#), false)] {
             let dir = tempfile::tempdir().unwrap();
-            let (member, backups) = (crate::tests::member(dir.path()).await, dir.path().join("backups"));
+            let (member, backups) = (
+                crate::tests::member(dir.path()).await,
+                dir.path().join("backups"),
+            );
             let old = backups.join("scheduled-a-20200101T000000Z.backup");
             std::fs::create_dir(&backups).unwrap();
             std::fs::write(&old, "").unwrap();
@@ -253,8 +361,11 @@ mod tests {
             }
 
             // The second start must not move the time. Neither takes a backup by itself.
-            let schedule =
-                Schedule { backup_interval: Duration::ZERO, backup_retention: 1, destination: Destination::default() };
+            let schedule = Schedule {
+                backup_interval: Duration::ZERO,
+                backup_retention: 1,
+                destination: Destination::default(),
+            };
             for _ in 0..2 {
                 drop(schedule.start(&member, dir.path()));
             }
@@ -268,7 +379,10 @@ mod tests {
             };
             runner.catch_up().await.unwrap();
 
-            assert_eq!((old.exists(), catalog::files(&backups).unwrap().len()), (is_kept, 1 + usize::from(is_kept)));
+            assert_eq!(
+                (old.exists(), catalog::files(&backups).unwrap().len()),
+                (is_kept, 1 + usize::from(is_kept))
+            );
             member.shutdown().await;
         }
     }
@@ -276,8 +390,16 @@ mod tests {
     #[test]
     fn the_next_run_follows_the_last_backup_and_failures_are_retried_after_a_pause() {
         let at = |seconds| SystemTime::UNIX_EPOCH + Duration::from_secs(seconds);
-        let next = |due: Option<u64>, has_failed| next_run(due.map(at), at(100), Duration::from_secs(10), has_failed);
-        assert_eq!([None, Some(50), Some(900)].map(|due| next(due, false)), [110, 50, 900].map(at));
-        assert_eq!([None, Some(50), Some(105), Some(900)].map(|due| next(due, true)), [110, 110, 105, 110].map(at));
+        let next = |due: Option<u64>, has_failed| {
+            next_run(due.map(at), at(100), Duration::from_secs(10), has_failed)
+        };
+        assert_eq!(
+            [None, Some(50), Some(900)].map(|due| next(due, false)),
+            [110, 50, 900].map(at)
+        );
+        assert_eq!(
+            [None, Some(50), Some(105), Some(900)].map(|due| next(due, true)),
+            [110, 110, 105, 110].map(at)
+        );
     }
 }

@@ -1,4 +1,5 @@
-//! Where backups go: the flags, and the record of them that a server leaves for the commands. It has no secrets.
+//! Where backups go: the flags, and the record of them that a server leaves for the commands. It
+//! has no secrets.
 
 use std::path::{Path, PathBuf};
 use std::{fs, io};
@@ -32,8 +33,8 @@ pub struct Destination {
     /// Region of the bucket [default: AWS_REGION, or us-east-1].
     #[arg(long, value_name = "REGION")]
     pub backup_s3_region: Option<String>,
-    /// File with aws_access_key_id and aws_secret_access_key, like ~/.aws/credentials [default: the variables
-    /// AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY].
+    /// File with aws_access_key_id and aws_secret_access_key, like ~/.aws/credentials [default: the
+    /// variables AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY].
     #[arg(long, value_name = "FILE")]
     pub backup_s3_credentials_file: Option<PathBuf>,
 }
@@ -44,48 +45,83 @@ impl Destination {
         let (given, other) = (self.clone(), other.clone());
         Self {
             backup_dir: given.backup_dir.or(other.backup_dir),
-            backup_passphrase_file: given.backup_passphrase_file.or(other.backup_passphrase_file),
+            backup_passphrase_file: given
+                .backup_passphrase_file
+                .or(other.backup_passphrase_file),
             backup_s3: given.backup_s3.or(other.backup_s3),
             backup_s3_endpoint: given.backup_s3_endpoint.or(other.backup_s3_endpoint),
             backup_s3_region: given.backup_s3_region.or(other.backup_s3_region),
-            backup_s3_credentials_file: given.backup_s3_credentials_file.or(other.backup_s3_credentials_file),
+            backup_s3_credentials_file: given
+                .backup_s3_credentials_file
+                .or(other.backup_s3_credentials_file),
         }
     }
 
     /// The same for a process with another working directory and environment.
     pub(super) fn resolved(&self) -> Result<Self> {
         let mut resolved = self.clone();
-        let Self { backup_dir, backup_passphrase_file, backup_s3_credentials_file, .. } = &mut resolved;
-        for path in [backup_dir, backup_passphrase_file, backup_s3_credentials_file].into_iter().flatten() {
+        let Self {
+            backup_dir,
+            backup_passphrase_file,
+            backup_s3_credentials_file,
+            ..
+        } = &mut resolved;
+        for path in [
+            backup_dir,
+            backup_passphrase_file,
+            backup_s3_credentials_file,
+        ]
+        .into_iter()
+        .flatten()
+        {
             *path = std::path::absolute(&path).with_context(|| format!("invalid path {path:?}"))?;
         }
         if resolved.backup_s3.is_none() {
             return Ok(resolved);
         }
         let first = |names: [&str; 2]| names.into_iter().find_map(variable);
-        let endpoint = resolved.backup_s3_endpoint.or_else(|| first(["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"]));
+        let endpoint = resolved
+            .backup_s3_endpoint
+            .or_else(|| first(["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"]));
         resolved.backup_s3_endpoint = endpoint.as_deref().map(s3::check_endpoint).transpose()?;
-        resolved.backup_s3_region = resolved.backup_s3_region.or_else(|| first(["AWS_REGION", "AWS_DEFAULT_REGION"]));
+        resolved.backup_s3_region = resolved
+            .backup_s3_region
+            .or_else(|| first(["AWS_REGION", "AWS_DEFAULT_REGION"]));
         Ok(resolved)
     }
 
     pub(super) fn directory(&self, data_dir: &Path) -> PathBuf {
-        self.backup_dir.clone().unwrap_or_else(|| data_dir.join("backups"))
+        self.backup_dir
+            .clone()
+            .unwrap_or_else(|| data_dir.join("backups"))
     }
 
     /// Without what an editor adds, so that the passphrase can be typed into a new file.
     pub(super) fn passphrase(&self) -> Result<Option<Vec<u8>>> {
-        let Some(file) = &self.backup_passphrase_file else { return Ok(None) };
-        let bytes = fs::read(file).with_context(|| format!("cannot read the passphrase in {}", file.display()))?;
+        let Some(file) = &self.backup_passphrase_file else {
+            return Ok(None);
+        };
+        let bytes = fs::read(file)
+            .with_context(|| format!("cannot read the passphrase in {}", file.display()))?;
         let mut passphrase = kontiki_encodings::text::unmarked(bytes);
         while passphrase.pop_if(|last| b"\r\n".contains(last)).is_some() {}
-        ensure!(!passphrase.is_empty(), "{} has no passphrase", file.display());
+        ensure!(
+            !passphrase.is_empty(),
+            "{} has no passphrase",
+            file.display()
+        );
         Ok(Some(passphrase))
     }
 
     /// Sends no request yet.
     pub(super) fn bucket(&self) -> Result<Option<Bucket>> {
-        let Self { backup_s3: Some(url), backup_s3_endpoint, backup_s3_region, .. } = self.resolved()? else {
+        let Self {
+            backup_s3: Some(url),
+            backup_s3_endpoint,
+            backup_s3_region,
+            ..
+        } = self.resolved()?
+        else {
             return Ok(None);
         };
         let credentials = credentials::find(self.backup_s3_credentials_file.as_deref(), variable)?;
@@ -105,8 +141,9 @@ pub(crate) struct Record {
     pub member: Option<String>,
     pub interval_s: Option<u64>,
     pub last_error: Option<String>,
-    /// When a server first ran in this directory; 0 if that was a release without this field. Earlier backups with its
-    /// name are a predecessor's, and may be all that is left of a lost cluster.
+    /// When a server first ran in this directory; 0 if that was a release without this field.
+    /// Earlier backups with its name are a predecessor's, and may be all that is left of a lost
+    /// cluster.
     #[serde(default)]
     pub first_start_unix_s: u64,
 }
@@ -116,20 +153,28 @@ impl Record {
     pub(crate) fn load(data_dir: &Path) -> Result<Self> {
         let file = data_dir.join(RECORD);
         match fs::read(&file) {
-            Ok(bytes) => serde_json::from_slice(&bytes).with_context(|| format!("{} is invalid", file.display())),
+            Ok(bytes) => serde_json::from_slice(&bytes)
+                .with_context(|| format!("{} is invalid", file.display())),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Self::default()),
-            Err(error) => Err(error).with_context(|| format!("cannot read {}: run this as root", file.display())),
+            Err(error) => Err(error)
+                .with_context(|| format!("cannot read {}: run this as root", file.display())),
         }
     }
 
-    /// The backups in `directory` that this server has taken in this cluster. Servers may share a directory.
+    /// The backups in `directory` that this server has taken in this cluster. Servers may share a
+    /// directory.
     pub(super) fn own_backups(&self, directory: &Path, data_dir: &Path) -> Result<Vec<Name>> {
         let is_foreign = |name: &Name| {
-            Manifest::of_file(&directory.join(name.to_string())).is_ok_and(|manifest| manifest.is_foreign(data_dir))
+            Manifest::of_file(&directory.join(name.to_string()))
+                .is_ok_and(|manifest| manifest.is_foreign(data_dir))
         };
 
         let mut names = catalog::in_directory(directory)?;
-        names.retain(|name| self.member.as_ref().is_some_and(|member| name.is_of(member)));
+        names.retain(|name| {
+            self.member
+                .as_ref()
+                .is_some_and(|member| name.is_of(member))
+        });
         names.retain(|name| name.unix_s >= self.first_start_unix_s && !is_foreign(name));
         Ok(names)
     }
@@ -148,7 +193,10 @@ mod tests {
     #[test]
     fn a_passphrase_is_the_same_from_any_editor() {
         let file = tempfile::NamedTempFile::new().unwrap();
-        let destination = Destination { backup_passphrase_file: Some(file.path().into()), ..Destination::default() };
+        let destination = Destination {
+            backup_passphrase_file: Some(file.path().into()),
+            ..Destination::default()
+        };
         let read = |text: &str| {
             fs::write(&file, text).unwrap();
             destination.passphrase().ok().flatten()

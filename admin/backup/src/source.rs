@@ -17,8 +17,8 @@ use super::{Progress, list};
 #[derive(clap::Args, Clone, Debug)]
 #[group(skip)]
 pub(crate) struct Choice {
-    /// A backup or a snapshot: its file, its name in `backup list`, or its s3:// URL. A directory or a prefix stands
-    /// for the newest backup in it [default: --backup-dir].
+    /// A backup or a snapshot: its file, its name in `backup list`, or its s3:// URL. A directory
+    /// or a prefix stands for the newest backup in it [default: --backup-dir].
     backup: Option<String>,
 }
 
@@ -50,18 +50,33 @@ impl Choice {
         let (location, file) = find(self.backup.as_deref(), &destination, data_dir).await?;
 
         if !is_backup(&file) {
-            let is_snapshot = trailer::is_present(file.metadata()?.len()) && Db::open(&file).is_ok();
-            ensure!(is_snapshot, "{location} is neither a backup nor a complete snapshot");
-            return Ok(Opened { location, contents: Contents::Snapshot(file) });
+            let is_snapshot =
+                trailer::is_present(file.metadata()?.len()) && Db::open(&file).is_ok();
+            ensure!(
+                is_snapshot,
+                "{location} is neither a backup nor a complete snapshot"
+            );
+            return Ok(Opened {
+                location,
+                contents: Contents::Snapshot(file),
+            });
         }
 
         let backup = Backup::open(file, || destination.passphrase()).context(location.clone())?;
         let (manifest, release) = (&backup.manifest, escaped(&backup.manifest.release));
-        ensure!(manifest.data_format <= format::NEWEST, "{location} has a newer data format: use release {release}");
+        ensure!(
+            manifest.data_format <= format::NEWEST,
+            "{location} has a newer data format: use release {release}"
+        );
         if manifest.encryption.is_none() && destination.backup_passphrase_file.is_some() {
-            eprintln!("Warning: this backup is not encrypted, so the passphrase does not prove where it comes from.");
+            eprintln!(
+                "Warning: this backup is not encrypted, so the passphrase does not prove where it comes from."
+            );
         }
-        Ok(Opened { location, contents: Contents::Backup(Box::new(backup)) })
+        Ok(Opened {
+            location,
+            contents: Contents::Backup(Box::new(backup)),
+        })
     }
 }
 
@@ -71,23 +86,43 @@ impl Opened {
         match &self.contents {
             Contents::Snapshot(file) => {
                 let title = format!("the snapshot {location}");
-                Ok(Input { snapshot: Box::new(file.try_clone()?), keys: None, manifest: None, title })
+                Ok(Input {
+                    snapshot: Box::new(file.try_clone()?),
+                    keys: None,
+                    manifest: None,
+                    title,
+                })
             }
             Contents::Backup(backup) => {
                 let (manifest, contents) = (&backup.manifest, backup.contents());
                 let keys = Some(contents.keys().context(location.clone())?);
-                let (member, time) = (escaped(&manifest.member), catalog::timestamp(manifest.unix_s));
+                let (member, time) = (
+                    escaped(&manifest.member),
+                    catalog::timestamp(manifest.unix_s),
+                );
                 let title = format!("{location}, taken on {member} at {time}");
-                Ok(Input { snapshot: Box::new(contents), keys, manifest: Some(manifest), title })
+                Ok(Input {
+                    snapshot: Box::new(contents),
+                    keys,
+                    manifest: Some(manifest),
+                    title,
+                })
             }
         }
     }
 }
 
 /// The location and the file of a backup or a snapshot.
-async fn find(wanted: Option<&str>, destination: &Destination, data_dir: &Path) -> Result<(String, File)> {
+async fn find(
+    wanted: Option<&str>,
+    destination: &Destination,
+    data_dir: &Path,
+) -> Result<(String, File)> {
     if let Some(url) = wanted.filter(|wanted| wanted.starts_with("s3://")) {
-        let remote = Destination { backup_s3: Some(s3::check_url(url)?), ..destination.clone() };
+        let remote = Destination {
+            backup_s3: Some(s3::check_url(url)?),
+            ..destination.clone()
+        };
         return download(&remote.bucket()?.expect("it has a URL"), "", data_dir).await;
     }
     let directory = destination.directory(data_dir);
@@ -95,14 +130,30 @@ async fn find(wanted: Option<&str>, destination: &Destination, data_dir: &Path) 
         None => directory,
         Some(path) if Path::new(path).exists() => path.into(),
         Some(name) if directory.join(name).is_file() => directory.join(name),
-        Some(name) => match Name::parse(name).map(|_| destination.bucket()).transpose()?.flatten() {
+        Some(name) => match Name::parse(name)
+            .map(|_| destination.bucket())
+            .transpose()?
+            .flatten()
+        {
             Some(bucket) => return download(&bucket, name, data_dir).await,
-            None => bail!("there is no file {name}, neither here nor in {}", directory.display()),
+            None => bail!(
+                "there is no file {name}, neither here nor in {}",
+                directory.display()
+            ),
         },
     };
     let path = if path.is_dir() || wanted.is_none() {
-        let missing = || format!("no backups in {}: name a file or an s3:// URL", path.display());
-        path.join(&list::newest(&list::local(&path)?)?.with_context(missing)?.name)
+        let missing = || {
+            format!(
+                "no backups in {}: name a file or an s3:// URL",
+                path.display()
+            )
+        };
+        path.join(
+            &list::newest(&list::local(&path)?)?
+                .with_context(missing)?
+                .name,
+        )
     } else {
         path
     };
@@ -110,20 +161,32 @@ async fn find(wanted: Option<&str>, destination: &Destination, data_dir: &Path) 
     Ok((path.display().to_string(), file))
 }
 
-/// Fetches `name`. The empty name is the bucket's prefix: an object, or else the newest backup below it.
+/// Fetches `name`. The empty name is the bucket's prefix: an object, or else the newest backup
+/// below it.
 async fn download(bucket: &Bucket, name: &str, data_dir: &Path) -> Result<(String, File)> {
     // Some servers present a prefix as an empty object.
     let (name, size) = match bucket.size(name).await?.filter(|size| *size > 0) {
         Some(size) => (name.to_owned(), size),
         None if name.is_empty() => {
-            let newest = bucket.list().await?.pop().with_context(|| format!("no backup at {}", bucket.url("")))?;
+            let newest = bucket
+                .list()
+                .await?
+                .pop()
+                .with_context(|| format!("no backup at {}", bucket.url("")))?;
             (newest.0.to_string(), newest.1)
         }
         None => bail!("no backup at {}", bucket.url(name)),
     };
-    // On the disk of the data, because /tmp may be small. The file has no name, so it never outlives the process.
-    let place = data_dir.ancestors().find(|dir| dir.is_dir()).unwrap_or(Path::new("."));
-    let file = tempfile::tempfile_in(place).with_context(|| format!("cannot write to {}", place.display()))?;
-    bucket.download(&name, size, &file, Progress::shown()).await?;
+    // On the disk of the data, because /tmp may be small. The file has no name, so it never
+    // outlives the process.
+    let place = data_dir
+        .ancestors()
+        .find(|dir| dir.is_dir())
+        .unwrap_or(Path::new("."));
+    let file = tempfile::tempfile_in(place)
+        .with_context(|| format!("cannot write to {}", place.display()))?;
+    bucket
+        .download(&name, size, &file, Progress::shown())
+        .await?;
     Ok((bucket.url(&name), file))
 }

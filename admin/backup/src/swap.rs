@@ -1,8 +1,8 @@
 //! Replaces the member and the keys of a data directory, such that an interruption loses nothing.
 //!
-//! The new data is built in `restore.building/new`. Renaming `restore.building` to `restore.ready` commits the restore:
-//! from then on, whoever holds the directory next finishes it, be it a server. The old data moves into that folder,
-//! which ends up as `before-restore-TIME`.
+//! The new data is built in `restore.building/new`. Renaming `restore.building` to `restore.ready`
+//! commits the restore: from then on, whoever holds the directory next finishes it, be it a server.
+//! The old data moves into that folder, which ends up as `before-restore-TIME`.
 
 use std::fs::{self, File};
 use std::io;
@@ -18,7 +18,8 @@ const BUILDING: &str = "restore.building";
 const READY: &str = "restore.ready";
 const NEW: &str = "new";
 
-/// A mount point cannot be moved aside. That would show only after the commit, and then keep the server from starting.
+/// A mount point cannot be moved aside. That would show only after the commit, and then keep the
+/// server from starting.
 pub(crate) fn ensure_possible(data_dir: &Path) -> Result<()> {
     for dir in ["member", "pki"].map(|name| data_dir.join(name)) {
         let is_mounted = kontiki_admin::local::is_mount_point(&dir).unwrap_or(false);
@@ -55,7 +56,12 @@ fn finish(data_dir: &Path) -> Result<Option<PathBuf>> {
     if !data_dir.join(READY).exists() {
         return Ok(None);
     }
-    swap(data_dir).with_context(|| format!("cannot finish the restore in {}", data_dir.join(READY).display()))
+    swap(data_dir).with_context(|| {
+        format!(
+            "cannot finish the restore in {}",
+            data_dir.join(READY).display()
+        )
+    })
 }
 
 fn swap(data_dir: &Path) -> io::Result<Option<PathBuf>> {
@@ -64,9 +70,14 @@ fn swap(data_dir: &Path) -> io::Result<Option<PathBuf>> {
     if new.join("member").exists() && data_dir.join(identity::FILE).exists() {
         rename(&data_dir.join(identity::FILE), &ready.join(identity::FILE))?;
     }
-    for name in ["format", kontiki_admin::layout::ADDRESS_FILE, "pki", "member"]
-        .into_iter()
-        .filter(|name| new.join(name).exists())
+    for name in [
+        "format",
+        kontiki_admin::layout::ADDRESS_FILE,
+        "pki",
+        "member",
+    ]
+    .into_iter()
+    .filter(|name| new.join(name).exists())
     {
         if data_dir.join(name).symlink_metadata().is_ok() {
             rename(&data_dir.join(name), &ready.join(name))?;
@@ -79,15 +90,25 @@ fn swap(data_dir: &Path) -> io::Result<Option<PathBuf>> {
     if fs::remove_dir(&ready).is_ok() {
         return Ok(None);
     }
-    let name = |unix_s| format!("before-restore-{}", catalog::timestamp(unix_s).strftime("%Y%m%dT%H%M%SZ"));
+    let name = |unix_s| {
+        format!(
+            "before-restore-{}",
+            catalog::timestamp(unix_s).strftime("%Y%m%dT%H%M%SZ")
+        )
+    };
     let mut names = (catalog::now_s()..).map(|unix_s| data_dir.join(name(unix_s)));
-    let aside = names.find(|aside| !aside.exists()).expect("time does not end");
+    let aside = names
+        .find(|aside| !aside.exists())
+        .expect("time does not end");
     rename(&ready, &aside).map(|()| Some(aside))
 }
 
 fn rename(from: &Path, to: &Path) -> io::Result<()> {
     fs::rename(from, to)?;
-    [to, from].into_iter().filter_map(Path::parent).try_for_each(|parent| File::open(parent)?.sync_all())
+    [to, from]
+        .into_iter()
+        .filter_map(Path::parent)
+        .try_for_each(|parent| File::open(parent)?.sync_all())
 }
 
 /// Called by a server before it looks at its data.
@@ -104,7 +125,9 @@ pub fn finish_restore(values: &Values) -> Result<()> {
     let (inside, outside) = (data_dir.join("member/log"), values.text("wal-dir"));
     let has_log_inside = fs::read_dir(&inside).is_ok_and(|mut entries| entries.next().is_some());
     ensure!(
-        outside.is_empty() || !has_log_inside || fs::canonicalize(outside).ok() == fs::canonicalize(&inside).ok(),
+        outside.is_empty()
+            || !has_log_inside
+            || fs::canonicalize(outside).ok() == fs::canonicalize(&inside).ok(),
         "the member's log is in {}, as after a restore: replace {outside} with that directory, or remove --wal-dir",
         inside.display()
     );
@@ -120,12 +143,20 @@ mod tests {
 
     fn start_server(data_dir: &Path) -> Result<()> {
         let mut values = Values::default();
-        values.set(flags::find("data-dir").unwrap(), data_dir.to_str().unwrap(), Origin::CommandLine).unwrap();
+        values
+            .set(
+                flags::find("data-dir").unwrap(),
+                data_dir.to_str().unwrap(),
+                Origin::CommandLine,
+            )
+            .unwrap();
         finish_restore(&values)
     }
 
     fn fill(dir: &Path, text: &str) {
-        ["pki", "member"].iter().for_each(|name| fs::write(dir.join(name), text).unwrap());
+        ["pki", "member"]
+            .iter()
+            .for_each(|name| fs::write(dir.join(name), text).unwrap());
     }
 
     fn contents(dir: &Path) -> [String; 2] {
@@ -146,12 +177,24 @@ mod tests {
             let dir = dir.path();
             fill(dir, "old");
             fill(&begin(dir).unwrap(), "new");
-            renames[..done].iter().for_each(|(from, to)| fs::rename(dir.join(from), dir.join(to)).unwrap());
+            renames[..done]
+                .iter()
+                .for_each(|(from, to)| fs::rename(dir.join(from), dir.join(to)).unwrap());
             start_server(dir).unwrap();
-            assert_eq!(contents(dir), if done == 0 { ["old"; 2] } else { ["new"; 2] }, "after {done} renames");
-            let mut paths = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
+            assert_eq!(
+                contents(dir),
+                if done == 0 { ["old"; 2] } else { ["new"; 2] },
+                "after {done} renames"
+            );
+            let mut paths = fs::read_dir(dir)
+                .unwrap()
+                .map(|entry| entry.unwrap().path());
             let aside = paths.find(|path| path.to_str().unwrap().contains("before-restore-"));
-            assert_eq!(contents(aside.as_deref().unwrap_or(dir)), ["old"; 2], "after {done} renames");
+            assert_eq!(
+                contents(aside.as_deref().unwrap_or(dir)),
+                ["old"; 2],
+                "after {done} renames"
+            );
         }
     }
 
@@ -159,7 +202,12 @@ mod tests {
     fn a_server_founds_no_cluster_where_a_restore_was_interrupted() {
         let dir = tempfile::tempdir().unwrap();
         begin(dir.path()).unwrap();
-        assert!(start_server(dir.path()).unwrap_err().to_string().contains("was interrupted"));
+        assert!(
+            start_server(dir.path())
+                .unwrap_err()
+                .to_string()
+                .contains("was interrupted")
+        );
         fill(&begin(dir.path()).unwrap(), "new");
         assert_eq!(commit(dir.path()).unwrap(), None);
         start_server(dir.path()).unwrap();

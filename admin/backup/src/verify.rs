@@ -1,6 +1,8 @@
-//! `kontiki backup verify`: does what a restore would, in a scratch directory, and reads every object there.
+//! `kontiki backup verify`: does what a restore would, in a scratch directory, and reads every
+//! object there.
 //!
-//! Checksums show that a backup is what was written. This also shows that it opens, and that its keys fit its data.
+//! Checksums show that a backup is what was written. This also shows that it opens, and that its
+//! keys fit its data.
 
 use std::path::Path;
 
@@ -42,7 +44,8 @@ impl Arguments {
         let opened = self.choice.open(&self.destination, data_dir).await?;
         let input = opened.input()?;
         eprintln!("Verifying {}", escaped(&input.title));
-        let revision = verify_snapshot(&*input.snapshot).with_context(|| format!("cannot use {}", input.title))?;
+        let revision = verify_snapshot(&*input.snapshot)
+            .with_context(|| format!("cannot use {}", input.title))?;
 
         let inventory = self.restore_and_read(&input, data_dir).await?;
         print(report(&inventory));
@@ -59,7 +62,8 @@ impl Arguments {
 
     async fn restore_and_read(&self, input: &Input<'_>, data_dir: &Path) -> Result<Inventory> {
         let scratch = tempfile::Builder::new().prefix("kontiki-verify-").tempdir();
-        let scratch = scratch.context("cannot create a scratch directory: TMPDIR names its place")?;
+        let scratch =
+            scratch.context("cannot create a scratch directory: TMPDIR names its place")?;
         // Private, since it gets the cluster's keys.
         let dir = scratch.path().join("server");
         durable::create_dir(&dir).with_context(|| format!("cannot create {}", dir.display()))?;
@@ -69,7 +73,10 @@ impl Arguments {
             data_dir: dir.clone(),
             wal_dir: None,
             name: NAME.to_owned(),
-            peers: vec![Peer { name: NAME.to_owned(), peer_urls: vec![PEER_URL.to_owned()] }],
+            peers: vec![Peer {
+                name: NAME.to_owned(),
+                peer_urls: vec![PEER_URL.to_owned()],
+            }],
             token: NAME.to_owned(),
             skip_hash_check: false,
             bump_revision: 0,
@@ -82,15 +89,26 @@ impl Arguments {
         let stopped = Stopped::lock(&dir, None)?;
         let member = stopped.start().await?;
         let storage = Storage::new(edge::embedded(member.clone(), EdgeConfig::default()));
-        let inventory = Inventory::take(&storage, &keys, self.encryption_provider_config.as_ref()).await;
+        let inventory =
+            Inventory::take(&storage, &keys, self.encryption_provider_config.as_ref()).await;
         member.shutdown().await;
         inventory.context("cannot read the restored objects")
     }
 }
 
-fn report(Inventory { objects, decrypted, undecryptable, malformed }: &Inventory) -> String {
-    let mut text =
-        String::from_iter(objects.iter().map(|(resource, count)| format!("{count:8}  {}\n", escaped(resource))));
+fn report(
+    Inventory {
+        objects,
+        decrypted,
+        undecryptable,
+        malformed,
+    }: &Inventory,
+) -> String {
+    let mut text = String::from_iter(
+        objects
+            .iter()
+            .map(|(resource, count)| format!("{count:8}  {}\n", escaped(resource))),
+    );
 
     let (all, lost): (usize, usize) = (objects.values().sum(), undecryptable.values().sum());
     text += &format!("{all:8}  objects were read, of which {decrypted} were decrypted\n");
@@ -98,7 +116,10 @@ fn report(Inventory { objects, decrypted, undecryptable, malformed }: &Inventory
         text += &format!("{lost:8}  objects cannot be decrypted\n");
     }
     for key in malformed {
-        text += &format!("Warning: {} is not an object, so the API leaves it out.\n", escaped(key));
+        text += &format!(
+            "Warning: {} is not an object, so the API leaves it out.\n",
+            escaped(key)
+        );
     }
     text
 }

@@ -1,7 +1,9 @@
-//! The failover drill of `kontiki dev`: faults on request, and a record of what they do to leader, writes and pods.
+//! The failover drill of `kontiki dev`: faults on request, and a record of what they do to leader,
+//! writes and pods.
 //!
-//! The client counts up a Lease, each write conditional on the last. After a failure it reads the Lease again; a count
-//! below the last acknowledged one would be lost writes. It runs only while the page is open.
+//! The client counts up a Lease, each write conditional on the last. After a failure it reads the
+//! Lease again; a count below the last acknowledged one would be lost writes. It runs only while
+//! the page is open.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -84,7 +86,11 @@ pub(super) struct Record {
 
 impl Record {
     fn forget_lanes(&mut self) {
-        *self = Self { acknowledged: self.acknowledged, lost: self.lost, ..Self::default() };
+        *self = Self {
+            acknowledged: self.acknowledged,
+            lost: self.lost,
+            ..Self::default()
+        };
     }
 }
 
@@ -109,12 +115,22 @@ impl Drill {
         faults: mpsc::Sender<Fault>,
         processes: watch::Receiver<Vec<(String, State)>>,
     ) -> Self {
-        Self { servers, store, faults, processes, record: Mutex::default() }
+        Self {
+            servers,
+            store,
+            faults,
+            processes,
+            record: Mutex::default(),
+        }
     }
 
     /// Returns whether there is such a process.
     pub(super) fn inject(&self, fault: Fault) -> bool {
-        let is_known = self.processes.borrow().iter().any(|(name, _)| *name == fault.process);
+        let is_known = self
+            .processes
+            .borrow()
+            .iter()
+            .any(|(name, _)| *name == fault.process);
         if is_known && self.faults.try_send(fault.clone()).is_ok() {
             push(&mut self.record.lock().faults, fault);
         }
@@ -126,7 +142,11 @@ impl Drill {
         // The time since the last run was no gap.
         self.record.lock().forget_lanes();
         let terms = Mutex::new(BTreeMap::new());
-        let asking = join_all(self.servers.iter().map(|server| self.ask_for_leadership(server, &terms)));
+        let asking = join_all(
+            self.servers
+                .iter()
+                .map(|server| self.ask_for_leadership(server, &terms)),
+        );
         let drawing = async {
             loop {
                 sleep(DRAW_INTERVAL).await;
@@ -142,7 +162,9 @@ impl Drill {
             loop {
                 sleep(WRITE_INTERVAL).await;
                 let is_write = lease.is_some();
-                let Ok(Ok(stored)) = timeout(TIMEOUT, step(api, lease.take())).await else { break };
+                let Ok(Ok(stored)) = timeout(TIMEOUT, step(api, lease.take())).await else {
+                    break;
+                };
                 let count = stored["spec"]["leaseTransitions"].as_u64().unwrap_or(0);
                 let mut record = self.record.lock();
                 if is_write {
@@ -157,14 +179,25 @@ impl Drill {
     }
 
     /// Keeps the server's term in `terms` while it says that it leads.
-    async fn ask_for_leadership<'a>(&self, server: &'a Server, terms: &Mutex<BTreeMap<&'a str, u64>>) {
+    async fn ask_for_leadership<'a>(
+        &self,
+        server: &'a Server,
+        terms: &Mutex<BTreeMap<&'a str, u64>>,
+    ) {
         let mut client = None;
         loop {
             let asking = async {
                 if client.is_none() {
-                    client = Some(MaintenanceClient::new(self.store.connect(&server.store_url).await.ok()?));
+                    client = Some(MaintenanceClient::new(
+                        self.store.connect(&server.store_url).await.ok()?,
+                    ));
                 }
-                let status = client.as_mut()?.status(pb::StatusRequest {}).await.ok()?.into_inner();
+                let status = client
+                    .as_mut()?
+                    .status(pb::StatusRequest {})
+                    .await
+                    .ok()?
+                    .into_inner();
                 (status.header?.member_id == status.leader).then_some(status.raft_term)
             };
             match timeout(TIMEOUT, asking).await.ok().flatten() {
@@ -179,13 +212,22 @@ impl Drill {
         loop {
             sleep(SAMPLE_INTERVAL).await;
             let (shelves, mut record) = (app.shelves(), self.record.lock());
-            let leader =
-                terms.lock().iter().max_by_key(|(_, term)| **term).map(|(name, term)| ((*name).to_owned(), *term));
+            let leader = terms
+                .lock()
+                .iter()
+                .max_by_key(|(_, term)| **term)
+                .map(|(name, term)| ((*name).to_owned(), *term));
             sample(&mut record.leader, leader);
             for node in shelves.nodes().items.values() {
-                let pods =
-                    shelves.pods().items.values().filter(|pod| pod.node == node.name && pod.health == Health::Good);
-                sample(record.pods.entry(node.name.clone()).or_default(), pods.count());
+                let pods = shelves
+                    .pods()
+                    .items
+                    .values()
+                    .filter(|pod| pod.node == node.name && pod.health == Health::Good);
+                sample(
+                    record.pods.entry(node.name.clone()).or_default(),
+                    pods.count(),
+                );
             }
         }
     }
@@ -202,7 +244,8 @@ async fn step(client: &Client, lease: Option<Value>) -> Result<Value, api::Failu
             read => read,
         };
     };
-    lease["spec"]["leaseTransitions"] = (lease["spec"]["leaseTransitions"].as_u64().unwrap_or(0) + 1).into();
+    lease["spec"]["leaseTransitions"] =
+        (lease["spec"]["leaseTransitions"].as_u64().unwrap_or(0) + 1).into();
     let request = http::Request::put(path).header(http::header::CONTENT_TYPE, "application/json");
     api::send(client, request, lease.to_string().into_bytes()).await
 }

@@ -1,6 +1,7 @@
 //! Answers of the API that stay fresh for as long as some page shows them.
 //!
-//! A page asks by key, and gets the last answer or none. The first question starts a task that fetches again and again.
+//! A page asks by key, and gets the last answer or none. The first question starts a task that
+//! fetches again and again.
 
 use std::any::Any;
 use std::collections::HashMap;
@@ -32,7 +33,8 @@ pub(super) type Loaded<T> = Option<Result<Arc<T>, Failure>>;
 /// An answer, and what to wait for before the next fetch.
 pub(super) type Fetched<T> = Result<(T, BoxFuture<'static, ()>), Failure>;
 type Latest = Loaded<dyn Any + Send + Sync>;
-type Fetch = Box<dyn Fn(Arc<App>) -> BoxFuture<'static, Fetched<Arc<dyn Any + Send + Sync>>> + Send + Sync>;
+type Fetch =
+    Box<dyn Fn(Arc<App>) -> BoxFuture<'static, Fetched<Arc<dyn Any + Send + Sync>>> + Send + Sync>;
 
 #[derive(Default)]
 pub(super) struct Feeds(Mutex<HashMap<String, (Instant, Latest)>>);
@@ -52,7 +54,11 @@ impl App {
     {
         let erased: Fetch = Box::new(move |app| {
             let fetching = fetch(app);
-            Box::pin(async move { fetching.await.map(|(value, next)| (Arc::new(value) as _, next)) })
+            Box::pin(async move {
+                fetching
+                    .await
+                    .map(|(value, next)| (Arc::new(value) as _, next))
+            })
         });
         let latest = self.ask(key, erased)?;
         Some(latest.map(|value| value.downcast().expect("a key has one type")))
@@ -74,17 +80,32 @@ impl App {
                 let started = Instant::now();
                 let (result, next) = match fetch(self.clone()).await {
                     Ok((value, next)) => (Ok(value), next),
-                    Err(failure) if failure.code == Some(403) => (Err(failure), after(REFUSED_INTERVAL)),
+                    Err(failure) if failure.code == Some(403) => {
+                        (Err(failure), after(REFUSED_INTERVAL))
+                    }
                     Err(failure) => (Err(failure), after(RETRY_INTERVAL)),
                 };
-                self.feeds.0.lock().entry(key.clone()).and_modify(|(_, latest)| *latest = Some(result));
+                self.feeds
+                    .0
+                    .lock()
+                    .entry(key.clone())
+                    .and_modify(|(_, latest)| *latest = Some(result));
                 self.changed.send_replace(());
                 // An expensive question gets less than half of the server's time.
-                tokio::join!(next, sleep(started.elapsed().clamp(PAUSE_MIN, REFUSED_INTERVAL)));
+                tokio::join!(
+                    next,
+                    sleep(started.elapsed().clamp(PAUSE_MIN, REFUSED_INTERVAL))
+                );
             }
         };
         let idle = async {
-            while self.feeds.0.lock().get(&key).is_some_and(|(asked, _)| asked.elapsed() < IDLE_MAX) {
+            while self
+                .feeds
+                .0
+                .lock()
+                .get(&key)
+                .is_some_and(|(asked, _)| asked.elapsed() < IDLE_MAX)
+            {
                 sleep(IDLE_MAX / 4).await;
             }
         };
@@ -111,14 +132,27 @@ impl App {
         limit: usize,
         accept: &'static str,
     ) -> Loaded<Value> {
-        let list = api::with_query(path, &[("fieldSelector", selector), ("limit", &limit.to_string())]);
+        let list = api::with_query(
+            path,
+            &[("fieldSelector", selector), ("limit", &limit.to_string())],
+        );
         let watch = api::with_query(path, &[("fieldSelector", selector), ("watch", "true")]);
         self.feed(&format!("listed {list} {accept}"), move |app| {
-            let (request, watch) = (http::Request::get(&list).header(http::header::ACCEPT, accept), watch.clone());
+            let (request, watch) = (
+                http::Request::get(&list).header(http::header::ACCEPT, accept),
+                watch.clone(),
+            );
             async move {
                 let listed: Value = api::send(&app.client, request, Vec::new()).await?;
-                let version = api::encoded(listed["metadata"]["resourceVersion"].as_str().unwrap_or_default());
-                let next = first_event(app.client.clone(), format!("{watch}&resourceVersion={version}"));
+                let version = api::encoded(
+                    listed["metadata"]["resourceVersion"]
+                        .as_str()
+                        .unwrap_or_default(),
+                );
+                let next = first_event(
+                    app.client.clone(),
+                    format!("{watch}&resourceVersion={version}"),
+                );
                 Ok((listed, Box::pin(next) as _))
             }
         })
@@ -128,8 +162,16 @@ impl App {
 /// Also ends if the watch is refused, so that a user who may only list gets polling.
 async fn first_event(client: Client, path: String) {
     let watching = async {
-        let stream = client.request_stream(http::Request::get(path).body(Vec::new()).ok()?).await.ok()?;
-        std::pin::pin!(stream).fill_buf().await.ok().filter(|event| !event.is_empty()).map(drop)
+        let stream = client
+            .request_stream(http::Request::get(path).body(Vec::new()).ok()?)
+            .await
+            .ok()?;
+        std::pin::pin!(stream)
+            .fill_buf()
+            .await
+            .ok()
+            .filter(|event| !event.is_empty())
+            .map(drop)
     };
     if timeout(WATCH_MAX, watching).await == Ok(None) {
         sleep(2 * RETRY_INTERVAL).await;

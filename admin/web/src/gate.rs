@@ -1,8 +1,9 @@
 //! Keeps other local users and other web pages away from the kubeconfig's rights.
 //!
-//! A one-time token buys a session cookie. Browsers send a cookie to every port of a host, so another user's server
-//! could learn it: a session therefore works only for the user who has redeemed the token. `Host` stops DNS rebinding,
-//! and `Origin` and `Sec-Fetch-Site` stop requests from pages on other ports.
+//! A one-time token buys a session cookie. Browsers send a cookie to every port of a host, so
+//! another user's server could learn it: a session therefore works only for the user who has
+//! redeemed the token. `Host` stops DNS rebinding, and `Origin` and `Sec-Fetch-Site` stop requests
+//! from pages on other ports.
 
 use axum::extract::connect_info::Connected;
 use axum::serve::IncomingStream;
@@ -21,9 +22,16 @@ pub(super) struct Caller(Option<u32>);
 
 impl Connected<IncomingStream<'_, TcpListener>> for Caller {
     fn connect_info(stream: IncomingStream<'_, TcpListener>) -> Self {
-        // The only place where axum shows a new connection. An update must not wait for the last one's ACK.
+        // The only place where axum shows a new connection. An update must not wait for the last
+        // one's ACK.
         let _ = stream.io().set_nodelay(true);
-        Self(stream.io().local_addr().ok().and_then(|own| net::owner_of_connection(*stream.remote_addr(), own)))
+        Self(
+            stream
+                .io()
+                .local_addr()
+                .ok()
+                .and_then(|own| net::owner_of_connection(*stream.remote_addr(), own)),
+        )
     }
 }
 
@@ -44,18 +52,34 @@ pub(super) struct Gate {
 
 impl Gate {
     pub(super) fn new(port: u16) -> Self {
-        Self { port, token: Mutex::new(secret()), sessions: Mutex::default() }
+        Self {
+            port,
+            token: Mutex::new(secret()),
+            sessions: Mutex::default(),
+        }
     }
 
     pub(super) fn link(&self) -> String {
-        format!("http://127.0.0.1:{}/?token={}", self.port, self.token.lock())
+        format!(
+            "http://127.0.0.1:{}/?token={}",
+            self.port,
+            self.token.lock()
+        )
     }
 
-    pub(super) fn check(&self, method: &Method, headers: &HeaderMap, token: Option<&str>, caller: Caller) -> Verdict {
+    pub(super) fn check(
+        &self,
+        method: &Method,
+        headers: &HeaderMap,
+        token: Option<&str>,
+        caller: Caller,
+    ) -> Verdict {
         if !is_own_request(method, headers) {
             return Verdict::Foreign;
         }
-        let Caller(Some(uid)) = caller else { return Verdict::Unknown };
+        let Caller(Some(uid)) = caller else {
+            return Verdict::Unknown;
+        };
         let (name, mut sessions) = (format!("kontiki-{}=", self.port), self.sessions.lock());
         let mut current = self.token.lock();
         if token.is_some_and(|token| is_same(token, &current)) {
@@ -66,11 +90,23 @@ impl Gate {
             sessions.truncate(SESSIONS_MAX);
             return Verdict::Welcome(cookie);
         }
-        let cookies = headers.get_all(header::COOKIE).iter().filter_map(|value| value.to_str().ok());
-        let mut offered = cookies.flat_map(|all| all.split(';')).filter_map(|cookie| cookie.trim().strip_prefix(&name));
-        let is_known =
-            offered.any(|offer| sessions.iter().any(|(session, owner)| is_same(offer, session) && *owner == uid));
-        if is_known { Verdict::Admitted } else { Verdict::Unknown }
+        let cookies = headers
+            .get_all(header::COOKIE)
+            .iter()
+            .filter_map(|value| value.to_str().ok());
+        let mut offered = cookies
+            .flat_map(|all| all.split(';'))
+            .filter_map(|cookie| cookie.trim().strip_prefix(&name));
+        let is_known = offered.any(|offer| {
+            sessions
+                .iter()
+                .any(|(session, owner)| is_same(offer, session) && *owner == uid)
+        });
+        if is_known {
+            Verdict::Admitted
+        } else {
+            Verdict::Unknown
+        }
     }
 }
 
@@ -82,9 +118,12 @@ fn is_own_request(method: &Method, headers: &HeaderMap) -> bool {
     let (name, port) = host.split_once(':').unwrap_or((host, "80"));
     let is_loopback = matches!(name, "127.0.0.1" | "localhost") && port.parse::<u16>().is_ok();
     let is_read = matches!(*method, Method::GET | Method::HEAD);
-    let has_own_origin = text("origin").map_or(is_read, |origin| origin == format!("http://{host}"));
+    let has_own_origin =
+        text("origin").map_or(is_read, |origin| origin == format!("http://{host}"));
     let is_link = is_read && text("sec-fetch-dest") == Some("document");
-    is_loopback && has_own_origin && (is_link || matches!(text("sec-fetch-site"), None | Some("same-origin" | "none")))
+    is_loopback
+        && has_own_origin
+        && (is_link || matches!(text("sec-fetch-site"), None | Some("same-origin" | "none")))
 }
 
 fn is_same(one: &str, other: &str) -> bool {
@@ -101,7 +140,9 @@ mod tests {
 
     fn headers(lines: &[&str]) -> HeaderMap {
         let pairs = lines.iter().filter_map(|line| line.split_once(": "));
-        pairs.map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap())).collect()
+        pairs
+            .map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap()))
+            .collect()
     }
 
     #[test]
@@ -118,7 +159,9 @@ mod tests {
             )
         };
         assert_eq!(ask("", Some("guess"), Some(1000)), Verdict::Unknown);
-        let Verdict::Welcome(cookie) = ask("", token, Some(1000)) else { panic!("the token is refused") };
+        let Verdict::Welcome(cookie) = ask("", token, Some(1000)) else {
+            panic!("the token is refused")
+        };
         let cookie = cookie.split(';').next().unwrap();
         assert_eq!(ask("", token, Some(1000)), Verdict::Unknown);
         assert_eq!(ask(cookie, None, Some(1000)), Verdict::Admitted);
@@ -131,16 +174,40 @@ mod tests {
         let own = "host: localhost:1";
         let table: [(Method, &[&str], bool); 8] = [
             (Method::GET, &[own], true),
-            (Method::GET, &[own, "sec-fetch-site: cross-site", "sec-fetch-dest: document"], true),
-            (Method::POST, &[own, "origin: http://localhost:1", "sec-fetch-site: same-origin"], true),
+            (
+                Method::GET,
+                &[
+                    own,
+                    "sec-fetch-site: cross-site",
+                    "sec-fetch-dest: document",
+                ],
+                true,
+            ),
+            (
+                Method::POST,
+                &[
+                    own,
+                    "origin: http://localhost:1",
+                    "sec-fetch-site: same-origin",
+                ],
+                true,
+            ),
             (Method::GET, &["host: rebound.example:1"], false),
             (Method::GET, &["host: localhost:1.example"], false),
-            (Method::GET, &[own, "sec-fetch-site: same-site", "sec-fetch-dest: iframe"], false),
+            (
+                Method::GET,
+                &[own, "sec-fetch-site: same-site", "sec-fetch-dest: iframe"],
+                false,
+            ),
             (Method::POST, &[own, "origin: http://localhost:2"], false),
             (Method::POST, &[own], false),
         ];
         for (method, lines, is_own) in table {
-            assert_eq!(is_own_request(&method, &headers(lines)), is_own, "{method} {lines:?}");
+            assert_eq!(
+                is_own_request(&method, &headers(lines)),
+                is_own,
+                "{method} {lines:?}"
+            );
         }
     }
 }

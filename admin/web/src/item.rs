@@ -41,37 +41,61 @@ pub(super) struct Item {
 }
 
 pub(super) fn list<'a>(value: &'a Value, pointer: &str) -> &'a [Value] {
-    value.pointer(pointer).and_then(Value::as_array).map_or(&[], Vec::as_slice)
+    value
+        .pointer(pointer)
+        .and_then(Value::as_array)
+        .map_or(&[], Vec::as_slice)
 }
 
 pub(super) fn text<'a>(value: &'a Value, pointer: &str) -> &'a str {
-    value.pointer(pointer).and_then(Value::as_str).unwrap_or_default()
+    value
+        .pointer(pointer)
+        .and_then(Value::as_str)
+        .unwrap_or_default()
 }
 
 /// Millicores and bytes.
 pub(super) fn amounts(resources: &Value) -> (i64, i64) {
     let quantity = |name: &str| Quantity::from_json(&resources[name]).ok();
-    (quantity("cpu").map_or(0, Quantity::millis), quantity("memory").map_or(0, Quantity::units))
+    (
+        quantity("cpu").map_or(0, Quantity::millis),
+        quantity("memory").map_or(0, Quantity::units),
+    )
 }
 
 fn condition<'a>(object: &'a Value, name: &str, status: &str) -> Option<&'a Value> {
-    list(object, "/status/conditions").iter().find(|one| one["type"] == name && one["status"] == status)
+    list(object, "/status/conditions")
+        .iter()
+        .find(|one| one["type"] == name && one["status"] == status)
 }
 
 impl Item {
     pub(super) fn of(kind: &'static str, object: &DynamicObject) -> Self {
         let (metadata, fields) = (&object.metadata, &object.data);
-        let places =
-            ["/spec/containers", "/spec/template/spec/containers", "/spec/jobTemplate/spec/template/spec/containers"];
-        let images = places.iter().flat_map(|place| list(fields, place)).map(|container| text(container, "/image"));
-        let owner = object.owner_references().iter().find(|owner| owner.controller == Some(true));
+        let places = [
+            "/spec/containers",
+            "/spec/template/spec/containers",
+            "/spec/jobTemplate/spec/template/spec/containers",
+        ];
+        let images = places
+            .iter()
+            .flat_map(|place| list(fields, place))
+            .map(|container| text(container, "/image"));
+        let owner = object
+            .owner_references()
+            .iter()
+            .find(|owner| owner.controller == Some(true));
         let mut item = Self {
             kind,
             namespace: object.namespace().unwrap_or_default(),
             name: object.name_any(),
             uid: object.uid().unwrap_or_default(),
             owner: owner.map(|owner| owner.uid.clone()),
-            created: metadata.creation_timestamp.as_ref().map(|time| time.0).unwrap_or_default(),
+            created: metadata
+                .creation_timestamp
+                .as_ref()
+                .map(|time| time.0)
+                .unwrap_or_default(),
             images: Vec::from_iter(images).join(", "),
             ..Self::default()
         };
@@ -79,7 +103,9 @@ impl Item {
             "Node" => item.read_node(fields),
             "Pod" => item.read_pod(fields),
             "Job" => item.read_job(fields),
-            "CronJob" if fields["spec"]["suspend"] == true => item.set(Health::Done, "Suspended", ""),
+            "CronJob" if fields["spec"]["suspend"] == true => {
+                item.set(Health::Done, "Suspended", "")
+            }
             "CronJob" => item.set(Health::Good, text(fields, "/spec/schedule"), ""),
             _ => item.read_replicas(fields),
         }
@@ -102,10 +128,19 @@ impl Item {
         let mut conditions = list(node, "/status/conditions").iter();
         match conditions.find(|one| (one["type"] == "Ready") != (one["status"] == "True")) {
             _ if condition(node, "Ready", "True").is_none() => {
-                let ready = condition(node, "Ready", "False").or(condition(node, "Ready", "Unknown"));
-                self.set(Health::Bad, "NotReady", ready.map_or("", |ready| text(ready, "/message")));
+                let ready =
+                    condition(node, "Ready", "False").or(condition(node, "Ready", "Unknown"));
+                self.set(
+                    Health::Bad,
+                    "NotReady",
+                    ready.map_or("", |ready| text(ready, "/message")),
+                );
             }
-            Some(trouble) => self.set(Health::Bad, text(trouble, "/type"), text(trouble, "/message")),
+            Some(trouble) => self.set(
+                Health::Bad,
+                text(trouble, "/type"),
+                text(trouble, "/message"),
+            ),
             None if node["spec"]["unschedulable"] == true => self.set(Health::Busy, "Cordoned", ""),
             None => self.set(Health::Good, "Ready", ""),
         }
@@ -116,20 +151,48 @@ impl Item {
         let all = || list(pod, "/status/initContainerStatuses").iter().chain(own);
         text(pod, "/spec/nodeName").clone_into(&mut self.node);
         self.wanted = list(pod, "/spec/containers").len() as i64;
-        self.ready = own.iter().filter(|container| container["ready"] == true).count() as i64;
-        self.restarts = all().filter_map(|container| container["restartCount"].as_i64()).fold(0, i64::saturating_add);
-        let is_starting =
-            |waiting: &Value| matches!(text(waiting, "/reason"), "" | "ContainerCreating" | "PodInitializing");
-        let stuck = all().map(|container| &container["state"]["waiting"]).find(|waiting| !is_starting(waiting));
-        match (text(pod, "/status/phase"), stuck.or(condition(pod, "PodScheduled", "False"))) {
+        self.ready = own
+            .iter()
+            .filter(|container| container["ready"] == true)
+            .count() as i64;
+        self.restarts = all()
+            .filter_map(|container| container["restartCount"].as_i64())
+            .fold(0, i64::saturating_add);
+        let is_starting = |waiting: &Value| {
+            matches!(
+                text(waiting, "/reason"),
+                "" | "ContainerCreating" | "PodInitializing"
+            )
+        };
+        let stuck = all()
+            .map(|container| &container["state"]["waiting"])
+            .find(|waiting| !is_starting(waiting));
+        match (
+            text(pod, "/status/phase"),
+            stuck.or(condition(pod, "PodScheduled", "False")),
+        ) {
             ("Succeeded", _) => self.set(Health::Done, "Completed", ""),
-            ("Failed", _) if pod["status"]["reason"].is_string() => self.set_by(Health::Bad, &pod["status"]),
+            ("Failed", _) if pod["status"]["reason"].is_string() => {
+                self.set_by(Health::Bad, &pod["status"])
+            }
             ("Failed", _) => self.set(Health::Bad, "Failed", ""),
-            (_, Some(reason)) if reason["reason"] == "SchedulingGated" => self.set_by(Health::Busy, reason),
+            (_, Some(reason)) if reason["reason"] == "SchedulingGated" => {
+                self.set_by(Health::Busy, reason)
+            }
             (_, Some(reason)) => self.set_by(Health::Bad, reason),
-            ("Running", _) if condition(pod, "Ready", "True").is_some() => self.set(Health::Good, "Running", ""),
+            ("Running", _) if condition(pod, "Ready", "True").is_some() => {
+                self.set(Health::Good, "Running", "")
+            }
             ("Running", _) => self.set(Health::Busy, "Not ready", ""),
-            _ => self.set(Health::Busy, if self.node.is_empty() { "Pending" } else { "Starting" }, ""),
+            _ => self.set(
+                Health::Busy,
+                if self.node.is_empty() {
+                    "Pending"
+                } else {
+                    "Starting"
+                },
+                "",
+            ),
         }
     }
 
@@ -138,19 +201,28 @@ impl Item {
         self.wanted = job["spec"]["completions"].as_i64().unwrap_or(1);
         match condition(job, "Failed", "True") {
             Some(failed) => self.set_by(Health::Bad, failed),
-            None if condition(job, "Complete", "True").is_some() => self.set(Health::Done, "Complete", ""),
+            None if condition(job, "Complete", "True").is_some() => {
+                self.set(Health::Done, "Complete", "")
+            }
             None if job["spec"]["suspend"] == true => self.set(Health::Done, "Suspended", ""),
             None => self.set(Health::Busy, "Running", ""),
         }
     }
 
     fn read_replicas(&mut self, set: &Value) {
-        let count = |fields: &[&str]| fields.iter().find_map(|field| set["status"][field].as_i64());
-        self.wanted = set["spec"]["replicas"].as_i64().or(count(&["desiredNumberScheduled"])).unwrap_or(0);
+        let count = |fields: &[&str]| {
+            fields
+                .iter()
+                .find_map(|field| set["status"][field].as_i64())
+        };
+        self.wanted = set["spec"]["replicas"]
+            .as_i64()
+            .or(count(&["desiredNumberScheduled"]))
+            .unwrap_or(0);
         self.ready = count(&["readyReplicas", "numberReady"]).unwrap_or(0);
         let present = count(&["replicas", "currentNumberScheduled"]).unwrap_or(0);
-        let is_updated =
-            self.kind == "ReplicaSet" || count(&["updatedReplicas", "updatedNumberScheduled"]).unwrap_or(0) >= present;
+        let is_updated = self.kind == "ReplicaSet"
+            || count(&["updatedReplicas", "updatedNumberScheduled"]).unwrap_or(0) >= present;
         match condition(set, "ReplicaFailure", "True").or(condition(set, "Progressing", "False")) {
             Some(failure) => self.set_by(Health::Bad, failure),
             None if !is_updated => self.set(Health::Busy, "Rolling out", ""),
@@ -169,13 +241,17 @@ mod tests {
 
     #[test]
     fn a_status_names_what_is_wrong() {
-        let condition =
-            |name: &str, status: &str| json!({"conditions": [{"type": name, "status": status, "reason": "Why"}]});
+        let condition = |name: &str, status: &str| json!({"conditions": [{"type": name, "status": status, "reason": "Why"}]});
         let waiting = |reason: &str| json!({"containerStatuses": [{"state": {"waiting": {"reason": reason}}}]});
         let table = [
             ("Node", condition("Ready", "True"), Health::Good, "Ready"),
             ("Node", json!({}), Health::Bad, "NotReady"),
-            ("Pod", condition("PodScheduled", "False"), Health::Bad, "Why"),
+            (
+                "Pod",
+                condition("PodScheduled", "False"),
+                Health::Bad,
+                "Why",
+            ),
             ("Pod", waiting("ContainerCreating"), Health::Busy, "Pending"),
             ("Pod", waiting("ErrImagePull"), Health::Bad, "ErrImagePull"),
             ("Job", condition("Failed", "True"), Health::Bad, "Why"),
@@ -185,12 +261,22 @@ mod tests {
                 Health::Busy,
                 "Rolling out",
             ),
-            ("Deployment", json!({"replicas": 1, "readyReplicas": 1, "updatedReplicas": 1}), Health::Good, "Ready"),
+            (
+                "Deployment",
+                json!({"replicas": 1, "readyReplicas": 1, "updatedReplicas": 1}),
+                Health::Good,
+                "Ready",
+            ),
         ];
         for (kind, status, health, word) in table {
-            let object = json!({"metadata": {"name": "a"}, "spec": {"replicas": 1}, "status": status});
+            let object =
+                json!({"metadata": {"name": "a"}, "spec": {"replicas": 1}, "status": status});
             let item = Item::of(kind, &serde_json::from_value(object).unwrap());
-            assert_eq!((item.health, item.status.as_str()), (health, word), "{kind} {status}");
+            assert_eq!(
+                (item.health, item.status.as_str()),
+                (health, word),
+                "{kind} {status}"
+            );
         }
     }
 }

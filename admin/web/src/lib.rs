@@ -1,8 +1,9 @@
 //! The web view of the cluster on loopback, with the rights of a kubeconfig.
 //!
-//! [`model`] and [`feeds`] keep what the API says in memory. A page ([`pages`]) is a function of that, and never waits.
-//! [`routes`] sends it once, and again as a server-sent event whenever it differs; a small script patches the document.
-//! [`gate`] decides who gets in. Under `kontiki dev`, [`drill`] adds faults.
+//! [`model`] and [`feeds`] keep what the API says in memory. A page ([`pages`]) is a function of
+//! that, and never waits. [`routes`] sends it once, and again as a server-sent event whenever it
+//! differs; a small script patches the document. [`gate`] decides who gets in. Under `kontiki dev`,
+//! [`drill`] adds faults.
 
 #![allow(clippy::disallowed_methods, reason = "a server is an edge")]
 
@@ -45,15 +46,35 @@ pub struct View {
 }
 
 impl View {
-    pub async fn bind(port: u16, mut config: kube::Config, drill: Option<drill::Drill>) -> Result<Self> {
+    pub async fn bind(
+        port: u16,
+        mut config: kube::Config,
+        drill: Option<drill::Drill>,
+    ) -> Result<Self> {
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-        let listener = TcpListener::bind(address).await.map_err(|error| net::cannot_listen(address, error))?;
-        let (namespace, gate) = (config.default_namespace.clone(), gate::Gate::new(listener.local_addr()?.port()));
+        let listener = TcpListener::bind(address)
+            .await
+            .map_err(|error| net::cannot_listen(address, error))?;
+        let (namespace, gate) = (
+            config.default_namespace.clone(),
+            gate::Gate::new(listener.local_addr()?.port()),
+        );
         // A page shows a failure at once, and its feed tries again.
         config.default_retry = false;
         let client = kube::Client::try_from(config).context("invalid kubeconfig")?;
         let (model, feeds, changed) = Default::default();
-        Ok(Self { listener, app: Arc::new(App { client, namespace, gate, model, feeds, drill, changed }) })
+        Ok(Self {
+            listener,
+            app: Arc::new(App {
+                client,
+                namespace,
+                gate,
+                model,
+                feeds,
+                drill,
+                changed,
+            }),
+        })
     }
 
     /// Works once. The next one is then printed on standard error.
@@ -62,7 +83,10 @@ impl View {
     }
 
     pub async fn serve(self) -> Result<()> {
-        let service = routes::router(self.app).into_make_service_with_connect_info::<gate::Caller>();
-        axum::serve(self.listener, service).await.context("cannot serve the web view")
+        let service =
+            routes::router(self.app).into_make_service_with_connect_info::<gate::Caller>();
+        axum::serve(self.listener, service)
+            .await
+            .context("cannot serve the web view")
     }
 }

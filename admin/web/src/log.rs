@@ -28,7 +28,11 @@ pub(super) fn follow(
     pod: &str,
     container: String,
 ) -> impl Stream<Item = Entry> + use<> {
-    let path = format!("/api/v1/namespaces/{}/pods/{}/log", api::encoded(namespace), api::encoded(pod));
+    let path = format!(
+        "/api/v1/namespaces/{}/pods/{}/log",
+        api::encoded(namespace),
+        api::encoded(pod)
+    );
     async_stream::stream! {
         let mut last: Option<Timestamp> = None;
         loop {
@@ -57,6 +61,7 @@ pub(super) fn follow(
 
 fn parse(line: &str) -> Option<(Timestamp, String)> {
     let (time, text) = line.split_once(' ')?;
-    let text = Vec::from_iter(text.trim_end_matches(['\n', '\r']).split('\t').map(escaped)).join("\t");
+    let text =
+        Vec::from_iter(text.trim_end_matches(['\n', '\r']).split('\t').map(escaped)).join("\t");
     Some((time.parse().ok()?, text))
 }

@@ -68,9 +68,9 @@ impl Shelves {
 
 impl App {
     pub(super) fn shelves<'a>(self: &'a Arc<Self>) -> RwLockReadGuard<'a, Shelves> {
-        self.model
-            .started
-            .get_or_init(|| (0..KINDS.len()).for_each(|index| drop(tokio::spawn(self.clone().follow(index)))));
+        self.model.started.get_or_init(|| {
+            (0..KINDS.len()).for_each(|index| drop(tokio::spawn(self.clone().follow(index))))
+        });
         self.model.shelves.read()
     }
 
@@ -78,13 +78,23 @@ impl App {
         let (group, kind) = KINDS[index];
         let resource = ApiResource::from_gvk(&GroupVersionKind::gvk(group, "v1", kind));
         loop {
-            let mut failure = self.watch(index, Api::all_with(self.client.clone(), &resource), false).await;
+            let mut failure = self
+                .watch(index, Api::all_with(self.client.clone(), &resource), false)
+                .await;
             if failure.code == Some(403) && kind != "Node" {
                 failure = self
-                    .watch(index, Api::namespaced_with(self.client.clone(), &self.namespace, &resource), true)
+                    .watch(
+                        index,
+                        Api::namespaced_with(self.client.clone(), &self.namespace, &resource),
+                        true,
+                    )
                     .await;
             }
-            let pause = if failure.is_passing() { RETRY_INTERVAL } else { REFUSED_INTERVAL };
+            let pause = if failure.is_passing() {
+                RETRY_INTERVAL
+            } else {
+                REFUSED_INTERVAL
+            };
             self.edit(index, |shelf| {
                 if !failure.is_passing() {
                     shelf.items.clear();
@@ -109,11 +119,24 @@ impl App {
                 Ok(Event::InitApply(object)) => listed.extend([entry(&object)]),
                 Ok(Event::InitDone) => {
                     let items = std::mem::take(&mut listed);
-                    self.edit(index, |shelf| *shelf = Shelf { items, state: Some(Ok(())), is_narrowed });
+                    self.edit(index, |shelf| {
+                        *shelf = Shelf {
+                            items,
+                            state: Some(Ok(())),
+                            is_narrowed,
+                        }
+                    });
                 }
-                Ok(Event::Apply(object)) => self.edit(index, |shelf| shelf.items.extend([entry(&object)])),
-                Ok(Event::Delete(object)) => self.edit(index, |shelf| drop(shelf.items.remove(&entry(&object).0))),
-                Err(watcher::Error::InitialListFailed(error) | watcher::Error::WatchStartFailed(error)) => {
+                Ok(Event::Apply(object)) => {
+                    self.edit(index, |shelf| shelf.items.extend([entry(&object)]))
+                }
+                Ok(Event::Delete(object)) => {
+                    self.edit(index, |shelf| drop(shelf.items.remove(&entry(&object).0)))
+                }
+                Err(
+                    watcher::Error::InitialListFailed(error)
+                    | watcher::Error::WatchStartFailed(error),
+                ) => {
                     return error.into();
                 }
                 // The watcher opens the next one itself, which fails if no server is left.

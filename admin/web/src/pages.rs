@@ -44,12 +44,19 @@ pub(super) struct Parameters(Vec<(String, String)>);
 
 impl Parameters {
     pub(super) fn of(uri: &Uri) -> Self {
-        Self(Query::try_from_uri(uri).map(|query| query.0).unwrap_or_default())
+        Self(
+            Query::try_from_uri(uri)
+                .map(|query| query.0)
+                .unwrap_or_default(),
+        )
     }
 
     /// Empty if it is not given.
     pub(super) fn get(&self, name: &str) -> &str {
-        self.0.iter().find(|(given, _)| given == name).map_or("", |(_, value)| value)
+        self.0
+            .iter()
+            .find(|(given, _)| given == name)
+            .map_or("", |(_, value)| value)
     }
 }
 
@@ -82,26 +89,57 @@ impl Screen<'_> {
 }
 
 pub(super) fn render(app: &Arc<App>, uri: &Uri) -> Page {
-    let screen = Screen { app, given: Parameters::of(uri), now: Timestamp::now(), is_loading: Cell::new(false) };
-    let segments =
-        Vec::from_iter(uri.path().split('/').skip(1).map(|segment| percent_decode_str(segment).decode_utf8_lossy()));
-    let (section, content) = match (&*Vec::from_iter(segments.iter().map(AsRef::as_ref)), &app.drill) {
+    let screen = Screen {
+        app,
+        given: Parameters::of(uri),
+        now: Timestamp::now(),
+        is_loading: Cell::new(false),
+    };
+    let segments = Vec::from_iter(
+        uri.path()
+            .split('/')
+            .skip(1)
+            .map(|segment| percent_decode_str(segment).decode_utf8_lossy()),
+    );
+    let (section, content) = match (
+        &*Vec::from_iter(segments.iter().map(AsRef::as_ref)),
+        &app.drill,
+    ) {
         ([""], _) => ("Cluster", cluster::page(&screen)),
         (["workloads"], _) => ("Workloads", workloads::page(&screen)),
         (["pods", namespace, name], _) => ("Workloads", pod::page(&screen, namespace, name)),
         (["kinds"], _) => ("Kinds", kinds::page(&screen)),
         (["history"], _) => ("History", history::page(&screen)),
         (["failover"], Some(drill)) => ("Failover", failover::page(&screen, drill)),
-        _ => return Page::fixed(StatusCode::NOT_FOUND, "", "Not found", &empty("There is no such page.")),
+        _ => {
+            return Page::fixed(
+                StatusCode::NOT_FOUND,
+                "",
+                "Not found",
+                &empty("There is no such page."),
+            );
+        }
     };
     let title = segments.get(2).map_or(section, AsRef::as_ref).to_owned();
     let content = html! { (outage(app)) (content) };
-    Page { status: StatusCode::OK, section, title, content, is_live: true, is_loading: screen.is_loading.get() }
+    Page {
+        status: StatusCode::OK,
+        section,
+        title,
+        content,
+        is_live: true,
+        is_loading: screen.is_loading.get(),
+    }
 }
 
 fn outage(app: &Arc<App>) -> Markup {
     let shelves = app.shelves();
-    let why = shelves.pods().state.as_ref().and_then(|state| state.as_ref().err()).filter(|why| why.is_passing());
+    let why = shelves
+        .pods()
+        .state
+        .as_ref()
+        .and_then(|state| state.as_ref().err())
+        .filter(|why| why.is_passing());
     html! { @if let Some(why) = why {
         p #outage .notice.bad role="alert" {
             strong { "The cluster does not answer. " } "This is its last known state; " (why) "."
@@ -112,12 +150,21 @@ fn outage(app: &Arc<App>) -> Markup {
 impl Page {
     fn fixed(status: StatusCode, section: &'static str, title: &str, content: &Markup) -> Self {
         let content = html! { h1 { (title) } (content) };
-        Self { status, section, title: title.to_owned(), content, is_live: false, is_loading: false }
+        Self {
+            status,
+            section,
+            title: title.to_owned(),
+            content,
+            is_live: false,
+            is_loading: false,
+        }
     }
 }
 
 pub(super) fn document(app: &App, page: &Page) -> Markup {
-    let sections = SECTIONS.iter().filter(|(name, _)| *name != "Failover" || app.drill.is_some());
+    let sections = SECTIONS
+        .iter()
+        .filter(|(name, _)| *name != "Failover" || app.drill.is_some());
     frame(
         &page.title,
         &html! {

@@ -1,4 +1,5 @@
-//! The web view's HTTP: the gate, pages and their updates, logs, and the two things that a form can do.
+//! The web view's HTTP: the gate, pages and their updates, logs, and the two things that a form can
+//! do.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -41,9 +42,21 @@ const HEADERS: [(&str, &str); 6] = [
 ];
 /// These are no secret, and the page that asks for a token needs them.
 const ASSETS: [(&str, &str, &str); 3] = [
-    ("/view.css", "text/css; charset=utf-8", include_str!("assets/view.css")),
-    ("/view.js", "text/javascript; charset=utf-8", include_str!("assets/view.js")),
-    ("/icon.svg", "image/svg+xml", include_str!("assets/icon.svg")),
+    (
+        "/view.css",
+        "text/css; charset=utf-8",
+        include_str!("assets/view.css"),
+    ),
+    (
+        "/view.js",
+        "text/javascript; charset=utf-8",
+        include_str!("assets/view.js"),
+    ),
+    (
+        "/icon.svg",
+        "image/svg+xml",
+        include_str!("assets/icon.svg"),
+    ),
 ];
 
 pub(super) fn router(app: Arc<App>) -> Router {
@@ -65,20 +78,39 @@ async fn guard(
 ) -> Response {
     let parameters = Parameters::of(request.uri());
     let token = Some(parameters.get("token")).filter(|token| !token.is_empty());
-    let asset = ASSETS.iter().find(|(path, ..)| *path == request.uri().path());
-    let mut response = match (app.gate.check(request.method(), request.headers(), token, caller), asset) {
-        (Verdict::Foreign, _) => (StatusCode::FORBIDDEN, "this request comes from another site\n").into_response(),
+    let asset = ASSETS
+        .iter()
+        .find(|(path, ..)| *path == request.uri().path());
+    let mut response = match (
+        app.gate
+            .check(request.method(), request.headers(), token, caller),
+        asset,
+    ) {
+        (Verdict::Foreign, _) => (
+            StatusCode::FORBIDDEN,
+            "this request comes from another site\n",
+        )
+            .into_response(),
         (Verdict::Welcome(cookie), _) => {
-            eprintln!("kontiki: a browser has opened the web view; the link for another is {}", app.gate.link());
+            eprintln!(
+                "kontiki: a browser has opened the web view; the link for another is {}",
+                app.gate.link()
+            );
             ([(header::SET_COOKIE, cookie)], Redirect::to("/")).into_response()
         }
         (_, Some((_, kind, text))) => ([(header::CONTENT_TYPE, *kind)], *text).into_response(),
-        (Verdict::Unknown, None) => (StatusCode::UNAUTHORIZED, Html(pages::locked().into_string())).into_response(),
+        (Verdict::Unknown, None) => (
+            StatusCode::UNAUTHORIZED,
+            Html(pages::locked().into_string()),
+        )
+            .into_response(),
         (Verdict::Admitted, None) if token.is_some() => Redirect::to("/").into_response(),
         (Verdict::Admitted, None) => next.run(request).await,
     };
     for (name, value) in HEADERS {
-        response.headers_mut().insert(name, HeaderValue::from_static(value));
+        response
+            .headers_mut()
+            .insert(name, HeaderValue::from_static(value));
     }
     response
 }
@@ -118,18 +150,26 @@ async fn live(State(app): State<Arc<App>>, uri: Uri) -> Response {
             let _ = timeout(TICK, changed.changed()).await;
         }
     };
-    Sse::new(updates).keep_alive(KeepAlive::new().interval(2 * TICK)).into_response()
+    Sse::new(updates)
+        .keep_alive(KeepAlive::new().interval(2 * TICK))
+        .into_response()
 }
 
 async fn follow_log(State(app): State<Arc<App>>, uri: Uri) -> Response {
     let given = Parameters::of(&uri);
-    let entries =
-        log::follow(app.client.clone(), given.get("namespace"), given.get("pod"), given.get("container").to_owned());
+    let entries = log::follow(
+        app.client.clone(),
+        given.get("namespace"),
+        given.get("pod"),
+        given.get("container").to_owned(),
+    );
     let events = entries.map(|entry| match entry {
         log::Entry::Line(text) => Event::default().json_data(text),
         log::Entry::Notice(text) => Event::default().event("notice").json_data(text),
     });
-    Sse::new(events).keep_alive(KeepAlive::new().interval(2 * TICK)).into_response()
+    Sse::new(events)
+        .keep_alive(KeepAlive::new().interval(2 * TICK))
+        .into_response()
 }
 
 async fn preview_undo(State(app): State<Arc<App>>, uri: Uri) -> Response {
@@ -137,19 +177,27 @@ async fn preview_undo(State(app): State<Arc<App>>, uri: Uri) -> Response {
     request.basis = None;
     respond(
         &app,
-        &history::undo_page(&request, &api::post(&app.client, kontiki_admin::history::UNDO_PATH, &request).await),
+        &history::undo_page(
+            &request,
+            &api::post(&app.client, kontiki_admin::history::UNDO_PATH, &request).await,
+        ),
     )
 }
 
 async fn confirm_undo(State(app): State<Arc<App>>, uri: Uri) -> Response {
     let request = history::undo_request(&Parameters::of(&uri));
     match api::post(&app.client, kontiki_admin::history::UNDO_PATH, &request).await {
-        Ok(_) if request.basis.is_some() => Redirect::to(&history::link(&request.subject)).into_response(),
+        Ok(_) if request.basis.is_some() => {
+            Redirect::to(&history::link(&request.subject)).into_response()
+        }
         result => respond(&app, &history::undo_page(&request, &result)),
     }
 }
 
-async fn inject_fault(State(app): State<Arc<App>>, Query(fault): Query<super::drill::Fault>) -> Response {
+async fn inject_fault(
+    State(app): State<Arc<App>>,
+    Query(fault): Query<super::drill::Fault>,
+) -> Response {
     match &app.drill {
         Some(drill) if drill.inject(fault) => Redirect::to("/failover").into_response(),
         _ => StatusCode::NOT_FOUND.into_response(),

@@ -35,7 +35,12 @@ pub struct Access {
     #[arg(long, env = "ETCDCTL_USER", hide_env_values = true)]
     user: Option<String>,
     /// Password of the user; allows colons in the user name.
-    #[arg(long, env = "ETCDCTL_PASSWORD", hide_env_values = true, requires = "user")]
+    #[arg(
+        long,
+        env = "ETCDCTL_PASSWORD",
+        hide_env_values = true,
+        requires = "user"
+    )]
     password: Option<String>,
 }
 
@@ -46,19 +51,30 @@ impl Access {
     /// When they contradict each other.
     pub fn from_environment() -> Result<Self> {
         let command = <Self as clap::Args>::augment_args(clap::Command::new("etcdctl"));
-        Ok(clap::FromArgMatches::from_arg_matches(&command.try_get_matches_from(["etcdctl"])?)?)
+        Ok(clap::FromArgMatches::from_arg_matches(
+            &command.try_get_matches_from(["etcdctl"])?,
+        )?)
     }
 
     /// `client` holds a certificate and its key.
     #[must_use]
     pub fn with_certificate(self, authority: PathBuf, client: PathBuf) -> Self {
-        Self { cacert: Some(authority), cert: Some(client.clone()), key: Some(client), ..self }
+        Self {
+            cacert: Some(authority),
+            cert: Some(client.clone()),
+            key: Some(client),
+            ..self
+        }
     }
 
-    /// The access with `user` as the value of `--user`. `None` if it has a user already, or if that one has no password.
+    /// The access with `user` as the value of `--user`. `None` if it has a user already, or if that
+    /// one has no password.
     #[must_use]
     pub fn with_login(&self, user: &str) -> Option<Self> {
-        let access = Self { user: Some(user.to_owned()), ..self.clone() };
+        let access = Self {
+            user: Some(user.to_owned()),
+            ..self.clone()
+        };
         (self.user.is_none() && access.credentials().is_ok()).then_some(access)
     }
 
@@ -89,24 +105,40 @@ impl Access {
     }
 
     async fn channel(&self, endpoint: &str) -> Result<Channel> {
-        let scheme = if endpoint.contains("://") { "" } else { "http://" };
+        let scheme = if endpoint.contains("://") {
+            ""
+        } else {
+            "http://"
+        };
         let url = format!("{scheme}{endpoint}");
-        let mut address = Endpoint::from_shared(url.clone()).with_context(|| format!("{endpoint:?} is not a URL"))?;
+        let mut address = Endpoint::from_shared(url.clone())
+            .with_context(|| format!("{endpoint:?} is not a URL"))?;
         if url.starts_with("https://") {
-            address = address.tls_config(tls(&self.cacert, &self.cert, &self.key)?).context("invalid TLS settings")?;
+            address = address
+                .tls_config(tls(&self.cacert, &self.cert, &self.key)?)
+                .context("invalid TLS settings")?;
         }
         let address = address
             .tcp_nodelay(true)
             .initial_stream_window_size(STREAM_WINDOW_BYTES)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
-        address.connect().await.with_context(|| format!("cannot reach {url}"))
+        address
+            .connect()
+            .await
+            .with_context(|| format!("cannot reach {url}"))
     }
 
     async fn log_in(&self, channel: &Channel) -> Result<Option<String>> {
-        let Some((name, password)) = self.credentials()? else { return Ok(None) };
-        let request = pb::AuthenticateRequest { name: name.clone(), password };
+        let Some((name, password)) = self.credentials()? else {
+            return Ok(None);
+        };
+        let request = pb::AuthenticateRequest {
+            name: name.clone(),
+            password,
+        };
         let answer = AuthClient::new(channel.clone()).authenticate(request).await;
-        let answer = answer.map_err(|status| anyhow::anyhow!("cannot log in as {name}: {}", status.message()))?;
+        let answer = answer
+            .map_err(|status| anyhow::anyhow!("cannot log in as {name}: {}", status.message()))?;
         Ok(Some(answer.into_inner().token))
     }
 
@@ -123,8 +155,13 @@ impl Access {
 }
 
 /// TLS with a CA certificate [default: the system's], and a client certificate if given.
-pub fn tls(cacert: &Option<PathBuf>, cert: &Option<PathBuf>, key: &Option<PathBuf>) -> Result<ClientTlsConfig> {
-    let read = |file: &Path| fs::read(file).with_context(|| format!("cannot read {}", file.display()));
+pub fn tls(
+    cacert: &Option<PathBuf>,
+    cert: &Option<PathBuf>,
+    key: &Option<PathBuf>,
+) -> Result<ClientTlsConfig> {
+    let read =
+        |file: &Path| fs::read(file).with_context(|| format!("cannot read {}", file.display()));
     let mut tls = ClientTlsConfig::new();
     tls = match cacert {
         Some(file) => tls.ca_certificate(Certificate::from_pem(read(file)?)),

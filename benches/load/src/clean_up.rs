@@ -16,7 +16,11 @@ const BATCH_KEYS: i64 = 10_000;
 
 /// Other keys below `bench/` may be the user's.
 pub(crate) async fn after(loads: &Loads, server: &Server) -> Result<()> {
-    let directories: BTreeSet<&str> = loads.iter().flat_map(|load| load.kind.directories()).copied().collect();
+    let directories: BTreeSet<&str> = loads
+        .iter()
+        .flat_map(|load| load.kind.directories())
+        .copied()
+        .collect();
     let connection = server.connect(1).await?.remove(0);
     for directory in directories {
         remove(&connection, &format!("bench/{directory}")).await?;
@@ -28,17 +32,31 @@ pub(crate) async fn after(loads: &Loads, server: &Server) -> Result<()> {
 pub(crate) async fn remove(connection: &Connection, directory: &str) -> Result<()> {
     let kv = || KvClient::new(connection.clone());
     let [key, range_end]: [Bytes; 2] = ['/', '0'].map(|last| format!("{directory}{last}").into());
-    let list =
-        pb::RangeRequest { key: key.clone(), range_end, limit: BATCH_KEYS, keys_only: true, ..Default::default() };
+    let list = pb::RangeRequest {
+        key: key.clone(),
+        range_end,
+        limit: BATCH_KEYS,
+        keys_only: true,
+        ..Default::default()
+    };
     let remove_batch = || async {
         let found = kv().range(list.clone()).await?.into_inner();
-        let Some(last) = found.kvs.last() else { return Ok(false) };
+        let Some(last) = found.kvs.last() else {
+            return Ok(false);
+        };
 
         let range_end = [&last.key[..], &[0]].concat().into();
-        kv().delete_range(pb::DeleteRangeRequest { key: key.clone(), range_end, prev_kv: false }).await.map(|_| true)
+        kv().delete_range(pb::DeleteRangeRequest {
+            key: key.clone(),
+            range_end,
+            prev_kv: false,
+        })
+        .await
+        .map(|_| true)
     };
 
-    let stays = || format!("keys stay on the server; remove them with `etcdctl del --prefix {directory}/`");
+    let stays =
+        || format!("keys stay on the server; remove them with `etcdctl del --prefix {directory}/`");
     while persist(remove_batch).await.with_context(stays)? {}
     Ok(())
 }

@@ -48,12 +48,42 @@ struct Figure {
 }
 
 const FIGURES: &[Figure] = &[
-    Figure { measure: "operations", unit: "/s", higher_is_better: true, of: |run| Some(run.per_second) },
-    Figure { measure: "p50", unit: "µs", higher_is_better: false, of: |run| Some(run.latency_us.p50 as f64) },
-    Figure { measure: "p90", unit: "µs", higher_is_better: false, of: |run| Some(run.latency_us.p90 as f64) },
-    Figure { measure: "p99", unit: "µs", higher_is_better: false, of: |run| Some(run.latency_us.p99 as f64) },
-    Figure { measure: "p99.9", unit: "µs", higher_is_better: false, of: |run| Some(run.latency_us.p999 as f64) },
-    Figure { measure: "max", unit: "µs", higher_is_better: false, of: |run| Some(run.latency_us.max as f64) },
+    Figure {
+        measure: "operations",
+        unit: "/s",
+        higher_is_better: true,
+        of: |run| Some(run.per_second),
+    },
+    Figure {
+        measure: "p50",
+        unit: "µs",
+        higher_is_better: false,
+        of: |run| Some(run.latency_us.p50 as f64),
+    },
+    Figure {
+        measure: "p90",
+        unit: "µs",
+        higher_is_better: false,
+        of: |run| Some(run.latency_us.p90 as f64),
+    },
+    Figure {
+        measure: "p99",
+        unit: "µs",
+        higher_is_better: false,
+        of: |run| Some(run.latency_us.p99 as f64),
+    },
+    Figure {
+        measure: "p99.9",
+        unit: "µs",
+        higher_is_better: false,
+        of: |run| Some(run.latency_us.p999 as f64),
+    },
+    Figure {
+        measure: "max",
+        unit: "µs",
+        higher_is_better: false,
+        of: |run| Some(run.latency_us.max as f64),
+    },
     Figure {
         measure: "processor",
         unit: "µs/op",
@@ -82,24 +112,46 @@ impl Comparison {
     /// Compares the runs of one load. Each round has one run of either server.
     pub(crate) fn of(samples: &[Sample]) -> Self {
         let first = samples[0].server.clone();
-        let (mut own, mut other): (Vec<&Sample>, Vec<&Sample>) = samples.iter().partition(|run| run.server == first);
+        let (mut own, mut other): (Vec<&Sample>, Vec<&Sample>) =
+            samples.iter().partition(|run| run.server == first);
         own.sort_by_key(|run| run.round);
         other.sort_by_key(|run| run.round);
-        let second = other.first().map_or_else(String::new, |run| run.server.clone());
-        let rows = FIGURES.iter().filter_map(|figure| figure.row(&own, &other)).collect();
-        Self { load: samples[0].load.clone(), first, second, rows }
+        let second = other
+            .first()
+            .map_or_else(String::new, |run| run.server.clone());
+        let rows = FIGURES
+            .iter()
+            .filter_map(|figure| figure.row(&own, &other))
+            .collect();
+        Self {
+            load: samples[0].load.clone(),
+            first,
+            second,
+            rows,
+        }
     }
 }
 
 impl Figure {
     fn row(&self, own: &[&Sample], other: &[&Sample]) -> Option<Row> {
-        let figures = |runs: &[&Sample]| runs.iter().map(|run| (self.of)(run)).collect::<Option<Vec<f64>>>();
-        Row::of(self.measure, self.unit, self.higher_is_better, &figures(own)?, &figures(other)?)
+        let figures = |runs: &[&Sample]| {
+            runs.iter()
+                .map(|run| (self.of)(run))
+                .collect::<Option<Vec<f64>>>()
+        };
+        Row::of(
+            self.measure,
+            self.unit,
+            self.higher_is_better,
+            &figures(own)?,
+            &figures(other)?,
+        )
     }
 }
 
 impl Row {
-    /// Compares the values of two servers, which are in the order of their rounds. `None` if there is no ratio.
+    /// Compares the values of two servers, which are in the order of their rounds. `None` if there
+    /// is no ratio.
     pub(crate) fn of(
         measure: &'static str,
         unit: &'static str,
@@ -107,7 +159,12 @@ impl Row {
         own: &[f64],
         other: &[f64],
     ) -> Option<Self> {
-        let ratios: Vec<f64> = own.iter().zip(other).filter(|(_, b)| **b > 0.0).map(|(a, b)| a / b).collect();
+        let ratios: Vec<f64> = own
+            .iter()
+            .zip(other)
+            .filter(|(_, b)| **b > 0.0)
+            .map(|(a, b)| a / b)
+            .collect();
         if ratios.is_empty() {
             return None;
         }
@@ -147,12 +204,17 @@ fn interval(ratios: &[f64]) -> (f64, f64) {
     let mut random = StdRng::seed_from_u64(1);
     let mut medians: Vec<f64> = (0..RESAMPLES)
         .map(|_| {
-            let drawn: Vec<f64> = (0..ratios.len()).map(|_| ratios[random.random_range(0..ratios.len())]).collect();
+            let drawn: Vec<f64> = (0..ratios.len())
+                .map(|_| ratios[random.random_range(0..ratios.len())])
+                .collect();
             median(&drawn)
         })
         .collect();
     medians.sort_by(f64::total_cmp);
-    (medians[RESAMPLES * 25 / 1000], medians[RESAMPLES * 975 / 1000 - 1])
+    (
+        medians[RESAMPLES * 25 / 1000],
+        medians[RESAMPLES * 975 / 1000 - 1],
+    )
 }
 
 #[cfg(test)]
@@ -188,18 +250,49 @@ mod tests {
             samples.push(run("b", round, *other, 1_000_000 / *other as u64));
         }
         let rows = Comparison::of(&samples).rows;
-        rows.iter().filter(|row| ["operations", "p50"].contains(&row.measure)).map(|r| (r.measure, r.verdict)).collect()
+        rows.iter()
+            .filter(|row| ["operations", "p50"].contains(&row.measure))
+            .map(|r| (r.measure, r.verdict))
+            .collect()
     }
 
     #[test]
     fn only_significant_differences_are_reported() {
-        let faster = [(200.0, 100.0), (210.0, 100.0), (190.0, 100.0), (205.0, 101.0), (195.0, 99.0)];
-        assert_eq!(verdicts(&faster), [("operations", Verdict::Better), ("p50", Verdict::Better)]);
+        let faster = [
+            (200.0, 100.0),
+            (210.0, 100.0),
+            (190.0, 100.0),
+            (205.0, 101.0),
+            (195.0, 99.0),
+        ];
+        assert_eq!(
+            verdicts(&faster),
+            [("operations", Verdict::Better), ("p50", Verdict::Better)]
+        );
         let slower = faster.map(|(a, b)| (b, a));
-        assert_eq!(verdicts(&slower), [("operations", Verdict::Worse), ("p50", Verdict::Worse)]);
-        let same = [(100.0, 110.0), (110.0, 100.0), (105.0, 100.0), (95.0, 100.0), (100.0, 101.0)];
-        assert_eq!(verdicts(&same), [("operations", Verdict::NotShown), ("p50", Verdict::NotShown)]);
-        assert_eq!(verdicts(&faster[..2])[0].1, Verdict::NotShown, "two pairs are not significant");
+        assert_eq!(
+            verdicts(&slower),
+            [("operations", Verdict::Worse), ("p50", Verdict::Worse)]
+        );
+        let same = [
+            (100.0, 110.0),
+            (110.0, 100.0),
+            (105.0, 100.0),
+            (95.0, 100.0),
+            (100.0, 101.0),
+        ];
+        assert_eq!(
+            verdicts(&same),
+            [
+                ("operations", Verdict::NotShown),
+                ("p50", Verdict::NotShown)
+            ]
+        );
+        assert_eq!(
+            verdicts(&faster[..2])[0].1,
+            Verdict::NotShown,
+            "two pairs are not significant"
+        );
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! gRPC connections of the load generator, directly on HTTP/2.
 //!
-//! Headers and message leave in one write, as from etcd's own client. tonic's channel needs two, each of which wakes
-//! the server, and more CPU time for the generator.
+//! Headers and message leave in one write, as from etcd's own client. tonic's channel needs two,
+//! each of which wakes the server, and more CPU time for the generator.
 
 use std::error::Error;
 use std::pin::Pin;
@@ -40,8 +40,8 @@ pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(10);
 
 type Failure = Box<dyn Error + Send + Sync>;
 
-/// A connection that sends the user's token. After a failure, it goes on with the next endpoint, as etcd's client does.
-/// It repeats no request. Clones share it.
+/// A connection that sends the user's token. After a failure, it goes on with the next endpoint, as
+/// etcd's client does. It repeats no request. Clones share it.
 #[derive(Clone)]
 pub(crate) struct Connection(Arc<Route>);
 
@@ -61,7 +61,8 @@ enum Transport {
     Secure(access::Connection),
 }
 
-/// Connects to one member, and logs in if a user is set. `endpoint` is a URL, or `host:port` for plain TCP.
+/// Connects to one member, and logs in if a user is set. `endpoint` is a URL, or `host:port` for
+/// plain TCP.
 ///
 /// # Errors
 /// When a file cannot be read, the endpoint cannot be reached, or the login fails.
@@ -71,7 +72,12 @@ pub(crate) async fn connect(access: &Access, endpoint: &str) -> Result<Connectio
 
 /// [`connect`] to the first of `endpoints` that can be reached.
 pub(crate) async fn connect_to_any(access: &Access, endpoints: Vec<String>) -> Result<Connection> {
-    let route = Route { access: access.clone(), endpoints, turn: AtomicUsize::new(0), open: Mutex::default() };
+    let route = Route {
+        access: access.clone(),
+        endpoints,
+        turn: AtomicUsize::new(0),
+        open: Mutex::default(),
+    };
     route.transport().await?;
     Ok(Connection(Arc::new(route)))
 }
@@ -95,7 +101,8 @@ impl Route {
             }
 
             let endpoint = &self.endpoints[turn % self.endpoints.len()];
-            let connected = timeout(CONNECT_TIMEOUT, Transport::connect(&self.access, endpoint)).await;
+            let connected =
+                timeout(CONNECT_TIMEOUT, Transport::connect(&self.access, endpoint)).await;
             match connected.unwrap_or_else(|_| Err(anyhow!("cannot reach {endpoint}: timed out"))) {
                 Ok(transport) => return Ok(open.insert((turn, transport)).clone()),
                 Err(error) => first_error = first_error.or(Some(error)),
@@ -107,19 +114,28 @@ impl Route {
 
     /// Of all calls that fail in one turn, only the first moves on.
     fn give_up(&self, turn: usize) {
-        let _ = self.turn.compare_exchange(turn, turn + 1, Ordering::Relaxed, Ordering::Relaxed);
+        let _ = self
+            .turn
+            .compare_exchange(turn, turn + 1, Ordering::Relaxed, Ordering::Relaxed);
     }
 
     async fn call(self: Arc<Self>, request: Request<Body>) -> Result<Response<Body>, Failure> {
-        let (turn, transport) = self.transport().await.map_err(|error| Status::unavailable(format!("{error:#}")))?;
+        let (turn, transport) = self
+            .transport()
+            .await
+            .map_err(|error| Status::unavailable(format!("{error:#}")))?;
         let answer = timeout(RESPONSE_TIMEOUT, transport.call(request)).await;
-        let answer = answer.unwrap_or_else(|_| Err(Status::unavailable("no response in time").into()));
+        let answer =
+            answer.unwrap_or_else(|_| Err(Status::unavailable("no response in time").into()));
 
         // A member that is cut off from the others says so in the headers.
         let is_unavailable = |response: &Response<Body>| {
-            Status::from_header_map(response.headers()).is_some_and(|status| status.code() == Code::Unavailable)
+            Status::from_header_map(response.headers())
+                .is_some_and(|status| status.code() == Code::Unavailable)
         };
-        if answer.is_err() || (self.endpoints.len() > 1 && answer.as_ref().is_ok_and(is_unavailable)) {
+        if answer.is_err()
+            || (self.endpoints.len() > 1 && answer.as_ref().is_ok_and(is_unavailable))
+        {
             self.give_up(turn);
         }
         answer
@@ -132,8 +148,14 @@ impl Transport {
             return access.connect(endpoint).await.map(Self::Secure);
         }
         let token = access.token(endpoint).await?;
-        let direct = Direct::connect(endpoint.trim_start_matches("http://").trim_end_matches('/'), token).await;
-        direct.map(Self::Plain).with_context(|| format!("cannot reach {endpoint}"))
+        let direct = Direct::connect(
+            endpoint.trim_start_matches("http://").trim_end_matches('/'),
+            token,
+        )
+        .await;
+        direct
+            .map(Self::Plain)
+            .with_context(|| format!("cannot reach {endpoint}"))
     }
 
     async fn call(self, request: Request<Body>) -> Result<Response<Body>, Failure> {
@@ -161,15 +183,17 @@ impl Service<Request<Body>> for Connection {
     }
 }
 
-/// Repeats a step that does no harm twice, for as long as an outage may last. Fails at once for any other reason, such
-/// as a missing permission.
+/// Repeats a step that does no harm twice, for as long as an outage may last. Fails at once for any
+/// other reason, such as a missing permission.
 pub(crate) async fn persist<T, F: Future<Output = Result<T, Status>>>(
     mut step: impl FnMut() -> F,
 ) -> Result<T, Status> {
     let deadline = Instant::now() + OUTAGE_MAX;
     loop {
         match step().await {
-            Err(status) if is_outage(&status) && Instant::now() < deadline => sleep(RETRY_PAUSE).await,
+            Err(status) if is_outage(&status) && Instant::now() < deadline => {
+                sleep(RETRY_PAUSE).await
+            }
             outcome => return outcome,
         }
     }
@@ -177,7 +201,10 @@ pub(crate) async fn persist<T, F: Future<Output = Result<T, Status>>>(
 
 pub(crate) fn is_outage(status: &Status) -> bool {
     use Code::{Cancelled, DeadlineExceeded, Internal, Unavailable, Unknown};
-    matches!(status.code(), Unavailable | Unknown | Internal | Cancelled | DeadlineExceeded)
+    matches!(
+        status.code(),
+        Unavailable | Unknown | Internal | Cancelled | DeadlineExceeded
+    )
 }
 
 /// An HTTP/2 connection in plaintext.
@@ -190,20 +217,32 @@ struct Direct {
 
 impl Direct {
     async fn connect(authority: &str, token: Option<String>) -> Result<Self> {
-        let token = token.map(HeaderValue::try_from).transpose().context("the server returned an invalid token")?;
+        let token = token
+            .map(HeaderValue::try_from)
+            .transpose()
+            .context("the server returned an invalid token")?;
         let stream = TcpStream::connect(authority).await?;
         stream.set_nodelay(true)?;
         // A machine that loses power closes no connection.
         rustix::net::sockopt::set_tcp_user_timeout(&stream, UNACKNOWLEDGED_MS_MAX)?;
         let mut builder = h2::client::Builder::new();
-        builder.initial_window_size(STREAM_WINDOW_BYTES).initial_connection_window_size(CONNECTION_WINDOW_BYTES);
+        builder
+            .initial_window_size(STREAM_WINDOW_BYTES)
+            .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
         let (sender, connection) = builder.handshake(stream).await?;
         // Errors reach the callers through their responses.
         tokio::spawn(async move { drop(connection.await) });
-        Ok(Self { sender, authority: authority.parse()?, token })
+        Ok(Self {
+            sender,
+            authority: authority.parse()?,
+            token,
+        })
     }
 
-    fn send(&mut self, request: Request<Body>) -> impl Future<Output = Result<Response<Body>, Failure>> + use<> {
+    fn send(
+        &mut self,
+        request: Request<Body>,
+    ) -> impl Future<Output = Result<Response<Body>, Failure>> + use<> {
         let answer = self.start(request);
         async move { Ok(answer?.await?.map(|received| Body::new(Received(received)))) }
     }
@@ -217,13 +256,16 @@ impl Direct {
         if let Some(token) = &self.token {
             head.headers.insert("token", token.clone());
         }
-        let (answer, stream) = self.sender.send_request(Request::from_parts(head, ()), false)?;
+        let (answer, stream) = self
+            .sender
+            .send_request(Request::from_parts(head, ()), false)?;
         send_body(body, stream)?;
         Ok(answer)
     }
 }
 
-/// Queues the available part of the body with the headers; a task sends the rest of a streaming request.
+/// Queues the available part of the body with the headers; a task sends the rest of a streaming
+/// request.
 fn send_body(mut body: Body, mut stream: SendStream<Bytes>) -> Result<(), Failure> {
     let mut held = None;
     loop {
@@ -287,7 +329,10 @@ impl http_body::Body for Received {
                 Poll::Ready(Some(Ok(Frame::data(data))))
             }
             Some(Err(error)) => Poll::Ready(Some(Err(error))),
-            None => Poll::Ready(ready!(received.poll_trailers(context))?.map(|trailers| Ok(Frame::trailers(trailers)))),
+            None => Poll::Ready(
+                ready!(received.poll_trailers(context))?
+                    .map(|trailers| Ok(Frame::trailers(trailers))),
+            ),
         }
     }
 

@@ -1,7 +1,8 @@
-//! `--round-trip`: a relay in front of each peer port that delays all bytes, and TCP's own handshake.
+//! `--round-trip`: a relay in front of each peer port that delays all bytes, and TCP's own
+//! handshake.
 //!
-//! It needs neither root nor a kernel module. But it accepts connections for a member that has died, so a killed leader
-//! looks like a silent one.
+//! It needs neither root nor a kernel module. But it accepts connections for a member that has
+//! died, so a killed leader looks like a silent one.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -28,15 +29,22 @@ pub(crate) struct Distance {
 
 impl Distance {
     pub(crate) fn new(round_trip: Duration) -> Result<Self> {
-        let relays = Builder::new_multi_thread().worker_threads(1).enable_all().build();
-        Ok(Self { round_trip, relays: Some(relays.context("cannot start a thread for --round-trip")?) })
+        let relays = Builder::new_multi_thread()
+            .worker_threads(1)
+            .enable_all()
+            .build();
+        Ok(Self {
+            round_trip,
+            relays: Some(relays.context("cannot start a thread for --round-trip")?),
+        })
     }
 
     /// Returns the address at which `target` is far away.
     pub(crate) fn relay_to(&self, target: SocketAddr) -> Result<SocketAddr> {
         let relays = self.relays.as_ref().expect("they run until the drop");
         let _entered = relays.enter();
-        let listener = std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).context("cannot find a free port")?;
+        let listener = std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0))
+            .context("cannot find a free port")?;
         listener.set_nonblocking(true)?;
         let (address, listener) = (listener.local_addr()?, TcpListener::from_std(listener)?);
 
@@ -54,7 +62,10 @@ impl Distance {
 impl Drop for Distance {
     fn drop(&mut self) {
         // A runtime must not block on another's shutdown.
-        self.relays.take().into_iter().for_each(Runtime::shutdown_background);
+        self.relays
+            .take()
+            .into_iter()
+            .for_each(Runtime::shutdown_background);
     }
 }
 
@@ -64,9 +75,14 @@ async fn relay(caller: TcpStream, target: SocketAddr, round_trip: Duration) -> i
     caller.set_nodelay(true)?;
     called.set_nodelay(true)?;
 
-    let ((from_caller, to_caller), (from_called, to_called)) = (caller.into_split(), called.into_split());
+    let ((from_caller, to_caller), (from_called, to_called)) =
+        (caller.into_split(), called.into_split());
     let delay = round_trip / 2;
-    tokio::try_join!(carry(from_caller, to_called, delay), carry(from_called, to_caller, delay)).map(drop)
+    tokio::try_join!(
+        carry(from_caller, to_called, delay),
+        carry(from_called, to_caller, delay)
+    )
+    .map(drop)
 }
 
 async fn carry(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, delay: Duration) -> io::Result<()> {
@@ -77,7 +93,12 @@ async fn carry(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, delay: Duration)
             buffer.reserve(READ_BYTES);
             // The end of the stream travels too, as an empty read.
             let has_ended = from.read_buf(&mut buffer).await.unwrap_or(0) == 0;
-            if under_way.send((Instant::now() + delay, buffer.split())).await.is_err() || has_ended {
+            if under_way
+                .send((Instant::now() + delay, buffer.split()))
+                .await
+                .is_err()
+                || has_ended
+            {
                 return Ok(());
             }
         }

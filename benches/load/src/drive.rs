@@ -16,17 +16,28 @@ use crate::threads::Threads;
 use crate::watchers;
 
 pub(crate) async fn run(load: Load, server: &Server, plan: &Plan, round: u32) -> Result<Sample> {
-    let load = Load { clients: plan.clients.unwrap_or(load.clients), ..load };
-    let keys = Keys { value_bytes: plan.value_bytes };
+    let load = Load {
+        clients: plan.clients.unwrap_or(load.clients),
+        ..load
+    };
+    let keys = Keys {
+        value_bytes: plan.value_bytes,
+    };
     let prepared = match load.kind {
         Kind::WatchResume => watchers::make_history(server, keys, load.clients).await,
         _ => operations::prepare(load, server, keys).await,
     };
     prepared.with_context(|| format!("cannot prepare {load}"))?;
-    let fdatasync_us = server.dir().map(measure::probe_disk).transpose().context("cannot probe the disk")?;
+    let fdatasync_us = server
+        .dir()
+        .map(measure::probe_disk)
+        .transpose()
+        .context("cannot probe the disk")?;
     let load_average = measure::load_average();
     let meter = Meter::start(server.pids());
-    let tally = apply(load, server, plan, keys).await.with_context(|| format!("{load} on {}", server.name()))?;
+    let tally = apply(load, server, plan, keys)
+        .await
+        .with_context(|| format!("{load} on {}", server.name()))?;
     let (from, until) = tally.span.context("the load has no measured time")?;
     let seconds = until.duration_since(from).as_secs_f64();
     Ok(Sample {
@@ -41,7 +52,9 @@ pub(crate) async fn run(load: Load, server: &Server, plan: &Plan, round: u32) ->
         per_second: tally.operations as f64 / seconds,
         latency_us: Latency::of(&tally.latency),
         curve: measure::curve(&tally.latency),
-        cost: meter.spent(from, until).map(|(before, after)| after.since(before, tally.operations)),
+        cost: meter
+            .spent(from, until)
+            .map(|(before, after)| after.since(before, tally.operations)),
         fdatasync_us,
         load_average,
     })
@@ -57,7 +70,11 @@ pub(crate) async fn restart(server: &mut Server, round: u32) -> Result<Sample> {
     let mut latency = histogram();
     latency.saturating_record(micros(took));
     Ok(Sample {
-        load: Load { kind: Kind::Restart, clients: 1 }.to_string(),
+        load: Load {
+            kind: Kind::Restart,
+            clients: 1,
+        }
+        .to_string(),
         server: server.name().to_owned(),
         round,
         operations: 1,
@@ -75,30 +92,51 @@ pub(crate) async fn restart(server: &mut Server, round: u32) -> Result<Sample> {
 }
 
 async fn apply(load: Load, server: &Server, plan: &Plan, keys: Keys) -> Result<Tally> {
-    if let Kind::WatchLatency | Kind::WatchFanOut | Kind::PutBesideSlowWatchers | Kind::WatchResume = load.kind {
+    if let Kind::WatchLatency
+    | Kind::WatchFanOut
+    | Kind::PutBesideSlowWatchers
+    | Kind::WatchResume = load.kind
+    {
         return watch_on(load, server, plan, keys).await;
     }
     let connections = server.connect(load.clients.min(CONNECTIONS_MAX)).await?;
-    let each = (0..load.clients as usize).map(|client| connections[client % connections.len()].clone());
+    let each =
+        (0..load.clients as usize).map(|client| connections[client % connections.len()].clone());
     Ok(match load.kind {
         Kind::Put => run_clients(each.map(|to| operations::Put::new(to, keys)), plan).await,
         Kind::Txn => {
             let known = Known::default();
-            run_clients(each.map(|to| operations::Update::new(to, keys, known.clone())), plan).await
+            run_clients(
+                each.map(|to| operations::Update::new(to, keys, known.clone())),
+                plan,
+            )
+            .await
         }
         Kind::Get => run_clients(each.map(|to| operations::Get::new(to, false)), plan).await,
-        Kind::GetSerializable => run_clients(each.map(|to| operations::Get::new(to, true)), plan).await,
-        Kind::Range(count) => run_clients(each.map(|to| operations::Range::new(to, count)), plan).await,
+        Kind::GetSerializable => {
+            run_clients(each.map(|to| operations::Get::new(to, true)), plan).await
+        }
+        Kind::Range(count) => {
+            run_clients(each.map(|to| operations::Range::new(to, count)), plan).await
+        }
         Kind::LeaseGrant => run_clients(each.map(operations::Grant::new), plan).await,
         Kind::LeaseKeepAlive => {
-            let renewing = futures::future::try_join_all(each.map(operations::KeepAlive::open)).await?;
+            let renewing =
+                futures::future::try_join_all(each.map(operations::KeepAlive::open)).await?;
             run_clients(renewing.into_iter(), plan).await
         }
         Kind::Mixed => {
             let known = Known::default();
-            run_clients(each.map(|to| operations::Mixed::new(to, keys, known.clone())), plan).await
+            run_clients(
+                each.map(|to| operations::Mixed::new(to, keys, known.clone())),
+                plan,
+            )
+            .await
         }
-        Kind::WatchLatency | Kind::WatchFanOut | Kind::PutBesideSlowWatchers | Kind::WatchResume => {
+        Kind::WatchLatency
+        | Kind::WatchFanOut
+        | Kind::PutBesideSlowWatchers
+        | Kind::WatchResume => {
             unreachable!("{load} is run by `watch_on`")
         }
         Kind::Fill => operations::fill(each.collect(), plan.keys, keys).await?,
@@ -110,9 +148,12 @@ async fn apply(load: Load, server: &Server, plan: &Plan, keys: Keys) -> Result<T
 /// Runs a load with watchers.
 async fn watch_on(load: Load, server: &Server, plan: &Plan, keys: Keys) -> Result<Tally> {
     let threads = Threads::new()?;
-    let connections = server.connect_pinned(&threads, load.clients.min(CONNECTIONS_MAX)).await?;
+    let connections = server
+        .connect_pinned(&threads, load.clients.min(CONNECTIONS_MAX))
+        .await?;
     let writer = connections[0].connection.clone();
-    let each = (0..load.clients as usize).map(|client| connections[client % connections.len()].clone());
+    let each =
+        (0..load.clients as usize).map(|client| connections[client % connections.len()].clone());
     match load.kind {
         Kind::WatchLatency => watchers::watch_latency(each.collect(), writer, plan).await,
         Kind::WatchFanOut => watchers::fan_out(load.clients, &connections, writer, plan).await,
@@ -137,12 +178,18 @@ async fn run_clients<O: Operate>(clients: impl ExactSizeIterator<Item = O>, plan
     // A set, so that an interruption stops the clients.
     let mut tasks = JoinSet::new();
     for (number, client) in clients.enumerate() {
-        let pace = plan.rate.map(|rate| Pace::of(rate, count, number as u32, window.begin));
+        let pace = plan
+            .rate
+            .map(|rate| Pace::of(rate, count, number as u32, window.begin));
         tasks.spawn(one_client(client, window, pace));
     }
 
     let mut all = Tally::over((window.from, window.until));
-    tasks.join_all().await.iter().for_each(|tally| all.add(tally));
+    tasks
+        .join_all()
+        .await
+        .iter()
+        .for_each(|tally| all.add(tally));
     all
 }
 
@@ -160,7 +207,8 @@ async fn one_client<O: Operate>(mut client: O, window: Window, mut pace: Option<
         let failed = outcome.is_err();
         tally.note(&window, start, outcome);
         if failed {
-            // An open loop would go on with all that fell due during an outage that outlasts the run.
+            // An open loop would go on with all that fell due during an outage that outlasts the
+            // run.
             if Instant::now() >= window.until {
                 return tally;
             }
@@ -200,10 +248,17 @@ mod tests {
         };
         let tally = run_clients([Stalls(0)].into_iter(), &plan).await;
         // Ten were due during the stall of 100 ms; a closed loop would have one slow operation.
-        let slow = tally.latency.iter_recorded().filter(|value| value.value_iterated_to() > 20_000);
+        let slow = tally
+            .latency
+            .iter_recorded()
+            .filter(|value| value.value_iterated_to() > 20_000);
         let slow: u64 = slow.map(|value| value.count_since_last_iteration()).sum();
         assert!((5..=15).contains(&slow), "{slow} of {}", tally.operations);
-        assert!((30..=40).contains(&tally.operations), "{}", tally.operations);
+        assert!(
+            (30..=40).contains(&tally.operations),
+            "{}",
+            tally.operations
+        );
     }
 
     #[tokio::test]
@@ -217,6 +272,9 @@ mod tests {
             keys: 0,
         };
         let tally = run_clients([Stalls(0)].into_iter(), &plan).await;
-        assert!(tally.latency.max() < 100_000 && tally.operations > 0, "the stall was in the warm-up");
+        assert!(
+            tally.latency.max() < 100_000 && tally.operations > 0,
+            "the stall was in the warm-up"
+        );
     }
 }

@@ -1,8 +1,8 @@
 //! Leader failures as clients of the surviving members see them.
 //!
-//! Puts start at a constant rate through the survivors, and none waits for another. The gap is the longest time without
-//! an acknowledged put. At the end, every acknowledged put must have survived, and a watcher must have received each
-//! key exactly once.
+//! Puts start at a constant rate through the survivors, and none waits for another. The gap is the
+//! longest time without an acknowledged put. At the end, every acknowledged put must have survived,
+//! and a watcher must have received each key exactly once.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -54,7 +54,8 @@ const RATE: u32 = 500;
 const BEFORE: Duration = Duration::from_millis(500);
 /// Longer than any election with default settings.
 const AFTER: Duration = Duration::from_secs(5);
-/// The trial ends early if this long after the fault all but the last [`UNANSWERED`] puts have a response.
+/// The trial ends early if this long after the fault all but the last [`UNANSWERED`] puts have a
+/// response.
 const SETTLED: Duration = Duration::from_secs(1);
 const UNANSWERED: usize = RATE as usize / 20;
 const PUT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -72,8 +73,12 @@ struct Observations {
 pub(crate) async fn trial(server: &mut Server, fault: Fault, round: u32) -> Result<Trial> {
     let leader = server.leader().await?;
     let (leader_id, _) = server.own_and_leader(leader).await?;
-    let survivors: Vec<usize> = (0..server.members()).filter(|member| *member != leader).collect();
-    let connections = futures::future::try_join_all(survivors.iter().map(|member| server.connect_to(*member))).await?;
+    let survivors: Vec<usize> = (0..server.members())
+        .filter(|member| *member != leader)
+        .collect();
+    let connections =
+        futures::future::try_join_all(survivors.iter().map(|member| server.connect_to(*member)))
+            .await?;
     let prefix = format!("bench/{fault}/{round:06}/");
     let seen = Arc::new(Mutex::new(Observations::default()));
     let (requests, events) = watch(&connections[0], &prefix).await?;
@@ -86,11 +91,20 @@ pub(crate) async fn trial(server: &mut Server, fault: Fault, round: u32) -> Resu
     drop(requests);
     watcher.abort();
     let seen = seen.lock();
-    Ok(Trial { new_leader, ..seen.judge(server.name(), fault, round, steady, &stored) })
+    Ok(Trial {
+        new_leader,
+        ..seen.judge(server.name(), fault, round, steady, &stored)
+    })
 }
 
-/// Whether the survivor follows a new leader. An election may be in progress, so this waits for up to [`AFTER`].
-async fn is_replaced(server: &Server, survivor: usize, old_leader: u64, fault: Fault) -> Result<bool> {
+/// Whether the survivor follows a new leader. An election may be in progress, so this waits for up
+/// to [`AFTER`].
+async fn is_replaced(
+    server: &Server,
+    survivor: usize,
+    old_leader: u64,
+    fault: Fault,
+) -> Result<bool> {
     let deadline = Instant::now() + AFTER;
     loop {
         let (_, leader) = server.own_and_leader(survivor).await?;
@@ -132,12 +146,29 @@ async fn restore(server: &mut Server, leader: usize, fault: Fault) -> Result<()>
 async fn watch(
     to: &Connection,
     prefix: &str,
-) -> Result<(mpsc::Sender<pb::WatchRequest>, tonic::Streaming<pb::WatchResponse>)> {
+) -> Result<(
+    mpsc::Sender<pb::WatchRequest>,
+    tonic::Streaming<pb::WatchResponse>,
+)> {
     let (requests, waiting) = mpsc::channel(1);
-    let create = pb::WatchCreateRequest { key: prefix.to_owned().into(), range_end: end(prefix), ..Default::default() };
-    requests.send(pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }).await?;
-    let mut events = WatchClient::new(to.clone()).watch(ReceiverStream::new(waiting)).await?.into_inner();
-    events.message().await?.context("the watch ended immediately")?;
+    let create = pb::WatchCreateRequest {
+        key: prefix.to_owned().into(),
+        range_end: end(prefix),
+        ..Default::default()
+    };
+    requests
+        .send(pb::WatchRequest {
+            request_union: Some(RequestUnion::CreateRequest(create)),
+        })
+        .await?;
+    let mut events = WatchClient::new(to.clone())
+        .watch(ReceiverStream::new(waiting))
+        .await?
+        .into_inner();
+    events
+        .message()
+        .await?
+        .context("the watch ended immediately")?;
     Ok((requests, events))
 }
 
@@ -146,15 +177,28 @@ fn end(prefix: &str) -> Bytes {
 }
 
 fn number(prefix: &str, key: &[u8]) -> Option<u32> {
-    std::str::from_utf8(key).ok()?.strip_prefix(prefix)?.parse().ok()
+    std::str::from_utf8(key)
+        .ok()?
+        .strip_prefix(prefix)?
+        .parse()
+        .ok()
 }
 
-async fn note_events(mut events: tonic::Streaming<pb::WatchResponse>, prefix: String, seen: Arc<Mutex<Observations>>) {
+async fn note_events(
+    mut events: tonic::Streaming<pb::WatchResponse>,
+    prefix: String,
+    seen: Arc<Mutex<Observations>>,
+) {
     // A broken stream shows up as missing events.
     while let Ok(Some(response)) = events.message().await {
         let now = Instant::now();
-        let numbers = response.events.iter().filter_map(|event| number(&prefix, &event.kv.as_ref()?.key));
-        seen.lock().events.extend(numbers.map(|number| (number, now)));
+        let numbers = response
+            .events
+            .iter()
+            .filter_map(|event| number(&prefix, &event.kv.as_ref()?.key));
+        seen.lock()
+            .events
+            .extend(numbers.map(|number| (number, now)));
     }
 }
 
@@ -198,7 +242,11 @@ async fn put_through(
         let mut client = KvClient::new(connections[number as usize % connections.len()].clone());
         let (key, seen) = (format!("{prefix}{number}"), seen.clone());
         puts.spawn(async move {
-            let put = pb::PutRequest { key: key.into(), value: "v".into(), ..Default::default() };
+            let put = pb::PutRequest {
+                key: key.into(),
+                value: "v".into(),
+                ..Default::default()
+            };
             let outcome = tokio::time::timeout(PUT_TIMEOUT, client.put(put)).await;
             let mut seen = seen.lock();
             let error = match outcome {
@@ -222,7 +270,8 @@ async fn put_through(
     Ok(Steady { failed, until })
 }
 
-/// The keys in the store, read through a survivor. The return of the old leader may cause another election.
+/// The keys in the store, read through a survivor. The return of the old leader may cause another
+/// election.
 async fn stored_keys(connection: &Connection, prefix: &str) -> Result<BTreeSet<u32>> {
     let range = pb::RangeRequest {
         key: prefix.to_owned().into(),
@@ -230,16 +279,28 @@ async fn stored_keys(connection: &Connection, prefix: &str) -> Result<BTreeSet<u
         keys_only: true,
         ..Default::default()
     };
-    let answer = persist(|| async { KvClient::new(connection.clone()).range(range.clone()).await }).await;
-    let answer = answer.context("cannot read the keys of the trial")?.into_inner();
-    Ok(answer.kvs.iter().filter_map(|kv| number(prefix, &kv.key)).collect())
+    let answer =
+        persist(|| async { KvClient::new(connection.clone()).range(range.clone()).await }).await;
+    let answer = answer
+        .context("cannot read the keys of the trial")?
+        .into_inner();
+    Ok(answer
+        .kvs
+        .iter()
+        .filter_map(|kv| number(prefix, &kv.key))
+        .collect())
 }
 
 /// Waits until the watcher has received all stored keys, at most [`AFTER`].
 async fn await_events(seen: &Mutex<Observations>, stored: &BTreeSet<u32>) {
     let deadline = Instant::now() + AFTER;
     let all = || {
-        let seen: BTreeSet<u32> = seen.lock().events.iter().map(|(number, _)| *number).collect();
+        let seen: BTreeSet<u32> = seen
+            .lock()
+            .events
+            .iter()
+            .map(|(number, _)| *number)
+            .collect();
         stored.is_subset(&seen)
     };
     while !all() && Instant::now() < deadline {
@@ -248,7 +309,14 @@ async fn await_events(seen: &Mutex<Observations>, stored: &BTreeSet<u32>) {
 }
 
 impl Observations {
-    fn judge(&self, server: &str, fault: Fault, round: u32, steady: Steady, stored: &BTreeSet<u32>) -> Trial {
+    fn judge(
+        &self,
+        server: &str,
+        fault: Fault,
+        round: u32,
+        steady: Steady,
+        stored: &BTreeSet<u32>,
+    ) -> Trial {
         let mut acknowledged: Vec<Instant> = self.acknowledged.values().copied().collect();
         acknowledged.sort();
         let events: Vec<Instant> = self.events.iter().map(|(_, at)| *at).collect();
@@ -268,7 +336,11 @@ impl Observations {
             acknowledged: acknowledged.len(),
             errors: self.errors,
             first_error: self.first_error.clone(),
-            lost_writes: self.acknowledged.keys().filter(|number| !stored.contains(number)).count(),
+            lost_writes: self
+                .acknowledged
+                .keys()
+                .filter(|number| !stored.contains(number))
+                .count(),
             lost_events: stored.difference(&distinct).count(),
             doubled_events: self.events.len() - distinct.len(),
             acknowledged_at_ms: acknowledged.iter().map(relative).collect(),
@@ -276,12 +348,20 @@ impl Observations {
     }
 }
 
-/// The longest gap between `times` in microseconds. Ignores times after `until`, the end of the constant rate, and
-/// counts the gap before it.
+/// The longest gap between `times` in microseconds. Ignores times after `until`, the end of the
+/// constant rate, and counts the gap before it.
 fn longest(times: &[Instant], until: Instant) -> u64 {
-    let steady = times.iter().copied().take_while(|at| *at < until).chain(std::iter::once(until));
-    let gaps = steady.clone().zip(steady.skip(1)).map(|(one, next)| next.duration_since(one));
-    gaps.max().map_or(0, |gap| u64::try_from(gap.as_micros()).unwrap_or(u64::MAX))
+    let steady = times
+        .iter()
+        .copied()
+        .take_while(|at| *at < until)
+        .chain(std::iter::once(until));
+    let gaps = steady
+        .clone()
+        .zip(steady.skip(1))
+        .map(|(one, next)| next.duration_since(one));
+    gaps.max()
+        .map_or(0, |gap| u64::try_from(gap.as_micros()).unwrap_or(u64::MAX))
 }
 
 #[cfg(test)]
@@ -293,17 +373,42 @@ mod tests {
         let start = Instant::now();
         let at = |ms| start + Duration::from_millis(ms);
         let seen = Observations {
-            acknowledged: [(0, at(0)), (1, at(10)), (2, at(110)), (3, at(120)), (5, at(5000))].into(),
-            events: vec![(0, at(1)), (1, at(11)), (1, at(12)), (3, at(112)), (5, at(5000))],
+            acknowledged: [
+                (0, at(0)),
+                (1, at(10)),
+                (2, at(110)),
+                (3, at(120)),
+                (5, at(5000)),
+            ]
+            .into(),
+            events: vec![
+                (0, at(1)),
+                (1, at(11)),
+                (1, at(12)),
+                (3, at(112)),
+                (5, at(5000)),
+            ],
             ..Observations::default()
         };
-        let steady = Steady { failed: at(10), until: at(200) };
+        let steady = Steady {
+            failed: at(10),
+            until: at(200),
+        };
         let trial = seen.judge("a", Fault::Kill, 0, steady, &[0, 1, 3, 4, 5].into());
         // The constant rate ends at 200 ms: later times do not matter, but a gap before that does.
         assert_eq!((trial.gap_us, trial.watch_gap_us), (100_000, 100_000));
-        assert_eq!((trial.lost_writes, trial.lost_events, trial.doubled_events), (1, 1, 1));
+        assert_eq!(
+            (trial.lost_writes, trial.lost_events, trial.doubled_events),
+            (1, 1, 1)
+        );
         assert_eq!(trial.acknowledged_at_ms, [-10.0, 0.0, 100.0, 110.0, 4990.0]);
-        let steady = Steady { failed: at(10), until: at(400) };
-        assert_eq!(seen.judge("a", Fault::Kill, 0, steady, &[0].into()).gap_us, 280_000);
+        let steady = Steady {
+            failed: at(10),
+            until: at(400),
+        };
+        assert_eq!(
+            seen.judge("a", Fault::Kill, 0, steady, &[0].into()).gap_us,
+            280_000
+        );
     }
 }

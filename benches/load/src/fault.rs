@@ -9,7 +9,8 @@ use serde::Serialize;
 
 use crate::{disk, netns};
 
-/// Longer than any election, so that the gap shows whether there was one, and over well before the puts end.
+/// Longer than any election, so that the gap shows whether there was one, and over well before the
+/// puts end.
 pub(crate) const STALL: Duration = Duration::from_secs(3);
 
 /// The fault injected at the leader.
@@ -30,11 +31,15 @@ pub(crate) enum Fault {
 
 impl Fault {
     /// # Errors
-    /// When the fault cannot be injected on this machine, or the members were not started by this process (`owned`).
+    /// When the fault cannot be injected on this machine, or the members were not started by this
+    /// process (`owned`).
     pub(crate) fn ensure_possible(self, owned: bool) -> Result<()> {
         ensure!(owned, "{self} needs --start or --etcd-bin");
         if self.needs_isolation() {
-            ensure!(geteuid().is_root(), "{self} needs root for namespaces and mounts");
+            ensure!(
+                geteuid().is_root(),
+                "{self} needs root for namespaces and mounts"
+            );
         }
         match self {
             Self::Partition => netns::ensure_possible().with_context(|| self.to_string()),

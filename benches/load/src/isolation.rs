@@ -1,4 +1,5 @@
-//! Isolation of members: all share the machine, or each has its own network or disk, which can fail alone.
+//! Isolation of members: all share the machine, or each has its own network or disk, which can fail
+//! alone.
 
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
@@ -42,7 +43,9 @@ impl Isolation {
     pub(crate) fn sites(&mut self, dir: &Path, count: usize) -> Result<Vec<Site>> {
         let ports = match self {
             Self::Networks(_) | Self::NetworksAndDisks(_) => [2379, PEER_PORT].repeat(count),
-            Self::Shared | Self::Disks => free_ports(2 * count).context("cannot find free ports")?,
+            Self::Shared | Self::Disks => {
+                free_ports(2 * count).context("cannot find free ports")?
+            }
         };
         let site = |(number, ports): (usize, &[u16])| {
             let link = match self {
@@ -51,20 +54,40 @@ impl Isolation {
             };
             let own = dir.join(format!("m{number}"));
             let disk = match self {
-                Self::Disks | Self::NetworksAndDisks(_) => Some(Disk::mount(&own.with_extension("ext4"), &own)?),
+                Self::Disks | Self::NetworksAndDisks(_) => {
+                    Some(Disk::mount(&own.with_extension("ext4"), &own)?)
+                }
                 Self::Shared | Self::Networks(_) => None,
             };
-            // Not the root of the filesystem: etcd requires an empty directory, and `lost+found` is there.
-            let data_dir = if disk.is_some() { own.join("data") } else { own };
-            let address = link.as_ref().map_or(Ipv4Addr::LOCALHOST, |link| link.address);
+            // Not the root of the filesystem: etcd requires an empty directory, and `lost+found` is
+            // there.
+            let data_dir = if disk.is_some() {
+                own.join("data")
+            } else {
+                own
+            };
+            let address = link
+                .as_ref()
+                .map_or(Ipv4Addr::LOCALHOST, |link| link.address);
             let at = |port: u16| SocketAddr::from((address, port));
-            Ok(Site { clients: at(ports[0]), peers: at(ports[1]), data_dir, link, disk })
+            Ok(Site {
+                clients: at(ports[0]),
+                peers: at(ports[1]),
+                data_dir,
+                link,
+                disk,
+            })
         };
         ports.chunks(2).enumerate().map(site).collect()
     }
 }
 
 fn free_ports(count: usize) -> std::io::Result<Vec<u16>> {
-    let listeners: Vec<TcpListener> = (0..count).map(|_| TcpListener::bind("127.0.0.1:0")).collect::<Result<_, _>>()?;
-    listeners.iter().map(|listener| listener.local_addr().map(|address| address.port())).collect()
+    let listeners: Vec<TcpListener> = (0..count)
+        .map(|_| TcpListener::bind("127.0.0.1:0"))
+        .collect::<Result<_, _>>()?;
+    listeners
+        .iter()
+        .map(|listener| listener.local_addr().map(|address| address.port()))
+        .collect()
 }

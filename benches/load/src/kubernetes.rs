@@ -1,7 +1,9 @@
-//! `kontiki bench api`, `pods` and `scale`: benchmarks of any Kubernetes cluster, alone or against a second one.
+//! `kontiki bench api`, `pods` and `scale`: benchmarks of any Kubernetes cluster, alone or against
+//! a second one.
 //!
-//! Without `--kubeconfig`, each starts its own `kontiki dev` with three servers. This file has the command line, and turns
-//! it into a list of [`Step`]s. The [`driver`] gives each cluster its [`turn`] at each step, and has it cleaned up.
+//! Without `--kubeconfig`, each starts its own `kontiki dev` with three servers. This file has the
+//! command line, and turns it into a list of [`Step`]s. The [`driver`] gives each cluster its
+//! [`turn`] at each step, and has it cleaned up.
 
 mod admission;
 mod agents;
@@ -39,7 +41,8 @@ pub(crate) enum Benchmark {
         #[command(flatten)]
         common: Common,
     },
-    /// Measure how fast pods start, in a new cluster on this machine, which needs root, or in any other.
+    /// Measure how fast pods start, in a new cluster on this machine, which needs root, or in any
+    /// other.
     Pods {
         /// Loads to run [default: all].
         loads: Vec<pods::Load>,
@@ -48,7 +51,8 @@ pub(crate) enum Benchmark {
         #[command(flatten)]
         common: Common,
     },
-    /// Measure a control plane with many simulated nodes, of a new cluster on this machine or of any other.
+    /// Measure a control plane with many simulated nodes, of a new cluster on this machine or of
+    /// any other.
     Scale {
         /// Loads to run [default: all].
         loads: Vec<scale::Load>,
@@ -61,12 +65,13 @@ pub(crate) enum Benchmark {
 
 #[derive(clap::Args, Clone, Debug)]
 pub(crate) struct Common {
-    /// Measure the cluster of this file's current context instead of a new one. The benchmark works in namespaces and
-    /// on simulated nodes of its own, and removes them. It needs an administrator's rights.
+    /// Measure the cluster of this file's current context instead of a new one. The benchmark works
+    /// in namespaces and on simulated nodes of its own, and removes them. It needs an
+    /// administrator's rights.
     #[arg(long, value_name = "FILE")]
     kubeconfig: Option<PathBuf>,
-    /// The processes of that cluster's control plane and store on this machine, to measure their CPU time, writes and
-    /// memory.
+    /// The processes of that cluster's control plane and store on this machine, to measure their
+    /// CPU time, writes and memory.
     #[arg(long, value_delimiter = ',', requires = "kubeconfig")]
     pids: Vec<u32>,
     /// Kubeconfig of a second cluster to compare with the first.
@@ -81,7 +86,8 @@ pub(crate) struct Common {
     /// Divide all numbers of objects and requests by this, for a quick run.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
     shrink: u32,
-    /// Measure nothing, but remove all that benchmarks have created in the cluster. For use after kill -9.
+    /// Measure nothing, but remove all that benchmarks have created in the cluster. For use after
+    /// kill -9.
     #[arg(long, requires = "kubeconfig")]
     clean_up: bool,
     /// Output format.
@@ -99,19 +105,36 @@ enum Step<'a> {
 
 impl Benchmark {
     fn common(&self) -> &Common {
-        let (Self::Api { common, .. } | Self::Pods { common, .. } | Self::Scale { common, .. }) = self;
+        let (Self::Api { common, .. } | Self::Pods { common, .. } | Self::Scale { common, .. }) =
+            self;
         common
     }
 
     fn steps(&self) -> Result<Vec<Step<'_>>> {
         Ok(match self {
-            Self::Api { loads, requests, .. } => or_all(loads).iter().map(|load| Step::Api(*load, *requests)).collect(),
-            Self::Pods { loads, options, .. } => or_all(loads).iter().map(|load| Step::Pods(*load, options)).collect(),
-            Self::Scale { loads, options, common } => {
+            Self::Api {
+                loads, requests, ..
+            } => or_all(loads)
+                .iter()
+                .map(|load| Step::Api(*load, *requests))
+                .collect(),
+            Self::Pods { loads, options, .. } => or_all(loads)
+                .iter()
+                .map(|load| Step::Pods(*load, options))
+                .collect(),
+            Self::Scale {
+                loads,
+                options,
+                common,
+            } => {
                 let mut steps = Vec::new();
                 for load in or_all(loads) {
                     let fleets = options.fleets(*load, Shrink(common.shrink))?;
-                    steps.extend(fleets.into_iter().map(|fleet| Step::Scale(*load, fleet, options)));
+                    steps.extend(
+                        fleets
+                            .into_iter()
+                            .map(|fleet| Step::Scale(*load, fleet, options)),
+                    );
                 }
                 steps
             }
@@ -120,7 +143,11 @@ impl Benchmark {
 }
 
 fn or_all<T: ValueEnum>(chosen: &[T]) -> &[T] {
-    if chosen.is_empty() { T::value_variants() } else { chosen }
+    if chosen.is_empty() {
+        T::value_variants()
+    } else {
+        chosen
+    }
 }
 
 impl Step<'_> {
@@ -148,7 +175,11 @@ impl Step<'_> {
 
     /// What it will do to a cluster, for its owner.
     fn announcement(self) -> String {
-        let help = self.value().get_help().map(ToString::to_string).unwrap_or_default();
+        let help = self
+            .value()
+            .get_help()
+            .map(ToString::to_string)
+            .unwrap_or_default();
         match self {
             Self::Api(..) | Self::Pods(..) => format!("{}: {help}", self.name()),
             Self::Scale(_, Fleet { nodes, pods, .. }, _) => {
@@ -160,18 +191,35 @@ impl Step<'_> {
     /// Whether what earlier steps have left in the servers' memory would distort its figures.
     fn wants_new_cluster(self) -> bool {
         use api::Load::{Definitions, Fill, Idle};
-        matches!(self, Self::Api(Idle | Definitions | Fill, _) | Self::Pods(..) | Self::Scale(..))
+        matches!(
+            self,
+            Self::Api(Idle | Definitions | Fill, _) | Self::Pods(..) | Self::Scale(..)
+        )
     }
 
     /// For `kontiki dev`.
     fn flags(self, is_alone: bool) -> Result<Vec<String>> {
         let Self::Pods(load, options) = self else {
             // Each node takes 256 addresses, so this has room for 16,384.
-            return Ok(["--agents=0", "--", "--pod-network=10.128.0.0/10"].map(String::from).into());
+            return Ok(["--agents=0", "--", "--pod-network=10.128.0.0/10"]
+                .map(String::from)
+                .into());
         };
-        let image = options.image.as_deref().context("a new cluster needs --image")?;
-        let image = image.canonicalize().with_context(|| format!("--image {}", image.display()))?;
-        let agents = if is_alone && load == pods::Load::Burst { 2 } else { 1 };
-        Ok(vec![format!("--agents={agents}"), format!("--image=bench={}", image.display())])
+        let image = options
+            .image
+            .as_deref()
+            .context("a new cluster needs --image")?;
+        let image = image
+            .canonicalize()
+            .with_context(|| format!("--image {}", image.display()))?;
+        let agents = if is_alone && load == pods::Load::Burst {
+            2
+        } else {
+            1
+        };
+        Ok(vec![
+            format!("--agents={agents}"),
+            format!("--image=bench={}", image.display()),
+        ])
     }
 }

@@ -1,11 +1,11 @@
 //! `kontiki bench`: benchmarks any etcd v3 server, alone or against a second one.
 //!
-//! Runs of the two servers alternate (A B B A …) and never overlap. A difference is reported only if the confidence
-//! interval of the paired ratios excludes 1. CPU time, bytes written and memory are measured only for servers that the
-//! benchmark starts itself, with `--start` or `--etcd-bin`.
+//! Runs of the two servers alternate (A B B A …) and never overlap. A difference is reported only
+//! if the confidence interval of the paired ratios excludes 1. CPU time, bytes written and memory
+//! are measured only for servers that the benchmark starts itself, with `--start` or `--etcd-bin`.
 //!
-//! [`kubernetes`] does the same for Kubernetes clusters. [`verify`] checks guarantees instead of speed, and [`live`] a
-//! fail-over of the user's own cluster.
+//! [`kubernetes`] does the same for Kubernetes clusters. [`verify`] checks guarantees instead of
+//! speed, and [`live`] a fail-over of the user's own cluster.
 
 #![allow(clippy::disallowed_methods, reason = "a load generator does I/O")]
 
@@ -57,13 +57,15 @@ use crate::fault::Fault;
 
 /// Only the debug profile has debug assertions, and it optimises neither Kontiki nor RocksDB.
 const IS_OPTIMISED: bool = !cfg!(debug_assertions);
-const NOT_OPTIMISED: &str = "this is an unoptimised build, several times slower than a release: build with --release";
+const NOT_OPTIMISED: &str =
+    "this is an unoptimised build, several times slower than a release: build with --release";
 const DEFAULT_ENDPOINT: &str = "http://127.0.0.1:2379";
 const ENDPOINTS_VARIABLE: &str = "ETCDCTL_ENDPOINTS";
 /// Time for the puts of interrupted clients to take effect, so that the clean-up finds them.
 const STRAGGLER_TIME: Duration = Duration::from_millis(300);
 
-/// Finds the store of a server on this machine: its endpoint, and the given access with its certificates.
+/// Finds the store of a server on this machine: its endpoint, and the given access with its
+/// certificates.
 pub type LocalStore<'a> = &'a dyn Fn(Access) -> Result<(String, Access)>;
 
 /// `kontiki bench`.
@@ -79,24 +81,26 @@ pub struct Arguments {
     /// List the available loads and exit.
     #[arg(long)]
     list: bool,
-    /// Comma-separated client URLs of the server to measure [default: ETCDCTL_ENDPOINTS for named loads, or else
-    /// http://127.0.0.1:2379].
+    /// Comma-separated client URLs of the server to measure [default: ETCDCTL_ENDPOINTS for named
+    /// loads, or else http://127.0.0.1:2379].
     #[arg(long, value_name = "URLS")]
     endpoints: Option<String>,
     /// Comma-separated client URLs of a second server to compare with the first.
     #[arg(long, value_name = "URLS", conflicts_with = "etcd_bin")]
     vs: Option<String>,
-    /// Start three members of Kontiki and three of this etcd program on this machine, and compare them.
+    /// Start three members of Kontiki and three of this etcd program on this machine, and compare
+    /// them.
     #[arg(long, value_name = "FILE")]
     etcd_bin: Option<PathBuf>,
     /// Start three members of Kontiki on this machine, and measure them.
     #[arg(long, conflicts_with_all = ["vs", "etcd_bin"])]
     start: bool,
-    /// Data directory of the members that are started; determines the disk under test [default: the temporary
-    /// directory].
+    /// Data directory of the members that are started; determines the disk under test [default: the
+    /// temporary directory].
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
-    /// Delay the traffic between the members that are started by this much there and back, such as 200ms.
+    /// Delay the traffic between the members that are started by this much there and back, such as
+    /// 200ms.
     #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     round_trip: Option<Duration>,
     /// Leave the keys of the loads on the server, below bench/.
@@ -114,8 +118,8 @@ pub struct Arguments {
     /// Number of concurrent clients, instead of each load's default.
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
     clients: Option<u32>,
-    /// Open loop: start this many operations per second regardless of responses, and measure latency from when each was
-    /// due.
+    /// Open loop: start this many operations per second regardless of responses, and measure
+    /// latency from when each was due.
     #[arg(long, value_name = "PER_SECOND", value_parser = clap::value_parser!(u32).range(1..))]
     rate: Option<u32>,
     /// Number of leader failures per kind of fault.
@@ -165,7 +169,9 @@ struct Results {
 }
 
 pub fn run(arguments: &Arguments) -> Result<()> {
-    run_beside(arguments, &|access| Ok((DEFAULT_ENDPOINT.to_owned(), access)))
+    run_beside(arguments, &|access| {
+        Ok((DEFAULT_ENDPOINT.to_owned(), access))
+    })
 }
 
 /// [`run`] on a machine that may have a server of Kontiki.
@@ -181,7 +187,10 @@ pub fn run_beside(arguments: &Arguments, local: LocalStore) -> Result<()> {
         return Ok(());
     }
     let owned = arguments.start || arguments.etcd_bin.is_some();
-    ensure!(owned || arguments.round_trip.is_none(), "--round-trip needs --start or --etcd-bin");
+    ensure!(
+        owned || arguments.round_trip.is_none(),
+        "--round-trip needs --start or --etcd-bin"
+    );
     let possible = |fault: Fault| {
         let is_relayed = fault == Fault::Partition && arguments.round_trip.is_some();
         ensure!(!is_relayed, "{fault} does not work with --round-trip");
@@ -195,7 +204,11 @@ pub fn run_beside(arguments: &Arguments, local: LocalStore) -> Result<()> {
 
     // Fail before the first load rather than in the middle.
     loads.faults().try_for_each(possible)?;
-    let endpoints = if owned { None } else { Some(arguments.chosen_endpoints()?) };
+    let endpoints = if owned {
+        None
+    } else {
+        Some(arguments.chosen_endpoints()?)
+    };
     label_build(arguments.output);
 
     runtime()?.block_on(async {
@@ -221,7 +234,9 @@ impl Arguments {
 }
 
 fn endpoints_from_environment() -> Option<String> {
-    std::env::var(ENDPOINTS_VARIABLE).ok().filter(|endpoints| !endpoints.is_empty())
+    std::env::var(ENDPOINTS_VARIABLE)
+        .ok()
+        .filter(|endpoints| !endpoints.is_empty())
 }
 
 /// The label goes where the table goes, so that it stays with figures that are saved to a file.
@@ -235,7 +250,10 @@ fn label_build(output: Output) {
 
 /// One thread: the load generator competes with the servers for the CPU.
 fn runtime() -> Result<tokio::runtime::Runtime> {
-    tokio::runtime::Builder::new_current_thread().enable_all().build().context("cannot start the async runtime")
+    tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .context("cannot start the async runtime")
 }
 
 /// The signals that end a benchmark.
@@ -268,7 +286,11 @@ impl Signals {
 
 async fn measure_started(arguments: &Arguments, loads: &Loads) -> Result<()> {
     let shared = loads.iter().any(|load| !load.kind.needs_isolation());
-    let mut servers = if shared { start(arguments, Isolation::Shared).await? } else { Servers::running(Vec::new()) };
+    let mut servers = if shared {
+        start(arguments, Isolation::Shared).await?
+    } else {
+        Servers::running(Vec::new())
+    };
 
     let measured = measure(arguments, loads, &mut servers).await;
     let stopped = servers.stop().await;
@@ -276,20 +298,38 @@ async fn measure_started(arguments: &Arguments, loads: &Loads) -> Result<()> {
 }
 
 /// Cleans up after a signal too; a second one ends that.
-async fn measure_running(arguments: &Arguments, loads: &Loads, endpoints: &str, signals: &mut Signals) -> Result<()> {
-    let mut servers = vec![signals.interrupt(Server::at("A", endpoints, &arguments.access)).await?];
+async fn measure_running(
+    arguments: &Arguments,
+    loads: &Loads,
+    endpoints: &str,
+    signals: &mut Signals,
+) -> Result<()> {
+    let mut servers = vec![
+        signals
+            .interrupt(Server::at("A", endpoints, &arguments.access))
+            .await?,
+    ];
     if let Some(vs) = &arguments.vs {
-        servers.push(signals.interrupt(Server::at("B", vs, &arguments.access)).await?);
+        servers.push(
+            signals
+                .interrupt(Server::at("B", vs, &arguments.access))
+                .await?,
+        );
     }
     let mut servers = Servers::running(servers);
 
-    let measured = signals.interrupt(measure(arguments, loads, &mut servers)).await;
+    let measured = signals
+        .interrupt(measure(arguments, loads, &mut servers))
+        .await;
     if measured.is_err() {
         tokio::time::sleep(STRAGGLER_TIME).await;
     }
     for server in servers.iter().filter(|_| !arguments.keep_keys) {
         if let Err(error) = signals.interrupt(clean_up::after(loads, server)).await {
-            eprintln!("warning: cannot remove the keys below bench/ from {}: {error:#}", server.name());
+            eprintln!(
+                "warning: cannot remove the keys below bench/ from {}: {error:#}",
+                server.name()
+            );
         }
     }
     measured
@@ -311,7 +351,8 @@ async fn measure(arguments: &Arguments, loads: &Loads, servers: &mut Servers) ->
     // Report partial results when a load fails.
     let measured = measure_all(arguments, loads, servers, &mut results).await;
     if let Some(dir) = &arguments.report {
-        let page = report::write(dir, &results).with_context(|| format!("cannot write to {}", dir.display()))?;
+        let page = report::write(dir, &results)
+            .with_context(|| format!("cannot write to {}", dir.display()))?;
         eprintln!("{}", page.display());
     }
     if !table {
@@ -320,11 +361,20 @@ async fn measure(arguments: &Arguments, loads: &Loads, servers: &mut Servers) ->
     measured?;
 
     let troubled = results.runs.iter().filter(|run| run.errors > 0).count();
-    ensure!(troubled == 0, "{troubled} of {} runs had errors, which their latencies leave out", results.runs.len());
+    ensure!(
+        troubled == 0,
+        "{troubled} of {} runs had errors, which their latencies leave out",
+        results.runs.len()
+    );
     Ok(())
 }
 
-async fn measure_all(arguments: &Arguments, loads: &Loads, servers: &mut Servers, results: &mut Results) -> Result<()> {
+async fn measure_all(
+    arguments: &Arguments,
+    loads: &Loads,
+    servers: &mut Servers,
+    results: &mut Results,
+) -> Result<()> {
     let table = arguments.output == Output::Table;
     let plan = crate::tally::Plan {
         duration: arguments.duration,
@@ -371,9 +421,15 @@ async fn fail(arguments: &Arguments, fault: Fault, servers: &mut Servers) -> Res
     for round in 0..arguments.trials {
         for which in 0..servers.len() {
             let server = servers.get_mut(which);
-            progress.show(&format!("{fault}: trial {} of {}, {}", round + 1, arguments.trials, server.name()));
+            progress.show(&format!(
+                "{fault}: trial {} of {}, {}",
+                round + 1,
+                arguments.trials,
+                server.name()
+            ));
             let trial = failover::trial(server, fault, round).await;
-            trials.push(trial.with_context(|| format!("{fault} of {}", servers.get(which).name()))?);
+            trials
+                .push(trial.with_context(|| format!("{fault} of {}", servers.get(which).name()))?);
         }
     }
     progress.end();
@@ -381,18 +437,29 @@ async fn fail(arguments: &Arguments, fault: Fault, servers: &mut Servers) -> Res
 }
 
 /// Runs the trials on members with their own networks or disks.
-async fn fail_isolated(arguments: &Arguments, fault: Fault) -> Result<(Vec<servers::Description>, Vec<Trial>)> {
+async fn fail_isolated(
+    arguments: &Arguments,
+    fault: Fault,
+) -> Result<(Vec<servers::Description>, Vec<Trial>)> {
     let isolation = Isolation::for_fault(fault).with_context(|| fault.to_string())?;
     let mut servers = start(arguments, isolation).await?;
     let trials = fail(arguments, fault, &mut servers).await?;
     let mut described = servers.describe();
-    described.iter_mut().for_each(|server| server.only_for = Some(fault));
+    described
+        .iter_mut()
+        .for_each(|server| server.only_for = Some(fault));
     servers.stop().await?;
     Ok((described, trials))
 }
 
 async fn start(arguments: &Arguments, isolation: Isolation) -> Result<Servers> {
-    Servers::start(isolation, arguments.dir.as_deref(), arguments.etcd_bin.as_deref(), arguments.round_trip).await
+    Servers::start(
+        isolation,
+        arguments.dir.as_deref(),
+        arguments.etcd_bin.as_deref(),
+        arguments.round_trip,
+    )
+    .await
 }
 
 /// Runs one load: on A alone, or on A and B in the order A B, B A, A B …
@@ -403,7 +470,11 @@ async fn in_turn(
     plan: &crate::tally::Plan,
 ) -> Result<Vec<Sample>> {
     // Keys are new only in the first round.
-    let rounds = if servers.len() == 2 && load.kind != Kind::Fill { arguments.pairs } else { 1 };
+    let rounds = if servers.len() == 2 && load.kind != Kind::Fill {
+        arguments.pairs
+    } else {
+        1
+    };
     let mut samples = Vec::new();
     let progress = Progress::new();
     for round in 0..rounds {
@@ -413,7 +484,11 @@ async fn in_turn(
         }
         for which in order {
             let server = servers.get(which);
-            progress.show(&format!("{load}: round {} of {rounds}, {}", round + 1, server.name()));
+            progress.show(&format!(
+                "{load}: round {} of {rounds}, {}",
+                round + 1,
+                server.name()
+            ));
             let sample = match load.kind {
                 Kind::Restart => drive::restart(servers.get_mut(which), round).await?,
                 _ => drive::run(load, servers.get(which), plan, round).await?,
@@ -421,7 +496,10 @@ async fn in_turn(
             let server = servers.get(which);
             if sample.operations == 0 {
                 let error = sample.error.as_deref().unwrap_or("no response in time");
-                bail!("{load} on {}: no operation succeeded: {error}", server.name());
+                bail!(
+                    "{load} on {}: no operation succeeded: {error}",
+                    server.name()
+                );
             }
             samples.push(sample);
         }

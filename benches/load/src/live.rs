@@ -1,7 +1,8 @@
 //! `kontiki bench failover`: how the user's own cluster gets through a fault that the user causes.
 //!
-//! The cluster may be in use. So the [`clients`] keep to a few keys of their own, and neither compact nor grant leases.
-//! [`findings`] judges what they saw, with the checker of `verify`. [`application`] polls a URL beside them.
+//! The cluster may be in use. So the [`clients`] keep to a few keys of their own, and neither
+//! compact nor grant leases. [`findings`] judges what they saw, with the checker of `verify`.
+//! [`application`] polls a URL beside them.
 
 mod application;
 mod clients;
@@ -21,7 +22,9 @@ use tokio::time::{interval_at, sleep};
 use self::clients::Clients;
 use self::findings::{Findings, Observations, Step};
 use crate::access::Access;
-use crate::{DEFAULT_ENDPOINT, LocalStore, Output, Signals, endpoints_from_environment, runtime, timeline};
+use crate::{
+    DEFAULT_ENDPOINT, LocalStore, Output, Signals, endpoints_from_environment, runtime, timeline,
+};
 
 /// When the two commands run, in fifths of the duration.
 const FAULT_AT: u32 = 1;
@@ -31,8 +34,8 @@ const SECOND: Duration = Duration::from_secs(1);
 #[derive(clap::Args, Clone, Debug)]
 #[group(skip)]
 pub(crate) struct Arguments {
-    /// Comma-separated client URLs; other members that can be reached are added [default: ETCDCTL_ENDPOINTS, or else
-    /// the server on this machine].
+    /// Comma-separated client URLs; other members that can be reached are added [default:
+    /// ETCDCTL_ENDPOINTS, or else the server on this machine].
     #[arg(long, value_name = "URLS")]
     endpoints: Option<String>,
     /// Length of the run. Ctrl-C ends it early, with a result.
@@ -44,7 +47,8 @@ pub(crate) struct Arguments {
     /// Shell command to run after three fifths, also after Ctrl-C, with the same KONTIKI_LEADER.
     #[arg(long, value_name = "COMMAND", requires = "fault")]
     heal: Option<String>,
-    /// Also poll this application. A status from 400 on, or no answer in three seconds, is a failure.
+    /// Also poll this application. A status from 400 on, or no answer in three seconds, is a
+    /// failure.
     #[arg(long, value_parser = application::url)]
     url: Option<Uri>,
     /// Fail if writes, reads, events or the application have a longer gap.
@@ -61,9 +65,16 @@ pub(crate) struct Arguments {
 }
 
 pub(crate) fn run(arguments: &Arguments, local: LocalStore) -> Result<()> {
-    ensure!(arguments.duration >= SECOND, "--duration must be at least 1s");
+    ensure!(
+        arguments.duration >= SECOND,
+        "--duration must be at least 1s"
+    );
     let access = arguments.access.clone();
-    let (endpoints, access) = match arguments.endpoints.clone().or_else(endpoints_from_environment) {
+    let (endpoints, access) = match arguments
+        .endpoints
+        .clone()
+        .or_else(endpoints_from_environment)
+    {
         Some(endpoints) => (endpoints, access),
         None => local(access.clone()).unwrap_or_else(|error| {
             eprintln!("trying {DEFAULT_ENDPOINT}: {error:#}");
@@ -86,17 +97,29 @@ pub(crate) fn run(arguments: &Arguments, local: LocalStore) -> Result<()> {
         written.with_context(|| format!("cannot write to {}", dir.display()))?;
         eprintln!("{}", dir.join(timeline::FILE).display());
     }
-    ensure!(findings.failures.is_empty(), "{}", findings.failures.join("; "));
+    ensure!(
+        findings.failures.is_empty(),
+        "{}",
+        findings.failures.join("; ")
+    );
     Ok(())
 }
 
 async fn observe(arguments: &Arguments, endpoints: &str, access: Access) -> Result<Observations> {
     let mut signals = Signals::listen()?;
     let members = signals.interrupt(members::find(endpoints, &access)).await?;
-    let mut clients = signals.interrupt(Clients::start(members, access, arguments.url.clone())).await?;
+    let mut clients = signals
+        .interrupt(Clients::start(members, access, arguments.url.clone()))
+        .await?;
     arguments.say(&clients.introduction());
 
-    let mut script = Script { arguments, clients: &clients, victim: None, has_healed: false, steps: Vec::new() };
+    let mut script = Script {
+        arguments,
+        clients: &clients,
+        victim: None,
+        has_healed: false,
+        steps: Vec::new(),
+    };
     let running = async {
         tokio::select! {
             () = script.play() => Ok(()),
@@ -118,7 +141,10 @@ async fn observe(arguments: &Arguments, endpoints: &str, access: Access) -> Resu
     if let Err(error) = signals.interrupt(clients.clean_up()).await {
         eprintln!("warning: {error:#}");
     }
-    Ok(Observations { steps, ..clients.stop() })
+    Ok(Observations {
+        steps,
+        ..clients.stop()
+    })
 }
 
 impl Arguments {
@@ -164,7 +190,12 @@ impl Script<'_> {
 
     /// Does nothing before the fault, or a second time.
     async fn heal(&mut self) {
-        if let Some(heal) = self.arguments.heal.as_ref().filter(|_| self.victim.is_some() && !self.has_healed) {
+        if let Some(heal) = self
+            .arguments
+            .heal
+            .as_ref()
+            .filter(|_| self.victim.is_some() && !self.has_healed)
+        {
             self.run("heal", heal).await;
             self.has_healed = true;
         }
@@ -173,9 +204,14 @@ impl Script<'_> {
     async fn run(&mut self, name: &'static str, line: &str) {
         self.arguments.say(&format!("{name}: {line}"));
         let mut command = Command::new("sh");
-        command.args(["-c", line]).env("KONTIKI_LEADER", self.victim.as_deref().unwrap_or_default());
+        command
+            .args(["-c", line])
+            .env("KONTIKI_LEADER", self.victim.as_deref().unwrap_or_default());
         // Standard output may be JSON.
-        command.stdin(Stdio::inherit()).stdout(std::io::stderr()).kill_on_drop(true);
+        command
+            .stdin(Stdio::inherit())
+            .stdout(std::io::stderr())
+            .kill_on_drop(true);
 
         let at_s = self.clients.now().as_secs_f64();
         let error = match command.status().await {

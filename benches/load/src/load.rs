@@ -27,14 +27,15 @@ pub(crate) enum Kind {
     LeaseKeepAlive,
     /// The mix of requests in a Kubernetes cluster.
     Mixed,
-    /// Puts of a single client while the load's clients watch. One in a hundred of them, but at least one, never reads.
+    /// Puts of a single client while the load's clients watch. One in a hundred of them, but at
+    /// least one, never reads.
     PutBesideSlowWatchers,
     /// Time from sending a put to its event, at each watcher.
     WatchLatency,
     /// Time from sending a put to its event at the last watcher.
     WatchFanOut,
-    /// Time from opening a watch at an old revision to its last event, for all watchers at once. The history has 100
-    /// revisions per watcher.
+    /// Time from opening a watch at an old revision to its last event, for all watchers at once.
+    /// The history has 100 revisions per watcher.
     WatchResume,
     /// Puts of many new keys, once.
     Fill,
@@ -52,14 +53,24 @@ struct Named {
 }
 
 const ALL: &[Named] = &[
-    Named { name: "put", kind: Kind::Put, clients: &[1, 64, 256, 1000], about: "put a value under a random key" },
+    Named {
+        name: "put",
+        kind: Kind::Put,
+        clients: &[1, 64, 256, 1000],
+        about: "put a value under a random key",
+    },
     Named {
         name: "txn",
         kind: Kind::Txn,
         clients: &[64],
         about: "update a key as Kubernetes does: put if the revision matches, else get",
     },
-    Named { name: "get", kind: Kind::Get, clients: &[64], about: "linearizable get of a random key" },
+    Named {
+        name: "get",
+        kind: Kind::Get,
+        clients: &[64],
+        about: "linearizable get of a random key",
+    },
     Named {
         name: "get-serializable",
         kind: Kind::GetSerializable,
@@ -72,9 +83,24 @@ const ALL: &[Named] = &[
         clients: &[64],
         about: "Kubernetes' mix: 60 % updates, 20 % gets, 10 % pages of 500, 10 % creations and deletions",
     },
-    Named { name: "range-1k", kind: Kind::Range(1_000), clients: &[1], about: "a range of 1,000 keys" },
-    Named { name: "range-100k", kind: Kind::Range(100_000), clients: &[1], about: "a range of 100,000 keys" },
-    Named { name: "lease-grant", kind: Kind::LeaseGrant, clients: &[64], about: "grant a lease" },
+    Named {
+        name: "range-1k",
+        kind: Kind::Range(1_000),
+        clients: &[1],
+        about: "a range of 1,000 keys",
+    },
+    Named {
+        name: "range-100k",
+        kind: Kind::Range(100_000),
+        clients: &[1],
+        about: "a range of 100,000 keys",
+    },
+    Named {
+        name: "lease-grant",
+        kind: Kind::LeaseGrant,
+        clients: &[64],
+        about: "grant a lease",
+    },
     Named {
         name: "lease-keep-alive",
         kind: Kind::LeaseKeepAlive,
@@ -105,7 +131,12 @@ const ALL: &[Named] = &[
         clients: &[1000],
         about: "time to catch up from an old revision, all watchers at once, 100 revisions per watcher",
     },
-    Named { name: "fill", kind: Kind::Fill, clients: &[64], about: "put --keys new keys, once" },
+    Named {
+        name: "fill",
+        kind: Kind::Fill,
+        clients: &[64],
+        about: "put --keys new keys, once",
+    },
     Named {
         name: "restart",
         kind: Kind::Restart,
@@ -119,12 +150,25 @@ const ALL: &[Named] = &[
     ),
     failover("leader-term", Fault::Term, "SIGTERM to the leader"),
     failover("leader-stop", Fault::Stop, "SIGSTOP to the leader"),
-    failover("leader-partition", Fault::Partition, "the leader is cut off from the network; needs root"),
-    failover("leader-disk", Fault::Disk, "the leader's disk stalls for three seconds; needs root"),
+    failover(
+        "leader-partition",
+        Fault::Partition,
+        "the leader is cut off from the network; needs root",
+    ),
+    failover(
+        "leader-disk",
+        Fault::Disk,
+        "the leader's disk stalls for three seconds; needs root",
+    ),
 ];
 
 const fn failover(name: &'static str, fault: Fault, about: &'static str) -> Named {
-    Named { name, kind: Kind::Failover(fault), clients: &[1], about }
+    Named {
+        name,
+        kind: Kind::Failover(fault),
+        clients: &[1],
+        about,
+    }
 }
 
 impl Kind {
@@ -149,7 +193,9 @@ impl Kind {
     }
 
     fn named(self) -> &'static Named {
-        ALL.iter().find(|named| named.kind == self).expect("every kind has a name")
+        ALL.iter()
+            .find(|named| named.kind == self)
+            .expect("every kind has a name")
     }
 }
 
@@ -171,20 +217,34 @@ impl Loads {
     /// # Errors
     /// When a load is unknown.
     pub(crate) fn select(words: &[String], possible: impl Fn(Kind) -> bool) -> Result<Self> {
-        let every =
-            |named: &'static Named| named.clients.iter().map(|clients| Load { kind: named.kind, clients: *clients });
+        let every = |named: &'static Named| {
+            named.clients.iter().map(|clients| Load {
+                kind: named.kind,
+                clients: *clients,
+            })
+        };
         if words.is_empty() {
-            return Ok(Self(ALL.iter().filter(|named| possible(named.kind)).flat_map(every).collect()));
+            return Ok(Self(
+                ALL.iter()
+                    .filter(|named| possible(named.kind))
+                    .flat_map(every)
+                    .collect(),
+            ));
         }
         let mut loads = Vec::new();
         for word in words {
-            let (name, clients) = word.split_once(':').map_or((&**word, None), |(name, clients)| (name, Some(clients)));
+            let (name, clients) = word
+                .split_once(':')
+                .map_or((&**word, None), |(name, clients)| (name, Some(clients)));
             let Some(named) = ALL.iter().find(|named| named.name == name) else {
                 bail!("unknown load {name:?}; see `kontiki bench --list`");
             };
             match clients.map(str::parse) {
                 None => loads.extend(every(named)),
-                Some(Ok(clients)) if clients > 0 => loads.push(Load { kind: named.kind, clients }),
+                Some(Ok(clients)) if clients > 0 => loads.push(Load {
+                    kind: named.kind,
+                    clients,
+                }),
                 Some(_) => bail!("{word}: invalid number of clients; use for example {name}:64"),
             }
         }
@@ -206,7 +266,13 @@ impl Loads {
 /// One line per load, for `--list`.
 pub(crate) fn list() -> String {
     let mut text = String::new();
-    for Named { name, kind, clients, about } in ALL {
+    for Named {
+        name,
+        kind,
+        clients,
+        about,
+    } in ALL
+    {
         let clients: Vec<String> = clients.iter().map(u32::to_string).collect();
         let _ = match kind {
             Kind::Failover(_) => writeln!(text, "{name:<18} {about}"),
@@ -229,9 +295,16 @@ mod tests {
     #[test]
     fn loads_are_selected_with_or_without_clients() {
         assert_eq!(selected(&["txn", "put:3"]).unwrap(), ["txn:64", "put:3"]);
-        assert_eq!(selected(&["put"]).unwrap(), ["put:1", "put:64", "put:256", "put:1000"]);
+        assert_eq!(
+            selected(&["put"]).unwrap(),
+            ["put:1", "put:64", "put:256", "put:1000"]
+        );
         assert!(selected(&[]).unwrap().len() > ALL.len());
-        assert!(selected(&["nothing"]).unwrap_err().contains("unknown load \"nothing\""));
+        assert!(
+            selected(&["nothing"])
+                .unwrap_err()
+                .contains("unknown load \"nothing\"")
+        );
         assert!(selected(&["put:0"]).is_err() && selected(&["put:x"]).is_err());
     }
 }

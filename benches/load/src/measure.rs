@@ -1,4 +1,5 @@
-//! Measurements: latency at the clients, CPU time, writes and memory of the servers, and speed of their disk.
+//! Measurements: latency at the clients, CPU time, writes and memory of the servers, and speed of
+//! their disk.
 
 use std::fs::{self, File};
 use std::io::Write as _;
@@ -33,13 +34,22 @@ pub(crate) struct Latency {
 impl Latency {
     pub(crate) fn of(histogram: &Histogram<u64>) -> Self {
         let at = |quantile| histogram.value_at_quantile(quantile);
-        Self { p50: at(0.5), p90: at(0.9), p99: at(0.99), p999: at(0.999), max: histogram.max() }
+        Self {
+            p50: at(0.5),
+            p90: at(0.9),
+            p99: at(0.99),
+            p999: at(0.999),
+            max: histogram.max(),
+        }
     }
 }
 
 /// Ten steps for each halving of the distance to 100 %.
 pub(crate) fn curve(histogram: &Histogram<u64>) -> Vec<(f64, u64)> {
-    histogram.iter_quantiles(10).map(|step| (step.percentile(), step.value_iterated_to())).collect()
+    histogram
+        .iter_quantiles(10)
+        .map(|step| (step.percentile(), step.value_iterated_to()))
+        .collect()
 }
 
 /// One run of one load on one server.
@@ -71,7 +81,12 @@ impl Sample {
     /// `None` for a run without errors.
     pub(crate) fn trouble(&self) -> Option<String> {
         let error = self.error.as_ref()?.escape_debug();
-        let (server, round, errors, gap_s) = (&self.server, self.round + 1, self.errors, self.gap_us as f64 / 1e6);
+        let (server, round, errors, gap_s) = (
+            &self.server,
+            self.round + 1,
+            self.errors,
+            self.gap_us as f64 / 1e6,
+        );
         Some(format!(
             "{server}, round {round}: {errors} errors, up to {gap_s:.3} s without service; the first: {error}"
         ))
@@ -117,11 +132,21 @@ impl Usage {
     fn of(pid: u32) -> Option<Self> {
         let schedstat = task_nanoseconds(pid)?.max(process_nanoseconds(pid)?);
         let io = fs::read_to_string(format!("/proc/{pid}/io")).ok()?;
-        let written = io.lines().find_map(|line| line.strip_prefix("write_bytes: "))?.parse().ok()?;
+        let written = io
+            .lines()
+            .find_map(|line| line.strip_prefix("write_bytes: "))?
+            .parse()
+            .ok()?;
         let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
-        let resident = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
+        let resident = status
+            .lines()
+            .find_map(|line| line.strip_prefix("VmRSS:"))?;
         let resident_kib: u64 = resident.trim().trim_end_matches(" kB").parse().ok()?;
-        Some(Self { cpu_us: schedstat as f64 / 1e3, written_bytes: written, resident_bytes: resident_kib << 10 })
+        Some(Self {
+            cpu_us: schedstat as f64 / 1e3,
+            written_bytes: written,
+            resident_bytes: resident_kib << 10,
+        })
     }
 
     pub(crate) fn cpu_us(self) -> f64 {
@@ -140,7 +165,9 @@ impl Usage {
         let operations = operations.max(1) as f64;
         Cost {
             cpu_us_per_operation: (self.cpu_us - before.cpu_us) / operations,
-            written_bytes_per_operation: self.written_bytes.saturating_sub(before.written_bytes) as f64 / operations,
+            written_bytes_per_operation: self.written_bytes.saturating_sub(before.written_bytes)
+                as f64
+                / operations,
             resident_bytes: self.resident_bytes,
         }
     }
@@ -163,7 +190,11 @@ impl Meter {
                 tokio::time::sleep(SAMPLE_INTERVAL).await;
             }
         });
-        Self { pids, samples, task: task.abort_handle() }
+        Self {
+            pids,
+            samples,
+            task: task.abort_handle(),
+        }
     }
 
     /// Usage at two points in time. `None` if the processes are unknown.
@@ -181,10 +212,13 @@ const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 fn at(samples: &[(Instant, Usage)], time: Instant) -> Option<Usage> {
     let after = samples.partition_point(|(at, _)| *at <= time);
     let (Some((later, high)), Some(before)) = (samples.get(after), after.checked_sub(1)) else {
-        return samples.get(after.saturating_sub(1)).map(|(_, spent)| *spent);
+        return samples
+            .get(after.saturating_sub(1))
+            .map(|(_, spent)| *spent);
     };
     let (earlier, low) = samples[before];
-    let share = time.duration_since(earlier).as_secs_f64() / later.duration_since(earlier).as_secs_f64();
+    let share =
+        time.duration_since(earlier).as_secs_f64() / later.duration_since(earlier).as_secs_f64();
     let written = (high.written_bytes.saturating_sub(low.written_bytes)) as f64 * share;
     Some(Usage {
         cpu_us: low.cpu_us + (high.cpu_us - low.cpu_us) * share,
@@ -197,7 +231,13 @@ fn at(samples: &[(Instant, Usage)], time: Instant) -> Option<Usage> {
 fn process_nanoseconds(pid: u32) -> Option<u64> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     // The times in user and in kernel mode are the 12th and 13th field after the name.
-    let ticks = stat.rsplit(')').next()?.split_whitespace().skip(11).take(2).map(|ticks| ticks.parse::<u64>().ok());
+    let ticks = stat
+        .rsplit(')')
+        .next()?
+        .split_whitespace()
+        .skip(11)
+        .take(2)
+        .map(|ticks| ticks.parse::<u64>().ok());
     Some(ticks.sum::<Option<u64>>()? * 10_000_000)
 }
 
@@ -206,7 +246,11 @@ fn task_nanoseconds(pid: u32) -> Option<u64> {
     let mut all = 0;
     for task in fs::read_dir(format!("/proc/{pid}/task")).ok()? {
         let text = fs::read_to_string(task.ok()?.path().join("schedstat")).unwrap_or_default();
-        all += text.split_whitespace().next().and_then(|first| first.parse::<u64>().ok()).unwrap_or(0);
+        all += text
+            .split_whitespace()
+            .next()
+            .and_then(|first| first.parse::<u64>().ok())
+            .unwrap_or(0);
     }
     Some(all)
 }
@@ -224,12 +268,18 @@ pub(crate) fn probe_disk(dir: &Path) -> std::io::Result<Probe> {
         took.saturating_record(micros(start.elapsed()));
     }
     fs::remove_file(&path)?;
-    Ok(Probe { p50: took.value_at_quantile(0.5), p99: took.value_at_quantile(0.99) })
+    Ok(Probe {
+        p50: took.value_at_quantile(0.5),
+        p99: took.value_at_quantile(0.99),
+    })
 }
 
 pub(crate) fn load_average() -> f64 {
     let text = fs::read_to_string("/proc/loadavg").unwrap_or_default();
-    text.split(' ').next().and_then(|first| first.parse().ok()).unwrap_or(0.0)
+    text.split(' ')
+        .next()
+        .and_then(|first| first.parse().ok())
+        .unwrap_or(0.0)
 }
 
 #[cfg(test)]
@@ -240,14 +290,28 @@ mod tests {
     fn usage_is_interpolated_between_samples() {
         let start = Instant::now();
         let sample = |ms: u64, cpu_us, written_bytes| {
-            (start + Duration::from_millis(ms), Usage { cpu_us, written_bytes, resident_bytes: ms })
+            (
+                start + Duration::from_millis(ms),
+                Usage {
+                    cpu_us,
+                    written_bytes,
+                    resident_bytes: ms,
+                },
+            )
         };
-        let samples = [sample(0, 0.0, 0), sample(100, 50.0, 1000), sample(200, 250.0, 1000)];
+        let samples = [
+            sample(0, 0.0, 0),
+            sample(100, 50.0, 1000),
+            sample(200, 250.0, 1000),
+        ];
         let spent = |ms| at(&samples, start + Duration::from_millis(ms)).unwrap();
         assert_eq!((spent(50).cpu_us, spent(50).written_bytes), (25.0, 500));
         assert_eq!((spent(150).cpu_us, spent(150).resident_bytes), (150.0, 200));
         assert_eq!((spent(200).cpu_us, spent(900).cpu_us), (250.0, 250.0));
         let cost = spent(200).since(spent(100), 10);
-        assert_eq!((cost.cpu_us_per_operation, cost.written_bytes_per_operation), (20.0, 0.0));
+        assert_eq!(
+            (cost.cpu_us_per_operation, cost.written_bytes_per_operation),
+            (20.0, 0.0)
+        );
     }
 }

@@ -1,4 +1,5 @@
-//! Linux namespaces that last as long as a descriptor, made by `unshare` so that no unsafe code is needed here.
+//! Linux namespaces that last as long as a descriptor, made by `unshare` so that no unsafe code is
+//! needed here.
 
 use std::fs::File;
 use std::io::{self, Read as _, Write as _};
@@ -17,9 +18,16 @@ pub(crate) fn new(kind: Kind) -> io::Result<OwnedFd> {
         Kind::Mount => ("--mount", "mnt"),
         Kind::Network => ("--net", "net"),
     };
-    let mut cat = Command::new("unshare").args([flag, "cat"]).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
+    let mut cat = Command::new("unshare")
+        .args([flag, "cat"])
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .spawn()?;
     let (input, output) = (cat.stdin.take(), cat.stdout.take());
-    let (mut input, mut output) = (input.expect("stdin is a pipe"), output.expect("stdout is a pipe"));
+    let (mut input, mut output) = (
+        input.expect("stdin is a pipe"),
+        output.expect("stdout is a pipe"),
+    );
     // `cat` answers only once `unshare` has entered the namespace.
     input.write_all(b"\n")?;
     output.read_exact(&mut [0])?;

@@ -1,8 +1,8 @@
-//! A network whose links can be cut: each member in its own network namespace, joined by a bridge in another, from which
-//! the benchmark connects.
+//! A network whose links can be cut: each member in its own network namespace, joined by a bridge
+//! in another, from which the benchmark connects.
 //!
-//! The namespaces have no names and no route to the host's network, so addresses cannot collide, and they disappear with
-//! their processes and descriptors, however the benchmark ends.
+//! The namespaces have no names and no route to the host's network, so addresses cannot collide,
+//! and they disappear with their processes and descriptors, however the benchmark ends.
 
 use std::fs::File;
 use std::io;
@@ -47,22 +47,33 @@ impl Network {
         let (hub, home) = namespaces().context("cannot create a network namespace")?;
         let home = Home(home);
         enter(&hub).context("cannot enter a network namespace")?;
-        // With a fixed address: a bridge without one changes it with its ports, and neighbours lose it.
+        // With a fixed address: a bridge without one changes it with its ports, and neighbours lose
+        // it.
         ip("link add bridge address 02:00:00:00:00:01 type bridge")?;
         ip(&format!("address add {}/24 dev bridge", address(1)))?;
         ip("link set bridge up")?;
-        Ok(Self { links: 0, _home: home })
+        Ok(Self {
+            links: 0,
+            _home: home,
+        })
     }
 
     /// A namespace for one more member.
     pub fn link(&mut self) -> Result<Link> {
         let (port, address) = (format!("m{}", self.links), address(self.links + 2));
         self.links += 1;
-        let namespace = namespace::new(Kind::Network).context("cannot create a network namespace")?;
+        let namespace =
+            namespace::new(Kind::Network).context("cannot create a network namespace")?;
         let path = namespace::path(&namespace);
-        ip(&format!("link add {port} master bridge type veth peer name eth0 netns {path}"))?;
+        ip(&format!(
+            "link add {port} master bridge type veth peer name eth0 netns {path}"
+        ))?;
         ip(&format!("link set {port} up"))?;
-        let link = Link { namespace, port, address };
+        let link = Link {
+            namespace,
+            port,
+            address,
+        };
         link.inside(|| {
             Ok(ip(&format!("address add {address}/24 dev eth0"))
                 .and_then(|()| ip("link set eth0 up"))
@@ -89,8 +100,8 @@ pub struct Link {
 }
 
 impl Link {
-    /// Drops packets in both directions, without an error at either end. Call from the thread that is in the bridge's
-    /// namespace.
+    /// Drops packets in both directions, without an error at either end. Call from the thread that
+    /// is in the bridge's namespace.
     pub fn cut(&self) -> Result<()> {
         ip(&format!("link set {} down", self.port)).context("cannot cut a link")
     }
@@ -100,7 +111,8 @@ impl Link {
         ip(&format!("link set {} up", self.port)).context("cannot mend a link")
     }
 
-    /// Drops all packets of the connections to `port` in these directions, and ends any earlier block.
+    /// Drops all packets of the connections to `port` in these directions, and ends any earlier
+    /// block.
     pub(crate) fn block(&self, port: u16, directions: &[Direction]) -> Result<()> {
         let mut script = String::from(
             "flush ruleset; add table ip fault; add chain ip fault arriving { type filter hook input priority 0; }; \
@@ -111,19 +123,28 @@ impl Link {
                 Direction::Inbound => ("dport", "sport"),
                 Direction::Outbound => ("sport", "dport"),
             };
-            script += &format!("; add rule ip fault arriving iifname eth0 tcp {arriving} {port} drop");
-            script += &format!("; add rule ip fault leaving oifname eth0 tcp {leaving} {port} drop");
+            script +=
+                &format!("; add rule ip fault arriving iifname eth0 tcp {arriving} {port} drop");
+            script +=
+                &format!("; add rule ip fault leaving oifname eth0 tcp {leaving} {port} drop");
         }
-        self.inside(|| Ok(run(Command::new("nft").arg(script))))?.context("cannot filter packets")
+        self.inside(|| Ok(run(Command::new("nft").arg(script))))?
+            .context("cannot filter packets")
     }
 
-    /// Runs `work` in the member's namespace, on a separate thread so that the caller never changes its own.
+    /// Runs `work` in the member's namespace, on a separate thread so that the caller never changes
+    /// its own.
     pub fn inside<T: Send>(&self, work: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
         let entered = || {
             enter(&self.namespace)?;
             work()
         };
-        std::thread::scope(|scope| scope.spawn(entered).join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
+        std::thread::scope(|scope| {
+            scope
+                .spawn(entered)
+                .join()
+                .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+        })
     }
 }
 
@@ -138,9 +159,15 @@ impl Drop for Home {
 
 /// Creates a network namespace. Returns it and the calling thread's own.
 fn namespaces() -> io::Result<(OwnedFd, OwnedFd)> {
-    Ok((namespace::new(Kind::Network)?, File::open("/proc/thread-self/ns/net")?.into()))
+    Ok((
+        namespace::new(Kind::Network)?,
+        File::open("/proc/thread-self/ns/net")?.into(),
+    ))
 }
 
 fn enter(namespace: &OwnedFd) -> io::Result<()> {
-    Ok(move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network))?)
+    Ok(move_into_link_name_space(
+        namespace.as_fd(),
+        Some(LinkNameSpaceType::Network),
+    )?)
 }

@@ -20,7 +20,9 @@ use tokio::task::JoinSet;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
-use crate::connection::{Connection, OUTAGE_MAX, RESPONSE_TIMEOUT, RETRY_PAUSE, closed, is_outage, persist};
+use crate::connection::{
+    Connection, OUTAGE_MAX, RESPONSE_TIMEOUT, RETRY_PAUSE, closed, is_outage, persist,
+};
 use crate::load::{Kind, Load};
 use crate::servers::Server;
 use crate::tally::{Operate, Tally};
@@ -51,7 +53,9 @@ impl Keys {
     pub(crate) fn value(self) -> Bytes {
         // Random, so that compression in the store has no effect.
         let mut random = random();
-        (0..self.value_bytes).map(|_| random.random::<u8>()).collect()
+        (0..self.value_bytes)
+            .map(|_| random.random::<u8>())
+            .collect()
     }
 }
 
@@ -63,30 +67,55 @@ pub(crate) async fn prepare(load: Load, server: &Server, keys: Keys) -> Result<(
         _ => return Ok(()),
     };
     let connection = server.connect(1).await?.remove(0);
-    let all = pb::RangeRequest { range_end: key(prefix, count), count_only: true, ..get(key(prefix, 0)) };
+    let all = pb::RangeRequest {
+        range_end: key(prefix, count),
+        count_only: true,
+        ..get(key(prefix, 0))
+    };
     let kv = || KvClient::new(connection.clone());
-    if persist(|| async { kv().range(all.clone()).await }).await?.into_inner().count == i64::from(count) {
+    if persist(|| async { kv().range(all.clone()).await })
+        .await?
+        .into_inner()
+        .count
+        == i64::from(count)
+    {
         return Ok(());
     }
 
     let value = keys.value();
     let (kv, value) = (&kv, &value);
     let fill = |first: u32| async move {
-        let put = |number| pb::RequestOp { request: Some(Request::RequestPut(put(key(prefix, number), value))) };
-        let txn =
-            pb::TxnRequest { success: (first..count.min(first + TXN_OPS)).map(put).collect(), ..Default::default() };
-        persist(|| async { kv().txn(txn.clone()).await }).await.map(drop)
+        let put = |number| pb::RequestOp {
+            request: Some(Request::RequestPut(put(key(prefix, number), value))),
+        };
+        let txn = pb::TxnRequest {
+            success: (first..count.min(first + TXN_OPS)).map(put).collect(),
+            ..Default::default()
+        };
+        persist(|| async { kv().txn(txn.clone()).await })
+            .await
+            .map(drop)
     };
     let all = futures::stream::iter((0..count).step_by(TXN_OPS as usize).map(fill));
-    all.buffered(8).try_collect::<()>().await.context("cannot put keys")
+    all.buffered(8)
+        .try_collect::<()>()
+        .await
+        .context("cannot put keys")
 }
 
 pub(crate) fn get(key: Bytes) -> pb::RangeRequest {
-    pb::RangeRequest { key, ..Default::default() }
+    pb::RangeRequest {
+        key,
+        ..Default::default()
+    }
 }
 
 pub(crate) fn put(key: Bytes, value: &Bytes) -> pb::PutRequest {
-    pb::PutRequest { key, value: value.clone(), ..Default::default() }
+    pb::PutRequest {
+        key,
+        value: value.clone(),
+        ..Default::default()
+    }
 }
 
 pub(crate) struct Put {
@@ -97,17 +126,25 @@ pub(crate) struct Put {
 
 impl Put {
     pub(crate) fn new(to: Connection, keys: Keys) -> Self {
-        Self { client: KvClient::new(to), random: random(), value: keys.value() }
+        Self {
+            client: KvClient::new(to),
+            random: random(),
+            value: keys.value(),
+        }
     }
 }
 
 impl Operate for Put {
     async fn operate(&mut self) -> Result<(), Status> {
-        self.client.put(put(some_key(&mut self.random), &self.value)).await.map(drop)
+        self.client
+            .put(put(some_key(&mut self.random), &self.value))
+            .await
+            .map(drop)
     }
 }
 
-/// The newest revision of each key that any client has seen, like the watch cache of Kubernetes' API server.
+/// The newest revision of each key that any client has seen, like the watch cache of Kubernetes'
+/// API server.
 #[derive(Clone)]
 pub(crate) struct Known(Arc<[AtomicI64]>);
 
@@ -127,7 +164,12 @@ pub(crate) struct Update {
 
 impl Update {
     pub(crate) fn new(to: Connection, keys: Keys, known: Known) -> Self {
-        Self { client: KvClient::new(to), random: random(), value: keys.value(), known }
+        Self {
+            client: KvClient::new(to),
+            random: random(),
+            value: keys.value(),
+            known,
+        }
     }
 }
 
@@ -142,7 +184,11 @@ impl Operate for Update {
             target_union: Some(TargetUnion::ModRevision(known.load(Ordering::Relaxed))),
             ..Default::default()
         };
-        let op = |request| vec![pb::RequestOp { request: Some(request) }];
+        let op = |request| {
+            vec![pb::RequestOp {
+                request: Some(request),
+            }]
+        };
         let txn = pb::TxnRequest {
             compare: vec![unchanged],
             success: op(Request::RequestPut(put(key.clone(), &self.value))),
@@ -150,7 +196,9 @@ impl Operate for Update {
         };
         let mut answer = self.client.txn(txn).await?.into_inner();
         let revision = match answer.responses.pop().and_then(|op| op.response) {
-            Some(Response::ResponseRange(mut range)) => range.kvs.pop().map_or(0, |kv| kv.mod_revision),
+            Some(Response::ResponseRange(mut range)) => {
+                range.kvs.pop().map_or(0, |kv| kv.mod_revision)
+            }
             _ => answer.header.map_or(0, |header| header.revision),
         };
         known.fetch_max(revision, Ordering::Relaxed);
@@ -166,19 +214,29 @@ pub(crate) struct Get {
 
 impl Get {
     pub(crate) fn new(to: Connection, serializable: bool) -> Self {
-        Self { client: KvClient::new(to), random: random(), serializable }
+        Self {
+            client: KvClient::new(to),
+            random: random(),
+            serializable,
+        }
     }
 }
 
 impl Operate for Get {
     async fn operate(&mut self) -> Result<(), Status> {
-        let get = pb::RangeRequest { serializable: self.serializable, ..get(some_key(&mut self.random)) };
+        let get = pb::RangeRequest {
+            serializable: self.serializable,
+            ..get(some_key(&mut self.random))
+        };
         let answer = self.client.range(get).await?.into_inner();
-        (answer.kvs.len() == 1).then_some(()).ok_or_else(|| Status::data_loss("a key is missing"))
+        (answer.kvs.len() == 1)
+            .then_some(())
+            .ok_or_else(|| Status::data_loss("a key is missing"))
     }
 }
 
-/// The mix of requests in a Kubernetes cluster: mostly lease renewals of nodes and status changes of pods.
+/// The mix of requests in a Kubernetes cluster: mostly lease renewals of nodes and status changes
+/// of pods.
 pub(crate) struct Mixed {
     update: Update,
     get: Get,
@@ -186,7 +244,10 @@ pub(crate) struct Mixed {
 
 impl Mixed {
     pub(crate) fn new(to: Connection, keys: Keys, known: Known) -> Self {
-        Self { update: Update::new(to.clone(), keys, known), get: Get::new(to, false) }
+        Self {
+            update: Update::new(to.clone(), keys, known),
+            get: Get::new(to, false),
+        }
     }
 
     /// Creates and deletes a unique key: one operation of two requests.
@@ -195,7 +256,13 @@ impl Mixed {
         let key = key("mixed", own.random.random_range(0..u32::MAX));
         let (client, value) = (&mut own.client, &own.value);
         client.put(put(key.clone(), value)).await?;
-        client.delete_range(pb::DeleteRangeRequest { key, ..Default::default() }).await.map(drop)
+        client
+            .delete_range(pb::DeleteRangeRequest {
+                key,
+                ..Default::default()
+            })
+            .await
+            .map(drop)
     }
 }
 
@@ -205,7 +272,11 @@ impl Operate for Mixed {
             0..60 => self.update.operate().await,
             60..80 => self.get.operate().await,
             80..90 => {
-                let page = pb::RangeRequest { range_end: key("spread", KEYS), limit: 500, ..get(key("spread", 0)) };
+                let page = pb::RangeRequest {
+                    range_end: key("spread", KEYS),
+                    limit: 500,
+                    ..get(key("spread", 0))
+                };
                 self.get.client.range(page).await.map(drop)
             }
             _ => self.create_and_delete().await,
@@ -220,15 +291,23 @@ pub(crate) struct Range {
 
 impl Range {
     pub(crate) fn new(to: Connection, count: u32) -> Self {
-        Self { client: KvClient::new(to).max_decoding_message_size(usize::MAX), count }
+        Self {
+            client: KvClient::new(to).max_decoding_message_size(usize::MAX),
+            count,
+        }
     }
 }
 
 impl Operate for Range {
     async fn operate(&mut self) -> Result<(), Status> {
-        let range = pb::RangeRequest { range_end: key("range", self.count), ..get(key("range", 0)) };
+        let range = pb::RangeRequest {
+            range_end: key("range", self.count),
+            ..get(key("range", 0))
+        };
         let answer = self.client.range(range).await?.into_inner();
-        (answer.kvs.len() == self.count as usize).then_some(()).ok_or_else(|| Status::data_loss("keys are missing"))
+        (answer.kvs.len() == self.count as usize)
+            .then_some(())
+            .ok_or_else(|| Status::data_loss("keys are missing"))
     }
 }
 
@@ -242,7 +321,13 @@ impl Grant {
 
 impl Operate for Grant {
     async fn operate(&mut self) -> Result<(), Status> {
-        self.0.lease_grant(pb::LeaseGrantRequest { ttl: LEASE_TTL_S, id: 0 }).await.map(drop)
+        self.0
+            .lease_grant(pb::LeaseGrantRequest {
+                ttl: LEASE_TTL_S,
+                id: 0,
+            })
+            .await
+            .map(drop)
     }
 }
 
@@ -253,13 +338,26 @@ pub(crate) struct KeepAlive {
     id: i64,
 }
 
-type Renewals = (mpsc::Sender<pb::LeaseKeepAliveRequest>, Streaming<pb::LeaseKeepAliveResponse>);
+type Renewals = (
+    mpsc::Sender<pb::LeaseKeepAliveRequest>,
+    Streaming<pb::LeaseKeepAliveResponse>,
+);
 
 impl KeepAlive {
     pub(crate) async fn open(to: Connection) -> Result<Self, Status> {
-        let grant = pb::LeaseGrantRequest { ttl: LEASE_TTL_S, id: 0 };
-        let id = persist(|| async { LeaseClient::new(to.clone()).lease_grant(grant).await }).await?.into_inner().id;
-        Ok(Self { client: LeaseClient::new(to), stream: None, id })
+        let grant = pb::LeaseGrantRequest {
+            ttl: LEASE_TTL_S,
+            id: 0,
+        };
+        let id = persist(|| async { LeaseClient::new(to.clone()).lease_grant(grant).await })
+            .await?
+            .into_inner()
+            .id;
+        Ok(Self {
+            client: LeaseClient::new(to),
+            stream: None,
+            id,
+        })
     }
 
     /// Sends a renewal, on a new stream if there is none.
@@ -273,18 +371,28 @@ impl KeepAlive {
         let (requests, waiting) = mpsc::channel(1);
         // etcd sends response headers only after the first request.
         requests.send(renewal).await.map_err(|_| closed())?;
-        Ok((requests, self.client.lease_keep_alive(ReceiverStream::new(waiting)).await?.into_inner()))
+        Ok((
+            requests,
+            self.client
+                .lease_keep_alive(ReceiverStream::new(waiting))
+                .await?
+                .into_inner(),
+        ))
     }
 }
 
 impl Operate for KeepAlive {
     async fn operate(&mut self) -> Result<(), Status> {
         let (requests, mut answers) = self.send().await?;
-        let answer = tokio::time::timeout(RESPONSE_TIMEOUT, answers.message()).await.map_err(|_| closed())?;
+        let answer = tokio::time::timeout(RESPONSE_TIMEOUT, answers.message())
+            .await
+            .map_err(|_| closed())?;
         let answer = answer?.ok_or_else(closed)?;
 
         self.stream = Some((requests, answers));
-        (answer.ttl > 0).then_some(()).ok_or_else(|| Status::not_found("the lease has expired"))
+        (answer.ttl > 0)
+            .then_some(())
+            .ok_or_else(|| Status::not_found("the lease has expired"))
     }
 }
 
@@ -317,7 +425,11 @@ pub(crate) async fn fill(clients: Vec<Connection>, count: u32, keys: Keys) -> Re
 }
 
 /// Repeats the put through an outage, and counts each attempt.
-async fn put_counted(client: &mut KvClient<Connection>, put: pb::PutRequest, tally: &mut Tally) -> Result<(), Status> {
+async fn put_counted(
+    client: &mut KvClient<Connection>,
+    put: pb::PutRequest,
+    tally: &mut Tally,
+) -> Result<(), Status> {
     let first = Instant::now();
     loop {
         let start = Instant::now();
@@ -326,7 +438,9 @@ async fn put_counted(client: &mut KvClient<Connection>, put: pb::PutRequest, tal
                 tally.count(start, Ok(()));
                 return Ok(());
             }
-            Err(status) if is_outage(&status) && first.elapsed() < OUTAGE_MAX => tally.count(start, Err(status)),
+            Err(status) if is_outage(&status) && first.elapsed() < OUTAGE_MAX => {
+                tally.count(start, Err(status))
+            }
             Err(status) => return Err(status),
         }
         tokio::time::sleep(RETRY_PAUSE).await;

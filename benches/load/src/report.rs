@@ -1,4 +1,5 @@
-//! An HTML page with plots: latency percentiles of every load, and acknowledged writes around each failure.
+//! An HTML page with plots: latency percentiles of every load, and acknowledged writes around each
+//! failure.
 //!
 //! The page is self-contained, with inline SVG. The results are written beside it as JSON.
 
@@ -21,7 +22,10 @@ const COLOURS: [&str; 2] = ["#0b6e99", "#c2571a"];
 /// Writes `index.html` and `results.json`, and returns the path of the page.
 pub(crate) fn write(dir: &Path, results: &Results) -> io::Result<PathBuf> {
     fs::create_dir_all(dir)?;
-    fs::write(dir.join("results.json"), serde_json::to_vec_pretty(results)?)?;
+    fs::write(
+        dir.join("results.json"),
+        serde_json::to_vec_pretty(results)?,
+    )?;
     let page = dir.join("index.html");
     fs::write(&page, html(results))?;
     Ok(page)
@@ -33,7 +37,12 @@ fn html(results: &Results) -> String {
         let _ = writeln!(page, "<p class=\"worse\">Warning: {NOT_OPTIMISED}</p>");
     }
     for server in &results.servers {
-        let _ = write!(page, "<p><b>{}</b>, version {}", escaped(&server.name), escaped(&server.version));
+        let _ = write!(
+            page,
+            "<p><b>{}</b>, version {}",
+            escaped(&server.name),
+            escaped(&server.version)
+        );
         if let Some(fault) = server.only_for {
             let _ = write!(page, ", for {fault}");
         }
@@ -51,15 +60,27 @@ fn html(results: &Results) -> String {
             let _ = writeln!(page, "<p class=\"worse\">{}</p>", escaped(&trouble));
         }
         page.push_str(&percentiles(&runs));
-        if let Some(comparison) = results.comparisons.iter().find(|comparison| comparison.load == load) {
+        if let Some(comparison) = results
+            .comparisons
+            .iter()
+            .find(|comparison| comparison.load == load)
+        {
             page.push_str(&table(comparison));
         }
         page.push_str("</section>\n");
     }
-    let mut faults: Vec<String> = results.failovers.iter().map(|trial| trial.fault.to_string()).collect();
+    let mut faults: Vec<String> = results
+        .failovers
+        .iter()
+        .map(|trial| trial.fault.to_string())
+        .collect();
     faults.dedup();
     for fault in faults {
-        let trials: Vec<&Trial> = results.failovers.iter().filter(|trial| trial.fault.to_string() == fault).collect();
+        let trials: Vec<&Trial> = results
+            .failovers
+            .iter()
+            .filter(|trial| trial.fault.to_string() == fault)
+            .collect();
         let _ = writeln!(page, "<section><h2>{}</h2>", escaped(&fault));
         if let Some(note) = trials[0].fault.note() {
             let _ = writeln!(page, "<p class=\"note\">{}</p>", escaped(&note));
@@ -82,7 +103,10 @@ svg{max-width:100%;height:auto}svg text{font-size:11px;fill:#555}.grid{stroke:#e
 ";
 
 pub(crate) fn escaped(text: &str) -> String {
-    text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
+    text.replace('&', "&amp;")
+        .replace('<', "&lt;")
+        .replace('>', "&gt;")
+        .replace('"', "&quot;")
 }
 
 /// A plot with two axes.
@@ -102,7 +126,13 @@ struct Axis {
 impl Axis {
     /// The position on the axis, from 0 to 1.
     fn position(&self, value: f64) -> f64 {
-        let scale = |value: f64| if self.logarithmic { value.max(f64::MIN_POSITIVE).ln() } else { value };
+        let scale = |value: f64| {
+            if self.logarithmic {
+                value.max(f64::MIN_POSITIVE).ln()
+            } else {
+                value
+            }
+        };
         let (low, high) = (scale(self.low), scale(self.high));
         ((scale(value) - low) / (high - low)).clamp(0.0, 1.0)
     }
@@ -111,8 +141,13 @@ impl Axis {
 /// Ticks of a logarithmic axis: powers of ten, and on short axes their multiples by 2 and 5.
 fn ticks(axis: Axis) -> impl Iterator<Item = f64> {
     let decades = (axis.high / axis.low).log10();
-    let steps: &[f64] = if decades > 2.5 { &[1.0] } else { &[1.0, 2.0, 5.0] };
-    let powers = (axis.low.log10().floor() as i32..=axis.high.log10().ceil() as i32).map(|power| 10_f64.powi(power));
+    let steps: &[f64] = if decades > 2.5 {
+        &[1.0]
+    } else {
+        &[1.0, 2.0, 5.0]
+    };
+    let powers = (axis.low.log10().floor() as i32..=axis.high.log10().ceil() as i32)
+        .map(|power| 10_f64.powi(power));
     powers
         .flat_map(|power| steps.iter().map(move |step| step * power))
         .filter(move |mark| (axis.low..=axis.high).contains(mark))
@@ -120,28 +155,53 @@ fn ticks(axis: Axis) -> impl Iterator<Item = f64> {
 
 impl Plot {
     fn new(x: Axis, y: Axis) -> Self {
-        Self { svg: format!("<svg viewBox=\"0 0 {WIDTH} {HEIGHT}\" width=\"{WIDTH}\" role=\"img\">"), x, y }
+        Self {
+            svg: format!("<svg viewBox=\"0 0 {WIDTH} {HEIGHT}\" width=\"{WIDTH}\" role=\"img\">"),
+            x,
+            y,
+        }
     }
 
     fn at(&self, x: f64, y: f64) -> (f64, f64) {
         let (width, height) = (WIDTH - LEFT - 10.0, HEIGHT - BOTTOM - 10.0);
-        (LEFT + self.x.position(x) * width, 10.0 + (1.0 - self.y.position(y)) * height)
+        (
+            LEFT + self.x.position(x) * width,
+            10.0 + (1.0 - self.y.position(y)) * height,
+        )
     }
 
     fn mark_x(&mut self, value: f64, text: &str) {
         let (x, y) = self.at(value, self.y.low);
         // Keep the last label inside the picture.
-        let (anchor, label_x) = if x > WIDTH - 30.0 { ("end", WIDTH - 2.0) } else { ("middle", x) };
-        let _ = write!(self.svg, "<line class=\"grid\" x1=\"{x:.1}\" x2=\"{x:.1}\" y1=\"10\" y2=\"{y:.1}\"/>");
-        let _ =
-            write!(self.svg, "<text x=\"{label_x:.1}\" y=\"{:.1}\" text-anchor=\"{anchor}\">{text}</text>", y + 16.0);
+        let (anchor, label_x) = if x > WIDTH - 30.0 {
+            ("end", WIDTH - 2.0)
+        } else {
+            ("middle", x)
+        };
+        let _ = write!(
+            self.svg,
+            "<line class=\"grid\" x1=\"{x:.1}\" x2=\"{x:.1}\" y1=\"10\" y2=\"{y:.1}\"/>"
+        );
+        let _ = write!(
+            self.svg,
+            "<text x=\"{label_x:.1}\" y=\"{:.1}\" text-anchor=\"{anchor}\">{text}</text>",
+            y + 16.0
+        );
     }
 
     fn mark_y(&mut self, value: f64, text: &str) {
         let (x, y) = self.at(self.x.low, value);
         let right = WIDTH - 10.0;
-        let _ = write!(self.svg, "<line class=\"grid\" x1=\"{x:.1}\" x2=\"{right}\" y1=\"{y:.1}\" y2=\"{y:.1}\"/>");
-        let _ = write!(self.svg, "<text x=\"{:.1}\" y=\"{:.1}\" text-anchor=\"end\">{text}</text>", x - 6.0, y + 4.0);
+        let _ = write!(
+            self.svg,
+            "<line class=\"grid\" x1=\"{x:.1}\" x2=\"{right}\" y1=\"{y:.1}\" y2=\"{y:.1}\"/>"
+        );
+        let _ = write!(
+            self.svg,
+            "<text x=\"{:.1}\" y=\"{:.1}\" text-anchor=\"end\">{text}</text>",
+            x - 6.0,
+            y + 4.0
+        );
     }
 
     fn line(&mut self, points: impl Iterator<Item = (f64, f64)>, colour: &str) {
@@ -160,14 +220,21 @@ impl Plot {
 
     fn dot(&mut self, x: f64, y: f64, colour: &str) {
         let (x, y) = self.at(x, y);
-        let _ =
-            write!(self.svg, "<rect x=\"{x:.1}\" y=\"{:.1}\" width=\"1\" height=\"4\" fill=\"{colour}\"/>", y - 2.0);
+        let _ = write!(
+            self.svg,
+            "<rect x=\"{x:.1}\" y=\"{:.1}\" width=\"1\" height=\"4\" fill=\"{colour}\"/>",
+            y - 2.0
+        );
     }
 
     fn end(mut self, servers: &[&str], note: &str) -> String {
         self.svg.push_str("</svg><p class=\"note\">");
         for (server, colour) in servers.iter().zip(COLOURS) {
-            let _ = write!(self.svg, "<span style=\"color:{colour}\">&#9632; {}</span> &nbsp; ", escaped(server));
+            let _ = write!(
+                self.svg,
+                "<span style=\"color:{colour}\">&#9632; {}</span> &nbsp; ",
+                escaped(server)
+            );
         }
         let _ = writeln!(self.svg, "{note}</p>");
         self.svg
@@ -190,12 +257,36 @@ fn colour(names: &[&str], name: &str) -> &'static str {
 
 /// Latency by percentile, one line per run, on a scale that stretches the highest percentiles.
 fn percentiles(runs: &[&Sample]) -> String {
-    let values = || runs.iter().flat_map(|run| &run.curve).map(|(_, value)| *value as f64);
-    let (low, high) = (values().fold(f64::INFINITY, f64::min).max(1.0), values().fold(1.0, f64::max));
+    let values = || {
+        runs.iter()
+            .flat_map(|run| &run.curve)
+            .map(|(_, value)| *value as f64)
+    };
+    let (low, high) = (
+        values().fold(f64::INFINITY, f64::min).max(1.0),
+        values().fold(1.0, f64::max),
+    );
     // The share of slower operations, from all down to one in ten thousand.
-    let x = Axis { low: 100.0, high: 0.01, logarithmic: true };
-    let mut plot = Plot::new(x, Axis { low: low * 0.8, high: high * 1.2, logarithmic: true });
-    for (left, text) in [(50.0, "50 %"), (10.0, "90 %"), (1.0, "99 %"), (0.1, "99.9 %"), (0.01, "99.99 %")] {
+    let x = Axis {
+        low: 100.0,
+        high: 0.01,
+        logarithmic: true,
+    };
+    let mut plot = Plot::new(
+        x,
+        Axis {
+            low: low * 0.8,
+            high: high * 1.2,
+            logarithmic: true,
+        },
+    );
+    for (left, text) in [
+        (50.0, "50 %"),
+        (10.0, "90 %"),
+        (1.0, "99 %"),
+        (0.1, "99.9 %"),
+        (0.01, "99.99 %"),
+    ] {
         plot.mark_x(left, text);
     }
     for mark in ticks(plot.y) {
@@ -203,7 +294,10 @@ fn percentiles(runs: &[&Sample]) -> String {
     }
     let servers = names(runs.iter().map(|run| &*run.server));
     for run in runs {
-        let points = run.curve.iter().map(|(percentile, value)| (100.0 - percentile, *value as f64));
+        let points = run
+            .curve
+            .iter()
+            .map(|(percentile, value)| (100.0 - percentile, *value as f64));
         plot.line(points, colour(&servers, &run.server));
     }
     plot.end(&servers, "latency by percentile, one line per run")
@@ -220,8 +314,9 @@ fn time(micros: f64) -> String {
 
 fn table(comparison: &Comparison) -> String {
     let (first, second) = (escaped(&comparison.first), escaped(&comparison.second));
-    let mut text =
-        format!("<table><tr><th></th><th>{first}</th><th>{second}</th><th>ratio</th><th>95 %</th><th></th></tr>");
+    let mut text = format!(
+        "<table><tr><th></th><th>{first}</th><th>{second}</th><th>ratio</th><th>95 %</th><th></th></tr>"
+    );
     for row in &comparison.rows {
         let (class, said) = match row.verdict {
             Verdict::Better => ("better", "better"),
@@ -241,8 +336,19 @@ fn table(comparison: &Comparison) -> String {
 fn gaps(trials: &[&Trial]) -> String {
     let ms = |trial: &Trial| trial.gap_us as f64 / 1e3;
     let longest = trials.iter().map(|trial| ms(trial)).fold(10.0, f64::max);
-    let x = Axis { low: 1.0, high: longest * 1.2, logarithmic: true };
-    let mut plot = Plot::new(x, Axis { low: 0.0, high: 1.0, logarithmic: false });
+    let x = Axis {
+        low: 1.0,
+        high: longest * 1.2,
+        logarithmic: true,
+    };
+    let mut plot = Plot::new(
+        x,
+        Axis {
+            low: 0.0,
+            high: 1.0,
+            logarithmic: false,
+        },
+    );
     for (share, text) in [(0.0, "0 %"), (0.5, "50 %"), (1.0, "100 %")] {
         plot.mark_y(share, text);
     }
@@ -251,22 +357,52 @@ fn gaps(trials: &[&Trial]) -> String {
     }
     let servers = names(trials.iter().map(|trial| &*trial.server));
     for server in &servers {
-        let mut own: Vec<f64> = trials.iter().filter(|trial| trial.server == *server).map(|trial| ms(trial)).collect();
+        let mut own: Vec<f64> = trials
+            .iter()
+            .filter(|trial| trial.server == *server)
+            .map(|trial| ms(trial))
+            .collect();
         own.sort_by(f64::total_cmp);
         let count = own.len() as f64;
-        let steps = own.iter().enumerate().map(|(i, gap)| (*gap, (i + 1) as f64 / count));
-        plot.line(std::iter::once((own[0], 0.0)).chain(steps), colour(&servers, server));
+        let steps = own
+            .iter()
+            .enumerate()
+            .map(|(i, gap)| (*gap, (i + 1) as f64 / count));
+        plot.line(
+            std::iter::once((own[0], 0.0)).chain(steps),
+            colour(&servers, server),
+        );
     }
-    plot.end(&servers, "share of trials with a gap in acknowledged writes of at most this")
+    plot.end(
+        &servers,
+        "share of trials with a gap in acknowledged writes of at most this",
+    )
 }
 
 /// Acknowledged writes around the failure, one row per trial.
 fn time_lines(trials: &[&Trial]) -> String {
     const SHOWN_MS: (f64, f64) = (-250.0, 2500.0);
     let rows = trials.len() as f64;
-    let x = Axis { low: SHOWN_MS.0, high: SHOWN_MS.1, logarithmic: false };
-    let mut plot = Plot::new(x, Axis { low: rows, high: -1.0, logarithmic: false });
-    for (at, text) in [(0.0, "failure"), (500.0, "0.5 s"), (1000.0, "1 s"), (1500.0, "1.5 s"), (2000.0, "2 s")] {
+    let x = Axis {
+        low: SHOWN_MS.0,
+        high: SHOWN_MS.1,
+        logarithmic: false,
+    };
+    let mut plot = Plot::new(
+        x,
+        Axis {
+            low: rows,
+            high: -1.0,
+            logarithmic: false,
+        },
+    );
+    for (at, text) in [
+        (0.0, "failure"),
+        (500.0, "0.5 s"),
+        (1000.0, "1 s"),
+        (1500.0, "1.5 s"),
+        (2000.0, "2 s"),
+    ] {
         plot.mark_x(at, text);
     }
     let servers = names(trials.iter().map(|trial| &*trial.server));
@@ -274,11 +410,22 @@ fn time_lines(trials: &[&Trial]) -> String {
     sorted.sort_by_key(|trial| servers.iter().position(|name| *name == trial.server));
     for (row, trial) in sorted.iter().enumerate() {
         // One mark per 10 ms.
-        let mut marks: Vec<i64> = trial.acknowledged_at_ms.iter().map(|at| (at / 10.0).floor() as i64).collect();
+        let mut marks: Vec<i64> = trial
+            .acknowledged_at_ms
+            .iter()
+            .map(|at| (at / 10.0).floor() as i64)
+            .collect();
         marks.dedup();
-        for at in marks.iter().map(|mark| *mark as f64 * 10.0).filter(|at| *at >= SHOWN_MS.0 && *at <= SHOWN_MS.1) {
+        for at in marks
+            .iter()
+            .map(|mark| *mark as f64 * 10.0)
+            .filter(|at| *at >= SHOWN_MS.0 && *at <= SHOWN_MS.1)
+        {
             plot.dot(at, row as f64, colour(&servers, &trial.server));
         }
     }
-    plot.end(&servers, "acknowledged writes around the failure, one row per trial")
+    plot.end(
+        &servers,
+        "acknowledged writes around the failure, one row per trial",
+    )
 }

@@ -1,7 +1,7 @@
 //! Reads watch responses without decoding them in full.
 //!
-//! The load generator shares the CPU with the server: time that it spends on each of ten thousand responses to a put
-//! would be measured as the server's.
+//! The load generator shares the CPU with the server: time that it spends on each of ten thousand
+//! responses to a put would be measured as the server's.
 
 use futures::{Stream, StreamExt as _};
 use http::{HeaderValue, Request, header};
@@ -47,20 +47,32 @@ impl Responses {
         let encoder = ProstCodec::<_, pb::WatchResponse>::default().encoder();
         let messages = EncodeBody::new_client(encoder, requests.map(Ok), None, None);
         let request = Request::post(WATCH)
-            .header(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"))
+            .header(
+                header::CONTENT_TYPE,
+                HeaderValue::from_static("application/grpc"),
+            )
             .header(header::TE, HeaderValue::from_static("trailers"))
             .body(Body::new(messages))
             .expect("all parts are valid");
-        let answer = connection.oneshot(request).await.map_err(|error| Status::unavailable(error.to_string()))?;
+        let answer = connection
+            .oneshot(request)
+            .await
+            .map_err(|error| Status::unavailable(error.to_string()))?;
         let (head, body) = answer.into_parts();
         match Status::from_header_map(&head.headers) {
             Some(status) => Err(ended(status)),
-            None if head.status != http::StatusCode::OK => Err(Status::unknown(format!("HTTP {}", head.status))),
-            None => Ok(Self { body, messages: Messages::default() }),
+            None if head.status != http::StatusCode::OK => {
+                Err(Status::unknown(format!("HTTP {}", head.status)))
+            }
+            None => Ok(Self {
+                body,
+                messages: Messages::default(),
+            }),
         }
     }
 
-    /// Waits for the next data, and passes the notifications of all messages that it completes to `notify`, if any.
+    /// Waits for the next data, and passes the notifications of all messages that it completes to
+    /// `notify`, if any.
     ///
     /// # Errors
     /// When the stream ends, a watcher is cancelled, a response is invalid, or `notify` fails.
@@ -71,14 +83,21 @@ impl Responses {
         let frame = self.body.frame().await.ok_or_else(closed)??;
         match frame.into_data() {
             Ok(data) => self.messages.read(&data, notify),
-            Err(frame) => Err(frame.trailers_ref().and_then(Status::from_header_map).map_or_else(closed, ended)),
+            Err(frame) => Err(frame
+                .trailers_ref()
+                .and_then(Status::from_header_map)
+                .map_or_else(closed, ended)),
         }
     }
 }
 
 /// The status of a stream that has ended; an error even after `OK`.
 fn ended(status: Status) -> Status {
-    if status.code() == Code::Ok { closed() } else { status }
+    if status.code() == Code::Ok {
+        closed()
+    } else {
+        status
+    }
 }
 
 /// Reassembles gRPC messages from fragments.
@@ -114,17 +133,25 @@ impl Messages {
     }
 }
 
-/// Length of the message that starts here, including its prefix. `None` if the prefix is incomplete.
+/// Length of the message that starts here, including its prefix. `None` if the prefix is
+/// incomplete.
 fn length(message: &[u8]) -> Result<Option<usize>, Status> {
     match message {
-        [0, a, b, c, d, ..] => Ok(Some(PREFIX_BYTES + u32::from_be_bytes([*a, *b, *c, *d]) as usize)),
-        [compressed, ..] if *compressed != 0 => Err(Status::internal("unexpected compressed response")),
+        [0, a, b, c, d, ..] => Ok(Some(
+            PREFIX_BYTES + u32::from_be_bytes([*a, *b, *c, *d]) as usize,
+        )),
+        [compressed, ..] if *compressed != 0 => {
+            Err(Status::internal("unexpected compressed response"))
+        }
         _ => Ok(None),
     }
 }
 
 /// Scans an encoded [`pb::WatchResponse`].
-fn scan(mut response: &[u8], mut notify: impl FnMut(Notification<'_>) -> Result<(), Status>) -> Result<(), Status> {
+fn scan(
+    mut response: &[u8],
+    mut notify: impl FnMut(Notification<'_>) -> Result<(), Status>,
+) -> Result<(), Status> {
     while !response.is_empty() {
         match decode_key(&mut response).map_err(invalid)? {
             (CREATED, WireType::Varint) => {
@@ -139,13 +166,16 @@ fn scan(mut response: &[u8], mut notify: impl FnMut(Notification<'_>) -> Result<
             }
             (EVENTS, WireType::LengthDelimited) => {
                 let length = decode_varint(&mut response).map_err(invalid)?;
-                let event = usize::try_from(length).ok().and_then(|length| response.split_at_checked(length));
+                let event = usize::try_from(length)
+                    .ok()
+                    .and_then(|length| response.split_at_checked(length));
                 let (event, after) = event.ok_or_else(|| invalid("truncated event"))?;
                 notify(Notification::Event(event))?;
                 response = after;
             }
             (field, wire_type) => {
-                skip_field(wire_type, field, &mut response, DecodeContext::default()).map_err(invalid)?;
+                skip_field(wire_type, field, &mut response, DecodeContext::default())
+                    .map_err(invalid)?;
             }
         }
     }
@@ -171,7 +201,13 @@ mod tests {
     }
 
     fn event(key: &'static str) -> Event {
-        Event { kv: Some(KeyValue { key: key.into(), ..Default::default() }), ..Default::default() }
+        Event {
+            kv: Some(KeyValue {
+                key: key.into(),
+                ..Default::default()
+            }),
+            ..Default::default()
+        }
     }
 
     /// Concatenates the keys of all events; `*` stands for `created`.
@@ -194,14 +230,35 @@ mod tests {
 
     #[test]
     fn messages_are_reassembled_from_any_fragments() {
-        let header = Some(pb::ResponseHeader { revision: 300, ..Default::default() });
+        let header = Some(pb::ResponseHeader {
+            revision: 300,
+            ..Default::default()
+        });
         let responses = [
-            pb::WatchResponse { created: true, header, ..Default::default() },
-            pb::WatchResponse { watch_id: 7, header, events: vec![event("a"), event("b")], ..Default::default() },
+            pb::WatchResponse {
+                created: true,
+                header,
+                ..Default::default()
+            },
+            pb::WatchResponse {
+                watch_id: 7,
+                header,
+                events: vec![event("a"), event("b")],
+                ..Default::default()
+            },
             // A progress notification, and an empty response.
-            pb::WatchResponse { watch_id: -1, header, ..Default::default() },
+            pb::WatchResponse {
+                watch_id: -1,
+                header,
+                ..Default::default()
+            },
             pb::WatchResponse::default(),
-            pb::WatchResponse { watch_id: 1 << 40, fragment: true, events: vec![event("c")], ..Default::default() },
+            pb::WatchResponse {
+                watch_id: 1 << 40,
+                fragment: true,
+                events: vec![event("c")],
+                ..Default::default()
+            },
         ];
         let bytes: Vec<u8> = responses.iter().flat_map(message).collect();
         assert_eq!(read(&[&bytes]).unwrap(), "*abc");
@@ -215,9 +272,15 @@ mod tests {
 
     #[test]
     fn cancelled_and_invalid_responses_are_errors() {
-        let canceled = message(&pb::WatchResponse { canceled: true, ..Default::default() });
+        let canceled = message(&pb::WatchResponse {
+            canceled: true,
+            ..Default::default()
+        });
         assert_eq!(read(&[&canceled]).unwrap_err().code(), Code::Cancelled);
-        let mut cut = message(&pb::WatchResponse { events: vec![event("a")], ..Default::default() });
+        let mut cut = message(&pb::WatchResponse {
+            events: vec![event("a")],
+            ..Default::default()
+        });
         cut.pop();
         cut[4] -= 1;
         assert!(read(&[&cut]).unwrap_err().message().contains("truncated"));

@@ -67,19 +67,36 @@ pub(crate) struct Server {
 impl Server {
     /// A running server with comma-separated client URLs.
     pub(crate) async fn at(name: &str, urls: &str, access: &Access) -> Result<Self> {
-        let endpoints: Vec<String> = urls.split(',').map(str::to_owned).filter(|url| !url.is_empty()).collect();
+        let endpoints: Vec<String> = urls
+            .split(',')
+            .map(str::to_owned)
+            .filter(|url| !url.is_empty())
+            .collect();
         ensure!(!endpoints.is_empty(), "{urls:?} has no endpoint");
-        let description = Description { name: name.to_owned(), endpoints, ..Description::default() };
-        let mut server = Self { description, access: access.clone(), members: Vec::new(), dir: None };
+        let description = Description {
+            name: name.to_owned(),
+            endpoints,
+            ..Description::default()
+        };
+        let mut server = Self {
+            description,
+            access: access.clone(),
+            members: Vec::new(),
+            dir: None,
+        };
         server.description.version = server.version().await?;
         Ok(server)
     }
 
     async fn version(&self) -> Result<String> {
-        let connection = connection::connect_to_any(&self.access, self.description.endpoints.clone()).await?;
-        let status = MaintenanceClient::new(connection).status(pb::StatusRequest {}).await;
-        let status =
-            status.map_err(|status| anyhow::anyhow!("{}: {}", self.description.endpoints[0], status.message()));
+        let connection =
+            connection::connect_to_any(&self.access, self.description.endpoints.clone()).await?;
+        let status = MaintenanceClient::new(connection)
+            .status(pb::StatusRequest {})
+            .await;
+        let status = status.map_err(|status| {
+            anyhow::anyhow!("{}: {}", self.description.endpoints[0], status.message())
+        });
         Ok(status?.into_inner().version)
     }
 
@@ -89,7 +106,10 @@ impl Server {
 
     /// The members' processes, if the benchmark started them.
     pub(crate) fn pids(&self) -> Vec<u32> {
-        self.members.iter().filter_map(|member| member.child.id()).collect()
+        self.members
+            .iter()
+            .filter_map(|member| member.child.id())
+            .collect()
     }
 
     /// A directory on the members' disk, if the benchmark started them.
@@ -120,7 +140,9 @@ impl Server {
 
     async fn find_leader(&self) -> Option<usize> {
         for member in 0..self.description.endpoints.len() {
-            let Ok((own, leader)) = self.own_and_leader(member).await else { continue };
+            let Ok((own, leader)) = self.own_and_leader(member).await else {
+                continue;
+            };
             if leader != 0 && own == leader {
                 return Some(member);
             }
@@ -132,7 +154,13 @@ impl Server {
     pub(crate) async fn own_and_leader(&self, member: usize) -> Result<(u64, u64)> {
         let mut client = MaintenanceClient::new(self.connect_to(member).await?);
         let status = client.status(pb::StatusRequest {}).await?.into_inner();
-        Ok((status.header.context("the response has no header")?.member_id, status.leader))
+        Ok((
+            status
+                .header
+                .context("the response has no header")?
+                .member_id,
+            status.leader,
+        ))
     }
 
     pub(crate) fn signal(&self, member: usize, signal: Signal) -> Result<()> {
@@ -140,14 +168,21 @@ impl Server {
     }
 
     pub(crate) fn link(&self, member: usize) -> Result<&Link> {
-        self.members[member].link.as_ref().context("the members share a network")
+        self.members[member]
+            .link
+            .as_ref()
+            .context("the members share a network")
     }
 
     pub(crate) fn disk(&self, member: usize) -> Result<&Disk> {
-        self.members[member].disk.as_ref().context("the members share a disk")
+        self.members[member]
+            .disk
+            .as_ref()
+            .context("the members share a disk")
     }
 
-    /// Waits until a member that was signalled has exited, restarts it, and returns how long it took to serve again.
+    /// Waits until a member that was signalled has exited, restarts it, and returns how long it
+    /// took to serve again.
     pub(crate) async fn restart(&mut self, member: usize) -> Result<Duration> {
         let start = self.respawn(member).await?;
         self.await_ready(member).await?;
@@ -157,11 +192,20 @@ impl Server {
     /// Like [`Server::restart`], but returns at once, with the time of the start.
     pub(crate) async fn respawn(&mut self, member: usize) -> Result<Instant> {
         let ended = &mut self.members[member];
-        if tokio::time::timeout(STOP_TIMEOUT, ended.child.wait()).await.is_err() {
+        if tokio::time::timeout(STOP_TIMEOUT, ended.child.wait())
+            .await
+            .is_err()
+        {
             ended.child.kill().await.context("cannot stop a member")?;
         }
         let start = Instant::now();
-        ended.child = spawn(&ended.program, &ended.arguments, &ended.log, ended.link.as_ref(), ended.disk.as_ref())?;
+        ended.child = spawn(
+            &ended.program,
+            &ended.arguments,
+            &ended.log,
+            ended.link.as_ref(),
+            ended.disk.as_ref(),
+        )?;
         Ok(start)
     }
 
@@ -170,38 +214,66 @@ impl Server {
         ready.with_context(|| format!("{}:\n{}", self.name(), tail(&self.members[member].log)))
     }
 
-    /// Opens `count` connections, spread over the endpoints and starting with the leader's, so that a single client
-    /// reaches the leader directly on every server.
+    /// Opens `count` connections, spread over the endpoints and starting with the leader's, so that
+    /// a single client reaches the leader directly on every server.
     pub(crate) async fn connect(&self, count: u32) -> Result<Vec<Connection>> {
         let routes = self.routes(count).await;
-        futures::future::try_join_all(routes.map(|route| connect_when_up(self.access.clone(), route))).await
+        futures::future::try_join_all(
+            routes.map(|route| connect_when_up(self.access.clone(), route)),
+        )
+        .await
     }
 
     /// Like [`Server::connect`], but spreads the connections over `threads`.
-    pub(crate) async fn connect_pinned(&self, threads: &Threads, count: u32) -> Result<Vec<PinnedConnection>> {
-        let connections = self.routes(count).await.enumerate().map(|(turn, route)| async move {
-            let thread = threads.thread(turn);
-            let connected = thread.spawn(connect_when_up(self.access.clone(), route));
-            let connection = connected.await.expect("connecting does not panic")?;
-            Ok(PinnedConnection { connection, thread })
-        });
+    pub(crate) async fn connect_pinned(
+        &self,
+        threads: &Threads,
+        count: u32,
+    ) -> Result<Vec<PinnedConnection>> {
+        let connections = self
+            .routes(count)
+            .await
+            .enumerate()
+            .map(|(turn, route)| async move {
+                let thread = threads.thread(turn);
+                let connected = thread.spawn(connect_when_up(self.access.clone(), route));
+                let connection = connected.await.expect("connecting does not panic")?;
+                Ok(PinnedConnection { connection, thread })
+            });
         futures::future::try_join_all(connections).await
     }
 
     /// For each connection, all endpoints in the order in which it tries them.
     async fn routes(&self, count: u32) -> impl Iterator<Item = Vec<String>> {
-        let (leader, endpoints) = (self.find_leader().await.unwrap_or(0), &self.description.endpoints);
-        let route = |first| endpoints.iter().cycle().skip(first).take(endpoints.len()).cloned().collect();
+        let (leader, endpoints) = (
+            self.find_leader().await.unwrap_or(0),
+            &self.description.endpoints,
+        );
+        let route = |first| {
+            endpoints
+                .iter()
+                .cycle()
+                .skip(first)
+                .take(endpoints.len())
+                .cloned()
+                .collect()
+        };
         (leader..leader + count as usize).map(route)
     }
 }
 
 async fn connect_when_up(access: Access, endpoints: Vec<String>) -> Result<Connection> {
     let connect = || connection::connect_to_any(&access, endpoints.clone());
-    Ok(connection::persist(|| connect().map_err(|error| Status::unavailable(format!("{error:#}")))).await?)
+    Ok(
+        connection::persist(|| {
+            connect().map_err(|error| Status::unavailable(format!("{error:#}")))
+        })
+        .await?,
+    )
 }
 
-/// A member that the benchmark started. The order of the fields matters: link and disk must outlive the process.
+/// A member that the benchmark started. The order of the fields matters: link and disk must outlive
+/// the process.
 struct Member {
     program: PathBuf,
     arguments: Vec<OsString>,
@@ -221,14 +293,18 @@ fn spawn(
 ) -> Result<Child> {
     let file = File::options().create(true).append(true).open(log);
     let file = file.with_context(|| format!("cannot create {}", log.display()))?;
-    let mut command = disk.map_or_else(|| Command::new(program), |disk| disk.command(program).into());
+    let mut command = disk.map_or_else(
+        || Command::new(program),
+        |disk| disk.command(program).into(),
+    );
     command
         .args(arguments)
         .stdin(Stdio::null())
         .stdout(file.try_clone()?)
         .stderr(file)
         .kill_on_drop(true)
-        // Its own process group, so that Ctrl-C does not reach the members: they are stopped in order.
+        // Its own process group, so that Ctrl-C does not reach the members: they are stopped in
+        // order.
         .process_group(0);
     let runtime = Handle::current();
     let spawned = match link {
@@ -243,13 +319,21 @@ fn spawn(
 
 impl Member {
     fn signal(&self, signal: Signal) -> Result<()> {
-        let pid = self.child.id().and_then(|pid| Pid::from_raw(pid.cast_signed())).context("the member has exited")?;
+        let pid = self
+            .child
+            .id()
+            .and_then(|pid| Pid::from_raw(pid.cast_signed()))
+            .context("the member has exited")?;
         kill_process(pid, signal).context("cannot signal a member")
     }
 
     fn command(&self) -> String {
-        let words = std::iter::once(self.program.as_os_str()).chain(self.arguments.iter().map(|word| &**word));
-        words.map(OsStr::to_string_lossy).collect::<Vec<_>>().join(" ")
+        let words = std::iter::once(self.program.as_os_str())
+            .chain(self.arguments.iter().map(|word| &**word));
+        words
+            .map(OsStr::to_string_lossy)
+            .collect::<Vec<_>>()
+            .join(" ")
     }
 }
 
@@ -264,10 +348,16 @@ pub(crate) struct Servers {
 
 impl Servers {
     pub(crate) fn running(servers: Vec<Server>) -> Self {
-        Self { servers, isolation: Isolation::Shared, distance: None, dir: None }
+        Self {
+            servers,
+            isolation: Isolation::Shared,
+            distance: None,
+            dir: None,
+        }
     }
 
-    /// Starts three members of Kontiki, and three of the program `etcd` if given, with their default settings.
+    /// Starts three members of Kontiki, and three of the program `etcd` if given, with their
+    /// default settings.
     pub(crate) async fn start(
         isolation: Isolation,
         dir: Option<&Path>,
@@ -284,7 +374,11 @@ impl Servers {
     }
 
     /// Starts three members of the program `etcd` if given, and otherwise of Kontiki.
-    pub(crate) async fn start_one(isolation: Isolation, dir: Option<&Path>, etcd: Option<&Path>) -> Result<Self> {
+    pub(crate) async fn start_one(
+        isolation: Isolation,
+        dir: Option<&Path>,
+        etcd: Option<&Path>,
+    ) -> Result<Self> {
         let mut servers = Self::none(isolation, dir)?;
         match etcd {
             Some(etcd) => servers.add("etcd", etcd, &[]).await?,
@@ -297,10 +391,19 @@ impl Servers {
         let mut builder = tempfile::Builder::new();
         let builder = builder.prefix("kontiki-bench-");
         let dir = match dir {
-            Some(dir) => builder.tempdir_in(dir).with_context(|| format!("cannot use {}", dir.display()))?,
-            None => builder.tempdir().context("cannot use the temporary directory")?,
+            Some(dir) => builder
+                .tempdir_in(dir)
+                .with_context(|| format!("cannot use {}", dir.display()))?,
+            None => builder
+                .tempdir()
+                .context("cannot use the temporary directory")?,
         };
-        Ok(Self { servers: Vec::new(), isolation, distance: None, dir: Some(dir) })
+        Ok(Self {
+            servers: Vec::new(),
+            isolation,
+            distance: None,
+            dir: Some(dir),
+        })
     }
 
     async fn add_kontiki(&mut self) -> Result<()> {
@@ -309,19 +412,44 @@ impl Servers {
     }
 
     async fn add(&mut self, name: &str, program: &Path, first: &[&str]) -> Result<()> {
-        let dir = self.dir.as_ref().expect("there is a directory when members are started").path().join(name);
+        let dir = self
+            .dir
+            .as_ref()
+            .expect("there is a directory when members are started")
+            .path()
+            .join(name);
         std::fs::create_dir(&dir).with_context(|| format!("cannot create {}", dir.display()))?;
         let sites = self.isolation.sites(&dir, MEMBERS)?;
         let url = |address: SocketAddr| format!("http://{address}");
         let endpoints: Vec<String> = sites.iter().map(|site| url(site.clients)).collect();
-        let advertise = |site: &Site| self.distance.as_ref().map_or(Ok(site.peers), |far| far.relay_to(site.peers));
+        let advertise = |site: &Site| {
+            self.distance
+                .as_ref()
+                .map_or(Ok(site.peers), |far| far.relay_to(site.peers))
+        };
         let advertised: Vec<SocketAddr> = sites.iter().map(advertise).collect::<Result<_>>()?;
-        let cluster: Vec<String> =
-            advertised.iter().enumerate().map(|(i, peers)| format!("m{i}={}", url(*peers))).collect();
+        let cluster: Vec<String> = advertised
+            .iter()
+            .enumerate()
+            .map(|(i, peers)| format!("m{i}={}", url(*peers)))
+            .collect();
         let mut members = Vec::new();
-        for (i, Site { clients, peers, data_dir, link, disk }) in sites.into_iter().enumerate() {
+        for (
+            i,
+            Site {
+                clients,
+                peers,
+                data_dir,
+                link,
+                disk,
+            },
+        ) in sites.into_iter().enumerate()
+        {
             let words = |flags: &[(&str, String)]| -> Vec<OsString> {
-                flags.iter().flat_map(|(flag, value)| [format!("--{flag}").into(), value.into()]).collect()
+                flags
+                    .iter()
+                    .flat_map(|(flag, value)| [format!("--{flag}").into(), value.into()])
+                    .collect()
             };
             let mut arguments: Vec<OsString> = first.iter().map(OsString::from).collect();
             arguments.extend(words(&[
@@ -336,11 +464,28 @@ impl Servers {
             ]));
             let log = dir.join(format!("m{i}.log"));
             let child = spawn(program, &arguments, &log, link.as_ref(), disk.as_ref())?;
-            members.push(Member { program: program.to_owned(), arguments, log, child, link, disk });
+            members.push(Member {
+                program: program.to_owned(),
+                arguments,
+                log,
+                child,
+                link,
+                disk,
+            });
         }
         let command = Some(members[0].command());
-        let description = Description { name: name.to_owned(), endpoints, command, ..Description::default() };
-        let mut server = Server { description, access: Access::default(), members, dir: Some(dir) };
+        let description = Description {
+            name: name.to_owned(),
+            endpoints,
+            command,
+            ..Description::default()
+        };
+        let mut server = Server {
+            description,
+            access: Access::default(),
+            members,
+            dir: Some(dir),
+        };
         for i in 0..MEMBERS {
             server.await_ready(i).await?;
         }
@@ -368,15 +513,23 @@ impl Servers {
     }
 
     pub(crate) fn describe(&self) -> Vec<Description> {
-        self.servers.iter().map(|server| server.description.clone()).collect()
+        self.servers
+            .iter()
+            .map(|server| server.description.clone())
+            .collect()
     }
 
-    /// Kills all members. Their data is no longer needed, and members of etcd that shut down together wait for each
-    /// other.
+    /// Kills all members. Their data is no longer needed, and members of etcd that shut down
+    /// together wait for each other.
     pub(crate) async fn stop(mut self) -> Result<()> {
-        let members = self.servers.iter_mut().flat_map(|server| &mut server.members);
+        let members = self
+            .servers
+            .iter_mut()
+            .flat_map(|server| &mut server.members);
         let ended = members.map(|member| member.child.kill());
-        futures::future::try_join_all(ended).await.context("cannot stop a member")?;
+        futures::future::try_join_all(ended)
+            .await
+            .context("cannot stop a member")?;
         Ok(())
     }
 }
@@ -386,10 +539,16 @@ async fn await_ready(access: &Access, endpoint: &str) -> Result<()> {
     let deadline = Instant::now() + START_TIMEOUT;
     loop {
         let tried = async {
-            let get = pb::RangeRequest { key: "bench".into(), ..Default::default() };
+            let get = pb::RangeRequest {
+                key: "bench".into(),
+                ..Default::default()
+            };
             let connection = connection::connect(access, endpoint).await?;
-            let read = tokio::time::timeout(READY_READ_TIMEOUT, KvClient::new(connection).range(get)).await;
-            read.context("no response in time")?.map_err(|status| anyhow::anyhow!("{}", status.message()))
+            let read =
+                tokio::time::timeout(READY_READ_TIMEOUT, KvClient::new(connection).range(get))
+                    .await;
+            read.context("no response in time")?
+                .map_err(|status| anyhow::anyhow!("{}", status.message()))
         };
         match tried.await {
             Ok(_) => return Ok(()),

@@ -9,12 +9,20 @@ use crate::servers::Description;
 
 pub(crate) fn print_servers(servers: &[Description]) {
     for server in servers {
-        println!("{:<8} version {} at {}", server.name, server.version, server.endpoints.join(","));
+        println!(
+            "{:<8} version {} at {}",
+            server.name,
+            server.version,
+            server.endpoints.join(",")
+        );
         if let Some(command) = &server.command {
             println!("         {command}");
         }
         if let Some(micros) = server.round_trip_us {
-            println!("         {} ms of round trip between the members", micros as f64 / 1e3);
+            println!(
+                "         {} ms of round trip between the members",
+                micros as f64 / 1e3
+            );
         }
         if let Some(bytes) = server.idle_bytes {
             println!("         {:.1} MB of memory when idle", bytes as f64 / 1e6);
@@ -29,8 +37,15 @@ pub(crate) fn print(samples: &[Sample], comparison: Option<&Comparison>) {
         Some(comparison) => print_comparison(comparison),
         None => samples.iter().for_each(print_alone),
     }
-    samples.iter().filter_map(Sample::trouble).for_each(|trouble| println!("  {trouble}"));
-    let probes: Vec<f64> = samples.iter().filter_map(|run| run.fdatasync_us).map(|probe| probe.p50 as f64).collect();
+    samples
+        .iter()
+        .filter_map(Sample::trouble)
+        .for_each(|trouble| println!("  {trouble}"));
+    let probes: Vec<f64> = samples
+        .iter()
+        .filter_map(|run| run.fdatasync_us)
+        .map(|probe| probe.p50 as f64)
+        .collect();
     if !probes.is_empty() {
         println!("  fdatasync: {:.0} µs", median(&probes));
     }
@@ -58,9 +73,22 @@ pub(crate) fn number(value: f64) -> String {
 }
 
 pub(crate) fn print_comparison(comparison: &Comparison) {
-    println!("  {:<16} {:>12} {:>12}   ratio (95 %)", "", comparison.first, comparison.second);
+    println!(
+        "  {:<16} {:>12} {:>12}   ratio (95 %)",
+        "", comparison.first, comparison.second
+    );
     let colour = std::io::stdout().is_terminal();
-    for Row { measure, unit, first, second, ratio, low, high, verdict } in &comparison.rows {
+    for Row {
+        measure,
+        unit,
+        first,
+        second,
+        ratio,
+        low,
+        high,
+        verdict,
+    } in &comparison.rows
+    {
         let (start, end) = match (colour, verdict) {
             (true, Verdict::Better) => ("\x1b[32m", "\x1b[0m"),
             (true, Verdict::Worse) => ("\x1b[31m", "\x1b[0m"),
@@ -73,7 +101,9 @@ pub(crate) fn print_comparison(comparison: &Comparison) {
         };
         let name = format!("{measure} {unit}");
         let (first, second) = (number(*first), number(*second));
-        println!("  {name:<16} {first:>12} {second:>12}   {start}{ratio:.2} ({low:.2}–{high:.2})  {text}{end}");
+        println!(
+            "  {name:<16} {first:>12} {second:>12}   {start}{ratio:.2} ({low:.2}–{high:.2})  {text}{end}"
+        );
     }
 }
 
@@ -84,7 +114,10 @@ pub(crate) fn print_failovers(trials: &[Trial]) {
         println!("  {note}");
     }
     let (gap, watch_gap) = ("gap ms p50 p99 max", "watch gap ms p50 p99 max");
-    println!("  {:<8} {:>7} {:>11} {gap:>26} {watch_gap:>26}", "", "trials", "new leaders");
+    println!(
+        "  {:<8} {:>7} {:>11} {gap:>26} {watch_gap:>26}",
+        "", "trials", "new leaders"
+    );
     let mut names: Vec<&str> = trials.iter().map(|trial| &*trial.server).collect();
     names.sort_unstable();
     names.dedup();
@@ -92,7 +125,8 @@ pub(crate) fn print_failovers(trials: &[Trial]) {
         let own: Vec<&Trial> = trials.iter().filter(|trial| trial.server == name).collect();
         let gaps = |of: fn(&Trial) -> u64| {
             let mut gaps = histogram();
-            own.iter().for_each(|trial| gaps.saturating_record(of(trial)));
+            own.iter()
+                .for_each(|trial| gaps.saturating_record(of(trial)));
             let ms = |quantile| gaps.value_at_quantile(quantile) as f64 / 1e3;
             format!("{:.0} {:.0} {:.0}", ms(0.5), ms(0.99), ms(1.0))
         };

@@ -12,8 +12,8 @@ use crate::measure::{histogram, micros};
 pub(crate) struct Plan {
     pub duration: Duration,
     pub warm_up: Duration,
-    /// Operations per second of an open loop. `None` is a closed loop: each client waits for a response before its next
-    /// request.
+    /// Operations per second of an open loop. `None` is a closed loop: each client waits for a
+    /// response before its next request.
     pub rate: Option<u32>,
     pub clients: Option<u32>,
     pub value_bytes: usize,
@@ -33,7 +33,11 @@ impl Window {
     pub(crate) fn starting_now(plan: &Plan) -> Self {
         let begin = Instant::now();
         let from = begin + plan.warm_up;
-        Self { begin, from, until: from + plan.duration }
+        Self {
+            begin,
+            from,
+            until: from + plan.duration,
+        }
     }
 
     pub(crate) fn counts(&self, at: Instant) -> bool {
@@ -71,7 +75,10 @@ impl Default for Tally {
 
 impl Tally {
     pub(crate) fn over(span: (Instant, Instant)) -> Self {
-        Self { span: Some(span), ..Self::default() }
+        Self {
+            span: Some(span),
+            ..Self::default()
+        }
     }
 
     pub(crate) fn note(&mut self, window: &Window, from: Instant, outcome: Result<(), Status>) {
@@ -89,15 +96,20 @@ impl Tally {
             }
             Err(status) => {
                 self.errors += 1;
-                self.error.get_or_insert_with(|| status.message().to_owned());
+                self.error
+                    .get_or_insert_with(|| status.message().to_owned());
                 Some(*self.failing_since.get_or_insert(from))
             }
         };
-        self.gap = self.gap.max(failing_since.map_or(Duration::ZERO, |since| since.elapsed()));
+        self.gap = self
+            .gap
+            .max(failing_since.map_or(Duration::ZERO, |since| since.elapsed()));
     }
 
     pub(crate) fn add(&mut self, other: &Self) {
-        self.latency.add(&other.latency).expect("all have the same bounds");
+        self.latency
+            .add(&other.latency)
+            .expect("all have the same bounds");
         self.operations += other.operations;
         self.add_failures(other);
     }
@@ -125,11 +137,15 @@ pub(crate) struct Pace {
 impl Pace {
     pub(crate) fn of(rate: u32, clients: u32, number: u32, begin: Instant) -> Self {
         let every = Duration::from_secs(1) * clients / rate;
-        Self { next: begin + every * number / clients, every }
+        Self {
+            next: begin + every * number / clients,
+            every,
+        }
     }
 
-    /// Waits until the next operation is due, and returns the time from which to measure it: its due time if slow
-    /// responses have delayed the client, else now, so that late timers are not charged to the server.
+    /// Waits until the next operation is due, and returns the time from which to measure it: its
+    /// due time if slow responses have delayed the client, else now, so that late timers are not
+    /// charged to the server.
     pub(crate) async fn due(&mut self) -> Instant {
         let due = self.next;
         self.next += self.every;
@@ -153,6 +169,9 @@ mod tests {
         tally.count(ago(4), Err(Status::unavailable("down")));
         tally.count(ago(2), Err(Status::unavailable("still down")));
         tally.count(ago(0), Ok(()));
-        assert_eq!((tally.gap.as_secs(), tally.errors, tally.failing_since), (4, 2, None));
+        assert_eq!(
+            (tally.gap.as_secs(), tally.errors, tally.failing_since),
+            (4, 2, None)
+        );
     }
 }

@@ -1,6 +1,7 @@
 //! Threads for watchers: one per CPU, including the caller's.
 //!
-//! A single thread would process a thousand watchers one after the other, and measure itself instead of the server.
+//! A single thread would process a thousand watchers one after the other, and measure itself
+//! instead of the server.
 
 use std::thread::available_parallelism;
 
@@ -24,9 +25,19 @@ pub(crate) struct PinnedConnection {
 impl Threads {
     pub(crate) fn new() -> Result<Self> {
         let others = available_parallelism().map_or(1, usize::from) - 1;
-        let start = || Builder::new_multi_thread().worker_threads(1).enable_all().build();
-        let others = std::iter::repeat_with(start).take(others).collect::<Result<_, _>>();
-        Ok(Self { own: Handle::current(), others: others.context("cannot start threads for watchers")? })
+        let start = || {
+            Builder::new_multi_thread()
+                .worker_threads(1)
+                .enable_all()
+                .build()
+        };
+        let others = std::iter::repeat_with(start)
+            .take(others)
+            .collect::<Result<_, _>>();
+        Ok(Self {
+            own: Handle::current(),
+            others: others.context("cannot start threads for watchers")?,
+        })
     }
 
     /// Assigns threads round-robin.

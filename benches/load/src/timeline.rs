@@ -1,4 +1,5 @@
-//! Faults, leaders and the latency of each request of a history on one timeline, with the verdict, as HTML.
+//! Faults, leaders and the latency of each request of a history on one timeline, with the verdict,
+//! as HTML.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -59,14 +60,29 @@ pub(crate) fn write(dir: &Path, heading: &str, charts: &[Chart]) -> io::Result<(
     let mut page = format!("{HEAD}<p>{}</p>\n", escaped(heading));
     for chart in charts {
         let class = if chart.has_passed { "better" } else { "worse" };
-        let _ = writeln!(page, "<section><h2>{}</h2><p>{}</p>", escaped(chart.title), escaped(&chart.summary));
+        let _ = writeln!(
+            page,
+            "<section><h2>{}</h2><p>{}</p>",
+            escaped(chart.title),
+            escaped(&chart.summary)
+        );
         let verdict = escaped(&chart.verdict);
-        let _ = writeln!(page, "<pre class=\"{class}\" style=\"white-space:pre-wrap\">{verdict}</pre>");
+        let _ = writeln!(
+            page,
+            "<pre class=\"{class}\" style=\"white-space:pre-wrap\">{verdict}</pre>"
+        );
         let _ = write!(page, "{}<p class=\"note\">", Timeline::draw(chart));
-        for (colour, name) in
-            [(LEADER, "leader"), (FAULT, "fault"), (ANSWERED, "answered"), (FAILED, "failed"), (VIOLATION, "violation")]
-        {
-            let _ = write!(page, "<span style=\"color:{colour}\">&#9632;</span> {name} &nbsp; ");
+        for (colour, name) in [
+            (LEADER, "leader"),
+            (FAULT, "fault"),
+            (ANSWERED, "answered"),
+            (FAILED, "failed"),
+            (VIOLATION, "violation"),
+        ] {
+            let _ = write!(
+                page,
+                "<span style=\"color:{colour}\">&#9632;</span> {name} &nbsp; "
+            );
         }
         page.push_str("each request stands at the time when it was sent</p></section>\n");
     }
@@ -83,12 +99,27 @@ struct Timeline {
 
 impl Timeline {
     fn draw(chart: &Chart) -> String {
-        let ends = chart.history.operations.iter().map(|operation| operation.completed);
-        let length_s = ends.chain(chart.faults.iter().map(|fault| fault.until)).max().unwrap_or_default().as_secs_f64();
+        let ends = chart
+            .history
+            .operations
+            .iter()
+            .map(|operation| operation.completed);
+        let length_s = ends
+            .chain(chart.faults.iter().map(|fault| fault.until))
+            .max()
+            .unwrap_or_default()
+            .as_secs_f64();
         let lanes = chart.lanes.len() as f64 * MEMBER_HEIGHT;
         let bottom = lanes + 16.0 + (LATENCIES.len() - 1) as f64 * DECADE_HEIGHT;
-        let svg = format!("<svg viewBox=\"0 0 {WIDTH} {}\" width=\"{WIDTH}\" role=\"img\">", bottom + 24.0);
-        let mut timeline = Self { svg, length_s: length_s.max(1.0), bottom };
+        let svg = format!(
+            "<svg viewBox=\"0 0 {WIDTH} {}\" width=\"{WIDTH}\" role=\"img\">",
+            bottom + 24.0
+        );
+        let mut timeline = Self {
+            svg,
+            length_s: length_s.max(1.0),
+            bottom,
+        };
         timeline.axes();
         timeline.members(chart);
         timeline.latencies(chart);
@@ -101,13 +132,18 @@ impl Timeline {
     }
 
     fn y(&self, latency: Duration) -> f64 {
-        let decades = (latency.as_secs_f64() / 1e-4).log10().clamp(0.0, (LATENCIES.len() - 1) as f64);
+        let decades = (latency.as_secs_f64() / 1e-4)
+            .log10()
+            .clamp(0.0, (LATENCIES.len() - 1) as f64);
         self.bottom - decades * DECADE_HEIGHT
     }
 
     fn axes(&mut self) {
         let steps = [1, 2, 5, 10, 30, 60, 300, 1800];
-        let step = steps.into_iter().find(|step| self.length_s / *step as f64 <= 16.0).unwrap_or(7200);
+        let step = steps
+            .into_iter()
+            .find(|step| self.length_s / *step as f64 <= 16.0)
+            .unwrap_or(7200);
         for second in (0..=self.length_s as u64).step_by(step) {
             let x = self.x(Duration::from_secs(second));
             self.rectangle((x, 0.0), (1.0, self.bottom), "#e5e5e5");
@@ -132,7 +168,10 @@ impl Timeline {
             self.text((x + 2.0, top(fault.lane) + 14.0), "start", &fault.label);
         }
         for leader in &chart.leaders {
-            let (x, width) = (self.x(leader.from), self.x(leader.until) - self.x(leader.from));
+            let (x, width) = (
+                self.x(leader.from),
+                self.x(leader.until) - self.x(leader.from),
+            );
             self.rectangle((x, top(leader.member) + 20.0), (width, 6.0), LEADER);
         }
     }
@@ -140,20 +179,36 @@ impl Timeline {
     /// One mark for all requests that fall on the same spot, which bounds the size of the page.
     fn latencies(&mut self, chart: &Chart) {
         let spots = chart.history.operations.iter().map(|operation| {
-            let (x, y) = (self.x(operation.invoked), self.y(operation.completed - operation.invoked));
-            (!matches!(operation.outcome, Outcome::Done(_)), x as u32 / 2 * 2, y as u32 / 2 * 2)
+            let (x, y) = (
+                self.x(operation.invoked),
+                self.y(operation.completed - operation.invoked),
+            );
+            (
+                !matches!(operation.outcome, Outcome::Done(_)),
+                x as u32 / 2 * 2,
+                y as u32 / 2 * 2,
+            )
         });
         for (failed, x, y) in spots.collect::<BTreeSet<_>>() {
-            self.rectangle((x.into(), y.into()), (2.0, 2.0), if failed { FAILED } else { ANSWERED });
+            self.rectangle(
+                (x.into(), y.into()),
+                (2.0, 2.0),
+                if failed { FAILED } else { ANSWERED },
+            );
         }
     }
 
     fn violation(&mut self, chart: &Chart) {
-        let Some(violation) = chart.violation else { return };
+        let Some(violation) = chart.violation else {
+            return;
+        };
         self.rectangle((self.x(violation.at), 0.0), (1.5, self.bottom), VIOLATION);
         for index in &violation.operations {
             let operation = &chart.history.operations[*index];
-            let (x, y) = (self.x(operation.invoked), self.y(operation.completed - operation.invoked));
+            let (x, y) = (
+                self.x(operation.invoked),
+                self.y(operation.completed - operation.invoked),
+            );
             let title = escaped(&format!("#{index} {operation}"));
             let _ = write!(
                 self.svg,
@@ -170,6 +225,10 @@ impl Timeline {
     }
 
     fn text(&mut self, (x, y): (f64, f64), anchor: &str, text: &str) {
-        let _ = write!(self.svg, "<text x=\"{x:.1}\" y=\"{y:.1}\" text-anchor=\"{anchor}\">{}</text>", escaped(text));
+        let _ = write!(
+            self.svg,
+            "<text x=\"{x:.1}\" y=\"{y:.1}\" text-anchor=\"{anchor}\">{}</text>",
+            escaped(text)
+        );
     }
 }

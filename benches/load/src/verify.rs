@@ -1,7 +1,9 @@
-//! `kontiki bench verify`: checks a real cluster of Kontiki or etcd against etcd's guarantees, under faults.
+//! `kontiki bench verify`: checks a real cluster of Kontiki or etcd against etcd's guarantees,
+//! under faults.
 //!
-//! [`clients`] record a history while [`faults`] follow a seeded [`schedule`]. The store's simulator judges its
-//! histories with the same checker. The seed repeats the schedule and the mix of requests, but not their timing.
+//! [`clients`] record a history while [`faults`] follow a seeded [`schedule`]. The store's
+//! simulator judges its histories with the same checker. The seed repeats the schedule and the mix
+//! of requests, but not their timing.
 
 mod clients;
 mod faults;
@@ -67,15 +69,24 @@ struct Run {
 
 pub(crate) fn run(arguments: &Arguments) -> Result<()> {
     let faults = possible(&arguments.faults)?;
-    let seed = arguments.seed.unwrap_or_else(|| rand::random::<u32>().into());
+    let seed = arguments
+        .seed
+        .unwrap_or_else(|| rand::random::<u32>().into());
     println!("seed {seed}");
-    runtime()?.block_on(async { Signals::listen()?.interrupt(verify_all(arguments, &faults, seed)).await })
+    runtime()?.block_on(async {
+        Signals::listen()?
+            .interrupt(verify_all(arguments, &faults, seed))
+            .await
+    })
 }
 
-/// Refuses an impossible fault that was asked for, and warns of one that is only part of the default.
+/// Refuses an impossible fault that was asked for, and warns of one that is only part of the
+/// default.
 fn possible(chosen: &[Fault]) -> Result<Vec<Fault>> {
     if !chosen.is_empty() {
-        chosen.iter().try_for_each(|fault| fault.ensure_possible())?;
+        chosen
+            .iter()
+            .try_for_each(|fault| fault.ensure_possible())?;
         return Ok(chosen.to_vec());
     }
     let mut faults = Vec::new();
@@ -91,7 +102,8 @@ fn possible(chosen: &[Fault]) -> Result<Vec<Fault>> {
 async fn verify_all(arguments: &Arguments, faults: &[Fault], seed: u64) -> Result<()> {
     let mut runs = Vec::new();
     for etcd in std::iter::once(None).chain(arguments.etcd_bin.as_deref().map(Some)) {
-        let servers = Servers::start_one(faults::isolation(faults)?, arguments.dir.as_deref(), etcd).await?;
+        let servers =
+            Servers::start_one(faults::isolation(faults)?, arguments.dir.as_deref(), etcd).await?;
         let run = verify(servers, arguments, faults, seed).await?;
         print!("\n{}\n{}", run.summary(), run.verdict());
         runs.push(run);
@@ -105,14 +117,33 @@ async fn verify_all(arguments: &Arguments, faults: &[Fault], seed: u64) -> Resul
     if let Some(dir) = &arguments.report {
         eprintln!("{}", dir.join(timeline::FILE).display());
     }
-    let failed: Vec<&str> = runs.iter().filter(|run| !run.passed()).map(|run| &*run.server.name).collect();
-    ensure!(failed.is_empty(), "{} failed with seed {seed}", failed.join(" and "));
+    let failed: Vec<&str> = runs
+        .iter()
+        .filter(|run| !run.passed())
+        .map(|run| &*run.server.name)
+        .collect();
+    ensure!(
+        failed.is_empty(),
+        "{} failed with seed {seed}",
+        failed.join(" and ")
+    );
     Ok(())
 }
 
-async fn verify(mut servers: Servers, arguments: &Arguments, faults: &[Fault], seed: u64) -> Result<Run> {
+async fn verify(
+    mut servers: Servers,
+    arguments: &Arguments,
+    faults: &[Fault],
+    seed: u64,
+) -> Result<Run> {
     let server = servers.describe().remove(0);
-    let mut clients = Clients::start(&server.endpoints, arguments.clients, arguments.serializable, seed).await?;
+    let mut clients = Clients::start(
+        &server.endpoints,
+        arguments.clients,
+        arguments.serializable,
+        seed,
+    )
+    .await?;
     let mut injected = Vec::new();
     let served = async {
         for episode in schedule::draw(faults, server.endpoints.len(), arguments.duration, seed) {
@@ -124,7 +155,14 @@ async fn verify(mut servers: Servers, arguments: &Arguments, faults: &[Fault], s
     let (history, leaders) = clients.stop().await;
     servers.stop().await?;
     let violation = kontiki_history::check(&history).err();
-    Ok(Run { server, history, faults: injected, leaders, violation, error })
+    Ok(Run {
+        server,
+        history,
+        faults: injected,
+        leaders,
+        violation,
+        error,
+    })
 }
 
 impl Run {
@@ -133,7 +171,12 @@ impl Run {
     }
 
     fn chart(&self) -> Chart<'_> {
-        let band = |&Injected { fault, member, from, until }: &Injected| Band {
+        let band = |&Injected {
+                        fault,
+                        member,
+                        from,
+                        until,
+                    }: &Injected| Band {
             lane: member,
             label: fault.to_string(),
             from,
@@ -144,7 +187,9 @@ impl Run {
             summary: self.summary(),
             verdict: self.verdict(),
             has_passed: self.passed(),
-            lanes: (0..self.server.endpoints.len()).map(|member| format!("member {member}")).collect(),
+            lanes: (0..self.server.endpoints.len())
+                .map(|member| format!("member {member}"))
+                .collect(),
             faults: self.faults.iter().map(band).collect(),
             leaders: self.leaders.clone(),
             history: &self.history,
@@ -154,8 +199,14 @@ impl Run {
 
     fn summary(&self) -> String {
         let operations = &self.history.operations;
-        let done = operations.iter().filter(|operation| matches!(operation.outcome, Outcome::Done(_))).count();
-        let unknown = operations.iter().filter(|operation| operation.outcome.is_unknown()).count();
+        let done = operations
+            .iter()
+            .filter(|operation| matches!(operation.outcome, Outcome::Done(_)))
+            .count();
+        let unknown = operations
+            .iter()
+            .filter(|operation| operation.outcome.is_unknown())
+            .count();
         format!(
             "{} {}: faults: {}, operations: {} ({done} answered, {unknown} of unknown outcome), watches: {}",
             self.server.name,

@@ -14,9 +14,11 @@ use crate::connection::{RESPONSE_TIMEOUT, RETRY_PAUSE, persist};
 use crate::responses::{Notification, Responses};
 use crate::threads::PinnedConnection;
 
-/// Every load puts its key at least once a second, so a longer silence is a dead server, or an outage.
+/// Every load puts its key at least once a second, so a longer silence is a dead server, or an
+/// outage.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
-/// A watcher that starts in the past waits for the server to scan its history, beside a thousand others.
+/// A watcher that starts in the past waits for the server to scan its history, beside a thousand
+/// others.
 const CATCH_UP_SILENCE_MAX: Duration = Duration::from_secs(45);
 
 pub(crate) struct WatchStream {
@@ -32,18 +34,35 @@ pub(crate) struct WatchStream {
 
 impl WatchStream {
     /// Watchers of the present are created when this returns, so that they see every later put.
-    pub(crate) async fn open(pinned: PinnedConnection, key: Bytes, watchers: u32, from: i64) -> Result<Self, Status> {
+    pub(crate) async fn open(
+        pinned: PinnedConnection,
+        key: Bytes,
+        watchers: u32,
+        from: i64,
+    ) -> Result<Self, Status> {
         let create = || async {
             let mut responses = request(&pinned, &key, watchers, from).await?;
             if from == 0 {
-                let created = timeout(RESPONSE_TIMEOUT, await_created(&mut responses, watchers)).await;
+                let created =
+                    timeout(RESPONSE_TIMEOUT, await_created(&mut responses, watchers)).await;
                 created.map_err(|_| silent())??;
             }
             Ok(responses)
         };
         let responses = Some(persist(create).await?);
-        let silence_max = if from == 0 { SILENCE_MAX } else { CATCH_UP_SILENCE_MAX };
-        Ok(Self { pinned, key, watchers, resume_from: from, silence_max, responses })
+        let silence_max = if from == 0 {
+            SILENCE_MAX
+        } else {
+            CATCH_UP_SILENCE_MAX
+        };
+        Ok(Self {
+            pinned,
+            key,
+            watchers,
+            resume_from: from,
+            silence_max,
+            responses,
+        })
     }
 
     /// The thread that should read it.
@@ -51,8 +70,12 @@ impl WatchStream {
         self.pinned.thread.clone()
     }
 
-    /// Waits for the next data, and passes each encoded event in it to `note`. After an error, the next call resumes.
-    pub(crate) async fn read(&mut self, mut note: impl FnMut(&[u8]) -> Result<(), Status>) -> Result<(), Status> {
+    /// Waits for the next data, and passes each encoded event in it to `note`. After an error, the
+    /// next call resumes.
+    pub(crate) async fn read(
+        &mut self,
+        mut note: impl FnMut(&[u8]) -> Result<(), Status>,
+    ) -> Result<(), Status> {
         let mut responses = match self.responses.take() {
             Some(responses) => responses,
             None => {
@@ -76,11 +99,24 @@ impl WatchStream {
     }
 }
 
-async fn request(pinned: &PinnedConnection, key: &Bytes, watchers: u32, from: i64) -> Result<Responses, Status> {
-    let create = pb::WatchCreateRequest { key: key.clone(), start_revision: from, ..Default::default() };
-    let create = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+async fn request(
+    pinned: &PinnedConnection,
+    key: &Bytes,
+    watchers: u32,
+    from: i64,
+) -> Result<Responses, Status> {
+    let create = pb::WatchCreateRequest {
+        key: key.clone(),
+        start_revision: from,
+        ..Default::default()
+    };
+    let create = pb::WatchRequest {
+        request_union: Some(RequestUnion::CreateRequest(create)),
+    };
     // Kept open: some servers end the stream with its requests.
-    let requests = futures::stream::repeat(create).take(watchers as usize).chain(futures::stream::pending());
+    let requests = futures::stream::repeat(create)
+        .take(watchers as usize)
+        .chain(futures::stream::pending());
     Responses::open(pinned.connection.clone(), requests).await
 }
 

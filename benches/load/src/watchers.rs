@@ -1,5 +1,5 @@
-//! Loads with watchers: latency of events, fan-out to many watchers, slow watchers, and catching up from an old
-//! revision.
+//! Loads with watchers: latency of events, fan-out to many watchers, slow watchers, and catching up
+//! from an old revision.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -25,34 +25,48 @@ use crate::threads::PinnedConnection;
 use crate::watch_stream::WatchStream;
 
 const WATCHERS_PER_STREAM: u32 = 100;
-/// Revisions in the history per watcher that catches up. Each watches a different key, so most of the history does not
-/// match.
+/// Revisions in the history per watcher that catches up. Each watches a different key, so most of
+/// the history does not match.
 const HISTORY_PER_WATCHER: u32 = 100;
 
 pub(crate) async fn make_history(server: &Server, keys: Keys, watchers: u32) -> Result<()> {
     let connections = server.connect(16).await?;
     let value = keys.value();
-    let writers = connections.into_iter().zip(0..).map(|(to, writer): (Connection, u32)| {
-        let value = value.clone();
-        async move {
-            for number in (writer..watchers * HISTORY_PER_WATCHER).step_by(16) {
-                let put = put(key("resumed", number % watchers), &value);
-                persist(|| async { KvClient::new(to.clone()).put(put.clone()).await }).await?;
+    let writers = connections
+        .into_iter()
+        .zip(0..)
+        .map(|(to, writer): (Connection, u32)| {
+            let value = value.clone();
+            async move {
+                for number in (writer..watchers * HISTORY_PER_WATCHER).step_by(16) {
+                    let put = put(key("resumed", number % watchers), &value);
+                    persist(|| async { KvClient::new(to.clone()).put(put.clone()).await }).await?;
+                }
+                Ok::<_, Status>(())
             }
-            Ok::<_, Status>(())
-        }
-    });
-    try_join_all(writers).await.map(drop).context("cannot create a history")
+        });
+    try_join_all(writers)
+        .await
+        .map(drop)
+        .context("cannot create a history")
 }
 
 /// The store's revision, and that of the key's last change.
 async fn revisions(to: &Connection, key: &Bytes) -> Result<(i64, i64), Status> {
-    let found = persist(|| async { KvClient::new(to.clone()).range(get(key.clone())).await }).await?.into_inner();
-    Ok((found.header.map_or(0, |header| header.revision), found.kvs.first().map_or(0, |kv| kv.mod_revision)))
+    let found = persist(|| async { KvClient::new(to.clone()).range(get(key.clone())).await })
+        .await?
+        .into_inner();
+    Ok((
+        found.header.map_or(0, |header| header.revision),
+        found.kvs.first().map_or(0, |kv| kv.mod_revision),
+    ))
 }
 
 fn decode(event: &[u8]) -> Result<mvccpb::KeyValue, Status> {
-    Ok(mvccpb::Event::decode(event).map_err(responses::invalid)?.kv.unwrap_or_default())
+    Ok(mvccpb::Event::decode(event)
+        .map_err(responses::invalid)?
+        .kv
+        .unwrap_or_default())
 }
 
 /// Encodes the time at which a put was due as its value: microseconds since the run began.
@@ -64,12 +78,18 @@ fn stamped(window: &Window, value: &[u8]) -> Option<Instant> {
     Some(window.begin + Duration::from_micros(u64::from_le_bytes(value.try_into().ok()?)))
 }
 
-/// Measures the time from a put to its event at every watcher. One client writes, in an open loop, or else when all
-/// watchers have received the previous put.
-pub(crate) async fn watch_latency(watchers: Vec<PinnedConnection>, writer: Connection, plan: &Plan) -> Result<Tally> {
+/// Measures the time from a put to its event at every watcher. One client writes, in an open loop,
+/// or else when all watchers have received the previous put.
+pub(crate) async fn watch_latency(
+    watchers: Vec<PinnedConnection>,
+    writer: Connection,
+    plan: &Plan,
+) -> Result<Tally> {
     let watched = key("watched", 0);
     let (revision, _) = revisions(&writer, &watched).await?;
-    let open = watchers.into_iter().map(|pinned| WatchStream::open(pinned, watched.clone(), 1, 0));
+    let open = watchers
+        .into_iter()
+        .map(|pinned| WatchStream::open(pinned, watched.clone(), 1, 0));
     let streams = try_join_all(open).await?;
 
     let (window, watchers) = (Window::starting_now(plan), streams.len());
@@ -96,7 +116,10 @@ pub(crate) async fn watch_latency(watchers: Vec<PinnedConnection>, writer: Conne
             outstanding.expect(stamp, watchers);
         }
 
-        let mut outcome = client.put(put(watched.clone(), &stamp_value(stamp))).await.map(drop);
+        let mut outcome = client
+            .put(put(watched.clone(), &stamp_value(stamp)))
+            .await
+            .map(drop);
         if pace.is_none() && outcome.is_ok() {
             outcome = outstanding.wait().await;
         }
@@ -111,10 +134,15 @@ pub(crate) async fn watch_latency(watchers: Vec<PinnedConnection>, writer: Conne
     }
 
     // The last put ends the watchers. If it fails, their deadline does.
-    let _ = client.put(put(watched, &stamp_value(stamp(&window, window.until)))).await;
+    let _ = client
+        .put(put(watched, &stamp_value(stamp(&window, window.until))))
+        .await;
     let mut all = Tally::over((window.from, window.until));
     all.add_failures(&puts);
-    seen.join_all().await.iter().for_each(|tally| all.add(tally));
+    seen.join_all()
+        .await
+        .iter()
+        .for_each(|tally| all.add(tally));
     Ok(all)
 }
 
@@ -122,7 +150,11 @@ fn stamp_value(stamp: u64) -> Bytes {
     Bytes::copy_from_slice(&stamp.to_le_bytes())
 }
 
-async fn note_events(mut stream: WatchStream, window: Window, outstanding: Arc<Outstanding>) -> Tally {
+async fn note_events(
+    mut stream: WatchStream,
+    window: Window,
+    outstanding: Arc<Outstanding>,
+) -> Tally {
     let (mut tally, mut is_done) = (Tally::default(), false);
     let noting = async {
         while !is_done {
@@ -132,7 +164,9 @@ async fn note_events(mut stream: WatchStream, window: Window, outstanding: Arc<O
                 newest = Some(kv.mod_revision);
                 match stamped(&window, &kv.value) {
                     // Compared as stamps, which are rounded down.
-                    Some(sent) if stamp(&window, sent) >= stamp(&window, window.until) => is_done = true,
+                    Some(sent) if stamp(&window, sent) >= stamp(&window, window.until) => {
+                        is_done = true
+                    }
                     Some(sent) => {
                         tally.note(&window, sent, Ok(()));
                         outstanding.seen(stamp(&window, sent), 1);
@@ -149,8 +183,16 @@ async fn note_events(mut stream: WatchStream, window: Window, outstanding: Arc<O
             }
         }
     };
-    if timeout_at((window.until + RESPONSE_TIMEOUT).into(), noting).await.is_err() {
-        tally.count(window.until, Err(Status::deadline_exceeded("a watcher did not get the last event")));
+    if timeout_at((window.until + RESPONSE_TIMEOUT).into(), noting)
+        .await
+        .is_err()
+    {
+        tally.count(
+            window.until,
+            Err(Status::deadline_exceeded(
+                "a watcher did not get the last event",
+            )),
+        );
     }
     tally
 }
@@ -166,7 +208,11 @@ pub(crate) async fn resume(watchers: Vec<PinnedConnection>) -> Result<Tally> {
         let thread = pinned.thread.clone();
         catching_up.spawn_on(catch_up(pinned, key("resumed", number), from), &thread);
     }
-    let tallies: Vec<Tally> = catching_up.join_all().await.into_iter().collect::<Result<_, _>>()?;
+    let tallies: Vec<Tally> = catching_up
+        .join_all()
+        .await
+        .into_iter()
+        .collect::<Result<_, _>>()?;
 
     let mut all = Tally::over((begin, Instant::now()));
     tallies.iter().for_each(|tally| all.add(tally));
@@ -181,7 +227,9 @@ async fn catch_up(pinned: PinnedConnection, watched: Bytes, from: i64) -> Result
 
     while stream.resume_from <= last {
         let (asked, mut newest) = (Instant::now(), None);
-        let read = stream.read(|event| decode(event).map(|kv| newest = Some(kv.mod_revision))).await;
+        let read = stream
+            .read(|event| decode(event).map(|kv| newest = Some(kv.mod_revision)))
+            .await;
         stream.resume_from = newest.map_or(stream.resume_from, |newest| newest + 1);
         match read {
             Ok(()) => {}
@@ -194,8 +242,13 @@ async fn catch_up(pinned: PinnedConnection, watched: Bytes, from: i64) -> Result
 }
 
 /// Opens watchers of one key. The first `slow` never read from their streams.
-pub(crate) async fn watch_and_stall(watchers: Vec<PinnedConnection>, slow: usize) -> Result<Stalled, Status> {
-    let open = watchers.into_iter().map(|pinned| WatchStream::open(pinned, key("watched", 1), 1, 0));
+pub(crate) async fn watch_and_stall(
+    watchers: Vec<PinnedConnection>,
+    slow: usize,
+) -> Result<Stalled, Status> {
+    let open = watchers
+        .into_iter()
+        .map(|pinned| WatchStream::open(pinned, key("watched", 1), 1, 0));
     let mut streams = try_join_all(open).await?;
 
     let mut readers = JoinSet::new();
@@ -209,7 +262,10 @@ pub(crate) async fn watch_and_stall(watchers: Vec<PinnedConnection>, slow: usize
         };
         readers.spawn_on(read, &thread);
     }
-    Ok(Stalled { _slow: streams, _readers: readers })
+    Ok(Stalled {
+        _slow: streams,
+        _readers: readers,
+    })
 }
 
 /// Keeps the watchers open.
@@ -226,13 +282,19 @@ pub(crate) struct PutWatched {
 
 impl PutWatched {
     pub(crate) fn new(to: Connection, keys: Keys) -> Self {
-        Self { client: KvClient::new(to), value: keys.value() }
+        Self {
+            client: KvClient::new(to),
+            value: keys.value(),
+        }
     }
 }
 
 impl Operate for PutWatched {
     async fn operate(&mut self) -> Result<(), Status> {
-        self.client.put(put(key("watched", 1), &self.value)).await.map(drop)
+        self.client
+            .put(put(key("watched", 1), &self.value))
+            .await
+            .map(drop)
     }
 }
 
@@ -243,7 +305,13 @@ pub(crate) async fn fan_out(
     writer: Connection,
     plan: &Plan,
 ) -> Result<Tally> {
-    let (watched, value) = (key("fan-out", 0), Keys { value_bytes: plan.value_bytes }.value());
+    let (watched, value) = (
+        key("fan-out", 0),
+        Keys {
+            value_bytes: plan.value_bytes,
+        }
+        .value(),
+    );
     let mut client = KvClient::new(writer);
     let mut audience = Audience::gather(watchers, connections, &watched).await?;
 
@@ -263,7 +331,12 @@ pub(crate) async fn fan_out(
             // Events are only counted, so late ones would be taken for those of the next put.
             audience.counting.shutdown().await;
             sleep(RETRY_PAUSE).await;
-            match timeout_at(window.until.into(), Audience::gather(watchers, connections, &watched)).await {
+            match timeout_at(
+                window.until.into(),
+                Audience::gather(watchers, connections, &watched),
+            )
+            .await
+            {
                 Ok(gathered) => audience = gathered?,
                 Err(_) => tally.note(&window, start, Err(closed())),
             }
@@ -281,10 +354,19 @@ struct Audience {
 const UNSTAMPED: u64 = 0;
 
 impl Audience {
-    async fn gather(watchers: u32, connections: &[PinnedConnection], watched: &Bytes) -> Result<Self, Status> {
+    async fn gather(
+        watchers: u32,
+        connections: &[PinnedConnection],
+        watched: &Bytes,
+    ) -> Result<Self, Status> {
         let open = (0..watchers.div_ceil(WATCHERS_PER_STREAM)).map(|number| {
             let here = WATCHERS_PER_STREAM.min(watchers - number * WATCHERS_PER_STREAM);
-            WatchStream::open(connections[number as usize % connections.len()].clone(), watched.clone(), here, 0)
+            WatchStream::open(
+                connections[number as usize % connections.len()].clone(),
+                watched.clone(),
+                here,
+                0,
+            )
         });
 
         let (outstanding, mut counting) = (Arc::new(Outstanding::default()), JoinSet::new());
@@ -292,7 +374,10 @@ impl Audience {
             let thread = stream.thread();
             counting.spawn_on(count_events(stream, outstanding.clone()), &thread);
         }
-        Ok(Self { outstanding, counting })
+        Ok(Self {
+            outstanding,
+            counting,
+        })
     }
 }
 

@@ -55,16 +55,24 @@ impl Gate {
     #[must_use]
     pub fn enter(self: &Arc<Self>, from: Option<IpAddr>) -> Option<Arc<Place>> {
         let (entered, evicted) = self.table.lock().enter(from, self.now_ms());
-        evicted.iter().for_each(|activity| activity.evicted.notify_one());
+        evicted
+            .iter()
+            .for_each(|activity| activity.evicted.notify_one());
         let Entered { id, activity } = entered?;
-        Some(Arc::new(Place { gate: self.clone(), id, activity, may_work: AtomicBool::new(false) }))
+        Some(Arc::new(Place {
+            gate: self.clone(),
+            id,
+            activity,
+            may_work: AtomicBool::new(false),
+        }))
     }
 
     fn now_ms(&self) -> u64 {
         u64::try_from(self.opened.elapsed().as_millis()).unwrap_or(u64::MAX)
     }
 
-    /// Whether `size` more bytes may be buffered. If not, the client with the largest buffer is evicted.
+    /// Whether `size` more bytes may be buffered. If not, the client with the largest buffer is
+    /// evicted.
     fn has_memory_for(&self, size: usize) -> bool {
         let buffered = self.buffered.load(Ordering::Relaxed);
         // A single message of any size is always allowed.
@@ -101,17 +109,21 @@ impl Place {
             return true;
         }
         let (may_work, evicted) = self.gate.table.lock().admit(self.id, self.gate.now_ms());
-        evicted.iter().for_each(|activity| activity.evicted.notify_one());
+        evicted
+            .iter()
+            .for_each(|activity| activity.evicted.notify_one());
         self.may_work.store(may_work, Ordering::Relaxed);
         may_work
     }
 
-    /// Marks a request as active until the guard is dropped. Connections with active requests are never evicted to make
-    /// room.
+    /// Marks a request as active until the guard is dropped. Connections with active requests are
+    /// never evicted to make room.
     #[must_use]
     pub fn request(self: &Arc<Self>) -> RequestGuard {
         self.activity.begin();
-        RequestGuard { place: self.clone() }
+        RequestGuard {
+            place: self.clone(),
+        }
     }
 
     /// Completes when the connection must close: it was evicted or has timed out.
@@ -129,7 +141,12 @@ impl Place {
     }
 
     /// Completes when the connection must close, with the time it has to shut down.
-    fn closing(self: Arc<Self>, timeouts: Timeouts, shutdown: CancellationToken, drain: Duration) -> End {
+    fn closing(
+        self: Arc<Self>,
+        timeouts: Timeouts,
+        shutdown: CancellationToken,
+        drain: Duration,
+    ) -> End {
         End::new(Box::pin(async move {
             tokio::select! {
                 () = self.must_close(timeouts) => LINGER,
@@ -140,11 +157,20 @@ impl Place {
 
     /// Time until the connection times out unless its activity changes; then it is checked again.
     fn time_left(&self, timeouts: Timeouts) -> Option<Duration> {
-        let limit = if self.activity.was_used() { timeouts.idle } else { Some(timeouts.first_request) };
-        let left = |limit: Duration, since_ms: u64| {
-            limit.saturating_sub(Duration::from_millis(self.gate.now_ms().saturating_sub(since_ms)))
+        let limit = if self.activity.was_used() {
+            timeouts.idle
+        } else {
+            Some(timeouts.first_request)
         };
-        let (idle, unread) = (self.activity.idle_since_ms(), self.activity.unread_since_ms());
+        let left = |limit: Duration, since_ms: u64| {
+            limit.saturating_sub(Duration::from_millis(
+                self.gate.now_ms().saturating_sub(since_ms),
+            ))
+        };
+        let (idle, unread) = (
+            self.activity.idle_since_ms(),
+            self.activity.unread_since_ms(),
+        );
         match (idle, unread) {
             (Some(since_ms), _) => limit.map(|limit| left(limit, since_ms)),
             (None, Some(since_ms)) => timeouts.unread.map(|limit| left(limit, since_ms)),
@@ -153,8 +179,8 @@ impl Place {
         }
     }
 
-    /// Drives a connection until it closes. On timeout, eviction or `shutdown` it is shut down gracefully; after
-    /// `shutdown`, active requests have `drain` to finish.
+    /// Drives a connection until it closes. On timeout, eviction or `shutdown` it is shut down
+    /// gracefully; after `shutdown`, active requests have `drain` to finish.
     pub fn drive<C: GracefulConnection>(
         self: Arc<Self>,
         connection: C,
@@ -165,7 +191,8 @@ impl Place {
         self.drive_by(connection, C::graceful_shutdown, timeouts, shutdown, drain)
     }
 
-    /// Like [`Self::drive`], for connections that hyper-util has no trait for: those that can be upgraded.
+    /// Like [`Self::drive`], for connections that hyper-util has no trait for: those that can be
+    /// upgraded.
     pub fn drive_by<C>(
         self: Arc<Self>,
         connection: C,
@@ -174,15 +201,20 @@ impl Place {
         shutdown: CancellationToken,
         drain: Duration,
     ) -> Driven<C> {
-        Driven { connection, shut_down, must_end: Some(self.closing(timeouts, shutdown, drain)), cut: None }
+        Driven {
+            connection,
+            shut_down,
+            must_end: Some(self.closing(timeouts, shutdown, drain)),
+            cut: None,
+        }
     }
 }
 
 type End = OnWake<dyn Future<Output = Duration> + Send>;
 
 pin_project! {
-    /// The future of [`Place::drive`]. Not an `async fn`, because the compiler cannot prove that one holding a generic
-    /// connection is `Send`.
+    /// The future of [`Place::drive`]. Not an `async fn`, because the compiler cannot prove that
+    /// one holding a generic connection is `Send`.
     pub struct Driven<C> {
         #[pin]
         connection: C,
@@ -235,13 +267,21 @@ impl<I, G> GuardedIo<I, G> {
 }
 
 impl<I: AsyncRead + Unpin, G: Unpin> AsyncRead for GuardedIo<I, G> {
-    fn poll_read(mut self: Pin<&mut Self>, context: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
         Pin::new(&mut self.io).poll_read(context, buf)
     }
 }
 
 impl<I: AsyncWrite + Unpin, G: Unpin> AsyncWrite for GuardedIo<I, G> {
-    fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buf: &[u8],
+    ) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.io).poll_write(context, buf)
     }
 
@@ -281,7 +321,10 @@ impl RequestGuard {
     /// Starts counting memory buffered for this request's client.
     #[must_use]
     pub fn memory(&self) -> Memory {
-        Memory { place: self.place.clone(), size: 0 }
+        Memory {
+            place: self.place.clone(),
+            size: 0,
+        }
     }
 }
 

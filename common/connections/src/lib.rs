@@ -1,19 +1,20 @@
 //! Admission control for client connections: limits on descriptors, memory and idle time, per port.
 //!
-//! A member that runs out of file descriptors cannot write its log, and a member that cannot write its log exits. Each
-//! port therefore has a connection limit that leaves enough descriptors for the rest of the process. When a port is
-//! full, a new connection evicts the one that has been idle longest. If all are busy, new connections get health checks
-//! only, and beyond a few of those they are closed at once, so the kernel's accept queue never fills.
+//! A member that runs out of file descriptors cannot write its log, and a member that cannot write
+//! its log exits. Each port therefore has a connection limit that leaves enough descriptors for the
+//! rest of the process. When a port is full, a new connection evicts the one that has been idle
+//! longest. If all are busy, new connections get health checks only, and beyond a few of those they
+//! are closed at once, so the kernel's accept queue never fills.
 //!
-//! Buffers are limited in the same way: per port, for large responses that clients do not read and large requests that
-//! they do not finish. Above the limit only small messages pass, and the client with the largest buffer is
-//! disconnected.
+//! Buffers are limited in the same way: per port, for large responses that clients do not read and
+//! large requests that they do not finish. Above the limit only small messages pass, and the client
+//! with the largest buffer is disconnected.
 //!
-//! [`table`] makes the decisions, [`gate`] applies them to sockets. Both the API server and the store's client ports
-//! use this crate.
+//! [`table`] makes the decisions, [`gate`] applies them to sockets. Both the API server and the
+//! store's client ports use this crate.
 //!
-//! For outgoing connections, [`unverified_tls`] is the only place that accepts any certificate, and [`verifier`]
-//! builds every other rule of trust.
+//! For outgoing connections, [`unverified_tls`] is the only place that accepts any certificate, and
+//! [`verifier`] builds every other rule of trust.
 
 mod gate;
 pub mod limits;

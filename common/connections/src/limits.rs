@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// Descriptors that are never given to clients: 256 for RocksDB's files, 128 for unauthenticated peers, the rest for
-/// the log and connections to other members.
+/// Descriptors that are never given to clients: 256 for RocksDB's files, 128 for unauthenticated
+/// peers, the rest for the log and connections to other members.
 pub const RESERVED_DESCRIPTORS: u64 = 512;
-/// The remaining descriptors are divided equally among: the Kubernetes API, the store's three ports (clients, HTTP,
-/// metrics) and connections to node agents.
+/// The remaining descriptors are divided equally among: the Kubernetes API, the store's three ports
+/// (clients, HTTP, metrics) and connections to node agents.
 const SHARES: u64 = 5;
 /// Maximum per port, because each connection takes memory too.
 const OPEN_MAX: u64 = 16_384;
@@ -18,7 +18,8 @@ const OPEN_MIN: u64 = 32;
 const SOURCE_PART: usize = 4;
 /// Connections above the limit, served health checks only.
 pub const SPARE: usize = 32;
-/// A connection can be evicted after this long without a request, so that a new one has time to send its first.
+/// A connection can be evicted after this long without a request, so that a new one has time to
+/// send its first.
 pub const IDLE_MS_MIN: u64 = 250;
 /// Large responses are sent in pieces of this size.
 pub const PIECE_SIZE: usize = 64 << 10;
@@ -47,7 +48,12 @@ impl Limits {
     pub fn for_descriptors(descriptors: u64) -> Self {
         let left = descriptors.saturating_sub(RESERVED_DESCRIPTORS) / SHARES;
         let open_max = usize::try_from(left.clamp(OPEN_MIN, OPEN_MAX)).expect("small");
-        Self { open_max, per_source_max: open_max / SOURCE_PART, spare: SPARE, buffered_max: BUFFERED_MAX }
+        Self {
+            open_max,
+            per_source_max: open_max / SOURCE_PART,
+            spare: SPARE,
+            buffered_max: BUFFERED_MAX,
+        }
     }
 
     /// Limits of one port of this process.
@@ -57,13 +63,19 @@ impl Limits {
     }
 }
 
-/// Raises the soft descriptor limit to the hard limit. Shells and systemd set a low soft limit for the sake of programs
-/// that use `select`.
+/// Raises the soft descriptor limit to the hard limit. Shells and systemd set a low soft limit for
+/// the sake of programs that use `select`.
 pub fn raise_descriptor_limit() {
     let limit = getrlimit(Resource::Nofile);
     if limit.current != limit.maximum {
         // On failure the old limit stays in force.
-        let _ = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit });
+        let _ = setrlimit(
+            Resource::Nofile,
+            Rlimit {
+                current: limit.maximum,
+                ..limit
+            },
+        );
     }
 }
 
@@ -73,8 +85,18 @@ mod tests {
 
     #[test]
     fn descriptors_are_reserved_for_the_store() {
-        for (descriptors, open_max) in [(0, 32), (512, 32), (1024, 102), (4096, 716), (1 << 20, 16_384)] {
-            assert_eq!(Limits::for_descriptors(descriptors).open_max, open_max, "{descriptors}");
+        for (descriptors, open_max) in [
+            (0, 32),
+            (512, 32),
+            (1024, 102),
+            (4096, 716),
+            (1 << 20, 16_384),
+        ] {
+            assert_eq!(
+                Limits::for_descriptors(descriptors).open_max,
+                open_max,
+                "{descriptors}"
+            );
         }
     }
 }

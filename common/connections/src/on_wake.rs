@@ -1,7 +1,8 @@
 //! Polls a future only after it has been woken.
 //!
-//! A task polls everything that it waits for on each wake-up. For a rare event, such as a shutdown, that means taking
-//! the same locks and registering the same wakers again for every message of a connection.
+//! A task polls everything that it waits for on each wake-up. For a rare event, such as a shutdown,
+//! that means taking the same locks and registering the same wakers again for every message of a
+//! connection.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -33,8 +34,15 @@ impl Wake for Signal {
 impl<F: ?Sized> OnWake<F> {
     #[must_use]
     pub fn new(future: Pin<Box<F>>) -> Self {
-        let signal = Arc::new(Signal { is_woken: AtomicBool::new(true), task: Mutex::new(Waker::noop().clone()) });
-        Self { future, signal, task: Waker::noop().clone() }
+        let signal = Arc::new(Signal {
+            is_woken: AtomicBool::new(true),
+            task: Mutex::new(Waker::noop().clone()),
+        });
+        Self {
+            future,
+            signal,
+            task: Waker::noop().clone(),
+        }
     }
 }
 
@@ -77,17 +85,26 @@ mod tests {
         let mut future = OnWake::new(Box::pin(poll_fn(|context| {
             let mut wakers = wakers.lock();
             wakers.push(context.waker().clone());
-            if wakers.len() == 2 { Poll::Ready(()) } else { Poll::Pending }
+            if wakers.len() == 2 {
+                Poll::Ready(())
+            } else {
+                Poll::Pending
+            }
         })));
         let tasks: [Arc<Task>; 2] = Default::default();
-        let mut poll = |task: &Arc<Task>| Pin::new(&mut future).poll(&mut Context::from_waker(&task.clone().into()));
+        let mut poll = |task: &Arc<Task>| {
+            Pin::new(&mut future).poll(&mut Context::from_waker(&task.clone().into()))
+        };
         for task in [&tasks[0], &tasks[0], &tasks[1]] {
             assert!(poll(task).is_pending());
         }
         assert_eq!(wakers.lock().len(), 1);
 
         wakers.lock()[0].wake_by_ref();
-        assert_eq!(tasks.each_ref().map(|task| task.0.load(Ordering::SeqCst)), [0, 1]);
+        assert_eq!(
+            tasks.each_ref().map(|task| task.0.load(Ordering::SeqCst)),
+            [0, 1]
+        );
         assert!(poll(&tasks[1]).is_ready());
     }
 }

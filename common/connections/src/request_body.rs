@@ -1,7 +1,8 @@
 //! A request body that counts its incomplete message against the port's memory.
 //!
-//! A service has to buffer a message until its last byte arrives. One connection can carry any number of requests, so a
-//! client that never finishes them would fill the memory. Small messages are not counted.
+//! A service has to buffer a message until its last byte arrives. One connection can carry any
+//! number of requests, so a client that never finishes them would fill the memory. Small messages
+//! are not counted.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -22,9 +23,20 @@ pub struct RequestBody<B> {
 impl<B> RequestBody<B> {
     /// `is_grpc`: the body is a sequence of length-prefixed messages instead of a single one.
     pub fn new(body: B, request: &RequestGuard, is_grpc: bool) -> Self {
-        let message =
-            if is_grpc { Message::Grpc { header: Header::default(), left: 0, size: 0 } } else { Message::Whole(0) };
-        Self { body, message, memory: request.memory() }
+        let message = if is_grpc {
+            Message::Grpc {
+                header: Header::default(),
+                left: 0,
+                size: 0,
+            }
+        } else {
+            Message::Whole(0)
+        };
+        Self {
+            body,
+            message,
+            memory: request.memory(),
+        }
     }
 
     fn count(&mut self, data: &Bytes) -> Result<(), NoMemory> {
@@ -43,7 +55,11 @@ impl<B> RequestBody<B> {
 #[derive(Debug)]
 enum Message {
     Whole(usize),
-    Grpc { header: Header, left: usize, size: usize },
+    Grpc {
+        header: Header,
+        left: usize,
+        size: usize,
+    },
 }
 
 /// The received part of a message's prefix: a flag and four bytes of length.
@@ -97,7 +113,9 @@ where
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
-        let Some(frame) = ready!(Pin::new(&mut self.body).poll_frame(context)) else { return Poll::Ready(None) };
+        let Some(frame) = ready!(Pin::new(&mut self.body).poll_frame(context)) else {
+            return Poll::Ready(None);
+        };
         let frame = frame.map_err(Into::into)?;
         if let Some(data) = frame.data_ref() {
             self.count(data)?;
@@ -120,7 +138,11 @@ mod tests {
 
     /// Feeds pieces of a gRPC body; returns the buffered size after each.
     fn buffered(pieces: &[&[u8]]) -> Vec<usize> {
-        let mut message = Message::Grpc { header: Header::default(), left: 0, size: 0 };
+        let mut message = Message::Grpc {
+            header: Header::default(),
+            left: 0,
+            size: 0,
+        };
         let mut after = |piece: &&[u8]| {
             message.take(Bytes::copy_from_slice(piece));
             message.size()
@@ -132,6 +154,12 @@ mod tests {
     fn a_message_is_counted_until_it_is_complete() {
         assert_eq!(buffered(&[b"\0\0\0\0\x03abc"]), [0]);
         assert_eq!(buffered(&[b"\0\0\0", b"\0\x03", b"ab", b"c"]), [0, 0, 2, 0]);
-        assert_eq!(buffered(&[b"\0\0\0\0\x03abc\0\0\0\0\x03a", b"bc\0\0\0\0\0\0\0\0\0\x02x"]), [1, 1]);
+        assert_eq!(
+            buffered(&[
+                b"\0\0\0\0\x03abc\0\0\0\0\x03a",
+                b"bc\0\0\0\0\0\0\0\0\0\x02x"
+            ]),
+            [1, 1]
+        );
     }
 }

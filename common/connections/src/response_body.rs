@@ -1,7 +1,7 @@
 //! A response body that is sent in pieces and ends its request when it is dropped.
 //!
-//! In one piece, a large response would sit in the connection's send buffer, outside of any limit, for as long as the
-//! client does not read.
+//! In one piece, a large response would sit in the connection's send buffer, outside of any limit,
+//! for as long as the client does not read.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -25,15 +25,26 @@ pub struct ResponseBody<B: Body> {
 }
 
 impl<B: Body<Data = Bytes> + Unpin> ResponseBody<B> {
-    /// Polls the first frame at once, since it is usually the only one. Otherwise the response of a client that never
-    /// reads would never be counted.
+    /// Polls the first frame at once, since it is usually the only one. Otherwise the response of a
+    /// client that never reads would never be counted.
     ///
     /// # Errors
     /// When the response is large and the port has no memory left.
-    pub fn new(mut body: B, request: RequestGuard, context: &mut Context<'_>) -> Result<Self, NoMemory> {
+    pub fn new(
+        mut body: B,
+        request: RequestGuard,
+        context: &mut Context<'_>,
+    ) -> Result<Self, NoMemory> {
         let polled = Pin::new(&mut body).poll_frame(context);
         let memory = request.memory();
-        let mut counted = Self { body, _request: request, memory, first: None, rest: Bytes::new(), is_over: false };
+        let mut counted = Self {
+            body,
+            _request: request,
+            memory,
+            first: None,
+            rest: Bytes::new(),
+            is_over: false,
+        };
         match polled {
             Poll::Pending => {}
             Poll::Ready(None) => counted.is_over = true,
@@ -44,12 +55,19 @@ impl<B: Body<Data = Bytes> + Unpin> ResponseBody<B> {
 
     /// Buffers a large frame to be sent in pieces; returns a small one.
     fn take_large(&mut self, frame: FrameOf<B>) -> Result<Option<FrameOf<B>>, NoMemory> {
-        let size = frame.as_ref().ok().and_then(Frame::data_ref).map_or(0, Bytes::len);
+        let size = frame
+            .as_ref()
+            .ok()
+            .and_then(Frame::data_ref)
+            .map_or(0, Bytes::len);
         if size <= PIECE_SIZE {
             return Ok(Some(frame));
         }
         self.memory.grow(size)?;
-        self.rest = frame.ok().and_then(|frame| frame.into_data().ok()).unwrap_or_default();
+        self.rest = frame
+            .ok()
+            .and_then(|frame| frame.into_data().ok())
+            .unwrap_or_default();
         Ok(None)
     }
 }
@@ -93,7 +111,11 @@ impl<B: Body<Data = Bytes> + Unpin> Body for ResponseBody<B> {
     }
 
     fn size_hint(&self) -> SizeHint {
-        let first = self.first.as_ref().and_then(|frame| frame.as_ref().ok()?.data_ref()).map_or(0, Bytes::len);
+        let first = self
+            .first
+            .as_ref()
+            .and_then(|frame| frame.as_ref().ok()?.data_ref())
+            .map_or(0, Bytes::len);
         let buffered = (first + self.rest.len()) as u64;
         let inner = self.body.size_hint();
         let mut hint = SizeHint::new();

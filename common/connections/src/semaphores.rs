@@ -1,4 +1,5 @@
-//! A semaphore for each user, namespace or other key. It exists only while somebody holds or awaits a permit.
+//! A semaphore for each user, namespace or other key. It exists only while somebody holds or awaits
+//! a permit.
 
 use std::collections::HashMap;
 use std::hash::Hash;
@@ -28,6 +29,9 @@ impl<K: Eq + Hash> Semaphores<K> {
                 new
             })
         };
-        semaphore.acquire_many_owned(count).await.expect("the semaphores are never closed")
+        semaphore
+            .acquire_many_owned(count)
+            .await
+            .expect("the semaphores are never closed")
     }
 }

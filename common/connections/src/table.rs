@@ -28,7 +28,10 @@ pub struct Activity {
 
 impl Activity {
     fn new(now_ms: u64) -> Arc<Self> {
-        Arc::new(Self { idle_since_ms: AtomicU64::new(now_ms), ..Self::default() })
+        Arc::new(Self {
+            idle_since_ms: AtomicU64::new(now_ms),
+            ..Self::default()
+        })
     }
 
     pub fn begin(&self) {
@@ -56,13 +59,15 @@ impl Activity {
     /// Since when the client has not read any of its buffered data.
     #[must_use]
     pub fn unread_since_ms(&self) -> Option<u64> {
-        (self.buffered.load(Ordering::Relaxed) > 0).then(|| self.released_ms.load(Ordering::Relaxed))
+        (self.buffered.load(Ordering::Relaxed) > 0)
+            .then(|| self.released_ms.load(Ordering::Relaxed))
     }
 
     /// `None` while a request is active.
     #[must_use]
     pub fn idle_since_ms(&self) -> Option<u64> {
-        (self.requests.load(Ordering::Relaxed) == 0).then(|| self.idle_since_ms.load(Ordering::Relaxed))
+        (self.requests.load(Ordering::Relaxed) == 0)
+            .then(|| self.idle_since_ms.load(Ordering::Relaxed))
     }
 
     #[must_use]
@@ -101,45 +106,86 @@ pub struct Table {
 impl Table {
     #[must_use]
     pub fn new(limits: Limits) -> Self {
-        Self { limits, open: HashMap::new(), live: 0, sources: HashMap::new(), ids: 0 }
+        Self {
+            limits,
+            open: HashMap::new(),
+            live: 0,
+            sources: HashMap::new(),
+            ids: 0,
+        }
     }
 
-    /// Registers a connection from `from` (`None`: a Unix socket), or returns `None` if it must be closed at once. Also
-    /// returns the connections evicted to make room.
-    pub fn enter(&mut self, from: Option<IpAddr>, now_ms: u64) -> (Option<Entered>, Vec<Arc<Activity>>) {
+    /// Registers a connection from `from` (`None`: a Unix socket), or returns `None` if it must be
+    /// closed at once. Also returns the connections evicted to make room.
+    pub fn enter(
+        &mut self,
+        from: Option<IpAddr>,
+        now_ms: u64,
+    ) -> (Option<Entered>, Vec<Arc<Activity>>) {
         let source = from.and_then(source);
-        let Limits { open_max, per_source_max, spare, .. } = self.limits;
+        let Limits {
+            open_max,
+            per_source_max,
+            spare,
+            ..
+        } = self.limits;
         let evicted = self.make_room(source, 1, now_ms);
-        let is_refused = self.open.len() >= open_max + spare || self.of(source) >= per_source_max + spare;
+        let is_refused =
+            self.open.len() >= open_max + spare || self.of(source) >= per_source_max + spare;
         if is_refused {
             return (None, evicted);
         }
         self.ids += 1;
         let activity = Activity::new(now_ms);
-        self.open.insert(self.ids, Open { source, activity: activity.clone(), is_evicted: false });
+        self.open.insert(
+            self.ids,
+            Open {
+                source,
+                activity: activity.clone(),
+                is_evicted: false,
+            },
+        );
         self.live += 1;
         if let Some(source) = source {
             *self.sources.entry(source).or_default() += 1;
         }
-        (Some(Entered { id: self.ids, activity }), evicted)
+        (
+            Some(Entered {
+                id: self.ids,
+                activity,
+            }),
+            evicted,
+        )
     }
 
-    /// Whether a connection is within the limits and may do more than health checks. Also returns the connections
-    /// evicted to make room for it.
+    /// Whether a connection is within the limits and may do more than health checks. Also returns
+    /// the connections evicted to make room for it.
     pub fn admit(&mut self, id: u64, now_ms: u64) -> (bool, Vec<Arc<Activity>>) {
         let source = self.open.get(&id).and_then(|open| open.source);
         let evicted = self.make_room(source, 0, now_ms);
-        let has_room = self.live <= self.limits.open_max && self.of(source) <= self.limits.per_source_max;
+        let has_room =
+            self.live <= self.limits.open_max && self.of(source) <= self.limits.per_source_max;
         (has_room, evicted)
     }
 
     /// Evicts idle connections, as far as there are any, until `more` from `source` fit.
-    fn make_room(&mut self, source: Option<IpAddr>, more: usize, now_ms: u64) -> Vec<Arc<Activity>> {
-        let Limits { open_max, per_source_max, .. } = self.limits;
+    fn make_room(
+        &mut self,
+        source: Option<IpAddr>,
+        more: usize,
+        now_ms: u64,
+    ) -> Vec<Arc<Activity>> {
+        let Limits {
+            open_max,
+            per_source_max,
+            ..
+        } = self.limits;
         let mut evicted = Vec::new();
         let excess = (self.of(source) + more).saturating_sub(per_source_max);
         if excess > 0 {
-            evicted = self.evict(excess + per_source_max / 64, now_ms, |open| open.source == source);
+            evicted = self.evict(excess + per_source_max / 64, now_ms, |open| {
+                open.source == source
+            });
         }
         let excess = (self.live + more).saturating_sub(open_max);
         if excess > 0 {
@@ -158,7 +204,10 @@ impl Table {
 
     /// Connections of a source that have not been evicted. Local ones are not counted.
     fn of(&self, source: Option<IpAddr>) -> usize {
-        source.and_then(|source| self.sources.get(&source)).copied().unwrap_or(0)
+        source
+            .and_then(|source| self.sources.get(&source))
+            .copied()
+            .unwrap_or(0)
     }
 
     fn forget(&mut self, source: Option<IpAddr>) {
@@ -178,17 +227,37 @@ impl Table {
     pub fn largest_buffer(&self, now_ms: u64) -> Option<Arc<Activity>> {
         let buffered = |open: &&Open| open.activity.buffered.load(Ordering::Relaxed);
         let had_time = |open: &&Open| {
-            buffered(open) > 0 && open.activity.buffered_since_ms.load(Ordering::Relaxed) + BUFFERED_MS_MIN <= now_ms
+            buffered(open) > 0
+                && open.activity.buffered_since_ms.load(Ordering::Relaxed) + BUFFERED_MS_MIN
+                    <= now_ms
         };
-        self.open.values().filter(had_time).max_by_key(buffered).map(|open| open.activity.clone())
+        self.open
+            .values()
+            .filter(had_time)
+            .max_by_key(buffered)
+            .map(|open| open.activity.clone())
     }
 
-    /// Evicts idle connections: unused ones first, then those idle longest. It evicts a few more than needed, so that a
-    /// flood does not scan the whole table for each new connection.
-    fn evict(&mut self, count: usize, now_ms: u64, may_go: impl Fn(&Open) -> bool) -> Vec<Arc<Activity>> {
-        let idle = self.open.iter().filter(|(_, open)| !open.is_evicted && may_go(open));
+    /// Evicts idle connections: unused ones first, then those idle longest. It evicts a few more
+    /// than needed, so that a flood does not scan the whole table for each new connection.
+    fn evict(
+        &mut self,
+        count: usize,
+        now_ms: u64,
+        may_go: impl Fn(&Open) -> bool,
+    ) -> Vec<Arc<Activity>> {
+        let idle = self
+            .open
+            .iter()
+            .filter(|(_, open)| !open.is_evicted && may_go(open));
         let mut idle: Vec<(bool, u64, u64)> = idle
-            .filter_map(|(id, open)| Some((open.activity.was_used(), open.activity.idle_since_ms()?, *id)))
+            .filter_map(|(id, open)| {
+                Some((
+                    open.activity.was_used(),
+                    open.activity.idle_since_ms()?,
+                    *id,
+                ))
+            })
             .filter(|(_, since_ms, _)| since_ms + IDLE_MS_MIN <= now_ms)
             .collect();
         let count = count.min(idle.len());
@@ -208,12 +277,14 @@ impl Table {
     }
 }
 
-/// The address that a connection is counted under. Local connections are exempt, because they are parts of the cluster.
-/// An IPv6 client is counted by its /64 network.
+/// The address that a connection is counted under. Local connections are exempt, because they are
+/// parts of the cluster. An IPv6 client is counted by its /64 network.
 fn source(from: IpAddr) -> Option<IpAddr> {
     match from.to_canonical() {
         own if own.is_loopback() => None,
-        IpAddr::V6(address) => Some(IpAddr::V6((address.to_bits() & !u128::from(u64::MAX)).into())),
+        IpAddr::V6(address) => Some(IpAddr::V6(
+            (address.to_bits() & !u128::from(u64::MAX)).into(),
+        )),
         v4 => Some(v4),
     }
 }
@@ -222,7 +293,12 @@ fn source(from: IpAddr) -> Option<IpAddr> {
 mod tests {
     use super::*;
 
-    const LIMITS: Limits = Limits { open_max: 8, per_source_max: 4, spare: 2, buffered_max: 0 };
+    const LIMITS: Limits = Limits {
+        open_max: 8,
+        per_source_max: 4,
+        spare: 2,
+        buffered_max: 0,
+    };
 
     fn address(last: u8) -> Option<IpAddr> {
         Some(IpAddr::from([192, 0, 2, last]))
@@ -245,12 +321,17 @@ mod tests {
         has_room
     }
 
-    /// Fills a table with connections from different addresses; the first `busy` of them have an active request.
+    /// Fills a table with connections from different addresses; the first `busy` of them have an
+    /// active request.
     fn filled(busy: usize) -> (Table, Vec<Entered>) {
         let mut table = Table::new(LIMITS);
-        let open: Vec<Entered> = (0..8).map(|n| enter(&mut table, address(n), u64::from(n))).collect();
+        let open: Vec<Entered> = (0..8)
+            .map(|n| enter(&mut table, address(n), u64::from(n)))
+            .collect();
         assert!(open.iter().all(|entered| has_room_for(&mut table, entered)));
-        open[..busy].iter().for_each(|entered| entered.activity.begin());
+        open[..busy]
+            .iter()
+            .for_each(|entered| entered.activity.begin());
         (table, open)
     }
 
@@ -258,7 +339,10 @@ mod tests {
     fn idle_connections_are_evicted_when_the_port_is_full() {
         let (mut table, open) = filled(2);
         let (newcomer, evicted) = table.enter(address(100), LATER);
-        assert!(Arc::ptr_eq(&evicted[0], &open[2].activity) && evicted.len() == 1, "the longest idle one is evicted");
+        assert!(
+            Arc::ptr_eq(&evicted[0], &open[2].activity) && evicted.len() == 1,
+            "the longest idle one is evicted"
+        );
         assert!(has_room_for(&mut table, &newcomer.unwrap()));
     }
 
@@ -273,8 +357,15 @@ mod tests {
     #[test]
     fn a_port_full_of_busy_connections_serves_health_checks_only() {
         let (mut table, open) = filled(8);
-        let spare = [enter(&mut table, address(100), LATER), enter(&mut table, address(101), LATER)];
-        assert!(spare.iter().all(|entered| !has_room_for(&mut table, entered)));
+        let spare = [
+            enter(&mut table, address(100), LATER),
+            enter(&mut table, address(101), LATER),
+        ];
+        assert!(
+            spare
+                .iter()
+                .all(|entered| !has_room_for(&mut table, entered))
+        );
         assert!(table.enter(address(102), LATER).0.is_none());
         // Closed connections make room for waiting ones.
         open[..3].iter().for_each(|entered| table.leave(entered.id));
@@ -285,7 +376,10 @@ mod tests {
     #[test]
     fn a_connection_opened_during_a_flood_is_admitted_on_its_first_request() {
         let (mut table, _) = filled(0);
-        let flood = [enter(&mut table, address(100), 10), enter(&mut table, address(101), 10)];
+        let flood = [
+            enter(&mut table, address(100), 10),
+            enter(&mut table, address(101), 10),
+        ];
         assert!(!has_room_for(&mut table, &flood[0]));
         flood[0].activity.begin();
         let (has_room, evicted) = table.admit(flood[0].id, LATER);
@@ -301,7 +395,14 @@ mod tests {
         let other = enter(&mut table, address(2), LATER);
         assert!(has_room_for(&mut table, &other));
         let mut table = Table::new(LIMITS);
-        for from in ["127.0.0.1", "127.0.0.2", "::1", "::ffff:127.0.0.1", "127.0.0.1", "127.0.0.1"] {
+        for from in [
+            "127.0.0.1",
+            "127.0.0.2",
+            "::1",
+            "::ffff:127.0.0.1",
+            "127.0.0.1",
+            "127.0.0.1",
+        ] {
             let local = enter(&mut table, Some(from.parse().unwrap()), 0);
             assert!(has_room_for(&mut table, &local));
         }
@@ -313,10 +414,19 @@ mod tests {
         for (entered, size) in open.iter().zip([100, 300, 200]) {
             entered.activity.keep(size, 0);
         }
-        assert!(table.largest_buffer(BUFFERED_MS_MIN - 1).is_none(), "no client has had time to read yet");
-        assert!(Arc::ptr_eq(&table.largest_buffer(BUFFERED_MS_MIN).unwrap(), &open[1].activity));
+        assert!(
+            table.largest_buffer(BUFFERED_MS_MIN - 1).is_none(),
+            "no client has had time to read yet"
+        );
+        assert!(Arc::ptr_eq(
+            &table.largest_buffer(BUFFERED_MS_MIN).unwrap(),
+            &open[1].activity
+        ));
         open[1].activity.release(300, BUFFERED_MS_MIN);
-        assert!(Arc::ptr_eq(&table.largest_buffer(BUFFERED_MS_MIN).unwrap(), &open[2].activity));
+        assert!(Arc::ptr_eq(
+            &table.largest_buffer(BUFFERED_MS_MIN).unwrap(),
+            &open[2].activity
+        ));
     }
 
     #[test]

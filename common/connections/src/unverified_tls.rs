@@ -1,7 +1,8 @@
 //! TLS clients that accept any certificate, so the connection is only encrypted.
 //!
-//! For servers whose certificates no authority signs: pods behind probes and the API server's proxy, APIServices with
-//! `insecureSkipTLSVerify`, and members with `--peer-auto-tls`. The server must still hold its certificate's key.
+//! For servers whose certificates no authority signs: pods behind probes and the API server's
+//! proxy, APIServices with `insecureSkipTLSVerify`, and members with `--peer-auto-tls`. The server
+//! must still hold its certificate's key.
 
 use std::io;
 use std::sync::Arc;
@@ -26,7 +27,9 @@ pub async fn connect<I: AsyncRead + AsyncWrite + Unpin>(
     name: ServerName<'static>,
 ) -> io::Result<TlsStream<I>> {
     let config = config().map_err(io::Error::other)?;
-    TlsConnector::from(Arc::new(config)).connect(name, stream).await
+    TlsConnector::from(Arc::new(config))
+        .connect(name, stream)
+        .await
 }
 
 /// A client with the default cipher suites and no certificate of its own.
@@ -35,8 +38,12 @@ pub async fn connect<I: AsyncRead + AsyncWrite + Unpin>(
 /// The provider supports no safe version of TLS.
 pub fn config() -> Result<ClientConfig, Error> {
     let provider = Arc::new(default_provider());
-    let config = ClientConfig::builder_with_provider(provider.clone()).with_safe_default_protocol_versions()?;
-    Ok(config.dangerous().with_custom_certificate_verifier(verifier(provider)).with_no_client_auth())
+    let config = ClientConfig::builder_with_provider(provider.clone())
+        .with_safe_default_protocol_versions()?;
+    Ok(config
+        .dangerous()
+        .with_custom_certificate_verifier(verifier(provider))
+        .with_no_client_auth())
 }
 
 /// For a client with other settings than [`config`].

@@ -1,7 +1,7 @@
 //! Builds a verifier of TLS servers from a rule about their certificates.
 //!
-//! Every such verifier must also check the signatures of the handshake, which prove that the server holds its
-//! certificate's key. This is the one place that does.
+//! Every such verifier must also check the signatures of the handshake, which prove that the server
+//! holds its certificate's key. This is the one place that does.
 
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -25,7 +25,10 @@ pub trait Trust: Debug + Send + Sync + 'static {
 }
 
 #[must_use]
-pub fn verifier(trust: impl Trust, algorithms: WebPkiSupportedAlgorithms) -> Arc<dyn ServerCertVerifier> {
+pub fn verifier(
+    trust: impl Trust,
+    algorithms: WebPkiSupportedAlgorithms,
+) -> Arc<dyn ServerCertVerifier> {
     Arc::new(Verifier { trust, algorithms })
 }
 
@@ -44,7 +47,9 @@ impl<T: Trust> ServerCertVerifier for Verifier<T> {
         _ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        self.trust.check(end_entity, intermediates, name, now).map(|()| ServerCertVerified::assertion())
+        self.trust
+            .check(end_entity, intermediates, name, now)
+            .map(|()| ServerCertVerified::assertion())
     }
 
     fn verify_tls12_signature(

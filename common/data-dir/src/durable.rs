@@ -7,31 +7,45 @@ use std::path::Path;
 
 const FILE_MODE: u32 = 0o600;
 
-/// Replaces a file atomically: write, sync, rename, sync the directory. A file that is as it should be stays, so that
-/// repeating a write needs no free space.
+/// Replaces a file atomically: write, sync, rename, sync the directory. A file that is as it should
+/// be stays, so that repeating a write needs no free space.
 ///
 /// # Errors
 /// After a failure, the file has its old or its new contents.
 pub fn write(path: &Path, contents: &[u8]) -> io::Result<()> {
     if is_written(path, contents) {
         // The process that wrote it may have died before it had synced.
-        return File::open(path)?.sync_all().and_then(|()| sync_parent(path));
+        return File::open(path)?
+            .sync_all()
+            .and_then(|()| sync_parent(path));
     }
 
     let next = path.with_added_extension(format!("{}.next", std::process::id()));
     // A crashed process with the same id may have left one, with other permissions.
     let _ = fs::remove_file(&next);
-    let mut file = OpenOptions::new().write(true).create_new(true).mode(FILE_MODE).open(&next)?;
-    let written = file.write_all(contents).and_then(|()| file.sync_all()).and_then(|()| fs::rename(&next, path));
+    let mut file = OpenOptions::new()
+        .write(true)
+        .create_new(true)
+        .mode(FILE_MODE)
+        .open(&next)?;
+    let written = file
+        .write_all(contents)
+        .and_then(|()| file.sync_all())
+        .and_then(|()| fs::rename(&next, path));
     written.inspect_err(|_| drop(fs::remove_file(&next)))?;
     sync_parent(path)
 }
 
 fn is_written(path: &Path, contents: &[u8]) -> bool {
-    let Ok(found) = path.symlink_metadata() else { return false };
-    // The directory's owner could replace it anyway. Anybody else must not keep a file that is meant to be private.
-    let is_private =
-        found.mode() & 0o777 == FILE_MODE && parent(path).metadata().is_ok_and(|dir| dir.uid() == found.uid());
+    let Ok(found) = path.symlink_metadata() else {
+        return false;
+    };
+    // The directory's owner could replace it anyway. Anybody else must not keep a file that is
+    // meant to be private.
+    let is_private = found.mode() & 0o777 == FILE_MODE
+        && parent(path)
+            .metadata()
+            .is_ok_and(|dir| dir.uid() == found.uid());
 
     found.is_file() && is_private && fs::read(path).is_ok_and(|present| present == contents)
 }
@@ -41,7 +55,10 @@ fn is_written(path: &Path, contents: &[u8]) -> bool {
 /// # Errors
 /// When a directory cannot be created, or a file is in the way.
 pub fn create_dir(dir: &Path) -> io::Result<()> {
-    let missing: Vec<&Path> = dir.ancestors().take_while(|dir| !dir.as_os_str().is_empty() && !dir.exists()).collect();
+    let missing: Vec<&Path> = dir
+        .ancestors()
+        .take_while(|dir| !dir.as_os_str().is_empty() && !dir.exists())
+        .collect();
     DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
     missing.into_iter().try_for_each(sync_parent)
 }
@@ -51,7 +68,9 @@ fn sync_parent(path: &Path) -> io::Result<()> {
 }
 
 fn parent(path: &Path) -> &Path {
-    path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
+    path.parent()
+        .filter(|parent| !parent.as_os_str().is_empty())
+        .unwrap_or(Path::new("."))
 }
 
 #[cfg(test)]

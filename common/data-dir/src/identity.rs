@@ -1,7 +1,8 @@
-//! Which cluster a machine belongs to. Names, addresses and keys do not tell: a new cluster may have the old one's.
+//! Which cluster a machine belongs to. Names, addresses and keys do not tell: a new cluster may
+//! have the old one's.
 //!
-//! Servers and node agents record it in the file `cluster`, and backups in their manifest. An agent sends its own with
-//! each request, and a server refuses those that are not meant for it.
+//! Servers and node agents record it in the file `cluster`, and backups in their manifest. An agent
+//! sends its own with each request, and a server refuses those that are not meant for it.
 
 use std::fmt;
 use std::path::Path;
@@ -29,7 +30,9 @@ pub struct ClusterIdentity {
 pub enum Mismatch {
     #[error("the server belongs to the cluster {server}, and the node to {node}")]
     OtherCluster { server: String, node: String },
-    #[error("the server is from before a restore or a recovery: its epoch is {server}, and the node's {node}")]
+    #[error(
+        "the server is from before a restore or a recovery: its epoch is {server}, and the node's {node}"
+    )]
     EarlierEpoch { server: u64, node: u64 },
 }
 
@@ -44,10 +47,16 @@ impl ClusterIdentity {
     /// If the node would take the server's data for the truth about its own pods, and stop them.
     pub fn admits(&self, node: &Self) -> Result<(), Mismatch> {
         if self.uid != node.uid {
-            return Err(Mismatch::OtherCluster { server: self.uid.clone(), node: node.uid.clone() });
+            return Err(Mismatch::OtherCluster {
+                server: self.uid.clone(),
+                node: node.uid.clone(),
+            });
         }
         if self.epoch != 0 && node.succeeds(self) {
-            return Err(Mismatch::EarlierEpoch { server: self.epoch, node: node.epoch });
+            return Err(Mismatch::EarlierEpoch {
+                server: self.epoch,
+                node: node.epoch,
+            });
         }
         Ok(())
     }
@@ -69,7 +78,10 @@ impl ClusterIdentity {
         match fs::read_to_string(&file).and_then(parse) {
             Ok(identity) => Ok(Some(identity)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(io::Error::new(error.kind(), format!("{}: {error}", file.display()))),
+            Err(error) => Err(io::Error::new(
+                error.kind(),
+                format!("{}: {error}", file.display()),
+            )),
         }
     }
 
@@ -93,10 +105,17 @@ impl FromStr for ClusterIdentity {
         let (uid, epoch) = text.split_once('/').ok_or(InvalidIdentity)?;
 
         // It goes into headers, logs and terminals.
-        if uid.is_empty() || !uid.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-') {
+        if uid.is_empty()
+            || !uid
+                .bytes()
+                .all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
+        {
             return Err(InvalidIdentity);
         }
-        Ok(Self { uid: uid.to_owned(), epoch: epoch.parse().map_err(|_| InvalidIdentity)? })
+        Ok(Self {
+            uid: uid.to_owned(),
+            epoch: epoch.parse().map_err(|_| InvalidIdentity)?,
+        })
     }
 }
 
@@ -118,7 +137,11 @@ mod tests {
             ("a/2", "b/2", false),
             ("a/0", "b/0", false),
         ] {
-            assert_eq!(identity(server).admits(&identity(node)).is_ok(), is_admitted, "{server} {node}");
+            assert_eq!(
+                identity(server).admits(&identity(node)).is_ok(),
+                is_admitted,
+                "{server} {node}"
+            );
         }
     }
 
@@ -128,12 +151,20 @@ mod tests {
         assert_eq!(ClusterIdentity::read(dir.path()).unwrap(), None);
 
         identity("a-1/7").write(dir.path()).unwrap();
-        assert_eq!(ClusterIdentity::read(dir.path()).unwrap(), Some(identity("a-1/7")));
+        assert_eq!(
+            ClusterIdentity::read(dir.path()).unwrap(),
+            Some(identity("a-1/7"))
+        );
 
         for text in ["", "a", "/1", "a/", "a/-1", "a\u{1b}/1"] {
             fs::write(dir.path().join(FILE), text).unwrap();
             let error = ClusterIdentity::read(dir.path()).unwrap_err();
-            assert!(error.to_string().ends_with("cluster: not the identity of a cluster"), "{text:?}");
+            assert!(
+                error
+                    .to_string()
+                    .ends_with("cluster: not the identity of a cluster"),
+                "{text:?}"
+            );
         }
     }
 }

@@ -22,7 +22,9 @@ const UNITS: &[(&str, u64)] = &[
 /// # Errors
 /// As [`parse_nanos`].
 pub fn parse(text: &str) -> Result<Duration, String> {
-    u64::try_from(parse_nanos(text)?).map(Duration::from_nanos).map_err(|_| invalid(text))
+    u64::try_from(parse_nanos(text)?)
+        .map(Duration::from_nanos)
+        .map_err(|_| invalid(text))
 }
 
 /// Accepts what Go's `time.ParseDuration` accepts, with the same result.
@@ -49,35 +51,52 @@ pub fn parse_nanos(text: &str) -> Result<i64, String> {
     }
 }
 
-/// The nanoseconds of the number and unit at the start of `rest`, and what follows them. Errors name `text`.
+/// The nanoseconds of the number and unit at the start of `rest`, and what follows them. Errors
+/// name `text`.
 fn term<'a>(rest: &'a str, text: &str) -> Result<(i128, &'a str), String> {
     let (whole, rest) = split_digits(rest);
     let (fraction, rest) = rest.strip_prefix('.').map_or(("", rest), split_digits);
     if whole.is_empty() && fraction.is_empty() {
         return Err(invalid(text));
     }
-    let whole = whole.bytes().try_fold(0, append_digit).ok_or_else(|| invalid(text))?;
-    let (unit, rest) = rest.split_at(rest.find(|c: char| c.is_ascii_digit() || c == '.').unwrap_or(rest.len()));
+    let whole = whole
+        .bytes()
+        .try_fold(0, append_digit)
+        .ok_or_else(|| invalid(text))?;
+    let (unit, rest) = rest.split_at(
+        rest.find(|c: char| c.is_ascii_digit() || c == '.')
+            .unwrap_or(rest.len()),
+    );
     if unit.is_empty() {
         return Err(format!("missing unit in duration {text:?}"));
     }
     let known = UNITS.iter().find(|(name, _)| *name == unit);
-    let &(_, unit_ns) = known.ok_or_else(|| format!("unknown unit {unit:?} in duration {text:?}"))?;
-    Ok((whole * i128::from(unit_ns) + fraction_nanos(fraction, unit_ns), rest))
+    let &(_, unit_ns) =
+        known.ok_or_else(|| format!("unknown unit {unit:?} in duration {text:?}"))?;
+    Ok((
+        whole * i128::from(unit_ns) + fraction_nanos(fraction, unit_ns),
+        rest,
+    ))
 }
 
-/// In floating point, because exact arithmetic can differ from Go's result by a nanosecond. Surplus digits are ignored.
+/// In floating point, because exact arithmetic can differ from Go's result by a nanosecond. Surplus
+/// digits are ignored.
 fn fraction_nanos(digits: &str, unit_ns: u64) -> i128 {
     let (mut numerator, mut denominator) = (0, 1.0);
     for digit in digits.bytes() {
-        let Some(longer) = append_digit(numerator, digit) else { break };
+        let Some(longer) = append_digit(numerator, digit) else {
+            break;
+        };
         (numerator, denominator) = (longer, denominator * 10.0);
     }
     (numerator as f64 * (unit_ns as f64 / denominator)) as i128
 }
 
 fn split_digits(text: &str) -> (&str, &str) {
-    text.split_at(text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len()))
+    text.split_at(
+        text.find(|c: char| !c.is_ascii_digit())
+            .unwrap_or(text.len()),
+    )
 }
 
 fn append_digit(number: i128, digit: u8) -> Option<i128> {
@@ -136,7 +155,10 @@ mod tests {
         assert_eq!(parse("5m"), Ok(Duration::from_secs(300)));
         assert_eq!(parse("0"), Ok(Duration::ZERO));
         assert_eq!(parse("600000000000ns"), Ok(Duration::from_secs(600)));
-        assert_eq!(parse("9223372036854775807ns").map(|d| d.as_nanos()), Ok(9_223_372_036_854_775_807));
+        assert_eq!(
+            parse("9223372036854775807ns").map(|d| d.as_nanos()),
+            Ok(9_223_372_036_854_775_807)
+        );
     }
 
     #[test]
@@ -160,10 +182,23 @@ mod tests {
 
     #[test]
     fn invalid_durations_are_refused() {
-        for text in ["", "5", "m", "5x", "-5s", "1.2.3s", "+", "9223372036854775808ns", "99999999999h"] {
+        for text in [
+            "",
+            "5",
+            "m",
+            "5x",
+            "-5s",
+            "1.2.3s",
+            "+",
+            "9223372036854775808ns",
+            "99999999999h",
+        ] {
             assert!(parse(text).is_err(), "{text:?}");
         }
         assert_eq!(parse("5").unwrap_err(), "missing unit in duration \"5\"");
-        assert_eq!(parse("5x").unwrap_err(), "unknown unit \"x\" in duration \"5x\"");
+        assert_eq!(
+            parse("5x").unwrap_err(),
+            "unknown unit \"x\" in duration \"5x\""
+        );
     }
 }

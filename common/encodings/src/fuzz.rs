@@ -16,27 +16,45 @@ pub const JWT: Target = (jwt, || {
     vec![encode_lines(lines.as_bytes()).into(), lines.into()]
 });
 
-/// The input as a token, and its lines as the parts of one, because a fuzzer cannot write JSON in base64.
+/// The input as a token, and its lines as the parts of one, because a fuzzer cannot write JSON in
+/// base64.
 fn jwt(data: &[u8]) -> bool {
-    [verify(&String::from_utf8_lossy(data)), verify(&encode_lines(data))].contains(&true)
+    [
+        verify(&String::from_utf8_lossy(data)),
+        verify(&encode_lines(data)),
+    ]
+    .contains(&true)
 }
 
 fn encode_lines(data: &[u8]) -> String {
-    let parts = data.split(|byte| *byte == b'\n').map(|line| URL_SAFE_NO_PAD.encode(line));
+    let parts = data
+        .split(|byte| *byte == b'\n')
+        .map(|line| URL_SAFE_NO_PAD.encode(line));
     Vec::from_iter(parts).join(".")
 }
 
 fn verify(token: &str) -> bool {
-    assert_eq!(jwt::verify::<Value>(token, |_| false), None, "only a genuine proof yields claims");
+    assert_eq!(
+        jwt::verify::<Value>(token, |_| false),
+        None,
+        "only a genuine proof yields claims"
+    );
 
     let unverified = jwt::unverified_claims(token);
     let verified = jwt::verify::<Value>(token, |proof| {
         let signature = URL_SAFE_NO_PAD.encode(proof.signature);
         let spelling = [proof.message, b".", signature.as_bytes()].concat();
-        assert_eq!(spelling, token.as_bytes(), "a proof has one spelling, and covers the whole token");
+        assert_eq!(
+            spelling,
+            token.as_bytes(),
+            "a proof has one spelling, and covers the whole token"
+        );
         true
     });
-    assert!(verified.is_none() || verified == unverified, "the claims that choose the keys are those that count");
+    assert!(
+        verified.is_none() || verified == unverified,
+        "the claims that choose the keys are those that count"
+    );
 
     verified.is_some()
 }

@@ -1,7 +1,8 @@
-//! The compact form of signed JSON Web Tokens (RFC 7515, section 7.1): header, claims and signature.
+//! The compact form of signed JSON Web Tokens (RFC 7515, section 7.1): header, claims and
+//! signature.
 //!
-//! Keys, algorithms and the meaning of claims are the caller's, because etcd, ServiceAccounts and OIDC issuers each
-//! allow different ones.
+//! Keys, algorithms and the meaning of claims are the caller's, because etcd, ServiceAccounts and
+//! OIDC issuers each allow different ones.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -21,13 +22,21 @@ pub struct Proof<'a> {
 }
 
 /// The claims of a well-formed token whose proof `is_genuine`. They are not parsed before that.
-pub fn verify<T: DeserializeOwned>(token: &str, is_genuine: impl FnOnce(Proof<'_>) -> bool) -> Option<T> {
+pub fn verify<T: DeserializeOwned>(
+    token: &str,
+    is_genuine: impl FnOnce(Proof<'_>) -> bool,
+) -> Option<T> {
     let (message, signature) = token.rsplit_once('.')?;
     let (header, claims) = message.split_once('.')?;
     let header: Value = decode(header)?;
     let signature = URL_SAFE_NO_PAD.decode(signature).ok()?;
     let (algorithm, key_id) = (header["alg"].as_str()?, header["kid"].as_str());
-    if !is_genuine(Proof { algorithm, key_id, message: message.as_bytes(), signature: &signature }) {
+    if !is_genuine(Proof {
+        algorithm,
+        key_id,
+        message: message.as_bytes(),
+        signature: &signature,
+    }) {
         return None;
     }
     decode(claims)
@@ -66,14 +75,18 @@ mod tests {
 
     /// Its signature is the message itself.
     fn token(header: &Value) -> String {
-        sign(header, &json!({"sub": "a"}), |message| Some(message.to_vec())).unwrap()
+        sign(header, &json!({"sub": "a"}), |message| {
+            Some(message.to_vec())
+        })
+        .unwrap()
     }
 
     #[test]
     fn only_a_genuine_proof_yields_the_claims() {
         let token = token(&json!({"alg": "A", "kid": "k"}));
-        let is_genuine =
-            |proof: Proof<'_>| (proof.algorithm, proof.key_id, proof.message) == ("A", Some("k"), proof.signature);
+        let is_genuine = |proof: Proof<'_>| {
+            (proof.algorithm, proof.key_id, proof.message) == ("A", Some("k"), proof.signature)
+        };
         assert_eq!(verify(&token, is_genuine), Some(json!({"sub": "a"})));
         assert_eq!(verify::<Value>(&token, |_| false), None);
     }
@@ -82,7 +95,13 @@ mod tests {
     fn malformed_tokens_are_refused_whatever_their_signature() {
         let good = token(&json!({"alg": "A"}));
         let two_parts = good.rsplit_once('.').unwrap().0.to_owned();
-        for token in [two_parts, format!("{good}.AA"), format!("{good}="), token(&json!({})), token(&json!([]))] {
+        for token in [
+            two_parts,
+            format!("{good}.AA"),
+            format!("{good}="),
+            token(&json!({})),
+            token(&json!([])),
+        ] {
             assert_eq!(verify::<Value>(&token, |_| true), None, "{token}");
         }
     }

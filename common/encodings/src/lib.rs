@@ -1,6 +1,7 @@
 //! Text encodings that the store, the control plane and the node agent share, as pure functions.
 //!
-//! Nothing here knows etcd or Kubernetes, so the store can use it without compiling Kubernetes' types.
+//! Nothing here knows etcd or Kubernetes, so the store can use it without compiling Kubernetes'
+//! types.
 
 pub mod bytes;
 pub mod duration;

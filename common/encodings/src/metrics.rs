@@ -1,6 +1,7 @@
 //! Writes Prometheus' text format, as `expfmt/text_create.go` in `prometheus/common` defines it.
 //!
-//! The encoder of the `prometheus` crate writes 2147483648 where tools made for etcd expect 2.147483648e+09.
+//! The encoder of the `prometheus` crate writes 2147483648 where tools made for etcd expect
+//! 2.147483648e+09.
 
 mod metric;
 pub mod standard;
@@ -38,12 +39,23 @@ pub struct Page {
 impl Page {
     #[must_use]
     pub fn new(notation: Notation) -> Self {
-        Self { notation, ..Self::default() }
+        Self {
+            notation,
+            ..Self::default()
+        }
     }
 
     /// Starts a counter if the name ends in `_total`, and a gauge otherwise.
     pub fn family(&mut self, name: &str, help: &str) -> &mut Self {
-        self.family_of_kind(name, if name.ends_with("_total") { Kind::Counter } else { Kind::Gauge }, help)
+        self.family_of_kind(
+            name,
+            if name.ends_with("_total") {
+                Kind::Counter
+            } else {
+                Kind::Gauge
+            },
+            help,
+        )
     }
 
     pub fn family_of_kind(&mut self, name: &str, kind: Kind, help: &str) -> &mut Self {
@@ -87,7 +99,10 @@ impl Page {
     /// Copies the families whose names have one of the `prefixes` from another page.
     pub fn add_families(&mut self, text: &str, prefixes: &[&str]) {
         for line in text.lines() {
-            let name = line.strip_prefix("# HELP ").or(line.strip_prefix("# TYPE ")).unwrap_or(line);
+            let name = line
+                .strip_prefix("# HELP ")
+                .or(line.strip_prefix("# TYPE "))
+                .unwrap_or(line);
             if prefixes.iter().any(|prefix| name.starts_with(prefix)) {
                 self.push(&[line, "\n"]);
             }
@@ -137,8 +152,9 @@ impl Page {
         }
     }
 
-    /// Writes the shortest text that parses back to the same number. Go's `strconv.FormatFloat(number, 'g', -1, 64)`
-    /// has an exponent below -4 and from 6 on. Zero has no sign.
+    /// Writes the shortest text that parses back to the same number. Go's
+    /// `strconv.FormatFloat(number, 'g', -1, 64)` has an exponent below -4 and from 6 on. Zero has
+    /// no sign.
     fn number(&mut self, number: f64) {
         if !number.is_finite() {
             return self.push(&[match number {
@@ -149,7 +165,9 @@ impl Page {
         }
         let number = if number == 0.0 { 0.0 } else { number };
         let scientific = format!("{number:e}");
-        let (digits, exponent) = scientific.split_once('e').expect("`{:e}` writes an exponent");
+        let (digits, exponent) = scientific
+            .split_once('e')
+            .expect("`{:e}` writes an exponent");
         let exponent: i32 = exponent.parse().expect("an exponent is an integer");
         let written = match (self.notation, exponent) {
             (Notation::Decimal, _) | (Notation::Go, -4..6) => write!(self.text, "{number}"),

@@ -1,11 +1,13 @@
 //! The one YAML reader, for request bodies, manifests and configuration files.
 //!
-//! It agrees with `sigs.k8s.io/yaml`, which Kubernetes and etcd use, and so follows YAML 1.1: `0400` is octal and `yes`
-//! is true. Only the parser comes from a library, because each library resolves scalars in its own way. `tree.rs`
-//! builds the document from the parser's events, `scalar.rs` decides what a scalar is, and `typed.rs` feeds serde.
+//! It agrees with `sigs.k8s.io/yaml`, which Kubernetes and etcd use, and so follows YAML 1.1:
+//! `0400` is octal and `yes` is true. Only the parser comes from a library, because each library
+//! resolves scalars in its own way. `tree.rs` builds the document from the parser's events,
+//! `scalar.rs` decides what a scalar is, and `typed.rs` feeds serde.
 //!
-//! One difference is deliberate: Go reads the first of several documents and drops the others silently. Here that is an
-//! error, but empty documents do not count, so a file may begin or end with `---`.
+//! One difference is deliberate: Go reads the first of several documents and drops the others
+//! silently. Here that is an error, but empty documents do not count, so a file may begin or end
+//! with `---`.
 
 mod lenient;
 mod scalar;
@@ -27,7 +29,8 @@ const VALUES_MAX: usize = 400_000;
 const ALIASED_VALUES_MAX: usize = 100_000;
 /// Size of all scalars, aliases expanded. More is an error.
 const TEXT_SIZE_MAX: usize = 6 << 20;
-/// Text that is parsed again, each time that `lenient.rs` has rewritten a place. Beyond it, the syntax error stands.
+/// Text that is parsed again, each time that `lenient.rs` has rewritten a place. Beyond it, the
+/// syntax error stands.
 const REPARSED_SIZE_MAX: usize = 4 << 20;
 
 /// What is wrong with a document, and in which line.
@@ -39,9 +42,9 @@ pub struct Error {
 
 /// Reads a document in UTF-8 or UTF-16. JSON is YAML too.
 ///
-/// As in Go, a field without a value is absent, and `null` elsewhere is an empty string, list or map. Where `T` has a
-/// string, a number or a boolean is taken as it is written. Of duplicate keys, maps keep the last; derived structs
-/// refuse them.
+/// As in Go, a field without a value is absent, and `null` elsewhere is an empty string, list or
+/// map. Where `T` has a string, a number or a boolean is taken as it is written. Of duplicate keys,
+/// maps keep the last; derived structs refuse them.
 ///
 /// # Errors
 /// Invalid YAML, several documents, an exceeded limit, or a value that does not fit `T`.
@@ -53,7 +56,10 @@ pub fn from_slice<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Error> {
 ///
 /// # Errors
 /// As [`from_slice`].
-pub fn from_slice_seed<'de, S: DeserializeSeed<'de>>(bytes: &[u8], seed: S) -> Result<S::Value, Error> {
+pub fn from_slice_seed<'de, S: DeserializeSeed<'de>>(
+    bytes: &[u8],
+    seed: S,
+) -> Result<S::Value, Error> {
     let text = text::decode(bytes).map_err(<Error as serde::de::Error>::custom)?;
     tree::parse(&text)?.give_to(seed)
 }
@@ -64,14 +70,20 @@ pub fn from_slice_seed<'de, S: DeserializeSeed<'de>>(bytes: &[u8], seed: S) -> R
 /// As [`from_slice`], except that there may be several documents.
 pub fn documents<T: DeserializeOwned>(bytes: &[u8]) -> Result<Vec<(usize, T)>, Error> {
     let text = text::decode(bytes).map_err(<Error as serde::de::Error>::custom)?;
-    tree::parse_all(&text)?.into_iter().map(|node| Ok((node.line, node.give_to(PhantomData::<T>)?))).collect()
+    tree::parse_all(&text)?
+        .into_iter()
+        .map(|node| Ok((node.line, node.give_to(PhantomData::<T>)?)))
+        .collect()
 }
 
 /// The first `count_max` keys that a map of a valid document repeats, in Go's words.
 #[must_use]
 pub fn duplicates(bytes: &[u8], count_max: usize) -> Vec<Error> {
     let mut found = Vec::new();
-    if let Some(document) = text::decode(bytes).ok().and_then(|text| tree::parse(&text).ok()) {
+    if let Some(document) = text::decode(bytes)
+        .ok()
+        .and_then(|text| tree::parse(&text).ok())
+    {
         document.find_duplicates(&mut found, count_max);
     }
     found
@@ -79,12 +91,18 @@ pub fn duplicates(bytes: &[u8], count_max: usize) -> Vec<Error> {
 
 impl Error {
     fn new(line: usize, message: impl fmt::Display) -> Self {
-        Self { line: Some(line), message: message.to_string() }
+        Self {
+            line: Some(line),
+            message: message.to_string(),
+        }
     }
 
     /// The innermost line is the most exact, so it stays.
     fn or_in_line(self, line: usize) -> Self {
-        Self { line: self.line.or(Some(line)), ..self }
+        Self {
+            line: self.line.or(Some(line)),
+            ..self
+        }
     }
 }
 
@@ -101,7 +119,10 @@ impl std::error::Error for Error {}
 
 impl serde::de::Error for Error {
     fn custom<T: fmt::Display>(message: T) -> Self {
-        Self { line: None, message: message.to_string() }
+        Self {
+            line: None,
+            message: message.to_string(),
+        }
     }
 }
 

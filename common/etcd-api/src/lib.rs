@@ -1,6 +1,7 @@
 //! The etcd v3 gRPC types and services, generated from `proto/` by `generator/`.
 //!
-//! Keys and values are [`bytes::Bytes`], so decoding a request slices the receive buffer instead of copying.
+//! Keys and values are [`bytes::Bytes`], so decoding a request slices the receive buffer instead of
+//! copying.
 
 /// The compiled `.proto` files as a `FileDescriptorSet`, from which the JSON gateway translates.
 pub const DESCRIPTORS: &[u8] = include_bytes!("generated/descriptors.bin");

@@ -1,5 +1,5 @@
-//! Waits for a condition in a test, instead of sleeping for a guessed time, and finds ports without a race. Only a
-//! dev-dependency.
+//! Waits for a condition in a test, instead of sleeping for a guessed time, and finds ports without
+//! a race. Only a dev-dependency.
 
 mod ports;
 
@@ -28,7 +28,8 @@ pub async fn eventually(what: &str, mut holds: impl AsyncFnMut() -> bool) {
 
 /// As [`eventually`], for a condition that awaits nothing.
 pub async fn wait_until(what: &str, mut holds: impl FnMut() -> bool) {
-    // Not a call of `eventually`: the compiler cannot prove that the future of an async closure is `Send`.
+    // Not a call of `eventually`: the compiler cannot prove that the future of an async closure is
+    // `Send`.
     let polling = async {
         while !holds() {
             sleep(POLL_INTERVAL).await;
@@ -38,5 +39,8 @@ pub async fn wait_until(what: &str, mut holds: impl FnMut() -> bool) {
 }
 
 async fn in_time(what: &str, polling: impl Future<Output = ()>) {
-    assert!(timeout(TIMEOUT, polling).await.is_ok(), "timed out waiting until {what}");
+    assert!(
+        timeout(TIMEOUT, polling).await.is_ok(),
+        "timed out waiting until {what}"
+    );
 }

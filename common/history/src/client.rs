@@ -19,7 +19,8 @@ use crate::{Delivery, Outcome, Replica, Request, Response, Revision};
 
 const DIRECTORY: &str = "verify";
 
-/// A client of one member. Its futures own a clone of the service, so the service need not be `Sync`.
+/// A client of one member. Its futures own a clone of the service, so the service need not be
+/// `Sync`.
 #[derive(Clone, Debug)]
 pub struct Client<T> {
     service: T,
@@ -36,25 +37,40 @@ where
     <T::ResponseBody as HttpBody>::Error: Into<StdError> + Send,
 {
     pub fn new(service: T) -> Self {
-        Self { service, names: Names(DIRECTORY.into()), serializable: false, previous_values: false }
+        Self {
+            service,
+            names: Names(DIRECTORY.into()),
+            serializable: false,
+            previous_values: false,
+        }
     }
 
     /// Keeps its keys below `directory/` instead of `verify/`.
     #[must_use]
     pub fn within(self, directory: &str) -> Self {
-        Self { names: Names(directory.into()), ..self }
+        Self {
+            names: Names(directory.into()),
+            ..self
+        }
     }
 
     /// Makes watches ask for [`Delivery::Previous`].
     #[must_use]
     pub fn previous_values(self, previous_values: bool) -> Self {
-        Self { previous_values, ..self }
+        Self {
+            previous_values,
+            ..self
+        }
     }
 
-    /// Makes `Get` and `List` serializable. The checker still takes them as linearizable, and should object.
+    /// Makes `Get` and `List` serializable. The checker still takes them as linearizable, and
+    /// should object.
     #[must_use]
     pub fn serializable(self, serializable: bool) -> Self {
-        Self { serializable, ..self }
+        Self {
+            serializable,
+            ..self
+        }
     }
 
     pub fn send(&self, request: &Request) -> impl Future<Output = Outcome> + use<T> {
@@ -70,7 +86,17 @@ where
     /// The store's revision, by a linearizable read.
     pub fn revision(&self) -> impl Future<Output = Result<Revision, Status>> + use<T> {
         let (mut kv, range) = (KvClient::new(self.service.clone()), self.names.list(false));
-        async move { Ok(revision(kv.range(pb::RangeRequest { count_only: true, ..range }).await?.into_inner().header)) }
+        async move {
+            Ok(revision(
+                kv.range(pb::RangeRequest {
+                    count_only: true,
+                    ..range
+                })
+                .await?
+                .into_inner()
+                .header,
+            ))
+        }
     }
 
     /// What the member holds, by a serializable read. `member` only labels the result.
@@ -78,7 +104,11 @@ where
         let (mut kv, names) = (KvClient::new(self.service.clone()), self.names.clone());
         async move {
             let range = kv.range(names.list(true)).await?.into_inner();
-            Ok(Replica { member, revision: revision(range.header), found: names.key_values(&range.kvs) })
+            Ok(Replica {
+                member,
+                revision: revision(range.header),
+                found: names.key_values(&range.kvs),
+            })
         }
     }
 
@@ -99,13 +129,24 @@ where
             let (requests, queued) = mpsc::unbounded();
             enqueue(&requests, RequestUnion::CreateRequest(create));
             let responses = watch.watch(queued).await?.into_inner();
-            Ok(Watching { requests, responses, names, previous_values, pending: None, ended: false })
+            Ok(Watching {
+                requests,
+                responses,
+                names,
+                previous_values,
+                pending: None,
+                ended: false,
+            })
         }
     }
 
     async fn page(self, past: Revision, limit: u16) -> Result<Response, Status> {
         let (mut kv, names) = (KvClient::new(self.service), self.names);
-        let mut request = pb::RangeRequest { revision: past, limit: limit.into(), ..names.list(self.serializable) };
+        let mut request = pb::RangeRequest {
+            revision: past,
+            limit: limit.into(),
+            ..names.list(self.serializable)
+        };
         let mut page = kv.range(request.clone()).await?.into_inner();
         let (current, count) = (revision(page.header), page.count);
         if past == 0 {
@@ -113,66 +154,153 @@ where
         }
 
         let mut found = names.key_values(&page.kvs);
-        while let Some(last) = page.kvs.last().filter(|last| page.more && last.key >= request.key) {
+        while let Some(last) = page
+            .kvs
+            .last()
+            .filter(|last| page.more && last.key >= request.key)
+        {
             request.key = [&last.key[..], &[0]].concat().into();
             page = kv.range(request.clone()).await?.into_inner();
             found.extend(names.key_values(&page.kvs));
         }
         let is_counted = usize::try_from(count) == Ok(found.len());
-        Ok(Response::Read { revision: if is_counted { current } else { NO_REVISION }, found })
+        Ok(Response::Read {
+            revision: if is_counted { current } else { NO_REVISION },
+            found,
+        })
     }
 
     async fn call(self, request: &Request) -> Result<Response, Status> {
-        let Self { service, names, serializable, .. } = self.clone();
+        let Self {
+            service,
+            names,
+            serializable,
+            ..
+        } = self.clone();
         match *request {
-            Request::Get { key } => {
-                Ok(names.read(KvClient::new(service).range(names.get(key, serializable)).await?.into_inner()))
-            }
-            Request::List => Ok(names.read(KvClient::new(service).range(names.list(serializable)).await?.into_inner())),
+            Request::Get { key } => Ok(names.read(
+                KvClient::new(service)
+                    .range(names.get(key, serializable))
+                    .await?
+                    .into_inner(),
+            )),
+            Request::List => Ok(names.read(
+                KvClient::new(service)
+                    .range(names.list(serializable))
+                    .await?
+                    .into_inner(),
+            )),
             Request::Page { revision, limit } => self.page(revision, limit).await,
             Request::Put { key, value, lease } => {
-                let written = KvClient::new(service).put(names.put(key, value, lease)).await?.into_inner();
-                Ok(Response::Written { revision: revision(written.header) })
+                let written = KvClient::new(service)
+                    .put(names.put(key, value, lease))
+                    .await?
+                    .into_inner();
+                Ok(Response::Written {
+                    revision: revision(written.header),
+                })
             }
             Request::Delete { key } => {
-                let delete = pb::DeleteRangeRequest { key: names.name(key), ..Default::default() };
-                let done = KvClient::new(service).delete_range(delete).await?.into_inner();
-                let revision = if matches!(done.deleted, 0 | 1) { revision(done.header) } else { NO_REVISION };
-                Ok(Response::Deleted { revision, existed: done.deleted != 0 })
+                let delete = pb::DeleteRangeRequest {
+                    key: names.name(key),
+                    ..Default::default()
+                };
+                let done = KvClient::new(service)
+                    .delete_range(delete)
+                    .await?
+                    .into_inner();
+                let revision = if matches!(done.deleted, 0 | 1) {
+                    revision(done.header)
+                } else {
+                    NO_REVISION
+                };
+                Ok(Response::Deleted {
+                    revision,
+                    existed: done.deleted != 0,
+                })
             }
             Request::DeleteRange { first, last } => {
                 let range_end = [&names.name(last)[..], &[0]].concat().into();
-                let delete = pb::DeleteRangeRequest { key: names.name(first), range_end, prev_kv: true };
-                let done = KvClient::new(service).delete_range(delete).await?.into_inner();
+                let delete = pb::DeleteRangeRequest {
+                    key: names.name(first),
+                    range_end,
+                    prev_kv: true,
+                };
+                let done = KvClient::new(service)
+                    .delete_range(delete)
+                    .await?
+                    .into_inner();
                 let is_counted = usize::try_from(done.deleted) == Ok(done.prev_kvs.len());
-                let revision = if is_counted { revision(done.header) } else { NO_REVISION };
-                Ok(Response::Removed { revision, found: names.key_values(&done.prev_kvs) })
+                let revision = if is_counted {
+                    revision(done.header)
+                } else {
+                    NO_REVISION
+                };
+                Ok(Response::Removed {
+                    revision,
+                    found: names.key_values(&done.prev_kvs),
+                })
             }
-            Request::Swap { key, mod_revision, value } => {
+            Request::Swap {
+                key,
+                mod_revision,
+                value,
+            } => {
                 let swap = names.swap(key, mod_revision, value);
                 Ok(names.transacted(KvClient::new(service).txn(swap).await?.into_inner()))
             }
             Request::PutPair { keys, value } => {
                 let success = keys.map(|key| names.put_step(key, value)).into();
-                let pair = pb::TxnRequest { success, ..Default::default() };
+                let pair = pb::TxnRequest {
+                    success,
+                    ..Default::default()
+                };
                 Ok(names.transacted(KvClient::new(service).txn(pair).await?.into_inner()))
             }
             Request::Grant { lease, ttl_s } => {
-                let grant = pb::LeaseGrantRequest { id: lease, ttl: ttl_s };
-                Ok(Response::Leased { ttl_s: LeaseClient::new(service).lease_grant(grant).await?.into_inner().ttl })
+                let grant = pb::LeaseGrantRequest {
+                    id: lease,
+                    ttl: ttl_s,
+                };
+                Ok(Response::Leased {
+                    ttl_s: LeaseClient::new(service)
+                        .lease_grant(grant)
+                        .await?
+                        .into_inner()
+                        .ttl,
+                })
             }
             Request::KeepAlive { lease } => {
                 let once = futures::stream::iter([pb::LeaseKeepAliveRequest { id: lease }]);
-                let mut responses = LeaseClient::new(service).lease_keep_alive(once).await?.into_inner();
-                let renewed = responses.message().await?.ok_or_else(|| Status::unavailable("the stream ended"))?;
-                Ok(if renewed.ttl > 0 { Response::Leased { ttl_s: renewed.ttl } } else { Response::NoSuchLease })
+                let mut responses = LeaseClient::new(service)
+                    .lease_keep_alive(once)
+                    .await?
+                    .into_inner();
+                let renewed = responses
+                    .message()
+                    .await?
+                    .ok_or_else(|| Status::unavailable("the stream ended"))?;
+                Ok(if renewed.ttl > 0 {
+                    Response::Leased { ttl_s: renewed.ttl }
+                } else {
+                    Response::NoSuchLease
+                })
             }
             Request::Revoke { lease } => {
-                let revoked = LeaseClient::new(service).lease_revoke(pb::LeaseRevokeRequest { id: lease }).await?;
-                Ok(Response::Revoked { revision: revision(revoked.into_inner().header) })
+                let revoked = LeaseClient::new(service)
+                    .lease_revoke(pb::LeaseRevokeRequest { id: lease })
+                    .await?;
+                Ok(Response::Revoked {
+                    revision: revision(revoked.into_inner().header),
+                })
             }
             Request::Compact { revision } => {
-                KvClient::new(service).compact(pb::CompactionRequest { revision, physical: false }).await?;
+                KvClient::new(service)
+                    .compact(pb::CompactionRequest {
+                        revision,
+                        physical: false,
+                    })
+                    .await?;
                 Ok(Response::Compacted)
             }
         }
@@ -199,15 +327,28 @@ impl Watching {
         }
 
         while !self.ended {
-            let Ok(Some(response)) = self.responses.message().await else { break };
+            let Ok(Some(response)) = self.responses.message().await else {
+                break;
+            };
             self.ended = response.canceled || response.compact_revision != 0;
             if response.compact_revision != 0 {
                 return Some(Delivery::Compacted(response.compact_revision));
             }
             if !response.events.is_empty() {
-                let previous = response.events.iter().filter_map(|event| self.names.previous(event));
-                self.pending = self.previous_values.then(|| Delivery::Previous(previous.collect()));
-                return Some(Delivery::Events(response.events.iter().map(|event| self.names.event(event)).collect()));
+                let previous = response
+                    .events
+                    .iter()
+                    .filter_map(|event| self.names.previous(event));
+                self.pending = self
+                    .previous_values
+                    .then(|| Delivery::Previous(previous.collect()));
+                return Some(Delivery::Events(
+                    response
+                        .events
+                        .iter()
+                        .map(|event| self.names.event(event))
+                        .collect(),
+                ));
             }
             if !response.created && !response.canceled {
                 return Some(Delivery::Progress(revision(response.header)));
@@ -219,16 +360,22 @@ impl Watching {
 
     /// Asks for a [`Delivery::Progress`]. A member ignores this while the watch lags.
     pub fn request_progress(&self) {
-        enqueue(&self.requests, RequestUnion::ProgressRequest(pb::WatchProgressRequest {}));
+        enqueue(
+            &self.requests,
+            RequestUnion::ProgressRequest(pb::WatchProgressRequest {}),
+        );
     }
 }
 
 fn enqueue(requests: &mpsc::UnboundedSender<pb::WatchRequest>, request: RequestUnion) {
     // It fails only if the stream has ended, which the responses show.
-    let _ = requests.unbounded_send(pb::WatchRequest { request_union: Some(request) });
+    let _ = requests.unbounded_send(pb::WatchRequest {
+        request_union: Some(request),
+    });
 }
 
-/// Only verdicts of the state machine are certain. Even "no leader" or "no space" can follow a proposal.
+/// Only verdicts of the state machine are certain. Even "no leader" or "no space" can follow a
+/// proposal.
 fn failure(request: &Request, status: &Status) -> Outcome {
     let reason = format!("{:?}: {}", status.code(), status.message());
     match (request, status.code()) {
@@ -248,10 +395,17 @@ mod tests {
 
     #[test]
     fn a_failed_write_is_unknown_unless_the_state_machine_refused_it() {
-        let put = Request::Put { key: Key(0), value: Value(1), lease: Some(1) };
+        let put = Request::Put {
+            key: Key(0),
+            value: Value(1),
+            lease: Some(1),
+        };
         assert!(failure(&put, &Status::unavailable("etcdserver: no leader")).is_unknown());
         assert!(failure(&put, &Status::not_found("no such route")).is_unknown());
         let no_lease = Status::not_found("etcdserver: requested lease not found");
-        assert_eq!(failure(&put, &no_lease), Outcome::Done(Response::NoSuchLease));
+        assert_eq!(
+            failure(&put, &no_lease),
+            Outcome::Done(Response::NoSuchLease)
+        );
     }
 }

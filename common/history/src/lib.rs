@@ -1,8 +1,8 @@
 //! Records what clients of an etcd API saw, and checks it against etcd's guarantees.
 //!
-//! The store's simulator and `kontiki bench verify` share it. It reads no clock and starts no task: they bring the
-//! connections, the time and the faults. A [`Workload`] chooses requests, a [`Client`] sends them, the caller notes
-//! them in a [`History`], and [`check()`] judges it.
+//! The store's simulator and `kontiki bench verify` share it. It reads no clock and starts no task:
+//! they bring the connections, the time and the faults. A [`Workload`] chooses requests, a
+//! [`Client`] sends them, the caller notes them in a [`History`], and [`check()`] judges it.
 
 mod check;
 mod client;
@@ -16,8 +16,8 @@ mod workload;
 pub use check::check;
 pub use client::{Client, Watching};
 pub use record::{
-    Delivery, Event, History, Key, KeyValue, LeaseId, Operation, Outcome, Previous, Replica, Request, Response,
-    Revision, Value, Watch,
+    Delivery, Event, History, Key, KeyValue, LeaseId, Operation, Outcome, Previous, Replica,
+    Request, Response, Revision, Value, Watch,
 };
 pub use violation::{Guarantee, Violation};
 pub use workload::Workload;

@@ -1,7 +1,7 @@
 //! Translates between a history's keys and values and etcd's messages.
 //!
-//! What it cannot translate becomes a key, value or revision that no request has written, so that the checker reports
-//! it.
+//! What it cannot translate becomes a key, value or revision that no request has written, so that
+//! the checker reports it.
 
 use std::sync::Arc;
 
@@ -26,20 +26,36 @@ impl Names {
     }
 
     pub(crate) fn get(&self, key: Key, serializable: bool) -> pb::RangeRequest {
-        pb::RangeRequest { key: self.name(key), serializable, ..Default::default() }
+        pb::RangeRequest {
+            key: self.name(key),
+            serializable,
+            ..Default::default()
+        }
     }
 
     pub(crate) fn list(&self, serializable: bool) -> pb::RangeRequest {
         let [key, range_end] = ['/', '0'].map(|last| format!("{}{last}", self.0).into());
-        pb::RangeRequest { key, range_end, serializable, ..Default::default() }
+        pb::RangeRequest {
+            key,
+            range_end,
+            serializable,
+            ..Default::default()
+        }
     }
 
     pub(crate) fn put(&self, key: Key, value: Value, lease: Option<LeaseId>) -> pb::PutRequest {
-        pb::PutRequest { key: self.name(key), value: text(value), lease: lease.unwrap_or(0), ..Default::default() }
+        pb::PutRequest {
+            key: self.name(key),
+            value: text(value),
+            lease: lease.unwrap_or(0),
+            ..Default::default()
+        }
     }
 
     pub(crate) fn put_step(&self, key: Key, value: Value) -> pb::RequestOp {
-        pb::RequestOp { request: Some(request_op::Request::RequestPut(self.put(key, value, None))) }
+        pb::RequestOp {
+            request: Some(request_op::Request::RequestPut(self.put(key, value, None))),
+        }
     }
 
     pub(crate) fn swap(&self, key: Key, mod_revision: Revision, value: Value) -> pb::TxnRequest {
@@ -50,12 +66,21 @@ impl Names {
             range_end: Bytes::new(),
             target_union: Some(compare::TargetUnion::ModRevision(mod_revision)),
         };
-        let read = pb::RequestOp { request: Some(request_op::Request::RequestRange(self.get(key, false))) };
-        pb::TxnRequest { compare: vec![unchanged], success: vec![self.put_step(key, value)], failure: vec![read] }
+        let read = pb::RequestOp {
+            request: Some(request_op::Request::RequestRange(self.get(key, false))),
+        };
+        pb::TxnRequest {
+            compare: vec![unchanged],
+            success: vec![self.put_step(key, value)],
+            failure: vec![read],
+        }
     }
 
     pub(crate) fn read(&self, range: pb::RangeResponse) -> Response {
-        Response::Read { revision: revision(range.header), found: self.key_values(&range.kvs) }
+        Response::Read {
+            revision: revision(range.header),
+            found: self.key_values(&range.kvs),
+        }
     }
 
     pub(crate) fn transacted(&self, txn: pb::TxnResponse) -> Response {
@@ -64,12 +89,18 @@ impl Names {
             return Response::Written { revision };
         }
         match txn.responses.as_slice() {
-            [pb::ResponseOp { response: Some(response_op::Response::ResponseRange(range)) }]
-                if range.kvs.len() <= 1 =>
-            {
-                Response::Conflict { revision, found: self.key_values(&range.kvs).pop() }
-            }
-            _ => Response::Conflict { revision: NO_REVISION, found: None },
+            [
+                pb::ResponseOp {
+                    response: Some(response_op::Response::ResponseRange(range)),
+                },
+            ] if range.kvs.len() <= 1 => Response::Conflict {
+                revision,
+                found: self.key_values(&range.kvs).pop(),
+            },
+            _ => Response::Conflict {
+                revision: NO_REVISION,
+                found: None,
+            },
         }
     }
 
@@ -77,8 +108,14 @@ impl Names {
         let kv = self.key_value(event.kv.as_ref().unwrap_or(&mvccpb::KeyValue::default()));
         match mvccpb::event::EventType::try_from(event.r#type) {
             Ok(mvccpb::event::EventType::Put) => Event::Put(kv),
-            Ok(mvccpb::event::EventType::Delete) => Event::Delete { key: kv.key, revision: kv.mod_revision },
-            Err(_) => Event::Put(KeyValue { value: FOREIGN_VALUE, ..kv }),
+            Ok(mvccpb::event::EventType::Delete) => Event::Delete {
+                key: kv.key,
+                revision: kv.mod_revision,
+            },
+            Err(_) => Event::Put(KeyValue {
+                value: FOREIGN_VALUE,
+                ..kv
+            }),
         }
     }
 
@@ -87,7 +124,11 @@ impl Names {
         let found = event.prev_kv.as_ref().map(|kv| self.key_value(kv));
         match self.event(event) {
             Event::Put(KeyValue { version: 1, .. }) if found.is_none() => None,
-            event => Some(Previous { key: event.key(), revision: event.revision(), found }),
+            event => Some(Previous {
+                key: event.key(),
+                revision: event.revision(),
+                found,
+            }),
         }
     }
 
@@ -99,8 +140,12 @@ impl Names {
         let key = kv.key.get(self.0.len() + 1..).and_then(number).map(Key);
         let value = number(&kv.value).map(Value);
         KeyValue {
-            key: key.filter(|key| self.name(*key) == kv.key).unwrap_or(FOREIGN_KEY),
-            value: value.filter(|value| text(*value) == kv.value).unwrap_or(FOREIGN_VALUE),
+            key: key
+                .filter(|key| self.name(*key) == kv.key)
+                .unwrap_or(FOREIGN_KEY),
+            value: value
+                .filter(|value| text(*value) == kv.value)
+                .unwrap_or(FOREIGN_VALUE),
             create_revision: kv.create_revision,
             mod_revision: kv.mod_revision,
             version: kv.version,
@@ -128,7 +173,11 @@ mod tests {
     #[test]
     fn only_what_the_client_would_write_is_recognised() {
         let decoded = |key: &'static str, value: &'static str| {
-            let kv = mvccpb::KeyValue { key: key.into(), value: value.into(), ..Default::default() };
+            let kv = mvccpb::KeyValue {
+                key: key.into(),
+                value: value.into(),
+                ..Default::default()
+            };
             let kv = Names("verify".into()).key_value(&kv);
             (kv.key, kv.value)
         };

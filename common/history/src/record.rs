@@ -1,6 +1,7 @@
 //! A history: every request with its outcome, every watch, and what the members held at the end.
 //!
-//! Times count from the start of the run, on one clock. Nobody else writes to the store during the run.
+//! Times count from the start of the run, on one clock. Nobody else writes to the store during the
+//! run.
 
 use std::time::Duration;
 
@@ -43,7 +44,8 @@ pub enum Request {
     },
     /// Reads all keys.
     List,
-    /// Reads all keys as Kubernetes lists them: `limit` at a time, all at `revision` (0: that of the first page).
+    /// Reads all keys as Kubernetes lists them: `limit` at a time, all at `revision` (0: that of
+    /// the first page).
     Page {
         revision: Revision,
         limit: u16,
@@ -61,7 +63,8 @@ pub enum Request {
         first: Key,
         last: Key,
     },
-    /// Compare-and-swap, as Kubernetes writes: a put if the key has this mod revision (0: is absent), else a get.
+    /// Compare-and-swap, as Kubernetes writes: a put if the key has this mod revision (0: is
+    /// absent), else a get.
     Swap {
         key: Key,
         mod_revision: Revision,
@@ -99,7 +102,8 @@ pub enum Outcome {
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Response {
-    /// Of `Get`, `List` and `Page`, in the order of the keys. `revision` is the current one, also if another was read.
+    /// Of `Get`, `List` and `Page`, in the order of the keys. `revision` is the current one, also
+    /// if another was read.
     Read {
         revision: Revision,
         found: Vec<KeyValue>,
@@ -182,7 +186,8 @@ pub struct Previous {
     pub found: Option<KeyValue>,
 }
 
-/// A serializable read of all keys from one member: possibly stale, but a state that the store has had.
+/// A serializable read of all keys from one member: possibly stale, but a state that the store has
+/// had.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Replica {
     pub member: usize,
@@ -213,7 +218,9 @@ impl Request {
 impl Outcome {
     /// The store's revision right after the request, if the response has one.
     pub fn revision(&self) -> Option<Revision> {
-        let Self::Done(response) = self else { return None };
+        let Self::Done(response) = self else {
+            return None;
+        };
         match response {
             Response::Read { revision, .. }
             | Response::Written { revision }
@@ -231,14 +238,20 @@ impl Outcome {
 }
 
 impl Watch {
-    /// Where the next watch should start: after all that this one has delivered, or at the compact revision.
+    /// Where the next watch should start: after all that this one has delivered, or at the compact
+    /// revision.
     pub fn resume_from(&self) -> Revision {
-        let next = self.deliveries.iter().filter_map(|(_, delivery)| match delivery {
-            Delivery::Events(events) => events.last().map(|event| event.revision().saturating_add(1)),
-            Delivery::Previous(_) => None,
-            Delivery::Progress(revision) => Some(revision.saturating_add(1)),
-            Delivery::Compacted(revision) => Some(*revision),
-        });
+        let next = self
+            .deliveries
+            .iter()
+            .filter_map(|(_, delivery)| match delivery {
+                Delivery::Events(events) => events
+                    .last()
+                    .map(|event| event.revision().saturating_add(1)),
+                Delivery::Previous(_) => None,
+                Delivery::Progress(revision) => Some(revision.saturating_add(1)),
+                Delivery::Compacted(revision) => Some(*revision),
+            });
         next.fold(self.from, Revision::max)
     }
 }

@@ -1,4 +1,5 @@
-//! Makes a history from a store in use fit for the checker, which expects every revision to be one of the run's own.
+//! Makes a history from a store in use fit for the checker, which expects every revision to be one
+//! of the run's own.
 
 use std::collections::BTreeSet;
 
@@ -12,11 +13,11 @@ enum Role {
 }
 
 impl History {
-    /// Numbers the changes of the history's keys consecutively, and drops the compactions of other clients. That
-    /// keeps the order of all revisions, and so every contradiction.
+    /// Numbers the changes of the history's keys consecutively, and drops the compactions of other
+    /// clients. That keeps the order of all revisions, and so every contradiction.
     ///
-    /// A change that nobody saw is dropped too, and the checker may then report a correct store. So the watches must
-    /// cover all revisions.
+    /// A change that nobody saw is dropped too, and the checker may then report a correct store. So
+    /// the watches must cover all revisions.
     #[must_use]
     pub fn without_foreign_revisions(mut self) -> Self {
         let start = self.revision;
@@ -34,7 +35,9 @@ impl History {
         self.each_revision(&mut |revision, _| *revision = renumbered(*revision));
         for watch in &mut self.watches {
             watch.from = renumbered(watch.from - 1) + 1;
-            watch.deliveries.retain(|(_, delivery)| !matches!(delivery, Delivery::Compacted(_)));
+            watch
+                .deliveries
+                .retain(|(_, delivery)| !matches!(delivery, Delivery::Compacted(_)));
         }
         self
     }
@@ -42,7 +45,10 @@ impl History {
     fn each_revision(&mut self, visit: &mut dyn FnMut(&mut Revision, Role)) {
         for operation in &mut self.operations {
             if let Request::Page { revision, .. }
-            | Request::Swap { mod_revision: revision, .. }
+            | Request::Swap {
+                mod_revision: revision,
+                ..
+            }
             | Request::Compact { revision } = &mut operation.request
             {
                 visit(revision, Role::Position);
@@ -54,9 +60,16 @@ impl History {
 
         for replica in &mut self.replicas {
             visit(&mut replica.revision, Role::Position);
-            replica.found.iter_mut().for_each(|kv| in_key_value(kv, visit));
+            replica
+                .found
+                .iter_mut()
+                .for_each(|kv| in_key_value(kv, visit));
         }
-        for (_, delivery) in self.watches.iter_mut().flat_map(|watch| &mut watch.deliveries) {
+        for (_, delivery) in self
+            .watches
+            .iter_mut()
+            .flat_map(|watch| &mut watch.deliveries)
+        {
             in_delivery(delivery, visit);
         }
     }
@@ -67,12 +80,21 @@ fn in_response(response: &mut Response, visit: &mut dyn FnMut(&mut Revision, Rol
         Response::Read { revision, found } => (revision, false, found.as_mut_slice()),
         Response::Written { revision } => (revision, true, Default::default()),
         Response::Deleted { revision, existed } => (revision, *existed, Default::default()),
-        Response::Removed { revision, found } => (revision, !found.is_empty(), found.as_mut_slice()),
+        Response::Removed { revision, found } => {
+            (revision, !found.is_empty(), found.as_mut_slice())
+        }
         Response::Conflict { revision, found } => (revision, false, found.as_mut_slice()),
         Response::Revoked { revision } => (revision, false, Default::default()),
         Response::Leased { .. } | Response::NoSuchLease | Response::Compacted => return,
     };
-    visit(revision, if is_change { Role::Change } else { Role::Position });
+    visit(
+        revision,
+        if is_change {
+            Role::Change
+        } else {
+            Role::Position
+        },
+    );
     found.iter_mut().for_each(|kv| in_key_value(kv, visit));
 }
 
@@ -84,9 +106,14 @@ fn in_delivery(delivery: &mut Delivery, visit: &mut dyn FnMut(&mut Revision, Rol
         }),
         Delivery::Previous(all) => all.iter_mut().for_each(|previous| {
             visit(&mut previous.revision, Role::Change);
-            previous.found.iter_mut().for_each(|kv| in_key_value(kv, visit));
+            previous
+                .found
+                .iter_mut()
+                .for_each(|kv| in_key_value(kv, visit));
         }),
-        Delivery::Progress(revision) | Delivery::Compacted(revision) => visit(revision, Role::Position),
+        Delivery::Progress(revision) | Delivery::Compacted(revision) => {
+            visit(revision, Role::Position)
+        }
     }
 }
 
@@ -104,32 +131,80 @@ mod tests {
 
     /// Two puts at revisions 10 and 20 of a busy store, and then a read.
     fn history(read: KeyValue, read_at: Revision) -> History {
-        let put = |value| Request::Put { key: Key(0), value: Value(value), lease: None };
+        let put = |value| Request::Put {
+            key: Key(0),
+            value: Value(value),
+            lease: None,
+        };
         let steps = [
             (put(1), Response::Written { revision: 10 }),
             (put(2), Response::Written { revision: 20 }),
-            (Request::List, Response::Read { revision: read_at, found: vec![read] }),
+            (
+                Request::List,
+                Response::Read {
+                    revision: read_at,
+                    found: vec![read],
+                },
+            ),
         ];
-        let operations = steps.into_iter().zip(0..).map(|((request, response), second)| {
-            let (invoked, completed) = (Duration::from_secs(2 * second), Duration::from_secs(2 * second + 1));
-            Operation { client: 0, member: 0, invoked, completed, request, outcome: Outcome::Done(response) }
-        });
-        let deliveries =
-            [Delivery::Progress(19), Delivery::Events(vec![Event::Put(version(2))]), Delivery::Compacted(30)];
-        let deliveries = deliveries.map(|delivery| (Duration::from_secs(9), delivery)).into();
-        let watches = vec![Watch { client: 0, member: 0, from: 15, deliveries }];
-        History { revision: 3, operations: operations.collect(), watches, replicas: Vec::new() }
+        let operations = steps
+            .into_iter()
+            .zip(0..)
+            .map(|((request, response), second)| {
+                let (invoked, completed) = (
+                    Duration::from_secs(2 * second),
+                    Duration::from_secs(2 * second + 1),
+                );
+                Operation {
+                    client: 0,
+                    member: 0,
+                    invoked,
+                    completed,
+                    request,
+                    outcome: Outcome::Done(response),
+                }
+            });
+        let deliveries = [
+            Delivery::Progress(19),
+            Delivery::Events(vec![Event::Put(version(2))]),
+            Delivery::Compacted(30),
+        ];
+        let deliveries = deliveries
+            .map(|delivery| (Duration::from_secs(9), delivery))
+            .into();
+        let watches = vec![Watch {
+            client: 0,
+            member: 0,
+            from: 15,
+            deliveries,
+        }];
+        History {
+            revision: 3,
+            operations: operations.collect(),
+            watches,
+            replicas: Vec::new(),
+        }
     }
 
     fn version(version: i64) -> KeyValue {
         let value = Value(version.unsigned_abs());
-        KeyValue { key: Key(0), value, create_revision: 10, mod_revision: 10 * version, version, lease: None }
+        KeyValue {
+            key: Key(0),
+            value,
+            create_revision: 10,
+            mod_revision: 10 * version,
+            version,
+            lease: None,
+        }
     }
 
     #[test]
     fn the_writes_of_other_clients_are_no_violation() {
         assert!(check(&history(version(2), 25)).is_err());
-        assert_eq!(check(&history(version(2), 25).without_foreign_revisions()), Ok(()));
+        assert_eq!(
+            check(&history(version(2), 25).without_foreign_revisions()),
+            Ok(())
+        );
     }
 
     #[test]

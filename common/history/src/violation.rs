@@ -5,7 +5,8 @@ use std::time::Duration;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
-    /// One fault often breaks several guarantees. This is the most specific one that the first contradiction shows.
+    /// One fault often breaks several guarantees. This is the most specific one that the first
+    /// contradiction shows.
     pub guarantee: Guarantee,
     /// Calls an operation `#N`, by its index.
     pub explanation: String,
@@ -23,7 +24,8 @@ pub enum Guarantee {
     Durability,
     /// All members have the same state at the same revision.
     Agreement,
-    /// Each change takes the next revision, and create revisions and versions follow from the changes.
+    /// Each change takes the next revision, and create revisions and versions follow from the
+    /// changes.
     Revisions,
     /// A watch delivers each revision once, whole and in order.
     Watch,
@@ -46,7 +48,13 @@ impl fmt::Display for Guarantee {
 
 impl fmt::Display for Violation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} violation at {:.3} s: {}", self.guarantee, self.at.as_secs_f64(), self.explanation)
+        write!(
+            f,
+            "{} violation at {:.3} s: {}",
+            self.guarantee,
+            self.at.as_secs_f64(),
+            self.explanation
+        )
     }
 }
 

@@ -1,7 +1,8 @@
 //! A seeded mix of requests for one client.
 //!
-//! Two thirds of the keys are busy: all clients contend for them. The others are for leases. A client attaches those
-//! mostly when it has seen them absent, so that a key lives long enough to end with its lease.
+//! Two thirds of the keys are busy: all clients contend for them. The others are for leases. A
+//! client attaches those mostly when it has seen them absent, so that a key lives long enough to
+//! end with its lease.
 
 use std::collections::BTreeMap;
 
@@ -56,13 +57,21 @@ impl Workload {
 
     pub fn next_request(&mut self) -> Request {
         match self.random.random_range(0..1000) {
-            0..220 => Request::Get { key: Key(self.random.random_range(0..self.keys)) },
+            0..220 => Request::Get {
+                key: Key(self.random.random_range(0..self.keys)),
+            },
             220..270 => Request::List,
             270..320 => self.page(),
-            320..520 => Request::Put { key: self.busy_key(), value: self.value(), lease: None },
+            320..520 => Request::Put {
+                key: self.busy_key(),
+                value: self.value(),
+                lease: None,
+            },
             520..720 => self.swap(),
             720..770 => self.put_pair(),
-            770..805 => Request::Delete { key: self.busy_key() },
+            770..805 => Request::Delete {
+                key: self.busy_key(),
+            },
             805..820 => self.delete_range(),
             820..870 => self.attach(),
             870..996 => self.tend_leases(),
@@ -73,27 +82,41 @@ impl Workload {
     /// Learns from an outcome, so that swaps can succeed and leases are used once they exist.
     pub fn observe(&mut self, request: &Request, outcome: &Outcome) {
         self.newest = self.newest.max(outcome.revision().unwrap_or(0));
-        let Outcome::Done(response) = outcome else { return };
+        let Outcome::Done(response) = outcome else {
+            return;
+        };
         match (request, response) {
             (Request::List, Response::Read { found, .. }) => {
                 self.seen = found.iter().map(|kv| (kv.key, kv.mod_revision)).collect();
             }
             (Request::Get { key }, Response::Read { found, .. }) => self.note(*key, found.first()),
-            (Request::Swap { key, .. }, Response::Conflict { found, .. }) => self.note(*key, found.as_ref()),
+            (Request::Swap { key, .. }, Response::Conflict { found, .. }) => {
+                self.note(*key, found.as_ref())
+            }
             (Request::Delete { key }, Response::Deleted { .. }) => self.note(*key, None),
-            (_, Response::Removed { found, .. }) => found.iter().for_each(|kv| self.note(kv.key, None)),
+            (_, Response::Removed { found, .. }) => {
+                found.iter().for_each(|kv| self.note(kv.key, None))
+            }
             (_, Response::Written { revision }) => {
                 let keys = request.puts().map_or(&[][..], |(keys, ..)| keys);
                 self.seen.extend(keys.iter().map(|key| (*key, *revision)));
             }
             (Request::Grant { lease, .. }, Response::Leased { .. }) => {
-                // From none to hundreds, so that some leases outlast several faults at any request rate.
+                // From none to hundreds, so that some leases outlast several faults at any request
+                // rate.
                 let renewals_left = (1 << self.random.random_range(0..9)) - 1;
-                self.leases.push(Held { lease: *lease, renewals_left });
+                self.leases.push(Held {
+                    lease: *lease,
+                    renewals_left,
+                });
             }
             // A revoked lease is used once more, which must fail.
             (
-                Request::Put { lease: Some(lease), .. } | Request::KeepAlive { lease } | Request::Revoke { lease },
+                Request::Put {
+                    lease: Some(lease), ..
+                }
+                | Request::KeepAlive { lease }
+                | Request::Revoke { lease },
                 Response::NoSuchLease,
             ) => self.leases.retain(|held| held.lease != *lease),
             _ => {}
@@ -109,29 +132,48 @@ impl Workload {
 
     fn page(&mut self) -> Request {
         let past = (self.newest - self.random.random_range(0..=PAST_LAG_MAX)).max(0);
-        let revision = if self.random.random_ratio(1, 3) { 0 } else { past };
-        Request::Page { revision, limit: self.random.random_range(self.keys / 4..=self.keys).max(1) }
+        let revision = if self.random.random_ratio(1, 3) {
+            0
+        } else {
+            past
+        };
+        Request::Page {
+            revision,
+            limit: self.random.random_range(self.keys / 4..=self.keys).max(1),
+        }
     }
 
     fn delete_range(&mut self) -> Request {
         let ends = [self.busy_key(), self.busy_key()];
-        Request::DeleteRange { first: ends[0].min(ends[1]), last: ends[0].max(ends[1]) }
+        Request::DeleteRange {
+            first: ends[0].min(ends[1]),
+            last: ends[0].max(ends[1]),
+        }
     }
 
     fn swap(&mut self) -> Request {
         let key = self.busy_key();
-        Request::Swap { key, mod_revision: self.seen.get(&key).copied().unwrap_or(0), value: self.value() }
+        Request::Swap {
+            key,
+            mod_revision: self.seen.get(&key).copied().unwrap_or(0),
+            value: self.value(),
+        }
     }
 
     fn put_pair(&mut self) -> Request {
         let first = self.busy_key();
         let step = self.random.random_range(1..self.busy_keys);
         let second = (u32::from(first.0) + u32::from(step)) % u32::from(self.busy_keys);
-        Request::PutPair { keys: [first, Key(second as u16)], value: self.value() }
+        Request::PutPair {
+            keys: [first, Key(second as u16)],
+            value: self.value(),
+        }
     }
 
     fn attach(&mut self) -> Request {
-        let Some(held) = self.leases.choose(&mut self.random).copied() else { return self.tend_leases() };
+        let Some(held) = self.leases.choose(&mut self.random).copied() else {
+            return self.tend_leases();
+        };
         let key = match self.random.random_range(0..8) {
             // Later puts detach it again.
             0 => self.busy_key(),
@@ -141,7 +183,11 @@ impl Workload {
         if taken && !self.random.random_ratio(1, 50) {
             return Request::Get { key };
         }
-        Request::Put { key, value: self.value(), lease: Some(held.lease) }
+        Request::Put {
+            key,
+            value: self.value(),
+            lease: Some(held.lease),
+        }
     }
 
     fn tend_leases(&mut self) -> Request {
@@ -157,12 +203,19 @@ impl Workload {
             // It is left to expire.
             self.leases.remove(slot);
         }
-        Request::Grant { lease: self.number() as LeaseId, ttl_s: self.random.random_range(2..=4) }
+        Request::Grant {
+            lease: self.number() as LeaseId,
+            ttl_s: self.random.random_range(2..=4),
+        }
     }
 
     fn compact(&mut self) -> Request {
         let revision = self.newest - self.random.random_range(0..=COMPACTION_LAG_MAX);
-        if revision > 0 { Request::Compact { revision } } else { Request::List }
+        if revision > 0 {
+            Request::Compact { revision }
+        } else {
+            Request::List
+        }
     }
 
     fn busy_key(&mut self) -> Key {

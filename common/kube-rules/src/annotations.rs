@@ -1,8 +1,10 @@
 //! Annotations that node agents and the control plane both know.
 
-/// On a node's Lease: which pods the node stops when the lease expires. The values are in [`crate::fencing`].
+/// On a node's Lease: which pods the node stops when the lease expires. The values are in
+/// [`crate::fencing`].
 pub const ENDS_PODS: &str = "kontiki/ends-exclusive-pods";
-/// On a node's Lease: the [pace](crate::heartbeat) that the node keeps. One whose flags fix its interval states none.
+/// On a node's Lease: the [pace](crate::heartbeat) that the node keeps. One whose flags fix its
+/// interval states none.
 pub const RENEW_SECONDS: &str = "kontiki/renew-seconds";
 /// On a pod: it has asked for fencing too late, when its node may already have started it without.
 pub const UNFENCED: &str = "kontiki/unfenced";
@@ -10,8 +12,9 @@ pub const UNFENCED: &str = "kontiki/unfenced";
 pub const VOLUME_USED: &str = "kontiki/used";
 /// On a Node: where the directories of persistent volumes go.
 pub const VOLUME_DIRECTORY: &str = "kontiki/volume-directory";
-/// On a Node: the network of its link, on which it accepts packets for its pods. Empty if the link drops them.
+/// On a Node: the network of its link, on which it accepts packets for its pods. Empty if the link
+/// drops them.
 pub const LINK: &str = "kontiki/link";
-/// On a pod: when the scheduler learned of it and when it chose a node, separated by a space. Other timestamps in the API
-/// have only whole seconds.
+/// On a pod: when the scheduler learned of it and when it chose a node, separated by a space. Other
+/// timestamps in the API have only whole seconds.
 pub const TIMELINE: &str = "kontiki/timeline";

@@ -1,6 +1,7 @@
 //! Decides how an Event is written: as a new object, or by counting up the one that says the same.
 //!
-//! The controllers and the node agent each queue their records and send the writes under their own identity.
+//! The controllers and the node agent each queue their records and send the writes under their own
+//! identity.
 
 use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
@@ -64,35 +65,73 @@ impl EventRecord {
     }
 
     fn identity(&self) -> Identity {
-        let ObjectReference { uid, namespace, name, field_path, .. } = &self.about;
-        ([uid, namespace, name, field_path].map(Clone::clone), self.component, self.reason, self.message.clone())
+        let ObjectReference {
+            uid,
+            namespace,
+            name,
+            field_path,
+            ..
+        } = &self.about;
+        (
+            [uid, namespace, name, field_path].map(Clone::clone),
+            self.component,
+            self.reason,
+            self.message.clone(),
+        )
     }
 }
 
 impl Series {
-    /// `host` is the reporting node, if any. Beyond `size_max` Events the oldest is forgotten. A repetition that comes
-    /// more than `age_max` after the previous one is a new Event.
+    /// `host` is the reporting node, if any. Beyond `size_max` Events the oldest is forgotten. A
+    /// repetition that comes more than `age_max` after the previous one is a new Event.
     #[must_use]
     pub fn new(host: Option<String>, size_max: usize, age_max: Option<Duration>) -> Self {
         let (known, order) = Default::default();
-        Self { host, size_max, age_max, known, order, sequence: 0, next_sweep: Timestamp::MIN }
+        Self {
+            host,
+            size_max,
+            age_max,
+            known,
+            order,
+            sequence: 0,
+            next_sweep: Timestamp::MIN,
+        }
     }
 
     pub fn next_write(&mut self, record: &EventRecord, now: Timestamp) -> Write {
         self.sweep(now);
         let identity = record.identity();
         if let Some(written) = self.known.get_mut(&identity)
-            && self.age_max.is_none_or(|age_max| written.last + age_max >= now)
+            && self
+                .age_max
+                .is_none_or(|age_max| written.last + age_max >= now)
         {
             written.count += 1;
             written.last = now;
             let patch = json!({"count": written.count, "lastTimestamp": Time(now)});
-            return Write::Repeat { name: written.name.clone(), patch };
+            return Write::Repeat {
+                name: written.name.clone(),
+                patch,
+            };
         }
         self.sequence += 1;
         let unique = now.as_nanosecond() + i128::from(self.sequence % 1000);
-        let name = format!("{}.{unique:x}", record.about.name.as_deref().unwrap_or_default());
-        if self.known.insert(identity.clone(), Written { name: name.clone(), count: 1, last: now }).is_none() {
+        let name = format!(
+            "{}.{unique:x}",
+            record.about.name.as_deref().unwrap_or_default()
+        );
+        if self
+            .known
+            .insert(
+                identity.clone(),
+                Written {
+                    name: name.clone(),
+                    count: 1,
+                    last: now,
+                },
+            )
+            .is_none()
+        {
             self.order.push_back(identity);
         }
         if self.order.len() > self.size_max
@@ -100,7 +139,10 @@ impl Series {
         {
             self.known.remove(&oldest);
         }
-        Write::Create { event: Box::new(self.event(record, &name, now)), name }
+        Write::Create {
+            event: Box::new(self.event(record, &name, now)),
+            name,
+        }
     }
 
     /// For an Event object that does not exist: the next repetition creates a new one.
@@ -118,19 +160,33 @@ impl Series {
 
     fn retain(&mut self, is_kept: impl Fn(&Written) -> bool) {
         self.known.retain(|_, written| is_kept(written));
-        self.order.retain(|identity| self.known.contains_key(identity));
+        self.order
+            .retain(|identity| self.known.contains_key(identity));
     }
 
     fn event(&self, record: &EventRecord, name: &str, now: Timestamp) -> Event {
         let namespace = Some(record.namespace().to_owned());
-        let EventRecord { about, component, warning, reason, message } = record.clone();
+        let EventRecord {
+            about,
+            component,
+            warning,
+            reason,
+            message,
+        } = record.clone();
         Event {
-            metadata: ObjectMeta { name: Some(name.to_owned()), namespace, ..ObjectMeta::default() },
+            metadata: ObjectMeta {
+                name: Some(name.to_owned()),
+                namespace,
+                ..ObjectMeta::default()
+            },
             involved_object: about,
             reason: Some(reason.to_owned()),
             message: Some(message),
             type_: Some(if warning { "Warning" } else { "Normal" }.to_owned()),
-            source: Some(EventSource { component: Some(component.to_owned()), host: self.host.clone() }),
+            source: Some(EventSource {
+                component: Some(component.to_owned()),
+                host: self.host.clone(),
+            }),
             first_timestamp: Some(Time(now)),
             last_timestamp: Some(Time(now)),
             count: Some(1),
@@ -150,9 +206,18 @@ mod tests {
     }
 
     fn record(message: &str) -> EventRecord {
-        let about =
-            ObjectReference { name: Some("web".into()), namespace: Some("a".into()), ..ObjectReference::default() };
-        EventRecord { about, component: "test", warning: false, reason: "Tested", message: message.into() }
+        let about = ObjectReference {
+            name: Some("web".into()),
+            namespace: Some("a".into()),
+            ..ObjectReference::default()
+        };
+        EventRecord {
+            about,
+            component: "test",
+            warning: false,
+            reason: "Tested",
+            message: message.into(),
+        }
     }
 
     fn at(second: i64) -> Timestamp {
@@ -169,8 +234,14 @@ mod tests {
         let Write::Repeat { name, patch } = series.next_write(&record("x"), at(101)) else {
             panic!("the second event is a repetition")
         };
-        assert_eq!((Some(name), &patch["count"]), (event.metadata.name, &json!(2)));
-        assert!(matches!(series.next_write(&record("y"), at(102)), Write::Create { .. }));
+        assert_eq!(
+            (Some(name), &patch["count"]),
+            (event.metadata.name, &json!(2))
+        );
+        assert!(matches!(
+            series.next_write(&record("y"), at(102)),
+            Write::Create { .. }
+        ));
     }
 
     #[test]
@@ -180,8 +251,14 @@ mod tests {
             panic!("the event is created")
         };
         series.forget(&name);
-        assert!(matches!(series.next_write(&record("x"), at(101)), Write::Create { .. }));
-        assert!(matches!(series.next_write(&record("x"), at(702)), Write::Create { .. }));
+        assert!(matches!(
+            series.next_write(&record("x"), at(101)),
+            Write::Create { .. }
+        ));
+        assert!(matches!(
+            series.next_write(&record("x"), at(702)),
+            Write::Create { .. }
+        ));
     }
 
     #[test]

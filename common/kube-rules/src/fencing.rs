@@ -1,9 +1,10 @@
 //! Which pods a node stops when it has lost contact with the cluster.
 //!
-//! A pod of a StatefulSet must never run twice, so it is replaced only once it has certainly stopped. A node that cannot
-//! report that can still promise it: it stops the pod a known time after its Lease has expired. The agent keeps the
-//! promise and the control plane relies on it, so both take the rule from here. Pods with a local volume are exempt,
-//! which each of them looks up by itself.
+//! A pod of a StatefulSet must never run twice, so it is replaced only once it has certainly
+//! stopped. A node that cannot report that can still promise it: it stops the pod a known time
+//! after its Lease has expired. The agent keeps the promise and the control plane relies on it, so
+//! both take the rule from here. Pods with a local volume are exempt, which each of them looks up
+//! by itself.
 
 use std::time::Duration;
 
@@ -12,8 +13,8 @@ use k8s_openapi::api::core::v1::Pod;
 use crate::annotations::UNFENCED;
 use crate::taints::{self, DEFAULT_TOLERATION_S, UNREACHABLE};
 
-/// Value of [`ENDS_PODS`](crate::annotations::ENDS_PODS): the node follows [`delay`]. Servers that know only
-/// [`ALL`] then wait for the node, which is safe.
+/// Value of [`ENDS_PODS`](crate::annotations::ENDS_PODS): the node follows [`delay`]. Servers that
+/// know only [`ALL`] then wait for the node, which is safe.
 pub const ON_REQUEST: &str = "on-request";
 /// Its value from older agents, which stop every pod of a StatefulSet, without a delay.
 pub const ALL: &str = "true";
@@ -28,7 +29,11 @@ pub fn is_exclusive(pod: &Pod) -> bool {
 /// How long the pod outlives its node's Lease; `None` if it is not fenced.
 #[must_use]
 pub fn delay(pod: &Pod) -> Option<Duration> {
-    let is_unfenced = pod.metadata.annotations.as_ref().is_some_and(|all| all.contains_key(UNFENCED));
+    let is_unfenced = pod
+        .metadata
+        .annotations
+        .as_ref()
+        .is_some_and(|all| all.contains_key(UNFENCED));
     if !is_exclusive(pod) || is_unfenced {
         return None;
     }
@@ -62,8 +67,15 @@ mod tests {
                 {"key": UNREACHABLE, "operator": "Exists"},
             ]);
             let spec = json!({"containers": [], "tolerations": tolerations});
-            let pod = serde_json::from_value(json!({"metadata": {"ownerReferences": [owner]}, "spec": spec})).unwrap();
-            assert_eq!(delay(&pod), expected.map(Duration::from_secs), "{kind} {key} {seconds:?}");
+            let pod = serde_json::from_value(
+                json!({"metadata": {"ownerReferences": [owner]}, "spec": spec}),
+            )
+            .unwrap();
+            assert_eq!(
+                delay(&pod),
+                expected.map(Duration::from_secs),
+                "{kind} {key} {seconds:?}"
+            );
         }
     }
 }

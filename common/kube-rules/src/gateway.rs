@@ -1,7 +1,8 @@
-//! A Gateway with its routes, as the control plane hands it to the node agents: in a Secret, with all references checked.
+//! A Gateway with its routes, as the control plane hands it to the node agents: in a Secret, with
+//! all references checked.
 //!
-//! Matches and filters have the form of the Gateway API, so the control plane reads them from routes as they are. What
-//! the proxy does not support then fails to parse, and is never ignored.
+//! Matches and filters have the form of the Gateway API, so the control plane reads them from
+//! routes as they are. What the proxy does not support then fails to parse, and is never ignored.
 
 use std::collections::BTreeMap;
 
@@ -110,14 +111,15 @@ pub struct PathChange {
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Backend {
-    /// Namespace, name and port. `None` for an invalid reference, whose share of the requests fails.
+    /// Namespace, name and port. `None` for an invalid reference, whose share of the requests
+    /// fails.
     pub service: Option<(String, String, u16)>,
     pub weight: u64,
     pub filters: Vec<Filter>,
 }
 
-/// Whether a pattern covers a hostname or a narrower pattern. `*` stands for one or more labels, and an empty pattern for
-/// any name.
+/// Whether a pattern covers a hostname or a narrower pattern. `*` stands for one or more labels,
+/// and an empty pattern for any name.
 #[must_use]
 pub fn covers(pattern: &str, hostname: &str) -> bool {
     match pattern.strip_prefix('*') {

@@ -1,7 +1,7 @@
 //! Which Ingresses the cluster's own proxy serves, and what their annotations ask of it.
 //!
-//! The node agents ask in order to serve them, the controller to set their status, and the API server to decide which
-//! Secrets an agent may read.
+//! The node agents ask in order to serve them, the controller to set their status, and the API
+//! server to decide which Secrets an agent may read.
 
 mod access;
 mod annotations;
@@ -37,23 +37,33 @@ pub const DEFAULT_ANNOTATION: &str = "ingressclass.kubernetes.io/is-default-clas
 /// Annotation of a Node: the sockets at which its proxy listens, separated by commas.
 pub const SOCKETS_ANNOTATION: &str = "kontiki/ingress-sockets";
 
-/// Annotation of an IngressClass of the proxy: hosts that Ingresses of all namespaces may name, separated by commas.
-/// `*` stands for all.
+/// Annotation of an IngressClass of the proxy: hosts that Ingresses of all namespaces may name,
+/// separated by commas. `*` stands for all.
 pub const SHARED_HOSTS_ANNOTATION: &str = "kontiki/shared-hosts";
 
 /// Reads the [`SOCKETS_ANNOTATION`].
 pub fn sockets(annotation: &str) -> impl Iterator<Item = SocketAddr> {
-    annotation.split(',').filter_map(|socket| socket.parse().ok())
+    annotation
+        .split(',')
+        .filter_map(|socket| socket.parse().ok())
 }
 
 /// The [`SHARED_HOSTS_ANNOTATION`] of each of the proxy's classes.
-pub fn shared_hosts<'a>(classes: impl IntoIterator<Item = &'a IngressClass>) -> impl Iterator<Item = &'a str> {
-    let own = classes.into_iter().filter(|class| controller(class) == CONTROLLER);
+pub fn shared_hosts<'a>(
+    classes: impl IntoIterator<Item = &'a IngressClass>,
+) -> impl Iterator<Item = &'a str> {
+    let own = classes
+        .into_iter()
+        .filter(|class| controller(class) == CONTROLLER);
     own.filter_map(|class| annotation(&class.metadata, SHARED_HOSTS_ANNOTATION))
 }
 
 fn controller(class: &IngressClass) -> &str {
-    class.spec.as_ref().and_then(|spec| spec.controller.as_deref()).unwrap_or_default()
+    class
+        .spec
+        .as_ref()
+        .and_then(|spec| spec.controller.as_deref())
+        .unwrap_or_default()
 }
 
 fn annotation<'a>(metadata: &'a ObjectMeta, key: &str) -> Option<&'a str> {
@@ -88,8 +98,12 @@ impl OwnClasses {
                 names.insert(class.name.to_owned());
             }
         }
-        // Admission has named the default class in new Ingresses. For older ones, another controller may feel responsible.
-        Self { names, is_default: has_default && !has_other_default }
+        // Admission has named the default class in new Ingresses. For older ones, another
+        // controller may feel responsible.
+        Self {
+            names,
+            is_default: has_default && !has_other_default,
+        }
     }
 
     /// Like [`new`](Self::new), from whole objects.
@@ -104,11 +118,15 @@ impl OwnClasses {
     /// Whether the Ingress belongs to the proxy.
     #[must_use]
     pub fn serve(&self, ingress: &Ingress) -> bool {
-        let class_name = ingress.spec.as_ref().and_then(|spec| spec.ingress_class_name.as_deref());
+        let class_name = ingress
+            .spec
+            .as_ref()
+            .and_then(|spec| spec.ingress_class_name.as_deref());
         self.include(class_name, annotation(&ingress.metadata, CLASS_ANNOTATION))
     }
 
-    /// Whether an Ingress with this `spec.ingressClassName` and [`CLASS_ANNOTATION`] belongs to the proxy.
+    /// Whether an Ingress with this `spec.ingressClassName` and [`CLASS_ANNOTATION`] belongs to the
+    /// proxy.
     #[must_use]
     pub fn include(&self, class_name: Option<&str>, annotation: Option<&str>) -> bool {
         // The API reference gives the annotation precedence.
@@ -125,9 +143,19 @@ mod tests {
 
     #[test]
     fn classes_decide_who_serves_an_ingress() {
-        let class = |name, controller, is_default| Class { name, controller, is_default };
-        let (own, alias) = (class("kontiki", CONTROLLER, true), class("traefik", CONTROLLER, false));
-        let (nginx, default_nginx) = (class("nginx", "k8s.io/nginx", false), class("nginx", "k8s.io/nginx", true));
+        let class = |name, controller, is_default| Class {
+            name,
+            controller,
+            is_default,
+        };
+        let (own, alias) = (
+            class("kontiki", CONTROLLER, true),
+            class("traefik", CONTROLLER, false),
+        );
+        let (nginx, default_nginx) = (
+            class("nginx", "k8s.io/nginx", false),
+            class("nginx", "k8s.io/nginx", true),
+        );
         for (classes, class_name, annotation, expected) in [
             (vec![own, nginx], Some("kontiki"), None, true),
             (vec![own, alias], Some("traefik"), None, true),
@@ -141,7 +169,10 @@ mod tests {
             (vec![], None, None, false),
         ] {
             let served = OwnClasses::new(classes.clone()).include(class_name, annotation);
-            assert_eq!(served, expected, "{class_name:?}, {annotation:?} with {classes:?}");
+            assert_eq!(
+                served, expected,
+                "{class_name:?}, {annotation:?} with {classes:?}"
+            );
         }
     }
 }

@@ -1,11 +1,13 @@
-//! Tells the nodes of a stock kubelet from those of our agents, which also route, balance and provision.
+//! Tells the nodes of a stock kubelet from those of our agents, which also route, balance and
+//! provision.
 
 use k8s_openapi::api::core::v1::Node;
 
 /// Starts an agent's `status.nodeInfo.containerRuntimeVersion`. Its release follows.
 pub const AGENT_RUNTIME: &str = "kontiki://";
 
-/// Whether a Node with this `containerRuntimeVersion` is a kubelet's. One that has not reported yet is not.
+/// Whether a Node with this `containerRuntimeVersion` is a kubelet's. One that has not reported yet
+/// is not.
 #[must_use]
 pub fn is_kubelet_runtime(version: &str) -> bool {
     !version.is_empty() && !version.starts_with(AGENT_RUNTIME)
@@ -13,6 +15,9 @@ pub fn is_kubelet_runtime(version: &str) -> bool {
 
 #[must_use]
 pub fn is_kubelet(node: &Node) -> bool {
-    let info = node.status.as_ref().and_then(|status| status.node_info.as_ref());
+    let info = node
+        .status
+        .as_ref()
+        .and_then(|status| status.node_info.as_ref());
     info.is_some_and(|info| is_kubelet_runtime(&info.container_runtime_version))
 }

@@ -30,7 +30,10 @@ impl LabelTerm {
             "DoesNotExist" => LabelTest::Absent,
             _ => LabelTest::In(BTreeSet::new()),
         };
-        Self { key: key.to_owned(), test }
+        Self {
+            key: key.to_owned(),
+            test,
+        }
     }
 
     /// `value` is that of the label with this term's key.
@@ -42,8 +45,12 @@ impl LabelTerm {
             LabelTest::Absent => value.is_none(),
             LabelTest::In(list) => value.is_some_and(|v| list.contains(v)),
             LabelTest::NotIn(list) => value.is_none_or(|v| !list.contains(v)),
-            LabelTest::Greater(than) => value.and_then(|v| v.parse::<i64>().ok()).is_some_and(|v| v > *than),
-            LabelTest::Less(than) => value.and_then(|v| v.parse::<i64>().ok()).is_some_and(|v| v < *than),
+            LabelTest::Greater(than) => value
+                .and_then(|v| v.parse::<i64>().ok())
+                .is_some_and(|v| v > *than),
+            LabelTest::Less(than) => value
+                .and_then(|v| v.parse::<i64>().ok())
+                .is_some_and(|v| v < *than),
         }
     }
 }

@@ -26,8 +26,9 @@ pub mod volumes;
 /// The version of Kubernetes that servers and agents report, with the implementation after the `+`.
 pub const GIT_VERSION: &str = "v1.37.0+kontiki";
 
-/// A header of the response to a watch: for how many milliseconds the server has followed the resource without a gap.
-/// The store may have been restored before that, so older resource versions may stand for other changes.
+/// A header of the response to a watch: for how many milliseconds the server has followed the
+/// resource without a gap. The store may have been restored before that, so older resource versions
+/// may stand for other changes.
 pub const HISTORY_AGE_HEADER: &str = "kontiki-history-age-ms";
 
 /// The reason of the 401 for a node's certificate that is older than the last deletion of its Node.

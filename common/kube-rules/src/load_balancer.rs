@@ -1,10 +1,10 @@
 //! What the control plane and the nodes agree on about the external addresses of Services.
 //!
-//! A condition of the Service tells who answers ARP for the address of a load balancer. Unlike an annotation, that is
-//! out of the reach of those who may edit Services.
+//! A condition of the Service tells who answers ARP for the address of a load balancer. Unlike an
+//! annotation, that is out of the reach of those who may edit Services.
 
-/// Annotation of a Namespace: addresses or networks, separated by commas, whose free ports its Services may take as
-/// `externalIPs` although they belong to another namespace or to the pool.
+/// Annotation of a Namespace: addresses or networks, separated by commas, whose free ports its
+/// Services may take as `externalIPs` although they belong to another namespace or to the pool.
 pub const SHARED_ADDRESSES_ANNOTATION: &str = "kontiki/shared-addresses";
 
 /// The default port between the members of the store. No Service gets it on a machine's address.

@@ -1,6 +1,8 @@
-//! Validation of names, keys and label values. Each function implements the upstream rule it is named after.
+//! Validation of names, keys and label values. Each function implements the upstream rule it is
+//! named after.
 //!
-//! The result is upstream's error message or `None`; users search for these messages, so they must match exactly.
+//! The result is upstream's error message or `None`; users search for these messages, so they must
+//! match exactly.
 
 /// An RFC 1123 subdomain of at most 253 characters: most object names.
 #[must_use]
@@ -23,7 +25,8 @@ pub fn mixed_case_subdomain(name: &str) -> Option<String> {
     let message = "an RFC 1123 subdomain must consist of alphanumeric characters, '-' or '.', \
                    and must start and end with an alphanumeric character";
     let pattern = r"[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*";
-    (!is_dns_subdomain(&name.to_ascii_lowercase())).then(|| explain(message, pattern, &["Example.com"]))
+    (!is_dns_subdomain(&name.to_ascii_lowercase()))
+        .then(|| explain(message, pattern, &["Example.com"]))
 }
 
 /// An identifier of the language C: names of a device's attributes.
@@ -33,10 +36,17 @@ pub fn c_identifier(name: &str) -> Option<String> {
                    alphanumeric characters or '_'";
     let is_valid = name.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_')
         && name.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'_');
-    (!is_valid).then(|| explain(message, "[A-Za-z_][A-Za-z0-9_]*", &["my_name", "MY_NAME", "MyName"]))
+    (!is_valid).then(|| {
+        explain(
+            message,
+            "[A-Za-z_][A-Za-z0-9_]*",
+            &["my_name", "MY_NAME", "MyName"],
+        )
+    })
 }
 
-/// Like [`dns1123_subdomain`], but parts may start with `_`, and have it inside: search domains of pods.
+/// Like [`dns1123_subdomain`], but parts may start with `_`, and have it inside: search domains of
+/// pods.
 #[must_use]
 pub fn search_domain(name: &str) -> Option<String> {
     if name.len() > 253 {
@@ -63,7 +73,11 @@ pub fn dns1123_label(name: &str) -> Option<String> {
     }
     let message = "a lowercase RFC 1123 label must consist of lower case alphanumeric characters or '-', \
                    and must start and end with an alphanumeric character";
-    Some(explain(message, "[a-z0-9]([-a-z0-9]*[a-z0-9])?", &["my-name", "123-abc"]))
+    Some(explain(
+        message,
+        "[a-z0-9]([-a-z0-9]*[a-z0-9])?",
+        &["my-name", "123-abc"],
+    ))
 }
 
 /// An RFC 1035 label of at most 63 characters: names of Services.
@@ -75,7 +89,13 @@ pub fn dns1035_label(name: &str) -> Option<String> {
     let message = "a DNS-1035 label must consist of lower case alphanumeric characters or '-', \
                    start with an alphabetic character, and end with an alphanumeric character";
     let is_valid = is_dns_label(name) && name.starts_with(|c: char| c.is_ascii_lowercase());
-    (!is_valid).then(|| explain(message, "[a-z]([-a-z0-9]*[a-z0-9])?", &["my-name", "abc-123"]))
+    (!is_valid).then(|| {
+        explain(
+            message,
+            "[a-z]([-a-z0-9]*[a-z0-9])?",
+            &["my-name", "abc-123"],
+        )
+    })
 }
 
 /// A wildcard such as `*.example.com`: hosts of an Ingress.
@@ -97,7 +117,10 @@ pub fn path_segment(name: &str) -> Option<String> {
     if matches!(name, "." | "..") {
         return Some(format!("may not be '{name}'"));
     }
-    ['/', '%'].into_iter().find(|c| name.contains(*c)).map(|c| format!("may not contain '{c}'"))
+    ['/', '%']
+        .into_iter()
+        .find(|c| name.contains(*c))
+        .map(|c| format!("may not contain '{c}'"))
 }
 
 /// A label or annotation key: `[prefix/]name`. The first of [`qualified_name_errors`].
@@ -136,8 +159,13 @@ pub fn label_value(value: &str) -> Option<String> {
     let message = "a valid label must be an empty string or consist of alphanumeric characters, '-', '_' or '.', \
                    and must start and end with an alphanumeric character";
     let is_valid = value.is_empty() || is_label_text(value);
-    (!is_valid)
-        .then(|| explain(message, "(([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9])?", &["MyValue", "my_value", "12345"]))
+    (!is_valid).then(|| {
+        explain(
+            message,
+            "(([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9])?",
+            &["MyValue", "my_value", "12345"],
+        )
+    })
 }
 
 /// A key of a ConfigMap or Secret, which is also a file name when mounted.
@@ -146,8 +174,16 @@ pub fn config_key(key: &str) -> Option<String> {
     let message = "a valid config key must consist of alphanumeric characters, '-', '_' or '.'";
     if key.len() > 253 {
         Some(too_long(253))
-    } else if key.is_empty() || !key.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_.".contains(&b)) {
-        Some(explain(message, "[-._a-zA-Z0-9]+", &["key.name", "KEY_NAME", "key-name"]))
+    } else if key.is_empty()
+        || !key
+            .bytes()
+            .all(|b| b.is_ascii_alphanumeric() || b"-_.".contains(&b))
+    {
+        Some(explain(
+            message,
+            "[-._a-zA-Z0-9]+",
+            &["key.name", "KEY_NAME", "key-name"],
+        ))
     } else if key == "." {
         Some("must not be '.'".to_owned())
     } else if key == ".." {
@@ -163,7 +199,10 @@ pub fn config_key(key: &str) -> Option<String> {
 #[must_use]
 pub fn env_name(name: &str) -> Option<String> {
     let message = "a valid environment variable name must consist only of printable ASCII characters other than '='";
-    let is_valid = !name.is_empty() && name.bytes().all(|b| (b' '..=b'~').contains(&b) && b != b'=');
+    let is_valid = !name.is_empty()
+        && name
+            .bytes()
+            .all(|b| (b' '..=b'~').contains(&b) && b != b'=');
     (!is_valid).then(|| message.to_owned())
 }
 
@@ -183,11 +222,21 @@ pub fn port_name_errors(name: &str) -> Vec<String> {
             name.is_empty() || !name.bytes().all(is_allowed),
             "must contain only alpha-numeric characters (a-z, 0-9), and hyphens (-)",
         ),
-        (!name.bytes().any(|b| b.is_ascii_lowercase()), "must contain at least one letter (a-z)"),
+        (
+            !name.bytes().any(|b| b.is_ascii_lowercase()),
+            "must contain at least one letter (a-z)",
+        ),
         (name.contains("--"), "must not contain consecutive hyphens"),
-        (name.starts_with('-') || name.ends_with('-'), "must not begin or end with a hyphen"),
+        (
+            name.starts_with('-') || name.ends_with('-'),
+            "must not begin or end with a hyphen",
+        ),
     ];
-    rules.into_iter().filter(|(is_broken, _)| *is_broken).map(|(_, message)| message.to_owned()).collect()
+    rules
+        .into_iter()
+        .filter(|(is_broken, _)| *is_broken)
+        .map(|(_, message)| message.to_owned())
+        .collect()
 }
 
 fn is_dns_subdomain(text: &str) -> bool {
@@ -196,7 +245,9 @@ fn is_dns_subdomain(text: &str) -> bool {
 
 fn is_dns_label(text: &str) -> bool {
     !text.is_empty()
-        && text.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-')
+        && text
+            .bytes()
+            .all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-')
         && !text.starts_with('-')
         && !text.ends_with('-')
 }
@@ -204,7 +255,9 @@ fn is_dns_label(text: &str) -> bool {
 fn is_label_text(text: &str) -> bool {
     let ends = |c: char| c.is_ascii_alphanumeric();
     !text.is_empty()
-        && text.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_.".contains(&b))
+        && text
+            .bytes()
+            .all(|b| b.is_ascii_alphanumeric() || b"-_.".contains(&b))
         && text.starts_with(ends)
         && text.ends_with(ends)
 }
@@ -219,7 +272,11 @@ fn too_long(max: usize) -> String {
 fn qualified_rule() -> String {
     let message = "must consist of alphanumeric characters, '-', '_' or '.', and must start and end with \
                    an alphanumeric character";
-    explain(message, "([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9]", &["MyName", "my.name", "123-abc"])
+    explain(
+        message,
+        "([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9]",
+        &["MyName", "my.name", "123-abc"],
+    )
 }
 
 fn not_qualified() -> String {
@@ -229,7 +286,11 @@ fn not_qualified() -> String {
 
 /// Upstream's `RegexError`, including its odd spacing.
 fn explain(message: &str, pattern: &str, examples: &[&str]) -> String {
-    let shown = examples.iter().map(|e| format!("'{e}', ")).collect::<Vec<_>>().join(" or ");
+    let shown = examples
+        .iter()
+        .map(|e| format!("'{e}', "))
+        .collect::<Vec<_>>()
+        .join(" or ");
     format!("{message} (e.g. {shown}regex used for validation is '{pattern}')")
 }
 
@@ -241,14 +302,30 @@ mod tests {
     fn valid_names_pass_and_invalid_ones_do_not() {
         type Rule = fn(&str) -> Option<String>;
         let table: [(Rule, &[&str], &[&str]); 8] = [
-            (dns1123_subdomain, &["a", "a.b-c.d", "0"], &["", "A", "a..b", "-a", "a.", "a_b"]),
+            (
+                dns1123_subdomain,
+                &["a", "a.b-c.d", "0"],
+                &["", "A", "a..b", "-a", "a.", "a_b"],
+            ),
             (dns1123_label, &["a", "0-9"], &["a.b", "", "a-", "ü"]),
             (dns1035_label, &["a-1"], &["1a", "a.b"]),
-            (qualified_name, &["app", "example.com/My.Name", "a_b"], &["", "/a", "a/", "a/b/c", "X/a", "-a", "a b"]),
+            (
+                qualified_name,
+                &["app", "example.com/My.Name", "a_b"],
+                &["", "/a", "a/", "a/b/c", "X/a", "-a", "a b"],
+            ),
             (label_value, &["", "a", "A_b.c"], &["-a", "a b", "a/b"]),
-            (config_key, &["a", ".a", "A_b.c-d"], &["", ".", "..", "..a", "a/b"]),
+            (
+                config_key,
+                &["a", ".a", "A_b.c-d"],
+                &["", ".", "..", "..a", "a/b"],
+            ),
             (env_name, &["A", "a.b-c", "1"], &["", "A=B", "ä"]),
-            (port_name, &["http", "a-1"], &["1", "a--b", "-a", "HTTP", "sixteen-letters-"]),
+            (
+                port_name,
+                &["http", "a-1"],
+                &["1", "a--b", "-a", "HTTP", "sixteen-letters-"],
+            ),
         ];
         for (rule, valid, invalid) in table {
             for name in valid {
@@ -263,7 +340,10 @@ mod tests {
     #[test]
     fn names_have_a_maximum_length() {
         assert_eq!(dns1123_label(&"a".repeat(63)), None);
-        assert_eq!(dns1123_label(&"a".repeat(64)).unwrap(), "must be no more than 63 characters");
+        assert_eq!(
+            dns1123_label(&"a".repeat(64)).unwrap(),
+            "must be no more than 63 characters"
+        );
         assert!(dns1123_subdomain(&"a".repeat(254)).is_some());
     }
 

@@ -16,7 +16,11 @@ impl Family {
 
     #[must_use]
     pub fn of(address: IpAddr) -> Self {
-        if address.is_ipv4() { Self::V4 } else { Self::V6 }
+        if address.is_ipv4() {
+            Self::V4
+        } else {
+            Self::V6
+        }
     }
 
     /// Its name in the API.
@@ -43,7 +47,11 @@ impl Family {
 
     #[must_use]
     pub fn mask(self, prefix_length: u8) -> IpAddr {
-        self.address(u128::MAX.checked_shl(self.bits().saturating_sub(prefix_length).into()).unwrap_or(0))
+        self.address(
+            u128::MAX
+                .checked_shl(self.bits().saturating_sub(prefix_length).into())
+                .unwrap_or(0),
+        )
     }
 
     /// Takes the low bits.
@@ -68,7 +76,10 @@ impl Network {
     /// For constants. `first` must be the first address.
     #[must_use]
     pub const fn ipv4(first: [u8; 4], prefix_length: u8) -> Self {
-        Self { first: IpAddr::V4(Ipv4Addr::from_bits(u32::from_be_bytes(first))), prefix_length }
+        Self {
+            first: IpAddr::V4(Ipv4Addr::from_bits(u32::from_be_bytes(first))),
+            prefix_length,
+        }
     }
 
     /// The network of an address. `None` for an impossible length.
@@ -76,7 +87,10 @@ impl Network {
     pub fn new(address: IpAddr, prefix_length: u8) -> Option<Self> {
         let family = Family::of(address);
         let first = family.address(number(address) & number(family.mask(prefix_length)));
-        (prefix_length <= family.bits()).then_some(Self { first, prefix_length })
+        (prefix_length <= family.bits()).then_some(Self {
+            first,
+            prefix_length,
+        })
     }
 
     #[must_use]
@@ -103,19 +117,23 @@ impl Network {
     /// The number of addresses. Saturates for `::/0`.
     #[must_use]
     pub fn size(self) -> u128 {
-        1_u128.checked_shl((self.family().bits() - self.prefix_length).into()).unwrap_or(u128::MAX)
+        1_u128
+            .checked_shl((self.family().bits() - self.prefix_length).into())
+            .unwrap_or(u128::MAX)
     }
 
     /// The address at an offset. Wraps around at the end.
     #[must_use]
     pub fn nth(self, offset: u128) -> IpAddr {
-        self.family().address(number(self.first) + offset % self.size())
+        self.family()
+            .address(number(self.first) + offset % self.size())
     }
 
     /// The inverse of [`nth`](Self::nth). `None` for an address outside of the network.
     #[must_use]
     pub fn offset(self, address: IpAddr) -> Option<u128> {
-        self.contains(address).then(|| number(address) - number(self.first))
+        self.contains(address)
+            .then(|| number(address) - number(self.first))
     }
 
     /// The first address after the network's own. In a node's range, the node itself has it.
@@ -163,13 +181,20 @@ impl std::str::FromStr for Networks {
             let network = Network::parse(text).filter(|network| network.family() == family);
             network.ok_or("must be an IPv4 network, optionally followed by a comma and an IPv6 one")
         };
-        let (ipv4, ipv6) = text.split_once(',').map_or((text, None), |(ipv4, ipv6)| (ipv4, Some(ipv6)));
-        let (ipv4, ipv6) = (parse(ipv4, Family::V4)?, ipv6.map(|text| parse(text, Family::V6)).transpose()?);
+        let (ipv4, ipv6) = text
+            .split_once(',')
+            .map_or((text, None), |(ipv4, ipv6)| (ipv4, Some(ipv6)));
+        let (ipv4, ipv6) = (
+            parse(ipv4, Family::V4)?,
+            ipv6.map(|text| parse(text, Family::V6)).transpose()?,
+        );
         if !(8..=30).contains(&ipv4.prefix_length) {
             return Err("the IPv4 prefix length must be between 8 and 30");
         }
         if ipv6.is_some_and(|ipv6| ipv6.prefix_length < 32 || ipv6.size() < ipv4.size()) {
-            return Err("the IPv6 network must be at most a /32, and at least as large as the IPv4 one");
+            return Err(
+                "the IPv6 network must be at most a /32, and at least as large as the IPv4 one",
+            );
         }
         Ok(Self { ipv4, ipv6 })
     }
@@ -197,13 +222,22 @@ mod tests {
 
     #[test]
     fn only_networks_with_room_for_pods_are_ranges() {
-        for text in
-            ["10.0.0.0", "10.0.0.0/31", "0.0.0.0/0", "10.0.0.0/33", "x/24", "fd00::/64", "10.0.0.0/24,fd00::/124"]
-        {
+        for text in [
+            "10.0.0.0",
+            "10.0.0.0/31",
+            "0.0.0.0/0",
+            "10.0.0.0/33",
+            "x/24",
+            "fd00::/64",
+            "10.0.0.0/24,fd00::/124",
+        ] {
             assert!(text.parse::<Networks>().is_err(), "{text}");
         }
         let networks: Networks = "10.1.2.9/24,fd00::9/64".parse().unwrap();
-        assert_eq!(Vec::from_iter(networks.iter().map(|network| network.to_string())), ["10.1.2.0/24", "fd00::/64"]);
+        assert_eq!(
+            Vec::from_iter(networks.iter().map(|network| network.to_string())),
+            ["10.1.2.0/24", "fd00::/64"]
+        );
     }
 
     #[test]
@@ -216,10 +250,15 @@ mod tests {
             ("::/0", [192, 0, 2, 1], false),
             ("0.0.0.0/0", [192, 0, 2, 1], true),
         ] {
-            assert_eq!(parse(network).contains(address.into()), expected, "{network} {address:?}");
+            assert_eq!(
+                parse(network).contains(address.into()),
+                expected,
+                "{network} {address:?}"
+            );
         }
         assert!(
-            parse("10.1.0.0/16").overlaps(parse("10.1.2.0/24")) && parse("10.1.2.0/24").overlaps(parse("10.1.0.0/16"))
+            parse("10.1.0.0/16").overlaps(parse("10.1.2.0/24"))
+                && parse("10.1.2.0/24").overlaps(parse("10.1.0.0/16"))
         );
         assert!(!parse("10.1.0.0/24").overlaps(parse("10.1.1.0/24")));
     }

@@ -1,13 +1,15 @@
 //! What the resources of its containers mean for a whole pod: its peak demand, and its QoS class.
 //!
-//! Admission works on JSON, the scheduler and the agent on typed pods, so callers read the amounts themselves.
+//! Admission works on JSON, the scheduler and the agent on typed pods, so callers read the amounts
+//! themselves.
 
 use serde::{Deserialize, Serialize};
 
-/// What containers need at most at the same time: all main containers with all sidecars, or one init container with the
-/// sidecars before it.
+/// What containers need at most at the same time: all main containers with all sidecars, or one
+/// init container with the sidecars before it.
 ///
-/// `inits` come in order, with their `restartPolicy`. `add` sums two amounts, and `raise` keeps the larger one.
+/// `inits` come in order, with their `restartPolicy`. `add` sums two amounts, and `raise` keeps the
+/// larger one.
 pub fn peak<'a, T: Default>(
     mains: impl Iterator<Item = T>,
     inits: impl Iterator<Item = (Option<&'a str>, T)>,
@@ -47,10 +49,17 @@ impl QosClass {
     /// A pod with resources of its own counts as a single container.
     pub fn of<T: PartialEq>(pod: Demand<T>, containers: impl Iterator<Item = Demand<T>>) -> Self {
         let is_unset = |pair: &(Option<T>, Option<T>)| *pair == (None, None);
-        let pairs: Vec<_> = if pod.iter().all(is_unset) { containers.flatten().collect() } else { pod.into() };
+        let pairs: Vec<_> = if pod.iter().all(is_unset) {
+            containers.flatten().collect()
+        } else {
+            pod.into()
+        };
         if pairs.iter().all(is_unset) {
             Self::BestEffort
-        } else if pairs.iter().all(|(request, limit)| limit.is_some() && request == limit) {
+        } else if pairs
+            .iter()
+            .all(|(request, limit)| limit.is_some() && request == limit)
+        {
             Self::Guaranteed
         } else {
             Self::Burstable

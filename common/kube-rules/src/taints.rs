@@ -14,13 +14,22 @@ pub const DEFAULT_TOLERATION_S: i64 = 300;
 /// The taint with this key that evicts pods.
 #[must_use]
 pub fn no_execute(key: &str) -> Taint {
-    Taint { key: key.to_owned(), effect: "NoExecute".to_owned(), ..Taint::default() }
+    Taint {
+        key: key.to_owned(),
+        effect: "NoExecute".to_owned(),
+        ..Taint::default()
+    }
 }
 
 /// Whether the toleration matches the taint.
 #[must_use]
 pub fn tolerates(toleration: &Toleration, taint: &Taint) -> bool {
-    let set = |field: &Option<String>| field.as_deref().filter(|f| !f.is_empty()).map(str::to_owned);
+    let set = |field: &Option<String>| {
+        field
+            .as_deref()
+            .filter(|f| !f.is_empty())
+            .map(str::to_owned)
+    };
     if set(&toleration.effect).is_some_and(|effect| effect != taint.effect) {
         return false;
     }
@@ -32,7 +41,8 @@ pub fn tolerates(toleration: &Toleration, taint: &Taint) -> bool {
         "" | "Equal" => {
             // An empty key matches all taints only with the operator Exists.
             set(&toleration.key).is_some()
-                && toleration.value.as_deref().unwrap_or_default() == taint.value.as_deref().unwrap_or_default()
+                && toleration.value.as_deref().unwrap_or_default()
+                    == taint.value.as_deref().unwrap_or_default()
         }
         _ => false,
     }
@@ -40,7 +50,10 @@ pub fn tolerates(toleration: &Toleration, taint: &Taint) -> bool {
 
 /// The pod's tolerations that match the taint.
 pub fn matching<'a>(pod: &'a Pod, taint: &'a Taint) -> impl Iterator<Item = &'a Toleration> {
-    let all = pod.spec.iter().flat_map(|spec| spec.tolerations.iter().flatten());
+    let all = pod
+        .spec
+        .iter()
+        .flat_map(|spec| spec.tolerations.iter().flatten());
     all.filter(move |toleration| tolerates(toleration, taint))
 }
 
@@ -50,5 +63,8 @@ pub fn toleration_s(pod: &Pod, taint: &Taint) -> Option<i64> {
     if matching(pod, taint).next().is_none() {
         return Some(0);
     }
-    matching(pod, taint).filter_map(|toleration| toleration.toleration_seconds).min().map(|seconds| seconds.max(0))
+    matching(pod, taint)
+        .filter_map(|toleration| toleration.toleration_seconds)
+        .min()
+        .map(|seconds| seconds.max(0))
 }

@@ -39,7 +39,13 @@ mod tests {
     fn only_what_acts_is_escaped() {
         assert_eq!(escaped("größe \\ \"█\""), "größe \\ \"█\"");
         let text = "a\n\r\t\0\x1b[2J\x7f\u{9b}\u{2028}\u{202e}";
-        assert_eq!(escaped(text), r"a\n\u000d\t\u0000\u001b[2J\u007f\u009b\u2028\u202e");
-        assert_eq!(serde_json::from_str::<String>(&format!("\"{}\"", escaped(text))).unwrap(), text);
+        assert_eq!(
+            escaped(text),
+            r"a\n\u000d\t\u0000\u001b[2J\u007f\u009b\u2028\u202e"
+        );
+        assert_eq!(
+            serde_json::from_str::<String>(&format!("\"{}\"", escaped(text))).unwrap(),
+            text
+        );
     }
 }

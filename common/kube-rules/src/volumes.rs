@@ -2,9 +2,18 @@
 
 use k8s_openapi::api::core::v1::Pod;
 
-/// Whether a container of the pod has been started, which happens only after all its volumes are there.
+/// Whether a container of the pod has been started, which happens only after all its volumes are
+/// there.
 #[must_use]
 pub fn has_run(pod: &Pod) -> bool {
-    let lists = pod.status.iter().flat_map(|status| [&status.init_container_statuses, &status.container_statuses]);
-    lists.flatten().flatten().any(|container| container.container_id.as_ref().is_some_and(|id| !id.is_empty()))
+    let lists = pod
+        .status
+        .iter()
+        .flat_map(|status| [&status.init_container_statuses, &status.container_statuses]);
+    lists.flatten().flatten().any(|container| {
+        container
+            .container_id
+            .as_ref()
+            .is_some_and(|id| !id.is_empty())
+    })
 }

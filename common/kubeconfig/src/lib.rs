@@ -1,7 +1,7 @@
 //! Turns a kubeconfig into the settings of a client that connects directly.
 //!
-//! `kube` applies `HTTPS_PROXY` to every kubeconfig. On a node, that variable is meant for pulls: a proxy rarely reaches
-//! the cluster, and its outage must not become the cluster's.
+//! `kube` applies `HTTPS_PROXY` to every kubeconfig. On a node, that variable is meant for pulls: a
+//! proxy rarely reaches the cluster, and its outage must not become the cluster's.
 
 use kube::config::{KubeConfigOptions, Kubeconfig, KubeconfigError};
 
@@ -18,8 +18,15 @@ pub enum Error {
 
 /// # Errors
 /// If the selected context is incomplete, or its cluster asks for a proxy.
-pub async fn direct(mut file: Kubeconfig, options: &KubeConfigOptions) -> Result<kube::Config, Error> {
-    for cluster in file.clusters.iter_mut().filter_map(|named| named.cluster.as_mut()) {
+pub async fn direct(
+    mut file: Kubeconfig,
+    options: &KubeConfigOptions,
+) -> Result<kube::Config, Error> {
+    for cluster in file
+        .clusters
+        .iter_mut()
+        .filter_map(|named| named.cluster.as_mut())
+    {
         if cluster.proxy_url.as_deref().is_none_or(str::is_empty) {
             cluster.proxy_url = Some(PLACEHOLDER.to_owned());
         }

@@ -22,10 +22,13 @@ use kontiki_kinds::admission::storage_object_in_use_protection::StorageObjectInU
 use kontiki_kinds::admission::taint_nodes_by_condition::TaintNodesByCondition;
 use kontiki_kinds::admission::unserved::Unserved;
 
-use self::certificate_signers::{CertificateApproval, CertificateSigning, ClusterTrustBundleAttest};
+use self::certificate_signers::{
+    CertificateApproval, CertificateSigning, ClusterTrustBundleAttest,
+};
 use crate::authorization::RoleEscalation;
 
-/// In the order of upstream's chain. Policies and webhooks follow, and `ResourceQuota` runs when the write commits.
+/// In the order of upstream's chain. Policies and webhooks follow, and `ResourceQuota` runs when
+/// the write commits.
 pub static PLUGINS: &[&dyn Plugin] = &[
     &LimitRanger,
     &ServiceAccount,

@@ -1,7 +1,7 @@
 //! Authentication: maps client certificates and tokens to [`kontiki_kinds::catalog::User`]s.
 //!
-//! Pure functions. `pki` provides keys and TLS, the API server the watch caches in which a ServiceAccount must still exist
-//! and the keys of OpenID Connect providers.
+//! Pure functions. `pki` provides keys and TLS, the API server the watch caches in which a
+//! ServiceAccount must still exist and the keys of OpenID Connect providers.
 
 mod authenticator;
 pub mod certificate;

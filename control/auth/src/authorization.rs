@@ -1,7 +1,8 @@
 //! Authorization: decides whether a user may make a request.
 //!
-//! [`authorize()`] matches the request against the user's rules ([`rbac`], from stored roles, and for components from [`roles`]). The rights of
-//! node agents also depend on the pods bound to their node: see [`node`]. A [`chain`] adds webhooks before and after them.
+//! [`authorize()`] matches the request against the user's rules ([`rbac`], from stored roles, and
+//! for components from [`roles`]). The rights of node agents also depend on the pods bound to their
+//! node: see [`node`]. A [`chain`] adds webhooks before and after them.
 
 mod authorize;
 pub mod chain;

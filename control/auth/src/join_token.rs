@@ -1,7 +1,8 @@
-//! Join tokens: Kubernetes' bootstrap tokens, prefixed with the fingerprint of the cluster's CA certificate.
+//! Join tokens: Kubernetes' bootstrap tokens, prefixed with the fingerprint of the cluster's CA
+//! certificate.
 //!
-//! A token is stored as the Secret `kube-system/bootstrap-token-ID`, so `kubectl` can list and revoke it. Its secret
-//! has 82 bits, which rules out guessing, and failed attempts are logged.
+//! A token is stored as the Secret `kube-system/bootstrap-token-ID`, so `kubectl` can list and
+//! revoke it. Its secret has 82 bits, which rules out guessing, and failed attempts are logged.
 
 use std::fmt;
 use std::str::FromStr;
@@ -46,8 +47,8 @@ impl fmt::Display for Role {
     }
 }
 
-/// `K1<fingerprint>.<id>.<secret>`, as passed from machine to machine. `authority` is the fingerprint of the CA
-/// certificate.
+/// `K1<fingerprint>.<id>.<secret>`, as passed from machine to machine. `authority` is the
+/// fingerprint of the CA certificate.
 #[derive(Clone, PartialEq, Eq)]
 pub struct JoinToken {
     pub authority: Fingerprint,
@@ -58,7 +59,9 @@ pub struct JoinToken {
 /// Omits the secret. [`JoinToken::reveal`] includes it.
 impl fmt::Debug for JoinToken {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("JoinToken").field("id", &self.id).finish_non_exhaustive()
+        f.debug_struct("JoinToken")
+            .field("id", &self.id)
+            .finish_non_exhaustive()
     }
 }
 
@@ -72,15 +75,26 @@ pub struct Malformed;
 impl JoinToken {
     /// Creates a token for the cluster with this CA fingerprint.
     pub fn create(authority: Fingerprint, random: &mut impl Rng) -> Self {
-        let mut letters =
-            |count: usize| (0..count).map(|_| char::from(ALPHABET[random.random_range(0..ALPHABET.len())])).collect();
-        Self { authority, id: letters(ID_LENGTH), secret: letters(SECRET_LENGTH) }
+        let mut letters = |count: usize| {
+            (0..count)
+                .map(|_| char::from(ALPHABET[random.random_range(0..ALPHABET.len())]))
+                .collect()
+        };
+        Self {
+            authority,
+            id: letters(ID_LENGTH),
+            secret: letters(SECRET_LENGTH),
+        }
     }
 
     /// The full text, including the secret.
     #[must_use]
     pub fn reveal(&self) -> String {
-        let digits: String = self.authority.iter().map(|byte| format!("{byte:02x}")).collect();
+        let digits: String = self
+            .authority
+            .iter()
+            .map(|byte| format!("{byte:02x}"))
+            .collect();
         format!("{VERSION}{digits}.{}", self.bootstrap())
     }
 
@@ -123,8 +137,11 @@ impl FromStr for JoinToken {
     type Err = Malformed;
 
     fn from_str(text: &str) -> Result<Self, Malformed> {
-        let (digits, bootstrap) =
-            text.trim().strip_prefix(VERSION).and_then(|rest| rest.split_once('.')).ok_or(Malformed)?;
+        let (digits, bootstrap) = text
+            .trim()
+            .strip_prefix(VERSION)
+            .and_then(|rest| rest.split_once('.'))
+            .ok_or(Malformed)?;
         let (id, secret) = parts(bootstrap).ok_or(Malformed)?;
         let mut authority = Fingerprint::default();
         if digits.len() != 2 * authority.len() || !digits.is_ascii() {
@@ -133,7 +150,11 @@ impl FromStr for JoinToken {
         for (at, byte) in authority.iter_mut().enumerate() {
             *byte = u8::from_str_radix(&digits[2 * at..2 * at + 2], 16).map_err(|_| Malformed)?;
         }
-        Ok(Self { authority, id: id.to_owned(), secret: secret.to_owned() })
+        Ok(Self {
+            authority,
+            id: id.to_owned(),
+            secret: secret.to_owned(),
+        })
     }
 }
 
@@ -141,7 +162,9 @@ impl FromStr for JoinToken {
 #[must_use]
 pub fn parts(bootstrap: &str) -> Option<(&str, &str)> {
     let (id, secret) = bootstrap.split_once('.')?;
-    let is_made_of = |part: &str, length| part.len() == length && part.bytes().all(|byte| ALPHABET.contains(&byte));
+    let is_made_of = |part: &str, length| {
+        part.len() == length && part.bytes().all(|byte| ALPHABET.contains(&byte))
+    };
     (is_made_of(id, ID_LENGTH) && is_made_of(secret, SECRET_LENGTH)).then_some((id, secret))
 }
 
@@ -165,8 +188,11 @@ impl StoredToken {
     /// `None` for a Secret that is not a valid join token.
     #[must_use]
     pub fn read(object: &Value) -> Option<Self> {
-        let id = field(object, "token-id").filter(|id| object["metadata"]["name"] == object_name(id))?;
-        if object["type"] != SECRET_TYPE || field(object, "usage-bootstrap-authentication")? != "true" {
+        let id =
+            field(object, "token-id").filter(|id| object["metadata"]["name"] == object_name(id))?;
+        if object["type"] != SECRET_TYPE
+            || field(object, "usage-bootstrap-authentication")? != "true"
+        {
             return None;
         }
         // A finalizer must not keep a deleted token valid.
@@ -174,11 +200,21 @@ impl StoredToken {
             return None;
         }
         // An invalid time counts as expired, so that a typo does not make a token permanent.
-        let expires = field(object, "expiration").map(|text| text.parse().unwrap_or(Timestamp::MIN));
+        let expires =
+            field(object, "expiration").map(|text| text.parse().unwrap_or(Timestamp::MIN));
         let groups = field(object, "auth-extra-groups").unwrap_or_default();
         let is_servers = groups.split(',').any(|group| group.trim() == SERVER_GROUP);
-        let role = if is_servers { Role::Server } else { Role::Agent };
-        Some(Self { id, role, expires, description: field(object, "description").unwrap_or_default() })
+        let role = if is_servers {
+            Role::Server
+        } else {
+            Role::Agent
+        };
+        Some(Self {
+            id,
+            role,
+            expires,
+            description: field(object, "description").unwrap_or_default(),
+        })
     }
 
     #[must_use]
@@ -197,16 +233,25 @@ pub enum Refusal {
     Unknown,
     #[error("the token has expired; create another with `kontiki token create`")]
     Expired,
-    #[error("the token admits node agents only; create one for servers with `kontiki token create --role server`")]
+    #[error(
+        "the token admits node agents only; create one for servers with `kontiki token create --role server`"
+    )]
     AgentsOnly,
 }
 
-/// Checks `secret` against the stored Secret `object`, and that the token admits this role at this time.
+/// Checks `secret` against the stored Secret `object`, and that the token admits this role at this
+/// time.
 ///
 /// # Errors
 /// The reason for rejection.
-pub fn admit(object: Option<&Value>, secret: &str, wanted: Role, now: Timestamp) -> Result<(), Refusal> {
-    let stored = object.and_then(|object| Some((StoredToken::read(object)?, field(object, "token-secret")?)));
+pub fn admit(
+    object: Option<&Value>,
+    secret: &str,
+    wanted: Role,
+    now: Timestamp,
+) -> Result<(), Refusal> {
+    let stored = object
+        .and_then(|object| Some((StoredToken::read(object)?, field(object, "token-secret")?)));
     let (stored, expected) = stored.ok_or(Refusal::Unknown)?;
     if !bool::from(expected.as_bytes().ct_eq(secret.as_bytes())) {
         return Err(Refusal::Unknown);
@@ -225,14 +270,30 @@ pub fn credentials(object: &Value, secret: &str, now: Timestamp) -> Option<Crede
     admit(Some(object), secret, Role::Agent, now).ok()?;
 
     let extra = field(object, "auth-extra-groups").unwrap_or_default();
-    let extra = extra.split(',').map(str::trim).filter(|group| !group.is_empty());
+    let extra = extra
+        .split(',')
+        .map(str::trim)
+        .filter(|group| !group.is_empty());
     // Otherwise the right to write this Secret would be the right to join any group.
-    if !extra.clone().all(|group| group.strip_prefix(BOOTSTRAPPERS).is_some_and(|rest| rest.starts_with(':'))) {
+    if !extra.clone().all(|group| {
+        group
+            .strip_prefix(BOOTSTRAPPERS)
+            .is_some_and(|rest| rest.starts_with(':'))
+    }) {
         return None;
     }
 
-    let groups = [BOOTSTRAPPERS].into_iter().chain(extra).chain([AUTHENTICATED]).map(str::to_owned).collect();
-    Some(Credentials { name: format!("{BOOTSTRAP_PREFIX}{}", field(object, "token-id")?), groups, token: None })
+    let groups = [BOOTSTRAPPERS]
+        .into_iter()
+        .chain(extra)
+        .chain([AUTHENTICATED])
+        .map(str::to_owned)
+        .collect();
+    Some(Credentials {
+        name: format!("{BOOTSTRAP_PREFIX}{}", field(object, "token-id")?),
+        groups,
+        token: None,
+    })
 }
 
 fn field(object: &Value, name: &str) -> Option<String> {
@@ -258,11 +319,12 @@ mod tests {
     fn kept(token: &JoinToken, role: Role, expires: Option<&str>) -> Value {
         let mut object = token.object(role, expires.map(at), "for a test");
         let data = object["stringData"].take();
-        let encoded = data
-            .as_object()
-            .unwrap()
-            .iter()
-            .map(|(key, value)| (key.clone(), Value::from(STANDARD.encode(value.as_str().unwrap()))));
+        let encoded = data.as_object().unwrap().iter().map(|(key, value)| {
+            (
+                key.clone(),
+                Value::from(STANDARD.encode(value.as_str().unwrap())),
+            )
+        });
         object["data"] = Value::Object(encoded.collect());
         object
     }
@@ -276,9 +338,15 @@ mod tests {
         let without_end = &text[..text.len() - 1];
         let other_letters = text.replace(&token().id, "ABCDEF");
         let kubeadms = token().bootstrap();
-        for wrong in
-            ["", "K1", without_end, &other_letters, &kubeadms, &text.replace("K1", "K2"), &text.replace("a5a5", "ä5a")]
-        {
+        for wrong in [
+            "",
+            "K1",
+            without_end,
+            &other_letters,
+            &kubeadms,
+            &text.replace("K1", "K2"),
+            &text.replace("a5a5", "ä5a"),
+        ] {
             assert_eq!(wrong.parse::<JoinToken>(), Err(Malformed), "{wrong}");
         }
     }
@@ -293,8 +361,14 @@ mod tests {
         assert_eq!(admit(Some(&servers), secret, Role::Server, now), Ok(()));
         assert_eq!(admit(Some(&servers), secret, Role::Agent, now), Ok(()));
         assert_eq!(admit(Some(&agents), secret, Role::Agent, now), Ok(()));
-        assert_eq!(admit(Some(&agents), secret, Role::Server, now), Err(Refusal::AgentsOnly));
-        assert_eq!(admit(Some(&servers), secret, Role::Server, at(tomorrow)), Err(Refusal::Expired));
+        assert_eq!(
+            admit(Some(&agents), secret, Role::Server, now),
+            Err(Refusal::AgentsOnly)
+        );
+        assert_eq!(
+            admit(Some(&servers), secret, Role::Server, at(tomorrow)),
+            Err(Refusal::Expired)
+        );
         assert_eq!(admit(None, secret, Role::Agent, now), Err(Refusal::Unknown));
     }
 
@@ -303,7 +377,11 @@ mod tests {
         let now = at("2026-01-01T12:00:00Z");
         let expired = kept(&token(), Role::Agent, Some("2025-01-01T12:00:00Z"));
         for wrong in ["", "0123456789abcdef", &token().secret[1..]] {
-            assert_eq!(admit(Some(&expired), wrong, Role::Server, now), Err(Refusal::Unknown), "{wrong}");
+            assert_eq!(
+                admit(Some(&expired), wrong, Role::Server, now),
+                Err(Refusal::Unknown),
+                "{wrong}"
+            );
         }
     }
 
@@ -314,7 +392,10 @@ mod tests {
         for (pointer, value) in [
             ("/type", json!("Opaque")),
             ("/metadata/name", json!("bootstrap-token-000000")),
-            ("/data/usage-bootstrap-authentication", json!(STANDARD.encode("false"))),
+            (
+                "/data/usage-bootstrap-authentication",
+                json!(STANDARD.encode("false")),
+            ),
         ] {
             let mut other = good.clone();
             *other.pointer_mut(pointer).unwrap() = value;
@@ -322,6 +403,10 @@ mod tests {
         }
         let mut unreadable = good;
         unreadable["data"]["expiration"] = STANDARD.encode("tomorrow").into();
-        assert!(StoredToken::read(&unreadable).unwrap().has_expired(at("2026-01-01T12:00:00Z")));
+        assert!(
+            StoredToken::read(&unreadable)
+                .unwrap()
+                .has_expired(at("2026-01-01T12:00:00Z"))
+        );
     }
 }

@@ -1,9 +1,16 @@
-//! Who makes a request, and whether they may: [`authentication`], [`authorization`] and the chain of [`admission`].
+//! Who makes a request, and whether they may: [`authentication`], [`authorization`] and the chain
+//! of [`admission`].
 //!
-//! Those are pure: the API server supplies keys, roles and the time. [`pki`] has the cluster's keys and certificates,
-//! and [`join_token`] the tokens with which machines get theirs.
+//! Those are pure: the API server supplies keys, roles and the time. [`pki`] has the cluster's keys
+//! and certificates, and [`join_token`] the tokens with which machines get theirs.
 
-#![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests set up their own environment"))]
+#![cfg_attr(
+    test,
+    allow(
+        clippy::disallowed_methods,
+        reason = "tests set up their own environment"
+    )
+)]
 
 pub mod admission;
 pub mod authentication;

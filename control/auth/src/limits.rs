@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-/// Combinations of verb, group, resource and name that a user without `escalate` or `bind` may grant at once. More get
-/// 403.
+/// Combinations of verb, group, resource and name that a user without `escalate` or `bind` may
+/// grant at once. More get 403.
 pub const GRANTS_MAX: usize = 100_000;
 /// Shortest lifetime of a ServiceAccount token. Shorter requests get 422.
 pub const TOKEN_EXPIRATION_S_MIN: u64 = 600;
@@ -15,7 +15,8 @@ pub const TOKEN_EXPIRATION_S_MAX: u64 = 1 << 32;
 pub const TOKEN_CLOCK_SKEW_S: u64 = 60;
 /// Longest timeout that an authorization webhook may be given. Upstream's value.
 pub const AUTHORIZER_TIMEOUT_MAX: Duration = Duration::from_secs(30);
-/// Tokens per key whose signatures are known to be valid. When there are more, all are verified again.
+/// Tokens per key whose signatures are known to be valid. When there are more, all are verified
+/// again.
 pub const VERIFIED_TOKENS_MAX: usize = 16_384;
 /// Lifetime of issued certificates. They are renewed after two thirds of it.
 pub const CERTIFICATE_LIFETIME: Duration = Duration::from_secs(365 * 24 * 60 * 60);
@@ -23,5 +24,6 @@ pub const CERTIFICATE_LIFETIME: Duration = Duration::from_secs(365 * 24 * 60 * 6
 pub const CA_LIFETIME: Duration = Duration::from_secs(10 * 365 * 24 * 60 * 60);
 /// How far certificates are backdated, for machines whose clocks are behind.
 pub const CERTIFICATE_BACKDATING_MAX: Duration = Duration::from_secs(24 * 60 * 60);
-/// Retired CAs whose clients can still verify the servers. Clients of older ones need the current CA.
+/// Retired CAs whose clients can still verify the servers. Clients of older ones need the current
+/// CA.
 pub const FORMER_CAS_MAX: usize = 4;

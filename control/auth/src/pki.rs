@@ -1,10 +1,11 @@
 //! Keys and certificates: the CAs that all servers share, and the certificates they issue.
 //!
-//! There are two CAs. The cluster CA signs certificates of API servers, administrators and nodes. Its key and the
-//! ServiceAccount signing key are stored under `/kontiki/pki/`; the first server creates them, so that all servers
-//! accept the same credentials. They are also cached in the data directory, from which a new store is seeded after the
-//! old one is lost. The store's own CA ([`store`]) exists only on the servers' disks. A rotation replaces the
-//! keys inside a running [`ClusterPki`].
+//! There are two CAs. The cluster CA signs certificates of API servers, administrators and nodes.
+//! Its key and the ServiceAccount signing key are stored under `/kontiki/pki/`; the first server
+//! creates them, so that all servers accept the same credentials. They are also cached in the data
+//! directory, from which a new store is seeded after the old one is lost. The store's own CA
+//! ([`store`]) exists only on the servers' disks. A rotation replaces the keys inside a running
+//! [`ClusterPki`].
 
 mod ca;
 mod cluster_keys;
@@ -54,7 +55,8 @@ use crate::authentication::{Authenticator, user};
 const SERVICE_ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 96, 0, 1));
 const NODE_DOMAIN: &str = ".node.kontiki.internal";
 const CLUSTER_CA_NAME: &str = "kontiki-ca";
-/// A DNS name in every API server's certificate and in no other. Nodes and joining machines verify it at any address.
+/// A DNS name in every API server's certificate and in no other. Nodes and joining machines verify
+/// it at any address.
 pub const API_SERVER_NAME: &str = "kubernetes.default.svc";
 
 /// Why keys or certificates are unavailable.
@@ -65,7 +67,10 @@ pub enum PkiError {
     #[error("store: {0} is missing or not text")]
     Incomplete(&'static str),
     #[error("{path}: {source}")]
-    File { path: PathBuf, source: std::io::Error },
+    File {
+        path: PathBuf,
+        source: std::io::Error,
+    },
     #[error("certificate: {0}")]
     Certificate(#[from] rcgen::Error),
     #[error("invalid certificate")]
@@ -91,7 +96,9 @@ pub struct Identity {
 
 impl std::fmt::Debug for Identity {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Identity").field("cert_pem", &self.cert_pem).finish_non_exhaustive()
+        f.debug_struct("Identity")
+            .field("cert_pem", &self.cert_pem)
+            .finish_non_exhaustive()
     }
 }
 
@@ -99,20 +106,23 @@ impl std::fmt::Debug for Identity {
 pub struct ClusterPki {
     ca: Arc<CertificateAuthority>,
     signing_key: Arc<SigningKey>,
-    /// The certificates of the trusted CAs. They are leaked, a kilobyte per rotation, so that callers can borrow them.
+    /// The certificates of the trusted CAs. They are leaked, a kilobyte per rotation, so that
+    /// callers can borrow them.
     trusted: watch::Sender<&'static str>,
     loaded: Mutex<ClusterKeys>,
 }
 
 impl std::fmt::Debug for ClusterPki {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("ClusterPki").field("trusted", &self.ca_pem()).finish_non_exhaustive()
+        f.debug_struct("ClusterPki")
+            .field("trusted", &self.ca_pem())
+            .finish_non_exhaustive()
     }
 }
 
 impl ClusterPki {
-    /// Reads the keys from the store, or creates them on the first server, and caches them in `folder`. Issued
-    /// certificates are valid for `lifetime`.
+    /// Reads the keys from the store, or creates them on the first server, and caches them in
+    /// `folder`. Issued certificates are valid for `lifetime`.
     pub async fn open<T: StoreTransport>(
         store: KvClient<T>,
         folder: &Path,
@@ -128,24 +138,42 @@ impl ClusterPki {
     }
 
     /// Reads the keys from the store without caching them on disk.
-    pub async fn fetch<T: StoreTransport>(store: KvClient<T>, lifetime: Duration) -> Result<Self, PkiError> {
+    pub async fn fetch<T: StoreTransport>(
+        store: KvClient<T>,
+        lifetime: Duration,
+    ) -> Result<Self, PkiError> {
         Self::from_keys(ClusterKeys::fetch(store).await?, lifetime)
     }
 
     /// Reads the keys cached in a server's `pki` folder, if any.
     pub fn cached(folder: &Path, lifetime: Duration) -> Result<Option<Self>, PkiError> {
-        ClusterKeys::cached(folder)?.map(|keys| Self::from_keys(keys, lifetime)).transpose()
+        ClusterKeys::cached(folder)?
+            .map(|keys| Self::from_keys(keys, lifetime))
+            .transpose()
     }
 
     fn from_keys(keys: ClusterKeys, lifetime: Duration) -> Result<Self, PkiError> {
         let signing_key = Arc::new(SigningKey::from_pem(&keys.service_account_key)?);
-        let ca = Arc::new(CertificateAuthority::new(&keys.authority(), &keys.ca_chain, lifetime)?);
+        let ca = Arc::new(CertificateAuthority::new(
+            &keys.authority(),
+            &keys.ca_chain,
+            lifetime,
+        )?);
         let trusted = watch::Sender::new(&*keys.ca_cert.clone().leak());
-        Ok(Self { ca, signing_key, trusted, loaded: Mutex::new(keys) })
+        Ok(Self {
+            ca,
+            signing_key,
+            trusted,
+            loaded: Mutex::new(keys),
+        })
     }
 
     /// Takes over the keys in the store if they have changed, and caches them in `folder`.
-    pub async fn reload<T: StoreTransport>(&self, store: KvClient<T>, folder: &Path) -> Result<(), PkiError> {
+    pub async fn reload<T: StoreTransport>(
+        &self,
+        store: KvClient<T>,
+        folder: &Path,
+    ) -> Result<(), PkiError> {
         let keys = ClusterKeys::fetch(store).await?;
         if *self.loaded.lock() != keys {
             keys.cache(folder)?;
@@ -188,7 +216,11 @@ impl ClusterPki {
             && changes.changed().await.is_ok()
         {
             let verifier = self.client_verifier();
-            if verifier.is_ok_and(|verifier| verifier.verify_client_cert(leaf, rest, UnixTime::now()).is_err()) {
+            if verifier.is_ok_and(|verifier| {
+                verifier
+                    .verify_client_cert(leaf, rest, UnixTime::now())
+                    .is_err()
+            }) {
                 return;
             }
         }
@@ -207,8 +239,12 @@ impl ClusterPki {
         self.signer_with_epochs(|_| 0)
     }
 
-    /// Like [`Self::signer`], in a cluster whose Nodes may have been deleted. `current` looks up a node's epoch.
-    pub fn signer_with_epochs(&self, current: impl Fn(&str) -> u64 + Send + Sync + 'static) -> Signer {
+    /// Like [`Self::signer`], in a cluster whose Nodes may have been deleted. `current` looks up a
+    /// node's epoch.
+    pub fn signer_with_epochs(
+        &self,
+        current: impl Fn(&str) -> u64 + Send + Sync + 'static,
+    ) -> Signer {
         let ca = Arc::clone(&self.ca);
 
         Signer::new(move |order| {
@@ -231,33 +267,42 @@ impl ClusterPki {
         issue_client(&self.ca, "kubernetes-admin")
     }
 
-    /// `CN=system:node:NAME, O=system:nodes`: client certificate of a node agent, also used by its HTTPS server.
+    /// `CN=system:node:NAME, O=system:nodes`: client certificate of a node agent, also used by its
+    /// HTTPS server.
     pub fn issue_agent(&self, node_name: &str) -> Result<Identity, PkiError> {
         as_agent(node_name, &[], |subject| self.ca.issue(subject))
     }
 
-    /// Like [`Self::issue_agent`], for a key that never leaves the agent's machine. `request_pem` is the signing
-    /// request.
+    /// Like [`Self::issue_agent`], for a key that never leaves the agent's machine. `request_pem`
+    /// is the signing request.
     pub fn grant_agent(&self, node_name: &str, request_pem: &str) -> Result<String, PkiError> {
         self.grant_agent_at(node_name, &[], request_pem)
     }
 
-    /// The caller must know that the addresses are the node's: the certificate passes for any server there.
+    /// The caller must know that the addresses are the node's: the certificate passes for any
+    /// server there.
     pub(crate) fn grant_agent_at(
         &self,
         node_name: &str,
         addresses: &[IpAddr],
         request_pem: &str,
     ) -> Result<String, PkiError> {
-        as_agent(node_name, addresses, |subject| self.ca.grant(subject, request_pem))
+        as_agent(node_name, addresses, |subject| {
+            self.ca.grant(subject, request_pem)
+        })
     }
 
     /// A node agent's kubeconfig, for `kontiki dev`.
-    pub fn agent_kubeconfig(&self, node_name: &str, servers: &[String]) -> Result<String, PkiError> {
+    pub fn agent_kubeconfig(
+        &self,
+        node_name: &str,
+        servers: &[String],
+    ) -> Result<String, PkiError> {
         self.agent_kubeconfig_at(node_name, &[], servers)
     }
 
-    /// Like [`Self::agent_kubeconfig`], with a certificate that is also valid for the node's addresses.
+    /// Like [`Self::agent_kubeconfig`], with a certificate that is also valid for the node's
+    /// addresses.
     pub fn agent_kubeconfig_at(
         &self,
         node_name: &str,
@@ -265,28 +310,53 @@ impl ClusterPki {
         servers: &[String],
     ) -> Result<String, PkiError> {
         let identity = as_agent(node_name, addresses, |subject| self.ca.issue(subject))?;
-        Ok(agent_kubeconfig(self.ca_pem(), node_name, &identity, servers))
+        Ok(agent_kubeconfig(
+            self.ca_pem(),
+            node_name,
+            &identity,
+            servers,
+        ))
     }
 
     /// The cluster administrator's kubeconfig.
     pub fn admin_kubeconfig(&self, servers: &[String]) -> Result<String, PkiError> {
-        Ok(kubeconfig(self.ca_pem(), "kubernetes-admin", &self.issue_admin()?, servers))
+        Ok(kubeconfig(
+            self.ca_pem(),
+            "kubernetes-admin",
+            &self.issue_admin()?,
+            servers,
+        ))
     }
 
-    /// Server TLS of an API server, for these names and the standard ones. The certificate renews itself.
-    pub fn api_tls(&self, hostnames: Vec<String>, addresses: Vec<IpAddr>) -> Result<ServerConfig, PkiError> {
+    /// Server TLS of an API server, for these names and the standard ones. The certificate renews
+    /// itself.
+    pub fn api_tls(
+        &self,
+        hostnames: Vec<String>,
+        addresses: Vec<IpAddr>,
+    ) -> Result<ServerConfig, PkiError> {
         let ca = self.ca.clone();
-        self.server_tls(RenewingCertificate::new(move || issue_server(&ca, &hostnames, &addresses))?)
+        self.server_tls(RenewingCertificate::new(move || {
+            issue_server(&ca, &hostnames, &addresses)
+        })?)
     }
 
-    /// Client TLS for connections to node agents, which accept [`AGENT_CLIENT_NAME`]. The certificate renews itself.
+    /// Client TLS for connections to node agents, which accept [`AGENT_CLIENT_NAME`]. The
+    /// certificate renews itself.
     pub fn agent_client_tls(&self) -> Result<ClientConfig, PkiError> {
         let ca = self.ca.clone();
-        let mut tls = self.client_tls(RenewingCertificate::new(move || issue_client(&ca, AGENT_CLIENT_NAME))?)?;
+        let mut tls = self.client_tls(RenewingCertificate::new(move || {
+            issue_client(&ca, AGENT_CLIENT_NAME)
+        })?)?;
 
         let algorithms = default_provider().signature_verification_algorithms;
-        tls.dangerous()
-            .set_certificate_verifier(verifier(NodeVerifier { roots: self.roots()?, algorithms }, algorithms));
+        tls.dangerous().set_certificate_verifier(verifier(
+            NodeVerifier {
+                roots: self.roots()?,
+                algorithms,
+            },
+            algorithms,
+        ));
         Ok(tls)
     }
 
@@ -301,16 +371,20 @@ impl ClusterPki {
     }
 
     fn client_verifier(&self) -> Result<Arc<dyn ClientCertVerifier>, PkiError> {
-        let builder =
-            WebPkiClientVerifier::builder_with_provider(Arc::new(self.roots()?), Arc::new(default_provider()));
+        let builder = WebPkiClientVerifier::builder_with_provider(
+            Arc::new(self.roots()?),
+            Arc::new(default_provider()),
+        );
         Ok(builder.allow_unauthenticated().build()?)
     }
 
     fn client_tls(&self, identity: Arc<RenewingCertificate>) -> Result<ClientConfig, PkiError> {
-        Ok(ClientConfig::builder_with_provider(Arc::new(default_provider()))
-            .with_safe_default_protocol_versions()?
-            .with_root_certificates(self.roots()?)
-            .with_client_cert_resolver(identity))
+        Ok(
+            ClientConfig::builder_with_provider(Arc::new(default_provider()))
+                .with_safe_default_protocol_versions()?
+                .with_root_certificates(self.roots()?)
+                .with_client_cert_resolver(identity),
+        )
     }
 
     fn roots(&self) -> Result<RootCertStore, PkiError> {
@@ -325,8 +399,9 @@ impl ClusterPki {
 /// Common name of the API servers' client certificate for node agents.
 pub const AGENT_CLIENT_NAME: &str = "kube-apiserver-kubelet-client";
 
-/// The DNS name in a node agent's certificate. It has a separate domain, because the cluster CA also signs API servers:
-/// an agent chooses its node name, and must not obtain a certificate for an API server's name.
+/// The DNS name in a node agent's certificate. It has a separate domain, because the cluster CA
+/// also signs API servers: an agent chooses its node name, and must not obtain a certificate for an
+/// API server's name.
 #[must_use]
 pub fn agent_server_name(node_name: &str) -> String {
     format!("{node_name}{NODE_DOMAIN}")
@@ -337,22 +412,46 @@ pub fn node_of_server_name(name: &str) -> Option<&str> {
     name.strip_suffix(NODE_DOMAIN)
 }
 
-fn issue_server(ca: &CertificateAuthority, hostnames: &[String], addresses: &[IpAddr]) -> Result<Identity, PkiError> {
-    let own = ["localhost", "kubernetes", "kubernetes.default", API_SERVER_NAME];
+fn issue_server(
+    ca: &CertificateAuthority,
+    hostnames: &[String],
+    addresses: &[IpAddr],
+) -> Result<Identity, PkiError> {
+    let own = [
+        "localhost",
+        "kubernetes",
+        "kubernetes.default",
+        API_SERVER_NAME,
+    ];
     let mut dns_names: Vec<String> = own.iter().map(|name| (*name).to_owned()).collect();
     dns_names.push("kubernetes.default.svc.cluster.local".to_owned());
     dns_names.extend(hostnames.iter().cloned());
-    let own = [IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V6(Ipv6Addr::LOCALHOST), SERVICE_ADDRESS];
+    let own = [
+        IpAddr::V4(Ipv4Addr::LOCALHOST),
+        IpAddr::V6(Ipv6Addr::LOCALHOST),
+        SERVICE_ADDRESS,
+    ];
     let addresses: Vec<IpAddr> = own.iter().chain(addresses).copied().collect();
     let usages = &[ExtendedKeyUsagePurpose::ServerAuth];
-    let subject = Subject { name: "kube-apiserver", dns_names: &dns_names, addresses: &addresses, usages, groups: &[] };
+    let subject = Subject {
+        name: "kube-apiserver",
+        dns_names: &dns_names,
+        addresses: &addresses,
+        usages,
+        groups: &[],
+    };
     ca.issue(&subject)
 }
 
 /// An administrator's client certificate.
 fn issue_client(ca: &CertificateAuthority, name: &str) -> Result<Identity, PkiError> {
     let usages = &[ExtendedKeyUsagePurpose::ClientAuth];
-    ca.issue(&Subject { name, groups: &[MASTERS], usages, ..Subject::default() })
+    ca.issue(&Subject {
+        name,
+        groups: &[MASTERS],
+        usages,
+        ..Subject::default()
+    })
 }
 
 fn as_agent<T>(
@@ -360,9 +459,18 @@ fn as_agent<T>(
     addresses: &[IpAddr],
     sign: impl FnOnce(&Subject<'_>) -> Result<T, PkiError>,
 ) -> Result<T, PkiError> {
-    let usages = &[ExtendedKeyUsagePurpose::ClientAuth, ExtendedKeyUsagePurpose::ServerAuth];
+    let usages = &[
+        ExtendedKeyUsagePurpose::ClientAuth,
+        ExtendedKeyUsagePurpose::ServerAuth,
+    ];
     let (name, dns_names) = (user::of_node(node_name), [agent_server_name(node_name)]);
-    sign(&Subject { name: &name, groups: &[NODES], dns_names: &dns_names, addresses, usages })
+    sign(&Subject {
+        name: &name,
+        groups: &[NODES],
+        dns_names: &dns_names,
+        addresses,
+        usages,
+    })
 }
 
 pub mod encryption;

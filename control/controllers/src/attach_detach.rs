@@ -1,8 +1,10 @@
-//! The attach-detach controller: keeps a VolumeAttachment for each node whose pods need a CSI volume.
+//! The attach-detach controller: keeps a VolumeAttachment for each node whose pods need a CSI
+//! volume.
 //!
-//! The driver's attacher does the work. A volume stays attached until the node no longer lists it in `volumesInUse`,
-//! because a pod may be finished or gone before its volume is unmounted. Keys are PersistentVolumes, and the nodes
-//! of kubelets, which mount a volume only once their status lists it as attached.
+//! The driver's attacher does the work. A volume stays attached until the node no longer lists it
+//! in `volumesInUse`, because a pod may be finished or gone before its volume is unmounted. Keys
+//! are PersistentVolumes, and the nodes of kubelets, which mount a volume only once their status
+//! lists it as attached.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -40,11 +42,12 @@ impl Controller for AttachDetach {
     }
 
     fn affected(&self, cluster: &Cluster, changed: &Changed, keys: &mut Vec<Key>) {
-        let bound_to = |claim: &Key| volumes::volume_name(cluster.claims.get(claim)?).map(Key::cluster);
+        let bound_to =
+            |claim: &Key| volumes::volume_name(cluster.claims.get(claim)?).map(Key::cluster);
         match changed {
-            Changed::Pod(change) => {
-                keys.extend(volumes::claims_of(change.object()).filter_map(|(_, claim)| bound_to(&claim)))
-            }
+            Changed::Pod(change) => keys.extend(
+                volumes::claims_of(change.object()).filter_map(|(_, claim)| bound_to(&claim)),
+            ),
             Changed::PersistentVolumeClaim(change) => {
                 keys.extend(volumes::volume_name(change.object()).map(Key::cluster))
             }
@@ -55,9 +58,13 @@ impl Controller for AttachDetach {
             }
             Changed::CSIDriver(_) => keys.extend(cluster.volumes.iter().map(|volume| volume.key())),
             Changed::Node(change) => {
-                let attachments = cluster.attachments.by(&Index::Node(change.object().name().to_owned()));
+                let attachments = cluster
+                    .attachments
+                    .by(&Index::Node(change.object().name().to_owned()));
                 keys.extend(attachments.filter_map(|attachment| volume_of(attachment)));
-                keys.extend(is_kubelet(change.object()).then(|| Key::new(NODES, change.object().name())));
+                keys.extend(
+                    is_kubelet(change.object()).then(|| Key::new(NODES, change.object().name())),
+                );
             }
             _ => {}
         }
@@ -69,8 +76,14 @@ impl Controller for AttachDetach {
         }
 
         let mut plan = Plan::nothing();
-        let Some(volume) = cluster.volumes.get(key) else { return plan };
-        let Some((spec, source)) = volume.spec.as_ref().and_then(|spec| Some((spec, spec.csi.as_ref()?))) else {
+        let Some(volume) = cluster.volumes.get(key) else {
+            return plan;
+        };
+        let Some((spec, source)) = volume
+            .spec
+            .as_ref()
+            .and_then(|spec| Some((spec, spec.csi.as_ref()?)))
+        else {
             return plan;
         };
         let mut wanted = users(cluster, volume);
@@ -81,7 +94,11 @@ impl Controller for AttachDetach {
             if wanted.remove(node).is_some() || attachment.is_terminating() {
                 continue;
             }
-            match cluster.nodes.get(&Key::cluster(node)).map_or(Some(now), |node| detachable_at(node, source, now)) {
+            match cluster
+                .nodes
+                .get(&Key::cluster(node))
+                .map_or(Some(now), |node| detachable_at(node, source, now))
+            {
                 Some(at) if at <= now => steps.push(detach(attachment)),
                 Some(at) => plan.wake(at),
                 None => {}
@@ -89,9 +106,17 @@ impl Controller for AttachDetach {
         }
         let driver = cluster.csi_drivers.get(&Key::cluster(&source.driver));
         if driver.is_none_or(|driver| driver.spec.attach_required != Some(false)) {
-            let is_shared = spec.access_modes.iter().flatten().any(|mode| mode.ends_with("Many"));
+            let is_shared = spec
+                .access_modes
+                .iter()
+                .flatten()
+                .any(|mode| mode.ends_with("Many"));
             for (node, pod) in wanted {
-                steps.push(if is_attached && !is_shared { refuse(pod, key) } else { attach(key, source, node) });
+                steps.push(if is_attached && !is_shared {
+                    refuse(pod, key)
+                } else {
+                    attach(key, source, node)
+                });
                 is_attached = true;
             }
         }
@@ -100,50 +125,99 @@ impl Controller for AttachDetach {
     }
 }
 
-/// Brings a kubelet's `status.volumesAttached` up to date. Agents read the VolumeAttachments themselves.
+/// Brings a kubelet's `status.volumesAttached` up to date. Agents read the VolumeAttachments
+/// themselves.
 fn report(cluster: &Cluster, name: &str) -> Option<Action> {
-    let node = cluster.nodes.get(&Key::cluster(name)).filter(|node| is_kubelet(node))?;
+    let node = cluster
+        .nodes
+        .get(&Key::cluster(name))
+        .filter(|node| is_kubelet(node))?;
 
-    let attached = cluster.attachments.by(&Index::Node(name.to_owned())).filter_map(|attachment| {
-        attachment.status.as_ref().filter(|status| status.attached && !attachment.is_terminating())?;
-        let source = cluster.volumes.get(&volume_of(attachment)?)?.spec.as_ref()?.csi.as_ref()?;
-        Some(unique_name(&source.driver, &source.volume_handle))
-    });
+    let attached = cluster
+        .attachments
+        .by(&Index::Node(name.to_owned()))
+        .filter_map(|attachment| {
+            attachment
+                .status
+                .as_ref()
+                .filter(|status| status.attached && !attachment.is_terminating())?;
+            let source = cluster
+                .volumes
+                .get(&volume_of(attachment)?)?
+                .spec
+                .as_ref()?
+                .csi
+                .as_ref()?;
+            Some(unique_name(&source.driver, &source.volume_handle))
+        });
     let attached = BTreeSet::from_iter(attached);
 
-    let listed = node.status.iter().flat_map(|status| status.volumes_attached.iter().flatten());
+    let listed = node
+        .status
+        .iter()
+        .flat_map(|status| status.volumes_attached.iter().flatten());
     if attached == listed.map(|volume| volume.name.clone()).collect() {
         return None;
     }
 
-    let volumes = Vec::from_iter(attached.iter().map(|name| json!({"name": name, "devicePath": ""})));
-    let patch = object::guarded(node.as_ref(), json!({"status": {"volumesAttached": volumes}}));
-    Some(Action::Patch { target: object::target(&Resource::NODE, node.as_ref()), subresource: Some("status"), patch })
+    let volumes = Vec::from_iter(
+        attached
+            .iter()
+            .map(|name| json!({"name": name, "devicePath": ""})),
+    );
+    let patch = object::guarded(
+        node.as_ref(),
+        json!({"status": {"volumesAttached": volumes}}),
+    );
+    Some(Action::Patch {
+        target: object::target(&Resource::NODE, node.as_ref()),
+        subresource: Some("status"),
+        patch,
+    })
 }
 
 /// For each node that needs the volume, one of its pods.
 fn users<'a>(cluster: &'a Cluster, volume: &PersistentVolume) -> BTreeMap<&'a str, &'a Pod> {
     let claim = volumes::claimant(volume).and_then(|key| cluster.claims.get(&key));
-    let claim =
-        claim.filter(|claim| volumes::is_for(volume, claim) && volumes::volume_name(claim) == Some(volume.name()));
-    let Some(claim) = claim else { return BTreeMap::new() };
+    let claim = claim.filter(|claim| {
+        volumes::is_for(volume, claim) && volumes::volume_name(claim) == Some(volume.name())
+    });
+    let Some(claim) = claim else {
+        return BTreeMap::new();
+    };
     let using = cluster
         .pods
         .by(&Index::Claim(claim.key()))
         .filter(|pod| !pods::is_finished(pod) && volumes::is_using(pod, claim));
-    using.filter_map(|pod| Some((pods::node_name(pod)?, &**pod))).collect()
+    using
+        .filter_map(|pod| Some((pods::node_name(pod)?, &**pod)))
+        .collect()
 }
 
 /// `None` while a healthy node has the volume mounted.
-fn detachable_at(node: &Node, source: &CSIPersistentVolumeSource, now: Timestamp) -> Option<Timestamp> {
-    let in_use = node.status.as_ref().and_then(|status| status.volumes_in_use.as_deref()).unwrap_or_default();
-    let is_shut_down =
-        node.spec.iter().flat_map(|spec| spec.taints.iter().flatten()).any(|taint| taint.key == OUT_OF_SERVICE);
+fn detachable_at(
+    node: &Node,
+    source: &CSIPersistentVolumeSource,
+    now: Timestamp,
+) -> Option<Timestamp> {
+    let in_use = node
+        .status
+        .as_ref()
+        .and_then(|status| status.volumes_in_use.as_deref())
+        .unwrap_or_default();
+    let is_shut_down = node
+        .spec
+        .iter()
+        .flat_map(|spec| spec.taints.iter().flatten())
+        .any(|taint| taint.key == OUT_OF_SERVICE);
     if is_shut_down || !in_use.contains(&unique_name(&source.driver, &source.volume_handle)) {
         return Some(now);
     }
     let unready = object::node_condition(node, "Ready").filter(|ready| ready.status != "True")?;
-    Some(object::seconds_after(unready.last_transition_time.as_ref()?.0, limits::FORCED_DETACH_S))
+    Some(object::seconds_after(
+        unready.last_transition_time.as_ref()?.0,
+        limits::FORCED_DETACH_S,
+    ))
 }
 
 fn attach(volume: &Key, source: &CSIPersistentVolumeSource, node: &str) -> Step {
@@ -153,18 +227,42 @@ fn attach(volume: &Key, source: &CSIPersistentVolumeSource, node: &str) -> Step 
         "metadata": {"name": attachment_name(&source.driver, &source.volume_handle, node)},
         "spec": {"attacher": source.driver, "nodeName": node, "source": {"persistentVolumeName": volume.name}},
     });
-    Action::Create { resource: Resource::VOLUME_ATTACHMENT, namespace: String::new(), object }.into()
+    Action::Create {
+        resource: Resource::VOLUME_ATTACHMENT,
+        namespace: String::new(),
+        object,
+    }
+    .into()
 }
 
 fn detach(attachment: &VolumeAttachment) -> Step {
-    let (target, uid) = (object::target(&Resource::VOLUME_ATTACHMENT, attachment), attachment.uid().to_owned());
-    Action::Delete { target, uid, resource_version: None, grace_period_s: None, propagation: None }.into()
+    let (target, uid) = (
+        object::target(&Resource::VOLUME_ATTACHMENT, attachment),
+        attachment.uid().to_owned(),
+    );
+    Action::Delete {
+        target,
+        uid,
+        resource_version: None,
+        grace_period_s: None,
+        propagation: None,
+    }
+    .into()
 }
 
 fn refuse(pod: &Pod, volume: &Key) -> Step {
-    let message = format!("Multi-Attach error for volume \"{volume}\": it is exclusively attached to another node");
+    let message = format!(
+        "Multi-Attach error for volume \"{volume}\": it is exclusively attached to another node"
+    );
     let about = object::reference(&Resource::POD, pod);
-    EventRecord { about, component: NAME, warning: true, reason: "FailedAttachVolume", message }.into()
+    EventRecord {
+        about,
+        component: NAME,
+        warning: true,
+        reason: "FailedAttachVolume",
+        message,
+    }
+    .into()
 }
 
 #[cfg(test)]
@@ -174,7 +272,8 @@ mod tests {
     use super::*;
     use crate::cluster::fixture::{now, stamp};
 
-    /// What happens to a volume that is attached to the node `old`, when its pod has moved to another one.
+    /// What happens to a volume that is attached to the node `old`, when its pod has moved to
+    /// another one.
     fn after_a_move(mode: &str, old: Value) -> Vec<&'static str> {
         let claim = json!({"namespace": "a", "name": "c"});
         let cluster = Cluster::default().with([
@@ -192,7 +291,11 @@ mod tests {
             Action::Delete { .. } => "detach",
             _ => "refuse",
         };
-        AttachDetach.reconcile(&cluster, &Key::cluster("v"), &Attempt::default(), now()).actions().map(name).collect()
+        AttachDetach
+            .reconcile(&cluster, &Key::cluster("v"), &Attempt::default(), now())
+            .actions()
+            .map(name)
+            .collect()
     }
 
     #[test]
@@ -206,17 +309,30 @@ mod tests {
                 json!({"kind": "VolumeAttachment", "metadata": {"name": "x"}, "status": {"attached": is_attached},
                        "spec": {"attacher": "d", "nodeName": "n", "source": {"persistentVolumeName": "v"}}}),
             ]);
-            let plan = AttachDetach.reconcile(&cluster, &Key::new(NODES, "n"), &Attempt::default(), now());
+            let plan =
+                AttachDetach.reconcile(&cluster, &Key::new(NODES, "n"), &Attempt::default(), now());
             plan.actions().find_map(|action| match action {
                 Action::Patch { patch, .. } => Some(patch["status"]["volumesAttached"].clone()),
                 _ => None,
             })
         };
 
-        let (none, one) = (json!([]), json!([{"name": "kubernetes.io/csi/d^h", "devicePath": ""}]));
+        let (none, one) = (
+            json!([]),
+            json!([{"name": "kubernetes.io/csi/d^h", "devicePath": ""}]),
+        );
         assert_eq!(reported("containerd://2", true, &none).as_ref(), Some(&one));
-        assert_eq!(reported("containerd://2", false, &one).as_ref(), Some(&none));
-        assert_eq!([reported("containerd://2", true, &one), reported("kontiki://1", true, &none)], [None, None]);
+        assert_eq!(
+            reported("containerd://2", false, &one).as_ref(),
+            Some(&none)
+        );
+        assert_eq!(
+            [
+                reported("containerd://2", true, &one),
+                reported("kontiki://1", true, &none)
+            ],
+            [None, None]
+        );
     }
 
     #[test]
@@ -226,11 +342,21 @@ mod tests {
             json!({"volumesInUse": ["kubernetes.io/csi/d^h"], "taints": [{"key": taint, "effect": "NoExecute"}],
                    "conditions": [{"type": "Ready", "status": ready, "lastTransitionTime": since}]})
         };
-        assert_eq!(after_a_move("ReadWriteMany", mounted("True", 999, "other")), ["attach"]);
-        for node in [mounted("True", 999, "other"), mounted("Unknown", 359, "other")] {
+        assert_eq!(
+            after_a_move("ReadWriteMany", mounted("True", 999, "other")),
+            ["attach"]
+        );
+        for node in [
+            mounted("True", 999, "other"),
+            mounted("Unknown", 359, "other"),
+        ] {
             assert_eq!(after_a_move("ReadWriteOnce", node), ["refuse"]);
         }
-        for node in [json!({}), mounted("Unknown", 360, "other"), mounted("Unknown", 1, OUT_OF_SERVICE)] {
+        for node in [
+            json!({}),
+            mounted("Unknown", 360, "other"),
+            mounted("Unknown", 1, OUT_OF_SERVICE),
+        ] {
             assert_eq!(after_a_move("ReadWriteOnce", node), ["detach", "refuse"]);
         }
     }

@@ -1,8 +1,8 @@
 //! The HorizontalPodAutoscaler controller: scales workloads until their metrics meet their targets.
 //!
-//! Metrics come from other servers, so `io::measure` reads them outside of any plan, for each autoscaler on its own. Each
-//! [`measurement`] causes one sync, which computes a replica count ([`metrics`]), and then limits how fast the count may
-//! change ([`behavior`]).
+//! Metrics come from other servers, so `io::measure` reads them outside of any plan, for each
+//! autoscaler on its own. Each [`measurement`] causes one sync, which computes a replica count
+//! ([`metrics`]), and then limits how fast the count may change ([`behavior`]).
 
 mod behavior;
 pub(crate) mod measurement;
@@ -69,20 +69,39 @@ impl Controller for Autoscalers {
             memories.remove(key);
             return Plan::nothing();
         };
-        let measurement = cluster.measurements.get(key).filter(|it| is_same(&it.autoscaler, autoscaler));
-        let Some(measurement) = measurement else { return Plan::nothing() };
+        let measurement = cluster
+            .measurements
+            .get(key)
+            .filter(|it| is_same(&it.autoscaler, autoscaler));
+        let Some(measurement) = measurement else {
+            return Plan::nothing();
+        };
         let memory = memories.entry(key.clone()).or_default();
-        if memory.used.as_ref().is_some_and(|used| used.autoscaler.uid() != autoscaler.uid()) {
+        if memory
+            .used
+            .as_ref()
+            .is_some_and(|used| used.autoscaler.uid() != autoscaler.uid())
+        {
             *memory = Memory::default();
         }
-        let is_used = memory.used.as_ref().is_some_and(|used| Arc::ptr_eq(used, measurement));
+        let is_used = memory
+            .used
+            .as_ref()
+            .is_some_and(|used| Arc::ptr_eq(used, measurement));
         let refusal = match &attempt.last {
             None if is_used => return Plan::nothing(),
             // Only the write of the status is conditional.
             None | Some(Failure::Conflict(_)) => None,
             Some(failure) => is_used.then_some(failure),
         };
-        Decision { cluster, autoscaler, measurement, report: Report::new(autoscaler, now), now }.plan(memory, refusal)
+        Decision {
+            cluster,
+            autoscaler,
+            measurement,
+            report: Report::new(autoscaler, now),
+            now,
+        }
+        .plan(memory, refusal)
     }
 }
 
@@ -92,12 +111,19 @@ pub(crate) fn is_same(a: &HorizontalPodAutoscaler, b: &HorizontalPodAutoscaler) 
 }
 
 /// The replicas, if they do not depend on metrics, and why.
-pub(crate) fn forced(autoscaler: &HorizontalPodAutoscaler, current: i32) -> Option<(i32, &'static str)> {
-    let (least, most) = (autoscaler.spec.min_replicas.unwrap_or(1), autoscaler.spec.max_replicas);
+pub(crate) fn forced(
+    autoscaler: &HorizontalPodAutoscaler,
+    current: i32,
+) -> Option<(i32, &'static str)> {
+    let (least, most) = (
+        autoscaler.spec.min_replicas.unwrap_or(1),
+        autoscaler.spec.max_replicas,
+    );
     match current {
-        0 if !is_scaled_to_zero(autoscaler) => {
-            Some((0, "scaling is disabled since the replica count of the target is zero"))
-        }
+        0 if !is_scaled_to_zero(autoscaler) => Some((
+            0,
+            "scaling is disabled since the replica count of the target is zero",
+        )),
         _ if current > most => Some((most, "Current number of replicas above Spec.MaxReplicas")),
         _ if current < least => Some((least, "Current number of replicas below Spec.MinReplicas")),
         _ => None,
@@ -105,7 +131,9 @@ pub(crate) fn forced(autoscaler: &HorizontalPodAutoscaler, current: i32) -> Opti
 }
 
 fn is_scaled_to_zero(autoscaler: &HorizontalPodAutoscaler) -> bool {
-    report::conditions(autoscaler).iter().any(|it| it.type_ == SCALED_TO_ZERO && it.status == "True")
+    report::conditions(autoscaler)
+        .iter()
+        .any(|it| it.type_ == SCALED_TO_ZERO && it.status == "True")
 }
 
 /// One sync.
@@ -125,8 +153,11 @@ impl<'a> Decision<'a> {
         let scale = match &measurement.scale {
             Ok(scale) => scale,
             Err(why) => {
-                let message = format!("the HPA controller was unable to get the target's current scale: {why}");
-                self.report.set("AbleToScale", false, "FailedGetScale", message);
+                let message = format!(
+                    "the HPA controller was unable to get the target's current scale: {why}"
+                );
+                self.report
+                    .set("AbleToScale", false, "FailedGetScale", message);
                 self.report.event(true, "FailedGetScale", why);
                 return self.report.after(Plan::nothing());
             }
@@ -138,8 +169,10 @@ impl<'a> Decision<'a> {
         if desired != current {
             memory.history.record_attempt(current, desired, self.now);
             if let Some(error) = refusal {
-                let message = format!("the HPA controller was unable to update the target scale: {error}");
-                self.report.set("AbleToScale", false, "FailedUpdateScale", message);
+                let message =
+                    format!("the HPA controller was unable to update the target scale: {error}");
+                self.report
+                    .set("AbleToScale", false, "FailedUpdateScale", message);
                 let message = format!("New size: {desired}; reason: {reason}; error: {error}");
                 self.report.event(true, "FailedRescale", message);
                 return self.report.after(Plan::nothing());
@@ -147,50 +180,82 @@ impl<'a> Decision<'a> {
         }
         if desired > 0 && (desired != current || is_scaled_to_zero(self.autoscaler)) {
             let message = "the HPA controller did not scale the workload to zero";
-            self.report.set(SCALED_TO_ZERO, false, "NotScaledToZero", message);
+            self.report
+                .set(SCALED_TO_ZERO, false, "NotScaledToZero", message);
         }
         self.report.status["desiredReplicas"] = desired.into();
         if desired == current {
             return self.report.after(Plan::nothing());
         }
         if desired == 0 && !is_scaled_to_zero(self.autoscaler) {
-            // The condition comes first, and its write causes the next sync. If a leader died between scaling and
-            // writing it, the workload would never wake up.
+            // The condition comes first, and its write causes the next sync. If a leader died
+            // between scaling and writing it, the workload would never wake up.
             memory.used = None;
-            self.report.set(SCALED_TO_ZERO, true, SCALED_TO_ZERO, "the HPA controller scaled the workload to zero");
+            self.report.set(
+                SCALED_TO_ZERO,
+                true,
+                SCALED_TO_ZERO,
+                "the HPA controller scaled the workload to zero",
+            );
             return self.report.after(Plan::nothing());
         }
-        self.report.event(false, "SuccessfulRescale", format!("New size: {desired}; reason: {reason}"));
-        let message = format!("the HPA controller was able to update the target scale to {desired}");
-        self.report.set("AbleToScale", true, "SucceededRescale", message);
+        self.report.event(
+            false,
+            "SuccessfulRescale",
+            format!("New size: {desired}; reason: {reason}"),
+        );
+        let message =
+            format!("the HPA controller was able to update the target scale to {desired}");
+        self.report
+            .set("AbleToScale", true, "SucceededRescale", message);
         self.report.status["lastScaleTime"] = json!(object::time(self.now));
         let patch = json!({"spec": {"replicas": desired}});
-        self.report.after(Plan::one(Action::Patch { target: scale.target.clone(), subresource: Some("scale"), patch }))
+        self.report.after(Plan::one(Action::Patch {
+            target: scale.target.clone(),
+            subresource: Some("scale"),
+            patch,
+        }))
     }
 
     /// The replicas that the workload should have now, and why. `None` if the metrics do not tell.
     fn desired(&mut self, scale: &'a Scale, history: &mut History) -> Option<(i32, String)> {
         let message = "the HPA controller was able to get the target's current scale";
-        self.report.set("AbleToScale", true, "SucceededGetScale", message);
+        self.report
+            .set("AbleToScale", true, "SucceededGetScale", message);
         let current = scale.wanted;
         history.observe(current, self.now);
         self.report.status["currentReplicas"] = current.into();
         self.report.status["currentMetrics"] = json!([]);
         if let Some((replicas, why)) = forced(self.autoscaler, current) {
             if replicas == 0 {
-                self.report.set("ScalingActive", false, "ScalingDisabled", why);
+                self.report
+                    .set("ScalingActive", false, "ScalingDisabled", why);
             }
             return Some((replicas, why.to_owned()));
         }
-        let proposal = self.pods(scale).and_then(|pods| self.largest_proposal(scale, pods));
-        let Proposal { replicas, name, .. } =
-            proposal.map_err(|why| self.report.event(true, "FailedComputeMetricsReplicas", why)).ok()?;
-        let message = format!("the HPA was able to successfully calculate a replica count from {name}");
-        self.report.set("ScalingActive", true, "ValidMetricFound", message);
-        let limited = history.limited(&self.autoscaler.spec, (current, replicas), &mut self.report, self.now);
+        let proposal = self
+            .pods(scale)
+            .and_then(|pods| self.largest_proposal(scale, pods));
+        let Proposal { replicas, name, .. } = proposal
+            .map_err(|why| self.report.event(true, "FailedComputeMetricsReplicas", why))
+            .ok()?;
+        let message =
+            format!("the HPA was able to successfully calculate a replica count from {name}");
+        self.report
+            .set("ScalingActive", true, "ValidMetricFound", message);
+        let limited = history.limited(
+            &self.autoscaler.spec,
+            (current, replicas),
+            &mut self.report,
+            self.now,
+        );
         Some((
             limited,
-            if limited > current { format!("{name} above target") } else { "All metrics below target".into() },
+            if limited > current {
+                format!("{name} above target")
+            } else {
+                "All metrics below target".into()
+            },
         ))
     }
 
@@ -200,23 +265,31 @@ impl<'a> Decision<'a> {
         let (reason, why) = match &scale.selector {
             Ok(selector) if selector.is_empty() => {
                 let message = "the HPA target's scale is missing a selector";
-                self.report.set("ScalingActive", false, "InvalidSelector", message);
-                self.report.event(true, "SelectorRequired", "selector is required");
+                self.report
+                    .set("ScalingActive", false, "InvalidSelector", message);
+                self.report
+                    .event(true, "SelectorRequired", "selector is required");
                 return Err("selector is required".to_owned());
             }
             Ok(selector) => {
                 let all = cluster.pods.selected(self.autoscaler.namespace(), selector);
                 let pods: Vec<&Pod> = all.into_iter().map(Arc::as_ref).collect();
-                let Some(rival) = rival(cluster, &key, &pods) else { return Ok(pods) };
+                let Some(rival) = rival(cluster, &key, &pods) else {
+                    return Ok(pods);
+                };
                 let text = &scale.selector_text;
                 (
                     "AmbiguousSelector",
-                    format!("pods by selector {text} are controlled by more than one HPA (e.g. {rival})"),
+                    format!(
+                        "pods by selector {text} are controlled by more than one HPA (e.g. {rival})"
+                    ),
                 )
             }
             Err(why) => (
                 "InvalidSelector",
-                format!("couldn't convert selector into a corresponding internal selector object: {why}"),
+                format!(
+                    "couldn't convert selector into a corresponding internal selector object: {why}"
+                ),
             ),
         };
         self.report.set("ScalingActive", false, reason, &why);
@@ -225,32 +298,52 @@ impl<'a> Decision<'a> {
     }
 
     /// The largest count that any metric asks for. Without all metrics, the workload only grows.
-    fn largest_proposal(&mut self, scale: &'a Scale, pods: Vec<&'a Pod>) -> Result<Proposal, String> {
-        let workload = Workload { spec: &self.autoscaler.spec, scale, pods, now: self.now };
+    fn largest_proposal(
+        &mut self,
+        scale: &'a Scale,
+        pods: Vec<&'a Pod>,
+    ) -> Result<Proposal, String> {
+        let workload = Workload {
+            spec: &self.autoscaler.spec,
+            scale,
+            pods,
+            now: self.now,
+        };
         let (mut statuses, mut failures) = (Vec::new(), Vec::new());
         let mut largest: Option<Proposal> = None;
         for (index, metric) in workload.spec.metrics.iter().flatten().enumerate() {
             let samples = self.measurement.metrics.get(index);
-            let samples = samples.map_or(Err("not measured yet"), |it| it.as_deref().map_err(String::as_str));
+            let samples = samples.map_or(Err("not measured yet"), |it| {
+                it.as_deref().map_err(String::as_str)
+            });
             match workload.proposal(metric, samples) {
                 Ok(mut proposal) => {
                     statuses.push(proposal.status.take());
-                    largest = largest.filter(|it| it.replicas >= proposal.replicas).or(Some(proposal));
+                    largest = largest
+                        .filter(|it| it.replicas >= proposal.replicas)
+                        .or(Some(proposal));
                 }
                 Err(why) => {
                     // Clients match statuses to metrics by position.
                     statuses.push(json!({"type": ""}));
-                    self.report.event(true, metrics::failure_reason(metric), &why);
+                    self.report
+                        .event(true, metrics::failure_reason(metric), &why);
                     failures.push((metrics::failure_reason(metric), why));
                 }
             }
         }
         let counts = format!("{} invalid out of {}", failures.len(), statuses.len());
         self.report.status["currentMetrics"] = statuses.into();
-        if let Some(largest) = largest.filter(|it| failures.is_empty() || it.replicas >= scale.wanted) {
+        if let Some(largest) =
+            largest.filter(|it| failures.is_empty() || it.replicas >= scale.wanted)
+        {
             return Ok(largest);
         }
-        let (reason, why) = failures.first().map_or(("InvalidMetrics", "no metrics are specified"), |(a, b)| (*a, b));
+        let (reason, why) = failures
+            .first()
+            .map_or(("InvalidMetrics", "no metrics are specified"), |(a, b)| {
+                (*a, b)
+            });
         self.report.set(
             "ScalingActive",
             false,
@@ -264,12 +357,19 @@ impl<'a> Decision<'a> {
 /// Another autoscaler whose workload has one of these pods.
 fn rival<'a>(cluster: &'a Cluster, own: &Key, pods: &[&Pod]) -> Option<&'a Key> {
     let following = cluster.measurements.range(Key::new(&own.namespace, "")..);
-    let mut others = following.take_while(|(key, _)| key.namespace == own.namespace).filter(|(key, _)| *key != own);
+    let mut others = following
+        .take_while(|(key, _)| key.namespace == own.namespace)
+        .filter(|(key, _)| *key != own);
     let has_one = |measurement: &Measurement| {
         let selector = measurement.scale.as_ref().ok().and_then(Scale::pods);
-        selector.is_some_and(|selector| pods.iter().any(|pod| selector.matches(|label| pod.label(label))))
+        selector.is_some_and(|selector| {
+            pods.iter()
+                .any(|pod| selector.matches(|label| pod.label(label)))
+        })
     };
-    others.find(|(_, measurement)| has_one(measurement)).map(|(key, _)| key)
+    others
+        .find(|(_, measurement)| has_one(measurement))
+        .map(|(key, _)| key)
 }
 
 #[cfg(test)]

@@ -1,11 +1,12 @@
 //! Coalesces the writes that follow from a burst of changes of pods.
 //!
-//! Each pod that starts changes the status of its ReplicaSet and Deployment, its Endpoints and its EndpointSlice. In a
-//! burst, those writes would take more of the API server than the pods do. So a burst is divided into rounds, and a key
-//! that has written in this round is held until the next.
+//! Each pod that starts changes the status of its ReplicaSet and Deployment, its Endpoints and its
+//! EndpointSlice. In a burst, those writes would take more of the API server than the pods do. So a
+//! burst is divided into rounds, and a key that has written in this round is held until the next.
 //!
-//! A fixed delay would slow every rollout, whose next step waits for a status. Here nothing is held outside a burst, the
-//! first write of a key is never held, and everything is released as soon as the pods pause.
+//! A fixed delay would slow every rollout, whose next step waits for a status. Here nothing is held
+//! outside a burst, the first write of a key is never held, and everything is released as soon as
+//! the pods pause.
 
 use std::collections::BTreeSet;
 
@@ -27,13 +28,23 @@ pub(super) struct Burst<K> {
 
 impl<K> Default for Burst<K> {
     fn default() -> Self {
-        Self { changes: 0, pause_at: Timestamp::MIN, round_ends: None, written: BTreeSet::new(), held: BTreeSet::new() }
+        Self {
+            changes: 0,
+            pause_at: Timestamp::MIN,
+            round_ends: None,
+            written: BTreeSet::new(),
+            held: BTreeSet::new(),
+        }
     }
 }
 
 impl<K: Clone + Ord> Burst<K> {
     pub(super) fn pod_changed(&mut self, now: Timestamp) {
-        self.changes = if now < self.pause_at { self.changes + 1 } else { 1 };
+        self.changes = if now < self.pause_at {
+            self.changes + 1
+        } else {
+            1
+        };
         self.pause_at = now + BURST_PAUSE;
         if self.changes >= BURST_CHANGES_MIN {
             self.round_ends.get_or_insert(now + BURST_ROUND);
@@ -82,7 +93,11 @@ mod tests {
 
     /// The times, in milliseconds, at which a key writes if its pods change at these times.
     fn writes(changes_ms: impl IntoIterator<Item = u64>) -> Vec<u64> {
-        let (changes_ms, mut burst, mut writes) = (BTreeSet::from_iter(changes_ms), Burst::default(), Vec::new());
+        let (changes_ms, mut burst, mut writes) = (
+            BTreeSet::from_iter(changes_ms),
+            Burst::default(),
+            Vec::new(),
+        );
         for ms in 0..2000 {
             let now = now() + Duration::from_millis(ms);
             let mut is_queued = !burst.release(now).is_empty();
@@ -101,12 +116,18 @@ mod tests {
     #[test]
     fn a_few_changes_and_slow_ones_are_written_at_once() {
         assert_eq!(writes(0..10), Vec::from_iter(0..10));
-        assert_eq!(writes((0..2000).step_by(25)), Vec::from_iter((0..2000).step_by(25)));
+        assert_eq!(
+            writes((0..2000).step_by(25)),
+            Vec::from_iter((0..2000).step_by(25))
+        );
     }
 
     #[test]
     fn a_burst_is_written_once_a_round_and_when_it_pauses() {
-        assert_eq!(writes((0..=1200).chain([1300]))[BURST_CHANGES_MIN..], [531, 1031, 1220, 1300]);
+        assert_eq!(
+            writes((0..=1200).chain([1300]))[BURST_CHANGES_MIN..],
+            [531, 1031, 1220, 1300]
+        );
     }
 
     #[test]
@@ -114,6 +135,9 @@ mod tests {
         let mut burst = Burst::default();
         (0..BURST_CHANGES_MIN).for_each(|_| burst.pod_changed(now()));
         burst.wrote(&"busy");
-        assert_eq!([burst.admit("busy"), burst.admit("calm")], [None, Some("calm")]);
+        assert_eq!(
+            [burst.admit("busy"), burst.admit("calm")],
+            [None, Some("calm")]
+        );
     }
 }

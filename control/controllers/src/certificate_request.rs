@@ -1,5 +1,5 @@
-//! CertificateSigningRequests: approves those of kubelets, signs approved ones for the cluster's own signers, and deletes
-//! old ones.
+//! CertificateSigningRequests: approves those of kubelets, signs approved ones for the cluster's
+//! own signers, and deletes old ones.
 
 mod signers;
 
@@ -29,7 +29,8 @@ const KIND: Resource = Resource::CERTIFICATE_SIGNING_REQUEST;
 const DECIDED_KEPT: Duration = Duration::from_secs(60 * 60);
 /// How long requests wait for a decision or a certificate.
 const PENDING_KEPT: Duration = Duration::from_secs(24 * 60 * 60);
-/// For how long a request with a join token is approved automatically. A kubelet asks again after 15 minutes.
+/// For how long a request with a join token is approved automatically. A kubelet asks again after
+/// 15 minutes.
 const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(5 * 60);
 /// Poll interval while a request waits for the node with its name to stop.
 const TAKEN_NAME_INTERVAL: Duration = Duration::from_secs(5);
@@ -51,7 +52,9 @@ impl Controller for CertificateRequests {
     }
 
     fn reconcile(&self, cluster: &Cluster, key: &Key, attempt: &Attempt, now: Timestamp) -> Plan {
-        let Some(request) = cluster.certificate_requests.get(key) else { return Plan::nothing() };
+        let Some(request) = cluster.certificate_requests.get(key) else {
+            return Plan::nothing();
+        };
         let expires = expiry(request);
         if expires.is_some_and(|at| at <= now) {
             return Plan::one(Action::Delete {
@@ -79,13 +82,33 @@ impl Controller for CertificateRequests {
 
 /// When the request is deleted.
 fn expiry(request: &CertificateSigningRequest) -> Option<Timestamp> {
-    let updated = |name| condition(request, name)?.last_update_time.as_ref().map(|time| time.0);
-    let decided = [updated("Denied"), updated("Failed"), updated("Approved").filter(|_| is_issued(request))];
-    let is_undecided = request.status.iter().flat_map(|status| status.conditions.iter().flatten()).next().is_none();
-    let pending = [updated("Approved").filter(|_| !is_issued(request)), request.created_at().filter(|_| is_undecided)];
+    let updated = |name| {
+        condition(request, name)?
+            .last_update_time
+            .as_ref()
+            .map(|time| time.0)
+    };
+    let decided = [
+        updated("Denied"),
+        updated("Failed"),
+        updated("Approved").filter(|_| is_issued(request)),
+    ];
+    let is_undecided = request
+        .status
+        .iter()
+        .flat_map(|status| status.conditions.iter().flatten())
+        .next()
+        .is_none();
+    let pending = [
+        updated("Approved").filter(|_| !is_issued(request)),
+        request.created_at().filter(|_| is_undecided),
+    ];
     let decided = decided.into_iter().flatten().map(|at| at + DECIDED_KEPT);
     let pending = pending.into_iter().flatten().map(|at| at + PENDING_KEPT);
-    decided.chain(pending).chain(certificate_expiry(request)).min()
+    decided
+        .chain(pending)
+        .chain(certificate_expiry(request))
+        .min()
 }
 
 fn certificate_expiry(request: &CertificateSigningRequest) -> Option<Timestamp> {
@@ -96,34 +119,67 @@ fn certificate_expiry(request: &CertificateSigningRequest) -> Option<Timestamp> 
 }
 
 /// Approves kubelets that ask for a client certificate, if a role allows them to.
-fn approve(cluster: &Cluster, request: &CertificateSigningRequest, attempt: &Attempt, now: Timestamp) -> Plan {
+fn approve(
+    cluster: &Cluster,
+    request: &CertificateSigningRequest,
+    attempt: &Attempt,
+    now: Timestamp,
+) -> Plan {
     let spec = &request.spec;
-    let Ok(subject) = subject_of(&spec.request.0) else { return Plan::nothing() };
+    let Ok(subject) = subject_of(&spec.request.0) else {
+        return Plan::nothing();
+    };
     let usages = spec.usages.as_deref().unwrap_or_default();
-    if spec.signer_name != signers::KUBELET_CLIENT || !matches!(signers::check(spec, &subject, usages), Some(Ok(_))) {
+    if spec.signer_name != signers::KUBELET_CLIENT
+        || !matches!(signers::check(spec, &subject, usages), Some(Ok(_)))
+    {
         return Plan::nothing();
     }
 
-    if spec.username.as_ref().is_some_and(|name| name.starts_with(BOOTSTRAP_PREFIX)) {
+    if spec
+        .username
+        .as_ref()
+        .is_some_and(|name| name.starts_with(BOOTSTRAP_PREFIX))
+    {
         // The token may have been deleted since.
-        if request.created_at().is_none_or(|created| created + BOOTSTRAP_TIMEOUT < now) {
+        if request
+            .created_at()
+            .is_none_or(|created| created + BOOTSTRAP_TIMEOUT < now)
+        {
             return Plan::nothing();
         }
 
-        // As when an agent joins, a token does not take over the name of a running node, and with it its Secrets.
-        let name = subject.common_name.strip_prefix(NODE_PREFIX).unwrap_or_default();
-        let ready = cluster.nodes.get(&Key::cluster(name)).and_then(|node| object::node_condition(node, "Ready"));
+        // As when an agent joins, a token does not take over the name of a running node, and with
+        // it its Secrets.
+        let name = subject
+            .common_name
+            .strip_prefix(NODE_PREFIX)
+            .unwrap_or_default();
+        let ready = cluster
+            .nodes
+            .get(&Key::cluster(name))
+            .and_then(|node| object::node_condition(node, "Ready"));
         if ready.is_some_and(|ready| ready.status == "True") {
-            return Plan { wake_at: Some(now + TAKEN_NAME_INTERVAL), ..Plan::nothing() };
+            return Plan {
+                wake_at: Some(now + TAKEN_NAME_INTERVAL),
+                ..Plan::nothing()
+            };
         }
     }
 
     // One permission is asked for in each attempt, in turn.
-    let asks_for_itself = spec.username.as_deref() == Some(&subject.common_name) && attempt.failures.is_multiple_of(2);
+    let asks_for_itself = spec.username.as_deref() == Some(&subject.common_name)
+        && attempt.failures.is_multiple_of(2);
     let (permission, message) = if asks_for_itself {
-        ("selfnodeclient", "Auto approving self kubelet client certificate after SubjectAccessReview.")
+        (
+            "selfnodeclient",
+            "Auto approving self kubelet client certificate after SubjectAccessReview.",
+        )
     } else {
-        ("nodeclient", "Auto approving kubelet client certificate after SubjectAccessReview.")
+        (
+            "nodeclient",
+            "Auto approving kubelet client certificate after SubjectAccessReview.",
+        )
     };
     let review = json!({
         "user": spec.username, "uid": spec.uid, "groups": spec.groups, "extra": spec.extra,
@@ -133,19 +189,29 @@ fn approve(cluster: &Cluster, request: &CertificateSigningRequest, attempt: &Att
     });
     let mut plan = Plan::one(Action::RequireAllowed { review });
     let patch = with_condition(request, "Approved", "AutoApproved", message, now);
-    plan.then([Action::Patch { target: object::target(&KIND, request), subresource: Some("approval"), patch }.into()]);
+    plan.then([Action::Patch {
+        target: object::target(&KIND, request),
+        subresource: Some("approval"),
+        patch,
+    }
+    .into()]);
     plan
 }
 
-/// Signs a request for one of the cluster's own signers, or marks it as failed if it breaks their rules.
+/// Signs a request for one of the cluster's own signers, or marks it as failed if it breaks their
+/// rules.
 fn sign(request: &CertificateSigningRequest, now: Timestamp) -> Plan {
     let spec = &request.spec;
-    let Ok(subject) = subject_of(&spec.request.0) else { return Plan::nothing() };
+    let Ok(subject) = subject_of(&spec.request.0) else {
+        return Plan::nothing();
+    };
     let target = object::target(&KIND, request);
     match signers::check(spec, &subject, spec.usages.as_deref().unwrap_or_default()) {
         None => Plan::nothing(),
         Some(Ok(usages)) => {
-            let lifetime = spec.expiration_seconds.and_then(|seconds| u64::try_from(seconds).ok());
+            let lifetime = spec
+                .expiration_seconds
+                .and_then(|seconds| u64::try_from(seconds).ok());
             let lifetime = lifetime.map_or(CERTIFICATE_LIFETIME, Duration::from_secs);
             let lifetime = lifetime.clamp(LIFETIME_MIN, CERTIFICATE_LIFETIME);
             let order = CertificateOrder {
@@ -154,23 +220,37 @@ fn sign(request: &CertificateSigningRequest, now: Timestamp) -> Plan {
                 lifetime,
                 epoch: epoch(spec, &subject),
             };
-            Plan::one(Action::Certify { target, order, patch: object::guarded(request, json!({"status": {}})) })
+            Plan::one(Action::Certify {
+                target,
+                order,
+                patch: object::guarded(request, json!({"status": {}})),
+            })
         }
         Some(Err(why)) => {
             let patch = with_condition(request, "Failed", "SignerValidationFailure", &why, now);
-            Plan::one(Action::Patch { target, subresource: Some("status"), patch })
+            Plan::one(Action::Patch {
+                target,
+                subresource: Some("status"),
+                patch,
+            })
         }
     }
 }
 
-/// A node that renews its certificate stays in its epoch, so that it cannot outrun the deletion of its Node.
+/// A node that renews its certificate stays in its epoch, so that it cannot outrun the deletion of
+/// its Node.
 fn epoch(spec: &CertificateSigningRequestSpec, subject: &Subject) -> Option<Epoch> {
     let node = subject.common_name.strip_prefix(NODE_PREFIX)?;
     if spec.username.as_ref() != Some(&subject.common_name) {
-        return Some(Epoch::Current { node: node.to_owned() });
+        return Some(Epoch::Current {
+            node: node.to_owned(),
+        });
     }
 
-    let stated = spec.extra.as_ref().and_then(|extra| extra.get(EPOCH_EXTRA)?.first()?.parse().ok());
+    let stated = spec
+        .extra
+        .as_ref()
+        .and_then(|extra| extra.get(EPOCH_EXTRA)?.first()?.parse().ok());
     Some(Epoch::Inherited(stated.unwrap_or(0)))
 }
 
@@ -181,7 +261,10 @@ fn with_condition(
     message: &str,
     now: Timestamp,
 ) -> Value {
-    let old = request.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    let old = request
+        .status
+        .iter()
+        .flat_map(|status| status.conditions.iter().flatten());
     let mut conditions: Vec<Value> = old.map(|condition| json!(condition)).collect();
     conditions.push(json!({
         "type": kind, "status": "True", "reason": reason, "message": message, "lastUpdateTime": object::time(now),
@@ -189,12 +272,25 @@ fn with_condition(
     object::guarded(request, json!({"status": {"conditions": conditions}}))
 }
 
-fn condition<'a>(request: &'a CertificateSigningRequest, kind: &str) -> Option<&'a CertificateSigningRequestCondition> {
-    request.status.as_ref()?.conditions.as_ref()?.iter().find(|condition| condition.type_ == kind)
+fn condition<'a>(
+    request: &'a CertificateSigningRequest,
+    kind: &str,
+) -> Option<&'a CertificateSigningRequestCondition> {
+    request
+        .status
+        .as_ref()?
+        .conditions
+        .as_ref()?
+        .iter()
+        .find(|condition| condition.type_ == kind)
 }
 
 fn is_issued(request: &CertificateSigningRequest) -> bool {
-    request.status.as_ref().and_then(|status| status.certificate.as_ref()).is_some_and(|pem| !pem.0.is_empty())
+    request
+        .status
+        .as_ref()
+        .and_then(|status| status.certificate.as_ref())
+        .is_some_and(|pem| !pem.0.is_empty())
 }
 
 #[cfg(test)]

@@ -1,25 +1,31 @@
-//! The controllers' local view of the cluster: a cache for each kind, the ownership graph and the heartbeats of nodes.
+//! The controllers' local view of the cluster: a cache for each kind, the ownership graph and the
+//! heartbeats of nodes.
 //!
-//! The driver owns the only instance. [`Watched`] is its input; [`Changed`] describes the resulting changes.
+//! The driver owns the only instance. [`Watched`] is its input; [`Changed`] describes the resulting
+//! changes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use k8s_openapi::api::admissionregistration::v1::ValidatingAdmissionPolicy;
-use k8s_openapi::api::apps::v1::{ControllerRevision, DaemonSet, Deployment, ReplicaSet, StatefulSet};
+use k8s_openapi::api::apps::v1::{
+    ControllerRevision, DaemonSet, Deployment, ReplicaSet, StatefulSet,
+};
 use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
 use k8s_openapi::api::batch::v1::{CronJob, Job};
 use k8s_openapi::api::certificates::v1::CertificateSigningRequest;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{
-    ConfigMap, Endpoints, Namespace, Node, PersistentVolume, PersistentVolumeClaim, Pod, ReplicationController,
-    ResourceQuota, Secret, Service, ServiceAccount,
+    ConfigMap, Endpoints, Namespace, Node, PersistentVolume, PersistentVolumeClaim, Pod,
+    ReplicationController, ResourceQuota, Secret, Service, ServiceAccount,
 };
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::api::rbac::v1::ClusterRole;
-use k8s_openapi::api::storage::v1::{CSIDriver, CSINode, StorageClass, VolumeAttachment, VolumeAttributesClass};
+use k8s_openapi::api::storage::v1::{
+    CSIDriver, CSINode, StorageClass, VolumeAttachment, VolumeAttributesClass,
+};
 use k8s_openapi::jiff::Timestamp;
 use kontiki_informers::cache::{Change, Index, ObjectCache, WatchEvent};
 use kontiki_informers::measurement::Measurement;
@@ -63,8 +69,11 @@ impl Changed {
     /// The namespace, if an object is new or gone in one.
     #[must_use]
     pub(crate) fn created_or_deleted_in(&self) -> Option<&str> {
-        let Self::Vertex(Change { old, new }) = self else { return None };
-        Some(old.as_ref().xor(new.as_ref())?.key.namespace.as_str()).filter(|namespace| !namespace.is_empty())
+        let Self::Vertex(Change { old, new }) = self else {
+            return None;
+        };
+        Some(old.as_ref().xor(new.as_ref())?.key.namespace.as_str())
+            .filter(|namespace| !namespace.is_empty())
     }
 }
 
@@ -185,15 +194,33 @@ impl Cluster {
 impl Cluster {
     /// Starts to cache the metadata of new kinds, and drops the objects of those that are gone.
     fn set_kinds(&mut self, served: &[Served]) -> Vec<Changed> {
-        let deletable = served.iter().filter(|kind| kind.deletable && kind.resource.namespaced);
+        let deletable = served
+            .iter()
+            .filter(|kind| kind.deletable && kind.resource.namespaced);
         self.namespaced_kinds = Some(deletable.map(|kind| kind.resource.clone()).collect());
-        let is_served = |resource: &Resource| served.iter().any(|kind| kind.resource == *resource && kind.watchable);
+        let is_served = |resource: &Resource| {
+            served
+                .iter()
+                .any(|kind| kind.resource == *resource && kind.watchable)
+        };
         self.customs.retain(|resource, _| is_served(resource));
         let mut removed = Vec::new();
-        for (resource, _) in self.others.extract_if(.., |resource, _| !is_served(resource)) {
-            removed.extend(self.graph.remove_kind(&resource).into_iter().map(Changed::Vertex));
+        for (resource, _) in self
+            .others
+            .extract_if(.., |resource, _| !is_served(resource))
+        {
+            removed.extend(
+                self.graph
+                    .remove_kind(&resource)
+                    .into_iter()
+                    .map(Changed::Vertex),
+            );
         }
-        for resource in served.iter().filter(|kind| kind.watchable).map(|kind| &kind.resource) {
+        for resource in served
+            .iter()
+            .filter(|kind| kind.watchable)
+            .map(|kind| &kind.resource)
+        {
             if self::gateways::reads(resource) {
                 self.customs.entry(resource.clone()).or_default();
             }
@@ -211,7 +238,8 @@ impl Cluster {
         self.is_ready() && self.others.values().all(|is_listed| *is_listed)
     }
 
-    /// Whether all kinds that are cached in full have been listed, which suffices for most controllers.
+    /// Whether all kinds that are cached in full have been listed, which suffices for most
+    /// controllers.
     #[must_use]
     pub(crate) fn is_ready(&self) -> bool {
         let mut listed = self.namespaced_kinds.is_some();
@@ -254,10 +282,17 @@ impl Cluster {
         self.update_derived(changed, now)
     }
 
-    /// Applies the response to our own write. Responses of another kind are ignored, and so are those that the watch
-    /// has overtaken, which saves parsing them.
-    pub(crate) fn record_write(&mut self, resource: &Resource, object: Untyped, now: Timestamp) -> Vec<Changed> {
-        fn read<K: kube::Resource + serde::de::DeserializeOwned>(object: Untyped) -> Option<Arc<K>> {
+    /// Applies the response to our own write. Responses of another kind are ignored, and so are
+    /// those that the watch has overtaken, which saves parsing them.
+    pub(crate) fn record_write(
+        &mut self,
+        resource: &Resource,
+        object: Untyped,
+        now: Timestamp,
+    ) -> Vec<Changed> {
+        fn read<K: kube::Resource + serde::de::DeserializeOwned>(
+            object: Untyped,
+        ) -> Option<Arc<K>> {
             object.read().ok().map(Arc::new)
         }
         macro_rules! dispatch {
@@ -284,7 +319,13 @@ impl Cluster {
     }
 
     /// Applies a deletion of ours that removed the object.
-    pub fn record_removal(&mut self, resource: &Resource, key: &Key, uid: &str, now: Timestamp) -> Vec<Changed> {
+    pub fn record_removal(
+        &mut self,
+        resource: &Resource,
+        key: &Key,
+        uid: &str,
+        now: Timestamp,
+    ) -> Vec<Changed> {
         macro_rules! dispatch {
             ($($variant:ident, $field:ident, $type:ty, $resource:expr;)*) => {
                 $(if *resource == $resource { self.$field.record_removal(key, uid).map(Changed::$variant) } else)* {
@@ -296,7 +337,8 @@ impl Cluster {
         self.update_derived(changed, now)
     }
 
-    /// Drops objects of our own writes that no watch event has confirmed in time, and checks the heartbeats.
+    /// Drops objects of our own writes that no watch event has confirmed in time, and checks the
+    /// heartbeats.
     pub(crate) fn expire_unconfirmed(&mut self, now: Timestamp) -> Vec<Changed> {
         let mut changed = Vec::new();
         macro_rules! expire {
@@ -331,7 +373,10 @@ impl Cluster {
             };
         }
         with_caches!(collect);
-        let unchanged = |vertex| Change { old: Some(Arc::clone(vertex)), new: Some(Arc::clone(vertex)) };
+        let unchanged = |vertex| Change {
+            old: Some(Arc::clone(vertex)),
+            new: Some(Arc::clone(vertex)),
+        };
         all.extend(self.graph.iter().map(unchanged).map(Changed::Vertex));
         all
     }
@@ -352,10 +397,14 @@ impl Cluster {
             }
             vertices.extend(with_kinds!(update_graph));
             match change {
-                Changed::Lease(Change { new: Some(lease), .. }) if lease.namespace() == NODE_LEASES => {
+                Changed::Lease(Change {
+                    new: Some(lease), ..
+                }) if lease.namespace() == NODE_LEASES => {
                     self.heartbeats.record_lease(lease, now);
                 }
-                Changed::Node(Change { new: Some(node), .. }) => self.heartbeats.record_node(node, now),
+                Changed::Node(Change {
+                    new: Some(node), ..
+                }) => self.heartbeats.record_node(node, now),
                 Changed::Node(change) => self.heartbeats.forget(change.object().name()),
                 _ => {}
             }
@@ -378,5 +427,7 @@ pub(crate) const NODE_LEASES: &str = "kube-node-lease";
 /// The volume of the claim with this key.
 #[must_use]
 pub(crate) fn bound_to<'a>(cluster: &'a Cluster, claim: &Key) -> Option<&'a Arc<PersistentVolume>> {
-    cluster.volumes.get(&Key::cluster(volumes::volume_name(cluster.claims.get(claim)?)?))
+    cluster.volumes.get(&Key::cluster(volumes::volume_name(
+        cluster.claims.get(claim)?,
+    )?))
 }

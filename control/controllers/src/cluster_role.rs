@@ -1,4 +1,5 @@
-//! Fills the rules of ClusterRoles with an `aggregationRule` with those of the roles that it selects.
+//! Fills the rules of ClusterRoles with an `aggregationRule` with those of the roles that it
+//! selects.
 
 use k8s_openapi::api::rbac::v1::{ClusterRole, PolicyRule};
 use k8s_openapi::jiff::Timestamp;
@@ -24,12 +25,22 @@ impl Controller for AggregatedRoles {
     /// Any role may be selected by any other, and there are few that select.
     fn affected(&self, cluster: &Cluster, changed: &Changed, keys: &mut Vec<Key>) {
         if let Changed::ClusterRole(_) = changed {
-            keys.extend(cluster.cluster_roles.iter().filter(|r| r.aggregation_rule.is_some()).map(|r| r.key()));
+            keys.extend(
+                cluster
+                    .cluster_roles
+                    .iter()
+                    .filter(|r| r.aggregation_rule.is_some())
+                    .map(|r| r.key()),
+            );
         }
     }
 
     fn reconcile(&self, cluster: &Cluster, key: &Key, _attempt: &Attempt, _now: Timestamp) -> Plan {
-        let Some(role) = cluster.cluster_roles.get(key).filter(|role| role.aggregation_rule.is_some()) else {
+        let Some(role) = cluster
+            .cluster_roles
+            .get(key)
+            .filter(|role| role.aggregation_rule.is_some())
+        else {
             return Plan::nothing();
         };
         let rules = gather(cluster, role);
@@ -38,17 +49,30 @@ impl Controller for AggregatedRoles {
         }
         let patch = object::guarded(role.as_ref(), json!({"rules": rules}));
         let target = object::target(&Resource::CLUSTER_ROLE, role.as_ref());
-        Plan::one(Action::Patch { target, subresource: None, patch })
+        Plan::one(Action::Patch {
+            target,
+            subresource: None,
+            patch,
+        })
     }
 }
 
 /// The rules of the selected roles: by selector, then by name, each rule once.
 fn gather(cluster: &Cluster, role: &ClusterRole) -> Vec<PolicyRule> {
-    let selectors = role.aggregation_rule.iter().flat_map(|rule| rule.cluster_role_selectors.iter().flatten());
+    let selectors = role
+        .aggregation_rule
+        .iter()
+        .flat_map(|rule| rule.cluster_role_selectors.iter().flatten());
     let mut rules = Vec::new();
     for selector in selectors.filter_map(LabelSelector::of_object) {
-        let selected = cluster.cluster_roles.iter().filter(|r| r.name() != role.name());
-        for rule in selected.filter(|r| selector.matches(|key| r.label(key))).flat_map(|r| normalized(r)) {
+        let selected = cluster
+            .cluster_roles
+            .iter()
+            .filter(|r| r.name() != role.name());
+        for rule in selected
+            .filter(|r| selector.matches(|key| r.label(key)))
+            .flat_map(|r| normalized(r))
+        {
             if !rules.contains(&rule) {
                 rules.push(rule);
             }
@@ -79,8 +103,7 @@ mod tests {
     use crate::simulation::Simulation;
 
     fn role(name: &str, labels: &Value, verbs: &[&str]) -> Value {
-        let rule =
-            |verb: &&str| json!({"verbs": [verb], "apiGroups": [""], "resources": ["pods"], "resourceNames": []});
+        let rule = |verb: &&str| json!({"verbs": [verb], "apiGroups": [""], "resources": ["pods"], "resourceNames": []});
         json!({
             "kind": "ClusterRole", "metadata": {"name": name, "labels": labels},
             "rules": verbs.iter().map(rule).collect::<Vec<_>>(),
@@ -95,8 +118,16 @@ mod tests {
     }
 
     fn verbs(simulation: &Simulation, name: &str) -> Vec<String> {
-        let role = simulation.cluster.cluster_roles.get(&Key::cluster(name)).unwrap();
-        role.rules.iter().flatten().flat_map(|rule| rule.verbs.clone()).collect()
+        let role = simulation
+            .cluster
+            .cluster_roles
+            .get(&Key::cluster(name))
+            .unwrap();
+        role.rules
+            .iter()
+            .flatten()
+            .flat_map(|rule| rule.verbs.clone())
+            .collect()
     }
 
     #[test]
@@ -109,28 +140,39 @@ mod tests {
             role("other", &json!({}), &["delete"]),
             aggregated("all", &selectors),
         ]);
-        assert_eq!(simulation.settle(&AggregatedRoles, &Key::cluster("all")), ["patch ClusterRole all"]);
+        assert_eq!(
+            simulation.settle(&AggregatedRoles, &Key::cluster("all")),
+            ["patch ClusterRole all"]
+        );
         assert_eq!(verbs(&simulation, "all"), ["list", "watch", "get"]);
-        assert!(simulation.settle(&AggregatedRoles, &Key::cluster("z")).is_empty());
+        assert!(
+            simulation
+                .settle(&AggregatedRoles, &Key::cluster("z"))
+                .is_empty()
+        );
     }
 
     #[test]
     fn a_role_that_nothing_selects_loses_its_rules() {
-        let mut simulation = Simulation::new([aggregated("all", &json!([{"matchLabels": {"b": "1"}}]))]);
+        let mut simulation =
+            Simulation::new([aggregated("all", &json!([{"matchLabels": {"b": "1"}}]))]);
         simulation.settle(&AggregatedRoles, &Key::cluster("all"));
         assert!(verbs(&simulation, "all").is_empty());
     }
 
     #[test]
     fn the_default_roles_include_those_of_custom_resources() {
-        let defaults = defaults::objects().into_iter().filter(|each| each.resource == "clusterroles");
+        let defaults = defaults::objects()
+            .into_iter()
+            .filter(|each| each.resource == "clusterroles");
         let label = json!({"rbac.authorization.k8s.io/aggregate-to-edit": "true"});
         let widgets = role("widgets", &label, &["polish"]);
         let mut simulation = Simulation::new(defaults.map(|each| each.object).chain([widgets]));
         for name in ["view", "edit", "admin"] {
             simulation.settle(&AggregatedRoles, &Key::cluster(name));
         }
-        let has = |name: &str, verb: &str| verbs(&simulation, name).iter().any(|found| found == verb);
+        let has =
+            |name: &str, verb: &str| verbs(&simulation, name).iter().any(|found| found == verb);
         assert!(has("edit", "polish") && has("admin", "polish") && !has("view", "polish"));
         assert!(has("admin", "impersonate") && has("view", "watch") && !has("view", "create"));
     }

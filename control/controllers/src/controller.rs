@@ -14,7 +14,8 @@ pub trait Controller: Send + Sync {
     /// Adds the keys to reconcile after a change, which `cluster` already contains.
     fn affected(&self, cluster: &Cluster, changed: &Changed, keys: &mut Vec<Key>);
 
-    /// Whether the keys of a change may be held during a [burst](super::burst). What a user asks for should not be.
+    /// Whether the keys of a change may be held during a [burst](super::burst). What a user asks
+    /// for should not be.
     fn can_wait(&self, _changed: &Changed) -> bool {
         false
     }

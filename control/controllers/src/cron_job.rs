@@ -1,7 +1,7 @@
 //! The CronJob controller: starts a Job at each time of a schedule.
 //!
-//! A Job's name contains its time, so that no two leaders start the same one twice. The status follows from the Jobs:
-//! ours have an annotation with their scheduled time.
+//! A Job's name contains its time, so that no two leaders start the same one twice. The status
+//! follows from the Jobs: ours have an annotation with their scheduled time.
 
 mod times;
 
@@ -45,9 +45,17 @@ impl Controller for CronJobs {
     }
 
     fn reconcile(&self, cluster: &Cluster, key: &Key, _attempt: &Attempt, now: Timestamp) -> Plan {
-        let Some(cron_job) = cluster.cron_jobs.get(key) else { return Plan::nothing() };
+        let Some(cron_job) = cluster.cron_jobs.get(key) else {
+            return Plan::nothing();
+        };
         let mut jobs: Vec<Arc<Job>> = cluster.jobs.owned_by(cron_job.as_ref()).cloned().collect();
-        jobs.sort_by_key(|job| (started_at(job).is_none(), started_at(job), job.name().to_owned()));
+        jobs.sort_by_key(|job| {
+            (
+                started_at(job).is_none(),
+                started_at(job),
+                job.name().to_owned(),
+            )
+        });
         sync(cluster, cron_job, &jobs, now)
     }
 }
@@ -60,7 +68,10 @@ fn started_at(job: &Job) -> Option<Timestamp> {
 fn outcome(job: &Job) -> Option<&str> {
     let conditions = job.status.as_ref()?.conditions.as_ref()?;
     let is_final = |kind: &str| matches!(kind, "Complete" | "Failed");
-    conditions.iter().find(|c| c.status == "True" && is_final(&c.type_)).map(|condition| condition.type_.as_str())
+    conditions
+        .iter()
+        .find(|c| c.status == "True" && is_final(&c.type_))
+        .map(|condition| condition.type_.as_str())
 }
 
 fn scheduled_at(job: &Job) -> Option<Timestamp> {
@@ -69,9 +80,13 @@ fn scheduled_at(job: &Job) -> Option<Timestamp> {
 
 fn sync(cluster: &Cluster, cron_job: &CronJob, jobs: &[Arc<Job>], now: Timestamp) -> Plan {
     let mut plan = Plan::nothing();
-    let running: Vec<&Arc<Job>> =
-        jobs.iter().filter(|job| outcome(job).is_none() && scheduled_at(job).is_some()).collect();
-    if let Some(patch) = object::status_patch(&json!(cron_job.status), status(cron_job, jobs, &running)) {
+    let running: Vec<&Arc<Job>> = jobs
+        .iter()
+        .filter(|job| outcome(job).is_none() && scheduled_at(job).is_some())
+        .collect();
+    if let Some(patch) =
+        object::status_patch(&json!(cron_job.status), status(cron_job, jobs, &running))
+    {
         plan.then(completed(cron_job, jobs));
         plan.then([patch_status(cron_job, patch)]);
         // The next decision needs the new status.
@@ -103,10 +118,26 @@ fn status(cron_job: &CronJob, jobs: &[Arc<Job>], running: &[&Arc<Job>]) -> Value
         reference
     };
     let succeeded = jobs.iter().filter(|job| outcome(job) == Some("Complete"));
-    let completed = succeeded.filter_map(|job| job.status.as_ref()?.completion_time.as_ref().map(|time| time.0));
-    let last_success = old.last_successful_time.map(|time| time.0).into_iter().chain(completed).max();
+    let completed = succeeded.filter_map(|job| {
+        job.status
+            .as_ref()?
+            .completion_time
+            .as_ref()
+            .map(|time| time.0)
+    });
+    let last_success = old
+        .last_successful_time
+        .map(|time| time.0)
+        .into_iter()
+        .chain(completed)
+        .max();
     let scheduled = jobs.iter().filter_map(|job| scheduled_at(job));
-    let last_schedule = old.last_schedule_time.map(|time| time.0).into_iter().chain(scheduled).max();
+    let last_schedule = old
+        .last_schedule_time
+        .map(|time| time.0)
+        .into_iter()
+        .chain(scheduled)
+        .max();
     json!({
         "active": running.iter().map(reference).collect::<Vec<_>>(),
         "lastScheduleTime": last_schedule.map(object::time),
@@ -116,21 +147,44 @@ fn status(cron_job: &CronJob, jobs: &[Arc<Job>], running: &[&Arc<Job>]) -> Value
 
 fn patch_status(cron_job: &CronJob, status: Value) -> Step {
     let patch = object::guarded(cron_job, json!({"status": status}));
-    Action::Patch { target: object::target(&KIND, cron_job), subresource: Some("status"), patch }.into()
+    Action::Patch {
+        target: object::target(&KIND, cron_job),
+        subresource: Some("status"),
+        patch,
+    }
+    .into()
 }
 
 fn event(cron_job: &CronJob, warning: bool, reason: &'static str, message: String) -> Step {
     let about = object::reference(&KIND, cron_job);
-    EventRecord { about, component: COMPONENT, warning, reason, message }.into()
+    EventRecord {
+        about,
+        component: COMPONENT,
+        warning,
+        reason,
+        message,
+    }
+    .into()
 }
 
 /// Reports the end of Jobs that were active.
 fn completed(cron_job: &CronJob, jobs: &[Arc<Job>]) -> Vec<Step> {
-    let active = cron_job.status.iter().flat_map(|status| status.active.iter().flatten());
+    let active = cron_job
+        .status
+        .iter()
+        .flat_map(|status| status.active.iter().flatten());
     let report = |reference: &k8s_openapi::api::core::v1::ObjectReference| {
         let name = reference.name.as_deref().unwrap_or_default();
-        match jobs.iter().find(|job| Some(job.uid()) == reference.uid.as_deref()) {
-            None => Some(event(cron_job, false, "MissingJob", format!("Active job went missing: {name}"))),
+        match jobs
+            .iter()
+            .find(|job| Some(job.uid()) == reference.uid.as_deref())
+        {
+            None => Some(event(
+                cron_job,
+                false,
+                "MissingJob",
+                format!("Active job went missing: {name}"),
+            )),
             Some(job) => {
                 let message = format!("Saw completed job: {name}, condition: {}", outcome(job)?);
                 Some(event(cron_job, false, "SawCompletedJob", message))
@@ -148,9 +202,18 @@ fn forget(cron_job: &CronJob, jobs: &[Arc<Job>]) -> Vec<Step> {
         ("Failed", spec.failed_jobs_history_limit.unwrap_or(1)),
     ];
     let surplus = |(kind, limit): (&str, i32)| {
-        let finished: Vec<_> = jobs.iter().filter(|job| outcome(job) == Some(kind) && !job.is_terminating()).collect();
-        let count = finished.len().saturating_sub(usize::try_from(limit).unwrap_or(0));
-        finished.into_iter().take(count).map(|job| delete(cron_job, job)).collect::<Vec<_>>()
+        let finished: Vec<_> = jobs
+            .iter()
+            .filter(|job| outcome(job) == Some(kind) && !job.is_terminating())
+            .collect();
+        let count = finished
+            .len()
+            .saturating_sub(usize::try_from(limit).unwrap_or(0));
+        finished
+            .into_iter()
+            .take(count)
+            .map(|job| delete(cron_job, job))
+            .collect::<Vec<_>>()
     };
     limits.into_iter().flat_map(surplus).collect()
 }
@@ -169,19 +232,28 @@ fn delete(cron_job: &CronJob, job: &Job) -> Step {
         success: Some(("SuccessfulDelete", "Deleted job ")),
         failure: Some(("FailedDelete", "Deleted job: ".into())),
     };
-    Step { action, outcome_events: Some(outcome_events) }
+    Step {
+        action,
+        outcome_events: Some(outcome_events),
+    }
 }
 
 type Start = (Vec<Vec<Step>>, Option<Timestamp>);
 
-/// Starts a Job if one is due, and tells when the next one is. Fails with an event that explains why the schedule
-/// cannot be followed.
+/// Starts a Job if one is due, and tells when the next one is. Fails with an event that explains
+/// why the schedule cannot be followed.
 fn start(cron_job: &CronJob, running: &[&Arc<Job>], now: Timestamp) -> Result<Start, Box<Step>> {
     let spec = &cron_job.spec;
     let (schedule, zone) = plan_of(cron_job)?;
-    let last = cron_job.status.as_ref().and_then(|status| status.last_schedule_time.as_ref()).map(|time| time.0);
+    let last = cron_job
+        .status
+        .as_ref()
+        .and_then(|status| status.last_schedule_time.as_ref())
+        .map(|time| time.0);
     let mut since = last.or(cron_job.created_at()).unwrap_or(now);
-    let deadline = spec.starting_deadline_seconds.map(|seconds| std::time::Duration::from_secs(seconds.unsigned_abs()));
+    let deadline = spec
+        .starting_deadline_seconds
+        .map(|seconds| std::time::Duration::from_secs(seconds.unsigned_abs()));
     if let Some(deadline) = deadline {
         since = since.max(now.checked_sub(deadline).unwrap_or(since));
     }
@@ -194,18 +266,28 @@ fn start(cron_job: &CronJob, running: &[&Arc<Job>], now: Timestamp) -> Result<St
             "too many missed start times. Set or decrease .spec.startingDeadlineSeconds or check clock skew".to_owned();
         steps.push(vec![event(cron_job, true, "TooManyMissedTimes", message)]);
     }
-    let Some(due) = latest.filter(|due| last.is_none_or(|last| *due > last)) else { return Ok((steps, next)) };
+    let Some(due) = latest.filter(|due| last.is_none_or(|last| *due > last)) else {
+        return Ok((steps, next));
+    };
     match spec.concurrency_policy.as_deref() {
         Some("Forbid") if !running.is_empty() => {
             let message = "Not starting job because prior execution is running and concurrency policy is Forbid";
-            steps.push(vec![event(cron_job, false, "JobAlreadyActive", message.to_owned())]);
+            steps.push(vec![event(
+                cron_job,
+                false,
+                "JobAlreadyActive",
+                message.to_owned(),
+            )]);
             return Ok((steps, next));
         }
         Some("Replace") => steps.push(running.iter().map(|job| delete(cron_job, job)).collect()),
         _ => {}
     }
     steps.push(vec![create(cron_job, due, &zone)]);
-    steps.push(vec![patch_status(cron_job, json!({"lastScheduleTime": object::time(due)}))]);
+    steps.push(vec![patch_status(
+        cron_job,
+        json!({"lastScheduleTime": object::time(due)}),
+    )]);
     steps.retain(|batch| !batch.is_empty());
     Ok((steps, next))
 }
@@ -214,8 +296,13 @@ fn start(cron_job: &CronJob, running: &[&Arc<Job>], now: Timestamp) -> Result<St
 fn plan_of(cron_job: &CronJob) -> Result<(schedule::Schedule, TimeZone), Box<Step>> {
     let text = cron_job.spec.schedule.as_str();
     // Objects of old clusters may have the zone in the schedule.
-    let (named, text) = match text.strip_prefix("CRON_TZ=").or_else(|| text.strip_prefix("TZ=")) {
-        Some(rest) => rest.split_once(' ').map_or((None, rest), |(zone, rest)| (Some(zone), rest.trim())),
+    let (named, text) = match text
+        .strip_prefix("CRON_TZ=")
+        .or_else(|| text.strip_prefix("TZ="))
+    {
+        Some(rest) => rest
+            .split_once(' ')
+            .map_or((None, rest), |(zone, rest)| (Some(zone), rest.trim())),
         None => (cron_job.spec.time_zone.as_deref(), text),
     };
     let zone = named.map_or(Ok(TimeZone::UTC), TimeZone::get);
@@ -235,8 +322,15 @@ fn create(cron_job: &CronJob, due: Timestamp, zone: &TimeZone) -> Step {
     let metadata = template.metadata.clone().unwrap_or_default();
     let mut annotations = metadata.annotations.unwrap_or_default();
     let local = due.to_zoned(zone.clone());
-    let offset = if local.offset().is_zero() { "Z".to_owned() } else { local.strftime("%:z").to_string() };
-    annotations.insert(SCHEDULED_AT.into(), format!("{}{offset}", local.strftime("%Y-%m-%dT%H:%M:%S")));
+    let offset = if local.offset().is_zero() {
+        "Z".to_owned()
+    } else {
+        local.strftime("%:z").to_string()
+    };
+    annotations.insert(
+        SCHEDULED_AT.into(),
+        format!("{}{offset}", local.strftime("%Y-%m-%dT%H:%M:%S")),
+    );
     let object = json!({
         "apiVersion": "batch/v1",
         "kind": "Job",
@@ -255,8 +349,15 @@ fn create(cron_job: &CronJob, due: Timestamp, zone: &TimeZone) -> Step {
         success: Some(("SuccessfulCreate", "Created job ")),
         failure: Some(("FailedCreate", "Error creating job: ".into())),
     };
-    let action = Action::Create { resource: Resource::JOB, namespace: cron_job.namespace().to_owned(), object };
-    Step { action, outcome_events: Some(outcome_events) }
+    let action = Action::Create {
+        resource: Resource::JOB,
+        namespace: cron_job.namespace().to_owned(),
+        object,
+    };
+    Step {
+        action,
+        outcome_events: Some(outcome_events),
+    }
 }
 
 #[cfg(test)]

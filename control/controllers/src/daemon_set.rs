@@ -1,7 +1,7 @@
 //! The DaemonSet controller: one pod on every node that the template accepts.
 //!
-//! [`nodes`] decides where pods belong, [`rollout`] replaces those of old templates. The scheduler binds the pods; an
-//! affinity to the node's name leaves it no choice.
+//! [`nodes`] decides where pods belong, [`rollout`] replaces those of old templates. The scheduler
+//! binds the pods; an affinity to the node's name leaves it no choice.
 
 mod nodes;
 mod rollout;
@@ -44,7 +44,9 @@ impl Controller for DaemonSets {
     fn affected(&self, cluster: &Cluster, changed: &Changed, keys: &mut Vec<Key>) {
         match changed {
             Changed::DaemonSet(change) => keys.push(change.object().key()),
-            Changed::ControllerRevision(change) => keys.extend(change.object().controlled_by(&KIND)),
+            Changed::ControllerRevision(change) => {
+                keys.extend(change.object().controlled_by(&KIND))
+            }
             Changed::Pod(change) => {
                 let pod = change.object();
                 match pod.controller() {
@@ -74,7 +76,11 @@ impl Controller for DaemonSets {
     }
 
     fn reconcile(&self, cluster: &Cluster, key: &Key, attempt: &Attempt, now: Timestamp) -> Plan {
-        match cluster.daemon_sets.get(key).filter(|set| !set.is_terminating()) {
+        match cluster
+            .daemon_sets
+            .get(key)
+            .filter(|set| !set.is_terminating())
+        {
             Some(set) => sync(cluster, set, attempt, now),
             None => Plan::nothing(),
         }
@@ -85,7 +91,9 @@ impl Controller for DaemonSets {
 fn has_moved(old: Option<&Node>, new: Option<&Node>) -> bool {
     let taints = |node: &Node| node.spec.as_ref().and_then(|spec| spec.taints.clone());
     match (old, new) {
-        (Some(old), Some(new)) => old.metadata.labels != new.metadata.labels || taints(old) != taints(new),
+        (Some(old), Some(new)) => {
+            old.metadata.labels != new.metadata.labels || taints(old) != taints(new)
+        }
         _ => true,
     }
 }
@@ -107,7 +115,9 @@ impl View<'_> {
     }
 
     fn min_ready(&self) -> Duration {
-        Duration::from_secs(u64::try_from(self.set.spec.min_ready_seconds.unwrap_or(0)).unwrap_or(0))
+        Duration::from_secs(
+            u64::try_from(self.set.spec.min_ready_seconds.unwrap_or(0)).unwrap_or(0),
+        )
     }
 
     fn is_available(&self, pod: &Pod) -> bool {
@@ -129,12 +139,20 @@ struct Changes {
 }
 
 fn sync(cluster: &Cluster, set: &DaemonSet, attempt: &Attempt, now: Timestamp) -> Plan {
-    let Some(selector) = LabelSelector::of_object(&set.spec.selector) else { return Plan::nothing() };
-    let pods::claims::Claims { owned, writes } = pods::claims::claim(cluster, &KIND, set, &selector, |_| true);
+    let Some(selector) = LabelSelector::of_object(&set.spec.selector) else {
+        return Plan::nothing();
+    };
+    let pods::claims::Claims { owned, writes } =
+        pods::claims::claim(cluster, &KIND, set, &selector, |_| true);
     let mut plan = Plan::nothing();
     plan.then(writes);
     let history = Revisions::of(cluster, set);
-    let update = match history.latest((&KIND, set), &set.spec.template, revisions::HASH_LABEL, attempt) {
+    let update = match history.latest(
+        (&KIND, set),
+        &set.spec.template,
+        revisions::HASH_LABEL,
+        attempt,
+    ) {
         Ok(revision) => revision,
         Err(write) => {
             plan.then([*write]);
@@ -144,16 +162,28 @@ fn sync(cluster: &Cluster, set: &DaemonSet, attempt: &Attempt, now: Timestamp) -
     let probe = nodes::probe(&set.spec.template);
     let view = View {
         set,
-        nodes: cluster.nodes.iter().map(|node| (node, nodes::fit(&probe, node))).collect(),
+        nodes: cluster
+            .nodes
+            .iter()
+            .map(|node| (node, nodes::fit(&probe, node)))
+            .collect(),
         pods: by_node(&owned),
         hash: update.label(revisions::HASH_LABEL).unwrap_or_default(),
         now,
     };
     if let Some(patch) = object::status_patch(&json!(set.status), status(&view)) {
         let patch = object::guarded(set, json!({"status": patch}));
-        plan.then([Action::Patch { target: object::target(&KIND, set), subresource: Some("status"), patch }.into()]);
+        plan.then([Action::Patch {
+            target: object::target(&KIND, set),
+            subresource: Some("status"),
+            patch,
+        }
+        .into()]);
     }
-    let ready_at = owned.iter().filter_map(|pod| pods::ready_since(pod)).map(|since| since + view.min_ready());
+    let ready_at = owned
+        .iter()
+        .filter_map(|pod| pods::ready_since(pod))
+        .map(|since| since + view.min_ready());
     if let Some(at) = ready_at.filter(|at| *at > now).min() {
         plan.wake(at);
     }
@@ -170,12 +200,18 @@ fn sync(cluster: &Cluster, set: &DaemonSet, attempt: &Attempt, now: Timestamp) -
     let deletions = changes.delete.iter().take(limits::PODS_PER_SYNC_MAX);
     plan.then(deletions.map(|pod| pods::delete(pod, outcome_events(set))));
     if pods::can_create(cluster, set.namespace()) {
-        plan.batches.extend(pods::slow_start(creations(cluster, &view, &changes.create_on)));
+        plan.batches.extend(pods::slow_start(creations(
+            cluster,
+            &view,
+            &changes.create_on,
+        )));
     }
     let used = revisions::used(&owned);
     let is_used = |revision: &ControllerRevision| {
         revision.name() == update.name()
-            || revision.label(revisions::HASH_LABEL).is_some_and(|hash| used.contains(hash))
+            || revision
+                .label(revisions::HASH_LABEL)
+                .is_some_and(|hash| used.contains(hash))
     };
     plan.then(history.truncate(set.spec.revision_history_limit, is_used));
     plan
@@ -183,22 +219,46 @@ fn sync(cluster: &Cluster, set: &DaemonSet, attempt: &Attempt, now: Timestamp) -
 
 fn by_node(owned: &[Arc<Pod>]) -> BTreeMap<String, Vec<Arc<Pod>>> {
     let mut by_node: BTreeMap<String, Vec<Arc<Pod>>> = BTreeMap::new();
-    for pod in owned.iter().filter(|pod| !(pods::is_finished(pod) && pod.is_terminating())) {
+    for pod in owned
+        .iter()
+        .filter(|pod| !(pods::is_finished(pod) && pod.is_terminating()))
+    {
         if let Some(node) = nodes::node_of(pod) {
-            by_node.entry(node.to_owned()).or_default().push(Arc::clone(pod));
+            by_node
+                .entry(node.to_owned())
+                .or_default()
+                .push(Arc::clone(pod));
         }
     }
-    let age = |pod: &Arc<Pod>| (pods::node_name(pod).is_none(), pod.created_at(), pod.name().to_owned());
+    let age = |pod: &Arc<Pod>| {
+        (
+            pods::node_name(pod).is_none(),
+            pod.created_at(),
+            pod.name().to_owned(),
+        )
+    };
     by_node.values_mut().for_each(|pods| pods.sort_by_key(age));
     by_node
 }
 
 fn outcome_events(set: &DaemonSet) -> OutcomeEvents {
-    OutcomeEvents { about: object::reference(&KIND, set), component: COMPONENT, success: None, failure: None }
+    OutcomeEvents {
+        about: object::reference(&KIND, set),
+        component: COMPONENT,
+        success: None,
+        failure: None,
+    }
 }
 
 fn event(set: &DaemonSet, warning: bool, reason: &'static str, message: String) -> Step {
-    EventRecord { about: object::reference(&KIND, set), component: COMPONENT, warning, reason, message }.into()
+    EventRecord {
+        about: object::reference(&KIND, set),
+        component: COMPONENT,
+        warning,
+        reason,
+        message,
+    }
+    .into()
 }
 
 fn creations(cluster: &Cluster, view: &View<'_>, nodes: &[String]) -> Vec<Step> {
@@ -213,7 +273,10 @@ fn creations(cluster: &Cluster, view: &View<'_>, nodes: &[String]) -> Vec<Step> 
     let create = |(node, name): (&String, &String)| {
         let owner = object::controller_reference(&KIND, set);
         let mut pod = pods::from_template(&set.spec.template, namespace, name, owner);
-        pod.metadata.labels.get_or_insert_default().insert(revisions::HASH_LABEL.into(), view.hash.to_owned());
+        pod.metadata
+            .labels
+            .get_or_insert_default()
+            .insert(revisions::HASH_LABEL.into(), view.hash.to_owned());
         if let Some(spec) = pod.spec.as_mut() {
             nodes::tolerate(spec);
             nodes::pin(spec, node);

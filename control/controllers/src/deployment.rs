@@ -1,6 +1,8 @@
-//! The Deployment controller: one ReplicaSet for each revision of the pod template, and rollouts from one to the next.
+//! The Deployment controller: one ReplicaSet for each revision of the pod template, and rollouts
+//! from one to the next.
 //!
-//! [`rollout`] decides the sizes, [`revisions`] finds and creates the ReplicaSets, [`mod@status`] reports.
+//! [`rollout`] decides the sizes, [`revisions`] finds and creates the ReplicaSets, [`mod@status`]
+//! reports.
 
 mod revisions;
 mod rollout;
@@ -40,17 +42,31 @@ impl Controller for Deployments {
         match changed {
             Changed::Deployment(change) => keys.push(change.object().key()),
             Changed::ReplicaSet(change) => {
-                keys.extend(change.old.iter().chain(&change.new).filter_map(|set| owner(set)));
+                keys.extend(
+                    change
+                        .old
+                        .iter()
+                        .chain(&change.new)
+                        .filter_map(|set| owner(set)),
+                );
                 if let Some(orphan) = change.new.as_ref().filter(|set| set.controller().is_none()) {
                     let deployments = cluster.deployments.selecting(orphan.as_ref());
-                    keys.extend(deployments.filter(|it| selects(selector(it).as_ref(), orphan)).map(|it| it.key()));
+                    keys.extend(
+                        deployments
+                            .filter(|it| selects(selector(it).as_ref(), orphan))
+                            .map(|it| it.key()),
+                    );
                 }
             }
             // A Recreate rollout waits for the last old pod.
             Changed::Pod(change) if change.new.is_none() => {
                 let pod = change.object();
                 let set = pod.controller().filter(|owner| owner.kind == "ReplicaSet");
-                let set = set.and_then(|owner| cluster.replica_sets.get(&Key::new(pod.namespace(), &owner.name)));
+                let set = set.and_then(|owner| {
+                    cluster
+                        .replica_sets
+                        .get(&Key::new(pod.namespace(), &owner.name))
+                });
                 keys.extend(set.and_then(|set| owner(set.as_ref())));
             }
             _ => {}
@@ -59,7 +75,9 @@ impl Controller for Deployments {
 
     fn can_wait(&self, changed: &Changed) -> bool {
         match changed {
-            Changed::Deployment(change) => !change.alters(|deployment| deployment.metadata.generation),
+            Changed::Deployment(change) => {
+                !change.alters(|deployment| deployment.metadata.generation)
+            }
             Changed::ReplicaSet(change) => !change.alters(|set| set.metadata.generation),
             _ => true,
         }
@@ -74,7 +92,9 @@ impl Controller for Deployments {
 }
 
 fn owner(set: &ReplicaSet) -> Option<Key> {
-    let owner = set.controller().filter(|owner| owner.kind == "Deployment")?;
+    let owner = set
+        .controller()
+        .filter(|owner| owner.kind == "Deployment")?;
     Some(Key::new(set.namespace(), &owner.name))
 }
 
@@ -100,17 +120,19 @@ fn sync(cluster: &Cluster, deployment: &Deployment, attempt: &Attempt, now: Time
         // A ReplicaSet of another owner has this name.
         status["collisionCount"] = (status["collisionCount"].as_i64().unwrap_or(0) + 1).into();
     }
-    // After a write of the Deployment, that of its status would conflict. The next reconcile follows at once.
-    let is_annotated = plan
-        .batches
-        .iter()
-        .flatten()
-        .any(|step| matches!(&step.action, Action::Patch { target, .. } if target.resource == KIND));
+    // After a write of the Deployment, that of its status would conflict. The next reconcile
+    // follows at once.
+    let is_annotated = plan.batches.iter().flatten().any(
+        |step| matches!(&step.action, Action::Patch { target, .. } if target.resource == KIND),
+    );
     if !is_annotated && let Some(patch) = object::status_patch(&json!(deployment.status), status) {
         let patch = object::guarded(deployment, json!({"status": patch}));
-        plan.then([
-            Action::Patch { target: object::target(&KIND, deployment), subresource: Some("status"), patch }.into()
-        ]);
+        plan.then([Action::Patch {
+            target: object::target(&KIND, deployment),
+            subresource: Some("status"),
+            patch,
+        }
+        .into()]);
     }
     if let Some(at) = deadline {
         plan.wake(at);
@@ -126,18 +148,28 @@ fn selects(selector: Option<&LabelSelector>, set: &ReplicaSet) -> bool {
     selector.is_some_and(|selector| selector.matches(|key| set.label(key)))
 }
 
-/// The Deployment's ReplicaSets, and the writes that adopt matching orphans and release sets that no longer match.
+/// The Deployment's ReplicaSets, and the writes that adopt matching orphans and release sets that
+/// no longer match.
 fn sets(cluster: &Cluster, deployment: &Deployment) -> (Vec<Arc<ReplicaSet>>, Vec<Step>) {
-    let (selector, us) = (selector(deployment), object::controller_reference(&KIND, deployment));
+    let (selector, us) = (
+        selector(deployment),
+        object::controller_reference(&KIND, deployment),
+    );
     let is_selected = |set: &ReplicaSet| selects(selector.as_ref(), set);
     let (mut owned, mut claims) = (Vec::new(), Vec::new());
-    for set in cluster.replica_sets.claimable(deployment, selector.as_ref()) {
+    for set in cluster
+        .replica_sets
+        .claimable(deployment, selector.as_ref())
+    {
         let others = set.owners().iter().filter(|owner| owner.uid != us.uid);
-        let own_by = |owners: Vec<_>| patch(set, json!({"metadata": {"ownerReferences": owners}})).into();
+        let own_by =
+            |owners: Vec<_>| patch(set, json!({"metadata": {"ownerReferences": owners}})).into();
         match set.controller() {
             Some(owner) if owner.uid == us.uid && is_selected(set) => owned.push(Arc::clone(set)),
             Some(owner) if owner.uid == us.uid => claims.push(own_by(others.collect())),
-            None if !set.is_terminating() && is_selected(set) => claims.push(own_by(others.chain([&us]).collect())),
+            None if !set.is_terminating() && is_selected(set) => {
+                claims.push(own_by(others.chain([&us]).collect()))
+            }
             Some(_) | None => {}
         }
     }
@@ -149,33 +181,70 @@ fn goal(deployment: &Deployment) -> Goal {
     let replicas = i64::from(spec.replicas.unwrap_or(1));
     let strategy = spec.strategy.as_ref();
     let is_recreate = strategy.and_then(|strategy| strategy.type_.as_deref()) == Some("Recreate");
-    let rolling = strategy.and_then(|strategy| strategy.rolling_update.as_ref()).filter(|_| !is_recreate);
-    let max_surge = pods::part_of(rolling.and_then(|rolling| rolling.max_surge.as_ref()), replicas, true);
-    let mut max_unavailable =
-        pods::part_of(rolling.and_then(|rolling| rolling.max_unavailable.as_ref()), replicas, false);
+    let rolling = strategy
+        .and_then(|strategy| strategy.rolling_update.as_ref())
+        .filter(|_| !is_recreate);
+    let max_surge = pods::part_of(
+        rolling.and_then(|rolling| rolling.max_surge.as_ref()),
+        replicas,
+        true,
+    );
+    let mut max_unavailable = pods::part_of(
+        rolling.and_then(|rolling| rolling.max_unavailable.as_ref()),
+        replicas,
+        false,
+    );
     if max_surge == 0 && max_unavailable == 0 && !is_recreate {
         // Percentages may round to nothing, and then nothing would ever happen.
         max_unavailable = 1;
     }
     let is_paused = spec.paused.unwrap_or(false);
-    Goal { replicas, max_surge, max_unavailable: max_unavailable.min(replicas), is_recreate, is_paused }
+    Goal {
+        replicas,
+        max_surge,
+        max_unavailable: max_unavailable.min(replicas),
+        is_recreate,
+        is_paused,
+    }
 }
 
 /// Creates the new ReplicaSet, or scales the existing ones.
-fn roll(cluster: &Cluster, deployment: &Deployment, sets: &Revisions, goal: &Goal, attempt: &Attempt) -> Vec<Step> {
+fn roll(
+    cluster: &Cluster,
+    deployment: &Deployment,
+    sets: &Revisions,
+    goal: &Goal,
+    attempt: &Attempt,
+) -> Vec<Step> {
     let old: Vec<Set> = sets.old.iter().map(|set| size(cluster, set)).collect();
-    let new = sets.new.as_ref().map(|set| size(cluster, set)).unwrap_or_default();
-    let Sizes { old: old_sizes, new: new_size } = rollout::next(goal, &old, &new, sets.new.is_some());
-    let mut steps: Vec<Step> =
-        sets.old.iter().zip(old_sizes).filter_map(|(set, size)| scale(deployment, set, size, goal)).flatten().collect();
+    let new = sets
+        .new
+        .as_ref()
+        .map(|set| size(cluster, set))
+        .unwrap_or_default();
+    let Sizes {
+        old: old_sizes,
+        new: new_size,
+    } = rollout::next(goal, &old, &new, sets.new.is_some());
+    let mut steps: Vec<Step> = sets
+        .old
+        .iter()
+        .zip(old_sizes)
+        .filter_map(|(set, size)| scale(deployment, set, size, goal))
+        .flatten()
+        .collect();
     let annotations = revisions::annotations(deployment, sets.number(), goal);
     match &sets.new {
         Some(set) => {
-            let is_current = annotations.iter().all(|(name, value)| set.annotation(name) == Some(value));
+            let is_current = annotations
+                .iter()
+                .all(|(name, value)| set.annotation(name) == Some(value));
             let min_ready = deployment.spec.min_ready_seconds;
             if let Some(scaled) = scale(deployment, set, new_size, goal) {
                 steps.extend(scaled);
-            } else if !is_current || set.spec.min_ready_seconds.unwrap_or(0) != min_ready.unwrap_or(0) {
+            } else if !is_current
+                || set.spec.min_ready_seconds.unwrap_or(0) != min_ready.unwrap_or(0)
+            {
                 let wanted = json!({"metadata": {"annotations": annotations}, "spec": {"minReadySeconds": min_ready}});
                 steps.push(patch(set, wanted).into());
             }
@@ -192,14 +261,28 @@ fn roll(cluster: &Cluster, deployment: &Deployment, sets: &Revisions, goal: &Goa
         let patch = object::guarded(deployment, wanted);
         // As upstream: through the object itself, an annotation would count as a new generation.
         let subresource = Some("status");
-        steps.push(Action::Patch { target: object::target(&KIND, deployment), subresource, patch }.into());
+        steps.push(
+            Action::Patch {
+                target: object::target(&KIND, deployment),
+                subresource,
+                patch,
+            }
+            .into(),
+        );
     }
     steps
 }
 
 fn size(cluster: &Cluster, set: &ReplicaSet) -> Set {
-    let available = set.status.as_ref().and_then(|status| status.available_replicas).unwrap_or(0);
-    let pods = cluster.pods.owned_by(set).filter(|pod| !pods::is_finished(pod));
+    let available = set
+        .status
+        .as_ref()
+        .and_then(|status| status.available_replicas)
+        .unwrap_or(0);
+    let pods = cluster
+        .pods
+        .owned_by(set)
+        .filter(|pod| !pods::is_finished(pod));
     let (desired, allowed) = revisions::scaled_for(set);
     Set {
         size: i64::from(set.spec.replicas.unwrap_or(1)),
@@ -216,26 +299,44 @@ fn create(
     annotations: &std::collections::BTreeMap<String, String>,
     attempt: &Attempt,
 ) -> Step {
-    let collisions = deployment.status.as_ref().and_then(|status| status.collision_count).unwrap_or(0);
-    let collisions = collisions + i32::from(matches!(attempt.last, Some(Failure::AlreadyExists(_))));
+    let collisions = deployment
+        .status
+        .as_ref()
+        .and_then(|status| status.collision_count)
+        .unwrap_or(0);
+    let collisions =
+        collisions + i32::from(matches!(attempt.last, Some(Failure::AlreadyExists(_))));
     let hash = pods::names::template_hash(&deployment.spec.template, collisions);
     let object = revisions::new_set(deployment, &hash, size, annotations);
     let outcome_events = OutcomeEvents {
         about: object::reference(&KIND, deployment),
         component: COMPONENT,
         success: (size > 0).then_some(("ScalingReplicaSet", "Created replica set ")),
-        failure: Some(("ReplicaSetCreateError", "Failed to create new replica set: ".into())),
+        failure: Some((
+            "ReplicaSetCreateError",
+            "Failed to create new replica set: ".into(),
+        )),
     };
-    let action =
-        Action::Create { resource: Resource::REPLICA_SET, namespace: deployment.namespace().to_owned(), object };
-    Step { action, outcome_events: Some(outcome_events) }
+    let action = Action::Create {
+        resource: Resource::REPLICA_SET,
+        namespace: deployment.namespace().to_owned(),
+        object,
+    };
+    Step {
+        action,
+        outcome_events: Some(outcome_events),
+    }
 }
 
-/// Scales a ReplicaSet, and records for how many replicas. Until then, the rollout waits, even if the size stays.
+/// Scales a ReplicaSet, and records for how many replicas. Until then, the rollout waits, even if
+/// the size stays.
 fn scale(deployment: &Deployment, set: &ReplicaSet, size: i64, goal: &Goal) -> Option<Vec<Step>> {
     let current = i64::from(set.spec.replicas.unwrap_or(1));
     if current == size {
-        let is_stale = size > 0 && revisions::scaled_for(set).0.is_some_and(|desired| desired != goal.replicas);
+        let is_stale = size > 0
+            && revisions::scaled_for(set)
+                .0
+                .is_some_and(|desired| desired != goal.replicas);
         let record = || json!({"metadata": {"annotations": revisions::scale_annotations(goal)}});
         return is_stale.then(|| vec![patch(set, record()).into()]);
     }
@@ -245,7 +346,10 @@ fn scale(deployment: &Deployment, set: &ReplicaSet, size: i64, goal: &Goal) -> O
         component: COMPONENT,
         warning: false,
         reason: "ScalingReplicaSet",
-        message: format!("Scaled {direction} replica set {} from {current} to {size}", set.name()),
+        message: format!(
+            "Scaled {direction} replica set {} from {current} to {size}",
+            set.name()
+        ),
     };
     let wanted = json!({"metadata": {"annotations": revisions::scale_annotations(goal)}, "spec": {"replicas": size}});
     Some(vec![patch(set, wanted).into(), event.into()])
@@ -253,22 +357,39 @@ fn scale(deployment: &Deployment, set: &ReplicaSet, size: i64, goal: &Goal) -> O
 
 fn patch(set: &ReplicaSet, patch: serde_json::Value) -> Action {
     let target = object::target(&Resource::REPLICA_SET, set);
-    Action::Patch { target, subresource: None, patch: object::guarded(set, patch) }
+    Action::Patch {
+        target,
+        subresource: None,
+        patch: object::guarded(set, patch),
+    }
 }
 
 /// Deletes the oldest empty ReplicaSets beyond the history limit, once the rollout is complete.
 fn forget(deployment: &Deployment, sets: &Revisions, goal: &Goal) -> Vec<Step> {
     let limit = deployment.spec.revision_history_limit.unwrap_or(10);
-    let available = sets.new.as_ref().and_then(|set| set.status.as_ref()?.available_replicas).unwrap_or(0);
+    let available = sets
+        .new
+        .as_ref()
+        .and_then(|set| set.status.as_ref()?.available_replicas)
+        .unwrap_or(0);
     if !goal.is_paused && i64::from(available) < goal.replicas {
         return Vec::new();
     }
     let is_empty = |set: &&Arc<ReplicaSet>| {
-        let current = set.status.as_ref().filter(|status| status.observed_generation >= set.metadata.generation);
+        let current = set
+            .status
+            .as_ref()
+            .filter(|status| status.observed_generation >= set.metadata.generation);
         set.spec.replicas == Some(0) && current.is_some_and(|status| status.replicas == 0)
     };
-    let mut oldest: Vec<&Arc<ReplicaSet>> = sets.old.iter().filter(|set| !set.is_terminating()).collect();
-    let surplus = oldest.len().saturating_sub(usize::try_from(limit).unwrap_or(usize::MAX));
+    let mut oldest: Vec<&Arc<ReplicaSet>> = sets
+        .old
+        .iter()
+        .filter(|set| !set.is_terminating())
+        .collect();
+    let surplus = oldest
+        .len()
+        .saturating_sub(usize::try_from(limit).unwrap_or(usize::MAX));
     oldest.sort_by_key(|set| revisions::revision(set.as_ref()));
     let delete = |set: &Arc<ReplicaSet>| -> Step {
         Action::Delete {
@@ -280,7 +401,12 @@ fn forget(deployment: &Deployment, sets: &Revisions, goal: &Goal) -> Vec<Step> {
         }
         .into()
     };
-    oldest.into_iter().take(surplus).filter(is_empty).map(delete).collect()
+    oldest
+        .into_iter()
+        .take(surplus)
+        .filter(is_empty)
+        .map(delete)
+        .collect()
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! The disruption controller: how many pods of a PodDisruptionBudget may be evicted now.
 //!
-//! The API server subtracts each eviction from `disruptionsAllowed` and notes the pod in `disruptedPods`, until this
-//! controller has seen the pod's deletion.
+//! The API server subtracts each eviction from `disruptionsAllowed` and notes the pod in
+//! `disruptedPods`, until this controller has seen the pod's deletion.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -30,7 +30,8 @@ pub(crate) struct Budgets;
 
 const COMPONENT: &str = "controllermanager";
 const KIND: Resource = Resource::POD_DISRUPTION_BUDGET;
-/// Time within which an evicted pod has to be marked for deletion; then the eviction is deemed to have failed.
+/// Time within which an evicted pod has to be marked for deletion; then the eviction is deemed to
+/// have failed.
 const DELETION_TIMEOUT: Duration = Duration::from_secs(120);
 
 impl Controller for Budgets {
@@ -41,19 +42,27 @@ impl Controller for Budgets {
     fn affected(&self, cluster: &Cluster, changed: &Changed, keys: &mut Vec<Key>) {
         match changed {
             Changed::PodDisruptionBudget(change) => keys.push(change.object().key()),
-            Changed::Pod(change) => change.old.iter().chain(&change.new).for_each(|pod| budgets_of(cluster, pod, keys)),
+            Changed::Pod(change) => change
+                .old
+                .iter()
+                .chain(&change.new)
+                .for_each(|pod| budgets_of(cluster, pod, keys)),
             Changed::Deployment(change) if change.alters(|deployment| deployment.spec.replicas) => {
                 for set in cluster.replica_sets.owned_by(change.object().as_ref()) {
                     budgets_below(cluster, set.as_ref(), keys);
                 }
             }
-            Changed::ReplicaSet(change) if change.alters(|set| (set.spec.replicas, set.controller())) => {
+            Changed::ReplicaSet(change)
+                if change.alters(|set| (set.spec.replicas, set.controller())) =>
+            {
                 budgets_below(cluster, change.object().as_ref(), keys);
             }
             Changed::StatefulSet(change) if change.alters(|set| set.spec.replicas) => {
                 budgets_below(cluster, change.object().as_ref(), keys);
             }
-            Changed::ReplicationController(change) if change.alters(|owner| owner.spec.as_ref()?.replicas) => {
+            Changed::ReplicationController(change)
+                if change.alters(|owner| owner.spec.as_ref()?.replicas) =>
+            {
                 budgets_below(cluster, change.object().as_ref(), keys);
             }
             _ => {}
@@ -75,16 +84,29 @@ fn budgets_of(cluster: &Cluster, pod: &Pod, keys: &mut Vec<Key>) {
 
 /// The budgets that may cover pods of the owner.
 fn budgets_below(cluster: &Cluster, owner: &impl Object, keys: &mut Vec<Key>) {
-    if cluster.budgets.in_namespace(owner.namespace()).next().is_some() {
-        cluster.pods.owned_by(owner).for_each(|pod| budgets_of(cluster, pod, keys));
+    if cluster
+        .budgets
+        .in_namespace(owner.namespace())
+        .next()
+        .is_some()
+    {
+        cluster
+            .pods
+            .owned_by(owner)
+            .for_each(|pod| budgets_of(cluster, pod, keys));
     }
 }
 
 fn sync(cluster: &Cluster, budget: &PodDisruptionBudget, now: Timestamp) -> Plan {
     let mut plan = Plan::nothing();
     // An absent selector selects nothing, and an empty one everything.
-    let selector = budget.spec.as_ref().and_then(|spec| LabelSelector::of_object(spec.selector.as_ref()?));
-    let pods = selector.map(|selector| cluster.pods.selected(budget.namespace(), &selector)).unwrap_or_default();
+    let selector = budget
+        .spec
+        .as_ref()
+        .and_then(|spec| LabelSelector::of_object(spec.selector.as_ref()?));
+    let pods = selector
+        .map(|selector| cluster.pods.selected(budget.namespace(), &selector))
+        .unwrap_or_default();
     let disrupted = disrupted(budget, &pods, now);
     if let Some(first) = disrupted.values().map(|time| time.0).min() {
         plan.wake(first + DELETION_TIMEOUT);
@@ -96,26 +118,52 @@ fn sync(cluster: &Cluster, budget: &PodDisruptionBudget, now: Timestamp) -> Plan
             let mut status = json!(budget.status.clone().unwrap_or_default());
             status["disruptionsAllowed"] = 0.into();
             status["conditions"] = condition(budget, "False", "SyncFailed", &why, now);
-            (status, vec![event(budget, "CalculateExpectedPodCountFailed", message)])
+            (
+                status,
+                vec![event(budget, "CalculateExpectedPodCountFailed", message)],
+            )
         }
     };
-    if let Some(patch) = object::status_patch(&json!(budget.status), with_removals(budget, status)) {
+    if let Some(patch) = object::status_patch(&json!(budget.status), with_removals(budget, status))
+    {
         plan.then(events);
         let patch = object::guarded(budget, json!({"status": patch}));
         let target = object::target(&KIND, budget);
-        plan.then([Action::Patch { target, subresource: Some("status"), patch }.into()]);
+        plan.then([Action::Patch {
+            target,
+            subresource: Some("status"),
+            patch,
+        }
+        .into()]);
     }
     plan
 }
 
 fn event(budget: &PodDisruptionBudget, reason: &'static str, message: String) -> Step {
-    EventRecord { about: object::reference(&KIND, budget), component: COMPONENT, warning: true, reason, message }.into()
+    EventRecord {
+        about: object::reference(&KIND, budget),
+        component: COMPONENT,
+        warning: true,
+        reason,
+        message,
+    }
+    .into()
 }
 
 /// Evicted pods whose deletion has not arrived yet.
-fn disrupted(budget: &PodDisruptionBudget, pods: &[&Arc<Pod>], now: Timestamp) -> BTreeMap<String, Time> {
-    let noted = budget.status.iter().flat_map(|status| status.disrupted_pods.iter().flatten());
-    let is_pending = |name: &str| pods.iter().any(|pod| pod.name() == name && !pod.is_terminating());
+fn disrupted(
+    budget: &PodDisruptionBudget,
+    pods: &[&Arc<Pod>],
+    now: Timestamp,
+) -> BTreeMap<String, Time> {
+    let noted = budget
+        .status
+        .iter()
+        .flat_map(|status| status.disrupted_pods.iter().flatten());
+    let is_pending = |name: &str| {
+        pods.iter()
+            .any(|pod| pod.name() == name && !pod.is_terminating())
+    };
     noted
         .filter(|(name, time)| is_pending(name) && time.0 + DELETION_TIMEOUT >= now)
         .map(|(name, time)| (name.clone(), time.clone()))
@@ -127,22 +175,36 @@ struct Expected {
     healthy: i64,
 }
 
-fn expected(cluster: &Cluster, budget: &PodDisruptionBudget, pods: &[&Arc<Pod>]) -> Result<Expected, String> {
+fn expected(
+    cluster: &Cluster,
+    budget: &PodDisruptionBudget,
+    pods: &[&Arc<Pod>],
+) -> Result<Expected, String> {
     let spec = budget.spec.clone().unwrap_or_default();
     if let Some(limit) = &spec.max_unavailable {
         let scale = scale(cluster, pods)?;
         let healthy = (scale - pods::part_of(Some(limit), scale, true)).max(0);
-        return Ok(Expected { pods: scale, healthy });
+        return Ok(Expected {
+            pods: scale,
+            healthy,
+        });
     }
     match &spec.min_available {
-        Some(IntOrString::Int(number)) => {
-            Ok(Expected { pods: i64::try_from(pods.len()).unwrap_or(i64::MAX), healthy: i64::from(*number) })
-        }
+        Some(IntOrString::Int(number)) => Ok(Expected {
+            pods: i64::try_from(pods.len()).unwrap_or(i64::MAX),
+            healthy: i64::from(*number),
+        }),
         Some(percentage) => {
             let scale = scale(cluster, pods)?;
-            Ok(Expected { pods: scale, healthy: pods::part_of(Some(percentage), scale, true) })
+            Ok(Expected {
+                pods: scale,
+                healthy: pods::part_of(Some(percentage), scale, true),
+            })
         }
-        None => Ok(Expected { pods: 0, healthy: 0 }),
+        None => Ok(Expected {
+            pods: 0,
+            healthy: 0,
+        }),
     }
 }
 
@@ -150,22 +212,36 @@ fn expected(cluster: &Cluster, budget: &PodDisruptionBudget, pods: &[&Arc<Pod>])
 fn scale(cluster: &Cluster, pods: &[&Arc<Pod>]) -> Result<i64, String> {
     let mut scales = BTreeMap::new();
     for pod in pods {
-        let Some(owner) = pod.controller() else { continue };
+        let Some(owner) = pod.controller() else {
+            continue;
+        };
         let key = Key::new(pod.namespace(), &owner.name);
         let found = match owner.kind.as_str() {
             "ReplicationController" => {
                 let owner = cluster.replication_controllers.get(&key);
-                owner.map(|owner| (owner.uid(), owner.spec.as_ref().and_then(|spec| spec.replicas)))
+                owner.map(|owner| {
+                    (
+                        owner.uid(),
+                        owner.spec.as_ref().and_then(|spec| spec.replicas),
+                    )
+                })
             }
-            "StatefulSet" => cluster.stateful_sets.get(&key).map(|set| (set.uid(), set.spec.replicas)),
+            "StatefulSet" => cluster
+                .stateful_sets
+                .get(&key)
+                .map(|set| (set.uid(), set.spec.replicas)),
             "ReplicaSet" => cluster.replica_sets.get(&key).map(|set| {
                 let deployment = set.controlled_by(&Resource::DEPLOYMENT);
-                let deployment = deployment.and_then(|deployment| cluster.deployments.get(&deployment));
-                deployment.map_or((set.uid(), set.spec.replicas), |found| (found.uid(), found.spec.replicas))
+                let deployment =
+                    deployment.and_then(|deployment| cluster.deployments.get(&deployment));
+                deployment.map_or((set.uid(), set.spec.replicas), |found| {
+                    (found.uid(), found.spec.replicas)
+                })
             }),
             _ => None,
         };
-        let (uid, replicas) = found.ok_or_else(|| format!("found no controllers for pod {:?}", pod.name()))?;
+        let (uid, replicas) =
+            found.ok_or_else(|| format!("found no controllers for pod {:?}", pod.name()))?;
         scales.insert(uid, i64::from(replicas.unwrap_or(1)));
     }
     Ok(scales.values().sum())
@@ -178,11 +254,20 @@ fn status(
     disrupted: &BTreeMap<String, Time>,
     now: Timestamp,
 ) -> Value {
-    let is_healthy =
-        |pod: &&&Arc<Pod>| !pod.is_terminating() && !disrupted.contains_key(pod.name()) && pods::is_ready(pod);
+    let is_healthy = |pod: &&&Arc<Pod>| {
+        !pod.is_terminating() && !disrupted.contains_key(pod.name()) && pods::is_ready(pod)
+    };
     let healthy = i64::try_from(pods.iter().filter(is_healthy).count()).unwrap_or(i64::MAX);
-    let allowed = if expected.pods > 0 { (healthy - expected.healthy).max(0) } else { 0 };
-    let (status, reason) = if allowed > 0 { ("True", "SufficientPods") } else { ("False", "InsufficientPods") };
+    let allowed = if expected.pods > 0 {
+        (healthy - expected.healthy).max(0)
+    } else {
+        0
+    };
+    let (status, reason) = if allowed > 0 {
+        ("True", "SufficientPods")
+    } else {
+        ("False", "InsufficientPods")
+    };
     json!({
         "observedGeneration": budget.metadata.generation,
         "currentHealthy": healthy,
@@ -195,9 +280,20 @@ fn status(
 }
 
 /// The condition `DisruptionAllowed`, as the only one.
-fn condition(budget: &PodDisruptionBudget, status: &str, reason: &str, message: &str, now: Timestamp) -> Value {
-    let old = budget.status.as_ref().and_then(|status| status.conditions.as_ref()?.first());
-    let since = old.filter(|old| old.status == status).map(|old| old.last_transition_time.clone());
+fn condition(
+    budget: &PodDisruptionBudget,
+    status: &str,
+    reason: &str,
+    message: &str,
+    now: Timestamp,
+) -> Value {
+    let old = budget
+        .status
+        .as_ref()
+        .and_then(|status| status.conditions.as_ref()?.first());
+    let since = old
+        .filter(|old| old.status == status)
+        .map(|old| old.last_transition_time.clone());
     json!([{
         "type": "DisruptionAllowed", "status": status, "reason": reason, "message": message,
         "observedGeneration": budget.metadata.generation.unwrap_or(0),
@@ -207,8 +303,13 @@ fn condition(budget: &PodDisruptionBudget, status: &str, reason: &str, message: 
 
 /// A merge patch has to name the pods that it removes.
 fn with_removals(budget: &PodDisruptionBudget, mut status: Value) -> Value {
-    let old = budget.status.as_ref().and_then(|status| status.disrupted_pods.as_ref());
-    let wanted = status["disruptedPods"].as_object().is_some_and(|wanted| !wanted.is_empty());
+    let old = budget
+        .status
+        .as_ref()
+        .and_then(|status| status.disrupted_pods.as_ref());
+    let wanted = status["disruptedPods"]
+        .as_object()
+        .is_some_and(|wanted| !wanted.is_empty());
     match (old.filter(|old| !old.is_empty()), wanted) {
         (None, false) | (Some(_), false) => status["disruptedPods"] = Value::Null,
         (None, true) => {}

@@ -1,8 +1,9 @@
-//! The event loop of the controllers: watch events update the local caches, changes enqueue keys, and plans become
-//! requests. A single task owns all state, so there are no locks; requests run concurrently.
+//! The event loop of the controllers: watch events update the local caches, changes enqueue keys,
+//! and plans become requests. A single task owns all state, so there are no locks; requests run
+//! concurrently.
 //!
-//! One odd object must not stop all controllers, here and on every later leader. Controllers change no cache, so a panic
-//! in one of them is reported as an Event and the object skipped.
+//! One odd object must not stop all controllers, here and on every later leader. Controllers change
+//! no cache, so a panic in one of them is reported as an Event and the object skipped.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -61,9 +62,16 @@ impl Driver {
         events: EventRecorder,
         clock: Clock,
     ) -> Self {
-        let (controllers, executors): (Vec<_>, _) =
-            controllers.into_iter().map(|(controller, executor)| (controller, Arc::new(executor))).unzip();
-        let metrics = QueueMetrics::new(controllers.iter().map(|controller| controller.name()).collect());
+        let (controllers, executors): (Vec<_>, _) = controllers
+            .into_iter()
+            .map(|(controller, executor)| (controller, Arc::new(executor)))
+            .unzip();
+        let metrics = QueueMetrics::new(
+            controllers
+                .iter()
+                .map(|controller| controller.name())
+                .collect(),
+        );
         Self {
             cluster,
             controllers,
@@ -87,10 +95,16 @@ impl Driver {
     }
 
     /// Runs until `shutdown` or the end of the watches, and then aborts requests in flight.
-    pub(super) async fn run(mut self, mut watched: mpsc::Receiver<Watched>, shutdown: CancellationToken) {
+    pub(super) async fn run(
+        mut self,
+        mut watched: mpsc::Receiver<Watched>,
+        shutdown: CancellationToken,
+    ) {
         loop {
             self.start_work();
-            let timer = pin!(tokio::time::sleep_until(self.clock.instant(self.next_timer())));
+            let timer = pin!(tokio::time::sleep_until(
+                self.clock.instant(self.next_timer())
+            ));
             tokio::select! {
                 biased;
                 () = shutdown.cancelled() => break,
@@ -113,12 +127,16 @@ impl Driver {
         self.running.shutdown().await;
     }
 
-    /// Drains the channel before reconciling, so that a burst of changes to one object is handled once.
+    /// Drains the channel before reconciling, so that a burst of changes to one object is handled
+    /// once.
     fn receive(&mut self, event: Watched, more: &mut mpsc::Receiver<Watched>) {
         let now = self.clock.now();
         let waiting = std::iter::from_fn(|| more.try_recv().ok()).take(limits::WATCHED_QUEUE_MAX);
         for event in std::iter::once(event).chain(waiting) {
-            if matches!(event, Watched::Pod(WatchEvent::Apply(_) | WatchEvent::Delete(_))) {
+            if matches!(
+                event,
+                Watched::Pod(WatchEvent::Apply(_) | WatchEvent::Delete(_))
+            ) {
                 self.burst.pod_changed(now);
             }
             let changed = self.cluster.feed(event, now);
@@ -131,12 +149,19 @@ impl Driver {
         for change in changed {
             for (index, controller) in self.controllers.iter().enumerate() {
                 if contained(|| controller.affected(&self.cluster, change, &mut keys)).is_none() {
-                    tracing::error!(controller = controller.name(), "a controller panicked, skipping a change");
+                    tracing::error!(
+                        controller = controller.name(),
+                        "a controller panicked, skipping a change"
+                    );
                     self.record(panics::of_change(controller.as_ref(), change));
                 }
                 let can_wait = !keys.is_empty() && controller.can_wait(change);
                 for work in keys.drain(..).map(|key| (index, key)) {
-                    if let Some(work) = if can_wait { self.burst.admit(work) } else { Some(work) } {
+                    if let Some(work) = if can_wait {
+                        self.burst.admit(work)
+                    } else {
+                        Some(work)
+                    } {
                         self.queue.add(work);
                     }
                 }
@@ -149,12 +174,21 @@ impl Driver {
         if !self.started && self.cluster.is_ready() {
             self.started = true;
             self.has_started.store(true, Ordering::Relaxed);
-            tracing::info!(pods = self.cluster.pods.len(), nodes = self.cluster.nodes.len(), "controllers started");
+            tracing::info!(
+                pods = self.cluster.pods.len(),
+                nodes = self.cluster.nodes.len(),
+                "controllers started"
+            );
         }
-        self.burst.release(self.clock.now()).into_iter().for_each(|work| self.queue.add(work));
+        self.burst
+            .release(self.clock.now())
+            .into_iter()
+            .for_each(|work| self.queue.add(work));
         while self.started && self.running.len() < limits::PLANS_AT_ONCE_MAX {
             let now = self.clock.now();
-            let Some((shares, (work, attempt))) = self.next_work(now) else { break };
+            let Some((shares, (work, attempt))) = self.next_work(now) else {
+                break;
+            };
             self.reconcile(work, shares, &attempt, now);
         }
     }
@@ -172,14 +206,28 @@ impl Driver {
 
     fn shares_of(&self, (index, key): &WorkKey) -> Vec<Share> {
         // The garbage collector's keys are uids.
-        let namespace = &self.cluster.graph.get(&key.name).map_or(key, |vertex| &vertex.key).namespace;
-        let controller = Share { name: format!("{index}/"), size: limits::PLANS_PER_CONTROLLER_MAX };
+        let namespace = &self
+            .cluster
+            .graph
+            .get(&key.name)
+            .map_or(key, |vertex| &vertex.key)
+            .namespace;
+        let controller = Share {
+            name: format!("{index}/"),
+            size: limits::PLANS_PER_CONTROLLER_MAX,
+        };
         if namespace.is_empty() {
             return vec![controller];
         }
         vec![
-            Share { name: format!("{index}/{namespace}"), size: limits::PLANS_PER_CONTROLLER_AND_NAMESPACE_MAX },
-            Share { name: format!("/{namespace}"), size: limits::PLANS_PER_NAMESPACE_MAX },
+            Share {
+                name: format!("{index}/{namespace}"),
+                size: limits::PLANS_PER_CONTROLLER_AND_NAMESPACE_MAX,
+            },
+            Share {
+                name: format!("/{namespace}"),
+                size: limits::PLANS_PER_NAMESPACE_MAX,
+            },
             controller,
         ]
     }
@@ -188,10 +236,11 @@ impl Driver {
         self.queue.observer.started(&work);
         let (index, key) = &work;
         let controller = &self.controllers[*index];
-        let plan = contained(|| controller.reconcile(&self.cluster, key, attempt, now)).unwrap_or_else(|| {
-            self.report_panic(&work);
-            Plan::nothing()
-        });
+        let plan = contained(|| controller.reconcile(&self.cluster, key, attempt, now))
+            .unwrap_or_else(|| {
+                self.report_panic(&work);
+                Plan::nothing()
+            });
         if let Some(at) = plan.wake_at {
             self.queue.add_at(work.clone(), at);
         }
@@ -203,7 +252,8 @@ impl Driver {
         let executor = Arc::clone(&self.executors[*index]);
         self.burst.wrote(&work);
         self.shares.start(&shares);
-        self.running.spawn(async move { (work, shares, contained_async(executor.run(plan)).await) });
+        self.running
+            .spawn(async move { (work, shares, contained_async(executor.run(plan)).await) });
     }
 
     fn report_panic(&self, (index, key): &WorkKey) {
@@ -223,8 +273,12 @@ impl Driver {
         let Outcome { written, failure } = outcome;
         for written in written {
             let changed = match written {
-                Written::Object(resource, object) => self.cluster.record_write(&resource, *object, now),
-                Written::Removed { resource, key, uid } => self.cluster.record_removal(&resource, &key, &uid, now),
+                Written::Object(resource, object) => {
+                    self.cluster.record_write(&resource, *object, now)
+                }
+                Written::Removed { resource, key, uid } => {
+                    self.cluster.record_removal(&resource, &key, &uid, now)
+                }
             };
             self.enqueue(&changed);
         }
@@ -237,8 +291,12 @@ impl Driver {
     fn report(&self, (index, key): &WorkKey, failure: &Failure) {
         let controller = self.controllers[*index].name();
         match failure {
-            Failure::NotAllowed(_) => tracing::debug!(controller, %key, %failure, "asking again later"),
-            _ if failure.is_stale_cache() => tracing::debug!(controller, %key, %failure, "stale cache, retrying"),
+            Failure::NotAllowed(_) => {
+                tracing::debug!(controller, %key, %failure, "asking again later")
+            }
+            _ if failure.is_stale_cache() => {
+                tracing::debug!(controller, %key, %failure, "stale cache, retrying")
+            }
             _ => tracing::warn!(controller, %key, %failure, "reconcile failed, retrying"),
         }
     }
@@ -246,7 +304,11 @@ impl Driver {
     fn next_timer(&self) -> Timestamp {
         // Without room for another plan, a timer that is due would fire again and again.
         let has_room = self.started && self.running.len() < limits::PLANS_AT_ONCE_MAX;
-        let due = if has_room { self.queue.next_timer() } else { None };
+        let due = if has_room {
+            self.queue.next_timer()
+        } else {
+            None
+        };
         let resync = (!self.resync.is_empty()).then(|| self.clock.now());
         [due, resync, self.burst.due(), self.cluster.next_expiry()]
             .into_iter()
@@ -262,7 +324,9 @@ impl Driver {
             self.next_resync = now + limits::RESYNC_PERIOD;
             self.resync = self.cluster.all_objects();
         }
-        let batch = self.resync.split_off(self.resync.len().saturating_sub(limits::RESYNC_BATCH));
+        let batch = self
+            .resync
+            .split_off(self.resync.len().saturating_sub(limits::RESYNC_BATCH));
         self.enqueue(&batch);
         if self.resync.is_empty() {
             self.resync.shrink_to_fit();

@@ -1,8 +1,9 @@
-//! The EndpointSlice controller: publishes the pods behind Services with a selector, in slices of limited size.
+//! The EndpointSlice controller: publishes the pods behind Services with a selector, in slices of
+//! limited size.
 //!
-//! Unlike Endpoints, slices also list terminating pods, so that clients can drain them. A Service without pods has one
-//! empty slice for each address family. Slices are deleted with their Service by the garbage collector.
-//! Services without a selector get a [`mirror`] of their Endpoints.
+//! Unlike Endpoints, slices also list terminating pods, so that clients can drain them. A Service
+//! without pods has one empty slice for each address family. Slices are deleted with their Service
+//! by the garbage collector. Services without a selector get a [`mirror`] of their Endpoints.
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
@@ -47,22 +48,33 @@ impl Controller for Slices {
             Changed::Service(change) => keys.push(change.object().key()),
             Changed::Endpoints(change) => {
                 let key = change.object().key();
-                if cluster.services.get(&key).is_some_and(|service| selector(service).is_none()) {
+                if cluster
+                    .services
+                    .get(&key)
+                    .is_some_and(|service| selector(service).is_none())
+                {
                     keys.push(key);
                 }
             }
-            Changed::Node(Change { old, new: Some(new) })
-                if old.as_ref().and_then(|old| old.label(ZONE)) != new.label(ZONE) =>
-            {
-                cluster.pods.by(&Index::Node(new.name().to_owned())).for_each(|pod| services_of(cluster, pod, keys));
+            Changed::Node(Change {
+                old,
+                new: Some(new),
+            }) if old.as_ref().and_then(|old| old.label(ZONE)) != new.label(ZONE) => {
+                cluster
+                    .pods
+                    .by(&Index::Node(new.name().to_owned()))
+                    .for_each(|pod| services_of(cluster, pod, keys));
             }
-            Changed::Pod(change) => {
-                change.old.iter().chain(&change.new).for_each(|pod| services_of(cluster, pod, keys))
-            }
+            Changed::Pod(change) => change
+                .old
+                .iter()
+                .chain(&change.new)
+                .for_each(|pod| services_of(cluster, pod, keys)),
             Changed::EndpointSlice(change) => {
                 let slice = change.object();
-                let service =
-                    slice.label(SERVICE_NAME).filter(|_| matches!(slice.label(MANAGED_BY), Some(US | MIRROR)));
+                let service = slice
+                    .label(SERVICE_NAME)
+                    .filter(|_| matches!(slice.label(MANAGED_BY), Some(US | MIRROR)));
                 keys.extend(service.map(|service| Key::new(slice.namespace(), service)));
             }
             _ => {}
@@ -74,10 +86,20 @@ impl Controller for Slices {
     }
 
     fn reconcile(&self, cluster: &Cluster, key: &Key, _attempt: &Attempt, _now: Timestamp) -> Plan {
-        let Some(service) = cluster.services.get(key) else { return Plan::nothing() };
+        let Some(service) = cluster.services.get(key) else {
+            return Plan::nothing();
+        };
         let mut batches = sync(cluster, service, US, endpoints(cluster, service));
-        batches.extend(sync(cluster, service, MIRROR, mirror::endpoints(cluster, service)));
-        Plan { batches, wake_at: None }
+        batches.extend(sync(
+            cluster,
+            service,
+            MIRROR,
+            mirror::endpoints(cluster, service),
+        ));
+        Plan {
+            batches,
+            wake_at: None,
+        }
     }
 }
 
@@ -89,11 +111,20 @@ pub(super) fn of_service<'a>(
     cluster: &'a Cluster,
     service: &Service,
 ) -> impl Iterator<Item = &'a Arc<EndpointSlice>> + use<'a> {
-    cluster.endpoint_slices.by(&Index::label(service.namespace(), SERVICE_NAME, service.name()))
+    cluster.endpoint_slices.by(&Index::label(
+        service.namespace(),
+        SERVICE_NAME,
+        service.name(),
+    ))
 }
 
 /// Makes the slices of one manager list the wanted endpoints.
-fn sync(cluster: &Cluster, service: &Service, manager: &str, mut wanted: BTreeMap<Group, Pending>) -> Vec<Vec<Step>> {
+fn sync(
+    cluster: &Cluster,
+    service: &Service,
+    manager: &str,
+    mut wanted: BTreeMap<Group, Pending>,
+) -> Vec<Vec<Step>> {
     let existing: Vec<&Arc<EndpointSlice>> = of_service(cluster, service)
         .filter(|slice| slice.label(MANAGED_BY) == Some(manager))
         .filter(|slice| !slice.is_terminating())
@@ -108,13 +139,18 @@ fn sync(cluster: &Cluster, service: &Service, manager: &str, mut wanted: BTreeMa
         };
         // An endpoint stays in its slice, so that a change of one pod changes one slice.
         let held: HashSet<_> = slice.endpoints.iter().flatten().map(identity).collect();
-        let (own, rest) = pending.endpoints.drain(..).partition(|endpoint| held.contains(&identity(endpoint)));
+        let (own, rest) = pending
+            .endpoints
+            .drain(..)
+            .partition(|endpoint| held.contains(&identity(endpoint)));
         pending.endpoints = rest;
         kept.push((slice, group, own));
     }
     for (slice, group, mut endpoints) in kept {
         let pending = wanted.entry(group).or_default();
-        let room = limits::ENDPOINTS_PER_SLICE_MAX.saturating_sub(endpoints.len()).min(pending.endpoints.len());
+        let room = limits::ENDPOINTS_PER_SLICE_MAX
+            .saturating_sub(endpoints.len())
+            .min(pending.endpoints.len());
         endpoints.extend(pending.endpoints.drain(..room));
         if endpoints.is_empty() && pending.has_slice {
             surplus.push(slice);
@@ -124,7 +160,11 @@ fn sync(cluster: &Cluster, service: &Service, manager: &str, mut wanted: BTreeMa
         writes.extend(update(slice, endpoints, None, &labels));
     }
     let suffixes = Suffixes::new(service.name(), service.uid());
-    let all = || cluster.endpoint_slices.named(service.namespace(), suffixes.prefix());
+    let all = || {
+        cluster
+            .endpoint_slices
+            .named(service.namespace(), suffixes.prefix())
+    };
     let mut new = Vec::new();
     for (group, pending) in &wanted {
         let chunks = pending.endpoints.chunks(limits::ENDPOINTS_PER_SLICE_MAX);
@@ -133,20 +173,39 @@ fn sync(cluster: &Cluster, service: &Service, manager: &str, mut wanted: BTreeMa
             new.push((group, &[]));
         }
     }
-    // A surplus slice takes the place of a new one, so that clients never see the empty one beside its successor.
+    // A surplus slice takes the place of a new one, so that clients never see the empty one beside
+    // its successor.
     new.retain(|(group, chunk)| {
-        let Some(at) = surplus.iter().position(|slice| slice.address_type == group.0) else { return true };
-        writes.extend(update(surplus.swap_remove(at), chunk.to_vec(), Some(ports(service, group)), &labels));
+        let Some(at) = surplus
+            .iter()
+            .position(|slice| slice.address_type == group.0)
+        else {
+            return true;
+        };
+        writes.extend(update(
+            surplus.swap_remove(at),
+            chunk.to_vec(),
+            Some(ports(service, group)),
+            &labels,
+        ));
         false
     });
-    // Existing slices stay current while a finalizer holds the Service. A new one would hold up its deletion.
+    // Existing slices stay current while a finalizer holds the Service. A new one would hold up its
+    // deletion.
     new.retain(|_| !service.is_terminating());
     let is_taken = |name: &str| all().any(|slice| slice.name() == name);
     let names = suffixes.fresh(all().map(|slice| slice.name()), new.len(), is_taken);
-    writes.extend(new.iter().zip(&names).map(|((group, chunk), name)| create(service, group, chunk, name, &labels)));
+    writes.extend(
+        new.iter()
+            .zip(&names)
+            .map(|((group, chunk), name)| create(service, group, chunk, name, &labels)),
+    );
     // New addresses appear before old ones vanish.
     let deletions: Vec<Step> = surplus.into_iter().map(|slice| delete(slice)).collect();
-    [writes, deletions].into_iter().filter(|batch| !batch.is_empty()).collect()
+    [writes, deletions]
+        .into_iter()
+        .filter(|batch| !batch.is_empty())
+        .collect()
 }
 
 #[derive(Default)]
@@ -159,16 +218,28 @@ struct Pending {
 /// Endpoints by group. Without any, there is one empty group for each address family.
 fn endpoints(cluster: &Cluster, service: &Service) -> BTreeMap<Group, Pending> {
     let mut groups: BTreeMap<Group, Pending> = BTreeMap::new();
-    let Some(selector) = selector(service) else { return groups };
+    let Some(selector) = selector(service) else {
+        return groups;
+    };
     let spec = service.spec.clone().unwrap_or_default();
     let publishes_all = spec.publish_not_ready_addresses == Some(true);
     let pods = cluster.pods.labelled(service.namespace(), selector);
-    let families = spec.ip_families.filter(|families| !families.is_empty()).unwrap_or_else(|| vec!["IPv4".into()]);
+    let families = spec
+        .ip_families
+        .filter(|families| !families.is_empty())
+        .unwrap_or_else(|| vec!["IPv4".into()]);
     for pod in pods.into_iter().filter(|pod| !pods::is_finished(pod)) {
         let ports = resolve(spec.ports.as_deref().unwrap_or_default(), pod);
-        for (family, address) in addresses(pod).into_iter().filter(|(family, _)| families.contains(family)) {
+        for (family, address) in addresses(pod)
+            .into_iter()
+            .filter(|(family, _)| families.contains(family))
+        {
             let endpoint = endpoint(cluster, pod, address, service.name(), publishes_all);
-            groups.entry((family, ports.clone())).or_default().endpoints.push(endpoint);
+            groups
+                .entry((family, ports.clone()))
+                .or_default()
+                .endpoints
+                .push(endpoint);
         }
     }
     for family in families {
@@ -179,7 +250,13 @@ fn endpoints(cluster: &Cluster, service: &Service) -> BTreeMap<Group, Pending> {
     groups
 }
 
-fn endpoint(cluster: &Cluster, pod: &Pod, address: String, service: &str, publishes_all: bool) -> Endpoint {
+fn endpoint(
+    cluster: &Cluster,
+    pod: &Pod,
+    address: String,
+    service: &str,
+    publishes_all: bool,
+) -> Endpoint {
     let (is_ready, is_terminating) = (pods::is_ready(pod), pod.is_terminating());
     let mut target_ref = object::reference(&Resource::POD, pod);
     // Both would change without a change of the endpoint.
@@ -199,7 +276,9 @@ fn endpoint(cluster: &Cluster, pod: &Pod, address: String, service: &str, publis
             serving: Some(is_ready),
             terminating: Some(is_terminating),
         }),
-        hostname: hostname.and_then(|spec| spec.hostname.clone()).filter(|name| !name.is_empty()),
+        hostname: hostname
+            .and_then(|spec| spec.hostname.clone())
+            .filter(|name| !name.is_empty()),
         node_name: node.map(str::to_owned),
         target_ref: Some(target_ref),
         zone,
@@ -211,20 +290,33 @@ fn group_of(slice: &EndpointSlice) -> Group {
     let ports = slice.ports.iter().flatten();
     let port = |port: &EndpointPort| {
         let name = port.name.clone().filter(|name| !name.is_empty());
-        (name, port.port.unwrap_or(0), port.protocol.clone().unwrap_or_else(|| "TCP".into()))
+        (
+            name,
+            port.port.unwrap_or(0),
+            port.protocol.clone().unwrap_or_else(|| "TCP".into()),
+        )
     };
     (slice.address_type.clone(), ports.map(port).collect())
 }
 
 fn identity(endpoint: &Endpoint) -> (&[String], Option<&str>) {
-    (&endpoint.addresses, endpoint.target_ref.as_ref().and_then(|target| target.uid.as_deref()))
+    (
+        &endpoint.addresses,
+        endpoint
+            .target_ref
+            .as_ref()
+            .and_then(|target| target.uid.as_deref()),
+    )
 }
 
 /// The Service's own labels, and those by which clients find the slices.
 fn labels(service: &Service, manager: &str) -> BTreeMap<String, String> {
     let mut labels = service.metadata.labels.clone().unwrap_or_default();
     labels.remove(HEADLESS);
-    let cluster_ip = service.spec.as_ref().and_then(|spec| spec.cluster_ip.as_deref());
+    let cluster_ip = service
+        .spec
+        .as_ref()
+        .and_then(|spec| spec.cluster_ip.as_deref());
     if cluster_ip.is_none_or(|address| address == "None" || address.is_empty()) {
         labels.insert(HEADLESS.into(), String::new());
     }
@@ -242,22 +334,43 @@ fn update(
     kept.sort_by(|a, b| a.addresses.cmp(&b.addresses));
     let mut old = Vec::from_iter(slice.endpoints.iter().flatten());
     old.sort_by(|a, b| a.addresses.cmp(&b.addresses));
-    if old.into_iter().eq(&kept) && ports.is_none() && slice.metadata.labels.as_ref() == Some(labels) {
+    if old.into_iter().eq(&kept)
+        && ports.is_none()
+        && slice.metadata.labels.as_ref() == Some(labels)
+    {
         return None;
     }
-    let removed = slice.metadata.labels.iter().flatten().filter(|(name, _)| !labels.contains_key(*name));
+    let removed = slice
+        .metadata
+        .labels
+        .iter()
+        .flatten()
+        .filter(|(name, _)| !labels.contains_key(*name));
     let mut patched = json!(labels);
     removed.for_each(|(name, _)| patched[name.as_str()] = serde_json::Value::Null);
-    let mut patch = object::guarded(slice, json!({"metadata": {"labels": patched}, "endpoints": kept}));
+    let mut patch = object::guarded(
+        slice,
+        json!({"metadata": {"labels": patched}, "endpoints": kept}),
+    );
     if let Some(ports) = ports {
         patch["ports"] = json!(ports);
     }
     let target = object::target(&Resource::ENDPOINT_SLICE, slice);
-    Some(Action::Patch { target, subresource: None, patch }.into())
+    Some(
+        Action::Patch {
+            target,
+            subresource: None,
+            patch,
+        }
+        .into(),
+    )
 }
 
 fn ports(service: &Service, (_, ports): &Group) -> Vec<EndpointPort> {
-    let declared = service.spec.iter().flat_map(|spec| spec.ports.iter().flatten());
+    let declared = service
+        .spec
+        .iter()
+        .flat_map(|spec| spec.ports.iter().flatten());
     let app_protocols = BTreeMap::from_iter(declared.map(|port| (&port.name, &port.app_protocol)));
     let port = |(name, port, protocol): &(Option<String>, i32, String)| EndpointPort {
         name: Some(name.clone().unwrap_or_default()),
@@ -289,13 +402,25 @@ fn create(
         "endpoints": endpoints,
         "ports": ports(service, group),
     });
-    Action::Create { resource: Resource::ENDPOINT_SLICE, namespace: service.namespace().to_owned(), object }.into()
+    Action::Create {
+        resource: Resource::ENDPOINT_SLICE,
+        namespace: service.namespace().to_owned(),
+        object,
+    }
+    .into()
 }
 
 fn delete(slice: &EndpointSlice) -> Step {
     let target = object::target(&Resource::ENDPOINT_SLICE, slice);
     let uid = slice.uid().to_owned();
-    Action::Delete { target, uid, resource_version: None, grace_period_s: None, propagation: None }.into()
+    Action::Delete {
+        target,
+        uid,
+        resource_version: None,
+        grace_period_s: None,
+        propagation: None,
+    }
+    .into()
 }
 
 #[cfg(test)]

@@ -1,11 +1,14 @@
 //! The endpoints controller: publishes the pod addresses behind Services with a selector.
 //!
-//! It ignores Services without a selector, such as `default/kubernetes`, whose Endpoints are managed elsewhere.
+//! It ignores Services without a selector, such as `default/kubernetes`, whose Endpoints are
+//! managed elsewhere.
 
 use std::collections::{BTreeMap, HashMap};
 use std::net::IpAddr;
 
-use k8s_openapi::api::core::v1::{EndpointAddress, EndpointPort, EndpointSubset, Pod, Service, ServicePort};
+use k8s_openapi::api::core::v1::{
+    EndpointAddress, EndpointPort, EndpointSubset, Pod, Service, ServicePort,
+};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use k8s_openapi::jiff::Timestamp;
 use kontiki_informers::action::Action;
@@ -35,9 +38,11 @@ impl Controller for ServiceEndpoints {
         match changed {
             Changed::Service(change) => keys.push(change.object().key()),
             Changed::Endpoints(change) => keys.push(change.object().key()),
-            Changed::Pod(change) => {
-                change.old.iter().chain(&change.new).for_each(|pod| services_of(cluster, pod, keys))
-            }
+            Changed::Pod(change) => change
+                .old
+                .iter()
+                .chain(&change.new)
+                .for_each(|pod| services_of(cluster, pod, keys)),
             _ => {}
         }
     }
@@ -54,30 +59,51 @@ impl Controller for ServiceEndpoints {
             return Plan::nothing();
         }
         let (subsets, is_over) = subsets(cluster, service);
-        let annotations = json!({"endpoints.kubernetes.io/over-capacity": is_over.then_some("truncated")});
+        let annotations =
+            json!({"endpoints.kubernetes.io/over-capacity": is_over.then_some("truncated")});
         let labels = labels(service);
         match cluster.endpoints.get(key) {
             None if service.is_terminating() => Plan::nothing(),
             None => {
-                let mut metadata = json!({"name": key.name, "namespace": key.namespace, "labels": labels});
+                let mut metadata =
+                    json!({"name": key.name, "namespace": key.namespace, "labels": labels});
                 if is_over {
                     metadata["annotations"] = annotations;
                 }
                 let object = json!({"apiVersion": "v1", "kind": "Endpoints", "metadata": metadata, "subsets": subsets});
                 let resource = Resource::ENDPOINTS;
-                Plan::one(Action::Create { resource, namespace: key.namespace.clone(), object })
+                Plan::one(Action::Create {
+                    resource,
+                    namespace: key.namespace.clone(),
+                    object,
+                })
             }
             Some(old)
                 if old.subsets.as_deref().unwrap_or_default() != subsets
                     || old.metadata.labels.as_ref() != Some(&labels) =>
             {
-                let stale = old.metadata.labels.iter().flatten().map(|(key, _)| (key, None));
-                let labels = BTreeMap::from_iter(stale.chain(labels.iter().map(|(key, value)| (key, Some(value)))));
-                let subsets = if subsets.is_empty() { Value::Null } else { json!(subsets) };
+                let stale = old
+                    .metadata
+                    .labels
+                    .iter()
+                    .flatten()
+                    .map(|(key, _)| (key, None));
+                let labels = BTreeMap::from_iter(
+                    stale.chain(labels.iter().map(|(key, value)| (key, Some(value)))),
+                );
+                let subsets = if subsets.is_empty() {
+                    Value::Null
+                } else {
+                    json!(subsets)
+                };
                 let patch = json!({"metadata": {"labels": labels, "annotations": annotations}, "subsets": subsets});
                 let patch = object::guarded(old.as_ref(), patch);
                 let target = object::target(&Resource::ENDPOINTS, old.as_ref());
-                Plan::one(Action::Patch { target, subresource: None, patch })
+                Plan::one(Action::Patch {
+                    target,
+                    subresource: None,
+                    patch,
+                })
             }
             Some(_) => Plan::nothing(),
         }
@@ -87,7 +113,11 @@ impl Controller for ServiceEndpoints {
 fn labels(service: &Service) -> BTreeMap<String, String> {
     let mut labels = service.metadata.labels.clone().unwrap_or_default();
     labels.remove(HEADLESS);
-    if service.spec.as_ref().is_some_and(|spec| spec.cluster_ip.as_deref() == Some("None")) {
+    if service
+        .spec
+        .as_ref()
+        .is_some_and(|spec| spec.cluster_ip.as_deref() == Some("None"))
+    {
         labels.insert(HEADLESS.to_owned(), String::new());
     }
     labels.insert(MANAGED_BY.to_owned(), NAME.to_owned());
@@ -96,7 +126,11 @@ fn labels(service: &Service) -> BTreeMap<String, String> {
 
 /// The Services that may list the pod. None does before it has an address.
 pub(super) fn services_of(cluster: &Cluster, pod: &Pod, keys: &mut Vec<Key>) {
-    if pod.status.as_ref().is_some_and(|status| status.pod_ip.is_some() || status.pod_ips.is_some()) {
+    if pod
+        .status
+        .as_ref()
+        .is_some_and(|status| status.pod_ip.is_some() || status.pod_ips.is_some())
+    {
         keys.extend(cluster.services.selecting(pod).map(|service| service.key()));
     }
 }
@@ -105,17 +139,28 @@ pub(super) fn services_of(cluster: &Cluster, pod: &Pod, keys: &mut Vec<Key>) {
 pub(super) fn selector(service: &Service) -> Option<&BTreeMap<String, String>> {
     let spec = service.spec.as_ref()?;
     let is_alias = spec.type_.as_deref() == Some("ExternalName");
-    spec.selector.as_ref().filter(|s| !s.is_empty() && !is_alias)
+    spec.selector
+        .as_ref()
+        .filter(|s| !s.is_empty() && !is_alias)
 }
 
-/// Deletes Endpoints whose Service is gone, unless somebody else created them: they may be a lock, as Patroni's are.
+/// Deletes Endpoints whose Service is gone, unless somebody else created them: they may be a lock,
+/// as Patroni's are.
 fn remove(cluster: &Cluster, key: &Key) -> Plan {
-    let ours = cluster.endpoints.get(key).filter(|endpoints| endpoints.label(MANAGED_BY) == Some(NAME));
-    let Some(endpoints) = ours else { return Plan::nothing() };
+    let ours = cluster
+        .endpoints
+        .get(key)
+        .filter(|endpoints| endpoints.label(MANAGED_BY) == Some(NAME));
+    let Some(endpoints) = ours else {
+        return Plan::nothing();
+    };
     let target = object::target(&Resource::ENDPOINTS, endpoints.as_ref());
     // The cache may not have the Service yet.
     let mut plan = Plan::one(Action::RequireAbsent {
-        target: kontiki_informers::resource::Target { resource: Resource::SERVICE, key: key.clone() },
+        target: kontiki_informers::resource::Target {
+            resource: Resource::SERVICE,
+            key: key.clone(),
+        },
         uid: String::new(),
     });
     plan.then([Action::Delete {
@@ -133,25 +178,35 @@ type Ports = Vec<(Option<String>, i32, String)>;
 
 /// The subsets, and whether addresses were left out.
 fn subsets(cluster: &Cluster, service: &Service) -> (Vec<EndpointSubset>, bool) {
-    let Some(selector) = selector(service) else { return (Vec::new(), false) };
+    let Some(selector) = selector(service) else {
+        return (Vec::new(), false);
+    };
     let spec = service.spec.clone().unwrap_or_default();
     let mut groups: BTreeMap<Ports, (Vec<EndpointAddress>, Vec<EndpointAddress>)> = BTreeMap::new();
     let mut count = 0;
     for pod in cluster.pods.labelled(service.namespace(), selector) {
         let ready = pods::is_ready(pod) || spec.publish_not_ready_addresses == Some(true);
-        let Some(address) = address(pod, service).filter(|_| pods::is_active(pod)) else { continue };
+        let Some(address) = address(pod, service).filter(|_| pods::is_active(pod)) else {
+            continue;
+        };
         if count == limits::ENDPOINTS_MAX {
             return (finish(groups), true);
         }
         count += 1;
         let ports = resolve(spec.ports.as_deref().unwrap_or_default(), pod);
         let (yes, no) = groups.entry(ports).or_default();
-        if ready { yes.push(address) } else { no.push(address) }
+        if ready {
+            yes.push(address)
+        } else {
+            no.push(address)
+        }
     }
     (finish(groups), false)
 }
 
-fn finish(groups: BTreeMap<Ports, (Vec<EndpointAddress>, Vec<EndpointAddress>)>) -> Vec<EndpointSubset> {
+fn finish(
+    groups: BTreeMap<Ports, (Vec<EndpointAddress>, Vec<EndpointAddress>)>,
+) -> Vec<EndpointSubset> {
     let some = |mut addresses: Vec<EndpointAddress>| {
         addresses.sort_by(|a, b| a.ip.cmp(&b.ip));
         (!addresses.is_empty()).then_some(addresses)
@@ -161,7 +216,12 @@ fn finish(groups: BTreeMap<Ports, (Vec<EndpointAddress>, Vec<EndpointAddress>)>)
         .map(|(ports, (ready, not_ready))| {
             let ports: Vec<EndpointPort> = ports
                 .into_iter()
-                .map(|(name, port, protocol)| EndpointPort { name, port, protocol: Some(protocol), app_protocol: None })
+                .map(|(name, port, protocol)| EndpointPort {
+                    name,
+                    port,
+                    protocol: Some(protocol),
+                    app_protocol: None,
+                })
                 .collect();
             EndpointSubset {
                 addresses: some(ready),
@@ -174,8 +234,17 @@ fn finish(groups: BTreeMap<Ports, (Vec<EndpointAddress>, Vec<EndpointAddress>)>)
 
 fn address(pod: &Pod, service: &Service) -> Option<EndpointAddress> {
     // Only EndpointSlices have both families.
-    let primary = service.spec.as_ref()?.ip_families.iter().flatten().next().map_or("IPv4", String::as_str);
-    let (_, ip) = addresses(pod).into_iter().find(|(family, _)| family == primary)?;
+    let primary = service
+        .spec
+        .as_ref()?
+        .ip_families
+        .iter()
+        .flatten()
+        .next()
+        .map_or("IPv4", String::as_str);
+    let (_, ip) = addresses(pod)
+        .into_iter()
+        .find(|(family, _)| family == primary)?;
     let service = service.name();
     let spec = pod.spec.as_ref()?;
     let mut target_ref = object::reference(&Resource::POD, pod);
@@ -184,18 +253,27 @@ fn address(pod: &Pod, service: &Service) -> Option<EndpointAddress> {
     target_ref.api_version = None;
     Some(EndpointAddress {
         ip,
-        hostname: spec.hostname.clone().filter(|_| spec.subdomain.as_deref() == Some(service)),
+        hostname: spec
+            .hostname
+            .clone()
+            .filter(|_| spec.subdomain.as_deref() == Some(service)),
         node_name: pods::node_name(pod).map(str::to_owned),
         target_ref: Some(target_ref),
     })
 }
 
-/// Names, numbers and protocols; named target ports are looked up. Those that the pod lacks are left out.
+/// Names, numbers and protocols; named target ports are looked up. Those that the pod lacks are
+/// left out.
 pub(super) fn resolve(ports: &[ServicePort], pod: &Pod) -> Ports {
     let mut named = HashMap::new();
     let containers = pod.spec.iter().flat_map(|spec| &spec.containers);
     for port in containers.flat_map(|container| container.ports.iter().flatten()) {
-        named.entry((port.name.as_deref(), port.protocol.as_deref().unwrap_or("TCP"))).or_insert(port.container_port);
+        named
+            .entry((
+                port.name.as_deref(),
+                port.protocol.as_deref().unwrap_or("TCP"),
+            ))
+            .or_insert(port.container_port);
     }
     let resolve = |port: &ServicePort| {
         let protocol = port.protocol.as_deref().unwrap_or("TCP");
@@ -214,14 +292,26 @@ mod tests;
 
 /// Address families and addresses of a pod.
 pub(crate) fn addresses(pod: &Pod) -> Vec<(String, String)> {
-    let Some(status) = &pod.status else { return Vec::new() };
+    let Some(status) = &pod.status else {
+        return Vec::new();
+    };
     let mut addresses: Vec<&String> = status.pod_ips.iter().flatten().map(|ip| &ip.ip).collect();
     if addresses.is_empty() {
         addresses.extend(&status.pod_ip);
     }
-    addresses.into_iter().filter_map(|address| Some((family(address)?, address.clone()))).collect()
+    addresses
+        .into_iter()
+        .filter_map(|address| Some((family(address)?, address.clone())))
+        .collect()
 }
 
 pub(crate) fn family(address: &str) -> Option<String> {
-    Some(if address.parse::<IpAddr>().ok()?.is_ipv4() { "IPv4" } else { "IPv6" }.to_owned())
+    Some(
+        if address.parse::<IpAddr>().ok()?.is_ipv4() {
+            "IPv4"
+        } else {
+            "IPv6"
+        }
+        .to_owned(),
+    )
 }

@@ -32,7 +32,11 @@ impl Controller for EphemeralVolumes {
             Changed::Pod(change) if change.old.is_none() => {
                 let pod = change.object();
                 let mut volumes = volumes::claims_of(pod).map(|(volume, _)| volume);
-                keys.extend(volumes.any(|volume| volume.ephemeral.is_some()).then(|| pod.key()));
+                keys.extend(
+                    volumes
+                        .any(|volume| volume.ephemeral.is_some())
+                        .then(|| pod.key()),
+                );
             }
             Changed::PersistentVolumeClaim(change) if change.new.is_none() => {
                 let pods = cluster.pods.by(&Index::Claim(change.object().key()));
@@ -43,12 +47,15 @@ impl Controller for EphemeralVolumes {
     }
 
     fn reconcile(&self, cluster: &Cluster, key: &Key, _attempt: &Attempt, _now: Timestamp) -> Plan {
-        let Some(pod) = cluster.pods.get(key).filter(|pod| pods::is_active(pod)) else { return Plan::nothing() };
+        let Some(pod) = cluster.pods.get(key).filter(|pod| pods::is_active(pod)) else {
+            return Plan::nothing();
+        };
         let mut plan = Plan::nothing();
         let volumes = volumes::claims_of(pod).filter_map(|(volume, claim)| {
             let template = volume.ephemeral.as_ref()?.volume_claim_template.as_ref()?;
             match cluster.claims.get(&claim) {
-                Some(found) => volumes::foreign_claim(pod, volume, found).map(|why| refuse(pod, &volume.name, &why)),
+                Some(found) => volumes::foreign_claim(pod, volume, found)
+                    .map(|why| refuse(pod, &volume.name, &why)),
                 None => Some(create(pod, &volume.name, &claim, template)),
             }
         });
@@ -60,7 +67,14 @@ impl Controller for EphemeralVolumes {
 fn refuse(pod: &Pod, volume: &str, why: &str) -> Step {
     let about = object::reference(&Resource::POD, pod);
     let message = format!("ephemeral volume {volume}: {why}");
-    EventRecord { about, component: COMPONENT, warning: true, reason: "FailedBinding", message }.into()
+    EventRecord {
+        about,
+        component: COMPONENT,
+        warning: true,
+        reason: "FailedBinding",
+        message,
+    }
+    .into()
 }
 
 fn create(pod: &Pod, volume: &str, claim: &Key, template: &PersistentVolumeClaimTemplate) -> Step {
@@ -85,8 +99,15 @@ fn create(pod: &Pod, volume: &str, claim: &Key, template: &PersistentVolumeClaim
         failure: Some(("FailedBinding", failure.into())),
     };
     let resource = Resource::PERSISTENT_VOLUME_CLAIM;
-    let action = Action::Create { resource, namespace: claim.namespace.clone(), object };
-    Step { action, outcome_events: Some(outcome_events) }
+    let action = Action::Create {
+        resource,
+        namespace: claim.namespace.clone(),
+        object,
+    };
+    Step {
+        action,
+        outcome_events: Some(outcome_events),
+    }
 }
 
 #[cfg(test)]
@@ -97,7 +118,8 @@ mod tests {
     use crate::simulation::Simulation;
 
     fn pod() -> Value {
-        let template = json!({"metadata": {"labels": {"a": "b"}}, "spec": {"accessModes": ["ReadWriteOnce"]}});
+        let template =
+            json!({"metadata": {"labels": {"a": "b"}}, "spec": {"accessModes": ["ReadWriteOnce"]}});
         let volumes = json!([{"name": "scratch", "ephemeral": {"volumeClaimTemplate": template}}]);
         json!({"kind": "Pod", "metadata": {"name": "p", "namespace": "a"}, "spec": {"containers": [], "volumes": volumes}})
     }
@@ -107,8 +129,15 @@ mod tests {
         let mut simulation = Simulation::new([pod()]);
         let lines = simulation.settle(&EphemeralVolumes, &Key::new("a", "p"));
         assert_eq!(lines, ["create PersistentVolumeClaim p-scratch"]);
-        let claim = simulation.cluster.claims.get(&Key::new("a", "p-scratch")).unwrap();
-        assert_eq!((claim.label("a"), claim.owners()[0].name.as_str()), (Some("b"), "p"));
+        let claim = simulation
+            .cluster
+            .claims
+            .get(&Key::new("a", "p-scratch"))
+            .unwrap();
+        assert_eq!(
+            (claim.label("a"), claim.owners()[0].name.as_str()),
+            (Some("b"), "p")
+        );
     }
 
     #[test]
@@ -116,8 +145,11 @@ mod tests {
         let claim = json!({"kind": "PersistentVolumeClaim", "metadata": {"name": "p-scratch", "namespace": "a"}});
         let cluster = Cluster::default().with([pod(), claim]);
         let now = crate::cluster::fixture::now();
-        let plan = EphemeralVolumes.reconcile(&cluster, &Key::new("a", "p"), &Attempt::default(), now);
-        let [Action::Event(event)] = plan.actions().collect::<Vec<_>>()[..] else { panic!("unexpected {plan:?}") };
+        let plan =
+            EphemeralVolumes.reconcile(&cluster, &Key::new("a", "p"), &Attempt::default(), now);
+        let [Action::Event(event)] = plan.actions().collect::<Vec<_>>()[..] else {
+            panic!("unexpected {plan:?}")
+        };
         let why = "ephemeral volume scratch: PVC a/p-scratch was not created for pod a/p (pod is not owner)";
         assert_eq!(event.message, why);
     }

@@ -1,7 +1,9 @@
-//! Passes extreme objects through admission, every controller and the scheduler; see [`kontiki_extremes`].
+//! Passes extreme objects through admission, every controller and the scheduler; see
+//! [`kontiki_extremes`].
 //!
-//! Each object replaces its namesake in a cluster with an ordinary object of every kind. The first writes of each plan
-//! are carried out, so that a Deployment's template also reaches its ReplicaSet, its pods and the scheduler.
+//! Each object replaces its namesake in a cluster with an ordinary object of every kind. The first
+//! writes of each plan are carried out, so that a Deployment's template also reaches its
+//! ReplicaSet, its pods and the scheduler.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -35,7 +37,8 @@ const WRITES_PER_PLAN: usize = 3;
 
 #[test]
 fn no_valid_object_overwhelms_admission_a_controller_or_the_scheduler() {
-    let test = "controllers::extremes::no_valid_object_overwhelms_admission_a_controller_or_the_scheduler";
+    let test =
+        "controllers::extremes::no_valid_object_overwhelms_admission_a_controller_or_the_scheduler";
     let mut ordinary = None;
     let read = |kind: &Kind, object: &Value| {
         let mut world = ordinary.get_or_insert_with(World::ordinary).clone();
@@ -58,7 +61,10 @@ fn a_large_template_is_not_copied_for_all_replicas_at_once() {
         json_patch::merge(&mut object, &many);
         object["spec"]["template"]["spec"]["containers"][0]["args"][0] = "a".repeat(100_000).into();
         let mut world = ordinary.clone();
-        let changed = world.put(&resource(kind), kontiki_extremes::create(kind, &object, PLUGINS).unwrap());
+        let changed = world.put(
+            &resource(kind),
+            kontiki_extremes::create(kind, &object, PLUGINS).unwrap(),
+        );
         let pods = world.cluster.pods.len();
         world.reconcile(changed);
         assert!(world.cluster.pods.len() > pods, "{}", kind.kind);
@@ -76,7 +82,13 @@ struct World {
 fn resource(kind: &Kind) -> Resource {
     let [group, version, name, plural] =
         [&kind.group, &kind.version, &kind.kind, &kind.resource].map(|text| text.clone().into());
-    Resource { group, version, kind: name, plural, namespaced: kind.namespaced }
+    Resource {
+        group,
+        version,
+        kind: name,
+        plural,
+        namespaced: kind.namespaced,
+    }
 }
 
 impl World {
@@ -88,7 +100,9 @@ impl World {
             now: NOW.parse().unwrap(),
         };
         for (kind, example) in kontiki_extremes::examples() {
-            let Ok(mut object) = kontiki_extremes::create(kind, &example, PLUGINS) else { continue };
+            let Ok(mut object) = kontiki_extremes::create(kind, &example, PLUGINS) else {
+                continue;
+            };
             world.put(&resource(kind), object.clone());
             if kind.kind == "Pod" {
                 let patch = json!({"metadata": {"name": "bound", "uid": "bound"}, "spec": {"nodeName": "web"}});
@@ -121,17 +135,31 @@ impl World {
         if *resource == Resource::HORIZONTAL_POD_AUTOSCALER
             && let Some(autoscaler) = self.cluster.autoscalers.get(&key)
         {
-            let scale = json!({"spec": {"replicas": 2}, "status": {"replicas": 2, "selector": "!absent"}});
+            let scale =
+                json!({"spec": {"replicas": 2}, "status": {"replicas": 2, "selector": "!absent"}});
             let mut answer = answer(&["900m"]);
             answer["items"][0]["metadata"]["name"] = "bound".into();
             answer["items"][0]["describedObject"]["name"] = "bound".into();
-            changed.extend(self.cluster.feed(measured(autoscaler, &scale, &[answer]), self.now));
+            changed.extend(
+                self.cluster
+                    .feed(measured(autoscaler, &scale, &[answer]), self.now),
+            );
         }
         if *resource == Resource::SECRET {
-            changed.extend(self.cluster.record_write(resource, serde_json::from_str(&text).unwrap(), self.now));
+            changed.extend(self.cluster.record_write(
+                resource,
+                serde_json::from_str(&text).unwrap(),
+                self.now,
+            ));
         }
-        self.stored
-            .insert(Target::new(resource.clone(), meta(&object, "namespace"), meta(&object, "name")), object.into());
+        self.stored.insert(
+            Target::new(
+                resource.clone(),
+                meta(&object, "namespace"),
+                meta(&object, "name"),
+            ),
+            object.into(),
+        );
         changed
     }
 
@@ -142,9 +170,12 @@ impl World {
             let changes = std::mem::take(&mut changed);
             for controller in &all {
                 let mut keys = Vec::new();
-                changes.iter().for_each(|change| controller.affected(&self.cluster, change, &mut keys));
+                changes
+                    .iter()
+                    .for_each(|change| controller.affected(&self.cluster, change, &mut keys));
                 for key in BTreeSet::from_iter(keys) {
-                    let plan = controller.reconcile(&self.cluster, &key, &Attempt::default(), self.now);
+                    let plan =
+                        controller.reconcile(&self.cluster, &key, &Attempt::default(), self.now);
                     let created = plan.actions().map(|action| match action {
                         Action::Create { object, .. } => object.to_string().len(),
                         _ => 0,
@@ -155,7 +186,11 @@ impl World {
                         "{} creates {size} bytes",
                         controller.name()
                     );
-                    changed.extend(plan.actions().take(WRITES_PER_PLAN).flat_map(|action| self.write(action)));
+                    changed.extend(
+                        plan.actions()
+                            .take(WRITES_PER_PLAN)
+                            .flat_map(|action| self.write(action)),
+                    );
                 }
             }
             self.now += Duration::from_secs(3600);
@@ -164,23 +199,33 @@ impl World {
 
     fn write(&mut self, action: &Action) -> Vec<Changed> {
         match action {
-            Action::Create { resource, object, .. } => {
+            Action::Create {
+                resource, object, ..
+            } => {
                 let kind = catalog::kind(&resource.group, &resource.plural);
                 let stored = kontiki_extremes::create(kind, object, PLUGINS);
-                stored.map(|stored| self.put(resource, stored)).unwrap_or_default()
+                stored
+                    .map(|stored| self.put(resource, stored))
+                    .unwrap_or_default()
             }
             Action::Patch { target, patch, .. } => {
-                let Some(mut object) = self.stored.get(target).map(|stored| Value::clone(stored)) else {
+                let Some(mut object) = self.stored.get(target).map(|stored| Value::clone(stored))
+                else {
                     return Vec::new();
                 };
                 json_patch::merge(&mut object, patch);
                 // What the API would refuse does not reach the controllers.
                 let gvk = catalog::kind(&target.resource.group, &target.resource.plural).gvk();
                 let is_decoded = kontiki_schema::strict::prune(&gvk, &mut object).is_ok();
-                if is_decoded { self.put(&target.resource, object) } else { Vec::new() }
+                if is_decoded {
+                    self.put(&target.resource, object)
+                } else {
+                    Vec::new()
+                }
             }
             Action::Delete { target, uid, .. } => {
-                self.cluster.record_removal(&target.resource, &target.key, uid, self.now)
+                self.cluster
+                    .record_removal(&target.resource, &target.key, uid, self.now)
             }
             _ => Vec::new(),
         }
@@ -190,15 +235,25 @@ impl World {
         let (cluster, mut view) = (self.cluster, ClusterView::default());
         (view.namespaces, view.budgets) = (cluster.namespaces, cluster.budgets);
         (view.owners.services, view.owners.replica_sets) = (cluster.services, cluster.replica_sets);
-        (view.owners.stateful_sets, view.owners.replication_controllers) =
-            (cluster.stateful_sets, cluster.replication_controllers);
+        (
+            view.owners.stateful_sets,
+            view.owners.replication_controllers,
+        ) = (cluster.stateful_sets, cluster.replication_controllers);
         (view.storage.claims, view.storage.volumes) = (cluster.claims, cluster.volumes);
-        (view.storage.classes, view.storage.csi_nodes) = (cluster.storage_classes, cluster.csi_nodes);
-        cluster.nodes.iter().for_each(|node| view.set_node(node.clone()));
+        (view.storage.classes, view.storage.csi_nodes) =
+            (cluster.storage_classes, cluster.csi_nodes);
+        cluster
+            .nodes
+            .iter()
+            .for_each(|node| view.set_node(node.clone()));
         for pod in cluster.pods.iter() {
             view.update(pod, false);
         }
-        for pod in cluster.pods.iter().filter(|pod| pods::node_name(pod).is_none()) {
+        for pod in cluster
+            .pods
+            .iter()
+            .filter(|pod| pods::node_name(pod).is_none())
+        {
             match schedule(&view, pod, &mut |_| 0) {
                 Decision::Bind { node } => {
                     view.place(pod, &node);

@@ -1,8 +1,9 @@
-//! The garbage collector: deletes objects whose owners are all gone, and handles foreground and orphan deletion.
+//! The garbage collector: deletes objects whose owners are all gone, and handles foreground and
+//! orphan deletion.
 //!
-//! It works on the ownership graph, by uid. An owner that is missing from the graph may merely not be cached yet, so
-//! the API confirms its absence before anything is deleted. References to kinds without a watch are assumed to be
-//! valid.
+//! It works on the ownership graph, by uid. An owner that is missing from the graph may merely not
+//! be cached yet, so the API confirms its absence before anything is deleted. References to kinds
+//! without a watch are assumed to be valid.
 
 use std::collections::BTreeSet;
 
@@ -33,29 +34,55 @@ impl Controller for GarbageCollector {
     }
 
     fn affected(&self, cluster: &Cluster, changed: &Changed, keys: &mut Vec<Key>) {
-        let Changed::Vertex(change) = changed else { return };
+        let Changed::Vertex(change) = changed else {
+            return;
+        };
         // An owner may be waiting for this reference to go.
-        let owners = change.old.iter().chain(&change.new).flat_map(|vertex| &vertex.owners);
-        let waiting = owners.filter(|owner| cluster.graph.get(&owner.uid).is_some_and(|owner| owner.terminating));
+        let owners = change
+            .old
+            .iter()
+            .chain(&change.new)
+            .flat_map(|vertex| &vertex.owners);
+        let waiting = owners.filter(|owner| {
+            cluster
+                .graph
+                .get(&owner.uid)
+                .is_some_and(|owner| owner.terminating)
+        });
         keys.extend(waiting.map(|owner| Key::cluster(&owner.uid)));
         let is_present = |owner: &OwnerReference, vertex: &Vertex| {
-            matches!(owner_state(&cluster.graph, vertex, owner), OwnerState::Present)
+            matches!(
+                owner_state(&cluster.graph, vertex, owner),
+                OwnerState::Present
+            )
         };
         match &change.new {
-            Some(new) if new.terminating || !new.owners.iter().all(|owner| is_present(owner, new)) => {
+            Some(new)
+                if new.terminating || !new.owners.iter().all(|owner| is_present(owner, new)) =>
+            {
                 keys.push(Key::cluster(&*new.uid))
             }
             Some(_) => {}
-            None => keys.extend(cluster.graph.dependents(&change.object().uid).map(|d| Key::cluster(&*d.uid))),
+            None => keys.extend(
+                cluster
+                    .graph
+                    .dependents(&change.object().uid)
+                    .map(|d| Key::cluster(&*d.uid)),
+            ),
         }
     }
 
     fn reconcile(&self, cluster: &Cluster, key: &Key, _attempt: &Attempt, now: Timestamp) -> Plan {
         let graph = &cluster.graph;
-        let Some(vertex) = graph.get(&key.name) else { return Plan::nothing() };
+        let Some(vertex) = graph.get(&key.name) else {
+            return Plan::nothing();
+        };
         if vertex.terminating && !cluster.is_listed() {
             // Dependents of a kind that is not listed yet would be missed.
-            return Plan { wake_at: Some(now + limits::UNLISTED_RETRY), ..Plan::nothing() };
+            return Plan {
+                wake_at: Some(now + limits::UNLISTED_RETRY),
+                ..Plan::nothing()
+            };
         }
         if vertex.terminating && vertex.has_finalizer(ORPHAN) {
             orphan_dependents(graph, vertex)
@@ -72,16 +99,22 @@ impl Controller for GarbageCollector {
 /// Removes the references to the owner, and then its finalizer.
 fn orphan_dependents(graph: &OwnerGraph, owner: &Vertex) -> Plan {
     let mut plan = Plan::nothing();
-    plan.then(graph.dependents(&owner.uid).map(|dependent| keep_owners(dependent, |o| *o.uid != *owner.uid)));
+    plan.then(
+        graph
+            .dependents(&owner.uid)
+            .map(|dependent| keep_owners(dependent, |o| *o.uid != *owner.uid)),
+    );
     plan.then([drop_finalizer(owner, ORPHAN)]);
     plan
 }
 
-/// Deletes the dependents that block the deletion of the owner, and removes its finalizer when none is left.
+/// Deletes the dependents that block the deletion of the owner, and removes its finalizer when none
+/// is left.
 fn wait_for_dependents(graph: &OwnerGraph, owner: &Vertex) -> Plan {
     // In a cycle, each object would wait for the next one forever.
     let waiting = waiting_for(graph, owner);
-    let is_blocking = |dependent: &&Vertex| blocks(dependent, &owner.uid) && !waiting.contains(&*dependent.uid);
+    let is_blocking =
+        |dependent: &&Vertex| blocks(dependent, &owner.uid) && !waiting.contains(&*dependent.uid);
     let mut blocking = graph.dependents(&owner.uid).filter(is_blocking).peekable();
     let mut plan = Plan::nothing();
     if blocking.peek().is_none() {
@@ -90,13 +123,22 @@ fn wait_for_dependents(graph: &OwnerGraph, owner: &Vertex) -> Plan {
     }
     for dependent in blocking.filter(|d| !d.terminating) {
         let others = dependent.owners.iter().filter(|o| *o.uid != *owner.uid);
-        let has_other = others.into_iter().any(|o| graph.get(&o.uid).is_some_and(|v| !v.waits_for_dependents()));
+        let has_other = others
+            .into_iter()
+            .any(|o| graph.get(&o.uid).is_some_and(|v| !v.waits_for_dependents()));
         let step = if has_other {
             keep_owners(dependent, |o| *o.uid != *owner.uid)
         } else {
             // Otherwise the deletion would only wait for the first generation of dependents.
             let has_dependents = graph.dependents(&dependent.uid).next().is_some();
-            delete(dependent, if has_dependents { Propagation::Foreground } else { Propagation::Background })
+            delete(
+                dependent,
+                if has_dependents {
+                    Propagation::Foreground
+                } else {
+                    Propagation::Background
+                },
+            )
         };
         match plan.batches.first_mut() {
             Some(batch) => batch.push(step),
@@ -106,19 +148,28 @@ fn wait_for_dependents(graph: &OwnerGraph, owner: &Vertex) -> Plan {
     plan
 }
 
-/// The uids of the objects whose foreground deletion waits for this one, directly or through others.
+/// The uids of the objects whose foreground deletion waits for this one, directly or through
+/// others.
 fn waiting_for<'a>(graph: &'a OwnerGraph, vertex: &'a Vertex) -> BTreeSet<&'a str> {
     let (mut found, mut open) = (BTreeSet::new(), vec![vertex]);
     while let Some(dependent) = open.pop() {
-        let blocked = dependent.owners.iter().filter(|owner| owner.block_owner_deletion == Some(true));
-        let waiting = blocked.filter_map(|owner| graph.get(&owner.uid)).filter(|owner| owner.waits_for_dependents());
+        let blocked = dependent
+            .owners
+            .iter()
+            .filter(|owner| owner.block_owner_deletion == Some(true));
+        let waiting = blocked
+            .filter_map(|owner| graph.get(&owner.uid))
+            .filter(|owner| owner.waits_for_dependents());
         open.extend(waiting.filter(|owner| found.insert(&*owner.uid)));
     }
     found
 }
 
 fn blocks(dependent: &Vertex, owner_uid: &str) -> bool {
-    dependent.owners.iter().any(|o| o.uid == owner_uid && o.block_owner_deletion == Some(true))
+    dependent
+        .owners
+        .iter()
+        .any(|o| o.uid == owner_uid && o.block_owner_deletion == Some(true))
 }
 
 /// Deletes an object without living owners, and removes references to absent ones.
@@ -134,7 +185,13 @@ fn check_owners(graph: &OwnerGraph, vertex: &Vertex) -> Plan {
             OwnerState::Waiting => waiting.push(owner),
             OwnerState::Deleted => absent.push(owner),
             OwnerState::NotCached(target) => {
-                checks.push(Action::RequireAbsent { target, uid: owner.uid.clone() }.into());
+                checks.push(
+                    Action::RequireAbsent {
+                        target,
+                        uid: owner.uid.clone(),
+                    }
+                    .into(),
+                );
                 absent.push(owner);
             }
             OwnerState::OtherNamespace => {
@@ -197,7 +254,11 @@ fn owner_state(graph: &OwnerGraph, vertex: &Vertex, owner: &OwnerReference) -> O
         None => OwnerState::UnknownKind,
         Some(resource) if resource.namespaced && namespace.is_empty() => OwnerState::OtherNamespace,
         Some(resource) => {
-            let namespace = if resource.namespaced { namespace.as_str() } else { "" };
+            let namespace = if resource.namespaced {
+                namespace.as_str()
+            } else {
+                ""
+            };
             OwnerState::NotCached(Target::new(resource.clone(), namespace, &owner.name))
         }
     }
@@ -219,16 +280,28 @@ fn patch_metadata(vertex: &Vertex, mut metadata: serde_json::Value) -> Step {
     metadata["resourceVersion"] = json!(vertex.resource_version);
     metadata["uid"] = json!(vertex.uid);
     let patch = json!({"metadata": metadata});
-    Action::Patch { target: vertex.target(), subresource: None, patch }.into()
+    Action::Patch {
+        target: vertex.target(),
+        subresource: None,
+        patch,
+    }
+    .into()
 }
 
 fn keep_owners(vertex: &Vertex, keep: impl Fn(&OwnerReference) -> bool) -> Step {
     let kept: Vec<&OwnerReference> = vertex.owners.iter().filter(|o| keep(o)).collect();
-    patch_metadata(vertex, json!({"ownerReferences": (!kept.is_empty()).then_some(kept)}))
+    patch_metadata(
+        vertex,
+        json!({"ownerReferences": (!kept.is_empty()).then_some(kept)}),
+    )
 }
 
 fn drop_finalizer(vertex: &Vertex, finalizer: &str) -> Step {
-    let kept: Vec<&String> = vertex.finalizers.iter().filter(|f| *f != finalizer).collect();
+    let kept: Vec<&String> = vertex
+        .finalizers
+        .iter()
+        .filter(|f| *f != finalizer)
+        .collect();
     patch_metadata(vertex, json!({"finalizers": kept}))
 }
 
@@ -242,13 +315,26 @@ fn invalid_owner(vertex: &Vertex, owner: &OwnerReference) -> Step {
         uid: Some(vertex.uid.to_string()),
         ..ObjectReference::default()
     };
-    let OwnerReference { api_version, kind, name, uid, .. } = owner;
+    let OwnerReference {
+        api_version,
+        kind,
+        name,
+        uid,
+        ..
+    } = owner;
     let message = format!(
         "ownerRef [{api_version}/{kind}, namespace: {}, name: {name}, uid: {uid}] does not exist in namespace {:?}",
         key.namespace, key.namespace
     );
     let reason = "OwnerRefInvalidNamespace";
-    EventRecord { about, component: "garbage-collector-controller", warning: true, reason, message }.into()
+    EventRecord {
+        about,
+        component: "garbage-collector-controller",
+        warning: true,
+        reason,
+        message,
+    }
+    .into()
 }
 
 #[cfg(test)]

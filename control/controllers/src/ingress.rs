@@ -1,6 +1,7 @@
 //! The status of Ingresses that the node agents serve: the addresses at which they listen.
 //!
-//! Each agent names its sockets in an annotation of its Node. Ingresses of other classes belong to other controllers.
+//! Each agent names its sockets in an annotation of its Node. Ingresses of other classes belong to
+//! other controllers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -31,7 +32,9 @@ impl Controller for Ingresses {
         match changed {
             Changed::Ingress(change) => keys.push(change.object().key()),
             Changed::IngressClass(_) => keys.extend(all()),
-            Changed::Node(change) if change.old.as_deref().map(sockets) != change.new.as_deref().map(sockets) => {
+            Changed::Node(change)
+                if change.old.as_deref().map(sockets) != change.new.as_deref().map(sockets) =>
+            {
                 keys.extend(all());
             }
             _ => {}
@@ -39,7 +42,11 @@ impl Controller for Ingresses {
     }
 
     fn reconcile(&self, cluster: &Cluster, key: &Key, _attempt: &Attempt, _now: Timestamp) -> Plan {
-        let Some(ingress) = cluster.ingresses.get(key).filter(|ingress| !ingress.is_terminating()) else {
+        let Some(ingress) = cluster
+            .ingresses
+            .get(key)
+            .filter(|ingress| !ingress.is_terminating())
+        else {
             return Plan::nothing();
         };
         let classes = OwnClasses::of(cluster.ingress_classes.iter().map(AsRef::as_ref));
@@ -48,29 +55,53 @@ impl Controller for Ingresses {
         }
         let mut by_address: BTreeMap<IpAddr, BTreeSet<u16>> = BTreeMap::new();
         for socket in cluster.nodes.iter().flat_map(|node| sockets(node)) {
-            by_address.entry(socket.ip()).or_default().insert(socket.port());
+            by_address
+                .entry(socket.ip())
+                .or_default()
+                .insert(socket.port());
         }
         let point = |(address, ports): (&IpAddr, &BTreeSet<u16>)| {
-            let ports: Vec<Value> = ports.iter().map(|port| json!({"port": port, "protocol": "TCP"})).collect();
+            let ports: Vec<Value> = ports
+                .iter()
+                .map(|port| json!({"port": port, "protocol": "TCP"}))
+                .collect();
             json!({"ip": address, "ports": ports})
         };
         let wanted: Vec<Value> = by_address.iter().map(point).collect();
-        let current = ingress.status.as_ref().and_then(|status| status.load_balancer.as_ref()?.ingress.as_ref());
+        let current = ingress
+            .status
+            .as_ref()
+            .and_then(|status| status.load_balancer.as_ref()?.ingress.as_ref());
         let current = current.and_then(|points| serde_json::to_value(points).ok());
-        let wanted = if wanted.is_empty() { Value::Null } else { wanted.into() };
+        let wanted = if wanted.is_empty() {
+            Value::Null
+        } else {
+            wanted.into()
+        };
         if current.unwrap_or_default() == wanted {
             return Plan::nothing();
         }
-        let patch = object::guarded(ingress.as_ref(), json!({"status": {"loadBalancer": {"ingress": wanted}}}));
+        let patch = object::guarded(
+            ingress.as_ref(),
+            json!({"status": {"loadBalancer": {"ingress": wanted}}}),
+        );
         let target = object::target(&Resource::INGRESS, ingress.as_ref());
-        Plan::one(Action::Patch { target, subresource: Some("status"), patch })
+        Plan::one(Action::Patch {
+            target,
+            subresource: Some("status"),
+            patch,
+        })
     }
 }
 
 /// Where a node serves Ingresses, if it is alive.
 fn sockets(node: &Node) -> BTreeSet<SocketAddr> {
-    let is_ready = node_condition(node, "Ready").is_some_and(|condition| condition.status == "True");
-    let named = node.annotation(SOCKETS_ANNOTATION).filter(|_| is_ready).unwrap_or_default();
+    let is_ready =
+        node_condition(node, "Ready").is_some_and(|condition| condition.status == "True");
+    let named = node
+        .annotation(SOCKETS_ANNOTATION)
+        .filter(|_| is_ready)
+        .unwrap_or_default();
     ingress::sockets(named).collect()
 }
 
@@ -97,8 +128,12 @@ mod tests {
             "spec": {"ingressClassName": class_name},
             "status": {"loadBalancer": {"ingress": current}},
         });
-        let classes = [class("kontiki", "kontiki/ingress"), class("nginx", "k8s.io/ingress-nginx")];
-        let cluster = Cluster::default().with(classes.into_iter().chain(nodes.to_vec()).chain([ingress]));
+        let classes = [
+            class("kontiki", "kontiki/ingress"),
+            class("nginx", "k8s.io/ingress-nginx"),
+        ];
+        let cluster =
+            Cluster::default().with(classes.into_iter().chain(nodes.to_vec()).chain([ingress]));
         let plan = Ingresses.reconcile(&cluster, &Key::new("a", "web"), &Attempt::default(), now());
         plan.actions().find_map(|action| match action {
             Action::Patch { patch, .. } => Some(patch["status"]["loadBalancer"]["ingress"].clone()),
@@ -115,7 +150,10 @@ mod tests {
         ];
         let ports = json!([{"port": 80, "protocol": "TCP"}, {"port": 443, "protocol": "TCP"}]);
         let served = json!([{"ip": "192.0.2.1", "ports": ports}]);
-        assert_eq!(planned("kontiki", &Value::Null, &nodes), Some(served.clone()));
+        assert_eq!(
+            planned("kontiki", &Value::Null, &nodes),
+            Some(served.clone())
+        );
         assert_eq!(planned("kontiki", &served, &nodes), None);
         assert_eq!(planned("kontiki", &served, &nodes[1..]), Some(Value::Null));
         assert_eq!(planned("nginx", &served, &nodes[1..]), None);

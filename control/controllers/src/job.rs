@@ -1,9 +1,10 @@
 //! The Job controller: runs pods until enough of them have succeeded or too many have failed.
 //!
-//! Each pod must be counted exactly once, although pod and status cannot be updated atomically. All pods therefore have
-//! a finalizer. The uid of a finished pod is first added to `status.uncountedTerminatedPods`, then the finalizer is
-//! removed, and only then the uid moves to the counters ([`tracking`]). Succeeded indexes of an Indexed Job are a set,
-//! which needs no such protocol ([`indexes`]). [`verdict`] decides when a Job is over, [`workers`] which pods it runs.
+//! Each pod must be counted exactly once, although pod and status cannot be updated atomically. All
+//! pods therefore have a finalizer. The uid of a finished pod is first added to
+//! `status.uncountedTerminatedPods`, then the finalizer is removed, and only then the uid moves to
+//! the counters ([`tracking`]). Succeeded indexes of an Indexed Job are a set, which needs no such
+//! protocol ([`indexes`]). [`verdict`] decides when a Job is over, [`workers`] which pods it runs.
 //! [`failure_policy`] and [`retries`] decide what a failed pod costs.
 
 use std::sync::Arc;
@@ -50,7 +51,9 @@ pub(crate) struct Jobs {
 impl Jobs {
     #[must_use]
     pub(crate) fn new(config: &ControllersConfig) -> Self {
-        Self { backoff: Backoff::new(config.job_backoff, config.job_backoff_max) }
+        Self {
+            backoff: Backoff::new(config.job_backoff, config.job_backoff_max),
+        }
     }
 }
 
@@ -81,13 +84,19 @@ impl Controller for Jobs {
         let job = cluster.jobs.get(key);
         let mut plan = match job {
             // Another controller manages this Job.
-            Some(job) if spec(job).managed_by.as_deref().is_some_and(|m| m != "kubernetes.io/job-controller") => {
+            Some(job)
+                if spec(job)
+                    .managed_by
+                    .as_deref()
+                    .is_some_and(|m| m != "kubernetes.io/job-controller") =>
+            {
                 Plan::nothing()
             }
             Some(job) => self.sync(cluster, job, now),
             None => Plan::nothing(),
         };
-        plan.batches.extend(release_orphans(cluster, key, job.map(|j| j.uid())).batches);
+        plan.batches
+            .extend(release_orphans(cluster, key, job.map(|j| j.uid())).batches);
         plan
     }
 }
@@ -108,10 +117,13 @@ impl View<'_> {
     }
 
     fn terminating(&self) -> impl Iterator<Item = &Arc<Pod>> {
-        self.pods.iter().filter(|p| p.is_terminating() && !pods::is_finished(p))
+        self.pods
+            .iter()
+            .filter(|p| p.is_terminating() && !pods::is_finished(p))
     }
 
-    /// Pods that are yet to be counted. Surplus pods that the Job has deleted itself are not among them.
+    /// Pods that are yet to be counted. Surplus pods that the Job has deleted itself are not among
+    /// them.
     fn tracked(&self) -> impl Iterator<Item = &Arc<Pod>> {
         self.pods.iter().filter(|p| p.has_finalizer(FINALIZER))
     }
@@ -132,8 +144,8 @@ impl View<'_> {
         self.spec.completions.unwrap_or(0).into()
     }
 
-    /// `None` unless the pod has failed. A terminating pod counts as failed, unless the Job only replaces pods that have
-    /// ended.
+    /// `None` unless the pod has failed. A terminating pod counts as failed, unless the Job only
+    /// replaces pods that have ended.
     fn failure(&self, pod: &Pod) -> Option<Consequence> {
         let has_failed = match pods::phase(pod) {
             "Failed" => true,
@@ -144,17 +156,30 @@ impl View<'_> {
     }
 
     fn only_replaces_failed(&self) -> bool {
-        self.spec.pod_replacement_policy.as_deref() == Some("Failed") || self.spec.pod_failure_policy.is_some()
+        self.spec.pod_replacement_policy.as_deref() == Some("Failed")
+            || self.spec.pod_failure_policy.is_some()
     }
 }
 
 fn outcome_events(job: &Job) -> OutcomeEvents {
-    OutcomeEvents { about: object::reference(&KIND, job), component: COMPONENT, success: None, failure: None }
+    OutcomeEvents {
+        about: object::reference(&KIND, job),
+        component: COMPONENT,
+        success: None,
+        failure: None,
+    }
 }
 
 fn event(job: &Job, warning: bool, reason: &'static str, message: impl Into<String>) -> Step {
     let about = object::reference(&KIND, job);
-    EventRecord { about, component: COMPONENT, warning, reason, message: message.into() }.into()
+    EventRecord {
+        about,
+        component: COMPONENT,
+        warning,
+        reason,
+        message: message.into(),
+    }
+    .into()
 }
 
 fn count<T>(items: impl Iterator<Item = T>) -> i32 {
@@ -170,8 +195,18 @@ impl Jobs {
             plan.then(claims);
             return plan;
         }
-        let pods: Vec<Arc<Pod>> = cluster.pods.by(&Index::Controller(job.uid().to_owned())).cloned().collect();
-        let view = View { cluster, job, spec: spec(job), pods, now };
+        let pods: Vec<Arc<Pod>> = cluster
+            .pods
+            .by(&Index::Controller(job.uid().to_owned()))
+            .cloned()
+            .collect();
+        let view = View {
+            cluster,
+            job,
+            spec: spec(job),
+            pods,
+            now,
+        };
         let old = job.status.clone().unwrap_or_default();
         if finished(&old).is_some() {
             return clean_up(&view);
@@ -193,13 +228,21 @@ impl Jobs {
         plan.then(events);
         plan.then(tracking::release(&view, &status, &tally));
         plan.batches.extend(work.batches);
-        let wake_ups = [verdict::deadline(&view, &status), work.wake_at].into_iter().flatten();
+        let wake_ups = [verdict::deadline(&view, &status), work.wake_at]
+            .into_iter()
+            .flatten();
         // An expired deadline would requeue the Job immediately until its last pod has ended.
         wake_ups.filter(|at| *at > now).for_each(|at| plan.wake(at));
         plan
     }
 
-    fn work(&self, view: &View<'_>, status: &JobStatus, tally: &Tally, verdict: Option<&str>) -> Plan {
+    fn work(
+        &self,
+        view: &View<'_>,
+        status: &JobStatus,
+        tally: &Tally,
+        verdict: Option<&str>,
+    ) -> Plan {
         if view.job.is_terminating() {
             Plan::nothing()
         } else if verdict == Some("FailureTarget") {
@@ -217,14 +260,28 @@ fn start_or_suspend(view: &View<'_>, status: &mut JobStatus, events: &mut Vec<St
     let was_suspended = condition(status, "Suspended").is_some();
     if view.is_suspended() {
         if !was_suspended {
-            set_condition(status, "Suspended", "True", "JobSuspended", "Job suspended", view.now);
+            set_condition(
+                status,
+                "Suspended",
+                "True",
+                "JobSuspended",
+                "Job suspended",
+                view.now,
+            );
             events.push(event(view.job, false, "Suspended", "Job suspended"));
         }
         status.start_time = None;
         return;
     }
     if was_suspended {
-        set_condition(status, "Suspended", "False", "JobResumed", "Job resumed", view.now);
+        set_condition(
+            status,
+            "Suspended",
+            "False",
+            "JobResumed",
+            "Job resumed",
+            view.now,
+        );
         events.push(event(view.job, false, "Resumed", "Job resumed"));
     }
     if status.start_time.is_none() {
@@ -232,7 +289,14 @@ fn start_or_suspend(view: &View<'_>, status: &mut JobStatus, events: &mut Vec<St
     }
 }
 
-fn set_condition(status: &mut JobStatus, kind: &str, value: &str, reason: &str, message: &str, now: Timestamp) {
+fn set_condition(
+    status: &mut JobStatus,
+    kind: &str,
+    value: &str,
+    reason: &str,
+    message: &str,
+    now: Timestamp,
+) {
     let conditions = status.conditions.get_or_insert_with(Vec::new);
     conditions.retain(|c| c.type_ != kind);
     conditions.push(JobCondition {
@@ -298,7 +362,12 @@ fn status_write(job: &Job, status: &JobStatus, retired: Option<String>) -> Step 
         patch["metadata"] = json!({"annotations": {retired::ANNOTATION: names}});
     }
     let patch = object::guarded(job, patch);
-    Action::Patch { target: object::target(&KIND, job), subresource: Some("status"), patch }.into()
+    Action::Patch {
+        target: object::target(&KIND, job),
+        subresource: Some("status"),
+        patch,
+    }
+    .into()
 }
 
 /// Removes the finalizer from pods without a Job, since nobody would count them.
@@ -312,8 +381,14 @@ fn release_orphans(cluster: &Cluster, key: &Key, current_uid: Option<&str>) -> P
             continue;
         }
         if let Some(owner) = owner.filter(|o| !cluster.graph.was_deleted(&o.uid)) {
-            let target = Target { resource: KIND, key: key.clone() };
-            checks.push(Action::RequireAbsent { target, uid: owner.uid.clone() });
+            let target = Target {
+                resource: KIND,
+                key: key.clone(),
+            };
+            checks.push(Action::RequireAbsent {
+                target,
+                uid: owner.uid.clone(),
+            });
         }
         writes.push(pods::remove_finalizer(pod, FINALIZER).into());
     }

@@ -26,16 +26,25 @@ impl Controller for TokenCleaner {
     }
 
     fn reconcile(&self, cluster: &Cluster, key: &Key, _attempt: &Attempt, now: Timestamp) -> Plan {
-        let Some(secret) = cluster.join_tokens.get(key).filter(|secret| !secret.is_terminating()) else {
+        let Some(secret) = cluster
+            .join_tokens
+            .get(key)
+            .filter(|secret| !secret.is_terminating())
+        else {
             return Plan::nothing();
         };
         let expiration = secret.data.as_ref().and_then(|data| data.get("expiration"));
-        let Some(expires) = expiration.and_then(|text| String::from_utf8_lossy(&text.0).parse().ok()) else {
+        let Some(expires) =
+            expiration.and_then(|text| String::from_utf8_lossy(&text.0).parse().ok())
+        else {
             return Plan::nothing();
         };
         let due = object::seconds_after(expires, limits::EXPIRED_TOKEN_KEPT_S);
         if due > now {
-            return Plan { wake_at: Some(due), ..Plan::nothing() };
+            return Plan {
+                wake_at: Some(due),
+                ..Plan::nothing()
+            };
         }
         Plan::one(Action::Delete {
             target: object::target(&Resource::SECRET, secret.as_ref()),
@@ -60,13 +69,19 @@ mod tests {
 
     #[test]
     fn a_token_is_deleted_an_hour_after_it_expired() {
-        for (expiration, deletions, wake_at) in
-            [(stamp(-3600), 1, None), (stamp(-3599), 0, Some(at(1))), ("a typo".to_owned(), 0, None)]
-        {
+        for (expiration, deletions, wake_at) in [
+            (stamp(-3600), 1, None),
+            (stamp(-3599), 0, Some(at(1))),
+            ("a typo".to_owned(), 0, None),
+        ] {
             let secret = json!({"metadata": {"name": "t"}, "data": {"expiration": ByteString(expiration.into())}});
             let mut cluster = Cluster::default();
-            cluster.feed(Watched::JoinToken(WatchEvent::Apply(serde_json::from_value(secret).unwrap())), now());
-            let plan = TokenCleaner.reconcile(&cluster, &Key::cluster("t"), &Attempt::default(), now());
+            cluster.feed(
+                Watched::JoinToken(WatchEvent::Apply(serde_json::from_value(secret).unwrap())),
+                now(),
+            );
+            let plan =
+                TokenCleaner.reconcile(&cluster, &Key::cluster("t"), &Attempt::default(), now());
             assert_eq!((plan.actions().count(), plan.wake_at), (deletions, wake_at));
         }
     }

@@ -1,12 +1,19 @@
 //! Controllers, which reconcile the state of the cluster with its objects.
 //!
-//! Each controller is a pure function from the cached state to a plan of API writes. The driver feeds it from one watch
-//! for each resource, queues its keys and executes the plans. Controllers are ordinary Kubernetes clients, even if the
-//! API server runs in the same process. A deposed leader may still run its controllers next to the new leader's. This
-//! is safe because writes are conditional on resourceVersion or uid, and names of created pods are derived from the
-//! cached state.
+//! Each controller is a pure function from the cached state to a plan of API writes. The driver
+//! feeds it from one watch for each resource, queues its keys and executes the plans. Controllers
+//! are ordinary Kubernetes clients, even if the API server runs in the same process. A deposed
+//! leader may still run its controllers next to the new leader's. This is safe because writes are
+//! conditional on resourceVersion or uid, and names of created pods are derived from the cached
+//! state.
 
-#![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests set up their own environment"))]
+#![cfg_attr(
+    test,
+    allow(
+        clippy::disallowed_methods,
+        reason = "tests set up their own environment"
+    )
+)]
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -81,8 +88,8 @@ mod storage_protection;
 mod token_secret;
 pub mod watchdog;
 
-/// Creates clients that act as [`CONTROLLER_MANAGER`], [`SCHEDULER`], or a controller's service account in
-/// `kube-system`.
+/// Creates clients that act as [`CONTROLLER_MANAGER`], [`SCHEDULER`], or a controller's service
+/// account in `kube-system`.
 #[derive(Clone)]
 pub struct ClientFactory(Arc<dyn Fn(&str) -> kube::Client + Send + Sync>);
 
@@ -105,20 +112,21 @@ impl std::fmt::Debug for ClientFactory {
 
 #[derive(Clone, Debug)]
 pub struct ControllersConfig {
-    /// CA certificate as PEM, published in the ConfigMap `kube-root-ca.crt` of every namespace. Nothing is published if
-    /// empty.
+    /// CA certificate as PEM, published in the ConfigMap `kube-root-ca.crt` of every namespace.
+    /// Nothing is published if empty.
     pub root_ca_pem: String,
     /// Signs CertificateSigningRequests. Without it, none is handled.
     pub signer: Option<Signer>,
     /// Time without a heartbeat after which a node becomes Unknown.
     pub node_grace: Duration,
-    /// The store has served without an outage from this revision until the controllers' start. `None` if it has not, or
-    /// if that is unknown: all nodes then get time to return.
+    /// The store has served without an outage from this revision until the controllers' start.
+    /// `None` if it has not, or if that is unknown: all nodes then get time to return.
     pub steady_revision: Option<u64>,
-    /// Replaces the default toleration of nodes that are unreachable or not ready, for replicas and all other pods.
+    /// Replaces the default toleration of nodes that are unreachable or not ready, for replicas and
+    /// all other pods.
     pub unreachable_toleration_s: Option<i64>,
-    /// Time after its deletion at which a pod on an unreachable node is removed without confirmation by the agent;
-    /// `None` disables this.
+    /// Time after its deletion at which a pod on an unreachable node is removed without
+    /// confirmation by the agent; `None` disables this.
     pub force_remove_after: Option<Duration>,
     /// Initial backoff after a failed pod of a Job, doubled up to `job_backoff_max`.
     pub job_backoff: Duration,
@@ -147,8 +155,13 @@ impl Default for ControllersConfig {
 
 /// Runs all controllers and the scheduler until `shutdown`, and returns when they have stopped.
 #[inline(never)]
-pub fn run(clients: ClientFactory, config: ControllersConfig, shutdown: CancellationToken) -> BoxFuture<'static, ()> {
-    // An `async fn` is compiled in the crate that awaits it: this one would be optimised for speed with the program.
+pub fn run(
+    clients: ClientFactory,
+    config: ControllersConfig,
+    shutdown: CancellationToken,
+) -> BoxFuture<'static, ()> {
+    // An `async fn` is compiled in the crate that awaits it: this one would be optimised for speed
+    // with the program.
     Box::pin(async move { lead(&clients, &config, &Watchdog::default(), &shutdown).await })
 }
 
@@ -166,7 +179,10 @@ pub async fn lead(
     // After a jump of the clock, as at the end of a suspend, that no longer holds.
     let mut steady_revision = config.steady_revision;
     let run = |clock, stop| {
-        let config = ControllersConfig { steady_revision: steady_revision.take(), ..config.clone() };
+        let config = ControllersConfig {
+            steady_revision: steady_revision.take(),
+            ..config.clone()
+        };
         async move { run_with(clients, &config, watchdog, clock, stop).await }
     };
     clock::follow(clock::wall, shutdown, run).await;
@@ -188,33 +204,65 @@ async fn run_with(
     let (controllers_tx, controller_events) = mpsc::channel(limits::WATCHED_QUEUE_MAX);
     let (scheduler_tx, scheduler_events) = mpsc::channel(limits::WATCHED_QUEUE_MAX);
     let (autoscalers, autoscaler_events) = mpsc::channel(limits::WATCHED_QUEUE_MAX);
-    let subscribers = Subscribers { controllers: controllers_tx.clone(), scheduler: scheduler_tx, autoscalers };
+    let subscribers = Subscribers {
+        controllers: controllers_tx.clone(),
+        scheduler: scheduler_tx,
+        autoscalers,
+    };
     watch::start(&client, &subscribers, &mut tasks);
     let cached = cluster.graph.kinds().cloned().collect();
     let (kinds_tx, served) = tokio::sync::watch::channel(measure::Kinds::default());
     tasks.spawn(kinds::follow(client.clone(), cached, subscribers, kinds_tx));
-    tasks.spawn(measure::follow(clients.client(autoscaler::NAME), served, autoscaler_events, controllers_tx));
+    tasks.spawn(measure::follow(
+        clients.client(autoscaler::NAME),
+        served,
+        autoscaler_events,
+        controllers_tx,
+    ));
 
     let controllers = controllers(config).into_iter().map(|controller| {
         let client = clients.client(controller.name());
-        let executor = Executor::new(client.clone(), EventRecorder::new(client, &events), config.signer.clone());
+        let executor = Executor::new(
+            client.clone(),
+            EventRecorder::new(client, &events),
+            config.signer.clone(),
+        );
         (controller, executor)
     });
-    let driver = Driver::new(cluster, controllers, EventRecorder::new(client, &events), clock);
+    let driver = Driver::new(
+        cluster,
+        controllers,
+        EventRecorder::new(client, &events),
+        clock,
+    );
     let has_started = driver.has_started();
     let scheduler = clients.client(SCHEDULER);
     let recorder = EventRecorder::new(scheduler.clone(), &events);
     let profiles = config.scheduler_profiles.clone();
-    let scheduler = kontiki_scheduler::run(scheduler, recorder, clock, profiles, scheduler_events, shutdown.clone());
-    // This task asks and the scheduler's feeds the watchdog, so it starves when either event loop is stuck.
+    let scheduler = kontiki_scheduler::run(
+        scheduler,
+        recorder,
+        clock,
+        profiles,
+        scheduler_events,
+        shutdown.clone(),
+    );
+    // This task asks and the scheduler's feeds the watchdog, so it starves when either event loop
+    // is stuck.
     let wants_feed = Arc::new(Notify::new());
     let supervise = async {
-        while tokio::time::timeout(limits::WATCHDOG_PERIOD, tasks.join_next()).await.is_err() {
+        while tokio::time::timeout(limits::WATCHDOG_PERIOD, tasks.join_next())
+            .await
+            .is_err()
+        {
             if has_started.load(Ordering::Relaxed) {
                 wants_feed.notify_one();
             }
         }
-        assert!(shutdown.is_cancelled(), "the watches and the writer of Events run as long as the controllers");
+        assert!(
+            shutdown.is_cancelled(),
+            "the watches and the writer of Events run as long as the controllers"
+        );
     };
     tokio::join!(
         driver.run(controller_events, shutdown.clone()),
@@ -224,8 +272,13 @@ async fn run_with(
     tasks.shutdown().await;
 }
 
-/// Runs an event loop in a task of its own, which feeds the watchdog on request. Its panic is the caller's, and it ends with the caller.
-async fn run_apart(event_loop: impl Future<Output = ()> + Send + 'static, wants_feed: Arc<Notify>, watchdog: Watchdog) {
+/// Runs an event loop in a task of its own, which feeds the watchdog on request. Its panic is the
+/// caller's, and it ends with the caller.
+async fn run_apart(
+    event_loop: impl Future<Output = ()> + Send + 'static,
+    wants_feed: Arc<Notify>,
+    watchdog: Watchdog,
+) {
     let mut task = JoinSet::new();
     task.spawn(async move {
         let mut event_loop = std::pin::pin!(event_loop);
@@ -258,7 +311,10 @@ pub fn of_workloads(config: &ControllersConfig) -> Vec<Box<dyn Controller>> {
 }
 
 fn controllers(config: &ControllersConfig) -> Vec<Box<dyn Controller>> {
-    let certificates = config.signer.iter().map(|_| Box::new(certificate_request::CertificateRequests) as _);
+    let certificates = config
+        .signer
+        .iter()
+        .map(|_| Box::new(certificate_request::CertificateRequests) as _);
     let others: Vec<Box<dyn Controller>> = vec![
         Box::new(cron_job::CronJobs),
         Box::new(disruption::Budgets),
@@ -274,7 +330,9 @@ fn controllers(config: &ControllersConfig) -> Vec<Box<dyn Controller>> {
         Box::new(policy_status::PolicyStatus),
         Box::new(endpoints::ServiceEndpoints),
         Box::new(endpoint_slices::Slices),
-        Box::new(load_balancer::LoadBalancers { pool: config.load_balancer_pool.clone() }),
+        Box::new(load_balancer::LoadBalancers {
+            pool: config.load_balancer_pool.clone(),
+        }),
         Box::new(ingress::Ingresses),
         Box::new(gateway::Gateways),
         Box::new(node::NodeHealth),
@@ -287,7 +345,11 @@ fn controllers(config: &ControllersConfig) -> Vec<Box<dyn Controller>> {
         Box::new(pod_gc::PodGarbageCollector::default()),
         Box::new(garbage_collector::GarbageCollector),
     ];
-    of_workloads(config).into_iter().chain(others).chain(certificates).collect()
+    of_workloads(config)
+        .into_iter()
+        .chain(others)
+        .chain(certificates)
+        .collect()
 }
 
 #[cfg(test)]
@@ -298,7 +360,11 @@ mod tests {
 
     #[tokio::test]
     async fn the_panic_of_a_loop_that_runs_apart_ends_the_caller() {
-        let running = run_apart(async { panic!("a bug") }, Arc::default(), Watchdog::default());
+        let running = run_apart(
+            async { panic!("a bug") },
+            Arc::default(),
+            Watchdog::default(),
+        );
         assert_eq!(contained_async(running).await, None);
     }
 }

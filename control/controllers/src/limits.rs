@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-/// Initial retry delays of a key by type of failure, doubled with each consecutive failure up to `RETRY_MAX`.
+/// Initial retry delays of a key by type of failure, doubled with each consecutive failure up to
+/// `RETRY_MAX`.
 pub(crate) const RETRY_STALE_FIRST: Duration = Duration::from_millis(10);
 pub(crate) const RETRY_REJECTED_FIRST: Duration = Duration::from_millis(200);
 pub(crate) const RETRY_NO_RESPONSE_FIRST: Duration = Duration::from_millis(100);
@@ -31,10 +32,12 @@ pub(crate) const DISCOVERY_PERIOD: Duration = Duration::from_secs(30);
 pub(crate) const DISCOVERY_DELAY: Duration = Duration::from_millis(100);
 /// Metrics are read, and workloads are scaled, this often.
 pub(crate) const AUTOSCALING_PERIOD: Duration = Duration::from_secs(15);
-/// Time for an autoscaler's request, with its wait for a share, and size of the answer. Past them, it has failed.
+/// Time for an autoscaler's request, with its wait for a share, and size of the answer. Past them,
+/// it has failed.
 pub(crate) const MEASUREMENT_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) const MEASUREMENT_SIZE_MAX: usize = 4 << 20;
-/// Such requests in flight to one API group, and the share in them of one namespace. Further ones wait.
+/// Such requests in flight to one API group, and the share in them of one namespace. Further ones
+/// wait.
 pub(crate) const MEASUREMENTS_PER_GROUP_MAX: usize = 64;
 pub(crate) const MEASUREMENTS_PER_NAMESPACE_MAX: usize = 16;
 /// Further metrics of an autoscaler count as failed.
@@ -56,16 +59,19 @@ pub(crate) const PODS_PER_SYNC_MAX: usize = 500;
 
 /// Names of lost pods that a Job remembers. A replacement may get an older one.
 pub(crate) const RETIRED_POD_NAMES_MAX: usize = 200;
-/// Total size, as JSON, of the templates of the pods that one reconcile creates. It creates at least one.
+/// Total size, as JSON, of the templates of the pods that one reconcile creates. It creates at
+/// least one.
 pub(crate) const TEMPLATES_PER_SYNC_SIZE_MAX: usize = 4 << 20;
 /// Terminated pods to keep; the oldest are deleted first.
 pub(crate) const TERMINATED_PODS_MAX: usize = 12_500;
 /// Time after which pods of a deleted node are deleted.
 pub(crate) const ORPHANED_POD_GRACE: Duration = Duration::from_secs(40);
-/// Time that nodes get to return after a start or an outage of the control plane, if their grace period is shorter.
+/// Time that nodes get to return after a start or an outage of the control plane, if their grace
+/// period is shorter.
 pub(crate) const NODE_RETURN_GRACE: Duration = Duration::from_secs(40);
-/// While heartbeats lag, a silent node keeps its pods for this many times the lag longer, up to [`NODE_RETURN_GRACE`]. Its
-/// agent may have to time out, connect to another server and try again, and each step is as slow.
+/// While heartbeats lag, a silent node keeps its pods for this many times the lag longer, up to
+/// [`NODE_RETURN_GRACE`]. Its agent may have to time out, connect to another server and try again,
+/// and each step is as slow.
 pub(crate) const HEARTBEAT_LAG_FACTOR: u32 = 8;
 /// How long a lag counts.
 pub(crate) const HEARTBEAT_LAG_MEMORY: Duration = Duration::from_secs(20);
@@ -82,10 +88,11 @@ pub(crate) const POD_END_TIME: Duration = Duration::from_millis(500);
 pub(crate) const ENDPOINTS_MAX: usize = 1000;
 /// Endpoints in one EndpointSlice; further ones go into another one.
 pub(crate) const ENDPOINTS_PER_SLICE_MAX: usize = 100;
-/// Size of an HTTPRoute or GRPCRoute with each rule repeated for every match and hostname. It is what the Secret of a
-/// Gateway can hold. A larger route is not accepted.
+/// Size of an HTTPRoute or GRPCRoute with each rule repeated for every match and hostname. It is
+/// what the Secret of a Gateway can hold. A larger route is not accepted.
 pub(crate) const ROUTE_SIZE_MAX: usize = 1 << 20;
-/// Age at which a failed daemon pod is replaced, so that a pod that fails at once does not keep the cluster busy.
+/// Age at which a failed daemon pod is replaced, so that a pod that fails at once does not keep the
+/// cluster busy.
 pub(crate) const FAILED_DAEMON_POD_KEPT: Duration = Duration::from_secs(10);
 /// Objects listed and deleted at a time when a namespace is emptied.
 pub(crate) const LIST_PAGE: u32 = 500;
@@ -99,18 +106,20 @@ pub(crate) const TYPE_CHECKED_KINDS_MAX: usize = 10;
 /// Fields of such a kind, and their depth including references. Further ones have the type `dyn`.
 pub(crate) const TYPE_CHECKED_FIELDS_MAX: usize = 50_000;
 pub(crate) const TYPE_CHECKED_DEPTH_MAX: usize = 64;
-/// Size of a policy's expressions times its kinds, and size of all its warnings. Later expressions are not checked, and
-/// the last warning says so.
+/// Size of a policy's expressions times its kinds, and size of all its warnings. Later expressions
+/// are not checked, and the last warning says so.
 pub(crate) const TYPE_CHECKED_SIZE_MAX: usize = 2 << 20;
 pub(crate) const TYPE_WARNINGS_SIZE_MAX: usize = 128 << 10;
 /// Size of the warning about one expression and one kind. The rest is cut off.
 pub(crate) const TYPE_WARNING_SIZE_MAX: usize = 8 << 10;
 /// Policies that are type-checked at once. Others wait.
 pub(crate) const TYPE_CHECKS_AT_ONCE_MAX: usize = 2;
-/// Time for an OpenAPI document, which may come from an aggregated server. After it, the check is retried.
+/// Time for an OpenAPI document, which may come from an aggregated server. After it, the check is
+/// retried.
 pub(crate) const OPENAPI_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// After a node has been unready for this long, volumes that no pod needs there are detached although they may be mounted.
+/// After a node has been unready for this long, volumes that no pod needs there are detached
+/// although they may be mounted.
 pub(crate) const FORCED_DETACH_S: i64 = 360;
 
 /// How long a leader's controllers may take to start, or be stuck. Then `/readyz` fails.

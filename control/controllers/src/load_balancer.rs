@@ -1,8 +1,8 @@
 //! The load balancer of clusters without a cloud.
 //!
-//! With a [`pool`], each Service of type `LoadBalancer` gets an address of its own. Without one, it gets
-//! [`node_addresses`], and waits while one of its ports has another owner. Services with a `loadBalancerClass` belong
-//! to other controllers.
+//! With a [`pool`], each Service of type `LoadBalancer` gets an address of its own. Without one, it
+//! gets [`node_addresses`], and waits while one of its ports has another owner. Services with a
+//! `loadBalancerClass` belong to other controllers.
 
 mod node_addresses;
 mod pool;
@@ -42,7 +42,12 @@ impl Controller for LoadBalancers {
     }
 
     fn affected(&self, cluster: &Cluster, changed: &Changed, keys: &mut Vec<Key>) {
-        let all = || cluster.services.by(&Index::Balanced).map(|service| service.key());
+        let all = || {
+            cluster
+                .services
+                .by(&Index::Balanced)
+                .map(|service| service.key())
+        };
         match changed {
             Changed::Service(change) => {
                 keys.push(change.object().key());
@@ -52,38 +57,70 @@ impl Controller for LoadBalancers {
                 }
             }
             Changed::Node(change) if change.alters(offer) => keys.extend(all()),
-            Changed::Endpoints(change) if change.object().key() == node_addresses::servers() => keys.extend(all()),
-            Changed::Pod(change) if self.pool.is_empty() && frees_host_ports(change) => keys.extend(all()),
-            Changed::EndpointSlice(change) if !self.pool.is_empty() => keys.extend(pool::service_of(change.object())),
+            Changed::Endpoints(change) if change.object().key() == node_addresses::servers() => {
+                keys.extend(all())
+            }
+            Changed::Pod(change) if self.pool.is_empty() && frees_host_ports(change) => {
+                keys.extend(all())
+            }
+            Changed::EndpointSlice(change) if !self.pool.is_empty() => {
+                keys.extend(pool::service_of(change.object()))
+            }
             _ => {}
         }
     }
 
     fn reconcile(&self, cluster: &Cluster, key: &Key, _attempt: &Attempt, now: Timestamp) -> Plan {
-        let is_foreign = |service: &Service| service.spec.iter().any(|spec| spec.load_balancer_class.is_some());
-        let Some(service) =
-            cluster.services.get(key).filter(|service| !service.is_terminating() && !is_foreign(service))
+        let is_foreign = |service: &Service| {
+            service
+                .spec
+                .iter()
+                .any(|spec| spec.load_balancer_class.is_some())
+        };
+        let Some(service) = cluster
+            .services
+            .get(key)
+            .filter(|service| !service.is_terminating() && !is_foreign(service))
         else {
             return Plan::nothing();
         };
         let outcome = self.addresses(cluster, service);
         let wanted = outcome.clone().unwrap_or_default();
-        let old = service.status.as_ref().and_then(|status| status.conditions.as_deref()).unwrap_or_default();
+        let old = service
+            .status
+            .as_ref()
+            .and_then(|status| status.conditions.as_deref())
+            .unwrap_or_default();
         let announced = old.iter().find(|condition| condition.type_ == ANNOUNCED);
-        let pooled = wanted.first().filter(|_| !self.pool.is_empty()).and_then(|address| address.parse().ok());
-        let announce = pooled.map(|address| announcement(&pool::announcers(cluster, service, address), announced, now));
+        let pooled = wanted
+            .first()
+            .filter(|_| !self.pool.is_empty())
+            .and_then(|address| address.parse().ok());
+        let announce = pooled.map(|address| {
+            announcement(&pool::announcers(cluster, service, address), announced, now)
+        });
         let mut plan = Plan::nothing();
         if ingress(service) != wanted || announced != announce.as_ref() {
-            let points: Vec<Value> = wanted.iter().map(|ip| json!({"ip": ip, "ipMode": "VIP"})).collect();
-            let conditions =
-                Vec::from_iter(old.iter().filter(|condition| condition.type_ != ANNOUNCED).chain(&announce));
+            let points: Vec<Value> = wanted
+                .iter()
+                .map(|ip| json!({"ip": ip, "ipMode": "VIP"}))
+                .collect();
+            let conditions = Vec::from_iter(
+                old.iter()
+                    .filter(|condition| condition.type_ != ANNOUNCED)
+                    .chain(&announce),
+            );
             let status = json!({
                 "loadBalancer": {"ingress": (!points.is_empty()).then_some(points)},
                 "conditions": (!conditions.is_empty()).then_some(conditions),
             });
             let patch = object::guarded(service.as_ref(), json!({"status": status}));
             let target = object::target(&Resource::SERVICE, service.as_ref());
-            plan = Plan::one(Action::Patch { target, subresource: Some("status"), patch });
+            plan = Plan::one(Action::Patch {
+                target,
+                subresource: Some("status"),
+                patch,
+            });
         }
         let (reason, message) = match outcome {
             Err(why) => ("SyncLoadBalancerFailed", why),
@@ -94,18 +131,32 @@ impl Controller for LoadBalancers {
         };
         let about = object::reference(&Resource::SERVICE, service.as_ref());
         let (component, warning) = (self.name(), outcome.is_err());
-        plan.then([Step::from(EventRecord { about, component, warning, reason, message: message.to_owned() })]);
+        plan.then([Step::from(EventRecord {
+            about,
+            component,
+            warning,
+            reason,
+            message: message.to_owned(),
+        })]);
         plan
     }
 }
 
 impl LoadBalancers {
     /// The addresses that a Service should have, or why it has to wait.
-    fn addresses(&self, cluster: &Cluster, service: &Service) -> Result<BTreeSet<String>, &'static str> {
+    fn addresses(
+        &self,
+        cluster: &Cluster,
+        service: &Service,
+    ) -> Result<BTreeSet<String>, &'static str> {
         if !is_ours(service) {
             return Ok(BTreeSet::new());
         }
-        if service.spec.iter().any(|spec| spec.ip_families.as_ref().is_some_and(|families| *families == ["IPv6"])) {
+        if service.spec.iter().any(|spec| {
+            spec.ip_families
+                .as_ref()
+                .is_some_and(|families| *families == ["IPv6"])
+        }) {
             return Err("load balancers have IPv4 addresses, but spec.ipFamilies lacks IPv4");
         }
         if !self.pool.is_empty() {
@@ -118,22 +169,33 @@ impl LoadBalancers {
 /// Keeps the current node while it qualifies, because a move ends connections.
 fn announcement(nodes: &[&str], old: Option<&Condition>, now: Timestamp) -> Condition {
     let mut messages: Vec<String> = nodes.iter().copied().map(announced_by).collect();
-    let (status, reason) = if messages.is_empty() { ("False", "NoNode") } else { ("True", "NodeChosen") };
+    let (status, reason) = if messages.is_empty() {
+        ("False", "NoNode")
+    } else {
+        ("True", "NodeChosen")
+    };
     if messages.is_empty() {
         messages.push("no ready node can serve the address".to_owned());
     }
-    old.filter(|old| messages.contains(&old.message)).cloned().unwrap_or_else(|| Condition {
-        type_: ANNOUNCED.to_owned(),
-        status: status.to_owned(),
-        reason: reason.to_owned(),
-        message: messages.swap_remove(0),
-        last_transition_time: object::time(now),
-        observed_generation: None,
-    })
+    old.filter(|old| messages.contains(&old.message))
+        .cloned()
+        .unwrap_or_else(|| Condition {
+            type_: ANNOUNCED.to_owned(),
+            status: status.to_owned(),
+            reason: reason.to_owned(),
+            message: messages.swap_remove(0),
+            last_transition_time: object::time(now),
+            observed_generation: None,
+        })
 }
 
 fn requested(service: &Service) -> Option<&str> {
-    service.spec.as_ref()?.load_balancer_ip.as_deref().filter(|address| !address.is_empty())
+    service
+        .spec
+        .as_ref()?
+        .load_balancer_ip
+        .as_deref()
+        .filter(|address| !address.is_empty())
 }
 
 fn age(service: &Service) -> (&Option<Time>, &str) {
@@ -143,8 +205,16 @@ fn age(service: &Service) -> (&Option<Time>, &str) {
 /// All that load balancers read of a node. Its heartbeats change none of it.
 fn offer(node: &Node) -> impl PartialEq {
     let ready = node_condition(node, "Ready").map(|condition| &condition.status);
-    let status = node.status.as_ref().map(|status| (&status.addresses, &status.daemon_endpoints));
-    (ready, status, node.label(EXCLUDED), &node.metadata.annotations)
+    let status = node
+        .status
+        .as_ref()
+        .map(|status| (&status.addresses, &status.daemon_endpoints));
+    (
+        ready,
+        status,
+        node.label(EXCLUDED),
+        &node.metadata.annotations,
+    )
 }
 
 fn frees_host_ports(change: &Change<Pod>) -> bool {
@@ -153,14 +223,26 @@ fn frees_host_ports(change: &Change<Pod>) -> bool {
 }
 
 fn ingress(service: &Service) -> BTreeSet<String> {
-    let status = service.status.as_ref().and_then(|status| status.load_balancer.as_ref());
-    status.iter().flat_map(|balancer| balancer.ingress.iter().flatten()).filter_map(|point| point.ip.clone()).collect()
+    let status = service
+        .status
+        .as_ref()
+        .and_then(|status| status.load_balancer.as_ref());
+    status
+        .iter()
+        .flat_map(|balancer| balancer.ingress.iter().flatten())
+        .filter_map(|point| point.ip.clone())
+        .collect()
 }
 
 /// The nodes that take part.
 fn nodes(cluster: &Cluster) -> impl Iterator<Item = &Arc<Node>> {
-    let is_ready = |node: &Node| node_condition(node, "Ready").is_some_and(|condition| condition.status == "True");
-    cluster.nodes.iter().filter(move |node| is_ready(node) && node.label(EXCLUDED).is_none())
+    let is_ready = |node: &Node| {
+        node_condition(node, "Ready").is_some_and(|condition| condition.status == "True")
+    };
+    cluster
+        .nodes
+        .iter()
+        .filter(move |node| is_ready(node) && node.label(EXCLUDED).is_none())
 }
 
 #[cfg(test)]
@@ -186,7 +268,12 @@ mod tests {
     /// The new ingress of Service `web`, if it changes.
     fn planned(objects: impl IntoIterator<Item = Value>) -> Option<Value> {
         let cluster = Cluster::default().with(objects);
-        let plan = LoadBalancers::default().reconcile(&cluster, &Key::new("a", "web"), &Attempt::default(), now());
+        let plan = LoadBalancers::default().reconcile(
+            &cluster,
+            &Key::new("a", "web"),
+            &Attempt::default(),
+            now(),
+        );
         plan.actions().find_map(|action| match action {
             Action::Patch { patch, .. } => Some(patch["status"]["loadBalancer"]["ingress"].clone()),
             _ => None,
@@ -198,16 +285,28 @@ mod tests {
         let nodes = || [node("1", "True"), node("2", "False")];
         let ingress = json!([{"ip": "192.0.2.1", "ipMode": "VIP"}]);
         let with = |service| planned(nodes().into_iter().chain([service]));
-        assert_eq!(with(service("web", "LoadBalancer", 80, &Value::Null)), Some(ingress.clone()));
+        assert_eq!(
+            with(service("web", "LoadBalancer", 80, &Value::Null)),
+            Some(ingress.clone())
+        );
         assert_eq!(with(service("web", "LoadBalancer", 80, &ingress)), None);
-        assert_eq!(with(service("web", "ClusterIP", 80, &ingress)), Some(Value::Null));
+        assert_eq!(
+            with(service("web", "ClusterIP", 80, &ingress)),
+            Some(Value::Null)
+        );
         assert_eq!(with(service("web", "ClusterIP", 80, &Value::Null)), None);
     }
 
     #[test]
     fn the_younger_of_two_services_waits_for_the_port() {
         let older = |port| service("older", "LoadBalancer", port, &Value::Null);
-        let with = |other| planned([node("1", "True"), service("web", "LoadBalancer", 80, &Value::Null), other]);
+        let with = |other| {
+            planned([
+                node("1", "True"),
+                service("web", "LoadBalancer", 80, &Value::Null),
+                other,
+            ])
+        };
         assert_eq!(with(older(80)), None);
         assert!(with(older(81)).is_some());
     }
@@ -226,18 +325,40 @@ mod tests {
         let pod = json!({"nodeName": "1", "containers": [container]});
         for owner in [
             with(node("1", "True"), "/metadata", "annotations", proxy.clone()),
-            with(with(node("1", "True"), "/metadata", "annotations", proxy), "/metadata", "name", json!("twin")),
+            with(
+                with(node("1", "True"), "/metadata", "annotations", proxy),
+                "/metadata",
+                "name",
+                json!("twin"),
+            ),
             with(node("1", "True"), "/status", "daemonEndpoints", agent),
             json!({"kind": "Endpoints", "metadata": servers, "subsets": [{"ports": [{"port": 80}]}]}),
             json!({"kind": "Pod", "metadata": {"namespace": "b", "name": "p"}, "spec": pod}),
             service("younger", "LoadBalancer", 80, &has),
-            with(service("younger", "ClusterIP", 80, &none), "/spec", "externalIPs", json!(["192.0.2.1"])),
-            with(service("younger", "NodePort", 1, &none), "/spec/ports/0", "nodePort", json!(80)),
+            with(
+                service("younger", "ClusterIP", 80, &none),
+                "/spec",
+                "externalIPs",
+                json!(["192.0.2.1"]),
+            ),
+            with(
+                service("younger", "NodePort", 1, &none),
+                "/spec/ports/0",
+                "nodePort",
+                json!(80),
+            ),
         ] {
             let node = (owner["metadata"]["name"] != "1").then(|| node("1", "True"));
-            let objects =
-                |port| node.clone().into_iter().chain([owner.clone(), service("web", "LoadBalancer", port, &none)]);
-            assert_eq!((planned(objects(80)), planned(objects(81))), (None, Some(has.clone())), "{owner}");
+            let objects = |port| {
+                node.clone()
+                    .into_iter()
+                    .chain([owner.clone(), service("web", "LoadBalancer", port, &none)])
+            };
+            assert_eq!(
+                (planned(objects(80)), planned(objects(81))),
+                (None, Some(has.clone())),
+                "{owner}"
+            );
         }
         assert_eq!(
             planned([node("1", "False"), service("web", "LoadBalancer", 80, &has)]),
@@ -258,7 +379,10 @@ mod tests {
             pool::address(&[Network::ipv4([192, 0, 2, 8], 31)], &cluster, service).unwrap()
         };
         let alone = address_of_z(Cluster::default().with([at("z", "9")]));
-        assert_eq!(address_of_z(Cluster::default().with([at("z", "9"), at("a", "10")])), alone);
+        assert_eq!(
+            address_of_z(Cluster::default().with([at("z", "9"), at("a", "10")])),
+            alone
+        );
     }
 
     #[test]
@@ -271,16 +395,31 @@ mod tests {
         let (first, second) = ("192.0.2.8", "192.0.2.9");
         for (services, expected) in [
             ([("", ""), ("", ""), ("", "")], [first, second, ""]),
-            ([("", ""), ("", first), ("", "192.0.2.7")], [second, first, ""]),
+            (
+                [("", ""), ("", first), ("", "192.0.2.7")],
+                [second, first, ""],
+            ),
             ([("", first), (first, ""), (first, "")], ["", first, second]),
-            ([(first, second), ("192.0.2.1", ""), ("", second)], [second, first, ""]),
+            (
+                [(first, second), ("192.0.2.1", ""), ("", second)],
+                [second, first, ""],
+            ),
         ] {
-            let objects =
-                ["a", "b", "c"].into_iter().zip(services).map(|(name, (has, wants))| balanced(name, has, wants));
-            let (cluster, pool) = (Cluster::default().with(objects), [Network::ipv4([192, 0, 2, 8], 31)]);
-            let addresses = cluster.services.iter().map(|service| pool::address(&pool, &cluster, service));
-            let addresses =
-                Vec::from_iter(addresses.map(|address| address.map(|ip| ip.to_string()).unwrap_or_default()));
+            let objects = ["a", "b", "c"]
+                .into_iter()
+                .zip(services)
+                .map(|(name, (has, wants))| balanced(name, has, wants));
+            let (cluster, pool) = (
+                Cluster::default().with(objects),
+                [Network::ipv4([192, 0, 2, 8], 31)],
+            );
+            let addresses = cluster
+                .services
+                .iter()
+                .map(|service| pool::address(&pool, &cluster, service));
+            let addresses = Vec::from_iter(
+                addresses.map(|address| address.map(|ip| ip.to_string()).unwrap_or_default()),
+            );
             assert_eq!(addresses, expected, "{services:?}");
         }
     }

@@ -1,7 +1,9 @@
-//! The namespace controller: deletes the content of a terminating namespace, and then its finalizer.
+//! The namespace controller: deletes the content of a terminating namespace, and then its
+//! finalizer.
 //!
-//! Pods are deleted before the objects they use. The ownership graph may lag and does not contain events, so before the
-//! finalizer `kubernetes` is removed, the API must confirm for every kind that nothing is left.
+//! Pods are deleted before the objects they use. The ownership graph may lag and does not contain
+//! events, so before the finalizer `kubernetes` is removed, the API must confirm for every kind
+//! that nothing is left.
 
 use std::collections::BTreeMap;
 
@@ -30,15 +32,22 @@ impl Controller for Namespaces {
         if let Changed::Namespace(change) = changed {
             keys.push(change.object().key());
         }
-        // The plan and the conditions depend only on what exists, what is terminating, and what holds it.
-        let Changed::Vertex(change) = changed else { return };
+        // The plan and the conditions depend only on what exists, what is terminating, and what
+        // holds it.
+        let Changed::Vertex(change) = changed else {
+            return;
+        };
         if let (Some(old), Some(new)) = (&change.old, &change.new)
             && (old.terminating, &old.finalizers) == (new.terminating, &new.finalizers)
         {
             return;
         }
         let key = Key::cluster(&change.object().key.namespace);
-        if cluster.namespaces.get(&key).is_some_and(|namespace| namespace.is_terminating()) {
+        if cluster
+            .namespaces
+            .get(&key)
+            .is_some_and(|namespace| namespace.is_terminating())
+        {
             keys.push(key);
         }
     }
@@ -54,7 +63,11 @@ impl Controller for Namespaces {
 }
 
 fn is_held(namespace: &Namespace) -> bool {
-    namespace.spec.iter().flat_map(|s| s.finalizers.iter().flatten()).any(|f| f == "kubernetes")
+    namespace
+        .spec
+        .iter()
+        .flat_map(|s| s.finalizers.iter().flatten())
+        .any(|f| f == "kubernetes")
 }
 
 fn empty(cluster: &Cluster, namespace: &Namespace, attempt: &Attempt, now: Timestamp) -> Plan {
@@ -62,18 +75,35 @@ fn empty(cluster: &Cluster, namespace: &Namespace, attempt: &Attempt, now: Times
     let mut plan = Plan::nothing();
     let remaining: Vec<&Vertex> = cluster.graph.in_namespace(name).collect();
     let conditions = conditions(namespace, &remaining, attempt, now);
-    if namespace.status.as_ref().and_then(|s| s.conditions.as_ref()) != conditions.as_ref() {
+    if namespace
+        .status
+        .as_ref()
+        .and_then(|s| s.conditions.as_ref())
+        != conditions.as_ref()
+    {
         let patch = object::guarded(namespace, json!({"status": {"conditions": conditions}}));
         let target = object::target(&Resource::NAMESPACE, namespace);
-        plan.then([Action::Patch { target, subresource: Some("status"), patch }.into()]);
+        plan.then([Action::Patch {
+            target,
+            subresource: Some("status"),
+            patch,
+        }
+        .into()]);
     }
     if remaining.is_empty() {
         let kinds = cluster.namespaced_kinds.iter().flatten().cloned();
-        plan.then(kinds.map(|resource| Action::RequireEmpty { resource, namespace: name.to_owned() }.into()));
+        plan.then(kinds.map(|resource| {
+            Action::RequireEmpty {
+                resource,
+                namespace: name.to_owned(),
+            }
+            .into()
+        }));
         plan.then([finalize(namespace)]);
         return plan;
     }
-    let (pods, others): (Vec<&Vertex>, Vec<&Vertex>) = remaining.iter().partition(|v| *v.resource == Resource::POD);
+    let (pods, others): (Vec<&Vertex>, Vec<&Vertex>) =
+        remaining.iter().partition(|v| *v.resource == Resource::POD);
     let next = if pods.is_empty() { others } else { pods };
     plan.then(next.into_iter().filter(|v| !v.terminating).map(deletion));
     plan
@@ -91,9 +121,13 @@ fn deletion(vertex: &Vertex) -> Step {
 }
 
 fn finalize(namespace: &Namespace) -> Step {
-    let held = namespace.spec.iter().flat_map(|s| s.finalizers.iter().flatten());
+    let held = namespace
+        .spec
+        .iter()
+        .flat_map(|s| s.finalizers.iter().flatten());
     let remaining: Vec<&String> = held.filter(|f| *f != "kubernetes").collect();
-    let mut object: Value = serde_json::to_value(namespace).expect("a namespace can be written as JSON");
+    let mut object: Value =
+        serde_json::to_value(namespace).expect("a namespace can be written as JSON");
     object["apiVersion"] = "v1".into();
     object["kind"] = "Namespace".into();
     object["spec"] = json!({"finalizers": remaining});
@@ -101,7 +135,11 @@ fn finalize(namespace: &Namespace) -> Step {
     if let Some(metadata) = object["metadata"].as_object_mut() {
         metadata.remove("resourceVersion");
     }
-    Action::Finalize { name: namespace.name().to_owned(), object }.into()
+    Action::Finalize {
+        name: namespace.name().to_owned(),
+        object,
+    }
+    .into()
 }
 
 /// Upstream's conditions about what delays the deletion.
@@ -116,41 +154,63 @@ fn conditions(
     for vertex in remaining.iter().filter(|v| v.terminating) {
         let resource = &*vertex.resource;
         // Upstream adds the dot even for the core group.
-        *counts.entry(format!("{}.{}", resource.plural, resource.group)).or_default() += 1;
+        *counts
+            .entry(format!("{}.{}", resource.plural, resource.group))
+            .or_default() += 1;
         for finalizer in &vertex.finalizers {
             *finalizers.entry(finalizer).or_default() += 1;
         }
     }
-    let content: Vec<String> = counts.iter().map(|(kind, n)| format!("{kind} has {n} resource instances")).collect();
-    let held: Vec<String> = finalizers.iter().map(|(f, n)| format!("{f} in {n} resource instances")).collect();
+    let content: Vec<String> = counts
+        .iter()
+        .map(|(kind, n)| format!("{kind} has {n} resource instances"))
+        .collect();
+    let held: Vec<String> = finalizers
+        .iter()
+        .map(|(f, n)| format!("{f} in {n} resource instances"))
+        .collect();
     let failed = match &attempt.last {
         Some(failure) if !failure.is_stale_cache() => Some(failure),
         Some(_) | None => None,
     };
-    let error = failed.map(|f| format!("Failed to delete all resource types, 1 remaining: {f}")).unwrap_or_default();
+    let error = failed
+        .map(|f| format!("Failed to delete all resource types, 1 remaining: {f}"))
+        .unwrap_or_default();
     let facts = [
         (
             "NamespaceDeletionDiscoveryFailure",
             false,
             ("DiscoveryFailed", String::new()),
-            ("ResourcesDiscovered", "All resources successfully discovered"),
+            (
+                "ResourcesDiscovered",
+                "All resources successfully discovered",
+            ),
         ),
         (
             "NamespaceDeletionGroupVersionParsingFailure",
             false,
             ("GroupVersionParsingFailed", String::new()),
-            ("ParsedGroupVersions", "All legacy kube types successfully parsed"),
+            (
+                "ParsedGroupVersions",
+                "All legacy kube types successfully parsed",
+            ),
         ),
         (
             "NamespaceDeletionContentFailure",
             failed.is_some(),
             ("ContentDeletionFailed", error),
-            ("ContentDeleted", "All content successfully deleted, may be waiting on finalization"),
+            (
+                "ContentDeleted",
+                "All content successfully deleted, may be waiting on finalization",
+            ),
         ),
         (
             "NamespaceContentRemaining",
             !content.is_empty(),
-            ("SomeResourcesRemain", format!("Some resources are remaining: {}", content.join(", "))),
+            (
+                "SomeResourcesRemain",
+                format!("Some resources are remaining: {}", content.join(", ")),
+            ),
             ("ContentRemoved", "All content successfully removed"),
         ),
         (
@@ -158,12 +218,22 @@ fn conditions(
             !held.is_empty(),
             (
                 "SomeFinalizersRemain",
-                format!("Some content in the namespace has finalizers remaining: {}", held.join(", ")),
+                format!(
+                    "Some content in the namespace has finalizers remaining: {}",
+                    held.join(", ")
+                ),
             ),
-            ("ContentHasNoFinalizers", "All content-preserving finalizers finished"),
+            (
+                "ContentHasNoFinalizers",
+                "All content-preserving finalizers finished",
+            ),
         ),
     ];
-    let old = namespace.status.as_ref().and_then(|s| s.conditions.as_deref()).unwrap_or_default();
+    let old = namespace
+        .status
+        .as_ref()
+        .and_then(|s| s.conditions.as_deref())
+        .unwrap_or_default();
     // A namespace that goes at once needs no write.
     if old.is_empty() && facts.iter().all(|(_, holds, ..)| !holds) {
         return None;
@@ -172,9 +242,14 @@ fn conditions(
         .into_iter()
         .map(|(kind, holds, bad, good)| {
             let known = old.iter().find(|c| c.type_ == kind);
-            let (status, (reason, message)) =
-                if holds { ("True", bad) } else { ("False", (good.0, good.1.to_owned())) };
-            let since = known.filter(|c| c.status == status).and_then(|c| c.last_transition_time.clone());
+            let (status, (reason, message)) = if holds {
+                ("True", bad)
+            } else {
+                ("False", (good.0, good.1.to_owned()))
+            };
+            let since = known
+                .filter(|c| c.status == status)
+                .and_then(|c| c.last_transition_time.clone());
             NamespaceCondition {
                 type_: kind.into(),
                 status: status.into(),

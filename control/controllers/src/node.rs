@@ -1,10 +1,11 @@
 //! The node lifecycle controllers: detect failed nodes and evict their pods.
 //!
-//! Agents send heartbeats by renewing a lease and updating the node's status. [`crate::cluster::heartbeats`] decides when silence means
-//! that a node has failed. The node is then marked as Unknown and tainted ([`health`]). Its pods are marked as not
-//! ready, which is reversible. What is not reversible waits: pods are deleted when their toleration expires
-//! ([`eviction`]), and sooner only if they are interchangeable and have a place to go ([`replicas`]). At last they are
-//! removed without confirmation by the agent ([`removal`]).
+//! Agents send heartbeats by renewing a lease and updating the node's status.
+//! [`crate::cluster::heartbeats`] decides when silence means that a node has failed. The node is
+//! then marked as Unknown and tainted ([`health`]). Its pods are marked as not ready, which is
+//! reversible. What is not reversible waits: pods are deleted when their toleration expires
+//! ([`eviction`]), and sooner only if they are interchangeable and have a place to go
+//! ([`replicas`]). At last they are removed without confirmation by the agent ([`removal`]).
 
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::jiff::Timestamp;
@@ -25,9 +26,11 @@ mod replicas;
 
 const COMPONENT: &str = "node-controller";
 
-/// From when the node's failure may cost pods; `None` if it is ready. A time after `now` means: ask again then.
+/// From when the node's failure may cost pods; `None` if it is ready. A time after `now` means: ask
+/// again then.
 ///
-/// A taint alone does not say so. It outlasts an outage of the control plane, during which the node may have recovered.
+/// A taint alone does not say so. It outlasts an outage of the control plane, during which the node
+/// may have recovered.
 fn failed_at(cluster: &Cluster, node: &Node, now: Timestamp) -> Option<Timestamp> {
     match ready_status(node) {
         "True" => None,

@@ -15,10 +15,14 @@ use super::controller::Controller;
 
 /// For a panic while the controller worked on a key.
 ///
-/// Keys have no kind, and a Deployment often has the name of its Service. The object is the one whose change would make
-/// the controller work on this key.
+/// Keys have no kind, and a Deployment often has the name of its Service. The object is the one
+/// whose change would make the controller work on this key.
 #[must_use]
-pub(super) fn of_key(cluster: &Cluster, controller: &dyn Controller, key: &Key) -> Option<EventRecord> {
+pub(super) fn of_key(
+    cluster: &Cluster,
+    controller: &dyn Controller,
+    key: &Key,
+) -> Option<EventRecord> {
     let mut namesakes = Vec::new();
     macro_rules! collect {
         ($($variant:ident, $field:ident, $type:ty, $resource:expr;)*) => {
@@ -35,10 +39,19 @@ pub(super) fn of_key(cluster: &Cluster, controller: &dyn Controller, key: &Key) 
     };
     match namesakes.iter().find(leads_to_key) {
         Some(change) => of_change(controller, change),
-        // The garbage collector's keys are uids. Secrets and custom resources are only in the graph.
+        // The garbage collector's keys are uids. Secrets and custom resources are only in the
+        // graph.
         None => {
-            let named = || cluster.graph.in_namespace(&key.namespace).find(|vertex| vertex.key == *key);
-            Some(event(controller, reference(cluster.graph.get(&key.name).or_else(named)?)))
+            let named = || {
+                cluster
+                    .graph
+                    .in_namespace(&key.namespace)
+                    .find(|vertex| vertex.key == *key)
+            };
+            Some(event(
+                controller,
+                reference(cluster.graph.get(&key.name).or_else(named)?),
+            ))
         }
     }
 }
@@ -71,6 +84,14 @@ fn reference(vertex: &Vertex) -> ObjectReference {
 
 fn event(controller: &dyn Controller, about: ObjectReference) -> EventRecord {
     let component = controller.name();
-    let message = format!("{component} panicked on this object and skipped it; this is a bug, see the server's log");
-    EventRecord { about, component, warning: true, reason: PANIC_REASON, message }
+    let message = format!(
+        "{component} panicked on this object and skipped it; this is a bug, see the server's log"
+    );
+    EventRecord {
+        about,
+        component,
+        warning: true,
+        reason: PANIC_REASON,
+        message,
+    }
 }

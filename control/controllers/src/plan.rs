@@ -1,9 +1,10 @@
 //! Plans: the API writes that a reconcile returns, as data.
 //!
-//! A plan is a list of batches. The steps of a batch run concurrently; a batch starts once the previous one has
-//! succeeded, and the first failure ends the plan. This covers both slow-start creation and writing a status before
-//! removing a finalizer. Every write is conditional on the uid or resourceVersion that the decision was based on, so a
-//! plan from a stale cache fails without side effects.
+//! A plan is a list of batches. The steps of a batch run concurrently; a batch starts once the
+//! previous one has succeeded, and the first failure ends the plan. This covers both slow-start
+//! creation and writing a status before removing a finalizer. Every write is conditional on the uid
+//! or resourceVersion that the decision was based on, so a plan from a stale cache fails without
+//! side effects.
 
 use std::borrow::Cow;
 
@@ -32,7 +33,10 @@ pub(crate) struct Step {
 
 impl From<Action> for Step {
     fn from(action: Action) -> Self {
-        Self { action, outcome_events: None }
+        Self {
+            action,
+            outcome_events: None,
+        }
     }
 }
 

@@ -1,5 +1,5 @@
-//! The pod garbage collector: deletes pods of deleted nodes, pods deleted before they were scheduled, and surplus
-//! terminated pods.
+//! The pod garbage collector: deletes pods of deleted nodes, pods deleted before they were
+//! scheduled, and surplus terminated pods.
 
 use std::sync::Arc;
 
@@ -23,7 +23,9 @@ pub(crate) struct PodGarbageCollector {
 
 impl Default for PodGarbageCollector {
     fn default() -> Self {
-        Self { terminated_max: limits::TERMINATED_PODS_MAX }
+        Self {
+            terminated_max: limits::TERMINATED_PODS_MAX,
+        }
     }
 }
 
@@ -38,9 +40,12 @@ impl Controller for PodGarbageCollector {
     fn affected(&self, cluster: &Cluster, changed: &Changed, keys: &mut Vec<Key>) {
         match changed {
             Changed::Pod(change) => {
-                let has_node =
-                    |pod: &Pod| pods::node_name(pod).map(|node| cluster.nodes.get(&Key::cluster(node)).is_some());
-                let is_stray = |pod: &&Arc<Pod>| has_node(pod).map_or(pod.is_terminating(), |exists| !exists);
+                let has_node = |pod: &Pod| {
+                    pods::node_name(pod)
+                        .map(|node| cluster.nodes.get(&Key::cluster(node)).is_some())
+                };
+                let is_stray =
+                    |pod: &&Arc<Pod>| has_node(pod).map_or(pod.is_terminating(), |exists| !exists);
                 keys.extend(change.new.iter().filter(is_stray).map(|pod| pod.key()));
                 let finishes = change.new.as_ref().is_some_and(|p| pods::is_finished(p));
                 if finishes && cluster.pods.count(&Index::Finished) > self.terminated_max {
@@ -48,7 +53,9 @@ impl Controller for PodGarbageCollector {
                 }
             }
             Changed::Node(change) if change.new.is_none() => {
-                let here = cluster.pods.by(&Index::Node(change.object().name().to_owned()));
+                let here = cluster
+                    .pods
+                    .by(&Index::Node(change.object().name().to_owned()));
                 keys.extend(here.map(|p| p.key()));
             }
             _ => {}
@@ -59,9 +66,13 @@ impl Controller for PodGarbageCollector {
         if key.namespace.is_empty() {
             return self.delete_surplus(cluster);
         }
-        let Some(pod) = cluster.pods.get(key) else { return Plan::nothing() };
+        let Some(pod) = cluster.pods.get(key) else {
+            return Plan::nothing();
+        };
         match pods::node_name(pod) {
-            None if pod.is_terminating() && pod.metadata.finalizers.iter().flatten().next().is_none() => {
+            None if pod.is_terminating()
+                && pod.metadata.finalizers.iter().flatten().next().is_none() =>
+            {
                 Plan::one(pods::force_delete(pod))
             }
             None => Plan::nothing(),
@@ -77,29 +88,47 @@ impl PodGarbageCollector {
         let surplus = finished.len().saturating_sub(self.terminated_max);
         finished.sort_by_key(|p| (p.created_at(), p.key()));
         let mut plan = Plan::nothing();
-        plan.then(finished.into_iter().take(surplus).map(|pod| pods::force_delete(pod).into()));
+        plan.then(
+            finished
+                .into_iter()
+                .take(surplus)
+                .map(|pod| pods::force_delete(pod).into()),
+        );
         plan
     }
 }
 
-/// Deletes a pod whose node does not exist, after a grace period in which the node may register again.
+/// Deletes a pod whose node does not exist, after a grace period in which the node may register
+/// again.
 fn delete_orphan(pod: &Pod, node: &str, now: Timestamp) -> Plan {
-    let seen = pods::condition(pod, "DisruptionTarget").filter(|c| c.reason.as_deref() == Some("DeletionByPodGC"));
-    let mut plan =
-        Plan::one(Action::RequireAbsent { target: Target::new(Resource::NODE, "", node), uid: String::new() });
+    let seen = pods::condition(pod, "DisruptionTarget")
+        .filter(|c| c.reason.as_deref() == Some("DeletionByPodGC"));
+    let mut plan = Plan::one(Action::RequireAbsent {
+        target: Target::new(Resource::NODE, "", node),
+        uid: String::new(),
+    });
     let Some(seen) = seen else {
         // The grace period starts with this condition, so a new leader continues it.
         let (reason, message) = ("DeletionByPodGC", "PodGC: node no longer exists");
-        plan.then([pods::set_condition(pod, "DisruptionTarget", "True", reason, message, now).into()]);
+        plan.then([
+            pods::set_condition(pod, "DisruptionTarget", "True", reason, message, now).into(),
+        ]);
         return plan;
     };
     let due = seen.last_transition_time.as_ref().map_or(now, |t| t.0) + limits::ORPHANED_POD_GRACE;
     if due > now {
-        return Plan { wake_at: Some(due), ..Plan::nothing() };
+        return Plan {
+            wake_at: Some(due),
+            ..Plan::nothing()
+        };
     }
     if !pods::is_finished(pod) {
         // The owner has to count the pod as failed.
-        plan.then([Step::from(pods::patch(pod, Some("status"), json!({"status": {"phase": "Failed"}})))]);
+        plan.then([Step::from(pods::patch(
+            pod,
+            Some("status"),
+            json!({"status": {"phase": "Failed"}}),
+        ))]);
     }
     plan.then([pods::force_delete(pod).into()]);
     plan

@@ -11,7 +11,8 @@ use kontiki_informers::action::Action;
 use kontiki_informers::object;
 use kontiki_informers::object::Object;
 pub(crate) use kontiki_informers::pods::{
-    condition, is_active, is_available, is_finished, is_ready, node_name, phase, ready_since, with_condition,
+    condition, is_active, is_available, is_finished, is_ready, node_name, phase, ready_since,
+    with_condition,
 };
 use kontiki_informers::resource::{Key, Resource};
 use kontiki_kinds::catalog;
@@ -24,11 +25,14 @@ use super::plan::{OutcomeEvents, Step};
 pub(crate) mod claims;
 pub(crate) mod names;
 
-/// Whether two pod templates differ at most in empty values, such as `readOnly: false`, or in how quantities are spelt.
-/// Any write normalises those, but stored objects may still have them.
+/// Whether two pod templates differ at most in empty values, such as `readOnly: false`, or in how
+/// quantities are spelt. Any write normalises those, but stored objects may still have them.
 #[must_use]
 pub(crate) fn is_same_template(a: &Value, b: &Value) -> bool {
-    let type_ = catalog::kind("", "podtemplates").type_ref().field("template").expect("a PodTemplate has a template");
+    let type_ = catalog::kind("", "podtemplates")
+        .type_ref()
+        .field("template")
+        .expect("a PodTemplate has a template");
     let [a, b] = [a, b].map(|template| {
         let mut template = template.clone();
         type_.omit_empty(&mut template);
@@ -37,8 +41,8 @@ pub(crate) fn is_same_template(a: &Value, b: &Value) -> bool {
     a == b
 }
 
-/// Upstream's order for scaling down: pods that are unassigned, not running, not ready, cheap to delete, on a crowded
-/// node, recently ready, often restarted or new are deleted first.
+/// Upstream's order for scaling down: pods that are unassigned, not running, not ready, cheap to
+/// delete, on a crowded node, recently ready, often restarted or new are deleted first.
 pub(crate) fn sort_for_deletion(pods: &mut [Arc<Pod>], pods_per_node: &BTreeMap<String, usize>) {
     pods.sort_by_cached_key(|pod| {
         let phase = match phase(pod) {
@@ -47,9 +51,14 @@ pub(crate) fn sort_for_deletion(pods: &mut [Arc<Pod>], pods_per_node: &BTreeMap<
             _ => 2,
         };
         let node = node_name(pod);
-        let cost: i64 =
-            pod.annotation("controller.kubernetes.io/pod-deletion-cost").and_then(|c| c.parse().ok()).unwrap_or(0);
-        let neighbours = node.and_then(|n| pods_per_node.get(n)).copied().unwrap_or(0);
+        let cost: i64 = pod
+            .annotation("controller.kubernetes.io/pod-deletion-cost")
+            .and_then(|c| c.parse().ok())
+            .unwrap_or(0);
+        let neighbours = node
+            .and_then(|n| pods_per_node.get(n))
+            .copied()
+            .unwrap_or(0);
         let restarts: i32 = pod
             .status
             .iter()
@@ -61,7 +70,11 @@ pub(crate) fn sort_for_deletion(pods: &mut [Arc<Pod>], pods_per_node: &BTreeMap<
         let recent = |at: Option<Timestamp>| at.map_or(i64::MIN, |t| -t.as_second());
         (
             (node.is_some(), phase, is_ready(pod), cost),
-            (-i64::try_from(neighbours).unwrap_or(0), recent(ready_since(pod)), -i64::from(restarts)),
+            (
+                -i64::try_from(neighbours).unwrap_or(0),
+                recent(ready_since(pod)),
+                -i64::from(restarts),
+            ),
             (recent(pod.created_at()), pod.name().to_owned()),
         )
     });
@@ -106,7 +119,12 @@ pub(crate) fn slow_start(steps: Vec<Step>) -> Vec<Vec<Step>> {
 }
 
 #[must_use]
-pub(crate) fn from_template(template: &PodTemplateSpec, namespace: &str, name: &str, owner: OwnerReference) -> Pod {
+pub(crate) fn from_template(
+    template: &PodTemplateSpec,
+    namespace: &str,
+    name: &str,
+    owner: OwnerReference,
+) -> Pod {
     let mut metadata = template.metadata.clone().unwrap_or_default();
     // Templates only define labels, annotations and finalizers.
     metadata.name = Some(name.to_owned());
@@ -117,7 +135,11 @@ pub(crate) fn from_template(template: &PodTemplateSpec, namespace: &str, name: &
     metadata.creation_timestamp = None;
     metadata.deletion_timestamp = None;
     metadata.owner_references = Some(vec![owner]);
-    Pod { metadata, spec: template.spec.clone(), status: None }
+    Pod {
+        metadata,
+        spec: template.spec.clone(),
+        status: None,
+    }
 }
 
 /// Creates the pod, and records `SuccessfulCreate` or `FailedCreate`.
@@ -128,13 +150,20 @@ pub(crate) fn create(pod: &Pod, outcome_events: OutcomeEvents) -> Step {
         map.insert("apiVersion".into(), "v1".into());
         map.insert("kind".into(), "Pod".into());
     }
-    let action = Action::Create { resource: Resource::POD, namespace: pod.namespace().to_owned(), object };
+    let action = Action::Create {
+        resource: Resource::POD,
+        namespace: pod.namespace().to_owned(),
+        object,
+    };
     let events = OutcomeEvents {
         success: Some(("SuccessfulCreate", "Created pod: ")),
         failure: Some(("FailedCreate", "Error creating: ".into())),
         ..outcome_events
     };
-    Step { action, outcome_events: Some(events) }
+    Step {
+        action,
+        outcome_events: Some(events),
+    }
 }
 
 /// Deletes the pod, and records `SuccessfulDelete` or `FailedDelete`.
@@ -145,7 +174,10 @@ pub(crate) fn delete(pod: &Pod, outcome_events: OutcomeEvents) -> Step {
         failure: Some(("FailedDelete", "Error deleting: ".into())),
         ..outcome_events
     };
-    Step { action: delete_action(pod, None), outcome_events: Some(events) }
+    Step {
+        action: delete_action(pod, None),
+        outcome_events: Some(events),
+    }
 }
 
 /// Deletes the pod if it still has the same uid.
@@ -169,7 +201,11 @@ pub(crate) fn force_delete(pod: &Pod) -> Action {
 /// Patches the pod, unless it has changed.
 #[must_use]
 pub(crate) fn patch(pod: &Pod, subresource: Option<&'static str>, patch: Value) -> Action {
-    Action::Patch { target: object::target(&Resource::POD, pod), subresource, patch: object::guarded(pod, patch) }
+    Action::Patch {
+        target: object::target(&Resource::POD, pod),
+        subresource,
+        patch: object::guarded(pod, patch),
+    }
 }
 
 /// Sets a condition, unless the pod has changed.
@@ -189,26 +225,46 @@ pub(crate) fn set_condition(
         message: Some(message.into()),
         ..PodCondition::default()
     };
-    patch(pod, Some("status"), json!({"status": {"conditions": with_condition(pod, condition, now)}}))
+    patch(
+        pod,
+        Some("status"),
+        json!({"status": {"conditions": with_condition(pod, condition, now)}}),
+    )
 }
 
 #[must_use]
 pub(crate) fn remove_finalizer(pod: &Pod, finalizer: &str) -> Action {
-    let remaining: Vec<&String> = pod.metadata.finalizers.iter().flatten().filter(|f| *f != finalizer).collect();
+    let remaining: Vec<&String> = pod
+        .metadata
+        .finalizers
+        .iter()
+        .flatten()
+        .filter(|f| *f != finalizer)
+        .collect();
     patch(pod, None, json!({"metadata": {"finalizers": remaining}}))
 }
 
 /// Removes the owner reference to this uid.
 #[must_use]
 pub(crate) fn release(pod: &Pod, owner_uid: &str) -> Action {
-    let remaining: Vec<&OwnerReference> = pod.owners().iter().filter(|o| o.uid != owner_uid).collect();
-    patch(pod, None, json!({"metadata": {"ownerReferences": remaining}}))
+    let remaining: Vec<&OwnerReference> =
+        pod.owners().iter().filter(|o| o.uid != owner_uid).collect();
+    patch(
+        pod,
+        None,
+        json!({"metadata": {"ownerReferences": remaining}}),
+    )
 }
 
 /// Makes the owner the controller of the pod.
 #[must_use]
 pub(crate) fn adopt(pod: &Pod, owner: &OwnerReference) -> Action {
-    let mut owners: Vec<OwnerReference> = pod.owners().iter().filter(|o| o.uid != owner.uid).cloned().collect();
+    let mut owners: Vec<OwnerReference> = pod
+        .owners()
+        .iter()
+        .filter(|o| o.uid != owner.uid)
+        .cloned()
+        .collect();
     owners.push(owner.clone());
     patch(pod, None, json!({"metadata": {"ownerReferences": owners}}))
 }
@@ -221,18 +277,25 @@ pub(crate) fn is_taken(cluster: &Cluster, namespace: &str, name: &str) -> bool {
 /// Nothing can be created in a terminating namespace.
 #[must_use]
 pub(crate) fn can_create(cluster: &Cluster, namespace: &str) -> bool {
-    cluster.namespaces.get(&Key::cluster(namespace)).is_none_or(|n| !n.is_terminating())
+    cluster
+        .namespaces
+        .get(&Key::cluster(namespace))
+        .is_none_or(|n| !n.is_terminating())
 }
 
 /// Limits the number of pods created or deleted in one reconcile.
 #[must_use]
 pub(crate) fn per_sync(wanted: i64) -> usize {
-    usize::try_from(wanted).unwrap_or(0).min(limits::PODS_PER_SYNC_MAX)
+    usize::try_from(wanted)
+        .unwrap_or(0)
+        .min(limits::PODS_PER_SYNC_MAX)
 }
 
 /// How many objects one reconcile may create if each has a copy of `template`.
 #[must_use]
 pub(crate) fn copies_per_sync(template: &impl serde::Serialize) -> usize {
-    let size = serde_json::to_vec(template).expect("a template can be written as JSON").len();
+    let size = serde_json::to_vec(template)
+        .expect("a template can be written as JSON")
+        .len();
     (limits::TEMPLATES_PER_SYNC_SIZE_MAX / size).clamp(1, limits::PODS_PER_SYNC_MAX)
 }

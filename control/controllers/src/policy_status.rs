@@ -1,9 +1,11 @@
-//! Type-checks each generation of a ValidatingAdmissionPolicy, and writes the warnings into its status.
+//! Type-checks each generation of a ValidatingAdmissionPolicy, and writes the warnings into its
+//! status.
 //!
-//! The reconcile only decides that a check is due. The check needs the server's OpenAPI documents, and a large policy
-//! takes time, so it runs as an action, away from the event loop: [`kinds`] chooses the kinds, [`schemas`] reads their
-//! types, and [`check`] compiles the expressions. Warnings never change what a policy admits. As upstream, a policy is
-//! not checked again when a CustomResourceDefinition changes.
+//! The reconcile only decides that a check is due. The check needs the server's OpenAPI documents,
+//! and a large policy takes time, so it runs as an action, away from the event loop: [`kinds`]
+//! chooses the kinds, [`schemas`] reads their types, and [`check`] compiles the expressions.
+//! Warnings never change what a policy admits. As upstream, a policy is not checked again when a
+//! CustomResourceDefinition changes.
 
 pub(super) mod check;
 pub(super) mod kinds;
@@ -42,19 +44,34 @@ impl Controller for PolicyStatus {
     }
 
     fn reconcile(&self, cluster: &Cluster, key: &Key, _attempt: &Attempt, _now: Timestamp) -> Plan {
-        let Some(policy) = cluster.validating_policies.get(key) else { return Plan::nothing() };
-        let observed = policy.status.as_ref().and_then(|status| status.observed_generation);
+        let Some(policy) = cluster.validating_policies.get(key) else {
+            return Plan::nothing();
+        };
+        let observed = policy
+            .status
+            .as_ref()
+            .and_then(|status| status.observed_generation);
         if policy.metadata.generation.unwrap_or(0) <= observed.unwrap_or(0) {
             return Plan::nothing();
         }
-        Plan::one(Action::CheckTypes { policy: Arc::clone(policy) })
+        Plan::one(Action::CheckTypes {
+            policy: Arc::clone(policy),
+        })
     }
 }
 
-/// The configuration to apply to the status. An empty `typeChecking` shows that the check has passed.
-pub(super) fn applied_status(policy: &ValidatingAdmissionPolicy, warnings: &[ExpressionWarning]) -> Value {
+/// The configuration to apply to the status. An empty `typeChecking` shows that the check has
+/// passed.
+pub(super) fn applied_status(
+    policy: &ValidatingAdmissionPolicy,
+    warnings: &[ExpressionWarning],
+) -> Value {
     let resource = Resource::VALIDATING_ADMISSION_POLICY;
-    let type_checking = if warnings.is_empty() { json!({}) } else { json!({"expressionWarnings": warnings}) };
+    let type_checking = if warnings.is_empty() {
+        json!({})
+    } else {
+        json!({"expressionWarnings": warnings})
+    };
     json!({
         "apiVersion": resource.api_version(),
         "kind": resource.kind,

@@ -1,7 +1,8 @@
-//! The controllers' work queue. It deduplicates keys, and never hands out a key that is still being processed.
+//! The controllers' work queue. It deduplicates keys, and never hands out a key that is still being
+//! processed.
 //!
-//! Failed keys are retried with exponential backoff, and keys can be scheduled for later. The current time is an
-//! argument.
+//! Failed keys are retried with exponential backoff, and keys can be scheduled for later. The
+//! current time is an argument.
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::hash::Hash;
@@ -50,7 +51,12 @@ impl<K: Clone + Eq + Hash + Ord> Default for WorkQueue<K> {
 
 impl<K: Clone + Eq + Hash + Ord, O: Observer<K>> WorkQueue<K, O> {
     pub(crate) fn new(observer: O) -> Self {
-        Self { observer, ready: VecDeque::new(), entries: HashMap::new(), timers: BTreeSet::new() }
+        Self {
+            observer,
+            ready: VecDeque::new(),
+            entries: HashMap::new(),
+            timers: BTreeSet::new(),
+        }
     }
 
     /// Queues a key.
@@ -90,7 +96,10 @@ impl<K: Clone + Eq + Hash + Ord, O: Observer<K>> WorkQueue<K, O> {
             self.add(key);
         }
         let key = self.ready.pop_front()?;
-        let entry = self.entries.get_mut(&key).expect("every queued key has an entry");
+        let entry = self
+            .entries
+            .get_mut(&key)
+            .expect("every queued key has an entry");
         entry.queued = false;
         entry.running = true;
         Some((key, entry.attempt.clone()))
@@ -98,7 +107,9 @@ impl<K: Clone + Eq + Hash + Ord, O: Observer<K>> WorkQueue<K, O> {
 
     /// Marks a key as processed, and schedules a retry after a failure.
     pub(crate) fn done(&mut self, key: K, failure: Option<Failure>, now: Timestamp) {
-        let Some(entry) = self.entries.get_mut(&key) else { return };
+        let Some(entry) = self.entries.get_mut(&key) else {
+            return;
+        };
         entry.running = false;
         self.observer.done(&key, failure.is_some());
         let dirty = std::mem::take(&mut entry.dirty);
@@ -127,14 +138,16 @@ impl<K: Clone + Eq + Hash + Ord, O: Observer<K>> WorkQueue<K, O> {
     }
 }
 
-/// A stale cache catches up within one watch event, whereas a rejected request needs a change first.
+/// A stale cache catches up within one watch event, whereas a rejected request needs a change
+/// first.
 fn backoff(failures: u32, failure: &Failure) -> Duration {
     let first = match failure {
         Failure::NotAllowed(_) | Failure::Rejected { .. } => limits::RETRY_REJECTED_FIRST,
         Failure::NoResponse(_) => limits::RETRY_NO_RESPONSE_FIRST,
-        Failure::Conflict(_) | Failure::NotFound(_) | Failure::AlreadyExists(_) | Failure::StillExists(_) => {
-            limits::RETRY_STALE_FIRST
-        }
+        Failure::Conflict(_)
+        | Failure::NotFound(_)
+        | Failure::AlreadyExists(_)
+        | Failure::StillExists(_) => limits::RETRY_STALE_FIRST,
     };
     Backoff::new(first, limits::RETRY_MAX).delay(failures)
 }

@@ -1,7 +1,8 @@
 //! ReplicationControllers and ReplicaSets: keep the desired number of pods running.
 //!
-//! Finished and terminating pods do not count, so a pod on a failed node is replaced once it is marked for deletion.
-//! Pods without a controller that match the selector are adopted; owned pods that no longer match are released.
+//! Finished and terminating pods do not count, so a pod on a failed node is replaced once it is
+//! marked for deletion. Pods without a controller that match the selector are adopted; owned pods
+//! that no longer match are released.
 
 mod owner;
 
@@ -66,18 +67,29 @@ impl<K: Owner> Controller for Replication<K> {
 
 /// All that decides whose pod this is, and how it is counted.
 fn counted_by(pod: &Pod) -> impl PartialEq {
-    let state = (pod.is_terminating(), pods::is_finished(pod), pods::is_ready(pod), pods::ready_since(pod));
+    let state = (
+        pod.is_terminating(),
+        pods::is_finished(pod),
+        pods::is_ready(pod),
+        pods::ready_since(pod),
+    );
     (&pod.metadata.labels, pod.owners(), state)
 }
 
 /// The pod's controller, or for an orphan all owners that would adopt it.
 fn owners_of<K: Owner>(cluster: &Cluster, pod: &Pod, keys: &mut Vec<Key>) {
     match pod.controller() {
-        Some(owner) if owner.kind == K::KIND.kind => keys.push(Key::new(pod.namespace(), &owner.name)),
+        Some(owner) if owner.kind == K::KIND.kind => {
+            keys.push(Key::new(pod.namespace(), &owner.name))
+        }
         Some(_) => {}
         None => {
             let candidates = K::all(cluster).selecting(pod);
-            keys.extend(candidates.filter(|owner| matches(owner.selector().as_ref(), pod)).map(|owner| owner.key()));
+            keys.extend(
+                candidates
+                    .filter(|owner| matches(owner.selector().as_ref(), pod))
+                    .map(|owner| owner.key()),
+            );
         }
     }
 }
@@ -97,7 +109,11 @@ struct Claims {
 
 fn sync<K: Owner>(cluster: &Cluster, owner: &K, attempt: &Attempt, now: Timestamp) -> Plan {
     let mut plan = Plan::nothing();
-    let Claims { active, terminating, writes } = claim(cluster, owner);
+    let Claims {
+        active,
+        terminating,
+        writes,
+    } = claim(cluster, owner);
     plan.then(writes);
     if let Some(at) = next_available(owner, &active, now) {
         plan.wake(at);
@@ -106,15 +122,22 @@ fn sync<K: Owner>(cluster: &Cluster, owner: &K, attempt: &Attempt, now: Timestam
     let status = status(owner, &active, terminating, missing, attempt, now);
     if let Some(patch) = object::status_patch(&owner.status(), status) {
         let patch = object::guarded(owner, json!({"status": patch}));
-        plan.then([
-            Action::Patch { target: object::target(&K::KIND, owner), subresource: Some("status"), patch }.into()
-        ]);
+        plan.then([Action::Patch {
+            target: object::target(&K::KIND, owner),
+            subresource: Some("status"),
+            patch,
+        }
+        .into()]);
     }
     if owner.is_terminating() {
         return plan;
     }
     if missing > 0 && pods::can_create(cluster, owner.namespace()) {
-        plan.batches.extend(pods::slow_start(creations(cluster, owner, pods::per_sync(missing))));
+        plan.batches.extend(pods::slow_start(creations(
+            cluster,
+            owner,
+            pods::per_sync(missing),
+        )));
     } else if missing < 0 {
         plan.then(deletions(owner, active, pods::per_sync(-missing)));
     }
@@ -151,11 +174,18 @@ fn claim<K: Owner>(cluster: &Cluster, owner: &K) -> Claims {
 }
 
 fn outcome_events<K: Owner>(owner: &K) -> OutcomeEvents {
-    OutcomeEvents { about: object::reference(&K::KIND, owner), component: K::CONTROLLER, success: None, failure: None }
+    OutcomeEvents {
+        about: object::reference(&K::KIND, owner),
+        component: K::CONTROLLER,
+        success: None,
+        failure: None,
+    }
 }
 
 fn creations<K: Owner>(cluster: &Cluster, owner: &K, count: usize) -> Vec<Step> {
-    let Some(template) = owner.template() else { return Vec::new() };
+    let Some(template) = owner.template() else {
+        return Vec::new();
+    };
     let namespace = owner.namespace();
     let suffixes = Suffixes::new(owner.name(), owner.uid());
     let seen = cluster.pods.recent_names(namespace, suffixes.prefix());
@@ -165,7 +195,10 @@ fn creations<K: Owner>(cluster: &Cluster, owner: &K, count: usize) -> Vec<Step> 
         .iter()
         .map(|name| {
             let reference = object::controller_reference(&K::KIND, owner);
-            pods::create(&pods::from_template(template, namespace, name, reference), outcome_events(owner))
+            pods::create(
+                &pods::from_template(template, namespace, name, reference),
+                outcome_events(owner),
+            )
         })
         .collect()
 }
@@ -173,7 +206,11 @@ fn creations<K: Owner>(cluster: &Cluster, owner: &K, count: usize) -> Vec<Step> 
 fn deletions<K: Owner>(owner: &K, mut active: Vec<Arc<Pod>>, count: usize) -> Vec<Step> {
     let pods_per_node = pods::per_node(&active);
     pods::sort_for_deletion(&mut active, &pods_per_node);
-    active.iter().take(count).map(|pod| pods::delete(pod, outcome_events(owner))).collect()
+    active
+        .iter()
+        .take(count)
+        .map(|pod| pods::delete(pod, outcome_events(owner)))
+        .collect()
 }
 
 fn min_ready<K: Owner>(owner: &K) -> Duration {
@@ -198,9 +235,12 @@ fn status<K: Owner>(
     now: Timestamp,
 ) -> Value {
     let count = |test: &dyn Fn(&Pod) -> bool| active.iter().filter(|p| test(p)).count();
-    let template_labels = owner.template().and_then(|template| template.metadata.as_ref()?.labels.as_ref());
-    let fully_labeled =
-        |pod: &Pod| template_labels.is_none_or(|l| l.is_empty() || selects(l, pod.metadata.labels.as_ref()));
+    let template_labels = owner
+        .template()
+        .and_then(|template| template.metadata.as_ref()?.labels.as_ref());
+    let fully_labeled = |pod: &Pod| {
+        template_labels.is_none_or(|l| l.is_empty() || selects(l, pod.metadata.labels.as_ref()))
+    };
     let mut status = json!({
         "replicas": active.len(),
         "fullyLabeledReplicas": count(&fully_labeled),
@@ -217,13 +257,26 @@ fn status<K: Owner>(
 
 /// Sets `ReplicaFailure` while the API rejects the creation or deletion of pods.
 fn conditions<K: Owner>(owner: &K, missing: i64, attempt: &Attempt, now: Timestamp) -> Vec<Value> {
-    let old = owner.status()["conditions"].as_array().cloned().unwrap_or_default();
-    let mut conditions: Vec<_> = old.iter().filter(|c| c["type"] != "ReplicaFailure").cloned().collect();
+    let old = owner.status()["conditions"]
+        .as_array()
+        .cloned()
+        .unwrap_or_default();
+    let mut conditions: Vec<_> = old
+        .iter()
+        .filter(|c| c["type"] != "ReplicaFailure")
+        .cloned()
+        .collect();
     if let Some(Failure::Rejected { message, .. }) = &attempt.last
         && missing != 0
     {
-        let reason = if missing > 0 { "FailedCreate" } else { "FailedDelete" };
-        let known = old.iter().find(|c| c["type"] == "ReplicaFailure" && c["reason"] == reason);
+        let reason = if missing > 0 {
+            "FailedCreate"
+        } else {
+            "FailedDelete"
+        };
+        let known = old
+            .iter()
+            .find(|c| c["type"] == "ReplicaFailure" && c["reason"] == reason);
         conditions.push(known.cloned().unwrap_or_else(|| {
             json!({
                 "type": "ReplicaFailure", "status": "True", "reason": reason, "message": message,

@@ -36,8 +36,16 @@ impl Controller for Quotas {
         if let Changed::ResourceQuota(change) = changed {
             keys.push(change.object().key());
         }
-        if let Some(namespace) = changed.created_or_deleted_in().or_else(|| namespace_of_growth(changed)) {
-            keys.extend(cluster.quotas.in_namespace(namespace).map(|quota| quota.key()));
+        if let Some(namespace) = changed
+            .created_or_deleted_in()
+            .or_else(|| namespace_of_growth(changed))
+        {
+            keys.extend(
+                cluster
+                    .quotas
+                    .in_namespace(namespace)
+                    .map(|quota| quota.key()),
+            );
         }
     }
 
@@ -51,21 +59,34 @@ impl Controller for Quotas {
         // A measurement takes time for each object, and all controllers wait for it.
         let size = u32::try_from(cluster.graph.size_of(&key.namespace)).unwrap_or(u32::MAX);
         let interval = (QUOTA_INTERVAL_PER_OBJECT * size).clamp(QUOTA_INTERVAL, QUOTA_INTERVAL_MAX);
-        if let Some(next) = measured.get(key).map(|last| *last + interval).filter(|next| *next > now) {
+        if let Some(next) = measured
+            .get(key)
+            .map(|last| *last + interval)
+            .filter(|next| *next > now)
+        {
             plan.wake(next);
             return plan;
         }
         measured.insert(key.clone(), now);
-        let kinds = cluster.graph.kinds().map(|kind| (&*kind.group, &*kind.plural));
+        let kinds = cluster
+            .graph
+            .kinds()
+            .map(|kind| (&*kind.group, &*kind.plural));
         let wanted = resource_quota::status(&json!(quota), kinds, |group, plural| {
             objects(cluster, quota.namespace(), group, plural)
         });
         let stored = json!(quota.status);
         if stored != wanted {
-            let patch = object::guarded(&**quota, json!({"status": object::merge_patch(&stored, wanted)}));
-            plan.then([
-                Action::Patch { target: object::target(&KIND, &**quota), subresource: Some("status"), patch }.into()
-            ]);
+            let patch = object::guarded(
+                &**quota,
+                json!({"status": object::merge_patch(&stored, wanted)}),
+            );
+            plan.then([Action::Patch {
+                target: object::target(&KIND, &**quota),
+                subresource: Some("status"),
+                patch,
+            }
+            .into()]);
         }
         plan
     }
@@ -76,11 +97,11 @@ fn namespace_of_growth(changed: &Changed) -> Option<&str> {
     match changed {
         Changed::Pod(change) => {
             let (old, new) = (change.old.as_ref()?, change.new.as_ref()?);
-            (old.spec != new.spec || pods::is_finished(old) != pods::is_finished(new)).then(|| new.namespace())
+            (old.spec != new.spec || pods::is_finished(old) != pods::is_finished(new))
+                .then(|| new.namespace())
         }
-        Changed::Service(change) => {
-            (change.old.as_ref()?.spec != change.new.as_ref()?.spec).then(|| change.object().namespace())
-        }
+        Changed::Service(change) => (change.old.as_ref()?.spec != change.new.as_ref()?.spec)
+            .then(|| change.object().namespace()),
         Changed::PersistentVolumeClaim(change) => {
             (change.old.as_ref()? != change.new.as_ref()?).then(|| change.object().namespace())
         }
@@ -91,12 +112,30 @@ fn namespace_of_growth(changed: &Changed) -> Option<&str> {
 /// The objects of a kind. Those that are merely counted have no content.
 fn objects(cluster: &Cluster, namespace: &str, group: &str, plural: &str) -> Vec<Value> {
     match (group, plural) {
-        ("", "pods") => cluster.pods.in_namespace(namespace).map(|pod| json!(pod)).collect(),
-        ("", "services") => cluster.services.in_namespace(namespace).map(|service| json!(service)).collect(),
-        ("", "persistentvolumeclaims") => cluster.claims.in_namespace(namespace).map(|claim| json!(claim)).collect(),
+        ("", "pods") => cluster
+            .pods
+            .in_namespace(namespace)
+            .map(|pod| json!(pod))
+            .collect(),
+        ("", "services") => cluster
+            .services
+            .in_namespace(namespace)
+            .map(|service| json!(service))
+            .collect(),
+        ("", "persistentvolumeclaims") => cluster
+            .claims
+            .in_namespace(namespace)
+            .map(|claim| json!(claim))
+            .collect(),
         _ => {
-            let present = cluster.graph.in_namespace(namespace).map(|vertex| &*vertex.resource);
-            present.filter(|kind| kind.group == group && kind.plural == plural).map(|_| Value::Null).collect()
+            let present = cluster
+                .graph
+                .in_namespace(namespace)
+                .map(|vertex| &*vertex.resource);
+            present
+                .filter(|kind| kind.group == group && kind.plural == plural)
+                .map(|_| Value::Null)
+                .collect()
         }
     }
 }
@@ -114,13 +153,13 @@ mod tests {
     #[test]
     fn the_status_follows_the_objects_and_the_limits() {
         let hard = json!({"requests.cpu": "2", "pods": "10", "count/deployments.apps": "3"});
-        let quota =
-            json!({"kind": "ResourceQuota", "metadata": {"name": "q", "namespace": "a"}, "spec": {"hard": hard}});
+        let quota = json!({"kind": "ResourceQuota", "metadata": {"name": "q", "namespace": "a"}, "spec": {"hard": hard}});
         let template = json!({"metadata": {}, "spec": {"containers": []}});
         let deployment = json!({
             "kind": "Deployment", "metadata": {"name": "d", "namespace": "a"}, "spec": {"selector": {}, "template": template},
         });
-        let mut simulation = Simulation::new([quota, deployment, pod("one", "500m"), pod("two", "1")]);
+        let mut simulation =
+            Simulation::new([quota, deployment, pod("one", "500m"), pod("two", "1")]);
         let key = Key::new("a", "q");
         let quotas = Quotas::default();
         let mut status = || {
@@ -130,13 +169,31 @@ mod tests {
         let used = json!({"requests.cpu": "1500m", "pods": "2", "count/deployments.apps": "1"});
         assert_eq!(status(), json!({"hard": hard, "used": used}));
 
-        let fewer = json!({"spec": {"hard": {"requests.cpu": null, "count/deployments.apps": null}}});
+        let fewer =
+            json!({"spec": {"hard": {"requests.cpu": null, "count/deployments.apps": null}}});
         simulation.edit(&KIND, &key, &fewer);
-        simulation.edit(&Resource::POD, &Key::new("a", "one"), &json!({"status": {"phase": "Succeeded"}}));
-        assert!(quotas.reconcile(&simulation.cluster, &key, &Attempt::default(), simulation.now).wake_at.is_some());
+        simulation.edit(
+            &Resource::POD,
+            &Key::new("a", "one"),
+            &json!({"status": {"phase": "Succeeded"}}),
+        );
+        assert!(
+            quotas
+                .reconcile(
+                    &simulation.cluster,
+                    &key,
+                    &Attempt::default(),
+                    simulation.now
+                )
+                .wake_at
+                .is_some()
+        );
         simulation.now += QUOTA_INTERVAL;
         simulation.settle(&quotas, &key);
         let status = simulation.get(&KIND, &key).unwrap()["status"].clone();
-        assert_eq!(status, json!({"hard": {"pods": "10"}, "used": {"pods": "1"}}));
+        assert_eq!(
+            status,
+            json!({"hard": {"pods": "10"}, "used": {"pods": "1"}})
+        );
     }
 }

@@ -1,7 +1,8 @@
-//! ControllerRevisions: the pod templates that a StatefulSet or DaemonSet has had, for `kubectl rollout`.
+//! ControllerRevisions: the pod templates that a StatefulSet or DaemonSet has had, for
+//! `kubectl rollout`.
 //!
-//! A revision holds a patch that restores the template. The latest one describes the current template; a template that
-//! was used before gets its old revision back, with the highest number.
+//! A revision holds a patch that restores the template. The latest one describes the current
+//! template; a template that was used before gets its old revision back, with the highest number.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -29,7 +30,13 @@ pub(crate) struct Revisions(pub Vec<Arc<ControllerRevision>>);
 impl Revisions {
     pub(crate) fn of(cluster: &Cluster, owner: &impl Object) -> Self {
         let mut revisions: Vec<_> = cluster.revisions.owned_by(owner).cloned().collect();
-        revisions.sort_by_key(|revision| (revision.revision, revision.created_at(), revision.name().to_owned()));
+        revisions.sort_by_key(|revision| {
+            (
+                revision.revision,
+                revision.created_at(),
+                revision.name().to_owned(),
+            )
+        });
         Self(revisions)
     }
 
@@ -45,16 +52,33 @@ impl Revisions {
         attempt: &Attempt,
     ) -> Result<Arc<ControllerRevision>, Box<Step>> {
         let data = restoring(template);
-        let next = self.0.last().and_then(|revision| revision.revision).unwrap_or(0) + 1;
-        let is_same =
-            |own: &Value| *own == data || is_same_template(&own["spec"]["template"], &data["spec"]["template"]);
-        match self.0.iter().rposition(|revision| is_same(&revision.data.0)) {
+        let next = self
+            .0
+            .last()
+            .and_then(|revision| revision.revision)
+            .unwrap_or(0)
+            + 1;
+        let is_same = |own: &Value| {
+            *own == data || is_same_template(&own["spec"]["template"], &data["spec"]["template"])
+        };
+        match self
+            .0
+            .iter()
+            .rposition(|revision| is_same(&revision.data.0))
+        {
             Some(at) if at + 1 == self.0.len() => return Ok(Arc::clone(&self.0[at])),
             Some(at) => {
                 let old = self.0[at].as_ref();
                 let target = object::target(&Resource::CONTROLLER_REVISION, old);
                 let patch = object::guarded(old, json!({"revision": next}));
-                return Err(Box::new(Action::Patch { target, subresource: None, patch }.into()));
+                return Err(Box::new(
+                    Action::Patch {
+                        target,
+                        subresource: None,
+                        patch,
+                    }
+                    .into(),
+                ));
             }
             None => {}
         }
@@ -63,7 +87,11 @@ impl Revisions {
             _ => 0,
         };
         let hash = names::template_hash(template, collisions);
-        let mut labels = template.metadata.as_ref().and_then(|meta| meta.labels.clone()).unwrap_or_default();
+        let mut labels = template
+            .metadata
+            .as_ref()
+            .and_then(|meta| meta.labels.clone())
+            .unwrap_or_default();
         labels.insert(hash_label.to_owned(), hash.clone());
         let name = owner.name();
         let prefix = &name[..name.floor_char_boundary(NAME_LENGTH_MAX - 1 - hash.len())];
@@ -81,23 +109,49 @@ impl Revisions {
             "revision": next,
         });
         let (resource, namespace) = (Resource::CONTROLLER_REVISION, owner.namespace().to_owned());
-        Err(Box::new(Action::Create { resource, namespace, object }.into()))
+        Err(Box::new(
+            Action::Create {
+                resource,
+                namespace,
+                object,
+            }
+            .into(),
+        ))
     }
 
     /// Deletes the oldest revisions beyond the limit. Those in use do not count.
     #[must_use]
-    pub(crate) fn truncate(&self, limit: Option<i32>, is_used: impl Fn(&ControllerRevision) -> bool) -> Vec<Step> {
+    pub(crate) fn truncate(
+        &self,
+        limit: Option<i32>,
+        is_used: impl Fn(&ControllerRevision) -> bool,
+    ) -> Vec<Step> {
         let limit = usize::try_from(limit.unwrap_or(10)).unwrap_or(usize::MAX);
-        let unused: Vec<_> = self.0.iter().filter(|revision| !is_used(revision)).collect();
+        let unused: Vec<_> = self
+            .0
+            .iter()
+            .filter(|revision| !is_used(revision))
+            .collect();
         let surplus = unused.len().saturating_sub(limit);
-        unused.into_iter().take(surplus).map(|revision| delete(revision)).collect()
+        unused
+            .into_iter()
+            .take(surplus)
+            .map(|revision| delete(revision))
+            .collect()
     }
 }
 
 fn delete(revision: &ControllerRevision) -> Step {
     let target = object::target(&Resource::CONTROLLER_REVISION, revision);
     let uid = revision.uid().to_owned();
-    Action::Delete { target, uid, resource_version: None, grace_period_s: None, propagation: None }.into()
+    Action::Delete {
+        target,
+        uid,
+        resource_version: None,
+        grace_period_s: None,
+        propagation: None,
+    }
+    .into()
 }
 
 /// The strategic merge patch that restores the template.
@@ -120,7 +174,9 @@ pub(crate) fn template(revision: &ControllerRevision) -> Option<PodTemplateSpec>
 /// Values of [`HASH_LABEL`] among the pods.
 #[must_use]
 pub(crate) fn used(pods: &[Arc<k8s_openapi::api::core::v1::Pod>]) -> BTreeSet<&str> {
-    pods.iter().filter_map(|pod| pod.label(HASH_LABEL)).collect()
+    pods.iter()
+        .filter_map(|pod| pod.label(HASH_LABEL))
+        .collect()
 }
 
 #[cfg(test)]
@@ -129,7 +185,8 @@ mod tests {
 
     #[test]
     fn the_keys_of_a_revision_are_sorted() {
-        let template = json!({"spec": {"containers": [{"name": "c", "image": "i"}]}, "metadata": {}});
+        let template =
+            json!({"spec": {"containers": [{"name": "c", "image": "i"}]}, "metadata": {}});
         assert_eq!(
             restoring(&serde_json::from_value(template).unwrap()).to_string(),
             r#"{"spec":{"template":{"$patch":"replace","metadata":{},"spec":{"containers":[{"image":"i","name":"c"}]}}}}"#

@@ -1,4 +1,5 @@
-//! Ensures that every active namespace has the ServiceAccount `default` and a ConfigMap with the CA certificate.
+//! Ensures that every active namespace has the ServiceAccount `default` and a ConfigMap with the CA
+//! certificate.
 
 use k8s_openapi::jiff::Timestamp;
 use kontiki_informers::action::Action;
@@ -33,12 +34,21 @@ impl Controller for ServiceAccounts {
 
     fn reconcile(&self, cluster: &Cluster, key: &Key, _attempt: &Attempt, _now: Timestamp) -> Plan {
         let namespace = key.name.as_str();
-        if !is_active(cluster, key) || cluster.service_accounts.get(&Key::new(namespace, "default")).is_some() {
+        if !is_active(cluster, key)
+            || cluster
+                .service_accounts
+                .get(&Key::new(namespace, "default"))
+                .is_some()
+        {
             return Plan::nothing();
         }
         let metadata = json!({"name": "default", "namespace": namespace});
         let object = json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": metadata});
-        Plan::one(Action::Create { resource: Resource::SERVICE_ACCOUNT, namespace: namespace.into(), object })
+        Plan::one(Action::Create {
+            resource: Resource::SERVICE_ACCOUNT,
+            namespace: namespace.into(),
+            object,
+        })
     }
 }
 
@@ -51,7 +61,9 @@ pub(crate) struct RootCa {
 impl RootCa {
     #[must_use]
     pub(crate) fn new(config: &ControllersConfig) -> Self {
-        Self { pem: config.root_ca_pem.clone() }
+        Self {
+            pem: config.root_ca_pem.clone(),
+        }
     }
 }
 
@@ -84,12 +96,20 @@ impl Controller for RootCa {
                         kubernetes.default.svc. No other usage is guaranteed across distributions of Kubernetes clusters."},
                 });
                 let object = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": data});
-                Plan::one(Action::Create { resource: Resource::CONFIG_MAP, namespace: namespace.into(), object })
+                Plan::one(Action::Create {
+                    resource: Resource::CONFIG_MAP,
+                    namespace: namespace.into(),
+                    object,
+                })
             }
             Some(known) if known.data.as_ref().and_then(|d| d.get("ca.crt")) != Some(&self.pem) => {
                 let target = object::target(&Resource::CONFIG_MAP, known.as_ref());
                 let patch = object::guarded(known.as_ref(), json!({"data": data}));
-                Plan::one(Action::Patch { target, subresource: None, patch })
+                Plan::one(Action::Patch {
+                    target,
+                    subresource: None,
+                    patch,
+                })
             }
             Some(_) => Plan::nothing(),
         }
@@ -97,7 +117,10 @@ impl Controller for RootCa {
 }
 
 fn is_active(cluster: &Cluster, namespace: &Key) -> bool {
-    cluster.namespaces.get(namespace).is_some_and(|n| !n.is_terminating())
+    cluster
+        .namespaces
+        .get(namespace)
+        .is_some_and(|n| !n.is_terminating())
 }
 
 #[cfg(test)]
@@ -106,20 +129,39 @@ mod tests {
     use crate::cluster::fixture::now;
 
     fn created(cluster: &Cluster, namespace: &str) -> Vec<String> {
-        let controllers: [Box<dyn Controller>; 2] = [Box::new(ServiceAccounts), Box::new(RootCa { pem: "PEM".into() })];
-        let plans = controllers.map(|c| c.reconcile(cluster, &Key::cluster(namespace), &Attempt::default(), now()));
-        let names = plans.iter().flat_map(Plan::actions).map(|action| match action {
-            Action::Create { object, .. } => format!("create {}", object["metadata"]["name"].as_str().unwrap()),
-            Action::Patch { target, .. } => format!("patch {}", target.key),
-            other => panic!("unexpected {other:?}"),
+        let controllers: [Box<dyn Controller>; 2] = [
+            Box::new(ServiceAccounts),
+            Box::new(RootCa { pem: "PEM".into() }),
+        ];
+        let plans = controllers.map(|c| {
+            c.reconcile(
+                cluster,
+                &Key::cluster(namespace),
+                &Attempt::default(),
+                now(),
+            )
         });
+        let names = plans
+            .iter()
+            .flat_map(Plan::actions)
+            .map(|action| match action {
+                Action::Create { object, .. } => {
+                    format!("create {}", object["metadata"]["name"].as_str().unwrap())
+                }
+                Action::Patch { target, .. } => format!("patch {}", target.key),
+                other => panic!("unexpected {other:?}"),
+            });
         names.collect()
     }
 
     #[test]
     fn a_new_namespace_gets_a_service_account_and_the_ca_certificate() {
-        let cluster = Cluster::default().with([json!({"kind": "Namespace", "metadata": {"name": "a"}})]);
-        assert_eq!(created(&cluster, "a"), ["create default", "create kube-root-ca.crt"]);
+        let cluster =
+            Cluster::default().with([json!({"kind": "Namespace", "metadata": {"name": "a"}})]);
+        assert_eq!(
+            created(&cluster, "a"),
+            ["create default", "create kube-root-ca.crt"]
+        );
     }
 
     #[test]
@@ -132,7 +174,8 @@ mod tests {
     #[test]
     fn only_an_outdated_ca_certificate_is_replaced() {
         let ca = |pem: &str| json!({"kind": "ConfigMap", "metadata": {"name": ROOT_CA, "namespace": "a"}, "data": {"ca.crt": pem}});
-        let account = json!({"kind": "ServiceAccount", "metadata": {"name": "default", "namespace": "a"}});
+        let account =
+            json!({"kind": "ServiceAccount", "metadata": {"name": "default", "namespace": "a"}});
         let namespace = json!({"kind": "Namespace", "metadata": {"name": "a"}});
         let cluster = Cluster::default().with([namespace.clone(), account.clone(), ca("OLD")]);
         assert_eq!(created(&cluster, "a"), ["patch a/kube-root-ca.crt"]);

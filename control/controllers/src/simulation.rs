@@ -1,7 +1,7 @@
 //! Runs a controller against a simulated API until it has nothing left to do.
 //!
-//! Each run is repeated twice: with a crash after every write, and with an old leader that repeats every plan from a stale
-//! cache. All three must end with the same number of objects.
+//! Each run is repeated twice: with a crash after every write, and with an old leader that repeats
+//! every plan from a stale cache. All three must end with the same number of objects.
 
 mod tests;
 
@@ -37,13 +37,19 @@ enum Fault {
 
 /// Starts the pod at once.
 pub(crate) fn ready(pod: &mut Value) {
-    let condition = json!({"type": "Ready", "status": "True", "lastTransitionTime": "2026-01-01T00:00:00Z"});
+    let condition =
+        json!({"type": "Ready", "status": "True", "lastTransitionTime": "2026-01-01T00:00:00Z"});
     pod["status"] = json!({"phase": "Running", "podIP": "10.0.0.1", "conditions": [condition]});
 }
 
 impl Simulation {
     pub(crate) fn new(objects: impl IntoIterator<Item = Value>) -> Self {
-        Self { cluster: Cluster::default().with(objects), start: ready, now: now(), version: 10 }
+        Self {
+            cluster: Cluster::default().with(objects),
+            start: ready,
+            now: now(),
+            version: 10,
+        }
     }
 
     /// Changes a stored object.
@@ -79,14 +85,27 @@ impl Simulation {
         for fault in [Fault::Crash, Fault::StaleLeader] {
             let mut faulty = start.clone();
             let writes = faulty.run(controller, key, fault);
-            assert_eq!(faulty.census(), self.census(), "with {fault:?}: {writes:#?}");
+            assert_eq!(
+                faulty.census(),
+                self.census(),
+                "with {fault:?}: {writes:#?}"
+            );
         }
         lines
     }
 
     /// How many objects exist of the kinds that controllers create.
     fn census(&self) -> [usize; 7] {
-        let Cluster { pods, replica_sets, revisions, jobs, claims, volumes, endpoint_slices, .. } = &self.cluster;
+        let Cluster {
+            pods,
+            replica_sets,
+            revisions,
+            jobs,
+            claims,
+            volumes,
+            endpoint_slices,
+            ..
+        } = &self.cluster;
         [
             pods.len(),
             replica_sets.len(),
@@ -105,15 +124,26 @@ impl Simulation {
                 .is_some_and(|now| value.is_null() || now["metadata"][field] == *value)
         };
         match action {
-            Action::Create { resource, namespace, object } => {
-                self.get(resource, &Key::new(namespace, object["metadata"]["name"].as_str().unwrap())).is_none()
+            Action::Create {
+                resource,
+                namespace,
+                object,
+            } => self
+                .get(
+                    resource,
+                    &Key::new(namespace, object["metadata"]["name"].as_str().unwrap()),
+                )
+                .is_none(),
+            Action::RequireAbsent { target, uid } => {
+                !has(target, "uid", &json!((!uid.is_empty()).then_some(uid)))
             }
-            Action::RequireAbsent { target, uid } => !has(target, "uid", &json!((!uid.is_empty()).then_some(uid))),
             Action::Patch { target, patch, .. }
             | Action::Certify { target, patch, .. }
-            | Action::AddToken { target, patch, .. } => {
-                has(target, "resourceVersion", &patch["metadata"]["resourceVersion"])
-            }
+            | Action::AddToken { target, patch, .. } => has(
+                target,
+                "resourceVersion",
+                &patch["metadata"]["resourceVersion"],
+            ),
             Action::Delete { target, uid, .. } => has(target, "uid", &json!(uid)),
             _ => true,
         }
@@ -144,40 +174,65 @@ impl Simulation {
 
     pub(crate) fn apply(&mut self, action: &Action) -> Option<String> {
         match action {
-            Action::Create { resource, object, .. } => {
+            Action::Create {
+                resource, object, ..
+            } => {
                 let mut object = object.clone();
                 if resource.kind == "Pod" {
                     (self.start)(&mut object);
                 }
-                let line = format!("create {} {}", resource.kind, object["metadata"]["name"].as_str().unwrap());
+                let line = format!(
+                    "create {} {}",
+                    resource.kind,
+                    object["metadata"]["name"].as_str().unwrap()
+                );
                 self.version += 1;
                 object["metadata"]["uid"] = format!("uid-{}", self.version).into();
                 object["metadata"]["creationTimestamp"] = self.now.to_string().into();
                 self.put(resource, object);
                 Some(line)
             }
-            Action::Patch { target, subresource, patch } => {
+            Action::Patch {
+                target,
+                subresource,
+                patch,
+            } => {
                 self.edit(&target.resource, &target.key, patch);
-                subresource.is_none().then(|| format!("patch {}", name(target)))
+                subresource
+                    .is_none()
+                    .then(|| format!("patch {}", name(target)))
             }
             Action::Delete { target, uid, .. } => {
                 if target.resource == Resource::SECRET {
                     self.cluster.token_secrets.record_removal(&target.key, uid);
                 }
-                self.cluster.record_removal(&target.resource, &target.key, uid, self.now);
+                self.cluster
+                    .record_removal(&target.resource, &target.key, uid, self.now);
                 Some(format!("delete {}", name(target)))
             }
             Action::Finalize { name, object } => {
-                self.edit(&Resource::NAMESPACE, &Key::cluster(name), &json!({"spec": object["spec"]}));
+                self.edit(
+                    &Resource::NAMESPACE,
+                    &Key::cluster(name),
+                    &json!({"spec": object["spec"]}),
+                );
                 Some(format!("finalize {name}"))
             }
             Action::Certify { target, .. } => {
-                self.edit(&target.resource, &target.key, &json!({"status": {"certificate": "eA=="}}));
+                self.edit(
+                    &target.resource,
+                    &target.key,
+                    &json!({"status": {"certificate": "eA=="}}),
+                );
                 Some(format!("certify {}", name(target)))
             }
             Action::AddToken { target, patch, .. } => {
                 self.edit(&target.resource, &target.key, patch);
-                self.edit(&target.resource, &target.key, &json!({"data": {"token": "eA=="}}));
+                self.edit(
+                    &target.resource,
+                    &target.key,
+                    &json!({"data": {"token": "eA=="}}),
+                );
                 Some(format!("add a token to {}", name(target)))
             }
             other if !is_write(other) => None,
@@ -190,7 +245,11 @@ fn is_write(action: &Action) -> bool {
     use Action::{Event, RequireAbsent, RequireAllowed, RequireEmpty, RequireUnused};
     !matches!(
         action,
-        Event(_) | RequireAbsent { .. } | RequireAllowed { .. } | RequireEmpty { .. } | RequireUnused { .. }
+        Event(_)
+            | RequireAbsent { .. }
+            | RequireAllowed { .. }
+            | RequireEmpty { .. }
+            | RequireUnused { .. }
     )
 }
 

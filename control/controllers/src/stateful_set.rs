@@ -1,6 +1,7 @@
 //! The StatefulSet controller: pods with a number, a stable name and their own volumes.
 //!
-//! [`identity`] names and builds the pods, [`claims`] their volumes, [`order`] decides what to do next.
+//! [`identity`] names and builds the pods, [`claims`] their volumes, [`order`] decides what to do
+//! next.
 
 mod claims;
 mod identity;
@@ -40,22 +41,32 @@ impl Controller for StatefulSets {
     fn affected(&self, cluster: &Cluster, changed: &Changed, keys: &mut Vec<Key>) {
         match changed {
             Changed::StatefulSet(change) => keys.push(change.object().key()),
-            Changed::ControllerRevision(change) => keys.extend(change.object().controlled_by(&KIND)),
+            Changed::ControllerRevision(change) => {
+                keys.extend(change.object().controlled_by(&KIND))
+            }
             Changed::Pod(change) => {
                 let pod = change.object();
                 match pod.controller() {
                     Some(_) => keys.extend(pod.controlled_by(&KIND)),
                     None => {
-                        let set = identity::split(pod.name()).map(|(set, _)| Key::new(pod.namespace(), set));
+                        let set = identity::split(pod.name())
+                            .map(|(set, _)| Key::new(pod.namespace(), set));
                         keys.extend(set.filter(|key| cluster.stateful_sets.get(key).is_some()));
                     }
                 }
             }
             Changed::PersistentVolumeClaim(change) => {
                 let claim = change.object();
-                let set = |name: &str| cluster.stateful_sets.get(&Key::new(claim.namespace(), name));
+                let set = |name: &str| {
+                    cluster
+                        .stateful_sets
+                        .get(&Key::new(claim.namespace(), name))
+                };
                 let sets = claims::possible_sets(claim.name()).filter_map(set);
-                keys.extend(sets.filter(|set| claims::is_of(claim.name(), set)).map(|set| set.key()));
+                keys.extend(
+                    sets.filter(|set| claims::is_of(claim.name(), set))
+                        .map(|set| set.key()),
+                );
             }
             _ => {}
         }
@@ -82,7 +93,9 @@ struct View<'a> {
 
 impl View<'_> {
     fn min_ready(&self) -> Duration {
-        Duration::from_secs(u64::try_from(self.set.spec.min_ready_seconds.unwrap_or(0)).unwrap_or(0))
+        Duration::from_secs(
+            u64::try_from(self.set.spec.min_ready_seconds.unwrap_or(0)).unwrap_or(0),
+        )
     }
 
     fn is_available(&self, pod: &Pod) -> bool {
@@ -95,9 +108,14 @@ impl View<'_> {
 }
 
 fn sync(cluster: &Cluster, set: &StatefulSet, attempt: &Attempt, now: Timestamp) -> Plan {
-    let Some(selector) = LabelSelector::of_object(&set.spec.selector) else { return Plan::nothing() };
+    let Some(selector) = LabelSelector::of_object(&set.spec.selector) else {
+        return Plan::nothing();
+    };
     let is_member = |pod: &Pod| identity::ordinal(set, pod).is_some();
-    let pods::claims::Claims { owned: pods, writes } = pods::claims::claim(cluster, &KIND, set, &selector, is_member);
+    let pods::claims::Claims {
+        owned: pods,
+        writes,
+    } = pods::claims::claim(cluster, &KIND, set, &selector, is_member);
     let mut plan = Plan::nothing();
     plan.then(writes);
     let history = Revisions::of(cluster, set);
@@ -111,22 +129,49 @@ fn sync(cluster: &Cluster, set: &StatefulSet, attempt: &Attempt, now: Timestamp)
             return plan;
         }
     };
-    let current = set.status.as_ref().and_then(|status| status.current_revision.as_deref());
-    let current = history.0.iter().find(|revision| Some(revision.name()) == current).unwrap_or(&update);
-    let view = View { cluster, set, pods, current: Arc::clone(current), update: Arc::clone(&update), now };
+    let current = set
+        .status
+        .as_ref()
+        .and_then(|status| status.current_revision.as_deref());
+    let current = history
+        .0
+        .iter()
+        .find(|revision| Some(revision.name()) == current)
+        .unwrap_or(&update);
+    let view = View {
+        cluster,
+        set,
+        pods,
+        current: Arc::clone(current),
+        update: Arc::clone(&update),
+        now,
+    };
     if let Some(patch) = object::status_patch(&json!(set.status), status(&view)) {
         let patch = object::guarded(set, json!({"status": patch}));
-        plan.then([Action::Patch { target: object::target(&KIND, set), subresource: Some("status"), patch }.into()]);
+        plan.then([Action::Patch {
+            target: object::target(&KIND, set),
+            subresource: Some("status"),
+            patch,
+        }
+        .into()]);
     }
     if set.is_terminating() {
         return plan;
     }
-    let ready_at = view.pods.iter().filter_map(|pod| pods::ready_since(pod)).map(|since| since + view.min_ready());
+    let ready_at = view
+        .pods
+        .iter()
+        .filter_map(|pod| pods::ready_since(pod))
+        .map(|since| since + view.min_ready());
     if let Some(at) = ready_at.filter(|at| *at > now).min() {
         plan.wake(at);
     }
     if pods::can_create(cluster, set.namespace()) {
-        plan.batches.extend(order::next(&view).into_iter().filter(|batch| !batch.is_empty()));
+        plan.batches.extend(
+            order::next(&view)
+                .into_iter()
+                .filter(|batch| !batch.is_empty()),
+        );
     }
     let used = revisions::used(&view.pods);
     let is_used = |revision: &ControllerRevision| {
@@ -146,8 +191,14 @@ fn status(view: &View<'_>) -> Value {
     let (replicas, ready) = (count(&|_| true), count(&is_ready));
     let updated = count(&|pod| has(pod, &view.update));
     let wanted = usize::try_from(view.set.spec.replicas.unwrap_or(1)).unwrap_or(0);
-    let is_complete = [replicas, ready, updated].iter().all(|number| *number == wanted);
-    let current = if is_complete { &view.update } else { &view.current };
+    let is_complete = [replicas, ready, updated]
+        .iter()
+        .all(|number| *number == wanted);
+    let current = if is_complete {
+        &view.update
+    } else {
+        &view.current
+    };
     let old = view.set.status.as_ref();
     json!({
         "observedGeneration": view.set.metadata.generation,

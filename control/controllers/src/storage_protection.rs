@@ -1,4 +1,5 @@
-//! Removes the finalizers that keep claims, volumes and volume attributes classes while something uses them.
+//! Removes the finalizers that keep claims, volumes and volume attributes classes while something
+//! uses them.
 //!
 //! Admission adds them to new objects, and this controller to older ones.
 
@@ -38,17 +39,34 @@ impl Controller for Protection {
 
     fn affected(&self, cluster: &Cluster, changed: &Changed, keys: &mut Vec<Key>) {
         match (self, changed) {
-            (Self::Claims, Changed::PersistentVolumeClaim(change)) => keys.push(change.object().key()),
+            (Self::Claims, Changed::PersistentVolumeClaim(change)) => {
+                keys.push(change.object().key())
+            }
             (Self::Claims, Changed::Pod(change)) => {
-                let is_leaving = |key: &Key| cluster.claims.get(key).is_some_and(|claim| claim.is_terminating());
-                keys.extend(volumes::claims_of(change.object()).map(|(_, key)| key).filter(is_leaving));
+                let is_leaving = |key: &Key| {
+                    cluster
+                        .claims
+                        .get(key)
+                        .is_some_and(|claim| claim.is_terminating())
+                };
+                keys.extend(
+                    volumes::claims_of(change.object())
+                        .map(|(_, key)| key)
+                        .filter(is_leaving),
+                );
             }
             (Self::Volumes, Changed::PersistentVolume(change)) => keys.push(change.object().key()),
             (Self::AttributesClasses, Changed::VolumeAttributesClass(change)) => {
                 keys.push(change.object().key());
             }
-            (Self::AttributesClasses, Changed::PersistentVolumeClaim(_) | Changed::PersistentVolume(_)) => {
-                let leaving = cluster.attributes_classes.iter().filter(|class| class.is_terminating());
+            (
+                Self::AttributesClasses,
+                Changed::PersistentVolumeClaim(_) | Changed::PersistentVolume(_),
+            ) => {
+                let leaving = cluster
+                    .attributes_classes
+                    .iter()
+                    .filter(|class| class.is_terminating());
                 keys.extend(leaving.map(|class| class.key()));
             }
             _ => {}
@@ -58,9 +76,14 @@ impl Controller for Protection {
     fn reconcile(&self, cluster: &Cluster, key: &Key, _attempt: &Attempt, _now: Timestamp) -> Plan {
         match self {
             Self::Claims => cluster.claims.get(key).map_or_else(Plan::nothing, |claim| {
-                let is_used = cluster.pods.by(&Index::Claim(key.clone())).any(|pod| volumes::is_using(pod, claim));
+                let is_used = cluster
+                    .pods
+                    .by(&Index::Claim(key.clone()))
+                    .any(|pod| volumes::is_using(pod, claim));
                 // A pod that has just been bound to its node may be missing in the cache.
-                let unused = Action::RequireUnused { claim: Arc::clone(claim) };
+                let unused = Action::RequireUnused {
+                    claim: Arc::clone(claim),
+                };
                 protect(
                     &Resource::PERSISTENT_VOLUME_CLAIM,
                     claim.as_ref(),
@@ -69,17 +92,35 @@ impl Controller for Protection {
                     Some(unused),
                 )
             }),
-            Self::Volumes => cluster.volumes.get(key).map_or_else(Plan::nothing, |volume| {
-                let phase = volume.status.as_ref().and_then(|status| status.phase.as_deref());
-                let is_used = phase == Some("Bound");
-                protect(&Resource::PERSISTENT_VOLUME, volume.as_ref(), "kubernetes.io/pv-protection", is_used, None)
-            }),
+            Self::Volumes => cluster
+                .volumes
+                .get(key)
+                .map_or_else(Plan::nothing, |volume| {
+                    let phase = volume
+                        .status
+                        .as_ref()
+                        .and_then(|status| status.phase.as_deref());
+                    let is_used = phase == Some("Bound");
+                    protect(
+                        &Resource::PERSISTENT_VOLUME,
+                        volume.as_ref(),
+                        "kubernetes.io/pv-protection",
+                        is_used,
+                        None,
+                    )
+                }),
             Self::AttributesClasses => {
                 let kind = &Resource::VOLUME_ATTRIBUTES_CLASS;
                 let class = cluster.attributes_classes.get(key);
                 let is_used = names_class(cluster, &key.name);
                 class.map_or_else(Plan::nothing, |class| {
-                    protect(kind, class.as_ref(), "kubernetes.io/vac-protection", is_used, None)
+                    protect(
+                        kind,
+                        class.as_ref(),
+                        "kubernetes.io/vac-protection",
+                        is_used,
+                        None,
+                    )
                 })
             }
         }
@@ -94,25 +135,56 @@ fn names_class(cluster: &Cluster, name: &str) -> bool {
     claims.any(|claim| {
         let status = claim.status.as_ref();
         let modified = status.and_then(|status| status.modify_volume_status.as_ref());
-        is_named(claim.spec.as_ref().and_then(|spec| spec.volume_attributes_class_name.as_ref()))
-            || is_named(status.and_then(|status| status.current_volume_attributes_class_name.as_ref()))
-            || is_named(modified.and_then(|modified| modified.target_volume_attributes_class_name.as_ref()))
-    }) || volumes
-        .any(|volume| is_named(volume.spec.as_ref().and_then(|spec| spec.volume_attributes_class_name.as_ref())))
+        is_named(
+            claim
+                .spec
+                .as_ref()
+                .and_then(|spec| spec.volume_attributes_class_name.as_ref()),
+        ) || is_named(
+            status.and_then(|status| status.current_volume_attributes_class_name.as_ref()),
+        ) || is_named(
+            modified.and_then(|modified| modified.target_volume_attributes_class_name.as_ref()),
+        )
+    }) || volumes.any(|volume| {
+        is_named(
+            volume
+                .spec
+                .as_ref()
+                .and_then(|spec| spec.volume_attributes_class_name.as_ref()),
+        )
+    })
 }
 
-/// Adds the finalizer, or removes it from a deleted object that nothing uses. `condition` has to hold for the latter.
-fn protect(kind: &Resource, object: &impl Object, finalizer: &str, is_used: bool, condition: Option<Action>) -> Plan {
+/// Adds the finalizer, or removes it from a deleted object that nothing uses. `condition` has to
+/// hold for the latter.
+fn protect(
+    kind: &Resource,
+    object: &impl Object,
+    finalizer: &str,
+    is_used: bool,
+    condition: Option<Action>,
+) -> Plan {
     let (is_leaving, is_protected) = (object.is_terminating(), object.has_finalizer(finalizer));
     if is_leaving != is_protected || (is_leaving && is_used) {
         return Plan::nothing();
     }
-    let others = object.metadata().finalizers.iter().flatten().map(String::as_str).filter(|name| *name != finalizer);
+    let others = object
+        .metadata()
+        .finalizers
+        .iter()
+        .flatten()
+        .map(String::as_str)
+        .filter(|name| *name != finalizer);
     let finalizers: Vec<&str> = others.chain((!is_leaving).then_some(finalizer)).collect();
     let patch = object::guarded(object, json!({"metadata": {"finalizers": finalizers}}));
     let mut plan = Plan::nothing();
     plan.then(condition.filter(|_| is_leaving).map(Into::into));
-    plan.then([Action::Patch { target: object::target(kind, object), subresource: None, patch }.into()]);
+    plan.then([Action::Patch {
+        target: object::target(kind, object),
+        subresource: None,
+        patch,
+    }
+    .into()]);
     plan
 }
 
@@ -126,7 +198,12 @@ mod tests {
 
     fn check(protection: Protection, key: Key, objects: impl IntoIterator<Item = Value>) -> String {
         let now: Timestamp = now();
-        let plan = protection.reconcile(&Cluster::default().with(objects), &key, &Attempt::default(), now);
+        let plan = protection.reconcile(
+            &Cluster::default().with(objects),
+            &key,
+            &Attempt::default(),
+            now,
+        );
         let lines = plan.actions().map(|action| match action {
             Action::Patch { patch, .. } => patch["metadata"]["finalizers"].to_string(),
             Action::RequireUnused { claim } => format!("{} is unused", claim.key()),
@@ -137,7 +214,10 @@ mod tests {
 
     fn claim(metadata: &Value) -> Value {
         let mut claim = json!({"kind": "PersistentVolumeClaim", "metadata": {"name": "data", "namespace": "a"}});
-        claim["metadata"].as_object_mut().unwrap().extend(metadata.as_object().unwrap().clone());
+        claim["metadata"]
+            .as_object_mut()
+            .unwrap()
+            .extend(metadata.as_object().unwrap().clone());
         claim
     }
 
@@ -158,19 +238,30 @@ mod tests {
         assert_eq!(check(vec![leaving()]), released);
         assert_eq!(check(vec![leaving(), pod("n", &of_claim)]), "");
         assert_eq!(check(vec![leaving(), pod("", &of_claim)]), released);
-        assert_eq!(check(vec![leaving(), pod("n", &json!({"name": "v", "emptyDir": {}}))]), released);
-        assert_eq!(check(vec![claim(&json!({}))]), r#"["kubernetes.io/pvc-protection"]"#);
+        assert_eq!(
+            check(vec![
+                leaving(),
+                pod("n", &json!({"name": "v", "emptyDir": {}}))
+            ]),
+            released
+        );
+        assert_eq!(
+            check(vec![claim(&json!({}))]),
+            r#"["kubernetes.io/pvc-protection"]"#
+        );
         assert_eq!(check(vec![claim(&json!({"finalizers": finalizers}))]), "");
     }
 
     #[test]
     fn a_deleted_volume_is_kept_while_it_is_bound() {
         let volume = |phase: &str| {
-            let metadata =
-                json!({"name": "v", "deletionTimestamp": NOW, "finalizers": ["kubernetes.io/pv-protection"]});
+            let metadata = json!({"name": "v", "deletionTimestamp": NOW, "finalizers": ["kubernetes.io/pv-protection"]});
             json!({"kind": "PersistentVolume", "metadata": metadata, "status": {"phase": phase}})
         };
         let check = |phase: &str| check(Protection::Volumes, Key::cluster("v"), [volume(phase)]);
-        assert_eq!((check("Bound"), check("Released")), (String::new(), "[]".to_owned()));
+        assert_eq!(
+            (check("Bound"), check("Released")),
+            (String::new(), "[]".to_owned())
+        );
     }
 }

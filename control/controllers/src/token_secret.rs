@@ -1,4 +1,5 @@
-//! Secrets of type `kubernetes.io/service-account-token`: gives them a token, and deletes them with their ServiceAccount.
+//! Secrets of type `kubernetes.io/service-account-token`: gives them a token, and deletes them with
+//! their ServiceAccount.
 
 use std::sync::Arc;
 
@@ -27,7 +28,9 @@ pub(crate) struct TokenSecrets {
 impl TokenSecrets {
     #[must_use]
     pub(crate) fn new(config: &ControllersConfig) -> Self {
-        Self { root_ca: ByteString(config.root_ca_pem.clone().into_bytes()) }
+        Self {
+            root_ca: ByteString(config.root_ca_pem.clone().into_bytes()),
+        }
     }
 }
 
@@ -42,20 +45,32 @@ impl Controller for TokenSecrets {
             Changed::ServiceAccount(change) => {
                 let account = change.object();
                 let secrets = cluster.token_secrets.in_namespace(account.namespace());
-                keys.extend(secrets.filter(|s| s.annotation(ACCOUNT_NAME) == Some(account.name())).map(|s| s.key()));
+                keys.extend(
+                    secrets
+                        .filter(|s| s.annotation(ACCOUNT_NAME) == Some(account.name()))
+                        .map(|s| s.key()),
+                );
             }
             _ => {}
         }
     }
 
     fn reconcile(&self, cluster: &Cluster, key: &Key, _attempt: &Attempt, _now: Timestamp) -> Plan {
-        let Some(secret) = cluster.token_secrets.get(key).filter(|secret| !secret.is_terminating()) else {
+        let Some(secret) = cluster
+            .token_secrets
+            .get(key)
+            .filter(|secret| !secret.is_terminating())
+        else {
             return Plan::nothing();
         };
         let name = secret.annotation(ACCOUNT_NAME).unwrap_or_default();
         let uid = secret.annotation(ACCOUNT_UID).unwrap_or_default();
         let account = Key::new(secret.namespace(), name);
-        match cluster.service_accounts.get(&account).filter(|found| uid.is_empty() || found.uid() == uid) {
+        match cluster
+            .service_accounts
+            .get(&account)
+            .filter(|found| uid.is_empty() || found.uid() == uid)
+        {
             Some(found) => self.fill(secret, account, found.uid()),
             None => delete(secret, account, uid),
         }
@@ -64,8 +79,13 @@ impl Controller for TokenSecrets {
 
 impl TokenSecrets {
     fn fill(&self, secret: &Arc<Secret>, account: Key, uid: &str) -> Plan {
-        let held =
-            |name: &str| secret.data.as_ref().and_then(|data| data.get(name)).filter(|value| !value.0.is_empty());
+        let held = |name: &str| {
+            secret
+                .data
+                .as_ref()
+                .and_then(|data| data.get(name))
+                .filter(|value| !value.0.is_empty())
+        };
         let mut data = json!({});
         if !self.root_ca.0.is_empty() && held("ca.crt") != Some(&self.root_ca) {
             data["ca.crt"] = json!(self.root_ca);
@@ -78,21 +98,38 @@ impl TokenSecrets {
             return Plan::nothing();
         }
         let annotations = json!({ACCOUNT_NAME: account.name, ACCOUNT_UID: uid});
-        let patch: Value =
-            object::guarded(secret.as_ref(), json!({"metadata": {"annotations": annotations}, "data": data}));
+        let patch: Value = object::guarded(
+            secret.as_ref(),
+            json!({"metadata": {"annotations": annotations}, "data": data}),
+        );
         let target = object::target(&Resource::SECRET, secret.as_ref());
         Plan::one(if has_token {
-            Action::Patch { target, subresource: None, patch }
+            Action::Patch {
+                target,
+                subresource: None,
+                patch,
+            }
         } else {
-            Action::AddToken { account, target, uid: secret.uid().to_owned(), patch }
+            Action::AddToken {
+                account,
+                target,
+                uid: secret.uid().to_owned(),
+                patch,
+            }
         })
     }
 }
 
 /// Asks the API first, because the cache may see a new Secret before its ServiceAccount.
 fn delete(secret: &Arc<Secret>, account: Key, account_uid: &str) -> Plan {
-    let account = Target { resource: Resource::SERVICE_ACCOUNT, key: account };
-    let mut plan = Plan::one(Action::RequireAbsent { target: account, uid: account_uid.to_owned() });
+    let account = Target {
+        resource: Resource::SERVICE_ACCOUNT,
+        key: account,
+    };
+    let mut plan = Plan::one(Action::RequireAbsent {
+        target: account,
+        uid: account_uid.to_owned(),
+    });
     plan.then([Action::Delete {
         target: object::target(&Resource::SECRET, secret.as_ref()),
         uid: secret.uid().to_owned(),
@@ -121,14 +158,29 @@ mod tests {
     fn planned(annotations: Value, data: &Value) -> String {
         let account = json!({"kind": "ServiceAccount", "metadata": {"name": "robot", "namespace": "a", "uid": "u"}});
         let mut annotations = annotations;
-        annotations[ACCOUNT_NAME] = annotations.get(ACCOUNT_NAME).cloned().unwrap_or("robot".into());
+        annotations[ACCOUNT_NAME] = annotations
+            .get(ACCOUNT_NAME)
+            .cloned()
+            .unwrap_or("robot".into());
         let cluster = Cluster::default().with([account, secret(&annotations, data)]);
-        let config = ControllersConfig { root_ca_pem: "PEM".to_owned(), ..ControllersConfig::default() };
-        let plan = TokenSecrets::new(&config).reconcile(&cluster, &Key::new("a", "s"), &Attempt::default(), now());
+        let config = ControllersConfig {
+            root_ca_pem: "PEM".to_owned(),
+            ..ControllersConfig::default()
+        };
+        let plan = TokenSecrets::new(&config).reconcile(
+            &cluster,
+            &Key::new("a", "s"),
+            &Attempt::default(),
+            now(),
+        );
         let shown = |action: &Action| match action {
-            Action::AddToken { account, patch, .. } => format!("token of {account}, {}", patch["data"]),
+            Action::AddToken { account, patch, .. } => {
+                format!("token of {account}, {}", patch["data"])
+            }
             Action::Patch { patch, .. } => format!("patch {}", patch["data"]),
-            Action::RequireAbsent { target, uid } => format!("require that {} {uid:?} is absent", target.key),
+            Action::RequireAbsent { target, uid } => {
+                format!("require that {} {uid:?} is absent", target.key)
+            }
             Action::Delete { target, .. } => format!("delete {}", target.key),
             other => panic!("unexpected {other:?}"),
         };
@@ -141,8 +193,10 @@ mod tests {
             .assert_eq(&planned(json!({}), &json!({"extra": "eA=="})));
         let whole = json!({"ca.crt": "UEVN", "namespace": "YQ==", "token": "dA=="});
         assert_eq!(planned(json!({}), &whole), "");
-        expect![[r#"patch {"ca.crt":"UEVN"}"#]]
-            .assert_eq(&planned(json!({}), &json!({"ca.crt": "T0xE", "namespace": "YQ==", "token": "dA=="})));
+        expect![[r#"patch {"ca.crt":"UEVN"}"#]].assert_eq(&planned(
+            json!({}),
+            &json!({"ca.crt": "T0xE", "namespace": "YQ==", "token": "dA=="}),
+        ));
     }
 
     #[test]

@@ -1,7 +1,8 @@
 //! Tells `/readyz` whether the controllers and the scheduler of this server work.
 //!
-//! A server that does not lead runs none, and is ready. A new leader has [`limits::CONTROLLERS_SILENCE_MAX`] to fill its
-//! caches, so an election does not show in its readiness. The current time is an argument.
+//! A server that does not lead runs none, and is ready. A new leader has
+//! [`limits::CONTROLLERS_SILENCE_MAX`] to fill its caches, so an election does not show in its
+//! readiness. The current time is an argument.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -25,9 +26,16 @@ impl Watchdog {
     }
 
     pub fn check(&self, now: Instant) -> Result<(), String> {
-        let silence = self.0.lock().map(|last| now.saturating_duration_since(last)).unwrap_or_default();
+        let silence = self
+            .0
+            .lock()
+            .map(|last| now.saturating_duration_since(last))
+            .unwrap_or_default();
         if silence > limits::CONTROLLERS_SILENCE_MAX {
-            return Err(format!("controllers and scheduler have not worked for {} s", silence.as_secs()));
+            return Err(format!(
+                "controllers and scheduler have not worked for {} s",
+                silence.as_secs()
+            ));
         }
         Ok(())
     }
@@ -49,7 +57,10 @@ mod tests {
         let late = start + limits::CONTROLLERS_SILENCE_MAX * 2;
         assert_eq!(watchdog.check(late), Ok(()));
         watchdog.feed(start);
-        assert_eq!(watchdog.check(start + limits::CONTROLLERS_SILENCE_MAX), Ok(()));
+        assert_eq!(
+            watchdog.check(start + limits::CONTROLLERS_SILENCE_MAX),
+            Ok(())
+        );
         assert!(watchdog.check(late).is_err());
         watchdog.stop();
         assert_eq!(watchdog.check(late), Ok(()));

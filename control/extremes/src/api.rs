@@ -19,7 +19,13 @@ pub(crate) const OBJECT_SIZE_MAX: usize = (3 << 20) / 2;
 struct EmptyCluster;
 
 impl View for EmptyCluster {
-    fn get(&self, _group: &str, _resource: &str, _namespace: Option<&str>, _name: &str) -> Option<Value> {
+    fn get(
+        &self,
+        _group: &str,
+        _resource: &str,
+        _namespace: Option<&str>,
+        _name: &str,
+    ) -> Option<Value> {
         None
     }
 
@@ -29,13 +35,28 @@ impl View for EmptyCluster {
 }
 
 fn context(kind: &Kind, object: &Value) -> Context {
-    let uid = format!("{}-{:.40}", kind.resource, kontiki_kinds::catalog::json_fields::meta(object, "name"));
+    let uid = format!(
+        "{}-{:.40}",
+        kind.resource,
+        kontiki_kinds::catalog::json_fields::meta(object, "name")
+    );
     let user = User::new("admin", vec!["system:masters".to_owned()]);
-    Context { now: NOW.to_owned(), uid, name_suffix: "x7k2p".to_owned(), user }
+    Context {
+        now: NOW.to_owned(),
+        uid,
+        name_suffix: "x7k2p".to_owned(),
+        user,
+    }
 }
 
 fn writer<'a>(manager: &'a str, api_version: &'a str) -> Writer<'a> {
-    Writer { manager, api_version, subresource: "", now: NOW, resets: &[] }
+    Writer {
+        manager,
+        api_version,
+        subresource: "",
+        now: NOW,
+        resets: &[],
+    }
 }
 
 /// The object as stored after an administrator has created it and written its status.
@@ -45,7 +66,10 @@ fn writer<'a>(manager: &'a str, api_version: &'a str) -> Writer<'a> {
 pub fn create(kind: &Kind, sent: &Value, plugins: &[&dyn Plugin]) -> Result<Value, ApiError> {
     let (ctx, namespace) = (context(kind, sent), kind.namespaced.then_some(NAMESPACE));
     let decoded = strict::check(&kind.gvk(), sent.to_string().as_bytes())?.value;
-    let status = decoded.get("status").filter(|_| kind.subresource("status").is_some()).cloned();
+    let status = decoded
+        .get("status")
+        .filter(|_| kind.subresource("status").is_some())
+        .cloned();
     let mut object = verbs::prepare_create(kind, namespace, decoded, &ctx)?;
     let name = kontiki_kinds::catalog::json_fields::meta(&object, "name").to_owned();
     let write = Attributes {
@@ -61,25 +85,41 @@ pub fn create(kind: &Kind, sent: &Value, plugins: &[&dyn Plugin]) -> Result<Valu
         warnings: &Warnings::default(),
         audit: &AuditAnnotations::default(),
     };
-    apply::track_update(kind.type_ref(), None, &mut object, &writer("creator", &kind.api_version()));
-    plugins.iter().try_for_each(|plugin| plugin.mutate(&write, &mut object, &EmptyCluster))?;
+    apply::track_update(
+        kind.type_ref(),
+        None,
+        &mut object,
+        &writer("creator", &kind.api_version()),
+    );
+    plugins
+        .iter()
+        .try_for_each(|plugin| plugin.mutate(&write, &mut object, &EmptyCluster))?;
     let mut object = verbs::finish_create(kind, object, &ctx)?;
     kind.strategy.warnings(&object);
-    plugins.iter().try_for_each(|plugin| plugin.validate(&write, &object, &EmptyCluster))?;
+    plugins
+        .iter()
+        .try_for_each(|plugin| plugin.validate(&write, &object, &EmptyCluster))?;
     if kind.strategy.allocates(&object) {
-        kind.strategy.allocate(&mut object, &[], &Ranges::default(), &ctx)?;
+        kind.strategy
+            .allocate(&mut object, &[], &Ranges::default(), &ctx)?;
     }
     object["metadata"]["resourceVersion"] = "1".into();
     if let Some(status) = status {
         let mut new = object.clone();
         new["status"] = status;
-        if let Update::Write(new) = verbs::update(kind, namespace, &object, new, Target::Status, &ctx)? {
+        if let Update::Write(new) =
+            verbs::update(kind, namespace, &object, new, Target::Status, &ctx)?
+        {
             object = new;
         }
     }
     verbs::check_storable(kind, &object, None)?;
     if object.to_string().len() > OBJECT_SIZE_MAX {
-        return Err(ApiError::new(413, "RequestEntityTooLarge", "too large for the store"));
+        return Err(ApiError::new(
+            413,
+            "RequestEntityTooLarge",
+            "too large for the store",
+        ));
     }
     Ok(object)
 }
@@ -92,14 +132,35 @@ pub(crate) fn use_stored(kind: &Kind, sent: &Value, stored: &Value) {
     kind.strategy.selectable_fields(stored);
 
     let (ctx, api_version) = (context(kind, sent), kind.api_version());
-    let update = |new| verbs::update(kind, kind.namespaced.then_some(NAMESPACE), stored, new, Target::Main, &ctx);
+    let update = |new| {
+        verbs::update(
+            kind,
+            kind.namespaced.then_some(NAMESPACE),
+            stored,
+            new,
+            Target::Main,
+            &ctx,
+        )
+    };
     let mut changed = sent.clone();
     changed["metadata"]["labels"]["changed"] = "yes".into();
     kontiki_kinds::catalog::json_fields::set_meta(&mut changed, "managedFields", None);
     if let Ok(mut patched) = patch::strategic(stored, &changed, &kind.gvk()) {
-        apply::track_update(kind.type_ref(), Some(stored), &mut patched, &writer("patcher", &api_version));
+        apply::track_update(
+            kind.type_ref(),
+            Some(stored),
+            &mut patched,
+            &writer("patcher", &api_version),
+        );
         let _ = update(patched);
     }
-    let _ = apply::apply(kind.type_ref(), Some(stored), &changed, &writer("applier", &api_version), false).map(update);
+    let _ = apply::apply(
+        kind.type_ref(),
+        Some(stored),
+        &changed,
+        &writer("applier", &api_version),
+        false,
+    )
+    .map(update);
     let _ = verbs::delete(kind, stored, &DeleteOptions::default(), &ctx);
 }

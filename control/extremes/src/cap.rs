@@ -1,7 +1,8 @@
-//! Runs a test again in a child process, which the kernel ends when it takes too much memory or CPU time.
+//! Runs a test again in a child process, which the kernel ends when it takes too much memory or CPU
+//! time.
 //!
-//! The caps are no measure of speed. They are far above what any object needs, and catch work that follows a number in
-//! the object or the square of its size.
+//! The caps are no measure of speed. They are far above what any object needs, and catch work that
+//! follows a number in the object or the square of its size.
 
 use std::io::{BufRead as _, BufReader};
 use std::process::{Command, Stdio};
@@ -26,10 +27,17 @@ pub(crate) fn run(test: &str, work: impl FnOnce()) {
         return work();
     }
     let mut command = Command::new(std::env::current_exe().expect("a test has a program"));
-    command.args([test, "--exact", "--nocapture"]).env(IS_CAPPED, "1").stdout(Stdio::null()).stderr(Stdio::piped());
+    command
+        .args([test, "--exact", "--nocapture"])
+        .env(IS_CAPPED, "1")
+        .stdout(Stdio::null())
+        .stderr(Stdio::piped());
     let mut child = command.spawn().expect("the test starts again");
     let mut last = None;
-    for line in BufReader::new(child.stderr.take().expect("piped")).lines().map_while(Result::ok) {
+    for line in BufReader::new(child.stderr.take().expect("piped"))
+        .lines()
+        .map_while(Result::ok)
+    {
         match line.strip_prefix(STEP) {
             Some(step) => last = Some(step.to_owned()),
             None => eprintln!("{line}"),
@@ -37,7 +45,10 @@ pub(crate) fn run(test: &str, work: impl FnOnce()) {
     }
     let status = child.wait().expect("the child can be awaited");
     let last = last.unwrap_or_else(|| panic!("{test} has checked no object ({status})"));
-    assert!(status.code().is_some(), "out of memory, stack or time ({status}) in: {last}");
+    assert!(
+        status.code().is_some(),
+        "out of memory, stack or time ({status}) in: {last}"
+    );
     assert!(status.success(), "some objects cause a panic, see above");
 }
 
@@ -54,11 +65,14 @@ pub(crate) fn step<T>(what: &str, work: impl FnOnce() -> T) -> T {
 }
 
 fn cpu_time() -> Duration {
-    clock_gettime(ClockId::ProcessCPUTime).try_into().expect("CPU time is not negative")
+    clock_gettime(ClockId::ProcessCPUTime)
+        .try_into()
+        .expect("CPU time is not negative")
 }
 
 fn limit(resource: Resource, value: u64) {
     let maximum = getrlimit(resource).maximum;
     let current = Some(maximum.map_or(value, |maximum| maximum.min(value)));
-    setrlimit(resource, Rlimit { current, maximum }).expect("a soft limit may be set up to the hard one");
+    setrlimit(resource, Rlimit { current, maximum })
+        .expect("a soft limit may be set up to the hard one");
 }

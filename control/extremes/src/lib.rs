@@ -1,11 +1,14 @@
-//! A property test: no object that the API accepts makes its readers panic, or exceed a cap on memory or time.
+//! A property test: no object that the API accepts makes its readers panic, or exceed a cap on
+//! memory or time.
 //!
-//! [`check`] starts from an example of each kind, and replaces fields by extremes of their types in the schema table:
-//! the largest numbers, long lists, deep nesting, odd times and strings. It keeps what the API's verbs and admission
-//! accept, and passes the stored object to the test. First each field near the top gets its largest value, then a seed
-//! chooses several fields at any depth. Only tests depend on this crate.
+//! [`check`] starts from an example of each kind, and replaces fields by extremes of their types in
+//! the schema table: the largest numbers, long lists, deep nesting, odd times and strings. It keeps
+//! what the API's verbs and admission accept, and passes the stored object to the test. First each
+//! field near the top gets its largest value, then a seed chooses several fields at any depth. Only
+//! tests depend on this crate.
 //!
-//! The defaults take seconds. `KONTIKI_EXTREMES` changes them, for example to `seed=7,rounds=200,depth=9,items=20000`:
+//! The defaults take seconds. `KONTIKI_EXTREMES` changes them, for example to
+//! `seed=7,rounds=200,depth=9,items=20000`:
 //!
 //! | Setting | Default | Meaning |
 //! |---|---|---|
@@ -39,28 +42,37 @@ use values::Site;
 /// Changes that are tried on one random object.
 const CHANGES_PER_ROUND: usize = 12;
 
-/// An ordinary object of each stored kind, as a client would send it. All are named `web` unless their kind forbids it,
-/// and refer to each other.
+/// An ordinary object of each stored kind, as a client would send it. All are named `web` unless
+/// their kind forbids it, and refer to each other.
 ///
 /// # Panics
 /// If a kind has no example.
 #[must_use]
 pub fn examples() -> Vec<(&'static Kind, Value)> {
-    let text = std::fs::read(concat!(env!("CARGO_MANIFEST_DIR"), "/examples.yaml")).expect("the examples exist");
+    let text = std::fs::read(concat!(env!("CARGO_MANIFEST_DIR"), "/examples.yaml"))
+        .expect("the examples exist");
     let all = kontiki_schema::strict::plain_yaml(&text).expect("the examples are YAML");
     let example = |kind: &Kind| {
-        let found = all.get(format!("{} {}", kind.api_version(), kind.kind)).or_else(|| all.get(&kind.kind));
-        let mut object = found.unwrap_or_else(|| panic!("examples.yaml has no {}", kind.kind)).clone();
+        let found = all
+            .get(format!("{} {}", kind.api_version(), kind.kind))
+            .or_else(|| all.get(&kind.kind));
+        let mut object = found
+            .unwrap_or_else(|| panic!("examples.yaml has no {}", kind.kind))
+            .clone();
         if object["metadata"]["name"].is_null() {
             object["metadata"]["name"] = "web".into();
         }
         object
     };
-    kinds().iter().filter(|kind| kind.is_stored()).map(|kind| (&**kind, example(kind))).collect()
+    kinds()
+        .iter()
+        .filter(|kind| kind.is_stored())
+        .map(|kind| (&**kind, example(kind)))
+        .collect()
 }
 
-/// Passes extreme objects of the kinds that are `wanted` to `read`, in a child process with limited memory and time.
-/// `test` is the full name of the calling test, without that of its crate.
+/// Passes extreme objects of the kinds that are `wanted` to `read`, in a child process with limited
+/// memory and time. `test` is the full name of the calling test, without that of its crate.
 ///
 /// # Panics
 /// If the API or `read` panics or exceeds a cap. The message has the changes that made the object.
@@ -71,14 +83,28 @@ pub fn check(
     mut read: impl FnMut(&'static Kind, &Value),
 ) {
     cap::run(test, || {
-        let mut search =
-            Search { settings: Settings::from_environment(), plugins, read: &mut read, failures: Vec::new() };
+        let mut search = Search {
+            settings: Settings::from_environment(),
+            plugins,
+            read: &mut read,
+            failures: Vec::new(),
+        };
         for (kind, example) in examples() {
-            if wanted(kind) && search.settings.kind.as_ref().is_none_or(|only| *only == kind.kind) {
+            if wanted(kind)
+                && search
+                    .settings
+                    .kind
+                    .as_ref()
+                    .is_none_or(|only| *only == kind.kind)
+            {
                 search.kind(kind, &example);
             }
         }
-        assert!(search.failures.is_empty(), "failed on:\n{}", search.failures.join("\n"));
+        assert!(
+            search.failures.is_empty(),
+            "failed on:\n{}",
+            search.failures.join("\n")
+        );
     });
 }
 
@@ -92,13 +118,28 @@ struct Settings {
 
 impl Settings {
     fn from_environment() -> Self {
-        let mut settings = Self { seed: 0, rounds: 2, depth: 2, items: 30, kind: None };
-        for setting in std::env::var("KONTIKI_EXTREMES").unwrap_or_default().split_terminator(',') {
+        let mut settings = Self {
+            seed: 0,
+            rounds: 2,
+            depth: 2,
+            items: 30,
+            kind: None,
+        };
+        for setting in std::env::var("KONTIKI_EXTREMES")
+            .unwrap_or_default()
+            .split_terminator(',')
+        {
             match setting.split_once('=') {
                 Some(("seed", seed)) => settings.seed = seed.parse().expect("seed is a number"),
-                Some(("rounds", rounds)) => settings.rounds = rounds.parse().expect("rounds is a number"),
-                Some(("depth", depth)) => settings.depth = depth.parse().expect("depth is a number"),
-                Some(("items", items)) => settings.items = items.parse().expect("items is a number"),
+                Some(("rounds", rounds)) => {
+                    settings.rounds = rounds.parse().expect("rounds is a number")
+                }
+                Some(("depth", depth)) => {
+                    settings.depth = depth.parse().expect("depth is a number")
+                }
+                Some(("items", items)) => {
+                    settings.items = items.parse().expect("items is a number")
+                }
                 Some(("kind", kind)) => settings.kind = Some(kind.to_owned()),
                 _ => panic!("KONTIKI_EXTREMES has no setting {setting}"),
             }
@@ -128,17 +169,29 @@ impl Search<'_> {
     fn kind(&mut self, kind: &'static Kind, example: &Value) {
         let stored = match create(kind, example, self.plugins) {
             Ok(stored) => stored,
-            Err(error) => return self.failures.push(format!("the example of {}: {}", kind.kind, error.message)),
+            Err(error) => {
+                return self
+                    .failures
+                    .push(format!("the example of {}: {}", kind.kind, error.message));
+            }
         };
-        let ordinary = Case { kind, changes: kind.kind.clone(), sent: example.clone(), stored };
+        let ordinary = Case {
+            kind,
+            changes: kind.kind.clone(),
+            sent: example.clone(),
+            stored,
+        };
         let items = self.settings.items;
         for site in values::sites(kind, example) {
             // Metadata is the same for all kinds.
-            let is_near = site.depth() <= self.settings.depth && (!site.is_metadata() || kind.kind == "Service");
+            let is_near = site.depth() <= self.settings.depth
+                && (!site.is_metadata() || kind.kind == "Service");
             let is_nested = matches!(site.field.element, Element::Raw | Element::Fields);
             if (is_near || is_nested)
-                && let Some(case) =
-                    site.extremes(example, items).into_iter().find_map(|value| self.change(&ordinary, &site, value))
+                && let Some(case) = site
+                    .extremes(example, items)
+                    .into_iter()
+                    .find_map(|value| self.change(&ordinary, &site, value))
             {
                 self.read(&case);
             }
@@ -148,7 +201,9 @@ impl Search<'_> {
             let seed = kind
                 .kind
                 .bytes()
-                .fold(self.settings.seed << 32 | round, |seed, byte| seed.rotate_left(5) ^ u64::from(byte));
+                .fold(self.settings.seed << 32 | round, |seed, byte| {
+                    seed.rotate_left(5) ^ u64::from(byte)
+                });
             let case = self.random(ordinary.clone(), &mut StdRng::seed_from_u64(seed));
             self.read(&case);
         }
@@ -163,7 +218,10 @@ impl Search<'_> {
             }
             let site = sites.choose(random).expect("every object has a name");
             let extremes = site.extremes(&case.sent, self.settings.items);
-            if let Some(changed) = extremes.choose(random).and_then(|value| self.change(&case, site, value.clone())) {
+            if let Some(changed) = extremes
+                .choose(random)
+                .and_then(|value| self.change(&case, site, value.clone()))
+            {
                 case = changed;
             }
         }
@@ -175,13 +233,32 @@ impl Search<'_> {
         let changes = format!("{} {site}={}", case.changes, values::shown(&value));
         let mut sent = case.sent.clone();
         site.set(&mut sent, value);
-        let stored = guard(&format!("create {changes}"), &mut self.failures, || create(case.kind, &sent, self.plugins));
-        Some(Case { kind: case.kind, changes, stored: stored?.ok()?, sent })
+        let stored = guard(&format!("create {changes}"), &mut self.failures, || {
+            create(case.kind, &sent, self.plugins)
+        });
+        Some(Case {
+            kind: case.kind,
+            changes,
+            stored: stored?.ok()?,
+            sent,
+        })
     }
 
-    fn read(&mut self, Case { kind, changes, sent, stored }: &Case) {
-        guard(&format!("update {changes}"), &mut self.failures, || api::use_stored(kind, sent, stored));
-        guard(&format!("read {changes}"), &mut self.failures, || (self.read)(kind, stored));
+    fn read(
+        &mut self,
+        Case {
+            kind,
+            changes,
+            sent,
+            stored,
+        }: &Case,
+    ) {
+        guard(&format!("update {changes}"), &mut self.failures, || {
+            api::use_stored(kind, sent, stored)
+        });
+        guard(&format!("read {changes}"), &mut self.failures, || {
+            (self.read)(kind, stored)
+        });
     }
 }
 

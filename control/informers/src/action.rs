@@ -44,34 +44,40 @@ pub enum Action {
         name: String,
         object: Value,
     },
-    /// Queries the API, and fails with [`Failure::StillExists`] if there is an object with this name and uid.
+    /// Queries the API, and fails with [`Failure::StillExists`] if there is an object with this
+    /// name and uid.
     RequireAbsent {
         target: Target,
         uid: String,
     },
-    /// Deletes all objects of a kind in a namespace, and fails with [`Failure::StillExists`] if there were any.
+    /// Deletes all objects of a kind in a namespace, and fails with [`Failure::StillExists`] if
+    /// there were any.
     RequireEmpty {
         resource: Resource,
         namespace: String,
     },
-    /// Fails with [`Failure::NotAllowed`] unless the spec of a SubjectAccessReview describes something that is allowed.
+    /// Fails with [`Failure::NotAllowed`] unless the spec of a SubjectAccessReview describes
+    /// something that is allowed.
     RequireAllowed {
         review: Value,
     },
-    /// Signs a certificate with the cluster's CA, and adds it to a merge patch of the request's status.
+    /// Signs a certificate with the cluster's CA, and adds it to a merge patch of the request's
+    /// status.
     Certify {
         target: Target,
         order: CertificateOrder,
         patch: Value,
     },
-    /// Requests a token of a ServiceAccount that is bound to a Secret, and adds it to a merge patch of this Secret.
+    /// Requests a token of a ServiceAccount that is bound to a Secret, and adds it to a merge patch
+    /// of this Secret.
     AddToken {
         account: Key,
         target: Target,
         uid: String,
         patch: Value,
     },
-    /// Queries the API, and fails with [`Failure::StillExists`] if a pod on a node uses the PersistentVolumeClaim.
+    /// Queries the API, and fails with [`Failure::StillExists`] if a pod on a node uses the
+    /// PersistentVolumeClaim.
     RequireUnused {
         claim: Arc<PersistentVolumeClaim>,
     },
@@ -80,7 +86,8 @@ pub enum Action {
         node: String,
         name: String,
     },
-    /// Type-checks a policy against the schemas that the server publishes, and applies the warnings to its status.
+    /// Type-checks a policy against the schemas that the server publishes, and applies the warnings
+    /// to its status.
     CheckTypes {
         policy: Arc<ValidatingAdmissionPolicy>,
     },
@@ -105,18 +112,26 @@ pub enum Failure {
     NotAllowed(String),
     /// The API rejected the request; a retry needs a change first.
     #[error("{message}")]
-    Rejected { code: u16, reason: String, message: String },
+    Rejected {
+        code: u16,
+        reason: String,
+        message: String,
+    },
     /// It is unknown whether the write was applied.
     #[error("no response: {0}")]
     NoResponse(String),
 }
 
 impl Failure {
-    /// Whether a stale cache caused the failure. It is then retried quickly, and not reported as an error.
+    /// Whether a stale cache caused the failure. It is then retried quickly, and not reported as an
+    /// error.
     #[must_use]
     pub fn is_stale_cache(&self) -> bool {
         match self {
-            Self::Conflict(_) | Self::NotFound(_) | Self::AlreadyExists(_) | Self::StillExists(_) => true,
+            Self::Conflict(_)
+            | Self::NotFound(_)
+            | Self::AlreadyExists(_)
+            | Self::StillExists(_) => true,
             Self::NotAllowed(_) | Self::Rejected { .. } | Self::NoResponse(_) => false,
         }
     }

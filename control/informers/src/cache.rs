@@ -1,9 +1,10 @@
 //! The local cache of one kind, updated by a watch and by the responses to our own writes.
 //!
-//! Because writes are applied at once, controllers need no "expectations": a reconcile that has created three pods sees
-//! them next time, even if the watch lags behind. A lagging watch must not undo newer state, nor a late response. The
-//! cache therefore remembers for a while which uids we removed, which uids the watch reported as deleted, and which
-//! written objects the watch has yet to confirm.
+//! Because writes are applied at once, controllers need no "expectations": a reconcile that has
+//! created three pods sees them next time, even if the watch lags behind. A lagging watch must not
+//! undo newer state, nor a late response. The cache therefore remembers for a while which uids we
+//! removed, which uids the watch reported as deleted, and which written objects the watch has yet
+//! to confirm.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet, VecDeque};
 use std::sync::Arc;
@@ -42,7 +43,10 @@ impl<K> Change<K> {
     /// The new object, or the old one after a deletion.
     #[must_use]
     pub fn object(&self) -> &Arc<K> {
-        self.new.as_ref().or(self.old.as_ref()).expect("a change has an old or a new object")
+        self.new
+            .as_ref()
+            .or(self.old.as_ref())
+            .expect("a change has an old or a new object")
     }
 
     /// Whether the object is new or gone, or has another value of `part`.
@@ -137,13 +141,21 @@ impl<K: Object> ObjectCache<K> {
             .objects
             .iter()
             .filter(|(key, object)| {
-                let listed = listing.get(key.as_ref()).is_some_and(|l| l.uid() == object.uid());
-                let unconfirmed = self.unconfirmed.get(key.as_ref()).is_some_and(|(uid, _)| uid == object.uid());
+                let listed = listing
+                    .get(key.as_ref())
+                    .is_some_and(|l| l.uid() == object.uid());
+                let unconfirmed = self
+                    .unconfirmed
+                    .get(key.as_ref())
+                    .is_some_and(|(uid, _)| uid == object.uid());
                 !listed && !unconfirmed
             })
             .map(|(_, object)| Arc::clone(object))
             .collect();
-        let mut changes: Vec<Change<K>> = lost.iter().filter_map(|object| self.delete(object)).collect();
+        let mut changes: Vec<Change<K>> = lost
+            .iter()
+            .filter_map(|object| self.delete(object))
+            .collect();
         changes.extend(listing.into_values().flat_map(|object| self.upsert(object)));
         changes
     }
@@ -156,16 +168,28 @@ impl<K: Object> ObjectCache<K> {
         self.confirm(&key, object.uid());
         // After a reconnect, the watch may deliver older versions than our writes returned.
         let is_old = self.objects.get(&key).is_some_and(|old| {
-            old.uid() == object.uid() && old.resource_version_number() >= object.resource_version_number()
+            old.uid() == object.uid()
+                && old.resource_version_number() >= object.resource_version_number()
         });
-        if is_old { Vec::new() } else { self.replace(key, object) }
+        if is_old {
+            Vec::new()
+        } else {
+            self.replace(key, object)
+        }
     }
 
-    /// An object with the name of another, but a different uid, is reported as a deletion and a creation.
+    /// An object with the name of another, but a different uid, is reported as a deletion and a
+    /// creation.
     fn replace(&mut self, key: Key, object: Arc<K>) -> Vec<Change<K>> {
-        let predecessor = self.objects.get(&key).filter(|old| old.uid() != object.uid()).cloned();
-        let mut changes: Vec<Change<K>> =
-            predecessor.and_then(|old| self.remove(&key, old.uid())).into_iter().collect();
+        let predecessor = self
+            .objects
+            .get(&key)
+            .filter(|old| old.uid() != object.uid())
+            .cloned();
+        let mut changes: Vec<Change<K>> = predecessor
+            .and_then(|old| self.remove(&key, old.uid()))
+            .into_iter()
+            .collect();
         changes.push(self.insert(key, object));
         changes
     }
@@ -179,7 +203,10 @@ impl<K: Object> ObjectCache<K> {
     }
 
     fn confirm(&mut self, key: &Key, uid: &str) {
-        if self.unconfirmed.get(key).is_some_and(|(written, _)| written == uid)
+        if self
+            .unconfirmed
+            .get(key)
+            .is_some_and(|(written, _)| written == uid)
             && let Some((key, (_, deadline))) = self.unconfirmed.remove_entry(key)
         {
             self.deadlines.remove(&(deadline, key));
@@ -190,10 +217,14 @@ impl<K: Object> ObjectCache<K> {
     #[must_use]
     pub fn is_news(&self, written: &ObjectMeta) -> bool {
         let uid = written.uid();
-        let known = self.objects.get(&written.key()).filter(|old| old.uid() == uid);
+        let known = self
+            .objects
+            .get(&written.key())
+            .filter(|old| old.uid() == uid);
         !self.removed_locally.contains(uid)
             && !self.deleted.contains(uid)
-            && known.is_none_or(|old| old.resource_version_number() < written.resource_version_number())
+            && known
+                .is_none_or(|old| old.resource_version_number() < written.resource_version_number())
     }
 
     /// Applies the response to our own write.
@@ -204,7 +235,10 @@ impl<K: Object> ObjectCache<K> {
         let (key, uid) = (object.key(), object.uid());
         if self.objects.get(&key).is_none_or(|old| old.uid() != uid) {
             let deadline = now + limits::UNCONFIRMED_WRITE_KEPT;
-            if let Some((_, former)) = self.unconfirmed.insert(key.clone(), (uid.to_owned(), deadline)) {
+            if let Some((_, former)) = self
+                .unconfirmed
+                .insert(key.clone(), (uid.to_owned(), deadline))
+            {
                 self.deadlines.remove(&(former, key.clone()));
             }
             self.deadlines.insert((deadline, key.clone()));
@@ -228,7 +262,10 @@ impl<K: Object> ObjectCache<K> {
         while self.next_expiry().is_some_and(|deadline| deadline <= now)
             && let Some((_, key)) = self.deadlines.pop_first()
         {
-            let (uid, _) = self.unconfirmed.remove(&key).expect("a deadline belongs to an unconfirmed write");
+            let (uid, _) = self
+                .unconfirmed
+                .remove(&key)
+                .expect("a deadline belongs to an unconfirmed write");
             changes.extend(self.remove(&key, &uid));
         }
         changes
@@ -242,11 +279,17 @@ impl<K: Object> ObjectCache<K> {
 
     fn insert(&mut self, key: Key, object: Arc<K>) -> Change<K> {
         // All indexes share one copy of the key.
-        let known = self.objects.get_key_value(&key).map(|(known, _)| Arc::clone(known));
+        let known = self
+            .objects
+            .get_key_value(&key)
+            .map(|(known, _)| Arc::clone(known));
         let key = known.unwrap_or_else(|| Arc::new(key));
         let old = self.objects.insert(Arc::clone(&key), Arc::clone(&object));
         self.indexes.update(&key, old.as_deref(), Some(&object));
-        Change { old, new: Some(object) }
+        Change {
+            old,
+            new: Some(object),
+        }
     }
 
     fn remove(&mut self, key: &Key, uid: &str) -> Option<Change<K>> {
@@ -259,7 +302,10 @@ impl<K: Object> ObjectCache<K> {
             self.departed.pop_front();
         }
         self.departed.push_back(key);
-        Some(Change { old: Some(old), new: None })
+        Some(Change {
+            old: Some(old),
+            new: None,
+        })
     }
 }
 

@@ -1,8 +1,9 @@
 //! The controllers' clock: the wall clock is read once, and then advanced by the monotonic clock.
 //!
-//! Within one run of the controllers, time therefore never jumps: not for the silence of nodes, nor for backoffs or
-//! scaling histories. When the wall clock is stepped, or the machine wakes from a suspend, [`follow`] starts a new run
-//! with a new clock. That is as safe as a change of leader, and no controller has to cope with jumps by itself.
+//! Within one run of the controllers, time therefore never jumps: not for the silence of nodes, nor
+//! for backoffs or scaling histories. When the wall clock is stepped, or the machine wakes from a
+//! suspend, [`follow`] starts a new run with a new clock. That is as safe as a change of leader,
+//! and no controller has to cope with jumps by itself.
 
 #![allow(clippy::disallowed_methods, reason = "reads the clock")]
 
@@ -24,7 +25,10 @@ impl Clock {
     /// One that nothing corrects, unlike those of [`follow`].
     #[must_use]
     pub fn start() -> Self {
-        Self { wall: Timestamp::now(), started: Instant::now() }
+        Self {
+            wall: Timestamp::now(),
+            started: Instant::now(),
+        }
     }
 
     #[must_use]
@@ -36,7 +40,8 @@ impl Clock {
     #[must_use]
     pub fn instant(&self, at: Timestamp) -> Instant {
         let ahead = Duration::try_from(at.duration_since(self.now())).unwrap_or(Duration::ZERO);
-        // Timers have millisecond precision. One that fires early would find nothing due and be set again.
+        // Timers have millisecond precision. One that fires early would find nothing due and be set
+        // again.
         Instant::now() + ahead + Duration::from_millis(1)
     }
 
@@ -46,7 +51,9 @@ impl Clock {
             tokio::time::sleep(limits::CLOCK_CHECK_PERIOD).await;
             // Read on both sides, because the thread may be suspended in between.
             let (before, wall, after) = (self.now(), wall(), self.now());
-            let error = wall.duration_since(wall.clamp(before, after)).unsigned_abs();
+            let error = wall
+                .duration_since(wall.clamp(before, after))
+                .unsigned_abs();
             if is_outdated(error, self.started.elapsed()) {
                 return error;
             }
@@ -54,10 +61,11 @@ impl Clock {
     }
 }
 
-/// Each run gives nodes a new grace period. So small steps, which some virtual machines make all the time, must not
-/// start one each.
+/// Each run gives nodes a new grace period. So small steps, which some virtual machines make all
+/// the time, must not start one each.
 fn is_outdated(error: Duration, age: Duration) -> bool {
-    error > limits::CLOCK_STEP_MAX || (error > limits::CLOCK_ERROR_MAX && age > limits::CLOCK_ERROR_KEPT)
+    error > limits::CLOCK_STEP_MAX
+        || (error > limits::CLOCK_ERROR_MAX && age > limits::CLOCK_ERROR_KEPT)
 }
 
 /// The machine's wall clock.
@@ -66,14 +74,21 @@ pub fn wall() -> Timestamp {
     Timestamp::now()
 }
 
-/// Calls `run` with a clock and a token that tells it to end, and again after each step of `wall`, until `shutdown`.
+/// Calls `run` with a clock and a token that tells it to end, and again after each step of `wall`,
+/// until `shutdown`.
 pub async fn follow<F: Future<Output = ()>>(
     wall: fn() -> Timestamp,
     shutdown: &CancellationToken,
     mut run: impl FnMut(Clock, CancellationToken) -> F,
 ) {
     while !shutdown.is_cancelled() {
-        let (clock, stop) = (Clock { wall: wall(), started: Instant::now() }, shutdown.child_token());
+        let (clock, stop) = (
+            Clock {
+                wall: wall(),
+                started: Instant::now(),
+            },
+            shutdown.child_token(),
+        );
         let watch = async {
             if let Some(step) = stop.run_until_cancelled(clock.outdated(wall)).await {
                 tracing::warn!(
@@ -99,25 +114,43 @@ mod tests {
     async fn each_step_of_the_wall_clock_starts_a_run_at_the_new_time() {
         static HOURS: AtomicI64 = AtomicI64::new(0);
         let wall = || Timestamp::now() + SignedDuration::from_hours(HOURS.load(Ordering::Relaxed));
-        let (shutdown, mut steps, mut seen) = (CancellationToken::new(), [8, -3].into_iter(), Vec::new());
+        let (shutdown, mut steps, mut seen) =
+            (CancellationToken::new(), [8, -3].into_iter(), Vec::new());
         let run = |clock: Clock, stop: CancellationToken| {
-            let hours = || (clock.now().duration_since(Timestamp::now()).as_secs_f64() / 3600.0).round() as i64;
+            let hours = || {
+                (clock.now().duration_since(Timestamp::now()).as_secs_f64() / 3600.0).round() as i64
+            };
             seen.push(hours());
             match steps.next() {
                 Some(step) => HOURS.store(step, Ordering::Relaxed),
                 None => shutdown.cancel(),
             }
-            assert_eq!(seen.last(), Some(&hours()), "within a run, time does not jump");
+            assert_eq!(
+                seen.last(),
+                Some(&hours()),
+                "within a run, time does not jump"
+            );
             stop.cancelled_owned()
         };
-        tokio::time::timeout(Duration::from_secs(60), follow(wall, &shutdown, run)).await.unwrap();
+        tokio::time::timeout(Duration::from_secs(60), follow(wall, &shutdown, run))
+            .await
+            .unwrap();
         assert_eq!(seen, [0, 8, -3]);
     }
 
     #[test]
     fn small_steps_are_followed_rarely() {
-        for (error_s, age_s, expected) in [(0, 9999, false), (3, 30, false), (3, 9999, true), (60, 1, true)] {
-            assert_eq!(is_outdated(Duration::from_secs(error_s), Duration::from_secs(age_s)), expected, "{error_s}");
+        for (error_s, age_s, expected) in [
+            (0, 9999, false),
+            (3, 30, false),
+            (3, 9999, true),
+            (60, 1, true),
+        ] {
+            assert_eq!(
+                is_outdated(Duration::from_secs(error_s), Duration::from_secs(age_s)),
+                expected,
+                "{error_s}"
+            );
         }
     }
 }

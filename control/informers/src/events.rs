@@ -1,4 +1,5 @@
-//! Writes Kubernetes events in the background, and counts repeated ones instead of creating new objects.
+//! Writes Kubernetes events in the background, and counts repeated ones instead of creating new
+//! objects.
 
 #![allow(clippy::disallowed_methods, reason = "reads the clock")]
 
@@ -40,21 +41,36 @@ pub struct EventRecorder {
 impl EventRecorder {
     #[must_use]
     pub fn new(client: Client, queue: &mpsc::Sender<QueuedEvent>) -> Self {
-        Self { client, queue: queue.clone() }
+        Self {
+            client,
+            queue: queue.clone(),
+        }
     }
 
     /// Queues an event, or drops it when the queue is full.
     pub fn record(&self, record: EventRecord) {
-        if self.queue.try_send((self.client.clone(), record, Instant::now() + limits::EVENT_DELAY)).is_err() {
+        if self
+            .queue
+            .try_send((
+                self.client.clone(),
+                record,
+                Instant::now() + limits::EVENT_DELAY,
+            ))
+            .is_err()
+        {
             tracing::debug!("event dropped, because the queue is full");
         }
     }
 }
 
-/// Writes queued events until all recorders are dropped. Those of a namespace are written in order, and wait for no
-/// others.
+/// Writes queued events until all recorders are dropped. Those of a namespace are written in order,
+/// and wait for no others.
 pub async fn write_queued(clock: Clock, mut records: mpsc::Receiver<QueuedEvent>) {
-    let mut series = Series::new(None, limits::EVENT_SERIES_MAX, Some(limits::EVENT_SERIES_AGE));
+    let mut series = Series::new(
+        None,
+        limits::EVENT_SERIES_MAX,
+        Some(limits::EVENT_SERIES_AGE),
+    );
     let (mut shares, mut writes) = (Shares::<QueuedEvent>::default(), FuturesUnordered::new());
     let mut admitted: Option<(Vec<Share>, QueuedEvent)> = None;
     let (mut unwritten, mut spam) = (0, SpamFilter::default());
@@ -93,7 +109,8 @@ pub async fn write_queued(clock: Clock, mut records: mpsc::Receiver<QueuedEvent>
     }
 }
 
-/// Returns the name of a repeated Event that no longer exists: it has expired, or its namespace is terminating.
+/// Returns the name of a repeated Event that no longer exists: it has expired, or its namespace is
+/// terminating.
 async fn send(client: &Client, record: &EventRecord, write: Write) -> Option<String> {
     let result = match &write {
         Write::Create { event, .. } => {
@@ -133,13 +150,33 @@ mod tests {
         let (queue, records) = queue();
         let recorder = EventRecorder::new(Client::new(api, "default"), &queue);
         for namespace in ["slow", "slow", "slow", "other"] {
-            let about = ObjectReference { namespace: Some(namespace.into()), ..ObjectReference::default() };
-            recorder.record(EventRecord { about, component: "c", warning: false, reason: "R", message: String::new() });
+            let about = ObjectReference {
+                namespace: Some(namespace.into()),
+                ..ObjectReference::default()
+            };
+            recorder.record(EventRecord {
+                about,
+                component: "c",
+                warning: false,
+                reason: "R",
+                message: String::new(),
+            });
         }
         tokio::spawn(write_queued(Clock::start(), records));
-        let mut next = async || tokio::time::timeout(Duration::from_secs(60), paths.recv()).await.unwrap().unwrap();
+        let mut next = async || {
+            tokio::time::timeout(Duration::from_secs(60), paths.recv())
+                .await
+                .unwrap()
+                .unwrap()
+        };
         let mut both = [next().await, next().await];
         both.sort();
-        assert_eq!(both, ["/api/v1/namespaces/other/events", "/api/v1/namespaces/slow/events"]);
+        assert_eq!(
+            both,
+            [
+                "/api/v1/namespaces/other/events",
+                "/api/v1/namespaces/slow/events"
+            ]
+        );
     }
 }

@@ -1,8 +1,10 @@
-//! Secondary indexes of a cache, so that the work for one object does not grow with the objects around it.
+//! Secondary indexes of a cache, so that the work for one object does not grow with the objects
+//! around it.
 //!
-//! Selectors are indexed in both directions. Objects are filed under each of their labels, which finds what a selector
-//! matches. Objects with a selector are filed under all labels that it requires together, which finds the selectors that
-//! match a pod. Filing them under one label would not do: Services often share all of them but one.
+//! Selectors are indexed in both directions. Objects are filed under each of their labels, which
+//! finds what a selector matches. Objects with a selector are filed under all labels that it
+//! requires together, which finds the selectors that match a pod. Filing them under one label would
+//! not do: Services often share all of them but one.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -29,7 +31,11 @@ pub enum Index {
     /// See [`Index::label`].
     Label(String),
     /// The labels that the object's selector requires.
-    Selector { namespace: String, keys: Vec<String>, values: Vec<String> },
+    Selector {
+        namespace: String,
+        keys: Vec<String>,
+        values: Vec<String>,
+    },
     /// The Job that has yet to count a pod.
     Tracked(Key),
     /// Pods that have ended and are not being deleted.
@@ -50,8 +56,18 @@ impl Index {
     /// What a Service is filed under, so that its pods find it. `None` without a selector.
     #[must_use]
     pub fn of_selector(service: &Service) -> Option<Self> {
-        let selector = service.spec.as_ref()?.selector.as_ref().filter(|labels| !labels.is_empty())?;
-        Some(Self::requiring(service, selector.iter().map(|(key, value)| (key.as_str(), value.as_str()))))
+        let selector = service
+            .spec
+            .as_ref()?
+            .selector
+            .as_ref()
+            .filter(|labels| !labels.is_empty())?;
+        Some(Self::requiring(
+            service,
+            selector
+                .iter()
+                .map(|(key, value)| (key.as_str(), value.as_str())),
+        ))
     }
 
     #[must_use]
@@ -73,15 +89,29 @@ impl Index {
     }
 
     /// For an object that selects by equality. `labels` are ordered by key.
-    pub(crate) fn requiring<'a>(object: &impl Object, labels: impl Iterator<Item = (&'a str, &'a str)>) -> Self {
-        let (keys, values) = labels.map(|(key, value)| (key.to_owned(), value.to_owned())).unzip();
-        Self::Selector { namespace: object.namespace().to_owned(), keys, values }
+    pub(crate) fn requiring<'a>(
+        object: &impl Object,
+        labels: impl Iterator<Item = (&'a str, &'a str)>,
+    ) -> Self {
+        let (keys, values) = labels
+            .map(|(key, value)| (key.to_owned(), value.to_owned()))
+            .unzip();
+        Self::Selector {
+            namespace: object.namespace().to_owned(),
+            keys,
+            values,
+        }
     }
 
     #[must_use]
     pub fn selector(object: &impl Object, selector: &LabelSelector) -> Self {
-        let single = selector.all_pinned().filter(|(_, values)| values.len() == 1);
-        Self::requiring(object, single.filter_map(|(key, values)| Some((key, values.first()?.as_str()))))
+        let single = selector
+            .all_pinned()
+            .filter(|(_, values)| values.len() == 1);
+        Self::requiring(
+            object,
+            single.filter_map(|(key, values)| Some((key, values.first()?.as_str()))),
+        )
     }
 }
 
@@ -93,13 +123,18 @@ pub(super) struct Indexes<K> {
     of: fn(&K) -> Vec<Index>,
     /// None is empty.
     entries: HashMap<Index, Entries<K>>,
-    /// By namespace: each combination of keys that selectors require, and with how many combinations of values.
+    /// By namespace: each combination of keys that selectors require, and with how many
+    /// combinations of values.
     shapes: HashMap<String, BTreeMap<Vec<String>, usize>>,
 }
 
 impl<K> Indexes<K> {
     pub(super) fn new(of: fn(&K) -> Vec<Index>) -> Self {
-        Self { of, entries: HashMap::new(), shapes: HashMap::new() }
+        Self {
+            of,
+            entries: HashMap::new(),
+            shapes: HashMap::new(),
+        }
     }
 
     pub(super) fn get(&self, index: &Index) -> Option<&Entries<K>> {
@@ -110,10 +145,22 @@ impl<K> Indexes<K> {
     pub(super) fn matched_by(&self, object: &impl Object) -> Vec<Index> {
         let namespace = object.namespace();
         let index = |keys: &Vec<String>| {
-            let values = keys.iter().map(|key| object.label(key).map(str::to_owned)).collect::<Option<_>>()?;
-            Some(Index::Selector { namespace: namespace.to_owned(), keys: keys.clone(), values })
+            let values = keys
+                .iter()
+                .map(|key| object.label(key).map(str::to_owned))
+                .collect::<Option<_>>()?;
+            Some(Index::Selector {
+                namespace: namespace.to_owned(),
+                keys: keys.clone(),
+                values,
+            })
         };
-        self.shapes.get(namespace).into_iter().flat_map(BTreeMap::keys).filter_map(index).collect()
+        self.shapes
+            .get(namespace)
+            .into_iter()
+            .flat_map(BTreeMap::keys)
+            .filter_map(index)
+            .collect()
     }
 
     /// Follows the creation, change or removal of an object.
@@ -125,25 +172,47 @@ impl<K> Indexes<K> {
         }
         let Some(new) = new else { return };
         for index in current {
-            if let Index::Selector { namespace, keys, .. } = &index
+            if let Index::Selector {
+                namespace, keys, ..
+            } = &index
                 && !self.entries.contains_key(&index)
             {
-                *self.shapes.entry(namespace.clone()).or_default().entry(keys.clone()).or_default() += 1;
+                *self
+                    .shapes
+                    .entry(namespace.clone())
+                    .or_default()
+                    .entry(keys.clone())
+                    .or_default() += 1;
             }
-            self.entries.entry(index).or_default().insert(Arc::clone(key), Arc::clone(new));
+            self.entries
+                .entry(index)
+                .or_default()
+                .insert(Arc::clone(key), Arc::clone(new));
         }
     }
 
     fn remove(&mut self, index: &Index, key: &Key) {
-        let Some(entries) = self.entries.get_mut(index) else { return };
+        let Some(entries) = self.entries.get_mut(index) else {
+            return;
+        };
         entries.remove(key);
         if !entries.is_empty() {
             return;
         }
         self.entries.remove(index);
-        let Index::Selector { namespace, keys, .. } = index else { return };
-        let shapes = self.shapes.get_mut(namespace).expect("an indexed selector has a shape");
-        let uses = shapes.get_mut(keys).expect("an indexed selector has a shape");
+        let Index::Selector {
+            namespace, keys, ..
+        } = index
+        else {
+            return;
+        };
+        let shapes = self
+            .shapes
+            .get_mut(namespace)
+            .expect("an indexed selector has a shape");
+        let uses = shapes
+            .get_mut(keys)
+            .expect("an indexed selector has a shape");
         *uses -= 1;
         if *uses == 0 {
             shapes.remove(keys);

@@ -1,9 +1,16 @@
 //! What controllers and the scheduler share as clients of the API.
 //!
-//! A [`cache`] holds the objects of one kind. It is pure: a driver feeds it [`watched`] events. [`pods`] and [`volumes`]
-//! read those objects. Both decide on an [`action`], carry it out with a [`request`], and report through [`events`].
+//! A [`cache`] holds the objects of one kind. It is pure: a driver feeds it [`watched`] events.
+//! [`pods`] and [`volumes`] read those objects. Both decide on an [`action`], carry it out with a
+//! [`request`], and report through [`events`].
 
-#![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests set up their own environment"))]
+#![cfg_attr(
+    test,
+    allow(
+        clippy::disallowed_methods,
+        reason = "tests set up their own environment"
+    )
+)]
 
 pub mod action;
 pub mod cache;

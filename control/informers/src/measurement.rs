@@ -41,14 +41,28 @@ pub struct Sample {
 
 impl Scale {
     pub fn read(target: Target, scale: &Value) -> Self {
-        let count = |pointer| integer(scale, pointer).and_then(|count| i32::try_from(count).ok()).unwrap_or(0).max(0);
+        let count = |pointer| {
+            integer(scale, pointer)
+                .and_then(|count| i32::try_from(count).ok())
+                .unwrap_or(0)
+                .max(0)
+        };
         let selector_text = text(scale, "/status/selector").trim().to_owned();
         let selector = LabelSelector::parse(&selector_text).map_err(|error| error.message);
-        Self { target, wanted: count("/spec/replicas"), existing: count("/status/replicas"), selector_text, selector }
+        Self {
+            target,
+            wanted: count("/spec/replicas"),
+            existing: count("/status/replicas"),
+            selector_text,
+            selector,
+        }
     }
 
     /// `None` if the workload does not say which pods are its own.
     pub fn pods(&self) -> Option<&LabelSelector> {
-        self.selector.as_ref().ok().filter(|selector| !selector.is_empty())
+        self.selector
+            .as_ref()
+            .ok()
+            .filter(|selector| !selector.is_empty())
     }
 }

@@ -3,20 +3,25 @@
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::admissionregistration::v1::ValidatingAdmissionPolicy;
-use k8s_openapi::api::apps::v1::{ControllerRevision, DaemonSet, Deployment, ReplicaSet, StatefulSet};
+use k8s_openapi::api::apps::v1::{
+    ControllerRevision, DaemonSet, Deployment, ReplicaSet, StatefulSet,
+};
 use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
 use k8s_openapi::api::batch::v1::{CronJob, Job};
 use k8s_openapi::api::certificates::v1::CertificateSigningRequest;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{
-    ConfigMap, Endpoints, Namespace, Node, NodeCondition, ObjectReference, PersistentVolume, PersistentVolumeClaim,
-    Pod, ReplicationController, ResourceQuota, Secret, Service, ServiceAccount,
+    ConfigMap, Endpoints, Namespace, Node, NodeCondition, ObjectReference, PersistentVolume,
+    PersistentVolumeClaim, Pod, ReplicationController, ResourceQuota, Secret, Service,
+    ServiceAccount,
 };
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::api::rbac::v1::ClusterRole;
-use k8s_openapi::api::storage::v1::{CSIDriver, CSINode, StorageClass, VolumeAttachment, VolumeAttributesClass};
+use k8s_openapi::api::storage::v1::{
+    CSIDriver, CSINode, StorageClass, VolumeAttachment, VolumeAttributesClass,
+};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference, Time};
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use serde_json::{Map, Value, json};
@@ -28,7 +33,10 @@ pub trait Object {
 
     fn key(&self) -> Key {
         let meta = self.metadata();
-        Key::new(meta.namespace.clone().unwrap_or_default(), meta.name.clone().unwrap_or_default())
+        Key::new(
+            meta.namespace.clone().unwrap_or_default(),
+            meta.name.clone().unwrap_or_default(),
+        )
     }
 
     fn name(&self) -> &str {
@@ -44,7 +52,10 @@ pub trait Object {
     }
 
     fn resource_version(&self) -> &str {
-        self.metadata().resource_version.as_deref().unwrap_or_default()
+        self.metadata()
+            .resource_version
+            .as_deref()
+            .unwrap_or_default()
     }
 
     /// Resource versions are the store's revisions, so they can be compared as numbers.
@@ -57,11 +68,18 @@ pub trait Object {
     }
 
     fn has_finalizer(&self, finalizer: &str) -> bool {
-        self.metadata().finalizers.iter().flatten().any(|f| f == finalizer)
+        self.metadata()
+            .finalizers
+            .iter()
+            .flatten()
+            .any(|f| f == finalizer)
     }
 
     fn owners(&self) -> &[OwnerReference] {
-        self.metadata().owner_references.as_deref().unwrap_or_default()
+        self.metadata()
+            .owner_references
+            .as_deref()
+            .unwrap_or_default()
     }
 
     /// The owner reference of the controller that manages this object.
@@ -76,11 +94,19 @@ pub trait Object {
     }
 
     fn label(&self, name: &str) -> Option<&str> {
-        self.metadata().labels.as_ref()?.get(name).map(String::as_str)
+        self.metadata()
+            .labels
+            .as_ref()?
+            .get(name)
+            .map(String::as_str)
     }
 
     fn annotation(&self, name: &str) -> Option<&str> {
-        self.metadata().annotations.as_ref()?.get(name).map(String::as_str)
+        self.metadata()
+            .annotations
+            .as_ref()?
+            .get(name)
+            .map(String::as_str)
     }
 
     fn created_at(&self) -> Option<Timestamp> {
@@ -164,7 +190,10 @@ pub fn reference(resource: &Resource, object: &impl Object) -> ObjectReference {
 
 #[must_use]
 pub fn target(resource: &Resource, object: &impl Object) -> Target {
-    Target { resource: resource.clone(), key: object.key() }
+    Target {
+        resource: resource.clone(),
+        key: object.key(),
+    }
 }
 
 /// The owner reference for objects controlled by `owner`.
@@ -203,7 +232,8 @@ const ALWAYS_PRESENT: [&str; 9] = [
     "expectedPods",
 ];
 
-/// The merge patch from the stored status to the wanted one; `None` if they are equal. Zeros and empty lists are absent.
+/// The merge patch from the stored status to the wanted one; `None` if they are equal. Zeros and
+/// empty lists are absent.
 #[must_use]
 pub fn status_patch(stored: &Value, mut wanted: Value) -> Option<Value> {
     let is_absent = |value: &Value| match value {
@@ -228,25 +258,46 @@ pub fn status_patch(stored: &Value, mut wanted: Value) -> Option<Value> {
 /// The merge patch that turns `old` into `new`.
 #[must_use]
 pub fn merge_patch(old: &Value, new: Value) -> Value {
-    let (Value::Object(old), Value::Object(new)) = (old, &new) else { return new };
-    let removed = old.keys().filter(|name| !new.contains_key(*name)).map(|name| (name.clone(), Value::Null));
-    let changed = new.iter().filter(|(name, value)| old.get(*name) != Some(value));
+    let (Value::Object(old), Value::Object(new)) = (old, &new) else {
+        return new;
+    };
+    let removed = old
+        .keys()
+        .filter(|name| !new.contains_key(*name))
+        .map(|name| (name.clone(), Value::Null));
+    let changed = new
+        .iter()
+        .filter(|(name, value)| old.get(*name) != Some(value));
     let patched = |(name, value): (&String, &Value)| {
         let old = old.get(name).unwrap_or(&Value::Null);
         (name.clone(), merge_patch(old, value.clone()))
     };
-    removed.chain(changed.map(patched)).collect::<Map<_, _>>().into()
+    removed
+        .chain(changed.map(patched))
+        .collect::<Map<_, _>>()
+        .into()
 }
 
 /// Whether the labels match the selector. An empty selector matches nothing.
 #[must_use]
-pub fn selects(selector: &BTreeMap<String, String>, labels: Option<&BTreeMap<String, String>>) -> bool {
-    !selector.is_empty() && selector.iter().all(|(k, v)| labels.and_then(|l| l.get(k)) == Some(v))
+pub fn selects(
+    selector: &BTreeMap<String, String>,
+    labels: Option<&BTreeMap<String, String>>,
+) -> bool {
+    !selector.is_empty()
+        && selector
+            .iter()
+            .all(|(k, v)| labels.and_then(|l| l.get(k)) == Some(v))
 }
 
 #[must_use]
 pub fn node_condition<'a>(node: &'a Node, kind: &str) -> Option<&'a NodeCondition> {
-    node.status.as_ref()?.conditions.as_ref()?.iter().find(|c| c.type_ == kind)
+    node.status
+        .as_ref()?
+        .conditions
+        .as_ref()?
+        .iter()
+        .find(|c| c.type_ == kind)
 }
 
 /// Truncates to seconds, the precision of API timestamps.
@@ -258,5 +309,7 @@ pub fn time(at: Timestamp) -> Time {
 /// Adds seconds from a field of an object. Negative ones count as 0, and the result saturates.
 #[must_use]
 pub fn seconds_after(start: Timestamp, seconds: i64) -> Timestamp {
-    start.checked_add(SignedDuration::from_secs(seconds.max(0))).unwrap_or(Timestamp::MAX)
+    start
+        .checked_add(SignedDuration::from_secs(seconds.max(0)))
+        .unwrap_or(Timestamp::MAX)
 }

@@ -1,7 +1,8 @@
-//! The ownership graph: the metadata of all objects by uid, with an index from owners to their dependents.
+//! The ownership graph: the metadata of all objects by uid, with an index from owners to their
+//! dependents.
 //!
-//! The garbage collector and the namespace controller rely on it. Owners are identified by uid, so a recreated object
-//! does not inherit the dependents of its predecessor.
+//! The garbage collector and the namespace controller rely on it. Owners are identified by uid, so
+//! a recreated object does not inherit the dependents of its predecessor.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -30,7 +31,10 @@ impl Vertex {
     pub fn of(resource: Arc<Resource>, meta: &ObjectMeta) -> Self {
         Self {
             resource,
-            key: Key::new(meta.namespace.clone().unwrap_or_default(), meta.name.clone().unwrap_or_default()),
+            key: Key::new(
+                meta.namespace.clone().unwrap_or_default(),
+                meta.name.clone().unwrap_or_default(),
+            ),
             uid: meta.uid.as_deref().unwrap_or_default().into(),
             resource_version: meta.resource_version.as_deref().unwrap_or_default().into(),
             owners: meta.owner_references.as_deref().unwrap_or_default().into(),
@@ -41,7 +45,10 @@ impl Vertex {
 
     #[must_use]
     pub fn target(&self) -> Target {
-        Target { resource: Resource::clone(&self.resource), key: self.key.clone() }
+        Target {
+            resource: Resource::clone(&self.resource),
+            key: self.key.clone(),
+        }
     }
 
     #[must_use]
@@ -78,21 +85,36 @@ struct Kind {
 impl OwnerGraph {
     /// Registers a kind with a watch. Returns whether it is new.
     pub fn add_kind(&mut self, resource: &Resource) -> bool {
-        !self.kinds.contains_key(resource) && self.kinds.insert(Arc::new(resource.clone()), Kind::default()).is_none()
+        !self.kinds.contains_key(resource)
+            && self
+                .kinds
+                .insert(Arc::new(resource.clone()), Kind::default())
+                .is_none()
     }
 
-    /// Forgets the objects of a kind. They do not count as deleted: the kind may only have a new version, or its API
-    /// server may be down.
+    /// Forgets the objects of a kind. They do not count as deleted: the kind may only have a new
+    /// version, or its API server may be down.
     pub fn remove_kind(&mut self, resource: &Resource) -> Vec<Change<Vertex>> {
         let objects = self.kinds.remove(resource).unwrap_or_default().objects;
-        objects.iter().filter_map(|uid| self.remove(uid)).map(|old| Change { old: Some(old), new: None }).collect()
+        objects
+            .iter()
+            .filter_map(|uid| self.remove(uid))
+            .map(|old| Change {
+                old: Some(old),
+                new: None,
+            })
+            .collect()
     }
 
     /// The resource of an owner, if there is a watch for any version of its kind.
     #[must_use]
     pub fn resource_of(&self, owner: &OwnerReference) -> Option<&Resource> {
-        let group = owner.api_version.split_once('/').map_or("", |(group, _)| group);
-        self.kinds().find(|resource| resource.kind == owner.kind && resource.group == group)
+        let group = owner
+            .api_version
+            .split_once('/')
+            .map_or("", |(group, _)| group);
+        self.kinds()
+            .find(|resource| resource.kind == owner.kind && resource.group == group)
     }
 
     pub fn kinds(&self) -> impl Iterator<Item = &Resource> {
@@ -105,16 +127,30 @@ impl OwnerGraph {
     }
 
     pub fn iter(&self) -> impl Iterator<Item = &Arc<Vertex>> {
-        self.kinds.values().flat_map(|kind| &kind.objects).filter_map(|uid| self.vertices.get(uid)).map(visited)
+        self.kinds
+            .values()
+            .flat_map(|kind| &kind.objects)
+            .filter_map(|uid| self.vertices.get(uid))
+            .map(visited)
     }
 
     /// Objects with an owner reference to this uid.
     pub fn dependents(&self, uid: &str) -> impl Iterator<Item = &Vertex> {
-        self.dependents.get(uid).into_iter().flatten().filter_map(|d| self.get(d)).map(visited)
+        self.dependents
+            .get(uid)
+            .into_iter()
+            .flatten()
+            .filter_map(|d| self.get(d))
+            .map(visited)
     }
 
     pub fn in_namespace(&self, namespace: &str) -> impl Iterator<Item = &Vertex> {
-        self.namespaces.get(namespace).into_iter().flatten().filter_map(|uid| self.get(uid)).map(visited)
+        self.namespaces
+            .get(namespace)
+            .into_iter()
+            .flatten()
+            .filter_map(|uid| self.get(uid))
+            .map(visited)
     }
 
     /// The number of objects in a namespace.
@@ -130,8 +166,14 @@ impl OwnerGraph {
     }
 
     /// Applies a watch event of a kind that has no cache of its own.
-    pub fn feed(&mut self, resource: &Resource, event: WatchEvent<ObjectMeta>) -> Vec<Change<Vertex>> {
-        let Some(kind) = self.kinds.get_mut(resource) else { return Vec::new() };
+    pub fn feed(
+        &mut self,
+        resource: &Resource,
+        event: WatchEvent<ObjectMeta>,
+    ) -> Vec<Change<Vertex>> {
+        let Some(kind) = self.kinds.get_mut(resource) else {
+            return Vec::new();
+        };
         match event {
             WatchEvent::Init => {
                 kind.unlisted.clone_from(&kind.objects);
@@ -141,12 +183,19 @@ impl OwnerGraph {
                 let uid = meta.uid.as_deref().unwrap_or_default();
                 kind.unlisted.remove(uid);
                 // The watch may lag behind a deletion of ours.
-                if self.was_deleted(uid) { Vec::new() } else { Vec::from_iter(self.put(resource, &meta)) }
+                if self.was_deleted(uid) {
+                    Vec::new()
+                } else {
+                    Vec::from_iter(self.put(resource, &meta))
+                }
             }
-            WatchEvent::Delete(meta) => Vec::from_iter(self.delete(meta.uid.as_deref().unwrap_or_default())),
-            WatchEvent::InitDone => {
-                std::mem::take(&mut kind.unlisted).iter().filter_map(|uid| self.delete(uid)).collect()
+            WatchEvent::Delete(meta) => {
+                Vec::from_iter(self.delete(meta.uid.as_deref().unwrap_or_default()))
             }
+            WatchEvent::InitDone => std::mem::take(&mut kind.unlisted)
+                .iter()
+                .filter_map(|uid| self.delete(uid))
+                .collect(),
         }
     }
 
@@ -155,28 +204,44 @@ impl OwnerGraph {
         let mut vertex = Vertex::of(Arc::clone(self.kinds.get_key_value(resource)?.0), meta);
         // Most updates leave the edges as they are.
         if let Some(known) = self.vertices.get_mut(&vertex.uid)
-            && (&known.resource, &known.key, &known.owners) == (&vertex.resource, &vertex.key, &vertex.owners)
+            && (&known.resource, &known.key, &known.owners)
+                == (&vertex.resource, &vertex.key, &vertex.owners)
         {
             vertex.uid = Arc::clone(&known.uid);
             let old = std::mem::replace(known, Arc::new(vertex));
-            return Some(Change { old: Some(old), new: Some(Arc::clone(known)) });
+            return Some(Change {
+                old: Some(old),
+                new: Some(Arc::clone(known)),
+            });
         }
         let vertex = Arc::new(vertex);
         let old = self.remove(&vertex.uid);
         let uid = || Arc::clone(&vertex.uid);
         self.kinds.get_mut(resource)?.objects.insert(uid());
         for owner in &vertex.owners {
-            self.dependents.entry(owner.uid.clone()).or_default().insert(uid());
+            self.dependents
+                .entry(owner.uid.clone())
+                .or_default()
+                .insert(uid());
         }
-        self.namespaces.entry(vertex.key.namespace.clone()).or_default().insert(uid());
+        self.namespaces
+            .entry(vertex.key.namespace.clone())
+            .or_default()
+            .insert(uid());
         self.vertices.insert(uid(), Arc::clone(&vertex));
-        Some(Change { old, new: Some(vertex) })
+        Some(Change {
+            old,
+            new: Some(vertex),
+        })
     }
 
     pub fn delete(&mut self, uid: &str) -> Option<Change<Vertex>> {
         let old = self.remove(uid)?;
         self.deleted.insert(Arc::clone(&old.uid));
-        Some(Change { old: Some(old), new: None })
+        Some(Change {
+            old: Some(old),
+            new: None,
+        })
     }
 
     fn remove(&mut self, uid: &str) -> Option<Arc<Vertex>> {

@@ -10,7 +10,10 @@ use crate::object::{self, Object};
 /// `status.phase`, `Pending` by default.
 #[must_use]
 pub fn phase(pod: &Pod) -> &str {
-    pod.status.as_ref().and_then(|s| s.phase.as_deref()).unwrap_or("Pending")
+    pod.status
+        .as_ref()
+        .and_then(|s| s.phase.as_deref())
+        .unwrap_or("Pending")
 }
 
 #[must_use]
@@ -26,12 +29,21 @@ pub fn is_active(pod: &Pod) -> bool {
 
 #[must_use]
 pub fn node_name(pod: &Pod) -> Option<&str> {
-    pod.spec.as_ref()?.node_name.as_deref().filter(|n| !n.is_empty())
+    pod.spec
+        .as_ref()?
+        .node_name
+        .as_deref()
+        .filter(|n| !n.is_empty())
 }
 
 #[must_use]
 pub fn condition<'a>(pod: &'a Pod, kind: &str) -> Option<&'a PodCondition> {
-    pod.status.as_ref()?.conditions.as_ref()?.iter().find(|c| c.type_ == kind)
+    pod.status
+        .as_ref()?
+        .conditions
+        .as_ref()?
+        .iter()
+        .find(|c| c.type_ == kind)
 }
 
 #[must_use]
@@ -49,13 +61,19 @@ pub fn ready_since(pod: &Pod) -> Option<Timestamp> {
 /// Whether the pod has been ready for this long.
 #[must_use]
 pub fn is_available(pod: &Pod, min_ready: Duration, now: Timestamp) -> bool {
-    is_ready(pod) && (min_ready.is_zero() || ready_since(pod).is_some_and(|since| since + min_ready <= now))
+    is_ready(pod)
+        && (min_ready.is_zero() || ready_since(pod).is_some_and(|since| since + min_ready <= now))
 }
 
-/// The pod's conditions, with this one added or updated. The transition time only changes with the status.
+/// The pod's conditions, with this one added or updated. The transition time only changes with the
+/// status.
 #[must_use]
 pub fn with_condition(pod: &Pod, mut condition: PodCondition, now: Timestamp) -> Vec<PodCondition> {
-    let mut conditions = pod.status.as_ref().and_then(|s| s.conditions.clone()).unwrap_or_default();
+    let mut conditions = pod
+        .status
+        .as_ref()
+        .and_then(|s| s.conditions.clone())
+        .unwrap_or_default();
     condition.last_transition_time = Some(object::time(now));
     match conditions.iter_mut().find(|c| c.type_ == condition.type_) {
         Some(old) => {

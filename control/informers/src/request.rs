@@ -33,14 +33,20 @@ pub async fn send(
     body: Option<&Value>,
     media_type: &str,
 ) -> Result<String, Failure> {
-    let bytes = body.map(|b| serde_json::to_vec(b).expect("a JSON value can be serialised")).unwrap_or_default();
+    let bytes = body
+        .map(|b| serde_json::to_vec(b).expect("a JSON value can be serialised"))
+        .unwrap_or_default();
     let request = Request::builder()
         .method(method)
         .uri(path)
         .header(http::header::ACCEPT, JSON)
         .header(http::header::CONTENT_TYPE, media_type)
         .body(bytes)
-        .map_err(|error| Failure::Rejected { code: 400, reason: "BadRequest".into(), message: error.to_string() })?;
+        .map_err(|error| Failure::Rejected {
+            code: 400,
+            reason: "BadRequest".into(),
+            message: error.to_string(),
+        })?;
     client.request_text(request).await.map_err(failure)
 }
 
@@ -56,7 +62,11 @@ pub fn failure(error: kube::Error) -> Failure {
                 (403, _) if is_namespace_terminating(&status) => Failure::Conflict(message),
                 // Throttled, no quorum or a timeout: worth a retry.
                 (429 | 503 | 504, _) => Failure::NoResponse(message),
-                (code, reason) => Failure::Rejected { code, reason: reason.to_owned(), message },
+                (code, reason) => Failure::Rejected {
+                    code,
+                    reason: reason.to_owned(),
+                    message,
+                },
             }
         }
         other => Failure::NoResponse(other.to_string()),
@@ -65,5 +75,7 @@ pub fn failure(error: kube::Error) -> Failure {
 
 fn is_namespace_terminating(status: &kube::core::Status) -> bool {
     let causes = status.details.iter().flat_map(|d| &d.causes);
-    causes.into_iter().any(|cause| cause.reason == "NamespaceTerminating")
+    causes
+        .into_iter()
+        .any(|cause| cause.reason == "NamespaceTerminating")
 }

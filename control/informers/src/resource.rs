@@ -14,7 +14,12 @@ pub struct Resource {
 }
 
 impl Resource {
-    const fn built_in(group: &'static str, kind: &'static str, plural: &'static str, namespaced: bool) -> Self {
+    const fn built_in(
+        group: &'static str,
+        kind: &'static str,
+        plural: &'static str,
+        namespaced: bool,
+    ) -> Self {
         Self::versioned(group, "v1", kind, plural, namespaced)
     }
 
@@ -43,22 +48,35 @@ impl Resource {
     pub const REPLICA_SET: Self = Self::built_in("apps", "ReplicaSet", "replicasets", true);
     pub const STATEFUL_SET: Self = Self::built_in("apps", "StatefulSet", "statefulsets", true);
     pub const DAEMON_SET: Self = Self::built_in("apps", "DaemonSet", "daemonsets", true);
-    pub const CONTROLLER_REVISION: Self = Self::built_in("apps", "ControllerRevision", "controllerrevisions", true);
+    pub const CONTROLLER_REVISION: Self =
+        Self::built_in("apps", "ControllerRevision", "controllerrevisions", true);
     pub const PERSISTENT_VOLUME_CLAIM: Self =
         Self::built_in("", "PersistentVolumeClaim", "persistentvolumeclaims", true);
-    pub const PERSISTENT_VOLUME: Self = Self::built_in("", "PersistentVolume", "persistentvolumes", false);
-    pub const STORAGE_CLASS: Self = Self::built_in("storage.k8s.io", "StorageClass", "storageclasses", false);
-    pub const VOLUME_ATTRIBUTES_CLASS: Self =
-        Self::built_in("storage.k8s.io", "VolumeAttributesClass", "volumeattributesclasses", false);
+    pub const PERSISTENT_VOLUME: Self =
+        Self::built_in("", "PersistentVolume", "persistentvolumes", false);
+    pub const STORAGE_CLASS: Self =
+        Self::built_in("storage.k8s.io", "StorageClass", "storageclasses", false);
+    pub const VOLUME_ATTRIBUTES_CLASS: Self = Self::built_in(
+        "storage.k8s.io",
+        "VolumeAttributesClass",
+        "volumeattributesclasses",
+        false,
+    );
     pub const CSI_NODE: Self = Self::built_in("storage.k8s.io", "CSINode", "csinodes", false);
     pub const CSI_DRIVER: Self = Self::built_in("storage.k8s.io", "CSIDriver", "csidrivers", false);
-    pub const VOLUME_ATTACHMENT: Self =
-        Self::built_in("storage.k8s.io", "VolumeAttachment", "volumeattachments", false);
+    pub const VOLUME_ATTACHMENT: Self = Self::built_in(
+        "storage.k8s.io",
+        "VolumeAttachment",
+        "volumeattachments",
+        false,
+    );
     pub const SERVICE: Self = Self::built_in("", "Service", "services", true);
     pub const ENDPOINTS: Self = Self::built_in("", "Endpoints", "endpoints", true);
-    pub const ENDPOINT_SLICE: Self = Self::built_in("discovery.k8s.io", "EndpointSlice", "endpointslices", true);
+    pub const ENDPOINT_SLICE: Self =
+        Self::built_in("discovery.k8s.io", "EndpointSlice", "endpointslices", true);
     pub const INGRESS: Self = Self::built_in("networking.k8s.io", "Ingress", "ingresses", true);
-    pub const INGRESS_CLASS: Self = Self::built_in("networking.k8s.io", "IngressClass", "ingressclasses", false);
+    pub const INGRESS_CLASS: Self =
+        Self::built_in("networking.k8s.io", "IngressClass", "ingressclasses", false);
     pub const CONFIG_MAP: Self = Self::built_in("", "ConfigMap", "configmaps", true);
     pub const RESOURCE_QUOTA: Self = Self::built_in("", "ResourceQuota", "resourcequotas", true);
     pub const SECRET: Self = Self::built_in("", "Secret", "secrets", true);
@@ -66,16 +84,39 @@ impl Resource {
     pub const EVENT: Self = Self::built_in("", "Event", "events", true);
     pub const JOB: Self = Self::built_in("batch", "Job", "jobs", true);
     pub const CRON_JOB: Self = Self::built_in("batch", "CronJob", "cronjobs", true);
-    pub const POD_DISRUPTION_BUDGET: Self =
-        Self::built_in("policy", "PodDisruptionBudget", "poddisruptionbudgets", true);
-    pub const HORIZONTAL_POD_AUTOSCALER: Self =
-        Self::versioned("autoscaling", "v2", "HorizontalPodAutoscaler", "horizontalpodautoscalers", true);
-    pub const CERTIFICATE_SIGNING_REQUEST: Self =
-        Self::built_in("certificates.k8s.io", "CertificateSigningRequest", "certificatesigningrequests", false);
-    pub const CLUSTER_ROLE: Self = Self::built_in("rbac.authorization.k8s.io", "ClusterRole", "clusterroles", false);
-    pub const CUSTOM_RESOURCE_DEFINITION: Self =
-        Self::built_in("apiextensions.k8s.io", "CustomResourceDefinition", "customresourcedefinitions", false);
-    pub const API_SERVICE: Self = Self::built_in("apiregistration.k8s.io", "APIService", "apiservices", false);
+    pub const POD_DISRUPTION_BUDGET: Self = Self::built_in(
+        "policy",
+        "PodDisruptionBudget",
+        "poddisruptionbudgets",
+        true,
+    );
+    pub const HORIZONTAL_POD_AUTOSCALER: Self = Self::versioned(
+        "autoscaling",
+        "v2",
+        "HorizontalPodAutoscaler",
+        "horizontalpodautoscalers",
+        true,
+    );
+    pub const CERTIFICATE_SIGNING_REQUEST: Self = Self::built_in(
+        "certificates.k8s.io",
+        "CertificateSigningRequest",
+        "certificatesigningrequests",
+        false,
+    );
+    pub const CLUSTER_ROLE: Self = Self::built_in(
+        "rbac.authorization.k8s.io",
+        "ClusterRole",
+        "clusterroles",
+        false,
+    );
+    pub const CUSTOM_RESOURCE_DEFINITION: Self = Self::built_in(
+        "apiextensions.k8s.io",
+        "CustomResourceDefinition",
+        "customresourcedefinitions",
+        false,
+    );
+    pub const API_SERVICE: Self =
+        Self::built_in("apiregistration.k8s.io", "APIService", "apiservices", false);
     pub const VALIDATING_ADMISSION_POLICY: Self = Self::built_in(
         "admissionregistration.k8s.io",
         "ValidatingAdmissionPolicy",
@@ -87,13 +128,21 @@ impl Resource {
     /// `v1`, `batch/v1`.
     #[must_use]
     pub fn api_version(&self) -> String {
-        if self.group.is_empty() { self.version.to_string() } else { format!("{}/{}", self.group, self.version) }
+        if self.group.is_empty() {
+            self.version.to_string()
+        } else {
+            format!("{}/{}", self.group, self.version)
+        }
     }
 
     /// Path of the collection. An empty `namespace` means all namespaces.
     #[must_use]
     pub fn path(&self, namespace: &str) -> String {
-        let root = if self.group.is_empty() { "/api" } else { "/apis" };
+        let root = if self.group.is_empty() {
+            "/api"
+        } else {
+            "/apis"
+        };
         let api_version = self.api_version();
         let plural = &self.plural;
         if self.namespaced && !namespace.is_empty() {
@@ -123,7 +172,10 @@ pub struct Key {
 
 impl Key {
     pub fn new(namespace: impl Into<String>, name: impl Into<String>) -> Self {
-        Self { namespace: namespace.into(), name: name.into() }
+        Self {
+            namespace: namespace.into(),
+            name: name.into(),
+        }
     }
 
     pub fn cluster(name: impl Into<String>) -> Self {
@@ -133,7 +185,11 @@ impl Key {
 
 impl std::fmt::Display for Key {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        if self.namespace.is_empty() { f.write_str(&self.name) } else { write!(f, "{}/{}", self.namespace, self.name) }
+        if self.namespace.is_empty() {
+            f.write_str(&self.name)
+        } else {
+            write!(f, "{}/{}", self.namespace, self.name)
+        }
     }
 }
 
@@ -145,11 +201,18 @@ pub struct Target {
 
 impl Target {
     pub fn new(resource: Resource, namespace: impl Into<String>, name: impl Into<String>) -> Self {
-        Self { resource, key: Key::new(namespace, name) }
+        Self {
+            resource,
+            key: Key::new(namespace, name),
+        }
     }
 
     #[must_use]
     pub fn path(&self) -> String {
-        format!("{}/{}", self.resource.path(&self.key.namespace), self.key.name)
+        format!(
+            "{}/{}",
+            self.resource.path(&self.key.namespace),
+            self.key.name
+        )
     }
 }

@@ -1,7 +1,8 @@
-//! Divides concurrent work into shares, so that a namespace or controller whose requests hang holds up only itself.
+//! Divides concurrent work into shares, so that a namespace or controller whose requests hang holds
+//! up only itself.
 //!
-//! Work belongs to several shares, and starts when all of them have room. Until then it waits in the line of one that is
-//! full, where it is in nobody else's way.
+//! Work belongs to several shares, and starts when all of them have room. Until then it waits in
+//! the line of one that is full, where it is in nobody else's way.
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
 
@@ -23,22 +24,35 @@ pub struct Shares<T> {
 
 impl<T> Default for Shares<T> {
     fn default() -> Self {
-        Self { running: HashMap::new(), lines: HashMap::new(), freed: BTreeSet::new() }
+        Self {
+            running: HashMap::new(),
+            lines: HashMap::new(),
+            freed: BTreeSet::new(),
+        }
     }
 }
 
 impl<T> Shares<T> {
     /// Returns the work if it may start now. Otherwise [`Self::pop`] does later.
     pub fn admit(&mut self, shares: Vec<Share>, work: T) -> Option<(Vec<Share>, T)> {
-        let Some(full) = shares.iter().find(|share| self.is_full(share)).cloned() else { return Some((shares, work)) };
-        self.lines.entry(full).or_default().push_back((shares, work));
+        let Some(full) = shares.iter().find(|share| self.is_full(share)).cloned() else {
+            return Some((shares, work));
+        };
+        self.lines
+            .entry(full)
+            .or_default()
+            .push_back((shares, work));
         None
     }
 
     /// Work that has waited and may start now.
     pub fn pop(&mut self) -> Option<(Vec<Share>, T)> {
         while let Some(share) = self.freed.first().cloned() {
-            let next = if self.is_full(&share) { None } else { self.leave_line(&share) };
+            let next = if self.is_full(&share) {
+                None
+            } else {
+                self.leave_line(&share)
+            };
             let Some((shares, work)) = next else {
                 self.freed.remove(&share);
                 continue;
@@ -52,12 +66,17 @@ impl<T> Shares<T> {
 
     /// Counts admitted work as running.
     pub fn start(&mut self, shares: &[Share]) {
-        shares.iter().for_each(|share| *self.running.entry(share.clone()).or_default() += 1);
+        shares
+            .iter()
+            .for_each(|share| *self.running.entry(share.clone()).or_default() += 1);
     }
 
     pub fn finish(&mut self, shares: Vec<Share>) {
         for share in shares {
-            let running = self.running.get_mut(&share).expect("only work that has started finishes");
+            let running = self
+                .running
+                .get_mut(&share)
+                .expect("only work that has started finishes");
             *running -= 1;
             if *running == 0 {
                 self.running.remove(&share);
@@ -73,7 +92,9 @@ impl<T> Shares<T> {
     }
 
     fn is_full(&self, share: &Share) -> bool {
-        self.running.get(share).is_some_and(|running| *running >= share.size)
+        self.running
+            .get(share)
+            .is_some_and(|running| *running >= share.size)
     }
 
     fn leave_line(&mut self, share: &Share) -> Option<(Vec<Share>, T)> {
@@ -92,17 +113,29 @@ mod tests {
 
     /// A share of one for each letter.
     fn of(letters: &str) -> Vec<Share> {
-        letters.chars().map(|letter| Share { name: letter.into(), size: 1 }).collect()
+        letters
+            .chars()
+            .map(|letter| Share {
+                name: letter.into(),
+                size: 1,
+            })
+            .collect()
     }
 
     fn start(shares: &mut Shares<&'static str>, work: &'static str) -> bool {
-        shares.admit(of(work), work).inspect(|(own, _)| shares.start(own)).is_some()
+        shares
+            .admit(of(work), work)
+            .inspect(|(own, _)| shares.start(own))
+            .is_some()
     }
 
     #[test]
     fn work_waits_until_all_its_shares_have_room_and_lets_others_pass() {
         let mut shares = Shares::default();
-        assert_eq!(["a", "b", "ab", "ac", "c"].map(|work| start(&mut shares, work)), [true, true, false, false, true]);
+        assert_eq!(
+            ["a", "b", "ab", "ac", "c"].map(|work| start(&mut shares, work)),
+            [true, true, false, false, true]
+        );
         shares.finish(of("c"));
         assert_eq!(shares.pop(), None);
         shares.finish(of("a"));

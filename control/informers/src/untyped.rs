@@ -1,6 +1,8 @@
-//! One type to watch all kinds with. The compiler creates the whole client anew for each type that is watched.
+//! One type to watch all kinds with. The compiler creates the whole client anew for each type that
+//! is watched.
 //!
-//! Only the metadata is parsed here. The rest stays text until it is read as its type, so no tree of JSON values is built.
+//! Only the metadata is parsed here. The rest stays text until it is read as its type, so no tree
+//! of JSON values is built.
 
 use std::borrow::Cow;
 use std::fmt::{self, Write as _};
@@ -33,7 +35,11 @@ impl Untyped {
 
     pub fn into_custom(self) -> serde_json::Result<Custom> {
         let mut fields = self.fields()?;
-        Ok(Custom { metadata: self.metadata, spec: fields["spec"].take(), status: fields["status"].take() })
+        Ok(Custom {
+            metadata: self.metadata,
+            spec: fields["spec"].take(),
+            status: fields["status"].take(),
+        })
     }
 
     pub fn read<K>(self) -> serde_json::Result<K>
@@ -62,7 +68,10 @@ impl<'de> Visitor<'de> for ObjectVisitor {
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Untyped, A::Error> {
-        let mut object = Untyped { fields: "{".to_owned(), ..Untyped::default() };
+        let mut object = Untyped {
+            fields: "{".to_owned(),
+            ..Untyped::default()
+        };
         while let Some(name) = map.next_key::<String>()? {
             match name.as_str() {
                 "kind" => object.kind = map.next_value()?,
@@ -70,7 +79,8 @@ impl<'de> Visitor<'de> for ObjectVisitor {
                 _ => {
                     let comma = if object.fields.len() > 1 { "," } else { "" };
                     let text: &RawValue = map.next_value()?;
-                    write!(object.fields, "{comma}{}:{text}", Value::String(name)).map_err(A::Error::custom)?;
+                    write!(object.fields, "{comma}{}:{text}", Value::String(name))
+                        .map_err(A::Error::custom)?;
                 }
             }
         }
@@ -107,7 +117,10 @@ struct WithoutManagedFields<A>(A);
 impl<'de, A: MapAccess<'de>> MapAccess<'de> for WithoutManagedFields<A> {
     type Error = A::Error;
 
-    fn next_key_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>, A::Error> {
+    fn next_key_seed<S: DeserializeSeed<'de>>(
+        &mut self,
+        seed: S,
+    ) -> Result<Option<S::Value>, A::Error> {
         while let Some(name) = self.0.next_key::<String>()? {
             if name != "managedFields" {
                 return seed.deserialize(StrDeserializer::new(&name)).map(Some);
@@ -161,11 +174,14 @@ mod tests {
 
     #[test]
     fn a_watched_object_is_read_whole_but_for_its_managed_fields() {
-        let metadata = json!({"managedFields": [{"manager": "m", "fieldsV1": {"f:spec": {}}}], "name": "a"});
+        let metadata =
+            json!({"managedFields": [{"manager": "m", "fieldsV1": {"f:spec": {}}}], "name": "a"});
         let spec = json!({"containers": [{"name": "c", "args": ["\"}\n"]}]});
         let pod = json!({"apiVersion": "v1", "kind": "Pod", "odd \"": 1, "metadata": metadata, "spec": spec});
         let line = json!({"type": "ADDED", "object": pod}).to_string();
-        let WatchEvent::<Untyped>::Added(object) = serde_json::from_str(&line).unwrap() else { panic!("it is added") };
+        let WatchEvent::<Untyped>::Added(object) = serde_json::from_str(&line).unwrap() else {
+            panic!("it is added")
+        };
         let mut expected: Pod = serde_json::from_value(pod).unwrap();
         expected.metadata.managed_fields = None;
         assert_eq!(object.read::<Pod>().unwrap(), expected);

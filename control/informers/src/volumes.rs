@@ -47,14 +47,20 @@ fn claim_name(pod: &Pod, volume: &Volume) -> Option<String> {
 
 /// The pod's volumes that are backed by claims, with the claims' keys.
 pub fn claims_of(pod: &Pod) -> impl Iterator<Item = (&Volume, Key)> {
-    let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
+    let volumes = pod
+        .spec
+        .iter()
+        .flat_map(|spec| spec.volumes.iter().flatten());
     volumes.filter_map(|volume| Some((volume, Key::new(pod.namespace(), claim_name(pod, volume)?))))
 }
 
-/// Why the claim does not back this volume of the pod: that of an ephemeral volume must belong to the pod.
+/// Why the claim does not back this volume of the pod: that of an ephemeral volume must belong to
+/// the pod.
 #[must_use]
 pub fn foreign_claim(pod: &Pod, volume: &Volume, claim: &PersistentVolumeClaim) -> Option<String> {
-    let is_owned = claim.controller().is_some_and(|owner| owner.uid == pod.uid());
+    let is_owned = claim
+        .controller()
+        .is_some_and(|owner| owner.uid == pod.uid());
     let (claim, pod) = (claim.key(), pod.key());
     (volume.ephemeral.is_some() && !is_owned)
         .then(|| format!("PVC {claim} was not created for pod {pod} (pod is not owner)"))
@@ -63,10 +69,13 @@ pub fn foreign_claim(pod: &Pod, volume: &Volume, claim: &PersistentVolumeClaim) 
 /// Whether the pod is on a node and uses the claim.
 #[must_use]
 pub fn is_using(pod: &Pod, claim: &PersistentVolumeClaim) -> bool {
-    // The agent has removed the pod, or somebody else has by force. The claim must not wait for the pod's finalizers.
+    // The agent has removed the pod, or somebody else has by force. The claim must not wait for the
+    // pod's finalizers.
     let is_over = pod.is_terminating() && pod.metadata.deletion_grace_period_seconds == Some(0);
     let uses = |(volume, key): (&Volume, Key)| {
-        key == claim.key() && foreign_claim(pod, volume, claim).is_none() && !(volume.ephemeral.is_some() && is_over)
+        key == claim.key()
+            && foreign_claim(pod, volume, claim).is_none()
+            && !(volume.ephemeral.is_some() && is_over)
     };
     pods::node_name(pod).is_some() && claims_of(pod).any(uses)
 }
@@ -75,28 +84,47 @@ pub fn is_using(pod: &Pod, claim: &PersistentVolumeClaim) -> bool {
 #[must_use]
 pub fn claimant(volume: &PersistentVolume) -> Option<Key> {
     let claim = volume.spec.as_ref()?.claim_ref.as_ref()?;
-    Some(Key::new(claim.namespace.clone().unwrap_or_default(), claim.name.clone().unwrap_or_default()))
+    Some(Key::new(
+        claim.namespace.clone().unwrap_or_default(),
+        claim.name.clone().unwrap_or_default(),
+    ))
 }
 
 /// Indexes volumes by their claim.
 #[must_use]
 pub fn index(volume: &PersistentVolume) -> Vec<Index> {
-    let phase = volume.status.as_ref().and_then(|status| status.phase.as_deref());
+    let phase = volume
+        .status
+        .as_ref()
+        .and_then(|status| status.phase.as_deref());
     let released = matches!(phase, Some("Released" | "Failed")).then_some(Index::Released);
-    [claimant(volume).map_or(Index::Unbound, Index::Claim)].into_iter().chain(released).collect()
+    [claimant(volume).map_or(Index::Unbound, Index::Claim)]
+        .into_iter()
+        .chain(released)
+        .collect()
 }
 
-/// Whether the volume is reserved for or bound to this claim, and not to a predecessor of the same name.
+/// Whether the volume is reserved for or bound to this claim, and not to a predecessor of the same
+/// name.
 #[must_use]
 pub fn is_for(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> bool {
-    let uid = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref()?.uid.as_deref()).unwrap_or_default();
+    let uid = volume
+        .spec
+        .as_ref()
+        .and_then(|spec| spec.claim_ref.as_ref()?.uid.as_deref())
+        .unwrap_or_default();
     claimant(volume) == Some(claim.key()) && (uid.is_empty() || uid == claim.uid())
 }
 
 /// `spec.volumeName`.
 #[must_use]
 pub fn volume_name(claim: &PersistentVolumeClaim) -> Option<&str> {
-    claim.spec.as_ref()?.volume_name.as_deref().filter(|name| !name.is_empty())
+    claim
+        .spec
+        .as_ref()?
+        .volume_name
+        .as_deref()
+        .filter(|name| !name.is_empty())
 }
 
 /// Whether pods can use the claim.
@@ -105,15 +133,20 @@ pub fn is_bound(claim: &PersistentVolumeClaim) -> bool {
     volume_name(claim).is_some() && claim.annotation(BIND_COMPLETED).is_some()
 }
 
-/// The class that the claim asks for; `None` if it does not say. An empty class means volumes without one.
+/// The class that the claim asks for; `None` if it does not say. An empty class means volumes
+/// without one.
 #[must_use]
 pub fn wanted_class(claim: &PersistentVolumeClaim) -> Option<&str> {
-    claim.annotation(CLASS).or_else(|| claim.spec.as_ref()?.storage_class_name.as_deref())
+    claim
+        .annotation(CLASS)
+        .or_else(|| claim.spec.as_ref()?.storage_class_name.as_deref())
 }
 
 #[must_use]
 pub fn class_name(volume: &PersistentVolume) -> &str {
-    let class = volume.annotation(CLASS).or_else(|| volume.spec.as_ref()?.storage_class_name.as_deref());
+    let class = volume
+        .annotation(CLASS)
+        .or_else(|| volume.spec.as_ref()?.storage_class_name.as_deref());
     class.unwrap_or_default()
 }
 
@@ -137,29 +170,55 @@ pub fn waits_for_consumer(class: &StorageClass) -> bool {
 pub fn local_obstacle(claim: &PersistentVolumeClaim, class: &StorageClass) -> Option<&'static str> {
     let spec = claim.spec.as_ref()?;
     let obstacles = [
-        (is_block(spec.volume_mode.as_deref()), "cannot be a block device"),
+        (
+            is_block(spec.volume_mode.as_deref()),
+            "cannot be a block device",
+        ),
         (spec.selector.is_some(), "cannot be selected by labels"),
-        (spec.data_source.is_some() || spec.data_source_ref.is_some(), "cannot be created from a data source"),
-        (class.mount_options.iter().flatten().next().is_some(), "has no mount options"),
-        (!waits_for_consumer(class), "needs volumeBindingMode WaitForFirstConsumer"),
+        (
+            spec.data_source.is_some() || spec.data_source_ref.is_some(),
+            "cannot be created from a data source",
+        ),
+        (
+            class.mount_options.iter().flatten().next().is_some(),
+            "has no mount options",
+        ),
+        (
+            !waits_for_consumer(class),
+            "needs volumeBindingMode WaitForFirstConsumer",
+        ),
     ];
     let is_local = class.provisioner == LOCAL_PROVISIONER;
-    obstacles.into_iter().find(|(applies, _)| is_local && *applies).map(|(_, obstacle)| obstacle)
+    obstacles
+        .into_iter()
+        .find(|(applies, _)| is_local && *applies)
+        .map(|(_, obstacle)| obstacle)
 }
 
 /// The class for claims that name none: of several, the newest.
 #[must_use]
 pub fn default_class(classes: &ObjectCache<StorageClass>) -> Option<&Arc<StorageClass>> {
-    let annotations =
-        ["storageclass.kubernetes.io/is-default-class", "storageclass.beta.kubernetes.io/is-default-class"];
-    let is_default = |class: &&Arc<StorageClass>| annotations.iter().any(|name| class.annotation(name) == Some("true"));
-    classes.iter().filter(is_default).min_by_key(|class| (Reverse(class.created_at()), class.name().to_owned()))
+    let annotations = [
+        "storageclass.kubernetes.io/is-default-class",
+        "storageclass.beta.kubernetes.io/is-default-class",
+    ];
+    let is_default = |class: &&Arc<StorageClass>| {
+        annotations
+            .iter()
+            .any(|name| class.annotation(name) == Some("true"))
+    };
+    classes
+        .iter()
+        .filter(is_default)
+        .min_by_key(|class| (Reverse(class.created_at()), class.name().to_owned()))
 }
 
 /// Bytes of `storage`.
 fn size(quantities: Option<&BTreeMap<String, Quantity>>) -> i64 {
     let storage = quantities.and_then(|quantities| quantities.get("storage"));
-    storage.and_then(|storage| quantity::Quantity::parse(&storage.0).ok()).map_or(0, quantity::Quantity::units)
+    storage
+        .and_then(|storage| quantity::Quantity::parse(&storage.0).ok())
+        .map_or(0, quantity::Quantity::units)
 }
 
 #[must_use]
@@ -169,12 +228,21 @@ pub fn capacity(volume: &PersistentVolume) -> i64 {
 
 #[must_use]
 pub fn requested_size(claim: &PersistentVolumeClaim) -> i64 {
-    size(claim.spec.as_ref().and_then(|spec| spec.resources.as_ref()?.requests.as_ref()))
+    size(
+        claim
+            .spec
+            .as_ref()
+            .and_then(|spec| spec.resources.as_ref()?.requests.as_ref()),
+    )
 }
 
 #[must_use]
 pub fn access_modes(claim: &PersistentVolumeClaim) -> &[String] {
-    claim.spec.as_ref().and_then(|spec| spec.access_modes.as_deref()).unwrap_or_default()
+    claim
+        .spec
+        .as_ref()
+        .and_then(|spec| spec.access_modes.as_deref())
+        .unwrap_or_default()
 }
 
 #[must_use]
@@ -184,18 +252,36 @@ pub(crate) fn is_block(volume_mode: Option<&str>) -> bool {
 
 #[must_use]
 pub fn has_volume_mode(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> bool {
-    let wanted = claim.spec.as_ref().and_then(|spec| spec.volume_mode.as_deref());
-    is_block(volume.spec.as_ref().and_then(|spec| spec.volume_mode.as_deref())) == is_block(wanted)
+    let wanted = claim
+        .spec
+        .as_ref()
+        .and_then(|spec| spec.volume_mode.as_deref());
+    is_block(
+        volume
+            .spec
+            .as_ref()
+            .and_then(|spec| spec.volume_mode.as_deref()),
+    ) == is_block(wanted)
 }
 
 fn has_access_modes(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> bool {
-    let modes = volume.spec.as_ref().and_then(|spec| spec.access_modes.as_deref()).unwrap_or_default();
+    let modes = volume
+        .spec
+        .as_ref()
+        .and_then(|spec| spec.access_modes.as_deref())
+        .unwrap_or_default();
     access_modes(claim).iter().all(|mode| modes.contains(mode))
 }
 
 fn has_attributes(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> bool {
-    let wanted = claim.spec.as_ref().and_then(|spec| spec.volume_attributes_class_name.as_deref());
-    let class = volume.spec.as_ref().and_then(|spec| spec.volume_attributes_class_name.as_deref());
+    let wanted = claim
+        .spec
+        .as_ref()
+        .and_then(|spec| spec.volume_attributes_class_name.as_deref());
+    let class = volume
+        .spec
+        .as_ref()
+        .and_then(|spec| spec.volume_attributes_class_name.as_deref());
     wanted.unwrap_or_default() == class.unwrap_or_default()
 }
 
@@ -203,7 +289,10 @@ fn has_attributes(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> b
 #[must_use]
 pub fn mismatch(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Option<String> {
     let why = if volume.is_terminating() {
-        return Some(format!("the volume is marked for deletion {:?}", volume.name()));
+        return Some(format!(
+            "the volume is marked for deletion {:?}",
+            volume.name()
+        ));
     } else if capacity(volume) < requested_size(claim) {
         "requested PV is too small"
     } else if class_name(volume) != wanted_class(claim).unwrap_or_default() {
@@ -223,7 +312,10 @@ pub fn mismatch(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Opt
 /// Whether pods on the node can use the volume.
 #[must_use]
 pub fn is_reachable(volume: &PersistentVolume, node: &Node) -> bool {
-    let affinity = volume.spec.as_ref().and_then(|spec| spec.node_affinity.as_ref()?.required.as_ref());
+    let affinity = volume
+        .spec
+        .as_ref()
+        .and_then(|spec| spec.node_affinity.as_ref()?.required.as_ref());
     affinity.is_none_or(|required| affinity::satisfies(required, node))
 }
 
@@ -244,7 +336,8 @@ pub fn reserved<'a>(
     volumes.into_iter().find(is_usable)
 }
 
-/// The best of the available volumes for the claim: the smallest of those with the fewest access modes.
+/// The best of the available volumes for the claim: the smallest of those with the fewest access
+/// modes.
 #[must_use]
 pub fn best_match<'a>(
     claim: &PersistentVolumeClaim,
@@ -258,13 +351,21 @@ pub fn best_match<'a>(
         None => true,
     };
     let is_available = |volume: &PersistentVolume| {
-        let phase = volume.status.as_ref().and_then(|status| status.phase.as_deref());
+        let phase = volume
+            .status
+            .as_ref()
+            .and_then(|status| status.phase.as_deref());
         claimant(volume).is_none() && phase == Some("Available")
     };
-    let matching =
-        volumes.filter(|volume| is_available(volume) && mismatch(volume, claim).is_none() && is_selected(volume));
+    let matching = volumes.filter(|volume| {
+        is_available(volume) && mismatch(volume, claim).is_none() && is_selected(volume)
+    });
     matching.min_by_key(|volume| {
-        let modes = volume.spec.as_ref().and_then(|spec| spec.access_modes.as_ref()).map_or(0, Vec::len);
+        let modes = volume
+            .spec
+            .as_ref()
+            .and_then(|spec| spec.access_modes.as_ref())
+            .map_or(0, Vec::len);
         (modes, capacity(volume), volume.name().to_owned())
     })
 }
@@ -272,7 +373,10 @@ pub fn best_match<'a>(
 /// Reserves the volume for the claim; `None` if it already is.
 #[must_use]
 pub fn reserve(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Option<Action> {
-    let uid = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref()?.uid.as_deref());
+    let uid = volume
+        .spec
+        .as_ref()
+        .and_then(|spec| spec.claim_ref.as_ref()?.uid.as_deref());
     if is_for(volume, claim) && uid == Some(claim.uid()) {
         return None;
     }
@@ -281,7 +385,11 @@ pub fn reserve(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Opti
         change["metadata"] = json!({"annotations": {BOUND_BY_CONTROLLER: "yes"}});
     }
     let target = object::target(&Resource::PERSISTENT_VOLUME, volume);
-    Some(Action::Patch { target, subresource: None, patch: object::guarded(volume, change) })
+    Some(Action::Patch {
+        target,
+        subresource: None,
+        patch: object::guarded(volume, change),
+    })
 }
 
 /// `spec.claimRef` of a volume for this claim.

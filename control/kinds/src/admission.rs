@@ -1,7 +1,8 @@
 //! Admission: checks and completes the objects of authorized writes.
 //!
-//! A plugin is a pure function of the write and of a view of the cluster. The API server runs them in one ordered chain for
-//! creates, updates, patches, applies and deletes. Only webhooks wait for the network.
+//! A plugin is a pure function of the write and of a view of the cluster. The API server runs them
+//! in one ordered chain for creates, updates, patches, applies and deletes. Only webhooks wait for
+//! the network.
 
 pub mod certificate_subject_restriction;
 pub mod configuration;
@@ -63,7 +64,8 @@ pub struct Attributes<'a> {
     /// The stored object; `None` for a create.
     pub old: Option<&'a Value>,
     pub dry_run: bool,
-    /// The client's `CreateOptions`, `UpdateOptions` or `DeleteOptions`, without their type and `dryRun`. `null` if it set none.
+    /// The client's `CreateOptions`, `UpdateOptions` or `DeleteOptions`, without their type and
+    /// `dryRun`. `null` if it set none.
     pub options: &'a Value,
     /// Plugins add what the client should know.
     pub warnings: &'a Warnings,
@@ -97,29 +99,52 @@ impl Attributes<'_> {
 
 /// Looks up objects, which may lag behind the store.
 ///
-/// All follows from [`Self::get`] and [`Self::list`], which parse what they return. The API server answers the other
-/// questions from indexes, so that the cost of a write does not depend on unrelated objects.
+/// All follows from [`Self::get`] and [`Self::list`], which parse what they return. The API server
+/// answers the other questions from indexes, so that the cost of a write does not depend on
+/// unrelated objects.
 pub trait View: Sync {
-    fn get(&self, group: &str, resource: &str, namespace: Option<&str>, name: &str) -> Option<Value>;
+    fn get(
+        &self,
+        group: &str,
+        resource: &str,
+        namespace: Option<&str>,
+        name: &str,
+    ) -> Option<Value>;
     /// All objects of a namespace, or of the cluster.
     fn list(&self, group: &str, resource: &str, namespace: Option<&str>) -> Vec<Value>;
     /// Like [`Self::get`], for configuration that many writes read and few change.
-    fn get_shared(&self, group: &str, resource: &str, namespace: Option<&str>, name: &str) -> Option<Arc<Value>> {
+    fn get_shared(
+        &self,
+        group: &str,
+        resource: &str,
+        namespace: Option<&str>,
+        name: &str,
+    ) -> Option<Arc<Value>> {
         self.get(group, resource, namespace, name).map(Arc::new)
     }
     /// Like [`Self::list`], for configuration that many writes read and few change.
     fn list_shared(&self, group: &str, resource: &str, namespace: Option<&str>) -> Vec<Arc<Value>> {
-        self.list(group, resource, namespace).into_iter().map(Arc::new).collect()
+        self.list(group, resource, namespace)
+            .into_iter()
+            .map(Arc::new)
+            .collect()
     }
     /// The objects of a built-in resource that hold any of the claims, in the order of a list.
     fn holders(&self, group: &str, resource: &str, claims: &[Claim]) -> Vec<Value> {
         let strategy = &catalog::kind(group, resource).strategy;
         let mut all = self.list(group, resource, None);
-        all.retain(|object| strategy.claims(object).iter().any(|claim| claims.contains(claim)));
+        all.retain(|object| {
+            strategy
+                .claims(object)
+                .iter()
+                .any(|claim| claims.contains(claim))
+        });
         all
     }
     fn node_label(&self, node: &str, key: &str) -> Option<String> {
-        self.get("", "nodes", None, node)?["metadata"]["labels"][key].as_str().map(str::to_owned)
+        self.get("", "nodes", None, node)?["metadata"]["labels"][key]
+            .as_str()
+            .map(str::to_owned)
     }
     /// The API server's index of roles and bindings, whose type only its own plugins know.
     fn roles(&self) -> Option<&dyn Any> {
@@ -127,7 +152,9 @@ pub trait View: Sync {
     }
     /// The name of a kind's resource, and whether it is namespaced.
     fn resource(&self, group: &str, kind: &str) -> Option<(String, bool)> {
-        let found = catalog::kinds().iter().find(|known| known.group == group && known.kind == kind)?;
+        let found = catalog::kinds()
+            .iter()
+            .find(|known| known.group == group && known.kind == kind)?;
         Some((found.resource.clone(), found.namespaced))
     }
     /// The cluster's defaults and exemptions, if it has any.
@@ -146,12 +173,17 @@ pub trait Plugin: Sync {
         &[]
     }
 
-    /// Completes the object of a create or update. Runs after defaults have been set, which then happens again. May run
-    /// several times on one object, so it must be idempotent.
+    /// Completes the object of a create or update. Runs after defaults have been set, which then
+    /// happens again. May run several times on one object, so it must be idempotent.
     ///
     /// # Errors
     /// To reject the write.
-    fn mutate(&self, _write: &Attributes<'_>, _object: &mut Value, _view: &dyn View) -> Result<(), ApiError> {
+    fn mutate(
+        &self,
+        _write: &Attributes<'_>,
+        _object: &mut Value,
+        _view: &dyn View,
+    ) -> Result<(), ApiError> {
         Ok(())
     }
 
@@ -159,7 +191,12 @@ pub trait Plugin: Sync {
     ///
     /// # Errors
     /// To reject the write.
-    fn validate(&self, _write: &Attributes<'_>, _object: &Value, _view: &dyn View) -> Result<(), ApiError> {
+    fn validate(
+        &self,
+        _write: &Attributes<'_>,
+        _object: &Value,
+        _view: &dyn View,
+    ) -> Result<(), ApiError> {
         Ok(())
     }
 }
@@ -199,7 +236,8 @@ impl Warnings {
         self.extend([warning]);
     }
 
-    /// Adds warnings that are not there already: writes are retried after conflicts. Beyond the limit, they are dropped.
+    /// Adds warnings that are not there already: writes are retried after conflicts. Beyond the
+    /// limit, they are dropped.
     pub fn extend(&self, warnings: impl IntoIterator<Item: Into<String>>) {
         let mut all = self.0.lock();
         for warning in warnings {

@@ -1,11 +1,15 @@
-//! The served kinds: names, scope, defaults, validation, update rules, table columns and selectable fields.
+//! The served kinds: names, scope, defaults, validation, update rules, table columns and selectable
+//! fields.
 //!
-//! A kind is data ([`Kind`], for built-in ones from `kinds.txt`) and behaviour ([`Strategy`], one file per kind in the
-//! folder of its API group). A [`Catalog`] is a snapshot of all kinds; requests hold one. Everything here is pure: no
-//! clock, no store.
+//! A kind is data ([`Kind`], for built-in ones from `kinds.txt`) and behaviour ([`Strategy`], one
+//! file per kind in the folder of its API group). A [`Catalog`] is a snapshot of all kinds;
+//! requests hold one. Everything here is pure: no clock, no store.
 
 mod builtin;
-#[expect(clippy::module_inception, reason = "a catalog is what this module is about")]
+#[expect(
+    clippy::module_inception,
+    reason = "a catalog is what this module is about"
+)]
 mod catalog;
 mod claims;
 mod columns;
@@ -64,8 +68,8 @@ pub use self::builtin::{kind, kinds};
 pub use self::catalog::Catalog;
 pub use self::claims::{Claim, Claims, Taken};
 pub use self::columns::{
-    AGE_COLUMN, CREATED_AT_COLUMNS, Column, DEFAULT_COLUMNS, NAME_COLUMN, age_cell, created_at_cells, name_cell,
-    published,
+    AGE_COLUMN, CREATED_AT_COLUMNS, Column, DEFAULT_COLUMNS, NAME_COLUMN, age_cell,
+    created_at_cells, name_cell, published,
 };
 pub use self::definition::{Kind, Subresource};
 pub use self::pod_network::PodNetwork;
@@ -73,7 +77,8 @@ pub use self::strategy::Strategy;
 pub use self::target::Target;
 pub use self::user::User;
 
-/// What a verb needs to know about a request besides the object. The HTTP edge supplies time and random values.
+/// What a verb needs to know about a request besides the object. The HTTP edge supplies time and
+/// random values.
 #[derive(Clone, Debug)]
 pub struct Context {
     /// RFC 3339 UTC with seconds: `2026-01-31T12:00:00Z`.
@@ -100,7 +105,10 @@ pub struct Ranges {
 impl Default for Ranges {
     fn default() -> Self {
         Self {
-            services: Networks { ipv4: Network::ipv4([10, 96, 0, 0], 16), ipv6: None },
+            services: Networks {
+                ipv4: Network::ipv4([10, 96, 0, 0], 16),
+                ipv6: None,
+            },
             node_ports: 30_000..=32_767,
             pods: Some(PodNetwork::default()),
             load_balancers: Vec::new(),
@@ -111,5 +119,9 @@ impl Default for Ranges {
 /// `v1` or `coordination.k8s.io/v1`.
 #[must_use]
 pub fn group_version(group: &str, version: &str) -> String {
-    if group.is_empty() { version.to_owned() } else { format!("{group}/{version}") }
+    if group.is_empty() {
+        version.to_owned()
+    } else {
+        format!("{group}/{version}")
+    }
 }

@@ -10,5 +10,6 @@ pub(crate) const SELECTOR_TERMS_MAX: usize = 1000;
 pub(crate) const WARNINGS_MAX: usize = 100;
 /// Restart rules of a container, as in Kubernetes. With more, the pod is invalid.
 pub(crate) const RESTART_RULES_MAX: usize = 20;
-/// Files of a volume that are compared with each other. Further ones get no warning if their paths overlap.
+/// Files of a volume that are compared with each other. Further ones get no warning if their paths
+/// overlap.
 pub(crate) const COMPARED_FILES_MAX: usize = 256;

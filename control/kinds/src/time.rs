@@ -4,7 +4,9 @@
 #[must_use]
 pub fn add_s(time: &str, seconds: i64) -> Option<String> {
     let timestamp: jiff::Timestamp = time.parse().ok()?;
-    let moved = timestamp.checked_add(jiff::SignedDuration::from_secs(seconds)).ok()?;
+    let moved = timestamp
+        .checked_add(jiff::SignedDuration::from_secs(seconds))
+        .ok()?;
     Some(format(moved))
 }
 
@@ -20,7 +22,10 @@ mod tests {
 
     #[test]
     fn seconds_are_added_over_midnight() {
-        assert_eq!(add_s("2026-01-31T23:59:50Z", 30).as_deref(), Some("2026-02-01T00:00:20Z"));
+        assert_eq!(
+            add_s("2026-01-31T23:59:50Z", 30).as_deref(),
+            Some("2026-02-01T00:00:20Z")
+        );
         assert_eq!(add_s("yesterday", 1), None);
     }
 }

@@ -1,8 +1,9 @@
 //! API verbs as pure functions of existing object, request and context.
 //!
-//! The edge reads an object, calls the verb for the new state, writes it if the revision is unchanged, and retries
-//! after a conflict. Conflicts, finalizers, generations, graceful deletion and dry runs can therefore be tested without
-//! a server. [`crate::catalog`] has the rules of each kind, [`kontiki_schema::patch`] the patch formats.
+//! The edge reads an object, calls the verb for the new state, writes it if the revision is
+//! unchanged, and retries after a conflict. Conflicts, finalizers, generations, graceful deletion
+//! and dry runs can therefore be tested without a server. [`crate::catalog`] has the rules of each
+//! kind, [`kontiki_schema::patch`] the patch formats.
 
 mod create;
 mod delete;
@@ -17,15 +18,17 @@ use kontiki_schema::table::Table;
 use kontiki_schema::{Gvk, json, nesting, stored, strict, structural};
 use serde_json::Value;
 
-pub use self::create::{NamespaceState, check_namespace, check_unversioned, create, finish_create, prepare_create};
+pub use self::create::{
+    NamespaceState, check_namespace, check_unversioned, create, finish_create, prepare_create,
+};
 pub use self::delete::{DeleteOptions, Deletion, delete};
 pub use self::update::{Update, check_patched_uid, finish_update, prepare_update, update};
 use crate::catalog::Kind;
 pub use crate::catalog::json_fields::{meta, set_meta};
 pub use crate::catalog::{Target, group_version, selector};
 
-/// Removes `null` members and empty values, which Go does not tell from absent ones. Those of custom resources may have
-/// a meaning. Their schema has removed the others.
+/// Removes `null` members and empty values, which Go does not tell from absent ones. Those of
+/// custom resources may have a meaning. Their schema has removed the others.
 pub fn drop_absent(kind: &Kind, object: &mut Value) {
     if kind.strategy.custom().is_none() {
         drop_nulls(object);
@@ -40,21 +43,25 @@ pub fn drop_absent(kind: &Kind, object: &mut Value) {
 pub fn prune(kind: &Kind, object: &mut Value) -> Result<Vec<String>, ApiError> {
     let gvk = kind.gvk();
     match kind.strategy.custom() {
-        Some(custom) => custom.decode(object).map_err(|why| strict::decoding_error(&gvk, &why)),
+        Some(custom) => custom
+            .decode(object)
+            .map_err(|why| strict::decoding_error(&gvk, &why)),
         None => strict::prune(&gvk, object),
     }
 }
 
-/// [`prune`] for the result of a patch. What the patch has left alone is not decoded again: with its defaults, a stored
-/// object may exceed the limits of a body, and its finalizers must still be removable.
+/// [`prune`] for the result of a patch. What the patch has left alone is not decoded again: with
+/// its defaults, a stored object may exceed the limits of a body, and its finalizers must still be
+/// removable.
 ///
 /// # Errors
 /// 400 for a wrong type.
 pub fn prune_patched(kind: &Kind, new: &mut Value, old: &Value) -> Result<Vec<String>, ApiError> {
     // The schema of a custom resource has rules for the object as a whole.
     let is_divisible = kind.strategy.custom().is_none() || differ_only_in(new, old, &["metadata"]);
-    let Some(members) =
-        new.as_object_mut().filter(|members| is_divisible && members.get("metadata").is_some_and(Value::is_object))
+    let Some(members) = new
+        .as_object_mut()
+        .filter(|members| is_divisible && members.get("metadata").is_some_and(Value::is_object))
     else {
         return prune(kind, new);
     };
@@ -75,23 +82,32 @@ pub fn prune_patched(kind: &Kind, new: &mut Value, old: &Value) -> Result<Vec<St
     Ok(unknown)
 }
 
-/// Prunes what a server-side apply has left in a valid custom resource. Upstream does so only when it stores the object,
-/// so validation and the generation have seen these fields.
+/// Prunes what a server-side apply has left in a valid custom resource. Upstream does so only when
+/// it stores the object, so validation and the generation have seen these fields.
 fn prune_applied(kind: &Kind, object: &mut Value) -> Result<(), ApiError> {
-    let Some(custom) = kind.strategy.custom() else { return Ok(()) };
-    structural::decode_applied(object, custom.schema()).map_err(|why| strict::decoding_error(&kind.gvk(), &why))
+    let Some(custom) = kind.strategy.custom() else {
+        return Ok(());
+    };
+    structural::decode_applied(object, custom.schema())
+        .map_err(|why| strict::decoding_error(&kind.gvk(), &why))
 }
 
 /// Whether two JSON objects are equal apart from these fields.
 fn differ_only_in(a: &Value, b: &Value, fields: &[&str]) -> bool {
-    let (Value::Object(a), Value::Object(b)) = (a, b) else { return false };
+    let (Value::Object(a), Value::Object(b)) = (a, b) else {
+        return false;
+    };
     let counts = |name: &&String| !fields.contains(&name.as_str());
-    let is_kept = |name: &String, value: &Value| json::member(b, name).is_some_and(|other| json::equal(value, other));
+    let is_kept = |name: &String, value: &Value| {
+        json::member(b, name).is_some_and(|other| json::equal(value, other))
+    };
     a.keys().filter(counts).count() == b.keys().filter(counts).count()
-        && a.iter().all(|(name, value)| !counts(&name) || is_kept(name, value))
+        && a.iter()
+            .all(|(name, value)| !counts(&name) || is_kept(name, value))
 }
 
-/// Checks that all clients will be able to decode an object, also inside a list. The last step before it is stored.
+/// Checks that all clients will be able to decode an object, also inside a list. The last step
+/// before it is stored.
 ///
 /// # Errors
 /// 413 if it is too deep, 400 for a value that Go or our own parser does not read back.
@@ -99,7 +115,8 @@ pub fn check_storable(kind: &Kind, object: &Value, old: Option<&Value>) -> Resul
     nesting::check_stored(object, old)?;
     stored::check_keys(object)?;
     let why = |path| format!("{path} has a value that clients cannot decode");
-    stored::check_types(kind.type_ref(), object).map_err(|path| strict::decoding_error(&kind.gvk(), &why(path)))
+    stored::check_types(kind.type_ref(), object)
+        .map_err(|path| strict::decoding_error(&kind.gvk(), &why(path)))
 }
 
 /// Removes `null` members at any depth.
@@ -116,32 +133,51 @@ fn drop_nulls(value: &mut Value) {
     }
 }
 
-/// Checks that a body has the kind that its path implies, and fills in missing `apiVersion` and `kind`.
+/// Checks that a body has the kind that its path implies, and fills in missing `apiVersion` and
+/// `kind`.
 pub fn check_type(kind: &Kind, object: &mut Value) -> Result<(), ApiError> {
     // Upstream decodes a custom resource of any kind, and finds the mistake in validation.
     if kind.strategy.custom().is_some()
-        && let Some(found) = object["kind"].as_str().filter(|found| !found.is_empty() && *found != kind.kind)
+        && let Some(found) = object["kind"]
+            .as_str()
+            .filter(|found| !found.is_empty() && *found != kind.kind)
         && object["apiVersion"] == kind.api_version()
     {
         let error = FieldError::invalid("kind", &object["kind"], &format!("must be {}", kind.kind));
-        return Err(ApiError::invalid(&kind.group, found, meta(object, "name"), &[error]));
+        return Err(ApiError::invalid(
+            &kind.group,
+            found,
+            meta(object, "name"),
+            &[error],
+        ));
     }
     check_type_of(&kind.group, &kind.version, &kind.kind, object)
 }
 
 /// Like [`check_type`], for the body of a subresource.
-pub fn check_type_of(group: &str, version: &str, kind: &str, object: &mut Value) -> Result<(), ApiError> {
+pub fn check_type_of(
+    group: &str,
+    version: &str,
+    kind: &str,
+    object: &mut Value,
+) -> Result<(), ApiError> {
     let wanted_version = group_version(group, version);
     let Some(map) = object.as_object_mut() else {
-        return Err(ApiError::bad_request("the object provided is unrecognized: it must be a JSON object"));
+        return Err(ApiError::bad_request(
+            "the object provided is unrecognized: it must be a JSON object",
+        ));
     };
-    let is = |field: &str, wanted: &str| json::member(map, field).is_some_and(|value| value == wanted);
+    let is =
+        |field: &str, wanted: &str| json::member(map, field).is_some_and(|value| value == wanted);
     let is_expected = is("apiVersion", &wanted_version) && is("kind", kind);
     if !is_expected && let Some(why) = unregistered(&Gvk::new(group, version, kind), map) {
         return Err(ApiError::bad_request(why));
     }
     for (field, wanted) in [("apiVersion", wanted_version.as_str()), ("kind", kind)] {
-        if map.get(field).is_some_and(|value| !value.is_string() && !value.is_null()) {
+        if map
+            .get(field)
+            .is_some_and(|value| !value.is_string() && !value.is_null())
+        {
             let why = format!(
                 "couldn't get version/kind; json parse error: cannot unmarshal into field .{field} of type string"
             );
@@ -156,7 +192,9 @@ pub fn check_type_of(group: &str, version: &str, kind: &str, object: &mut Value)
                 let message = match field {
                     "kind" => format!(
                         "{found} in version {:?} cannot be handled as a {kind}: expected kind {kind:?}",
-                        map.get("apiVersion").and_then(Value::as_str).unwrap_or_default()
+                        map.get("apiVersion")
+                            .and_then(Value::as_str)
+                            .unwrap_or_default()
                     ),
                     _ => format!(
                         "the API version in the data ({found}) does not match the expected API version ({wanted})"
@@ -178,9 +216,17 @@ pub fn check_type_of(group: &str, version: &str, kind: &str, object: &mut Value)
 
 /// Explains that there is no such kind, where one of the built-in kinds is expected.
 fn unregistered(wanted: &Gvk, object: &serde_json::Map<String, Value>) -> Option<String> {
-    let text = |field: &str| object.get(field).and_then(Value::as_str).filter(|text| !text.is_empty());
+    let text = |field: &str| {
+        object
+            .get(field)
+            .and_then(Value::as_str)
+            .filter(|text| !text.is_empty())
+    };
     let expected = group_version(&wanted.group, &wanted.version);
-    let (api_version, kind) = (text("apiVersion").unwrap_or(&expected), text("kind").unwrap_or(&wanted.kind));
+    let (api_version, kind) = (
+        text("apiVersion").unwrap_or(&expected),
+        text("kind").unwrap_or(&wanted.kind),
+    );
     let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
     let exists = |gvk: &Gvk| Table::get().kind(gvk).is_some();
     (exists(wanted) && !exists(&Gvk::new(group, version, kind))).then(|| {
@@ -204,15 +250,23 @@ pub fn same(a: &Value, b: &Value) -> bool {
         && have_same_managers(first.get("managedFields"), second.get("managedFields"))
 }
 
-/// Applying a value that is then omitted or defaulted renews only the manager's time, which also orders the entries.
+/// Applying a value that is then omitted or defaulted renews only the manager's time, which also
+/// orders the entries.
 fn have_same_managers(a: Option<&Value>, b: Option<&Value>) -> bool {
-    let (Some(Value::Array(a)), Some(Value::Array(b))) = (a, b) else { return a == b };
+    let (Some(Value::Array(a)), Some(Value::Array(b))) = (a, b) else {
+        return a == b;
+    };
     let [a, b] = [a, b].map(|entries| {
         let mut sorted = Vec::from_iter(entries);
-        sorted.sort_by_key(|entry| ["manager", "operation", "subresource"].map(|key| entry[key].as_str()));
+        sorted.sort_by_key(|entry| {
+            ["manager", "operation", "subresource"].map(|key| entry[key].as_str())
+        });
         sorted
     });
-    a.len() == b.len() && a.iter().zip(b).all(|(a, b)| differ_only_in(a, b, &["time"]) || *a == b)
+    a.len() == b.len()
+        && a.iter()
+            .zip(b)
+            .all(|(a, b)| differ_only_in(a, b, &["time"]) || *a == b)
 }
 
 #[cfg(test)]
@@ -275,9 +329,15 @@ mod tests {
     #[test]
     fn bodies_of_another_kind_are_rejected() {
         let mut other = json!({"apiVersion": "test.io/v1", "kind": "Gadget"});
-        assert_eq!(check_type(&testing::WIDGET, &mut other).unwrap_err().code, 400);
+        assert_eq!(
+            check_type(&testing::WIDGET, &mut other).unwrap_err().code,
+            400
+        );
         let mut untyped = json!({});
         check_type(&testing::WIDGET, &mut untyped).unwrap();
-        assert_eq!(untyped, json!({"apiVersion": "test.io/v1", "kind": "Widget", "metadata": {}}));
+        assert_eq!(
+            untyped,
+            json!({"apiVersion": "test.io/v1", "kind": "Widget", "metadata": {}})
+        );
     }
 }

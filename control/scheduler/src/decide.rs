@@ -24,26 +24,38 @@ pub enum Decision {
     },
 }
 
-/// Selects a node for the pod. `tie` picks one of that many equally good nodes; it should be random, so that concurrent
-/// schedulers do not all choose the same one.
+/// Selects a node for the pod. `tie` picks one of that many equally good nodes; it should be
+/// random, so that concurrent schedulers do not all choose the same one.
 #[must_use]
 pub fn schedule(view: &ClusterView, pod: &Pod, tie: &mut dyn FnMut(usize) -> usize) -> Decision {
     let nodes = view.node_count();
     let mut incoming = match Incoming::of(pod, view) {
         Ok(incoming) => incoming,
-        Err(why) => return Decision::Unschedulable { message: nowhere(nodes, &why) },
+        Err(why) => {
+            return Decision::Unschedulable {
+                message: nowhere(nodes, &why),
+            };
+        }
     };
     // Others had to leave this node for the pod.
     let nominated = view.nomination(&pod.key());
-    let mut obvious = nominated.into_iter().chain(only_node(pod)).filter_map(|node| view.candidate(node));
+    let mut obvious = nominated
+        .into_iter()
+        .chain(only_node(pod))
+        .filter_map(|node| view.candidate(node));
     if let Some(found) = obvious.find(|found| incoming.refusal(*found).is_none()) {
-        return Decision::Bind { node: found.view.name.clone() };
+        return Decision::Bind {
+            node: found.view.name.clone(),
+        };
     }
     let enough = compared(nodes, view.profiles.of(pod));
     let mut candidates = Vec::new();
     let mut refusals: BTreeMap<Cow<'static, str>, usize> = BTreeMap::new();
     let mut count = |refusal: Refusal| {
-        refusal.reasons.into_iter().for_each(|reason| *refusals.entry(reason).or_insert(0) += 1);
+        refusal
+            .reasons
+            .into_iter()
+            .for_each(|reason| *refusals.entry(reason).or_insert(0) += 1);
     };
     // Their reasons only matter if no node is left.
     let mut excluded = Vec::new();
@@ -62,25 +74,53 @@ pub fn schedule(view: &ClusterView, pod: &Pod, tie: &mut dyn FnMut(usize) -> usi
         }
     }
     if candidates.is_empty() {
-        excluded.into_iter().filter_map(|position| incoming.refusal(view.node_at(position))).for_each(count);
-        return Decision::Unschedulable { message: message(nodes, &refusals) };
+        excluded
+            .into_iter()
+            .filter_map(|position| incoming.refusal(view.node_at(position)))
+            .for_each(count);
+        return Decision::Unschedulable {
+            message: message(nodes, &refusals),
+        };
     }
     let scores = scores(&incoming, &candidates);
     let best = scores.iter().copied().max().unwrap_or(0);
-    let winners: Vec<&Candidate<'_>> =
-        candidates.iter().zip(&scores).filter(|(_, score)| **score == best).map(|(found, _)| found).collect();
+    let winners: Vec<&Candidate<'_>> = candidates
+        .iter()
+        .zip(&scores)
+        .filter(|(_, score)| **score == best)
+        .map(|(found, _)| found)
+        .collect();
     let chosen = tie(winners.len()) % winners.len();
-    Decision::Bind { node: winners[chosen].view.name.clone() }
+    Decision::Bind {
+        node: winners[chosen].view.name.clone(),
+    }
 }
 
-/// The node that the pod's affinity requires by name, as that of a DaemonSet does. Searching for it would read all nodes.
+/// The node that the pod's affinity requires by name, as that of a DaemonSet does. Searching for it
+/// would read all nodes.
 fn only_node(pod: &Pod) -> Option<&str> {
-    let affinity = pod.spec.as_ref()?.affinity.as_ref()?.node_affinity.as_ref()?;
-    let terms = &affinity.required_during_scheduling_ignored_during_execution.as_ref()?.node_selector_terms;
-    let [term] = terms.as_slice() else { return None };
-    let field =
-        term.match_fields.iter().flatten().find(|field| field.key == "metadata.name" && field.operator == "In")?;
-    let [name] = field.values.as_deref()? else { return None };
+    let affinity = pod
+        .spec
+        .as_ref()?
+        .affinity
+        .as_ref()?
+        .node_affinity
+        .as_ref()?;
+    let terms = &affinity
+        .required_during_scheduling_ignored_during_execution
+        .as_ref()?
+        .node_selector_terms;
+    let [term] = terms.as_slice() else {
+        return None;
+    };
+    let field = term
+        .match_fields
+        .iter()
+        .flatten()
+        .find(|field| field.key == "metadata.name" && field.operator == "In")?;
+    let [name] = field.values.as_deref()? else {
+        return None;
+    };
     Some(name)
 }
 
@@ -93,24 +133,40 @@ fn compared(nodes: usize, profile: &Profile) -> usize {
     (nodes * percentage / 100).max(limits::NODES_COMPARED_MIN)
 }
 
-/// The order in which the nodes are examined. In large clusters it begins anywhere and goes round in large steps, so that
-/// nodes with similar names, which often share a zone, are not compared with each other only.
-pub(super) fn visits(nodes: usize, tie: &mut dyn FnMut(usize) -> usize) -> impl Iterator<Item = usize> + use<> {
+/// The order in which the nodes are examined. In large clusters it begins anywhere and goes round
+/// in large steps, so that nodes with similar names, which often share a zone, are not compared
+/// with each other only.
+pub(super) fn visits(
+    nodes: usize,
+    tie: &mut dyn FnMut(usize) -> usize,
+) -> impl Iterator<Item = usize> + use<> {
     let is_small = nodes <= limits::NODES_COMPARED_MIN;
     let start = if is_small { 0 } else { tie(nodes) };
     // A coprime step visits every node.
-    let step =
-        if is_small { 1 } else { (nodes * 5 / 8..).find(|step| greatest_divisor(*step, nodes) == 1).unwrap_or(1) };
+    let step = if is_small {
+        1
+    } else {
+        (nodes * 5 / 8..)
+            .find(|step| greatest_divisor(*step, nodes) == 1)
+            .unwrap_or(1)
+    };
     (0..nodes).map(move |turn| (start + turn * step) % nodes)
 }
 
 fn greatest_divisor(a: usize, b: usize) -> usize {
-    if b == 0 { a } else { greatest_divisor(b, a % b) }
+    if b == 0 {
+        a
+    } else {
+        greatest_divisor(b, a % b)
+    }
 }
 
 /// `0/3 nodes are available: 1 node(s) were unschedulable, 2 Insufficient cpu.`
 pub(super) fn message(nodes: usize, refusals: &BTreeMap<Cow<'static, str>, usize>) -> String {
-    let mut reasons: Vec<String> = refusals.iter().map(|(reason, count)| format!("{count} {reason}")).collect();
+    let mut reasons: Vec<String> = refusals
+        .iter()
+        .map(|(reason, count)| format!("{count} {reason}"))
+        .collect();
     reasons.sort();
     nowhere(nodes, &reasons.join(", "))
 }

@@ -1,8 +1,8 @@
 //! The scheduler's event loop: reads pods, nodes and volumes, and writes bindings.
 //!
-//! A pod is assumed to run on its node while its volumes are being bound and its own binding is in flight. If one of them
-//! fails, the assumption is dropped and the pod retried. Concurrent schedulers are safe, because the API binds a pod only
-//! once.
+//! A pod is assumed to run on its node while its volumes are being bound and its own binding is in
+//! flight. If one of them fails, the assumption is dropped and the pod retried. Concurrent
+//! schedulers are safe, because the API binds a pod only once.
 
 #![allow(clippy::disallowed_methods, reason = "the driver supplies randomness")]
 
@@ -82,7 +82,12 @@ pub(super) struct Driver {
 }
 
 impl Driver {
-    pub(super) fn new(client: Client, events: EventRecorder, clock: Clock, profiles: Profiles) -> Self {
+    pub(super) fn new(
+        client: Client,
+        events: EventRecorder,
+        clock: Clock,
+        profiles: Profiles,
+    ) -> Self {
         let mut view = ClusterView::default();
         view.profiles = profiles;
         Self {
@@ -100,13 +105,20 @@ impl Driver {
     }
 
     /// Runs until `shutdown` or the end of the watches.
-    pub(super) async fn run(mut self, mut watched: mpsc::Receiver<Watched>, shutdown: CancellationToken) {
+    pub(super) async fn run(
+        mut self,
+        mut watched: mpsc::Receiver<Watched>,
+        shutdown: CancellationToken,
+    ) {
         loop {
             let more = self.decide();
             metrics::set_pending(self.queue.pending());
 
             // While nothing can be decided, a timer that is due would fire again and again.
-            let timer = self.queue.next_timer().filter(|_| self.binding < limits::BINDINGS_AT_ONCE_MAX);
+            let timer = self
+                .queue
+                .next_timer()
+                .filter(|_| self.binding < limits::BINDINGS_AT_ONCE_MAX);
             let timer = timer.map(|at| self.clock.instant(at));
             let timer = pin!(async {
                 match timer {
@@ -160,7 +172,9 @@ impl Driver {
             if self.binding >= limits::BINDINGS_AT_ONCE_MAX {
                 return false;
             }
-            let Some(key) = self.queue.pop(self.clock.now()) else { return false };
+            let Some(key) = self.queue.pop(self.clock.now()) else {
+                return false;
+            };
             let Some(pod) = self.pods.get(&key).cloned() else {
                 self.queue.remove(&key);
                 continue;
@@ -186,15 +200,29 @@ impl Driver {
     /// Reads a claim that the view lacks. It may have been created just before the pod.
     fn read_claim(&mut self, pod: Arc<Pod>, claim: &Key, message: String) {
         let (client, cycle) = (self.client.clone(), self.queue.cycle());
-        let path = Target::new(Resource::PERSISTENT_VOLUME_CLAIM, &claim.namespace, &claim.name).path();
+        let path = Target::new(
+            Resource::PERSISTENT_VOLUME_CLAIM,
+            &claim.namespace,
+            &claim.name,
+        )
+        .path();
         self.running.spawn(async move {
             let claim = request(&client, Method::GET, &path, None, JSON).await.ok();
-            Done::ClaimRead { pod, claim, message, cycle }
+            Done::ClaimRead {
+                pod,
+                claim,
+                message,
+                cycle,
+            }
         });
     }
 
     fn claim_read(&mut self, pod: &Arc<Pod>, claim: Option<Value>, message: String, cycle: u64) {
-        if self.pods.get(&pod.key()).is_none_or(|current| current.uid() != pod.uid()) {
+        if self
+            .pods
+            .get(&pod.key())
+            .is_none_or(|current| current.uid() != pod.uid())
+        {
             return;
         }
         match claim {
@@ -219,19 +247,30 @@ impl Driver {
                 }
             }
         } else if let Ok(volume) = serde_json::from_value(object) {
-            self.view.storage.volumes.record_write(Arc::new(volume), now);
+            self.view
+                .storage
+                .volumes
+                .record_write(Arc::new(volume), now);
         }
     }
 
     /// Has the controllers bind the claims that wait for the pod, and then binds the pod.
     fn request_volumes(&mut self, pod: Arc<Pod>, node: String) {
-        if self.view.nomination(&pod.key()).is_some_and(|nominated| nominated != node) {
+        if self
+            .view
+            .nomination(&pod.key())
+            .is_some_and(|nominated| nominated != node)
+        {
             // The room that was kept for the pod is free.
             self.queue.cluster_changed(self.clock.now());
         }
 
         self.view.place(&pod, &node);
-        let writes = self.view.node(&node).map(|found| self.view.storage.binding(&pod, found)).unwrap_or_default();
+        let writes = self
+            .view
+            .node(&node)
+            .map(|found| self.view.storage.binding(&pod, found))
+            .unwrap_or_default();
         if writes.is_empty() {
             return self.bind_when_complete(pod, node);
         }
@@ -244,13 +283,22 @@ impl Driver {
         });
     }
 
-    fn volumes_requested(&mut self, pod: Arc<Pod>, node: String, result: Result<Vec<(Resource, Value)>, Failure>) {
-        let is_current = |current: &Arc<Pod>| current.uid() == pod.uid() && is_ours(current, &self.view.profiles);
+    fn volumes_requested(
+        &mut self,
+        pod: Arc<Pod>,
+        node: String,
+        result: Result<Vec<(Resource, Value)>, Failure>,
+    ) {
+        let is_current = |current: &Arc<Pod>| {
+            current.uid() == pod.uid() && is_ours(current, &self.view.profiles)
+        };
         let is_wanted = self.pods.get(&pod.key()).is_some_and(is_current);
         self.view.storage.forget(&pod);
         match result {
             Ok(written) => {
-                written.into_iter().for_each(|(resource, object)| self.record_volume(&resource, object));
+                written
+                    .into_iter()
+                    .for_each(|(resource, object)| self.record_volume(&resource, object));
                 if is_wanted {
                     self.bind_when_complete(pod, node);
                 }
@@ -274,7 +322,9 @@ impl Driver {
 
     fn bind_when_complete(&mut self, pod: Arc<Pod>, node: String) {
         let found = self.view.node(&node);
-        match found.map_or(Progress::Undone, |found| self.view.storage.progress(&pod, found)) {
+        match found.map_or(Progress::Undone, |found| {
+            self.view.storage.progress(&pod, found)
+        }) {
             Progress::Bound => self.bind(pod, node),
             Progress::Pending => drop(self.waiting.insert(pod.key(), (pod, node))),
             Progress::Undone => self.retry(&pod),
@@ -295,7 +345,11 @@ impl Driver {
 
         let now = self.clock.now();
         let annotations = json!({TIMELINE: format!("{:.6} {now:.6}", self.queue.added_at(&pod.key()).unwrap_or(now))});
-        let (client, clock, attempt) = (self.client.clone(), self.clock, self.queue.attempt(&pod.key()));
+        let (client, clock, attempt) = (
+            self.client.clone(),
+            self.clock,
+            self.queue.attempt(&pod.key()),
+        );
 
         self.running.spawn(async move {
             let path = format!("{}/binding", object::target(&Resource::POD, pod.as_ref()).path());
@@ -319,7 +373,12 @@ impl Driver {
         let key = pod.key();
         match result {
             Ok(()) => {
-                self.record_event(pod, false, "Scheduled", format!("Successfully assigned {key} to {node}"));
+                self.record_event(
+                    pod,
+                    false,
+                    "Scheduled",
+                    format!("Successfully assigned {key} to {node}"),
+                );
             }
             Err(failure) => {
                 tracing::debug!(pod = %key, node, %failure, "binding failed, retrying");
@@ -334,12 +393,18 @@ impl Driver {
         }
     }
 
-    /// Makes room for the pod by preemption, or puts it aside until the cluster changes. Reports why it is pending.
+    /// Makes room for the pod by preemption, or puts it aside until the cluster changes. Reports
+    /// why it is pending.
     fn mark_unschedulable(&mut self, pod: &Arc<Pod>, mut message: String, cycle: u64) {
         let now = self.clock.now();
         let preemption = preempt(&self.view, pod, &mut tie);
         metrics::PREEMPTIONS.add([], 1.0);
-        metrics::attempted(pod, self.queue.attempt(&pod.key()), Outcome::Unschedulable, self.clock.now());
+        metrics::attempted(
+            pod,
+            self.queue.attempt(&pod.key()),
+            Outcome::Unschedulable,
+            self.clock.now(),
+        );
         if self.view.node_count() > 0 {
             message = format!("{message} {}", preemption.message());
         }
@@ -368,7 +433,8 @@ impl Driver {
 
         // An unchanged condition is not written again.
         let known = pods::condition(pod, "PodScheduled");
-        let is_known = known.is_some_and(|c| c.status == "False" && c.message.as_ref() == Some(&message))
+        let is_known = known
+            .is_some_and(|c| c.status == "False" && c.message.as_ref() == Some(&message))
             && known.is_some_and(|c| c.observed_generation == pod.metadata.generation);
         if is_known && nominated.as_deref() == nominated_node(pod) {
             return;
@@ -384,7 +450,10 @@ impl Driver {
         };
         let conditions = pods::with_condition(pod, condition, now);
         let status = json!({"conditions": conditions, "nominatedNodeName": nominated});
-        self.patch_status(pod, object::guarded(pod.as_ref(), json!({"status": status})));
+        self.patch_status(
+            pod,
+            object::guarded(pod.as_ref(), json!({"status": status})),
+        );
     }
 
     fn patch_status(&mut self, pod: &Pod, patch: Value) {
@@ -393,7 +462,9 @@ impl Driver {
         self.running.spawn(async move {
             // If the pod has changed, the next attempt writes the status.
             let path = format!("{}/status", target.path());
-            if let Err(failure) = send(&client, Method::PATCH, &path, Some(&patch), MERGE_PATCH).await {
+            if let Err(failure) =
+                send(&client, Method::PATCH, &path, Some(&patch), MERGE_PATCH).await
+            {
                 tracing::debug!(pod = %target.key, %failure, "cannot write the status");
             }
             Done::StatusWritten
@@ -402,12 +473,21 @@ impl Driver {
 
     fn record_event(&self, pod: &Pod, warning: bool, reason: &'static str, message: String) {
         let about = object::reference(&Resource::POD, pod);
-        self.events.record(EventRecord { about, component: NAME, warning, reason, message });
+        self.events.record(EventRecord {
+            about,
+            component: NAME,
+            warning,
+            reason,
+            message,
+        });
     }
 }
 
 /// A pod that loses its first claim to another pod must not go on to win the second.
-async fn execute_in_order(client: &Client, writes: Vec<Action>) -> Result<Vec<(Resource, Value)>, Failure> {
+async fn execute_in_order(
+    client: &Client,
+    writes: Vec<Action>,
+) -> Result<Vec<(Resource, Value)>, Failure> {
     let mut written = Vec::new();
     for write in writes {
         written.push(execute(client, write).await?);
@@ -416,17 +496,39 @@ async fn execute_in_order(client: &Client, writes: Vec<Action>) -> Result<Vec<(R
 }
 
 async fn execute(client: &Client, write: Action) -> Result<(Resource, Value), Failure> {
-    let Action::Patch { target, subresource: None, patch } = write else { panic!("volumes are requested by patches") };
-    let written = request(client, Method::PATCH, &target.path(), Some(&patch), MERGE_PATCH).await?;
+    let Action::Patch {
+        target,
+        subresource: None,
+        patch,
+    } = write
+    else {
+        panic!("volumes are requested by patches")
+    };
+    let written = request(
+        client,
+        Method::PATCH,
+        &target.path(),
+        Some(&patch),
+        MERGE_PATCH,
+    )
+    .await?;
     Ok((target.resource, written))
 }
 
 fn tie(count: usize) -> usize {
-    if count > 1 { rand::rng().random_range(0..count) } else { 0 }
+    if count > 1 {
+        rand::rng().random_range(0..count)
+    } else {
+        0
+    }
 }
 
 fn nominated_node(pod: &Pod) -> Option<&str> {
-    pod.status.as_ref()?.nominated_node_name.as_deref().filter(|node| !node.is_empty())
+    pod.status
+        .as_ref()?
+        .nominated_node_name
+        .as_deref()
+        .filter(|node| !node.is_empty())
 }
 
 /// Whether the pod is pending, has no scheduling gates and requests this scheduler.

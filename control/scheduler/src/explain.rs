@@ -37,12 +37,19 @@ pub enum Verdict {
 
 impl fmt::Display for Explanation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let width = self.nodes.iter().map(|(name, _)| name.len()).max().unwrap_or(0);
+        let width = self
+            .nodes
+            .iter()
+            .map(|(name, _)| name.len())
+            .max()
+            .unwrap_or(0);
         f.write_str(&self.summary)?;
         for (name, verdict) in &self.nodes {
             write!(f, "\n  {name:width$}  ")?;
             match verdict {
-                Verdict::Possible { score } => write!(f, "can run the pod, with a score of {score}")?,
+                Verdict::Possible { score } => {
+                    write!(f, "can run the pod, with a score of {score}")?
+                }
                 Verdict::Refused { reasons } => f.write_str(&escaped(&reasons.join("; ")))?,
             }
         }
@@ -63,7 +70,10 @@ pub fn explain(view: &mut ClusterView, pod: &Pod) -> Explanation {
         Ok(incoming) => incoming,
         Err(why) => {
             summary += &format!("\nNo node can run it: {}.", escaped(&why.to_string()));
-            return Explanation { summary, nodes: Vec::new() };
+            return Explanation {
+                summary,
+                nodes: Vec::new(),
+            };
         }
     };
     let (mut candidates, mut refused) = (Vec::new(), Vec::new());
@@ -77,26 +87,49 @@ pub fn explain(view: &mut ClusterView, pod: &Pod) -> Explanation {
         }
     }
     let scores = scores(&incoming, &candidates);
-    let mut possible: Vec<(&str, i64)> =
-        candidates.iter().zip(scores).map(|(found, score)| (found.view.name.as_str(), score)).collect();
+    let mut possible: Vec<(&str, i64)> = candidates
+        .iter()
+        .zip(scores)
+        .map(|(found, score)| (found.view.name.as_str(), score))
+        .collect();
     possible.sort_by_key(|(_, score)| -score);
-    let possible = possible.into_iter().map(|(name, score)| (name.to_owned(), Verdict::Possible { score }));
-    Explanation { summary, nodes: possible.chain(refused).collect() }
+    let possible = possible
+        .into_iter()
+        .map(|(name, score)| (name.to_owned(), Verdict::Possible { score }));
+    Explanation {
+        summary,
+        nodes: possible.chain(refused).collect(),
+    }
 }
 
 fn summary(pod: &Pod) -> String {
     let key = pod.key();
-    let Some(spec) = &pod.spec else { return format!("{key} has no spec.") };
-    let gates: Vec<&str> = spec.scheduling_gates.iter().flatten().map(|gate| gate.name.as_str()).collect();
+    let Some(spec) = &pod.spec else {
+        return format!("{key} has no spec.");
+    };
+    let gates: Vec<&str> = spec
+        .scheduling_gates
+        .iter()
+        .flatten()
+        .map(|gate| gate.name.as_str())
+        .collect();
     let scheduler = scheduler_name(pod);
     if let Some(node) = pods::node_name(pod) {
-        return format!("{key} {} on {node}.", if pods::is_finished(pod) { "ran" } else { "is" });
+        return format!(
+            "{key} {} on {node}.",
+            if pods::is_finished(pod) { "ran" } else { "is" }
+        );
     }
     if !gates.is_empty() {
-        return format!("{key} waits until its scheduling gates are removed: {}.", gates.join(", "));
+        return format!(
+            "{key} waits until its scheduling gates are removed: {}.",
+            gates.join(", ")
+        );
     }
     if scheduler != NAME {
-        return format!("{key} waits for the scheduler {scheduler}, which its spec.schedulerName requests.");
+        return format!(
+            "{key} waits for the scheduler {scheduler}, which its spec.schedulerName requests."
+        );
     }
     format!("{key} has no node yet.")
 }
@@ -119,23 +152,41 @@ fn details(info: &PodInfo<'_>, found: Candidate<'_>) -> Vec<String> {
     }
     let taints = untolerated(info.pod, found.node, &["NoSchedule", "NoExecute"]);
     let others = taints.filter(|taint| taint.key != "node.kubernetes.io/unschedulable");
-    details.extend(others.map(|taint| format!("has the taint {}, which the pod does not tolerate", shown(taint))));
+    details.extend(others.map(|taint| {
+        format!(
+            "has the taint {}, which the pod does not tolerate",
+            shown(taint)
+        )
+    }));
     details.extend(missing_labels(info.pod, found.node));
-    for (resource, amount) in info.request.amounts.iter().filter(|(_, amount)| *amount > 0) {
+    for (resource, amount) in info
+        .request
+        .amounts
+        .iter()
+        .filter(|(_, amount)| *amount > 0)
+    {
         let has = found.view.allocatable.get(resource);
         let free = has - found.view.requested.get(resource);
         if amount > free {
-            let [amount, free, has] = [amount, free.max(0), has].map(|amount| readable(resource, amount));
-            details.push(format!("has {free} of {has} {resource} left, but the pod requests {amount}"));
+            let [amount, free, has] =
+                [amount, free.max(0), has].map(|amount| readable(resource, amount));
+            details.push(format!(
+                "has {free} of {has} {resource} left, but the pod requests {amount}"
+            ));
         }
     }
     details
 }
 
 fn missing_labels(pod: &Pod, node: &Node) -> Vec<String> {
-    let wanted = pod.spec.iter().flat_map(|spec| spec.node_selector.iter().flatten());
+    let wanted = pod
+        .spec
+        .iter()
+        .flat_map(|spec| spec.node_selector.iter().flatten());
     let missing = wanted.filter(|(key, value)| node.label(key) != Some(value));
-    missing.map(|(key, value)| format!("lacks the label {key}={value}")).collect()
+    missing
+        .map(|(key, value)| format!("lacks the label {key}={value}"))
+        .collect()
 }
 
 fn shown(taint: &Taint) -> String {
@@ -150,7 +201,10 @@ fn readable(resource: &str, amount: i64) -> String {
     const MEBIBYTE: i64 = 1 << 20;
     let (nanos, format) = match resource {
         "cpu" => (i128::from(amount) * 1_000_000, Format::DecimalSi),
-        _ if amount >= MEBIBYTE => (i128::from(amount - amount % MEBIBYTE) * 1_000_000_000, Format::BinarySi),
+        _ if amount >= MEBIBYTE => (
+            i128::from(amount - amount % MEBIBYTE) * 1_000_000_000,
+            Format::BinarySi,
+        ),
         _ => (i128::from(amount) * 1_000_000_000, Format::DecimalSi),
     };
     Quantity { nanos, format }.to_string()
@@ -198,8 +252,13 @@ mod tests {
     #[test]
     fn text_from_the_pod_is_escaped() {
         let spec = serde_json::json!({"containers": [], "schedulerName": "a\x1b[2J\nb"});
-        let pod = serde_json::from_value(serde_json::json!({"metadata": {"name": "p"}, "spec": spec})).unwrap();
+        let pod =
+            serde_json::from_value(serde_json::json!({"metadata": {"name": "p"}, "spec": spec}))
+                .unwrap();
         let text = super::explain(&mut super::ClusterView::default(), &pod).to_string();
-        assert!(text.contains(r"the scheduler a\u001b[2J\nb, which"), "{text}");
+        assert!(
+            text.contains(r"the scheduler a\u001b[2J\nb, which"),
+            "{text}"
+        );
     }
 }

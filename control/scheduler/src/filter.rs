@@ -22,7 +22,12 @@ pub(crate) struct PodInfo<'a> {
 impl<'a> PodInfo<'a> {
     #[must_use]
     pub(crate) fn of(pod: &'a Pod, view: &'a ClusterView) -> Self {
-        Self { pod, request: Request::of(pod), selection: Selection::of(pod, view), ports: host_ports(pod) }
+        Self {
+            pod,
+            request: Request::of(pod),
+            selection: Selection::of(pod, view),
+            ports: host_ports(pod),
+        }
     }
 }
 
@@ -31,38 +36,70 @@ impl<'a> PodInfo<'a> {
 pub(crate) fn refusal(info: &PodInfo<'_>, found: Candidate<'_>) -> Option<Refusal> {
     let (Candidate { node, view, .. }, spec) = (found, info.pod.spec.as_ref()?);
     if view.is_restricted {
-        if node.spec.as_ref().and_then(|s| s.unschedulable) == Some(true) && !tolerates_unschedulable(info) {
+        if node.spec.as_ref().and_then(|s| s.unschedulable) == Some(true)
+            && !tolerates_unschedulable(info)
+        {
             return Some(Refusal::always("node(s) were unschedulable"));
         }
-        if untolerated(info.pod, node, &["NoSchedule", "NoExecute"]).next().is_some() {
+        if untolerated(info.pod, node, &["NoSchedule", "NoExecute"])
+            .next()
+            .is_some()
+        {
             return Some(Refusal::always("node(s) had untolerated taint(s)"));
         }
     }
-    if spec.node_name.as_deref().is_some_and(|name| !name.is_empty() && name != node.name()) {
-        return Some(Refusal::always("node(s) didn't match the requested node name"));
+    if spec
+        .node_name
+        .as_deref()
+        .is_some_and(|name| !name.is_empty() && name != node.name())
+    {
+        return Some(Refusal::always(
+            "node(s) didn't match the requested node name",
+        ));
     }
     if !info.selection.accepts(found) {
-        return Some(Refusal::always("node(s) didn't match Pod's node affinity/selector"));
+        return Some(Refusal::always(
+            "node(s) didn't match Pod's node affinity/selector",
+        ));
     }
-    if info.ports.iter().any(|port| view.ports().any(|taken| taken.conflicts(port))) {
-        return Some(Refusal::for_now("node(s) didn't have free ports for the requested pod ports"));
+    if info
+        .ports
+        .iter()
+        .any(|port| view.ports().any(|taken| taken.conflicts(port)))
+    {
+        return Some(Refusal::for_now(
+            "node(s) didn't have free ports for the requested pod ports",
+        ));
     }
     shortages(info, view)
 }
 
 fn tolerations(pod: &Pod) -> impl Iterator<Item = &Toleration> {
-    pod.spec.iter().flat_map(|spec| spec.tolerations.iter().flatten())
+    pod.spec
+        .iter()
+        .flat_map(|spec| spec.tolerations.iter().flatten())
 }
 
 fn tolerates_unschedulable(info: &PodInfo<'_>) -> bool {
-    let taint =
-        Taint { key: "node.kubernetes.io/unschedulable".into(), effect: "NoSchedule".into(), ..Taint::default() };
+    let taint = Taint {
+        key: "node.kubernetes.io/unschedulable".into(),
+        effect: "NoSchedule".into(),
+        ..Taint::default()
+    };
     tolerations(info.pod).any(|t| tolerates(t, &taint))
 }
 
 /// Taints with these effects that the pod does not tolerate.
-pub fn untolerated<'a>(pod: &'a Pod, node: &'a Node, effects: &'a [&str]) -> impl Iterator<Item = &'a Taint> {
-    let taints = node.spec.as_ref().and_then(|s| s.taints.as_deref()).unwrap_or_default();
+pub fn untolerated<'a>(
+    pod: &'a Pod,
+    node: &'a Node,
+    effects: &'a [&str],
+) -> impl Iterator<Item = &'a Taint> {
+    let taints = node
+        .spec
+        .as_ref()
+        .and_then(|s| s.taints.as_deref())
+        .unwrap_or_default();
     taints
         .iter()
         .filter(|taint| effects.contains(&taint.effect.as_str()))
@@ -71,12 +108,20 @@ pub fn untolerated<'a>(pod: &'a Pod, node: &'a Node, effects: &'a [&str]) -> imp
 
 /// One message for each resource that the node lacks.
 fn shortages(info: &PodInfo<'_>, view: &NodeView) -> Option<Refusal> {
-    let mut refusal = Refusal { reasons: Vec::new(), is_final: false };
+    let mut refusal = Refusal {
+        reasons: Vec::new(),
+        is_final: false,
+    };
     let pods = i64::try_from(view.pod_count()).unwrap_or(i64::MAX);
     if pods + 1 > view.allocatable.get("pods") {
         refusal.reasons.push("Too many pods".into());
     }
-    for (name, amount) in info.request.amounts.iter().filter(|(_, amount)| *amount > 0) {
+    for (name, amount) in info
+        .request
+        .amounts
+        .iter()
+        .filter(|(_, amount)| *amount > 0)
+    {
         let has = view.allocatable.get(name);
         if amount > has - view.requested.get(name) {
             refusal.reasons.push(format!("Insufficient {name}").into());

@@ -28,27 +28,46 @@ impl<'a> Incoming<'a> {
     /// # Errors
     /// Why the pod cannot run anywhere yet.
     pub(crate) fn of(pod: &'a Pod, view: &'a ClusterView) -> Result<Self, String> {
-        let volumes = view.storage.of_pod(pod, |claim| view.is_claim_in_use(claim))?;
+        let volumes = view
+            .storage
+            .of_pod(pod, |claim| view.is_claim_in_use(claim))?;
         let info = PodInfo::of(pod, view);
         let (spread, surroundings) = (Spread::of(&info, view), Surroundings::of(pod, view));
-        Ok(Self { view, info, volumes, spread, surroundings })
+        Ok(Self {
+            view,
+            info,
+            volumes,
+            spread,
+            surroundings,
+        })
     }
 
     /// Why the pod cannot run on the node, from the first filter that refuses it.
     ///
-    /// Pods of the same or a higher priority that are nominated for the node count as if they were there. But they may not
-    /// come, so the pod must not depend on them either.
+    /// Pods of the same or a higher priority that are nominated for the node count as if they were
+    /// there. But they may not come, so the pod must not depend on them either.
     #[must_use]
     pub(crate) fn refusal(&mut self, found: Candidate<'a>) -> Option<Refusal> {
         self.refusal_with(found, found.view)
     }
 
-    /// Like [`Self::refusal`], if the node had the pods of `changed` only. They must have been [moved](Self::shift) before.
+    /// Like [`Self::refusal`], if the node had the pods of `changed` only. They must have been
+    /// [moved](Self::shift) before.
     #[must_use]
-    pub(crate) fn refusal_with(&mut self, found: Candidate<'a>, changed: &NodeView) -> Option<Refusal> {
+    pub(crate) fn refusal_with(
+        &mut self,
+        found: Candidate<'a>,
+        changed: &NodeView,
+    ) -> Option<Refusal> {
         let pod = self.info.pod;
-        let is_counted = |placed: &&PlacedPod| priority(&placed.pod) >= priority(pod) && placed.pod.uid() != pod.uid();
-        let nominated: Vec<&'a PlacedPod> = self.view.nominated_for(&changed.name).filter(is_counted).collect();
+        let is_counted = |placed: &&PlacedPod| {
+            priority(&placed.pod) >= priority(pod) && placed.pod.uid() != pod.uid()
+        };
+        let nominated: Vec<&'a PlacedPod> = self
+            .view
+            .nominated_for(&changed.name)
+            .filter(is_counted)
+            .collect();
         if nominated.is_empty() {
             return self.check(found, changed);
         }
@@ -58,16 +77,24 @@ impl<'a> Incoming<'a> {
             self.shift(placed, found.id, 1);
         }
         let refusal = self.check(found, &crowded);
-        nominated.into_iter().for_each(|placed| self.shift(placed, found.id, -1));
+        nominated
+            .into_iter()
+            .for_each(|placed| self.shift(placed, found.id, -1));
         refusal.or_else(|| self.check(found, changed))
     }
 
     fn check(&self, found: Candidate<'_>, changed: &NodeView) -> Option<Refusal> {
-        filter::refusal(&self.info, Candidate { view: changed, ..found })
-            .or_else(|| self.view.storage.limit_refusal(self.info.pod, changed))
-            .or_else(|| self.view.storage.refusal(&self.volumes, found.node))
-            .or_else(|| self.spread.refusal(found.id))
-            .or_else(|| self.surroundings.refusal(found.id))
+        filter::refusal(
+            &self.info,
+            Candidate {
+                view: changed,
+                ..found
+            },
+        )
+        .or_else(|| self.view.storage.limit_refusal(self.info.pod, changed))
+        .or_else(|| self.view.storage.refusal(&self.volumes, found.node))
+        .or_else(|| self.spread.refusal(found.id))
+        .or_else(|| self.surroundings.refusal(found.id))
     }
 
     /// Counts a pod on the node as one more (1) or one less (-1).

@@ -18,22 +18,53 @@ use super::view::ClusterView;
 /// If the client may not list one of the kinds that matter.
 #[inline(never)]
 pub fn read_cluster(client: &Client) -> BoxFuture<'_, kube::Result<ClusterView>> {
-    // An `async fn` is compiled in the crate that awaits it: this one would be optimised for speed with the program.
+    // An `async fn` is compiled in the crate that awaits it: this one would be optimised for speed
+    // with the program.
     Box::pin(async move {
         let mut view = ClusterView::default();
         for node in list::<Node>(client, &Resource::NODE).await? {
             view.set_node(node);
         }
-        fill(&mut view.namespaces, list(client, &Resource::NAMESPACE).await?);
-        fill(&mut view.owners.services, list(client, &Resource::SERVICE).await?);
-        fill(&mut view.owners.replication_controllers, list(client, &Resource::REPLICATION_CONTROLLER).await?);
-        fill(&mut view.owners.replica_sets, list(client, &Resource::REPLICA_SET).await?);
-        fill(&mut view.owners.stateful_sets, list(client, &Resource::STATEFUL_SET).await?);
-        fill(&mut view.budgets, list(client, &Resource::POD_DISRUPTION_BUDGET).await?);
-        fill(&mut view.storage.claims, list(client, &Resource::PERSISTENT_VOLUME_CLAIM).await?);
-        fill(&mut view.storage.volumes, list(client, &Resource::PERSISTENT_VOLUME).await?);
-        fill(&mut view.storage.classes, list(client, &Resource::STORAGE_CLASS).await?);
-        fill(&mut view.storage.csi_nodes, list(client, &Resource::CSI_NODE).await?);
+        fill(
+            &mut view.namespaces,
+            list(client, &Resource::NAMESPACE).await?,
+        );
+        fill(
+            &mut view.owners.services,
+            list(client, &Resource::SERVICE).await?,
+        );
+        fill(
+            &mut view.owners.replication_controllers,
+            list(client, &Resource::REPLICATION_CONTROLLER).await?,
+        );
+        fill(
+            &mut view.owners.replica_sets,
+            list(client, &Resource::REPLICA_SET).await?,
+        );
+        fill(
+            &mut view.owners.stateful_sets,
+            list(client, &Resource::STATEFUL_SET).await?,
+        );
+        fill(
+            &mut view.budgets,
+            list(client, &Resource::POD_DISRUPTION_BUDGET).await?,
+        );
+        fill(
+            &mut view.storage.claims,
+            list(client, &Resource::PERSISTENT_VOLUME_CLAIM).await?,
+        );
+        fill(
+            &mut view.storage.volumes,
+            list(client, &Resource::PERSISTENT_VOLUME).await?,
+        );
+        fill(
+            &mut view.storage.classes,
+            list(client, &Resource::STORAGE_CLASS).await?,
+        );
+        fill(
+            &mut view.storage.csi_nodes,
+            list(client, &Resource::CSI_NODE).await?,
+        );
         for pod in list::<Pod>(client, &Resource::POD).await? {
             view.update(&pod, false);
         }
@@ -44,16 +75,27 @@ pub fn read_cluster(client: &Client) -> BoxFuture<'_, kube::Result<ClusterView>>
 /// # Errors
 /// If there is no such pod, or the client may not read it.
 #[inline(never)]
-pub fn read_pod<'a>(client: &'a Client, namespace: &'a str, name: &'a str) -> BoxFuture<'a, kube::Result<Pod>> {
+pub fn read_pod<'a>(
+    client: &'a Client,
+    namespace: &'a str,
+    name: &'a str,
+) -> BoxFuture<'a, kube::Result<Pod>> {
     // Boxed, or the program would compile a parser of pods of its own.
     Box::pin(async move {
-        let pod = Api::<Untyped>::namespaced_with(client.clone(), namespace, &Resource::POD).get(name).await?;
+        let pod = Api::<Untyped>::namespaced_with(client.clone(), namespace, &Resource::POD)
+            .get(name)
+            .await?;
         pod.read().map_err(kube::Error::SerdeError)
     })
 }
 
-async fn list<K: kube::Resource + DeserializeOwned>(client: &Client, kind: &Resource) -> kube::Result<Vec<Arc<K>>> {
-    let objects = Api::<Untyped>::all_with(client.clone(), kind).list(&ListParams::default()).await?;
+async fn list<K: kube::Resource + DeserializeOwned>(
+    client: &Client,
+    kind: &Resource,
+) -> kube::Result<Vec<Arc<K>>> {
+    let objects = Api::<Untyped>::all_with(client.clone(), kind)
+        .list(&ListParams::default())
+        .await?;
     let read = |object: Untyped| object.read().map(Arc::new).map_err(kube::Error::SerdeError);
     objects.items.into_iter().map(read).collect()
 }

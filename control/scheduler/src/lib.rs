@@ -1,11 +1,18 @@
 //! The scheduler: assigns pending pods to nodes.
 //!
-//! [`decide::schedule`] is the pure decision over a [`view::ClusterView`], and [`preempt::preempt`] the one about pods
-//! that have to go if there is no room. [`queue`] determines the order of pods and their retries, and the driver writes
-//! the bindings. Filters, scores, messages and backoffs are those of upstream's default profile, as far as they apply
-//! here. Pods are scheduled as soon as their watch event arrives, without batching.
+//! [`decide::schedule`] is the pure decision over a [`view::ClusterView`], and [`preempt::preempt`]
+//! the one about pods that have to go if there is no room. [`queue`] determines the order of pods
+//! and their retries, and the driver writes the bindings. Filters, scores, messages and backoffs
+//! are those of upstream's default profile, as far as they apply here. Pods are scheduled as soon
+//! as their watch event arrives, without batching.
 
-#![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests set up their own environment"))]
+#![cfg_attr(
+    test,
+    allow(
+        clippy::disallowed_methods,
+        reason = "tests set up their own environment"
+    )
+)]
 
 use kontiki_informers::clock::Clock;
 use kontiki_informers::events::EventRecorder;
@@ -34,7 +41,8 @@ pub mod view;
 /// `spec.schedulerName` of the default profile.
 pub const NAME: &str = "default-scheduler";
 
-/// Schedules pods until `shutdown`, with `watched` as the source of pods, nodes and all else that matters.
+/// Schedules pods until `shutdown`, with `watched` as the source of pods, nodes and all else that
+/// matters.
 pub async fn run(
     client: kube::Client,
     events: EventRecorder,
@@ -43,5 +51,7 @@ pub async fn run(
     watched: mpsc::Receiver<Watched>,
     shutdown: CancellationToken,
 ) {
-    driver::Driver::new(client, events, clock, profiles).run(watched, shutdown).await;
+    driver::Driver::new(client, events, clock, profiles)
+        .run(watched, shutdown)
+        .await;
 }

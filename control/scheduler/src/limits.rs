@@ -15,6 +15,7 @@ pub(crate) const UNSCHEDULABLE_RETRY: Duration = Duration::from_secs(300);
 pub(crate) const DECISIONS_IN_A_ROW_MAX: usize = 128;
 /// Labels whose topologies are kept up to date; others are computed for each decision.
 pub(crate) const TOPOLOGIES_KEPT_MAX: usize = 32;
-/// Up to this many nodes, a pod gets the best of all. In larger clusters, it gets the best of a part: half of the nodes,
-/// down to a twentieth of them, but not fewer than this. These are upstream's numbers.
+/// Up to this many nodes, a pod gets the best of all. In larger clusters, it gets the best of a
+/// part: half of the nodes, down to a twentieth of them, but not fewer than this. These are
+/// upstream's numbers.
 pub(crate) const NODES_COMPARED_MIN: usize = 100;

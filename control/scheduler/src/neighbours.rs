@@ -11,9 +11,13 @@ pub(crate) mod tally;
 #[cfg(test)]
 mod tests;
 
-/// Whether a pod on a node may help the waiting one, because it wants to be near such pods or spread evenly with them.
+/// Whether a pod on a node may help the waiting one, because it wants to be near such pods or
+/// spread evenly with them.
 #[must_use]
 pub(crate) fn waits_for(waiting: &Pod, look: &Look, namespaces: &ObjectCache<Namespace>) -> bool {
-    let near = Terms::of(waiting).near.into_iter().chain(spread::required_terms(waiting));
+    let near = Terms::of(waiting)
+        .near
+        .into_iter()
+        .chain(spread::required_terms(waiting));
     near.into_iter().any(|term| term.selects(look, namespaces))
 }

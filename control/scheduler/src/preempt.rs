@@ -1,7 +1,7 @@
 //! Preemption: which pods of a lower priority have to go, so that a pod can run.
 //!
-//! All victims are on one node. Upstream's order decides which: as few violated disruption budgets as possible, then the
-//! least important victims, then the fewest.
+//! All victims are on one node. Upstream's order decides which: as few violated disruption budgets
+//! as possible, then the least important victims, then the fewest.
 
 use std::borrow::Cow;
 use std::cmp::Reverse;
@@ -51,9 +51,13 @@ impl Preemption {
         match self {
             Self::Victims { node, victims } => {
                 let count = victims.len();
-                format!("preemption: found a potential placement for pod on node {node}, preempting {count} victims")
+                format!(
+                    "preemption: found a potential placement for pod on node {node}, preempting {count} victims"
+                )
             }
-            Self::Ineligible { message } | Self::Futile { message } => format!("preemption: {message}"),
+            Self::Ineligible { message } | Self::Futile { message } => {
+                format!("preemption: {message}")
+            }
         }
     }
 }
@@ -62,11 +66,20 @@ impl Preemption {
 #[must_use]
 pub fn preempt(view: &ClusterView, pod: &Pod, tie: &mut dyn FnMut(usize) -> usize) -> Preemption {
     let nodes = view.node_count();
-    if pod.spec.as_ref().and_then(|spec| spec.preemption_policy.as_deref()) == Some("Never") {
-        return Preemption::Ineligible { message: "not eligible due to preemptionPolicy=Never.".into() };
+    if pod
+        .spec
+        .as_ref()
+        .and_then(|spec| spec.preemption_policy.as_deref())
+        == Some("Never")
+    {
+        return Preemption::Ineligible {
+            message: "not eligible due to preemptionPolicy=Never.".into(),
+        };
     }
     let Ok(mut incoming) = Incoming::of(pod, view) else {
-        return Preemption::Futile { message: message(nodes, &[(NOT_HELPFUL.into(), nodes)].into()) };
+        return Preemption::Futile {
+            message: message(nodes, &[(NOT_HELPFUL.into(), nodes)].into()),
+        };
     };
     if is_under_way(&mut incoming) {
         return Preemption::Ineligible {
@@ -85,7 +98,9 @@ pub fn preempt(view: &ClusterView, pod: &Pod, tie: &mut dyn FnMut(usize) -> usiz
         };
         match result {
             Ok(choice) => choices.push(choice),
-            Err(why) => why.into_iter().for_each(|reason| *reasons.entry(reason).or_insert(0) += 1),
+            Err(why) => why
+                .into_iter()
+                .for_each(|reason| *reasons.entry(reason).or_insert(0) += 1),
         }
         let is_enough = choices.len() >= (nodes / 10).max(limits::NODES_COMPARED_MIN);
         if is_enough && choices.iter().any(|choice| choice.violations == 0) {
@@ -94,17 +109,29 @@ pub fn preempt(view: &ClusterView, pod: &Pod, tie: &mut dyn FnMut(usize) -> usiz
     }
     match choices.into_iter().min_by_key(Choice::cost) {
         Some(choice) => {
-            let victims = choice.victims.into_iter().map(|placed| Arc::clone(&placed.pod)).collect();
-            Preemption::Victims { node: choice.node.to_owned(), victims }
+            let victims = choice
+                .victims
+                .into_iter()
+                .map(|placed| Arc::clone(&placed.pod))
+                .collect();
+            Preemption::Victims {
+                node: choice.node.to_owned(),
+                victims,
+            }
         }
-        None => Preemption::Futile { message: message(nodes, &reasons) },
+        None => Preemption::Futile {
+            message: message(nodes, &reasons),
+        },
     }
 }
 
 /// Whether victims of the pod are still terminating on the node that it waits for.
 fn is_under_way(incoming: &mut Incoming<'_>) -> bool {
     let (view, own) = (incoming.view, priority(incoming.info.pod));
-    let Some(found) = view.nomination(&incoming.info.pod.key()).and_then(|node| view.candidate(node)) else {
+    let Some(found) = view
+        .nomination(&incoming.info.pod.key())
+        .and_then(|node| view.candidate(node))
+    else {
         return false;
     };
     let is_victim = |placed: &Arc<PlacedPod>| {
@@ -113,7 +140,10 @@ fn is_under_way(incoming: &mut Incoming<'_>) -> bool {
             && priority(&placed.pod) < own
             && target.is_some_and(|condition| condition.reason.as_deref() == Some(REASON))
     };
-    found.view.pods().any(is_victim) && incoming.refusal(found).is_none_or(|refusal| !refusal.is_final)
+    found.view.pods().any(is_victim)
+        && incoming
+            .refusal(found)
+            .is_none_or(|refusal| !refusal.is_final)
 }
 
 /// Victims on one node, the most important first.
@@ -126,28 +156,55 @@ struct Choice<'a> {
 
 impl Choice<'_> {
     fn cost(&self) -> (usize, i32, i64, usize, Reverse<Timestamp>) {
-        let highest = self.victims.first().map_or(i32::MIN, |victim| priority(&victim.pod));
+        let highest = self
+            .victims
+            .first()
+            .map_or(i32::MIN, |victim| priority(&victim.pod));
         // Each pod counts, also those of a negative priority.
-        let sum = self.victims.iter().map(|victim| i64::from(priority(&victim.pod)) - i64::from(i32::MIN)).sum();
-        let important = self.victims.iter().filter(|victim| priority(&victim.pod) == highest);
-        let oldest = important.map(|victim| started_at(&victim.pod)).min().unwrap_or(Timestamp::MAX);
-        (self.violations, highest, sum, self.victims.len(), Reverse(oldest))
+        let sum = self
+            .victims
+            .iter()
+            .map(|victim| i64::from(priority(&victim.pod)) - i64::from(i32::MIN))
+            .sum();
+        let important = self
+            .victims
+            .iter()
+            .filter(|victim| priority(&victim.pod) == highest);
+        let oldest = important
+            .map(|victim| started_at(&victim.pod))
+            .min()
+            .unwrap_or(Timestamp::MAX);
+        (
+            self.violations,
+            highest,
+            sum,
+            self.victims.len(),
+            Reverse(oldest),
+        )
     }
 }
 
 fn started_at(pod: &Pod) -> Timestamp {
-    pod.status.as_ref().and_then(|status| status.start_time.as_ref()).map_or(Timestamp::MAX, |time| time.0)
+    pod.status
+        .as_ref()
+        .and_then(|status| status.start_time.as_ref())
+        .map_or(Timestamp::MAX, |time| time.0)
 }
 
-/// The victims that the pod needs on this node, or why there are none. First, all pods of a lower priority are taken away.
-/// Then as many as possible come back, the protected and the important ones first.
+/// The victims that the pod needs on this node, or why there are none. First, all pods of a lower
+/// priority are taken away. Then as many as possible come back, the protected and the important
+/// ones first.
 fn choose<'a>(
     incoming: &mut Incoming<'a>,
     found: Candidate<'a>,
     budgets: &Budgets<'_>,
 ) -> Result<Choice<'a>, Vec<Cow<'static, str>>> {
     let own = priority(incoming.info.pod);
-    let mut lower: Vec<&'a Arc<PlacedPod>> = found.view.pods().filter(|placed| priority(&placed.pod) < own).collect();
+    let mut lower: Vec<&'a Arc<PlacedPod>> = found
+        .view
+        .pods()
+        .filter(|placed| priority(&placed.pod) < own)
+        .collect();
     if lower.is_empty() {
         return Err(vec![NO_VICTIMS.into()]);
     }
@@ -157,12 +214,18 @@ fn choose<'a>(
         incoming.shift(placed, found.id, -1);
     }
     let refusal = incoming.refusal_with(found, &rest);
-    let mut choice = Choice { node: &found.view.name, victims: Vec::new(), violations: 0 };
+    let mut choice = Choice {
+        node: &found.view.name,
+        victims: Vec::new(),
+        violations: 0,
+    };
     if refusal.is_none() {
         lower.sort_by_key(|placed| (Reverse(priority(&placed.pod)), started_at(&placed.pod)));
         let (violating, others) = budgets.divide(&lower);
         let protected = violating.into_iter().map(|placed| (placed, true));
-        for (placed, is_violating) in protected.chain(others.into_iter().map(|placed| (placed, false))) {
+        for (placed, is_violating) in
+            protected.chain(others.into_iter().map(|placed| (placed, false)))
+        {
             rest.add(Arc::clone(placed));
             incoming.shift(placed, found.id, 1);
             if incoming.refusal_with(found, &rest).is_some() {
@@ -172,11 +235,18 @@ fn choose<'a>(
                 choice.violations += usize::from(is_violating);
             }
         }
-        choice.victims.sort_by_key(|placed| (Reverse(priority(&placed.pod)), started_at(&placed.pod)));
+        choice
+            .victims
+            .sort_by_key(|placed| (Reverse(priority(&placed.pod)), started_at(&placed.pod)));
     }
     // Whoever is still away comes back, for the sake of the next node.
-    let away = if refusal.is_none() { &choice.victims } else { &lower };
-    away.iter().for_each(|placed| incoming.shift(placed, found.id, 1));
+    let away = if refusal.is_none() {
+        &choice.victims
+    } else {
+        &lower
+    };
+    away.iter()
+        .for_each(|placed| incoming.shift(placed, found.id, 1));
     match refusal {
         Some(refusal) => Err(refusal.reasons),
         None => Ok(choice),

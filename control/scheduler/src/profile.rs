@@ -1,7 +1,7 @@
 //! Scheduler profiles: a pod's `spec.schedulerName` chooses how nodes are scored.
 //!
-//! The configuration is the part of kube-scheduler's file that concerns scores. Filters cannot be turned off, and other
-//! fields are rejected.
+//! The configuration is the part of kube-scheduler's file that concerns scores. Filters cannot be
+//! turned off, and other fields are rejected.
 
 use std::collections::BTreeMap;
 
@@ -89,7 +89,12 @@ struct PluginSet {
 }
 
 #[derive(Deserialize)]
-#[serde(tag = "name", content = "args", rename_all_fields = "camelCase", deny_unknown_fields)]
+#[serde(
+    tag = "name",
+    content = "args",
+    rename_all_fields = "camelCase",
+    deny_unknown_fields
+)]
 enum PluginConfig {
     NodeResourcesFit { scoring_strategy: Strategy },
 }
@@ -100,8 +105,11 @@ impl Profiles {
     /// # Errors
     /// What is wrong with it.
     pub fn parse(text: &str) -> Result<Self, String> {
-        let Configuration { api_version, kind, profiles } =
-            yaml::from_slice(text.as_bytes()).map_err(|error| error.to_string())?;
+        let Configuration {
+            api_version,
+            kind,
+            profiles,
+        } = yaml::from_slice(text.as_bytes()).map_err(|error| error.to_string())?;
         if api_version != "kubescheduler.config.k8s.io/v1" || kind != "KubeSchedulerConfiguration" {
             return Err(format!(
                 "{api_version} {kind} is not a KubeSchedulerConfiguration of kubescheduler.config.k8s.io/v1"
@@ -109,8 +117,19 @@ impl Profiles {
         }
         let mut all = BTreeMap::new();
         for (index, entry) in profiles.into_iter().enumerate() {
-            let name = entry.scheduler_name.clone().unwrap_or_else(|| NAME.to_owned());
-            if all.insert(name, entry.profile().map_err(|why| format!("profiles[{index}].{why}"))?).is_some() {
+            let name = entry
+                .scheduler_name
+                .clone()
+                .unwrap_or_else(|| NAME.to_owned());
+            if all
+                .insert(
+                    name,
+                    entry
+                        .profile()
+                        .map_err(|why| format!("profiles[{index}].{why}"))?,
+                )
+                .is_some()
+            {
                 return Err(format!("profiles[{index}].schedulerName: must be unique"));
             }
         }
@@ -127,13 +146,18 @@ impl Profiles {
     /// The pod's profile, or else the default one.
     #[must_use]
     pub fn of(&self, pod: &Pod) -> &Profile {
-        self.0.get(scheduler_name(pod)).unwrap_or_else(|| &self.0[NAME])
+        self.0
+            .get(scheduler_name(pod))
+            .unwrap_or_else(|| &self.0[NAME])
     }
 }
 
 #[must_use]
 pub fn scheduler_name(pod: &Pod) -> &str {
-    pod.spec.as_ref().and_then(|spec| spec.scheduler_name.as_deref()).unwrap_or(NAME)
+    pod.spec
+        .as_ref()
+        .and_then(|spec| spec.scheduler_name.as_deref())
+        .unwrap_or(NAME)
 }
 
 impl Entry {
@@ -141,17 +165,26 @@ impl Entry {
         if self.percentage_of_nodes_to_score > 100 {
             return Err("percentageOfNodesToScore: must be at most 100".to_owned());
         }
-        let mut profile = Profile { percentage_of_nodes: self.percentage_of_nodes_to_score, ..Profile::default() };
+        let mut profile = Profile {
+            percentage_of_nodes: self.percentage_of_nodes_to_score,
+            ..Profile::default()
+        };
         for Weighted { name, .. } in self.plugins.score.disabled {
             if name == "*" {
                 profile.weights.clear();
                 continue;
             }
-            let score =
-                serde_json::from_value(name.into()).map_err(|error| format!("plugins.score.disabled: {error}"))?;
+            let score = serde_json::from_value(name.into())
+                .map_err(|error| format!("plugins.score.disabled: {error}"))?;
             profile.weights.remove(&score);
         }
-        profile.weights.extend(self.plugins.score.enabled.iter().map(|score| (score.name, score.weight())));
+        profile.weights.extend(
+            self.plugins
+                .score
+                .enabled
+                .iter()
+                .map(|score| (score.name, score.weight())),
+        );
         for PluginConfig::NodeResourcesFit { scoring_strategy } in self.plugin_config {
             profile.strategy = scoring_strategy;
         }
@@ -185,14 +218,24 @@ impl Default for Profile {
             (Score::NodeResourcesBalancedAllocation, 1),
             (Score::ImageLocality, 1),
         ];
-        Self { weights: weights.into(), strategy: Strategy::default(), percentage_of_nodes: 0 }
+        Self {
+            weights: weights.into(),
+            strategy: Strategy::default(),
+            percentage_of_nodes: 0,
+        }
     }
 }
 
 impl Default for Strategy {
     fn default() -> Self {
-        let resources = ["cpu", "memory"].map(|name| Weighted { name: name.to_owned(), weight: 1 });
-        Self { r#type: Packing::LeastAllocated, resources: resources.into() }
+        let resources = ["cpu", "memory"].map(|name| Weighted {
+            name: name.to_owned(),
+            weight: 1,
+        });
+        Self {
+            r#type: Packing::LeastAllocated,
+            resources: resources.into(),
+        }
     }
 }
 
@@ -224,10 +267,19 @@ mod tests {
         for (settings, name) in [
             ("plugins: {filter: {}}", "filter"),
             ("plugins: {score: {disabled: [{name: Typo}]}}", "Typo"),
-            ("pluginConfig: [{name: DefaultPreemption, args: {}}]", "DefaultPreemption"),
-            ("percentageOfNodesToScore: 101", "profiles[0].percentageOfNodesToScore"),
+            (
+                "pluginConfig: [{name: DefaultPreemption, args: {}}]",
+                "DefaultPreemption",
+            ),
+            (
+                "percentageOfNodesToScore: 101",
+                "profiles[0].percentageOfNodesToScore",
+            ),
         ] {
-            assert!(profiles("mine", settings).unwrap_err().contains(name), "{settings}");
+            assert!(
+                profiles("mine", settings).unwrap_err().contains(name),
+                "{settings}"
+            );
         }
     }
 }

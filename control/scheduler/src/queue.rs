@@ -1,8 +1,9 @@
 //! The scheduling queue: pods that are ready, in backoff or unschedulable.
 //!
-//! Ready pods are ordered by priority and arrival. An unschedulable pod is retried after a change that may help, but
-//! not before the end of its backoff, and after five minutes in any case. Pods of a namespace that has
-//! used up its share of the bindings are passed over. The current time is an argument.
+//! Ready pods are ordered by priority and arrival. An unschedulable pod is retried after a change
+//! that may help, but not before the end of its backoff, and after five minutes in any case. Pods
+//! of a namespace that has used up its share of the bindings are passed over. The current time is
+//! an argument.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -83,12 +84,24 @@ pub(crate) struct PendingQueue {
 
 impl PendingQueue {
     /// Adds or updates a pod. `is_changed` means that a different spec may make it schedulable.
-    pub(crate) fn add(&mut self, key: &Key, uid: &str, priority: i32, is_changed: bool, now: Timestamp) {
+    pub(crate) fn add(
+        &mut self,
+        key: &Key,
+        uid: &str,
+        priority: i32,
+        is_changed: bool,
+        now: Timestamp,
+    ) {
         if let Some(entry) = self.entries.get_mut(key)
             && entry.uid == uid
         {
             entry.priority = priority;
-            if is_changed && matches!(entry.state, State::Unschedulable { .. } | State::Incomplete { .. }) {
+            if is_changed
+                && matches!(
+                    entry.state,
+                    State::Unschedulable { .. } | State::Incomplete { .. }
+                )
+            {
                 self.activate(key, now);
             }
             return;
@@ -119,14 +132,22 @@ impl PendingQueue {
     #[must_use]
     pub(crate) fn attempt(&self, key: &Key) -> Option<Attempt> {
         let entry = self.entries.get(key)?;
-        Some(Attempt { added_at: entry.added_at, started_at: entry.popped_at, number: entry.failures + 1 })
+        Some(Attempt {
+            added_at: entry.added_at,
+            started_at: entry.popped_at,
+            number: entry.failures + 1,
+        })
     }
 
     #[must_use]
     pub(crate) fn pending(&self) -> Pending {
         let active = self.ready.len() + self.passed_over.values().map(Line::len).sum::<usize>();
         let unschedulable = self.unschedulable.len();
-        Pending { active, backoff: self.timers.len().saturating_sub(unschedulable), unschedulable }
+        Pending {
+            active,
+            backoff: self.timers.len().saturating_sub(unschedulable),
+            unschedulable,
+        }
     }
 
     pub(crate) fn remove(&mut self, key: &Key) {
@@ -135,28 +156,46 @@ impl PendingQueue {
         }
     }
 
-    /// The next pod to schedule. The caller must report the outcome with [`Self::failed`], [`Self::unschedulable`] or
-    /// [`Self::remove`].
+    /// The next pod to schedule. The caller must report the outcome with [`Self::failed`],
+    /// [`Self::unschedulable`] or [`Self::remove`].
     pub(crate) fn pop(&mut self, now: Timestamp) -> Option<Key> {
         while let Some((at, key)) = self.timers.first().cloned() {
             if at > now {
                 break;
             }
-            self.transition(&key, |entry| State::Ready { order: (-i64::from(entry.priority), entry.arrival) });
+            self.transition(&key, |entry| State::Ready {
+                order: (-i64::from(entry.priority), entry.arrival),
+            });
         }
-        while self.ready.first().is_some_and(|(_, key)| !self.has_room(&key.namespace)) {
+        while self
+            .ready
+            .first()
+            .is_some_and(|(_, key)| !self.has_room(&key.namespace))
+        {
             let first = self.ready.pop_first()?;
-            self.passed_over.entry(first.1.namespace.clone()).or_default().insert(first);
+            self.passed_over
+                .entry(first.1.namespace.clone())
+                .or_default()
+                .insert(first);
         }
-        let resumed = self.passed_over.iter().filter(|(namespace, _)| self.has_room(namespace));
-        let (_, key) = resumed.filter_map(|(_, pods)| pods.first()).chain(self.ready.first()).min().cloned()?;
+        let resumed = self
+            .passed_over
+            .iter()
+            .filter(|(namespace, _)| self.has_room(namespace));
+        let (_, key) = resumed
+            .filter_map(|(_, pods)| pods.first())
+            .chain(self.ready.first())
+            .min()
+            .cloned()?;
         self.transition(&key, |_| State::InFlight);
         self.entries.get_mut(&key)?.popped_at = now;
         Some(key)
     }
 
     fn has_room(&self, namespace: &str) -> bool {
-        self.bindings.get(namespace).is_none_or(|bindings| *bindings < limits::BINDINGS_PER_NAMESPACE_MAX)
+        self.bindings
+            .get(namespace)
+            .is_none_or(|bindings| *bindings < limits::BINDINGS_PER_NAMESPACE_MAX)
     }
 
     pub(crate) fn binding_started(&mut self, namespace: &str) {
@@ -164,45 +203,63 @@ impl PendingQueue {
     }
 
     pub(crate) fn binding_ended(&mut self, namespace: &str) {
-        let bindings = self.bindings.get_mut(namespace).expect("only a binding that has started ends");
+        let bindings = self
+            .bindings
+            .get_mut(namespace)
+            .expect("only a binding that has started ends");
         *bindings -= 1;
         if *bindings == 0 {
             self.bindings.remove(namespace);
         }
     }
 
-    /// Marks a pod as unschedulable. `cycle` is the value of [`Self::cycle`] before the decision: if the cluster has
-    /// changed since, the pod is only in backoff.
+    /// Marks a pod as unschedulable. `cycle` is the value of [`Self::cycle`] before the decision:
+    /// if the cluster has changed since, the pod is only in backoff.
     pub(crate) fn unschedulable(&mut self, key: &Key, cycle: u64, now: Timestamp) {
         self.back_off(key, now);
         if cycle == self.cycle {
-            self.transition(key, |_| State::Unschedulable { until: now + limits::UNSCHEDULABLE_RETRY });
+            self.transition(key, |_| State::Unschedulable {
+                until: now + limits::UNSCHEDULABLE_RETRY,
+            });
         } else {
-            self.transition(key, |entry| State::BackingOff { until: entry.backoff_until });
+            self.transition(key, |entry| State::BackingOff {
+                until: entry.backoff_until,
+            });
         }
     }
 
-    /// Marks a pod whose claims are missing or not bound yet. It continues without a backoff once [`Self::claims_changed`]
-    /// accepts it, because nothing else can help.
+    /// Marks a pod whose claims are missing or not bound yet. It continues without a backoff once
+    /// [`Self::claims_changed`] accepts it, because nothing else can help.
     pub(crate) fn incomplete(&mut self, key: &Key, now: Timestamp) {
-        self.transition(key, |_| State::Incomplete { until: now + limits::UNSCHEDULABLE_RETRY });
+        self.transition(key, |_| State::Incomplete {
+            until: now + limits::UNSCHEDULABLE_RETRY,
+        });
     }
 
     /// Retries the pods that wait for claims, if `is_affected`.
     pub(crate) fn claims_changed(&mut self, is_affected: impl Fn(&Key) -> bool) {
-        let keys: Vec<Key> = self.incomplete.iter().filter(|key| is_affected(key)).cloned().collect();
+        let keys: Vec<Key> = self
+            .incomplete
+            .iter()
+            .filter(|key| is_affected(key))
+            .cloned()
+            .collect();
         keys.iter().for_each(|key| self.again(key));
     }
 
     /// The attempt was based on an outdated view, so the pod is next.
     pub(crate) fn again(&mut self, key: &Key) {
-        self.transition(key, |entry| State::Ready { order: (-i64::from(entry.priority), entry.arrival) });
+        self.transition(key, |entry| State::Ready {
+            order: (-i64::from(entry.priority), entry.arrival),
+        });
     }
 
     /// The attempt failed for other reasons than a lack of nodes.
     pub(crate) fn failed(&mut self, key: &Key, now: Timestamp) {
         self.back_off(key, now);
-        self.transition(key, |entry| State::BackingOff { until: entry.backoff_until });
+        self.transition(key, |entry| State::BackingOff {
+            until: entry.backoff_until,
+        });
     }
 
     /// Retries unschedulable pods, because a change may help them.
@@ -213,7 +270,12 @@ impl PendingQueue {
     /// Retries the unschedulable pods that a change `may_help`.
     pub(crate) fn changed_for(&mut self, now: Timestamp, may_help: impl Fn(&Key) -> bool) {
         self.cycle += 1;
-        let keys: Vec<Key> = self.unschedulable.iter().filter(|key| may_help(key)).cloned().collect();
+        let keys: Vec<Key> = self
+            .unschedulable
+            .iter()
+            .filter(|key| may_help(key))
+            .cloned()
+            .collect();
         for key in keys {
             self.activate(&key, now);
         }
@@ -233,23 +295,30 @@ impl PendingQueue {
     fn activate(&mut self, key: &Key, now: Timestamp) {
         self.transition(key, |entry| {
             if entry.backoff_until <= now {
-                State::Ready { order: (-i64::from(entry.priority), entry.arrival) }
+                State::Ready {
+                    order: (-i64::from(entry.priority), entry.arrival),
+                }
             } else {
-                State::BackingOff { until: entry.backoff_until }
+                State::BackingOff {
+                    until: entry.backoff_until,
+                }
             }
         });
     }
 
     fn back_off(&mut self, key: &Key, now: Timestamp) {
         if let Some(entry) = self.entries.get_mut(key) {
-            let delay = Backoff::new(limits::BACKOFF_FIRST, limits::BACKOFF_MAX).delay(entry.failures);
+            let delay =
+                Backoff::new(limits::BACKOFF_FIRST, limits::BACKOFF_MAX).delay(entry.failures);
             entry.backoff_until = now + delay;
             entry.failures += 1;
         }
     }
 
     fn transition(&mut self, key: &Key, choose: impl FnOnce(&Entry) -> State) {
-        let Some(entry) = self.entries.get_mut(key) else { return };
+        let Some(entry) = self.entries.get_mut(key) else {
+            return;
+        };
         let state = choose(entry);
         let old = std::mem::replace(&mut entry.state, state.clone());
         self.unlink(key, &old);
@@ -262,7 +331,9 @@ impl PendingQueue {
             State::Ready { order } => {
                 self.ready.insert((order, key.clone()));
             }
-            State::BackingOff { until } | State::Unschedulable { until } | State::Incomplete { until } => {
+            State::BackingOff { until }
+            | State::Unschedulable { until }
+            | State::Incomplete { until } => {
                 self.timers.insert((until, key.clone()));
             }
             State::InFlight => {}
@@ -276,11 +347,17 @@ impl PendingQueue {
             State::Ready { order } => {
                 let place = (*order, key.clone());
                 self.ready.remove(&place);
-                if self.passed_over.get_mut(&key.namespace).is_some_and(|pods| pods.remove(&place) && pods.is_empty()) {
+                if self
+                    .passed_over
+                    .get_mut(&key.namespace)
+                    .is_some_and(|pods| pods.remove(&place) && pods.is_empty())
+                {
                     self.passed_over.remove(&key.namespace);
                 }
             }
-            State::BackingOff { until } | State::Unschedulable { until } | State::Incomplete { until } => {
+            State::BackingOff { until }
+            | State::Unschedulable { until }
+            | State::Incomplete { until } => {
                 self.timers.remove(&(*until, key.clone()));
             }
             State::InFlight => {}
@@ -310,7 +387,9 @@ mod tests {
         add(&mut queue, "b", 0);
         add(&mut queue, "a", 0);
         add(&mut queue, "c", 10);
-        let order: Vec<String> = std::iter::from_fn(|| queue.pop(at(0))).map(|k| k.name).collect();
+        let order: Vec<String> = std::iter::from_fn(|| queue.pop(at(0)))
+            .map(|k| k.name)
+            .collect();
         assert_eq!(order, ["c", "b", "a"]);
     }
 
@@ -325,7 +404,10 @@ mod tests {
         assert_eq!(queue.pop(at(60)), Some(key("a")));
         queue.unschedulable(&key("a"), queue.cycle(), at(60));
         queue.cluster_changed(at(61));
-        assert!(queue.pop(at(61)).is_none(), "the second backoff is two seconds");
+        assert!(
+            queue.pop(at(61)).is_none(),
+            "the second backoff is two seconds"
+        );
         assert_eq!(queue.next_timer(), Some(at(62)));
         assert_eq!(queue.pop(at(62)), Some(key("a")));
     }
@@ -352,7 +434,10 @@ mod tests {
             queue.incomplete(&popped, at(0));
             queue.cluster_changed(at(0));
             queue.claims_changed(|pod| pod.name == "b");
-            assert!(queue.pop(at(0)).is_none(), "nothing has changed for this pod");
+            assert!(
+                queue.pop(at(0)).is_none(),
+                "nothing has changed for this pod"
+            );
             queue.claims_changed(|pod| pod.name == "a");
         }
         assert_eq!(queue.pop(at(0)), Some(key("a")));
@@ -406,14 +491,24 @@ mod tests {
     fn a_namespace_whose_bindings_hang_is_passed_over_and_keeps_its_order() {
         let (mut queue, now) = (PendingQueue::default(), Timestamp::UNIX_EPOCH);
         (0..limits::BINDINGS_PER_NAMESPACE_MAX).for_each(|_| queue.binding_started("slow"));
-        let [low, gone, other, high] = [("slow", "low"), ("slow", "gone"), ("other", "a"), ("slow", "high")]
-            .map(|(namespace, name)| Key::new(namespace, name));
-        [&low, &gone, &other].into_iter().for_each(|key| queue.add(key, "uid", 0, false, now));
+        let [low, gone, other, high] = [
+            ("slow", "low"),
+            ("slow", "gone"),
+            ("other", "a"),
+            ("slow", "high"),
+        ]
+        .map(|(namespace, name)| Key::new(namespace, name));
+        [&low, &gone, &other]
+            .into_iter()
+            .for_each(|key| queue.add(key, "uid", 0, false, now));
         assert_eq!([queue.pop(now), queue.pop(now)], [Some(other), None]);
         queue.remove(&gone);
         queue.add(&high, "uid", 1, false, now);
         queue.binding_ended("slow");
-        assert_eq!([queue.pop(now), queue.pop(now), queue.pop(now)], [Some(high), Some(low), None]);
+        assert_eq!(
+            [queue.pop(now), queue.pop(now), queue.pop(now)],
+            [Some(high), Some(low), None]
+        );
         assert!(queue.passed_over.is_empty());
     }
 }

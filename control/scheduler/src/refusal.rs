@@ -13,11 +13,17 @@ pub struct Refusal {
 impl Refusal {
     #[must_use]
     pub fn always(reason: &'static str) -> Self {
-        Self { reasons: vec![reason.into()], is_final: true }
+        Self {
+            reasons: vec![reason.into()],
+            is_final: true,
+        }
     }
 
     #[must_use]
     pub fn for_now(reason: &'static str) -> Self {
-        Self { reasons: vec![reason.into()], is_final: false }
+        Self {
+            reasons: vec![reason.into()],
+            is_final: false,
+        }
     }
 }

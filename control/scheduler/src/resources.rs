@@ -1,8 +1,8 @@
 //! The resources that pods request and nodes have.
 //!
-//! CPU is measured in millicores, all else in whole units. A pod's request is its peak demand: all containers together,
-//! or an init container together with the sidecars started before it, plus the pod's overhead. Requests of the pod
-//! itself replace those of its containers.
+//! CPU is measured in millicores, all else in whole units. A pod's request is its peak demand: all
+//! containers together, or an init container together with the sidecars started before it, plus the
+//! pod's overhead. Requests of the pod itself replace those of its containers.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -18,7 +18,8 @@ const ASSUMED_MEMORY: i64 = 200 << 20;
 /// Resources with a fixed place in [`Resources`].
 const USUAL: [&str; 4] = ["cpu", "memory", "pods", "ephemeral-storage"];
 
-/// Amounts by resource name. Those of all nodes are read for each pod, so the usual ones need no search.
+/// Amounts by resource name. Those of all nodes are read for each pod, so the usual ones need no
+/// search.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Resources {
     usual: [i64; USUAL.len()],
@@ -38,8 +39,15 @@ impl Resources {
 
     /// All resources of which there is more than nothing.
     pub fn iter(&self) -> impl Iterator<Item = (&str, i64)> {
-        let others = self.others.iter().map(|(name, amount)| (name.as_str(), *amount));
-        USUAL.into_iter().zip(self.usual).chain(others).filter(|(_, amount)| *amount != 0)
+        let others = self
+            .others
+            .iter()
+            .map(|(name, amount)| (name.as_str(), *amount));
+        USUAL
+            .into_iter()
+            .zip(self.usual)
+            .chain(others)
+            .filter(|(_, amount)| *amount != 0)
     }
 
     pub fn add(&mut self, other: &Self) {
@@ -67,8 +75,15 @@ struct Quantities(BTreeMap<String, i64>);
 
 impl Quantities {
     fn parse(quantities: Option<&BTreeMap<String, Quantity>>) -> Self {
-        let amount = |(name, quantity): (&String, &Quantity)| Some((name.clone(), parse(name, quantity)?));
-        Self(quantities.into_iter().flatten().filter_map(amount).collect())
+        let amount =
+            |(name, quantity): (&String, &Quantity)| Some((name.clone(), parse(name, quantity)?));
+        Self(
+            quantities
+                .into_iter()
+                .flatten()
+                .filter_map(amount)
+                .collect(),
+        )
     }
 
     fn add(&mut self, other: &Self) {
@@ -89,13 +104,20 @@ impl Quantities {
 impl From<Quantities> for Resources {
     fn from(mut quantities: Quantities) -> Self {
         let usual = USUAL.map(|name| quantities.0.remove(name).unwrap_or(0));
-        Self { usual, others: quantities.0 }
+        Self {
+            usual,
+            others: quantities.0,
+        }
     }
 }
 
 fn parse(resource: &str, quantity: &Quantity) -> Option<i64> {
     let quantity = quantity::Quantity::parse(&quantity.0).ok()?;
-    Some(if resource == "cpu" { quantity.millis() } else { quantity.units() })
+    Some(if resource == "cpu" {
+        quantity.millis()
+    } else {
+        quantity.units()
+    })
 }
 
 /// The total request of a pod.
@@ -110,15 +132,31 @@ impl Request {
     #[must_use]
     pub fn of(pod: &Pod) -> Self {
         let present = present(pod);
-        let request = |container: &Container| container_request(container, present.get(container.name.as_str()));
-        Self { amounts: sum(pod, request), for_scoring: sum(pod, |container| scored(request(container))) }
+        let request = |container: &Container| {
+            container_request(container, present.get(container.name.as_str()))
+        };
+        Self {
+            amounts: sum(pod, request),
+            for_scoring: sum(pod, |container| scored(request(container))),
+        }
     }
 }
 
 fn sum(pod: &Pod, request: impl Fn(&Container) -> Quantities) -> Resources {
-    let Some(spec) = &pod.spec else { return Resources::default() };
-    let inits = spec.init_containers.iter().flatten().map(|init| (init.restart_policy.as_deref(), request(init)));
-    let mut total = peak(spec.containers.iter().map(&request), inits, Quantities::add, Quantities::raise_to);
+    let Some(spec) = &pod.spec else {
+        return Resources::default();
+    };
+    let inits = spec
+        .init_containers
+        .iter()
+        .flatten()
+        .map(|init| (init.restart_policy.as_deref(), request(init)));
+    let mut total = peak(
+        spec.containers.iter().map(&request),
+        inits,
+        Quantities::add,
+        Quantities::raise_to,
+    );
     total.0.extend(own_request(pod).0);
     total.add(&Quantities::parse(spec.overhead.as_ref()));
     total.into()
@@ -126,9 +164,18 @@ fn sum(pod: &Pod, request: impl Fn(&Container) -> Quantities) -> Resources {
 
 /// What the pod itself has or is to get, whichever is more.
 fn own_request(pod: &Pod) -> Quantities {
-    let mut wanted = Quantities::parse(pod.spec.as_ref().and_then(|spec| spec.resources.as_ref()?.requests.as_ref()));
+    let mut wanted = Quantities::parse(
+        pod.spec
+            .as_ref()
+            .and_then(|spec| spec.resources.as_ref()?.requests.as_ref()),
+    );
     if let Some(status) = pod.status.as_ref().filter(|_| !wanted.0.is_empty()) {
-        let mut has = Quantities::parse(status.resources.as_ref().and_then(|resources| resources.requests.as_ref()));
+        let mut has = Quantities::parse(
+            status
+                .resources
+                .as_ref()
+                .and_then(|resources| resources.requests.as_ref()),
+        );
         has.raise_to(&Quantities::parse(status.allocated_resources.as_ref()));
         has.0.retain(|name, _| wanted.0.contains_key(name));
         wanted.raise_to(&has);
@@ -136,16 +183,30 @@ fn own_request(pod: &Pod) -> Quantities {
     wanted
 }
 
-/// What the containers of a running pod have, by name. During a resize, it differs from what they are to get.
+/// What the containers of a running pod have, by name. During a resize, it differs from what they
+/// are to get.
 fn present(pod: &Pod) -> HashMap<&str, Quantities> {
-    let lists = pod.status.iter().flat_map(|status| [&status.init_container_statuses, &status.container_statuses]);
-    let statuses = lists.flatten().flatten().filter(|status| status.resources.is_some());
+    let lists = pod
+        .status
+        .iter()
+        .flat_map(|status| [&status.init_container_statuses, &status.container_statuses]);
+    let statuses = lists
+        .flatten()
+        .flatten()
+        .filter(|status| status.resources.is_some());
     let has = |status: &'_ ContainerStatus| {
-        let mut has = Quantities::parse(status.resources.as_ref().and_then(|resources| resources.requests.as_ref()));
+        let mut has = Quantities::parse(
+            status
+                .resources
+                .as_ref()
+                .and_then(|resources| resources.requests.as_ref()),
+        );
         has.raise_to(&Quantities::parse(status.allocated_resources.as_ref()));
         has
     };
-    statuses.map(|status| (status.name.as_str(), has(status))).collect()
+    statuses
+        .map(|status| (status.name.as_str(), has(status)))
+        .collect()
 }
 
 /// What the container has or is to get, whichever is more.
@@ -183,7 +244,11 @@ mod tests {
 
     fn asked(spec: Value) -> Vec<(String, i64)> {
         let pod: Pod = serde_json::from_value(json!({"spec": spec})).unwrap();
-        Request::of(&pod).amounts.iter().map(|(n, a)| (n.to_owned(), a)).collect()
+        Request::of(&pod)
+            .amounts
+            .iter()
+            .map(|(n, a)| (n.to_owned(), a))
+            .collect()
     }
 
     fn cpu(amount: &str) -> Value {
@@ -192,13 +257,15 @@ mod tests {
 
     #[test]
     fn requests_of_containers_add_up() {
-        assert_eq!(asked(json!({"containers": [cpu("100m"), cpu("1")]})), [("cpu".into(), 1100)]);
+        assert_eq!(
+            asked(json!({"containers": [cpu("100m"), cpu("1")]})),
+            [("cpu".into(), 1100)]
+        );
     }
 
     #[test]
     fn the_largest_init_container_determines_the_request() {
-        let spec =
-            json!({"containers": [cpu("1")], "initContainers": [cpu("3"), cpu("2")], "overhead": {"cpu": "250m"}});
+        let spec = json!({"containers": [cpu("1")], "initContainers": [cpu("3"), cpu("2")], "overhead": {"cpu": "250m"}});
         assert_eq!(asked(spec), [("cpu".into(), 3250)]);
     }
 
@@ -212,25 +279,36 @@ mod tests {
 
     #[test]
     fn a_resize_counts_with_the_larger_amount() {
-        for (wanted, present, allocated, expected) in
-            [("1", "2", "1", 2000), ("3", "1", "2", 3000), ("1", "1", "2", 2000)]
-        {
+        for (wanted, present, allocated, expected) in [
+            ("1", "2", "1", 2000),
+            ("3", "1", "2", 3000),
+            ("1", "1", "2", 2000),
+        ] {
             let status = json!({"name": "c", "ready": true, "restartCount": 0, "image": "i", "imageID": "",
                 "resources": {"requests": {"cpu": present}}, "allocatedResources": {"cpu": allocated}});
             let pod = json!({"spec": {"containers": [cpu(wanted)]}, "status": {"containerStatuses": [status]}});
             let pod: Pod = serde_json::from_value(pod).unwrap();
-            assert_eq!(Request::of(&pod).amounts.get("cpu"), expected, "{wanted} {present} {allocated}");
+            assert_eq!(
+                Request::of(&pod).amounts.get("cpu"),
+                expected,
+                "{wanted} {present} {allocated}"
+            );
 
             let status = json!({"resources": {"requests": {"cpu": present}}, "allocatedResources": {"cpu": allocated}});
             let pod = json!({"spec": {"containers": [], "resources": {"requests": {"cpu": wanted}}}, "status": status});
             let pod: Pod = serde_json::from_value(pod).unwrap();
-            assert_eq!(Request::of(&pod).amounts.get("cpu"), expected, "the pod's own {wanted} {present} {allocated}");
+            assert_eq!(
+                Request::of(&pod).amounts.get("cpu"),
+                expected,
+                "the pod's own {wanted} {present} {allocated}"
+            );
         }
     }
 
     #[test]
     fn a_request_defaults_to_the_limit_and_is_never_zero_for_scoring() {
-        let spec = json!({"containers": [{"name": "c", "resources": {"limits": {"memory": "1Mi"}}}]});
+        let spec =
+            json!({"containers": [{"name": "c", "resources": {"limits": {"memory": "1Mi"}}}]});
         let pod: Pod = serde_json::from_value(json!({"spec": spec})).unwrap();
         let request = Request::of(&pod);
         assert_eq!(request.amounts.get("memory"), 1 << 20);

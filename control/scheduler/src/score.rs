@@ -20,21 +20,27 @@ const IMAGE_SIZE_MAX: i64 = 1000 << 20;
 #[must_use]
 pub(crate) fn scores(incoming: &Incoming<'_>, candidates: &[Candidate<'_>]) -> Vec<i64> {
     let (info, profile) = (&incoming.info, incoming.view.profiles.of(incoming.info.pod));
-    let each = |score: &dyn Fn(&Candidate<'_>) -> i64| candidates.iter().map(score).collect::<Vec<_>>();
+    let each =
+        |score: &dyn Fn(&Candidate<'_>) -> i64| candidates.iter().map(score).collect::<Vec<_>>();
     let mut totals = vec![0; candidates.len()];
     for (score, weight) in &profile.weights {
         let scores = match score {
-            Score::TaintToleration => {
-                normalized(each(&|found| soft_taints(info, found))).map(|score| MAX - score).collect()
+            Score::TaintToleration => normalized(each(&|found| soft_taints(info, found)))
+                .map(|score| MAX - score)
+                .collect(),
+            Score::NodeAffinity => {
+                normalized(each(&|found| affinity::preference(info.pod, found.node))).collect()
             }
-            Score::NodeAffinity => normalized(each(&|found| affinity::preference(info.pod, found.node))).collect(),
             Score::PodTopologySpread => spread::scores(info, incoming.view, candidates),
             Score::InterPodAffinity => attraction(candidates, &incoming.surroundings.attraction()),
             Score::NodeResourcesFit => each(&|found| fit(info, found.view, &profile.strategy)),
             Score::NodeResourcesBalancedAllocation => each(&|found| balance(info, found.view)),
             Score::ImageLocality => image_locality(incoming, candidates),
         };
-        totals.iter_mut().zip(scores).for_each(|(total, score)| *total += i64::from(*weight) * score);
+        totals
+            .iter_mut()
+            .zip(scores)
+            .for_each(|(total, score)| *total += i64::from(*weight) * score);
     }
     totals
 }
@@ -46,22 +52,44 @@ fn normalized(values: Vec<i64>) -> impl Iterator<Item = i64> {
 }
 
 fn soft_taints(info: &PodInfo<'_>, found: &Candidate<'_>) -> i64 {
-    if found.view.is_restricted { signed(untolerated(info.pod, found.node, &["PreferNoSchedule"]).count()) } else { 0 }
+    if found.view.is_restricted {
+        signed(untolerated(info.pod, found.node, &["PreferNoSchedule"]).count())
+    } else {
+        0
+    }
 }
 
 /// Prefers nodes near pods with affinity, and far from those with anti-affinity.
 fn attraction(candidates: &[Candidate<'_>], attraction: &[Tally<'_>]) -> Vec<i64> {
-    let sum = |found: &Candidate<'_>| attraction.iter().filter_map(|tally| tally.at(found.id)).sum();
+    let sum = |found: &Candidate<'_>| {
+        attraction
+            .iter()
+            .filter_map(|tally| tally.at(found.id))
+            .sum()
+    };
     let sums: Vec<i64> = candidates.iter().map(sum).collect();
-    let (least, most) = (sums.iter().copied().min().unwrap_or(0), sums.iter().copied().max().unwrap_or(0));
-    sums.into_iter().map(|sum| if most == least { 0 } else { MAX * (sum - least) / (most - least) }).collect()
+    let (least, most) = (
+        sums.iter().copied().min().unwrap_or(0),
+        sums.iter().copied().max().unwrap_or(0),
+    );
+    sums.into_iter()
+        .map(|sum| {
+            if most == least {
+                0
+            } else {
+                MAX * (sum - least) / (most - least)
+            }
+        })
+        .collect()
 }
 
 /// Prefers empty nodes, or full ones.
 fn fit(info: &PodInfo<'_>, view: &NodeView, strategy: &Strategy) -> i64 {
     let (mut sum, mut weights) = (0, 0);
     for resource in &strategy.resources {
-        let Some(used) = used_per_mille(info, view, &resource.name) else { continue };
+        let Some(used) = used_per_mille(info, view, &resource.name) else {
+            continue;
+        };
         let score = match strategy.r#type {
             Packing::LeastAllocated => 1000 - used,
             Packing::MostAllocated => used,
@@ -84,23 +112,41 @@ fn balance(info: &PodInfo<'_>, view: &NodeView) -> i64 {
 /// The share of a resource in use once the pod is on the node. `None` if the node has none of it.
 fn used_per_mille(info: &PodInfo<'_>, view: &NodeView, name: &str) -> Option<i64> {
     let has = view.allocatable.get(name);
-    let takes = view.requested_for_scoring.get(name).saturating_add(info.request.for_scoring.get(name));
+    let takes = view
+        .requested_for_scoring
+        .get(name)
+        .saturating_add(info.request.for_scoring.get(name));
     (has > 0).then(|| takes.min(has).saturating_mul(1000) / has)
 }
 
-/// Prefers nodes that have the pod's images. Rare images count less, or all their pods would pile up on a few nodes.
+/// Prefers nodes that have the pod's images. Rare images count less, or all their pods would pile
+/// up on a few nodes.
 fn image_locality(incoming: &Incoming<'_>, candidates: &[Candidate<'_>]) -> Vec<i64> {
     let specs = incoming.info.pod.spec.iter();
-    let containers = specs.flat_map(|spec| spec.containers.iter().chain(spec.init_containers.iter().flatten()));
-    let images: Vec<_> = containers.map(|container| incoming.view.images.sizes(container.image.as_ref()?)).collect();
+    let containers = specs.flat_map(|spec| {
+        spec.containers
+            .iter()
+            .chain(spec.init_containers.iter().flatten())
+    });
+    let images: Vec<_> = containers
+        .map(|container| incoming.view.images.sizes(container.image.as_ref()?))
+        .collect();
     if images.iter().all(Option::is_none) {
         return vec![0; candidates.len()];
     }
-    let (most, nodes) = (IMAGE_SIZE_MAX * signed(images.len().max(1)), signed(incoming.view.node_count()));
+    let (most, nodes) = (
+        IMAGE_SIZE_MAX * signed(images.len().max(1)),
+        signed(incoming.view.node_count()),
+    );
     let score = |found: &Candidate<'_>| {
-        let present =
-            images.iter().flatten().filter_map(|sizes| Some(sizes.get(&found.id)? / nodes * signed(sizes.len())));
-        MAX * (present.fold(0, i64::saturating_add).clamp(IMAGE_SIZE_MIN, most) - IMAGE_SIZE_MIN)
+        let present = images
+            .iter()
+            .flatten()
+            .filter_map(|sizes| Some(sizes.get(&found.id)? / nodes * signed(sizes.len())));
+        MAX * (present
+            .fold(0, i64::saturating_add)
+            .clamp(IMAGE_SIZE_MIN, most)
+            - IMAGE_SIZE_MIN)
             / (most - IMAGE_SIZE_MIN)
     };
     candidates.iter().map(score).collect()

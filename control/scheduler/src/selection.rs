@@ -6,7 +6,8 @@ use kontiki_rules::affinity::{accepts, required, selector};
 use super::view::topology::Topology;
 use super::view::{Candidate, ClusterView, NodeId};
 
-/// [`accepts`] for many nodes. It looks labels up in topologies, because reading a node costs several cache misses.
+/// [`accepts`] for many nodes. It looks labels up in topologies, because reading a node costs
+/// several cache misses.
 #[derive(Debug)]
 pub(crate) struct Selection<'a> {
     domains: Vec<(&'a Topology, Option<usize>)>,
@@ -18,17 +19,23 @@ impl<'a> Selection<'a> {
     #[must_use]
     pub(crate) fn of(pod: &'a Pod, view: &'a ClusterView) -> Self {
         let domain = |(key, value): (&String, &String)| {
-            view.cached_topology(key).map(|topology| (topology, topology.domain_of_value(value)))
+            view.cached_topology(key)
+                .map(|topology| (topology, topology.domain_of_value(value)))
         };
         let domains: Vec<_> = selector(pod).filter_map(domain).collect();
         let is_covered = domains.len() == selector(pod).count() && required(pod).is_none();
-        Self { domains, unindexed: (!is_covered).then_some(pod) }
+        Self {
+            domains,
+            unindexed: (!is_covered).then_some(pod),
+        }
     }
 
     /// Whether the topologies alone rule the node out.
     #[must_use]
     pub(crate) fn excludes(&self, node: NodeId) -> bool {
-        self.domains.iter().any(|(topology, domain)| domain.is_none() || topology.domain(node) != *domain)
+        self.domains
+            .iter()
+            .any(|(topology, domain)| domain.is_none() || topology.domain(node) != *domain)
     }
 
     #[must_use]

@@ -1,5 +1,5 @@
-//! The scheduler's view of the cluster: nodes, volumes, and the pods on nodes, including those whose binding is in
-//! flight.
+//! The scheduler's view of the cluster: nodes, volumes, and the pods on nodes, including those
+//! whose binding is in flight.
 
 use std::borrow::Cow;
 use std::collections::HashMap;
@@ -84,7 +84,10 @@ impl ClusterView {
     /// Whether all objects but pods and nodes are known.
     #[must_use]
     pub fn is_listed(&self) -> bool {
-        self.storage.is_listed() && self.namespaces.is_listed() && self.owners.is_listed() && self.budgets.is_listed()
+        self.storage.is_listed()
+            && self.namespaces.is_listed()
+            && self.owners.is_listed()
+            && self.budgets.is_listed()
     }
 
     /// All node ids are below this number.
@@ -100,7 +103,9 @@ impl ClusterView {
 
     #[must_use]
     pub fn candidate(&self, name: &str) -> Option<Candidate<'_>> {
-        self.position(name).ok().map(|position| self.node_at(position))
+        self.position(name)
+            .ok()
+            .map(|position| self.node_at(position))
     }
 
     /// Existing nodes, ordered by name.
@@ -122,14 +127,22 @@ impl ClusterView {
     pub fn node_at(&self, position: usize) -> Candidate<'_> {
         let id = self.existing[position];
         let view = &self.nodes[id.0];
-        Candidate { id, node: view.node.as_ref().expect("existing nodes have an object"), view }
+        Candidate {
+            id,
+            node: view.node.as_ref().expect("existing nodes have an object"),
+            view,
+        }
     }
 
     /// `None` if only pods refer to the node.
     #[must_use]
     pub fn candidate_of(&self, id: NodeId) -> Option<Candidate<'_>> {
         let view = &self.nodes[id.0];
-        Some(Candidate { id, node: view.node.as_ref()?, view })
+        Some(Candidate {
+            id,
+            node: view.node.as_ref()?,
+            view,
+        })
     }
 
     #[must_use]
@@ -140,7 +153,9 @@ impl ClusterView {
     /// Whether a pod on any node has a lower priority.
     #[must_use]
     pub fn has_below(&self, priority: i32) -> bool {
-        self.priorities.first_key_value().is_some_and(|(lowest, _)| *lowest < priority)
+        self.priorities
+            .first_key_value()
+            .is_some_and(|(lowest, _)| *lowest < priority)
     }
 
     #[must_use]
@@ -151,21 +166,34 @@ impl ClusterView {
     /// Pods on nodes that the term is about, grouped by what they look like.
     pub fn pods_of(&self, term: &Term) -> impl Iterator<Item = &Shared<Look>> {
         let handles = term.look_handles(&self.namespaces);
-        let found = handles.into_iter().flat_map(|handle| self.looks.find(&handle).collect::<Vec<_>>());
+        let found = handles
+            .into_iter()
+            .flat_map(|handle| self.looks.find(&handle).collect::<Vec<_>>());
         found.filter(|entry| term.selects(&entry.what, &self.namespaces))
     }
 
-    /// Rules of pods on nodes about a pod that looks like this, with the number of these pods on each node.
-    pub fn rules_about(&self, look: &Look) -> impl Iterator<Item = (&Rule, &BTreeMap<NodeId, usize>)> {
-        let found = look.handles().into_iter().flat_map(|handle| self.rules.find(&handle).collect::<Vec<_>>());
+    /// Rules of pods on nodes about a pod that looks like this, with the number of these pods on
+    /// each node.
+    pub fn rules_about(
+        &self,
+        look: &Look,
+    ) -> impl Iterator<Item = (&Rule, &BTreeMap<NodeId, usize>)> {
+        let found = look
+            .handles()
+            .into_iter()
+            .flat_map(|handle| self.rules.find(&handle).collect::<Vec<_>>());
         let concerns = |entry: &&Shared<Rule>| entry.what.term.selects(look, &self.namespaces);
-        found.filter(concerns).map(|entry| (entry.what.as_ref(), &entry.pods))
+        found
+            .filter(concerns)
+            .map(|entry| (entry.what.as_ref(), &entry.pods))
     }
 
-    /// The domains of a label. Those that pods on nodes refer to are at hand; others have to be computed.
+    /// The domains of a label. Those that pods on nodes refer to are at hand; others have to be
+    /// computed.
     #[must_use]
     pub fn topology(&self, key: &str) -> Cow<'_, Topology> {
-        self.cached_topology(key).map_or_else(|| Cow::Owned(self.compute_topology(key)), Cow::Borrowed)
+        self.cached_topology(key)
+            .map_or_else(|| Cow::Owned(self.compute_topology(key)), Cow::Borrowed)
     }
 
     #[must_use]
@@ -175,7 +203,8 @@ impl ClusterView {
 
     fn compute_topology(&self, key: &str) -> Topology {
         let mut topology = Topology::default();
-        self.nodes().for_each(|found| topology.set(found.id, found.node.label(key)));
+        self.nodes()
+            .for_each(|found| topology.set(found.id, found.node.label(key)));
         topology
     }
 
@@ -183,42 +212,54 @@ impl ClusterView {
     fn remember_topologies(&mut self, pod: &Pod) {
         let selected = affinity::selector(pod).map(|(key, _)| key.as_str());
         for key in terms::topology_keys(pod).chain(selected) {
-            if !self.topologies.contains_key(key) && self.topologies.len() < limits::TOPOLOGIES_KEPT_MAX {
-                self.topologies.insert(key.to_owned(), self.compute_topology(key));
+            if !self.topologies.contains_key(key)
+                && self.topologies.len() < limits::TOPOLOGIES_KEPT_MAX
+            {
+                self.topologies
+                    .insert(key.to_owned(), self.compute_topology(key));
             }
         }
     }
 
     pub fn set_node(&mut self, node: Arc<Node>) {
         let id = self.id_of(node.name());
-        let is_relabelled =
-            self.nodes[id.0].node.as_ref().is_none_or(|old| old.metadata.labels != node.metadata.labels);
+        let is_relabelled = self.nodes[id.0]
+            .node
+            .as_ref()
+            .is_none_or(|old| old.metadata.labels != node.metadata.labels);
         if is_relabelled {
-            self.topologies.iter_mut().for_each(|(key, topology)| topology.set(id, node.label(key)));
+            self.topologies
+                .iter_mut()
+                .for_each(|(key, topology)| topology.set(id, node.label(key)));
         }
         if let Err(position) = self.position(node.name()) {
             self.existing.insert(position, id);
         }
         let view = &mut self.nodes[id.0];
         view.allocatable = resources::allocatable(&node);
-        view.is_restricted = node
-            .spec
-            .as_ref()
-            .is_some_and(|spec| spec.unschedulable == Some(true) || spec.taints.iter().flatten().next().is_some());
+        view.is_restricted = node.spec.as_ref().is_some_and(|spec| {
+            spec.unschedulable == Some(true) || spec.taints.iter().flatten().next().is_some()
+        });
         self.images.update(id, view.node.as_deref(), Some(&node));
         view.node = Some(node);
     }
 
     pub fn remove_node(&mut self, name: &str) {
-        let Ok(position) = self.position(name) else { return };
+        let Ok(position) = self.position(name) else {
+            return;
+        };
         let id = self.existing.remove(position);
-        self.topologies.values_mut().for_each(|topology| topology.set(id, None));
-        self.images.update(id, self.nodes[id.0].node.take().as_deref(), None);
+        self.topologies
+            .values_mut()
+            .for_each(|topology| topology.set(id, None));
+        self.images
+            .update(id, self.nodes[id.0].node.take().as_deref(), None);
         self.forget_if_empty(id);
     }
 
     fn position(&self, name: &str) -> Result<usize, usize> {
-        self.existing.binary_search_by(|id| self.nodes[id.0].name.as_str().cmp(name))
+        self.existing
+            .binary_search_by(|id| self.nodes[id.0].name.as_str().cmp(name))
     }
 
     /// The node's id, which is new for a new name.
@@ -248,13 +289,18 @@ impl ClusterView {
     pub fn nominate(&mut self, pod: &Arc<Pod>, node: &str) {
         if self.nomination(&pod.key()) != Some(node) {
             self.forget_nomination(&pod.key());
-            self.nominated.entry(node.to_owned()).or_default().insert(pod.key(), PlacedPod::of(pod));
+            self.nominated
+                .entry(node.to_owned())
+                .or_default()
+                .insert(pod.key(), PlacedPod::of(pod));
         }
     }
 
     /// Returns whether the pod had a nomination.
     pub fn forget_nomination(&mut self, key: &Key) -> bool {
-        let Some(node) = self.nomination(key).map(str::to_owned) else { return false };
+        let Some(node) = self.nomination(key).map(str::to_owned) else {
+            return false;
+        };
         if let Some(pods) = self.nominated.get_mut(&node) {
             pods.remove(key);
             if pods.is_empty() {
@@ -267,25 +313,38 @@ impl ClusterView {
     /// The node for which the pod is nominated.
     #[must_use]
     pub fn nomination(&self, key: &Key) -> Option<&str> {
-        self.nominated.iter().find(|(_, pods)| pods.contains_key(key)).map(|(node, _)| node.as_str())
+        self.nominated
+            .iter()
+            .find(|(_, pods)| pods.contains_key(key))
+            .map(|(node, _)| node.as_str())
     }
 
     pub fn nominated_for(&self, node: &str) -> impl Iterator<Item = &PlacedPod> {
-        self.nominated.get(node).into_iter().flat_map(BTreeMap::values)
+        self.nominated
+            .get(node)
+            .into_iter()
+            .flat_map(BTreeMap::values)
     }
 
-    /// Assigns the pod to a node, replacing any previous assignment. Returns whether it needs less than before.
+    /// Assigns the pod to a node, replacing any previous assignment. Returns whether it needs less
+    /// than before.
     pub fn place(&mut self, pod: &Arc<Pod>, node: &str) -> bool {
         let (key, request) = (pod.key(), Request::of(pod));
         let mut frees = false;
         if let Some(view) = self.ids.get(node).map(|id| &mut self.nodes[id.0])
-            && let Some(placed) = view.pod(&key).filter(|placed| placed.pod.uid() == pod.uid())
+            && let Some(placed) = view
+                .pod(&key)
+                .filter(|placed| placed.pod.uid() == pod.uid())
         {
             if placed.request == request && looks_the_same(&placed.pod, pod) {
                 view.renew(pod);
                 return false;
             }
-            frees = placed.request.amounts.iter().any(|(name, amount)| request.amounts.get(name) < amount);
+            frees = placed
+                .request
+                .amounts
+                .iter()
+                .any(|(name, amount)| request.amounts.get(name) < amount);
         }
         self.displace(&key);
         self.forget_nomination(&key);
@@ -293,8 +352,14 @@ impl ClusterView {
         let id = self.id_of(node);
         let mut placed = PlacedPod::of(pod);
         placed.look = self.looks.add(&placed.look, id);
-        placed.rules.iter_mut().for_each(|rule| *rule = self.rules.add(rule, id));
-        placed.claims.iter().for_each(|claim| *self.claims_in_use.entry(claim.clone()).or_insert(0) += 1);
+        placed
+            .rules
+            .iter_mut()
+            .for_each(|rule| *rule = self.rules.add(rule, id));
+        placed
+            .claims
+            .iter()
+            .for_each(|claim| *self.claims_in_use.entry(claim.clone()).or_insert(0) += 1);
         *self.priorities.entry(priority(pod)).or_insert(0) += 1;
         self.nodes[id.0].add(Arc::new(placed));
         self.placed.insert(key, id);
@@ -303,8 +368,12 @@ impl ClusterView {
 
     /// Removes the pod from its node. Returns whether it had one.
     pub fn displace(&mut self, key: &Key) -> bool {
-        let Some(id) = self.placed.remove(key) else { return false };
-        let placed = self.nodes[id.0].remove(key).expect("the node has the pods that are placed on it");
+        let Some(id) = self.placed.remove(key) else {
+            return false;
+        };
+        let placed = self.nodes[id.0]
+            .remove(key)
+            .expect("the node has the pods that are placed on it");
         if let Entry::Occupied(mut pods) = self.priorities.entry(priority(&placed.pod)) {
             *pods.get_mut() -= 1;
             if *pods.get() == 0 {
@@ -312,7 +381,10 @@ impl ClusterView {
             }
         }
         self.looks.remove(&placed.look, id);
-        placed.rules.iter().for_each(|rule| self.rules.remove(rule, id));
+        placed
+            .rules
+            .iter()
+            .for_each(|rule| self.rules.remove(rule, id));
         for claim in &placed.claims {
             if let Some(users) = self.claims_in_use.get_mut(claim) {
                 *users -= 1;
@@ -334,7 +406,10 @@ impl ClusterView {
             None if is_deleted => self.forget_nomination(&pod.key()) | self.displace(&pod.key()),
             None => {
                 self.remember_topologies(pod);
-                let nominated = pod.status.as_ref().and_then(|status| status.nominated_node_name.as_deref());
+                let nominated = pod
+                    .status
+                    .as_ref()
+                    .and_then(|status| status.nominated_node_name.as_deref());
                 let is_waiting = pods::is_active(pod) && !self.placed.contains_key(&pod.key());
                 if let Some(node) = nominated.filter(|node| !node.is_empty() && is_waiting) {
                     self.nominate(pod, node);
@@ -353,5 +428,8 @@ fn looks_the_same(old: &Pod, new: &Pod) -> bool {
 /// `spec.priority`, which admission sets.
 #[must_use]
 pub(crate) fn priority(pod: &Pod) -> i32 {
-    pod.spec.as_ref().and_then(|spec| spec.priority).unwrap_or(0)
+    pod.spec
+        .as_ref()
+        .and_then(|spec| spec.priority)
+        .unwrap_or(0)
 }

@@ -1,8 +1,9 @@
-//! Server-side apply: tracks which manager owns which fields of an object, and merges applied configurations.
+//! Server-side apply: tracks which manager owns which fields of an object, and merges applied
+//! configurations.
 //!
-//! Pure functions over JSON. They behave as `k8s.io/apimachinery/pkg/util/managedfields`, which `apply/tests` checks with
-//! answers recorded from it. An entry in another API version is compared by its paths: versions of a kind name most
-//! fields alike.
+//! Pure functions over JSON. They behave as `k8s.io/apimachinery/pkg/util/managedfields`, which
+//! `apply/tests` checks with answers recorded from it. An entry in another API version is compared
+//! by its paths: versions of a kind name most fields alike.
 
 mod configuration;
 mod conflict;
@@ -68,7 +69,11 @@ impl<'a> Writer<'a> {
 
     fn entry(&self, is_apply: bool, fields: FieldSet<'a>) -> Entry<'a> {
         Entry {
-            manager: if self.manager.is_empty() { "unknown" } else { self.manager },
+            manager: if self.manager.is_empty() {
+                "unknown"
+            } else {
+                self.manager
+            },
             is_apply,
             api_version: self.api_version,
             subresource: self.subresource,
@@ -78,20 +83,27 @@ impl<'a> Writer<'a> {
     }
 }
 
-/// Records a create (`old` is `None`), update or patch in `new`'s `metadata.managedFields`. Never fails a write: if `new`
-/// does not match its type, the managers stay as they were.
+/// Records a create (`old` is `None`), update or patch in `new`'s `metadata.managedFields`. Never
+/// fails a write: if `new` does not match its type, the managers stay as they were.
 pub fn track_update(type_: TypeRef<'_>, old: Option<&Value>, new: &mut Value, writer: &Writer<'_>) {
-    let Some(Value::Object(metadata)) = new.get_mut("metadata") else { return };
-    let given = metadata.shift_remove("managedFields").filter(|list| !list.is_null());
+    let Some(Value::Object(metadata)) = new.get_mut("metadata") else {
+        return;
+    };
+    let given = metadata
+        .shift_remove("managedFields")
+        .filter(|list| !list.is_null());
     let before = old.and_then(managed_fields);
-    let tracked = tracked(type_, old, new, given, before, writer).unwrap_or_else(|_| before.cloned());
+    let tracked =
+        tracked(type_, old, new, given, before, writer).unwrap_or_else(|_| before.cloned());
     set_managed_fields(new, tracked);
 }
 
 /// A copy to edit. [`track_update`] puts `managedFields` back, which are often half of an object.
 #[must_use]
 pub fn without_managed_fields(object: &Value) -> Value {
-    let Value::Object(members) = object else { return object.clone() };
+    let Value::Object(members) = object else {
+        return object.clone();
+    };
     let copy = |(name, value): (&String, &Value)| match value {
         Value::Object(metadata) if name == "metadata" => {
             let others = metadata.iter().filter(|(name, _)| *name != "managedFields");
@@ -105,7 +117,10 @@ pub fn without_managed_fields(object: &Value) -> Value {
 }
 
 fn managed_fields(object: &Value) -> Option<&Value> {
-    object.get("metadata")?.get("managedFields").filter(|list| !list.is_null())
+    object
+        .get("metadata")?
+        .get("managedFields")
+        .filter(|list| !list.is_null())
 }
 
 fn set_managed_fields(object: &mut Value, list: Option<Value>) {
@@ -172,7 +187,11 @@ fn record_update<'a>(
     difference: Comparison<'a>,
     writer: &Writer<'a>,
 ) {
-    let Comparison { removed, modified, added } = difference;
+    let Comparison {
+        removed,
+        modified,
+        added,
+    } = difference;
     let changed = modified.union(added);
     for entry in &mut *entries {
         let fields = reconciled(std::mem::take(&mut entry.fields), type_);

@@ -26,7 +26,9 @@ pub const STRICT: Target = (strict, || {
     let yaml = "kind: Pod\nmetadata: {name: &n p, labels: {a: *n}}\nspec:\n  containers:\n  - name: \"c\"\n    args: [!!str 1]\n";
     vec![pod().to_string().into(), yaml.into()]
 });
-pub const PROTOBUF: Target = (protobuf, || protobuf::encode(&pod(), &pod_kind()).into_iter().collect());
+pub const PROTOBUF: Target = (protobuf, || {
+    protobuf::encode(&pod(), &pod_kind()).into_iter().collect()
+});
 pub const PATCH: Target = (patch, || {
     texts(&[
         r#"[{"op":"copy","from":"/spec/containers/0","path":"/spec/containers/-"},{"op":"remove","path":"/metadata/labels"}]"#,
@@ -45,7 +47,8 @@ pub const JSON_PATH: Target = (json_path, || {
         r".status.a\.b[*]",
     ];
     let conditions = json!([{"type": "Synced", "ok": false}, {"type": "Ready", "status": "True", "n": 3, "ok": true}]);
-    let object = json!({"status": {"conditions": conditions, "a.b": ["2020-02-29T00:00:00Z", 1.5, null]}});
+    let object =
+        json!({"status": {"conditions": conditions, "a.b": ["2020-02-29T00:00:00Z", 1.5, null]}});
     paths.map(|path| format!("{path}\n{object}").into()).into()
 });
 pub const STORED: Target = (stored, || {
@@ -78,13 +81,19 @@ fn pod() -> Value {
 }
 
 fn cel(data: &[u8]) -> bool {
-    let Ok(compiled) = Program::compile(&String::from_utf8_lossy(data), &[], Place::Validation) else { return false };
+    let Ok(compiled) = Program::compile(&String::from_utf8_lossy(data), &[], Place::Validation)
+    else {
+        return false;
+    };
     let result = compiled.program.run(&[], &mut Budget::default());
     result.as_ref().map(cel::Value::to_json).is_ok()
 }
 
 fn strict(data: &[u8]) -> bool {
-    let decoded = [strict::check(&pod_kind(), data), strict::check_yaml(&pod_kind(), data)];
+    let decoded = [
+        strict::check(&pod_kind(), data),
+        strict::check_yaml(&pod_kind(), data),
+    ];
     for decoded in decoded.iter().flatten() {
         // Whatever is accepted is also served as protobuf.
         let _ = protobuf::encode(&decoded.value, &pod_kind());
@@ -100,13 +109,27 @@ fn protobuf(data: &[u8]) -> bool {
 fn patch(data: &[u8]) -> bool {
     let (kind, mut live) = (pod_kind(), pod());
     let type_ = TypeRef::of_kind(&kind).expect("Pod is built in");
-    let writer = Writer { manager: "a", api_version: "v1", subresource: "", now: "2020-02-29T00:00:00Z", resets: &[] };
+    let writer = Writer {
+        manager: "a",
+        api_version: "v1",
+        subresource: "",
+        now: "2020-02-29T00:00:00Z",
+        resets: &[],
+    };
     apply::track_update(type_, None, &mut live, &writer);
-    let writer = Writer { manager: "b", ..writer };
+    let writer = Writer {
+        manager: "b",
+        ..writer
+    };
     let mut results = vec![patch::json(&live, data)];
     if let Ok(patch) = serde_json::from_slice::<Value>(data) {
-        results.extend([patch::merge(&live, &patch), patch::strategic(&live, &patch, &kind)]);
-        results.extend([false, true].map(|force| apply::apply(type_, Some(&live), &patch, &writer, force)));
+        results.extend([
+            patch::merge(&live, &patch),
+            patch::strategic(&live, &patch, &kind),
+        ]);
+        results.extend(
+            [false, true].map(|force| apply::apply(type_, Some(&live), &patch, &writer, force)),
+        );
     }
     let mut accepted = false;
     for mut patched in results.into_iter().flatten() {
@@ -129,34 +152,59 @@ fn json_path(data: &[u8]) -> bool {
     let columns = Columns::new(&json!({"additionalPrinterColumns": columns}));
 
     let cells = columns.cells(&object, str::to_owned);
-    assert_eq!(cells.len(), columns.definitions().count(), "each column has a cell");
+    assert_eq!(
+        cells.len(),
+        columns.definitions().count(),
+        "each column has a cell"
+    );
     cells.iter().any(|cell| !cell.is_null())
 }
 
 /// The input as a stored pod, for the fast check and for the parser that decides otherwise.
 fn stored(data: &[u8]) -> bool {
     let message = Table::get().named("core.v1.Pod").expect("Pod is built in");
-    let checked = stored::parse(data).filter(|object| stored::check_types(TypeRef::Message(message), object).is_ok());
-    let Some(outline) = stored::outline(message, data, &["spec.nodeName", "status"]) else { return false };
+    let checked = stored::parse(data)
+        .filter(|object| stored::check_types(TypeRef::Message(message), object).is_ok());
+    let Some(outline) = stored::outline(message, data, &["spec.nodeName", "status"]) else {
+        return false;
+    };
 
     let object = checked.expect("the fast check accepts only what the parser accepts");
-    for pointer in ["/kind", "/metadata/name", "/metadata/labels", "/spec/nodeName", "/status"] {
-        assert_eq!(outline.head.pointer(pointer), object.pointer(pointer), "both read the same {pointer}");
+    for pointer in [
+        "/kind",
+        "/metadata/name",
+        "/metadata/labels",
+        "/spec/nodeName",
+        "/status",
+    ] {
+        assert_eq!(
+            outline.head.pointer(pointer),
+            object.pointer(pointer),
+            "both read the same {pointer}"
+        );
     }
 
     let (before, after) = data.split_at(outline.version_at);
     let served = stored::parse(&[before, br#","resourceVersion":"7""#, after].concat());
-    assert!(served.is_some_and(|served| served["metadata"]["resourceVersion"] == "7"), "the version fits in");
+    assert!(
+        served.is_some_and(|served| served["metadata"]["resourceVersion"] == "7"),
+        "the version fits in"
+    );
     true
 }
 
 #[test]
 fn each_target_accepts_its_seeds_and_survives_their_prefixes() {
     for (run, seeds) in [CEL, STRICT, PROTOBUF, PATCH, JSON_PATH, STORED] {
-        let refused = seeds().into_iter().filter(|seed| !run(seed)).map(|seed| seed.escape_ascii().to_string());
+        let refused = seeds()
+            .into_iter()
+            .filter(|seed| !run(seed))
+            .map(|seed| seed.escape_ascii().to_string());
         assert_eq!(refused.collect::<Vec<_>>(), [""; 0]);
         for seed in seeds() {
-            (0..seed.len()).step_by(1 + seed.len() / 200).for_each(|length| _ = run(&seed[..length]));
+            (0..seed.len())
+                .step_by(1 + seed.len() / 200)
+                .for_each(|length| _ = run(&seed[..length]));
         }
     }
 }

@@ -1,9 +1,16 @@
 //! The types of the Kubernetes API: decoding, validation and patches, as pure functions.
 //!
-//! The generated `table.txt` lists the fields of each message with type, protobuf tag, whether Go has a pointer, and how
-//! it merges. It drives protobuf decoding, strict validation, strategic merge patch and server-side apply.
+//! The generated `table.txt` lists the fields of each message with type, protobuf tag, whether Go
+//! has a pointer, and how it merges. It drives protobuf decoding, strict validation, strategic
+//! merge patch and server-side apply.
 
-#![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests set up their own environment"))]
+#![cfg_attr(
+    test,
+    allow(
+        clippy::disallowed_methods,
+        reason = "tests set up their own environment"
+    )
+)]
 
 pub use self::structural::cel;
 
@@ -34,7 +41,11 @@ pub struct Gvk {
 impl Gvk {
     #[must_use]
     pub fn new(group: &str, version: &str, kind: &str) -> Self {
-        Self { group: group.to_owned(), version: version.to_owned(), kind: kind.to_owned() }
+        Self {
+            group: group.to_owned(),
+            version: version.to_owned(),
+            kind: kind.to_owned(),
+        }
     }
 
     /// `api_version` and `kind` as in an object: `batch/v1`, `Job`.

@@ -5,22 +5,29 @@ use serde_json::Value;
 use crate::limits::OBJECT_DEPTH_MAX;
 use crate::status::ApiError;
 
-/// Checks an object that is about to be stored. One that an earlier release stored may stay as deep as it is, or its
-/// finalizers could not be removed.
+/// Checks an object that is about to be stored. One that an earlier release stored may stay as deep
+/// as it is, or its finalizers could not be removed.
 ///
 /// # Errors
 /// 413 if it is too deep.
 pub fn check_stored(object: &Value, old: Option<&Value>) -> Result<(), ApiError> {
     let new = depth(object);
-    check(new).or_else(|error| if old.is_some_and(|old| new <= depth(old)) { Ok(()) } else { Err(error) })
+    check(new).or_else(|error| {
+        if old.is_some_and(|old| new <= depth(old)) {
+            Ok(())
+        } else {
+            Err(error)
+        }
+    })
 }
 
 pub(crate) fn check(depth: usize) -> Result<(), ApiError> {
     if depth <= OBJECT_DEPTH_MAX {
         return Ok(());
     }
-    let message =
-        format!("Request entity too large: Objects may not be nested more than {OBJECT_DEPTH_MAX} levels deep");
+    let message = format!(
+        "Request entity too large: Objects may not be nested more than {OBJECT_DEPTH_MAX} levels deep"
+    );
     Err(ApiError::new(413, "RequestEntityTooLarge", message))
 }
 

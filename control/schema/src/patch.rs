@@ -1,7 +1,7 @@
 //! The API's patch formats, as pure functions from object and patch to object.
 //!
-//! Server-side apply is not among them, because it also needs field ownership. The media type selects the format, and
-//! the result is defaulted and validated like any other update.
+//! Server-side apply is not among them, because it also needs field ownership. The media type
+//! selects the format, and the result is defaulted and validated like any other update.
 
 mod json_patch;
 mod list;
@@ -15,7 +15,8 @@ use serde_json::Value;
 use crate::Gvk;
 use crate::status::ApiError;
 
-/// RFC 6902. `ops` is the request body. 422 for a failed `test` or a missing path, 400 for a malformed body.
+/// RFC 6902. `ops` is the request body. 422 for a failed `test` or a missing path, 400 for a
+/// malformed body.
 pub fn json(doc: &Value, ops: &[u8]) -> Result<Value, ApiError> {
     json_patch::apply(doc, ops)
 }
@@ -30,8 +31,8 @@ pub fn merge_into(doc: Value, patch: &Value) -> Result<Value, ApiError> {
     merge::apply(doc, patch)
 }
 
-/// Kubernetes' strategic merge patch, which merges lists by the keys in the schema of `gvk`. 415 for a kind without a
-/// schema.
+/// Kubernetes' strategic merge patch, which merges lists by the keys in the schema of `gvk`. 415
+/// for a kind without a schema.
 pub fn strategic(doc: &Value, patch: &Value, gvk: &Gvk) -> Result<Value, ApiError> {
     strategic_into(doc.clone(), patch, gvk)
 }
@@ -41,10 +42,15 @@ pub fn strategic_into(doc: Value, patch: &Value, gvk: &Gvk) -> Result<Value, Api
     strategic::apply(doc, patch, gvk)
 }
 
-/// The error for a well-formed patch that does not apply. As in Kubernetes, the cause is only logged.
+/// The error for a well-formed patch that does not apply. As in Kubernetes, the cause is only
+/// logged.
 fn does_not_apply(why: &dyn std::fmt::Display) -> ApiError {
     tracing::debug!(%why, "patch does not apply");
-    let mut error = ApiError::new(422, "Invalid", "the server rejected our request due to an error in our request");
+    let mut error = ApiError::new(
+        422,
+        "Invalid",
+        "the server rejected our request due to an error in our request",
+    );
     error.details = Some(Value::Object(serde_json::Map::new()));
     error
 }

@@ -1,9 +1,11 @@
-//! Decodes `application/vnd.kubernetes.protobuf` bodies to JSON and encodes responses, using the schema table.
+//! Decodes `application/vnd.kubernetes.protobuf` bodies to JSON and encodes responses, using the
+//! schema table.
 //!
-//! A body is `k8s\0` and a `runtime.Unknown` with apiVersion, kind and the encoded message. Go's protobuf encoder
-//! writes all non-pointer fields, even if zero, while its JSON encoder omits most of them. Zero scalars are therefore
-//! dropped, except for pointers (`replicas: 0` is meaningful) and fields that Go's JSON always contains. Unknown fields
-//! are skipped, because newer clients may send them.
+//! A body is `k8s\0` and a `runtime.Unknown` with apiVersion, kind and the encoded message. Go's
+//! protobuf encoder writes all non-pointer fields, even if zero, while its JSON encoder omits most
+//! of them. Zero scalars are therefore dropped, except for pointers (`replicas: 0` is meaningful)
+//! and fields that Go's JSON always contains. Unknown fields are skipped, because newer clients may
+//! send them.
 
 mod encode;
 mod special;
@@ -59,7 +61,11 @@ struct Position<'a> {
 impl Position<'_> {
     fn deeper(self) -> Result<Self, DecodeError> {
         let depth = self.depth + 1;
-        if depth > DEPTH_MAX { Err(DecodeError::TooDeep) } else { Ok(Self { depth, ..self }) }
+        if depth > DEPTH_MAX {
+            Err(DecodeError::TooDeep)
+        } else {
+            Ok(Self { depth, ..self })
+        }
     }
 
     /// Counts a value before memory is allocated for it: an empty message takes only two bytes.
@@ -67,33 +73,55 @@ impl Position<'_> {
         let Expansion { values, objects } = self.expansion;
         values.set(values.get() + 1);
         objects.set(objects.get() + usize::from(matches!(element, Element::Message(_))));
-        let is_too_much = values.get() > limits::BODY_VALUES_MAX || objects.get() > limits::BODY_OBJECTS_MAX;
-        if is_too_much { Err(DecodeError::TooMany) } else { Ok(()) }
+        let is_too_much =
+            values.get() > limits::BODY_VALUES_MAX || objects.get() > limits::BODY_OBJECTS_MAX;
+        if is_too_much {
+            Err(DecodeError::TooMany)
+        } else {
+            Ok(())
+        }
     }
 }
 
-/// Decodes a `k8s\0` envelope, including `apiVersion` and `kind`. 400 for an invalid message or an unknown kind.
+/// Decodes a `k8s\0` envelope, including `apiVersion` and `kind`. 400 for an invalid message or an
+/// unknown kind.
 pub fn decode(body: &[u8]) -> Result<(Gvk, Value), ApiError> {
-    let refuse = |why: &dyn std::fmt::Display| ApiError::bad_request(format!("invalid protobuf body: {why}"));
+    let refuse = |why: &dyn std::fmt::Display| {
+        ApiError::bad_request(format!("invalid protobuf body: {why}"))
+    };
     let body = body.strip_prefix(MAGIC).ok_or_else(|| {
         ApiError::bad_request("provided data does not appear to be a protobuf message, expected prefix [107 56 115 0]")
     })?;
     let unknown = Unknown::parse(body).map_err(|e| refuse(&e))?;
     let gvk = Gvk::from_api_version(unknown.api_version, unknown.kind);
     let Some(message) = Table::get().kind(&gvk) else {
-        let Unknown { api_version, kind, .. } = unknown;
-        return Err(ApiError::bad_request(format!("no kind \"{kind}\" is registered for version \"{api_version}\"")));
+        let Unknown {
+            api_version, kind, ..
+        } = unknown;
+        return Err(ApiError::bad_request(format!(
+            "no kind \"{kind}\" is registered for version \"{api_version}\""
+        )));
     };
     let mut object = Map::new();
     object.insert("apiVersion".into(), unknown.api_version.into());
     object.insert("kind".into(), unknown.kind.into());
     let expansion = Expansion::default();
-    decode_fields(&mut object, message, &[], unknown.raw, Position { depth: 0, expansion: &expansion }).map_err(
-        |e| {
-            let Gvk { version, kind, .. } = &gvk;
-            ApiError::bad_request(format!("{kind} in version \"{version}\" cannot be handled as a {kind}: proto: {e}"))
+    decode_fields(
+        &mut object,
+        message,
+        &[],
+        unknown.raw,
+        Position {
+            depth: 0,
+            expansion: &expansion,
         },
-    )?;
+    )
+    .map_err(|e| {
+        let Gvk { version, kind, .. } = &gvk;
+        ApiError::bad_request(format!(
+            "{kind} in version \"{version}\" cannot be handled as a {kind}: proto: {e}"
+        ))
+    })?;
     Ok((gvk, Value::Object(object)))
 }
 
@@ -129,7 +157,8 @@ impl<'a> Unknown<'a> {
     }
 }
 
-/// Decodes fields of `message` into `object`. `outer` are the field numbers of the inlined messages that contain them.
+/// Decodes fields of `message` into `object`. `outer` are the field numbers of the inlined messages
+/// that contain them.
 fn decode_fields(
     object: &mut Map<String, Value>,
     message: &'static Message,
@@ -175,14 +204,22 @@ fn decode_field(
             }
         }
         Shape::List => {
-            let list = object.entry(field.name).or_insert_with(|| Value::Array(Vec::new()));
-            let Value::Array(list) = list else { return Err(DecodeError::Malformed("list")) };
+            let list = object
+                .entry(field.name)
+                .or_insert_with(|| Value::Array(Vec::new()));
+            let Value::Array(list) = list else {
+                return Err(DecodeError::Malformed("list"));
+            };
             decode_item(list, field, tag, wire, at)?;
         }
         Shape::Map | Shape::MapOfLists => {
             let (key, value) = decode_entry(field, tag, wire, at)?;
-            let map = object.entry(field.name).or_insert_with(|| Value::Object(Map::new()));
-            let Value::Object(map) = map else { return Err(DecodeError::Malformed("map")) };
+            let map = object
+                .entry(field.name)
+                .or_insert_with(|| Value::Object(Map::new()));
+            let Value::Object(map) = map else {
+                return Err(DecodeError::Malformed("map"));
+            };
             map.insert(key, value);
         }
     }
@@ -257,7 +294,12 @@ fn decode_entry(
 }
 
 /// `None` for values that JSON omits: the zero time, and an empty raw extension.
-fn decode_element(element: Element, tag: u32, wire: Wire<'_>, at: Position<'_>) -> Result<Option<Value>, DecodeError> {
+fn decode_element(
+    element: Element,
+    tag: u32,
+    wire: Wire<'_>,
+    at: Position<'_>,
+) -> Result<Option<Value>, DecodeError> {
     at.count(element)?;
     Ok(Some(match element {
         Element::String => wire.text(tag)?.into(),
@@ -274,7 +316,13 @@ fn decode_element(element: Element, tag: u32, wire: Wire<'_>, at: Position<'_>) 
         Element::Raw | Element::Fields => return special::raw(wire.bytes(tag)?),
         Element::Message(id) => {
             let mut object = Map::new();
-            decode_fields(&mut object, Table::get().message(id), &[], wire.bytes(tag)?, at.deeper()?)?;
+            decode_fields(
+                &mut object,
+                Table::get().message(id),
+                &[],
+                wire.bytes(tag)?,
+                at.deeper()?,
+            )?;
             Value::Object(object)
         }
         Element::SchemaOr(simpler, id) => decode_schema_or(simpler, id, wire.bytes(tag)?, at)?,
@@ -282,8 +330,17 @@ fn decode_element(element: Element, tag: u32, wire: Wire<'_>, at: Position<'_>) 
 }
 
 /// {1: bool, 2: schema}, {1: schema, 2: schemas} or {1: schema, 2: strings}.
-fn decode_schema_or(simpler: Simpler, id: MessageId, bytes: &[u8], at: Position<'_>) -> Result<Value, DecodeError> {
-    let mut value = if simpler == Simpler::Bool { false.into() } else { Value::Null };
+fn decode_schema_or(
+    simpler: Simpler,
+    id: MessageId,
+    bytes: &[u8],
+    at: Position<'_>,
+) -> Result<Value, DecodeError> {
+    let mut value = if simpler == Simpler::Bool {
+        false.into()
+    } else {
+        Value::Null
+    };
     let mut items = Vec::new();
     let mut fields = Reader::new(bytes);
     while let Some((tag, wire)) = fields.next()? {
@@ -296,7 +353,11 @@ fn decode_schema_or(simpler: Simpler, id: MessageId, bytes: &[u8], at: Position<
             _ => {}
         }
     }
-    Ok(if items.is_empty() { value } else { Value::Array(items) })
+    Ok(if items.is_empty() {
+        value
+    } else {
+        Value::Array(items)
+    })
 }
 
 #[cfg(test)]

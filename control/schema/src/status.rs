@@ -1,6 +1,7 @@
 //! API errors as Kubernetes `Status` objects.
 //!
-//! Messages are upstream's word for word: kubectl prints them, and clients match on `reason` and sometimes on text.
+//! Messages are upstream's word for word: kubectl prints them, and clients match on `reason` and
+//! sometimes on text.
 
 use std::borrow::Cow;
 
@@ -8,7 +9,8 @@ use serde_json::{Map, Value, json};
 
 use crate::limits;
 
-/// Truncates `text` after about `size_max` bytes, so that a response never echoes a megabyte of input.
+/// Truncates `text` after about `size_max` bytes, so that a response never echoes a megabyte of
+/// input.
 #[must_use]
 pub fn truncated(text: &str, size_max: usize) -> Cow<'_, str> {
     if text.len() <= size_max {
@@ -22,8 +24,8 @@ fn truncated_value(value: &str) -> Cow<'_, str> {
     truncated(value, limits::SHOWN_VALUE_SIZE_MAX)
 }
 
-/// The start of a value as JSON. The rest is never written out, because each item of a long list may have an error that
-/// shows the whole list.
+/// The start of a value as JSON. The rest is never written out, because each item of a long list
+/// may have an error that shows the whole list.
 fn truncated_json(value: &Value) -> String {
     // With room for one more character, which shows that there is a rest.
     let mut start = std::io::Cursor::new([0; limits::SHOWN_VALUE_SIZE_MAX + 4]);
@@ -37,7 +39,8 @@ fn truncated_json(value: &Value) -> String {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FieldError {
     /// `FieldValueRequired`, `FieldValueInvalid`, `FieldValueNotSupported`, `FieldValueForbidden`,
-    /// `FieldValueDuplicate`, `FieldValueNotFound`, `FieldValueTooLong`, `FieldValueTooMany`, `FieldValueTypeInvalid`.
+    /// `FieldValueDuplicate`, `FieldValueNotFound`, `FieldValueTooLong`, `FieldValueTooMany`,
+    /// `FieldValueTypeInvalid`.
     pub reason: &'static str,
     /// `spec.containers[0].image`.
     pub field: String,
@@ -47,24 +50,51 @@ pub struct FieldError {
 
 impl FieldError {
     pub fn required(field: impl Into<String>, detail: &str) -> Self {
-        let message = if detail.is_empty() { "Required value".to_owned() } else { format!("Required value: {detail}") };
-        Self { reason: "FieldValueRequired", field: field.into(), message }
+        let message = if detail.is_empty() {
+            "Required value".to_owned()
+        } else {
+            format!("Required value: {detail}")
+        };
+        Self {
+            reason: "FieldValueRequired",
+            field: field.into(),
+            message,
+        }
     }
 
     /// Formats `value` as Kubernetes does: strings quoted, numbers bare.
     pub fn invalid(field: impl Into<String>, value: &Value, detail: &str) -> Self {
         let message = format!("Invalid value: {}: {detail}", truncated_json(value));
-        Self { reason: "FieldValueInvalid", field: field.into(), message }
+        Self {
+            reason: "FieldValueInvalid",
+            field: field.into(),
+            message,
+        }
     }
 
     pub fn not_supported(field: impl Into<String>, value: &str, supported: &[&str]) -> Self {
-        let list = supported.iter().map(|s| format!("{s:?}")).collect::<Vec<_>>().join(", ");
-        let message = format!("Unsupported value: {:?}: supported values: {list}", truncated_value(value));
-        Self { reason: "FieldValueNotSupported", field: field.into(), message }
+        let list = supported
+            .iter()
+            .map(|s| format!("{s:?}"))
+            .collect::<Vec<_>>()
+            .join(", ");
+        let message = format!(
+            "Unsupported value: {:?}: supported values: {list}",
+            truncated_value(value)
+        );
+        Self {
+            reason: "FieldValueNotSupported",
+            field: field.into(),
+            message,
+        }
     }
 
     pub fn forbidden(field: impl Into<String>, detail: &str) -> Self {
-        Self { reason: "FieldValueForbidden", field: field.into(), message: format!("Forbidden: {detail}") }
+        Self {
+            reason: "FieldValueForbidden",
+            field: field.into(),
+            message: format!("Forbidden: {detail}"),
+        }
     }
 
     pub fn duplicate(field: impl Into<String>, value: &Value) -> Self {
@@ -85,16 +115,28 @@ impl FieldError {
 
     pub fn too_long(field: impl Into<String>, max_bytes: usize) -> Self {
         let message = format!("Too long: may not be more than {max_bytes} bytes");
-        Self { reason: "FieldValueTooLong", field: field.into(), message }
+        Self {
+            reason: "FieldValueTooLong",
+            field: field.into(),
+            message,
+        }
     }
 
     pub fn too_many(field: impl Into<String>, count: usize, max: usize) -> Self {
         let message = format!("Too many: {count}: must have at most {max} items");
-        Self { reason: "FieldValueTooMany", field: field.into(), message }
+        Self {
+            reason: "FieldValueTooMany",
+            field: field.into(),
+            message,
+        }
     }
 
     pub fn type_invalid(field: impl Into<String>, detail: &str) -> Self {
-        Self { reason: "FieldValueTypeInvalid", field: field.into(), message: format!("Invalid value: {detail}") }
+        Self {
+            reason: "FieldValueTypeInvalid",
+            field: field.into(),
+            message: format!("Invalid value: {detail}"),
+        }
     }
 }
 
@@ -114,12 +156,22 @@ pub struct ApiError {
 /// `pods` or `leases.coordination.k8s.io`.
 #[must_use]
 pub fn qualified_resource(group: &str, resource: &str) -> String {
-    if group.is_empty() { resource.to_owned() } else { format!("{resource}.{group}") }
+    if group.is_empty() {
+        resource.to_owned()
+    } else {
+        format!("{resource}.{group}")
+    }
 }
 
 impl ApiError {
     pub fn new(code: u16, reason: &'static str, message: impl Into<String>) -> Self {
-        Self { code, reason, message: message.into(), details: None, continue_token: None }
+        Self {
+            code,
+            reason,
+            message: message.into(),
+            details: None,
+            continue_token: None,
+        }
     }
 
     fn named(mut self, group: &str, kind: &str, name: &str) -> Self {
@@ -140,19 +192,29 @@ impl ApiError {
     #[must_use]
     pub fn not_found(group: &str, resource: &str, name: &str) -> Self {
         let what = qualified_resource(group, resource);
-        Self::new(404, "NotFound", format!("{what} \"{name}\" not found")).named(group, resource, name)
+        Self::new(404, "NotFound", format!("{what} \"{name}\" not found"))
+            .named(group, resource, name)
     }
 
     /// For paths and resources that are not served.
     #[must_use]
     pub fn unknown_resource() -> Self {
-        Self::new(404, "NotFound", "the server could not find the requested resource")
+        Self::new(
+            404,
+            "NotFound",
+            "the server could not find the requested resource",
+        )
     }
 
     #[must_use]
     pub fn already_exists(group: &str, resource: &str, name: &str) -> Self {
         let what = qualified_resource(group, resource);
-        Self::new(409, "AlreadyExists", format!("{what} \"{name}\" already exists")).named(group, resource, name)
+        Self::new(
+            409,
+            "AlreadyExists",
+            format!("{what} \"{name}\" already exists"),
+        )
+        .named(group, resource, name)
     }
 
     #[must_use]
@@ -174,16 +236,29 @@ impl ApiError {
     pub fn invalid(group: &str, kind: &str, name: &str, errors: &[FieldError]) -> Self {
         let left_out = errors.len().saturating_sub(limits::FIELD_ERRORS_MAX);
         let errors = &errors[..errors.len() - left_out];
-        let mut texts: Vec<String> = errors.iter().map(|e| format!("{}: {}", e.field, e.message)).collect();
+        let mut texts: Vec<String> = errors
+            .iter()
+            .map(|e| format!("{}: {}", e.field, e.message))
+            .collect();
         if left_out > 0 {
             texts.push(format!("and {left_out} more"));
         }
-        let list = if let [one] = texts.as_slice() { one.clone() } else { format!("[{}]", texts.join(", ")) };
+        let list = if let [one] = texts.as_slice() {
+            one.clone()
+        } else {
+            format!("[{}]", texts.join(", "))
+        };
         let what = qualified_resource(group, kind);
-        let mut error = Self::new(422, "Invalid", format!("{what} \"{}\" is invalid: {list}", truncated_value(name)))
-            .named(group, kind, name);
-        let causes: Vec<Value> =
-            errors.iter().map(|e| json!({"reason": e.reason, "message": e.message, "field": e.field})).collect();
+        let mut error = Self::new(
+            422,
+            "Invalid",
+            format!("{what} \"{}\" is invalid: {list}", truncated_value(name)),
+        )
+        .named(group, kind, name);
+        let causes: Vec<Value> = errors
+            .iter()
+            .map(|e| json!({"reason": e.reason, "message": e.message, "field": e.field}))
+            .collect();
         if let Some(Value::Object(details)) = &mut error.details {
             details.insert("causes".into(), Value::Array(causes));
         }
@@ -202,13 +277,26 @@ impl ApiError {
     #[must_use]
     pub fn forbidden(group: &str, resource: &str, name: &str, why: &str) -> Self {
         let what = qualified_resource(group, resource);
-        let quoted = if name.is_empty() { String::new() } else { format!(" \"{name}\"") };
-        Self::new(403, "Forbidden", format!("{what}{quoted} is forbidden: {why}")).named(group, resource, name)
+        let quoted = if name.is_empty() {
+            String::new()
+        } else {
+            format!(" \"{name}\"")
+        };
+        Self::new(
+            403,
+            "Forbidden",
+            format!("{what}{quoted} is forbidden: {why}"),
+        )
+        .named(group, resource, name)
     }
 
     #[must_use]
     pub fn method_not_allowed() -> Self {
-        Self::new(405, "MethodNotAllowed", "the server does not allow this method on the requested resource")
+        Self::new(
+            405,
+            "MethodNotAllowed",
+            "the server does not allow this method on the requested resource",
+        )
     }
 
     pub fn unsupported_media_type(message: impl Into<String>) -> Self {
@@ -222,21 +310,31 @@ impl ApiError {
     /// A request that exceeded its deadline.
     #[must_use]
     pub fn timeout() -> Self {
-        Self::new(504, "Timeout", "Timeout: request did not complete within the allotted timeout")
+        Self::new(
+            504,
+            "Timeout",
+            "Timeout: request did not complete within the allotted timeout",
+        )
     }
 
     /// A read at a revision that this server has not reached yet. Clients retry after a second.
     #[must_use]
     pub fn too_large_resource_version(requested: i64, current: i64) -> Self {
-        let message = format!("Timeout: Too large resource version: {requested}, current: {current}");
+        let message =
+            format!("Timeout: Too large resource version: {requested}, current: {current}");
         let mut error = Self::new(504, "Timeout", message);
-        let cause = json!({"reason": "ResourceVersionTooLarge", "message": "Too large resource version"});
+        let cause =
+            json!({"reason": "ResourceVersionTooLarge", "message": "Too large resource version"});
         error.details = Some(json!({"causes": [cause], "retryAfterSeconds": 1}));
         error
     }
 
     pub fn internal(message: impl std::fmt::Display) -> Self {
-        Self::new(500, "InternalError", format!("Internal error occurred: {message}"))
+        Self::new(
+            500,
+            "InternalError",
+            format!("Internal error occurred: {message}"),
+        )
     }
 
     /// The store is unreachable or has no quorum. Clients retry after the given seconds.
@@ -249,7 +347,8 @@ impl ApiError {
     /// The request was throttled. Clients retry after the given seconds.
     #[must_use]
     pub fn too_many_requests(retry_after_s: u64) -> Self {
-        let message = "the server has received too many requests and has asked us to try again later";
+        let message =
+            "the server has received too many requests and has asked us to try again later";
         let mut error = Self::new(429, "TooManyRequests", message);
         error.details = Some(json!({"retryAfterSeconds": retry_after_s}));
         error

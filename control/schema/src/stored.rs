@@ -1,8 +1,8 @@
 //! Reads stored objects, whoever wrote them, and tells whether clients can decode them.
 //!
-//! A client decodes a list as a whole, so one object that is too deep or has a field of the wrong type would hide all
-//! others from it. [`parse`] cuts off what is too deep, and [`check_types`] finds the rest. No error repeats a value,
-//! because errors are logged.
+//! A client decodes a list as a whole, so one object that is too deep or has a field of the wrong
+//! type would hide all others from it. [`parse`] cuts off what is too deep, and [`check_types`]
+//! finds the rest. No error repeats a value, because errors are logged.
 
 mod outline;
 
@@ -23,11 +23,13 @@ use crate::types::TypeRef;
 /// serde_json replaces an object with this key by the JSON in its string, or fails.
 const RESERVED_KEY: &str = "$serde_json::private::RawValue";
 
-/// Parses a stored object. Lists and objects at the deepest level that is served lose their contents. `None` if it is
-/// not a JSON object.
+/// Parses a stored object. Lists and objects at the deepest level that is served lose their
+/// contents. `None` if it is not a JSON object.
 #[must_use]
 pub fn parse(json: &[u8]) -> Option<Value> {
-    serde_json::from_slice(&shallow(json)?).ok().filter(Value::is_object)
+    serde_json::from_slice(&shallow(json)?)
+        .ok()
+        .filter(Value::is_object)
 }
 
 /// Works on the text, because the parser refuses deep documents.
@@ -40,7 +42,8 @@ fn shallow(json: &[u8]) -> Option<Cow<'_, [u8]>> {
         match byte {
             b'"' => {
                 let end = string_end(json, at)?;
-                if json[at + 1..end] == *RESERVED_KEY.as_bytes() && json.get(end + 1) == Some(&b':') {
+                if json[at + 1..end] == *RESERVED_KEY.as_bytes() && json.get(end + 1) == Some(&b':')
+                {
                     return None;
                 }
                 at = end;
@@ -89,16 +92,17 @@ fn string_end(json: &[u8], start: usize) -> Option<usize> {
 /// 400 if it has the one key that our parser cannot read.
 pub fn check_keys(value: &Value) -> Result<(), ApiError> {
     match value {
-        Value::Object(map) if map.keys().any(|key| key == RESERVED_KEY) => {
-            Err(ApiError::bad_request(format!("the key {RESERVED_KEY:?} is reserved")))
-        }
+        Value::Object(map) if map.keys().any(|key| key == RESERVED_KEY) => Err(
+            ApiError::bad_request(format!("the key {RESERVED_KEY:?} is reserved")),
+        ),
         Value::Object(map) => map.values().try_for_each(check_keys),
         Value::Array(items) => items.iter().try_for_each(check_keys),
         _ => Ok(()),
     }
 }
 
-/// Checks that typed clients can decode an object. Of a custom resource, they know only the metadata.
+/// Checks that typed clients can decode an object. Of a custom resource, they know only the
+/// metadata.
 ///
 /// # Errors
 /// The path of the first field that has a wrong type or format, without indices and keys.
@@ -106,7 +110,9 @@ pub fn check_types(type_: TypeRef<'_>, object: &Value) -> Result<(), String> {
     if let TypeRef::Message(message) = type_ {
         return check_message(message, object);
     }
-    let metadata = Table::get().named("meta.v1.ObjectMeta").expect("the table has the metadata");
+    let metadata = Table::get()
+        .named("meta.v1.ObjectMeta")
+        .expect("the table has the metadata");
     check_message(metadata, &object["metadata"]).map_err(|path| format!(".metadata{path}"))
 }
 
@@ -121,19 +127,36 @@ fn check_message(message: &Message, value: &Value) -> Result<(), String> {
 
 fn check_field(field: &Field, value: &Value) -> Result<(), String> {
     let one = |value: &Value| check_element(field.element, value);
-    let list = |value: &Value| value.as_array().ok_or_else(String::new)?.iter().try_for_each(one);
+    let list = |value: &Value| {
+        value
+            .as_array()
+            .ok_or_else(String::new)?
+            .iter()
+            .try_for_each(one)
+    };
     match field.shape {
         Shape::One => one(value),
         Shape::List => list(value),
-        Shape::Map => value.as_object().ok_or_else(String::new)?.values().try_for_each(one),
-        Shape::MapOfLists => {
-            value.as_object().ok_or_else(String::new)?.values().filter(|list| !list.is_null()).try_for_each(list)
-        }
+        Shape::Map => value
+            .as_object()
+            .ok_or_else(String::new)?
+            .values()
+            .try_for_each(one),
+        Shape::MapOfLists => value
+            .as_object()
+            .ok_or_else(String::new)?
+            .values()
+            .filter(|list| !list.is_null())
+            .try_for_each(list),
     }
 }
 
 fn check_element(element: Element, value: &Value) -> Result<(), String> {
-    let is_int32 = || value.as_i64().is_some_and(|number| i32::try_from(number).is_ok());
+    let is_int32 = || {
+        value
+            .as_i64()
+            .is_some_and(|number| i32::try_from(number).is_ok())
+    };
     let is_right = match element {
         Element::Message(id) => return check_message(Table::get().message(id), value),
         Element::String => value.is_string(),
@@ -159,7 +182,8 @@ fn is_text_of(element: Element, text: &str) -> bool {
         Element::Quantity => Quantity::parse(text).is_ok(),
         // Go has no years before 0, which are written with a sign.
         Element::Time | Element::MicroTime => {
-            text.starts_with(|first: char| first.is_ascii_digit()) && text.parse::<jiff::Timestamp>().is_ok()
+            text.starts_with(|first: char| first.is_ascii_digit())
+                && text.parse::<jiff::Timestamp>().is_ok()
         }
         _ => true,
     }
@@ -180,14 +204,29 @@ mod tests {
             let text = format!(r#"{{"a":"\"[{{\\","b":{deep},"c":{deep},"d":1}}"#);
             let object = parse(text.as_bytes()).unwrap();
             assert_eq!(depth(&object), SERVED_DEPTH_MAX.min(levels + 1));
-            assert_eq!((&object["a"], &object["b"], &object["d"]), (&json!("\"[{\\"), &object["c"], &json!(1)));
-            assert_eq!(text.len() == object.to_string().len(), levels < SERVED_DEPTH_MAX);
+            assert_eq!(
+                (&object["a"], &object["b"], &object["d"]),
+                (&json!("\"[{\\"), &object["c"], &json!(1))
+            );
+            assert_eq!(
+                text.len() == object.to_string().len(),
+                levels < SERVED_DEPTH_MAX
+            );
         }
     }
 
     #[test]
     fn anything_but_a_json_object_is_refused() {
-        for text in ["", "k8s\0", "[]", "{", "}", "{\"a", "{\"a\\", &format!(r#"{{"a":{{"{RESERVED_KEY}":"1"}}}}"#)] {
+        for text in [
+            "",
+            "k8s\0",
+            "[]",
+            "{",
+            "}",
+            "{\"a",
+            "{\"a\\",
+            &format!(r#"{{"a":{{"{RESERVED_KEY}":"1"}}}}"#),
+        ] {
             assert_eq!(parse(text.as_bytes()), None, "{text}");
         }
         assert!(check_keys(&json!({"a": [{"b": 1, RESERVED_KEY: "1"}]})).is_err());
@@ -198,16 +237,37 @@ mod tests {
     fn a_wrong_type_is_named_without_its_value() {
         let pod = TypeRef::of_kind(&Gvk::new("", "v1", "Pod")).unwrap();
         for (object, expected) in [
-            (json!({"metadata": {"creationTimestamp": null}, "spec": {"later": 1, "overhead": {"cpu": 1}}}), ""),
-            (json!({"spec": {"containers": [{"args": [null]}]}}), ".spec.containers.args"),
+            (
+                json!({"metadata": {"creationTimestamp": null}, "spec": {"later": 1, "overhead": {"cpu": 1}}}),
+                "",
+            ),
+            (
+                json!({"spec": {"containers": [{"args": [null]}]}}),
+                ".spec.containers.args",
+            ),
             (json!({"spec": {"priority": 1_u64 << 31}}), ".spec.priority"),
-            (json!({"spec": {"overhead": {"cpu": "much"}}}), ".spec.overhead"),
-            (json!({"metadata": {"labels": {"a": 1}}}), ".metadata.labels"),
-            (json!({"status": {"startTime": "-000001-01-01T00:00:00Z"}}), ".status.startTime"),
+            (
+                json!({"spec": {"overhead": {"cpu": "much"}}}),
+                ".spec.overhead",
+            ),
+            (
+                json!({"metadata": {"labels": {"a": 1}}}),
+                ".metadata.labels",
+            ),
+            (
+                json!({"status": {"startTime": "-000001-01-01T00:00:00Z"}}),
+                ".status.startTime",
+            ),
             (json!({"status": "fine"}), ".status"),
         ] {
-            assert_eq!(check_types(pod, &object).err().unwrap_or_default(), expected);
+            assert_eq!(
+                check_types(pod, &object).err().unwrap_or_default(),
+                expected
+            );
         }
-        assert_eq!(check_types(TypeRef::Untyped, &json!({"metadata": {"uid": 1}})), Err(".metadata.uid".to_owned()));
+        assert_eq!(
+            check_types(TypeRef::Untyped, &json!({"metadata": {"uid": 1}})),
+            Err(".metadata.uid".to_owned())
+        );
     }
 }

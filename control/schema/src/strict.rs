@@ -1,11 +1,13 @@
-//! Decodes JSON and YAML bodies strictly: prunes and reports unknown fields, reports duplicates, rejects wrong types.
+//! Decodes JSON and YAML bodies strictly: prunes and reports unknown fields, reports duplicates,
+//! rejects wrong types.
 //!
-//! It does so in one pass over the text, because a `Value` no longer contains duplicates, and errors should follow the
-//! order of the document. Like Go's decoder it treats `null` as absent, keeps the last duplicate or merges objects, and
-//! normalizes values (times to UTC, quantities and bytes to their canonical text). Messages match Kubernetes'.
+//! It does so in one pass over the text, because a `Value` no longer contains duplicates, and
+//! errors should follow the order of the document. Like Go's decoder it treats `null` as absent,
+//! keeps the last duplicate or merges objects, and normalizes values (times to UTC, quantities and
+//! bytes to their canonical text). Messages match Kubernetes'.
 //!
-//! To keep small bodies from expanding into large objects, the number of values is limited, YAML aliases included.
-//! Reported errors are limited to 100, as in `sigs.k8s.io/json`.
+//! To keep small bodies from expanding into large objects, the number of values is limited, YAML
+//! aliases included. Reported errors are limited to 100, as in `sigs.k8s.io/json`.
 
 mod leaf;
 mod walk;
@@ -24,20 +26,27 @@ use walk::{Expect, Node, Walk};
 pub struct Decoded {
     /// Without unknown fields. The last duplicate wins, but in JSON, typed objects and maps merge.
     pub value: Value,
-    /// `unknown field "spec.foo"` or `duplicate field "spec.replicas"`, in document order. `Warn` returns them as
-    /// `Warning` headers, `Strict` as an error.
+    /// `unknown field "spec.foo"` or `duplicate field "spec.replicas"`, in document order. `Warn`
+    /// returns them as `Warning` headers, `Strict` as an error.
     pub strict_errors: Vec<String>,
 }
 
-/// Decodes a JSON body as `gvk`. 400 for invalid JSON or a wrong type. Without a schema, the body is only parsed.
+/// Decodes a JSON body as `gvk`. 400 for invalid JSON or a wrong type. Without a schema, the body
+/// is only parsed.
 pub fn check(gvk: &Gvk, raw: &[u8]) -> Result<Decoded, ApiError> {
     read_json(gvk, raw, Walk::of_json())
 }
 
 fn read_json(gvk: &Gvk, raw: &[u8], mut walk: Walk) -> Result<Decoded, ApiError> {
     let mut text = serde_json::Deserializer::from_slice(raw);
-    let read = Node { walk: &mut walk, expect: expectation(gvk) }.deserialize(&mut text);
-    let value = read.and_then(|value| text.end().map(|()| value)).map_err(|e| decoding_error(gvk, &e))?;
+    let read = Node {
+        walk: &mut walk,
+        expect: expectation(gvk),
+    }
+    .deserialize(&mut text);
+    let value = read
+        .and_then(|value| text.end().map(|()| value))
+        .map_err(|e| decoding_error(gvk, &e))?;
     finish(gvk, walk, value)
 }
 
@@ -46,14 +55,21 @@ pub fn check_yaml(gvk: &Gvk, raw: &[u8]) -> Result<Decoded, ApiError> {
     let mut walk = Walk::default();
     let value = read_yaml(raw, &mut walk, expectation(gvk))?;
     // In YAML, Go names duplicates by line, and before the unknown fields.
-    let count = walk.strict_errors.extract_if(.., |error| error.starts_with("duplicate ")).count();
+    let count = walk
+        .strict_errors
+        .extract_if(.., |error| error.starts_with("duplicate "))
+        .count();
     if count > 0 {
-        walk.strict_errors.splice(..0, yaml::duplicates(raw, count).iter().map(ToString::to_string));
+        walk.strict_errors.splice(
+            ..0,
+            yaml::duplicates(raw, count).iter().map(ToString::to_string),
+        );
     }
     finish(gvk, walk, value)
 }
 
-/// Decodes a YAML body that is probably JSON, as those of server-side apply are. JSON is faster to read.
+/// Decodes a YAML body that is probably JSON, as those of server-side apply are. JSON is faster to
+/// read.
 pub fn check_json_or_yaml(gvk: &Gvk, raw: &[u8]) -> Result<Decoded, ApiError> {
     match read_json(gvk, raw, Walk::default()) {
         Err(_) if serde_json::from_slice::<IgnoredAny>(raw).is_err() => check_yaml(gvk, raw),
@@ -67,8 +83,9 @@ pub fn plain_yaml(raw: &[u8]) -> Result<Value, ApiError> {
 }
 
 fn read_yaml(raw: &[u8], walk: &mut Walk, expect: Expect) -> Result<Option<Value>, ApiError> {
-    yaml::from_slice_seed(raw, Node { walk, expect })
-        .map_err(|error| ApiError::bad_request(format!("error converting YAML to JSON: yaml: {error}")))
+    yaml::from_slice_seed(raw, Node { walk, expect }).map_err(|error| {
+        ApiError::bad_request(format!("error converting YAML to JSON: yaml: {error}"))
+    })
 }
 
 /// Duplicate fields in a body without a schema, such as a patch.
@@ -77,62 +94,90 @@ pub fn duplicates(raw: &[u8]) -> Vec<String> {
     let mut walk = Walk::default();
     let mut text = serde_json::Deserializer::from_slice(raw);
     // The actual parser reports invalid JSON.
-    let _ = Node { walk: &mut walk, expect: Expect::Anything }.deserialize(&mut text);
+    let _ = Node {
+        walk: &mut walk,
+        expect: Expect::Anything,
+    }
+    .deserialize(&mut text);
     walk.strict_errors
 }
 
 /// Removes and reports unknown fields of a patched object. 400 for a wrong type.
 pub fn prune(gvk: &Gvk, object: &mut Value) -> Result<Vec<String>, ApiError> {
     let mut walk = Walk::default();
-    let node = Node { walk: &mut walk, expect: expectation(gvk) };
-    let value = node.deserialize(object.take()).map_err(|e| decoding_error(gvk, &e))?;
+    let node = Node {
+        walk: &mut walk,
+        expect: expectation(gvk),
+    };
+    let value = node
+        .deserialize(object.take())
+        .map_err(|e| decoding_error(gvk, &e))?;
     let decoded = finish(gvk, walk, value)?;
     *object = decoded.value;
     Ok(decoded.strict_errors)
 }
 
-/// Reads a message at `path` of a custom resource. Returns it without unknown fields, and their paths. The error is one of
-/// type.
+/// Reads a message at `path` of a custom resource. Returns it without unknown fields, and their
+/// paths. The error is one of type.
 pub(crate) fn read_message(
     message: &'static Message,
     path: &str,
     value: Value,
 ) -> Result<(Value, Vec<String>), String> {
     let mut walk = Walk::below(path);
-    let node = Node { walk: &mut walk, expect: Expect::Message(message) };
+    let node = Node {
+        walk: &mut walk,
+        expect: Expect::Message(message),
+    };
     let value = node.deserialize(value).map_err(|error| error.to_string())?;
     let path = |error: &String| {
-        let path = error.strip_prefix("unknown field \"").and_then(|error| error.strip_suffix('"'));
+        let path = error
+            .strip_prefix("unknown field \"")
+            .and_then(|error| error.strip_suffix('"'));
         path.unwrap_or(error).to_owned()
     };
     match walk.type_error {
         Some(error) => Err(error),
-        None => Ok((value.unwrap_or(Value::Null), walk.strict_errors.iter().map(path).collect())),
+        None => Ok((
+            value.unwrap_or(Value::Null),
+            walk.strict_errors.iter().map(path).collect(),
+        )),
     }
 }
 
-/// The error for `fieldValidation=Strict`: `Pod in version "v1" cannot be handled as a Pod: strict decoding error: …`.
+/// The error for `fieldValidation=Strict`: `Pod in version "v1" cannot be handled as a Pod: strict
+/// decoding error: …`.
 #[must_use]
 pub fn strict_decoding_error(gvk: &Gvk, strict_errors: &[String]) -> ApiError {
-    decoding_error(gvk, &format!("strict decoding error: {}", strict_errors.join(", ")))
+    decoding_error(
+        gvk,
+        &format!("strict decoding error: {}", strict_errors.join(", ")),
+    )
 }
 
 fn expectation(gvk: &Gvk) -> Expect {
-    Table::get().kind(gvk).map_or(Expect::Anything, Expect::Message)
+    Table::get()
+        .kind(gvk)
+        .map_or(Expect::Anything, Expect::Message)
 }
 
 fn finish(gvk: &Gvk, walk: Walk, value: Option<Value>) -> Result<Decoded, ApiError> {
     if let Some(error) = walk.type_error {
         return Err(decoding_error(gvk, &error));
     }
-    Ok(Decoded { value: value.unwrap_or(Value::Null), strict_errors: walk.strict_errors })
+    Ok(Decoded {
+        value: value.unwrap_or(Value::Null),
+        strict_errors: walk.strict_errors,
+    })
 }
 
 /// The error for a body that cannot be read as its kind.
 #[must_use]
 pub fn decoding_error(gvk: &Gvk, why: &dyn std::fmt::Display) -> ApiError {
     let Gvk { version, kind, .. } = gvk;
-    ApiError::bad_request(format!("{kind} in version \"{version}\" cannot be handled as a {kind}: {why}"))
+    ApiError::bad_request(format!(
+        "{kind} in version \"{version}\" cannot be handled as a {kind}: {why}"
+    ))
 }
 
 #[cfg(test)]

@@ -1,8 +1,9 @@
-//! What custom resources need from their schema: pruning, defaults, validation, printer columns, and the checks of the
-//! definition itself.
+//! What custom resources need from their schema: pruning, defaults, validation, printer columns,
+//! and the checks of the definition itself.
 //!
-//! All functions are pure. [`Schema`] is the parsed `openAPIV3Schema` of one version. Messages and field paths are those
-//! of `k8s.io/apiextensions-apiserver`. A write passes through [`decode`], [`apply_defaults`] and [`validate_object`].
+//! All functions are pure. [`Schema`] is the parsed `openAPIV3Schema` of one version. Messages and
+//! field paths are those of `k8s.io/apiextensions-apiserver`. A write passes through [`decode`],
+//! [`apply_defaults`] and [`validate_object`].
 
 mod schema;
 
@@ -47,8 +48,9 @@ pub use self::validate::validate;
 use crate::limits;
 use crate::status::FieldError;
 
-/// Brings a decoded custom resource into the form of its schema: without unknown fields and forbidden nulls, and with
-/// well-formed metadata. Returns the strict decoding errors: `unknown field "spec.x"`.
+/// Brings a decoded custom resource into the form of its schema: without unknown fields and
+/// forbidden nulls, and with well-formed metadata. Returns the strict decoding errors:
+/// `unknown field "spec.x"`.
 ///
 /// The error is one of type, for a 400.
 pub fn decode(object: &mut Value, schema: &Schema, origin: Origin) -> Result<Vec<String>, String> {
@@ -59,34 +61,46 @@ pub fn decode(object: &mut Value, schema: &Schema, origin: Origin) -> Result<Vec
     Ok(strict_errors(unknown))
 }
 
-/// Like [`decode`], for the configuration of a server-side apply. Only its metadata change: a `null` claims a field, whereas
-/// leaving the field out would remove it.
+/// Like [`decode`], for the configuration of a server-side apply. Only its metadata change: a
+/// `null` claims a field, whereas leaving the field out would remove it.
 pub fn decode_configuration(configuration: &mut Value) -> Result<Vec<String>, String> {
     coerce_own_metadata(configuration, Origin::Request).map(strict_errors)
 }
 
-/// Like [`decode`], for the result of a server-side apply. As in Kubernetes, that comes after validation, which refuses
-/// forbidden nulls.
+/// Like [`decode`], for the result of a server-side apply. As in Kubernetes, that comes after
+/// validation, which refuses forbidden nulls.
 pub fn decode_applied(object: &mut Value, schema: &Schema) -> Result<(), String> {
     prune(object, schema);
     metadata::coerce_embedded(object, schema, Origin::Request).map(drop)
 }
 
 fn coerce_own_metadata(object: &mut Value, origin: Origin) -> Result<Vec<String>, String> {
-    object.as_object_mut().map_or(Ok(Vec::new()), |map| metadata::coerce_metadata(map, &path::Path::Root, origin))
+    object.as_object_mut().map_or(Ok(Vec::new()), |map| {
+        metadata::coerce_metadata(map, &path::Path::Root, origin)
+    })
 }
 
 fn strict_errors(unknown: Vec<String>) -> Vec<String> {
-    unknown.into_iter().take(limits::STRICT_ERRORS_MAX).map(|path| format!("unknown field \"{path}\"")).collect()
+    unknown
+        .into_iter()
+        .take(limits::STRICT_ERRORS_MAX)
+        .map(|path| format!("unknown field \"{path}\""))
+        .collect()
 }
 
 /// Validates a custom resource, except for its own metadata. `old` is the object before an update.
 #[must_use]
-pub fn validate_object(object: &Value, schema: &Schema, rules: &Rules, old: Option<&Value>) -> Vec<FieldError> {
+pub fn validate_object(
+    object: &Value,
+    schema: &Schema,
+    rules: &Rules,
+    old: Option<&Value>,
+) -> Vec<FieldError> {
     validate_further(Vec::new(), object, schema, rules, None, old)
 }
 
-/// [`validate_object`], with the replicas, and after the `errors` of the metadata, which can keep the rules from running.
+/// [`validate_object`], with the replicas, and after the `errors` of the metadata, which can keep
+/// the rules from running.
 #[must_use]
 pub fn validate_further(
     mut errors: Vec<FieldError>,
@@ -104,7 +118,10 @@ pub fn validate_further(
     }
     // Rules rely on types, sizes and required fields.
     let blocks = |error: &FieldError| {
-        !matches!(error.reason, "FieldValueInvalid" | "FieldValueDuplicate" | "FieldValueForbidden")
+        !matches!(
+            error.reason,
+            "FieldValueInvalid" | "FieldValueDuplicate" | "FieldValueForbidden"
+        )
     };
     if !errors.iter().any(blocks) {
         errors.extend(rules.validate(object, schema, old));

@@ -1,8 +1,8 @@
 //! The generated schema table (`table.txt`), parsed on first use.
 //!
-//! It is text because 2,900 static structs would cost relocations and compile time, and because its diff is readable
-//! when Kubernetes' types change. Parsing takes about a millisecond. `cargo xtask schema-table` generates it, so a
-//! malformed line is a bug and panics.
+//! It is text because 2,900 static structs would cost relocations and compile time, and because its
+//! diff is readable when Kubernetes' types change. Parsing takes about a millisecond.
+//! `cargo xtask schema-table` generates it, so a malformed line is a bug and panics.
 
 use std::collections::HashMap;
 use std::sync::LazyLock;
@@ -47,7 +47,8 @@ pub struct Field {
     pub patch: Patch,
     /// How server-side apply merges a list.
     pub list: List,
-    /// How server-side apply merges an object or a map, if that differs from the message's or a map's own way.
+    /// How server-side apply merges an object or a map, if that differs from the message's or a
+    /// map's own way.
     pub merge: Option<Merge>,
     /// Value of an absent field.
     pub default: Option<Value>,
@@ -147,8 +148,11 @@ impl Message {
 
     /// The place of a field in [`Self::fields`].
     pub(crate) fn position(&self, name: &str) -> Option<usize> {
-        // Lengths differ far more often than not, so this compares fewer bytes than a binary search.
-        self.fields.iter().position(|field| field.name.len() == name.len() && field.name == name)
+        // Lengths differ far more often than not, so this compares fewer bytes than a binary
+        // search.
+        self.fields
+            .iter()
+            .position(|field| field.name.len() == name.len() && field.name == name)
     }
 
     pub fn fields(&self) -> &[Field] {
@@ -157,7 +161,10 @@ impl Message {
 
     /// `PodSpec`.
     pub fn short_name(&self) -> &'static str {
-        self.name.rsplit_once('.').expect("message names include a package").1
+        self.name
+            .rsplit_once('.')
+            .expect("message names include a package")
+            .1
     }
 }
 
@@ -185,19 +192,37 @@ impl Table {
         if let "DeleteOptions" | "Status" = kind {
             return self.named(&format!("meta.v1.{kind}"));
         }
-        let served = |(api_version, _): &&(&str, MessageId)| api_version.split_once('/') == Some((group, version));
-        self.kinds.get(kind)?.iter().find(served).map(|(_, id)| self.message(*id))
+        let served = |(api_version, _): &&(&str, MessageId)| {
+            api_version.split_once('/') == Some((group, version))
+        };
+        self.kinds
+            .get(kind)?
+            .iter()
+            .find(served)
+            .map(|(_, id)| self.message(*id))
     }
 
     fn parse(text: &'static str) -> Self {
         let heads = || text.lines().filter(|line| !line.starts_with([' ', '#']));
         let names: HashMap<&str, MessageId> = heads()
             .enumerate()
-            .map(|(at, line)| (word(line, 0), MessageId(u16::try_from(at).expect("fewer than 65,536 messages"))))
+            .map(|(at, line)| {
+                (
+                    word(line, 0),
+                    MessageId(u16::try_from(at).expect("fewer than 65,536 messages")),
+                )
+            })
             .collect();
-        let mut table = Self { messages: Vec::with_capacity(names.len()), kinds: HashMap::new(), names };
+        let mut table = Self {
+            messages: Vec::with_capacity(names.len()),
+            kinds: HashMap::new(),
+            names,
+        };
         let mut fields = Vec::new();
-        let mut lines = text.lines().filter(|line| !line.starts_with('#')).peekable();
+        let mut lines = text
+            .lines()
+            .filter(|line| !line.starts_with('#'))
+            .peekable();
         while let Some(head) = lines.next() {
             while let Some(line) = lines.next_if(|line| line.starts_with(' ')) {
                 fields.push(parse_field(line.trim_start(), &table.names));
@@ -205,12 +230,21 @@ impl Table {
             fields.sort_unstable_by_key(|field: &Field| field.name);
             let mut words = head.split(' ');
             let name = words.next().expect("a head has a name");
-            let mut message = Message { name, is_kind: false, is_atomic: false, fields: fields.drain(..).collect() };
+            let mut message = Message {
+                name,
+                is_kind: false,
+                is_atomic: false,
+                fields: fields.drain(..).collect(),
+            };
             for word in words {
                 match word.rsplit_once('/') {
                     Some((api_version, kind)) => {
                         message.is_kind = true;
-                        table.kinds.entry(kind).or_default().push((api_version, table.names[name]));
+                        table
+                            .kinds
+                            .entry(kind)
+                            .or_default()
+                            .push((api_version, table.names[name]));
                     }
                     None => message.is_atomic = word == "atomic",
                 }
@@ -222,11 +256,16 @@ impl Table {
 }
 
 fn word(line: &str, at: usize) -> &str {
-    line.split(' ').nth(at).expect("the table has no short lines")
+    line.split(' ')
+        .nth(at)
+        .expect("the table has no short lines")
 }
 
 fn parse_field(line: &'static str, names: &HashMap<&'static str, MessageId>) -> Field {
-    let mut tags: Vec<u16> = word(line, 1).split('.').map(|tag| tag.parse().expect("tags are numbers")).collect();
+    let mut tags: Vec<u16> = word(line, 1)
+        .split('.')
+        .map(|tag| tag.parse().expect("tags are numbers"))
+        .collect();
     let type_ = word(line, 2);
     let element = type_.trim_start_matches(['[', ']', '{', '}']);
     let shape = match &type_[..type_.len() - element.len()] {
@@ -259,7 +298,9 @@ fn parse_field(line: &'static str, names: &HashMap<&'static str, MessageId>) -> 
             ("granular", _) => field.merge = Some(Merge::Granular),
             ("patch", strategy) => field.patch = parse_patch(strategy),
             ("list", type_) => field.list = parse_list(type_),
-            ("default", json) => field.default = Some(serde_json::from_str(json).expect("defaults are JSON")),
+            ("default", json) => {
+                field.default = Some(serde_json::from_str(json).expect("defaults are JSON"))
+            }
             _ => panic!("unknown flag {flag} in the schema table"),
         }
     }
@@ -283,9 +324,11 @@ fn parse_element(element: &str, names: &HashMap<&'static str, MessageId>) -> Ele
         "schemaorbool" => Element::SchemaOr(Simpler::Bool, names[JSON_SCHEMA]),
         "schemaorlist" => Element::SchemaOr(Simpler::List, names[JSON_SCHEMA]),
         "schemaorstrings" => Element::SchemaOr(Simpler::Strings, names[JSON_SCHEMA]),
-        message => {
-            Element::Message(*names.get(message).unwrap_or_else(|| panic!("{message} is missing in the schema table")))
-        }
+        message => Element::Message(
+            *names
+                .get(message)
+                .unwrap_or_else(|| panic!("{message} is missing in the schema table")),
+        ),
     }
 }
 
@@ -298,7 +341,9 @@ fn parse_list(text: &'static str) -> List {
 }
 
 fn parse_patch(text: &'static str) -> Patch {
-    let (strategies, key) = text.split_once(':').map_or((text, None), |(s, key)| (s, Some(key)));
+    let (strategies, key) = text
+        .split_once(':')
+        .map_or((text, None), |(s, key)| (s, Some(key)));
     let mut patch = Patch::default();
     for strategy in strategies.split('+') {
         match (strategy, key) {
@@ -319,9 +364,21 @@ mod tests {
     #[test]
     fn kinds_are_looked_up_by_group_and_version() {
         let table = Table::get();
-        assert_eq!(table.kind(&Gvk::new("", "v1", "Pod")).unwrap().name, "core.v1.Pod");
-        assert_eq!(table.kind(&Gvk::new("batch", "v1", "Job")).unwrap().name, "batch.v1.Job");
-        assert_eq!(table.kind(&Gvk::new("batch", "v1", "DeleteOptions")).unwrap().name, "meta.v1.DeleteOptions");
+        assert_eq!(
+            table.kind(&Gvk::new("", "v1", "Pod")).unwrap().name,
+            "core.v1.Pod"
+        );
+        assert_eq!(
+            table.kind(&Gvk::new("batch", "v1", "Job")).unwrap().name,
+            "batch.v1.Job"
+        );
+        assert_eq!(
+            table
+                .kind(&Gvk::new("batch", "v1", "DeleteOptions"))
+                .unwrap()
+                .name,
+            "meta.v1.DeleteOptions"
+        );
         assert!(table.kind(&Gvk::new("", "v2", "Pod")).is_none());
         assert!(table.kind(&Gvk::new("", "v1", "PodSpec")).is_none());
     }
@@ -330,13 +387,25 @@ mod tests {
     fn merge_keys_belong_to_the_lists_field() {
         let table = Table::get();
         let pod = table.named("core.v1.PodSpec").unwrap();
-        assert_eq!(pod.field("containers").unwrap().patch.strategy, Strategy::MergeBy("name"));
-        assert_eq!(pod.field("tolerations").unwrap().patch.strategy, Strategy::Default);
+        assert_eq!(
+            pod.field("containers").unwrap().patch.strategy,
+            Strategy::MergeBy("name")
+        );
+        assert_eq!(
+            pod.field("tolerations").unwrap().patch.strategy,
+            Strategy::Default
+        );
         assert!(pod.field("volumes").unwrap().patch.is_retain_keys);
         let service = table.named("core.v1.ServiceSpec").unwrap();
-        assert_eq!(service.field("ports").unwrap().patch.strategy, Strategy::MergeBy("port"));
+        assert_eq!(
+            service.field("ports").unwrap().patch.strategy,
+            Strategy::MergeBy("port")
+        );
         let metadata = table.named("meta.v1.ObjectMeta").unwrap();
-        assert_eq!(metadata.field("finalizers").unwrap().patch.strategy, Strategy::MergeSet);
+        assert_eq!(
+            metadata.field("finalizers").unwrap().patch.strategy,
+            Strategy::MergeSet
+        );
     }
 
     #[test]
@@ -350,18 +419,33 @@ mod tests {
         assert_eq!(container.field("args").unwrap().list, List::Atomic);
         let port = table.named("core.v1.ContainerPort").unwrap();
         assert_eq!(port.field("protocol").unwrap().default, Some("TCP".into()));
-        assert_eq!(table.named("meta.v1.ObjectMeta").unwrap().field("finalizers").unwrap().list, List::Set);
+        assert_eq!(
+            table
+                .named("meta.v1.ObjectMeta")
+                .unwrap()
+                .field("finalizers")
+                .unwrap()
+                .list,
+            List::Set
+        );
         assert!(table.named("core.v1.ObjectReference").unwrap().is_atomic);
         let volume = table.named("core.v1.PersistentVolumeSpec").unwrap();
-        assert_eq!(volume.field("claimRef").unwrap().merge, Some(Merge::Granular));
+        assert_eq!(
+            volume.field("claimRef").unwrap().merge,
+            Some(Merge::Granular)
+        );
     }
 
     /// The decoder looks up fields by their tags.
     #[test]
     fn protobuf_tags_are_unique_in_a_message() {
         for message in &Table::get().messages {
-            let mut places: Vec<_> =
-                message.fields().iter().filter(|f| f.tag != 0).map(|f| (&f.outer_tags, f.tag)).collect();
+            let mut places: Vec<_> = message
+                .fields()
+                .iter()
+                .filter(|f| f.tag != 0)
+                .map(|f| (&f.outer_tags, f.tag))
+                .collect();
             let before = places.len();
             places.sort_unstable();
             places.dedup();

@@ -1,6 +1,8 @@
-//! One view of the types of built-in kinds and of custom resources, for code that walks over objects by their schema.
+//! One view of the types of built-in kinds and of custom resources, for code that walks over
+//! objects by their schema.
 //!
-//! It says how the parts of an object merge. Whether a value is valid is decided elsewhere (`strict`).
+//! It says how the parts of an object merge. Whether a value is valid is decided elsewhere
+//! (`strict`).
 
 use std::borrow::Cow;
 
@@ -83,7 +85,11 @@ impl<'a> TypeRef<'a> {
     /// A custom resource with this schema.
     #[must_use]
     pub fn of_schema(schema: &'a Schema) -> Self {
-        Self::Custom(Custom { schema, is_object: true, preserves_unknown_fields: schema.preserves_unknown_fields })
+        Self::Custom(Custom {
+            schema,
+            is_object: true,
+            preserves_unknown_fields: schema.preserves_unknown_fields,
+        })
     }
 
     #[must_use]
@@ -94,13 +100,20 @@ impl<'a> TypeRef<'a> {
                 (table::Shape::One, _) => of_element(field.element, field.merge),
                 (table::Shape::List, List::Atomic) => Shape::Atomic(Container::List),
                 (table::Shape::List, List::Set) => Shape::Set(Self::Item(field)),
-                (table::Shape::List, List::Map(keys)) => Shape::ListMap { keys, item: Self::Item(field) },
-                (table::Shape::Map | table::Shape::MapOfLists, _) if field.merge == Some(Merge::Atomic) => {
+                (table::Shape::List, List::Map(keys)) => Shape::ListMap {
+                    keys,
+                    item: Self::Item(field),
+                },
+                (table::Shape::Map | table::Shape::MapOfLists, _)
+                    if field.merge == Some(Merge::Atomic) =>
+                {
                     Shape::Atomic(Container::Object)
                 }
                 (table::Shape::Map | table::Shape::MapOfLists, _) => Shape::Map(Self::Item(field)),
             },
-            Self::Item(field) if field.shape == table::Shape::MapOfLists => Shape::Atomic(Container::List),
+            Self::Item(field) if field.shape == table::Shape::MapOfLists => {
+                Shape::Atomic(Container::List)
+            }
             Self::Item(field) => of_element(field.element, None),
             Self::Custom(custom) => custom.shape(),
             Self::Scalar(scalar) => Shape::Scalar(scalar),
@@ -117,7 +130,9 @@ impl<'a> TypeRef<'a> {
         let message = self.message()?;
         match message.field(name) {
             Some(field) => Some(Self::Field(field)),
-            None if message.is_kind && matches!(name, "apiVersion" | "kind") => Some(Self::Scalar(Scalar::String)),
+            None if message.is_kind && matches!(name, "apiVersion" | "kind") => {
+                Some(Self::Scalar(Scalar::String))
+            }
             None => None,
         }
     }
@@ -138,7 +153,11 @@ impl<'a> TypeRef<'a> {
     /// The type of the items of a custom resource's list, however the list merges.
     #[must_use]
     pub fn custom_item(self) -> Option<Self> {
-        if let Self::Custom(custom) = self { custom.schema.item().map(|item| custom.part(item)) } else { None }
+        if let Self::Custom(custom) = self {
+            custom.schema.item().map(|item| custom.part(item))
+        } else {
+            None
+        }
     }
 
     /// The value that identifies a list item without this field.
@@ -159,19 +178,31 @@ impl<'a> TypeRef<'a> {
     /// An object of this type as Go creates it, before any field is set.
     #[must_use]
     pub fn empty(self) -> Value {
-        let Some(message) = self.message() else { return Value::Object(Map::new()) };
+        let Some(message) = self.message() else {
+            return Value::Object(Map::new());
+        };
         let always = message.fields().iter().filter(|field| field.is_required);
-        Value::Object(always.map(|field| (field.name.to_owned(), Self::unset(field))).collect())
+        Value::Object(
+            always
+                .map(|field| (field.name.to_owned(), Self::unset(field)))
+                .collect(),
+        )
     }
 
-    /// Adds the fields of a built-in kind that Go always writes, even if they have no value. Typed clients rely on them.
+    /// Adds the fields of a built-in kind that Go always writes, even if they have no value. Typed
+    /// clients rely on them.
     pub fn complete(self, value: &mut Value) {
-        let (Some(message), Some(object)) = (self.message(), value.as_object_mut()) else { return };
+        let (Some(message), Some(object)) = (self.message(), value.as_object_mut()) else {
+            return;
+        };
         for (name, value) in object.iter_mut() {
-            let Some(field) = message.field(name) else { continue };
+            let Some(field) = message.field(name) else {
+                continue;
+            };
             match (value, field.shape) {
                 (value, table::Shape::One) => Self::Field(field).complete(value),
-                // Upstream stores protobuf, in which an empty list is an absent one. Only definitions are stored as JSON.
+                // Upstream stores protobuf, in which an empty list is an absent one. Only
+                // definitions are stored as JSON.
                 (list, table::Shape::List)
                     if field.is_required
                         && list.as_array().is_some_and(Vec::is_empty)
@@ -180,10 +211,14 @@ impl<'a> TypeRef<'a> {
                     *list = Value::Null;
                 }
                 (Value::Array(items), table::Shape::List) => {
-                    items.iter_mut().for_each(|item| Self::Item(field).complete(item));
+                    items
+                        .iter_mut()
+                        .for_each(|item| Self::Item(field).complete(item));
                 }
                 (Value::Object(members), table::Shape::Map) => {
-                    members.values_mut().for_each(|member| Self::Item(field).complete(member));
+                    members
+                        .values_mut()
+                        .for_each(|member| Self::Item(field).complete(member));
                 }
                 _ => {}
             }
@@ -195,28 +230,40 @@ impl<'a> TypeRef<'a> {
         }
     }
 
-    /// Removes the fields of a built-in kind that Go leaves out, such as `readOnly: false` and `env: []`. Otherwise an object
-    /// would change whenever a Go client writes it back. For the same reason it canonicalises quantities, which earlier
-    /// releases have stored as they were written.
+    /// Removes the fields of a built-in kind that Go leaves out, such as `readOnly: false` and
+    /// `env: []`. Otherwise an object would change whenever a Go client writes it back. For the
+    /// same reason it canonicalises quantities, which earlier releases have stored as they were
+    /// written.
     pub fn omit_empty(self, value: &mut Value) {
-        let (Some(message), Some(object)) = (self.message(), value.as_object_mut()) else { return };
+        let (Some(message), Some(object)) = (self.message(), value.as_object_mut()) else {
+            return;
+        };
         object.retain(|name, value| {
-            // Zeros in a status are harmless, and our controllers compare them. An empty `managedFields` resets them,
-            // and an autoscaler's empty `policies` are an error where absent ones get a default.
+            // Zeros in a status are harmless, and our controllers compare them. An empty
+            // `managedFields` resets them, and an autoscaler's empty `policies` are an error where
+            // absent ones get a default.
             let is_exempt = matches!(name.as_str(), "status" | "managedFields" | "policies");
-            let Some(field) = message.field(name).filter(|_| !is_exempt) else { return true };
+            let Some(field) = message.field(name).filter(|_| !is_exempt) else {
+                return true;
+            };
             match (field.element, field.shape) {
                 (Element::Quantity, table::Shape::Map) => quantity::canonicalise_list(Some(value)),
-                (Element::Quantity, _) => _ = quantity::canonical(value).map(|text| *value = text.into()),
+                (Element::Quantity, _) => {
+                    _ = quantity::canonical(value).map(|text| *value = text.into())
+                }
                 _ => {}
             }
             let is_empty = match (value, field.shape) {
                 (Value::Array(items), table::Shape::List) => {
-                    items.iter_mut().for_each(|item| Self::Item(field).omit_empty(item));
+                    items
+                        .iter_mut()
+                        .for_each(|item| Self::Item(field).omit_empty(item));
                     items.is_empty()
                 }
                 (Value::Object(members), table::Shape::Map | table::Shape::MapOfLists) => {
-                    members.values_mut().for_each(|member| Self::Item(field).omit_empty(member));
+                    members
+                        .values_mut()
+                        .for_each(|member| Self::Item(field).omit_empty(member));
                     members.is_empty()
                 }
                 (value, _) => {
@@ -231,7 +278,9 @@ impl<'a> TypeRef<'a> {
     /// What Go writes for a field without a value.
     fn unset(field: &'a Field) -> Value {
         match (field.shape, field.element) {
-            (table::Shape::One, Element::Message(_)) if !field.is_pointer => Self::Field(field).empty(),
+            (table::Shape::One, Element::Message(_)) if !field.is_pointer => {
+                Self::Field(field).empty()
+            }
             _ => zero(field).unwrap_or_default(),
         }
     }
@@ -243,7 +292,11 @@ impl<'a> TypeRef<'a> {
             Self::Item(field) if field.shape != table::Shape::MapOfLists => field.element,
             _ => return None,
         };
-        if let Element::Message(id) = element { Some(Table::get().message(id)) } else { None }
+        if let Element::Message(id) = element {
+            Some(Table::get().message(id))
+        } else {
+            None
+        }
     }
 }
 
@@ -252,7 +305,8 @@ impl<'a> Custom<'a> {
         TypeRef::Custom(Self {
             schema,
             is_object: schema.is_embedded_resource,
-            preserves_unknown_fields: self.preserves_unknown_fields || schema.preserves_unknown_fields,
+            preserves_unknown_fields: self.preserves_unknown_fields
+                || schema.preserves_unknown_fields,
         })
     }
 
@@ -267,9 +321,14 @@ impl<'a> Custom<'a> {
                 _ => Shape::Struct,
             },
             Type::Array => {
-                let item = schema.item().map_or(TypeRef::Untyped, |item| self.part(item));
+                let item = schema
+                    .item()
+                    .map_or(TypeRef::Untyped, |item| self.part(item));
                 match schema.list_type() {
-                    Some(ListType::Map) => Shape::ListMap { keys: schema.keys(), item },
+                    Some(ListType::Map) => Shape::ListMap {
+                        keys: schema.keys(),
+                        item,
+                    },
                     Some(ListType::Set) => Shape::Set(item),
                     Some(ListType::Atomic) | None => Shape::Atomic(Container::List),
                 }
@@ -286,7 +345,9 @@ impl<'a> Custom<'a> {
     fn field(self, name: &str) -> Option<TypeRef<'a>> {
         match name {
             "apiVersion" | "kind" if self.is_object => Some(TypeRef::Scalar(Scalar::String)),
-            "metadata" if self.is_object => Table::get().named("meta.v1.ObjectMeta").map(TypeRef::Message),
+            "metadata" if self.is_object => Table::get()
+                .named("meta.v1.ObjectMeta")
+                .map(TypeRef::Message),
             name => self.schema.property(name).map(|schema| self.part(schema)),
         }
     }
@@ -305,7 +366,11 @@ impl<'a> Custom<'a> {
 
 fn of_message(message: &Message, merge: Option<Merge>) -> Shape<'static> {
     let is_atomic = merge.map_or(message.is_atomic, |merge| merge == Merge::Atomic);
-    if is_atomic { Shape::Atomic(Container::Object) } else { Shape::Struct }
+    if is_atomic {
+        Shape::Atomic(Container::Object)
+    } else {
+        Shape::Struct
+    }
 }
 
 fn of_element(element: Element, merge: Option<Merge>) -> Shape<'static> {
@@ -313,7 +378,9 @@ fn of_element(element: Element, merge: Option<Merge>) -> Shape<'static> {
         Element::String | Element::Bytes => Shape::Scalar(Scalar::String),
         Element::Int32 | Element::Int64 | Element::Double => Shape::Scalar(Scalar::Number),
         Element::Bool => Shape::Scalar(Scalar::Bool),
-        Element::Quantity | Element::IntOrString | Element::Time | Element::MicroTime => Shape::Scalar(Scalar::Any),
+        Element::Quantity | Element::IntOrString | Element::Time | Element::MicroTime => {
+            Shape::Scalar(Scalar::Any)
+        }
         Element::Raw => Shape::Atomic(Container::Any),
         Element::Fields | Element::SchemaOr(..) => Shape::Untyped,
         Element::Message(id) => of_message(Table::get().message(id), merge),
@@ -348,20 +415,39 @@ mod tests {
     fn shapes_follow_the_merge_rules_of_fields_and_messages() {
         let metadata = pod().field("metadata").unwrap();
         assert!(matches!(metadata.shape(), Shape::Struct));
-        assert!(matches!(metadata.field("labels").unwrap().shape(), Shape::Map(_)));
-        assert!(matches!(metadata.field("finalizers").unwrap().shape(), Shape::Set(_)));
+        assert!(matches!(
+            metadata.field("labels").unwrap().shape(),
+            Shape::Map(_)
+        ));
+        assert!(matches!(
+            metadata.field("finalizers").unwrap().shape(),
+            Shape::Set(_)
+        ));
         let spec = pod().field("spec").unwrap();
-        assert!(matches!(spec.field("nodeSelector").unwrap().shape(), Shape::Atomic(Container::Object)));
-        let Shape::ListMap { keys, item } = spec.field("containers").unwrap().shape() else { panic!("not a map") };
+        assert!(matches!(
+            spec.field("nodeSelector").unwrap().shape(),
+            Shape::Atomic(Container::Object)
+        ));
+        let Shape::ListMap { keys, item } = spec.field("containers").unwrap().shape() else {
+            panic!("not a map")
+        };
         assert_eq!(keys, [Box::from("name")]);
-        let Shape::ListMap { item: port, .. } = item.field("ports").unwrap().shape() else { panic!("not a map") };
-        assert_eq!(port.field("protocol").unwrap().default().unwrap().as_ref(), "TCP");
+        let Shape::ListMap { item: port, .. } = item.field("ports").unwrap().shape() else {
+            panic!("not a map")
+        };
+        assert_eq!(
+            port.field("protocol").unwrap().default().unwrap().as_ref(),
+            "TCP"
+        );
         assert!(item.field("nonsense").is_none());
     }
 
     #[test]
     fn an_object_has_some_fields_from_the_start() {
-        assert_eq!(pod().empty(), json!({"metadata": {}, "spec": {"containers": null}, "status": {}}));
+        assert_eq!(
+            pod().empty(),
+            json!({"metadata": {}, "spec": {"containers": null}, "status": {}})
+        );
         let mut sent = json!({"spec": {"containers": [{"name": "a"}]}});
         pod().complete(&mut sent);
         assert_eq!(

@@ -60,17 +60,29 @@ mod tests {
         ];
         for word in words {
             let text = to_string(&json!({ "a": word }));
-            assert!(text.starts_with("a: \"") || text.starts_with("a: '"), "{word:?} is written as {text}");
+            assert!(
+                text.starts_with("a: \"") || text.starts_with("a: '"),
+                "{word:?} is written as {text}"
+            );
         }
     }
 
     #[test]
     fn strings_survive_a_round_trip() {
-        for text in
-            ["a\nb", "a\nb\n", "a\n\n\n", "\n a", "  a\n b\n", "a\tb\n", "\u{0}\u{7f}\u{85}\u{2028}", "a \nb", "\r\n"]
-        {
+        for text in [
+            "a\nb",
+            "a\nb\n",
+            "a\n\n\n",
+            "\n a",
+            "  a\n b\n",
+            "a\tb\n",
+            "\u{0}\u{7f}\u{85}\u{2028}",
+            "a \nb",
+            "\r\n",
+        ] {
             let object = json!({ "data": { "key": text } });
-            let read: Value = kontiki_encodings::yaml::from_slice(to_string(&object).as_bytes()).unwrap();
+            let read: Value =
+                kontiki_encodings::yaml::from_slice(to_string(&object).as_bytes()).unwrap();
             assert_eq!(read, object, "{text:?}");
         }
     }

@@ -1,4 +1,5 @@
-//! Server-side apply answers as Kubernetes does. `control/schema/oracle` recorded its answers in `apply.jsonl`.
+//! Server-side apply answers as Kubernetes does. `control/schema/oracle` recorded its answers in
+//! `apply.jsonl`.
 
 use kontiki_schema::Gvk;
 use kontiki_schema::apply::{Writer, apply, track_update};
@@ -15,11 +16,15 @@ fn text<'a>(value: &'a Value, name: &str) -> &'a str {
 
 /// Replays one write. Returns our answer and upstream's.
 fn replay(at: usize, step: &Value, live: Option<&Value>, gadget: &Schema) -> (Value, Value) {
-    let given = step.get("apply").or(step.get("update")).expect("a step writes something");
+    let given = step
+        .get("apply")
+        .or(step.get("update"))
+        .expect("a step writes something");
     let type_ = match text(given, "kind") {
         "Gadget" => TypeRef::of_schema(gadget),
         "Widget" => TypeRef::Untyped,
-        kind => TypeRef::of_kind(&Gvk::from_api_version(text(given, "apiVersion"), kind)).expect("a built-in kind"),
+        kind => TypeRef::of_kind(&Gvk::from_api_version(text(given, "apiVersion"), kind))
+            .expect("a built-in kind"),
     };
     let subresource = text(step, "subresource");
     let now = format!("2020-01-01T00:00:{at:02}Z");
@@ -28,7 +33,11 @@ fn replay(at: usize, step: &Value, live: Option<&Value>, gadget: &Schema) -> (Va
         api_version: text(given, "apiVersion"),
         subresource,
         now: &now,
-        resets: if subresource.is_empty() { Writer::MAIN_RESETS } else { Writer::STATUS_RESETS },
+        resets: if subresource.is_empty() {
+            Writer::MAIN_RESETS
+        } else {
+            Writer::STATUS_RESETS
+        },
     };
     if step.get("update").is_some() {
         let mut new = given.clone();
@@ -52,7 +61,10 @@ fn replay(at: usize, step: &Value, live: Option<&Value>, gadget: &Schema) -> (Va
 
 /// Message and causes of an error. The causes' order is random.
 fn refusal(status: &Value) -> Value {
-    let mut causes = status["details"]["causes"].as_array().cloned().unwrap_or_default();
+    let mut causes = status["details"]["causes"]
+        .as_array()
+        .cloned()
+        .unwrap_or_default();
     causes.sort_by_key(Value::to_string);
     json!({"code": status["code"], "message": status["message"], "causes": causes})
 }
@@ -61,20 +73,33 @@ fn managers(object: &Value) -> Value {
     object["metadata"]["managedFields"].clone()
 }
 
-/// Without what Go's structs add or drop: `null`, empty lists and maps, and zeros that are not optional.
+/// Without what Go's structs add or drop: `null`, empty lists and maps, and zeros that are not
+/// optional.
 fn plain(type_: TypeRef<'_>, value: &Value) -> Value {
-    let Value::Object(fields) = value else { return value.clone() };
+    let Value::Object(fields) = value else {
+        return value.clone();
+    };
     let plain_field = |(name, value): (&String, &Value)| {
-        let Some(TypeRef::Field(field)) = type_.field(name) else { return Some((name.clone(), value.clone())) };
+        let Some(TypeRef::Field(field)) = type_.field(name) else {
+            return Some((name.clone(), value.clone()));
+        };
         let value = match (field.shape, value) {
-            (Shape::List, Value::Array(items)) => items.iter().map(|item| plain(TypeRef::Item(field), item)).collect(),
+            (Shape::List, Value::Array(items)) => items
+                .iter()
+                .map(|item| plain(TypeRef::Item(field), item))
+                .collect(),
             _ => plain(TypeRef::Field(field), value),
         };
-        let is_empty = value == json!([]) || value == json!({}) || value == json!("") || value == json!(0);
+        let is_empty =
+            value == json!([]) || value == json!({}) || value == json!("") || value == json!(0);
         let is_optional = field.shape == Shape::One && !field.is_required;
         (!value.is_null() && (!is_empty || is_optional)).then(|| (name.clone(), value))
     };
-    fields.iter().filter_map(plain_field).collect::<Map<String, Value>>().into()
+    fields
+        .iter()
+        .filter_map(plain_field)
+        .collect::<Map<String, Value>>()
+        .into()
 }
 
 #[test]
@@ -91,11 +116,15 @@ fn answers_are_those_of_kubernetes() {
             if ours != upstreams {
                 different += 1;
                 if different <= 8 {
-                    println!("{}, step {at}: {}\n  ours:      {ours}\n  upstream's: {upstreams}\n", case["name"], {
-                        let mut step = step.clone();
-                        step.as_object_mut().unwrap().shift_remove("result");
-                        step
-                    });
+                    println!(
+                        "{}, step {at}: {}\n  ours:      {ours}\n  upstream's: {upstreams}\n",
+                        case["name"],
+                        {
+                            let mut step = step.clone();
+                            step.as_object_mut().unwrap().shift_remove("result");
+                            step
+                        }
+                    );
                 }
             }
             live = step.get("result").or(live);

@@ -1,4 +1,5 @@
-//! Both protobuf directions agree with Go, for upstream's example of each kind. `control/schema/oracle` collects them.
+//! Both protobuf directions agree with Go, for upstream's example of each kind.
+//! `control/schema/oracle` collects them.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -20,13 +21,22 @@ fn examples_of_all_kinds_survive_both_directions() {
             continue;
         }
         kinds += 1;
-        let bytes = STANDARD.decode(example["protobuf"].as_str().unwrap()).unwrap();
+        let bytes = STANDARD
+            .decode(example["protobuf"].as_str().unwrap())
+            .unwrap();
         let (gvk, decoded) = decode(&bytes).unwrap();
         let encoded = encode(&example["json"], &gvk).unwrap();
-        for (what, ours) in [("decoded", decoded), ("encoded and decoded", decode(&encoded).unwrap().1)] {
+        for (what, ours) in [
+            ("decoded", decoded),
+            ("encoded and decoded", decode(&encoded).unwrap().1),
+        ] {
             if ours != example["json"] {
                 different += 1;
-                println!("{} {what}: {}", gvk.kind, difference("", &ours, &example["json"]));
+                println!(
+                    "{} {what}: {}",
+                    gvk.kind,
+                    difference("", &ours, &example["json"])
+                );
             }
         }
     }
@@ -40,12 +50,20 @@ fn difference(path: &str, ours: &Value, expected: &Value) -> String {
     match (ours, expected) {
         (Value::Object(a), Value::Object(b)) => {
             let mut names = a.keys().chain(b.keys());
-            let differs = names.find(|name| a.get(*name) != b.get(*name)).expect("the objects differ");
-            let of = |fields: &serde_json::Map<String, Value>| fields.get(differs).cloned().unwrap_or(absent.clone());
+            let differs = names
+                .find(|name| a.get(*name) != b.get(*name))
+                .expect("the objects differ");
+            let of = |fields: &serde_json::Map<String, Value>| {
+                fields.get(differs).cloned().unwrap_or(absent.clone())
+            };
             difference(&format!("{path}.{differs}"), &of(a), &of(b))
         }
         (Value::Array(a), Value::Array(b)) if a.len() == b.len() => {
-            let at = a.iter().zip(b).position(|(a, b)| a != b).expect("the lists differ");
+            let at = a
+                .iter()
+                .zip(b)
+                .position(|(a, b)| a != b)
+                .expect("the lists differ");
             difference(&format!("{path}[{at}]"), &a[at], &b[at])
         }
         _ => format!("{path}: {ours} instead of {expected}"),

@@ -1,8 +1,9 @@
-//! Executes API verbs on the store: reads the object, lets [`kontiki_kinds::verbs`] decide, and writes if the revision is
-//! unchanged, otherwise retries. [`crate::apiserver::http`] handles paths, bodies and response formats.
+//! Executes API verbs on the store: reads the object, lets [`kontiki_kinds::verbs`] decide, and
+//! writes if the revision is unchanged, otherwise retries. [`crate::apiserver::http`] handles
+//! paths, bodies and response formats.
 //!
-//! [`Api`] has the verbs. Below it, [`Admission`] judges a write, the [`Journal`] records it, and [`Caches`] knows the
-//! kinds and their watch caches.
+//! [`Api`] has the verbs. Below it, [`Admission`] judges a write, the [`Journal`] records it, and
+//! [`Caches`] knows the kinds and their watch caches.
 
 mod admission;
 mod caches;
@@ -81,7 +82,11 @@ impl ObjectKey<'_> {
     }
 
     fn storage_key(&self) -> String {
-        format!("/registry/{}/{}", self.kind.storage_prefix, self.cache_key())
+        format!(
+            "/registry/{}/{}",
+            self.kind.storage_prefix,
+            self.cache_key()
+        )
     }
 
     fn not_found(&self) -> ApiError {
@@ -116,8 +121,19 @@ impl Api {
         });
 
         let (fences, recent_writes) = Default::default();
-        let inner = Inner { storage, converter, caches, admission, journal, ranges, fences, recent_writes };
-        Self { inner: Arc::new(inner) }
+        let inner = Inner {
+            storage,
+            converter,
+            caches,
+            admission,
+            journal,
+            ranges,
+            fences,
+            recent_writes,
+        };
+        Self {
+            inner: Arc::new(inner),
+        }
     }
 
     #[must_use]
@@ -171,13 +187,20 @@ impl Api {
         Ok(self.read(key).await?.0)
     }
 
-    /// Reads an object from the store, encoded as it is served. A cache that has this very revision saves the encoding.
+    /// Reads an object from the store, encoded as it is served. A cache that has this very revision
+    /// saves the encoding.
     pub(crate) async fn get_encoded(&self, key: ObjectKey<'_>) -> Result<Bytes, ApiError> {
         let stored = self.stored(key).await?;
-        let entry = self.inner.caches.open_cache(key.kind).and_then(|cache| cache.get(&key.cache_key()));
+        let entry = self
+            .inner
+            .caches
+            .open_cache(key.kind)
+            .and_then(|cache| cache.get(&key.cache_key()));
         match entry.filter(|entry| entry.revision == stored.mod_revision) {
             Some(entry) => Ok(entry.json.clone()),
-            None => Ok(serde_json::to_vec(&self.decode(key, &stored).await?).expect("JSON values serialize").into()),
+            None => Ok(serde_json::to_vec(&self.decode(key, &stored).await?)
+                .expect("JSON values serialize")
+                .into()),
         }
     }
 
@@ -194,19 +217,34 @@ impl Api {
     }
 
     async fn stored(&self, key: ObjectKey<'_>) -> Result<Stored, ApiError> {
-        self.inner.storage.get(key.storage_key()).await?.0.ok_or_else(|| key.not_found())
+        self.inner
+            .storage
+            .get(key.storage_key())
+            .await?
+            .0
+            .ok_or_else(|| key.not_found())
     }
 
     async fn decode(&self, key: ObjectKey<'_>, stored: &Stored) -> Result<Value, ApiError> {
         let object = self.inner.converter.decode(key.kind, stored).await?;
         object.ok_or_else(|| {
-            ApiError::internal(format!("{} is not a JSON object; it can only be deleted", key.storage_key()))
+            ApiError::internal(format!(
+                "{} is not a JSON object; it can only be deleted",
+                key.storage_key()
+            ))
         })
     }
 
-    /// Checks that a new object's namespace is active, and returns the precondition that it stays so.
-    async fn require_namespace(&self, key: ObjectKey<'_>, fresh: bool) -> Result<Option<Precondition>, ApiError> {
-        let Some(namespace) = key.namespace else { return Ok(None) };
+    /// Checks that a new object's namespace is active, and returns the precondition that it stays
+    /// so.
+    async fn require_namespace(
+        &self,
+        key: ObjectKey<'_>,
+        fresh: bool,
+    ) -> Result<Option<Precondition>, ApiError> {
+        let Some(namespace) = key.namespace else {
+            return Ok(None);
+        };
         let (mut state, mut precondition) = self.namespace_state(namespace, fresh).await?;
         // The cache may be stale, so only the store can refuse.
         if state != NamespaceState::Active && !fresh {
@@ -215,15 +253,19 @@ impl Api {
         check_namespace(key.kind, namespace, key.name, state).map(|()| precondition)
     }
 
-    /// State of a namespace, and the precondition that it is unchanged at the write. Reads the watch cache first,
-    /// unless `fresh`.
+    /// State of a namespace, and the precondition that it is unchanged at the write. Reads the
+    /// watch cache first, unless `fresh`.
     async fn namespace_state(
         &self,
         namespace: &str,
         fresh: bool,
     ) -> Result<(NamespaceState, Option<Precondition>), ApiError> {
         let kind = core_kind("namespaces");
-        let key = ObjectKey { kind, namespace: None, name: namespace };
+        let key = ObjectKey {
+            kind,
+            namespace: None,
+            name: namespace,
+        };
         let cache = self.inner.caches.cache(kind);
         let cached = if fresh { None } else { cache.get(namespace) };
         let (object, revision) = match cached {
@@ -235,16 +277,30 @@ impl Api {
             },
         };
         let state = NamespaceState::of(&object);
-        Ok((state, Some(Precondition::At { key: key.storage_key().into(), mod_revision: revision })))
+        Ok((
+            state,
+            Some(Precondition::At {
+                key: key.storage_key().into(),
+                mod_revision: revision,
+            }),
+        ))
     }
 
     /// An object of a core kind, as the watch cache has it.
     pub(crate) fn cached(&self, resource: &str, namespace: &str, name: &str) -> Option<Value> {
-        self.inner.caches.cache(core_kind(resource)).get(&cache_key(namespace, name)).map(|entry| entry.object())
+        self.inner
+            .caches
+            .cache(core_kind(resource))
+            .get(&cache_key(namespace, name))
+            .map(|entry| entry.object())
     }
 }
 
 /// `namespace` is empty for cluster-scoped kinds.
 pub(crate) fn cache_key(namespace: &str, name: &str) -> String {
-    if namespace.is_empty() { name.to_owned() } else { format!("{namespace}/{name}") }
+    if namespace.is_empty() {
+        name.to_owned()
+    } else {
+        format!("{namespace}/{name}")
+    }
 }

@@ -1,7 +1,8 @@
 //! The audit log: who did what, and when.
 //!
-//! A [`Policy`] chooses how much of a request is recorded, and an [`Event`] is one line of the log. Both have the format
-//! of `audit.k8s.io/v1`. This module is pure: [`super::http`] follows requests, and the program owns the file.
+//! A [`Policy`] chooses how much of a request is recorded, and an [`Event`] is one line of the log.
+//! Both have the format of `audit.k8s.io/v1`. This module is pure: [`super::http`] follows
+//! requests, and the program owns the file.
 
 mod event;
 mod policy;

@@ -41,8 +41,13 @@ pub(crate) async fn connect(authorizers: &[Authorizer]) -> Result<Chain, String>
             Authorizer::Node => Authorizer::Node,
             Authorizer::Rbac => Authorizer::Rbac,
             Authorizer::Webhook(settings) => {
-                let webhook = ReviewWebhook::open(&settings.connection_info.kube_config_file).await?;
-                let client = WebhookClient { settings: Webhook::clone(settings), webhook, cache: Mutex::default() };
+                let webhook =
+                    ReviewWebhook::open(&settings.connection_info.kube_config_file).await?;
+                let client = WebhookClient {
+                    settings: Webhook::clone(settings),
+                    webhook,
+                    cache: Mutex::default(),
+                };
                 Authorizer::Webhook(Box::new(client))
             }
         });
@@ -59,7 +64,10 @@ impl WebhookClient {
         })
     }
 
-    async fn verdict(&self, review: &Value) -> Result<Option<Decision>, Box<dyn Error + Send + Sync>> {
+    async fn verdict(
+        &self,
+        review: &Value,
+    ) -> Result<Option<Decision>, Box<dyn Error + Send + Sync>> {
         if !self.settings.matches(review)? {
             return Ok(None);
         }
@@ -76,7 +84,13 @@ impl WebhookClient {
         if cache.len() >= limits::CACHED_VERDICTS_MAX {
             cache.clear();
         }
-        cache.insert(key, Cached { verdict: verdict.clone(), at: Instant::now() });
+        cache.insert(
+            key,
+            Cached {
+                verdict: verdict.clone(),
+                at: Instant::now(),
+            },
+        );
         Ok(verdict)
     }
 }

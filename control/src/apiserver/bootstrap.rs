@@ -1,8 +1,8 @@
-//! Objects that every cluster has: its keys, the built-in namespaces, `default/kubernetes` with the addresses of all
-//! running servers, and `kube-system/kube-dns`.
+//! Objects that every cluster has: its keys, the built-in namespaces, `default/kubernetes` with the
+//! addresses of all running servers, and `kube-system/kube-dns`.
 //!
-//! Idempotent, and safe to run on all servers at once. Each server registers its address under a key that expires with
-//! it.
+//! Idempotent, and safe to run on all servers at once. Each server registers its address under a
+//! key that expires with it.
 
 mod addresses;
 
@@ -32,7 +32,8 @@ pub(crate) use self::addresses::{Registration, SERVERS};
 use super::api::{Api, ObjectKey, WriteOptions, core_kind};
 use crate::storage::Storage;
 
-/// Present once the default StorageClass has been created, so that it does not come back if somebody deletes it.
+/// Present once the default StorageClass has been created, so that it does not come back if
+/// somebody deletes it.
 const HAS_STORAGE_CLASS: &str = "/kontiki/has-default-storageclass";
 /// The same for the IngressClass of the node agents.
 const HAS_INGRESS_CLASS: &str = "/kontiki/has-ingressclass";
@@ -46,7 +47,11 @@ const NAMESPACES: [&str; 4] = ["default", "kube-system", "kube-public", "kube-no
 ///
 /// # Errors
 /// For failures other than the store's.
-pub(crate) async fn open_pki(storage: &Storage, folder: &Path, lifetime: Duration) -> Result<ClusterPki, PkiError> {
+pub(crate) async fn open_pki(
+    storage: &Storage,
+    folder: &Path,
+    lifetime: Duration,
+) -> Result<ClusterPki, PkiError> {
     loop {
         match ClusterPki::open(storage.kv(), folder, lifetime).await {
             Err(PkiError::Store(status)) => {
@@ -71,7 +76,11 @@ fn dns_service_ip(ranges: &Ranges) -> IpAddr {
 }
 
 /// Creates missing objects, then keeps the servers' addresses up to date until `shutdown`.
-pub(crate) async fn maintain_cluster_objects(own: Registration, authority: String, shutdown: CancellationToken) {
+pub(crate) async fn maintain_cluster_objects(
+    own: Registration,
+    authority: String,
+    shutdown: CancellationToken,
+) {
     let mut backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
     let work = async {
         while let Err(error) = create_objects(&own.api, own.address.port(), &authority).await {
@@ -108,7 +117,13 @@ async fn create_objects(api: &Api, port: u16, authority: &str) -> Result<(), Api
     create_service_cidr(api).await?;
     for (name, value) in priority_class::SYSTEM_CLASSES {
         let class = json!({"metadata": {"name": name}, "value": value});
-        create_if_absent(api, kind("scheduling.k8s.io", "priorityclasses"), None, class).await?;
+        create_if_absent(
+            api,
+            kind("scheduling.k8s.io", "priorityclasses"),
+            None,
+            class,
+        )
+        .await?;
     }
     let authentication = json!({
         "metadata": {"name": "extension-apiserver-authentication", "namespace": "kube-system"},
@@ -121,7 +136,13 @@ async fn create_objects(api: &Api, port: u16, authority: &str) -> Result<(), Api
             "requestheader-extra-headers-prefix": "[\"X-Remote-Extra-\"]",
         },
     });
-    create_if_absent(api, core_kind("configmaps"), Some("kube-system"), authentication).await
+    create_if_absent(
+        api,
+        core_kind("configmaps"),
+        Some("kube-system"),
+        authentication,
+    )
+    .await
 }
 
 /// Creates the default StorageClass and IngressClass in a new cluster.
@@ -162,10 +183,9 @@ async fn create_ingress_class(api: &Api) -> Result<(), ApiError> {
     let classes = api.cache(kind);
     classes.wait_for_latest().await?;
     // An older cluster may already have chosen another controller.
-    let has_default = classes
-        .all()
-        .iter()
-        .any(|class| class.object()["metadata"]["annotations"][ingress_class::DEFAULT_ANNOTATION] == "true");
+    let has_default = classes.all().iter().any(|class| {
+        class.object()["metadata"]["annotations"][ingress_class::DEFAULT_ANNOTATION] == "true"
+    });
     let class = json!({
         "metadata": {
             "name": ingress::CLASS, "annotations": {ingress_class::DEFAULT_ANNOTATION: (!has_default).to_string()},
@@ -189,8 +209,16 @@ async fn create_dns_service(api: &Api) -> Result<(), ApiError> {
             "ports": [{"name": "dns", "protocol": "UDP", "port": 53}, {"name": "dns-tcp", "protocol": "TCP", "port": 53}],
         },
     });
-    match create_if_absent(api, core_kind("services"), Some("kube-system"), service.clone()).await {
-        // Another Service has the address, or the range is too small. Agents find the Service by its name.
+    match create_if_absent(
+        api,
+        core_kind("services"),
+        Some("kube-system"),
+        service.clone(),
+    )
+    .await
+    {
+        // Another Service has the address, or the range is too small. Agents find the Service by
+        // its name.
         Err(error) if error.code == 422 => {
             service["spec"]["clusterIP"] = "".into();
             create_if_absent(api, core_kind("services"), Some("kube-system"), service).await
@@ -203,7 +231,13 @@ async fn create_dns_service(api: &Api) -> Result<(), ApiError> {
 async fn create_service_cidr(api: &Api) -> Result<(), ApiError> {
     let kind = kind("networking.k8s.io", "servicecidrs");
     let cidrs = Vec::from_iter(api.ranges().services.iter().map(|range| range.to_string()));
-    create_if_absent(api, kind, None, json!({"metadata": {"name": "kubernetes"}, "spec": {"cidrs": cidrs}})).await?;
+    create_if_absent(
+        api,
+        kind,
+        None,
+        json!({"metadata": {"name": "kubernetes"}, "spec": {"cidrs": cidrs}}),
+    )
+    .await?;
     let set_ready = |old: &Value, ctx: &Context| {
         let mut new = old.clone();
         if items(old, "/status/conditions").is_empty() {
@@ -214,9 +248,18 @@ async fn create_service_cidr(api: &Api) -> Result<(), ApiError> {
         }
         Ok(new)
     };
-    let options = WriteOptions { subresource: "status".to_owned(), ..WriteOptions::of(system()) };
-    let key = ObjectKey { kind, namespace: None, name: "kubernetes" };
-    api.modify(key, Target::Status, &options, set_ready).await.map(drop)
+    let options = WriteOptions {
+        subresource: "status".to_owned(),
+        ..WriteOptions::of(system())
+    };
+    let key = ObjectKey {
+        kind,
+        namespace: None,
+        name: "kubernetes",
+    };
+    api.modify(key, Target::Status, &options, set_ready)
+        .await
+        .map(drop)
 }
 
 /// Creates missing default roles and bindings.
@@ -240,27 +283,39 @@ async fn create_missing_roles(api: &Api) -> Result<(), ApiError> {
         async move {
             let kind = kind("rbac.authorization.k8s.io", each.resource);
             let name = each.object["metadata"]["name"].as_str().unwrap_or_default();
-            let key =
-                each.namespace.as_ref().map_or_else(|| name.to_owned(), |namespace| format!("{namespace}/{name}"));
+            let key = each.namespace.as_ref().map_or_else(
+                || name.to_owned(),
+                |namespace| format!("{namespace}/{name}"),
+            );
             if api.cache(kind).get(&key).is_some() {
                 return Ok(());
             }
-            match api.create(kind, each.namespace.as_deref(), each.object, options).await {
+            match api
+                .create(kind, each.namespace.as_deref(), each.object, options)
+                .await
+            {
                 Err(error) if error.reason != "AlreadyExists" => Err(error),
                 _ => Ok(()),
             }
         }
     };
-    futures::stream::iter(defaults::objects()).map(create).buffered(ROLES_AT_ONCE).try_collect::<()>().await?;
+    futures::stream::iter(defaults::objects())
+        .map(create)
+        .buffered(ROLES_AT_ONCE)
+        .try_collect::<()>()
+        .await?;
     api.caches().wait_for_policy().await
 }
 
-/// Creates the missing APIServices of the built-in groups. Only people read them, so readiness does not wait.
+/// Creates the missing APIServices of the built-in groups. Only people read them, so readiness does
+/// not wait.
 pub(crate) async fn create_api_services(api: Api, shutdown: CancellationToken) {
     let kind = kind("apiregistration.k8s.io", "apiservices");
     let create = |service| create_if_absent(&api, kind, None, service);
     let work = async {
-        while let Err(error) = futures::future::try_join_all(api_service::built_in().into_iter().map(create)).await {
+        while let Err(error) =
+            futures::future::try_join_all(api_service::built_in().into_iter().map(create)).await
+        {
             tracing::debug!(%error, "cannot create the built-in APIServices yet, retrying");
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
@@ -268,14 +323,26 @@ pub(crate) async fn create_api_services(api: Api, shutdown: CancellationToken) {
     shutdown.run_until_cancelled(work).await;
 }
 
-async fn create_if_absent(api: &Api, kind: &Arc<Kind>, namespace: Option<&str>, object: Value) -> Result<(), ApiError> {
-    let key = ObjectKey { kind, namespace, name: object["metadata"]["name"].as_str().unwrap_or_default() };
+async fn create_if_absent(
+    api: &Api,
+    kind: &Arc<Kind>,
+    namespace: Option<&str>,
+    object: Value,
+) -> Result<(), ApiError> {
+    let key = ObjectKey {
+        kind,
+        namespace,
+        name: object["metadata"]["name"].as_str().unwrap_or_default(),
+    };
     // Read first: creating an existing Service fails because of its cluster IP, not its name.
     match api.get(key, false).await {
         Err(error) if error.code == 404 => {}
         found => return found.map(drop),
     }
-    match api.create(kind, namespace, object, &WriteOptions::of(system())).await {
+    match api
+        .create(kind, namespace, object, &WriteOptions::of(system()))
+        .await
+    {
         Ok(_) => Ok(()),
         Err(error) if error.reason == "AlreadyExists" => Ok(()),
         Err(error) => Err(error),

@@ -6,7 +6,9 @@ use super::watch_cache::WatchCache;
 
 impl BoundPods for WatchCache {
     fn any(&self, node: &str, namespace: &str, test: &dyn Fn(&str, &[u8]) -> bool) -> bool {
-        self.within(Some(namespace), Some(node)).iter().any(|pod| test(&pod.name, &pod.json))
+        self.within(Some(namespace), Some(node))
+            .iter()
+            .any(|pod| test(&pod.name, &pod.json))
     }
 }
 
@@ -25,9 +27,12 @@ mod tests {
         for number in 0..40 {
             let namespace = ["a", "a-b"][number % 2];
             let metadata = json!({"namespace": namespace, "name": format!("p{number}")});
-            pods.store(&json!({"metadata": metadata, "spec": {"nodeName": format!("n{}", number / 4)}}));
+            pods.store(
+                &json!({"metadata": metadata, "spec": {"nodeName": format!("n{}", number / 4)}}),
+            );
         }
-        assert!(!pods.any("n1", "a", &|_, _| seen.replace(seen.get() + 1) == usize::MAX));
+        assert!(!pods.any("n1", "a", &|_, _| seen.replace(seen.get() + 1)
+            == usize::MAX));
         assert_eq!(seen.get(), 2);
         let is_bound = |name| pods.refers_to("n1", Referent::Pod, "a", name);
         pods.erase("a/p4");

@@ -1,7 +1,8 @@
 //! Compacts the store's old revisions.
 //!
-//! Every server samples revisions, and only the leader compacts. Samples that began with a term would never grow old
-//! enough in a cluster that elects every few minutes, and its store would grow until the quota stops all writes.
+//! Every server samples revisions, and only the leader compacts. Samples that began with a term
+//! would never grow old enough in a cluster that elects every few minutes, and its store would grow
+//! until the quota stops all writes.
 
 use std::collections::VecDeque;
 
@@ -14,7 +15,11 @@ use crate::storage::Storage;
 /// Samples per [`COMPACTION_INTERVAL`].
 const SAMPLES: u32 = 5;
 
-pub(crate) async fn run(storage: Storage, leadership: watch::Receiver<bool>, shutdown: CancellationToken) {
+pub(crate) async fn run(
+    storage: Storage,
+    leadership: watch::Receiver<bool>,
+    shutdown: CancellationToken,
+) {
     let mut schedule = Schedule::default();
     let work = async {
         loop {
@@ -63,7 +68,9 @@ mod tests {
     /// The ticks that compact, with their revisions. The revision of a tick is its number.
     fn compactions(leads: impl Fn(i64) -> bool) -> Vec<(i64, i64)> {
         let mut schedule = Schedule::default();
-        (0..20).filter_map(|tick| Some((tick, schedule.tick(tick, leads(tick))?))).collect()
+        (0..20)
+            .filter_map(|tick| Some((tick, schedule.tick(tick, leads(tick))?)))
+            .collect()
     }
 
     #[test]
@@ -74,6 +81,9 @@ mod tests {
 
     #[test]
     fn terms_shorter_than_the_interval_still_compact() {
-        assert_eq!(compactions(|tick| tick % 3 == 0), [(6, 1), (12, 7), (18, 13)]);
+        assert_eq!(
+            compactions(|tick| tick % 3 == 0),
+            [(6, 1), (12, 7), (18, 13)]
+        );
     }
 }

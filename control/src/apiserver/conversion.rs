@@ -1,5 +1,6 @@
-//! Decodes stored objects to the API version that clients use, and encodes them for the store. Custom resources are
-//! converted by their definition's webhook, if it names one. Encrypted values are decrypted first.
+//! Decodes stored objects to the API version that clients use, and encodes them for the store.
+//! Custom resources are converted by their definition's webhook, if it names one. Encrypted values
+//! are decrypted first.
 
 use std::sync::{Arc, OnceLock};
 
@@ -26,7 +27,10 @@ pub(crate) struct Converter {
 
 impl Converter {
     pub(crate) fn new(encryption: Encryption) -> Self {
-        Self { webhooks: Arc::default(), encryption }
+        Self {
+            webhooks: Arc::default(),
+            encryption,
+        }
     }
 
     /// Sets what calls webhooks. Later calls have no effect.
@@ -44,11 +48,23 @@ impl Converter {
     ///
     /// # Errors
     /// If it cannot be decrypted, or its webhook fails.
-    pub(crate) async fn decode(&self, kind: &Kind, stored: &Stored) -> Result<Option<Value>, StoreFailure> {
+    pub(crate) async fn decode(
+        &self,
+        kind: &Kind,
+        stored: &Stored,
+    ) -> Result<Option<Value>, StoreFailure> {
         let plain = self.decrypt(kind, stored)?;
-        let Some(mut object) = parse(&plain) else { return Ok(None) };
+        let Some(mut object) = parse(&plain) else {
+            return Ok(None);
+        };
         if let Some(webhook) = webhook(kind) {
-            self.convert(kind, webhook, &kind.api_version(), std::slice::from_mut(&mut object)).await?;
+            self.convert(
+                kind,
+                webhook,
+                &kind.api_version(),
+                std::slice::from_mut(&mut object),
+            )
+            .await?;
         }
         Ok(Some(complete(kind, object, stored.mod_revision)))
     }
@@ -57,7 +73,10 @@ impl Converter {
     /// If its key is missing or wrong.
     pub(crate) fn decrypt(&self, kind: &Kind, stored: &Stored) -> Result<Bytes, StoreFailure> {
         self.encryption.open(kind, stored).map_err(|why| {
-            StoreFailure::Undecryptable(format!("cannot read {}: {why}", String::from_utf8_lossy(&stored.key)))
+            StoreFailure::Undecryptable(format!(
+                "cannot read {}: {why}",
+                String::from_utf8_lossy(&stored.key)
+            ))
         })
     }
 
@@ -65,8 +84,16 @@ impl Converter {
     ///
     /// # Errors
     /// If their webhook fails.
-    pub(crate) async fn entries(&self, kind: &Kind, stored: &[Stored]) -> Result<Vec<Option<Entry>>, StoreFailure> {
-        let plain = Vec::from_iter(stored.iter().map(|stored| self.encryption.open(kind, stored).ok()));
+    pub(crate) async fn entries(
+        &self,
+        kind: &Kind,
+        stored: &[Stored],
+    ) -> Result<Vec<Option<Entry>>, StoreFailure> {
+        let plain = Vec::from_iter(
+            stored
+                .iter()
+                .map(|stored| self.encryption.open(kind, stored).ok()),
+        );
         // A missing key is logged once, not for each object.
         let texts = plain.iter().map(Option::as_deref);
         let Some(webhook) = webhook(kind) else {
@@ -77,21 +104,31 @@ impl Converter {
             };
             return Ok(stored.iter().zip(texts).map(entry).collect());
         };
-        let mut objects = Vec::from_iter(texts.map(|plain| plain.and_then(parse).unwrap_or_default()));
-        self.convert(kind, webhook, &kind.api_version(), &mut objects).await?;
+        let mut objects =
+            Vec::from_iter(texts.map(|plain| plain.and_then(parse).unwrap_or_default()));
+        self.convert(kind, webhook, &kind.api_version(), &mut objects)
+            .await?;
         let entry = |(at, object): (usize, Value)| {
-            plain[at].as_ref().and_then(|_| Entry::from_stored(kind, &stored[at], object))
+            plain[at]
+                .as_ref()
+                .and_then(|_| Entry::from_stored(kind, &stored[at], object))
         };
         Ok(objects.into_iter().enumerate().map(entry).collect())
     }
 
-    /// Whether an object is stored with a key, or in an API version, with which its kind is no longer written.
+    /// Whether an object is stored with a key, or in an API version, with which its kind is no
+    /// longer written.
     #[must_use]
     pub(crate) fn is_outdated(&self, kind: &Kind, stored: &Stored) -> bool {
         let object = || parse(&self.encryption.open(kind, stored).ok()?);
-        let current = kind.strategy.custom().map(CustomResource::stored_api_version);
+        let current = kind
+            .strategy
+            .custom()
+            .map(CustomResource::stored_api_version);
         self.encryption.is_stale(kind, stored)
-            || current.is_some_and(|current| object().is_some_and(|object| object["apiVersion"] != current))
+            || current.is_some_and(|current| {
+                object().is_some_and(|object| object["apiVersion"] != current)
+            })
     }
 
     /// Encodes an object for the store.
@@ -99,13 +136,22 @@ impl Converter {
     /// # Errors
     /// If its webhook fails.
     pub(crate) async fn encode(&self, kind: &Kind, object: &Value) -> Result<Bytes, StoreFailure> {
-        let Some((custom, webhook)) = kind.strategy.custom().and_then(|custom| Some((custom, custom.webhook()?)))
+        let Some((custom, webhook)) = kind
+            .strategy
+            .custom()
+            .and_then(|custom| Some((custom, custom.webhook()?)))
         else {
             return Ok(encode(kind, object));
         };
         let mut object = object.clone();
         set_meta(&mut object, "resourceVersion", None);
-        self.convert(kind, webhook, custom.stored_api_version(), std::slice::from_mut(&mut object)).await?;
+        self.convert(
+            kind,
+            webhook,
+            custom.stored_api_version(),
+            std::slice::from_mut(&mut object),
+        )
+        .await?;
         Ok(encode(kind, &object))
     }
 
@@ -113,11 +159,22 @@ impl Converter {
     ///
     /// # Errors
     /// If its webhook fails.
-    pub(crate) async fn between(&self, from: &Kind, to: &Kind, object: &Value) -> Result<Value, StoreFailure> {
+    pub(crate) async fn between(
+        &self,
+        from: &Kind,
+        to: &Kind,
+        object: &Value,
+    ) -> Result<Value, StoreFailure> {
         let new = match webhook(to) {
             Some(webhook) => {
                 let mut object = object.clone();
-                self.convert(to, webhook, &to.api_version(), std::slice::from_mut(&mut object)).await?;
+                self.convert(
+                    to,
+                    webhook,
+                    &to.api_version(),
+                    std::slice::from_mut(&mut object),
+                )
+                .await?;
                 object
             }
             None => {
@@ -127,7 +184,11 @@ impl Converter {
             }
         };
         let mut new = complete(to, new, 0);
-        set_meta(&mut new, "resourceVersion", object["metadata"].get("resourceVersion").cloned());
+        set_meta(
+            &mut new,
+            "resourceVersion",
+            object["metadata"].get("resourceVersion").cloned(),
+        );
         Ok(new)
     }
 
@@ -139,15 +200,22 @@ impl Converter {
         api_version: &str,
         objects: &mut [Value],
     ) -> Result<(), StoreFailure> {
-        let is_other = |object: &&mut Value| object.is_object() && text(object, "/apiVersion") != api_version;
+        let is_other =
+            |object: &&mut Value| object.is_object() && text(object, "/apiVersion") != api_version;
         let mut others: Vec<&mut Value> = objects.iter_mut().filter(is_other).collect();
         for batch in others.chunks_mut(limits::OBJECTS_PER_CONVERSION_MAX) {
             let old: Vec<&Value> = batch.iter().map(|object| &**object).collect();
             let converted = self.call(webhook, api_version, &old).await.map_err(|why| {
                 let from = text(old[0], "/apiVersion");
-                StoreFailure::Conversion(format!("conversion webhook for {from}, Kind={} {why}", kind.kind))
+                StoreFailure::Conversion(format!(
+                    "conversion webhook for {from}, Kind={} {why}",
+                    kind.kind
+                ))
             })?;
-            batch.iter_mut().zip(converted).for_each(|(object, new)| **object = new);
+            batch
+                .iter_mut()
+                .zip(converted)
+                .for_each(|(object, new)| **object = new);
         }
         Ok(())
     }
@@ -158,10 +226,15 @@ impl Converter {
         api_version: &str,
         objects: &[&Value],
     ) -> Result<Vec<Value>, String> {
-        let webhooks = self.webhooks.get().ok_or("failed: the server is starting")?;
+        let webhooks = self
+            .webhooks
+            .get()
+            .ok_or("failed: the server is starting")?;
         let uid = clock::new_uid();
         let review = webhook.review(&uid, api_version, objects);
-        let answer = webhooks.post(&webhook.client_config, &review, limits::CONVERSION_TIMEOUT).await;
+        let answer = webhooks
+            .post(&webhook.client_config, &review, limits::CONVERSION_TIMEOUT)
+            .await;
         let answer = answer.map_err(|why| format!("failed: {why}"))?;
         webhook.converted(&uid, api_version, objects, answer)
     }

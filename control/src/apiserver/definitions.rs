@@ -1,5 +1,5 @@
-//! Follows the CustomResourceDefinitions: registers their kinds on every server, and on the leader accepts their names and
-//! removes the objects of deleted ones.
+//! Follows the CustomResourceDefinitions: registers their kinds on every server, and on the leader
+//! accepts their names and removes the objects of deleted ones.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -24,7 +24,11 @@ use super::api::{Api, ObjectKey, Undecryptable, WriteOptions, definition_kind};
 use super::watch_cache::Watcher;
 
 /// Runs until `shutdown`.
-pub(crate) async fn follow(api: Api, leadership: watch::Receiver<bool>, shutdown: CancellationToken) {
+pub(crate) async fn follow(
+    api: Api,
+    leadership: watch::Receiver<bool>,
+    shutdown: CancellationToken,
+) {
     tokio::select! {
         () = shutdown.cancelled() => {}
         () = run(api, leadership) => {}
@@ -35,8 +39,15 @@ async fn run(api: Api, mut leadership: watch::Receiver<bool>) {
     while api.caches().definitions().wait_ready().await.is_err() {}
     let mut cleanups = FuturesUnordered::new();
     let mut cleaned = BTreeSet::new();
-    let new_watcher =
-        || Watcher::from_now(api.caches().definitions(), None, LabelSelector::default(), FieldSelector::default()).0;
+    let new_watcher = || {
+        Watcher::from_now(
+            api.caches().definitions(),
+            None,
+            LabelSelector::default(),
+            FieldSelector::default(),
+        )
+        .0
+    };
     let mut watcher = new_watcher();
     loop {
         api.caches().register();
@@ -70,12 +81,15 @@ fn system() -> WriteOptions {
     WriteOptions::of(user)
 }
 
-/// Accepts the names of new definitions, one after the other, so that each sees the names that others have got.
+/// Accepts the names of new definitions, one after the other, so that each sees the names that
+/// others have got.
 async fn settle_names(api: &Api) {
     for name in api.caches().with_definitions(|known| known.unsettled()) {
         let accept = |definition: &mut Value, now: &str| {
             let group = definition["spec"]["group"].as_str().unwrap_or_default();
-            let used = api.caches().with_definitions(|known| known.used_names(group));
+            let used = api
+                .caches()
+                .with_definitions(|known| known.used_names(group));
             names::accept(definition, &used, now);
         };
         match edit(api, &name, accept).await {
@@ -87,20 +101,33 @@ async fn settle_names(api: &Api) {
 }
 
 /// Changes a definition's status or finalizers.
-async fn edit(api: &Api, name: &str, change: impl Fn(&mut Value, &str) + Sync) -> Result<Value, ApiError> {
-    let key = ObjectKey { kind: definition_kind(), namespace: None, name };
+async fn edit(
+    api: &Api,
+    name: &str,
+    change: impl Fn(&mut Value, &str) + Sync,
+) -> Result<Value, ApiError> {
+    let key = ObjectKey {
+        kind: definition_kind(),
+        namespace: None,
+        name,
+    };
     let edit = |old: &Value, ctx: &Context| {
         let mut new = old.clone();
         change(&mut new, &ctx.now);
         Ok(new)
     };
-    let options = WriteOptions { subresource: "status".to_owned(), ..system() };
+    let options = WriteOptions {
+        subresource: "status".to_owned(),
+        ..system()
+    };
     contained(api.modify(key, Target::Exact, &options, edit)).await
 }
 
 /// A panic fails only the work on one definition.
 async fn contained<T>(work: impl Future<Output = Result<T, ApiError>>) -> Result<T, ApiError> {
-    contained_async(work).await.unwrap_or_else(|| Err(ApiError::internal("the server panicked")))
+    contained_async(work)
+        .await
+        .unwrap_or_else(|| Err(ApiError::internal("the server panicked")))
 }
 
 /// Removes the objects of a deleted definition, then the definition. Retries until both are gone.
@@ -119,7 +146,14 @@ async fn clean_up(api: &Api, name: String) -> String {
                 tracing::warn!(name, %error, "cannot remove the objects of a definition");
                 let message = format!("could not issue all deletes: {error}");
                 let fail = |definition: &mut Value, now: &str| {
-                    conditions::set(definition, "Terminating", "True", "InstanceDeletionFailed", &message, now);
+                    conditions::set(
+                        definition,
+                        "Terminating",
+                        "True",
+                        "InstanceDeletionFailed",
+                        &message,
+                        now,
+                    );
                 };
                 let _ = edit(api, &name, fail).await;
             }
@@ -129,9 +163,19 @@ async fn clean_up(api: &Api, name: String) -> String {
 }
 
 fn finish(definition: &mut Value, now: &str) {
-    let finalizers = definition["metadata"]["finalizers"].as_array().cloned().unwrap_or_default();
-    let others: Vec<Value> = finalizers.into_iter().filter(|finalizer| finalizer != CLEANUP).collect();
-    set_meta(definition, "finalizers", (!others.is_empty()).then_some(others.into()));
+    let finalizers = definition["metadata"]["finalizers"]
+        .as_array()
+        .cloned()
+        .unwrap_or_default();
+    let others: Vec<Value> = finalizers
+        .into_iter()
+        .filter(|finalizer| finalizer != CLEANUP)
+        .collect();
+    set_meta(
+        definition,
+        "finalizers",
+        (!others.is_empty()).then_some(others.into()),
+    );
     let (reason, message) = if conditions::is_true(definition, "Established") {
         ("InstanceDeletionCompleted", "removed all instances")
     } else {
@@ -142,7 +186,12 @@ fn finish(definition: &mut Value, now: &str) {
 
 /// Deletes all objects. Returns whether there are none left.
 async fn remove_objects(api: &Api, name: &str) -> Result<bool, ApiError> {
-    let Some(kind) = api.caches().with_definitions(|known| known.stored_kind(name)) else { return Ok(true) };
+    let Some(kind) = api
+        .caches()
+        .with_definitions(|known| known.stored_kind(name))
+    else {
+        return Ok(true);
+    };
     if Catalog::overlaps(&kind) {
         return Ok(true);
     }
@@ -153,18 +202,32 @@ async fn remove_objects(api: &Api, name: &str) -> Result<bool, ApiError> {
         at: At::Latest,
         continue_token: None,
     };
-    let objects = api.list(&kind, None, &everything, Undecryptable::Fail).await?.items;
+    let objects = api
+        .list(&kind, None, &everything, Undecryptable::Fail)
+        .await?
+        .items;
     if objects.is_empty() {
         return Ok(true);
     }
     let begin = |definition: &mut Value, now: &str| {
         let message = "CustomResource deletion is in progress";
-        conditions::set(definition, "Terminating", "True", "InstanceDeletionInProgress", message, now);
+        conditions::set(
+            definition,
+            "Terminating",
+            "True",
+            "InstanceDeletionInProgress",
+            message,
+            now,
+        );
     };
     edit(api, name, begin).await?;
     for object in objects {
         let namespace = kind.namespaced.then_some(&*object.namespace);
-        let key = ObjectKey { kind: &kind, namespace, name: &object.name };
+        let key = ObjectKey {
+            kind: &kind,
+            namespace,
+            name: &object.name,
+        };
         match api.delete(key, &DeleteOptions::default(), &system()).await {
             Err(error) if error.code != 404 => return Err(error),
             _ => {}

@@ -1,13 +1,13 @@
 //! Fair queuing of requests: a small version of Kubernetes' API Priority and Fairness.
 //!
-//! [`classify()`] assigns a request to a flow, which is a priority level and a user. Each level has its own seats, so a
-//! flood in one level does not affect the others. [`Seats`] gives a free seat to the user with the fewest, so a flood
-//! from one user delays another by at most one request. Levels and rules are upstream's, simplified and fixed: there
-//! are no FlowSchema objects.
+//! [`classify()`] assigns a request to a flow, which is a priority level and a user. Each level has
+//! its own seats, so a flood in one level does not affect the others. [`Seats`] gives a free seat
+//! to the user with the fewest, so a flood from one user delays another by at most one request.
+//! Levels and rules are upstream's, simplified and fixed: there are no FlowSchema objects.
 //!
-//! A write gets a seat only while its namespace, whoever writes to it, holds fewer than its user could still take. So a
-//! webhook that hangs for a namespace takes at most half of the seats, the next one half of the rest, and the
-//! controllers still serve the others.
+//! A write gets a seat only while its namespace, whoever writes to it, holds fewer than its user
+//! could still take. So a webhook that hangs for a namespace takes at most half of the seats, the
+//! next one half of the rest, and the controllers still serve the others.
 //!
 //! Pure state machine: time is an argument, and [`super::http`] does the waiting.
 
@@ -63,8 +63,8 @@ impl Level {
         }
     }
 
-    /// Concurrent requests per user. A quarter of the seats stays free for others, even if one user's requests never
-    /// end.
+    /// Concurrent requests per user. A quarter of the seats stays free for others, even if one
+    /// user's requests never end.
     #[must_use]
     pub(crate) const fn seats_per_user(self) -> usize {
         self.seats() - self.seats().div_ceil(4)
@@ -76,6 +76,7 @@ impl Level {
 pub(crate) struct Flow {
     pub level: Level,
     pub user: String,
-    /// The namespace that is written to. Empty for requests that no webhook of a namespace can hold up.
+    /// The namespace that is written to. Empty for requests that no webhook of a namespace can hold
+    /// up.
     pub namespace: String,
 }

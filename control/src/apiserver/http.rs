@@ -1,9 +1,10 @@
 //! The Kubernetes API over HTTP.
 //!
-//! [`listener`] handles connections and TLS. [`dispatch`] takes a request through the [`gate`] and to the part that
-//! answers it: [`resources`] for objects, [`aggregation`] for other servers' APIs, [`join`] and [`history`] for Kontiki's
-//! own paths, and [`documents`] for the rest. Each part owns its state, and holds the parts below it that it needs.
-//! In-process clients skip only authentication, so controllers see the same API as everyone else.
+//! [`listener`] handles connections and TLS. [`dispatch`] takes a request through the [`gate`] and
+//! to the part that answers it: [`resources`] for objects, [`aggregation`] for other servers' APIs,
+//! [`join`] and [`history`] for Kontiki's own paths, and [`documents`] for the rest. Each part owns
+//! its state, and holds the parts below it that it needs. In-process clients skip only
+//! authentication, so controllers see the same API as everyone else.
 
 mod aggregation;
 mod audit;
@@ -72,8 +73,13 @@ use crate::apiserver::pace::Announcer;
 /// The client end of a connection.
 #[derive(Clone, Debug)]
 pub(crate) enum Peer {
-    /// A TLS client and its certificate chain, if any, verified against the cluster CA. `leaf` is the first of it.
-    Tls { address: IpAddr, certificates: Arc<Vec<CertificateDer<'static>>>, leaf: Option<Arc<Certificate>> },
+    /// A TLS client and its certificate chain, if any, verified against the cluster CA. `leaf` is
+    /// the first of it.
+    Tls {
+        address: IpAddr,
+        certificates: Arc<Vec<CertificateDer<'static>>>,
+        leaf: Option<Arc<Certificate>>,
+    },
     /// A client in the same process.
     InProcess(User),
 }
@@ -183,22 +189,37 @@ pub(crate) struct Call {
 impl Call {
     /// The name or address by which the client has reached this server, with the port.
     fn host(&self) -> &str {
-        let header = self.headers.get(http::header::HOST).and_then(|host| host.to_str().ok());
-        header.or_else(|| self.uri.authority().map(http::uri::Authority::as_str)).unwrap_or_default()
+        let header = self
+            .headers
+            .get(http::header::HOST)
+            .and_then(|host| host.to_str().ok());
+        header
+            .or_else(|| self.uri.authority().map(http::uri::Authority::as_str))
+            .unwrap_or_default()
     }
 
-    /// All controllers wait for the list of Secrets, and delete nothing because it lacks one. So the cluster keeps
-    /// running after a restore without their key.
+    /// All controllers wait for the list of Secrets, and delete nothing because it lacks one. So
+    /// the cluster keeps running after a restore without their key.
     fn undecryptable(&self, kind: &Kind) -> Undecryptable {
         let is_of_secrets = kind.group.is_empty() && kind.resource == "secrets";
-        if is_of_secrets && self.credentials.is_none() { Undecryptable::Omit } else { Undecryptable::Fail }
+        if is_of_secrets && self.credentials.is_none() {
+            Undecryptable::Omit
+        } else {
+            Undecryptable::Fail
+        }
     }
 
     /// Options for writes by the caller, without those in the query.
     fn write_options(&self, subresource: &str) -> WriteOptions {
         let (warnings, audit) = (self.warnings.clone(), self.audit.clone());
         let (subresource, received_us) = (subresource.to_owned(), Some(self.received_us));
-        WriteOptions { subresource, received_us, warnings, audit, ..WriteOptions::of(self.user.clone()) }
+        WriteOptions {
+            subresource,
+            received_us,
+            warnings,
+            audit,
+            ..WriteOptions::of(self.user.clone())
+        }
     }
 }
 
@@ -211,13 +232,26 @@ impl HttpServer {
         pace: Arc<Announcer>,
         shutdown: CancellationToken,
     ) -> Self {
-        let Access { authenticator, signing_key, providers, token_webhook, agent_tls, join, authorizers, audit } =
-            access;
+        let Access {
+            authenticator,
+            signing_key,
+            providers,
+            token_webhook,
+            agent_tls,
+            join,
+            authorizers,
+            audit,
+        } = access;
         let requests: Arc<metrics::RequestMetrics> = Arc::default();
 
-        let backends = Arc::new(Backends { api: api.clone(), agent_tls, pool: Default::default() });
+        let backends = Arc::new(Backends {
+            api: api.clone(),
+            agent_tls,
+            pool: Default::default(),
+        });
         // Weak, because the backends hold the API in turn.
-        api.caches().set_webhooks(Arc::new(WebhookClient(Arc::downgrade(&backends))));
+        api.caches()
+            .set_webhooks(Arc::new(WebhookClient(Arc::downgrade(&backends))));
 
         let gate = Arc::new(Gate {
             api: api.clone(),
@@ -263,8 +297,16 @@ impl HttpServer {
             openapi: Mutex::default(),
         };
         let inner = Inner {
-            joins: Joins { api: api.clone(), gate: gate.clone(), config: join },
-            history: History { api: api.clone(), gate: gate.clone(), shutdown },
+            joins: Joins {
+                api: api.clone(),
+                gate: gate.clone(),
+                config: join,
+            },
+            history: History {
+                api: api.clone(),
+                gate: gate.clone(),
+                shutdown,
+            },
             api,
             gate,
             aggregator,
@@ -278,7 +320,9 @@ impl HttpServer {
             pace,
             identity: Identity::default(),
         };
-        Self { inner: Arc::new(inner) }
+        Self {
+            inner: Arc::new(inner),
+        }
     }
 
     pub(crate) fn aggregator(&self) -> Arc<Aggregator> {
@@ -310,7 +354,12 @@ impl HttpServer {
                 let (method, started) = (request.method().clone(), std::time::Instant::now());
                 let response = server.handle(request.map(Body::new), peer).await;
                 let (code, duration_s) = (response.status(), started.elapsed().as_secs_f64());
-                standard::count_request("in-process", method.as_str(), Some(code.as_str()), duration_s);
+                standard::count_request(
+                    "in-process",
+                    method.as_str(),
+                    Some(code.as_str()),
+                    duration_s,
+                );
                 Ok::<_, std::convert::Infallible>(response)
             }
         });

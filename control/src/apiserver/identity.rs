@@ -1,10 +1,11 @@
-//! The cluster's [identity](ClusterIdentity): kept in the store, recorded in the data directory, and checked against
-//! the one that a node sends.
+//! The cluster's [identity](ClusterIdentity): kept in the store, recorded in the data directory,
+//! and checked against the one that a node sends.
 //!
-//! The UID is that of the namespace `kube-system`, as for other tools, so clusters and backups of every release have one.
-//! The record names the store's own cluster ID, which every restore changes, by whatever tool. A server that finds
-//! another ID there, or no record, starts an epoch. Epochs are Unix milliseconds, so that the second restore of a backup
-//! gets a later one than the first.
+//! The UID is that of the namespace `kube-system`, as for other tools, so clusters and backups of
+//! every release have one. The record names the store's own cluster ID, which every restore
+//! changes, by whatever tool. A server that finds another ID there, or no record, starts an epoch.
+//! Epochs are Unix milliseconds, so that the second restore of a backup gets a later one than the
+//! first.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -38,38 +39,59 @@ pub(crate) struct Identity(Arc<RwLock<Option<ClusterIdentity>>>);
 
 impl Identity {
     /// # Errors
-    /// 503, so that the node tries another server, if it belongs to another cluster or to a later epoch.
+    /// 503, so that the node tries another server, if it belongs to another cluster or to a later
+    /// epoch.
     pub(crate) fn check(&self, request: &HeaderMap) -> Result<(), ApiError> {
-        let Some(node) = request.get(HEADER) else { return Ok(()) };
+        let Some(node) = request.get(HEADER) else {
+            return Ok(());
+        };
         let node = node.to_str().ok().and_then(|text| text.parse().ok());
         let node = node.ok_or_else(|| ApiError::bad_request(format!("invalid header {HEADER}")))?;
 
         match &*self.0.read() {
-            Some(own) => own.admits(&node).map_err(|mismatch| ApiError::unavailable(mismatch.to_string(), 1)),
-            None => Err(ApiError::unavailable("this server does not know the identity of its cluster yet", 1)),
+            Some(own) => own
+                .admits(&node)
+                .map_err(|mismatch| ApiError::unavailable(mismatch.to_string(), 1)),
+            None => Err(ApiError::unavailable(
+                "this server does not know the identity of its cluster yet",
+                1,
+            )),
         }
     }
 
     pub(crate) fn announce(&self, response: &mut HeaderMap) {
         if let Some(own) = &*self.0.read() {
-            response.insert(HEADER, HeaderValue::try_from(own.to_string()).expect("an identity is plain ASCII"));
+            response.insert(
+                HEADER,
+                HeaderValue::try_from(own.to_string()).expect("an identity is plain ASCII"),
+            );
         }
     }
 
-    /// Makes a first attempt, so that a server that restarts refuses no node. Returns the task that goes on.
+    /// Makes a first attempt, so that a server that restarts refuses no node. Returns the task that
+    /// goes on.
     pub(crate) async fn load(
         &self,
         api: Api,
         data_dir: PathBuf,
         shutdown: CancellationToken,
     ) -> impl Future<Output = ()> + use<> {
-        let mut follower = Follower { identity: self.clone(), api, data_dir, recorded: None };
+        let mut follower = Follower {
+            identity: self.clone(),
+            api,
+            data_dir,
+            recorded: None,
+        };
         let mut is_settled = follower.follow().await;
 
         let following = async move {
             let mut restores = follower.api.storage().restores().subscribe();
             loop {
-                let pause = if is_settled { IDENTITY_CHECK_INTERVAL } else { IDENTITY_RETRY_INTERVAL };
+                let pause = if is_settled {
+                    IDENTITY_CHECK_INTERVAL
+                } else {
+                    IDENTITY_RETRY_INTERVAL
+                };
                 // Either is a reason to look again.
                 let _ = tokio::time::timeout(pause, restores.changed()).await;
                 is_settled = follower.follow().await;
@@ -101,7 +123,9 @@ impl Follower {
         };
         self.identity.0.write().clone_from(&found);
 
-        let Some(found) = found.filter(|found| found.epoch != 0) else { return false };
+        let Some(found) = found.filter(|found| found.epoch != 0) else {
+            return false;
+        };
         if self.recorded.as_ref() != Some(&found) {
             match found.write(&self.data_dir) {
                 Ok(()) => self.recorded = Some(found),
@@ -113,14 +137,26 @@ impl Follower {
 
     /// `None` in a new cluster, until it has its namespaces.
     async fn find(&self) -> Result<Option<ClusterIdentity>, ApiError> {
-        let request = pb::RangeRequest { key: KEY.into(), ..Default::default() };
-        let response = self.api.storage().kv().range(request).await.map_err(StoreFailure::from)?.into_inner();
+        let request = pb::RangeRequest {
+            key: KEY.into(),
+            ..Default::default()
+        };
+        let response = self
+            .api
+            .storage()
+            .kv()
+            .range(request)
+            .await
+            .map_err(StoreFailure::from)?
+            .into_inner();
         let store_id = response.header.map_or(0, |header| header.cluster_id);
         let stored = response.kvs.first();
         let record = stored.and_then(|stored| serde_json::from_slice::<Record>(&stored.value).ok());
 
         let (uid, earlier_epoch) = match record {
-            Some(record) if record.store_id == store_id => return Ok(identity(&record.uid, record.epoch)),
+            Some(record) if record.store_id == store_id => {
+                return Ok(identity(&record.uid, record.epoch));
+            }
             Some(record) => (record.uid, record.epoch),
             None => match self.namespace_uid().await? {
                 Some(uid) => (uid, 0),
@@ -129,12 +165,24 @@ impl Follower {
         };
 
         // The clock may be behind that of the server that started the last epoch.
-        let on_disk = ClusterIdentity::read(&self.data_dir).ok().flatten().map_or(0, |known| known.epoch);
+        let on_disk = ClusterIdentity::read(&self.data_dir)
+            .ok()
+            .flatten()
+            .map_or(0, |known| known.epoch);
         let epoch = clock::unix_ms().max(earlier_epoch.max(on_disk).saturating_add(1));
-        let value =
-            serde_json::to_vec(&Record { uid: uid.clone(), epoch, store_id }).expect("records serialize to JSON");
+        let value = serde_json::to_vec(&Record {
+            uid: uid.clone(),
+            epoch,
+            store_id,
+        })
+        .expect("records serialize to JSON");
         let expected = stored.map_or(0, |stored| stored.mod_revision);
-        match self.api.storage().update(KEY, value, expected, &[], 0).await {
+        match self
+            .api
+            .storage()
+            .update(KEY, value, expected, &[], 0)
+            .await
+        {
             Ok(Written::Done(_)) => Ok(identity(&uid, epoch)),
             // Another server was faster, or the store is full.
             Ok(_) | Err(_) => Ok(identity(&uid, 0)),
@@ -142,7 +190,11 @@ impl Follower {
     }
 
     async fn namespace_uid(&self) -> Result<Option<String>, ApiError> {
-        let key = ObjectKey { kind: core_kind("namespaces"), namespace: None, name: "kube-system" };
+        let key = ObjectKey {
+            kind: core_kind("namespaces"),
+            namespace: None,
+            name: "kube-system",
+        };
         match self.api.get(key, false).await {
             Ok(namespace) => Ok(namespace["metadata"]["uid"].as_str().map(str::to_owned)),
             Err(error) if error.code == 404 => Ok(None),

@@ -1,10 +1,11 @@
-//! OpenAPI documents of the served kinds: v3, with an index and a document per group-version, and v2, a single
-//! document.
+//! OpenAPI documents of the served kinds: v3, with an index and a document per group-version, and
+//! v2, a single document.
 //!
-//! kubectl uses v3 to detect server-side field validation (a PATCH operation with a `fieldValidation` parameter) and
-//! for `explain`; hashes in the URLs make it cacheable. Before 1.27, kubectl only uses v2, also to validate fields and
-//! to find merge keys. Documents are built on first use and cached compressed: the core group takes about 100 KB, but
-//! tens of megabytes as a JSON tree.
+//! kubectl uses v3 to detect server-side field validation (a PATCH operation with a
+//! `fieldValidation` parameter) and for `explain`; hashes in the URLs make it cacheable. Before
+//! 1.27, kubectl only uses v2, also to validate fields and to find merge keys. Documents are built
+//! on first use and cached compressed: the core group takes about 100 KB, but tens of megabytes as
+//! a JSON tree.
 
 mod built_in;
 mod components;
@@ -26,7 +27,8 @@ use parking_lot::Mutex;
 use serde_json::{Map, Value, json};
 use sha2::{Digest as _, Sha256};
 
-/// Increment when the documents change without a change of version or kinds, to invalidate clients' caches.
+/// Increment when the documents change without a change of version or kinds, to invalidate clients'
+/// caches.
 const REVISION: u32 = 1;
 
 /// The documents of a set of kinds, built on first use and kept compressed.
@@ -40,7 +42,8 @@ pub(crate) struct OpenApi {
 #[derive(Debug)]
 struct GroupVersion {
     kinds: Vec<Arc<Kind>>,
-    /// Hash of program version and kinds for URLs, so that the index can be served without building documents.
+    /// Hash of program version and kinds for URLs, so that the index can be served without building
+    /// documents.
     hash: String,
 }
 
@@ -71,7 +74,9 @@ pub(crate) struct Document {
 
 impl Document {
     fn json(document: &Value) -> Self {
-        Self::compressed(|gzip| serde_json::to_writer(gzip, document).expect("writing JSON to memory succeeds"))
+        Self::compressed(|gzip| {
+            serde_json::to_writer(gzip, document).expect("writing JSON to memory succeeds")
+        })
     }
 
     fn compressed(write: impl FnOnce(&mut GzEncoder<Vec<u8>>)) -> Self {
@@ -79,14 +84,19 @@ impl Document {
         write(&mut gzip);
         let gzip = gzip.finish().expect("writing to memory succeeds");
         let etag = format!("\"{}\"", hex(&Sha256::digest(&gzip)));
-        Self { gzip: gzip.into(), etag }
+        Self {
+            gzip: gzip.into(),
+            etag,
+        }
     }
 
     /// The uncompressed document.
     #[must_use]
     pub(crate) fn plain(&self) -> Bytes {
         let mut text = Vec::new();
-        GzDecoder::new(self.gzip.as_ref()).read_to_end(&mut text).expect("compressed by this server");
+        GzDecoder::new(self.gzip.as_ref())
+            .read_to_end(&mut text)
+            .expect("compressed by this server");
         text.into()
     }
 }
@@ -99,15 +109,30 @@ impl OpenApi {
             by_path.entry(root(kind)).or_default().push(kind.clone());
         }
         let mut program = Sha256::new();
-        for part in [env!("CARGO_PKG_VERSION"), kontiki_schema::table::TEXT, &REVISION.to_string()] {
+        for part in [
+            env!("CARGO_PKG_VERSION"),
+            kontiki_schema::table::TEXT,
+            &REVISION.to_string(),
+        ] {
             program.update(part);
         }
         let group = |(path, kinds): (String, Vec<Arc<Kind>>)| {
             let mut hash = program.clone();
-            kinds.iter().for_each(|kind| hash.update(kind.fingerprint()));
-            (path, GroupVersion { kinds, hash: hex(&hash.finalize()) })
+            kinds
+                .iter()
+                .for_each(|kind| hash.update(kind.fingerprint()));
+            (
+                path,
+                GroupVersion {
+                    kinds,
+                    hash: hex(&hash.finalize()),
+                },
+            )
         };
-        Self { groups: by_path.into_iter().map(group).collect(), built: Mutex::default() }
+        Self {
+            groups: by_path.into_iter().map(group).collect(),
+            built: Mutex::default(),
+        }
     }
 
     /// The documents of other kinds, with those of unchanged group-versions taken over.
@@ -121,14 +146,23 @@ impl OpenApi {
             }
             DocumentId::V2(_) => false,
         };
-        let built =
-            self.built.lock().iter().filter(|(id, _)| is_same(id)).map(|(id, d)| (id.clone(), d.clone())).collect();
+        let built = self
+            .built
+            .lock()
+            .iter()
+            .filter(|(id, _)| is_same(id))
+            .map(|(id, d)| (id.clone(), d.clone()))
+            .collect();
         *new.built.lock() = built;
         new
     }
 
     fn all(&self) -> Vec<&Kind> {
-        self.groups.values().flat_map(|group| &group.kinds).map(Arc::as_ref).collect()
+        self.groups
+            .values()
+            .flat_map(|group| &group.kinds)
+            .map(Arc::as_ref)
+            .collect()
     }
 
     /// Body of `/openapi/v3`.
@@ -141,8 +175,8 @@ impl OpenApi {
         json!({"paths": self.groups.iter().map(entry).collect::<Map<_, _>>()})
     }
 
-    /// The document at `/openapi/v3/<path>` or `/openapi/v2`; `None` for an unknown group-version. The first call takes
-    /// tens of milliseconds, so call it where blocking is allowed.
+    /// The document at `/openapi/v3/<path>` or `/openapi/v2`; `None` for an unknown group-version.
+    /// The first call takes tens of milliseconds, so call it where blocking is allowed.
     #[must_use]
     pub(crate) fn document(&self, id: &DocumentId) -> Option<Document> {
         let mut built = self.built.lock();
@@ -152,12 +186,17 @@ impl OpenApi {
         let document = match id {
             DocumentId::V3(path) => {
                 let kinds = &self.groups.get(path)?.kinds;
-                Document::json(&build_v3(&kinds.iter().map(Arc::as_ref).collect::<Vec<_>>()))
+                Document::json(&build_v3(
+                    &kinds.iter().map(Arc::as_ref).collect::<Vec<_>>(),
+                ))
             }
             DocumentId::V2(Encoding::Json) => Document::json(&build_v2(&self.all())),
             DocumentId::V2(Encoding::Protobuf) => {
                 let message = gnostic::encode(&build_v2(&self.all()));
-                Document::compressed(|gzip| gzip.write_all(&message).expect("writing to memory succeeds"))
+                Document::compressed(|gzip| {
+                    gzip.write_all(&message)
+                        .expect("writing to memory succeeds")
+                })
             }
         };
         built.insert(id.clone(), document.clone());
@@ -182,7 +221,10 @@ fn build_v3(kinds: &[&Kind]) -> Value {
 fn build_v2(kinds: &[&Kind]) -> Value {
     let (mut paths, mut schemas) = paths_and_schemas(kinds);
     for (name, _) in kinds.iter().filter_map(|kind| custom::schema(kind)) {
-        schemas.get_mut(&name).into_iter().for_each(custom::simplify_root);
+        schemas
+            .get_mut(&name)
+            .into_iter()
+            .for_each(custom::simplify_root);
     }
     v2::convert(&mut paths, &mut schemas);
     json!({"swagger": "2.0", "info": info(), "paths": paths, "definitions": schemas})

@@ -1,8 +1,9 @@
 //! Tells nodes how often to renew their Leases, in the answers to their renewals.
 //!
-//! The leader chooses the [`Pace`] by the number of nodes, and stores it with its Raft term. Each server announces it only
-//! during that term. So the announcements end the moment that a server of an older release is elected, whose controllers
-//! would take a slow node for dead. A cluster that has always been small stores nothing.
+//! The leader chooses the [`Pace`] by the number of nodes, and stores it with its Raft term. Each
+//! server announces it only during that term. So the announcements end the moment that a server of
+//! an older release is elected, whose controllers would take a slow node for dead. A cluster that
+//! has always been small stores nothing.
 
 use std::sync::Arc;
 
@@ -37,14 +38,22 @@ struct Choice {
 impl Choice {
     fn parse(value: &[u8]) -> Option<Self> {
         let (term, pace) = str::from_utf8(value).ok()?.split_once(' ')?;
-        Some(Self { term: term.parse().ok()?, pace: Pace::parse(pace)? })
+        Some(Self {
+            term: term.parse().ok()?,
+            pace: Pace::parse(pace)?,
+        })
     }
 
     fn pace_in(self, term: u64) -> Pace {
-        if self.term == term { self.pace } else { Pace::FASTEST }
+        if self.term == term {
+            self.pace
+        } else {
+            Pace::FASTEST
+        }
     }
 
-    /// What the leader of `term` has to store, if anything. Hysteresis carries over from earlier terms.
+    /// What the leader of `term` has to store, if anything. Hysteresis carries over from earlier
+    /// terms.
     fn next(self, term: u64, nodes: usize) -> Option<Self> {
         let pace = self.pace.for_nodes(nodes);
         (pace != self.pace || pace != self.pace_in(term)).then_some(Self { term, pace })
@@ -53,7 +62,10 @@ impl Choice {
 
 impl Announcer {
     pub(crate) fn new(member: Option<Arc<dyn LocalMember>>) -> Arc<Self> {
-        Arc::new(Self { member, stored: Mutex::default() })
+        Arc::new(Self {
+            member,
+            stored: Mutex::default(),
+        })
     }
 
     /// Adds the announcement to a response, if it is about the Lease of a node.
@@ -66,7 +78,8 @@ impl Announcer {
         }
     }
 
-    /// Follows the stored pace, and chooses it while leading. Without `may_stretch`, it chooses the fastest.
+    /// Follows the stored pace, and chooses it while leading. Without `may_stretch`, it chooses the
+    /// fastest.
     pub(crate) async fn run(
         self: Arc<Self>,
         storage: Storage,
@@ -90,7 +103,9 @@ impl Announcer {
                 tokio::time::sleep(NODE_COUNT_INTERVAL).await;
             }
         };
-        shutdown.run_until_cancelled(futures::future::join(follow, lead)).await;
+        shutdown
+            .run_until_cancelled(futures::future::join(follow, lead))
+            .await;
     }
 
     /// Returns when the store fails, which others report.
@@ -102,7 +117,14 @@ impl Announcer {
             if let Some(value) = value {
                 *self.stored.lock() = Choice::parse(&value).unwrap_or_default();
             }
-            value = watch.next().await.ok()?.events.pop().and_then(|event| event.kv).map(|kv| kv.value);
+            value = watch
+                .next()
+                .await
+                .ok()?
+                .events
+                .pop()
+                .and_then(|event| event.kv)
+                .map(|kv| kv.value);
         }
     }
 
@@ -115,10 +137,18 @@ impl Announcer {
             serializable: true,
             ..Default::default()
         };
-        let nodes = if may_stretch { storage.kv().range(count).await.ok()?.into_inner().count } else { 0 };
+        let nodes = if may_stretch {
+            storage.kv().range(count).await.ok()?.into_inner().count
+        } else {
+            0
+        };
         let stored = *self.stored.lock();
         let Choice { term, pace } = stored.next(term, nodes.try_into().ok()?)?;
-        let put = pb::PutRequest { key: KEY.into(), value: format!("{term} {pace}").into(), ..Default::default() };
+        let put = pb::PutRequest {
+            key: KEY.into(),
+            value: format!("{term} {pace}").into(),
+            ..Default::default()
+        };
         storage.kv().put(put).await.ok()?;
         tracing::info!(nodes, "nodes renew their Leases every {pace} s");
         Some(())
@@ -137,10 +167,17 @@ mod tests {
     fn a_pace_holds_only_in_the_term_of_the_leader_that_chose_it() {
         let choice = |text: &str| Choice::parse(text.as_bytes());
         let stored = choice("7 10").unwrap();
-        assert_eq!([7, 8].map(|term| stored.pace_in(term)), [Pace::SLOWEST, Pace::FASTEST]);
+        assert_eq!(
+            [7, 8].map(|term| stored.pace_in(term)),
+            [Pace::SLOWEST, Pace::FASTEST]
+        );
         assert_eq!(stored.next(7, 450), None);
         assert_eq!(stored.next(8, 450), choice("8 10"));
         assert_eq!(stored.next(8, 3), choice("8 1"));
-        assert_eq!(Choice::default().next(8, 100), None, "a small cluster stores nothing");
+        assert_eq!(
+            Choice::default().next(8, 100),
+            None,
+            "a small cluster stores nothing"
+        );
     }
 }

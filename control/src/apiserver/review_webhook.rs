@@ -1,4 +1,5 @@
-//! The client of a webhook that a kubeconfig describes, which reviews tokens or requests for the API server.
+//! The client of a webhook that a kubeconfig describes, which reviews tokens or requests for the
+//! API server.
 
 use std::error::Error;
 use std::path::Path;
@@ -24,7 +25,9 @@ impl ReviewWebhook {
     /// # Errors
     /// The name of the file, and why it is unusable.
     pub(crate) async fn open(kubeconfig: &Path) -> Result<Self, String> {
-        Self::read(kubeconfig).await.map_err(|error| format!("{}: {error}", kubeconfig.display()))
+        Self::read(kubeconfig)
+            .await
+            .map_err(|error| format!("{}: {error}", kubeconfig.display()))
     }
 
     async fn read(kubeconfig: &Path) -> Result<Self, Box<dyn Error + Send + Sync>> {
@@ -34,31 +37,47 @@ impl ReviewWebhook {
             return Err("server: must start with https:// or http://".into());
         }
         // The client would append a slash to a path in the server's URL.
-        let (mut url, root) = (config.cluster_url.into_parts(), PathAndQuery::from_static("/"));
+        let (mut url, root) = (
+            config.cluster_url.into_parts(),
+            PathAndQuery::from_static("/"),
+        );
         let path = url.path_and_query.replace(root.clone()).unwrap_or(root);
         config.cluster_url = Uri::from_parts(url)?;
         config.default_retry = false;
-        Ok(Self { client: config.try_into()?, path })
+        Ok(Self {
+            client: config.try_into()?,
+            path,
+        })
     }
 
     /// Posts a review, and returns the answer. Transient failures are retried within `timeout`.
-    pub(crate) async fn post(&self, review: &[u8], timeout: Duration) -> Result<Value, RequestError> {
+    pub(crate) async fn post(
+        &self,
+        review: &[u8],
+        timeout: Duration,
+    ) -> Result<Value, RequestError> {
         let attempts = async {
             let mut backoff = Backoff::new(limits::REVIEW_RETRY_FIRST, limits::REVIEW_RETRY_MAX);
             for _ in 1..limits::REVIEW_ATTEMPTS_MAX {
                 match self.attempt(review).await {
-                    Err(error) if error.is_transient => tokio::time::sleep(backoff.next_delay()).await,
+                    Err(error) if error.is_transient => {
+                        tokio::time::sleep(backoff.next_delay()).await
+                    }
                     done => return done,
                 }
             }
             self.attempt(review).await
         };
-        tokio::time::timeout(timeout, attempts).await.unwrap_or_else(|_| Err(RequestError::new("no answer in time")))
+        tokio::time::timeout(timeout, attempts)
+            .await
+            .unwrap_or_else(|_| Err(RequestError::new("no answer in time")))
     }
 
     async fn attempt(&self, review: &[u8]) -> Result<Value, RequestError> {
         let request = Request::post(self.path.clone()).header(CONTENT_TYPE, "application/json");
-        let request = request.header(ACCEPT, "application/json").body(review.to_vec());
+        let request = request
+            .header(ACCEPT, "application/json")
+            .body(review.to_vec());
         let request = request.expect("the path and the headers are valid");
         json_request::send(&self.client, request, limits::REVIEW_ANSWER_SIZE_MAX).await
     }

@@ -1,7 +1,7 @@
 //! Each API server's copy of the [revoked certificates](kontiki_auth::authentication::revoked).
 //!
-//! It is loaded before the server listens, and follows the store by a watch. The [`records`] are no API objects, so no
-//! role can change them.
+//! It is loaded before the server listens, and follows the store by a watch. The [`records`] are no
+//! API objects, so no role can change them.
 
 pub mod records;
 
@@ -25,8 +25,13 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 pub(crate) struct Revocations(Arc<watch::Sender<Revoked>>);
 
 impl Revocations {
-    /// Waits until the store has answered. Returns the task that keeps the copy up to date until `shutdown`.
-    pub(crate) async fn load(&self, storage: Storage, shutdown: CancellationToken) -> impl Future<Output = ()> + use<> {
+    /// Waits until the store has answered. Returns the task that keeps the copy up to date until
+    /// `shutdown`.
+    pub(crate) async fn load(
+        &self,
+        storage: Storage,
+        shutdown: CancellationToken,
+    ) -> impl Future<Output = ()> + use<> {
         let this = self.clone();
         let mut opened = this.open(&storage).await;
         let following = async move {
@@ -48,7 +53,9 @@ impl Revocations {
         loop {
             match self.try_open(storage).await {
                 Ok(opened) => return opened,
-                Err(failure) => tracing::debug!(%failure, "cannot read the revoked certificates, retrying"),
+                Err(failure) => {
+                    tracing::debug!(%failure, "cannot read the revoked certificates, retrying")
+                }
             }
             tokio::time::sleep(RETRY_INTERVAL).await;
         }
@@ -57,7 +64,10 @@ impl Revocations {
     async fn try_open(&self, storage: &Storage) -> Result<(StoreWatch, i64), StoreFailure> {
         // The watch comes first, because one from a past revision starts with a delay.
         let mut watch = storage.watch(records::REVOKED, 0).await?;
-        watch.next().await.map_err(|ended| StoreFailure::Unavailable(ended.to_string()))?;
+        watch
+            .next()
+            .await
+            .map_err(|ended| StoreFailure::Unavailable(ended.to_string()))?;
         let (revoked, revision) = records::revoked(storage).await?;
         self.0.send_replace(revoked);
         Ok((watch, revision))
@@ -71,8 +81,12 @@ impl Revocations {
             };
             for event in events {
                 let is_put = event.r#type() == EventType::Put;
-                let Some(kv) = event.kv.filter(|kv| kv.mod_revision > listed) else { continue };
-                self.0.send_modify(|revoked| records::apply(revoked, &kv.key, is_put.then_some(&kv.value[..])));
+                let Some(kv) = event.kv.filter(|kv| kv.mod_revision > listed) else {
+                    continue;
+                };
+                self.0.send_modify(|revoked| {
+                    records::apply(revoked, &kv.key, is_put.then_some(&kv.value[..]))
+                });
             }
         }
     }
@@ -89,27 +103,44 @@ impl Revocations {
     pub(crate) fn check(&self, certificate: &Certificate, now_s: u64) -> Result<(), ApiError> {
         self.0.borrow().check(certificate)?;
         if certificate.expires_s < now_s {
-            return Err(ApiError::new(401, "Unauthorized", "the certificate has expired"));
+            return Err(ApiError::new(
+                401,
+                "Unauthorized",
+                "the certificate has expired",
+            ));
         }
         Ok(())
     }
 
-    /// Waits until a valid certificate is revoked or expires. One that is invalid already has nothing open, and its
-    /// holder is to learn why.
+    /// Waits until a valid certificate is revoked or expires. One that is invalid already has
+    /// nothing open, and its holder is to learn why.
     pub(crate) async fn ended(&self, certificate: &Certificate) {
         let mut changes = self.0.subscribe();
         let revoked = async {
             // Neither fails, since the sender is ours.
-            let _ = changes.wait_for(|revoked| revoked.check(certificate).is_ok()).await;
-            let _ = changes.wait_for(|revoked| revoked.check(certificate).is_err()).await;
+            let _ = changes
+                .wait_for(|revoked| revoked.check(certificate).is_ok())
+                .await;
+            let _ = changes
+                .wait_for(|revoked| revoked.check(certificate).is_err())
+                .await;
         };
         let left = certificate.expires_s.checked_sub(clock::unix_s());
-        let _ = tokio::time::timeout(left.map_or(Duration::MAX, |left| Duration::from_secs(left + 1)), revoked).await;
+        let _ = tokio::time::timeout(
+            left.map_or(Duration::MAX, |left| Duration::from_secs(left + 1)),
+            revoked,
+        )
+        .await;
     }
 }
 
-/// Deletes the records of expired certificates. The timer runs across terms, which may all be shorter.
-pub(crate) async fn collect(storage: Storage, leadership: watch::Receiver<bool>, shutdown: CancellationToken) {
+/// Deletes the records of expired certificates. The timer runs across terms, which may all be
+/// shorter.
+pub(crate) async fn collect(
+    storage: Storage,
+    leadership: watch::Receiver<bool>,
+    shutdown: CancellationToken,
+) {
     let work = async {
         loop {
             // Sleeps first: a machine that has just started may not know the time yet.

@@ -1,7 +1,7 @@
 //! Calls the authentication webhook, and caches its verdicts.
 //!
-//! Anybody can send a token, and does so before waiting for a seat. So the calls in flight are limited, and refused tokens
-//! are the first to leave the cache.
+//! Anybody can send a token, and does so before waiting for a seat. So the calls in flight are
+//! limited, and refused tokens are the first to leave the cache.
 
 #![allow(clippy::disallowed_methods, reason = "reads the clock")]
 
@@ -23,7 +23,8 @@ pub(crate) struct TokenWebhookClient {
     settings: TokenWebhook,
     webhook: ReviewWebhook,
     calls: Semaphore,
-    /// By the hash of the review, so that no token is kept. Requests with the same token share one call.
+    /// By the hash of the review, so that no token is kept. Requests with the same token share one
+    /// call.
     cache: Mutex<HashMap<[u8; 32], Arc<OnceCell<Cached>>>>,
 }
 
@@ -36,29 +37,58 @@ impl TokenWebhookClient {
     /// # Errors
     /// Why the kubeconfig is unusable.
     pub(crate) async fn open(settings: &TokenWebhook) -> Result<Self, String> {
-        Ok(Self::new(settings.clone(), ReviewWebhook::open(&settings.kubeconfig).await?))
+        Ok(Self::new(
+            settings.clone(),
+            ReviewWebhook::open(&settings.kubeconfig).await?,
+        ))
     }
 
     fn new(settings: TokenWebhook, webhook: ReviewWebhook) -> Self {
-        Self { settings, webhook, calls: Semaphore::new(limits::TOKEN_REVIEWS_AT_ONCE_MAX), cache: Mutex::default() }
+        Self {
+            settings,
+            webhook,
+            calls: Semaphore::new(limits::TOKEN_REVIEWS_AT_ONCE_MAX),
+            cache: Mutex::default(),
+        }
     }
 
     /// `None` if the token is not valid for any of `audiences`.
     ///
     /// # Errors
     /// If the webhook gives no verdict. That is not cached.
-    pub(crate) async fn ask(&self, token: &str, audiences: &[&str]) -> Result<Option<Accepted>, RequestError> {
-        let review = self.settings.review(token, audiences).to_string().into_bytes();
+    pub(crate) async fn ask(
+        &self,
+        token: &str,
+        audiences: &[&str],
+    ) -> Result<Option<Accepted>, RequestError> {
+        let review = self
+            .settings
+            .review(token, audiences)
+            .to_string()
+            .into_bytes();
         let entry = self.entry(Sha256::digest(&review).into());
         let call = || async {
-            let _permit = self.calls.acquire().await.expect("the semaphore is never closed");
-            let answer = self.webhook.post(&review, limits::TOKEN_REVIEW_TIMEOUT).await?;
-            let verdict = webhook::verdict(answer, audiences).map_err(|why| RequestError::new(&why))?;
-            Ok(Cached { verdict, at: Instant::now() })
+            let _permit = self
+                .calls
+                .acquire()
+                .await
+                .expect("the semaphore is never closed");
+            let answer = self
+                .webhook
+                .post(&review, limits::TOKEN_REVIEW_TIMEOUT)
+                .await?;
+            let verdict =
+                webhook::verdict(answer, audiences).map_err(|why| RequestError::new(&why))?;
+            Ok(Cached {
+                verdict,
+                at: Instant::now(),
+            })
         };
-        let cached = tokio::time::timeout(limits::TOKEN_REVIEW_TIMEOUT, entry.get_or_try_init(call)).await;
+        let cached =
+            tokio::time::timeout(limits::TOKEN_REVIEW_TIMEOUT, entry.get_or_try_init(call)).await;
         let cached = cached.unwrap_or_else(|_| Err(RequestError::new("no answer in time")));
-        let cached = cached.inspect_err(|error| tracing::warn!(%error, "the authentication webhook failed"))?;
+        let cached = cached
+            .inspect_err(|error| tracing::warn!(%error, "the authentication webhook failed"))?;
         Ok(cached.verdict.clone())
     }
 
@@ -66,11 +96,18 @@ impl TokenWebhookClient {
     fn entry(&self, key: [u8; 32]) -> Arc<OnceCell<Cached>> {
         let is_fresh = |cached: &Cached| cached.at.elapsed() < self.settings.cache_ttl;
         let mut cache = self.cache.lock();
-        if let Some(entry) = cache.get(&key).filter(|entry| entry.get().is_none_or(is_fresh)) {
+        if let Some(entry) = cache
+            .get(&key)
+            .filter(|entry| entry.get().is_none_or(is_fresh))
+        {
             return entry.clone();
         }
         if cache.len() >= limits::CACHED_VERDICTS_MAX {
-            cache.retain(|_, entry| entry.get().is_some_and(|cached| cached.verdict.is_some() && is_fresh(cached)));
+            cache.retain(|_, entry| {
+                entry
+                    .get()
+                    .is_some_and(|cached| cached.verdict.is_some() && is_fresh(cached))
+            });
             // Otherwise each of the next tokens would scan the cache again.
             if cache.len() > limits::CACHED_VERDICTS_MAX * 3 / 4 {
                 cache.clear();
@@ -95,27 +132,51 @@ mod tests {
     const TTL: Duration = Duration::from_secs(3600);
 
     /// A webhook that answers its calls with these codes and then accepts all tokens.
-    fn webhook(codes: &'static [u16], cache_ttl: Duration) -> (TokenWebhookClient, impl Fn() -> usize) {
+    fn webhook(
+        codes: &'static [u16],
+        cache_ttl: Duration,
+    ) -> (TokenWebhookClient, impl Fn() -> usize) {
         let calls = Arc::new(AtomicUsize::new(0));
         let counted = calls.clone();
         let client = client(move |_| {
-            let code = codes.get(counted.fetch_add(1, Ordering::Relaxed)).copied().unwrap_or(200);
-            Some((code, r#"{"status": {"authenticated": true, "user": {"username": "a"}}}"#.to_owned()))
+            let code = codes
+                .get(counted.fetch_add(1, Ordering::Relaxed))
+                .copied()
+                .unwrap_or(200);
+            Some((
+                code,
+                r#"{"status": {"authenticated": true, "user": {"username": "a"}}}"#.to_owned(),
+            ))
         });
-        let settings = TokenWebhook { kubeconfig: "".into(), version: "v1".to_owned(), cache_ttl };
-        let webhook = ReviewWebhook { client, path: PathAndQuery::from_static("/") };
-        (TokenWebhookClient::new(settings, webhook), move || calls.load(Ordering::Relaxed))
+        let settings = TokenWebhook {
+            kubeconfig: "".into(),
+            version: "v1".to_owned(),
+            cache_ttl,
+        };
+        let webhook = ReviewWebhook {
+            client,
+            path: PathAndQuery::from_static("/"),
+        };
+        (TokenWebhookClient::new(settings, webhook), move || {
+            calls.load(Ordering::Relaxed)
+        })
     }
 
     async fn accepts(webhook: &TokenWebhookClient) -> Result<bool, RequestError> {
-        Ok(webhook.ask("t", &[kontiki_auth::authentication::token::ISSUER]).await?.is_some())
+        Ok(webhook
+            .ask("t", &[kontiki_auth::authentication::token::ISSUER])
+            .await?
+            .is_some())
     }
 
     #[tokio::test]
     async fn one_call_serves_a_token_until_its_verdict_expires() {
         for (ttl, expected) in [(TTL, 1), (Duration::ZERO, 2)] {
             let (webhook, calls) = webhook(&[], ttl);
-            assert_eq!(tokio::join!(accepts(&webhook), accepts(&webhook)), (Ok(true), Ok(true)));
+            assert_eq!(
+                tokio::join!(accepts(&webhook), accepts(&webhook)),
+                (Ok(true), Ok(true))
+            );
             assert_eq!((accepts(&webhook).await, calls()), (Ok(true), expected));
         }
     }
@@ -134,7 +195,15 @@ mod tests {
         for number in 0..2 * limits::CACHED_VERDICTS_MAX {
             let mut key = [0; 32];
             key[..8].copy_from_slice(&(number as u64).to_le_bytes());
-            assert!(webhook.entry(key).set(Cached { verdict: None, at: Instant::now() }).is_ok());
+            assert!(
+                webhook
+                    .entry(key)
+                    .set(Cached {
+                        verdict: None,
+                        at: Instant::now()
+                    })
+                    .is_ok()
+            );
         }
         assert!(webhook.cache.lock().len() <= limits::CACHED_VERDICTS_MAX);
         assert_eq!((accepts(&webhook).await, calls()), (Ok(true), 1));

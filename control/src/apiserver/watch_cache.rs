@@ -1,9 +1,10 @@
 //! An in-memory cache of all objects of a resource, fed by a single watch on the store.
 //!
-//! It serves lists and watches, so the number of clients does not affect the store. Objects are kept as encoded JSON
-//! with a small header (name, labels, selectable fields), and are not re-encoded per client. A watcher is a cursor into
-//! a shared, bounded window: a slow one gets 410 and delays nobody. For consistent reads, the reader asks the store
-//! for its revision and waits until the feed has reached it.
+//! It serves lists and watches, so the number of clients does not affect the store. Objects are
+//! kept as encoded JSON with a small header (name, labels, selectable fields), and are not
+//! re-encoded per client. A watcher is a cursor into a shared, bounded window: a slow one gets 410
+//! and delays nobody. For consistent reads, the reader asks the store for its revision and waits
+//! until the feed has reached it.
 
 mod entry;
 mod feed;
@@ -78,7 +79,9 @@ pub(crate) struct WatchCache {
 
 impl std::fmt::Debug for WatchCache {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("WatchCache").field("resource", &self.kind.resource).finish_non_exhaustive()
+        f.debug_struct("WatchCache")
+            .field("resource", &self.kind.resource)
+            .finish_non_exhaustive()
     }
 }
 
@@ -88,8 +91,8 @@ struct State {
     /// Those that have a [`NODE_NAME`].
     by_node: HashMap<Box<str>, Items>,
     indexes: index::Indexes,
-    /// Keys of stored objects that clients could not decode. `items` keeps an earlier state if it has one: a DELETED event
-    /// would make the garbage collector delete the dependents.
+    /// Keys of stored objects that clients could not decode. `items` keeps an earlier state if it
+    /// has one: a DELETED event would make the garbage collector delete the dependents.
     unreadable: BTreeMap<String, Unreadable>,
     /// Each with the time of its arrival.
     window: VecDeque<(Instant, Change)>,
@@ -108,9 +111,10 @@ impl State {
     fn trim_window(&mut self, now: Instant) {
         while let Some((arrived, oldest)) = self.window.front() {
             let length = self.window.len();
-            let is_full =
-                length > limits::WATCH_WINDOW_CHANGES_MAX || self.window_bytes > limits::WATCH_WINDOW_BYTES_MAX;
-            let is_stale = length > limits::WATCH_WINDOW_CHANGES_MIN && now - *arrived > limits::WATCH_WINDOW_AGE_MAX;
+            let is_full = length > limits::WATCH_WINDOW_CHANGES_MAX
+                || self.window_bytes > limits::WATCH_WINDOW_BYTES_MAX;
+            let is_stale = length > limits::WATCH_WINDOW_CHANGES_MIN
+                && now - *arrived > limits::WATCH_WINDOW_AGE_MAX;
             if !is_full && !is_stale {
                 break;
             }
@@ -121,9 +125,11 @@ impl State {
         }
     }
 
-    /// Moves an object in [`Self::by_node`] from where it was before a change to where it is afterwards.
+    /// Moves an object in [`Self::by_node`] from where it was before a change to where it is
+    /// afterwards.
     fn index(&mut self, key: &str, before: Option<&Arc<Entry>>, after: Option<&Arc<Entry>>) {
-        let [from, to] = [before, after].map(|entry| entry?.field(NODE_NAME).filter(|node| !node.is_empty()));
+        let [from, to] =
+            [before, after].map(|entry| entry?.field(NODE_NAME).filter(|node| !node.is_empty()));
         if let Some(node) = from.filter(|_| from != to)
             && let Some(items) = self.by_node.get_mut(node)
         {
@@ -133,7 +139,10 @@ impl State {
             }
         }
         if let Some((node, entry)) = to.zip(after) {
-            self.by_node.entry(node.into()).or_default().insert(key.into(), entry.clone());
+            self.by_node
+                .entry(node.into())
+                .or_default()
+                .insert(key.into(), entry.clone());
         }
     }
 }
@@ -170,14 +179,18 @@ impl Filter<'_> {
         }
     }
 
-    /// Whether it may select an object of which only the key is known, relative to the resource's prefix.
+    /// Whether it may select an object of which only the key is known, relative to the resource's
+    /// prefix.
     #[must_use]
     pub(crate) fn may_accept(&self, key: &str) -> bool {
         let (namespace, name) = key.split_once('/').unwrap_or(("", key));
         let wanted_namespace = self.namespace.or(self.fields.pinned("metadata.namespace"));
 
         wanted_namespace.is_none_or(|wanted| wanted == namespace)
-            && self.fields.pinned("metadata.name").is_none_or(|wanted| wanted == name)
+            && self
+                .fields
+                .pinned("metadata.name")
+                .is_none_or(|wanted| wanted == name)
     }
 
     #[must_use]
@@ -261,16 +274,29 @@ impl WatchCache {
     /// Waits until the cache has reached `revision`. 504 after a timeout.
     pub(crate) async fn wait_for(&self, revision: i64) -> Result<(), ApiError> {
         let reached = self.wait_until(revision.max(1), limits::CACHE_WAIT).await;
-        if reached { Ok(()) } else { Err(ApiError::too_large_resource_version(revision, self.revision())) }
+        if reached {
+            Ok(())
+        } else {
+            Err(ApiError::too_large_resource_version(
+                revision,
+                self.revision(),
+            ))
+        }
     }
 
-    /// Checks that the store has reached `revision`, which a client has from any server. 504 after a timeout.
+    /// Checks that the store has reached `revision`, which a client has from any server. 504 after
+    /// a timeout.
     pub(crate) async fn check_reached(&self, revision: i64) -> Result<(), ApiError> {
         if self.revision() >= revision {
             return Ok(());
         }
         // The cache of a quiet resource lags, and not every etcd reports its progress.
-        let in_store = async { self.storage.revision().await.is_ok_and(|current| current >= revision) };
+        let in_store = async {
+            self.storage
+                .revision()
+                .await
+                .is_ok_and(|current| current >= revision)
+        };
         tokio::select! {
             reached = self.wait_for(revision) => reached,
             true = in_store => Ok(()),
@@ -296,19 +322,35 @@ impl WatchCache {
         }
     }
 
-    /// Lists matching objects in key order, from `start` (relative to the prefix), up to `limit` (0 for all).
+    /// Lists matching objects in key order, from `start` (relative to the prefix), up to `limit` (0
+    /// for all).
     #[must_use]
     pub(crate) fn snapshot(&self, filter: &Filter<'_>, start: &str, limit: usize) -> Snapshot {
         self.select(&self.state.read(), filter, start, limit)
     }
 
     fn select(&self, state: &State, filter: &Filter<'_>, start: &str, limit: usize) -> Snapshot {
-        let scope = filter.namespace.map(|n| format!("{n}/")).unwrap_or_default();
-        let from = if start > scope.as_str() { start } else { scope.as_str() };
+        let scope = filter
+            .namespace
+            .map(|n| format!("{n}/"))
+            .unwrap_or_default();
+        let from = if start > scope.as_str() {
+            start
+        } else {
+            scope.as_str()
+        };
         let revision = self.revision();
         if let Some(key) = filter.key(self.kind.namespaced) {
-            let found = state.items.get(key.as_str()).filter(|e| filter.accepts(e)).cloned();
-            return Snapshot { revision, items: found.into_iter().collect(), truncated: None };
+            let found = state
+                .items
+                .get(key.as_str())
+                .filter(|e| filter.accepts(e))
+                .cloned();
+            return Snapshot {
+                revision,
+                items: found.into_iter().collect(),
+                truncated: None,
+            };
         }
         let none = Items::new();
         let candidates = match filter.fields.pinned(NODE_NAME) {
@@ -326,12 +368,20 @@ impl WatchCache {
             }
             if limit > 0 && items.len() == limit {
                 let rest = 1 + range.count();
-                return Snapshot { revision, items, truncated: last.map(|key: &str| (key.to_owned(), rest)) };
+                return Snapshot {
+                    revision,
+                    items,
+                    truncated: last.map(|key: &str| (key.to_owned(), rest)),
+                };
             }
             items.push(entry.clone());
             last = Some(&**key);
         }
-        Snapshot { revision, items, truncated: None }
+        Snapshot {
+            revision,
+            items,
+            truncated: None,
+        }
     }
 
     #[must_use]
@@ -342,17 +392,32 @@ impl WatchCache {
     /// The keys, relative to the prefix, of the objects that cannot be read.
     #[must_use]
     pub(crate) fn unreadable(&self, namespace: Option<&str>) -> Vec<String> {
-        let scope = namespace.map(|namespace| format!("{namespace}/")).unwrap_or_default();
-        self.state.read().unreadable.keys().filter(|key| key.starts_with(&scope)).cloned().collect()
+        let scope = namespace
+            .map(|namespace| format!("{namespace}/"))
+            .unwrap_or_default();
+        self.state
+            .read()
+            .unreadable
+            .keys()
+            .filter(|key| key.starts_with(&scope))
+            .cloned()
+            .collect()
     }
 
     /// # Errors
     /// For the first object that cannot be decrypted, among those whose key `is_wanted`.
-    pub(crate) fn check_decryptable(&self, is_wanted: impl Fn(&str) -> bool) -> Result<(), StoreFailure> {
-        self.state.read().unreadable.iter().try_for_each(|(key, why)| match why {
-            Unreadable::Undecryptable(failure) if is_wanted(key) => Err(failure.clone()),
-            Unreadable::Undecryptable(_) | Unreadable::Malformed => Ok(()),
-        })
+    pub(crate) fn check_decryptable(
+        &self,
+        is_wanted: impl Fn(&str) -> bool,
+    ) -> Result<(), StoreFailure> {
+        self.state
+            .read()
+            .unreadable
+            .iter()
+            .try_for_each(|(key, why)| match why {
+                Unreadable::Undecryptable(failure) if is_wanted(key) => Err(failure.clone()),
+                Unreadable::Undecryptable(_) | Unreadable::Malformed => Ok(()),
+            })
     }
 
     /// All objects of the resource.
@@ -362,7 +427,12 @@ impl WatchCache {
     }
 
     /// Applies the changes of complete revisions, in order.
-    fn apply(&self, changes: Vec<(String, Result<Change, Unreadable>)>, complete_to: i64, now: Instant) {
+    fn apply(
+        &self,
+        changes: Vec<(String, Result<Change, Unreadable>)>,
+        complete_to: i64,
+        now: Instant,
+    ) {
         let mut state = self.state.write();
         let subscribers = self.subscribers.lock();
         for (key, change) in changes {
@@ -380,14 +450,20 @@ impl WatchCache {
                 None => state.items.remove(key.as_str()),
             };
             state.index(&key, before.as_ref(), change.current.as_ref());
-            state.indexes.change(&self.kind, before.as_ref(), change.current.as_ref());
+            state
+                .indexes
+                .change(&self.kind, before.as_ref(), change.current.as_ref());
             if before.is_some() {
                 change.previous = before;
             }
             if change.current.is_none() && change.previous.is_none() {
                 continue;
             }
-            subscribers.announce(&key, &change, state.first_position + state.window.len() as u64);
+            subscribers.announce(
+                &key,
+                &change,
+                state.first_position + state.window.len() as u64,
+            );
             state.window_bytes += change_size(&change);
             state.window.push_back((now, change));
         }
@@ -401,15 +477,28 @@ impl WatchCache {
     }
 
     /// Replaces all objects by a list at `revision`. Existing watchers get 410.
-    fn replace(&self, items: Items, unreadable: BTreeMap<String, Unreadable>, revision: i64, listed: (Instant, u64)) {
+    fn replace(
+        &self,
+        items: Items,
+        unreadable: BTreeMap<String, Unreadable>,
+        revision: i64,
+        listed: (Instant, u64),
+    ) {
         let mut state = self.state.write();
-        let is_newer = |(key, old): (&str, &Entry)| items.get(key).is_some_and(|new| new.revision < old.revision);
-        let is_restored = revision < self.revision() || state.items.iter().any(|(key, old)| is_newer((key, old)));
+        let is_newer = |(key, old): (&str, &Entry)| {
+            items
+                .get(key)
+                .is_some_and(|new| new.revision < old.revision)
+        };
+        let is_restored =
+            revision < self.revision() || state.items.iter().any(|(key, old)| is_newer((key, old)));
         state.listed = Some(listed);
         state.unreadable = unreadable;
         state.indexes = index::Indexes::default();
         state.by_node.clear();
-        items.iter().for_each(|(key, entry)| state.index(key, None, Some(entry)));
+        items
+            .iter()
+            .for_each(|(key, entry)| state.index(key, None, Some(entry)));
         state.items = items;
         state.first_position += state.window.len() as u64;
         state.window.clear();
@@ -419,7 +508,11 @@ impl WatchCache {
         self.reached.send_modify(|reached| *reached = revision);
         self.subscribers.lock().wake_all();
         if is_restored {
-            tracing::warn!(resource = &self.kind.resource, revision, "the store has been restored to an earlier state");
+            tracing::warn!(
+                resource = &self.kind.resource,
+                revision,
+                "the store has been restored to an earlier state"
+            );
             self.storage.restores().send_replace(());
         }
     }

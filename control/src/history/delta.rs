@@ -1,7 +1,7 @@
 //! The difference between two versions of an object, as two partial objects.
 //!
-//! A field that is in only one of them was added or removed. Objects are compared field by field, and lists as a whole.
-//! Unlike a merge patch, this keeps `null`, and reads in both directions.
+//! A field that is in only one of them was added or removed. Objects are compared field by field,
+//! and lists as a whole. Unlike a merge patch, this keeps `null`, and reads in both directions.
 
 use kontiki_rules::annotations::TIMELINE;
 use serde_json::{Map, Value};
@@ -25,9 +25,10 @@ impl Level {
     fn keeps(self, field: &str) -> bool {
         match self {
             Self::Top => field != "status",
-            Self::Metadata => {
-                !matches!(field, "resourceVersion" | "managedFields" | "generation" | "uid" | "creationTimestamp")
-            }
+            Self::Metadata => !matches!(
+                field,
+                "resourceVersion" | "managedFields" | "generation" | "uid" | "creationTimestamp"
+            ),
             Self::Annotations => !DERIVED_ANNOTATIONS.contains(&field),
             Self::Other => true,
         }
@@ -49,12 +50,18 @@ pub fn essence(object: &Value) -> Value {
 }
 
 fn essence_at(value: &Value, level: Level) -> Value {
-    let Some(fields) = value.as_object().filter(|_| level != Level::Other) else { return value.clone() };
-    let kept = fields.iter().filter(|(field, _)| level.keeps(field)).filter_map(|(field, value)| {
-        let value = essence_at(value, level.below(field));
-        let is_emptied = level.below(field) == Level::Annotations && value.as_object().is_none_or(Map::is_empty);
-        (!is_emptied).then(|| (field.clone(), value))
-    });
+    let Some(fields) = value.as_object().filter(|_| level != Level::Other) else {
+        return value.clone();
+    };
+    let kept = fields
+        .iter()
+        .filter(|(field, _)| level.keeps(field))
+        .filter_map(|(field, value)| {
+            let value = essence_at(value, level.below(field));
+            let is_emptied = level.below(field) == Level::Annotations
+                && value.as_object().is_none_or(Map::is_empty);
+            (!is_emptied).then(|| (field.clone(), value))
+        });
     kept.collect::<Fields>().into()
 }
 
@@ -66,15 +73,22 @@ pub fn between(old: &Value, new: &Value) -> Option<(Value, Value)> {
 
 fn between_at(old: &Value, new: &Value, level: Level) -> Option<(Value, Value)> {
     let none = Fields::new();
-    let (old, new) = (old.as_object().unwrap_or(&none), new.as_object().unwrap_or(&none));
+    let (old, new) = (
+        old.as_object().unwrap_or(&none),
+        new.as_object().unwrap_or(&none),
+    );
     let (mut before, mut after) = (Fields::new(), Fields::new());
     let added = new.keys().filter(|field| !old.contains_key(*field));
     for field in old.keys().chain(added).filter(|field| level.keeps(field)) {
         let (old, new, below) = (old.get(field), new.get(field), level.below(field));
         let are_objects = old.is_some_and(Value::is_object) && new.is_some_and(Value::is_object);
         let parts = if are_objects || below == Level::Annotations {
-            between_at(old.unwrap_or(&Value::Null), new.unwrap_or(&Value::Null), below)
-                .map(|(old, new)| (Some(old), Some(new)))
+            between_at(
+                old.unwrap_or(&Value::Null),
+                new.unwrap_or(&Value::Null),
+                below,
+            )
+            .map(|(old, new)| (Some(old), Some(new)))
         } else {
             (old != new).then(|| (old.cloned(), new.cloned()))
         };
@@ -93,14 +107,21 @@ pub(crate) fn revert(object: &mut Value, before: &Value, after: &Value) {
     if !object.is_object() {
         *object = Fields::new().into();
     }
-    let Some(fields) = object.as_object_mut() else { return };
+    let Some(fields) = object.as_object_mut() else {
+        return;
+    };
     fields.retain(|field, _| before.contains_key(field) || !after.contains_key(field));
     for (field, old) in before {
-        revert(fields.entry(field).or_insert(Value::Null), old, after.get(field).unwrap_or(&Value::Null));
+        revert(
+            fields.entry(field).or_insert(Value::Null),
+            old,
+            after.get(field).unwrap_or(&Value::Null),
+        );
     }
 }
 
-/// Prepares two whole or partial versions for a reader: hides kubectl's copy, and the values of a Secret.
+/// Prepares two whole or partial versions for a reader: hides kubectl's copy, and the values of a
+/// Secret.
 pub fn mask(is_secret: bool, before: &mut Value, after: &mut Value) {
     for object in [&mut *before, &mut *after] {
         if let Some(Value::Object(annotations)) = object.pointer_mut("/metadata/annotations") {
@@ -111,7 +132,12 @@ pub fn mask(is_secret: bool, before: &mut Value, after: &mut Value) {
         mask_values(before, after);
     }
     for parent in ["/metadata/annotations", "/metadata"] {
-        let is_empty = |object: &Value| object.pointer(parent).and_then(Value::as_object).is_none_or(Map::is_empty);
+        let is_empty = |object: &Value| {
+            object
+                .pointer(parent)
+                .and_then(Value::as_object)
+                .is_none_or(Map::is_empty)
+        };
         if is_empty(before) && is_empty(after) {
             remove(before, parent);
             remove(after, parent);
@@ -123,11 +149,26 @@ pub fn mask(is_secret: bool, before: &mut Value, after: &mut Value) {
 fn mask_values(before: &mut Value, after: &mut Value) {
     for place in ["/data", "/stringData", "/metadata/annotations"] {
         let old = before.pointer(place).cloned().unwrap_or_default();
-        for (key, value) in after.pointer_mut(place).and_then(Value::as_object_mut).into_iter().flatten() {
+        for (key, value) in after
+            .pointer_mut(place)
+            .and_then(Value::as_object_mut)
+            .into_iter()
+            .flatten()
+        {
             let has_changed = old.get(key).is_some_and(|old| old != value);
-            *value = if has_changed { "(hidden, changed)" } else { "(hidden)" }.into();
+            *value = if has_changed {
+                "(hidden, changed)"
+            } else {
+                "(hidden)"
+            }
+            .into();
         }
-        for (_, value) in before.pointer_mut(place).and_then(Value::as_object_mut).into_iter().flatten() {
+        for (_, value) in before
+            .pointer_mut(place)
+            .and_then(Value::as_object_mut)
+            .into_iter()
+            .flatten()
+        {
             *value = "(hidden)".into();
         }
     }
@@ -136,7 +177,10 @@ fn mask_values(before: &mut Value, after: &mut Value) {
 /// Removes the field at a JSON pointer without escapes.
 pub(crate) fn remove(object: &mut Value, pointer: &str) -> Option<Value> {
     let (parent, field) = pointer.rsplit_once('/')?;
-    object.pointer_mut(parent)?.as_object_mut()?.shift_remove(field)
+    object
+        .pointer_mut(parent)?
+        .as_object_mut()?
+        .shift_remove(field)
 }
 
 #[cfg(test)]
@@ -153,29 +197,53 @@ mod tests {
         let annotations = json!({"deployment.kubernetes.io/revision": "2"});
         let new = json!({"metadata": {"name": "a", "annotations": annotations}, "spec": {"status": 1}, "status": 2});
         assert_eq!(between(&old, &new), None);
-        assert_eq!(essence(&new), json!({"metadata": {"name": "a"}, "spec": {"status": 1}}));
+        assert_eq!(
+            essence(&new),
+            json!({"metadata": {"name": "a"}, "spec": {"status": 1}})
+        );
     }
 
     #[test]
     fn only_changed_fields_are_kept() {
-        let (old, new) = (json!({"spec": {"a": 1, "b": [1], "c": null}}), json!({"spec": {"a": 1, "b": [2], "d": 0}}));
-        let parts = (json!({"spec": {"b": [1], "c": null}}), json!({"spec": {"b": [2], "d": 0}}));
+        let (old, new) = (
+            json!({"spec": {"a": 1, "b": [1], "c": null}}),
+            json!({"spec": {"a": 1, "b": [2], "d": 0}}),
+        );
+        let parts = (
+            json!({"spec": {"b": [1], "c": null}}),
+            json!({"spec": {"b": [2], "d": 0}}),
+        );
         assert_eq!(between(&old, &new), Some(parts));
     }
 
     #[test]
     fn a_masked_secret_shows_only_which_keys_changed() {
         let secret = |data: Value| json!({"metadata": {"annotations": {LAST_APPLIED: data.to_string()}}, "data": data});
-        let (mut before, mut after) = (secret(json!({"a": "x", "b": "y"})), secret(json!({"a": "x", "b": "z"})));
+        let (mut before, mut after) = (
+            secret(json!({"a": "x", "b": "y"})),
+            secret(json!({"a": "x", "b": "z"})),
+        );
         mask(true, &mut before, &mut after);
         assert_eq!(before, json!({"data": {"a": "(hidden)", "b": "(hidden)"}}));
-        assert_eq!(after, json!({"data": {"a": "(hidden)", "b": "(hidden, changed)"}}));
+        assert_eq!(
+            after,
+            json!({"data": {"a": "(hidden)", "b": "(hidden, changed)"}})
+        );
     }
 
     fn tree() -> impl Strategy<Value = Value> {
-        let leaf = prop::sample::select(vec![json!(null), json!(1), json!("a"), json!([1]), json!({})]);
-        let fields = |inner| prop::collection::btree_map("[abc]", inner, 0..3).prop_map(|fields| json!(fields));
-        leaf.prop_recursive(3, 12, 3, fields).prop_map(|spec| json!({"spec": spec}))
+        let leaf = prop::sample::select(vec![
+            json!(null),
+            json!(1),
+            json!("a"),
+            json!([1]),
+            json!({}),
+        ]);
+        let fields = |inner| {
+            prop::collection::btree_map("[abc]", inner, 0..3).prop_map(|fields| json!(fields))
+        };
+        leaf.prop_recursive(3, 12, 3, fields)
+            .prop_map(|spec| json!({"spec": spec}))
     }
 
     proptest! {

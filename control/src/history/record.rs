@@ -1,10 +1,10 @@
 //! The keys of the history's records, and which of them are kept.
 //!
-//! A key is `/kontiki/history/1/POOL/MICROSECONDS/SIZE/AUTHOR/RESOURCE/NAMESPACE/NAME`, so that queries and retention
-//! need only keys. `AUTHOR` is `auto` or `user`.
+//! A key is
+//! `/kontiki/history/1/POOL/MICROSECONDS/SIZE/AUTHOR/RESOURCE/NAMESPACE/NAME`, so that queries and retention need only keys. `AUTHOR` is `auto` or `user`.
 //!
-//! The value is a `Write` as JSON, encrypted if its object is. Its version is the key's creation revision,
-//! which stays when a new encryption key rewrites it.
+//! The value is a `Write` as JSON, encrypted if its object is. Its version is the key's creation
+//! revision, which stays when a new encryption key rewrites it.
 
 use kontiki_auth::authentication::user::APISERVER;
 use kontiki_kinds::catalog::Kind;
@@ -16,7 +16,8 @@ use crate::limits;
 
 pub(crate) const PREFIX: &str = "/kontiki/history/1/";
 
-/// Each has an equal share of the size, so that churning pods do not displace the history of their Deployment.
+/// Each has an equal share of the size, so that churning pods do not displace the history of their
+/// Deployment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Pool {
     /// Objects that have a controller.
@@ -31,7 +32,10 @@ impl Pool {
     pub(crate) fn of(kind: &Kind, object: &Value) -> Self {
         if kind.group.is_empty() && kind.resource == "secrets" {
             Self::Secrets
-        } else if items(object, "/metadata/ownerReferences").iter().any(|owner| owner["controller"] == true) {
+        } else if items(object, "/metadata/ownerReferences")
+            .iter()
+            .any(|owner| owner["controller"] == true)
+        {
             Self::Owned
         } else {
             Self::Others
@@ -52,7 +56,8 @@ impl Pool {
     }
 }
 
-/// Heartbeats, Events and computed endpoints stay out, and so do the objects that every cluster starts with.
+/// Heartbeats, Events and computed endpoints stay out, and so do the objects that every cluster
+/// starts with.
 pub(crate) fn is_recorded(kind: &Kind, verb: Verb, user: &str) -> bool {
     match (kind.group.as_str(), kind.resource.as_str()) {
         ("coordination.k8s.io", _) | ("" | "events.k8s.io", "events") => false,
@@ -73,25 +78,58 @@ pub(crate) struct RecordKey {
 
 impl RecordKey {
     pub(crate) fn encode(&self) -> String {
-        let Self { pool, unix_us, size, is_automatic, subject: Subject { resource, namespace, name } } = self;
+        let Self {
+            pool,
+            unix_us,
+            size,
+            is_automatic,
+            subject:
+                Subject {
+                    resource,
+                    namespace,
+                    name,
+                },
+        } = self;
         let author = if *is_automatic { "auto" } else { "user" };
-        format!("{}/{size}/{author}/{resource}/{namespace}/{name}", pool.start(*unix_us))
+        format!(
+            "{}/{size}/{author}/{resource}/{namespace}/{name}",
+            pool.start(*unix_us)
+        )
     }
 
     pub(crate) fn decode(key: &[u8]) -> Option<Self> {
         let (pool, unix_us, size, rest) = Self::decode_start(key)?;
         let mut parts = rest.splitn(4, '/');
         let is_automatic = parts.next()? == "auto";
-        let [resource, namespace, name] = [parts.next()?, parts.next()?, parts.next()?].map(str::to_owned);
-        Some(Self { pool, unix_us, size, is_automatic, subject: Subject { resource, namespace, name } })
+        let [resource, namespace, name] =
+            [parts.next()?, parts.next()?, parts.next()?].map(str::to_owned);
+        Some(Self {
+            pool,
+            unix_us,
+            size,
+            is_automatic,
+            subject: Subject {
+                resource,
+                namespace,
+                name,
+            },
+        })
     }
 
-    /// The pool, time and size, and the rest of the key. A trim reads these of all keys, so this does not allocate.
+    /// The pool, time and size, and the rest of the key. A trim reads these of all keys, so this
+    /// does not allocate.
     fn decode_start(key: &[u8]) -> Option<(Pool, u64, usize, &str)> {
         let key = str::from_utf8(key).ok()?;
-        let (pool, rest) = Pool::ALL.into_iter().find_map(|pool| Some((pool, key.strip_prefix(pool.prefix())?)))?;
+        let (pool, rest) = Pool::ALL
+            .into_iter()
+            .find_map(|pool| Some((pool, key.strip_prefix(pool.prefix())?)))?;
         let mut parts = rest.splitn(3, '/');
-        Some((pool, parts.next()?.parse().ok()?, parts.next()?.parse().ok()?, parts.next()?))
+        Some((
+            pool,
+            parts.next()?.parse().ok()?,
+            parts.next()?.parse().ok()?,
+            parts.next()?,
+        ))
     }
 }
 
@@ -101,10 +139,16 @@ pub(crate) fn weight(size: usize) -> usize {
 }
 
 /// The newest of a pool's ordered keys that has to go, with all before it.
-pub(crate) fn last_expired<K: AsRef<[u8]>>(keys: &[K], oldest_us: u64, budget: usize) -> Option<&K> {
+pub(crate) fn last_expired<K: AsRef<[u8]>>(
+    keys: &[K],
+    oldest_us: u64,
+    budget: usize,
+) -> Option<&K> {
     let mut total = 0_usize;
     keys.iter().rev().find(|key| {
-        let Some((_, unix_us, size, _)) = RecordKey::decode_start(key.as_ref()) else { return false };
+        let Some((_, unix_us, size, _)) = RecordKey::decode_start(key.as_ref()) else {
+            return false;
+        };
         total = total.saturating_add(weight(size));
         total > budget || unix_us < oldest_us
     })
@@ -121,19 +165,32 @@ mod tests {
     fn stored_records_stay_readable() {
         let key = "/kontiki/history/1/others/01767268800000000/120/user/deployments.apps/shop/web";
         let decoded = RecordKey::decode(key.as_bytes()).unwrap();
-        assert_eq!((decoded.unix_us, decoded.size, &*decoded.subject.name), (1_767_268_800_000_000, 120, "web"));
+        assert_eq!(
+            (decoded.unix_us, decoded.size, &*decoded.subject.name),
+            (1_767_268_800_000_000, 120, "web")
+        );
         assert_eq!(decoded.encode(), key);
         let value = json!({
             "verb": "updated", "user": "admin", "apiVersion": "apps/v1", "kind": "Deployment", "admissionUs": 7,
             "before": {"spec": {"replicas": 1}}, "after": {"spec": {"replicas": 2}},
         });
-        assert_eq!(json!(serde_json::from_value::<Write>(value.clone()).unwrap()), value);
+        assert_eq!(
+            json!(serde_json::from_value::<Write>(value.clone()).unwrap()),
+            value
+        );
     }
 
     #[test]
     fn the_oldest_records_go_by_age_or_by_size() {
         let key = |unix_us| {
-            RecordKey { pool: Pool::Owned, unix_us, size: 50, is_automatic: true, subject: Subject::default() }.encode()
+            RecordKey {
+                pool: Pool::Owned,
+                unix_us,
+                size: 50,
+                is_automatic: true,
+                subject: Subject::default(),
+            }
+            .encode()
         };
         let keys = [9, 10, 100].map(key);
         assert!(keys.is_sorted());

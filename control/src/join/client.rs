@@ -1,7 +1,8 @@
 //! Client side of joining: requests credentials and keys from an API server.
 //!
-//! A machine with only a token connects to servers whose certificate chain contains the CA that the token names
-//! ([`pinned`]), and sends nothing, not even the secret, to any other. After joining it uses its client certificate.
+//! A machine with only a token connects to servers whose certificate chain contains the CA that the
+//! token names ([`pinned`]), and sends nothing, not even the secret, to any other. After joining it
+//! uses its client certificate.
 
 pub(crate) mod messages;
 mod pinned;
@@ -27,7 +28,8 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
 use self::messages::{
-    AgentGrant, Authorities, JoinRequest, Machine, PATH_PREFIX, RenewRequest, Secret, ServerGrant, Servers,
+    AgentGrant, Authorities, JoinRequest, Machine, PATH_PREFIX, RenewRequest, Secret, ServerGrant,
+    Servers,
 };
 use crate::cluster_settings::Flags;
 use crate::http_client::send_once;
@@ -62,7 +64,14 @@ impl JoinError {
     /// Whether a retry may succeed.
     #[must_use]
     pub fn is_temporary(&self) -> bool {
-        matches!(self, Self::Unreachable { .. } | Self::Refused { code: 429 | 500..=599, .. })
+        matches!(
+            self,
+            Self::Unreachable { .. }
+                | Self::Refused {
+                    code: 429 | 500..=599,
+                    ..
+                }
+        )
     }
 }
 
@@ -82,9 +91,16 @@ pub struct Joined {
 ///
 /// # Errors
 /// When the server is unreachable, untrusted, or rejects the request.
-pub async fn join_agent(url: &str, token: &JoinToken, node_name: &str) -> Result<Joined, JoinError> {
+pub async fn join_agent(
+    url: &str,
+    token: &JoinToken,
+    node_name: &str,
+) -> Result<Joined, JoinError> {
     let (key_pem, request) = request()?;
-    let machine = Machine::Agent { node_name: node_name.to_owned(), request };
+    let machine = Machine::Agent {
+        node_name: node_name.to_owned(),
+        request,
+    };
     let grant: AgentGrant = join(url, token, machine).await?;
     Ok(joined(grant, key_pem, &[url.to_owned()]))
 }
@@ -100,14 +116,38 @@ pub async fn join_server(
     settings: &Flags,
 ) -> Result<ServerGrant, JoinError> {
     let (member_name, peer_urls) = (member_name.to_owned(), peer_urls.to_vec());
-    join(url, token, Machine::Server { member_name, peer_urls, settings: settings.clone() }).await
+    join(
+        url,
+        token,
+        Machine::Server {
+            member_name,
+            peer_urls,
+            settings: settings.clone(),
+        },
+    )
+    .await
 }
 
-async fn join<T: DeserializeOwned>(url: &str, token: &JoinToken, machine: Machine) -> Result<T, JoinError> {
+async fn join<T: DeserializeOwned>(
+    url: &str,
+    token: &JoinToken,
+    machine: Machine,
+) -> Result<T, JoinError> {
     let tls = pinned::tls(token.authority).map_err(PkiError::from)?;
-    let request =
-        JoinRequest { token: Secret(token.bootstrap()), format_max: kontiki_data_dir::format::NEWEST, machine };
-    send(url, Arc::new(tls), None, Method::POST, "join", Some(&request)).await
+    let request = JoinRequest {
+        token: Secret(token.bootstrap()),
+        format_max: kontiki_data_dir::format::NEWEST,
+        machine,
+    };
+    send(
+        url,
+        Arc::new(tls),
+        None,
+        Method::POST,
+        "join",
+        Some(&request),
+    )
+    .await
 }
 
 /// The client of a joined node agent.
@@ -122,13 +162,20 @@ impl Agent<'_> {
         self.renew_at(None).await
     }
 
-    /// Like [`Agent::renew`]. The certificate is also valid for `address`, if the request comes from there.
+    /// Like [`Agent::renew`]. The certificate is also valid for `address`, if the request comes
+    /// from there.
     ///
     /// # Errors
     /// As [`Agent::renew`].
     pub async fn renew_at(&self, address: Option<IpAddr>) -> Result<Joined, JoinError> {
         let (key_pem, request) = request()?;
-        let grant: AgentGrant = self.send(Method::POST, "renew", Some(&RenewRequest { request, address })).await?;
+        let grant: AgentGrant = self
+            .send(
+                Method::POST,
+                "renew",
+                Some(&RenewRequest { request, address }),
+            )
+            .await?;
         Ok(joined(grant, key_pem, &self.0.servers))
     }
 
@@ -144,8 +191,15 @@ impl Agent<'_> {
     /// Whether the cluster's CAs have changed since the last renewal. Older servers never say so.
     pub async fn has_old_authority(&self) -> bool {
         let issuer = fingerprints(&self.0.identity.cert_pem).pop();
-        let own = Authorities { issuer, trusted: fingerprints(&self.0.authority) };
-        matches!(self.send::<bool>(Method::POST, "authority", Some(&own)).await, Ok(false))
+        let own = Authorities {
+            issuer,
+            trusted: fingerprints(&self.0.authority),
+        };
+        matches!(
+            self.send::<bool>(Method::POST, "authority", Some(&own))
+                .await,
+            Ok(false)
+        )
     }
 
     /// Tries the servers in turn until one is reachable.
@@ -158,7 +212,16 @@ impl Agent<'_> {
         let tls = Arc::new(own_tls(self.0)?);
         let mut last = JoinError::Url(String::new());
         for url in &self.0.servers {
-            match send(url, tls.clone(), self.0.cluster.as_ref(), method.clone(), what, body).await {
+            match send(
+                url,
+                tls.clone(),
+                self.0.cluster.as_ref(),
+                method.clone(),
+                what,
+                body,
+            )
+            .await
+            {
                 Err(error) if error.is_temporary() => last = error,
                 other => return other,
             }
@@ -169,11 +232,23 @@ impl Agent<'_> {
 
 /// Keeps the known servers if none is registered yet, as while a cluster starts.
 fn joined(grant: AgentGrant, key_pem: String, known: &[String]) -> Joined {
-    let AgentGrant { certificate, authority, mut servers } = grant;
+    let AgentGrant {
+        certificate,
+        authority,
+        mut servers,
+    } = grant;
     if servers.is_empty() {
         servers = known.to_vec();
     }
-    Joined { identity: Identity { cert_pem: certificate, key_pem }, authority, servers, cluster: None }
+    Joined {
+        identity: Identity {
+            cert_pem: certificate,
+            key_pem,
+        },
+        authority,
+        servers,
+        cluster: None,
+    }
 }
 
 fn own_tls(joined: &Joined) -> Result<ClientConfig, PkiError> {
@@ -181,11 +256,17 @@ fn own_tls(joined: &Joined) -> Result<ClientConfig, PkiError> {
     for certificate in CertificateDer::pem_slice_iter(joined.authority.as_bytes()) {
         roots.add(certificate?)?;
     }
-    let chain = CertificateDer::pem_slice_iter(joined.identity.cert_pem.as_bytes()).collect::<Result<_, _>>()?;
-    Ok(ClientConfig::builder_with_provider(Arc::new(default_provider()))
-        .with_safe_default_protocol_versions()?
-        .with_root_certificates(roots)
-        .with_client_auth_cert(chain, PrivateKeyDer::from_pem_slice(joined.identity.key_pem.as_bytes())?)?)
+    let chain = CertificateDer::pem_slice_iter(joined.identity.cert_pem.as_bytes())
+        .collect::<Result<_, _>>()?;
+    Ok(
+        ClientConfig::builder_with_provider(Arc::new(default_provider()))
+            .with_safe_default_protocol_versions()?
+            .with_root_certificates(roots)
+            .with_client_auth_cert(
+                chain,
+                PrivateKeyDer::from_pem_slice(joined.identity.key_pem.as_bytes())?,
+            )?,
+    )
 }
 
 async fn send<T: DeserializeOwned>(
@@ -196,11 +277,18 @@ async fn send<T: DeserializeOwned>(
     what: &str,
     body: Option<&impl Serialize>,
 ) -> Result<T, JoinError> {
-    let answer = |reason: String| JoinError::Response { url: url.to_owned(), reason };
-    let body = body.map(|body| serde_json::to_vec(body).expect("messages serialize to JSON")).unwrap_or_default();
+    let answer = |reason: String| JoinError::Response {
+        url: url.to_owned(),
+        reason,
+    };
+    let body = body
+        .map(|body| serde_json::to_vec(body).expect("messages serialize to JSON"))
+        .unwrap_or_default();
     let request = cluster
         .into_iter()
-        .fold(Request::builder(), |request, cluster| request.header(identity::HEADER, cluster.to_string()))
+        .fold(Request::builder(), |request, cluster| {
+            request.header(identity::HEADER, cluster.to_string())
+        })
         .method(method)
         .uri(format!("{PATH_PREFIX}{what}"))
         .header(CONTENT_TYPE, "application/json")
@@ -214,7 +302,10 @@ async fn send<T: DeserializeOwned>(
     let said = serde_json::from_slice::<Value>(&body).ok();
     let message = said.and_then(|status| status["message"].as_str().map(str::to_owned));
     Err(match message {
-        Some(message) => JoinError::Refused { code: status.as_u16(), message },
+        Some(message) => JoinError::Refused {
+            code: status.as_u16(),
+            message,
+        },
         None => answer(status.to_string()),
     })
 }
@@ -232,22 +323,35 @@ async fn exchange(
     let stream = TcpStream::connect((host.trim_matches(['[', ']']), port)).await;
     let stream = stream.map_err(|error| unreachable(url, error))?;
     let name = ServerName::try_from(API_SERVER_NAME).expect("a valid name");
-    let stream = TlsConnector::from(tls).connect(name, stream).await.map_err(|error| handshake_error(url, &error))?;
+    let stream = TlsConnector::from(tls)
+        .connect(name, stream)
+        .await
+        .map_err(|error| handshake_error(url, &error))?;
     let response = send_once(stream, "an API server", request.map(Body::new)).await;
     let response = response.map_err(|error| unreachable(url, error))?;
     let status = response.status();
-    let body = Limited::new(response.into_body(), REQUEST_BODY_SIZE_MAX).collect().await;
-    Ok((status, body.map_err(|error| unreachable(url, error))?.to_bytes()))
+    let body = Limited::new(response.into_body(), REQUEST_BODY_SIZE_MAX)
+        .collect()
+        .await;
+    Ok((
+        status,
+        body.map_err(|error| unreachable(url, error))?.to_bytes(),
+    ))
 }
 
 fn unreachable(url: &str, reason: impl std::fmt::Display) -> JoinError {
-    JoinError::Unreachable { url: url.to_owned(), reason: reason.to_string() }
+    JoinError::Unreachable {
+        url: url.to_owned(),
+        reason: reason.to_string(),
+    }
 }
 
 /// Distinguishes an untrusted certificate from a broken connection.
 fn handshake_error(url: &str, error: &std::io::Error) -> JoinError {
     let (url, reason) = (url.to_owned(), error.to_string());
-    let tls = error.get_ref().and_then(|error| error.downcast_ref::<rustls::Error>());
+    let tls = error
+        .get_ref()
+        .and_then(|error| error.downcast_ref::<rustls::Error>());
     match tls {
         Some(rustls::Error::InvalidCertificate(_)) => JoinError::Untrusted { url, reason },
         _ => JoinError::Unreachable { url, reason },
@@ -272,7 +376,11 @@ mod tests {
         let known = ["https://a:6443".to_owned()];
         let granted = |servers: &[&str]| {
             let servers = servers.iter().map(|url| (*url).to_owned()).collect();
-            let grant = AgentGrant { certificate: String::new(), authority: String::new(), servers };
+            let grant = AgentGrant {
+                certificate: String::new(),
+                authority: String::new(),
+                servers,
+            };
             joined(grant, String::new(), &known).servers
         };
         assert_eq!(granted(&[]), known);
@@ -281,9 +389,20 @@ mod tests {
 
     #[test]
     fn urls_are_parsed_into_host_and_port() {
-        let all =
-            ["https://10.0.0.1", "https://a.example:7000/", "https://[::1]:1"].map(|url| host_and_port(url).unwrap());
-        assert_eq!(all, [("10.0.0.1".to_owned(), 6443), ("a.example".to_owned(), 7000), ("[::1]".to_owned(), 1)]);
+        let all = [
+            "https://10.0.0.1",
+            "https://a.example:7000/",
+            "https://[::1]:1",
+        ]
+        .map(|url| host_and_port(url).unwrap());
+        assert_eq!(
+            all,
+            [
+                ("10.0.0.1".to_owned(), 6443),
+                ("a.example".to_owned(), 7000),
+                ("[::1]".to_owned(), 1)
+            ]
+        );
         for wrong in ["", "10.0.0.1:6443", "http://10.0.0.1:6443", "https://a/b"] {
             assert_eq!(host_and_port(wrong), None, "{wrong}");
         }

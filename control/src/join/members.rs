@@ -42,17 +42,28 @@ pub(crate) enum Refusal {
 /// # Errors
 /// When the member cannot join.
 pub(crate) fn step(members: &[Member], name: &str, peer_urls: &[String]) -> Result<Step, Refusal> {
-    let has_same_url = |member: &&Member| member.peer_urls.iter().any(|url| peer_urls.contains(url));
+    let has_same_url =
+        |member: &&Member| member.peer_urls.iter().any(|url| peer_urls.contains(url));
     if let Some(member) = members.iter().find(has_same_url) {
         return match member.name.is_empty() {
             true => Ok(Step::AlreadyAdded),
-            false => Err(Refusal::Lost { name: member.name.clone(), urls: member.peer_urls.join(",") }),
+            false => Err(Refusal::Lost {
+                name: member.name.clone(),
+                urls: member.peer_urls.join(","),
+            }),
         };
     }
     if let Some(member) = members.iter().find(|member| member.name == name) {
-        return Err(Refusal::Name { name: name.to_owned(), urls: member.peer_urls.join(",") });
+        return Err(Refusal::Name {
+            name: name.to_owned(),
+            urls: member.peer_urls.join(","),
+        });
     }
-    if members.len() >= MEMBERS_MAX { Err(Refusal::Full) } else { Ok(Step::Add) }
+    if members.len() >= MEMBERS_MAX {
+        Err(Refusal::Full)
+    } else {
+        Ok(Step::Add)
+    }
 }
 
 /// The members that have never started, and since when they have been in the way of a join.
@@ -60,15 +71,23 @@ pub(crate) fn step(members: &[Member], name: &str, peer_urls: &[String]) -> Resu
 pub(crate) struct Unstarted(BTreeMap<u64, Instant>);
 
 impl Unstarted {
-    /// Those of `members` that have had time enough to start. They have no data and no vote, so removing them is safe.
+    /// Those of `members` that have had time enough to start. They have no data and no vote, so
+    /// removing them is safe.
     pub(crate) fn abandoned(&mut self, members: &[Member], now: Instant) -> Vec<u64> {
         let unstarted = members.iter().filter(|member| member.name.is_empty());
-        self.0 = unstarted.map(|member| (member.id, self.0.get(&member.id).copied().unwrap_or(now))).collect();
-        self.0.iter().filter(|(_, since)| now - **since >= UNSTARTED_MEMBER_GRACE).map(|(id, _)| *id).collect()
+        self.0 = unstarted
+            .map(|member| (member.id, self.0.get(&member.id).copied().unwrap_or(now)))
+            .collect();
+        self.0
+            .iter()
+            .filter(|(_, since)| now - **since >= UNSTARTED_MEMBER_GRACE)
+            .map(|(id, _)| *id)
+            .collect()
     }
 }
 
-/// Value of `--initial-cluster` for the member with these URLs. Members that have no name yet appear by id.
+/// Value of `--initial-cluster` for the member with these URLs. Members that have no name yet
+/// appear by id.
 #[must_use]
 pub(crate) fn initial_cluster(members: &[Member], name: &str, peer_urls: &[String]) -> String {
     let entries = members.iter().flat_map(|member| {
@@ -77,7 +96,10 @@ pub(crate) fn initial_cluster(members: &[Member], name: &str, peer_urls: &[Strin
             "" => format!("{:x}", member.id),
             name => name.to_owned(),
         };
-        member.peer_urls.iter().map(move |url| format!("{name}={url}"))
+        member
+            .peer_urls
+            .iter()
+            .map(move |url| format!("{name}={url}"))
     });
     entries.collect::<Vec<_>>().join(",")
 }
@@ -87,7 +109,11 @@ mod tests {
     use super::*;
 
     fn member(id: u64, name: &str, url: &str) -> Member {
-        Member { id, name: name.to_owned(), peer_urls: vec![url.to_owned()] }
+        Member {
+            id,
+            name: name.to_owned(),
+            peer_urls: vec![url.to_owned()],
+        }
     }
 
     fn urls(url: &str) -> Vec<String> {
@@ -97,9 +123,19 @@ mod tests {
     #[test]
     fn repeated_joins_add_a_member_once() {
         let first = member(1, "a", "https://10.0.0.1:2380");
-        assert_eq!(step(std::slice::from_ref(&first), "b", &urls("https://10.0.0.2:2380")), Ok(Step::Add));
+        assert_eq!(
+            step(
+                std::slice::from_ref(&first),
+                "b",
+                &urls("https://10.0.0.2:2380")
+            ),
+            Ok(Step::Add)
+        );
         let both = [first, member(0xb, "", "https://10.0.0.2:2380")];
-        assert_eq!(step(&both, "b", &urls("https://10.0.0.2:2380")), Ok(Step::AlreadyAdded));
+        assert_eq!(
+            step(&both, "b", &urls("https://10.0.0.2:2380")),
+            Ok(Step::AlreadyAdded)
+        );
         let cluster = initial_cluster(&both, "b", &urls("https://10.0.0.2:2380"));
         assert_eq!(cluster, "a=https://10.0.0.1:2380,b=https://10.0.0.2:2380");
         let cluster = initial_cluster(&both, "a", &urls("https://10.0.0.1:2380"));
@@ -109,19 +145,46 @@ mod tests {
     #[test]
     fn only_a_member_that_stays_unstarted_is_abandoned() {
         let (mut unstarted, begun) = (Unstarted::default(), Instant::now());
-        assert!(unstarted.abandoned(&[member(1, "a", "a"), member(2, "", "b"), member(3, "", "c")], begun).is_empty());
-        let later = [member(1, "a", "a"), member(2, "b", "b"), member(3, "", "c"), member(4, "", "d")];
-        assert_eq!(unstarted.abandoned(&later, begun + UNSTARTED_MEMBER_GRACE), [3]);
+        assert!(
+            unstarted
+                .abandoned(
+                    &[member(1, "a", "a"), member(2, "", "b"), member(3, "", "c")],
+                    begun
+                )
+                .is_empty()
+        );
+        let later = [
+            member(1, "a", "a"),
+            member(2, "b", "b"),
+            member(3, "", "c"),
+            member(4, "", "d"),
+        ];
+        assert_eq!(
+            unstarted.abandoned(&later, begun + UNSTARTED_MEMBER_GRACE),
+            [3]
+        );
     }
 
     #[test]
     fn taken_names_and_addresses_are_rejected() {
         let members = [member(1, "a", "https://10.0.0.1:2380")];
-        let refused = step(&members, "a", &urls("https://10.0.0.2:2380")).unwrap_err().to_string();
-        assert!(refused.starts_with("the name a is taken by the member at https://10.0.0.1:2380"), "{refused}");
+        let refused = step(&members, "a", &urls("https://10.0.0.2:2380"))
+            .unwrap_err()
+            .to_string();
+        assert!(
+            refused.starts_with("the name a is taken by the member at https://10.0.0.1:2380"),
+            "{refused}"
+        );
         let refused = step(&members, "c", &urls("https://10.0.0.1:2380")).unwrap_err();
-        assert!(refused.to_string().contains("run `kontiki member remove a`"), "{refused}");
-        let seven: Vec<Member> = (0..7).map(|n| member(n, &format!("m{n}"), &format!("https://h{n}:1"))).collect();
+        assert!(
+            refused
+                .to_string()
+                .contains("run `kontiki member remove a`"),
+            "{refused}"
+        );
+        let seven: Vec<Member> = (0..7)
+            .map(|n| member(n, &format!("m{n}"), &format!("https://h{n}:1")))
+            .collect();
         assert_eq!(step(&seven, "x", &urls("https://x:1")), Err(Refusal::Full));
     }
 }

@@ -1,4 +1,5 @@
-//! A copy of the cluster that takes writes as the API server does: with defaults, built-in admission and quotas.
+//! A copy of the cluster that takes writes as the API server does: with defaults, built-in
+//! admission and quotas.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -56,18 +57,28 @@ const CONSULTED: [(&str, &str); 6] = [
 const FIRST_VERSION: u64 = 1 << 60;
 
 pub(super) fn consulted() -> impl Iterator<Item = Resource> {
-    CONSULTED.into_iter().map(|(group, resource)| resource_of(catalog::kind(group, resource)))
+    CONSULTED
+        .into_iter()
+        .map(|(group, resource)| resource_of(catalog::kind(group, resource)))
 }
 
 fn resource_of(kind: &Kind) -> Resource {
     let [group, version, name, plural] =
         [&kind.group, &kind.version, &kind.kind, &kind.resource].map(|text| text.clone().into());
-    Resource { group, version, kind: name, plural, namespaced: kind.namespaced }
+    Resource {
+        group,
+        version,
+        kind: name,
+        plural,
+        namespaced: kind.namespaced,
+    }
 }
 
 pub(super) fn built_in(resource: &Resource) -> Option<&'static Arc<Kind>> {
     let is_it = |kind: &&Arc<Kind>| {
-        kind.resource == resource.plural && kind.group == resource.group && kind.version == resource.version
+        kind.resource == resource.plural
+            && kind.group == resource.group
+            && kind.version == resource.version
     };
     catalog::kinds().iter().find(is_it)
 }
@@ -89,13 +100,23 @@ pub(super) struct Sandbox {
 struct Consulted(BTreeMap<String, BTreeMap<Key, Arc<Value>>>);
 
 impl View for Consulted {
-    fn get(&self, _group: &str, resource: &str, namespace: Option<&str>, name: &str) -> Option<Value> {
-        self.0.get(resource)?.get(&Key::new(namespace.unwrap_or_default(), name)).map(|object| Value::clone(object))
+    fn get(
+        &self,
+        _group: &str,
+        resource: &str,
+        namespace: Option<&str>,
+        name: &str,
+    ) -> Option<Value> {
+        self.0
+            .get(resource)?
+            .get(&Key::new(namespace.unwrap_or_default(), name))
+            .map(|object| Value::clone(object))
     }
 
     fn list(&self, _group: &str, resource: &str, namespace: Option<&str>) -> Vec<Value> {
         let all = self.0.get(resource).into_iter().flatten();
-        let wanted = all.filter(|(key, _)| namespace.is_none_or(|namespace| key.namespace == namespace));
+        let wanted =
+            all.filter(|(key, _)| namespace.is_none_or(|namespace| key.namespace == namespace));
         wanted.map(|(_, object)| Value::clone(object)).collect()
     }
 }
@@ -103,7 +124,15 @@ impl View for Consulted {
 impl Sandbox {
     pub(super) fn new(now: Timestamp) -> Self {
         let (cluster, view, changes, consulted, ledgers) = Default::default();
-        Self { cluster, view, changes, consulted, ledgers, writes: 0, now }
+        Self {
+            cluster,
+            view,
+            changes,
+            consulted,
+            ledgers,
+            writes: 0,
+            now,
+        }
     }
 
     pub(super) fn has_namespace(&self, name: &str) -> bool {
@@ -121,46 +150,86 @@ impl Sandbox {
     }
 
     /// Creates an object of a built-in kind.
-    pub(super) fn create(&mut self, resource: &Resource, namespace: &str, body: Value) -> Result<Value, String> {
+    pub(super) fn create(
+        &mut self,
+        resource: &Resource,
+        namespace: &str,
+        body: Value,
+    ) -> Result<Value, String> {
         let kind = built_in(resource).ok_or("not a built-in kind")?;
-        let (ctx, namespace) = (clock::context(&administrator()), kind.namespaced.then_some(namespace));
-        let mut object = verbs::prepare_create(kind, namespace, body, &ctx).map_err(|error| error.message)?;
+        let (ctx, namespace) = (
+            clock::context(&administrator()),
+            kind.namespaced.then_some(namespace),
+        );
+        let mut object =
+            verbs::prepare_create(kind, namespace, body, &ctx).map_err(|error| error.message)?;
         // Plugins for other kinds need what only a server has, such as its roles.
         let is_admitted = [Resource::POD, Resource::PERSISTENT_VOLUME_CLAIM].contains(resource);
-        let (plugins, request) = (if is_admitted { PLUGINS } else { &[] }, Request::of(kind, &object));
+        let (plugins, request) = (
+            if is_admitted { PLUGINS } else { &[] },
+            Request::of(kind, &object),
+        );
         for plugin in plugins {
-            plugin.mutate(&request.attributes(None), &mut object, &self.consulted).map_err(|error| error.message)?;
+            plugin
+                .mutate(&request.attributes(None), &mut object, &self.consulted)
+                .map_err(|error| error.message)?;
         }
         let object = verbs::finish_create(kind, object, &ctx).map_err(|error| error.message)?;
         for plugin in plugins {
-            plugin.validate(&request.attributes(None), &object, &self.consulted).map_err(|error| error.message)?;
+            plugin
+                .validate(&request.attributes(None), &object, &self.consulted)
+                .map_err(|error| error.message)?;
         }
         self.check_quota(kind, None, &object)?;
         self.put(resource, object.clone());
         Ok(object)
     }
 
-    pub(super) fn check_quota(&self, kind: &Kind, old: Option<&Value>, object: &Value) -> Result<(), String> {
+    pub(super) fn check_quota(
+        &self,
+        kind: &Kind,
+        old: Option<&Value>,
+        object: &Value,
+    ) -> Result<(), String> {
         let request = Request::of(kind, object);
         let (write, none) = (request.attributes(old), Ledger::default());
         let quotas = resource_quota::quotas(&write, &self.consulted);
-        let ledger = self.ledgers.get(&(kind.resource.clone(), request.namespace.clone())).unwrap_or(&none);
-        resource_quota::check(&write, object, &quotas, ledger.totals()).map(drop).map_err(|error| error.message)
+        let ledger = self
+            .ledgers
+            .get(&(kind.resource.clone(), request.namespace.clone()))
+            .unwrap_or(&none);
+        resource_quota::check(&write, object, &quotas, ledger.totals())
+            .map(drop)
+            .map_err(|error| error.message)
     }
 
     /// Tracks from now on what the objects of a kind use in a namespace.
     pub(super) fn count(&mut self, resource: &Resource, namespace: &str, objects: &[Value]) {
-        let Some(kind) = built_in(resource) else { return };
-        let ledger = self.ledgers.entry((kind.resource.clone(), namespace.to_owned())).or_default();
-        objects.iter().for_each(|object| ledger.set(meta(object, "name").into(), Some(Usage::of(kind, object))));
+        let Some(kind) = built_in(resource) else {
+            return;
+        };
+        let ledger = self
+            .ledgers
+            .entry((kind.resource.clone(), namespace.to_owned()))
+            .or_default();
+        objects.iter().for_each(|object| {
+            ledger.set(meta(object, "name").into(), Some(Usage::of(kind, object)))
+        });
     }
 
     /// Stores an object as it is.
     pub(super) fn put(&mut self, resource: &Resource, mut object: Value) {
         self.writes += 1;
-        set_meta(&mut object, "resourceVersion", Some((FIRST_VERSION + self.writes).to_string().into()));
+        set_meta(
+            &mut object,
+            "resourceVersion",
+            Some((FIRST_VERSION + self.writes).to_string().into()),
+        );
         let key = Key::new(meta(&object, "namespace"), meta(&object, "name"));
-        if self.ledgers.contains_key(&(resource.plural.to_string(), key.namespace.clone())) {
+        if self
+            .ledgers
+            .contains_key(&(resource.plural.to_string(), key.namespace.clone()))
+        {
             self.count(resource, &key.namespace, std::slice::from_ref(&object));
         }
         if let Ok(untyped) = serde_json::from_str(&object.to_string()) {
@@ -168,12 +237,24 @@ impl Sandbox {
         }
         if *resource == Resource::NAMESPACE {
             // Its controller would create it.
-            let accounts = self.consulted.0.entry("serviceaccounts".to_owned()).or_default();
+            let accounts = self
+                .consulted
+                .0
+                .entry("serviceaccounts".to_owned())
+                .or_default();
             let account = json!({"metadata": {"namespace": key.name, "name": "default"}});
-            accounts.entry(Key::new(&key.name, "default")).or_insert_with(|| account.into());
+            accounts
+                .entry(Key::new(&key.name, "default"))
+                .or_insert_with(|| account.into());
         }
-        if *resource == Resource::RESOURCE_QUOTA || CONSULTED.contains(&(&resource.group, &resource.plural)) {
-            self.consulted.0.entry(resource.plural.to_string()).or_default().insert(key, object.into());
+        if *resource == Resource::RESOURCE_QUOTA
+            || CONSULTED.contains(&(&resource.group, &resource.plural))
+        {
+            self.consulted
+                .0
+                .entry(resource.plural.to_string())
+                .or_default()
+                .insert(key, object.into());
         }
     }
 
@@ -186,20 +267,26 @@ impl Sandbox {
                 } else)* { None }
             };
         }
-        let Some(watched) = with_kinds!(watched) else { return };
+        let Some(watched) = with_kinds!(watched) else {
+            return;
+        };
         show(&mut self.view, watched.clone());
         self.changes.extend(self.cluster.feed(watched, self.now));
     }
 
     pub(super) fn remove(&mut self, Target { resource, key }: &Target, uid: &str) {
-        if let Some(ledger) = self.ledgers.get_mut(&(resource.plural.to_string(), key.namespace.clone())) {
+        if let Some(ledger) = self
+            .ledgers
+            .get_mut(&(resource.plural.to_string(), key.namespace.clone()))
+        {
             ledger.set(key.name.as_str().into(), None);
         }
         if *resource == Resource::POD {
             self.view.displace(key);
             self.view.forget_nomination(key);
         }
-        self.changes.extend(self.cluster.record_removal(resource, key, uid, self.now));
+        self.changes
+            .extend(self.cluster.record_removal(resource, key, uid, self.now));
     }
 }
 
@@ -209,7 +296,9 @@ fn show(view: &mut ClusterView, watched: Watched) {
         Watched::Pod(WatchEvent::Apply(pod)) => drop(view.update(&pod, false)),
         Watched::Namespace(event) => drop(view.namespaces.feed(event)),
         Watched::Service(event) => drop(view.owners.services.feed(event)),
-        Watched::ReplicationController(event) => drop(view.owners.replication_controllers.feed(event)),
+        Watched::ReplicationController(event) => {
+            drop(view.owners.replication_controllers.feed(event))
+        }
         Watched::ReplicaSet(event) => drop(view.owners.replica_sets.feed(event)),
         Watched::StatefulSet(event) => drop(view.owners.stateful_sets.feed(event)),
         Watched::PodDisruptionBudget(event) => drop(view.budgets.feed(event)),
@@ -217,9 +306,13 @@ fn show(view: &mut ClusterView, watched: Watched) {
         Watched::PersistentVolume(event) => drop(view.storage.volumes.feed(event)),
         Watched::CSINode(event) => drop(view.storage.csi_nodes.feed(event)),
         Watched::StorageClass(WatchEvent::Apply(class)) => {
-            // No provisioner runs here, so a claim that waits for one would keep its pod from every node.
+            // No provisioner runs here, so a claim that waits for one would keep its pod from every
+            // node.
             let volume_binding_mode = Some("WaitForFirstConsumer".to_owned());
-            let class = StorageClass { volume_binding_mode, ..Arc::unwrap_or_clone(class) };
+            let class = StorageClass {
+                volume_binding_mode,
+                ..Arc::unwrap_or_clone(class)
+            };
             view.storage.classes.feed(WatchEvent::Apply(class.into()));
         }
         _ => {}
@@ -255,7 +348,11 @@ impl<'a> Request<'a> {
 
     fn attributes(&'a self, old: Option<&'a Value>) -> Attributes<'a> {
         Attributes {
-            operation: if old.is_some() { Operation::Update } else { Operation::Create },
+            operation: if old.is_some() {
+                Operation::Update
+            } else {
+                Operation::Create
+            },
             kind: self.kind,
             subresource: "",
             namespace: self.kind.namespaced.then_some(&self.namespace),

@@ -1,4 +1,5 @@
-//! Runs the workload controllers and the scheduler on a [`Sandbox`], and notes what happens to pods.
+//! Runs the workload controllers and the scheduler on a [`Sandbox`], and notes what happens to
+//! pods.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -62,21 +63,30 @@ impl<'a> Simulation<'a> {
     pub(super) fn run(mut self, plan: &mut Plan) {
         while self.step() {
             if self.steps > limits::PLAN_STEPS_MAX || self.born.len() > limits::PLAN_PODS_MAX {
-                plan.notes.push(format!("the forecast ends after {} new pods; more would follow", self.born.len()));
+                plan.notes.push(format!(
+                    "the forecast ends after {} new pods; more would follow",
+                    self.born.len()
+                ));
                 break;
             }
         }
         let mut unschedulable: BTreeMap<(String, String), usize> = BTreeMap::new();
         for key in std::mem::take(&mut self.born) {
-            let Some(pod) = self.sandbox.cluster.pods.get(&key).cloned() else { continue };
+            let Some(pod) = self.sandbox.cluster.pods.get(&key).cloned() else {
+                continue;
+            };
             match self.unschedulable.remove(&key) {
                 Some(why) => *unschedulable.entry((self.owner(&pod), why)).or_default() += 1,
                 None => self.workload(&pod).created.push(placement(&pod)),
             }
         }
-        plan.problems.extend(unschedulable.into_iter().map(|((owner, why), count)| {
-            format!("{owner}: {count} {} would not fit: {why}", if count == 1 { "pod" } else { "pods" })
-        }));
+        plan.problems
+            .extend(unschedulable.into_iter().map(|((owner, why), count)| {
+                format!(
+                    "{owner}: {count} {} would not fit: {why}",
+                    if count == 1 { "pod" } else { "pods" }
+                )
+            }));
         plan.problems.extend(self.refused.into_values());
         plan.workloads = self.workloads.into_values().collect();
     }
@@ -90,7 +100,8 @@ impl<'a> Simulation<'a> {
             self.schedule_pending();
         } else if std::mem::take(&mut self.has_room) {
             self.queue.extend(self.refused.keys().cloned());
-            self.pending.extend(std::mem::take(&mut self.unschedulable).into_keys());
+            self.pending
+                .extend(std::mem::take(&mut self.unschedulable).into_keys());
         } else {
             return false;
         }
@@ -99,7 +110,11 @@ impl<'a> Simulation<'a> {
 
     fn notice_changes(&mut self) {
         for changed in std::mem::take(&mut self.sandbox.changes) {
-            if let Changed::Pod(Change { old: None, new: Some(pod) }) = &changed {
+            if let Changed::Pod(Change {
+                old: None,
+                new: Some(pod),
+            }) = &changed
+            {
                 self.born.insert(pod.key());
                 self.pending.insert(pod.key());
             }
@@ -113,12 +128,22 @@ impl<'a> Simulation<'a> {
 
     fn reconcile(&mut self, work: Work) {
         self.steps += 1;
-        let plan =
-            self.controllers[work.0].reconcile(&self.sandbox.cluster, &work.1, &Attempt::default(), self.sandbox.now);
+        let plan = self.controllers[work.0].reconcile(
+            &self.sandbox.cluster,
+            &work.1,
+            &Attempt::default(),
+            self.sandbox.now,
+        );
         self.refused.remove(&work);
         for action in plan.actions() {
             // After a refusal, the real controller writes only its status too.
-            let is_status = matches!(action, Action::Patch { subresource: Some("status"), .. });
+            let is_status = matches!(
+                action,
+                Action::Patch {
+                    subresource: Some("status"),
+                    ..
+                }
+            );
             if (is_status || !self.refused.contains_key(&work))
                 && let Err(problem) = self.apply(action)
             {
@@ -129,15 +154,30 @@ impl<'a> Simulation<'a> {
 
     fn apply(&mut self, action: &Action) -> Result<(), String> {
         match action {
-            Action::Create { resource, namespace, object } => {
+            Action::Create {
+                resource,
+                namespace,
+                object,
+            } => {
                 let name = object["metadata"]["name"].as_str().unwrap_or_default();
-                if self.sandbox.get(&Target::new(resource.clone(), namespace, name)).is_none() {
-                    self.sandbox.create(resource, namespace, object.clone()).map_err(|why| {
-                        let owner = &object["metadata"]["ownerReferences"][0];
-                        let [kind, name] = ["kind", "name"].map(|field| owner[field].as_str().unwrap_or_default());
-                        let owner = if kind.is_empty() { namespace.clone() } else { self.top(kind, namespace, name) };
-                        format!("{owner}: a {} would be refused: {why}", resource.kind)
-                    })?;
+                if self
+                    .sandbox
+                    .get(&Target::new(resource.clone(), namespace, name))
+                    .is_none()
+                {
+                    self.sandbox
+                        .create(resource, namespace, object.clone())
+                        .map_err(|why| {
+                            let owner = &object["metadata"]["ownerReferences"][0];
+                            let [kind, name] = ["kind", "name"]
+                                .map(|field| owner[field].as_str().unwrap_or_default());
+                            let owner = if kind.is_empty() {
+                                namespace.clone()
+                            } else {
+                                self.top(kind, namespace, name)
+                            };
+                            format!("{owner}: a {} would be refused: {why}", resource.kind)
+                        })?;
                 }
             }
             Action::Patch { target, patch, .. } => self.patch(target, patch),
@@ -156,11 +196,14 @@ impl<'a> Simulation<'a> {
     }
 
     fn patch(&mut self, target: &Target, patch: &Value) {
-        let Some(old) = self.sandbox.get(target) else { return };
+        let Some(old) = self.sandbox.get(target) else {
+            return;
+        };
         let mut new = old.clone();
         json_patch::merge(&mut new, patch);
         if new["spec"] != old["spec"] {
-            new["metadata"]["generation"] = (old["metadata"]["generation"].as_i64().unwrap_or(0) + 1).into();
+            new["metadata"]["generation"] =
+                (old["metadata"]["generation"].as_i64().unwrap_or(0) + 1).into();
         }
         if new != old {
             self.sandbox.put(&target.resource, new);
@@ -169,7 +212,8 @@ impl<'a> Simulation<'a> {
 
     /// Returns whether the pod exists in the real cluster.
     fn remove(&mut self, pod: &Pod) -> bool {
-        self.sandbox.remove(&object::target(&Resource::POD, pod), pod.uid());
+        self.sandbox
+            .remove(&object::target(&Resource::POD, pod), pod.uid());
         self.unschedulable.remove(&pod.key());
         self.has_room = true;
         !self.born.remove(&pod.key())
@@ -177,11 +221,19 @@ impl<'a> Simulation<'a> {
 
     fn schedule_pending(&mut self) {
         let keys = std::mem::take(&mut self.pending);
-        let mut waiting = Vec::from_iter(keys.iter().filter_map(|key| self.sandbox.cluster.pods.get(key).cloned()));
+        let mut waiting = Vec::from_iter(
+            keys.iter()
+                .filter_map(|key| self.sandbox.cluster.pods.get(key).cloned()),
+        );
         waiting.sort_by_key(|pod| Reverse(pod.spec.as_ref().and_then(|spec| spec.priority)));
         for pod in waiting {
             self.steps += 1;
-            let is_gated = pod.spec.iter().flat_map(|spec| spec.scheduling_gates.iter().flatten()).next().is_some();
+            let is_gated = pod
+                .spec
+                .iter()
+                .flat_map(|spec| spec.scheduling_gates.iter().flatten())
+                .next()
+                .is_some();
             let node = match pods::node_name(&pod) {
                 Some(node) => Ok(node.to_owned()),
                 None if is_gated || !self.sandbox.view.profiles.serves(&pod) => continue,
@@ -199,13 +251,16 @@ impl<'a> Simulation<'a> {
             Decision::Bind { node } => return Ok(node),
             Decision::Unschedulable { message } => message,
         };
-        let Preemption::Victims { node, victims } = preempt(&self.sandbox.view, pod, &mut |_| 0) else {
+        let Preemption::Victims { node, victims } = preempt(&self.sandbox.view, pod, &mut |_| 0)
+        else {
             return Err(message);
         };
         let preemptor = self.owner(pod);
         for victim in victims {
             if self.remove(&victim) {
-                self.workload(&victim).preempted.push((placement(&victim), preemptor.clone()));
+                self.workload(&victim)
+                    .preempted
+                    .push((placement(&victim), preemptor.clone()));
             }
         }
         Ok(node)
@@ -213,7 +268,11 @@ impl<'a> Simulation<'a> {
 
     fn start(&mut self, pod: &Arc<Pod>, node: &str) {
         let view = &self.sandbox.view;
-        for action in view.node(node).map(|found| view.storage.binding(pod, found)).unwrap_or_default() {
+        for action in view
+            .node(node)
+            .map(|found| view.storage.binding(pod, found))
+            .unwrap_or_default()
+        {
             if let Action::Patch { target, patch, .. } = action {
                 self.patch(&target, &patch);
             }
@@ -226,17 +285,29 @@ impl<'a> Simulation<'a> {
 
     fn workload(&mut self, pod: &Pod) -> &mut Workload {
         let title = self.owner(pod);
-        self.workloads.entry(title.clone()).or_insert_with(|| Workload { title, ..Workload::default() })
+        self.workloads
+            .entry(title.clone())
+            .or_insert_with(|| Workload {
+                title,
+                ..Workload::default()
+            })
     }
 
     fn owner(&self, pod: &Pod) -> String {
-        let (kind, name) = pod.controller().map_or(("Pod", pod.name()), |owner| (&owner.kind, &owner.name));
+        let (kind, name) = pod
+            .controller()
+            .map_or(("Pod", pod.name()), |owner| (&owner.kind, &owner.name));
         self.top(kind, pod.namespace(), name)
     }
 
     /// The title of an owner, or of its Deployment.
     fn top(&self, kind: &str, namespace: &str, name: &str) -> String {
-        let set = self.sandbox.cluster.replica_sets.get(&Key::new(namespace, name)).filter(|_| kind == "ReplicaSet");
+        let set = self
+            .sandbox
+            .cluster
+            .replica_sets
+            .get(&Key::new(namespace, name))
+            .filter(|_| kind == "ReplicaSet");
         match set.and_then(|set| set.controller()) {
             Some(owner) => title(&owner.kind, namespace, &owner.name),
             None => title(kind, namespace, name),
@@ -245,5 +316,8 @@ impl<'a> Simulation<'a> {
 }
 
 fn placement(pod: &Pod) -> Placement {
-    Placement { pod: pod.name().to_owned(), node: pods::node_name(pod).map(str::to_owned) }
+    Placement {
+        pod: pod.name().to_owned(),
+        node: pods::node_name(pod).map(str::to_owned),
+    }
 }

@@ -1,4 +1,5 @@
-//! Moves what depends on the cluster's CA or on the token key to the new one: nodes, pods and stored credentials.
+//! Moves what depends on the cluster's CA or on the token key to the new one: nodes, pods and
+//! stored credentials.
 
 use std::collections::BTreeMap;
 
@@ -24,7 +25,11 @@ const TOKEN_SECRET: &str = "kubernetes.io/service-account-token";
 /// Tells aggregated API servers which CAs to trust. Controllers publish them everywhere else.
 pub(super) async fn publish_authority(api: &Api, pki: &ClusterPki) -> Result<(), ApiError> {
     let name = "extension-apiserver-authentication";
-    let key = ObjectKey { kind: core_kind("configmaps"), namespace: Some("kube-system"), name };
+    let key = ObjectKey {
+        kind: core_kind("configmaps"),
+        namespace: Some("kube-system"),
+        name,
+    };
     let edit = |old: &Value, _: &Context| {
         let mut new = old.clone();
         for field in ["client-ca-file", "requestheader-client-ca-file"] {
@@ -41,9 +46,15 @@ pub(super) async fn move_to_authority(
     pki: &ClusterPki,
     record: &Record,
 ) -> Result<Option<String>, RotationError> {
-    let page = api.storage().range(NODE_AUTHORITIES, NODE_AUTHORITIES, 0, 0).await?;
-    let issuers: BTreeMap<&[u8], &[u8]> =
-        page.items.iter().map(|stored| (&stored.key[NODE_AUTHORITIES.len()..], &stored.value[..])).collect();
+    let page = api
+        .storage()
+        .range(NODE_AUTHORITIES, NODE_AUTHORITIES, 0, 0)
+        .await?;
+    let issuers: BTreeMap<&[u8], &[u8]> = page
+        .items
+        .iter()
+        .map(|stored| (&stored.key[NODE_AUTHORITIES.len()..], &stored.value[..]))
+        .collect();
     let (nodes, current) = (api.cache(core_kind("nodes")), pki.authority_id());
     nodes.wait_for_latest().await?;
     let mut behind = Vec::from_iter(nodes.all().iter().map(|node| node.name.to_string()));
@@ -53,7 +64,10 @@ pub(super) async fn move_to_authority(
     }
     for secret in secrets(api, join_token::SECRET_TYPE).await? {
         if meta(&secret, "namespace") == join_token::NAMESPACE && is_older(&secret, record) {
-            unless_gone(api.delete(key_of(&secret), &DeleteOptions::default(), &options()).await)?;
+            unless_gone(
+                api.delete(key_of(&secret), &DeleteOptions::default(), &options())
+                    .await,
+            )?;
         }
     }
     Ok(None)
@@ -78,40 +92,74 @@ pub(super) async fn move_to_token_key(
         Ok(new)
     };
     let mut immutable = Vec::new();
-    for secret in secrets(api, TOKEN_SECRET).await?.into_iter().filter(|secret| reissued(secret).is_some()) {
+    for secret in secrets(api, TOKEN_SECRET)
+        .await?
+        .into_iter()
+        .filter(|secret| reissued(secret).is_some())
+    {
         if secret["immutable"] == true {
-            immutable.push(format!("{}/{}", meta(&secret, "namespace"), meta(&secret, "name")));
+            immutable.push(format!(
+                "{}/{}",
+                meta(&secret, "namespace"),
+                meta(&secret, "name")
+            ));
         } else {
-            unless_gone(api.modify(key_of(&secret), Target::Main, &options(), &edit).await)?;
+            unless_gone(
+                api.modify(key_of(&secret), Target::Main, &options(), &edit)
+                    .await,
+            )?;
         }
     }
     let waits = !immutable.is_empty() && !record.is_forced;
-    Ok(waits.then(|| format!("you to delete the immutable {}", listed("Secret", &immutable))))
+    Ok(waits.then(|| {
+        format!(
+            "you to delete the immutable {}",
+            listed("Secret", &immutable)
+        )
+    }))
 }
 
 /// When all pods will have renewed their tokens, as Unix time. `None` if none has an old one.
 pub(super) async fn tokens_renewed_s(api: &Api, record: &Record) -> Result<Option<u64>, ApiError> {
     let pods = api.cache(core_kind("pods"));
     pods.wait_for_latest().await?;
-    let older = pods.all().into_iter().map(|pod| pod.object()).filter(|pod| is_older(pod, record));
-    Ok(older.filter_map(|pod| renewal_s(&pod)).max().map(|age_s| record.since_s + age_s + limits::TOKEN_RELOAD_S))
+    let older = pods
+        .all()
+        .into_iter()
+        .map(|pod| pod.object())
+        .filter(|pod| is_older(pod, record));
+    Ok(older
+        .filter_map(|pod| renewal_s(&pod))
+        .max()
+        .map(|age_s| record.since_s + age_s + limits::TOKEN_RELOAD_S))
 }
 
 /// The age at which a node agent has renewed all tokens of a pod. `None` if the pod holds none.
 fn renewal_s(pod: &Value) -> Option<u64> {
-    if text(pod, "/spec/nodeName").is_empty() || matches!(text(pod, "/status/phase"), "Succeeded" | "Failed") {
+    if text(pod, "/spec/nodeName").is_empty()
+        || matches!(text(pod, "/status/phase"), "Succeeded" | "Failed")
+    {
         return None;
     }
-    let sources = items(pod, "/spec/volumes").iter().flat_map(|volume| items(volume, "/projected/sources"));
+    let sources = items(pod, "/spec/volumes")
+        .iter()
+        .flat_map(|volume| items(volume, "/projected/sources"));
     let tokens = sources.filter_map(|source| source.get("serviceAccountToken"));
-    let lifetime_s =
-        |token: &Value| token["expirationSeconds"].as_u64().unwrap_or(kontiki_auth::limits::TOKEN_EXPIRATION_S_DEFAULT);
-    tokens.map(|token| (lifetime_s(token) / 5 * 4).min(limits::TOKEN_AGE_S_MAX)).max()
+    let lifetime_s = |token: &Value| {
+        token["expirationSeconds"]
+            .as_u64()
+            .unwrap_or(kontiki_auth::limits::TOKEN_EXPIRATION_S_DEFAULT)
+    };
+    tokens
+        .map(|token| (lifetime_s(token) / 5 * 4).min(limits::TOKEN_AGE_S_MAX))
+        .max()
 }
 
 /// Whether an object may be from before all servers used the new key.
 fn is_older(object: &Value, record: &Record) -> bool {
-    let created = meta(object, "creationTimestamp").parse::<Timestamp>().map_or(0, |time| time.as_second());
+    let created = meta(object, "creationTimestamp")
+        .parse::<Timestamp>()
+        .map_or(0, |time| time.as_second());
     u64::try_from(created).unwrap_or(0) <= record.since_s
 }
 
@@ -127,7 +175,11 @@ async fn secrets(api: &Api, of_type: &str) -> Result<Vec<Value>, ApiError> {
 }
 
 fn key_of(secret: &Value) -> ObjectKey<'_> {
-    ObjectKey { kind: core_kind("secrets"), namespace: Some(meta(secret, "namespace")), name: meta(secret, "name") }
+    ObjectKey {
+        kind: core_kind("secrets"),
+        namespace: Some(meta(secret, "namespace")),
+        name: meta(secret, "name"),
+    }
 }
 
 fn options() -> WriteOptions {
@@ -150,13 +202,20 @@ mod tests {
     #[test]
     fn a_running_pod_holds_the_old_key_until_its_longest_token_is_renewed() {
         let wait_s = |phase: &str, lifetimes: &[u64]| {
-            let sources =
-                lifetimes.iter().map(|seconds| json!({"serviceAccountToken": {"expirationSeconds": seconds}}));
-            let volumes = json!([{"emptyDir": {}}, {"projected": {"sources": Vec::from_iter(sources)}}]);
-            renewal_s(&json!({"spec": {"nodeName": "a", "volumes": volumes}, "status": {"phase": phase}}))
+            let sources = lifetimes
+                .iter()
+                .map(|seconds| json!({"serviceAccountToken": {"expirationSeconds": seconds}}));
+            let volumes =
+                json!([{"emptyDir": {}}, {"projected": {"sources": Vec::from_iter(sources)}}]);
+            renewal_s(
+                &json!({"spec": {"nodeName": "a", "volumes": volumes}, "status": {"phase": phase}}),
+            )
         };
         assert_eq!(wait_s("Running", &[600, 3600]), Some(2880));
         assert_eq!(wait_s("Running", &[1 << 32]), Some(24 * 3600));
-        assert_eq!([wait_s("Running", &[]), wait_s("Succeeded", &[600])], [None, None]);
+        assert_eq!(
+            [wait_s("Running", &[]), wait_s("Succeeded", &[600])],
+            [None, None]
+        );
     }
 }

@@ -1,4 +1,5 @@
-//! What every server does: makes its keys agree with the store, asks for those that it lacks, and hands out its own.
+//! What every server does: makes its keys agree with the store, asks for those that it lacks, and
+//! hands out its own.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -53,12 +54,31 @@ pub(crate) struct Settings {
 
 impl Follower {
     /// Loads the encryption keys. No object may be read or written before.
-    pub(crate) async fn start(settings: Settings, storage: Storage, pki: Arc<ClusterPki>) -> Result<Self, PkiError> {
-        let Settings { folder, given, member, peer_certificate_lifetime } = settings;
-        let store_authority = peer_certificate_lifetime.map(|lifetime| StoreAuthority::new(&folder, lifetime));
+    pub(crate) async fn start(
+        settings: Settings,
+        storage: Storage,
+        pki: Arc<ClusterPki>,
+    ) -> Result<Self, PkiError> {
+        let Settings {
+            folder,
+            given,
+            member,
+            peer_certificate_lifetime,
+        } = settings;
+        let store_authority =
+            peer_certificate_lifetime.map(|lifetime| StoreAuthority::new(&folder, lifetime));
         let keyring = Keyring::read(&folder)?;
-        let mut follower =
-            Self { storage, pki, folder, given, member, store_authority, keyring, recipient: None, idle_until_s: 0 };
+        let mut follower = Self {
+            storage,
+            pki,
+            folder,
+            given,
+            member,
+            store_authority,
+            keyring,
+            recipient: None,
+            idle_until_s: 0,
+        };
         loop {
             match State::read(&follower.storage).await {
                 Ok(state) => return follower.follow_encryption(&state).map(|()| follower),
@@ -68,20 +88,39 @@ impl Follower {
         }
     }
 
-    pub(crate) async fn run(self, api: Api, leadership: watch::Receiver<bool>, shutdown: CancellationToken) {
-        shutdown.run_until_cancelled(self.follow(api, leadership)).await;
+    pub(crate) async fn run(
+        self,
+        api: Api,
+        leadership: watch::Receiver<bool>,
+        shutdown: CancellationToken,
+    ) {
+        shutdown
+            .run_until_cancelled(self.follow(api, leadership))
+            .await;
     }
 
     async fn follow(mut self, api: Api, leadership: watch::Receiver<bool>) {
-        let mut leader = Leader::new(api, self.pki.clone(), self.folder.clone(), self.store_authority.clone());
+        let mut leader = Leader::new(
+            api,
+            self.pki.clone(),
+            self.folder.clone(),
+            self.store_authority.clone(),
+        );
         let (mut watch, mut last_error) = (None, String::new());
         loop {
             if watch.is_none() {
                 watch = self.storage.watch(PREFIX, 0).await.ok();
             }
             let leads = *leadership.borrow() && self.member.is_some();
-            let pass = tokio::time::timeout(limits::ROTATION_PASS_TIMEOUT, self.pass(leads.then_some(&mut leader)));
-            let timed_out = |_| Err(RotationError::Invalid("the store does not answer".to_owned()));
+            let pass = tokio::time::timeout(
+                limits::ROTATION_PASS_TIMEOUT,
+                self.pass(leads.then_some(&mut leader)),
+            );
+            let timed_out = |_| {
+                Err(RotationError::Invalid(
+                    "the store does not answer".to_owned(),
+                ))
+            };
             match pass.await.unwrap_or_else(timed_out) {
                 Ok(()) => last_error.clear(),
                 Err(error @ (RotationError::Store(_) | RotationError::Pki(PkiError::Store(_)))) => {
@@ -125,7 +164,12 @@ impl Follower {
         if let Some(member) = self.member.clone() {
             self.send(&state).await?;
             let report = self.report(&state, member.as_ref()).await?;
-            if state.reports.get(&member.id()).unwrap_or(&Report::default()) != &report {
+            if state
+                .reports
+                .get(&member.id())
+                .unwrap_or(&Report::default())
+                != &report
+            {
                 report.publish(&self.storage, member.id()).await?;
             }
             // This server may become the leader, which has to act on these.
@@ -135,7 +179,18 @@ impl Follower {
                 // A new cluster, or one that was restored from a time without encryption.
                 let (primary, used) = (Some(primary.clone()), vec![primary.clone()]);
                 state
-                    .commit(&self.storage, None, vec![KeyNames { primary, used, retired: Vec::new() }.entry()])
+                    .commit(
+                        &self.storage,
+                        None,
+                        vec![
+                            KeyNames {
+                                primary,
+                                used,
+                                retired: Vec::new(),
+                            }
+                            .entry(),
+                        ],
+                    )
                     .await?;
             }
         }
@@ -150,7 +205,12 @@ impl Follower {
 
     /// The key that Secrets are to be written with, if this server does not have it.
     fn lacking<'a>(&self, state: &'a State) -> Option<&'a String> {
-        state.key_names.as_ref()?.primary.as_ref().filter(|name| !self.keyring.has(name))
+        state
+            .key_names
+            .as_ref()?
+            .primary
+            .as_ref()
+            .filter(|name| !self.keyring.has(name))
     }
 
     fn follow_encryption(&mut self, state: &State) -> Result<(), PkiError> {
@@ -159,7 +219,9 @@ impl Follower {
             && self.lacking(state).is_none()
         {
             self.keyring.primary.clone_from(&names.primary);
-            self.keyring.keys.retain(|key| !names.retired.contains(&key.name));
+            self.keyring
+                .keys
+                .retain(|key| !names.retired.contains(&key.name));
         }
         self.keyring.write(&self.folder)?;
         let mut keys = self.keys();
@@ -175,31 +237,53 @@ impl Follower {
     }
 
     fn awaits_format(&self) -> bool {
-        self.keys().any() && self.member.as_ref().is_some_and(|member| !member.request_format(encryption::FORMAT))
+        self.keys().any()
+            && self
+                .member
+                .as_ref()
+                .is_some_and(|member| !member.request_format(encryption::FORMAT))
     }
 
     /// Does what the phase asks.
-    async fn report(&mut self, state: &State, member: &dyn LocalMember) -> Result<Report, RotationError> {
+    async fn report(
+        &mut self,
+        state: &State,
+        member: &dyn LocalMember,
+    ) -> Result<Report, RotationError> {
         let used = state.key_names.iter().flat_map(|names| &names.used);
         let mut lacks = Vec::from_iter(used.filter(|name| !self.keyring.has(name)).cloned());
         let mut report = Report::default();
         if let Some(record) = &state.record {
-            let was_done = state.reports.get(&member.id()).is_some_and(|report| report.step == record.step);
+            let was_done = state
+                .reports
+                .get(&member.id())
+                .is_some_and(|report| report.step == record.step);
             match &record.new {
                 Some(new) if self.export(new).is_none() => lacks.push(new.clone()),
-                _ if self.complete(record, member, was_done).await? => report.step.clone_from(&record.step),
+                _ if self.complete(record, member, was_done).await? => {
+                    report.step.clone_from(&record.step)
+                }
                 _ => {}
             }
             report.unmanaged = self.unmanaged();
         }
         if !lacks.is_empty() {
-            report.recipient = self.recipient.get_or_insert_with(Recipient::generate).address();
+            report.recipient = self
+                .recipient
+                .get_or_insert_with(Recipient::generate)
+                .address();
         }
         Ok(Report { lacks, ..report })
     }
 
-    /// Tells whether the phase is complete here. The keys in the store and the keyring have been followed already.
-    async fn complete(&self, record: &Record, member: &dyn LocalMember, was_done: bool) -> Result<bool, PkiError> {
+    /// Tells whether the phase is complete here. The keys in the store and the keyring have been
+    /// followed already.
+    async fn complete(
+        &self,
+        record: &Record,
+        member: &dyn LocalMember,
+        was_done: bool,
+    ) -> Result<bool, PkiError> {
         match (record.target, &record.new, &self.store_authority) {
             (Target::EncryptionKey, Some(_), _) => {
                 if record.phase == Phase::Retire && !was_done {
@@ -223,41 +307,79 @@ impl Follower {
 
     fn unmanaged(&self) -> BTreeMap<Target, String> {
         let reasons = [
-            (Target::EncryptionKey, self.given.is_some(), "its keys come from --encryption-provider-config"),
-            (Target::StoreCa, self.store_authority.is_none(), "its member has no certificate from Kontiki"),
+            (
+                Target::EncryptionKey,
+                self.given.is_some(),
+                "its keys come from --encryption-provider-config",
+            ),
+            (
+                Target::StoreCa,
+                self.store_authority.is_none(),
+                "its member has no certificate from Kontiki",
+            ),
         ];
-        reasons.into_iter().filter(|reason| reason.1).map(|(target, _, why)| (target, why.to_owned())).collect()
+        reasons
+            .into_iter()
+            .filter(|reason| reason.1)
+            .map(|(target, _, why)| (target, why.to_owned()))
+            .collect()
     }
 
     /// The text of a key that is not kept in the store.
     fn export(&self, name: &str) -> Option<String> {
-        let keys = Vec::from_iter(self.keyring.keys.iter().filter(|key| key.name == name).cloned());
+        let keys = Vec::from_iter(
+            self.keyring
+                .keys
+                .iter()
+                .filter(|key| key.name == name)
+                .cloned(),
+        );
         if keys.is_empty() {
             return self.store_authority.as_ref()?.export(name);
         }
-        Some(Keyring { primary: None, keys }.text())
+        Some(
+            Keyring {
+                primary: None,
+                keys,
+            }
+            .text(),
+        )
     }
 
     async fn send(&self, state: &State) -> Result<(), RotationError> {
-        for report in state.reports.values().filter(|report| !state.parcels.contains_key(&report.recipient)) {
-            let parcel: Parcel =
-                report.lacks.iter().filter_map(|name| Some((name.clone(), self.export(name)?))).collect();
+        for report in state
+            .reports
+            .values()
+            .filter(|report| !state.parcels.contains_key(&report.recipient))
+        {
+            let parcel: Parcel = report
+                .lacks
+                .iter()
+                .filter_map(|name| Some((name.clone(), self.export(name)?)))
+                .collect();
             if parcel.is_empty() {
                 continue;
             }
             let text = serde_json::to_vec(&parcel).expect("strings serialize to JSON");
             if let Some(sealed) = sealed::seal(&report.recipient, text) {
                 let key = format!("{PARCELS}{}", report.recipient);
-                self.storage.create(key, sealed, &[], limits::SEALED_KEY_TTL_S).await?;
+                self.storage
+                    .create(key, sealed, &[], limits::SEALED_KEY_TTL_S)
+                    .await?;
             }
         }
         Ok(())
     }
 
     fn receive(&mut self, state: &State) -> Result<(), RotationError> {
-        let sealed = self.recipient.as_ref().and_then(|recipient| state.parcels.get(&recipient.address()));
+        let sealed = self
+            .recipient
+            .as_ref()
+            .and_then(|recipient| state.parcels.get(&recipient.address()));
         let opened = sealed.and_then(|sealed| self.recipient.take()?.open(sealed));
-        let parcel: Parcel = opened.and_then(|text| serde_json::from_slice(&text).ok()).unwrap_or_default();
+        let parcel: Parcel = opened
+            .and_then(|text| serde_json::from_slice(&text).ok())
+            .unwrap_or_default();
         for (name, text) in parcel {
             if let Ok(received) = Keyring::parse(&text) {
                 let mut keyring = Keyring::read(&self.folder)?;

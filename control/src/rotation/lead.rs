@@ -28,30 +28,71 @@ pub(super) struct Leader {
 }
 
 impl Leader {
-    pub(super) fn new(api: Api, pki: Arc<ClusterPki>, folder: PathBuf, authority: Option<StoreAuthority>) -> Self {
-        Self { api, pki, folder, store_authority: authority, rewrite: Rewrite::default() }
+    pub(super) fn new(
+        api: Api,
+        pki: Arc<ClusterPki>,
+        folder: PathBuf,
+        authority: Option<StoreAuthority>,
+    ) -> Self {
+        Self {
+            api,
+            pki,
+            folder,
+            store_authority: authority,
+            rewrite: Rewrite::default(),
+        }
     }
 
     pub(super) async fn advance(&mut self, state: &State) -> Result<(), RotationError> {
         let storage = self.api.storage().clone();
         let names = state.key_names.clone().unwrap_or_default();
         if let Some(lost) = names.primary.clone().filter(|name| state.is_lost(name)) {
-            // As after a restore from a snapshot alone. The lost key stays in use, so that it works once it is back.
+            // As after a restore from a snapshot alone. The lost key stays in use, so that it works
+            // once it is back.
             let new = self.create_encryption_key()?;
-            tracing::warn!(lost, new, "no server has the encryption key, so new Secrets get another");
+            tracing::warn!(
+                lost,
+                new,
+                "no server has the encryption key, so new Secrets get another"
+            );
             let used = [&names.used[..], std::slice::from_ref(&new)].concat();
-            let again = state.record.as_ref().filter(|record| record.target == Target::EncryptionKey);
-            let again = again.filter(|record| record.phase > Phase::Create).map(|record| record.at(Phase::Create));
-            let names = KeyNames { primary: Some(new), used, ..names };
-            return state.commit(&storage, again.as_ref(), vec![names.entry()]).await;
+            let again = state
+                .record
+                .as_ref()
+                .filter(|record| record.target == Target::EncryptionKey);
+            let again = again
+                .filter(|record| record.phase > Phase::Create)
+                .map(|record| record.at(Phase::Create));
+            let names = KeyNames {
+                primary: Some(new),
+                used,
+                ..names
+            };
+            return state
+                .commit(&storage, again.as_ref(), vec![names.entry()])
+                .await;
         }
-        if state.record.is_none() && state.token_key_end_s.is_some_and(|end_s| end_s <= clock::unix_s()) {
-            return state.commit(&storage, None, self.retire_token_keys().await?).await;
+        if state.record.is_none()
+            && state
+                .token_key_end_s
+                .is_some_and(|end_s| end_s <= clock::unix_s())
+        {
+            return state
+                .commit(&storage, None, self.retire_token_keys().await?)
+                .await;
         }
-        let Some(record) = state.record.as_ref().filter(|record| record.phase != Phase::Check) else { return Ok(()) };
+        let Some(record) = state
+            .record
+            .as_ref()
+            .filter(|record| record.phase != Phase::Check)
+        else {
+            return Ok(());
+        };
         if record.new.as_ref().is_some_and(|new| state.is_lost(new)) {
             // The only server that had it has been removed.
-            return state.commit(&storage, Some(&record.at(Phase::Create)), Vec::new()).await;
+            return state
+                .commit(&storage, Some(&record.at(Phase::Create)), Vec::new())
+                .await;
         }
         let (waiting, outcome) = match self.obstacle(state, record).await {
             Ok(None) => match self.move_on(state, record, names).await {
@@ -62,13 +103,25 @@ impl Leader {
             Err(error) => (format!("this error to pass: {error}"), Err(error)),
         };
         if waiting != record.waiting && !matches!(outcome, Err(RotationError::Store(_))) {
-            state.set_record(&storage, Some(&Record { waiting, ..record.clone() })).await?;
+            state
+                .set_record(
+                    &storage,
+                    Some(&Record {
+                        waiting,
+                        ..record.clone()
+                    }),
+                )
+                .await?;
         }
         outcome
     }
 
     /// Does the leader's share of the phase. Returns what has to happen before the next one.
-    async fn obstacle(&mut self, state: &State, record: &Record) -> Result<Option<String>, RotationError> {
+    async fn obstacle(
+        &mut self,
+        state: &State,
+        record: &Record,
+    ) -> Result<Option<String>, RotationError> {
         let laggards = state.laggards();
         if !laggards.is_empty() {
             return Ok(Some(listed("server", &laggards)));
@@ -77,14 +130,25 @@ impl Leader {
             clients::publish_authority(&self.api, &self.pki).await?;
         }
         match (record.phase, record.target) {
-            (Phase::Migrate, Target::EncryptionKey) => self.rewrite.go_on(&self.api, &record.step).await,
-            (Phase::Migrate, Target::Ca) => clients::move_to_authority(&self.api, &self.pki, record).await,
-            (Phase::Migrate, Target::TokenKey) => clients::move_to_token_key(&self.api, &self.pki, record).await,
+            (Phase::Migrate, Target::EncryptionKey) => {
+                self.rewrite.go_on(&self.api, &record.step).await
+            }
+            (Phase::Migrate, Target::Ca) => {
+                clients::move_to_authority(&self.api, &self.pki, record).await
+            }
+            (Phase::Migrate, Target::TokenKey) => {
+                clients::move_to_token_key(&self.api, &self.pki, record).await
+            }
             _ => Ok(None),
         }
     }
 
-    async fn move_on(&self, state: &State, record: &Record, names: KeyNames) -> Result<(), RotationError> {
+    async fn move_on(
+        &self,
+        state: &State,
+        record: &Record,
+        names: KeyNames,
+    ) -> Result<(), RotationError> {
         let storage = self.api.storage();
         let mut next = match record.phase {
             Phase::Check | Phase::Create => record.at(Phase::Trust),
@@ -102,7 +166,10 @@ impl Leader {
         let values = match record.target {
             Target::EncryptionKey => self.encryption_values(&mut next, names)?,
             Target::TokenKey if next.phase == Phase::Retire => {
-                match clients::tokens_renewed_s(&self.api, record).await?.filter(|_| !record.is_forced) {
+                match clients::tokens_renewed_s(&self.api, record)
+                    .await?
+                    .filter(|_| !record.is_forced)
+                {
                     Some(end_s) => vec![token_key_end(Some(end_s))],
                     None => self.retire_token_keys().await?,
                 }
@@ -110,8 +177,15 @@ impl Leader {
             Target::Ca | Target::TokenKey => self.cluster_values(&next).await?,
             Target::StoreCa => {
                 if next.phase == Phase::Trust {
-                    let unmanaged = || RotationError::Invalid("the leader does not have the store's CA".to_owned());
-                    next.new = Some(self.store_authority.as_ref().ok_or_else(unmanaged)?.create_next()?);
+                    let unmanaged = || {
+                        RotationError::Invalid("the leader does not have the store's CA".to_owned())
+                    };
+                    next.new = Some(
+                        self.store_authority
+                            .as_ref()
+                            .ok_or_else(unmanaged)?
+                            .create_next()?,
+                    );
                 }
                 Vec::new()
             }
@@ -128,7 +202,11 @@ impl Leader {
         Ok(name)
     }
 
-    fn encryption_values(&self, next: &mut Record, mut names: KeyNames) -> Result<Values, RotationError> {
+    fn encryption_values(
+        &self,
+        next: &mut Record,
+        mut names: KeyNames,
+    ) -> Result<Values, RotationError> {
         match next.phase {
             Phase::Trust => {
                 next.new = Some(self.create_encryption_key()?);
@@ -136,8 +214,12 @@ impl Leader {
             }
             Phase::Use => names.primary.clone_from(&next.new),
             Phase::Retire => {
-                let is_needed = |name: &String| names.primary.as_ref() == Some(name) || self.rewrite.needs(name);
-                (names.used, names.retired) = std::mem::take(&mut names.used).into_iter().partition(is_needed);
+                let is_needed = |name: &String| {
+                    names.primary.as_ref() == Some(name) || self.rewrite.needs(name)
+                };
+                (names.used, names.retired) = std::mem::take(&mut names.used)
+                    .into_iter()
+                    .partition(is_needed);
             }
             Phase::Check | Phase::Create | Phase::Migrate => return Ok(Vec::new()),
         }
@@ -152,7 +234,9 @@ impl Leader {
             (true, Phase::Retire) => keys.retire_authority(),
             (false, Phase::Trust) => keys.add_token_key()?,
             (false, Phase::Use) => keys.switch_token_key(),
-            (_, Phase::Check | Phase::Create | Phase::Migrate | Phase::Retire) => return Ok(Vec::new()),
+            (_, Phase::Check | Phase::Create | Phase::Migrate | Phase::Retire) => {
+                return Ok(Vec::new());
+            }
         }
         Ok(keys.entries())
     }

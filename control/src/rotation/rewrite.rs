@@ -27,19 +27,41 @@ pub(super) struct Rewrite {
 
 impl Rewrite {
     /// Rewrites a page. Returns what is left, if anything is.
-    pub(super) async fn go_on(&mut self, api: &Api, step: &str) -> Result<Option<String>, RotationError> {
+    pub(super) async fn go_on(
+        &mut self,
+        api: &Api,
+        step: &str,
+    ) -> Result<Option<String>, RotationError> {
         if self.step != step {
-            *self = Self { step: step.to_owned(), next: SECRETS.to_owned(), needed: BTreeSet::new() };
+            *self = Self {
+                step: step.to_owned(),
+                next: SECRETS.to_owned(),
+                needed: BTreeSet::new(),
+            };
         }
         let storage = api.storage();
-        let prefix = if self.next.starts_with(SECRETS) { SECRETS } else { HISTORY };
-        let page = storage.range(prefix, &self.next, limits::REWRITE_PAGE, 0).await?;
-        let next = page.items.last().map(|stored| format!("{}\0", String::from_utf8_lossy(&stored.key)));
-        let rewrites = Vec::from_iter(page.items.into_iter().map(|stored| rewrite(storage, stored)));
+        let prefix = if self.next.starts_with(SECRETS) {
+            SECRETS
+        } else {
+            HISTORY
+        };
+        let page = storage
+            .range(prefix, &self.next, limits::REWRITE_PAGE, 0)
+            .await?;
+        let next = page
+            .items
+            .last()
+            .map(|stored| format!("{}\0", String::from_utf8_lossy(&stored.key)));
+        let rewrites = Vec::from_iter(
+            page.items
+                .into_iter()
+                .map(|stored| rewrite(storage, stored)),
+        );
         let rewrites = futures::stream::iter(rewrites).buffer_unordered(limits::REWRITES_AT_ONCE);
         let needed: Vec<Option<String>> = rewrites.try_collect().await?;
         // The past is no reason to keep a key.
-        self.needed.extend(needed.into_iter().flatten().filter(|_| prefix == SECRETS));
+        self.needed
+            .extend(needed.into_iter().flatten().filter(|_| prefix == SECRETS));
         self.next = next.unwrap_or_else(|| self.next.clone());
         if page.remaining > 0 {
             return Ok(Some(format!("{} more", page.remaining)));
@@ -66,10 +88,23 @@ async fn rewrite(storage: &Storage, stored: Stored) -> Result<Option<String>, Ro
     if !encryption.is_stale(kind, &stored) {
         return Ok(None);
     }
-    let Some(plain) = encryption.try_open(kind, &stored) else { return Ok(key_name(&stored.value)) };
+    let Some(plain) = encryption.try_open(kind, &stored) else {
+        return Ok(key_name(&stored.value));
+    };
     let (value, fence) = encryption.seal(kind, &stored.key, plain).await?;
-    let failed = |why: &str| RotationError::Invalid(format!("{}: {why}", String::from_utf8_lossy(&stored.key)));
-    match storage.update(stored.key.clone(), value, stored.mod_revision, fence.as_slice(), 0).await {
+    let failed = |why: &str| {
+        RotationError::Invalid(format!("{}: {why}", String::from_utf8_lossy(&stored.key)))
+    };
+    match storage
+        .update(
+            stored.key.clone(),
+            value,
+            stored.mod_revision,
+            fence.as_slice(),
+            0,
+        )
+        .await
+    {
         // Whoever came first has used the current key.
         Ok(Written::Done(_) | Written::Conflict(_)) => Ok(None),
         Ok(Written::PreconditionFailed) => Err(failed("the encryption key has changed")),

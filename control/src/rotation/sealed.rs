@@ -1,6 +1,7 @@
 //! Passes a secret from server to server through the store: X25519, HKDF and AES-GCM.
 //!
-//! Both private keys are used once and never leave memory. So neither a snapshot nor any older key reveals the secret.
+//! Both private keys are used once and never leave memory. So neither a snapshot nor any older key
+//! reveals the secret.
 
 #![allow(clippy::disallowed_methods, reason = "draws keys")]
 
@@ -23,7 +24,11 @@ impl Recipient {
     pub(super) fn generate() -> Self {
         let private = EphemeralPrivateKey::generate(&X25519, &SystemRandom::new());
         let private = private.expect("the kernel provides random numbers");
-        let public = private.compute_public_key().expect("every X25519 key has one").as_ref().to_vec();
+        let public = private
+            .compute_public_key()
+            .expect("every X25519 key has one")
+            .as_ref()
+            .to_vec();
         Self { private, public }
     }
 
@@ -35,22 +40,31 @@ impl Recipient {
     pub(super) fn open(self, parcel: &[u8]) -> Option<Vec<u8>> {
         let (sender, encrypted) = parcel.split_at_checked(PUBLIC_KEY_BYTES)?;
         let key = agree(self.private, sender, &[sender, &self.public])?;
-        Some(key.open_in_place(only_nonce(), Aad::empty(), &mut encrypted.to_vec()).ok()?.to_vec())
+        Some(
+            key.open_in_place(only_nonce(), Aad::empty(), &mut encrypted.to_vec())
+                .ok()?
+                .to_vec(),
+        )
     }
 }
 
 /// `None` if `address` is not a public key.
 pub(super) fn seal(address: &str, mut secret: Vec<u8>) -> Option<Vec<u8>> {
-    let (recipient, Recipient { private, public }) = (URL_SAFE_NO_PAD.decode(address).ok()?, Recipient::generate());
+    let (recipient, Recipient { private, public }) =
+        (URL_SAFE_NO_PAD.decode(address).ok()?, Recipient::generate());
     let key = agree(private, &recipient, &[&public, &recipient])?;
-    key.seal_in_place_append_tag(only_nonce(), Aad::empty(), &mut secret).ok()?;
+    key.seal_in_place_append_tag(only_nonce(), Aad::empty(), &mut secret)
+        .ok()?;
     Some([public, secret].concat())
 }
 
 fn agree(private: EphemeralPrivateKey, other: &[u8], parties: &[&[u8]]) -> Option<LessSafeKey> {
     let extract = |shared: &[u8]| Salt::new(HKDF_SHA256, b"kontiki sealed key").extract(shared);
-    let material = agree_ephemeral(private, &UnparsedPublicKey::new(&X25519, other), extract).ok()?;
-    Some(LessSafeKey::new(material.expand(parties, &AES_256_GCM).ok()?.into()))
+    let material =
+        agree_ephemeral(private, &UnparsedPublicKey::new(&X25519, other), extract).ok()?;
+    Some(LessSafeKey::new(
+        material.expand(parties, &AES_256_GCM).ok()?.into(),
+    ))
 }
 
 /// Each key encrypts a single message.

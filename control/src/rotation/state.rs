@@ -47,7 +47,8 @@ pub struct State {
     record_revision: i64,
     pub(super) key_names: Option<KeyNames>,
     pub(super) key_names_revision: i64,
-    /// When the former token keys stop verifying, as Unix time. Their rotation is over, so that others can begin.
+    /// When the former token keys stop verifying, as Unix time. Their rotation is over, so that
+    /// others can begin.
     pub token_key_end_s: Option<u64>,
     token_key_end_revision: i64,
     /// By member id.
@@ -66,19 +67,33 @@ impl State {
         for stored in storage.range(PREFIX, PREFIX, 0, 0).await?.items {
             let key = String::from_utf8_lossy(&stored.key);
             if key == RECORD {
-                (state.record, state.record_revision) = (Some(parse(&stored)?), stored.mod_revision);
+                (state.record, state.record_revision) =
+                    (Some(parse(&stored)?), stored.mod_revision);
             } else if key == KEY_NAMES {
-                (state.key_names, state.key_names_revision) = (Some(parse(&stored)?), stored.mod_revision);
+                (state.key_names, state.key_names_revision) =
+                    (Some(parse(&stored)?), stored.mod_revision);
             } else if key == TOKEN_KEY_END {
-                (state.token_key_end_s, state.token_key_end_revision) = (parse(&stored)?, stored.mod_revision);
-            } else if let Some(id) = key.strip_prefix(REPORTS).and_then(|id| u64::from_str_radix(id, 16).ok()) {
+                (state.token_key_end_s, state.token_key_end_revision) =
+                    (parse(&stored)?, stored.mod_revision);
+            } else if let Some(id) = key
+                .strip_prefix(REPORTS)
+                .and_then(|id| u64::from_str_radix(id, 16).ok())
+            {
                 state.reports.insert(id, parse(&stored)?);
             } else if let Some(recipient) = key.strip_prefix(PARCELS) {
-                state.parcels.insert(recipient.to_owned(), stored.value.clone());
+                state
+                    .parcels
+                    .insert(recipient.to_owned(), stored.value.clone());
             }
         }
-        if state.record.is_some() || state.reports.values().any(|report| !report.lacks.is_empty()) {
-            // After the record, so that a server which is missing here starts from this phase or a later one.
+        if state.record.is_some()
+            || state
+                .reports
+                .values()
+                .any(|report| !report.lacks.is_empty())
+        {
+            // After the record, so that a server which is missing here starts from this phase or a
+            // later one.
             state.members = members(storage).await?;
             state.reports.retain(|id, _| state.members.contains_key(id));
         }
@@ -88,7 +103,9 @@ impl State {
     /// Whether Secrets are encrypted with a key that Kontiki manages.
     #[must_use]
     pub fn encrypts(&self) -> bool {
-        self.key_names.as_ref().is_some_and(|names| names.primary.is_some())
+        self.key_names
+            .as_ref()
+            .is_some_and(|names| names.primary.is_some())
     }
 
     /// The names of the members that have not completed the current phase.
@@ -96,32 +113,52 @@ impl State {
     pub fn laggards(&self) -> Vec<&str> {
         let step = self.record.as_ref().map(|record| &record.step);
         let is_behind = |id: &u64| self.reports.get(id).map(|report| &report.step) != step;
-        self.members.iter().filter(|(id, _)| is_behind(id)).map(|(_, name)| name.as_str()).collect()
+        self.members
+            .iter()
+            .filter(|(id, _)| is_behind(id))
+            .map(|(_, name)| name.as_str())
+            .collect()
     }
 
     /// Whether every member asks for this key.
     pub(super) fn is_lost(&self, name: &str) -> bool {
-        let lacks = |id| self.reports.get(id).is_some_and(|report: &Report| report.lacks.iter().any(|key| key == name));
+        let lacks = |id| {
+            self.reports
+                .get(id)
+                .is_some_and(|report: &Report| report.lacks.iter().any(|key| key == name))
+        };
         !self.members.is_empty() && self.members.keys().all(lacks)
     }
 
-    /// Replaces or deletes the record, unless it has changed since it was read. Tells whether it had not.
+    /// Replaces or deletes the record, unless it has changed since it was read. Tells whether it
+    /// had not.
     ///
     /// # Errors
     /// When the store does not answer.
-    pub async fn set_record(&self, storage: &Storage, record: Option<&Record>) -> Result<bool, RotationError> {
+    pub async fn set_record(
+        &self,
+        storage: &Storage,
+        record: Option<&Record>,
+    ) -> Result<bool, RotationError> {
         let written = match record {
             Some(record) => {
                 // A command that is killed during its check must not leave a rotation behind.
-                let ttl_s = if record.phase == Phase::Check { limits::ROTATION_CHECK_TTL_S } else { 0 };
-                storage.update(RECORD, encode(record), self.record_revision, &[], ttl_s).await?
+                let ttl_s = if record.phase == Phase::Check {
+                    limits::ROTATION_CHECK_TTL_S
+                } else {
+                    0
+                };
+                storage
+                    .update(RECORD, encode(record), self.record_revision, &[], ttl_s)
+                    .await?
             }
             None => storage.delete(RECORD, self.record_revision).await?,
         };
         Ok(matches!(written, Written::Done(_)))
     }
 
-    /// Writes the record and other values at once, unless another leader has acted since this was read.
+    /// Writes the record and other values at once, unless another leader has acted since this was
+    /// read.
     pub(super) async fn commit(
         &self,
         storage: &Storage,
@@ -140,7 +177,9 @@ impl State {
 
 impl Report {
     pub(super) async fn publish(&self, storage: &Storage, id: u64) -> Result<(), StoreFailure> {
-        storage.put_all(&[], vec![(format!("{REPORTS}{id:x}"), encode(self))]).await
+        storage
+            .put_all(&[], vec![(format!("{REPORTS}{id:x}"), encode(self))])
+            .await
     }
 }
 
@@ -155,17 +194,34 @@ pub(super) fn token_key_end(unix_s: Option<u64>) -> (String, Bytes) {
 }
 
 async fn members(storage: &Storage) -> Result<BTreeMap<u64, String>, StoreFailure> {
-    let listed = storage.cluster().member_list(pb::MemberListRequest { linearizable: true }).await?;
+    let listed = storage
+        .cluster()
+        .member_list(pb::MemberListRequest { linearizable: true })
+        .await?;
     // A member has no name until it has started.
-    let name = |member: pb::Member| if member.name.is_empty() { member.peer_ur_ls.join(",") } else { member.name };
-    Ok(listed.into_inner().members.into_iter().map(|member| (member.id, name(member))).collect())
+    let name = |member: pb::Member| {
+        if member.name.is_empty() {
+            member.peer_ur_ls.join(",")
+        } else {
+            member.name
+        }
+    };
+    Ok(listed
+        .into_inner()
+        .members
+        .into_iter()
+        .map(|member| (member.id, name(member)))
+        .collect())
 }
 
 fn parse<T: DeserializeOwned>(stored: &Stored) -> Result<T, RotationError> {
     let key = String::from_utf8_lossy(&stored.key);
-    serde_json::from_slice(&stored.value).map_err(|error| RotationError::Invalid(format!("{key}: {error}")))
+    serde_json::from_slice(&stored.value)
+        .map_err(|error| RotationError::Invalid(format!("{key}: {error}")))
 }
 
 fn encode(value: &impl Serialize) -> Bytes {
-    serde_json::to_vec(value).expect("records serialize to JSON").into()
+    serde_json::to_vec(value)
+        .expect("records serialize to JSON")
+        .into()
 }

@@ -1,8 +1,9 @@
 //! Encryption at rest, in the stored format of kube-apiserver.
 //!
-//! Keys come from the [`Configuration`] that the operator gives, or else from the keyring that Kontiki manages for
-//! Secrets. [`crate::rotation`] keeps the keyring in step with the other servers. The API encrypts as its last step and
-//! decrypts as its first, so comparisons, size limits and watch caches see only plain text.
+//! Keys come from the [`Configuration`] that the operator gives, or else from the keyring that
+//! Kontiki manages for Secrets. [`crate::rotation`] keeps the keyring in step with the other
+//! servers. The API encrypts as its last step and decrypts as its first, so comparisons, size
+//! limits and watch caches see only plain text.
 
 pub mod inventory;
 #[cfg(test)]
@@ -46,8 +47,9 @@ pub(crate) struct Keys {
     managed: Vec<Provider>,
     /// The file of the managed keys.
     file: String,
-    /// The store's record of the managed keys, and its revision when these were derived from it. Writes depend on it,
-    /// so that none with an old key lands after a rotation has passed over its object.
+    /// The store's record of the managed keys, and its revision when these were derived from it.
+    /// Writes depend on it, so that none with an old key lands after a rotation has passed over its
+    /// object.
     pub fence: Option<(&'static str, i64)>,
     /// The key that Secrets must be written with, if this server lacks it.
     pub lacking: Option<String>,
@@ -61,17 +63,27 @@ pub(crate) type Sealed = (Bytes, Option<Precondition>);
 impl Keys {
     pub(crate) fn new(given: Option<Configuration>, keyring: &Keyring, folder: &Path) -> Self {
         let file = folder.join(FILE).display().to_string();
-        Self { given, managed: keyring.providers(), file, ..Self::default() }
+        Self {
+            given,
+            managed: keyring.providers(),
+            file,
+            ..Self::default()
+        }
     }
 
     /// Whether there is any key, so that values may be encrypted.
     pub(crate) fn any(&self) -> bool {
-        self.managed.iter().any(Option::is_some) || self.given.as_ref().is_some_and(Configuration::has_keys)
+        self.managed.iter().any(Option::is_some)
+            || self.given.as_ref().is_some_and(Configuration::has_keys)
     }
 
     fn given_providers(&self, kind: &Kind) -> Option<&[Provider]> {
         // Events are served in two groups, but stored once.
-        let group = if kind.group == "events.k8s.io" { "" } else { &kind.group };
+        let group = if kind.group == "events.k8s.io" {
+            ""
+        } else {
+            &kind.group
+        };
         self.given.as_ref()?.providers(group, &kind.resource)
     }
 
@@ -80,47 +92,80 @@ impl Keys {
     }
 
     fn writer(&self, kind: &Kind) -> Option<&Key> {
-        let providers = if self.is_managed(kind) { &self.managed[..] } else { self.given_providers(kind)? };
+        let providers = if self.is_managed(kind) {
+            &self.managed[..]
+        } else {
+            self.given_providers(kind)?
+        };
         providers.first()?.as_ref()
     }
 
     fn obstacle(&self, kind: &Kind) -> Option<String> {
         if let Some(name) = self.lacking.as_ref().filter(|_| self.is_managed(kind)) {
-            return Some(format!("Secrets cannot be written until this server has the key {name:?} in {}", self.file));
+            return Some(format!(
+                "Secrets cannot be written until this server has the key {name:?} in {}",
+                self.file
+            ));
         }
-        (self.awaits_format && self.writer(kind).is_some())
-            .then(|| format!("{} cannot be encrypted while a server is down or runs an older release", kind.resource))
+        (self.awaits_format && self.writer(kind).is_some()).then(|| {
+            format!(
+                "{} cannot be encrypted while a server is down or runs an older release",
+                kind.resource
+            )
+        })
     }
 
     fn seal(&self, kind: &Kind, path: &[u8], plain: Bytes) -> Sealed {
         let fence = self.fence.filter(|_| self.is_managed(kind));
-        let fence = fence.map(|(key, mod_revision)| Precondition::At { key: key.into(), mod_revision });
-        (self.writer(kind).map(|key| key.encrypt(path, &plain).into()).unwrap_or(plain), fence)
+        let fence = fence.map(|(key, mod_revision)| Precondition::At {
+            key: key.into(),
+            mod_revision,
+        });
+        (
+            self.writer(kind)
+                .map(|key| key.encrypt(path, &plain).into())
+                .unwrap_or(plain),
+            fence,
+        )
     }
 
     fn open(&self, kind: &Kind, stored: &Stored) -> Result<Bytes, String> {
         let given = self.given_providers(kind);
         if !stored.value.starts_with(ENCRYPTED.as_bytes()) {
             return match (given, &self.given) {
-                (Some(providers), Some(Configuration { file, .. })) if !providers.contains(&None) => {
-                    Err(format!("it is not encrypted, and {file} has no provider identity for {}", kind.resource))
+                (Some(providers), Some(Configuration { file, .. }))
+                    if !providers.contains(&None) =>
+                {
+                    Err(format!(
+                        "it is not encrypted, and {file} has no provider identity for {}",
+                        kind.resource
+                    ))
                 }
                 _ => Ok(stored.value.clone()),
             };
         }
-        // The managed keys always read, so that a cluster can move on to a configuration of the operator's.
+        // The managed keys always read, so that a cluster can move on to a configuration of the
+        // operator's.
         let keys = given.into_iter().flatten().chain(&self.managed).flatten();
         let mut named = keys.filter(|key| key.is_named_by(&stored.value)).peekable();
-        let (name, file) = (key_name(&stored.value).unwrap_or_default(), self.file_for(kind));
+        let (name, file) = (
+            key_name(&stored.value).unwrap_or_default(),
+            self.file_for(kind),
+        );
         if named.peek().is_none() {
             return Err(missing(&name, file));
         }
         let plain = named.find_map(|key| key.decrypt(&stored.key, &stored.value));
-        plain.map(Bytes::from).ok_or_else(|| format!("the key {name:?} in {file} is wrong, or the value is damaged"))
+        plain
+            .map(Bytes::from)
+            .ok_or_else(|| format!("the key {name:?} in {file} is wrong, or the value is damaged"))
     }
 
     fn file_for(&self, kind: &Kind) -> &str {
-        self.given.as_ref().filter(|_| !self.is_managed(kind)).map_or(&self.file, |given| &given.file)
+        self.given
+            .as_ref()
+            .filter(|_| !self.is_managed(kind))
+            .map_or(&self.file, |given| &given.file)
     }
 }
 
@@ -147,11 +192,17 @@ impl Encryption {
     ///
     /// # Errors
     /// 503 if it cannot be encrypted yet.
-    pub(crate) async fn seal(&self, kind: &Kind, path: &[u8], plain: Bytes) -> Result<Sealed, ApiError> {
+    pub(crate) async fn seal(
+        &self,
+        kind: &Kind,
+        path: &[u8],
+        plain: Bytes,
+    ) -> Result<Sealed, ApiError> {
         if self.keys.borrow().obstacle(kind).is_some() {
             // A key is usually on its way.
             let mut changes = self.subscribe();
-            let cleared = async { drop(changes.wait_for(|keys| keys.obstacle(kind).is_none()).await) };
+            let cleared =
+                async { drop(changes.wait_for(|keys| keys.obstacle(kind).is_none()).await) };
             let _ = tokio::time::timeout(limits::STORE_ATTEMPT_TIMEOUT, cleared).await;
         }
         let keys = self.keys.borrow().clone();
@@ -190,11 +241,16 @@ impl Encryption {
 }
 
 fn missing(name: &str, file: &str) -> String {
-    format!("the encryption key {name:?} is missing from {file}: put it back from a backup or another server")
+    format!(
+        "the encryption key {name:?} is missing from {file}: put it back from a backup or another server"
+    )
 }
 
 /// The name of the key that has encrypted a value.
 pub(crate) fn key_name(value: &[u8]) -> Option<String> {
-    let name = value.strip_prefix(ENCRYPTED.as_bytes())?.split(|byte| *byte == b':').nth(2)?;
+    let name = value
+        .strip_prefix(ENCRYPTED.as_bytes())?
+        .split(|byte| *byte == b':')
+        .nth(2)?;
     Some(String::from_utf8_lossy(&name[..name.len().min(limits::KEY_NAME_SIZE_MAX)]).into_owned())
 }

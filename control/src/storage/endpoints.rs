@@ -32,8 +32,12 @@ pub struct TransportError(StdError);
 
 /// A service that can be a [`Transport`].
 pub trait StoreService:
-    tower::Service<Request<Body>, Response = Response<Body>, Error: Into<StdError>, Future: Send + 'static>
-    + Clone
+    tower::Service<
+        Request<Body>,
+        Response = Response<Body>,
+        Error: Into<StdError>,
+        Future: Send + 'static,
+    > + Clone
     + Send
     + Sync
     + 'static
@@ -41,8 +45,12 @@ pub trait StoreService:
 }
 
 impl<S> StoreService for S where
-    S: tower::Service<Request<Body>, Response = Response<Body>, Error: Into<StdError>, Future: Send + 'static>
-        + Clone
+    S: tower::Service<
+            Request<Body>,
+            Response = Response<Body>,
+            Error: Into<StdError>,
+            Future: Send + 'static,
+        > + Clone
         + Send
         + Sync
         + 'static
@@ -71,19 +79,30 @@ impl Endpoints {
     pub(super) fn new(transports: Vec<Transport>) -> Self {
         let max = limits::STORE_MESSAGE_SIZE_MAX;
         let endpoint = |transport: Transport| Endpoint {
-            kv: KvClient::new(transport.clone()).max_decoding_message_size(max).max_encoding_message_size(max),
+            kv: KvClient::new(transport.clone())
+                .max_decoding_message_size(max)
+                .max_encoding_message_size(max),
             watch: WatchClient::new(transport.clone()).max_decoding_message_size(max),
             lease: LeaseClient::new(transport.clone()),
             cluster: ClusterClient::new(transport),
         };
-        Self { all: transports.into_iter().map(endpoint).collect(), current: AtomicUsize::new(0) }
+        Self {
+            all: transports.into_iter().map(endpoint).collect(),
+            current: AtomicUsize::new(0),
+        }
     }
 
-    pub(super) fn connect(endpoints: &[String], tls: Option<&ClientTlsConfig>) -> Result<Self, StoreFailure> {
+    pub(super) fn connect(
+        endpoints: &[String],
+        tls: Option<&ClientTlsConfig>,
+    ) -> Result<Self, StoreFailure> {
         if endpoints.is_empty() {
             return Err(StoreFailure::Internal("no store endpoint given".into()));
         }
-        let transports: Result<_, _> = endpoints.iter().map(|endpoint| channel(endpoint, tls)).collect();
+        let transports: Result<_, _> = endpoints
+            .iter()
+            .map(|endpoint| channel(endpoint, tls))
+            .collect();
         transports.map(Self::new)
     }
 
@@ -97,17 +116,27 @@ impl Endpoints {
         (index, &self.all[index])
     }
 
-    /// Moves on from a failed endpoint. Concurrent callers that saw the same failure advance it only once.
+    /// Moves on from a failed endpoint. Concurrent callers that saw the same failure advance it
+    /// only once.
     pub(super) fn leave(&self, index: usize) {
         let next = (index + 1) % self.all.len();
-        let _ = self.current.compare_exchange(index, next, Ordering::Relaxed, Ordering::Relaxed);
+        let _ = self
+            .current
+            .compare_exchange(index, next, Ordering::Relaxed, Ordering::Relaxed);
     }
 
-    /// Retries a call while the store is unavailable, each time on the next endpoint. Also returns the number of
-    /// attempts.
-    pub(super) async fn call<T>(&self, call: impl Fn(Endpoint) -> Call<T>) -> Result<(T, usize), StoreFailure> {
+    /// Retries a call while the store is unavailable, each time on the next endpoint. Also returns
+    /// the number of attempts.
+    pub(super) async fn call<T>(
+        &self,
+        call: impl Fn(Endpoint) -> Call<T>,
+    ) -> Result<(T, usize), StoreFailure> {
         let deadline = Instant::now() + limits::STORE_DEADLINE;
-        let timeout = if self.len() == 1 { limits::STORE_DEADLINE } else { limits::STORE_ATTEMPT_TIMEOUT };
+        let timeout = if self.len() == 1 {
+            limits::STORE_DEADLINE
+        } else {
+            limits::STORE_ATTEMPT_TIMEOUT
+        };
         let mut backoff = Backoff::new(Duration::from_millis(5), Duration::from_millis(200));
         for attempts in 1.. {
             let (index, endpoint) = self.current();
@@ -117,7 +146,9 @@ impl Endpoints {
                 Err(_) => StoreFailure::Unavailable("the store did not answer in time".into()),
             };
             let pause = backoff.next_delay();
-            if !matches!(failure, StoreFailure::Unavailable(_)) || Instant::now() + pause >= deadline {
+            if !matches!(failure, StoreFailure::Unavailable(_))
+                || Instant::now() + pause >= deadline
+            {
                 return Err(failure);
             }
             self.leave(index);
@@ -127,7 +158,10 @@ impl Endpoints {
     }
 }
 
-pub(super) fn range_call(mut endpoint: Endpoint, request: pb::RangeRequest) -> Call<pb::RangeResponse> {
+pub(super) fn range_call(
+    mut endpoint: Endpoint,
+    request: pb::RangeRequest,
+) -> Call<pb::RangeResponse> {
     Box::pin(async move { endpoint.kv.range(request).await })
 }
 
@@ -135,9 +169,15 @@ pub(super) fn txn_call(mut endpoint: Endpoint, request: pb::TxnRequest) -> Call<
     Box::pin(async move { endpoint.kv.txn(request).await })
 }
 
-pub(super) fn keep_alive_call(mut endpoint: Endpoint, id: i64) -> Call<Option<pb::LeaseKeepAliveResponse>> {
+pub(super) fn keep_alive_call(
+    mut endpoint: Endpoint,
+    id: i64,
+) -> Call<Option<pb::LeaseKeepAliveResponse>> {
     Box::pin(async move {
-        let mut answers = endpoint.lease.lease_keep_alive(tokio_stream::once(pb::LeaseKeepAliveRequest { id })).await?;
+        let mut answers = endpoint
+            .lease
+            .lease_keep_alive(tokio_stream::once(pb::LeaseKeepAliveRequest { id }))
+            .await?;
         answers.get_mut().message().await.map(tonic::Response::new)
     })
 }
@@ -148,9 +188,14 @@ pub(super) fn transport(service: impl StoreService) -> Transport {
 
 /// A lazily connected TCP channel, with `tls` if the endpoint is an `https://` URL.
 fn channel(endpoint: &str, tls: Option<&ClientTlsConfig>) -> Result<Transport, StoreFailure> {
-    let url = if endpoint.contains("://") { endpoint.to_owned() } else { format!("http://{endpoint}") };
-    let unusable =
-        |error: tonic::transport::Error| StoreFailure::Internal(format!("store endpoint {endpoint}: {error}"));
+    let url = if endpoint.contains("://") {
+        endpoint.to_owned()
+    } else {
+        format!("http://{endpoint}")
+    };
+    let unusable = |error: tonic::transport::Error| {
+        StoreFailure::Internal(format!("store endpoint {endpoint}: {error}"))
+    };
     let mut channel = tonic::transport::Endpoint::from_shared(url.clone()).map_err(unusable)?;
     if let Some(tls) = tls.filter(|_| url.starts_with("https://")) {
         channel = channel.tls_config(tls.clone()).map_err(unusable)?;

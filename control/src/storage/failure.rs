@@ -21,7 +21,8 @@ pub enum StoreFailure {
     /// The store has reached its quota, and takes only deletions.
     #[error("{NO_SPACE}; `kontiki status` says how to make room")]
     NoSpace,
-    /// A stored object cannot be converted to the requested API version, or a new one to that of the store.
+    /// A stored object cannot be converted to the requested API version, or a new one to that of
+    /// the store.
     #[error("{0}")]
     Conversion(String),
     /// A stored object is intact, perhaps, but this server cannot decrypt it.
@@ -38,13 +39,17 @@ impl From<tonic::Status> for StoreFailure {
         match status.code() {
             Code::OutOfRange if message.contains("compacted") => Self::Compacted,
             Code::OutOfRange if message.contains("future") => Self::Future,
-            Code::InvalidArgument if message.contains("too large") => Self::TooLarge(message.to_owned()),
+            Code::InvalidArgument if message.contains("too large") => {
+                Self::TooLarge(message.to_owned())
+            }
             // etcd has the same code for too many requests, and gRPC for a large message.
             Code::ResourceExhausted if message == NO_SPACE => Self::NoSpace,
             // Depending on its timing, a broken connection surfaces as Unknown or Cancelled.
-            Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled | Code::Unknown | Code::Aborted => {
-                Self::Unavailable(message.to_owned())
-            }
+            Code::Unavailable
+            | Code::DeadlineExceeded
+            | Code::Cancelled
+            | Code::Unknown
+            | Code::Aborted => Self::Unavailable(message.to_owned()),
             code => Self::Internal(format!("store: {code}: {message}")),
         }
     }
@@ -53,8 +58,12 @@ impl From<tonic::Status> for StoreFailure {
 impl From<StoreFailure> for ApiError {
     fn from(failure: StoreFailure) -> Self {
         match failure {
-            StoreFailure::Unavailable(why) => Self::unavailable(format!("the store is unavailable: {why}"), 1),
-            StoreFailure::Compacted => Self::expired("The resourceVersion for the provided list is too old."),
+            StoreFailure::Unavailable(why) => {
+                Self::unavailable(format!("the store is unavailable: {why}"), 1)
+            }
+            StoreFailure::Compacted => {
+                Self::expired("The resourceVersion for the provided list is too old.")
+            }
             StoreFailure::Future | StoreFailure::NoSpace => Self::internal(failure),
             StoreFailure::TooLarge(why) => Self::new(413, "RequestEntityTooLarge", why),
             StoreFailure::Conversion(why) => Self::new(500, "", why),

@@ -8,14 +8,28 @@ use super::{Storage, StoreFailure, prefix_end};
 use crate::limits;
 
 impl Storage {
-    /// The keys from `start` to the end of `prefix`, with the revisions that created them. Not a snapshot.
-    pub(crate) async fn keys(&self, prefix: &str, start: &str) -> Result<Vec<(Bytes, i64)>, StoreFailure> {
+    /// The keys from `start` to the end of `prefix`, with the revisions that created them. Not a
+    /// snapshot.
+    pub(crate) async fn keys(
+        &self,
+        prefix: &str,
+        start: &str,
+    ) -> Result<Vec<(Bytes, i64)>, StoreFailure> {
         let (key, range_end) = (start.to_owned().into(), prefix_end(prefix.as_bytes()));
-        let mut request =
-            pb::RangeRequest { key, range_end, limit: limits::STORE_KEYS_PAGE, keys_only: true, ..Default::default() };
+        let mut request = pb::RangeRequest {
+            key,
+            range_end,
+            limit: limits::STORE_KEYS_PAGE,
+            keys_only: true,
+            ..Default::default()
+        };
         let mut keys = Vec::new();
         loop {
-            let (page, _) = self.inner.endpoints.call(|e| range_call(e, request.clone())).await?;
+            let (page, _) = self
+                .inner
+                .endpoints
+                .call(|e| range_call(e, request.clone()))
+                .await?;
             keys.extend(page.kvs.into_iter().map(|kv| (kv.key, kv.create_revision)));
             match keys.last() {
                 Some((last, _)) if page.more => request.key = successor(last),
@@ -25,9 +39,16 @@ impl Storage {
     }
 
     /// Deletes the keys from `first` to `last`, both included.
-    pub(crate) async fn delete_through(&self, first: &str, last: &[u8]) -> Result<(), StoreFailure> {
-        let request =
-            pb::DeleteRangeRequest { key: first.to_owned().into(), range_end: successor(last), prev_kv: false };
+    pub(crate) async fn delete_through(
+        &self,
+        first: &str,
+        last: &[u8],
+    ) -> Result<(), StoreFailure> {
+        let request = pb::DeleteRangeRequest {
+            key: first.to_owned().into(),
+            range_end: successor(last),
+            prev_kv: false,
+        };
         let deleted = self.inner.endpoints.call(|mut e| {
             let request = request.clone();
             Box::pin(async move { e.kv.delete_range(request).await })

@@ -13,7 +13,8 @@ use crate::limits;
 #[derive(Debug)]
 pub struct WatchBatch {
     pub events: Vec<mvccpb::Event>,
-    /// All events up to this revision have been delivered. `None` in the middle of a fragmented revision.
+    /// All events up to this revision have been delivered. `None` in the middle of a fragmented
+    /// revision.
     pub complete_to: Option<i64>,
     /// A response to [`StoreWatch::request_progress`], or a periodic progress notification.
     pub is_progress: bool,
@@ -62,21 +63,35 @@ impl StoreWatch {
             prev_kv: true,
             ..Default::default()
         };
-        let create = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+        let create = pb::WatchRequest {
+            request_union: Some(RequestUnion::CreateRequest(create)),
+        };
         // Servers may withhold their headers until they have the first request.
         requests.try_send(create).expect("a new channel has room");
-        let mut request = tonic::Request::new(tokio_stream::wrappers::ReceiverStream::new(outgoing));
+        let mut request =
+            tonic::Request::new(tokio_stream::wrappers::ReceiverStream::new(outgoing));
         // Ends the watch when its member loses the leader. Otherwise it would go silent.
-        request.metadata_mut().insert("hasleader", tonic::metadata::MetadataValue::from_static("true"));
+        request.metadata_mut().insert(
+            "hasleader",
+            tonic::metadata::MetadataValue::from_static("true"),
+        );
         let opening = tokio::time::timeout(limits::STORE_ATTEMPT_TIMEOUT, client.watch(request));
-        let opened = opening.await.map_err(|_| StoreFailure::Unavailable("the watch was not opened in time".into()))?;
-        Ok(Self { requests, responses: opened?.into_inner(), position: StorePosition::default() })
+        let opened = opening
+            .await
+            .map_err(|_| StoreFailure::Unavailable("the watch was not opened in time".into()))?;
+        Ok(Self {
+            requests,
+            responses: opened?.into_inner(),
+            position: StorePosition::default(),
+        })
     }
 
     /// Requests a progress notification. If the queue is full, an earlier request is still pending.
     pub fn request_progress(&self) {
         let request = RequestUnion::ProgressRequest(pb::WatchProgressRequest {});
-        let _ = self.requests.try_send(pb::WatchRequest { request_union: Some(request) });
+        let _ = self.requests.try_send(pb::WatchRequest {
+            request_union: Some(request),
+        });
     }
 
     /// Waits for the next response.
@@ -96,18 +111,40 @@ impl StoreWatch {
             return Err(WatchError::Ended(response.cancel_reason));
         }
         let revision = response.header.as_ref().map_or(0, |h| h.revision);
-        self.position = StorePosition { cluster_id: response.header.as_ref().map_or(0, |h| h.cluster_id), revision };
+        self.position = StorePosition {
+            cluster_id: response.header.as_ref().map_or(0, |h| h.cluster_id),
+            revision,
+        };
         if response.created {
             // The header's revision may be ahead of events that are still being replayed.
-            return Ok(WatchBatch { events: Vec::new(), complete_to: None, is_progress: false, is_created: true });
+            return Ok(WatchBatch {
+                events: Vec::new(),
+                complete_to: None,
+                is_progress: false,
+                is_created: true,
+            });
         }
         if response.events.is_empty() {
             let complete_to = Some(revision);
-            return Ok(WatchBatch { events: Vec::new(), complete_to, is_progress: true, is_created: false });
+            return Ok(WatchBatch {
+                events: Vec::new(),
+                complete_to,
+                is_progress: true,
+                is_created: false,
+            });
         }
         // A replayed batch reaches up to its last event, not to the header's revision.
-        let last = response.events.last().and_then(|e| e.kv.as_ref()).map_or(0, |kv| kv.mod_revision);
+        let last = response
+            .events
+            .last()
+            .and_then(|e| e.kv.as_ref())
+            .map_or(0, |kv| kv.mod_revision);
         let complete_to = (!response.fragment).then_some(last);
-        Ok(WatchBatch { events: response.events, complete_to, is_progress: false, is_created: false })
+        Ok(WatchBatch {
+            events: response.events,
+            complete_to,
+            is_progress: false,
+            is_created: false,
+        })
     }
 }

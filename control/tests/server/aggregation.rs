@@ -18,7 +18,11 @@ const GROUP: &str = "shop.example.com";
 /// Serves Widgets. Returns the port, the certificate, and the number of requests for discovery.
 fn extension_server() -> (u16, String, Arc<AtomicUsize>) {
     let server = Server::start_as("extension.default.svc", Ipv4Addr::LOCALHOST.into());
-    let found = (server.port, server.certificate.clone(), Arc::<AtomicUsize>::default());
+    let found = (
+        server.port,
+        server.certificate.clone(),
+        Arc::<AtomicUsize>::default(),
+    );
     let discoveries = found.2.clone();
     server.answer_by_head(move |head, _| match head.uri.path() {
         "/openapi/v3" => {
@@ -60,18 +64,27 @@ fn register(client: &Client, name: &str, priorities: (u32, u32), port: u16, cert
         "group": group, "version": version, "groupPriorityMinimum": priorities.0, "versionPriority": priorities.1,
         "service": {"namespace": "default", "name": "extension", "port": port}, "caBundle": STANDARD.encode(certificate),
     });
-    client.create(API_SERVICES, &json!({"metadata": {"name": name}, "spec": spec}));
+    client.create(
+        API_SERVICES,
+        &json!({"metadata": {"name": name}, "spec": spec}),
+    );
 }
 
 fn await_available(cluster: &Cluster, client: &Client, name: &str, status: &str) {
     cluster.wait(&format!("{name} to have Available={status}"), || {
-        client.json(&format!("{API_SERVICES}/{name}"))["status"]["conditions"][0]["status"] == status
+        client.json(&format!("{API_SERVICES}/{name}"))["status"]["conditions"][0]["status"]
+            == status
     });
 }
 
 fn group_names(client: &Client) -> Vec<String> {
     let list = client.json("/apis");
-    list["groups"].as_array().unwrap().iter().map(|group| group["name"].as_str().unwrap().to_owned()).collect()
+    list["groups"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|group| group["name"].as_str().unwrap().to_owned())
+        .collect()
 }
 
 #[test]
@@ -79,46 +92,109 @@ fn other_servers_are_discovered_explained_and_asked_unless_they_hang() {
     let (cluster, kubectl) = (Cluster::start(false), kubectls().pop().unwrap());
     let client = Client::of(&cluster);
     for local in ["v1.", "v2.autoscaling"] {
-        cluster.wait(local, || client.get(&format!("{API_SERVICES}/{local}")).1.contains("Local"));
+        cluster.wait(local, || {
+            client
+                .get(&format!("{API_SERVICES}/{local}"))
+                .1
+                .contains("Local")
+        });
     }
     let (port, certificate, discoveries) = extension_server();
     let hanging = TcpListener::bind("127.0.0.1:0").unwrap();
-    register(&client, "v1.hung.example.com", (100, 10), hanging.local_addr().unwrap().port(), &certificate);
-    register(&client, "v1.shop.example.com", (100, 20), port, &certificate);
-    register(&client, "v2.shop.example.com", (17_900, 10), port, &certificate);
+    register(
+        &client,
+        "v1.hung.example.com",
+        (100, 10),
+        hanging.local_addr().unwrap().port(),
+        &certificate,
+    );
+    register(
+        &client,
+        "v1.shop.example.com",
+        (100, 20),
+        port,
+        &certificate,
+    );
+    register(
+        &client,
+        "v2.shop.example.com",
+        (17_900, 10),
+        port,
+        &certificate,
+    );
     await_available(&cluster, &client, "v1.shop.example.com", "False");
-    let service =
-        json!({"metadata": {"name": "extension"}, "spec": {"type": "ExternalName", "externalName": "localhost"}});
+    let service = json!({"metadata": {"name": "extension"}, "spec": {"type": "ExternalName", "externalName": "localhost"}});
     client.create("/api/v1/namespaces/default/services", &service);
     await_available(&cluster, &client, "v1.shop.example.com", "True");
     await_available(&cluster, &client, "v2.shop.example.com", "True");
 
-    assert_eq!(group_names(&client)[..3], ["apiregistration.k8s.io", GROUP, "apps"]);
+    assert_eq!(
+        group_names(&client)[..3],
+        ["apiregistration.k8s.io", GROUP, "apps"]
+    );
     let group = client.json(&format!("/apis/{GROUP}"));
-    assert_eq!((&group["preferredVersion"]["version"], &group["versions"][1]["version"]), (&json!("v1"), &json!("v2")));
+    assert_eq!(
+        (
+            &group["preferredVersion"]["version"],
+            &group["versions"][1]["version"]
+        ),
+        (&json!("v1"), &json!("v2"))
+    );
     let before = discoveries.load(Ordering::Relaxed);
     (0..20).for_each(|_| drop(group_names(&client)));
-    assert!(discoveries.load(Ordering::Relaxed) - before < 10, "discovery asks the other server");
+    assert!(
+        discoveries.load(Ordering::Relaxed) - before < 10,
+        "discovery asks the other server"
+    );
 
     let path = format!("apis/{GROUP}/v1");
     let index = client.json("/openapi/v3");
-    assert_eq!(index["paths"][&path]["serverRelativeURL"], format!("/openapi/v3/{path}?hash=ABC"));
+    assert_eq!(
+        index["paths"][&path]["serverRelativeURL"],
+        format!("/openapi/v3/{path}?hash=ABC")
+    );
     // kubectl may complain of the group that hangs, and carries on.
     let output = |arguments: &[&str]| {
         let output = cluster.run(&kubectl, arguments, "");
-        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        assert!(
+            output.status.success(),
+            "{}",
+            String::from_utf8_lossy(&output.stderr)
+        );
         String::from_utf8(output.stdout).unwrap()
     };
     assert!(output(&["explain", "widgets.size"]).contains("How large the widget is."));
-    let widgets = output(&["get", "widgets", "-o", "name", "--as", "ann", "--as-group", "system:masters"]);
+    let widgets = output(&[
+        "get",
+        "widgets",
+        "-o",
+        "name",
+        "--as",
+        "ann",
+        "--as-group",
+        "system:masters",
+    ]);
     assert_eq!(widgets, format!("widget.{GROUP}/of-ann\n"));
 
     cluster.wait("the check of the hanging server to time out", || {
-        client.get(&format!("{API_SERVICES}/v1.hung.example.com")).1.contains("timed out")
+        client
+            .get(&format!("{API_SERVICES}/v1.hung.example.com"))
+            .1
+            .contains("timed out")
     });
     let (code, answer) = client.get("/apis/hung.example.com/v1");
-    assert!(code == 503 && answer.contains("timed out"), "{code} {answer}");
+    assert!(
+        code == 503 && answer.contains("timed out"),
+        "{code} {answer}"
+    );
     assert!(group_names(&client).contains(&"hung.example.com".to_owned()));
-    assert_eq!(client.send("DELETE", &format!("{API_SERVICES}/v1.hung.example.com"), "").0, 200);
-    cluster.wait("the group to be gone", || client.get("/apis/hung.example.com").0 == 404);
+    assert_eq!(
+        client
+            .send("DELETE", &format!("{API_SERVICES}/v1.hung.example.com"), "")
+            .0,
+        200
+    );
+    cluster.wait("the group to be gone", || {
+        client.get("/apis/hung.example.com").0 == 404
+    });
 }

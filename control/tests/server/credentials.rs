@@ -1,5 +1,5 @@
-//! Rights and credentials that controllers give: rules of aggregated roles, client certificates and tokens of Secrets, each
-//! used by kubectl. And tokens of an OpenID Connect provider.
+//! Rights and credentials that controllers give: rules of aggregated roles, client certificates and
+//! tokens of Secrets, each used by kubectl. And tokens of an OpenID Connect provider.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
@@ -19,10 +19,23 @@ fn labelled_roles_extend_the_default_roles() {
         "rules": [{"apiGroups": [""], "resources": ["podtemplates"], "verbs": ["create"]}],
     });
     cluster.ok(&kubectl, &["create", "-f", "-"], &role.to_string());
-    cluster.ok(&kubectl, &["create", "rolebinding", "ann", "--clusterrole=admin", "--user=ann"], "");
+    cluster.ok(
+        &kubectl,
+        &[
+            "create",
+            "rolebinding",
+            "ann",
+            "--clusterrole=admin",
+            "--user=ann",
+        ],
+        "",
+    );
     cluster.wait("ann has the rights of both roles", || {
         let may = |verb: &str, resource: &str| {
-            cluster.run(&kubectl, &["auth", "can-i", verb, resource, "--as=ann"], "").status.success()
+            cluster
+                .run(&kubectl, &["auth", "can-i", verb, resource, "--as=ann"], "")
+                .status
+                .success()
         };
         may("create", "podtemplates") && may("get", "pods")
     });
@@ -35,7 +48,9 @@ fn an_approved_request_gets_a_client_certificate() {
     let key = rcgen::KeyPair::generate().unwrap();
     let mut params = rcgen::CertificateParams::default();
     params.distinguished_name = rcgen::DistinguishedName::new();
-    params.distinguished_name.push(rcgen::DnType::CommonName, "ann");
+    params
+        .distinguished_name
+        .push(rcgen::DnType::CommonName, "ann");
     let request = |name: &str| {
         let pem = params.serialize_request(&key).unwrap().pem().unwrap();
         json!({
@@ -57,18 +72,47 @@ fn an_approved_request_gets_a_client_certificate() {
     }
     cluster.ok(&kubectl, &["certificate", "deny", "eve"], "");
     cluster.ok(&kubectl, &["certificate", "approve", "ann"], "");
-    cluster.wait("ann has a certificate", || state("ann") == "Approved,Issued");
+    cluster.wait("ann has a certificate", || {
+        state("ann") == "Approved,Issued"
+    });
     assert_eq!(state("eve"), "Denied");
 
-    let encoded = cluster.ok(&kubectl, &["get", "csr", "ann", "-o", "jsonpath={.status.certificate}"], "");
-    let (certificate, private) = (cluster.home.path().join("ann.crt"), cluster.home.path().join("ann.key"));
+    let encoded = cluster.ok(
+        &kubectl,
+        &["get", "csr", "ann", "-o", "jsonpath={.status.certificate}"],
+        "",
+    );
+    let (certificate, private) = (
+        cluster.home.path().join("ann.crt"),
+        cluster.home.path().join("ann.key"),
+    );
     std::fs::write(&certificate, STANDARD.decode(encoded).unwrap()).unwrap();
     std::fs::write(&private, key.serialize_pem()).unwrap();
-    let (certificate, private) = (certificate.display().to_string(), private.display().to_string());
-    let set = ["config", "set-credentials", "ann", "--client-certificate", &certificate, "--client-key", &private];
+    let (certificate, private) = (
+        certificate.display().to_string(),
+        private.display().to_string(),
+    );
+    let set = [
+        "config",
+        "set-credentials",
+        "ann",
+        "--client-certificate",
+        &certificate,
+        "--client-key",
+        &private,
+    ];
     cluster.ok(&kubectl, &set, "");
-    let user =
-        cluster.ok(&kubectl, &["auth", "whoami", "--user=ann", "-o", "jsonpath={.status.userInfo.username}"], "");
+    let user = cluster.ok(
+        &kubectl,
+        &[
+            "auth",
+            "whoami",
+            "--user=ann",
+            "-o",
+            "jsonpath={.status.userInfo.username}",
+        ],
+        "",
+    );
     assert_eq!(user, "ann");
 }
 
@@ -82,22 +126,55 @@ fn a_token_secret_gets_a_token_and_goes_with_its_account() {
     });
     cluster.ok(&kubectl, &["create", "serviceaccount", "robot"], "");
     cluster.ok(&kubectl, &["create", "-f", "-"], &secret.to_string());
-    let token = || cluster.ok(&kubectl, &["get", "secret", "robot", "-o", "jsonpath={.data.token}"], "");
+    let token = || {
+        cluster.ok(
+            &kubectl,
+            &["get", "secret", "robot", "-o", "jsonpath={.data.token}"],
+            "",
+        )
+    };
     cluster.wait("the secret has a token", || !token().is_empty());
     let token = String::from_utf8(STANDARD.decode(token()).unwrap()).unwrap();
-    cluster.ok(&kubectl, &["config", "set-credentials", "robot", "--token", &token], "");
-    let user =
-        cluster.ok(&kubectl, &["auth", "whoami", "--user=robot", "-o", "jsonpath={.status.userInfo.username}"], "");
+    cluster.ok(
+        &kubectl,
+        &["config", "set-credentials", "robot", "--token", &token],
+        "",
+    );
+    let user = cluster.ok(
+        &kubectl,
+        &[
+            "auth",
+            "whoami",
+            "--user=robot",
+            "-o",
+            "jsonpath={.status.userInfo.username}",
+        ],
+        "",
+    );
     assert_eq!(user, "system:serviceaccount:default:robot");
     // What Vault and other relying parties do to verify a token.
     let get = |path: &str| -> Value {
-        serde_json::from_str(&cluster.ok(&kubectl, &["get", "--user=robot", "--raw", path], "")).unwrap()
+        serde_json::from_str(&cluster.ok(&kubectl, &["get", "--user=robot", "--raw", path], ""))
+            .unwrap()
     };
     let discovery = get("/.well-known/openid-configuration");
-    let keys = get(discovery["jwks_uri"].as_str().unwrap().parse::<http::Uri>().unwrap().path());
-    assert_eq!(jwks::Keys::new(&keys).verify(&token).unwrap()["iss"], discovery["issuer"]);
+    let keys = get(discovery["jwks_uri"]
+        .as_str()
+        .unwrap()
+        .parse::<http::Uri>()
+        .unwrap()
+        .path());
+    assert_eq!(
+        jwks::Keys::new(&keys).verify(&token).unwrap()["iss"],
+        discovery["issuer"]
+    );
     cluster.ok(&kubectl, &["delete", "serviceaccount", "robot"], "");
-    cluster.wait("the secret is gone", || !cluster.run(&kubectl, &["get", "secret", "robot"], "").status.success());
+    cluster.wait("the secret is gone", || {
+        !cluster
+            .run(&kubectl, &["get", "secret", "robot"], "")
+            .status
+            .success()
+    });
 }
 
 #[test]
@@ -113,25 +190,45 @@ fn users_log_in_with_tokens_of_a_provider() {
     });
     let key = rcgen::KeyPair::generate().unwrap();
     // 0x04, followed by two 32-byte coordinates.
-    let [x, y] = [1, 33].map(|start| URL_SAFE_NO_PAD.encode(&key.public_key_raw()[start..start + 32]));
+    let [x, y] =
+        [1, 33].map(|start| URL_SAFE_NO_PAD.encode(&key.public_key_raw()[start..start + 32]));
     let issuer = url.clone();
     server.answer(move |path, _| match path {
-        "/.well-known/openid-configuration" => json!({"issuer": issuer, "jwks_uri": format!("{issuer}/keys")}),
+        "/.well-known/openid-configuration" => {
+            json!({"issuer": issuer, "jwks_uri": format!("{issuer}/keys")})
+        }
         _ => json!({"keys": [{"kty": "EC", "crv": "P-256", "kid": "1", "x": x, "y": y}]}),
     });
     let random = ring::rand::SystemRandom::new();
-    let pair = EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, &key.serialize_der(), &random).unwrap();
+    let pair = EcdsaKeyPair::from_pkcs8(
+        &ECDSA_P256_SHA256_FIXED_SIGNING,
+        &key.serialize_der(),
+        &random,
+    )
+    .unwrap();
     let token = |claims: Value| {
-        let signed = [json!({"alg": "ES256", "kid": "1"}), claims].map(|part| URL_SAFE_NO_PAD.encode(part.to_string()));
+        let signed = [json!({"alg": "ES256", "kid": "1"}), claims]
+            .map(|part| URL_SAFE_NO_PAD.encode(part.to_string()));
         let signed = signed.join(".");
         let signature = pair.sign(&random, signed.as_bytes()).unwrap();
         format!("{signed}.{}", URL_SAFE_NO_PAD.encode(signature))
     };
 
-    let cluster =
-        Cluster::configured(move |config| config.providers = provider::read(&configuration.to_string()).unwrap());
+    let cluster = Cluster::configured(move |config| {
+        config.providers = provider::read(&configuration.to_string()).unwrap()
+    });
     let kubectl = kubectls().pop().unwrap();
-    cluster.ok(&kubectl, &["create", "clusterrolebinding", "ops", "--clusterrole=view", "--group=ops"], "");
+    cluster.ok(
+        &kubectl,
+        &[
+            "create",
+            "clusterrolebinding",
+            "ops",
+            "--clusterrole=view",
+            "--group=ops",
+        ],
+        "",
+    );
     // Without the administrator's certificate.
     let config = cluster.ok(&kubectl, &["config", "view", "--raw", "-o", "json"], "");
     let mut config: Value = serde_json::from_str(&config).unwrap();
@@ -139,15 +236,32 @@ fn users_log_in_with_tokens_of_a_provider() {
         config["users"][0]["user"] = json!({"token": token});
         let file = cluster.home.path().join("ann");
         std::fs::write(&file, config.to_string()).unwrap();
-        cluster.run(&kubectl, &[&["--kubeconfig", file.to_str().unwrap()], arguments].concat(), "")
+        cluster.run(
+            &kubectl,
+            &[&["--kubeconfig", file.to_str().unwrap()], arguments].concat(),
+            "",
+        )
     };
     let claims = |audience: &str, expires: u64| json!({"iss": url, "sub": "ann", "groups": ["ops"], "aud": audience, "exp": expires});
-    let output = run(token(claims("kubernetes", 1 << 40)), &["auth", "whoami", "-o", "jsonpath={.status.userInfo}"]);
+    let output = run(
+        token(claims("kubernetes", 1 << 40)),
+        &["auth", "whoami", "-o", "jsonpath={.status.userInfo}"],
+    );
     let user: Value = serde_json::from_slice(&output.stdout).unwrap();
-    assert_eq!(user, json!({"username": "oidc:ann", "groups": ["ops", "system:authenticated"]}));
-    assert!(run(token(claims("kubernetes", 1 << 40)), &["get", "configmaps"]).status.success());
+    assert_eq!(
+        user,
+        json!({"username": "oidc:ann", "groups": ["ops", "system:authenticated"]})
+    );
+    assert!(
+        run(token(claims("kubernetes", 1 << 40)), &["get", "configmaps"])
+            .status
+            .success()
+    );
     for refused in [claims("other", 1 << 40), claims("kubernetes", 1)] {
         let output = run(token(refused), &["get", "configmaps"]);
-        assert!(String::from_utf8_lossy(&output.stderr).contains("Unauthorized"), "{output:?}");
+        assert!(
+            String::from_utf8_lossy(&output.stderr).contains("Unauthorized"),
+            "{output:?}"
+        );
     }
 }

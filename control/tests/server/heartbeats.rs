@@ -14,15 +14,28 @@ async fn the_answer_to_a_renewal_announces_a_slower_pace_from_101_nodes_on() {
     let (admin, agent) = (world.admin(0).await, world.agent(0, "n0").await);
     create(&agent, LEASES, json!({"metadata": {"name": "n0"}})).await;
     let announced = async || {
-        let patch = http::Request::patch(format!("{LEASES}/n0")).header("content-type", "application/merge-patch+json");
-        let answer = agent.send(patch.body(b"{}".to_vec().into()).unwrap()).await.unwrap();
+        let patch = http::Request::patch(format!("{LEASES}/n0"))
+            .header("content-type", "application/merge-patch+json");
+        let answer = agent
+            .send(patch.body(b"{}".to_vec().into()).unwrap())
+            .await
+            .unwrap();
         assert_eq!(answer.status(), 200);
         answer.headers().get(PACE_HEADER).cloned()
     };
-    let node = |number| create(&admin, "/api/v1/nodes", json!({"metadata": {"name": format!("n{number}")}}));
+    let node = |number| {
+        create(
+            &admin,
+            "/api/v1/nodes",
+            json!({"metadata": {"name": format!("n{number}")}}),
+        )
+    };
     futures::future::join_all((0..100).map(node)).await;
     assert_eq!(announced().await, None);
     node(100).await;
-    eventually("the announcement", async || announced().await.is_some_and(|pace| pace == "2")).await;
+    eventually("the announcement", async || {
+        announced().await.is_some_and(|pace| pace == "2")
+    })
+    .await;
     world.stop().await;
 }

@@ -6,7 +6,9 @@ use crate::support::world::{World, call, create};
 
 async fn opened_watches(world: &World) -> u32 {
     let page = world.store_metrics().await;
-    let line = page.lines().find(|line| line.starts_with("grpc_server_started_total{grpc_method=\"Watch\""));
+    let line = page
+        .lines()
+        .find(|line| line.starts_with("grpc_server_started_total{grpc_method=\"Watch\""));
     line.unwrap().rsplit(' ').next().unwrap().parse().unwrap()
 }
 
@@ -15,7 +17,13 @@ async fn waiting_requests_share_a_watch_and_wake_at_a_change() {
     let world = World::single().await;
     let admin = world.admin(0).await;
     let next = async |after: i64| {
-        let (code, answer) = call(&admin, "GET", &format!("/kontiki/v1/history/next?after={after}"), Value::Null).await;
+        let (code, answer) = call(
+            &admin,
+            "GET",
+            &format!("/kontiki/v1/history/next?after={after}"),
+            Value::Null,
+        )
+        .await;
         assert_eq!(code, 200, "{answer}");
     };
     let before = opened_watches(&world).await;
@@ -25,7 +33,11 @@ async fn waiting_requests_share_a_watch_and_wake_at_a_change() {
 
     let change = async {
         let revision = world.storage().revision().await.unwrap();
-        let write = create(&admin, "/api/v1/namespaces/default/configmaps", json!({"metadata": {"name": "new"}}));
+        let write = create(
+            &admin,
+            "/api/v1/namespaces/default/configmaps",
+            json!({"metadata": {"name": "new"}}),
+        );
         tokio::join!(next(revision), write)
     };
     tokio::select! {

@@ -39,8 +39,18 @@ impl Etcd {
         let process = Command::new(pinned("etcd"))
             .arg("--data-dir")
             .arg(data.path().join("etcd"))
-            .args(["--listen-client-urls", &endpoint, "--advertise-client-urls", &endpoint])
-            .args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer])
+            .args([
+                "--listen-client-urls",
+                &endpoint,
+                "--advertise-client-urls",
+                &endpoint,
+            ])
+            .args([
+                "--listen-peer-urls",
+                &peer,
+                "--initial-advertise-peer-urls",
+                &peer,
+            ])
             .args(["--initial-cluster", &format!("default={peer}")])
             .args(["--unsafe-no-fsync", "--log-level", "error"])
             .env("ETCD_UNSUPPORTED_ARCH", std::env::consts::ARCH)
@@ -49,7 +59,11 @@ impl Etcd {
             .stderr(File::create(data.path().join(ETCD_LOG)).expect("create a log"))
             .spawn()
             .expect("etcd is installed");
-        Self { process, endpoint, data }
+        Self {
+            process,
+            endpoint,
+            data,
+        }
     }
 }
 
@@ -84,26 +98,44 @@ impl Cluster {
         let kubeconfig = home.path().join("kubeconfig");
         let (stop, stopped) = tokio::sync::oneshot::channel();
         let (ready, started) = std::sync::mpsc::channel();
-        let (endpoint, data_dir, file) = (etcd.endpoint.clone(), home.path().join("data"), kubeconfig.clone());
+        let (endpoint, data_dir, file) = (
+            etcd.endpoint.clone(),
+            home.path().join("data"),
+            kubeconfig.clone(),
+        );
         let thread = std::thread::spawn(move || {
-            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("create a runtime");
+            let runtime = tokio::runtime::Builder::new_current_thread()
+                .enable_all()
+                .build()
+                .expect("create a runtime");
             runtime.block_on(async move {
                 let (_leader, leadership) = watch::channel(true);
                 let mut config = ControlConfig::new(([127, 0, 0, 1], 0).into(), data_dir);
                 configure(&mut config);
                 let storage = Storage::connect(&[endpoint]).expect("valid endpoint");
-                let running: Running =
-                    ControlPlane::start(config, storage, leadership).await.expect("start the control plane");
+                let running: Running = ControlPlane::start(config, storage, leadership)
+                    .await
+                    .expect("start the control plane");
                 let url = format!("https://{}", running.address());
-                let text = running.admin_kubeconfig(&[url]).expect("issue a kubeconfig");
+                let text = running
+                    .admin_kubeconfig(&[url])
+                    .expect("issue a kubeconfig");
                 std::fs::write(file, text).expect("write the kubeconfig");
                 ready.send(()).expect("the test is waiting");
                 let _ = stopped.await;
                 running.shutdown().await;
             });
         });
-        started.recv_timeout(TIMEOUT).expect("control plane started in time");
-        let cluster = Self { home, kubeconfig, stop: Some(stop), thread: Some(thread), _etcd: etcd };
+        started
+            .recv_timeout(TIMEOUT)
+            .expect("control plane started in time");
+        let cluster = Self {
+            home,
+            kubeconfig,
+            stop: Some(stop),
+            thread: Some(thread),
+            _etcd: etcd,
+        };
         let kubectl = kubectls().pop().expect("kubectl is installed");
         cluster.wait("the cluster's own objects", || {
             let found = cluster.run(&kubectl, &["get", "endpoints", "kubernetes"], "");
@@ -115,7 +147,10 @@ impl Cluster {
     /// Runs kubectl. Each version has its own cache.
     pub fn run(&self, kubectl: &Path, arguments: &[&str], stdin: &str) -> Output {
         use std::io::Write;
-        let cache = self.home.path().join(kubectl.display().to_string().replace('/', "_"));
+        let cache = self
+            .home
+            .path()
+            .join(kubectl.display().to_string().replace('/', "_"));
         let mut child = Command::new(kubectl)
             .args(arguments)
             .env("KUBECONFIG", &self.kubeconfig)
@@ -137,7 +172,10 @@ impl Cluster {
     /// Runs kubectl and returns its output. Panics if it fails or writes to stderr.
     pub fn ok(&self, kubectl: &Path, arguments: &[&str], stdin: &str) -> String {
         let output = self.run(kubectl, arguments, stdin);
-        let (out, err) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+        let (out, err) = (
+            String::from_utf8_lossy(&output.stdout),
+            String::from_utf8_lossy(&output.stderr),
+        );
         assert!(
             output.status.success() && err.is_empty(),
             "{} {arguments:?}: {}\n{out}\n{err}",
@@ -150,7 +188,11 @@ impl Cluster {
     /// Runs kubectl and returns its error message. Panics if it succeeds.
     pub fn refused(&self, kubectl: &Path, arguments: &[&str], stdin: &str) -> String {
         let output = self.run(kubectl, arguments, stdin);
-        assert!(!output.status.success(), "{} {arguments:?} succeeded", kubectl.display());
+        assert!(
+            !output.status.success(),
+            "{} {arguments:?} succeeded",
+            kubectl.display()
+        );
         String::from_utf8_lossy(&output.stderr).into_owned()
     }
 
@@ -170,12 +212,19 @@ impl Cluster {
         std::thread::spawn(move || {
             let mut buffer = [0; 4096];
             while let Ok(size @ 1..) = output.read(&mut buffer) {
-                if lines.send(String::from_utf8_lossy(&buffer[..size]).into_owned()).is_err() {
+                if lines
+                    .send(String::from_utf8_lossy(&buffer[..size]).into_owned())
+                    .is_err()
+                {
                     return;
                 }
             }
         });
-        Watching { child, seen, text: String::new() }
+        Watching {
+            child,
+            seen,
+            text: String::new(),
+        }
     }
 
     pub fn wait(&self, what: &str, mut held: impl FnMut() -> bool) {

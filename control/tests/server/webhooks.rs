@@ -48,18 +48,39 @@ fn webhooks_change_and_deny_objects() {
         let patch = json!([{"op": "add", "path": "/data", "value": {"seen": request["name"]}}]);
         json!({"allowed": true, "patchType": "JSONPatch", "patch": STANDARD.encode(patch.to_string()), "warnings": ["changed"]})
     });
-    cluster.ok(&kubectl, &["create", "-f", "-"], &configuration("Mutating", &url, &authority));
+    cluster.ok(
+        &kubectl,
+        &["create", "-f", "-"],
+        &configuration("Mutating", &url, &authority),
+    );
     let created = cluster.run(&kubectl, &["create", "configmap", "a"], "");
-    assert_eq!(String::from_utf8_lossy(&created.stderr), "Warning: changed\n");
-    assert_eq!(cluster.ok(&kubectl, &["get", "configmap", "a", "-o", "jsonpath={.data.seen}"], ""), "a");
+    assert_eq!(
+        String::from_utf8_lossy(&created.stderr),
+        "Warning: changed\n"
+    );
+    assert_eq!(
+        cluster.ok(
+            &kubectl,
+            &["get", "configmap", "a", "-o", "jsonpath={.data.seen}"],
+            ""
+        ),
+        "a"
+    );
 
     let (url, authority) = serve(|request| {
         let is_allowed = request["object"]["metadata"]["name"] != "bad";
         json!({"allowed": is_allowed, "status": {"message": "no bad names", "code": 403}})
     });
-    cluster.ok(&kubectl, &["create", "-f", "-"], &configuration("Validating", &url, &authority));
+    cluster.ok(
+        &kubectl,
+        &["create", "-f", "-"],
+        &configuration("Validating", &url, &authority),
+    );
     let refused = cluster.refused(&kubectl, &["create", "configmap", "bad"], "");
-    assert!(refused.contains("admission webhook \"test.example.com\" denied the request: no bad names"), "{refused}");
+    assert!(
+        refused.contains("admission webhook \"test.example.com\" denied the request: no bad names"),
+        "{refused}"
+    );
 }
 
 #[test]
@@ -67,11 +88,21 @@ fn a_webhook_that_cannot_be_reached_fails_the_write_unless_it_is_ignored() {
     let cluster = Cluster::start(false);
     let kubectl = kubectls().pop().unwrap();
     let closed = std::net::SocketAddr::from(([127, 0, 0, 1], kontiki_eventually::free_port()));
-    let webhook = configuration("Validating", &format!("https://localhost:{}", closed.port()), "");
+    let webhook = configuration(
+        "Validating",
+        &format!("https://localhost:{}", closed.port()),
+        "",
+    );
     cluster.ok(&kubectl, &["create", "-f", "-"], &webhook);
     let refused = cluster.refused(&kubectl, &["create", "configmap", "a"], "");
-    assert!(refused.contains("failed calling webhook \"test.example.com\": failed to call webhook"), "{refused}");
-    let ignored = webhook.replace("\"sideEffects\"", "\"failurePolicy\":\"Ignore\",\"sideEffects\"");
+    assert!(
+        refused.contains("failed calling webhook \"test.example.com\": failed to call webhook"),
+        "{refused}"
+    );
+    let ignored = webhook.replace(
+        "\"sideEffects\"",
+        "\"failurePolicy\":\"Ignore\",\"sideEffects\"",
+    );
     cluster.ok(&kubectl, &["replace", "-f", "-"], &ignored);
     cluster.ok(&kubectl, &["create", "configmap", "a"], "");
 }
@@ -95,11 +126,26 @@ fn policies_deny_what_violates_them() {
     });
     cluster.ok(&kubectl, &["create", "-f", "-"], &policy.to_string());
     cluster.ok(&kubectl, &["create", "-f", "-"], &binding.to_string());
-    cluster.ok(&kubectl, &["create", "configmap", "a", "--from-literal=a=b"], "");
-    let refused =
-        cluster.refused(&kubectl, &["create", "configmap", "b", "--from-literal=a=b", "--from-literal=c=d"], "");
+    cluster.ok(
+        &kubectl,
+        &["create", "configmap", "a", "--from-literal=a=b"],
+        "",
+    );
+    let refused = cluster.refused(
+        &kubectl,
+        &[
+            "create",
+            "configmap",
+            "b",
+            "--from-literal=a=b",
+            "--from-literal=c=d",
+        ],
+        "",
+    );
     assert!(
-        refused.contains("ValidatingAdmissionPolicy 'small' with binding 'all' denied request: too many keys"),
+        refused.contains(
+            "ValidatingAdmissionPolicy 'small' with binding 'all' denied request: too many keys"
+        ),
         "{refused}"
     );
 }
@@ -109,15 +155,23 @@ fn webhooks_see_the_version_that_they_ask_for() {
     let cluster = Cluster::start(false);
     let kubectl = kubectls().pop().unwrap();
     let (url, authority) = serve(|request| {
-        assert_eq!((&request["kind"]["version"], &request["requestKind"]["version"]), (&json!("v1"), &json!("v2")));
-        let patch = json!([{"op": "replace", "path": "/spec/targetCPUUtilizationPercentage", "value": 55}]);
+        assert_eq!(
+            (
+                &request["kind"]["version"],
+                &request["requestKind"]["version"]
+            ),
+            (&json!("v1"), &json!("v2"))
+        );
+        let patch =
+            json!([{"op": "replace", "path": "/spec/targetCPUUtilizationPercentage", "value": 55}]);
         json!({"allowed": true, "patchType": "JSONPatch", "patch": STANDARD.encode(patch.to_string())})
     });
     let rules = json!([{
         "operations": ["CREATE"], "apiGroups": ["autoscaling"], "apiVersions": ["v1"],
         "resources": ["horizontalpodautoscalers"],
     }]);
-    let mut webhook: Value = serde_json::from_str(&configuration("Mutating", &url, &authority)).unwrap();
+    let mut webhook: Value =
+        serde_json::from_str(&configuration("Mutating", &url, &authority)).unwrap();
     webhook["webhooks"][0]["rules"] = rules;
     cluster.ok(&kubectl, &["create", "-f", "-"], &webhook.to_string());
     let target = json!({"type": "Utilization", "averageUtilization": 80});
@@ -129,9 +183,20 @@ fn webhooks_see_the_version_that_they_ask_for() {
         },
     });
     let created = cluster.run(&kubectl, &["create", "-f", "-"], &autoscaler.to_string());
-    assert!(created.status.success(), "{}", String::from_utf8_lossy(&created.stderr));
+    assert!(
+        created.status.success(),
+        "{}",
+        String::from_utf8_lossy(&created.stderr)
+    );
     let path = "jsonpath={.spec.metrics[0].resource.target.averageUtilization}";
-    assert_eq!(cluster.ok(&kubectl, &["get", "hpa.v2.autoscaling", "web", "-o", path], ""), "55");
+    assert_eq!(
+        cluster.ok(
+            &kubectl,
+            &["get", "hpa.v2.autoscaling", "web", "-o", path],
+            ""
+        ),
+        "55"
+    );
 }
 
 /// In v1 a widget has a `size`, in v2 a `width`.
@@ -158,7 +223,11 @@ fn widgets(url: &str, authority: &str, stored: &str) -> String {
 
 fn convert(request: &Value) -> Value {
     let version = &request["desiredAPIVersion"];
-    let (from, to) = if version == "test.io/v2" { ("size", "width") } else { ("width", "size") };
+    let (from, to) = if version == "test.io/v2" {
+        ("size", "width")
+    } else {
+        ("width", "size")
+    };
     let objects = request["objects"].as_array().unwrap();
     if objects.iter().any(|object| object["spec"][from] == 13) {
         return json!({"result": {"status": "Failure", "message": "13 is unlucky"}});
@@ -179,7 +248,15 @@ fn custom_resources_are_converted_by_their_webhook() {
     let ok = |arguments: &[&str], stdin: &str| cluster.ok(&kubectl, arguments, stdin);
     let (url, authority) = serve(convert);
     ok(&["create", "-f", "-"], &widgets(&url, &authority, "v1"));
-    ok(&["wait", "--for=condition=Established", "crd/widgets.test.io", "--timeout=60s"], "");
+    ok(
+        &[
+            "wait",
+            "--for=condition=Established",
+            "crd/widgets.test.io",
+            "--timeout=60s",
+        ],
+        "",
+    );
     let widget = |version: &str, name: &str, field: &str, value: u32| {
         let api_version = format!("test.io/{version}");
         json!({"apiVersion": api_version, "kind": "Widget", "metadata": {"name": name}, "spec": {field: value}})
@@ -187,28 +264,104 @@ fn custom_resources_are_converted_by_their_webhook() {
     };
     ok(&["create", "-f", "-"], &widget("v1", "a", "size", 1));
     ok(&["create", "-f", "-"], &widget("v2", "b", "width", 2));
-    ok(&["apply", "--server-side", "--force-conflicts", "-f", "-"], &widget("v2", "a", "width", 3));
-    assert_eq!(ok(&["get", "widgets.v1.test.io", "a", "-o", "jsonpath={.spec}"], ""), "{\"size\":3}");
-    assert_eq!(ok(&["get", "widgets.v1.test.io", "-o", "jsonpath={.items[*].spec}"], ""), "{\"size\":3} {\"size\":2}");
+    ok(
+        &["apply", "--server-side", "--force-conflicts", "-f", "-"],
+        &widget("v2", "a", "width", 3),
+    );
     assert_eq!(
-        ok(&["get", "widgets.v2.test.io", "-o", "jsonpath={.items[*].spec}"], ""),
+        ok(
+            &["get", "widgets.v1.test.io", "a", "-o", "jsonpath={.spec}"],
+            ""
+        ),
+        "{\"size\":3}"
+    );
+    assert_eq!(
+        ok(
+            &[
+                "get",
+                "widgets.v1.test.io",
+                "-o",
+                "jsonpath={.items[*].spec}"
+            ],
+            ""
+        ),
+        "{\"size\":3} {\"size\":2}"
+    );
+    assert_eq!(
+        ok(
+            &[
+                "get",
+                "widgets.v2.test.io",
+                "-o",
+                "jsonpath={.items[*].spec}"
+            ],
+            ""
+        ),
         "{\"width\":3} {\"width\":2}"
     );
-    let mut watching = cluster.background(&kubectl, &["get", "widgets.v2.test.io", "-w", "-o", "jsonpath={.spec}"]);
-    ok(&["patch", "widgets.v1.test.io", "b", "--type=merge", "-p", "{\"spec\": {\"size\": 4}}"], "");
+    let mut watching = cluster.background(
+        &kubectl,
+        &["get", "widgets.v2.test.io", "-w", "-o", "jsonpath={.spec}"],
+    );
+    ok(
+        &[
+            "patch",
+            "widgets.v1.test.io",
+            "b",
+            "--type=merge",
+            "-p",
+            "{\"spec\": {\"size\": 4}}",
+        ],
+        "",
+    );
     watching.until("{\"width\":4}");
 
-    let refused = cluster.refused(&kubectl, &["create", "-f", "-"], &widget("v2", "c", "width", 13));
-    assert!(refused.contains("conversion webhook for test.io/v2, Kind=Widget failed: 13 is unlucky"), "{refused}");
+    let refused = cluster.refused(
+        &kubectl,
+        &["create", "-f", "-"],
+        &widget("v2", "c", "width", 13),
+    );
+    assert!(
+        refused.contains("conversion webhook for test.io/v2, Kind=Widget failed: 13 is unlucky"),
+        "{refused}"
+    );
 
     // After a change of the stored version, writing an object as it is migrates it.
-    ok(&["apply", "--server-side", "--force-conflicts", "-f", "-"], &widgets(&url, &authority, "v2"));
+    ok(
+        &["apply", "--server-side", "--force-conflicts", "-f", "-"],
+        &widgets(&url, &authority, "v2"),
+    );
     assert_eq!(
-        ok(&["get", "crd", "widgets.test.io", "-o", "jsonpath={.status.storedVersions}"], ""),
+        ok(
+            &[
+                "get",
+                "crd",
+                "widgets.test.io",
+                "-o",
+                "jsonpath={.status.storedVersions}"
+            ],
+            ""
+        ),
         "[\"v1\",\"v2\"]"
     );
-    let version = || ok(&["get", "widgets.v2.test.io", "a", "-o", "jsonpath={.metadata.resourceVersion}"], "");
-    let replace = || ok(&["replace", "-f", "-"], &ok(&["get", "widgets.v2.test.io", "a", "-o", "json"], ""));
+    let version = || {
+        ok(
+            &[
+                "get",
+                "widgets.v2.test.io",
+                "a",
+                "-o",
+                "jsonpath={.metadata.resourceVersion}",
+            ],
+            "",
+        )
+    };
+    let replace = || {
+        ok(
+            &["replace", "-f", "-"],
+            &ok(&["get", "widgets.v2.test.io", "a", "-o", "json"], ""),
+        )
+    };
     let before = version();
     replace();
     let migrated = version();
@@ -224,13 +377,28 @@ fn reads_name_a_conversion_webhook_that_cannot_be_reached() {
     let closed = std::net::SocketAddr::from(([127, 0, 0, 1], kontiki_eventually::free_port()));
     let definition = widgets(&format!("https://localhost:{}", closed.port()), "", "v1");
     cluster.ok(&kubectl, &["create", "-f", "-"], &definition);
-    cluster.ok(&kubectl, &["wait", "--for=condition=Established", "crd/widgets.test.io", "--timeout=60s"], "");
+    cluster.ok(
+        &kubectl,
+        &[
+            "wait",
+            "--for=condition=Established",
+            "crd/widgets.test.io",
+            "--timeout=60s",
+        ],
+        "",
+    );
     let widget = json!({"apiVersion": "test.io/v1", "kind": "Widget", "metadata": {"name": "a"}, "spec": {"size": 1}});
     cluster.ok(&kubectl, &["create", "-f", "-"], &widget.to_string());
     cluster.ok(&kubectl, &["get", "widgets.v1.test.io"], "");
-    for arguments in [&["get", "widgets.v2.test.io"][..], &["get", "widgets.v2.test.io", "a"]] {
+    for arguments in [
+        &["get", "widgets.v2.test.io"][..],
+        &["get", "widgets.v2.test.io", "a"],
+    ] {
         let refused = cluster.refused(&kubectl, arguments, "");
-        assert!(refused.contains("conversion webhook for test.io/v1, Kind=Widget failed: dial tcp"), "{refused}");
+        assert!(
+            refused.contains("conversion webhook for test.io/v1, Kind=Widget failed: dial tcp"),
+            "{refused}"
+        );
     }
     assert_eq!(cluster.ok(&kubectl, &["get", "--raw", "/readyz"], ""), "ok");
 }
@@ -243,27 +411,72 @@ fn webhooks_see_requests_to_subresources_as_their_own_kinds() {
     cluster.ok(&kubectl, &["run", "p", "--image=i"], "");
     cluster.ok(&kubectl, &["create", "deployment", "d", "--image=i"], "");
     let (url, authority) = serve(|request| {
-        let seen = json!([request["operation"], request["kind"]["kind"], request["object"]]);
+        let seen = json!([
+            request["operation"],
+            request["kind"]["kind"],
+            request["object"]
+        ]);
         json!({"allowed": false, "status": {"message": seen.to_string().replace('"', "")}})
     });
-    let mut everything: Value = serde_json::from_str(&configuration("Validating", &url, &authority)).unwrap();
-    everything["webhooks"][0]["rules"] =
-        json!([{"operations": ["*"], "apiGroups": ["*"], "apiVersions": ["*"], "resources": ["*/*"]}]);
+    let mut everything: Value =
+        serde_json::from_str(&configuration("Validating", &url, &authority)).unwrap();
+    everything["webhooks"][0]["rules"] = json!([{"operations": ["*"], "apiGroups": ["*"], "apiVersions": ["*"], "resources": ["*/*"]}]);
     cluster.ok(&kubectl, &["create", "-f", "-"], &everything.to_string());
-    let (eviction, binding) = (r#"{"metadata":{"name":"p"}}"#, r#"{"metadata":{"name":"p"},"target":{"name":"n"}}"#);
+    let (eviction, binding) = (
+        r#"{"metadata":{"name":"p"}}"#,
+        r#"{"metadata":{"name":"p"},"target":{"name":"n"}}"#,
+    );
     for (command, body, operation, part) in [
-        ("exec p -- rm file", "", "CONNECT,PodExecOptions", "command:[rm,file]"),
-        ("get --raw NS/pods/p/proxy/admin", "", "CONNECT,PodProxyOptions", "path:/admin"),
-        ("create --raw NS/pods/p/eviction -f -", eviction, "CREATE,Eviction", "apiVersion:policy/v1"),
-        ("create --raw NS/pods/p/binding -f -", binding, "CREATE,Binding", "target:{name:n}"),
-        ("create --raw NS/bindings -f -", binding, "CREATE,Binding", "target:{name:n}"),
-        ("create --raw NS/serviceaccounts/default/token -f -", "{}", "CREATE,TokenRequest", "kind:TokenRequest"),
-        ("scale deployment d --replicas=7", "", "UPDATE,Scale", "spec:{replicas:7}"),
+        (
+            "exec p -- rm file",
+            "",
+            "CONNECT,PodExecOptions",
+            "command:[rm,file]",
+        ),
+        (
+            "get --raw NS/pods/p/proxy/admin",
+            "",
+            "CONNECT,PodProxyOptions",
+            "path:/admin",
+        ),
+        (
+            "create --raw NS/pods/p/eviction -f -",
+            eviction,
+            "CREATE,Eviction",
+            "apiVersion:policy/v1",
+        ),
+        (
+            "create --raw NS/pods/p/binding -f -",
+            binding,
+            "CREATE,Binding",
+            "target:{name:n}",
+        ),
+        (
+            "create --raw NS/bindings -f -",
+            binding,
+            "CREATE,Binding",
+            "target:{name:n}",
+        ),
+        (
+            "create --raw NS/serviceaccounts/default/token -f -",
+            "{}",
+            "CREATE,TokenRequest",
+            "kind:TokenRequest",
+        ),
+        (
+            "scale deployment d --replicas=7",
+            "",
+            "UPDATE,Scale",
+            "spec:{replicas:7}",
+        ),
         ("delete pod p", "", "DELETE,Pod", "null]"),
     ] {
         let command = command.replace("NS", "/api/v1/namespaces/default");
         let refused = cluster.refused(&kubectl, &Vec::from_iter(command.split(' ')), body);
-        assert!(refused.contains(operation) && refused.contains(part), "{command}: {refused}");
+        assert!(
+            refused.contains(operation) && refused.contains(part),
+            "{command}: {refused}"
+        );
     }
 }
 
@@ -276,11 +489,18 @@ fn an_object_that_a_webhook_renames_is_stored_under_its_new_name() {
         let patch = json!([{"op": "add", "path": path, "value": "other"}]);
         json!({"allowed": true, "patchType": "JSONPatch", "patch": STANDARD.encode(patch.to_string())})
     });
-    cluster.ok(&kubectl, &["create", "-f", "-"], &configuration("Mutating", &url, &authority));
+    cluster.ok(
+        &kubectl,
+        &["create", "-f", "-"],
+        &configuration("Mutating", &url, &authority),
+    );
     cluster.ok(&kubectl, &["create", "configmap", "name"], "");
     cluster.ok(&kubectl, &["get", "configmap", "other"], "");
     let refused = cluster.refused(&kubectl, &["create", "configmap", "namespace"], "");
-    assert!(refused.contains("must not change /metadata/namespace"), "{refused}");
+    assert!(
+        refused.contains("must not change /metadata/namespace"),
+        "{refused}"
+    );
 }
 
 #[test]
@@ -317,12 +537,16 @@ spec: {policyName: calm, validationActions: [Deny]}
 
 #[test]
 fn connections_to_a_webhook_are_reused_replaced_when_closed_and_not_kept_for_another_authority() {
-    const CONFIGURATIONS: &str = "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations";
+    const CONFIGURATIONS: &str =
+        "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations";
     let (cluster, server) = (Cluster::start(false), Server::start());
     let (client, connections) = (Client::of(&cluster), server.connections.clone());
     let configure = |authority: &str, url: &str| {
-        let (code, body) =
-            client.send("POST", CONFIGURATIONS, &configuration("Validating", url, &STANDARD.encode(authority)));
+        let (code, body) = client.send(
+            "POST",
+            CONFIGURATIONS,
+            &configuration("Validating", url, &STANDARD.encode(authority)),
+        );
         assert!(code < 300, "{body}");
         // A list waits until the cache has the change.
         client.json(CONFIGURATIONS);
@@ -345,8 +569,16 @@ fn connections_to_a_webhook_are_reused_replaced_when_closed_and_not_kept_for_ano
     connections.hangs_up.store(true, Ordering::SeqCst);
     assert_eq!((create().0, accepted()), (201, opened + 1));
 
-    assert_eq!(client.send("DELETE", &format!("{CONFIGURATIONS}/test"), "").0, 200);
+    assert_eq!(
+        client
+            .send("DELETE", &format!("{CONFIGURATIONS}/test"), "")
+            .0,
+        200
+    );
     configure(&Server::start().certificate, &url);
     let (code, body) = create();
-    assert!(code == 500 && body.contains("invalid peer certificate"), "{body}");
+    assert!(
+        code == 500 && body.contains("invalid peer certificate"),
+        "{body}"
+    );
 }

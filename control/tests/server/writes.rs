@@ -15,7 +15,13 @@ const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 
 async fn apply(client: &Client, path: &str, configuration: &Value) -> Reply {
     let request = Request::patch(path).header(CONTENT_TYPE, "application/apply-patch+yaml");
-    send(client, request.body(configuration.to_string().into_bytes()).unwrap()).await
+    send(
+        client,
+        request
+            .body(configuration.to_string().into_bytes())
+            .unwrap(),
+    )
+    .await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -25,7 +31,14 @@ async fn deletes_stay_within_a_namespace_and_read_options_from_the_query() {
     create(admin, MAPS, json!({"metadata": {"name": "a"}})).await;
     let delete = async |path: &str| call(admin, "DELETE", path, Value::Null).await;
     assert_eq!(delete("/api/v1/configmaps").await.0, 405);
-    assert_eq!(delete(&format!("{MAPS}/a?orphanDependents=true&propagationPolicy=Background")).await.0, 422);
+    assert_eq!(
+        delete(&format!(
+            "{MAPS}/a?orphanDependents=true&propagationPolicy=Background"
+        ))
+        .await
+        .0,
+        422
+    );
     let (_, marked) = delete(&format!("{MAPS}/a?orphanDependents=true")).await;
     assert_eq!(marked["metadata"]["finalizers"], json!(["orphan"]));
     world.stop().await;
@@ -54,36 +67,72 @@ async fn of_concurrent_applies_or_puts_one_creates_the_object_and_the_others_upd
 
 /// The managers that own a field of `spec`, with their subresources.
 fn owners(object: &Value, field: &str) -> Value {
-    let entries = object["metadata"]["managedFields"].as_array().unwrap().iter();
-    let owning = entries.filter(|entry| entry["fieldsV1"]["f:spec"].get(format!("f:{field}")).is_some());
-    owning.map(|entry| json!([entry["manager"], entry["subresource"]])).collect()
+    let entries = object["metadata"]["managedFields"]
+        .as_array()
+        .unwrap()
+        .iter();
+    let owning = entries.filter(|entry| {
+        entry["fieldsV1"]["f:spec"]
+            .get(format!("f:{field}"))
+            .is_some()
+    });
+    owning
+        .map(|entry| json!([entry["manager"], entry["subresource"]]))
+        .collect()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_the_server_fills_in_has_no_manager() {
     let world = World::single().await;
     let admin = &world.admin(0).await;
-    let (services, pods) = ("/api/v1/namespaces/default/services", "/api/v1/namespaces/default/pods");
-    let pod = json!({"metadata": {"name": "p"}, "spec": {"containers": [{"name": "c", "image": "i"}]}});
+    let (services, pods) = (
+        "/api/v1/namespaces/default/services",
+        "/api/v1/namespaces/default/pods",
+    );
+    let pod =
+        json!({"metadata": {"name": "p"}, "spec": {"containers": [{"name": "c", "image": "i"}]}});
     eventually("the ServiceAccount exists", async || {
-        call(admin, "POST", &format!("{pods}?dryRun=All"), pod.clone()).await.0 == 201
+        call(admin, "POST", &format!("{pods}?dryRun=All"), pod.clone())
+            .await
+            .0
+            == 201
     })
     .await;
     let pod = create(admin, pods, pod).await;
-    let service = create(admin, services, json!({"metadata": {"name": "s"}, "spec": {"ports": [{"port": 80}]}})).await;
+    let service = create(
+        admin,
+        services,
+        json!({"metadata": {"name": "s"}, "spec": {"ports": [{"port": 80}]}}),
+    )
+    .await;
     let alias = json!({"metadata": {"name": "e"}, "spec": {"type": "ExternalName", "externalName": "example.org"}});
     create(admin, services, alias).await;
     let ordinary = json!({"metadata": {"name": "e"}, "spec": {"ports": [{"port": 80}]}});
     let (_, changed) = call(admin, "PUT", &format!("{services}/e"), ordinary).await;
 
     for (object, sent, filled) in [
-        (&pod, "containers", ["serviceAccountName", "tolerations", "priority"]),
-        (&service, "ports", ["ipFamilyPolicy", "ipFamilies", "clusterIPs"]),
-        (&changed, "ports", ["ipFamilyPolicy", "ipFamilies", "clusterIPs"]),
+        (
+            &pod,
+            "containers",
+            ["serviceAccountName", "tolerations", "priority"],
+        ),
+        (
+            &service,
+            "ports",
+            ["ipFamilyPolicy", "ipFamilies", "clusterIPs"],
+        ),
+        (
+            &changed,
+            "ports",
+            ["ipFamilyPolicy", "ipFamilies", "clusterIPs"],
+        ),
     ] {
         assert_ne!(owners(object, sent), json!([]));
         for field in filled {
-            assert!(object["spec"].get(field).is_some() && owners(object, field) == json!([]), "{field} of {object}");
+            assert!(
+                object["spec"].get(field).is_some() && owners(object, field) == json!([]),
+                "{field} of {object}"
+            );
         }
     }
     let dual = json!({"apiVersion": "v1", "kind": "Service", "spec": {"ipFamilyPolicy": "PreferDualStack"}});
@@ -103,32 +152,67 @@ async fn an_applied_scale_owns_the_replicas_of_its_object() {
         "subresources": {"scale": {"specReplicasPath": ".spec.size", "statusReplicasPath": ".status.size"}},
     });
     let names = json!({"plural": "pools", "kind": "Pool"});
-    let spec = json!({"group": "test.io", "scope": "Cluster", "names": names, "versions": [version]});
+    let spec =
+        json!({"group": "test.io", "scope": "Cluster", "names": names, "versions": [version]});
     let definitions = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
-    create(admin, definitions, json!({"metadata": {"name": "pools.test.io"}, "spec": spec})).await;
-    eventually("pools are served", async || call(admin, "GET", "/apis/test.io/v1/pools", Value::Null).await.0 == 200)
-        .await;
+    create(
+        admin,
+        definitions,
+        json!({"metadata": {"name": "pools.test.io"}, "spec": spec}),
+    )
+    .await;
+    eventually("pools are served", async || {
+        call(admin, "GET", "/apis/test.io/v1/pools", Value::Null)
+            .await
+            .0
+            == 200
+    })
+    .await;
     let template = json!({"metadata": {"labels": {"a": "b"}}, "spec": {"containers": [{"name": "c", "image": "i"}]}});
-    let spec = json!({"replicas": 1, "selector": {"matchLabels": {"a": "b"}}, "template": template});
+    let spec =
+        json!({"replicas": 1, "selector": {"matchLabels": {"a": "b"}}, "template": template});
     let deployment = json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "d"}, "spec": spec});
     let pool = json!({"apiVersion": "test.io/v1", "kind": "Pool", "metadata": {"name": "p"}, "spec": {"size": 1}});
 
     for (path, object, field) in [
-        ("/apis/apps/v1/namespaces/default/deployments/d", deployment, "replicas"),
+        (
+            "/apis/apps/v1/namespaces/default/deployments/d",
+            deployment,
+            "replicas",
+        ),
         ("/apis/test.io/v1/pools/p", pool, "size"),
     ] {
         let scale = async |query: &str, spec: Value| {
             let scale = json!({"apiVersion": "autoscaling/v1", "kind": "Scale", "spec": spec});
-            apply(admin, &format!("{path}/scale?fieldManager=scaler{query}"), &scale).await
+            apply(
+                admin,
+                &format!("{path}/scale?fieldManager=scaler{query}"),
+                &scale,
+            )
+            .await
         };
         let main = format!("{path}?fieldManager=owner");
         assert_eq!(apply(admin, &main, &object).await.0, 201);
         let (code, status) = scale("", json!({"replicas": 3})).await;
-        assert!(code == 409 && status["message"].as_str().unwrap().contains("conflict with \"owner\""), "{status}");
+        assert!(
+            code == 409
+                && status["message"]
+                    .as_str()
+                    .unwrap()
+                    .contains("conflict with \"owner\""),
+            "{status}"
+        );
         let (_, scaled) = scale("&force=true", json!({"replicas": 3})).await;
-        assert_eq!((&scaled["kind"], &scaled["spec"]["replicas"]), (&json!("Scale"), &json!(3)), "{scaled}");
+        assert_eq!(
+            (&scaled["kind"], &scaled["spec"]["replicas"]),
+            (&json!("Scale"), &json!(3)),
+            "{scaled}"
+        );
         let (_, stored) = call(admin, "GET", path, Value::Null).await;
-        assert_eq!((&stored["spec"][field], owners(&stored, field)), (&json!(3), json!([["scaler", "scale"]])));
+        assert_eq!(
+            (&stored["spec"][field], owners(&stored, field)),
+            (&json!(3), json!([["scaler", "scale"]]))
+        );
         assert_eq!(apply(admin, &main, &object).await.0, 409);
 
         // Handing the replicas back keeps their number.
@@ -136,7 +220,10 @@ async fn an_applied_scale_owns_the_replicas_of_its_object() {
         shared["spec"][field] = 3.into();
         assert_eq!(apply(admin, &main, &shared).await.0, 200);
         assert_eq!(scale("", json!({})).await.1["spec"]["replicas"], 3);
-        assert_eq!(owners(&call(admin, "GET", path, Value::Null).await.1, field), json!([["owner", null]]));
+        assert_eq!(
+            owners(&call(admin, "GET", path, Value::Null).await.1, field),
+            json!([["owner", null]])
+        );
     }
     world.stop().await;
 }
@@ -146,26 +233,55 @@ async fn reads_wait_for_a_future_version_and_refuse_a_forgotten_one() {
     let world = World::single().await;
     let admin = &world.admin(0).await;
     let get = async |rest: String| call(admin, "GET", &format!("{MAPS}{rest}"), Value::Null).await;
-    let version = |object: &Value| object["metadata"]["resourceVersion"].as_str().unwrap().parse::<u64>().unwrap();
+    let version = |object: &Value| {
+        object["metadata"]["resourceVersion"]
+            .as_str()
+            .unwrap()
+            .parse::<u64>()
+            .unwrap()
+    };
     let first = version(&create(admin, MAPS, json!({"metadata": {"name": "a"}})).await);
     create(admin, MAPS, json!({"metadata": {"name": "b"}})).await;
 
     // The watch cache starts with the first list, and knows no earlier changes.
     let (_, page) = get("?limit=1".to_owned()).await;
-    let (_, event) = get(format!("?watch=true&timeoutSeconds=10&resourceVersion={first}")).await;
-    assert_eq!((&event["type"], &event["object"]["code"]), (&json!("ERROR"), &json!(410)), "{event}");
+    let (_, event) = get(format!(
+        "?watch=true&timeoutSeconds=10&resourceVersion={first}"
+    ))
+    .await;
+    assert_eq!(
+        (&event["type"], &event["object"]["code"]),
+        (&json!("ERROR"), &json!(410)),
+        "{event}"
+    );
 
     assert_eq!(get("/a?resourceVersion=x".to_owned()).await.0, 500);
     assert_eq!(get(format!("/a?resourceVersion={first}")).await.0, 200);
     let future = get(format!("/a?resourceVersion={}", first + 1_000_000));
-    assert!(tokio::time::timeout(Duration::from_millis(200), future).await.is_err());
+    assert!(
+        tokio::time::timeout(Duration::from_millis(200), future)
+            .await
+            .is_err()
+    );
     create(admin, MAPS, json!({"metadata": {"name": "c"}})).await;
 
     world.compact().await;
-    let next = |list: &Value| format!("?limit=1&continue={}", list["metadata"]["continue"].as_str().unwrap());
+    let next = |list: &Value| {
+        format!(
+            "?limit=1&continue={}",
+            list["metadata"]["continue"].as_str().unwrap()
+        )
+    };
     let (code, expired) = get(next(&page)).await;
-    assert_eq!((code, &expired["reason"]), (410, &json!("Expired")), "{expired}");
-    assert_eq!(get(next(&expired)).await.1["items"][0]["metadata"]["name"], "b");
+    assert_eq!(
+        (code, &expired["reason"]),
+        (410, &json!("Expired")),
+        "{expired}"
+    );
+    assert_eq!(
+        get(next(&expired)).await.1["items"][0]["metadata"]["name"],
+        "b"
+    );
     world.stop().await;
 }
 
@@ -175,8 +291,20 @@ async fn an_object_too_deep_for_a_list_is_refused() {
     let admin = &world.admin(0).await;
     let fields = (0..120).fold(json!({}), |inner, _| json!({"f:a": inner}));
     let entry = json!({"manager": "m", "operation": "Update", "apiVersion": "v1", "fieldsType": "FieldsV1", "fieldsV1": fields});
-    let (code, status) = call(admin, "POST", MAPS, json!({"metadata": {"name": "a", "managedFields": [entry]}})).await;
+    let (code, status) = call(
+        admin,
+        "POST",
+        MAPS,
+        json!({"metadata": {"name": "a", "managedFields": [entry]}}),
+    )
+    .await;
     assert_eq!(code, 413, "{status}");
-    assert!(status["message"].as_str().unwrap().ends_with("nested more than 120 levels deep"), "{status}");
+    assert!(
+        status["message"]
+            .as_str()
+            .unwrap()
+            .ends_with("nested more than 120 levels deep"),
+        "{status}"
+    );
     world.stop().await;
 }

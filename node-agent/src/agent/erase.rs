@@ -1,4 +1,5 @@
-//! Deletes an agent's files, for `kontiki reset`. Its pods must be gone: see [`super::remove_pods`].
+//! Deletes an agent's files, for `kontiki reset`. Its pods must be gone: see
+//! [`super::remove_pods`].
 
 #![allow(clippy::disallowed_methods, reason = "uses the disk")]
 
@@ -12,33 +13,56 @@ use rustix::mount::{UnmountFlags, unmount};
 use crate::config::AgentConfig;
 use crate::io::removal::remove_tree;
 
-/// What an agent and its plugins create in the kubelet's directory. Seccomp profiles are the administrator's.
-const KUBELET_ENTRIES: [&str; 5] = ["pods", "plugins", "plugins_registry", "device-plugins", "pod-resources"];
+/// What an agent and its plugins create in the kubelet's directory. Seccomp profiles are the
+/// administrator's.
+const KUBELET_ENTRIES: [&str; 5] = [
+    "pods",
+    "plugins",
+    "plugins_registry",
+    "device-plugins",
+    "pod-resources",
+];
 
-/// Unmounts the volumes of pods, and deletes the files that they have outside the data directory. Other programs may
-/// use the same directories, so the kubelet's is emptied only if the agent `has_created` it.
+/// Unmounts the volumes of pods, and deletes the files that they have outside the data directory.
+/// Other programs may use the same directories, so the kubelet's is emptied only if the agent
+/// `has_created` it.
 ///
 /// # Errors
 /// The first failure, with its path.
 pub fn erase_pods(config: &AgentConfig, has_created_kubelet_dir: bool) -> io::Result<()> {
     let files = config.files();
     let (pods, kubelet) = (config.data_dir.join("pods"), files.kubelet_dir());
-    let uids = entries(&pods).into_iter().filter_map(|pod| Some(pod.file_name()?.to_str()?.to_owned()));
+    let uids = entries(&pods)
+        .into_iter()
+        .filter_map(|pod| Some(pod.file_name()?.to_str()?.to_owned()));
     let uids: Vec<String> = uids.collect();
     let own: Vec<PathBuf> = if has_created_kubelet_dir {
         KUBELET_ENTRIES.map(|entry| kubelet.join(entry)).into()
     } else {
-        uids.iter().map(|uid| kubelet.join("pods").join(uid)).collect()
+        uids.iter()
+            .map(|uid| kubelet.join("pods").join(uid))
+            .collect()
     };
     unmount_below(own.iter().chain([&pods]))?;
     own.iter().try_for_each(|path| remove(path))?;
     if let Some(dir) = &config.log_dir {
-        let is_ours = |path: &PathBuf| uids.iter().any(|uid| path.to_string_lossy().ends_with(&format!("_{uid}")));
-        entries(&dir.join("pods")).into_iter().filter(is_ours).try_for_each(|path| remove(&path))?;
-        let mut dangling = entries(&dir.join("containers")).into_iter().filter(|link| !link.exists());
+        let is_ours = |path: &PathBuf| {
+            uids.iter()
+                .any(|uid| path.to_string_lossy().ends_with(&format!("_{uid}")))
+        };
+        entries(&dir.join("pods"))
+            .into_iter()
+            .filter(is_ours)
+            .try_for_each(|path| remove(&path))?;
+        let mut dangling = entries(&dir.join("containers"))
+            .into_iter()
+            .filter(|link| !link.exists());
         dangling.try_for_each(|link| remove(&link))?;
     }
-    let logs = config.log_dir.iter().flat_map(|dir| [dir.join("pods"), dir.join("containers")]);
+    let logs = config
+        .log_dir
+        .iter()
+        .flat_map(|dir| [dir.join("pods"), dir.join("containers")]);
     let kubelets = has_created_kubelet_dir.then(|| kubelet.to_owned());
     for dir in logs.chain(kubelets) {
         // Fails if somebody else has files there.
@@ -52,9 +76,14 @@ pub fn erase_pods(config: &AgentConfig, has_created_kubelet_dir: bool) -> io::Re
 /// # Errors
 /// The failure, with the path.
 pub fn remove(path: &Path) -> io::Result<()> {
-    let real = path.parent().and_then(|parent| parent.canonicalize().ok()).zip(path.file_name());
+    let real = path
+        .parent()
+        .and_then(|parent| parent.canonicalize().ok())
+        .zip(path.file_name());
     if real.is_some_and(|(parent, name)| mount_points().contains(&parent.join(name))) {
-        return entries(path).iter().try_for_each(|entry| remove_tree(entry).map_err(|error| at(entry, &error)));
+        return entries(path)
+            .iter()
+            .try_for_each(|entry| remove_tree(entry).map_err(|error| at(entry, &error)));
     }
     remove_tree(path).map_err(|error| at(path, &error))
 }
@@ -62,7 +91,10 @@ pub fn remove(path: &Path) -> io::Result<()> {
 /// Those of CSI drivers, whose files belong to another machine.
 fn unmount_below<'a>(dirs: impl Iterator<Item = &'a PathBuf>) -> io::Result<()> {
     let dirs: Vec<PathBuf> = dirs.filter_map(|dir| dir.canonicalize().ok()).collect();
-    let is_below = |point: &PathBuf| dirs.iter().any(|dir| point.starts_with(dir) && point != dir);
+    let is_below = |point: &PathBuf| {
+        dirs.iter()
+            .any(|dir| point.starts_with(dir) && point != dir)
+    };
     for point in mount_points().into_iter().rev().filter(is_below) {
         match unmount(&point, UnmountFlags::DETACH | UnmountFlags::NOFOLLOW) {
             // It has gone with one of its peers.
@@ -76,7 +108,10 @@ fn unmount_below<'a>(dirs: impl Iterator<Item = &'a PathBuf>) -> io::Result<()> 
 fn mount_points() -> Vec<PathBuf> {
     let table = std::fs::read("/proc/self/mountinfo").unwrap_or_default();
     let lines = table.split(|byte| *byte == b'\n');
-    lines.filter_map(|line| line.split(|byte| *byte == b' ').nth(4)).map(unescaped).collect()
+    lines
+        .filter_map(|line| line.split(|byte| *byte == b' ').nth(4))
+        .map(unescaped)
+        .collect()
 }
 
 /// The kernel writes spaces and the like as `\040`.
@@ -85,14 +120,23 @@ fn unescaped(field: &[u8]) -> PathBuf {
     let mut path = parts.next().unwrap_or_default().to_vec();
     for part in parts {
         let (digits, rest) = part.split_at(part.len().min(3));
-        path.extend(str::from_utf8(digits).ok().and_then(|digits| u8::from_str_radix(digits, 8).ok()));
+        path.extend(
+            str::from_utf8(digits)
+                .ok()
+                .and_then(|digits| u8::from_str_radix(digits, 8).ok()),
+        );
         path.extend(rest);
     }
     OsString::from_vec(path).into()
 }
 
 fn entries(dir: &Path) -> Vec<PathBuf> {
-    std::fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path()).collect()
+    std::fs::read_dir(dir)
+        .into_iter()
+        .flatten()
+        .flatten()
+        .map(|entry| entry.path())
+        .collect()
 }
 
 fn at(path: &Path, error: &io::Error) -> io::Error {

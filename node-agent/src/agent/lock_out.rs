@@ -1,8 +1,8 @@
 //! Ends an agent whose certificate the cluster has revoked.
 //!
-//! It exits, so that its next start can join again. Its pods go only if the server says that the Node was deleted,
-//! since the cluster then starts them elsewhere. Any other 401, as from a wrong clock, is an outage. Volumes always
-//! stay.
+//! It exits, so that its next start can join again. Its pods go only if the server says that the
+//! Node was deleted, since the cluster then starts them elsewhere. Any other 401, as from a wrong
+//! clock, is an outage. Volumes always stay.
 
 use std::collections::HashSet;
 
@@ -17,7 +17,10 @@ use crate::runtime::{ContainerState, Runtime, RuntimeEvent};
 
 /// The agent's features must have ended, or they would restart the containers.
 pub(super) async fn leave(config: &AgentConfig, lock_out: LockOut) -> AgentError {
-    let LockOut { is_node_deleted, why } = lock_out;
+    let LockOut {
+        is_node_deleted,
+        why,
+    } = lock_out;
     let pods = if !is_node_deleted {
         "its pods keep running".to_owned()
     } else if let Err(error) = stop_pods(config).await {
@@ -37,11 +40,23 @@ pub(super) async fn leave(config: &AgentConfig, lock_out: LockOut) -> AgentError
 async fn stop_pods(config: &AgentConfig) -> Result<(), AgentError> {
     let runtime = Runtime::open(runtime_config(config)).await?;
     let mut events = runtime.events();
-    let containers = runtime.recover().await?.into_iter().flat_map(|pod| pod.containers);
-    let running = Vec::from_iter(containers.filter(|container| matches!(container.state, ContainerState::Running(_))));
+    let containers = runtime
+        .recover()
+        .await?
+        .into_iter()
+        .flat_map(|pod| pod.containers);
+    let running = Vec::from_iter(
+        containers.filter(|container| matches!(container.state, ContainerState::Running(_))),
+    );
     let stopping = async {
-        join_all(running.iter().map(|each| runtime.stop(&each.key.pod_uid, &each.key.name, LOCK_OUT_GRACE))).await;
-        let mut left = HashSet::<&String>::from_iter(running.iter().map(|container| &container.key.id));
+        join_all(
+            running
+                .iter()
+                .map(|each| runtime.stop(&each.key.pod_uid, &each.key.name, LOCK_OUT_GRACE)),
+        )
+        .await;
+        let mut left =
+            HashSet::<&String>::from_iter(running.iter().map(|container| &container.key.id));
         while !left.is_empty()
             && let Some(event) = events.recv().await
         {

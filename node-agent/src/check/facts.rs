@@ -1,6 +1,10 @@
-//! Looks at the machine. Kernel features are tried, because modules may be built in, or loaded on demand.
+//! Looks at the machine. Kernel features are tried, because modules may be built in, or loaded on
+//! demand.
 
-#![allow(clippy::disallowed_methods, reason = "spawns a thread and uses the disk")]
+#![allow(
+    clippy::disallowed_methods,
+    reason = "spawns a thread and uses the disk"
+)]
 
 use std::io;
 use std::net::{Ipv4Addr, TcpListener};
@@ -64,12 +68,22 @@ pub(super) struct Facts {
 
 impl Facts {
     pub(super) fn read(data_dir: &Path) -> Self {
-        let status = data_dir.ancestors().find_map(|directory| rustix::fs::statfs(directory).ok());
-        let kind = FILE_SYSTEMS.iter().find(|(magic, _)| status.is_some_and(|status| status.f_type as u32 == *magic));
+        let status = data_dir
+            .ancestors()
+            .find_map(|directory| rustix::fs::statfs(directory).ok());
+        let kind = FILE_SYSTEMS
+            .iter()
+            .find(|(magic, _)| status.is_some_and(|status| status.f_type as u32 == *magic));
         Self {
             is_root: rustix::process::geteuid().is_root(),
-            kernel_release: rustix::system::uname().release().to_string_lossy().into_owned(),
-            missing_controllers: ["cpu", "memory", "pids"].into_iter().filter(|name| !has_controller(name)).collect(),
+            kernel_release: rustix::system::uname()
+                .release()
+                .to_string_lossy()
+                .into_owned(),
+            missing_controllers: ["cpu", "memory", "pids"]
+                .into_iter()
+                .filter(|name| !has_controller(name))
+                .collect(),
             closed_firewall: closed_firewall(&base_chains().unwrap_or_default()),
             data_dir: data_dir.to_owned(),
             file_system: kind.map(|(_, name)| *name),
@@ -85,13 +99,18 @@ impl Facts {
             TcpListener::bind((Ipv4Addr::UNSPECIFIED, port))
                 .is_err_and(|error| error.kind() == io::ErrorKind::AddrInUse)
         };
-        self.taken_ports = PORTS.into_iter().filter(|(port, ..)| is_taken(*port)).collect();
+        self.taken_ports = PORTS
+            .into_iter()
+            .filter(|(port, ..)| is_taken(*port))
+            .collect();
         if self.is_root {
             let mut chains = base_chains().unwrap_or_default();
             // The agent opens those of iptables itself.
             chains.retain(|chain| chain.filter().is_none());
             self.obstacle = obstacle(&chains, bridge).unwrap_or_default();
-            self.missing_modules = std::thread::spawn(missing_modules).join().expect("invariant: probes do not panic");
+            self.missing_modules = std::thread::spawn(missing_modules)
+                .join()
+                .expect("invariant: probes do not panic");
         }
         self
     }
@@ -99,27 +118,43 @@ impl Facts {
 
 fn has_controller(name: &str) -> bool {
     let unified = machine::read("/sys/fs/cgroup/cgroup.controllers");
-    unified.split_whitespace().any(|each| each == name) || Path::new("/sys/fs/cgroup").join(name).join("tasks").exists()
+    unified.split_whitespace().any(|each| each == name)
+        || Path::new("/sys/fs/cgroup")
+            .join(name)
+            .join("tasks")
+            .exists()
 }
 
 fn closed_firewall(chains: &[BaseChain]) -> Option<Firewall> {
     if chains.iter().any(BaseChain::is_of_firewalld) {
-        let zones = std::fs::read_dir("/etc/firewalld/zones").into_iter().flatten().filter_map(Result::ok);
+        let zones = std::fs::read_dir("/etc/firewalld/zones")
+            .into_iter()
+            .flatten()
+            .filter_map(Result::ok);
         return zones
             .map(|zone| machine::read(zone.path()))
             .all(|zone| !zone.contains("10250"))
             .then_some(Firewall::Firewalld);
     }
-    let filters = Filter::all(chains).into_iter().filter(|filter| filter.family == Family::V4);
+    let filters = Filter::all(chains)
+        .into_iter()
+        .filter(|filter| filter.family == Family::V4);
     let mut listings = filters.filter_map(|filter| filter.list().ok());
-    let closed = listings.find(|listing| drops_by_default(listing, "INPUT") && !listing.contains("10250"))?;
-    Some(if closed.contains("-N ufw-") { Firewall::Ufw } else { Firewall::Other })
+    let closed = listings
+        .find(|listing| drops_by_default(listing, "INPUT") && !listing.contains("10250"))?;
+    Some(if closed.contains("-N ufw-") {
+        Firewall::Ufw
+    } else {
+        Firewall::Other
+    })
 }
 
 /// Moves the thread into a network namespace that ends with it.
 fn missing_modules() -> Vec<(&'static str, String)> {
     const BRIDGE: &str = "probe";
-    let overlay = fsopen("overlay", FsOpenFlags::FSOPEN_CLOEXEC).map(drop).map_err(io::Error::from);
+    let overlay = fsopen("overlay", FsOpenFlags::FSOPEN_CLOEXEC)
+        .map(drop)
+        .map_err(io::Error::from);
     let mut probes = vec![("overlay", "containers get no root file system", overlay)];
     match unshare_network_of_thread().and_then(|()| Netlink::open()) {
         Ok(mut netlink) => {
@@ -136,12 +171,18 @@ fn missing_modules() -> Vec<(&'static str, String)> {
                 "Services do not work",
                 rules,
             ));
-            let tunnel = netlink.create_vxlan("tunnel", Tunnel::to(Network::LOOPBACK), None, VXLAN_PORT);
+            let tunnel =
+                netlink.create_vxlan("tunnel", Tunnel::to(Network::LOOPBACK), None, VXLAN_PORT);
             probes.push(("vxlan", "pods behind a router cannot be reached", tunnel));
         }
-        Err(error) => probes.push(("bridge veth", "network namespaces cannot be created", Err(error))),
+        Err(error) => probes.push((
+            "bridge veth",
+            "network namespaces cannot be created",
+            Err(error),
+        )),
     }
-    let failure =
-        |(modules, effect, result): (_, &str, io::Result<()>)| Some((modules, format!("{effect}: {}", result.err()?)));
+    let failure = |(modules, effect, result): (_, &str, io::Result<()>)| {
+        Some((modules, format!("{effect}: {}", result.err()?)))
+    };
     probes.into_iter().filter_map(failure).collect()
 }

@@ -8,8 +8,8 @@ use kontiki_rules::backoff::Backoff;
 use crate::client::outage::warn_unless_outage;
 use crate::limits::{API_RETRY_FIRST, API_RETRY_MAX};
 
-/// An endless sequence of delays that double up to a limit. Starts short, because another API server may take over at
-/// once.
+/// An endless sequence of delays that double up to a limit. Starts short, because another API
+/// server may take over at once.
 #[derive(Debug, Clone)]
 pub(crate) struct ApiBackoff(Backoff);
 

@@ -1,12 +1,13 @@
 //! A Kubernetes client that fails over between API servers.
 //!
-//! All requests go to the current server until it is unreachable, times out or is unavailable; then the next one
-//! becomes current. A request that the server may have processed is retried only if it is a read. For a write the
-//! caller gets the error and decides whether a retry is safe. New servers and credentials apply from the next request;
-//! requests in flight, such as watches, keep their connection.
+//! All requests go to the current server until it is unreachable, times out or is unavailable; then
+//! the next one becomes current. A request that the server may have processed is retried only if it
+//! is a read. For a write the caller gets the error and decides whether a retry is safe. New
+//! servers and credentials apply from the next request; requests in flight, such as watches, keep
+//! their connection.
 //!
-//! A server that has lost power closes no connections. A timeout therefore ends all watches, so that they resume on the
-//! next server.
+//! A server that has lost power closes no connections. A timeout therefore ends all watches, so
+//! that they resume on the next server.
 
 #![allow(clippy::disallowed_methods, reason = "reads the clock")]
 
@@ -49,7 +50,10 @@ impl LockOut {
         let status: serde_json::Value = serde_json::from_slice(body).ok()?;
         let is_node_deleted = status["reason"] == kontiki_rules::NODE_DELETED;
         let why = kontiki_rules::text::escaped(status["message"].as_str()?).into_owned();
-        (is_node_deleted || status["reason"] == kontiki_rules::REVOKED).then_some(Self { is_node_deleted, why })
+        (is_node_deleted || status["reason"] == kontiki_rules::REVOKED).then_some(Self {
+            is_node_deleted,
+            why,
+        })
     }
 }
 
@@ -89,17 +93,31 @@ pub(crate) fn client(
 ) -> Result<kube::Client, kube::Error> {
     let servers = clients(&access.borrow_and_update())?;
     let (watches, outage) = Default::default();
-    let state = Arc::new(Mutex::new(State { access, servers, current: 0, watches, outage, cluster }));
+    let state = Arc::new(Mutex::new(State {
+        access,
+        servers,
+        current: 0,
+        watches,
+        outage,
+        cluster,
+    }));
     Ok(kube::Client::new(Failover { state, lock_out }, "default"))
 }
 
 fn clients(access: &ClusterAccess) -> Result<Arc<[Server]>, kube::Error> {
-    assert!(!access.servers.is_empty(), "invariant: there is at least one API server");
+    assert!(
+        !access.servers.is_empty(),
+        "invariant: there is at least one API server"
+    );
     let single = |mut config: kube::Config| {
         config.connect_timeout = Some(API_CONNECT_TIMEOUT);
         // Failover replaces retries on the same server.
         config.default_retry = false;
-        let name = config.cluster_url.authority().map(ToString::to_string).unwrap_or_default();
+        let name = config
+            .cluster_url
+            .authority()
+            .map(ToString::to_string)
+            .unwrap_or_default();
         kube::Client::try_from(config).map(|client| Server { name, client })
     };
     access.servers.iter().cloned().map(single).collect()
@@ -129,8 +147,14 @@ impl Failover {
         let is_read = matches!(parts.method, Method::GET | Method::HEAD);
         let mut last = None;
         let servers = self.servers();
-        let is_watch = parts.uri.query().is_some_and(|query| query.split('&').any(|pair| pair == "watch=true"));
-        let shortened = parts.extensions.get::<FailOverAfter>().filter(|_| servers.len() > 1);
+        let is_watch = parts
+            .uri
+            .query()
+            .is_some_and(|query| query.split('&').any(|pair| pair == "watch=true"));
+        let shortened = parts
+            .extensions
+            .get::<FailOverAfter>()
+            .filter(|_| servers.len() > 1);
         let timeout = shortened.map_or(API_RESPONSE_TIMEOUT, |after| after.0);
         for _ in 0..servers.len() {
             let end = is_watch.then(|| self.state.lock().watches.clone());
@@ -138,7 +162,10 @@ impl Failover {
             let (server, sent_at) = (&servers[at], Instant::now());
             let request = Request::from_parts(parts.clone(), Body::from(body.clone()));
             let answer = tokio::time::timeout(timeout, self.exchange(server, request)).await;
-            let code = answer.as_ref().ok().and_then(|answer| Some(answer.as_ref().ok()?.status()));
+            let code = answer
+                .as_ref()
+                .ok()
+                .and_then(|answer| Some(answer.as_ref().ok()?.status()));
             let duration_s = sent_at.elapsed().as_secs_f64();
             standard::count_request(
                 &server.name,
@@ -156,16 +183,24 @@ impl Failover {
                     Some(mismatch) => (mismatch.to_string(), true, Some(response)),
                     None => (response.status().to_string(), is_read, Some(response)),
                 },
-                Ok(Err(error)) => (root_cause(&error), is_read || is_connect_failure(&error), None),
+                Ok(Err(error)) => (
+                    root_cause(&error),
+                    is_read || is_connect_failure(&error),
+                    None,
+                ),
                 Err(_) => {
                     std::mem::take(&mut self.state.lock().watches).cancel();
                     (format!("no response within {timeout:?}"), is_read, None)
                 }
             };
             self.fail_over(at);
-            self.state.lock().outage.failed(&server.name, &cause, sent_at, Instant::now());
+            self.state
+                .lock()
+                .outage
+                .failed(&server.name, &cause, sent_at, Instant::now());
             let response = response.map(|response| response.map(|body| until(end, body)));
-            last = Some(response.ok_or_else(|| BoxError::from(format!("{}: {cause}", server.name))));
+            last =
+                Some(response.ok_or_else(|| BoxError::from(format!("{}: {cause}", server.name))));
             if !may_retry {
                 break;
             }
@@ -174,7 +209,11 @@ impl Failover {
     }
 
     /// Sends a request, and notices a refusal of the node's certificate.
-    async fn exchange(&self, server: &Server, mut request: Request<Body>) -> Result<Response<Body>, kube::Error> {
+    async fn exchange(
+        &self,
+        server: &Server,
+        mut request: Request<Body>,
+    ) -> Result<Response<Body>, kube::Error> {
         self.state.lock().cluster.announce(request.headers_mut());
         let response = server.client.send(request).await?;
         self.follow_epoch(&response);
@@ -203,7 +242,9 @@ impl Failover {
         if code == StatusCode::UNAUTHORIZED {
             let lock_out = self.lock_out.borrow();
             let unexplained = "it does not accept the node's certificate; compare the clocks";
-            let cause = lock_out.as_ref().map_or(unexplained, |lock_out| &lock_out.why);
+            let cause = lock_out
+                .as_ref()
+                .map_or(unexplained, |lock_out| &lock_out.why);
             outage.failed(&server.name, cause, sent_at, Instant::now());
         } else if !is_read {
             outage.wrote(&server.name, sent_at, Instant::now());
@@ -218,7 +259,9 @@ impl Failover {
             let clients = clients(&state.access.borrow_and_update());
             match clients {
                 Ok(servers) => (state.servers, state.current) = (servers, 0),
-                Err(error) => tracing::error!(%error, "cannot use the new API servers or credentials"),
+                Err(error) => {
+                    tracing::error!(%error, "cannot use the new API servers or credentials")
+                }
             }
         }
         state.servers.clone()
@@ -236,19 +279,27 @@ impl Failover {
 
 fn until(end: Option<CancellationToken>, body: Body) -> ResponseBody {
     match end {
-        Some(end) => StreamBody::new(BodyStream::new(body).take_until(end.cancelled_owned())).boxed_unsync(),
+        Some(end) => {
+            StreamBody::new(BodyStream::new(body).take_until(end.cancelled_owned())).boxed_unsync()
+        }
         None => body.boxed_unsync(),
     }
 }
 
 /// Whether the server is up but cannot serve, e.g. because the store has no leader.
 fn is_unavailable(status: StatusCode) -> bool {
-    matches!(status, StatusCode::BAD_GATEWAY | StatusCode::SERVICE_UNAVAILABLE | StatusCode::GATEWAY_TIMEOUT)
+    matches!(
+        status,
+        StatusCode::BAD_GATEWAY | StatusCode::SERVICE_UNAVAILABLE | StatusCode::GATEWAY_TIMEOUT
+    )
 }
 
 /// The outer errors only say which layer has failed.
 fn root_cause(error: &(dyn std::error::Error + 'static)) -> String {
-    std::iter::successors(Some(error), |&error| error.source()).last().unwrap_or(error).to_string()
+    std::iter::successors(Some(error), |&error| error.source())
+        .last()
+        .unwrap_or(error)
+        .to_string()
 }
 
 /// Whether the request was certainly not sent.
@@ -293,7 +344,11 @@ mod tests {
     }
 
     fn client(servers: Vec<kube::Config>) -> Result<kube::Client, kube::Error> {
-        super::client(watch::channel(access(servers)).1, no_cluster(), watch::Sender::default())
+        super::client(
+            watch::channel(access(servers)).1,
+            no_cluster(),
+            watch::Sender::default(),
+        )
     }
 
     fn no_cluster() -> KnownCluster {
@@ -301,14 +356,24 @@ mod tests {
     }
 
     fn access(servers: Vec<kube::Config>) -> ClusterAccess {
-        ClusterAccess { servers, certificate: Vec::new(), key: Vec::new(), client_authority: Vec::new() }
+        ClusterAccess {
+            servers,
+            certificate: Vec::new(),
+            key: Vec::new(),
+            client_authority: Vec::new(),
+        }
     }
 
     const OK: &str = "HTTP/1.1 200 OK\r\ncontent-length: 2\r\nconnection: close\r\n\r\nok";
-    const UNAVAILABLE: &str = "HTTP/1.1 503 Service Unavailable\r\ncontent-length: 2\r\nconnection: close\r\n\r\nno";
+    const UNAVAILABLE: &str =
+        "HTTP/1.1 503 Service Unavailable\r\ncontent-length: 2\r\nconnection: close\r\n\r\nno";
 
     async fn send(client: &kube::Client, method: Method) -> Result<StatusCode, kube::Error> {
-        let request = Request::builder().method(method).uri("/x").body(Body::from(b"body".to_vec())).unwrap();
+        let request = Request::builder()
+            .method(method)
+            .uri("/x")
+            .body(Body::from(b"body".to_vec()))
+            .unwrap();
         client.send(request).await.map(|response| response.status())
     }
 
@@ -321,11 +386,15 @@ mod tests {
 
     #[tokio::test]
     async fn reads_are_retried_and_writes_are_not() {
-        let servers = || async { vec![config(server(UNAVAILABLE).await), config(server(OK).await)] };
+        let servers =
+            || async { vec![config(server(UNAVAILABLE).await), config(server(OK).await)] };
         let reading = client(servers().await).unwrap();
         assert_eq!(send(&reading, Method::GET).await.unwrap(), StatusCode::OK);
         let writing = client(servers().await).unwrap();
-        assert_eq!(send(&writing, Method::POST).await.unwrap(), StatusCode::SERVICE_UNAVAILABLE);
+        assert_eq!(
+            send(&writing, Method::POST).await.unwrap(),
+            StatusCode::SERVICE_UNAVAILABLE
+        );
         assert_eq!(
             send(&writing, Method::POST).await.unwrap(),
             StatusCode::OK,
@@ -347,19 +416,45 @@ mod tests {
         let last = free_port();
         let client = client(vec![config(free_port()), config(last)]).unwrap();
         let error = send(&client, Method::GET).await.unwrap_err().to_string();
-        assert!(error.contains(&format!("127.0.0.1:{last}: Connection refused")), "{error}");
+        assert!(
+            error.contains(&format!("127.0.0.1:{last}: Connection refused")),
+            "{error}"
+        );
     }
 
     #[tokio::test]
     async fn only_a_401_that_names_a_revocation_locks_the_node_out() {
-        for (reason, is_node_deleted) in [("Unauthorized", None), ("Revoked", Some(false)), ("NodeDeleted", Some(true))]
-        {
+        for (reason, is_node_deleted) in [
+            ("Unauthorized", None),
+            ("Revoked", Some(false)),
+            ("NodeDeleted", Some(true)),
+        ] {
             let status = format!(r#"{{"reason": "{reason}", "message": "why"}}"#);
-            let response = format!("HTTP/1.1 401 Unauthorized\r\ncontent-length: {}\r\n\r\n{status}", status.len());
-            let (servers, lock_out) = (vec![config(server(response.leak()).await)], watch::Sender::default());
-            let client = super::client(watch::channel(access(servers)).1, no_cluster(), lock_out.clone()).unwrap();
-            assert_eq!(send(&client, Method::GET).await.unwrap(), StatusCode::UNAUTHORIZED);
-            assert_eq!(lock_out.borrow().as_ref().map(|lock_out| lock_out.is_node_deleted), is_node_deleted);
+            let response = format!(
+                "HTTP/1.1 401 Unauthorized\r\ncontent-length: {}\r\n\r\n{status}",
+                status.len()
+            );
+            let (servers, lock_out) = (
+                vec![config(server(response.leak()).await)],
+                watch::Sender::default(),
+            );
+            let client = super::client(
+                watch::channel(access(servers)).1,
+                no_cluster(),
+                lock_out.clone(),
+            )
+            .unwrap();
+            assert_eq!(
+                send(&client, Method::GET).await.unwrap(),
+                StatusCode::UNAUTHORIZED
+            );
+            assert_eq!(
+                lock_out
+                    .borrow()
+                    .as_ref()
+                    .map(|lock_out| lock_out.is_node_deleted),
+                is_node_deleted
+            );
         }
     }
 }

@@ -1,7 +1,8 @@
-//! One log line when the API stops answering, and one when it is back, however many requests fail in between.
+//! One log line when the API stops answering, and one when it is back, however many requests fail
+//! in between.
 //!
-//! Only a write ends an outage: a server without a quorum still answers reads from its caches. The node's Lease is
-//! written every second.
+//! Only a write ends an outage: a server without a quorum still answers reads from its caches. The
+//! node's Lease is written every second.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -25,8 +26,8 @@ pub(crate) fn is_ongoing() -> bool {
     IS_ONGOING.load(Ordering::Relaxed)
 }
 
-/// Tells outages from the outcomes of requests. One that was sent before the last change says nothing about the
-/// present.
+/// Tells outages from the outcomes of requests. One that was sent before the last change says
+/// nothing about the present.
 #[derive(Debug, Default)]
 pub(super) struct Outage {
     is_ongoing: bool,
@@ -42,18 +43,30 @@ impl Outage {
 
     pub(super) fn wrote(&mut self, server: &str, sent_at: Instant, now: Instant) {
         if let Some(length) = self.change(false, sent_at, now) {
-            tracing::info!(server, "the API is back after {:.1} s", length.as_secs_f64());
+            tracing::info!(
+                server,
+                "the API is back after {:.1} s",
+                length.as_secs_f64()
+            );
         }
     }
 
     /// How long the previous state lasted, if this is a change.
     fn change(&mut self, is_ongoing: bool, sent_at: Instant, now: Instant) -> Option<Duration> {
-        if self.is_ongoing == is_ongoing || self.changed_at.is_some_and(|changed_at| sent_at < changed_at) {
+        if self.is_ongoing == is_ongoing
+            || self
+                .changed_at
+                .is_some_and(|changed_at| sent_at < changed_at)
+        {
             return None;
         }
         self.is_ongoing = is_ongoing;
         IS_ONGOING.store(is_ongoing, Ordering::Relaxed);
-        Some(self.changed_at.replace(now).map_or(Duration::ZERO, |before| now - before))
+        Some(
+            self.changed_at
+                .replace(now)
+                .map_or(Duration::ZERO, |before| now - before),
+        )
     }
 }
 
@@ -65,7 +78,8 @@ mod tests {
     fn an_outage_has_one_beginning_and_one_end() {
         let (mut outage, start) = (Outage::default(), Instant::now());
         let at = |second| start + Duration::from_secs(second);
-        // Whether it failed, when it was sent, when it ended, and for how long the state before had lasted.
+        // Whether it failed, when it was sent, when it ended, and for how long the state before had
+        // lasted.
         for (has_failed, sent_s, ended_s, changed_after_s) in [
             (false, 0, 0, None),
             (true, 1, 2, Some(0)),
@@ -76,7 +90,11 @@ mod tests {
             (true, 19, 20, Some(11)),
         ] {
             let changed = outage.change(has_failed, at(sent_s), at(ended_s));
-            assert_eq!(changed, changed_after_s.map(Duration::from_secs), "at {ended_s}");
+            assert_eq!(
+                changed,
+                changed_after_s.map(Duration::from_secs),
+                "at {ended_s}"
+            );
         }
     }
 }

@@ -3,7 +3,8 @@
 use async_trait::async_trait;
 use k8s_openapi::api::certificates::v1::{ClusterTrustBundle, PodCertificateRequestStatus};
 use k8s_openapi::api::core::v1::{
-    ConfigMap, PersistentVolume, PersistentVolumeClaim, Pod, PodCertificateProjection, Secret, Service,
+    ConfigMap, PersistentVolume, PersistentVolumeClaim, Pod, PodCertificateProjection, Secret,
+    Service,
 };
 use k8s_openapi::jiff::Timestamp;
 use serde_json::Value;
@@ -11,15 +12,24 @@ use serde_json::Value;
 /// The API requests of a pod worker.
 #[async_trait]
 pub trait PodApi: Send + Sync {
-    async fn config_map(&self, namespace: &str, name: &str) -> Result<Option<ConfigMap>, ApiFailure>;
+    async fn config_map(
+        &self,
+        namespace: &str,
+        name: &str,
+    ) -> Result<Option<ConfigMap>, ApiFailure>;
     async fn secret(&self, namespace: &str, name: &str) -> Result<Option<Secret>, ApiFailure>;
-    async fn claim(&self, namespace: &str, name: &str) -> Result<Option<PersistentVolumeClaim>, ApiFailure>;
+    async fn claim(
+        &self,
+        namespace: &str,
+        name: &str,
+    ) -> Result<Option<PersistentVolumeClaim>, ApiFailure>;
     async fn volume(&self, name: &str) -> Result<Option<PersistentVolume>, ApiFailure>;
     /// The handler of a RuntimeClass.
     async fn runtime_handler(&self, class: &str) -> Result<String, ApiFailure>;
     /// Whether the pod still exists and is not being deleted.
     async fn is_wanted(&self, pod: &Pod) -> Result<bool, ApiFailure>;
-    /// Requests a token for the pod's service account, bound to the pod. Returns it with its expiry.
+    /// Requests a token for the pod's service account, bound to the pod. Returns it with its
+    /// expiry.
     async fn token(
         &self,
         pod: &Pod,
@@ -40,11 +50,21 @@ pub trait PodApi: Send + Sync {
         Err(no_certificates())
     }
     /// The status of such a request, after a short wait for its signer.
-    async fn await_certificate(&self, _pod: &Pod, _name: &str) -> Result<PodCertificateRequestStatus, ApiFailure> {
+    async fn await_certificate(
+        &self,
+        _pod: &Pod,
+        _name: &str,
+    ) -> Result<PodCertificateRequestStatus, ApiFailure> {
         Err(no_certificates())
     }
     /// Applies `status` as a strategic merge patch, if the pod still has this uid.
-    async fn patch_status(&self, namespace: &str, name: &str, uid: &str, status: &Value) -> Result<(), ApiFailure>;
+    async fn patch_status(
+        &self,
+        namespace: &str,
+        name: &str,
+        uid: &str,
+        status: &Value,
+    ) -> Result<(), ApiFailure>;
     /// Deletes the object without a grace period, if the pod still has this uid.
     async fn delete(&self, namespace: &str, name: &str, uid: &str) -> Result<(), ApiFailure>;
     /// All Services of the cluster. Waits for the first complete list.

@@ -1,7 +1,8 @@
 //! Records Kubernetes Events.
 //!
-//! Notes pass through a bounded queue to a single task, so a slow API never blocks a pod; when the queue is full, new
-//! notes are dropped. A repeated note increments the count of the existing Event.
+//! Notes pass through a bounded queue to a single task, so a slow API never blocks a pod; when the
+//! queue is full, new notes are dropped. A repeated note increments the count of the existing
+//! Event.
 
 #![allow(clippy::disallowed_methods, reason = "reads the clock")]
 
@@ -29,7 +30,8 @@ struct Entry {
     due: Instant,
 }
 
-/// Creates a recorder and the task that writes Events. The task ends when the last clone of the recorder is dropped.
+/// Creates a recorder and the task that writes Events. The task ends when the last clone of the
+/// recorder is dropped.
 pub(crate) fn recorder(client: Client, node_name: String) -> (Recorder, impl Future<Output = ()>) {
     let (queue, mut notes) = mpsc::channel::<Entry>(EVENT_QUEUE_LEN);
     let task = async move {
@@ -65,21 +67,50 @@ impl Recorder {
     pub(crate) fn record_node(&self, node_name: &str, note: Note) {
         let (name, uid) = (Some(node_name.to_owned()), Some(node_name.to_owned()));
         self.record_object(
-            ObjectReference { kind: Some("Node".to_owned()), name, uid, ..ObjectReference::default() },
+            ObjectReference {
+                kind: Some("Node".to_owned()),
+                name,
+                uid,
+                ..ObjectReference::default()
+            },
             note,
         );
     }
 
     pub(crate) fn record_object(&self, about: ObjectReference, note: Note) {
-        let Note { is_warning, reason, message, field_path: _ } = note;
-        let record = EventRecord { about, component: COMPONENT, warning: is_warning, reason, message };
-        if self.queue.try_send(Entry { record, at: Timestamp::now(), due: Instant::now() + EVENT_DELAY }).is_err() {
+        let Note {
+            is_warning,
+            reason,
+            message,
+            field_path: _,
+        } = note;
+        let record = EventRecord {
+            about,
+            component: COMPONENT,
+            warning: is_warning,
+            reason,
+            message,
+        };
+        if self
+            .queue
+            .try_send(Entry {
+                record,
+                at: Timestamp::now(),
+                due: Instant::now() + EVENT_DELAY,
+            })
+            .is_err()
+        {
             tracing::debug!("dropping an Event: the queue is full");
         }
     }
 }
 
-async fn write(client: &Client, series: &mut Series, record: &EventRecord, at: Timestamp) -> Result<(), kube::Error> {
+async fn write(
+    client: &Client,
+    series: &mut Series,
+    record: &EventRecord,
+    at: Timestamp,
+) -> Result<(), kube::Error> {
     let events = Api::<Event>::namespaced(client.clone(), record.namespace());
     loop {
         match series.next_write(record, at) {
@@ -88,7 +119,10 @@ async fn write(client: &Client, series: &mut Series, record: &EventRecord, at: T
                 return created.map(drop).inspect_err(|_| series.forget(&name));
             }
             Write::Repeat { name, patch } => {
-                match events.patch(&name, &PatchParams::default(), &Patch::Merge(patch)).await {
+                match events
+                    .patch(&name, &PatchParams::default(), &Patch::Merge(patch))
+                    .await
+                {
                     // The Event has expired, so the next round creates a new one.
                     Err(kube::Error::Api(status)) if status.code == 404 => series.forget(&name),
                     other => return other.map(drop),

@@ -1,9 +1,10 @@
 //! Makes a watcher list again if the cluster may have been restored from a snapshot.
 //!
-//! kube-runtime resumes at its last resource version until it gets 410. After a restore, that version is either ahead
-//! of the store, for which the server sends another error, or the store has reached it again through other changes. No
-//! server can notice the latter, but it says for how long it has followed the store. If it began after this watcher's
-//! last request, a restore is possible. This costs little: a server that has restarted mostly answers 410 anyway.
+//! kube-runtime resumes at its last resource version until it gets 410. After a restore, that
+//! version is either ahead of the store, for which the server sends another error, or the store has
+//! reached it again through other changes. No server can notice the latter, but it says for how
+//! long it has followed the store. If it began after this watcher's last request, a restore is
+//! possible. This costs little: a server that has restarted mostly answers 410 anyway.
 
 #![allow(clippy::disallowed_methods, reason = "reads the clock")]
 
@@ -36,9 +37,14 @@ pub(crate) fn for_watcher(client: &Client) -> Client {
             let sent = Instant::now();
             let response = client.send(request).await?;
             let silence = last.lock().map(|last| last.elapsed());
-            if history_age(&response).zip(silence).is_some_and(|(age, silence)| age < silence) {
+            if history_age(&response)
+                .zip(silence)
+                .is_some_and(|(age, silence)| age < silence)
+            {
                 let gone = Full::new(Bytes::from_static(GONE.as_bytes()));
-                return Ok(Response::new(gone.map_err(|never| match never {}).boxed_unsync()));
+                return Ok(Response::new(
+                    gone.map_err(|never| match never {}).boxed_unsync(),
+                ));
             }
             if response.status().is_success() {
                 *last.lock() = Some(sent);
@@ -50,17 +56,30 @@ pub(crate) fn for_watcher(client: &Client) -> Client {
 }
 
 fn history_age(response: &Response<Body>) -> Option<Duration> {
-    response.headers().get(HISTORY_AGE_HEADER)?.to_str().ok()?.parse().ok().map(Duration::from_millis)
+    response
+        .headers()
+        .get(HISTORY_AGE_HEADER)?
+        .to_str()
+        .ok()?
+        .parse()
+        .ok()
+        .map(Duration::from_millis)
 }
 
 /// The error is the whole body of its response.
 fn expire_if_too_large(body: Body) -> UnsyncBoxBody<Bytes, kube::Error> {
     let expire = |data: Bytes| {
         let is_error = data.starts_with(br#"{"type":"ERROR""#);
-        let is_too_large = is_error && String::from_utf8_lossy(&data).contains("ResourceVersionTooLarge");
-        if is_too_large { Bytes::from_static(GONE.as_bytes()) } else { data }
+        let is_too_large =
+            is_error && String::from_utf8_lossy(&data).contains("ResourceVersionTooLarge");
+        if is_too_large {
+            Bytes::from_static(GONE.as_bytes())
+        } else {
+            data
+        }
     };
-    body.map_frame(move |frame| frame.map_data(expire)).boxed_unsync()
+    body.map_frame(move |frame| frame.map_data(expire))
+        .boxed_unsync()
 }
 
 #[cfg(test)]
@@ -74,24 +93,38 @@ mod tests {
 
     use super::*;
 
-    const ADDED: &str = r#"{"type":"ADDED","object":{"metadata":{"name":"a","resourceVersion":"6"}}}"#;
-    const TOO_LARGE: &str =
-        r#"{"type":"ERROR","object":{"code":504,"details":{"causes":[{"reason":"ResourceVersionTooLarge"}]}}}"#;
+    const ADDED: &str =
+        r#"{"type":"ADDED","object":{"metadata":{"name":"a","resourceVersion":"6"}}}"#;
+    const TOO_LARGE: &str = r#"{"type":"ERROR","object":{"code":504,"details":{"causes":[{"reason":"ResourceVersionTooLarge"}]}}}"#;
 
     /// What a watcher does after its first list, if each watch gets this answer.
     async fn next_step(event: &'static str, age_ms: u64) -> Event<Pod> {
         let server = tower::service_fn(move |request: Request<Body>| async move {
-            let is_watch = request.uri().query().is_some_and(|query| query.contains("watch=true"));
-            let body = if is_watch { event } else { r#"{"metadata":{"resourceVersion":"5"},"items":[]}"# };
+            let is_watch = request
+                .uri()
+                .query()
+                .is_some_and(|query| query.contains("watch=true"));
+            let body = if is_watch {
+                event
+            } else {
+                r#"{"metadata":{"resourceVersion":"5"},"items":[]}"#
+            };
             let mut response = Response::new(Body::from(body.as_bytes().to_vec()));
             if is_watch {
-                response.headers_mut().insert(HISTORY_AGE_HEADER, age_ms.into());
+                response
+                    .headers_mut()
+                    .insert(HISTORY_AGE_HEADER, age_ms.into());
             }
             Ok::<_, Infallible>(response)
         });
         let pods = Api::<Pod>::all(for_watcher(&Client::new(server, "default")));
-        let events = watcher(pods, watcher::Config::default()).take(4).filter_map(async |event| event.ok());
-        std::pin::pin!(events.skip(2)).next().await.expect("the watcher is stuck")
+        let events = watcher(pods, watcher::Config::default())
+            .take(4)
+            .filter_map(async |event| event.ok());
+        std::pin::pin!(events.skip(2))
+            .next()
+            .await
+            .expect("the watcher is stuck")
     }
 
     #[tokio::test]

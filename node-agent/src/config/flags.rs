@@ -1,6 +1,7 @@
 //! Parses the values of the agent's flags, in the kubelet's syntax.
 //!
-//! The API server would refuse a bad label or taint too, but the agent would retry its registration forever.
+//! The API server would refuse a bad label or taint too, but the agent would retry its registration
+//! forever.
 
 use std::time::Duration;
 
@@ -32,33 +33,55 @@ pub fn label(text: &str) -> Result<(String, String), String> {
 
 /// `KEY[=VALUE]:EFFECT`
 pub fn taint(text: &str) -> Result<Taint, String> {
-    let Some((rest, effect @ ("NoSchedule" | "PreferNoSchedule" | "NoExecute"))) = text.split_once(':') else {
+    let Some((rest, effect @ ("NoSchedule" | "PreferNoSchedule" | "NoExecute"))) =
+        text.split_once(':')
+    else {
         return Err("it must end in :NoSchedule, :PreferNoSchedule or :NoExecute".to_owned());
     };
     let (key, value) = key_and_value(rest)?;
-    Ok(Taint { key, value: Some(value).filter(|value| !value.is_empty()), effect: effect.to_owned(), time_added: None })
+    Ok(Taint {
+        key,
+        value: Some(value).filter(|value| !value.is_empty()),
+        effect: effect.to_owned(),
+        time_added: None,
+    })
 }
 
 /// `RESOURCE=QUANTITY`
 pub fn reserved(text: &str) -> Result<Reserved, String> {
     let (resource, amount) = match text.split_once('=') {
         Some((resource @ "cpu", amount)) => (resource, quantity::milli(amount)),
-        Some((resource @ ("memory" | "ephemeral-storage" | "pid"), amount)) => (resource, quantity::units(amount)),
+        Some((resource @ ("memory" | "ephemeral-storage" | "pid"), amount)) => {
+            (resource, quantity::units(amount))
+        }
         _ => return Err("it must start with cpu=, memory=, ephemeral-storage= or pid=".to_owned()),
     };
-    let amount = amount.filter(|amount| *amount >= 0).ok_or("expected a quantity such as 500m or 1Gi")?;
-    Ok(Reserved { resource: resource.to_owned(), amount })
+    let amount = amount
+        .filter(|amount| *amount >= 0)
+        .ok_or("expected a quantity such as 500m or 1Gi")?;
+    Ok(Reserved {
+        resource: resource.to_owned(),
+        amount,
+    })
 }
 
 /// A limit on processes. Zero or less is none.
 pub fn pids(text: &str) -> Result<u64, String> {
-    let count: i64 = text.parse().map_err(|_| "expected a number, or -1 for no limit")?;
-    Ok(if count > 0 { count.unsigned_abs().min(PIDS_UNLIMITED) } else { PIDS_UNLIMITED })
+    let count: i64 = text
+        .parse()
+        .map_err(|_| "expected a number, or -1 for no limit")?;
+    Ok(if count > 0 {
+        count.unsigned_abs().min(PIDS_UNLIMITED)
+    } else {
+        PIDS_UNLIMITED
+    })
 }
 
 /// A quantity of bytes, more than zero.
 pub fn size(text: &str) -> Result<u64, String> {
-    let bytes = quantity::units(text).filter(|bytes| *bytes > 0).ok_or("expected a size such as 10Mi")?;
+    let bytes = quantity::units(text)
+        .filter(|bytes| *bytes > 0)
+        .ok_or("expected a size such as 10Mi")?;
     Ok(bytes.unsigned_abs())
 }
 
@@ -71,7 +94,9 @@ pub fn duration(text: &str) -> Result<Duration, String> {
 
 fn key_and_value(text: &str) -> Result<(String, String), String> {
     let (key, value) = text.split_once('=').unwrap_or((text, ""));
-    qualified_name(key).or(label_value(value)).map_or(Ok((key.to_owned(), value.to_owned())), Err)
+    qualified_name(key)
+        .or(label_value(value))
+        .map_or(Ok((key.to_owned(), value.to_owned())), Err)
 }
 
 #[cfg(test)]
@@ -93,9 +118,16 @@ mod tests {
 
     #[test]
     fn limits_are_parsed() {
-        assert_eq!(["100", "-1", "0", "99999999"].map(|text| pids(text).unwrap()), [100, 4 << 20, 4 << 20, 4 << 20]);
-        assert_eq!(["1Ki", "0", "much"].map(|text| size(text).ok()), [Some(1024), None, None]);
-        let seconds = ["0", "2m0s", ".5h60m", "-1s", "5"].map(|text| duration(text).ok().map(|found| found.as_secs()));
+        assert_eq!(
+            ["100", "-1", "0", "99999999"].map(|text| pids(text).unwrap()),
+            [100, 4 << 20, 4 << 20, 4 << 20]
+        );
+        assert_eq!(
+            ["1Ki", "0", "much"].map(|text| size(text).ok()),
+            [Some(1024), None, None]
+        );
+        let seconds = ["0", "2m0s", ".5h60m", "-1s", "5"]
+            .map(|text| duration(text).ok().map(|found| found.as_secs()));
         assert_eq!(seconds, [Some(0), Some(120), Some(5400), None, None]);
     }
 }

@@ -22,37 +22,87 @@ pub(crate) struct Additions {
 impl Access {
     /// Fails if a container would run without its devices.
     pub(super) fn check(&self) -> Result<(), String> {
-        let annotated = self.annotations.iter().filter(|(key, _)| key.starts_with("cdi.k8s.io/"));
-        let mut cdi = self.cdi_devices.iter().map(|device| &device.name).chain(annotated.map(|(_, names)| names));
+        let annotated = self
+            .annotations
+            .iter()
+            .filter(|(key, _)| key.starts_with("cdi.k8s.io/"));
+        let mut cdi = self
+            .cdi_devices
+            .iter()
+            .map(|device| &device.name)
+            .chain(annotated.map(|(_, names)| names));
         // Some plugins send both, for runtimes without CDI.
         if let Some(name) = cdi.next().filter(|_| self.devices.is_empty()) {
-            return Err(format!("the CDI device {name:?}: this node needs the plugin to pass device nodes instead"));
+            return Err(format!(
+                "the CDI device {name:?}: this node needs the plugin to pass device nodes instead"
+            ));
         }
-        match self.devices.iter().find(|device| !device.permissions.chars().all(|letter| "rwm".contains(letter))) {
-            Some(device) => Err(format!("the permissions {:?} of {:?}", device.permissions, device.host_path)),
+        match self.devices.iter().find(|device| {
+            !device
+                .permissions
+                .chars()
+                .all(|letter| "rwm".contains(letter))
+        }) {
+            Some(device) => Err(format!(
+                "the permissions {:?} of {:?}",
+                device.permissions, device.host_path
+            )),
             None => Ok(()),
         }
     }
 }
 
 impl Additions {
-    /// Looks up the node's devices, whose numbers may differ after a reboot. Of two at one path, the first counts.
+    /// Looks up the node's devices, whose numbers may differ after a reboot. Of two at one path,
+    /// the first counts.
     pub(super) fn resolve(accesses: &[Access]) -> Result<Self, String> {
         let mut all = Self::default();
-        for Access { envs, mounts, devices, .. } in accesses {
-            all.env.extend(envs.iter().map(|(name, value)| format!("{name}={value}")));
+        for Access {
+            envs,
+            mounts,
+            devices,
+            ..
+        } in accesses
+        {
+            all.env
+                .extend(envs.iter().map(|(name, value)| format!("{name}={value}")));
             for mount in mounts {
                 let destination = container_path(&mount.container_path);
-                if all.mounts.iter().all(|other| other.destination != destination) {
-                    let (source, read_only) = (MountSource::Bind(mount.host_path.clone().into()), mount.read_only);
-                    all.mounts.push(Mount { destination, source, read_only, propagation: Propagation::Private });
+                if all
+                    .mounts
+                    .iter()
+                    .all(|other| other.destination != destination)
+                {
+                    let (source, read_only) = (
+                        MountSource::Bind(mount.host_path.clone().into()),
+                        mount.read_only,
+                    );
+                    all.mounts.push(Mount {
+                        destination,
+                        source,
+                        read_only,
+                        propagation: Propagation::Private,
+                    });
                 }
             }
             for device in devices {
-                let path = if device.container_path.is_empty() { &device.host_path } else { &device.container_path };
-                let permissions = if device.permissions.is_empty() { "rwm" } else { &device.permissions };
-                let found = nodes(Path::new(&device.host_path), container_path(path), permissions);
-                let mut found = found.map_err(|error| format!("device {:?}: {error}", device.host_path))?;
+                let path = if device.container_path.is_empty() {
+                    &device.host_path
+                } else {
+                    &device.container_path
+                };
+                let permissions = if device.permissions.is_empty() {
+                    "rwm"
+                } else {
+                    &device.permissions
+                };
+                let found = nodes(
+                    Path::new(&device.host_path),
+                    container_path(path),
+                    permissions,
+                );
+                let mut found =
+                    found.map_err(|error| format!("device {:?}: {error}", device.host_path))?;
                 if found.is_empty() {
                     return Err(format!("device {:?}: not a device node", device.host_path));
                 }
@@ -73,7 +123,11 @@ fn nodes(host: &Path, path: PathBuf, permissions: &str) -> io::Result<Vec<Device
         for entry in std::fs::read_dir(host)? {
             let entry = entry?;
             if !entry.file_type()?.is_symlink() {
-                all.extend(nodes(&entry.path(), path.join(entry.file_name()), permissions)?);
+                all.extend(nodes(
+                    &entry.path(),
+                    path.join(entry.file_name()),
+                    permissions,
+                )?);
             }
         }
         return Ok(all);
@@ -89,7 +143,9 @@ fn nodes(host: &Path, path: PathBuf, permissions: &str) -> io::Result<Vec<Device
         may_read: permissions.contains('r'),
         may_write: permissions.contains('w'),
     };
-    Ok(Vec::from_iter((kind.is_block_device() || kind.is_char_device()).then_some(device)))
+    Ok(Vec::from_iter(
+        (kind.is_block_device() || kind.is_char_device()).then_some(device),
+    ))
 }
 
 #[cfg(test)]
@@ -101,36 +157,82 @@ mod tests {
 
     fn access(host: &Path, permissions: &str) -> Access {
         let (host_path, permissions) = (host.display().to_string(), permissions.to_owned());
-        let device = DeviceSpec { container_path: "/dev/x".to_owned(), host_path, permissions };
-        Access { devices: vec![device], ..Access::default() }
+        let device = DeviceSpec {
+            container_path: "/dev/x".to_owned(),
+            host_path,
+            permissions,
+        };
+        Access {
+            devices: vec![device],
+            ..Access::default()
+        }
     }
 
     #[test]
     fn a_path_may_be_a_device_a_link_to_one_or_a_directory_of_them() {
         let dir = tempfile::tempdir().unwrap();
         let path = |name: &str| dir.path().join(name);
-        mknodat(CWD, path("disk"), FileType::BlockDevice, Mode::RUSR, makedev(240, 300)).unwrap();
+        mknodat(
+            CWD,
+            path("disk"),
+            FileType::BlockDevice,
+            Mode::RUSR,
+            makedev(240, 300),
+        )
+        .unwrap();
         std::os::unix::fs::symlink("disk", path("link")).unwrap();
         std::fs::write(path("file"), "").unwrap();
-        let resolve = |name: &str| Additions::resolve(&[access(&path(name), "r"), access(&path(name), "rw")]);
+        let resolve =
+            |name: &str| Additions::resolve(&[access(&path(name), "r"), access(&path(name), "rw")]);
         for (name, expected) in [("disk", "/dev/x"), ("link", "/dev/x"), ("", "/dev/x/disk")] {
-            let [node] = &resolve(name).unwrap().nodes[..] else { panic!("{name}") };
-            assert_eq!((node.path.to_str().unwrap(), node.major, node.minor), (expected, 240, 300));
+            let [node] = &resolve(name).unwrap().nodes[..] else {
+                panic!("{name}")
+            };
+            assert_eq!(
+                (node.path.to_str().unwrap(), node.major, node.minor),
+                (expected, 240, 300)
+            );
             assert!(node.is_block && node.may_read && !node.may_write);
         }
         assert!(resolve("file").unwrap_err().ends_with("not a device node"));
-        assert!(resolve("absent").unwrap_err().contains("absent\": No such file"));
+        assert!(
+            resolve("absent")
+                .unwrap_err()
+                .contains("absent\": No such file")
+        );
     }
 
     #[test]
     fn cdi_devices_are_refused_unless_device_nodes_come_with_them() {
-        let cdi_devices = vec![CdiDevice { name: "example.com/gpu=0".to_owned() }];
+        let cdi_devices = vec![CdiDevice {
+            name: "example.com/gpu=0".to_owned(),
+        }];
         let annotations = [("cdi.k8s.io/a".to_owned(), "example.com/gpu=0".to_owned())].into();
-        let named = Access { cdi_devices: cdi_devices.clone(), ..Access::default() };
-        for only in [named, Access { annotations, ..Access::default() }] {
-            assert!(only.check().unwrap_err().starts_with("the CDI device \"example.com/gpu=0\""));
+        let named = Access {
+            cdi_devices: cdi_devices.clone(),
+            ..Access::default()
+        };
+        for only in [
+            named,
+            Access {
+                annotations,
+                ..Access::default()
+            },
+        ] {
+            assert!(
+                only.check()
+                    .unwrap_err()
+                    .starts_with("the CDI device \"example.com/gpu=0\"")
+            );
         }
-        assert_eq!(Access { cdi_devices, ..access(Path::new("/dev/x"), "mrw") }.check(), Ok(()));
+        assert_eq!(
+            Access {
+                cdi_devices,
+                ..access(Path::new("/dev/x"), "mrw")
+            }
+            .check(),
+            Ok(())
+        );
         assert!(access(Path::new("/dev/x"), "rx").check().is_err());
     }
 }

@@ -48,22 +48,36 @@ pub(crate) struct Count {
 impl Inventory {
     pub(super) fn counts(&self) -> BTreeMap<String, Count> {
         let count = |resource: &Resource| Count {
-            all: resource.plugin.as_ref().map_or(0, |plugin| plugin.devices.len()),
+            all: resource
+                .plugin
+                .as_ref()
+                .map_or(0, |plugin| plugin.devices.len()),
             healthy: resource.healthy().count(),
         };
-        self.resources.iter().map(|(name, resource)| (name.clone(), count(resource))).collect()
+        self.resources
+            .iter()
+            .map(|(name, resource)| (name.clone(), count(resource)))
+            .collect()
     }
 
-    /// The resources of plugins that the pod asks for. Like a kubelet, the agent ignores other extended resources.
+    /// The resources of plugins that the pod asks for. Like a kubelet, the agent ignores other
+    /// extended resources.
     pub(super) fn wanted_by(&self, pod: &Pod) -> Vec<String> {
-        self.resources.keys().filter(|name| needed(pod, name) > 0).cloned().collect()
+        self.resources
+            .keys()
+            .filter(|name| needed(pod, name) > 0)
+            .cloned()
+            .collect()
     }
 
-    /// Why a new pod cannot have its devices beside the `others`, in a kubelet's words. Devices of any further pod will
-    /// be free soon, because that pod is ending.
+    /// Why a new pod cannot have its devices beside the `others`, in a kubelet's words. Devices of
+    /// any further pod will be free soon, because that pod is ending.
     pub(super) fn shortage(&self, pod: &Pod, others: &[Pod]) -> Option<String> {
         // A plugin that has yet to register with a restarted agent is no reason to fail a pod.
-        let mut listed = self.resources.iter().filter(|(_, resource)| resource.plugin.is_some());
+        let mut listed = self
+            .resources
+            .iter()
+            .filter(|(_, resource)| resource.plugin.is_some());
         listed.find_map(|(name, resource)| {
             let requested = Some(needed(pod, name)).filter(|count| *count > 0)?;
             let healthy = BTreeSet::from_iter(resource.healthy());
@@ -87,26 +101,41 @@ impl Inventory {
 impl Resource {
     fn healthy(&self) -> impl Iterator<Item = &String> {
         let devices = self.plugin.iter().flat_map(|plugin| &plugin.devices);
-        devices.filter(|(_, is_healthy)| **is_healthy).map(|(id, _)| id)
+        devices
+            .filter(|(_, is_healthy)| **is_healthy)
+            .map(|(id, _)| id)
     }
 
     pub(super) fn free(&self) -> BTreeSet<String> {
         let held = BTreeSet::from_iter(self.holders.values().flat_map(ids_of));
-        self.healthy().filter(|id| !held.contains(id)).cloned().collect()
+        self.healthy()
+            .filter(|id| !held.contains(id))
+            .cloned()
+            .collect()
     }
 
     /// Why the pod has to wait before it can start a container.
     pub(super) fn obstacle(&self, name: &str, pod: &Pod) -> Option<String> {
         let Some(plugin) = &self.plugin else {
-            return Some(format!("the device plugin of {name} has not registered yet"));
+            return Some(format!(
+                "the device plugin of {name} has not registered yet"
+            ));
         };
-        if let Some(held) = pod.metadata.uid.as_ref().and_then(|uid| self.holders.get(uid)) {
+        if let Some(held) = pod
+            .metadata
+            .uid
+            .as_ref()
+            .and_then(|uid| self.holders.get(uid))
+        {
             // Its device node may lead to the device of another pod by now.
             let gone = ids_of(held).find(|id| !plugin.devices.contains_key(*id));
-            return gone.map(|id| format!("the device plugin of {name} no longer lists the pod's device {id:?}"));
+            return gone.map(|id| {
+                format!("the device plugin of {name} no longer lists the pod's device {id:?}")
+            });
         }
         let (free, needed) = (self.free().len(), needed(pod, name));
-        (free < needed).then(|| format!("waiting for {needed} of {name}: {free} are healthy and free"))
+        (free < needed)
+            .then(|| format!("waiting for {needed} of {name}: {free} are healthy and free"))
     }
 }
 
@@ -118,11 +147,20 @@ fn ids_of(held: &BTreeMap<String, Assignment>) -> impl Iterator<Item = &String> 
 pub(super) fn requests<'a>(pod: &'a Pod, resource: &str) -> Vec<(ContainerKind, &'a str, usize)> {
     // The API makes the requests of extended resources equal to their limits.
     let limit = |container: &Container| {
-        let limit = container.resources.as_ref()?.limits.as_ref()?.get(resource)?;
-        usize::try_from(quantity::units(&limit.0)?).ok().filter(|count| *count > 0)
+        let limit = container
+            .resources
+            .as_ref()?
+            .limits
+            .as_ref()?
+            .get(resource)?;
+        usize::try_from(quantity::units(&limit.0)?)
+            .ok()
+            .filter(|count| *count > 0)
     };
     let containers = pod.spec.iter().flat_map(containers_of);
-    containers.filter_map(|(kind, container)| Some((kind, container.name.as_str(), limit(container)?))).collect()
+    containers
+        .filter_map(|(kind, container)| Some((kind, container.name.as_str(), limit(container)?)))
+        .collect()
 }
 
 /// The most devices that the pod uses at one time.
@@ -147,7 +185,10 @@ pub(super) struct Chooser {
 
 impl Chooser {
     pub(super) fn new(free: BTreeSet<String>) -> Self {
-        Self { free, reusable: BTreeSet::new() }
+        Self {
+            free,
+            reusable: BTreeSet::new(),
+        }
     }
 
     /// What the plugin may choose from. `None` if the pod has enough devices already.
@@ -160,7 +201,12 @@ impl Chooser {
     }
 
     /// Takes the pod's own devices first, then those of `preferred` that are free, then any.
-    pub(super) fn take(&mut self, kind: ContainerKind, count: usize, preferred: &[String]) -> Vec<String> {
+    pub(super) fn take(
+        &mut self,
+        kind: ContainerKind,
+        count: usize,
+        preferred: &[String],
+    ) -> Vec<String> {
         let mut seen = BTreeSet::new();
         let preferred = preferred.iter().filter(|id| self.free.contains(*id));
         let order = self.reusable.iter().chain(preferred).chain(&self.free);
@@ -195,11 +241,25 @@ mod tests {
 
     /// Each letter is a device, and a capital one is unhealthy. The pod `old` holds `held`.
     fn inventory(devices: &str, held: &str) -> Inventory {
-        let devices = devices.chars().map(|id| (id.to_string(), id.is_lowercase())).collect();
-        let assignment = Assignment { ids: held.chars().map(String::from).collect(), ..Assignment::default() };
+        let devices = devices
+            .chars()
+            .map(|id| (id.to_string(), id.is_lowercase()))
+            .collect();
+        let assignment = Assignment {
+            ids: held.chars().map(String::from).collect(),
+            ..Assignment::default()
+        };
         let holders = [("old".to_owned(), [("c".to_owned(), assignment)].into())].into();
-        let resource = Resource { plugin: Some(Plugin { devices, ..Plugin::default() }), holders };
-        Inventory { resources: [(GPU.to_owned(), resource)].into() }
+        let resource = Resource {
+            plugin: Some(Plugin {
+                devices,
+                ..Plugin::default()
+            }),
+            holders,
+        };
+        Inventory {
+            resources: [(GPU.to_owned(), resource)].into(),
+        }
     }
 
     #[test]
@@ -212,7 +272,9 @@ mod tests {
         // A plugin may prefer devices that are taken, unhealthy or unknown.
         let preferred = ["f", "E", "x", "d", "d", "c"].map(String::from);
         let taken = requests(&pod, GPU).into_iter().map(|(kind, _, count)| {
-            let kept = chooser.candidates(count).map_or("-".to_owned(), |found| found.must_include.concat());
+            let kept = chooser
+                .candidates(count)
+                .map_or("-".to_owned(), |found| found.must_include.concat());
             format!("{kept}>{}", chooser.take(kind, count, &preferred).concat())
         });
         assert_eq!(Vec::from_iter(taken), [">dc", "->c", "->d", "d>da"]);
@@ -220,28 +282,56 @@ mod tests {
 
     #[test]
     fn a_pod_is_rejected_unless_its_devices_are_free_or_about_to_be() {
-        let (new, old, starting) = (pod("new", &[], 2), pod("old", &[], 2), pod("starting", &[], 1));
+        let (new, old, starting) = (
+            pod("new", &[], 2),
+            pod("old", &[], 2),
+            pod("starting", &[], 1),
+        );
         let shortage = |devices, others: &[Pod]| inventory(devices, "aB").shortage(&new, others);
         assert_eq!(shortage("aBcd", std::slice::from_ref(&old)), None);
         assert_eq!(
             shortage("aBcd", &[old, starting]).unwrap(),
             "requested number of devices unavailable for example.com/gpu. Requested: 2, Available: 1"
         );
-        assert!(shortage("B", &[]).unwrap().starts_with("no healthy devices present"));
+        assert!(
+            shortage("B", &[])
+                .unwrap()
+                .starts_with("no healthy devices present")
+        );
         assert_eq!(shortage("aBc", &[]), None, "the holder is ending");
         let obstacle = inventory("aBc", "aB").resources[GPU].obstacle(GPU, &new);
-        assert_eq!(obstacle.unwrap(), "waiting for 2 of example.com/gpu: 1 are healthy and free");
-        assert!(inventory("a", "aB").resources[GPU].obstacle(GPU, &pod("old", &[], 2)).unwrap().contains("\"B\""));
+        assert_eq!(
+            obstacle.unwrap(),
+            "waiting for 2 of example.com/gpu: 1 are healthy and free"
+        );
+        assert!(
+            inventory("a", "aB").resources[GPU]
+                .obstacle(GPU, &pod("old", &[], 2))
+                .unwrap()
+                .contains("\"B\"")
+        );
     }
 
     #[test]
     fn a_restarted_agent_knows_the_holders_and_waits_for_the_plugin() {
         let record = r#"{"resources": {"example.com/gpu": {"holders": {"old": {"c": {"ids": ["a"], "access": {
             "envs": {}, "mounts": [], "devices": []}}}}}}}"#;
-        assert_eq!(json!(inventory("ab", "a")), serde_json::from_str::<Value>(record).unwrap());
-        let (read, new): (Inventory, _) = (serde_json::from_str(record).unwrap(), pod("new", &[], 1));
+        assert_eq!(
+            json!(inventory("ab", "a")),
+            serde_json::from_str::<Value>(record).unwrap()
+        );
+        let (read, new): (Inventory, _) =
+            (serde_json::from_str(record).unwrap(), pod("new", &[], 1));
         assert_eq!(read.counts()[GPU], Count { all: 0, healthy: 0 });
-        assert_eq!((read.wanted_by(&new), read.shortage(&new, &[])), (vec![GPU.to_owned()], None));
-        assert!(read.resources[GPU].obstacle(GPU, &new).unwrap().ends_with("has not registered yet"));
+        assert_eq!(
+            (read.wanted_by(&new), read.shortage(&new, &[])),
+            (vec![GPU.to_owned()], None)
+        );
+        assert!(
+            read.resources[GPU]
+                .obstacle(GPU, &new)
+                .unwrap()
+                .ends_with("has not registered yet")
+        );
     }
 }

@@ -16,19 +16,22 @@ use tokio_stream::wrappers::UnixListenerStream;
 
 use super::inventory::Plugin;
 use super::messages::{
-    Access, AllocateResponse, Candidates, DeviceList, Ids, IdsOfContainers, Options, PreferenceRequest, RegisterRequest,
+    Access, AllocateResponse, Candidates, DeviceList, Ids, IdsOfContainers, Options,
+    PreferenceRequest, RegisterRequest,
 };
 use super::{Devices, registration};
 use crate::io::grpc;
 use crate::limits::{
-    DEVICE_CALL_TIMEOUT, DEVICE_PLUGIN_GRACE, DEVICE_REGISTRATIONS_MAX, DEVICE_RETRY_DELAY, DEVICE_WAIT_TIMEOUT,
+    DEVICE_CALL_TIMEOUT, DEVICE_PLUGIN_GRACE, DEVICE_REGISTRATIONS_MAX, DEVICE_RETRY_DELAY,
+    DEVICE_WAIT_TIMEOUT,
 };
 
 const VERSION: &str = "v1beta1";
 const SERVICE: &str = "/v1beta1.DevicePlugin";
 
 impl Devices {
-    /// Serves `kubelet.sock`. Returns only if that is impossible, which leaves the node without plugins.
+    /// Serves `kubelet.sock`. Returns only if that is impossible, which leaves the node without
+    /// plugins.
     pub(crate) async fn serve(self: &Arc<Self>) {
         let listener = match listen(&self.sockets_dir).await {
             Ok(listener) => listener,
@@ -38,19 +41,31 @@ impl Devices {
         };
         let serve = |accepted: io::Result<UnixStream>| async move {
             // Such as when descriptors are short.
-            let Ok(connection) = accepted else { return sleep(DEVICE_RETRY_DELAY).await };
-            if let Err(error) = registration::serve(connection, |request| self.register(request)).await {
+            let Ok(connection) = accepted else {
+                return sleep(DEVICE_RETRY_DELAY).await;
+            };
+            if let Err(error) =
+                registration::serve(connection, |request| self.register(request)).await
+            {
                 tracing::debug!(%error, "a device plugin's connection has ended");
             }
         };
-        UnixListenerStream::new(listener).for_each_concurrent(DEVICE_REGISTRATIONS_MAX, serve).await;
+        UnixListenerStream::new(listener)
+            .for_each_concurrent(DEVICE_REGISTRATIONS_MAX, serve)
+            .await;
     }
 
     async fn register(self: &Arc<Self>, request: RegisterRequest) -> Result<(), String> {
-        let RegisterRequest { version, endpoint, resource_name } = request;
+        let RegisterRequest {
+            version,
+            endpoint,
+            resource_name,
+        } = request;
         let socket = self.sockets_dir.join(endpoint.trim_start_matches('/'));
         let added = self.add_plugin(&resource_name, socket, &[version]).await;
-        added.inspect_err(|error| tracing::warn!(resource = ?resource_name, ?error, "refused a device plugin"))
+        added.inspect_err(
+            |error| tracing::warn!(resource = ?resource_name, ?error, "refused a device plugin"),
+        )
     }
 
     /// Replaces the resource's previous plugin. Pods keep their devices.
@@ -62,21 +77,36 @@ impl Devices {
     ) -> Result<(), String> {
         check(name, versions)?;
         let options = await_options(&socket).await?;
-        // So that the next agent takes the resource back from the Node's status until the plugin returns.
+        // So that the next agent takes the resource back from the Node's status until the plugin
+        // returns.
         self.change(name, |_| {});
         self.save().await?;
         tracing::info!(resource = name, "registered a device plugin");
-        let plugin = Plugin { socket, options, ..Plugin::default() };
+        let plugin = Plugin {
+            socket,
+            options,
+            ..Plugin::default()
+        };
         let mut followers = self.followers.lock();
         followers.remove(name).inspect(|previous| previous.abort());
-        followers.insert(name.to_owned(), tokio::spawn(self.clone().follow(name.to_owned(), plugin)).abort_handle());
+        followers.insert(
+            name.to_owned(),
+            tokio::spawn(self.clone().follow(name.to_owned(), plugin)).abort_handle(),
+        );
         Ok(())
     }
 
     async fn follow(self: Arc<Self>, name: String, mut plugin: Plugin) {
         let error = self.copy_lists(&name, &mut plugin).await.err();
-        tracing::warn!(resource = name, ?error, "a device plugin has stopped listing its devices");
-        plugin.devices.values_mut().for_each(|is_healthy| *is_healthy = false);
+        tracing::warn!(
+            resource = name,
+            ?error,
+            "a device plugin has stopped listing its devices"
+        );
+        plugin
+            .devices
+            .values_mut()
+            .for_each(|is_healthy| *is_healthy = false);
         self.publish(&name, &plugin);
         sleep(DEVICE_PLUGIN_GRACE).await;
         plugin.devices.clear();
@@ -86,8 +116,16 @@ impl Devices {
     async fn copy_lists(&self, name: &str, plugin: &mut Plugin) -> Result<(), String> {
         const METHOD: &str = "ListAndWatch";
         let mut lists = grpc::stream::<DeviceList>(&plugin.socket, SERVICE, METHOD).await?;
-        while let Some(list) = lists.message().await.map_err(|status| grpc::failure(METHOD, &status))? {
-            plugin.devices = list.devices.into_iter().map(|device| (device.id, device.health == "Healthy")).collect();
+        while let Some(list) = lists
+            .message()
+            .await
+            .map_err(|status| grpc::failure(METHOD, &status))?
+        {
+            plugin.devices = list
+                .devices
+                .into_iter()
+                .map(|device| (device.id, device.health == "Healthy"))
+                .collect();
             self.publish(name, plugin);
         }
         Ok(())
@@ -96,24 +134,46 @@ impl Devices {
     /// Does nothing in a task that has been replaced: an aborted one runs on until it next waits.
     fn publish(&self, name: &str, plugin: &Plugin) {
         let followers = self.followers.lock();
-        if followers.get(name).is_some_and(|follower| follower.id() == tokio::task::id()) {
+        if followers
+            .get(name)
+            .is_some_and(|follower| follower.id() == tokio::task::id())
+        {
             self.change(name, |resource| resource.plugin = Some(plugin.clone()));
         }
     }
 }
 
 impl Plugin {
-    pub(super) async fn preferred(&self, candidates: Option<Candidates>) -> Result<Vec<String>, String> {
-        let Some(candidates) = candidates.filter(|_| self.options.has_preferences) else { return Ok(Vec::new()) };
-        let request = PreferenceRequest { containers: vec![candidates] };
-        let response: IdsOfContainers = call(&self.socket, "GetPreferredAllocation", request).await?;
-        Ok(response.containers.into_iter().next().unwrap_or_default().ids)
+    pub(super) async fn preferred(
+        &self,
+        candidates: Option<Candidates>,
+    ) -> Result<Vec<String>, String> {
+        let Some(candidates) = candidates.filter(|_| self.options.has_preferences) else {
+            return Ok(Vec::new());
+        };
+        let request = PreferenceRequest {
+            containers: vec![candidates],
+        };
+        let response: IdsOfContainers =
+            call(&self.socket, "GetPreferredAllocation", request).await?;
+        Ok(response
+            .containers
+            .into_iter()
+            .next()
+            .unwrap_or_default()
+            .ids)
     }
 
     pub(super) async fn allocate(&self, ids: Vec<String>) -> Result<Access, String> {
-        let request = IdsOfContainers { containers: vec![Ids { ids }] };
+        let request = IdsOfContainers {
+            containers: vec![Ids { ids }],
+        };
         let response: AllocateResponse = call(&self.socket, "Allocate", request).await?;
-        let access = response.containers.into_iter().next().ok_or("no containers in the plugin's response")?;
+        let access = response
+            .containers
+            .into_iter()
+            .next()
+            .ok_or("no containers in the plugin's response")?;
         access.check().map(|()| access)
     }
 
@@ -127,11 +187,16 @@ impl Plugin {
 
 fn check(name: &str, versions: &[String]) -> Result<(), String> {
     if !versions.iter().any(|version| version == VERSION) {
-        return Err(format!("the API versions {versions:?} are not supported: only {VERSION} is"));
+        return Err(format!(
+            "the API versions {versions:?} are not supported: only {VERSION} is"
+        ));
     }
-    let is_extended = name.contains('/') && !name.contains("kubernetes.io/") && !name.starts_with("requests.");
+    let is_extended =
+        name.contains('/') && !name.contains("kubernetes.io/") && !name.starts_with("requests.");
     if !is_extended || qualified_name(&format!("requests.{name}")).is_some() {
-        return Err(format!("the ResourceName {name:?} is invalid: it must look like example.com/gpu"));
+        return Err(format!(
+            "the ResourceName {name:?} is invalid: it must look like example.com/gpu"
+        ));
     }
     Ok(())
 }
@@ -147,11 +212,14 @@ async fn await_options(socket: &Path) -> Result<Options, String> {
     call(socket, "GetDevicePluginOptions", ()).await
 }
 
-/// Deletes all sockets first. That, or the new `kubelet.sock`, tells running plugins to register again.
+/// Deletes all sockets first. That, or the new `kubelet.sock`, tells running plugins to register
+/// again.
 async fn listen(dir: &Path) -> io::Result<UnixListener> {
     let path = dir.join("kubelet.sock");
     if UnixStream::connect(&path).await.is_ok() {
-        return Err(io::Error::other("another agent or a kubelet serves them: choose another --kubelet-dir"));
+        return Err(io::Error::other(
+            "another agent or a kubelet serves them: choose another --kubelet-dir",
+        ));
     }
     kontiki_data_dir::durable::create_dir(dir)?;
     for entry in std::fs::read_dir(dir)?.flatten() {
@@ -179,8 +247,20 @@ mod tests {
     fn a_plugin_needs_our_version_and_an_extended_resource() {
         let versions = [VERSION.to_owned()];
         assert_eq!(check("example.com/gpu", &versions), Ok(()));
-        assert!(check("example.com/gpu", &["v1alpha2".to_owned()]).unwrap_err().contains("v1alpha2"));
-        for name in ["", "cpu", "kubernetes.io/gpu", "a.kubernetes.io/gpu", "requests.a.com/b", "a.com/b c", "a/b/c"] {
+        assert!(
+            check("example.com/gpu", &["v1alpha2".to_owned()])
+                .unwrap_err()
+                .contains("v1alpha2")
+        );
+        for name in [
+            "",
+            "cpu",
+            "kubernetes.io/gpu",
+            "a.kubernetes.io/gpu",
+            "requests.a.com/b",
+            "a.com/b c",
+            "a/b/c",
+        ] {
             assert!(check(name, &versions).is_err(), "{name}");
         }
     }

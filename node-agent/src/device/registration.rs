@@ -1,8 +1,8 @@
 //! The gRPC service `Registration`, on the least of HTTP/2 (RFC 9113) that it needs.
 //!
-//! Most plugins dial with Go's library and a bare path, which it then sends as `:authority`. That is no valid
-//! authority, so the `h2` crate resets every such request. The service has a single method, so this server does not
-//! read request headers at all.
+//! Most plugins dial with Go's library and a bare path, which it then sends as `:authority`. That
+//! is no valid authority, so the `h2` crate resets every such request. The service has a single
+//! method, so this server does not read request headers at all.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -55,14 +55,28 @@ pub(super) async fn serve<F: Future<Output = Result<(), String>>>(
     }
     let mut bodies: BTreeMap<u32, Vec<u8>> = BTreeMap::new();
     loop {
-        let Frame { kind, flags, stream, payload } = read_frame(&mut connection).await?;
+        let Frame {
+            kind,
+            flags,
+            stream,
+            payload,
+        } = read_frame(&mut connection).await?;
         match kind {
-            SETTINGS if flags & ACK == 0 => connection.write_all(&frame(SETTINGS, ACK, 0, &[])).await?,
-            PING if flags & ACK == 0 => connection.write_all(&frame(PING, ACK, 0, &payload)).await?,
+            SETTINGS if flags & ACK == 0 => {
+                connection.write_all(&frame(SETTINGS, ACK, 0, &[])).await?
+            }
+            PING if flags & ACK == 0 => {
+                connection.write_all(&frame(PING, ACK, 0, &payload)).await?
+            }
             RST_STREAM => drop(bodies.remove(&stream)),
             DATA if !payload.is_empty() => {
-                connection.write_all(&frame(WINDOW_UPDATE, 0, 0, &length(&payload))).await?;
-                bodies.entry(stream).or_default().extend(unpadded(flags, &payload)?);
+                connection
+                    .write_all(&frame(WINDOW_UPDATE, 0, 0, &length(&payload)))
+                    .await?;
+                bodies
+                    .entry(stream)
+                    .or_default()
+                    .extend(unpadded(flags, &payload)?);
             }
             _ => {}
         }
@@ -89,32 +103,65 @@ async fn read_frame(connection: &mut (impl AsyncRead + Unpin)) -> io::Result<Fra
     }
     let mut payload = vec![0; length];
     connection.read_exact(&mut payload).await?;
-    Ok(Frame { kind, flags, stream: u32::from_be_bytes([s0 & 0x7f, s1, s2, s3]), payload })
+    Ok(Frame {
+        kind,
+        flags,
+        stream: u32::from_be_bytes([s0 & 0x7f, s1, s2, s3]),
+        payload,
+    })
 }
 
 fn unpadded(flags: u8, payload: &[u8]) -> io::Result<&[u8]> {
     if flags & PADDED == 0 {
         return Ok(payload);
     }
-    let data = payload.split_first().and_then(|(padding, rest)| rest.get(..rest.len().checked_sub((*padding).into())?));
+    let data = payload
+        .split_first()
+        .and_then(|(padding, rest)| rest.get(..rest.len().checked_sub((*padding).into())?));
     data.ok_or_else(|| io::Error::other("the padding is longer than its frame"))
 }
 
 fn decode(body: &[u8]) -> Option<RegisterRequest> {
-    let ([0, announced @ ..], message) = body.split_first_chunk::<5>()? else { return None };
-    RegisterRequest::decode(message).ok().filter(|_| *announced == length(message))
+    let ([0, announced @ ..], message) = body.split_first_chunk::<5>()? else {
+        return None;
+    };
+    RegisterRequest::decode(message)
+        .ok()
+        .filter(|_| *announced == length(message))
 }
 
 fn response(stream: u32, result: &Result<(), String>) -> Vec<u8> {
-    let head = [field(":status", "200"), field("content-type", "application/grpc")].concat();
+    let head = [
+        field(":status", "200"),
+        field("content-type", "application/grpc"),
+    ]
+    .concat();
     let Err(error) = result else {
-        let trailers = frame(HEADERS, END_HEADERS | END_STREAM, stream, &field("grpc-status", "0"));
-        return [frame(HEADERS, END_HEADERS, stream, &head), frame(DATA, 0, stream, &EMPTY_MESSAGE), trailers].concat();
+        let trailers = frame(
+            HEADERS,
+            END_HEADERS | END_STREAM,
+            stream,
+            &field("grpc-status", "0"),
+        );
+        return [
+            frame(HEADERS, END_HEADERS, stream, &head),
+            frame(DATA, 0, stream, &EMPTY_MESSAGE),
+            trailers,
+        ]
+        .concat();
     };
     let error = String::from_iter(error.chars().take(ERROR_CHARS_MAX));
-    let message = field("grpc-message", &utf8_percent_encode(&error, NON_ALPHANUMERIC).to_string());
+    let message = field(
+        "grpc-message",
+        &utf8_percent_encode(&error, NON_ALPHANUMERIC).to_string(),
+    );
     // `Unknown`, as from a kubelet.
-    frame(HEADERS, END_HEADERS | END_STREAM, stream, &[head, field("grpc-status", "2"), message].concat())
+    frame(
+        HEADERS,
+        END_HEADERS | END_STREAM,
+        stream,
+        &[head, field("grpc-status", "2"), message].concat(),
+    )
 }
 
 /// A literal header field without indexing (RFC 7541, 6.2.2).
@@ -133,11 +180,19 @@ fn field(name: &str, value: &str) -> Vec<u8> {
 }
 
 fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
-    [&length(payload)[1..], &[kind, flags], &stream.to_be_bytes(), payload].concat()
+    [
+        &length(payload)[1..],
+        &[kind, flags],
+        &stream.to_be_bytes(),
+        payload,
+    ]
+    .concat()
 }
 
 fn length(bytes: &[u8]) -> [u8; 4] {
-    u32::try_from(bytes.len()).expect("invariant: frames are small").to_be_bytes()
+    u32::try_from(bytes.len())
+        .expect("invariant: frames are small")
+        .to_be_bytes()
 }
 
 #[cfg(test)]
@@ -148,11 +203,18 @@ mod tests {
     use crate::io::grpc;
 
     async fn only_gpus(request: RegisterRequest) -> Result<(), String> {
-        if request.resource_name == "gpu" { Ok(()) } else { Err(request.resource_name) }
+        if request.resource_name == "gpu" {
+            Ok(())
+        } else {
+            Err(request.resource_name)
+        }
     }
 
     fn request(name: &str) -> RegisterRequest {
-        RegisterRequest { resource_name: name.to_owned(), ..RegisterRequest::default() }
+        RegisterRequest {
+            resource_name: name.to_owned(),
+            ..RegisterRequest::default()
+        }
     }
 
     #[tokio::test]
@@ -166,11 +228,21 @@ mod tests {
             }
         });
         let time_limit = Duration::from_secs(60);
-        let call =
-            |name: &str| grpc::call::<()>(&socket, "/v1beta1.Registration", "Register", request(name), time_limit);
+        let call = |name: &str| {
+            grpc::call::<()>(
+                &socket,
+                "/v1beta1.Registration",
+                "Register",
+                request(name),
+                time_limit,
+            )
+        };
         assert_eq!(call("gpu").await, Ok(()));
         for name in ["x".repeat(127), "100% grün\n".repeat(40)] {
-            assert_eq!(call(&name).await, Err(format!("Register: rpc error: code = Unknown desc = {name}")));
+            assert_eq!(
+                call(&name).await,
+                Err(format!("Register: rpc error: code = Unknown desc = {name}"))
+            );
         }
     }
 
@@ -181,8 +253,18 @@ mod tests {
         let message = request("gpu").encode_to_vec();
         let frames = [
             PREFACE.to_vec(),
-            frame(HEADERS, END_HEADERS, 1, &field(":authority", "%2Fvar%2Flib%2Fkubelet.sock")),
-            frame(DATA, PADDED, 1, &[&[2, 0][..], &length(&message), &[0, 0]].concat()),
+            frame(
+                HEADERS,
+                END_HEADERS,
+                1,
+                &field(":authority", "%2Fvar%2Flib%2Fkubelet.sock"),
+            ),
+            frame(
+                DATA,
+                PADDED,
+                1,
+                &[&[2, 0][..], &length(&message), &[0, 0]].concat(),
+            ),
             frame(DATA, END_STREAM, 1, &message),
         ];
         client.write_all(&frames.concat()).await.unwrap();

@@ -23,11 +23,16 @@ pub struct Policy {
 
 impl Policy {
     /// The kubelet's.
-    pub const DEFAULT: Self = Self { high_percent: 85, low_percent: 80, age_min: Duration::from_secs(120) };
+    pub const DEFAULT: Self = Self {
+        high_percent: 85,
+        low_percent: 80,
+        age_min: Duration::from_secs(120),
+    };
 
     /// The bytes to free. `None` below the high threshold.
     pub fn excess_bytes(&self, available: u64, capacity: u64) -> Option<u64> {
-        let free_at = |percent: u8| capacity.saturating_mul(100_u64.saturating_sub(percent.into())) / 100;
+        let free_at =
+            |percent: u8| capacity.saturating_mul(100_u64.saturating_sub(percent.into())) / 100;
         let is_full = self.high_percent < 100 && available <= free_at(self.high_percent);
         is_full.then(|| free_at(self.low_percent).saturating_sub(available))
     }
@@ -45,52 +50,109 @@ struct Seen {
 
 impl History {
     /// Returns the `unused` images that are old enough to go, least recently used first.
-    pub fn observe(&mut self, images: Vec<Image>, unused: &[String], age_min: Duration, now: Timestamp) -> Vec<Image> {
-        // Images from before the agent's start count as old. Otherwise pods would be evicted in their place.
-        let first = if self.0.is_some() { now } else { Timestamp::UNIX_EPOCH };
+    pub fn observe(
+        &mut self,
+        images: Vec<Image>,
+        unused: &[String],
+        age_min: Duration,
+        now: Timestamp,
+    ) -> Vec<Image> {
+        // Images from before the agent's start count as old. Otherwise pods would be evicted in
+        // their place.
+        let first = if self.0.is_some() {
+            now
+        } else {
+            Timestamp::UNIX_EPOCH
+        };
         let before = self.0.take().unwrap_or_default();
         let update = |image: &Image| {
-            let seen = before.get(&image.id).copied().unwrap_or(Seen { first, in_use: first });
-            (image.id.clone(), if unused.contains(&image.id) { seen } else { Seen { in_use: now, ..seen } })
+            let seen = before.get(&image.id).copied().unwrap_or(Seen {
+                first,
+                in_use: first,
+            });
+            (
+                image.id.clone(),
+                if unused.contains(&image.id) {
+                    seen
+                } else {
+                    Seen {
+                        in_use: now,
+                        ..seen
+                    }
+                },
+            )
         };
         let seen = self.0.insert(images.iter().map(update).collect());
-        let is_old = |image: &Image| now.duration_since(seen[&image.id].first).unsigned_abs() >= age_min;
-        let mut removable =
-            Vec::from_iter(images.into_iter().filter(|image| unused.contains(&image.id) && is_old(image)));
+        let is_old =
+            |image: &Image| now.duration_since(seen[&image.id].first).unsigned_abs() >= age_min;
+        let mut removable = Vec::from_iter(
+            images
+                .into_iter()
+                .filter(|image| unused.contains(&image.id) && is_old(image)),
+        );
         removable.sort_by_key(|image| seen[&image.id].in_use);
         removable
     }
 }
 
-/// The ids of images that can be removed: no pod runs or is about to run them, and a registry has them.
+/// The ids of images that can be removed: no pod runs or is about to run them, and a registry has
+/// them.
 pub fn unused(images: &[Image], pods: &[Pod]) -> Vec<String> {
     let mut needed = HashSet::new();
     for pod in pods.iter().filter(|pod| !is_finished(pod)) {
         let spec = pod.spec.iter();
         let named = spec.flat_map(|spec| {
-            let ephemeral =
-                spec.ephemeral_containers.iter().flatten().filter_map(|container| container.image.as_deref());
-            let all = spec.init_containers.iter().flatten().chain(&spec.containers);
-            all.filter_map(|container| container.image.as_deref()).chain(ephemeral)
+            let ephemeral = spec
+                .ephemeral_containers
+                .iter()
+                .flatten()
+                .filter_map(|container| container.image.as_deref());
+            let all = spec
+                .init_containers
+                .iter()
+                .flatten()
+                .chain(&spec.containers);
+            all.filter_map(|container| container.image.as_deref())
+                .chain(ephemeral)
         });
         let stored = |name: Reference| match &name.digest {
             Some(digest) => format!("{}@{digest}", name.name()),
             None => name.to_string(),
         };
-        needed.extend(named.filter_map(|name| Reference::parse(name).ok()).map(stored));
+        needed.extend(
+            named
+                .filter_map(|name| Reference::parse(name).ok())
+                .map(stored),
+        );
         // A running container keeps its image when the tag moves to another one.
-        needed.extend(pod.status.iter().flat_map(all_containers).map(|container| container.image_id.clone()));
+        needed.extend(
+            pod.status
+                .iter()
+                .flat_map(all_containers)
+                .map(|container| container.image_id.clone()),
+        );
     }
     let is_needed = |image: &Image| {
-        let mut names = image.repo_tags.iter().chain(&image.repo_digests).chain([&image.id]);
+        let mut names = image
+            .repo_tags
+            .iter()
+            .chain(&image.repo_digests)
+            .chain([&image.id]);
         names.any(|name| needed.contains(name))
     };
-    let unused = images.iter().filter(|image| image.origin == Origin::Pulled && !is_needed(image));
+    let unused = images
+        .iter()
+        .filter(|image| image.origin == Origin::Pulled && !is_needed(image));
     unused.map(|image| image.id.clone()).collect()
 }
 
 fn is_finished(pod: &Pod) -> bool {
-    matches!(pod.status.as_ref().and_then(|status| status.phase.as_deref()), Some("Succeeded" | "Failed"))
+    matches!(
+        pod.status
+            .as_ref()
+            .and_then(|status| status.phase.as_deref()),
+        Some("Succeeded" | "Failed")
+    )
 }
 
 #[cfg(test)]
@@ -109,10 +171,20 @@ mod tests {
             ..Image::default()
         };
         let images = [
-            image("sha256:wanted", "docker.io/library/wanted:latest", "", Origin::Pulled),
+            image(
+                "sha256:wanted",
+                "docker.io/library/wanted:latest",
+                "",
+                Origin::Pulled,
+            ),
             image("sha256:debug", "r.example/debug:1", "", Origin::Pulled),
             // Its tag has moved to another image.
-            image("sha256:running", "", "r.example/app@sha256:0123", Origin::Pulled),
+            image(
+                "sha256:running",
+                "",
+                "r.example/app@sha256:0123",
+                Origin::Pulled,
+            ),
             image("sha256:finished", "r.example/job:1", "", Origin::Pulled),
             image("sha256:imported", "r.example/own:1", "", Origin::Imported),
         ];
@@ -141,14 +213,27 @@ mod tests {
     fn above_the_high_threshold_space_is_freed_down_to_the_low_one() {
         let excess = [151, 150, 0].map(|available| Policy::DEFAULT.excess_bytes(available, 1000));
         assert_eq!(excess, [None, Some(50), Some(200)]);
-        assert_eq!(Policy { high_percent: 100, ..Policy::DEFAULT }.excess_bytes(0, 1000), None);
+        assert_eq!(
+            Policy {
+                high_percent: 100,
+                ..Policy::DEFAULT
+            }
+            .excess_bytes(0, 1000),
+            None
+        );
     }
 
     #[test]
     fn the_least_recently_used_images_go_first_and_young_ones_stay() {
         let mut history = History::default();
         let mut observe = |second: i64, all: &str, unused: &str| {
-            let images = all.chars().map(|id| Image { id: id.into(), ..Image::default() }).collect();
+            let images = all
+                .chars()
+                .map(|id| Image {
+                    id: id.into(),
+                    ..Image::default()
+                })
+                .collect();
             let unused = Vec::from_iter(unused.chars().map(String::from));
             let now = Timestamp::from_second(1_000_000 + second).unwrap();
             let removable = history.observe(images, &unused, Policy::DEFAULT.age_min, now);
@@ -159,6 +244,10 @@ mod tests {
         assert_eq!(observe(129, "abc", "ac"), "a");
         assert_eq!(observe(130, "abc", "abc"), "acb");
         assert_eq!(observe(140, "b", "b"), "b");
-        assert_eq!(observe(150, "ab", "ab"), "b", "an image that is pulled again is young");
+        assert_eq!(
+            observe(150, "ab", "ab"),
+            "b",
+            "an image that is pulled again is young"
+        );
     }
 }

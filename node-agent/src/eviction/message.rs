@@ -7,14 +7,19 @@ use super::threshold::{Resource, Shortage};
 use crate::spec::quantity::units;
 use crate::spec::{containers_of, spec_of};
 
-/// The message for a pod that the node evicts because of a shortage. It names the containers that use more than they
-/// requested.
+/// The message for a pod that the node evicts because of a shortage. It names the containers that
+/// use more than they requested.
 pub(crate) fn low_on(shortage: &Shortage, pod: &Pod, used: &PodUse) -> String {
-    let Shortage { resource, threshold, available } = *shortage;
+    let Shortage {
+        resource,
+        threshold,
+        available,
+    } = *shortage;
     let (name, quantity) = (resource.name(), |amount| resource.quantity(amount));
     let (threshold, available) = (quantity(threshold), quantity(available));
-    let mut message =
-        format!("The node was low on resource: {name}. Threshold quantity: {threshold}, available: {available}. ");
+    let mut message = format!(
+        "The node was low on resource: {name}. Threshold quantity: {threshold}, available: {available}. "
+    );
     for container in &used.containers {
         let used = match resource {
             Resource::Memory => Some(container.memory_bytes),
@@ -22,9 +27,16 @@ pub(crate) fn low_on(shortage: &Shortage, pod: &Pod, used: &PodUse) -> String {
             Resource::Inodes | Resource::Pids => None,
         };
         let spec = containers_of(spec_of(pod)).find(|(_, spec)| spec.name == container.name);
-        let (Some(used), Some((_, spec))) = (used, spec) else { continue };
-        let requests = spec.resources.as_ref().and_then(|resources| resources.requests.as_ref());
-        let request = requests.and_then(|requests| requests.get(name)).map_or("0", |request| &request.0);
+        let (Some(used), Some((_, spec))) = (used, spec) else {
+            continue;
+        };
+        let requests = spec
+            .resources
+            .as_ref()
+            .and_then(|resources| resources.requests.as_ref());
+        let request = requests
+            .and_then(|requests| requests.get(name))
+            .map_or("0", |request| &request.0);
         if units(request).is_none_or(|request| used > request.unsigned_abs()) {
             let (container, used) = (&container.name, quantity(used));
             message.push_str(&format!(
@@ -46,18 +58,38 @@ mod tests {
     #[test]
     fn messages_name_the_containers_above_their_requests() {
         let requests = json!({"requests": {"memory": "1Mi", "ephemeral-storage": "1Gi"}});
-        let containers = json!([{"name": "a", "resources": requests}, {"name": "b"}, {"name": "idle"}]);
-        let pod = serde_json::from_value(json!({"metadata": {}, "spec": {"containers": containers}})).unwrap();
+        let containers =
+            json!([{"name": "a", "resources": requests}, {"name": "b"}, {"name": "idle"}]);
+        let pod =
+            serde_json::from_value(json!({"metadata": {}, "spec": {"containers": containers}}))
+                .unwrap();
         let container = |name: &str, memory_bytes, bytes| ContainerUse {
             name: name.into(),
             id: String::new(),
             memory_bytes,
             disk: Some(DiskUse { bytes, inodes: 1 }),
         };
-        let containers = vec![container("a", 3 << 20, 5), container("b", 12_345, 2048), container("idle", 0, 0)];
-        let used = PodUse { containers, ..PodUse::default() };
+        let containers = vec![
+            container("a", 3 << 20, 5),
+            container("b", 12_345, 2048),
+            container("idle", 0, 0),
+        ];
+        let used = PodUse {
+            containers,
+            ..PodUse::default()
+        };
         let message = |resource, threshold, available| {
-            low_on(&Shortage { resource, threshold, available }, &pod, &used).trim_end().replace(". ", ".\n")
+            low_on(
+                &Shortage {
+                    resource,
+                    threshold,
+                    available,
+                },
+                &pod,
+                &used,
+            )
+            .trim_end()
+            .replace(". ", ".\n")
         };
         let messages = [
             message(Resource::Memory, 100 << 20, 5000),

@@ -1,5 +1,5 @@
-//! The Node's conditions about shortages. A condition stays for a while after its last shortage, so that a node near a
-//! threshold does not attract new pods each time it has evicted one.
+//! The Node's conditions about shortages. A condition stays for a while after its last shortage, so
+//! that a node near a threshold does not attract new pods each time it has evicted one.
 
 use std::collections::BTreeMap;
 
@@ -45,21 +45,37 @@ impl Pressure {
                 "kubelet has insufficient memory available",
                 "NodeHasInsufficientMemory",
             ),
-            (Self::Memory, false) => {
-                ("KubeletHasSufficientMemory", "kubelet has sufficient memory available", "NodeHasSufficientMemory")
-            }
-            (Self::Disk, true) => ("KubeletHasDiskPressure", "kubelet has disk pressure", "NodeHasDiskPressure"),
-            (Self::Disk, false) => {
-                ("KubeletHasNoDiskPressure", "kubelet has no disk pressure", "NodeHasNoDiskPressure")
-            }
-            (Self::Pid, true) => {
-                ("KubeletHasInsufficientPID", "kubelet has insufficient PID available", "NodeHasInsufficientPID")
-            }
-            (Self::Pid, false) => {
-                ("KubeletHasSufficientPID", "kubelet has sufficient PID available", "NodeHasSufficientPID")
-            }
+            (Self::Memory, false) => (
+                "KubeletHasSufficientMemory",
+                "kubelet has sufficient memory available",
+                "NodeHasSufficientMemory",
+            ),
+            (Self::Disk, true) => (
+                "KubeletHasDiskPressure",
+                "kubelet has disk pressure",
+                "NodeHasDiskPressure",
+            ),
+            (Self::Disk, false) => (
+                "KubeletHasNoDiskPressure",
+                "kubelet has no disk pressure",
+                "NodeHasNoDiskPressure",
+            ),
+            (Self::Pid, true) => (
+                "KubeletHasInsufficientPID",
+                "kubelet has insufficient PID available",
+                "NodeHasInsufficientPID",
+            ),
+            (Self::Pid, false) => (
+                "KubeletHasSufficientPID",
+                "kubelet has sufficient PID available",
+                "NodeHasSufficientPID",
+            ),
         };
-        Texts { reason, message, event }
+        Texts {
+            reason,
+            message,
+            event,
+        }
     }
 }
 
@@ -71,9 +87,15 @@ pub(crate) struct Pressures {
 
 impl Pressures {
     /// Adds the pressures observed now, and returns all that hold.
-    pub(crate) fn observe(&mut self, found: impl IntoIterator<Item = Pressure>, now: Timestamp) -> Vec<Pressure> {
-        self.last_observed.extend(found.into_iter().map(|pressure| (pressure, now)));
-        self.last_observed.retain(|_, at| now.duration_since(*at).unsigned_abs() < PRESSURE_TRANSITION);
+    pub(crate) fn observe(
+        &mut self,
+        found: impl IntoIterator<Item = Pressure>,
+        now: Timestamp,
+    ) -> Vec<Pressure> {
+        self.last_observed
+            .extend(found.into_iter().map(|pressure| (pressure, now)));
+        self.last_observed
+            .retain(|_, at| now.duration_since(*at).unsigned_abs() < PRESSURE_TRANSITION);
         self.last_observed.keys().copied().collect()
     }
 }
@@ -86,12 +108,24 @@ pub(crate) fn refusal(pod: &Pod, pressures: &[Pressure]) -> Option<String> {
     if pressures == [Pressure::Memory] {
         // What such a pod requests is reserved for it. The others are the first to go.
         let is_reserved = qos_class(spec_of(pod)) != QosClass::BestEffort;
-        if is_reserved || spec_of(pod).tolerations.iter().flatten().any(tolerates_memory_pressure) {
+        if is_reserved
+            || spec_of(pod)
+                .tolerations
+                .iter()
+                .flatten()
+                .any(tolerates_memory_pressure)
+        {
             return None;
         }
     }
-    let conditions: Vec<&str> = pressures.iter().map(|pressure| pressure.condition()).collect();
-    Some(format!("Pod was rejected: The node had condition: [{}]. ", conditions.join(" ")))
+    let conditions: Vec<&str> = pressures
+        .iter()
+        .map(|pressure| pressure.condition())
+        .collect();
+    Some(format!(
+        "Pod was rejected: The node had condition: [{}]. ",
+        conditions.join(" ")
+    ))
 }
 
 fn tolerates_memory_pressure(toleration: &Toleration) -> bool {
@@ -122,7 +156,11 @@ mod tests {
             (320, &[], &[]),
         ];
         for (second, found, expected) in steps {
-            assert_eq!(pressures.observe(found.iter().copied(), at(second)), expected, "after {second} s");
+            assert_eq!(
+                pressures.observe(found.iter().copied(), at(second)),
+                expected,
+                "after {second} s"
+            );
         }
     }
 
@@ -135,17 +173,44 @@ mod tests {
             spec[field] = value;
             spec
         };
-        let reserving = json!({"containers": [{"name": "c", "resources": {"requests": {"memory": "1Mi"}}}]});
-        let tolerating = |key: &str| with("tolerations", json!([{"key": key, "operator": "Exists"}]));
+        let reserving =
+            json!({"containers": [{"name": "c", "resources": {"requests": {"memory": "1Mi"}}}]});
+        let tolerating =
+            |key: &str| with("tolerations", json!([{"key": key, "operator": "Exists"}]));
         let cases: [(&str, Value, &[Pressure], bool); 8] = [
             ("no pressure", plain.clone(), &[], true),
             ("best effort", plain.clone(), &[Memory], false),
             ("with a request", reserving.clone(), &[Memory], true),
-            ("with a request, but no disk", reserving, &[Memory, Disk], false),
-            ("critical", with("priority", json!(2_000_000_000)), &[Memory, Disk], true),
-            ("tolerating", tolerating("node.kubernetes.io/memory-pressure"), &[Memory], true),
-            ("tolerating another one", tolerating("node.kubernetes.io/disk-pressure"), &[Memory], false),
-            ("tolerating everything", with("tolerations", json!([{"operator": "Exists"}])), &[Disk], false),
+            (
+                "with a request, but no disk",
+                reserving,
+                &[Memory, Disk],
+                false,
+            ),
+            (
+                "critical",
+                with("priority", json!(2_000_000_000)),
+                &[Memory, Disk],
+                true,
+            ),
+            (
+                "tolerating",
+                tolerating("node.kubernetes.io/memory-pressure"),
+                &[Memory],
+                true,
+            ),
+            (
+                "tolerating another one",
+                tolerating("node.kubernetes.io/disk-pressure"),
+                &[Memory],
+                false,
+            ),
+            (
+                "tolerating everything",
+                with("tolerations", json!([{"operator": "Exists"}])),
+                &[Disk],
+                false,
+            ),
         ];
         for (name, spec, pressures, is_taken) in cases {
             let pod: Pod = serde_json::from_value(json!({"metadata": {}, "spec": spec})).unwrap();

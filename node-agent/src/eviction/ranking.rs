@@ -1,5 +1,5 @@
-//! Chooses the pod to evict: first those that use more than they requested, then the least important, then the one
-//! that exceeds its request by the most. The kubelet's order.
+//! Chooses the pod to evict: first those that use more than they requested, then the least
+//! important, then the one that exceeds its request by the most. The kubelet's order.
 
 use std::cmp::Reverse;
 
@@ -20,7 +20,10 @@ pub(crate) fn choose(resource: Resource, pods: &[(Pod, PodUse)]) -> Option<&(Pod
 fn rank(resource: Resource, pod: &Pod, used: &PodUse) -> (bool, i32, Reverse<i128>) {
     let disk = used.disk.unwrap_or_default();
     let (amount, requested) = match resource {
-        Resource::Memory => (used.memory_bytes, pod_amounts(spec_of(pod)).memory_request_bytes.unwrap_or(0)),
+        Resource::Memory => (
+            used.memory_bytes,
+            pod_amounts(spec_of(pod)).memory_request_bytes.unwrap_or(0),
+        ),
         Resource::Disk => (disk.bytes, ephemeral_storage(spec_of(pod)).request_bytes),
         // Pods cannot request these.
         Resource::Inodes => (disk.inodes, 0),
@@ -28,7 +31,11 @@ fn rank(resource: Resource, pod: &Pod, used: &PodUse) -> (bool, i32, Reverse<i12
     };
     // Every pod has processes, so only its priority and their number count.
     let is_within_request = resource != Resource::Pids && amount <= requested;
-    (is_within_request, priority(pod), Reverse(i128::from(amount) - i128::from(requested)))
+    (
+        is_within_request,
+        priority(pod),
+        Reverse(i128::from(amount) - i128::from(requested)),
+    )
 }
 
 #[cfg(test)]
@@ -40,11 +47,20 @@ mod tests {
 
     /// A pod with a priority, which requests and uses this much of everything.
     fn pod(name: &str, priority: i32, requested: u64, used: u64) -> (Pod, PodUse) {
-        let requests = json!({"memory": requested.to_string(), "ephemeral-storage": requested.to_string()});
+        let requests =
+            json!({"memory": requested.to_string(), "ephemeral-storage": requested.to_string()});
         let containers = json!([{"name": "c", "resources": {"requests": requests}}]);
         let pod = json!({"metadata": {"name": name}, "spec": {"priority": priority, "containers": containers}});
-        let disk = Some(DiskUse { bytes: used, inodes: used });
-        let used = PodUse { memory_bytes: used, processes: used, disk, ..PodUse::default() };
+        let disk = Some(DiskUse {
+            bytes: used,
+            inodes: used,
+        });
+        let used = PodUse {
+            memory_bytes: used,
+            processes: used,
+            disk,
+            ..PodUse::default()
+        };
         (serde_json::from_value(pod).unwrap(), used)
     }
 
@@ -75,8 +91,14 @@ mod tests {
         let cases = [
             (Resource::Memory, by_request),
             (Resource::Disk, by_request),
-            (Resource::Inodes, "frugal-but-closer frugal over far-over important"),
-            (Resource::Pids, "frugal-but-closer frugal over far-over important"),
+            (
+                Resource::Inodes,
+                "frugal-but-closer frugal over far-over important",
+            ),
+            (
+                Resource::Pids,
+                "frugal-but-closer frugal over far-over important",
+            ),
         ];
         for (resource, expected) in cases {
             assert_eq!(order(resource, pods()), expected, "{resource:?}");

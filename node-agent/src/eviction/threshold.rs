@@ -1,5 +1,5 @@
-//! The settings that say how much of each resource must stay available, in the syntax of the kubelet's
-//! `--eviction-hard`.
+//! The settings that say how much of each resource must stay available, in the syntax of the
+//! kubelet's `--eviction-hard`.
 
 use std::str::FromStr;
 
@@ -7,8 +7,7 @@ use super::pressure::Pressure;
 use crate::spec::quantity::{binary, decimal, units};
 
 /// The kubelet's defaults.
-pub const DEFAULT: &str =
-    "memory.available<100Mi,nodefs.available<10%,nodefs.inodesFree<5%,imagefs.available<15%,imagefs.inodesFree<5%";
+pub const DEFAULT: &str = "memory.available<100Mi,nodefs.available<10%,nodefs.inodesFree<5%,imagefs.available<15%,imagefs.inodesFree<5%";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Signal {
@@ -62,7 +61,10 @@ impl Resource {
 
     /// The name of its first signal.
     pub(crate) fn signal_name(self) -> &'static str {
-        Signal::ALL.into_iter().find(|(_, signal)| signal.resource() == self).map_or("", |(name, _)| name)
+        Signal::ALL
+            .into_iter()
+            .find(|(_, signal)| signal.resource() == self)
+            .map_or("", |(name, _)| name)
     }
 
     pub fn pressure(self) -> Pressure {
@@ -128,21 +130,33 @@ impl Thresholds {
     /// How much of `capacity` can be used before there is a shortage.
     pub fn usable(&self, signal: Signal, capacity: i64) -> i64 {
         let of_signal = self.0.iter().filter(|(threshold, _)| *threshold == signal);
-        let reserved = of_signal.map(|(_, amount)| amount.of(capacity.unsigned_abs())).max().unwrap_or(0);
+        let reserved = of_signal
+            .map(|(_, amount)| amount.of(capacity.unsigned_abs()))
+            .max()
+            .unwrap_or(0);
         capacity.saturating_sub_unsigned(reserved).max(0)
     }
 
     /// The shortages, most urgent first. There may be several observations of one signal.
     pub fn shortages(&self, observations: &[Observation]) -> Vec<Shortage> {
         let compare = |observed: &Observation| {
-            let Observation { signal, available, capacity } = *observed;
-            let of_signal = self.0.iter().filter(move |(threshold, _)| *threshold == signal);
+            let Observation {
+                signal,
+                available,
+                capacity,
+            } = *observed;
+            let of_signal = self
+                .0
+                .iter()
+                .filter(move |(threshold, _)| *threshold == signal);
             let shortage = move |(_, amount): &(Signal, Amount)| Shortage {
                 resource: signal.resource(),
                 threshold: amount.of(capacity),
                 available,
             };
-            of_signal.map(shortage).filter(|shortage| shortage.available < shortage.threshold)
+            of_signal
+                .map(shortage)
+                .filter(|shortage| shortage.available < shortage.threshold)
         };
         let mut shortages: Vec<Shortage> = observations.iter().flat_map(compare).collect();
         shortages.sort_by_key(|shortage| shortage.resource);
@@ -155,9 +169,15 @@ impl FromStr for Thresholds {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let mut thresholds = Vec::new();
-        for statement in text.split(',').map(str::trim).filter(|statement| !statement.is_empty()) {
+        for statement in text
+            .split(',')
+            .map(str::trim)
+            .filter(|statement| !statement.is_empty())
+        {
             let (name, amount) = statement.split_once('<').ok_or_else(|| {
-                format!("{statement:?} must have the form SIGNAL<AMOUNT, such as memory.available<100Mi")
+                format!(
+                    "{statement:?} must have the form SIGNAL<AMOUNT, such as memory.available<100Mi"
+                )
             })?;
             let known = Signal::ALL.iter().find(|(known, _)| *known == name.trim());
             let (_, signal) = known.ok_or_else(|| {
@@ -178,13 +198,20 @@ impl FromStr for Thresholds {
 
 fn parse_amount(name: &str, text: &str) -> Result<Amount, String> {
     if let Some(number) = text.strip_suffix('%') {
-        let percent = number.parse::<f64>().ok().filter(|percent| (0.0..=100.0).contains(percent));
-        let percent = percent.ok_or_else(|| format!("{name}: {text:?} is not between 0% and 100%"))?;
+        let percent = number
+            .parse::<f64>()
+            .ok()
+            .filter(|percent| (0.0..=100.0).contains(percent));
+        let percent =
+            percent.ok_or_else(|| format!("{name}: {text:?} is not between 0% and 100%"))?;
         return Ok(Amount::Percent(percent));
     }
-    let amount = units(text).ok_or_else(|| format!("{name}: {text:?} is neither a quantity nor a percentage"))?;
+    let amount = units(text)
+        .ok_or_else(|| format!("{name}: {text:?} is neither a quantity nor a percentage"))?;
     let amount = u64::try_from(amount).ok().filter(|amount| *amount > 0);
-    amount.map(Amount::Units).ok_or_else(|| format!("{name}: {text:?} must be positive"))
+    amount
+        .map(Amount::Units)
+        .ok_or_else(|| format!("{name}: {text:?} must be positive"))
 }
 
 #[cfg(test)]
@@ -192,13 +219,22 @@ mod tests {
     use super::*;
 
     fn observe(signal: Signal, available: u64, capacity: u64) -> Observation {
-        Observation { signal, available, capacity }
+        Observation {
+            signal,
+            available,
+            capacity,
+        }
     }
 
     #[test]
     fn settings_are_parsed_as_by_the_kubelet() {
-        let parsed: Thresholds = "memory.available<1Gi, nodefs.available<2.5%,imagefs.available<0%".parse().unwrap();
-        let expected = [(Signal::Memory, Amount::Units(1 << 30)), (Signal::NodeDisk, Amount::Percent(2.5))];
+        let parsed: Thresholds = "memory.available<1Gi, nodefs.available<2.5%,imagefs.available<0%"
+            .parse()
+            .unwrap();
+        let expected = [
+            (Signal::Memory, Amount::Units(1 << 30)),
+            (Signal::NodeDisk, Amount::Percent(2.5)),
+        ];
         assert_eq!(parsed.0, expected);
         assert_eq!("".parse(), Ok(Thresholds(Vec::new())));
         assert_eq!(Thresholds::default().0.len(), 5);
@@ -208,12 +244,21 @@ mod tests {
     fn wrong_settings_are_explained() {
         let cases = [
             ("memory.available=1Gi", "must have the form SIGNAL<AMOUNT"),
-            ("memory.free<1Gi", "unsupported eviction signal \"memory.free\""),
+            (
+                "memory.free<1Gi",
+                "unsupported eviction signal \"memory.free\"",
+            ),
             ("memory.available<0", "must be positive"),
             ("memory.available<-1", "must be positive"),
-            ("memory.available<much", "neither a quantity nor a percentage"),
+            (
+                "memory.available<much",
+                "neither a quantity nor a percentage",
+            ),
             ("nodefs.available<101%", "is not between 0% and 100%"),
-            ("pid.available<1,pid.available<2", "two thresholds for pid.available"),
+            (
+                "pid.available<1,pid.available<2",
+                "two thresholds for pid.available",
+            ),
         ];
         for (text, expected) in cases {
             let error = text.parse::<Thresholds>().unwrap_err();
@@ -223,25 +268,49 @@ mod tests {
 
     #[test]
     fn shortages_are_found_and_ordered() {
-        let thresholds: Thresholds = "pid.available<10,nodefs.available<10%,memory.available<100".parse().unwrap();
-        let short = |resource, threshold, available| Shortage { resource, threshold, available };
+        let thresholds: Thresholds = "pid.available<10,nodefs.available<10%,memory.available<100"
+            .parse()
+            .unwrap();
+        let short = |resource, threshold, available| Shortage {
+            resource,
+            threshold,
+            available,
+        };
         let cases = [
             (vec![observe(Signal::Memory, 100, 1000)], vec![]),
-            (vec![observe(Signal::Memory, 99, 1000)], vec![short(Resource::Memory, 100, 99)]),
+            (
+                vec![observe(Signal::Memory, 99, 1000)],
+                vec![short(Resource::Memory, 100, 99)],
+            ),
             // The machine has enough memory, but not the cgroup with the pods.
             (
-                vec![observe(Signal::Memory, 500, 1000), observe(Signal::Memory, 20, 200)],
+                vec![
+                    observe(Signal::Memory, 500, 1000),
+                    observe(Signal::Memory, 20, 200),
+                ],
                 vec![short(Resource::Memory, 100, 20)],
             ),
             (
-                vec![observe(Signal::Pids, 1, 100), observe(Signal::NodeDisk, 9, 100), observe(Signal::Memory, 0, 100)],
-                vec![short(Resource::Memory, 100, 0), short(Resource::Disk, 10, 9), short(Resource::Pids, 10, 1)],
+                vec![
+                    observe(Signal::Pids, 1, 100),
+                    observe(Signal::NodeDisk, 9, 100),
+                    observe(Signal::Memory, 0, 100),
+                ],
+                vec![
+                    short(Resource::Memory, 100, 0),
+                    short(Resource::Disk, 10, 9),
+                    short(Resource::Pids, 10, 1),
+                ],
             ),
             // Without a threshold, nothing is too little.
             (vec![observe(Signal::ImageDisk, 0, 100)], vec![]),
         ];
         for (observations, expected) in cases {
-            assert_eq!(thresholds.shortages(&observations), expected, "{observations:?}");
+            assert_eq!(
+                thresholds.shortages(&observations),
+                expected,
+                "{observations:?}"
+            );
         }
     }
 }

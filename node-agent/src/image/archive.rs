@@ -6,7 +6,8 @@ use std::os::fd::AsFd;
 use std::rc::Rc;
 
 use super::limits::{
-    DISK_BYTES_RESERVE, DISK_FILES_RESERVE, EXPANSION_BYTES_FREE, EXPANSION_RATIO_MAX, LAYER_PATH_BYTES_MAX,
+    DISK_BYTES_RESERVE, DISK_FILES_RESERVE, EXPANSION_BYTES_FREE, EXPANSION_RATIO_MAX,
+    LAYER_PATH_BYTES_MAX,
 };
 
 /// Limits for one archive.
@@ -22,7 +23,11 @@ pub(crate) struct Budget {
 
 impl Default for Budget {
     fn default() -> Self {
-        Self { free_bytes: EXPANSION_BYTES_FREE, ratio: EXPANSION_RATIO_MAX, path_bytes: LAYER_PATH_BYTES_MAX }
+        Self {
+            free_bytes: EXPANSION_BYTES_FREE,
+            ratio: EXPANSION_RATIO_MAX,
+            path_bytes: LAYER_PATH_BYTES_MAX,
+        }
     }
 }
 
@@ -36,11 +41,21 @@ pub(crate) struct Allowance {
 impl Allowance {
     /// Fails if `expanded` bytes exceed the allowance.
     pub(crate) fn check(&self, expanded: u64) -> io::Result<()> {
-        let Budget { free_bytes, ratio, .. } = self.budget;
-        if expanded <= self.read.get().saturating_mul(ratio).saturating_add(free_bytes) {
+        let Budget {
+            free_bytes, ratio, ..
+        } = self.budget;
+        if expanded
+            <= self
+                .read
+                .get()
+                .saturating_mul(ratio)
+                .saturating_add(free_bytes)
+        {
             return Ok(());
         }
-        Err(io::Error::other(format!("the archive expands to more than {ratio} times its size")))
+        Err(io::Error::other(format!(
+            "the archive expands to more than {ratio} times its size"
+        )))
     }
 }
 
@@ -73,7 +88,10 @@ pub(crate) fn decompressed<'a>(source: impl Read + 'a, budget: Budget) -> io::Re
     const XZ: &[u8] = b"\xfd7zXZ";
     const BZIP2: &[u8] = b"BZh";
     let read = Rc::new(Cell::new(0));
-    let mut source = Counted { inner: source, read: read.clone() };
+    let mut source = Counted {
+        inner: source,
+        read: read.clone(),
+    };
     let mut start = [0; 5];
     let mut filled = 0;
     while filled < start.len() {
@@ -84,15 +102,23 @@ pub(crate) fn decompressed<'a>(source: impl Read + 'a, budget: Budget) -> io::Re
     }
     let whole = io::Cursor::new(start[..filled].to_vec()).chain(source);
     let inner: Box<dyn Read + 'a> = if start.starts_with(GZIP) {
-        Box::new(flate2::read::MultiGzDecoder::new(io::BufReader::with_capacity(1 << 16, whole)))
+        Box::new(flate2::read::MultiGzDecoder::new(
+            io::BufReader::with_capacity(1 << 16, whole),
+        ))
     } else if start.starts_with(ZSTD) {
         Box::new(zstd::stream::read::Decoder::new(whole)?)
     } else if start.starts_with(XZ) || start.starts_with(BZIP2) {
-        return Err(io::Error::other("compressed with xz or bzip2: only gzip and zstd are supported"));
+        return Err(io::Error::other(
+            "compressed with xz or bzip2: only gzip and zstd are supported",
+        ));
     } else {
         Box::new(whole)
     };
-    Ok(Plain { inner, bytes: 0, allowance: Allowance { budget, read } })
+    Ok(Plain {
+        inner,
+        bytes: 0,
+        allowance: Allowance { budget, read },
+    })
 }
 
 struct Counted<R> {
@@ -108,17 +134,24 @@ impl<R: Read> Read for Counted<R> {
     }
 }
 
-/// Fails if `bytes` more would use up the reserve of the disk that holds `on`, since a full disk stops the whole node.
+/// Fails if `bytes` more would use up the reserve of the disk that holds `on`, since a full disk
+/// stops the whole node.
 pub(crate) fn check_room(on: impl AsFd, bytes: u64) -> io::Result<()> {
     let disk = rustix::fs::fstatvfs(on)?;
     let total = disk.f_blocks.saturating_mul(disk.f_frsize);
     let free = disk.f_bavail.saturating_mul(disk.f_frsize);
-    // Small disks have a smaller reserve. Some in-memory file systems report neither blocks nor files.
+    // Small disks have a smaller reserve. Some in-memory file systems report neither blocks nor
+    // files.
     if total > 0 && free < bytes.saturating_add(DISK_BYTES_RESERVE.min(total / 20)) {
-        return Err(io::Error::other(format!("not enough disk space: {free} bytes are free")));
+        return Err(io::Error::other(format!(
+            "not enough disk space: {free} bytes are free"
+        )));
     }
     if disk.f_files > 0 && disk.f_favail < DISK_FILES_RESERVE.min(disk.f_files / 20) {
-        return Err(io::Error::other(format!("not enough disk space: {} inodes are free", disk.f_favail)));
+        return Err(io::Error::other(format!(
+            "not enough disk space: {} inodes are free",
+            disk.f_favail
+        )));
     }
     Ok(())
 }

@@ -10,13 +10,17 @@ use serde::{Deserialize, Deserializer};
 /// The caller adds the file's name to an error.
 pub(super) fn read<T: DeserializeOwned>(path: &Path) -> Result<T, String> {
     let bytes = std::fs::read(path).map_err(|error| error.to_string())?;
-    kontiki_encodings::yaml::from_slice::<Traced<T>>(&bytes).map_err(|error| error.to_string())?.0
+    kontiki_encodings::yaml::from_slice::<Traced<T>>(&bytes)
+        .map_err(|error| error.to_string())?
+        .0
 }
 
 struct Traced<T>(Result<T, String>);
 
 impl<'de, T: Deserialize<'de>> Deserialize<'de> for Traced<T> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        Ok(Self(serde_path_to_error::deserialize(deserializer).map_err(|error| error.to_string())))
+        Ok(Self(
+            serde_path_to_error::deserialize(deserializer).map_err(|error| error.to_string()),
+        ))
     }
 }

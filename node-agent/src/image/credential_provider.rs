@@ -1,9 +1,13 @@
-//! Runs the kubelet's credential providers: programs that trade the machine's identity for a registry's password.
+//! Runs the kubelet's credential providers: programs that trade the machine's identity for a
+//! registry's password.
 //!
-//! A provider reads a `CredentialProviderRequest` and prints a `CredentialProviderResponse`, which says for which images
-//! and how long it may be reused.
+//! A provider reads a `CredentialProviderRequest` and prints a `CredentialProviderResponse`, which
+//! says for which images and how long it may be reused.
 
-#![allow(clippy::disallowed_methods, reason = "runs programs and reads the clock")]
+#![allow(
+    clippy::disallowed_methods,
+    reason = "runs programs and reads the clock"
+)]
 
 mod config;
 
@@ -61,9 +65,15 @@ struct Login {
 }
 
 impl CredentialProvider {
-    /// The provider's credentials, if it is configured for this image. Not all of them need to match the image.
+    /// The provider's credentials, if it is configured for this image. Not all of them need to
+    /// match the image.
     pub(super) async fn provide(&self, image: &Reference) -> Result<Vec<Credential>, String> {
-        if !self.settings.match_images.iter().any(|pattern| covers(pattern, image)) {
+        if !self
+            .settings
+            .match_images
+            .iter()
+            .any(|pattern| covers(pattern, image))
+        {
             return Ok(Vec::new());
         }
         let _running = self.runs.lock(image.name()).await;
@@ -72,24 +82,44 @@ impl CredentialProvider {
         }
         let output = tokio::time::timeout(PROVIDER_TIMEOUT, self.run(image)).await;
         let output = output.unwrap_or_else(|_| Err(io::Error::other("timed out")));
-        let credentials = output.map_err(|error| error.to_string()).and_then(|output| self.accept(image, &output));
+        let credentials = output
+            .map_err(|error| error.to_string())
+            .and_then(|output| self.accept(image, &output));
         credentials.map_err(|what| format!("credential provider {}: {what}", self.settings.name))
     }
 
     fn cached(&self, image: &Reference) -> Option<Vec<Credential>> {
         let (mut cache, now) = (self.cache.lock(), Instant::now());
         cache.retain(|_, (end, _)| now < *end);
-        let scopes = [Scope::Image(image.name()), Scope::Registry(image.registry.clone()), Scope::Global];
-        scopes.iter().find_map(|scope| cache.get(scope)).map(|(_, credentials)| credentials.clone())
+        let scopes = [
+            Scope::Image(image.name()),
+            Scope::Registry(image.registry.clone()),
+            Scope::Global,
+        ];
+        scopes
+            .iter()
+            .find_map(|scope| cache.get(scope))
+            .map(|(_, credentials)| credentials.clone())
     }
 
     /// Returns the standard output.
     async fn run(&self, image: &Reference) -> io::Result<Vec<u8>> {
-        let config::Provider { api_version, args, env, .. } = &self.settings;
+        let config::Provider {
+            api_version,
+            args,
+            env,
+            ..
+        } = &self.settings;
         let request = json!({"kind": "CredentialProviderRequest", "apiVersion": api_version, "image": image.name()});
         let mut command = tokio::process::Command::new(&self.program);
-        command.args(args).envs(env.iter().map(|variable| (&variable.name, &variable.value)));
-        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
+        command
+            .args(args)
+            .envs(env.iter().map(|variable| (&variable.name, &variable.value)));
+        command
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
+            .kill_on_drop(true);
         let mut child = command.spawn()?;
         let (Some(mut stdin), Some(stdout), Some(stderr)) =
             (child.stdin.take(), child.stdout.take(), child.stderr.take())
@@ -99,9 +129,13 @@ impl CredentialProvider {
         // Fails if the program exits without reading, which it may.
         let _ = stdin.write_all(format!("{request}\n").as_bytes()).await;
         drop(stdin);
-        let (output, errors, status) = tokio::try_join!(read_all(stdout), read_all(stderr), child.wait())?;
+        let (output, errors, status) =
+            tokio::try_join!(read_all(stdout), read_all(stderr), child.wait())?;
         if !status.success() {
-            return Err(io::Error::other(format!("{status}: {}", excerpt(&String::from_utf8_lossy(&errors)))));
+            return Err(io::Error::other(format!(
+                "{status}: {}",
+                excerpt(&String::from_utf8_lossy(&errors))
+            )));
         }
         Ok(output)
     }
@@ -109,11 +143,15 @@ impl CredentialProvider {
     /// Parses and caches a response.
     fn accept(&self, image: &Reference, output: &[u8]) -> Result<Vec<Credential>, String> {
         // Omits the parser's error, which could quote a password.
-        let response =
-            serde_json::from_slice(output).ok().filter(|it: &Response| it.kind == "CredentialProviderResponse");
+        let response = serde_json::from_slice(output)
+            .ok()
+            .filter(|it: &Response| it.kind == "CredentialProviderResponse");
         let response = response.ok_or("its output is no CredentialProviderResponse")?;
         if response.api_version != self.settings.api_version {
-            return Err(format!("its response must have the apiVersion {}", self.settings.api_version));
+            return Err(format!(
+                "its response must have the apiVersion {}",
+                self.settings.api_version
+            ));
         }
         let scope = match response.cache_key_type.as_str() {
             "Image" => Scope::Image(image.name()),
@@ -121,14 +159,27 @@ impl CredentialProvider {
             "Global" => Scope::Global,
             _ => return Err("cacheKeyType must be Image, Registry or Global".to_owned()),
         };
-        let lifetime = match response.cache_duration.as_deref().map(kontiki_encodings::duration::parse_nanos) {
+        let lifetime = match response
+            .cache_duration
+            .as_deref()
+            .map(kontiki_encodings::duration::parse_nanos)
+        {
             // Providers subtract the current time from an expiry, so it may be negative.
-            Some(nanos) => Duration::from_nanos(nanos.map_err(|_| "invalid cacheDuration")?.max(0).unsigned_abs()),
+            Some(nanos) => Duration::from_nanos(
+                nanos
+                    .map_err(|_| "invalid cacheDuration")?
+                    .max(0)
+                    .unsigned_abs(),
+            ),
             None => self.settings.default_cache_duration,
         };
         let logins = response.auth.into_iter().flatten();
         let credentials: Vec<Credential> = logins
-            .map(|(registry, Login { username, password })| Credential { registry, username, password })
+            .map(|(registry, Login { username, password })| Credential {
+                registry,
+                username,
+                password,
+            })
             .collect();
         let mut cache = self.cache.lock();
         if cache.len() < PROVIDER_CACHE_ENTRIES_MAX {
@@ -140,8 +191,15 @@ impl CredentialProvider {
 
 async fn read_all(stream: impl AsyncRead + Unpin) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
-    if stream.take(PROVIDER_OUTPUT_BYTES_MAX + 1).read_to_end(&mut bytes).await? as u64 > PROVIDER_OUTPUT_BYTES_MAX {
-        return Err(io::Error::other(format!("it printed more than {PROVIDER_OUTPUT_BYTES_MAX} bytes")));
+    if stream
+        .take(PROVIDER_OUTPUT_BYTES_MAX + 1)
+        .read_to_end(&mut bytes)
+        .await? as u64
+        > PROVIDER_OUTPUT_BYTES_MAX
+    {
+        return Err(io::Error::other(format!(
+            "it printed more than {PROVIDER_OUTPUT_BYTES_MAX} bytes"
+        )));
     }
     Ok(bytes)
 }

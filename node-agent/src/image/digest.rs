@@ -16,8 +16,14 @@ impl Digest {
     /// # Errors
     /// The reason, in the words of Docker's reference parser.
     pub fn parse(text: &str) -> Result<Self, &'static str> {
-        let hex = text.strip_prefix("sha256:").ok_or("unsupported digest algorithm")?;
-        if hex.len() == 64 && hex.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f')) {
+        let hex = text
+            .strip_prefix("sha256:")
+            .ok_or("unsupported digest algorithm")?;
+        if hex.len() == 64
+            && hex
+                .bytes()
+                .all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
+        {
             Ok(Self(text.to_owned()))
         } else {
             Err("invalid checksum digest format")
@@ -63,13 +69,21 @@ pub(crate) struct HashingReader<R> {
 impl<R: Read> HashingReader<R> {
     /// Reading more than `limit` bytes fails.
     pub(crate) fn new(inner: R, limit: u64) -> Self {
-        Self { inner, hash: Sha256::new(), bytes: 0, limit }
+        Self {
+            inner,
+            hash: Sha256::new(),
+            bytes: 0,
+            limit,
+        }
     }
 
     /// Reads to the end and returns the digest and the number of bytes.
     pub(crate) fn finish(mut self) -> io::Result<(String, u64)> {
         io::copy(&mut self, &mut io::sink())?;
-        Ok((format!("sha256:{}", HEXLOWER.encode(&self.hash.finalize())), self.bytes))
+        Ok((
+            format!("sha256:{}", HEXLOWER.encode(&self.hash.finalize())),
+            self.bytes,
+        ))
     }
 }
 

@@ -27,7 +27,13 @@ pub(crate) async fn download(
     digest: String,
 ) -> Result<impl Stream<Item = io::Result<Bytes>>, PullError> {
     let body = BodyDataStream::new(session.blob(&digest, 0).await?.into_body());
-    let download = Download { session, digest, body, received: 0, resumes: 0 };
+    let download = Download {
+        session,
+        digest,
+        body,
+        received: 0,
+        resumes: 0,
+    };
     Ok(futures::stream::try_unfold(download, Download::next))
 }
 
@@ -41,7 +47,10 @@ impl Download {
                     return Ok(Some((bytes, self)));
                 }
                 Ok(Some(Err(error))) => io::Error::other(error),
-                Err(_) => io::Error::other(format!("the registry sent no data for {} s", STALL_TIMEOUT.as_secs())),
+                Err(_) => io::Error::other(format!(
+                    "the registry sent no data for {} s",
+                    STALL_TIMEOUT.as_secs()
+                )),
             };
             if self.resumes == RESUMES_MAX {
                 return Err(error);

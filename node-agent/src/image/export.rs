@@ -1,7 +1,7 @@
 //! Exports an image as a tar file that is both an OCI layout and a `docker save` archive.
 //!
-//! The store keeps only unpacked layers and what is needed to run them. So the export has the same files and defaults as
-//! the original, but other digests, and no labels or history.
+//! The store keeps only unpacked layers and what is needed to run them. So the export has the same
+//! files and defaults as the original, but other digests, and no labels or history.
 
 #![allow(clippy::disallowed_methods, reason = "edge: reads images from disk")]
 
@@ -31,7 +31,9 @@ const XATTR_BYTES_MAX: usize = 64 << 10;
 pub fn export(store: &ImageStore, name: &Reference, out: impl Write) -> io::Result<()> {
     // Also keeps the layers from being removed.
     let staging = store.stage()?;
-    let image = store.find(name)?.ok_or_else(|| io::Error::other(format!("no image named {name}")))?;
+    let image = store
+        .find(name)?
+        .ok_or_else(|| io::Error::other(format!("no image named {name}")))?;
     let mut archive = Builder::new(out);
     let mut layers = Vec::new();
     for layer in &image.layers {
@@ -42,7 +44,11 @@ pub fn export(store: &ImageStore, name: &Reference, out: impl Write) -> io::Resu
         file.rewind()?;
         layers.push(add_blob(&mut archive, "layer.v1.tar", &digest, size, file)?);
     }
-    let config = add_document(&mut archive, "config.v1+json", &configuration(&image.config, &layers))?;
+    let config = add_document(
+        &mut archive,
+        "config.v1+json",
+        &configuration(&image.config, &layers),
+    )?;
     let manifest = json!({"schemaVersion": 2, "config": config, "layers": layers});
     let mut manifest = add_document(&mut archive, "manifest.v1+json", &manifest)?;
     let tags = Vec::from_iter(name.digest.is_none().then(|| name.to_string()));
@@ -52,8 +58,14 @@ pub fn export(store: &ImageStore, name: &Reference, out: impl Write) -> io::Resu
     let layers = Vec::from_iter(layers.iter().map(blob_path));
     for (path, document) in [
         ("oci-layout", json!({"imageLayoutVersion": "1.0.0"})),
-        ("index.json", json!({"schemaVersion": 2, "manifests": [manifest]})),
-        ("manifest.json", json!([{"Config": blob_path(&config), "RepoTags": tags, "Layers": layers}])),
+        (
+            "index.json",
+            json!({"schemaVersion": 2, "manifests": [manifest]}),
+        ),
+        (
+            "manifest.json",
+            json!([{"Config": blob_path(&config), "RepoTags": tags, "Layers": layers}]),
+        ),
     ] {
         let text = document.to_string();
         archive.append_data(&mut file_header(text.len() as u64), path, text.as_bytes())?;
@@ -62,7 +74,15 @@ pub fn export(store: &ImageStore, name: &Reference, out: impl Write) -> io::Resu
 }
 
 fn configuration(config: &ImageConfig, layers: &[Value]) -> Value {
-    let ImageConfig { env, entrypoint, cmd, working_dir, user, stop_signal, volumes } = config;
+    let ImageConfig {
+        env,
+        entrypoint,
+        cmd,
+        working_dir,
+        user,
+        stop_signal,
+        volumes,
+    } = config;
     let volumes = Map::from_iter(volumes.iter().map(|path| (path.clone(), json!({}))));
     json!({
         "os": "linux", "architecture": arch(),
@@ -74,9 +94,19 @@ fn configuration(config: &ImageConfig, layers: &[Value]) -> Value {
     })
 }
 
-fn add_document(archive: &mut Builder<impl Write>, kind: &str, document: &Value) -> io::Result<Value> {
+fn add_document(
+    archive: &mut Builder<impl Write>,
+    kind: &str,
+    document: &Value,
+) -> io::Result<Value> {
     let bytes = document.to_string().into_bytes();
-    add_blob(archive, kind, &digest::of(&bytes), bytes.len() as u64, &bytes[..])
+    add_blob(
+        archive,
+        kind,
+        &digest::of(&bytes),
+        bytes.len() as u64,
+        &bytes[..],
+    )
 }
 
 /// Returns the blob's descriptor.
@@ -93,7 +123,13 @@ fn add_blob(
 }
 
 fn blob_path(descriptor: &Value) -> String {
-    format!("blobs/{}", descriptor["digest"].as_str().unwrap_or_default().replace(':', "/"))
+    format!(
+        "blobs/{}",
+        descriptor["digest"]
+            .as_str()
+            .unwrap_or_default()
+            .replace(':', "/")
+    )
 }
 
 fn file_header(size: u64) -> Header {
@@ -107,7 +143,10 @@ fn file_header(size: u64) -> Header {
 
 /// Writes a layer in the order of its names, so that each export has the same digest.
 fn pack(root: &Path, out: &File) -> io::Result<()> {
-    let mut layer = Packer { archive: Builder::new(BufWriter::new(out)), inodes: HashMap::new() };
+    let mut layer = Packer {
+        archive: Builder::new(BufWriter::new(out)),
+        inodes: HashMap::new(),
+    };
     let mut pending = vec![PathBuf::from(".")];
     while let Some(name) = pending.pop() {
         let path = root.join(&name);
@@ -133,30 +172,54 @@ impl Packer<'_> {
     fn add(&mut self, path: &Path, name: &Path, metadata: &Metadata) -> io::Result<()> {
         // Layers have no other devices than whiteouts.
         if metadata.file_type().is_char_device() {
-            let whiteout = OsString::from_iter([".wh.".as_ref(), name.file_name().unwrap_or_default()]);
-            return self.archive.append_data(&mut file_header(0), name.with_file_name(whiteout), io::empty());
+            let whiteout =
+                OsString::from_iter([".wh.".as_ref(), name.file_name().unwrap_or_default()]);
+            return self.archive.append_data(
+                &mut file_header(0),
+                name.with_file_name(whiteout),
+                io::empty(),
+            );
         }
         let mut header = Header::new_gnu();
         header.set_metadata(metadata);
         if metadata.is_file() && metadata.nlink() > 1 {
-            let first = self.inodes.entry(metadata.ino()).or_insert_with(|| name.to_owned());
+            let first = self
+                .inodes
+                .entry(metadata.ino())
+                .or_insert_with(|| name.to_owned());
             if first != name {
                 header.set_entry_type(EntryType::Link);
                 header.set_size(0);
-                return self.archive.append_link(&mut header, name, first.strip_prefix(".").unwrap_or(first));
+                return self.archive.append_link(
+                    &mut header,
+                    name,
+                    first.strip_prefix(".").unwrap_or(first),
+                );
             }
         }
         let attributes = attributes(path)?;
-        self.archive.append_pax_extensions(attributes.iter().map(|(key, value)| (key.as_str(), &value[..])))?;
+        self.archive.append_pax_extensions(
+            attributes
+                .iter()
+                .map(|(key, value)| (key.as_str(), &value[..])),
+        )?;
         if metadata.is_symlink() {
-            return self.archive.append_link(&mut header, name, fs::read_link(path)?);
+            return self
+                .archive
+                .append_link(&mut header, name, fs::read_link(path)?);
         }
         if metadata.is_file() {
-            return self.archive.append_data(&mut header, name, File::open(path)?);
+            return self
+                .archive
+                .append_data(&mut header, name, File::open(path)?);
         }
         self.archive.append_data(&mut header, name, io::empty())?;
         if rustix::fs::lgetxattr(path, OPAQUE_XATTR, &mut [0_u8]).is_ok() {
-            self.archive.append_data(&mut file_header(0), name.join(".wh..wh..opq"), io::empty())?;
+            self.archive.append_data(
+                &mut file_header(0),
+                name.join(".wh..wh..opq"),
+                io::empty(),
+            )?;
         }
         Ok(())
     }
@@ -171,7 +234,11 @@ pub(super) fn attributes(path: &Path) -> io::Result<Vec<(String, Vec<u8>)>> {
         rustix::fs::lgetxattr(path, name, spare_capacity(&mut value))?;
         Ok((format!("{PAX_XATTR_PREFIX}{name}"), value))
     };
-    String::from_utf8_lossy(&names).split('\0').filter(|name| is_allowed(name)).map(record).collect()
+    String::from_utf8_lossy(&names)
+        .split('\0')
+        .filter(|name| is_allowed(name))
+        .map(record)
+        .collect()
 }
 
 #[cfg(test)]
@@ -184,7 +251,11 @@ mod tests {
     fn a_packed_layer_unpacks_to_the_same_files() {
         let [original, copy] = [(); 2].map(|()| tempfile::tempdir().unwrap());
         let shell = |dir: &Path, script: &str| {
-            let output = Command::new("/bin/busybox").args(["sh", "-ec", script]).current_dir(dir).output().unwrap();
+            let output = Command::new("/bin/busybox")
+                .args(["sh", "-ec", script])
+                .current_dir(dir)
+                .output()
+                .unwrap();
             assert!(output.status.success(), "{output:?}");
             String::from_utf8(output.stdout).unwrap()
         };
@@ -192,7 +263,13 @@ mod tests {
         shell(original.path(), &format!("{create}; mknod -m 0 gone c 0 0"));
         let attributes = [("d", OPAQUE_XATTR), ("d/f", "user.note")];
         for (path, name) in attributes {
-            rustix::fs::setxattr(original.path().join(path), name, b"y", rustix::fs::XattrFlags::empty()).unwrap();
+            rustix::fs::setxattr(
+                original.path().join(path),
+                name,
+                b"y",
+                rustix::fs::XattrFlags::empty(),
+            )
+            .unwrap();
         }
         let mut file = tempfile::tempfile().unwrap();
         pack(original.path(), &file).unwrap();
@@ -201,7 +278,11 @@ mod tests {
         let list = "stat -c '%N %F %a %u:%g %h' * d/*; cat hard";
         assert_eq!(shell(copy.path(), list), shell(original.path(), list));
         for (path, name) in attributes {
-            assert_eq!(rustix::fs::getxattr(copy.path().join(path), name, &mut [0_u8]), Ok(1), "{name}");
+            assert_eq!(
+                rustix::fs::getxattr(copy.path().join(path), name, &mut [0_u8]),
+                Ok(1),
+                "{name}"
+            );
         }
     }
 }

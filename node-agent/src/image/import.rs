@@ -1,8 +1,8 @@
-//! Imports images from files: an OCI layout (directory or tar), a `docker save` archive, or the tar of a root
-//! filesystem.
+//! Imports images from files: an OCI layout (directory or tar), a `docker save` archive, or the tar
+//! of a root filesystem.
 //!
-//! The format is detected by content. Digests are verified as in a pull. A root filesystem becomes an image with one
-//! layer and no default command.
+//! The format is detected by content. Digests are verified as in a pull. A root filesystem becomes
+//! an image with one layer and no default command.
 
 #![allow(clippy::disallowed_methods, reason = "edge: stores images on disk")]
 
@@ -35,17 +35,29 @@ pub enum ImportError {
     Content { path: PathBuf, what: String },
 }
 
-/// Imports all images in `path`. A root filesystem needs a `name`; for a single image, `name` overrides its own.
+/// Imports all images in `path`. A root filesystem needs a `name`; for a single image, `name`
+/// overrides its own.
 ///
 /// # Errors
-/// If the file is unreadable, in no supported format or corrupt. Images imported before the error are kept.
-pub fn import(store: &ImageStore, path: &Path, name: Option<&str>) -> Result<Vec<Image>, ImportError> {
+/// If the file is unreadable, in no supported format or corrupt. Images imported before the error
+/// are kept.
+pub fn import(
+    store: &ImageStore,
+    path: &Path,
+    name: Option<&str>,
+) -> Result<Vec<Image>, ImportError> {
     let name = name.map(parse_name).transpose()?;
     if let Some(name) = name.as_ref().filter(|name| name.digest.is_some()) {
         let what = "an import takes a tag, not a digest".to_owned();
-        return Err(ImportError::Name { name: name.to_string(), what });
+        return Err(ImportError::Name {
+            name: name.to_string(),
+            what,
+        });
     }
-    let _guard = store.protect_layers().map_err(|source| ImportError::Read { path: path.to_owned(), source })?;
+    let _guard = store.protect_layers().map_err(|source| ImportError::Read {
+        path: path.to_owned(),
+        source,
+    })?;
     let importer = Importer { store, path, name };
     if path.is_dir() {
         return importer.layout(path);
@@ -92,7 +104,8 @@ impl Importer<'_> {
             match entry.path.strip_prefix(b"./").unwrap_or(&entry.path) {
                 b"oci-layout" => layout = true,
                 b"manifest.json" => docker = true,
-                // Image archives have no such directories. A root filesystem may also contain a manifest.json.
+                // Image archives have no such directories. A root filesystem may also contain a
+                // manifest.json.
                 b"etc/" | b"etc" | b"bin/" | b"bin" | b"usr/" | b"usr" => {
                     (layout, docker) = (false, false);
                     return Ok(ControlFlow::Break(()));
@@ -104,7 +117,8 @@ impl Importer<'_> {
         if empty {
             return Err(self.content("the archive is empty"));
         }
-        // Newer `docker save` archives are OCI layouts too, but only their manifest.json lists all tags.
+        // Newer `docker save` archives are OCI layouts too, but only their manifest.json lists all
+        // tags.
         Ok(if docker {
             Format::Docker
         } else if layout {
@@ -132,8 +146,8 @@ impl Importer<'_> {
         walk().map_err(|source| self.read(source))
     }
 
-    /// Extracts the regular files. Links are skipped: `docker save` writes them for repeated layers, which are in the
-    /// store before their link would be opened.
+    /// Extracts the regular files. Links are skipped: `docker save` writes them for repeated
+    /// layers, which are in the store before their link would be opened.
     fn extract(&self, target: &Path) -> Result<(), ImportError> {
         let disk = File::open(target).map_err(|source| self.read(source))?;
         self.each_entry(|entry, data| {
@@ -149,9 +163,15 @@ impl Importer<'_> {
     }
 
     fn root_fs(&self) -> Result<Image, ImportError> {
-        let name = self.name.clone().ok_or_else(|| self.content("a root filesystem needs a name"))?;
+        let name = self
+            .name
+            .clone()
+            .ok_or_else(|| self.content("a root filesystem needs a name"))?;
         let file = File::open(self.path).map_err(|source| self.read(source))?;
-        let layer = self.store.add_layer(file, None).map_err(|source| self.read(source))?;
+        let layer = self
+            .store
+            .add_layer(file, None)
+            .map_err(|source| self.read(source))?;
         // Derived from the content, so that a repeated import yields the same image.
         let id = digest::of(format!("rootfs {}", layer.diff_id).as_bytes());
         let record = Record {
@@ -163,19 +183,25 @@ impl Importer<'_> {
             access: Access::Everyone,
             signers: BTreeSet::new(),
         };
-        self.store.insert(&id, record, &[name]).map_err(|source| self.read(source))
+        self.store
+            .insert(&id, record, &[name])
+            .map_err(|source| self.read(source))
     }
 
     fn docker(&self, root: &Path) -> Result<Vec<Image>, ImportError> {
         let text = self.file(root, "manifest.json")?;
-        let images: Vec<DockerImage> =
-            serde_json::from_slice(&text).map_err(|e| self.content(&format!("manifest.json: {e}")))?;
+        let images: Vec<DockerImage> = serde_json::from_slice(&text)
+            .map_err(|e| self.content(&format!("manifest.json: {e}")))?;
         let single = images.len() == 1;
         let mut imported = Vec::new();
         for image in images {
             let config = self.file(root, &image.config)?;
             self.verify_config(&image.config, &config)?;
-            let layers: Result<Vec<PathBuf>, _> = image.layers.iter().map(|name| self.inside(root, name)).collect();
+            let layers: Result<Vec<PathBuf>, _> = image
+                .layers
+                .iter()
+                .map(|name| self.inside(root, name))
+                .collect();
             let tags = image.repo_tags.unwrap_or_default();
             let names = self.names(single, tags.iter().map(String::as_str))?;
             imported.push(self.image(&config, &layers?, &names, Vec::new())?);
@@ -185,7 +211,8 @@ impl Importer<'_> {
 
     fn layout(&self, root: &Path) -> Result<Vec<Image>, ImportError> {
         let text = self.file(root, "index.json")?;
-        let index: Index = serde_json::from_slice(&text).map_err(|e| self.content(&format!("index.json: {e}")))?;
+        let index: Index =
+            serde_json::from_slice(&text).map_err(|e| self.content(&format!("index.json: {e}")))?;
         let mut found = Vec::new();
         for descriptor in &index.manifests {
             if let Some((manifest_digest, bytes)) = self.manifest(root, descriptor)? {
@@ -198,23 +225,42 @@ impl Importer<'_> {
         let single = found.len() == 1;
         let mut imported = Vec::new();
         for (descriptor, manifest_digest, bytes) in found {
-            let manifest: Manifest =
-                serde_json::from_slice(&bytes).map_err(|e| self.content(&format!("{manifest_digest}: {e}")))?;
+            let manifest: Manifest = serde_json::from_slice(&bytes)
+                .map_err(|e| self.content(&format!("{manifest_digest}: {e}")))?;
             let config = self.blob(root, &manifest.config.digest)?;
-            let layers: Vec<PathBuf> = manifest.layers.iter().map(|layer| blob_path(root, &layer.digest)).collect();
-            let annotation = |key: &str| descriptor.annotations.as_ref()?.get(key).map(String::as_str);
-            let tag = annotation("io.containerd.image.name").or(annotation("org.opencontainers.image.ref.name"));
+            let layers: Vec<PathBuf> = manifest
+                .layers
+                .iter()
+                .map(|layer| blob_path(root, &layer.digest))
+                .collect();
+            let annotation = |key: &str| {
+                descriptor
+                    .annotations
+                    .as_ref()?
+                    .get(key)
+                    .map(String::as_str)
+            };
+            let tag = annotation("io.containerd.image.name")
+                .or(annotation("org.opencontainers.image.ref.name"));
             // A bare word is a tag without a repository.
             let full = tag.filter(|tag| tag.contains(['/', ':']));
             let names = self.names(single, full.into_iter())?;
-            let digests = names.iter().map(|name| format!("{}@{manifest_digest}", name.name())).collect();
+            let digests = names
+                .iter()
+                .map(|name| format!("{}@{manifest_digest}", name.name()))
+                .collect();
             imported.push(self.image(&config, &layers, &names, digests)?);
         }
         Ok(imported)
     }
 
-    /// The manifest for this machine that a descriptor refers to, directly or through a nested index, with its digest.
-    fn manifest(&self, root: &Path, descriptor: &Descriptor) -> Result<Option<(Digest, Vec<u8>)>, ImportError> {
+    /// The manifest for this machine that a descriptor refers to, directly or through a nested
+    /// index, with its digest.
+    fn manifest(
+        &self,
+        root: &Path,
+        descriptor: &Descriptor,
+    ) -> Result<Option<(Digest, Vec<u8>)>, ImportError> {
         if !descriptor.is_for_this_machine() {
             return Ok(None);
         }
@@ -226,9 +272,14 @@ impl Importer<'_> {
             return Ok(Some((digest, bytes)));
         }
         let nested: Index = serde_json::from_slice(&bytes).map_err(wrong)?;
-        match super::platform::Machine::this().choose(nested.manifests).ok() {
+        match super::platform::Machine::this()
+            .choose(nested.manifests)
+            .ok()
+        {
             None => Ok(None),
-            Some(chosen) => self.blob(root, &chosen.digest).map(|bytes| Some((chosen.digest, bytes))),
+            Some(chosen) => self
+                .blob(root, &chosen.digest)
+                .map(|bytes| Some((chosen.digest, bytes))),
         }
     }
 
@@ -242,16 +293,22 @@ impl Importer<'_> {
         let parsed = parse_config(config).map_err(|what| self.content(&what))?;
         if parsed.diff_ids.len() != layers.len() {
             let (configured, listed) = (parsed.diff_ids.len(), layers.len());
-            let text = format!("{configured} layers in the image configuration, {listed} in the manifest");
+            let text =
+                format!("{configured} layers in the image configuration, {listed} in the manifest");
             return Err(self.content(&text));
         }
         for (diff_id, path) in parsed.diff_ids.iter().zip(layers) {
             if !self.store.has_layer(diff_id) {
                 let file = File::open(path).map_err(|source| self.read(source))?;
-                self.store.add_layer(file, Some(diff_id)).map_err(|source| self.read(source))?;
+                self.store
+                    .add_layer(file, Some(diff_id))
+                    .map_err(|source| self.read(source))?;
             }
         }
-        let sizes = layers.iter().filter_map(|path| fs::metadata(path).ok()).map(|meta| meta.len());
+        let sizes = layers
+            .iter()
+            .filter_map(|path| fs::metadata(path).ok())
+            .map(|meta| meta.len());
         let record = Record {
             repo_digests,
             diff_ids: parsed.diff_ids,
@@ -261,13 +318,23 @@ impl Importer<'_> {
             access: Access::Everyone,
             signers: BTreeSet::new(),
         };
-        self.store.insert(&digest::of(config), record, names).map_err(|source| self.read(source))
+        self.store
+            .insert(&digest::of(config), record, names)
+            .map_err(|source| self.read(source))
     }
 
-    fn names<'a>(&self, single: bool, own: impl Iterator<Item = &'a str>) -> Result<Vec<Reference>, ImportError> {
+    fn names<'a>(
+        &self,
+        single: bool,
+        own: impl Iterator<Item = &'a str>,
+    ) -> Result<Vec<Reference>, ImportError> {
         match &self.name {
             Some(name) if single => return Ok(vec![name.clone()]),
-            Some(_) => return Err(self.content("the file contains several images, which cannot share one name")),
+            Some(_) => {
+                return Err(
+                    self.content("the file contains several images, which cannot share one name")
+                );
+            }
             None => {}
         }
         let names: Vec<Reference> = own.map(parse_name).collect::<Result<_, _>>()?;
@@ -279,42 +346,61 @@ impl Importer<'_> {
 
     /// `docker save` names a configuration by its digest.
     fn verify_config(&self, name: &str, config: &[u8]) -> Result<(), ImportError> {
-        let hex = name.strip_suffix(".json").or_else(|| name.strip_prefix("blobs/sha256/")).unwrap_or_default();
+        let hex = name
+            .strip_suffix(".json")
+            .or_else(|| name.strip_prefix("blobs/sha256/"))
+            .unwrap_or_default();
         match Digest::parse(&format!("sha256:{hex}")) {
-            Ok(expected) if expected.as_str() != digest::of(config) => {
-                Err(self.content(&format!("{name} does not match its digest: the file is corrupt")))
-            }
+            Ok(expected) if expected.as_str() != digest::of(config) => Err(self.content(&format!(
+                "{name} does not match its digest: the file is corrupt"
+            ))),
             _ => Ok(()),
         }
     }
 
     /// Reads and verifies a blob of a layout.
     fn blob(&self, root: &Path, blob_digest: &Digest) -> Result<Vec<u8>, ImportError> {
-        let bytes = read_document(&blob_path(root, blob_digest)).map_err(|source| self.read(source))?;
+        let bytes =
+            read_document(&blob_path(root, blob_digest)).map_err(|source| self.read(source))?;
         if digest::of(&bytes) == blob_digest.as_str() {
             Ok(bytes)
         } else {
-            Err(self.content(&format!("blob {blob_digest} does not match its digest: the file is corrupt")))
+            Err(self.content(&format!(
+                "blob {blob_digest} does not match its digest: the file is corrupt"
+            )))
         }
     }
 
     fn file(&self, root: &Path, name: &str) -> Result<Vec<u8>, ImportError> {
-        read_document(&self.inside(root, name)?).map_err(|error| self.content(&format!("{name}: {error}")))
+        read_document(&self.inside(root, name)?)
+            .map_err(|error| self.content(&format!("{name}: {error}")))
     }
 
     /// Resolves a path from manifest.json and rejects one outside the archive.
     fn inside(&self, root: &Path, name: &str) -> Result<PathBuf, ImportError> {
         let relative = Path::new(name);
-        let plain = relative.components().all(|part| matches!(part, std::path::Component::Normal(_)));
-        if plain { Ok(root.join(relative)) } else { Err(self.content(&format!("{name:?} is outside the archive"))) }
+        let plain = relative
+            .components()
+            .all(|part| matches!(part, std::path::Component::Normal(_)));
+        if plain {
+            Ok(root.join(relative))
+        } else {
+            Err(self.content(&format!("{name:?} is outside the archive")))
+        }
     }
 
     fn read(&self, source: io::Error) -> ImportError {
-        ImportError::Read { path: self.path.to_owned(), source }
+        ImportError::Read {
+            path: self.path.to_owned(),
+            source,
+        }
     }
 
     fn content(&self, what: &str) -> ImportError {
-        ImportError::Content { path: self.path.to_owned(), what: what.to_owned() }
+        ImportError::Content {
+            path: self.path.to_owned(),
+            what: what.to_owned(),
+        }
     }
 }
 
@@ -325,13 +411,20 @@ fn blob_path(root: &Path, digest: &Digest) -> PathBuf {
 /// Reads a manifest, index or configuration into memory, with a size limit (CVE-2023-25153).
 fn read_document(path: &Path) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
-    File::open(path)?.take(DOCUMENT_BYTES_MAX as u64 + 1).read_to_end(&mut bytes)?;
+    File::open(path)?
+        .take(DOCUMENT_BYTES_MAX as u64 + 1)
+        .read_to_end(&mut bytes)?;
     if bytes.len() > DOCUMENT_BYTES_MAX {
-        return Err(io::Error::other(format!("the document has more than {DOCUMENT_BYTES_MAX} bytes")));
+        return Err(io::Error::other(format!(
+            "the document has more than {DOCUMENT_BYTES_MAX} bytes"
+        )));
     }
     Ok(bytes)
 }
 
 fn parse_name(name: &str) -> Result<Reference, ImportError> {
-    Reference::parse(name).map_err(|what| ImportError::Name { name: name.to_owned(), what })
+    Reference::parse(name).map_err(|what| ImportError::Name {
+        name: name.to_owned(),
+        what,
+    })
 }

@@ -1,12 +1,13 @@
 //! Unpacks a layer into its own directory, with overlayfs' native whiteouts.
 //!
-//! Layers are untrusted and this process is root. The kernel therefore resolves every path *inside* the layer's
-//! directory (`openat2` with `RESOLVE_IN_ROOT`): neither `..`, absolute paths nor symbolic links from earlier entries
-//! lead out of it. [`super::archive`] limits memory and disk use. Device nodes are skipped: the runtime provides a
-//! container's devices, and an image must not create any on the node.
+//! Layers are untrusted and this process is root. The kernel therefore resolves every path *inside*
+//! the layer's directory (`openat2` with `RESOLVE_IN_ROOT`): neither `..`, absolute paths nor
+//! symbolic links from earlier entries lead out of it. [`super::archive`] limits memory and disk
+//! use. Device nodes are skipped: the runtime provides a container's devices, and an image must not
+//! create any on the node.
 //!
-//! Layers do not depend on each other. They are unpacked in parallel, shared by digest, and stacked when mounted.
-//! [`parents`] adds what a layer leaves to those below it.
+//! Layers do not depend on each other. They are unpacked in parallel, shared by digest, and stacked
+//! when mounted. [`parents`] adds what a layer leaves to those below it.
 
 #![allow(clippy::disallowed_methods, reason = "edge: stores images on disk")]
 
@@ -60,14 +61,27 @@ fn unpack_within(source: impl Read, target: &Path, budget: Budget) -> io::Result
     let plain = decompressed(source, budget)?;
     let allowance = plain.allowance();
     let mut plain = HashingReader::new(plain, LAYER_BYTES_MAX);
-    let root = rustix::fs::openat(CWD, target, OFlags::DIRECTORY | OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?;
+    let root = rustix::fs::openat(
+        CWD,
+        target,
+        OFlags::DIRECTORY | OFlags::PATH | OFlags::CLOEXEC,
+        Mode::empty(),
+    )?;
     rustix::fs::chmodat(&root, ".", DIRECTORY_MODE, AtFlags::empty())?;
-    let mut unpacker =
-        Unpacker { root, directories: Vec::new(), path_bytes_left: budget.path_bytes, bytes: 0, allowance };
+    let mut unpacker = Unpacker {
+        root,
+        directories: Vec::new(),
+        path_bytes_left: budget.path_bytes,
+        bytes: 0,
+        allowance,
+    };
     let mut archive = Reader::new(&mut plain);
     while let Some(entry) = archive.next_entry()? {
         unpacker.entry(&entry, &mut archive).map_err(|error| {
-            io::Error::new(error.kind(), format!("entry {:?}: {error}", String::from_utf8_lossy(&entry.path)))
+            io::Error::new(
+                error.kind(),
+                format!("entry {:?}: {error}", String::from_utf8_lossy(&entry.path)),
+            )
         })?;
     }
     unpacker.finish_directories()?;
@@ -77,8 +91,8 @@ fn unpack_within(source: impl Read, target: &Path, budget: Budget) -> io::Result
 
 struct Unpacker {
     root: OwnedFd,
-    /// Modification times, set last because creating entries changes them. In whole seconds, by which [`parents`] tells
-    /// these directories from implied ones.
+    /// Modification times, set last because creating entries changes them. In whole seconds, by
+    /// which [`parents`] tells these directories from implied ones.
     directories: Vec<(PathBuf, i64)>,
     /// Limits the size of `directories`.
     path_bytes_left: usize,
@@ -91,7 +105,9 @@ impl Unpacker {
     fn entry(&mut self, entry: &Entry, data: &mut impl Read) -> io::Result<()> {
         let path = clean(&entry.path);
         // As in containerd, an entry for the root has no effect.
-        let Some(name) = path.file_name() else { return Ok(()) };
+        let Some(name) = path.file_name() else {
+            return Ok(());
+        };
         let is_aufs = |part: Component<'_>| part.as_os_str().as_bytes().starts_with(AUFS_PREFIX);
         if name.as_bytes() != OPAQUE_MARKER && path.components().any(is_aufs) {
             return Ok(());
@@ -115,7 +131,10 @@ impl Unpacker {
         name: &OsStr,
     ) -> io::Result<()> {
         let kind = entry.kind;
-        let is_file = matches!(kind, EntryType::Regular | EntryType::Continuous | EntryType::GNUSparse);
+        let is_file = matches!(
+            kind,
+            EntryType::Regular | EntryType::Continuous | EntryType::GNUSparse
+        );
         check_room(&self.root, if is_file { entry.size } else { 0 })?;
         if !matches!(kind, EntryType::Directory | EntryType::Link) {
             remove(parent, name)?;
@@ -142,32 +161,60 @@ impl Unpacker {
         }
     }
 
-    fn make_hard_link(&self, entry: &Entry, path: &Path, parent: &OwnedFd, name: &OsStr) -> io::Result<()> {
+    fn make_hard_link(
+        &self,
+        entry: &Entry,
+        path: &Path,
+        parent: &OwnedFd,
+        name: &OsStr,
+    ) -> io::Result<()> {
         let target = clean(&entry.link);
-        let target_name = target.file_name().ok_or_else(|| io::Error::other("a hard link to a directory"))?;
+        let target_name = target
+            .file_name()
+            .ok_or_else(|| io::Error::other("a hard link to a directory"))?;
         let target_parent = self.existing(target.parent().unwrap_or(Path::new("")))?;
         if target == path {
             return Ok(());
         }
         remove(parent, name)?;
         rustix::fs::linkat(&target_parent, target_name, parent, name, AtFlags::empty())?;
-        // As in containerd, the link's header has the last word. Not for a link to a symbolic link, which `chmod` would
-        // follow (CVE-2021-32760), and not needlessly, because `chown` clears the file's capabilities.
+        // As in containerd, the link's header has the last word. Not for a link to a symbolic link,
+        // which `chmod` would follow (CVE-2021-32760), and not needlessly, because `chown` clears
+        // the file's capabilities.
         let stat = rustix::fs::statat(parent, name, AtFlags::SYMLINK_NOFOLLOW)?;
-        let found = (i64::from(stat.st_uid), i64::from(stat.st_gid), stat.st_mode & 0o7777);
-        if file_type(&stat) == FileType::RegularFile && found != (entry.uid, entry.gid, entry.mode) {
+        let found = (
+            i64::from(stat.st_uid),
+            i64::from(stat.st_gid),
+            stat.st_mode & 0o7777,
+        );
+        if file_type(&stat) == FileType::RegularFile && found != (entry.uid, entry.gid, entry.mode)
+        {
             metadata::apply(parent.as_fd(), name, entry)?;
         }
         Ok(())
     }
 
-    fn make_file(&mut self, entry: &Entry, data: &mut impl Read, parent: &OwnedFd, name: &OsStr) -> io::Result<()> {
+    fn make_file(
+        &mut self,
+        entry: &Entry,
+        data: &mut impl Read,
+        parent: &OwnedFd,
+        name: &OsStr,
+    ) -> io::Result<()> {
         let size = entry.size;
         if self.bytes.saturating_add(size) > LAYER_BYTES_MAX {
-            return Err(io::Error::other(format!("the layer is larger than {LAYER_BYTES_MAX} bytes")));
+            return Err(io::Error::other(format!(
+                "the layer is larger than {LAYER_BYTES_MAX} bytes"
+            )));
         }
-        let flags = OFlags::CREATE | OFlags::EXCL | OFlags::WRONLY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-        let mut file = File::from(rustix::fs::openat(parent, name, flags, Mode::RUSR | Mode::WUSR)?);
+        let flags =
+            OFlags::CREATE | OFlags::EXCL | OFlags::WRONLY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+        let mut file = File::from(rustix::fs::openat(
+            parent,
+            name,
+            flags,
+            Mode::RUSR | Mode::WUSR,
+        )?);
         let mut left = size;
         while left > 0 {
             let copied = io::copy(&mut data.by_ref().take(left.min(COPY_BYTES)), &mut file)?;
@@ -179,7 +226,13 @@ impl Unpacker {
         metadata::apply(parent.as_fd(), name, entry)
     }
 
-    fn make_directory(&mut self, entry: &Entry, path: &Path, parent: &OwnedFd, name: &OsStr) -> io::Result<()> {
+    fn make_directory(
+        &mut self,
+        entry: &Entry,
+        path: &Path,
+        parent: &OwnedFd,
+        name: &OsStr,
+    ) -> io::Result<()> {
         match rustix::fs::mkdirat(parent, name, Mode::RWXU) {
             Ok(()) => {}
             Err(Errno::EXIST) => {
@@ -193,14 +246,17 @@ impl Unpacker {
             }
             Err(error) => return Err(error.into()),
         }
-        let left = self.path_bytes_left.checked_sub(path.as_os_str().len() + size_of::<(PathBuf, i64)>());
-        self.path_bytes_left = left.ok_or_else(|| io::Error::other("the layer has too many directories"))?;
+        let left = self
+            .path_bytes_left
+            .checked_sub(path.as_os_str().len() + size_of::<(PathBuf, i64)>());
+        self.path_bytes_left =
+            left.ok_or_else(|| io::Error::other("the layer has too many directories"))?;
         self.directories.push((path.to_owned(), entry.modified.0));
         metadata::apply(parent.as_fd(), name, entry)
     }
 
-    /// Opens the directory at `path` and creates missing ones (0755, root). Up to [`PARENT_LINKS_MAX`] symbolic links
-    /// to missing directories are followed, inside the layer.
+    /// Opens the directory at `path` and creates missing ones (0755, root). Up to
+    /// [`PARENT_LINKS_MAX`] symbolic links to missing directories are followed, inside the layer.
     fn directory(&self, path: &Path) -> io::Result<OwnedFd> {
         match self.existing(path) {
             Err(error) if is_absent(&error) => {}
@@ -237,9 +293,18 @@ impl Unpacker {
     }
 
     fn existing(&self, path: &Path) -> io::Result<OwnedFd> {
-        let path = if path.as_os_str().is_empty() { Path::new(".") } else { path };
+        let path = if path.as_os_str().is_empty() {
+            Path::new(".")
+        } else {
+            path
+        };
         let how = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS;
-        Ok(open_confined(&self.root, path, OFlags::DIRECTORY | OFlags::PATH, how)?)
+        Ok(open_confined(
+            &self.root,
+            path,
+            OFlags::DIRECTORY | OFlags::PATH,
+            how,
+        )?)
     }
 
     fn finish_directories(&self) -> io::Result<()> {
@@ -254,11 +319,17 @@ impl Unpacker {
 }
 
 fn is_absent(error: &io::Error) -> bool {
-    matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory)
+    matches!(
+        error.kind(),
+        io::ErrorKind::NotFound | io::ErrorKind::NotADirectory
+    )
 }
 
 fn reversed(path: &Path) -> Vec<OsString> {
-    path.components().rev().map(|part| part.as_os_str().to_owned()).collect()
+    path.components()
+        .rev()
+        .map(|part| part.as_os_str().to_owned())
+        .collect()
 }
 
 /// Opens the directory `name`, creating it if nothing has that name. `None` for a symbolic link.
@@ -304,8 +375,8 @@ fn is_whiteout(stat: &Stat) -> bool {
     file_type(stat) == FileType::CharacterDevice && stat.st_rdev == 0
 }
 
-/// Hides a name in lower layers. An entry of this layer stays, even if it precedes the whiteout (image-spec, layer.md,
-/// "Whiteouts").
+/// Hides a name in lower layers. An entry of this layer stays, even if it precedes the whiteout
+/// (image-spec, layer.md, "Whiteouts").
 fn whiteout(parent: &OwnedFd, name: &OsStr) -> io::Result<()> {
     if name.is_empty() || name == "." || name == ".." {
         return Err(io::Error::other("whiteout without a name"));
@@ -315,7 +386,13 @@ fn whiteout(parent: &OwnedFd, name: &OsStr) -> io::Result<()> {
         Ok(_) => Ok(()),
         Err(Errno::NOENT) => {
             let device = rustix::fs::makedev(0, 0);
-            Ok(rustix::fs::mknodat(parent, name, FileType::CharacterDevice, Mode::empty(), device)?)
+            Ok(rustix::fs::mknodat(
+                parent,
+                name,
+                FileType::CharacterDevice,
+                Mode::empty(),
+                device,
+            )?)
         }
         Err(error) => Err(error.into()),
     }
@@ -331,7 +408,12 @@ fn replace_whiteout(parent: &OwnedFd, name: &OsStr) -> io::Result<()> {
 /// Creates a directory that has no archive entry. `chmod` overrides the umask.
 fn make_implied_directory(parent: &OwnedFd, name: &OsStr) -> io::Result<()> {
     rustix::fs::mkdirat(parent, name, DIRECTORY_MODE)?;
-    Ok(rustix::fs::chmodat(parent, name, DIRECTORY_MODE, AtFlags::empty())?)
+    Ok(rustix::fs::chmodat(
+        parent,
+        name,
+        DIRECTORY_MODE,
+        AtFlags::empty(),
+    )?)
 }
 
 /// Removes an earlier entry of this layer.

@@ -6,7 +6,8 @@ use std::time::Duration;
 pub(crate) const LAYER_BYTES_MAX: u64 = 64 << 30;
 /// Decompressed bytes allowed before [`EXPANSION_RATIO_MAX`] applies.
 pub(crate) const EXPANSION_BYTES_FREE: u64 = 8 << 30;
-/// Compression ratio, against decompression bombs. Deflate reaches 1000 on zeros; programs and data stay below 20.
+/// Compression ratio, against decompression bombs. Deflate reaches 1000 on zeros; programs and data
+/// stay below 20.
 pub(crate) const EXPANSION_RATIO_MAX: u64 = 100;
 /// Total length of a layer's directory paths, held in memory until the layer is complete.
 pub(crate) const LAYER_PATH_BYTES_MAX: usize = 256 << 20;
@@ -19,7 +20,8 @@ pub(crate) const LAYER_HEADER_BYTES_MAX: u64 = 4 << 20;
 pub(crate) const PARENT_LINKS_MAX: usize = 8;
 /// Size of a manifest, index or image configuration.
 pub(crate) const DOCUMENT_BYTES_MAX: usize = 4 << 20;
-/// Total size of the strings in an image configuration. The kernel accepts less than 2 MB of arguments and environment.
+/// Total size of the strings in an image configuration. The kernel accepts less than 2 MB of
+/// arguments and environment.
 pub(crate) const CONFIG_TEXT_BYTES_MAX: usize = 1 << 20;
 /// Layers of an image. Overlayfs stacks at most 500.
 pub(crate) const LAYERS_MAX: usize = 500;
@@ -39,13 +41,15 @@ pub(crate) const RETRY_AFTER_KEPT_MAX: Duration = Duration::from_secs(60 * 60);
 pub(crate) const THROTTLED_REQUESTS_MAX: usize = 1000;
 /// Text of a registry or a credential provider in an error. The rest is left out.
 pub(crate) const EXCERPT_CHARS_MAX: usize = 400;
-/// One run of a credential provider, as under the kubelet. It is then killed, and the pull goes on without it.
+/// One run of a credential provider, as under the kubelet. It is then killed, and the pull goes on
+/// without it.
 pub(crate) const PROVIDER_TIMEOUT: Duration = Duration::from_secs(60);
 /// Each output stream of a credential provider, with the same consequence.
 pub(crate) const PROVIDER_OUTPUT_BYTES_MAX: u64 = 1 << 20;
 /// Cached responses of one credential provider. Further ones are not cached.
 pub(crate) const PROVIDER_CACHE_ENTRIES_MAX: usize = 1000;
-/// Shorter than [`RESPONSE_TIMEOUT`], so that the error can tell a silent proxy from a silent registry.
+/// Shorter than [`RESPONSE_TIMEOUT`], so that the error can tell a silent proxy from a silent
+/// registry.
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(25);
 /// For a response's head, including the connection, and for the whole body of a document.
 pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);

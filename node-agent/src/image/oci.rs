@@ -1,6 +1,8 @@
-//! The OCI documents of an image, reduced to the fields that the agent reads: index, manifest, configuration.
+//! The OCI documents of an image, reduced to the fields that the agent reads: index, manifest,
+//! configuration.
 //!
-//! Docker's own documents have the same fields. Pulls and imports share this module, so both accept the same images.
+//! Docker's own documents have the same fields. Pulls and imports share this module, so both accept
+//! the same images.
 
 use std::collections::BTreeMap;
 use std::slice;
@@ -35,7 +37,9 @@ pub(super) struct Descriptor {
 impl Descriptor {
     /// Whether the image runs on this machine; assumed when the descriptor names no platform.
     pub(super) fn is_for_this_machine(&self) -> bool {
-        self.platform.as_ref().is_none_or(|platform| Machine::this().is_native(platform))
+        self.platform
+            .as_ref()
+            .is_none_or(|platform| Machine::this().is_native(platform))
     }
 }
 
@@ -91,13 +95,26 @@ pub(super) fn parse_config(bytes: &[u8]) -> Result<ParsedConfig, String> {
         volumes: execution.volumes.unwrap_or_default().into_keys().collect(),
     };
     check_texts(&config)?;
-    let diff_ids = document.rootfs.diff_ids.iter().map(Digest::to_string).collect();
+    let diff_ids = document
+        .rootfs
+        .diff_ids
+        .iter()
+        .map(Digest::to_string)
+        .collect();
     Ok(ParsedConfig { diff_ids, config })
 }
 
 /// Rejects strings that no process can be started with, before any layer is downloaded.
 fn check_texts(config: &ImageConfig) -> Result<(), String> {
-    let ImageConfig { env, entrypoint, cmd, working_dir, user, stop_signal, volumes } = config;
+    let ImageConfig {
+        env,
+        entrypoint,
+        cmd,
+        working_dir,
+        user,
+        stop_signal,
+        volumes,
+    } = config;
     let fields: [(&str, &[String]); 7] = [
         ("Env", env),
         ("Entrypoint", entrypoint),
@@ -139,12 +156,22 @@ mod tests {
             let error = check(json!({field: ["A=b\0c"]})).unwrap_err();
             assert!(error.contains(field) && error.contains("NUL"), "{error}");
             let error = check(json!({field: vec!["A=b"; 200_000]})).unwrap_err();
-            assert!(error.contains(field) && error.contains("exceeds"), "{error}");
+            assert!(
+                error.contains(field) && error.contains("exceeds"),
+                "{error}"
+            );
         }
         for field in ["User", "WorkingDir", "StopSignal"] {
             assert!(check(json!({field: "a\0"})).unwrap_err().contains(field));
-            assert!(check(json!({field: "a".repeat(2 << 20)})).unwrap_err().contains(field));
+            assert!(
+                check(json!({field: "a".repeat(2 << 20)}))
+                    .unwrap_err()
+                    .contains(field)
+            );
         }
-        assert_eq!(check(json!({"Env": ["A=two\nlines"]})).unwrap().env, ["A=two\nlines"]);
+        assert_eq!(
+            check(json!({"Env": ["A=two\nlines"]})).unwrap().env,
+            ["A=two\nlines"]
+        );
     }
 }

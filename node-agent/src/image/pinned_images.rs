@@ -1,4 +1,5 @@
-//! Records which images pods use, so that neither the agent nor `kontiki image` removes the files of a container.
+//! Records which images pods use, so that neither the agent nor `kontiki image` removes the files
+//! of a container.
 //!
 //! A pin is an empty file among the pod's volumes, and goes with them.
 
@@ -33,6 +34,8 @@ pub fn list(data_dir: &Path) -> io::Result<BTreeSet<String>> {
 fn names(directory: &Path) -> io::Result<Vec<String>> {
     match std::fs::read_dir(directory) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
-        entries => entries?.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect(),
+        entries => entries?
+            .map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()))
+            .collect(),
     }
 }

@@ -55,8 +55,8 @@ pub struct PullingStore {
     keys: Vec<TrustedKey>,
     /// Pulls in flight, shared by all pods that need the image.
     pulls: Mutex<HashMap<PullKey, Arc<Pull>>>,
-    /// One lock per layer in flight, so that images that share a layer download it once. Per registry, because a
-    /// registry that stalls must not block pulls from another one.
+    /// One lock per layer in flight, so that images that share a layer download it once. Per
+    /// registry, because a registry that stalls must not block pulls from another one.
     layers: KeyedLock<LayerKey>,
 }
 
@@ -79,7 +79,11 @@ impl PullingStore {
 
     #[must_use]
     pub fn with_registries(self, registries: Registries, proxies: Proxies) -> Self {
-        Self { registry: Registry::new(&registries, proxies), registries, ..self }
+        Self {
+            registry: Registry::new(&registries, proxies),
+            registries,
+            ..self
+        }
     }
 
     #[must_use]
@@ -87,7 +91,8 @@ impl PullingStore {
         Self { providers, ..self }
     }
 
-    /// Pulls try the mirrors in this order, then those of the registries file, and then the registry itself.
+    /// Pulls try the mirrors in this order, then those of the registries file, and then the
+    /// registry itself.
     #[must_use]
     pub fn with_mirrors(self, mirrors: Vec<Mirror>) -> Self {
         Self { mirrors, ..self }
@@ -100,7 +105,10 @@ impl PullingStore {
     }
 
     fn keys_for(&self, reference: &Reference) -> Vec<&TrustedKey> {
-        self.keys.iter().filter(|key| key.covers(reference)).collect()
+        self.keys
+            .iter()
+            .filter(|key| key.covers(reference))
+            .collect()
     }
 
     async fn pull_now(
@@ -111,7 +119,9 @@ impl PullingStore {
     ) -> Result<Image, PullError> {
         let mut failures = String::new();
         for mirror in self.mirrors.iter().chain(&self.registries.mirrors) {
-            let Some(source) = mirror.locate(reference) else { continue };
+            let Some(source) = mirror.locate(reference) else {
+                continue;
+            };
             match self.pull_from(&source, reference, credentials, pull).await {
                 Ok(image) => return Ok(image),
                 Err(error) => {
@@ -121,7 +131,9 @@ impl PullingStore {
             }
         }
         // Where only the mirror is reachable, its error is the one that helps.
-        let pulled = self.pull_from(reference, reference, credentials, pull).await;
+        let pulled = self
+            .pull_from(reference, reference, credentials, pull)
+            .await;
         pulled.map_err(|error| error.reworded(|text| format!("{reference}: {text}{failures}")))
     }
 
@@ -133,9 +145,11 @@ impl PullingStore {
         credentials: &[Credential],
         pull: &Arc<Pull>,
     ) -> Result<Image, PullError> {
-        let (session, access, Resolved { digest, content }) = self.resolve_with(source, reference, credentials).await?;
+        let (session, access, Resolved { digest, content }) =
+            self.resolve_with(source, reference, credentials).await?;
         let keys = self.keys_for(reference);
-        let is_verified = matches!(&content, Content::Stored { record, .. } if is_signed(&record.signers, &keys));
+        let is_verified =
+            matches!(&content, Content::Stored { record, .. } if is_signed(&record.signers, &keys));
         let mut signers = BTreeSet::new();
         if !keys.is_empty() && !is_verified {
             signers.insert(signature::verify(&session, &digest, &keys).await?);
@@ -144,17 +158,23 @@ impl PullingStore {
         let _guard = blocking(move || store.protect_layers()).await?;
         let (id, record) = match content {
             Content::Stored { id, record } => (id, *record),
-            Content::Remote(manifest) => {
-                (manifest.config.digest.to_string(), self.fetch(&session, source, &manifest, pull).await?)
-            }
+            Content::Remote(manifest) => (
+                manifest.config.digest.to_string(),
+                self.fetch(&session, source, &manifest, pull).await?,
+            ),
         };
-        let record = Record { repo_digests: vec![format!("{}@{digest}", reference.name())], access, signers, ..record };
+        let record = Record {
+            repo_digests: vec![format!("{}@{digest}", reference.name())],
+            access,
+            signers,
+            ..record
+        };
         let (store, reference) = (self.store.clone(), reference.clone());
         blocking(move || store.insert(&id, record, &[reference])).await
     }
 
-    /// Resolves `source` with the first credential that the registry accepts: the pod's, and then the node's. Also
-    /// returns who may use the image.
+    /// Resolves `source` with the first credential that the registry accepts: the pod's, and then
+    /// the node's. Also returns who may use the image.
     async fn resolve_with(
         &self,
         source: &Reference,
@@ -181,7 +201,8 @@ impl PullingStore {
         }
     }
 
-    /// Also returns the failures of providers, for an error message. They do not fail the pull: the image may be public.
+    /// Also returns the failures of providers, for an error message. They do not fail the pull: the
+    /// image may be public.
     async fn node_credentials(&self, image: &Reference) -> (Vec<Credential>, String) {
         let (mut credentials, mut failures) = (self.registries.credentials.clone(), String::new());
         for provider in &self.providers {
@@ -196,7 +217,8 @@ impl PullingStore {
         (credentials, failures)
     }
 
-    /// Downloads the configuration and the missing layers. The record has no digest and no signer, and is open to no pod.
+    /// Downloads the configuration and the missing layers. The record has no digest and no signer,
+    /// and is open to no pod.
     async fn fetch(
         &self,
         session: &Arc<Session>,
@@ -209,16 +231,28 @@ impl PullingStore {
         let layers = &manifest.layers;
         if parsed.diff_ids.len() != layers.len() || layers.len() > LAYERS_MAX {
             let (configured, listed) = (parsed.diff_ids.len(), layers.len());
-            let text = format!("{configured} layers in the image configuration, {listed} in the manifest");
+            let text =
+                format!("{configured} layers in the image configuration, {listed} in the manifest");
             return Err(PullError::Failed(text));
         }
-        let size_bytes = layers.iter().map(|layer| layer.size).fold(0, u64::saturating_add);
-        *pull.progress.lock() = Progress { done: 0, total: size_bytes };
+        let size_bytes = layers
+            .iter()
+            .map(|layer| layer.size)
+            .fold(0, u64::saturating_add);
+        *pull.progress.lock() = Progress {
+            done: 0,
+            total: size_bytes,
+        };
         let wanted = parsed.diff_ids.iter().zip(layers);
         let fetches: Vec<_> = wanted
-            .map(|(diff_id, layer)| self.fetch_layer(session, source, layer, diff_id.clone(), pull.clone()))
+            .map(|(diff_id, layer)| {
+                self.fetch_layer(session, source, layer, diff_id.clone(), pull.clone())
+            })
             .collect();
-        futures::stream::iter(fetches).buffer_unordered(PARALLEL_LAYERS).try_collect::<()>().await?;
+        futures::stream::iter(fetches)
+            .buffer_unordered(PARALLEL_LAYERS)
+            .try_collect::<()>()
+            .await?;
         Ok(Record {
             repo_digests: Vec::new(),
             diff_ids: parsed.diff_ids,
@@ -239,7 +273,10 @@ impl PullingStore {
         pull: Arc<Pull>,
     ) -> Result<(), PullError> {
         let (blob, size) = (layer.digest.to_string(), layer.size);
-        let lock = self.layers.lock((reference.registry.clone(), diff_id.clone())).await;
+        let lock = self
+            .layers
+            .lock((reference.registry.clone(), diff_id.clone()))
+            .await;
         if self.store.has_layer(&diff_id) {
             pull.advance(size);
             return Ok(());
@@ -249,12 +286,13 @@ impl PullingStore {
         let reader = SyncIoBridge::new(StreamReader::new(Box::pin(frames)));
         let store = self.store.clone();
         blocking(move || {
-            // Unpacking continues after the pull is cancelled. Until then the lock makes the next pull wait, not start
-            // over.
+            // Unpacking continues after the pull is cancelled. Until then the lock makes the next
+            // pull wait, not start over.
             let _lock = lock;
-            let at = |error: io::Error| io::Error::new(error.kind(), format!("layer {blob}: {error}"));
-            // The manifest holds the digest of the compressed bytes, the configuration that of the contents. Both must
-            // match.
+            let at =
+                |error: io::Error| io::Error::new(error.kind(), format!("layer {blob}: {error}"));
+            // The manifest holds the digest of the compressed bytes, the configuration that of the
+            // contents. Both must match.
             let mut hashing = HashingReader::new(reader, size.min(LAYER_BYTES_MAX));
             let unpacked = store.unpack(&mut hashing).map_err(at)?;
             let (got, bytes) = hashing.finish().map_err(at)?;
@@ -262,7 +300,9 @@ impl PullingStore {
                 return Err(io::Error::other(format!("layer {blob} has digest {got}")));
             }
             if bytes != size {
-                return Err(io::Error::other(format!("layer {blob} has {bytes} bytes, but {size} in the manifest")));
+                return Err(io::Error::other(format!(
+                    "layer {blob} has {bytes} bytes, but {size} in the manifest"
+                )));
             }
             store.keep(unpacked, Some(&diff_id)).map(|_| ())
         })
@@ -280,34 +320,51 @@ impl Images for PullingStore {
         let reference = parse(reference).ok()?;
         let (store, keys) = (self.store.clone(), self.keys_for(&reference));
         let found = blocking(move || store.find(&reference)).await;
-        let image = found.inspect_err(|error| tracing::error!(%error, "cannot read the image store")).ok()??;
+        let image = found
+            .inspect_err(|error| tracing::error!(%error, "cannot read the image store"))
+            .ok()??;
         // One that was pulled before the keys changed must be pulled, and so verified, again.
-        (keys.is_empty() || is_signed(&image.signers, &keys) || image.origin == Origin::Imported).then_some(image)
+        (keys.is_empty() || is_signed(&image.signers, &keys) || image.origin == Origin::Imported)
+            .then_some(image)
     }
 
     async fn pull(&self, text: &str, credentials: &[Credential]) -> Result<Image, PullError> {
         let reference = parse(text)?;
         let key = (reference.clone(), credentials.to_vec());
         let shared = self.pulls.lock().entry(key.clone()).or_default().clone();
-        let result = shared.result.get_or_init(|| self.pull_now(&reference, credentials, &shared)).await.clone();
+        let result = shared
+            .result
+            .get_or_init(|| self.pull_now(&reference, credentials, &shared))
+            .await
+            .clone();
         let mut pulls = self.pulls.lock();
-        if pulls.get(&key).is_some_and(|current| Arc::ptr_eq(current, &shared)) {
+        if pulls
+            .get(&key)
+            .is_some_and(|current| Arc::ptr_eq(current, &shared))
+        {
             pulls.remove(&key);
         }
         result
     }
 
     fn progress(&self, reference: &str, credentials: &[Credential]) -> Option<Progress> {
-        let progress = *self.pulls.lock().get(&(parse(reference).ok()?, credentials.to_vec()))?.progress.lock();
+        let progress = *self
+            .pulls
+            .lock()
+            .get(&(parse(reference).ok()?, credentials.to_vec()))?
+            .progress
+            .lock();
         (progress.total > 0).then_some(progress)
     }
 
     async fn list(&self) -> Vec<Image> {
         let store = self.store.clone();
-        blocking(move || store.list()).await.unwrap_or_else(|error| {
-            tracing::error!(%error, "cannot read the image store");
-            Vec::new()
-        })
+        blocking(move || store.list())
+            .await
+            .unwrap_or_else(|error| {
+                tracing::error!(%error, "cannot read the image store");
+                Vec::new()
+            })
     }
 
     async fn remove(&self, ids: Vec<String>) {
@@ -323,7 +380,10 @@ fn is_signed(signers: &BTreeSet<String>, keys: &[&TrustedKey]) -> bool {
 }
 
 fn parse(text: &str) -> Result<Reference, PullError> {
-    Reference::parse(text).map_err(|what| PullError::InvalidName { reference: text.to_owned(), what })
+    Reference::parse(text).map_err(|what| PullError::InvalidName {
+        reference: text.to_owned(),
+        what,
+    })
 }
 
 pub(super) async fn blocking<T: Send + 'static>(
@@ -331,6 +391,8 @@ pub(super) async fn blocking<T: Send + 'static>(
 ) -> Result<T, PullError> {
     match tokio::task::spawn_blocking(work).await {
         Ok(result) => result.map_err(|error| PullError::Failed(error.to_string())),
-        Err(error) => Err(PullError::Failed(format!("the image store's task failed: {error}"))),
+        Err(error) => Err(PullError::Failed(format!(
+            "the image store's task failed: {error}"
+        ))),
     }
 }

@@ -1,7 +1,7 @@
 //! Parses image references: `debian`, `registry.example/team/app:1.2@sha256:…`.
 //!
-//! The defaults are Docker's: registry docker.io, `library/` for single names there, and tag `latest`. A digest takes
-//! precedence over a tag.
+//! The defaults are Docker's: registry docker.io, `library/` for single names there, and tag
+//! `latest`. A digest takes precedence over a tag.
 
 use std::fmt;
 
@@ -32,20 +32,41 @@ impl Reference {
         // A colon before the last slash belongs to the registry's port.
         let path_start = rest.rfind('/').map_or(0, |slash| slash + 1);
         let (name, tag) = match rest[path_start..].rfind(':') {
-            Some(colon) => (&rest[..path_start + colon], Some(checked_tag(&rest[path_start + colon + 1..])?)),
+            Some(colon) => (
+                &rest[..path_start + colon],
+                Some(checked_tag(&rest[path_start + colon + 1..])?),
+            ),
             None => (rest, None),
         };
         let (registry, path) = match name.split_once('/') {
-            Some((first, path)) if first.contains(['.', ':']) || first == "localhost" => (first, path.to_owned()),
+            Some((first, path)) if first.contains(['.', ':']) || first == "localhost" => {
+                (first, path.to_owned())
+            }
             _ => (DEFAULT_REGISTRY, name.to_owned()),
         };
-        let registry = if registry == "index.docker.io" { DEFAULT_REGISTRY } else { registry };
-        let repository =
-            if registry == DEFAULT_REGISTRY && !path.contains('/') { format!("library/{path}") } else { path };
+        let registry = if registry == "index.docker.io" {
+            DEFAULT_REGISTRY
+        } else {
+            registry
+        };
+        let repository = if registry == DEFAULT_REGISTRY && !path.contains('/') {
+            format!("library/{path}")
+        } else {
+            path
+        };
         check_registry(registry)?;
         check_repository(&repository)?;
-        let tag = if tag.is_none() && digest.is_none() { Some("latest".to_owned()) } else { tag };
-        Ok(Self { registry: registry.to_owned(), repository, tag, digest })
+        let tag = if tag.is_none() && digest.is_none() {
+            Some("latest".to_owned())
+        } else {
+            tag
+        };
+        Ok(Self {
+            registry: registry.to_owned(),
+            repository,
+            tag,
+            digest,
+        })
     }
 
     /// `docker.io/library/debian`.
@@ -55,12 +76,20 @@ impl Reference {
 
     /// The digest or else the tag, for requests to the registry.
     pub fn version(&self) -> &str {
-        self.digest.as_ref().map(Digest::as_str).or(self.tag.as_deref()).unwrap_or("latest")
+        self.digest
+            .as_ref()
+            .map(Digest::as_str)
+            .or(self.tag.as_deref())
+            .unwrap_or("latest")
     }
 
     /// Host and port to connect to.
     pub fn host(&self) -> &str {
-        if self.registry == DEFAULT_REGISTRY { DEFAULT_REGISTRY_HOST } else { &self.registry }
+        if self.registry == DEFAULT_REGISTRY {
+            DEFAULT_REGISTRY_HOST
+        } else {
+            &self.registry
+        }
     }
 
     /// Loopback registries use plain HTTP, as with other runtimes.
@@ -72,7 +101,10 @@ impl Reference {
 /// Whether `host`, without port, is `localhost` or a loopback address. Resolves no names.
 pub fn is_loopback(host: &str) -> bool {
     let host = host.trim_start_matches('[').trim_end_matches(']');
-    host == "localhost" || host.parse::<std::net::IpAddr>().is_ok_and(|address| address.is_loopback())
+    host == "localhost"
+        || host
+            .parse::<std::net::IpAddr>()
+            .is_ok_and(|address| address.is_loopback())
 }
 
 impl fmt::Display for Reference {
@@ -90,19 +122,26 @@ impl fmt::Display for Reference {
 
 fn check_repository(repository: &str) -> Result<(), String> {
     if repository.len() > NAME_BYTES_MAX {
-        return Err(format!("repository name must not be more than {NAME_BYTES_MAX} characters"));
+        return Err(format!(
+            "repository name must not be more than {NAME_BYTES_MAX} characters"
+        ));
     }
     if repository.chars().any(|c| c.is_ascii_uppercase()) {
         return Err("invalid reference format: repository name must be lowercase".to_owned());
     }
-    if repository.split('/').all(is_component) { Ok(()) } else { Err("invalid reference format".to_owned()) }
+    if repository.split('/').all(is_component) {
+        Ok(())
+    } else {
+        Err("invalid reference format".to_owned())
+    }
 }
 
 /// Letters and digits, separated by `.`, `_`, `__` or any number of `-`.
 fn is_component(part: &str) -> bool {
     let is_word = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
     let ends = |c: Option<char>| c.is_some_and(is_word);
-    let is_separator = |run: &str| matches!(run, "" | "." | "_" | "__") || run.chars().all(|c| c == '-');
+    let is_separator =
+        |run: &str| matches!(run, "" | "." | "_" | "__") || run.chars().all(|c| c == '-');
     ends(part.chars().next()) && ends(part.chars().last()) && part.split(is_word).all(is_separator)
 }
 
@@ -114,11 +153,17 @@ fn check_registry(registry: &str) -> Result<(), String> {
         inner && !part.is_empty() && !part.starts_with('-') && !part.ends_with('-')
     };
     let is_host = match host.strip_prefix('[') {
-        Some(address) => address.strip_suffix(']').is_some_and(|ip| ip.parse::<std::net::Ipv6Addr>().is_ok()),
+        Some(address) => address
+            .strip_suffix(']')
+            .is_some_and(|ip| ip.parse::<std::net::Ipv6Addr>().is_ok()),
         None => host.split('.').all(label),
     };
     let is_port = port.is_none_or(|port| port.parse::<u16>().is_ok() && !port.starts_with('+'));
-    if is_host && is_port { Ok(()) } else { Err("invalid reference format".to_owned()) }
+    if is_host && is_port {
+        Ok(())
+    } else {
+        Err("invalid reference format".to_owned())
+    }
 }
 
 /// Ignores colons inside a bracketed IPv6 address.
@@ -130,8 +175,13 @@ pub(super) fn split_port(registry: &str) -> (&str, Option<&str>) {
 }
 
 fn checked_tag(tag: &str) -> Result<String, String> {
-    let starts = tag.chars().next().is_some_and(|c| c.is_ascii_alphanumeric() || c == '_');
-    let rest = tag.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '_' | '.' | '-'));
+    let starts = tag
+        .chars()
+        .next()
+        .is_some_and(|c| c.is_ascii_alphanumeric() || c == '_');
+    let rest = tag
+        .chars()
+        .all(|c| c.is_ascii_alphanumeric() || matches!(c, '_' | '.' | '-'));
     if starts && rest && tag.len() <= TAG_BYTES_MAX {
         Ok(tag.to_owned())
     } else {
@@ -164,14 +214,23 @@ mod tests {
         check("a--b/c__d.e", "docker.io/a--b/c__d.e:latest");
         check("registry.example/a/b/c", "registry.example/a/b/c:latest");
         let digest = format!("sha256:{}", "a".repeat(64));
-        check(&format!("debian@{digest}"), &format!("docker.io/library/debian@{digest}"));
-        check(&format!("debian:12@{digest}"), &format!("docker.io/library/debian:12@{digest}"));
+        check(
+            &format!("debian@{digest}"),
+            &format!("docker.io/library/debian@{digest}"),
+        );
+        check(
+            &format!("debian:12@{digest}"),
+            &format!("docker.io/library/debian:12@{digest}"),
+        );
     }
 
     #[test]
     fn malformed_references_are_rejected() {
         check("", "error: invalid reference format");
-        check("Debian", "error: invalid reference format: repository name must be lowercase");
+        check(
+            "Debian",
+            "error: invalid reference format: repository name must be lowercase",
+        );
         check("debian:", "error: invalid reference format");
         check("a//b", "error: invalid reference format");
         check("debian:!", "error: invalid reference format");
@@ -189,15 +248,27 @@ mod tests {
     #[test]
     fn a_digest_takes_precedence_over_a_tag() {
         let digest = format!("sha256:{}", "b".repeat(64));
-        assert_eq!(Reference::parse(&format!("debian:12@{digest}")).unwrap().version(), digest);
+        assert_eq!(
+            Reference::parse(&format!("debian:12@{digest}"))
+                .unwrap()
+                .version(),
+            digest
+        );
     }
 
     #[test]
     fn loopback_registries_are_recognised() {
-        for (text, loopback) in
-            [("127.0.0.1:5000/a", true), ("localhost:1/a", true), ("[::1]/a", true), ("debian", false)]
-        {
-            assert_eq!(Reference::parse(text).unwrap().is_loopback(), loopback, "{text}");
+        for (text, loopback) in [
+            ("127.0.0.1:5000/a", true),
+            ("localhost:1/a", true),
+            ("[::1]/a", true),
+            ("debian", false),
+        ] {
+            assert_eq!(
+                Reference::parse(text).unwrap().is_loopback(),
+                loopback,
+                "{text}"
+            );
         }
     }
 }

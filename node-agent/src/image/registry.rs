@@ -1,7 +1,8 @@
 //! Client of the OCI distribution protocol: manifests, blobs, redirects and token authentication.
 //!
-//! Errors distinguish an unreachable registry from a rejected request and a corrupt response, because users need to
-//! know and because only an unreachable registry lets an imported image satisfy `Always` (see [`super`]).
+//! Errors distinguish an unreachable registry from a rejected request and a corrupt response,
+//! because users need to know and because only an unreachable registry lets an imported image
+//! satisfy `Always` (see [`super`]).
 
 #![allow(clippy::disallowed_methods, reason = "reads the clock")]
 
@@ -72,45 +73,92 @@ struct Ask {
     offset: u64,
 }
 
-const GET_MANIFEST: Ask = Ask { method: Method::GET, accept: MANIFEST_TYPES, offset: 0 };
-const GET_ANY: Ask = Ask { method: Method::GET, accept: "*/*", offset: 0 };
+const GET_MANIFEST: Ask = Ask {
+    method: Method::GET,
+    accept: MANIFEST_TYPES,
+    offset: 0,
+};
+const GET_ANY: Ask = Ask {
+    method: Method::GET,
+    accept: "*/*",
+    offset: 0,
+};
 
 impl Registry {
     pub(crate) fn new(registries: &Registries, proxies: Proxies) -> Self {
-        Self { transport: Arc::new(Transport::new(registries, proxies)), throttled: Arc::default() }
+        Self {
+            transport: Arc::new(Transport::new(registries, proxies)),
+            throttled: Arc::default(),
+        }
     }
 
-    pub(crate) fn session(&self, image: &Reference, credential: Option<&Credential>) -> Result<Session, PullError> {
-        let base = format!("{}://{}/v2/{}", self.transport.scheme(image), image.host(), image.repository);
-        let home = Endpoint::of(&parse(&base)?).expect("invariant: the URL has a scheme and a host");
+    pub(crate) fn session(
+        &self,
+        image: &Reference,
+        credential: Option<&Credential>,
+    ) -> Result<Session, PullError> {
+        let base = format!(
+            "{}://{}/v2/{}",
+            self.transport.scheme(image),
+            image.host(),
+            image.repository
+        );
+        let home =
+            Endpoint::of(&parse(&base)?).expect("invariant: the URL has a scheme and a host");
         let credential = credential.cloned();
-        Ok(Session { registry: self.clone(), home, base, credential, authorizations: Mutex::default() })
+        Ok(Session {
+            registry: self.clone(),
+            home,
+            base,
+            credential,
+            authorizations: Mutex::default(),
+        })
     }
 }
 
 impl Session {
-    /// Asks for the digest of a tag with HEAD, which Docker Hub does not count as a pull. `None` if the registry does
-    /// not say. A GET then finds out why, since only its response has a message.
+    /// Asks for the digest of a tag with HEAD, which Docker Hub does not count as a pull. `None` if
+    /// the registry does not say. A GET then finds out why, since only its response has a message.
     pub(crate) async fn manifest_digest(&self, version: &str) -> Result<Option<Digest>, PullError> {
-        let response =
-            self.request(&format!("manifests/{version}"), Ask { method: Method::HEAD, ..GET_MANIFEST }).await?;
-        let header = response.headers().get("docker-content-digest").filter(|_| response.status().is_success());
+        let response = self
+            .request(
+                &format!("manifests/{version}"),
+                Ask {
+                    method: Method::HEAD,
+                    ..GET_MANIFEST
+                },
+            )
+            .await?;
+        let header = response
+            .headers()
+            .get("docker-content-digest")
+            .filter(|_| response.status().is_success());
         Ok(header.and_then(|value| Digest::parse(value.to_str().ok()?).ok()))
     }
 
     /// Fetches the manifest or index of a tag or digest, and verifies a digest.
     pub(crate) async fn manifest(&self, version: &str) -> Result<ManifestBytes, PullError> {
-        let bytes = document(self.request(&format!("manifests/{version}"), GET_MANIFEST).await?).await?;
+        let bytes = document(
+            self.request(&format!("manifests/{version}"), GET_MANIFEST)
+                .await?,
+        )
+        .await?;
         let got = digest::of(&bytes);
         if version.starts_with("sha256:") && version != got {
-            return Err(PullError::Failed(format!("manifest {version} has digest {got}")));
+            return Err(PullError::Failed(format!(
+                "manifest {version} has digest {got}"
+            )));
         }
         Ok(ManifestBytes { digest: got, bytes })
     }
 
     /// The index of the manifests whose subject is `digest`.
     pub(crate) async fn referrers(&self, digest: &str) -> Result<Bytes, PullError> {
-        document(self.request(&format!("referrers/{digest}"), GET_MANIFEST).await?).await
+        document(
+            self.request(&format!("referrers/{digest}"), GET_MANIFEST)
+                .await?,
+        )
+        .await
     }
 
     /// Fetches and verifies a small blob.
@@ -120,19 +168,30 @@ impl Session {
         if got == blob_digest {
             Ok(bytes)
         } else {
-            Err(PullError::Failed(format!("blob {blob_digest} has digest {got}")))
+            Err(PullError::Failed(format!(
+                "blob {blob_digest} has digest {got}"
+            )))
         }
     }
 
     /// Streams a blob, which the caller verifies. The registry may ignore `offset`.
-    pub(crate) async fn blob(&self, blob_digest: &str, offset: u64) -> Result<Response<Incoming>, PullError> {
-        self.request(&format!("blobs/{blob_digest}"), Ask { offset, ..GET_ANY }).await
+    pub(crate) async fn blob(
+        &self,
+        blob_digest: &str,
+        offset: u64,
+    ) -> Result<Response<Incoming>, PullError> {
+        self.request(&format!("blobs/{blob_digest}"), Ask { offset, ..GET_ANY })
+            .await
     }
 
-    /// Honours `Retry-After`. It waits if that is short, and otherwise fails, so that the pod's status shows the reason.
+    /// Honours `Retry-After`. It waits if that is short, and otherwise fails, so that the pod's
+    /// status shows the reason.
     async fn request(&self, path: &str, ask: Ask) -> Result<Response<Incoming>, PullError> {
         let text = format!("{}/{path}", self.base);
-        let (url, key) = (parse(&text)?, (ask.method.clone(), text, self.credential.clone()));
+        let (url, key) = (
+            parse(&text)?,
+            (ask.method.clone(), text, self.credential.clone()),
+        );
         self.registry.throttled.lock().check(&key, Instant::now())?;
         let mut retries = 0;
         loop {
@@ -140,30 +199,40 @@ impl Session {
                 Ok(response) => return Ok(response),
                 Err(failure) => failure,
             };
-            let Some(delay) = retry_after else { return Err(error) };
+            let Some(delay) = retry_after else {
+                return Err(error);
+            };
             if delay > RETRY_WAIT_MAX || retries == RETRIES_MAX {
-                return Err(self.registry.throttled.lock().record(key, error, delay, Instant::now()));
+                return Err(self.registry.throttled.lock().record(
+                    key,
+                    error,
+                    delay,
+                    Instant::now(),
+                ));
             }
             retries += 1;
             tokio::time::sleep(delay).await;
         }
     }
 
-    /// Follows redirects, and answers the challenge of each host on the way. The response is successful, or that of a
-    /// HEAD without `Retry-After`.
+    /// Follows redirects, and answers the challenge of each host on the way. The response is
+    /// successful, or that of a HEAD without `Retry-After`.
     async fn follow(&self, mut url: Uri, ask: &Ask) -> Result<Response<Incoming>, Failure> {
         for _ in 0..=REDIRECTS_MAX {
             let endpoint = self.registry.transport.check_target(&self.home, &url)?;
             let known = self.authorizations.lock().get(&endpoint).cloned();
             let mut response = self.send(&url, ask, known).await?;
             if response.status() == StatusCode::UNAUTHORIZED
-                && let Some(authorization) = self.authorize(&url, &endpoint, response.headers()).await?
+                && let Some(authorization) =
+                    self.authorize(&url, &endpoint, response.headers()).await?
             {
-                self.authorizations.lock().insert(endpoint.clone(), authorization.clone());
+                self.authorizations
+                    .lock()
+                    .insert(endpoint.clone(), authorization.clone());
                 response = self.send(&url, ask, Some(authorization)).await?;
             }
-            let is_final_head =
-                ask.method == Method::HEAD && !response.headers().contains_key(http::header::RETRY_AFTER);
+            let is_final_head = ask.method == Method::HEAD
+                && !response.headers().contains_key(http::header::RETRY_AFTER);
             match redirect(&url, &response)? {
                 Some(target) => url = target,
                 None if response.status().is_success() || is_final_head => return Ok(response),
@@ -174,12 +243,20 @@ impl Session {
     }
 
     /// Answers a challenge with a token, or with the password. `None` if it cannot be answered.
-    async fn authorize(&self, url: &Uri, asker: &Endpoint, headers: &HeaderMap) -> Result<Option<String>, Failure> {
-        // The target of a redirect must not get the credentials, nor choose who does (CVE-2020-15157).
+    async fn authorize(
+        &self,
+        url: &Uri,
+        asker: &Endpoint,
+        headers: &HeaderMap,
+    ) -> Result<Option<String>, Failure> {
+        // The target of a redirect must not get the credentials, nor choose who does
+        // (CVE-2020-15157).
         let credential = self.credential.as_ref().filter(|_| *asker == self.home);
         let login = credential.map(|credential| basic(&credential.username, &credential.password));
-        let challenge =
-            headers.get_all(WWW_AUTHENTICATE).iter().find_map(|value| Challenge::parse(value.to_str().ok()?, url));
+        let challenge = headers
+            .get_all(WWW_AUTHENTICATE)
+            .iter()
+            .find_map(|value| Challenge::parse(value.to_str().ok()?, url));
         match challenge {
             Some(Challenge::Basic) => Ok(login),
             Some(Challenge::Bearer(service)) => self.token(parse(&service)?, login).await.map(Some),
@@ -191,7 +268,13 @@ impl Session {
         let service = Endpoint::of(&url);
         for _ in 0..=REDIRECTS_MAX {
             let endpoint = Endpoint::of(&url);
-            let response = self.send(&url, &GET_ANY, login.clone().filter(|_| endpoint == service)).await?;
+            let response = self
+                .send(
+                    &url,
+                    &GET_ANY,
+                    login.clone().filter(|_| endpoint == service),
+                )
+                .await?;
             if let Some(target) = redirect(&url, &response)? {
                 url = target;
                 continue;
@@ -200,18 +283,32 @@ impl Session {
                 return Err(failure(&url, response, endpoint.as_ref() == Some(&self.home)).await);
             }
             // Omits the parser's error, which could quote the token.
-            let body: Value = serde_json::from_slice(&document(response).await?).unwrap_or_default();
-            let mut tokens = ["token", "access_token"].into_iter().filter_map(|name| body[name].as_str());
+            let body: Value =
+                serde_json::from_slice(&document(response).await?).unwrap_or_default();
+            let mut tokens = ["token", "access_token"]
+                .into_iter()
+                .filter_map(|name| body[name].as_str());
             return match tokens.find(|token| !token.is_empty()) {
                 Some(token) => Ok(format!("Bearer {token}")),
-                None => Err(PullError::Failed(format!("{}: no token in the response", redacted(&url))).into()),
+                None => Err(PullError::Failed(format!(
+                    "{}: no token in the response",
+                    redacted(&url)
+                ))
+                .into()),
             };
         }
         Err(too_many_redirects(&url))
     }
 
-    async fn send(&self, url: &Uri, ask: &Ask, authorization: Option<String>) -> Result<Response<Incoming>, PullError> {
-        let mut request = Request::builder().method(ask.method.clone()).header(ACCEPT, ask.accept);
+    async fn send(
+        &self,
+        url: &Uri,
+        ask: &Ask,
+        authorization: Option<String>,
+    ) -> Result<Response<Incoming>, PullError> {
+        let mut request = Request::builder()
+            .method(ask.method.clone())
+            .header(ACCEPT, ask.accept);
         if ask.offset > 0 {
             request = request.header(RANGE, format!("bytes={}-", ask.offset));
         }
@@ -223,17 +320,30 @@ impl Session {
 }
 
 fn parse(url: &str) -> Result<Uri, PullError> {
-    url.parse().map_err(|error| PullError::Failed(format!("{}: {error}", excerpt(url))))
+    url.parse()
+        .map_err(|error| PullError::Failed(format!("{}: {error}", excerpt(url))))
 }
 
 fn redirect(from: &Uri, response: &Response<Incoming>) -> Result<Option<Uri>, PullError> {
     if !response.status().is_redirection() {
         return Ok(None);
     }
-    let target = response.headers().get(LOCATION).and_then(|location| url::join(from, location.to_str().ok()?));
-    target.map(Some).ok_or_else(|| PullError::Failed(format!("{}: redirect without a valid location", redacted(from))))
+    let target = response
+        .headers()
+        .get(LOCATION)
+        .and_then(|location| url::join(from, location.to_str().ok()?));
+    target.map(Some).ok_or_else(|| {
+        PullError::Failed(format!(
+            "{}: redirect without a valid location",
+            redacted(from)
+        ))
+    })
 }
 
 fn too_many_redirects(url: &Uri) -> Failure {
-    PullError::Failed(format!("{}: more than {REDIRECTS_MAX} redirects", redacted(url))).into()
+    PullError::Failed(format!(
+        "{}: more than {REDIRECTS_MAX} redirects",
+        redacted(url)
+    ))
+    .into()
 }

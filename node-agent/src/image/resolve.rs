@@ -1,7 +1,8 @@
-//! Finds out what a tag or digest stands for at a registry, with as few GETs of manifests as possible.
+//! Finds out what a tag or digest stands for at a registry, with as few GETs of manifests as
+//! possible.
 //!
-//! Docker Hub counts those against a quota, but not HEAD. So a restart of a `:latest` container costs nothing while the
-//! tag has not moved.
+//! Docker Hub counts those against a quota, but not HEAD. So a restart of a `:latest` container
+//! costs nothing while the tag has not moved.
 
 use std::sync::Arc;
 
@@ -37,34 +38,65 @@ pub(super) async fn resolve(
 ) -> Result<Resolved, PullError> {
     if stored(store, reference.clone()).await?.is_some()
         && let Some(digest) = session.manifest_digest(reference.version()).await?
-        && reference.digest.as_ref().is_none_or(|pinned| *pinned == digest)
-        && let Some(content) = stored(store, Reference { digest: Some(digest.clone()), ..reference.clone() }).await?
+        && reference
+            .digest
+            .as_ref()
+            .is_none_or(|pinned| *pinned == digest)
+        && let Some(content) = stored(
+            store,
+            Reference {
+                digest: Some(digest.clone()),
+                ..reference.clone()
+            },
+        )
+        .await?
     {
-        return Ok(Resolved { digest: digest.to_string(), content });
+        return Ok(Resolved {
+            digest: digest.to_string(),
+            content,
+        });
     }
     let mut current = session.manifest(reference.version()).await?;
     let digest = current.digest.clone();
     for _ in 0..=INDEX_DEPTH_MAX {
         let document: Value = parse_json(&current)?;
         if document.get("manifests").is_none() {
-            return Ok(Resolved { digest, content: Content::Remote(parse_json(&current)?) });
+            return Ok(Resolved {
+                digest,
+                content: Content::Remote(parse_json(&current)?),
+            });
         }
         if document.get("layers").is_some() {
             // Each client would choose for itself which of the two it is (CVE-2021-41190).
-            return Err(PullError::Failed(format!("{} is both an index and a manifest", current.digest)));
+            return Err(PullError::Failed(format!(
+                "{} is both an index and a manifest",
+                current.digest
+            )));
         }
         let index: Index = parse_json(&current)?;
-        let chosen = Machine::this().choose(index.manifests).map_err(PullError::Refused)?;
+        let chosen = Machine::this()
+            .choose(index.manifests)
+            .map_err(PullError::Refused)?;
         current = session.manifest(chosen.digest.as_str()).await?;
     }
-    Err(PullError::Failed(format!("more than {INDEX_DEPTH_MAX} nested indexes")))
+    Err(PullError::Failed(format!(
+        "more than {INDEX_DEPTH_MAX} nested indexes"
+    )))
 }
 
-async fn stored(store: &Arc<ImageStore>, reference: Reference) -> Result<Option<Content>, PullError> {
+async fn stored(
+    store: &Arc<ImageStore>,
+    reference: Reference,
+) -> Result<Option<Content>, PullError> {
     let store = store.clone();
     blocking(move || {
-        let Some(image) = store.find(&reference)? else { return Ok(None) };
-        Ok(store.record(&image.id)?.map(|record| Content::Stored { id: image.id, record: Box::new(record) }))
+        let Some(image) = store.find(&reference)? else {
+            return Ok(None);
+        };
+        Ok(store.record(&image.id)?.map(|record| Content::Stored {
+            id: image.id,
+            record: Box::new(record),
+        }))
     })
     .await
 }

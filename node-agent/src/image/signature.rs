@@ -1,7 +1,7 @@
 //! Requires images to be signed with a key, as by `cosign sign --key`.
 //!
-//! Both of cosign's formats are read: the tag `sha256-….sig`, and since version 3 a Sigstore bundle that refers to the
-//! image. Certificates and the transparency log are not checked.
+//! Both of cosign's formats are read: the tag `sha256-….sig`, and since version 3 a Sigstore bundle
+//! that refers to the image. Certificates and the transparency log are not checked.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -21,7 +21,8 @@ const P256: &[u8] =
     b"\x30\x59\x30\x13\x06\x07\x2a\x86\x48\xce\x3d\x02\x01\x06\x08\x2a\x86\x48\xce\x3d\x03\x01\x07\x03\x42\x00";
 const STATEMENT: &str = "application/vnd.in-toto+json";
 
-/// A key that must have signed the images in its scope. Of several keys for an image, one is enough.
+/// A key that must have signed the images in its scope. Of several keys for an image, one is
+/// enough.
 #[derive(Debug, Clone)]
 pub struct TrustedKey {
     /// A prefix of canonical names that ends with a slash; empty for all images.
@@ -35,25 +36,38 @@ impl TrustedKey {
     /// # Errors
     /// What is wrong with the scope or the key.
     pub fn new(scope: &str, pem: &[u8]) -> Result<Self, String> {
-        let der = SubjectPublicKeyInfoDer::from_pem_slice(pem).map_err(|_| "not a public key in PEM format")?;
-        let point = der.strip_prefix(P256).ok_or("only ECDSA P-256 keys are supported")?.to_vec();
+        let der = SubjectPublicKeyInfoDer::from_pem_slice(pem)
+            .map_err(|_| "not a public key in PEM format")?;
+        let point = der
+            .strip_prefix(P256)
+            .ok_or("only ECDSA P-256 keys are supported")?
+            .to_vec();
         if scope == "*" {
-            return Ok(Self { scope: String::new(), point });
+            return Ok(Self {
+                scope: String::new(),
+                point,
+            });
         }
         // A scope that never matches would turn the check off unnoticed.
         let example = format!("{scope}/a/b");
         if !Reference::parse(&example).is_ok_and(|parsed| parsed.name() == example) {
             return Err(format!("{scope:?} is neither * nor REGISTRY[/PATH]"));
         }
-        Ok(Self { scope: format!("{scope}/"), point })
+        Ok(Self {
+            scope: format!("{scope}/"),
+            point,
+        })
     }
 
     pub(super) fn covers(&self, reference: &Reference) -> bool {
         let registry = reference.registry.to_ascii_lowercase();
         let registry = registry.trim_end_matches(":443").trim_end_matches('.');
-        [format!("{}/", reference.name()), format!("{registry}/{}/", reference.repository)]
-            .iter()
-            .any(|name| name.starts_with(&self.scope))
+        [
+            format!("{}/", reference.name()),
+            format!("{registry}/{}/", reference.repository),
+        ]
+        .iter()
+        .any(|name| name.starts_with(&self.scope))
     }
 
     pub(super) fn fingerprint(&self) -> String {
@@ -61,7 +75,9 @@ impl TrustedKey {
     }
 
     fn has_signed(&self, signed: &Signed) -> bool {
-        UnparsedPublicKey::new(&ECDSA_P256_SHA256_ASN1, &self.point).verify(&signed.message, &signed.signature).is_ok()
+        UnparsedPublicKey::new(&ECDSA_P256_SHA256_ASN1, &self.point)
+            .verify(&signed.message, &signed.signature)
+            .is_ok()
     }
 }
 
@@ -72,15 +88,24 @@ struct Signed {
 }
 
 /// Returns the fingerprint of a key that has signed the manifest or index `image`.
-pub(super) async fn verify(session: &Session, image: &str, keys: &[&TrustedKey]) -> Result<String, PullError> {
+pub(super) async fn verify(
+    session: &Session,
+    image: &str,
+    keys: &[&TrustedKey],
+) -> Result<String, PullError> {
     for layer in signature_layers(session, image).await? {
         let bytes = session.document(layer.digest.as_str()).await?;
-        let Some(signed) = simple_signing(&layer, &bytes, image).or_else(|| bundle(&bytes, image)) else { continue };
+        let Some(signed) = simple_signing(&layer, &bytes, image).or_else(|| bundle(&bytes, image))
+        else {
+            continue;
+        };
         if let Some(key) = keys.iter().find(|key| key.has_signed(&signed)) {
             return Ok(key.fingerprint());
         }
     }
-    Err(PullError::Untrusted(format!("no trusted key has signed {image}")))
+    Err(PullError::Untrusted(format!(
+        "no trusted key has signed {image}"
+    )))
 }
 
 async fn signature_layers(session: &Session, image: &str) -> Result<Vec<Descriptor>, PullError> {
@@ -92,14 +117,23 @@ async fn signature_layers(session: &Session, image: &str) -> Result<Vec<Descript
     };
     let referrers = referrers.and_then(|bytes| serde_json::from_slice::<Index>(&bytes).ok());
     let mut versions = vec![format!("{tag}.sig")];
-    versions.extend(referrers.iter().flat_map(|index| &index.manifests).map(|each| each.digest.to_string()));
+    versions.extend(
+        referrers
+            .iter()
+            .flat_map(|index| &index.manifests)
+            .map(|each| each.digest.to_string()),
+    );
     versions.truncate(SIGNATURES_MAX);
     let mut layers = Vec::new();
     for version in versions {
         let manifest = found(session.manifest(&version).await)?;
-        let manifest = manifest.and_then(|manifest| serde_json::from_slice::<Manifest>(&manifest.bytes).ok());
+        let manifest =
+            manifest.and_then(|manifest| serde_json::from_slice::<Manifest>(&manifest.bytes).ok());
         let all = manifest.into_iter().flat_map(|manifest| manifest.layers);
-        layers.extend(all.filter(|layer| layer.size <= SIGNATURE_BYTES_MAX).take(SIGNATURES_MAX - layers.len()));
+        layers.extend(
+            all.filter(|layer| layer.size <= SIGNATURE_BYTES_MAX)
+                .take(SIGNATURES_MAX - layers.len()),
+        );
     }
     Ok(layers)
 }
@@ -112,23 +146,38 @@ fn found<T>(result: Result<T, PullError>) -> Result<Option<T>, PullError> {
 }
 
 fn simple_signing(layer: &Descriptor, payload: &[u8], image: &str) -> Option<Signed> {
-    let signature = STANDARD.decode(layer.annotations.as_ref()?.get("dev.cosignproject.cosign/signature")?).ok()?;
+    let signature = STANDARD
+        .decode(
+            layer
+                .annotations
+                .as_ref()?
+                .get("dev.cosignproject.cosign/signature")?,
+        )
+        .ok()?;
     let claims = &serde_json::from_slice::<Value>(payload).ok()?["critical"];
-    let vouches =
-        claims["type"] == "cosign container image signature" && claims["image"]["docker-manifest-digest"] == image;
-    vouches.then(|| Signed { message: payload.to_vec(), signature })
+    let vouches = claims["type"] == "cosign container image signature"
+        && claims["image"]["docker-manifest-digest"] == image;
+    vouches.then(|| Signed {
+        message: payload.to_vec(),
+        signature,
+    })
 }
 
 fn bundle(bytes: &[u8], image: &str) -> Option<Signed> {
     let envelope = &serde_json::from_slice::<Value>(bytes).ok()?["dsseEnvelope"];
     let payload = STANDARD.decode(envelope["payload"].as_str()?).ok()?;
-    let signature = STANDARD.decode(envelope["signatures"][0]["sig"].as_str()?).ok()?;
+    let signature = STANDARD
+        .decode(envelope["signatures"][0]["sig"].as_str()?)
+        .ok()?;
     let statement: Value = serde_json::from_slice(&payload).ok()?;
     // Other statements, such as the report of a scanner, do not approve the image.
     let vouches = statement["predicateType"] == "https://sigstore.dev/cosign/sign/v1"
         && statement["subject"][0]["digest"]["sha256"] == image.strip_prefix("sha256:")?;
     let header = format!("DSSEv1 {} {STATEMENT} {} ", STATEMENT.len(), payload.len());
-    vouches.then(|| Signed { message: [header.as_bytes(), &payload].concat(), signature })
+    vouches.then(|| Signed {
+        message: [header.as_bytes(), &payload].concat(),
+        signature,
+    })
 }
 
 #[cfg(test)]
@@ -142,7 +191,10 @@ mod tests {
 
     #[test]
     fn a_bundle_vouches_for_one_image() {
-        let (key, mut signed) = (TrustedKey::new("*", KEY).unwrap(), bundle(BUNDLE, IMAGE).unwrap());
+        let (key, mut signed) = (
+            TrustedKey::new("*", KEY).unwrap(),
+            bundle(BUNDLE, IMAGE).unwrap(),
+        );
         assert!(key.has_signed(&signed));
         signed.message.push(b' ');
         assert!(!key.has_signed(&signed));
@@ -154,7 +206,12 @@ mod tests {
         let key = TrustedKey::new("r.example/team", KEY).unwrap();
         let covers = |name| key.covers(&Reference::parse(name).unwrap());
         assert_eq!(
-            ["r.example/team", "R.example:443/team/app", "r.example/teams/app"].map(covers),
+            [
+                "r.example/team",
+                "R.example:443/team/app",
+                "r.example/teams/app"
+            ]
+            .map(covers),
             [true, true, false]
         );
         assert!(TrustedKey::new("team", KEY).is_err());

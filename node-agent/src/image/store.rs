@@ -7,9 +7,9 @@
 //! <dir>/layers/<hex>/fs       an unpacked layer, named by its diffID
 //! <dir>/staging/<name>        incomplete or deleted data, removed at the next start
 //! ```
-//! Layers are renamed into place once complete and verified, and renamed away before deletion, so the store is
-//! consistent after a crash. A layer that no image uses may belong to a pull in another process, and lets a failed pull
-//! resume.
+//! Layers are renamed into place once complete and verified, and renamed away before deletion, so
+//! the store is consistent after a crash. A layer that no image uses may belong to a pull in
+//! another process, and lets a failed pull resume.
 
 #![allow(clippy::disallowed_methods, reason = "edge: stores images on disk")]
 
@@ -35,8 +35,8 @@ pub struct ImageStore {
     cached: Mutex<Cached>,
 }
 
-/// The index as last read. The open file keeps its inode number from being reused, so another number means a newer
-/// index.
+/// The index as last read. The open file keeps its inode number from being reused, so another
+/// number means a newer index.
 #[derive(Debug, Default)]
 struct Cached {
     file: Option<(File, u64)>,
@@ -106,7 +106,10 @@ impl ImageStore {
     /// # Errors
     /// If the directory is unusable or its index unreadable.
     pub fn open(dir: &Path) -> io::Result<Self> {
-        let store = Self { dir: dir.to_owned(), cached: Mutex::default() };
+        let store = Self {
+            dir: dir.to_owned(),
+            cached: Mutex::default(),
+        };
         // Private, because layers contain set-user-id programs that only containers may run.
         for dir in [store.dir.clone(), store.layers(), store.staging()] {
             make_private(&dir).map_err(|error| with_path(&dir, error))?;
@@ -125,7 +128,8 @@ impl ImageStore {
             None => index.names.get(&reference.to_string()).cloned(),
             Some(digest) => {
                 let wanted = format!("{}@{digest}", reference.name());
-                let pulled = |(_, record): &(&String, &Record)| record.repo_digests.contains(&wanted);
+                let pulled =
+                    |(_, record): &(&String, &Record)| record.repo_digests.contains(&wanted);
                 index.images.iter().find(pulled).map(|(id, _)| id.clone())
             }
         };
@@ -140,19 +144,31 @@ impl ImageStore {
     /// All images, ordered by id.
     pub fn list(&self) -> io::Result<Vec<Image>> {
         let index = self.index()?;
-        Ok(index.images.keys().filter_map(|id| self.image(&index, id)).collect())
+        Ok(index
+            .images
+            .keys()
+            .filter_map(|id| self.image(&index, id))
+            .collect())
     }
 
-    /// Adds an image, whose layers must be in the store, under the given names. Names with a digest are skipped,
-    /// because they are looked up by digest and the tag may have moved.
+    /// Adds an image, whose layers must be in the store, under the given names. Names with a digest
+    /// are skipped, because they are looked up by digest and the tag may have moved.
     pub fn insert(&self, id: &str, mut record: Record, names: &[Reference]) -> io::Result<Image> {
         check_layer_count(&record)?;
         let _guard = self.protect_layers()?;
-        if let Some(missing) = record.diff_ids.iter().find(|diff_id| !self.has_layer(diff_id)) {
+        if let Some(missing) = record
+            .diff_ids
+            .iter()
+            .find(|diff_id| !self.has_layer(diff_id))
+        {
             return Err(io::Error::other(format!("layer {missing} is missing")));
         }
-        let layers = Vec::from_iter(stacked(&record.diff_ids).map(|diff_id| self.layer_dir(diff_id).join("fs")));
-        record.diff_ids.extend(layer::parents::add_layer(self, &layers)?);
+        let layers = Vec::from_iter(
+            stacked(&record.diff_ids).map(|diff_id| self.layer_dir(diff_id).join("fs")),
+        );
+        record
+            .diff_ids
+            .extend(layer::parents::add_layer(self, &layers)?);
         check_layer_count(&record)?;
         let names = names.iter().filter(|name| name.digest.is_none());
         let names: Vec<String> = names.map(Reference::to_string).collect();
@@ -160,7 +176,10 @@ impl ImageStore {
             for name in &names {
                 index.names.insert(name.clone(), id.to_owned());
             }
-            let entry = index.images.entry(id.to_owned()).or_insert_with(|| record.clone());
+            let entry = index
+                .images
+                .entry(id.to_owned())
+                .or_insert_with(|| record.clone());
             // An earlier release stored the image without the layer of its parent directories.
             if entry.diff_ids.len() < record.diff_ids.len() {
                 entry.diff_ids = record.diff_ids;
@@ -177,15 +196,20 @@ impl ImageStore {
             entry.signers.extend(record.signers);
         })?;
         let index = self.index()?;
-        self.image(&index, id).ok_or_else(|| io::Error::other("the image was removed concurrently"))
+        self.image(&index, id)
+            .ok_or_else(|| io::Error::other("the image was removed concurrently"))
     }
 
-    /// Removes a name, its image if that was the last name, and layers that no image uses any more. Returns whether the
-    /// name existed. `pinned` images only lose the name.
+    /// Removes a name, its image if that was the last name, and layers that no image uses any more.
+    /// Returns whether the name existed. `pinned` images only lose the name.
     pub fn remove(&self, reference: &Reference, pinned: &BTreeSet<String>) -> io::Result<bool> {
         let name = reference.to_string();
         let known = self.change(|index| match &reference.digest {
-            None => index.names.remove(&name).map(|id| index.remove_unreachable(&id, pinned)).is_some(),
+            None => index
+                .names
+                .remove(&name)
+                .map(|id| index.remove_unreachable(&id, pinned))
+                .is_some(),
             Some(digest) => index.remove_digest(&format!("{}@{digest}", reference.name()), pinned),
         })?;
         self.clean()?;
@@ -201,7 +225,8 @@ impl ImageStore {
         self.clean()
     }
 
-    /// While layers are being added, unused ones may be about to be used. They are left to the next removal.
+    /// While layers are being added, unused ones may be about to be used. They are left to the next
+    /// removal.
     fn clean(&self) -> io::Result<()> {
         if let Some(_lock) = self.try_lock_layers()? {
             self.remove_unused_layers()?;
@@ -215,7 +240,11 @@ impl ImageStore {
         for entry in fs::read_dir(self.layers())? {
             let layer = entry?;
             let diff_id = format!("sha256:{}", layer.file_name().to_string_lossy());
-            if !index.images.values().any(|record| record.diff_ids.contains(&diff_id)) {
+            if !index
+                .images
+                .values()
+                .any(|record| record.diff_ids.contains(&diff_id))
+            {
                 // Renamed first, so that a partly deleted layer is never used.
                 let target = self.staging().join(layer.file_name());
                 fs::rename(layer.path(), &target).map_err(|error| with_path(&target, error))?;
@@ -240,7 +269,11 @@ impl ImageStore {
     ///
     /// # Errors
     /// If the archive is corrupt, the digest differs or the disk fails. Nothing is kept then.
-    pub fn add_layer(&self, source: impl Read, expected: Option<&str>) -> io::Result<layer::Unpacked> {
+    pub fn add_layer(
+        &self,
+        source: impl Read,
+        expected: Option<&str>,
+    ) -> io::Result<layer::Unpacked> {
         self.keep(self.unpack(source)?, expected)
     }
 
@@ -249,7 +282,10 @@ impl ImageStore {
         let staging = self.stage()?;
         let fs_dir = staging.path().join("fs");
         fs::create_dir(&fs_dir)?;
-        Ok(StagedLayer { unpacked: layer::unpack(source, &fs_dir)?, staging })
+        Ok(StagedLayer {
+            unpacked: layer::unpack(source, &fs_dir)?,
+            staging,
+        })
     }
 
     /// Moves a staged layer into the store. Verifies its diffID if one is `expected`.
@@ -257,7 +293,9 @@ impl ImageStore {
         let StagedLayer { unpacked, staging } = layer;
         if let Some(expected) = expected.filter(|expected| *expected != unpacked.diff_id) {
             let got = &unpacked.diff_id;
-            return Err(io::Error::other(format!("layer digest mismatch: expected {expected}, got {got}")));
+            return Err(io::Error::other(format!(
+                "layer digest mismatch: expected {expected}, got {got}"
+            )));
         }
         // The contents must be on disk before the rename makes them visible.
         rustix::fs::syncfs(&File::open(staging.path())?)?;
@@ -274,12 +312,14 @@ impl ImageStore {
 
     pub fn stage(&self) -> io::Result<Staging> {
         let guard = self.protect_layers()?;
-        let dir = tempfile::Builder::new().prefix("").tempdir_in(self.staging())?;
+        let dir = tempfile::Builder::new()
+            .prefix("")
+            .tempdir_in(self.staging())?;
         Ok(Staging { dir, _guard: guard })
     }
 
-    /// Prevents the removal of layers, so that new ones last until an image refers to them. Waits for a removal in
-    /// progress.
+    /// Prevents the removal of layers, so that new ones last until an image refers to them. Waits
+    /// for a removal in progress.
     pub fn protect_layers(&self) -> io::Result<LayersGuard> {
         let lock = File::create(self.dir.join("filling"))?;
         rustix::fs::flock(&lock, FlockOperation::LockShared)?;
@@ -298,12 +338,18 @@ impl ImageStore {
 
     fn image(&self, index: &Index, id: &str) -> Option<Image> {
         let record = index.images.get(id)?;
-        let names = index.names.iter().filter(|(_, named)| *named == id).map(|(name, _)| name.clone());
+        let names = index
+            .names
+            .iter()
+            .filter(|(_, named)| *named == id)
+            .map(|(name, _)| name.clone());
         Some(Image {
             id: id.to_owned(),
             repo_digests: record.repo_digests.clone(),
             repo_tags: names.collect(),
-            layers: stacked(&record.diff_ids).map(|diff_id| self.layer_dir(diff_id).join("fs")).collect(),
+            layers: stacked(&record.diff_ids)
+                .map(|diff_id| self.layer_dir(diff_id).join("fs"))
+                .collect(),
             config: record.config.clone(),
             size_bytes: record.size_bytes,
             origin: record.origin,
@@ -323,13 +369,22 @@ impl ImageStore {
             }
             Err(error) => return Err(with_path(&path, error)),
         };
-        if cached.file.as_ref().is_none_or(|(_, known)| *known != inode) {
+        if cached
+            .file
+            .as_ref()
+            .is_none_or(|(_, known)| *known != inode)
+        {
             let mut file = File::open(&path).map_err(|error| with_path(&path, error))?;
             let mut text = Vec::new();
-            file.read_to_end(&mut text).map_err(|error| with_path(&path, error))?;
-            let index = serde_json::from_slice(&text).map_err(|error| with_path(&path, error.into()))?;
+            file.read_to_end(&mut text)
+                .map_err(|error| with_path(&path, error))?;
+            let index =
+                serde_json::from_slice(&text).map_err(|error| with_path(&path, error.into()))?;
             let inode = file.metadata()?.ino();
-            *cached = Cached { file: Some((file, inode)), index };
+            *cached = Cached {
+                file: Some((file, inode)),
+                index,
+            };
         }
         Ok(cached.index.clone())
     }
@@ -362,7 +417,8 @@ impl ImageStore {
 }
 
 impl Index {
-    /// Removes the image `id` if it has no names left, and others that have neither name nor digest.
+    /// Removes the image `id` if it has no names left, and others that have neither name nor
+    /// digest.
     fn remove_unreachable(&mut self, id: &str, pinned: &BTreeSet<String>) {
         let Self { names, images } = self;
         images.retain(|other, record| {
@@ -373,8 +429,13 @@ impl Index {
     }
 
     fn remove_digest(&mut self, digest: &str, pinned: &BTreeSet<String>) -> bool {
-        let found = self.images.iter_mut().find(|(_, record)| record.repo_digests.iter().any(|known| known == digest));
-        let Some((id, record)) = found else { return false };
+        let found = self
+            .images
+            .iter_mut()
+            .find(|(_, record)| record.repo_digests.iter().any(|known| known == digest));
+        let Some((id, record)) = found else {
+            return false;
+        };
         record.repo_digests.retain(|known| known != digest);
         let id = id.clone();
         if self.images[&id].repo_digests.is_empty() {
@@ -386,16 +447,20 @@ impl Index {
 
 fn check_layer_count(record: &Record) -> io::Result<()> {
     if record.diff_ids.len() > LAYERS_MAX {
-        return Err(io::Error::other(format!("the image has more than {LAYERS_MAX} layers")));
+        return Err(io::Error::other(format!(
+            "the image has more than {LAYERS_MAX} layers"
+        )));
     }
     Ok(())
 }
 
-/// Layers without repetitions. Overlayfs rejects duplicate directories, but images repeat layers, such as the empty one
-/// of each `WORKDIR`. The highest one hides the lower ones anyway.
+/// Layers without repetitions. Overlayfs rejects duplicate directories, but images repeat layers,
+/// such as the empty one of each `WORKDIR`. The highest one hides the lower ones anyway.
 fn stacked(diff_ids: &[String]) -> impl Iterator<Item = &String> {
     let repeated_above = |at: usize| diff_ids[at + 1..].contains(&diff_ids[at]);
-    (0..diff_ids.len()).filter(move |at| !repeated_above(*at)).map(|at| &diff_ids[at])
+    (0..diff_ids.len())
+        .filter(move |at| !repeated_above(*at))
+        .map(|at| &diff_ids[at])
 }
 
 fn with_path(path: &Path, error: io::Error) -> io::Error {

@@ -15,7 +15,15 @@ pub(crate) fn open_confined(
     flags: OFlags,
     how: ResolveFlags,
 ) -> Result<OwnedFd> {
-    retry(|| openat2(root.as_fd(), path, flags | OFlags::CLOEXEC, Mode::empty(), how))
+    retry(|| {
+        openat2(
+            root.as_fd(),
+            path,
+            flags | OFlags::CLOEXEC,
+            Mode::empty(),
+            how,
+        )
+    })
 }
 
 fn retry<T>(mut open: impl FnMut() -> Result<T>) -> Result<T> {

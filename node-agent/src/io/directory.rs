@@ -1,8 +1,9 @@
 //! Safe access to directories whose contents a pod or an image controls.
 //!
-//! An attacker may place symlinks, FIFOs and devices there, and replace entries at any time. [`Directory::open`] takes
-//! a trusted path; all other paths are resolved beneath a descriptor with `RESOLVE_BENEATH` and `RESOLVE_NO_SYMLINKS`.
-//! Only regular files are opened, and opening never blocks. [`super::removal`] deletes whole trees.
+//! An attacker may place symlinks, FIFOs and devices there, and replace entries at any time.
+//! [`Directory::open`] takes a trusted path; all other paths are resolved beneath a descriptor with
+//! `RESOLVE_BENEATH` and `RESOLVE_NO_SYMLINKS`. Only regular files are opened, and opening never
+//! blocks. [`super::removal`] deletes whole trees.
 
 use std::ffi::{OsStr, OsString};
 use std::fs::{DirBuilder, File};
@@ -16,7 +17,9 @@ use std::path::{Component, Path};
 use rustix::fs::{AtFlags, CWD, FileType, Gid, Mode, OFlags, RawDir, ResolveFlags, Uid};
 use rustix::io::Errno;
 
-const DIRECTORY: OFlags = OFlags::RDONLY.union(OFlags::DIRECTORY).union(OFlags::CLOEXEC);
+const DIRECTORY: OFlags = OFlags::RDONLY
+    .union(OFlags::DIRECTORY)
+    .union(OFlags::CLOEXEC);
 /// Mode of a directory that belongs to a group, and whose new files do so too.
 pub(crate) const SHARED_DIRECTORY: u32 = 0o2770;
 /// Buffer size for `getdents`.
@@ -30,15 +33,22 @@ pub struct Directory {
 /// Creates a directory with mode 0700, or changes an existing one to it.
 ///
 /// # Errors
-/// If it belongs to another user, who could replace its contents, or is sticky and therefore shared, such as `/tmp`.
+/// If it belongs to another user, who could replace its contents, or is sticky and therefore
+/// shared, such as `/tmp`.
 pub fn make_private(path: &Path) -> io::Result<()> {
     const STICKY: u32 = 0o1000;
     DirBuilder::new().recursive(true).mode(0o700).create(path)?;
     let directory = Directory::open(path)?;
-    let (status, own) = (rustix::fs::fstat(&directory.fd)?, rustix::process::geteuid().as_raw());
+    let (status, own) = (
+        rustix::fs::fstat(&directory.fd)?,
+        rustix::process::geteuid().as_raw(),
+    );
     let refuse = |what: String| Err(io::Error::new(io::ErrorKind::PermissionDenied, what));
     if status.st_uid != own {
-        return refuse(format!("the directory belongs to user {} instead of user {own}", status.st_uid));
+        return refuse(format!(
+            "the directory belongs to user {} instead of user {own}",
+            status.st_uid
+        ));
     }
     if status.st_mode & STICKY != 0 {
         return refuse("the directory is shared by all users: choose a dedicated one".to_owned());
@@ -52,24 +62,32 @@ pub fn make_private(path: &Path) -> io::Result<()> {
 impl Directory {
     /// Opens a directory by a trusted path, following symlinks.
     pub fn open(path: &Path) -> io::Result<Self> {
-        Ok(Self { fd: rustix::fs::openat(CWD, path, DIRECTORY, Mode::empty())? })
+        Ok(Self {
+            fd: rustix::fs::openat(CWD, path, DIRECTORY, Mode::empty())?,
+        })
     }
 
     /// Opens a directory beneath this one.
     pub fn enter(&self, path: impl AsRef<Path>) -> io::Result<Self> {
-        Ok(Self { fd: self.open_beneath(path.as_ref(), DIRECTORY, ResolveFlags::empty())? })
+        Ok(Self {
+            fd: self.open_beneath(path.as_ref(), DIRECTORY, ResolveFlags::empty())?,
+        })
     }
 
     /// Like [`enter`](Self::enter), but fails on a mount point.
     pub(crate) fn enter_same_mount(&self, name: &OsStr) -> io::Result<Self> {
-        Ok(Self { fd: self.open_beneath(Path::new(name), DIRECTORY, ResolveFlags::NO_XDEV)? })
+        Ok(Self {
+            fd: self.open_beneath(Path::new(name), DIRECTORY, ResolveFlags::NO_XDEV)?,
+        })
     }
 
     /// Opens a directory beneath this one. Missing ones are created with `mode`.
     pub fn make(&self, path: impl AsRef<Path>, mode: u32) -> io::Result<Self> {
         let mut current = self.enter("")?;
         for part in path.as_ref().components() {
-            let Component::Normal(name) = part else { return Err(io::ErrorKind::InvalidInput.into()) };
+            let Component::Normal(name) = part else {
+                return Err(io::ErrorKind::InvalidInput.into());
+            };
             let made = rustix::fs::mkdirat(&current.fd, name, Mode::from_raw_mode(mode));
             current = current.enter(name)?;
             match made {
@@ -98,7 +116,12 @@ impl Directory {
             result => return result,
         }
         let flags = flags | OFlags::CREATE | OFlags::EXCL | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-        Ok(File::from(rustix::fs::openat(&self.fd, component(name)?, flags, Mode::from_raw_mode(mode))?))
+        Ok(File::from(rustix::fs::openat(
+            &self.fd,
+            component(name)?,
+            flags,
+            Mode::from_raw_mode(mode),
+        )?))
     }
 
     /// Overwrites a regular file in place, or creates it with `mode`.
@@ -108,7 +131,9 @@ impl Directory {
                 file.set_len(0)?;
                 file.write_all(bytes)
             }
-            Err(error) if error.kind() == io::ErrorKind::NotFound => self.write_new_file(name, bytes, mode, None, None),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                self.write_new_file(name, bytes, mode, None, None)
+            }
             Err(error) => Err(error),
         }
     }
@@ -122,8 +147,14 @@ impl Directory {
         owner: Option<u32>,
         group: Option<u32>,
     ) -> io::Result<()> {
-        let flags = OFlags::CREATE | OFlags::EXCL | OFlags::WRONLY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-        let mut file = File::from(rustix::fs::openat(&self.fd, component(name)?, flags, Mode::RUSR | Mode::WUSR)?);
+        let flags =
+            OFlags::CREATE | OFlags::EXCL | OFlags::WRONLY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+        let mut file = File::from(rustix::fs::openat(
+            &self.fd,
+            component(name)?,
+            flags,
+            Mode::RUSR | Mode::WUSR,
+        )?);
         file.write_all(bytes)?;
         // Before `fchmod`, because `fchown` clears the set-user-id and set-group-id bits.
         rustix::fs::fchown(&file, owner.map(Uid::from_raw), group.map(Gid::from_raw))?;
@@ -142,7 +173,12 @@ impl Directory {
 
     /// Renames within this directory, replacing a file or symlink of the new name.
     pub fn rename(&self, from: &OsStr, to: &OsStr) -> io::Result<()> {
-        Ok(rustix::fs::renameat(&self.fd, component(from)?, &self.fd, component(to)?)?)
+        Ok(rustix::fs::renameat(
+            &self.fd,
+            component(from)?,
+            &self.fd,
+            component(to)?,
+        )?)
     }
 
     pub fn set_mode(&self, mode: u32) -> io::Result<()> {
@@ -150,24 +186,41 @@ impl Directory {
     }
 
     pub fn set_group(&self, group: Option<u32>) -> io::Result<()> {
-        Ok(rustix::fs::fchown(&self.fd, None, group.map(Gid::from_raw))?)
+        Ok(rustix::fs::fchown(
+            &self.fd,
+            None,
+            group.map(Gid::from_raw),
+        )?)
     }
 
-    /// Lets a group read and write the entry `name`, also new files in a directory. Returns whether it is a directory.
+    /// Lets a group read and write the entry `name`, also new files in a directory. Returns whether
+    /// it is a directory.
     pub fn share(&self, name: &OsStr, group: u32) -> io::Result<bool> {
         // With these flags, a symlink is opened itself.
         let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
         let entry = self.open_beneath(Path::new(component(name)?), flags, ResolveFlags::empty())?;
         let mode = rustix::fs::fstat(&entry)?.st_mode;
-        rustix::fs::chownat(&entry, "", None, Some(Gid::from_raw(group)), AtFlags::EMPTY_PATH)?;
+        rustix::fs::chownat(
+            &entry,
+            "",
+            None,
+            Some(Gid::from_raw(group)),
+            AtFlags::EMPTY_PATH,
+        )?;
         let added = match FileType::from_raw_mode(mode) {
             FileType::Symlink => return Ok(false),
             FileType::Directory => SHARED_DIRECTORY,
             _ => 0o660,
         };
-        // After `chown`, which clears the set-user-id and set-group-id bits. A descriptor of `O_PATH` has no `fchmod`.
+        // After `chown`, which clears the set-user-id and set-group-id bits. A descriptor of
+        // `O_PATH` has no `fchmod`.
         let path = format!("/proc/self/fd/{}", entry.as_raw_fd());
-        rustix::fs::chmodat(CWD, path, Mode::from_raw_mode((mode & 0o7777) | added), AtFlags::empty())?;
+        rustix::fs::chmodat(
+            CWD,
+            path,
+            Mode::from_raw_mode((mode & 0o7777) | added),
+            AtFlags::empty(),
+        )?;
         Ok(added == SHARED_DIRECTORY)
     }
 
@@ -194,21 +247,41 @@ impl Directory {
     }
 
     fn open_regular(&self, path: &Path, flags: OFlags) -> io::Result<File> {
-        // Opening a FIFO blocks and opening a device has side effects, so the type is checked with O_PATH first.
-        let found = self.open_beneath(path, OFlags::PATH | OFlags::CLOEXEC, ResolveFlags::empty())?;
+        // Opening a FIFO blocks and opening a device has side effects, so the type is checked with
+        // O_PATH first.
+        let found =
+            self.open_beneath(path, OFlags::PATH | OFlags::CLOEXEC, ResolveFlags::empty())?;
         if FileType::from_raw_mode(rustix::fs::fstat(&found)?.st_mode) != FileType::RegularFile {
-            return Err(io::Error::new(io::ErrorKind::InvalidInput, "not a regular file"));
+            return Err(io::Error::new(
+                io::ErrorKind::InvalidInput,
+                "not a regular file",
+            ));
         }
         // O_NONBLOCK, because a pod could block the open by holding a lease on the file.
         let flags = flags | OFlags::NONBLOCK | OFlags::CLOEXEC;
         let reopened = format!("/proc/self/fd/{}", found.as_raw_fd());
-        Ok(File::from(rustix::fs::openat(CWD, reopened, flags, Mode::empty())?))
+        Ok(File::from(rustix::fs::openat(
+            CWD,
+            reopened,
+            flags,
+            Mode::empty(),
+        )?))
     }
 
     fn open_beneath(&self, path: &Path, flags: OFlags, more: ResolveFlags) -> io::Result<OwnedFd> {
-        let path = if path.as_os_str().is_empty() { Path::new(".") } else { path };
+        let path = if path.as_os_str().is_empty() {
+            Path::new(".")
+        } else {
+            path
+        };
         let how = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS | more;
-        Ok(rustix::fs::openat2(&self.fd, path, flags, Mode::empty(), how)?)
+        Ok(rustix::fs::openat2(
+            &self.fd,
+            path,
+            flags,
+            Mode::empty(),
+            how,
+        )?)
     }
 }
 
@@ -218,13 +291,18 @@ impl AsFd for Directory {
     }
 }
 
-/// Checks that `name` is a single component. `unlinkat` and its like would follow symlinks in a longer path.
+/// Checks that `name` is a single component. `unlinkat` and its like would follow symlinks in a
+/// longer path.
 pub(crate) fn component(name: &OsStr) -> io::Result<&OsStr> {
-    let is_single = !name.is_empty() && name != "." && name != ".." && !name.as_bytes().contains(&b'/');
+    let is_single =
+        !name.is_empty() && name != "." && name != ".." && !name.as_bytes().contains(&b'/');
     if is_single {
         Ok(name)
     } else {
-        Err(io::Error::new(io::ErrorKind::InvalidInput, format!("{name:?} is not a file name")))
+        Err(io::Error::new(
+            io::ErrorKind::InvalidInput,
+            format!("{name:?} is not a file name"),
+        ))
     }
 }
 

@@ -5,7 +5,8 @@
 //! - `<run>/volumes/<uid>/`: volumes that must not reach a disk, such as Secrets.
 //! - `<run>/shares/<uid>/<volume>/`: mount points of NFS shares.
 //! - `<data>/logs/<namespace>_<name>_<uid>/<container>/<attempt>.log`: container logs, unless they are in `/var/log/pods`.
-//! - `<data>/kubelet/`: seccomp profiles, plugins' sockets and CSI mounts, unless they are in `/var/lib/kubelet`.
+//! - `<data>/kubelet/`: seccomp profiles, plugins' sockets and CSI mounts, unless they are in
+//!   `/var/lib/kubelet`.
 
 #![allow(clippy::disallowed_methods, reason = "uses the disk")]
 
@@ -31,18 +32,31 @@ pub struct Files {
 
 impl Files {
     pub fn new(data_dir: PathBuf, run_dir: PathBuf) -> Self {
-        Self { kubelet_dir: data_dir.join("kubelet"), logs: data_dir.join("logs"), log_links: None, data_dir, run_dir }
+        Self {
+            kubelet_dir: data_dir.join("kubelet"),
+            logs: data_dir.join("logs"),
+            log_links: None,
+            data_dir,
+            run_dir,
+        }
     }
 
     /// Lays out the logs as a kubelet does in `/var/log`.
     #[must_use]
     pub fn with_logs_in(self, dir: &Path) -> Self {
-        Self { logs: dir.join("pods"), log_links: Some(LogLinks::new(dir)), ..self }
+        Self {
+            logs: dir.join("pods"),
+            log_links: Some(LogLinks::new(dir)),
+            ..self
+        }
     }
 
     #[must_use]
     pub fn with_kubelet_dir(self, dir: &Path) -> Self {
-        Self { kubelet_dir: dir.to_owned(), ..self }
+        Self {
+            kubelet_dir: dir.to_owned(),
+            ..self
+        }
     }
 
     /// Shared with other programs, which expect a kubelet's layout.
@@ -74,19 +88,28 @@ impl Files {
     pub fn seccomp_profile(&self, name: &str) -> Result<String, String> {
         let path = self.kubelet_dir.join("seccomp").join(name);
         let is_inside = !name.starts_with('/') && !name.split('/').any(|part| part == "..");
-        let text = if is_inside { std::fs::read_to_string(&path) } else { Err(io::ErrorKind::InvalidFilename.into()) };
+        let text = if is_inside {
+            std::fs::read_to_string(&path)
+        } else {
+            Err(io::ErrorKind::InvalidFilename.into())
+        };
         text.map_err(|error| format!("{}: {error}", path.display()))
     }
 
-    /// Creates the top-level directories with mode 0700. Pods and images can contain set-user-id programs, which local
-    /// users must not be able to run (CVE-2021-41103, CVE-2024-25621).
+    /// Creates the top-level directories with mode 0700. Pods and images can contain set-user-id
+    /// programs, which local users must not be able to run (CVE-2021-41103, CVE-2024-25621).
     ///
     /// # Errors
     /// Those of [`directory::make_private`], with the path.
     pub fn make_directories(&self) -> io::Result<()> {
         let parts = ["pods", "volumes", "scratch"].map(|part| self.data_dir.join(part));
-        for path in [&self.data_dir, &self.run_dir, &self.logs].into_iter().chain(&parts) {
-            let with_path = |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", path.display()));
+        for path in [&self.data_dir, &self.run_dir, &self.logs]
+            .into_iter()
+            .chain(&parts)
+        {
+            let with_path = |error: io::Error| {
+                io::Error::new(error.kind(), format!("{}: {error}", path.display()))
+            };
             directory::make_private(path).map_err(with_path)?;
         }
         Ok(())
@@ -135,7 +158,10 @@ impl Files {
     }
 
     pub fn termination_log(&self, uid: &str, container: &str, container_id: &str) -> PathBuf {
-        self.pod_dir(uid).join("containers").join(container).join(container_id.get(..16).unwrap_or(container_id))
+        self.pod_dir(uid)
+            .join("containers")
+            .join(container)
+            .join(container_id.get(..16).unwrap_or(container_id))
     }
 
     /// Parent of the containers' writable layers.
@@ -155,25 +181,43 @@ impl Files {
     pub fn log_dir(&self, pod: &Pod) -> PathBuf {
         let text = |field: &Option<String>| field.clone().unwrap_or_default();
         let meta = &pod.metadata;
-        self.logs.join(format!("{}_{}_{}", text(&meta.namespace), text(&meta.name), text(&meta.uid)))
+        self.logs.join(format!(
+            "{}_{}_{}",
+            text(&meta.namespace),
+            text(&meta.name),
+            text(&meta.uid)
+        ))
     }
 
     pub fn log(&self, pod: &Pod, container: &str, attempt: u32) -> PathBuf {
-        self.log_dir(pod).join(container).join(format!("{attempt}.log"))
+        self.log_dir(pod)
+            .join(container)
+            .join(format!("{attempt}.log"))
     }
 
     /// Announces the log of a started container to log collectors.
-    pub fn link_log(&self, pod: &Pod, container: &str, attempt: u32, container_id: &str) -> io::Result<()> {
+    pub fn link_log(
+        &self,
+        pod: &Pod,
+        container: &str,
+        attempt: u32,
+        container_id: &str,
+    ) -> io::Result<()> {
         let log = self.log(pod, container, attempt);
-        self.log_links.iter().try_for_each(|links| links.add(pod, container, container_id, &log))
+        self.log_links
+            .iter()
+            .try_for_each(|links| links.add(pod, container, container_id, &log))
     }
 
     fn unlink_removed_logs(&self, uid: &str) -> io::Result<()> {
-        self.log_links.iter().try_for_each(|links| links.remove_dangling(uid))
+        self.log_links
+            .iter()
+            .try_for_each(|links| links.remove_dangling(uid))
     }
 
-    /// Splits a log's path into the trusted directory of all logs and the path beneath it, `<pod>/<container>/<file>`. A
-    /// pod that mounts the logs could replace any component of the latter by a symlink.
+    /// Splits a log's path into the trusted directory of all logs and the path beneath it,
+    /// `<pod>/<container>/<file>`. A pod that mounts the logs could replace any component of the
+    /// latter by a symlink.
     pub fn split_log_path(path: &Path) -> (&Path, &Path) {
         const DEPTH: usize = 3;
         let logs = path.ancestors().nth(DEPTH).unwrap_or(Path::new("/"));
@@ -182,14 +226,30 @@ impl Files {
 
     /// The attempt of a container's newest log, from which the restart count is recovered.
     pub fn newest_attempt(&self, pod: &Pod, container: &str) -> Option<u32> {
-        self.open_logs(pod, container).ok()?.names().ok()?.iter().filter_map(|name| attempt_of(name)).max()
+        self.open_logs(pod, container)
+            .ok()?
+            .names()
+            .ok()?
+            .iter()
+            .filter_map(|name| attempt_of(name))
+            .max()
     }
 
-    /// Deletes all logs of a container except the current and the previous one, which `kubectl logs` can request.
+    /// Deletes all logs of a container except the current and the previous one, which
+    /// `kubectl logs` can request.
     pub fn prune_logs(&self, pod: &Pod, container: &str, current: u32) {
-        let Ok(directory) = self.open_logs(pod, container) else { return };
-        let is_old = |name: &OsString| attempt_of(name).is_some_and(|attempt| attempt.saturating_add(1) < current);
-        for name in directory.names().unwrap_or_default().into_iter().filter(is_old) {
+        let Ok(directory) = self.open_logs(pod, container) else {
+            return;
+        };
+        let is_old = |name: &OsString| {
+            attempt_of(name).is_some_and(|attempt| attempt.saturating_add(1) < current)
+        };
+        for name in directory
+            .names()
+            .unwrap_or_default()
+            .into_iter()
+            .filter(is_old)
+        {
             let _ = directory.remove(&name);
             let _ = self.unlink_removed_logs(pod.metadata.uid.as_deref().unwrap_or_default());
         }
@@ -223,7 +283,9 @@ impl Files {
     /// As for [`remove_pod`](Self::remove_pod).
     pub fn remove_volumes(&self, uid: &str) -> io::Result<()> {
         let memory = remove_from(&self.run_dir.join("volumes"), uid.as_ref());
-        match Directory::open(&self.data_dir.join("pods"))?.enter(directory::component(uid.as_ref())?) {
+        match Directory::open(&self.data_dir.join("pods"))?
+            .enter(directory::component(uid.as_ref())?)
+        {
             Ok(pod) => pod.remove("volumes".as_ref())?,
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => return Err(error),
@@ -243,19 +305,30 @@ impl Files {
     pub fn remove_unknown(&self, uid: &str) -> io::Result<()> {
         let logs = &self.logs;
         let suffix = format!("_{uid}");
-        let names = std::fs::read_dir(logs).into_iter().flatten().flatten().map(|entry| entry.file_name());
+        let names = std::fs::read_dir(logs)
+            .into_iter()
+            .flatten()
+            .flatten()
+            .map(|entry| entry.file_name());
         let own = names.filter(|name| name.to_string_lossy().ends_with(&suffix));
         let volumes = [self.data_dir.join("pods"), self.run_dir.join("volumes")];
         let removed = volumes.iter().map(|dir| remove_from(dir, uid.as_ref()));
         // Collected first, so that a failure does not stop the others.
-        let removed: Vec<_> = removed.chain(own.map(|name| remove_from(logs, &name))).collect();
-        removed.into_iter().chain([self.unlink_removed_logs(uid)]).collect()
+        let removed: Vec<_> = removed
+            .chain(own.map(|name| remove_from(logs, &name)))
+            .collect();
+        removed
+            .into_iter()
+            .chain([self.unlink_removed_logs(uid)])
+            .collect()
     }
 }
 
 fn names_in(dir: &Path) -> Vec<String> {
     let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
-    entries.filter_map(|entry| entry.file_name().into_string().ok()).collect()
+    entries
+        .filter_map(|entry| entry.file_name().into_string().ok())
+        .collect()
 }
 
 /// Removes the entry `name` from a directory, which may not exist.
@@ -270,25 +343,38 @@ fn remove_from(dir: &Path, name: &OsStr) -> io::Result<()> {
 /// The attempt to which a log file belongs: `3.log` or, after rotation, `3.log.<time>`.
 fn attempt_of(name: &OsStr) -> Option<u32> {
     let (attempt, rest) = name.to_str()?.split_once(".log")?;
-    if rest.is_empty() || rest.starts_with('.') { attempt.parse().ok() } else { None }
+    if rest.is_empty() || rest.starts_with('.') {
+        attempt.parse().ok()
+    } else {
+        None
+    }
 }
 
-/// Writes a small file that is bind-mounted into containers, creating its directory. The file is overwritten in place,
-/// because a new inode would not appear in the mount.
+/// Writes a small file that is bind-mounted into containers, creating its directory. The file is
+/// overwritten in place, because a new inode would not appear in the mount.
 pub fn write_text(path: &Path, text: &str) -> io::Result<()> {
     let (Some(dir), Some(name)) = (path.parent(), path.file_name()) else {
         return Err(io::ErrorKind::InvalidInput.into());
     };
-    std::fs::DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
+    std::fs::DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(dir)?;
     Directory::open(dir)?.write_file(name, text.as_bytes(), 0o644)
 }
 
-/// Reads up to `size_max` bytes of a file that a container has written. Empty if it is missing or not a regular file.
+/// Reads up to `size_max` bytes of a file that a container has written. Empty if it is missing or
+/// not a regular file.
 pub fn read_start(path: &Path, size_max: usize) -> Vec<u8> {
     let read = || -> io::Result<Vec<u8>> {
-        let (Some(dir), Some(name)) = (path.parent(), path.file_name()) else { return Ok(Vec::new()) };
+        let (Some(dir), Some(name)) = (path.parent(), path.file_name()) else {
+            return Ok(Vec::new());
+        };
         let mut bytes = Vec::new();
-        Directory::open(dir)?.open_file(name)?.take(size_max as u64).read_to_end(&mut bytes)?;
+        Directory::open(dir)?
+            .open_file(name)?
+            .take(size_max as u64)
+            .read_to_end(&mut bytes)?;
         Ok(bytes)
     };
     read().unwrap_or_default()
@@ -304,7 +390,10 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let files = Files::new(dir.path().join("data"), dir.path().join("run"));
         let pod = |uid: &str| -> Pod {
-            serde_json::from_value(json!({"metadata": {"name": "p", "namespace": "ns", "uid": uid}})).unwrap()
+            serde_json::from_value(
+                json!({"metadata": {"name": "p", "namespace": "ns", "uid": uid}}),
+            )
+            .unwrap()
         };
         for uid in ["u1", "u2", "u3"] {
             std::fs::create_dir_all(files.volume_dir(uid, "kubernetes.io~empty-dir", "v")).unwrap();
@@ -312,18 +401,32 @@ mod tests {
             std::fs::create_dir_all(files.log(&pod(uid), "c", 0).parent().unwrap()).unwrap();
         }
         files.remove_volumes("u3").unwrap();
-        assert!(!files.volume_dir("u3", "kubernetes.io~empty-dir", "v").exists());
-        assert!(!files.memory_volume_dir("u3", "secret").exists() && files.log_dir(&pod("u3")).exists());
+        assert!(
+            !files
+                .volume_dir("u3", "kubernetes.io~empty-dir", "v")
+                .exists()
+        );
+        assert!(
+            !files.memory_volume_dir("u3", "secret").exists() && files.log_dir(&pod("u3")).exists()
+        );
         std::fs::create_dir_all(files.memory_volume_dir("u3", "secret")).unwrap();
         files.remove_pod(&pod("u1")).unwrap();
         files.remove_unknown("u2").unwrap();
         for uid in ["", ".", "..", "../pods", "u3/volumes"] {
-            assert!(files.remove_pod(&pod(uid)).is_err() && files.remove_unknown(uid).is_err(), "{uid:?}");
+            assert!(
+                files.remove_pod(&pod(uid)).is_err() && files.remove_unknown(uid).is_err(),
+                "{uid:?}"
+            );
             assert!(files.remove_volumes(uid).is_err(), "{uid:?}");
         }
         assert_eq!(files.known_pods(), ["u3"]);
-        assert!(files.memory_volume_dir("u3", "secret").exists() && files.log_dir(&pod("u3")).exists());
-        assert!(!files.memory_volume_dir("u1", "secret").exists() && !files.log_dir(&pod("u2")).exists());
+        assert!(
+            files.memory_volume_dir("u3", "secret").exists() && files.log_dir(&pod("u3")).exists()
+        );
+        assert!(
+            !files.memory_volume_dir("u1", "secret").exists()
+                && !files.log_dir(&pod("u2")).exists()
+        );
     }
 
     #[test]
@@ -334,25 +437,40 @@ mod tests {
             std::fs::create_dir_all(files.persistent_dir().join(name).join("a")).unwrap();
         }
         std::fs::write(dir.path().join("outside"), "kept").unwrap();
-        std::os::unix::fs::symlink(dir.path(), files.persistent_dir().join("pvc-1/a/link")).unwrap();
+        std::os::unix::fs::symlink(dir.path(), files.persistent_dir().join("pvc-1/a/link"))
+            .unwrap();
         files.remove_persistent("pvc-1").unwrap();
         files.remove_persistent("pvc-1").unwrap();
         for name in ["", ".", "..", "../pods", "pvc-2/a", "/"] {
             assert!(files.remove_persistent(name).is_err(), "{name:?}");
         }
-        assert_eq!(std::fs::read_to_string(dir.path().join("outside")).unwrap(), "kept");
-        assert!(files.persistent_dir().join("pvc-2/a").exists() && !files.persistent_dir().join("pvc-1").exists());
+        assert_eq!(
+            std::fs::read_to_string(dir.path().join("outside")).unwrap(),
+            "kept"
+        );
+        assert!(
+            files.persistent_dir().join("pvc-2/a").exists()
+                && !files.persistent_dir().join("pvc-1").exists()
+        );
     }
 
     #[test]
     fn old_logs_are_pruned_with_their_rotated_files() {
         let dir = tempfile::tempdir().unwrap();
         let files = Files::new(dir.path().join("data"), dir.path().join("run"));
-        let pod: Pod =
-            serde_json::from_value(json!({"metadata": {"name": "p", "namespace": "ns", "uid": "u"}})).unwrap();
+        let pod: Pod = serde_json::from_value(
+            json!({"metadata": {"name": "p", "namespace": "ns", "uid": "u"}}),
+        )
+        .unwrap();
         let logs = files.log_dir(&pod).join("c");
         std::fs::create_dir_all(&logs).unwrap();
-        for name in ["0.log", "0.log.20260101-000000.000000000", "1.log", "1.log.20260102-000000.000000000", "2.log"] {
+        for name in [
+            "0.log",
+            "0.log.20260101-000000.000000000",
+            "1.log",
+            "1.log.20260102-000000.000000000",
+            "2.log",
+        ] {
             std::fs::write(logs.join(name), "").unwrap();
         }
         assert_eq!(files.newest_attempt(&pod, "c"), Some(2));
@@ -366,14 +484,24 @@ mod tests {
     fn only_the_start_of_a_regular_file_is_read() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("message");
-        std::fs::File::create(&path).unwrap().set_len(1 << 40).unwrap();
+        std::fs::File::create(&path)
+            .unwrap()
+            .set_len(1 << 40)
+            .unwrap();
         assert_eq!(read_start(&path, 4096).len(), 4096, "the file is larger");
         std::fs::remove_file(&path).unwrap();
         std::os::unix::fs::symlink("/etc/passwd", &path).unwrap();
         assert!(read_start(&path, 4096).is_empty());
         assert!(write_text(&path, "x").is_err());
         std::fs::remove_file(&path).unwrap();
-        rustix::fs::mknodat(rustix::fs::CWD, &path, rustix::fs::FileType::Fifo, rustix::fs::Mode::RWXU, 0).unwrap();
+        rustix::fs::mknodat(
+            rustix::fs::CWD,
+            &path,
+            rustix::fs::FileType::Fifo,
+            rustix::fs::Mode::RWXU,
+            0,
+        )
+        .unwrap();
         assert!(read_start(&path, 4096).is_empty());
     }
 }

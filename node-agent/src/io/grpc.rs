@@ -21,8 +21,13 @@ pub(crate) async fn call<T: Message + Default + 'static>(
 ) -> Result<T, String> {
     let mut request = Request::new(request);
     request.set_timeout(timeout);
-    let response = connect(socket).await?.unary(request, path(service, method), ProstCodec::default()).await;
-    response.map(Response::into_inner).map_err(|status| failure(method, &status))
+    let response = connect(socket)
+        .await?
+        .unary(request, path(service, method), ProstCodec::default())
+        .await;
+    response
+        .map(Response::into_inner)
+        .map_err(|status| failure(method, &status))
 }
 
 /// Calls a method that takes an empty message and returns a stream.
@@ -32,23 +37,38 @@ pub(crate) async fn stream<T: Message + Default + 'static>(
     method: &str,
 ) -> Result<Streaming<T>, String> {
     let mut client = connect(socket).await?;
-    let response = client.server_streaming(Request::new(()), path(service, method), ProstCodec::default()).await;
-    response.map(Response::into_inner).map_err(|status| failure(method, &status))
+    let response = client
+        .server_streaming(
+            Request::new(()),
+            path(service, method),
+            ProstCodec::default(),
+        )
+        .await;
+    response
+        .map(Response::into_inner)
+        .map_err(|status| failure(method, &status))
 }
 
 async fn connect(socket: &Path) -> Result<Grpc<Channel>, String> {
     let unreachable = |_| format!("cannot connect to {}", socket.display());
-    let endpoint = Endpoint::from_shared(format!("unix://{}", socket.display())).map_err(unreachable)?;
+    let endpoint =
+        Endpoint::from_shared(format!("unix://{}", socket.display())).map_err(unreachable)?;
     let mut client = Grpc::new(endpoint.connect().await.map_err(unreachable)?);
     client.ready().await.map_err(unreachable)?;
     Ok(client)
 }
 
 fn path(service: &str, method: &str) -> PathAndQuery {
-    format!("{service}/{method}").parse().expect("invariant: method names are valid paths")
+    format!("{service}/{method}")
+        .parse()
+        .expect("invariant: method names are valid paths")
 }
 
 /// In the words of Go's gRPC library.
 pub(crate) fn failure(method: &str, status: &Status) -> String {
-    format!("{method}: rpc error: code = {:?} desc = {}", status.code(), status.message())
+    format!(
+        "{method}: rpc error: code = {:?} desc = {}",
+        status.code(),
+        status.message()
+    )
 }

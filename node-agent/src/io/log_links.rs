@@ -18,22 +18,34 @@ pub(crate) struct LogLinks {
 
 impl LogLinks {
     pub(crate) fn new(parent: &Path) -> Self {
-        Self { parent: parent.to_owned() }
+        Self {
+            parent: parent.to_owned(),
+        }
     }
 
-    pub(crate) fn add(&self, pod: &Pod, container: &str, container_id: &str, log: &Path) -> io::Result<()> {
-        let stem = format!("{}_{}_{container}-{container_id}", pod.name_any(), pod.namespace().unwrap_or_default());
-        self.open()?.make_link(log, format!("{stem:.STEM_LEN_MAX$}.log").as_ref())
+    pub(crate) fn add(
+        &self,
+        pod: &Pod,
+        container: &str,
+        container_id: &str,
+        log: &Path,
+    ) -> io::Result<()> {
+        let stem = format!(
+            "{}_{}_{container}-{container_id}",
+            pod.name_any(),
+            pod.namespace().unwrap_or_default()
+        );
+        self.open()?
+            .make_link(log, format!("{stem:.STEM_LEN_MAX$}.log").as_ref())
     }
 
     /// Removes the links to those logs of a pod that no longer exist.
     pub(crate) fn remove_dangling(&self, pod_uid: &str) -> io::Result<()> {
         let (links, of_pod) = (self.open()?, format!("_{pod_uid}/"));
         for name in links.names()? {
-            if links
-                .read_link(&name)
-                .is_ok_and(|log| log.to_string_lossy().contains(&of_pod) && !Path::new(&log).exists())
-            {
+            if links.read_link(&name).is_ok_and(|log| {
+                log.to_string_lossy().contains(&of_pod) && !Path::new(&log).exists()
+            }) {
                 links.remove(&name)?;
             }
         }

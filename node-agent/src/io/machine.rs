@@ -1,6 +1,9 @@
 //! Facts about this machine for the Node object.
 
-#![allow(clippy::disallowed_methods, reason = "starts processes and uses the disk")]
+#![allow(
+    clippy::disallowed_methods,
+    reason = "starts processes and uses the disk"
+)]
 
 use std::path::Path;
 
@@ -18,23 +21,40 @@ pub(crate) struct Resources {
 
 pub(crate) fn resources(data_dir: &Path) -> Resources {
     let cpus = std::thread::available_parallelism().map_or(1, |count| count.get() as u64);
-    let disk_bytes = rustix::fs::statvfs(data_dir).map_or(0, |stat| stat.f_blocks.saturating_mul(stat.f_frsize));
-    Resources { cpu_milli: cpus * 1000, memory_bytes: memory_bytes(&read("/proc/meminfo")), disk_bytes }
+    let disk_bytes =
+        rustix::fs::statvfs(data_dir).map_or(0, |stat| stat.f_blocks.saturating_mul(stat.f_frsize));
+    Resources {
+        cpu_milli: cpus * 1000,
+        memory_bytes: memory_bytes(&read("/proc/meminfo")),
+        disk_bytes,
+    }
 }
 
 pub(crate) fn memory_bytes(meminfo: &str) -> u64 {
-    let line = meminfo.lines().find_map(|line| line.strip_prefix("MemTotal:"));
-    line.and_then(|rest| rest.split_whitespace().next()?.parse::<u64>().ok()).unwrap_or(0) * 1024
+    let line = meminfo
+        .lines()
+        .find_map(|line| line.strip_prefix("MemTotal:"));
+    line.and_then(|rest| rest.split_whitespace().next()?.parse::<u64>().ok())
+        .unwrap_or(0)
+        * 1024
 }
 
 pub(crate) fn system_info() -> NodeSystemInfo {
     let uname = rustix::system::uname();
     // Charts and tools compare it with versions of Kubernetes.
-    let version = format!("{}.{}", kontiki_rules::GIT_VERSION, env!("CARGO_PKG_VERSION"));
+    let version = format!(
+        "{}.{}",
+        kontiki_rules::GIT_VERSION,
+        env!("CARGO_PKG_VERSION")
+    );
     NodeSystemInfo {
         architecture: architecture().to_owned(),
         boot_id: read("/proc/sys/kernel/random/boot_id").trim().to_owned(),
-        container_runtime_version: [kontiki_rules::kubelet::AGENT_RUNTIME, env!("CARGO_PKG_VERSION")].concat(),
+        container_runtime_version: [
+            kontiki_rules::kubelet::AGENT_RUNTIME,
+            env!("CARGO_PKG_VERSION"),
+        ]
+        .concat(),
         kernel_version: uname.release().to_string_lossy().into_owned(),
         kube_proxy_version: String::new(),
         kubelet_version: version,
@@ -47,14 +67,21 @@ pub(crate) fn system_info() -> NodeSystemInfo {
     }
 }
 
-/// Whether pods can have `hostUsers: false`. They need ID-mapped mounts of a tmpfs, which came with Linux 6.3.
+/// Whether pods can have `hostUsers: false`. They need ID-mapped mounts of a tmpfs, which came with
+/// Linux 6.3.
 pub(crate) fn has_user_namespaces() -> bool {
-    let is_allowed = read("/proc/sys/user/max_user_namespaces").trim().parse::<u64>().is_ok_and(|count| count > 0);
-    is_allowed && kernel_version(&rustix::system::uname().release().to_string_lossy()) >= Some((6, 3))
+    let is_allowed = read("/proc/sys/user/max_user_namespaces")
+        .trim()
+        .parse::<u64>()
+        .is_ok_and(|count| count > 0);
+    is_allowed
+        && kernel_version(&rustix::system::uname().release().to_string_lossy()) >= Some((6, 3))
 }
 
 pub(crate) fn kernel_version(release: &str) -> Option<(u32, u32)> {
-    let mut numbers = release.split(|character: char| !character.is_ascii_digit()).map(|number| number.parse().ok());
+    let mut numbers = release
+        .split(|character: char| !character.is_ascii_digit())
+        .map(|number| number.parse().ok());
     Some((numbers.next()??, numbers.next()??))
 }
 
@@ -68,8 +95,13 @@ pub(crate) fn architecture() -> &'static str {
 }
 
 fn os_image(os_release: &str) -> String {
-    let value = os_release.lines().find_map(|line| line.strip_prefix("PRETTY_NAME="));
-    value.map_or_else(|| "Linux".to_owned(), |value| value.trim_matches('"').to_owned())
+    let value = os_release
+        .lines()
+        .find_map(|line| line.strip_prefix("PRETTY_NAME="));
+    value.map_or_else(
+        || "Linux".to_owned(),
+        |value| value.trim_matches('"').to_owned(),
+    )
 }
 
 /// Reads a small system file. Empty on failure, because none of them is essential.
@@ -79,7 +111,10 @@ pub(crate) fn read(path: impl AsRef<Path>) -> String {
 
 /// Whether systemd is shutting the machine down, as opposed to stopping only this service.
 pub async fn is_shutting_down() -> bool {
-    let state = tokio::process::Command::new("systemctl").arg("is-system-running").output().await;
+    let state = tokio::process::Command::new("systemctl")
+        .arg("is-system-running")
+        .output()
+        .await;
     state.is_ok_and(|state| state.stdout == b"stopping\n")
 }
 
@@ -89,14 +124,26 @@ mod tests {
 
     #[test]
     fn the_kubelet_version_is_one_of_kubernetes() {
-        assert_eq!(system_info().kubelet_version, concat!("v1.37.0+kontiki.", env!("CARGO_PKG_VERSION")));
+        assert_eq!(
+            system_info().kubelet_version,
+            concat!("v1.37.0+kontiki.", env!("CARGO_PKG_VERSION"))
+        );
     }
 
     #[test]
     fn system_files_are_parsed() {
-        assert_eq!(memory_bytes("MemTotal:       16384 kB\nMemFree: 1 kB\n"), 16_777_216);
-        assert_eq!(os_image("NAME=x\nPRETTY_NAME=\"Debian GNU/Linux 12\"\n"), "Debian GNU/Linux 12");
-        assert_eq!(["6.12.4-arch1", "6.3-rc1", ""].map(kernel_version), [Some((6, 12)), Some((6, 3)), None]);
+        assert_eq!(
+            memory_bytes("MemTotal:       16384 kB\nMemFree: 1 kB\n"),
+            16_777_216
+        );
+        assert_eq!(
+            os_image("NAME=x\nPRETTY_NAME=\"Debian GNU/Linux 12\"\n"),
+            "Debian GNU/Linux 12"
+        );
+        assert_eq!(
+            ["6.12.4-arch1", "6.3-rc1", ""].map(kernel_version),
+            [Some((6, 12)), Some((6, 3)), None]
+        );
         assert!(resources(Path::new("/")).memory_bytes > 0);
     }
 }

@@ -1,8 +1,9 @@
 //! Deletes trees whose contents a pod or an image controls.
 //!
-//! An attacker can nest directories deep enough to overflow the stack or exhaust descriptors, and fill one with more
-//! entries than fit into memory. So nothing recurses: non-empty subdirectories are moved to the top level until the
-//! tree is flat. Symlinks are deleted and never followed. Mount points are neither entered nor removed.
+//! An attacker can nest directories deep enough to overflow the stack or exhaust descriptors, and
+//! fill one with more entries than fit into memory. So nothing recurses: non-empty subdirectories
+//! are moved to the top level until the tree is flat. Symlinks are deleted and never followed.
+//! Mount points are neither entered nor removed.
 
 use std::ffi::OsStr;
 use std::io;
@@ -21,7 +22,11 @@ pub fn remove_tree(path: &Path) -> io::Result<()> {
     let (Some(parent), Some(name)) = (path.parent(), path.file_name()) else {
         return Err(io::ErrorKind::InvalidInput.into());
     };
-    match Directory::open(if parent.as_os_str().is_empty() { Path::new(".") } else { parent }) {
+    match Directory::open(if parent.as_os_str().is_empty() {
+        Path::new(".")
+    } else {
+        parent
+    }) {
         Ok(parent) => parent.remove(name),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         Err(error) => Err(error),
@@ -38,7 +43,12 @@ impl Directory {
             return Ok(());
         }
         let top = self.enter_same_mount(name)?;
-        let mut removal = Removal { top: &top, moved: 0, has_progressed: true, failure: None };
+        let mut removal = Removal {
+            top: &top,
+            moved: 0,
+            has_progressed: true,
+            failure: None,
+        };
         while removal.has_progressed {
             removal.pass()?;
         }
@@ -75,13 +85,15 @@ struct Removal<'a> {
     top: &'a Directory,
     /// Number of directories moved to the top level, used to name the next one.
     moved: u64,
-    /// Whether this pass has removed or moved anything. Each removal or move shrinks the tree, so the loop terminates.
+    /// Whether this pass has removed or moved anything. Each removal or move shrinks the tree, so
+    /// the loop terminates.
     has_progressed: bool,
     failure: Option<io::Error>,
 }
 
 impl Removal<'_> {
-    /// Processes the top level once. `getdents` may miss entries that change meanwhile; the next pass finds them.
+    /// Processes the top level once. `getdents` may miss entries that change meanwhile; the next
+    /// pass finds them.
     fn pass(&mut self) -> io::Result<()> {
         (self.has_progressed, self.failure) = (false, None);
         let top = self.top;
@@ -120,7 +132,8 @@ impl Removal<'_> {
         loop {
             let new_name = format!(".removed-{}", self.moved);
             self.moved += 1;
-            match rustix::fs::renameat_with(from, name, self.top, new_name, RenameFlags::NOREPLACE) {
+            match rustix::fs::renameat_with(from, name, self.top, new_name, RenameFlags::NOREPLACE)
+            {
                 Err(Errno::EXIST) => {}
                 result => return Ok(result?),
             }

@@ -1,8 +1,9 @@
 //! Who may use the agent's port.
 //!
-//! API servers are known by their certificates, and need nobody's word. For guests, such as Prometheus or an
-//! administrator, an API server reviews the token or certificate, and the permission on a subresource of the Node. Answers
-//! are not cached: guests scrape a few times a minute, and a revoked certificate or permission ends at once.
+//! API servers are known by their certificates, and need nobody's word. For guests, such as
+//! Prometheus or an administrator, an API server reviews the token or certificate, and the
+//! permission on a subresource of the Node. Answers are not cached: guests scrape a few times a
+//! minute, and a revoked certificate or permission ends at once.
 
 use std::sync::Arc;
 
@@ -23,9 +24,12 @@ use serde_json::{Value, json};
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
-use crate::limits::{CERTIFICATE_REVIEW_INTERVAL, REVIEW_TIMEOUT, REVIEWS_AT_ONCE, TOKEN_BYTES_MAX};
+use crate::limits::{
+    CERTIFICATE_REVIEW_INTERVAL, REVIEW_TIMEOUT, REVIEWS_AT_ONCE, TOKEN_BYTES_MAX,
+};
 
-/// Common names of API servers' client certificates: the first of Kontiki and kubeadm, the second of k3s.
+/// Common names of API servers' client certificates: the first of Kontiki and kubeadm, the second
+/// of k3s.
 const API_SERVERS: [&str; 2] = ["kube-apiserver-kubelet-client", "system:kube-apiserver"];
 
 type Refusal = (StatusCode, String);
@@ -51,18 +55,29 @@ impl Guest {
         reviewer: Arc<Reviewer>,
         place: Arc<Place>,
     ) -> Self {
-        Self { certified, reviewer, place, streaming: CancellationToken::new() }
+        Self {
+            certified,
+            reviewer,
+            place,
+            streaming: CancellationToken::new(),
+        }
     }
 
     pub(super) fn is_streaming(&self) -> bool {
         self.streaming.is_cancelled()
     }
 
-    /// Waits until the certificate of a guest with a stream is revoked. An outage of the API ends no stream.
+    /// Waits until the certificate of a guest with a stream is revoked. An outage of the API ends
+    /// no stream.
     pub(super) async fn revoked(&self) {
-        let Some((certificate, _)) = &self.certified else { return std::future::pending().await };
+        let Some((certificate, _)) = &self.certified else {
+            return std::future::pending().await;
+        };
         self.streaming.cancelled().await;
-        while !matches!(self.reviewer.check_certificate(certificate).await, Err((StatusCode::UNAUTHORIZED, _))) {
+        while !matches!(
+            self.reviewer.check_certificate(certificate).await,
+            Err((StatusCode::UNAUTHORIZED, _))
+        ) {
             tokio::time::sleep(CERTIFICATE_REVIEW_INTERVAL).await;
         }
     }
@@ -70,20 +85,46 @@ impl Guest {
 
 pub(super) fn user_of(certificate: &CertificateDer<'_>) -> Option<UserInfo> {
     let (_, parsed) = x509_parser::parse_x509_certificate(certificate).ok()?;
-    let name = parsed.subject().iter_common_name().next()?.as_str().ok()?.to_owned();
-    let groups = parsed.subject().iter_organization().filter_map(|name| name.as_str().ok());
-    let groups = groups.chain(["system:authenticated"]).map(str::to_owned).collect();
-    Some(UserInfo { username: Some(name), groups: Some(groups), ..UserInfo::default() })
+    let name = parsed
+        .subject()
+        .iter_common_name()
+        .next()?
+        .as_str()
+        .ok()?
+        .to_owned();
+    let groups = parsed
+        .subject()
+        .iter_organization()
+        .filter_map(|name| name.as_str().ok());
+    let groups = groups
+        .chain(["system:authenticated"])
+        .map(str::to_owned)
+        .collect();
+    Some(UserInfo {
+        username: Some(name),
+        groups: Some(groups),
+        ..UserInfo::default()
+    })
 }
 
 pub(super) fn is_api_server(user: &UserInfo) -> bool {
-    user.username.as_deref().is_some_and(|name| API_SERVERS.contains(&name))
+    user.username
+        .as_deref()
+        .is_some_and(|name| API_SERVERS.contains(&name))
 }
 
 /// Passes on a guest's request if it is permitted.
-pub(super) async fn check(State(guest): State<Arc<Guest>>, request: Request, next: Next) -> Response {
+pub(super) async fn check(
+    State(guest): State<Arc<Guest>>,
+    request: Request,
+    next: Next,
+) -> Response {
     let (head, body) = request.into_parts();
-    let verdict = tokio::time::timeout(REVIEW_TIMEOUT, guest.reviewer.decide(guest.certified.as_ref(), &head)).await;
+    let verdict = tokio::time::timeout(
+        REVIEW_TIMEOUT,
+        guest.reviewer.decide(guest.certified.as_ref(), &head),
+    )
+    .await;
     if let Err(refusal) = verdict.unwrap_or_else(|_| Err(unavailable())) {
         return refusal.into_response();
     }
@@ -96,12 +137,18 @@ pub(super) async fn check(State(guest): State<Arc<Guest>>, request: Request, nex
         let _active = &active;
         frame
     };
-    next.run(Request::from_parts(head, body)).await.map(|body| Body::new(body.map_frame(hold)))
+    next.run(Request::from_parts(head, body))
+        .await
+        .map(|body| Body::new(body.map_frame(hold)))
 }
 
 impl Reviewer {
     pub(crate) fn new(client: kube::Client, node_name: &str) -> Self {
-        Self { client, node_name: node_name.to_owned(), turns: Semaphore::new(REVIEWS_AT_ONCE) }
+        Self {
+            client,
+            node_name: node_name.to_owned(),
+            turns: Semaphore::new(REVIEWS_AT_ONCE),
+        }
     }
 
     async fn decide(
@@ -109,7 +156,12 @@ impl Reviewer {
         certified: Option<&(CertificateDer<'static>, UserInfo)>,
         request: &Parts,
     ) -> Result<(), Refusal> {
-        let UserInfo { username, uid, groups, extra } = match certified {
+        let UserInfo {
+            username,
+            uid,
+            groups,
+            extra,
+        } = match certified {
             Some((certificate, user)) => {
                 self.check_certificate(certificate).await?;
                 user.clone()
@@ -119,25 +171,37 @@ impl Reviewer {
         let (verb, subresources) = permission(&request.method, request.uri.path());
         for subresource in subresources {
             let node = json!({"verb": verb, "version": "v1", "resource": "nodes", "subresource": subresource, "name": self.node_name});
-            let spec =
-                json!({"user": username, "uid": uid, "groups": groups, "extra": extra, "resourceAttributes": node});
-            if self.review("authorization", "SubjectAccessReview", spec).await?["allowed"] == true {
+            let spec = json!({"user": username, "uid": uid, "groups": groups, "extra": extra, "resourceAttributes": node});
+            if self
+                .review("authorization", "SubjectAccessReview", spec)
+                .await?["allowed"]
+                == true
+            {
                 return Ok(());
             }
         }
         let (user, subresource) = (username.unwrap_or_default(), subresources[0]);
         Err((
             StatusCode::FORBIDDEN,
-            format!("Forbidden (user={user}, verb={verb}, resource=nodes, subresource={subresource})"),
+            format!(
+                "Forbidden (user={user}, verb={verb}, resource=nodes, subresource={subresource})"
+            ),
         ))
     }
 
     async fn check_certificate(&self, certificate: &CertificateDer<'_>) -> Result<(), Refusal> {
         let _turn = self.turns.acquire().await;
         let review = json!({"certificate": STANDARD.encode(certificate)});
-        let request = http::Request::post("/kontiki/v1/review").body(review.to_string().into_bytes());
-        match self.client.request::<Value>(request.expect("invariant: the path is valid")).await {
-            Ok(answer) => answer["refusal"].as_str().map_or(Ok(()), |why| Err((StatusCode::UNAUTHORIZED, why.into()))),
+        let request =
+            http::Request::post("/kontiki/v1/review").body(review.to_string().into_bytes());
+        match self
+            .client
+            .request::<Value>(request.expect("invariant: the path is valid"))
+            .await
+        {
+            Ok(answer) => answer["refusal"]
+                .as_str()
+                .map_or(Ok(()), |why| Err((StatusCode::UNAUTHORIZED, why.into()))),
             // An older server, or Kubernetes' own, revokes nothing.
             Err(kube::Error::Api(status)) if matches!(status.code, 403 | 404) => Ok(()),
             Err(_) => Err(unavailable()),
@@ -146,33 +210,50 @@ impl Reviewer {
 
     async fn authenticate(&self, request: &Parts) -> Result<UserInfo, Refusal> {
         let unauthorized = || (StatusCode::UNAUTHORIZED, "Unauthorized".to_owned());
-        let header = request.headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok()?.split_once(' '));
-        let bearer =
-            header.filter(|(scheme, token)| scheme.eq_ignore_ascii_case("bearer") && token.len() <= TOKEN_BYTES_MAX);
+        let header = request
+            .headers
+            .get(AUTHORIZATION)
+            .and_then(|value| value.to_str().ok()?.split_once(' '));
+        let bearer = header.filter(|(scheme, token)| {
+            scheme.eq_ignore_ascii_case("bearer") && token.len() <= TOKEN_BYTES_MAX
+        });
         let (_, token) = bearer.ok_or_else(unauthorized)?;
-        let status = self.review("authentication", "TokenReview", json!({"token": token})).await?;
+        let status = self
+            .review("authentication", "TokenReview", json!({"token": token}))
+            .await?;
         let user = serde_json::from_value(status["user"].clone()).ok();
-        user.filter(|_| status["authenticated"] == true).ok_or_else(unauthorized)
+        user.filter(|_| status["authenticated"] == true)
+            .ok_or_else(unauthorized)
     }
 
     /// Returns the review's status.
     async fn review(&self, group: &str, kind: &str, spec: Value) -> Result<Value, Refusal> {
         let _turn = self.turns.acquire().await;
-        let review = json!({"apiVersion": format!("{group}.k8s.io/v1"), "kind": kind, "spec": spec});
-        let request = http::Request::post(format!("/apis/{group}.k8s.io/v1/{}s", kind.to_lowercase()));
-        let request = request.header(CONTENT_TYPE, "application/json").body(review.to_string().into_bytes());
-        let answer = self.client.request::<Value>(request.expect("invariant: the path is valid")).await;
+        let review =
+            json!({"apiVersion": format!("{group}.k8s.io/v1"), "kind": kind, "spec": spec});
+        let request =
+            http::Request::post(format!("/apis/{group}.k8s.io/v1/{}s", kind.to_lowercase()));
+        let request = request
+            .header(CONTENT_TYPE, "application/json")
+            .body(review.to_string().into_bytes());
+        let answer = self
+            .client
+            .request::<Value>(request.expect("invariant: the path is valid"))
+            .await;
         let answer = answer.inspect_err(|error| tracing::debug!(%error, kind, "a review failed"));
         Ok(answer.map_err(|_| unavailable())?["status"].clone())
     }
 }
 
 fn unavailable() -> Refusal {
-    (StatusCode::SERVICE_UNAVAILABLE, "no API server has reviewed the request".to_owned())
+    (
+        StatusCode::SERVICE_UNAVAILABLE,
+        "no API server has reviewed the request".to_owned(),
+    )
 }
 
-/// The verb, and the subresources of which a guest needs one. A WebSocket starts with GET, but runs commands. So only
-/// paths that are known to be harmless count as `get`.
+/// The verb, and the subresources of which a guest needs one. A WebSocket starts with GET, but runs
+/// commands. So only paths that are known to be harmless count as `get`.
 fn permission(method: &Method, path: &str) -> (&'static str, &'static [&'static str]) {
     match (method.as_str(), path.split('/').nth(1).unwrap_or_default()) {
         ("GET", "metrics") => ("get", &["metrics"]),

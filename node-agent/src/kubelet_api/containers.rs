@@ -18,13 +18,26 @@ impl Sessions for Runtime {
         argv: Vec<String>,
         options: StreamOptions,
     ) -> Result<Process, String> {
-        let request = ExecRequest { argv, stdin: options.stdin, tty: options.tty };
-        let session = Self::exec(self, pod_uid, container, request).await.map_err(|error| error.to_string())?;
+        let request = ExecRequest {
+            argv,
+            stdin: options.stdin,
+            tty: options.tty,
+        };
+        let session = Self::exec(self, pod_uid, container, request)
+            .await
+            .map_err(|error| error.to_string())?;
         Ok(process(session, options))
     }
 
-    async fn attach(&self, pod_uid: &str, container: &str, options: StreamOptions) -> Result<Process, String> {
-        let session = Self::attach(self, pod_uid, container, options.stdin).await.map_err(|error| error.to_string())?;
+    async fn attach(
+        &self,
+        pod_uid: &str,
+        container: &str,
+        options: StreamOptions,
+    ) -> Result<Process, String> {
+        let session = Self::attach(self, pod_uid, container, options.stdin)
+            .await
+            .map_err(|error| error.to_string())?;
         let mut process = process(session, options);
         // The exit code is in the pod's status. Here, it would be the attachment that failed.
         process.exit = Box::pin(process.exit.map(|_| 0));
@@ -32,16 +45,26 @@ impl Sessions for Runtime {
     }
 
     async fn connect(&self, pod_uid: &str, port: u16) -> Result<TcpStream, String> {
-        Self::connect(self, pod_uid, port).await.map_err(|error| error.to_string())
+        Self::connect(self, pod_uid, port)
+            .await
+            .map_err(|error| error.to_string())
     }
 }
 
-/// Output that the client did not ask for is read all the same, so that the process does not have to wait.
+/// Output that the client did not ask for is read all the same, so that the process does not have
+/// to wait.
 fn process(session: Session, options: StreamOptions) -> Process {
-    let Session { stdin, stdout, stderr, control } = session;
+    let Session {
+        stdin,
+        stdout,
+        stderr,
+        control,
+    } = session;
     let resizing = control.clone();
     Process {
-        stdin: stdin.filter(|_| options.stdin).map(|stdin| Box::pin(stdin) as _),
+        stdin: stdin
+            .filter(|_| options.stdin)
+            .map(|stdin| Box::pin(stdin) as _),
         stdout: Some(Box::pin(stdout)),
         stderr: stderr.map(|stderr| Box::pin(stderr) as _),
         resize: Box::new(move |columns, rows| resizing.resize(columns, rows)),

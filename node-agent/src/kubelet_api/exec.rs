@@ -33,7 +33,10 @@ struct Size {
 
 impl From<Size> for FromClient {
     fn from(size: Size) -> Self {
-        Self::Resized { columns: size.width, rows: size.height }
+        Self::Resized {
+            columns: size.width,
+            rows: size.height,
+        }
     }
 }
 
@@ -57,11 +60,16 @@ pub(crate) async fn over_websocket(
     start: impl Future<Output = Result<Process, String>>,
 ) {
     let (sink, messages) = socket.split();
-    let ((to, input), (output, from)) =
-        (mpsc::channel(STREAM_CHUNKS_IN_FLIGHT), mpsc::channel(STREAM_CHUNKS_IN_FLIGHT));
+    let ((to, input), (output, from)) = (
+        mpsc::channel(STREAM_CHUNKS_IN_FLIGHT),
+        mpsc::channel(STREAM_CHUNKS_IN_FLIGHT),
+    );
     let activity = Activity::default();
     let working = async {
-        tokio::join!(run(start, input, output), send(sink, protocol, options, from, &activity));
+        tokio::join!(
+            run(start, input, output),
+            send(sink, protocol, options, from, &activity)
+        );
     };
     let receiving = receive(messages, protocol, to, &activity);
     tokio::pin!(working, receiving);
@@ -88,9 +96,15 @@ async fn receive(
             Message::Ping(_) | Message::Pong(_) | Message::Close(_) => continue,
         };
         let input = match channels::decode(protocol.encoding, protocol.has_end, data) {
-            Some(channels::Message::Data { channel: STDIN, data }) => FromClient::Stdin(data),
+            Some(channels::Message::Data {
+                channel: STDIN,
+                data,
+            }) => FromClient::Stdin(data),
             Some(channels::Message::End { channel: STDIN }) => FromClient::StdinEnded,
-            Some(channels::Message::Data { channel: RESIZE, data }) => match serde_json::from_slice::<Size>(&data) {
+            Some(channels::Message::Data {
+                channel: RESIZE,
+                data,
+            }) => match serde_json::from_slice::<Size>(&data) {
                 Ok(size) => size.into(),
                 Err(_) => continue,
             },
@@ -112,7 +126,9 @@ async fn send(
         let data = channels::encode(protocol.encoding, channel, data);
         match protocol.encoding {
             channels::Encoding::Binary => Message::Binary(data),
-            channels::Encoding::Base64 => Message::text(String::from_utf8_lossy(&data).into_owned()),
+            channels::Encoding::Base64 => {
+                Message::text(String::from_utf8_lossy(&data).into_owned())
+            }
         }
     };
     // As in Kubernetes, an empty message tells the client that the connection works.
@@ -133,10 +149,16 @@ async fn send(
             ToClient::Stderr(_) if !options.stderr => continue,
             ToClient::Stdout(data) => to.send(message(STDOUT, &data)).await,
             ToClient::Stderr(data) => to.send(message(STDERR, &data)).await,
-            ToClient::Ended(outcome) => to.send(message(ERROR, &status::message(&outcome, protocol.form))).await,
+            ToClient::Ended(outcome) => {
+                to.send(message(ERROR, &status::message(&outcome, protocol.form)))
+                    .await
+            }
         };
     }
-    let normal = CloseFrame { code: close_code::NORMAL, reason: Utf8Bytes::default() };
+    let normal = CloseFrame {
+        code: close_code::NORMAL,
+        reason: Utf8Bytes::default(),
+    };
     let _ = to.send(Message::Close(Some(normal))).await;
 }
 
@@ -152,7 +174,11 @@ struct Streams {
 
 impl Streams {
     /// Waits until the client has opened all streams that it asked for.
-    async fn open(opened: &mut mpsc::Receiver<Stream>, protocol: SpdyProtocol, options: StreamOptions) -> Option<Self> {
+    async fn open(
+        opened: &mut mpsc::Receiver<Stream>,
+        protocol: SpdyProtocol,
+        options: StreamOptions,
+    ) -> Option<Self> {
         let mut streams = Self::default();
         let is_complete = |streams: &Self| {
             streams.error.is_some()
@@ -186,16 +212,34 @@ pub(crate) async fn over_spdy(
     start: impl Future<Output = Result<Process, String>>,
 ) {
     spdy::serve(io, async move |mut opened| {
-        let opening = tokio::time::timeout(STREAMS_TIMEOUT, Streams::open(&mut opened, protocol, options));
-        let Ok(Some(Streams { error, stdin, stdout, stderr, resize })) = opening.await else {
+        let opening = tokio::time::timeout(
+            STREAMS_TIMEOUT,
+            Streams::open(&mut opened, protocol, options),
+        );
+        let Ok(Some(Streams {
+            error,
+            stdin,
+            stdout,
+            stderr,
+            resize,
+        })) = opening.await
+        else {
             return tracing::debug!("a client did not open the streams that it asked for");
         };
-        let ((to, input), (output, from)) =
-            (mpsc::channel(STREAM_CHUNKS_IN_FLIGHT), mpsc::channel(STREAM_CHUNKS_IN_FLIGHT));
-        let split = |stream: Option<Stream>| stream.map(|stream| (stream.data, stream.output)).unzip();
+        let ((to, input), (output, from)) = (
+            mpsc::channel(STREAM_CHUNKS_IN_FLIGHT),
+            mpsc::channel(STREAM_CHUNKS_IN_FLIGHT),
+        );
+        let split =
+            |stream: Option<Stream>| stream.map(|stream| (stream.data, stream.output)).unzip();
         let ((stdin, stdin_output), (resize, resize_output)) = (split(stdin), split(resize));
         let outputs = [stdout, stderr, error].map(|stream| stream.map(|stream| stream.output));
-        let all: Vec<StreamOutput> = outputs.iter().cloned().chain([stdin_output, resize_output]).flatten().collect();
+        let all: Vec<StreamOutput> = outputs
+            .iter()
+            .cloned()
+            .chain([stdin_output, resize_output])
+            .flatten()
+            .collect();
         let receiving = async {
             tokio::join!(read_stdin(stdin, &to), read_sizes(resize, &to));
             // No more streams are opened, so this is the end of the connection.

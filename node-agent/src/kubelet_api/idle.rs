@@ -21,7 +21,10 @@ impl Activity {
     }
 
     async fn ceased_for(&self, timeout: Duration) {
-        while tokio::time::timeout(timeout, self.0.notified()).await.is_ok() {}
+        while tokio::time::timeout(timeout, self.0.notified())
+            .await
+            .is_ok()
+        {}
     }
 }
 

@@ -1,6 +1,9 @@
 //! `/containerLogs`: the log of a container.
 
-#![allow(clippy::disallowed_methods, reason = "reads the clock and spawns tasks")]
+#![allow(
+    clippy::disallowed_methods,
+    reason = "reads the clock and spawns tasks"
+)]
 
 use std::collections::HashMap;
 
@@ -48,13 +51,23 @@ pub(crate) async fn read(
     };
     let attempt = attempt(&status.borrow(), &name, &container, previous);
     let response = match attempt {
-        Ok(attempt) => stream(&served.files, &pod, Instance { container, attempt }, options, status),
+        Ok(attempt) => stream(
+            &served.files,
+            &pod,
+            Instance { container, attempt },
+            options,
+            status,
+        ),
         Err(error) => (StatusCode::BAD_REQUEST, error).into_response(),
     };
     match upgrade {
         Ok(upgrade) if response.status() == StatusCode::OK => {
-            let upgrade = upgrade.protocols([BINARY, BASE64]).max_message_size(CLIENT_MESSAGE_BYTES_MAX);
-            upgrade.max_frame_size(CLIENT_MESSAGE_BYTES_MAX).on_upgrade(|socket| relay(response.into_body(), socket))
+            let upgrade = upgrade
+                .protocols([BINARY, BASE64])
+                .max_message_size(CLIENT_MESSAGE_BYTES_MAX);
+            upgrade
+                .max_frame_size(CLIENT_MESSAGE_BYTES_MAX)
+                .on_upgrade(|socket| relay(response.into_body(), socket))
         }
         _ => response,
     }
@@ -90,31 +103,58 @@ fn stream(
     options: LogOptions,
     status: watch::Receiver<PodStatus>,
 ) -> Response {
-    let path = files.log(pod, &instance.container, u32::try_from(instance.attempt).unwrap_or(0));
+    let path = files.log(
+        pod,
+        &instance.container,
+        u32::try_from(instance.attempt).unwrap_or(0),
+    );
     let (sink, chunks) = mpsc::channel(LOG_CHUNKS_IN_FLIGHT);
     if !path.exists() {
-        let text =
-            format!("failed to try resolving symlinks in path \"{}\": no such file or directory", path.display());
+        let text = format!(
+            "failed to try resolving symlinks in path \"{}\": no such file or directory",
+            path.display()
+        );
         return (StatusCode::INTERNAL_SERVER_ERROR, text).into_response();
     }
     tokio::spawn(log_file::read(path, options, instance, status, sink));
-    ([("content-type", "text/plain")], Body::from_stream(ReceiverStream::new(chunks))).into_response()
+    (
+        [("content-type", "text/plain")],
+        Body::from_stream(ReceiverStream::new(chunks)),
+    )
+        .into_response()
 }
 
 /// Parses the query. The flag is `previous`: whether to read the log of the previous instance.
-fn parse_query(query: &HashMap<String, String>, now: Timestamp) -> Result<(LogOptions, bool), String> {
-    let flag = |name: &str| query.get(name).is_some_and(|value| matches!(value.as_str(), "true" | "1" | ""));
-    let number = |name: &str| -> Result<Option<u64>, String> {
-        let parse = |text: &String| text.parse::<u64>().map_err(|_| format!("invalid value for \"{name}\": {text:?}"));
-        query.get(name).filter(|text| !text.is_empty()).map(parse).transpose()
+fn parse_query(
+    query: &HashMap<String, String>,
+    now: Timestamp,
+) -> Result<(LogOptions, bool), String> {
+    let flag = |name: &str| {
+        query
+            .get(name)
+            .is_some_and(|value| matches!(value.as_str(), "true" | "1" | ""))
     };
-    let since_time = query
-        .get("sinceTime")
-        .map(|text| text.parse::<Timestamp>().map_err(|_| format!("invalid value for \"sinceTime\": {text:?}")));
+    let number = |name: &str| -> Result<Option<u64>, String> {
+        let parse = |text: &String| {
+            text.parse::<u64>()
+                .map_err(|_| format!("invalid value for \"{name}\": {text:?}"))
+        };
+        query
+            .get(name)
+            .filter(|text| !text.is_empty())
+            .map(parse)
+            .transpose()
+    };
+    let since_time = query.get("sinceTime").map(|text| {
+        text.parse::<Timestamp>()
+            .map_err(|_| format!("invalid value for \"sinceTime\": {text:?}"))
+    });
     let since = match (number("sinceSeconds")?, since_time.transpose()?) {
-        (Some(seconds), _) => {
-            now.checked_sub(SignedDuration::from_secs(i64::try_from(seconds).unwrap_or(i64::MAX))).ok()
-        }
+        (Some(seconds), _) => now
+            .checked_sub(SignedDuration::from_secs(
+                i64::try_from(seconds).unwrap_or(i64::MAX),
+            ))
+            .ok(),
         (None, time) => time,
     };
     let options = LogOptions {
@@ -130,12 +170,19 @@ fn parse_query(query: &HashMap<String, String>, now: Timestamp) -> Result<(LogOp
 /// Selects the attempt whose log to read. Errors are worded as by the kubelet.
 fn attempt(status: &PodStatus, pod: &str, container: &str, previous: bool) -> Result<i32, String> {
     let Some(own) = all_containers(status).find(|status| status.name == container) else {
-        return Err(format!("container \"{container}\" in pod \"{pod}\" is not available"));
+        return Err(format!(
+            "container \"{container}\" in pod \"{pod}\" is not available"
+        ));
     };
-    let has_last = own.last_state.as_ref().is_some_and(|state| state.terminated.is_some());
+    let has_last = own
+        .last_state
+        .as_ref()
+        .is_some_and(|state| state.terminated.is_some());
     let waiting = own.state.as_ref().and_then(|state| state.waiting.as_ref());
     match (waiting, previous, has_last) {
-        (_, true, false) => Err(format!("previous terminated container \"{container}\" in pod \"{pod}\" not found")),
+        (_, true, false) => Err(format!(
+            "previous terminated container \"{container}\" in pod \"{pod}\" not found"
+        )),
         // While the next instance is waiting, the last one is current.
         (Some(_), _, true) => Ok(own.restart_count),
         (None, true, true) => Ok(own.restart_count - 1),
@@ -146,7 +193,9 @@ fn attempt(status: &PodStatus, pod: &str, container: &str, previous: bool) -> Re
                 "ImagePullBackOff" => "image can't be pulled",
                 reason => reason,
             };
-            Err(format!("container \"{container}\" in pod \"{pod}\" is waiting to start: {reason}"))
+            Err(format!(
+                "container \"{container}\" in pod \"{pod}\" is waiting to start: {reason}"
+            ))
         }
     }
 }
@@ -158,29 +207,61 @@ mod tests {
     use super::*;
 
     fn check(container: serde_json::Value, previous: bool) -> Result<i32, String> {
-        let status: PodStatus = serde_json::from_value(json!({"containerStatuses": [container]})).unwrap();
+        let status: PodStatus =
+            serde_json::from_value(json!({"containerStatuses": [container]})).unwrap();
         attempt(&status, "p", "c", previous)
     }
 
-    fn container(restarts: i32, state: serde_json::Value, last: serde_json::Value) -> serde_json::Value {
+    fn container(
+        restarts: i32,
+        state: serde_json::Value,
+        last: serde_json::Value,
+    ) -> serde_json::Value {
         json!({"name": "c", "image": "i", "imageID": "", "ready": false, "restartCount": restarts, "state": state, "lastState": last})
     }
 
     #[test]
     fn the_attempt_depends_on_the_container_state() {
         let ended = json!({"terminated": {"exitCode": 1}});
-        assert_eq!(check(container(0, json!({"running": {}}), json!({})), false), Ok(0));
-        assert_eq!(check(container(2, json!({"running": {}}), ended.clone()), true), Ok(1));
         assert_eq!(
-            check(container(2, json!({"waiting": {"reason": "CrashLoopBackOff"}}), ended.clone()), false),
+            check(container(0, json!({"running": {}}), json!({})), false),
+            Ok(0)
+        );
+        assert_eq!(
+            check(container(2, json!({"running": {}}), ended.clone()), true),
+            Ok(1)
+        );
+        assert_eq!(
+            check(
+                container(
+                    2,
+                    json!({"waiting": {"reason": "CrashLoopBackOff"}}),
+                    ended.clone()
+                ),
+                false
+            ),
             Ok(2)
         );
-        assert_eq!(check(container(2, json!({"waiting": {"reason": "CrashLoopBackOff"}}), ended.clone()), true), Ok(2));
+        assert_eq!(
+            check(
+                container(
+                    2,
+                    json!({"waiting": {"reason": "CrashLoopBackOff"}}),
+                    ended.clone()
+                ),
+                true
+            ),
+            Ok(2)
+        );
         assert_eq!(
             check(container(0, ended, json!({})), true),
             Err("previous terminated container \"c\" in pod \"p\" not found".into())
         );
-        let creating = container(0, json!({"waiting": {"reason": "ContainerCreating"}}), json!({}));
+        let creating = container(
+            0,
+            json!({"waiting": {"reason": "ContainerCreating"}}),
+            json!({}),
+        );
         assert_eq!(
             check(creating, false),
             Err("container \"c\" in pod \"p\" is waiting to start: ContainerCreating".into())
@@ -196,11 +277,26 @@ mod tests {
                 .collect()
         };
         let now: Timestamp = "2026-01-01T00:01:00Z".parse().unwrap();
-        let (found, previous) =
-            parse_query(&query("follow=true&tailLines=5&sinceSeconds=60&timestamps=true&previous=true"), now).unwrap();
+        let (found, previous) = parse_query(
+            &query("follow=true&tailLines=5&sinceSeconds=60&timestamps=true&previous=true"),
+            now,
+        )
+        .unwrap();
         let since = Some("2026-01-01T00:00:00Z".parse().unwrap());
-        assert_eq!(found, LogOptions { follow: true, tail_lines: Some(5), since, timestamps: true, limit_bytes: None });
+        assert_eq!(
+            found,
+            LogOptions {
+                follow: true,
+                tail_lines: Some(5),
+                since,
+                timestamps: true,
+                limit_bytes: None
+            }
+        );
         assert!(previous);
-        assert_eq!(parse_query(&query("tailLines=x"), now).unwrap_err(), "invalid value for \"tailLines\": \"x\"");
+        assert_eq!(
+            parse_query(&query("tailLines=x"), now).unwrap_err(),
+            "invalid value for \"tailLines\": \"x\""
+        );
     }
 }

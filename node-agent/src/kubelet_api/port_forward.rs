@@ -21,7 +21,10 @@ use crate::limits::{CLOSE_LINGER, STREAM_CHUNK_BYTES, STREAM_CHUNKS_IN_FLIGHT};
 /// The client's end of a connection to a port.
 enum Client {
     Stream(StreamOutput),
-    Channel { number: usize, messages: mpsc::Sender<(usize, Bytes)> },
+    Channel {
+        number: usize,
+        messages: mpsc::Sender<(usize, Bytes)>,
+    },
 }
 
 impl Client {
@@ -35,7 +38,12 @@ impl Client {
 }
 
 /// Connects to the port and copies both ways.
-async fn forward(pod: &Pod, port: u16, mut data: mpsc::Receiver<Bytes>, client: &Client) -> Result<(), String> {
+async fn forward(
+    pod: &Pod,
+    port: u16,
+    mut data: mpsc::Receiver<Bytes>,
+    client: &Client,
+) -> Result<(), String> {
     let (mut read, mut write) = pod.sessions.connect(&pod.uid, port).await?.into_split();
     let to_pod = async {
         while let Some(data) = data.recv().await {
@@ -65,7 +73,8 @@ async fn forward(pod: &Pod, port: u16, mut data: mpsc::Receiver<Bytes>, client: 
     }
 }
 
-/// Serves a client that speaks SPDY. Each connection is a pair of streams with the same `requestid`.
+/// Serves a client that speaks SPDY. Each connection is a pair of streams with the same
+/// `requestid`.
 pub(crate) async fn over_spdy(io: impl AsyncRead + AsyncWrite, pod: Pod) {
     spdy::serve(io, async move |mut opened| {
         let mut waiting: HashMap<String, Stream> = HashMap::new();
@@ -93,11 +102,18 @@ pub(crate) async fn over_spdy(io: impl AsyncRead + AsyncWrite, pod: Pod) {
 
 async fn forward_stream(pod: Pod, data: Stream, error: Stream) {
     let port = options::port(data.header("port"));
-    let Stream { data, reset, output, .. } = data;
+    let Stream {
+        data,
+        reset,
+        output,
+        ..
+    } = data;
     let client = Client::Stream(output.clone());
     let forwarding = async {
         let port = port?;
-        forward(&pod, port, data, &client).await.map_err(|why| failure(port, &pod, &why))
+        forward(&pod, port, data, &client)
+            .await
+            .map_err(|why| failure(port, &pod, &why))
     };
     tokio::select! {
         result = forwarding => if let Err(why) = result {
@@ -121,18 +137,31 @@ pub(crate) async fn over_tunnel(socket: WebSocket, pod: Pod) {
         Ok(_) => None,
         Err(error) => Some(Err(io::Error::other(error))),
     });
-    let sink = sink.sink_map_err(io::Error::other).with(async |data: Bytes| Ok::<_, io::Error>(Message::Binary(data)));
-    let (read, write) = (StreamReader::new(Box::pin(bytes)), SinkWriter::new(CopyToBytes::new(Box::pin(sink))));
+    let sink = sink
+        .sink_map_err(io::Error::other)
+        .with(async |data: Bytes| Ok::<_, io::Error>(Message::Binary(data)));
+    let (read, write) = (
+        StreamReader::new(Box::pin(bytes)),
+        SinkWriter::new(CopyToBytes::new(Box::pin(sink))),
+    );
     over_spdy(tokio::io::join(read, write), pod).await;
 }
 
-/// Serves a client that has two channels for each port: one for data, one for an error. Each starts with the port's
-/// number.
-pub(crate) async fn over_channels(socket: WebSocket, encoding: Encoding, ports: Vec<u16>, pod: Pod) {
+/// Serves a client that has two channels for each port: one for data, one for an error. Each starts
+/// with the port's number.
+pub(crate) async fn over_channels(
+    socket: WebSocket,
+    encoding: Encoding,
+    ports: Vec<u16>,
+    pod: Pod,
+) {
     let (mut sink, messages) = socket.split();
     let (output, mut queue) = mpsc::channel::<(usize, Bytes)>(STREAM_CHUNKS_IN_FLIGHT);
     let activity = Activity::default();
-    let (senders, receivers): (Vec<_>, Vec<_>) = ports.iter().map(|_| mpsc::channel(STREAM_CHUNKS_IN_FLIGHT)).unzip();
+    let (senders, receivers): (Vec<_>, Vec<_>) = ports
+        .iter()
+        .map(|_| mpsc::channel(STREAM_CHUNKS_IN_FLIGHT))
+        .unzip();
     let connections: FuturesUnordered<_> = ports
         .iter()
         .zip(receivers)
@@ -152,7 +181,10 @@ pub(crate) async fn over_channels(socket: WebSocket, encoding: Encoding, ports: 
                 return;
             }
         }
-        let normal = CloseFrame { code: close_code::NORMAL, reason: Utf8Bytes::default() };
+        let normal = CloseFrame {
+            code: close_code::NORMAL,
+            reason: Utf8Bytes::default(),
+        };
         let _ = sink.send(Message::Close(Some(normal))).await;
     };
     let receiving = receive(messages, encoding, senders, &activity);
@@ -175,7 +207,10 @@ async fn forward_channels(
     data: mpsc::Receiver<Bytes>,
     messages: mpsc::Sender<(usize, Bytes)>,
 ) {
-    let channel = |number| Client::Channel { number, messages: messages.clone() };
+    let channel = |number| Client::Channel {
+        number,
+        messages: messages.clone(),
+    };
     let (client, error) = (channel(2 * at), channel(2 * at + 1));
     let number = Bytes::copy_from_slice(&port.to_le_bytes());
     client.send(number.clone()).await;
@@ -199,7 +234,8 @@ async fn receive(
             // The library answers them during the next read, which ends the stream after a Close.
             Message::Ping(_) | Message::Pong(_) | Message::Close(_) => continue,
         };
-        if let Some(channels::Message::Data { channel, data }) = channels::decode(encoding, false, data)
+        if let Some(channels::Message::Data { channel, data }) =
+            channels::decode(encoding, false, data)
             && channel % 2 == 0
             && let Some(port) = ports.get(usize::from(channel / 2))
         {

@@ -1,4 +1,5 @@
-//! An exec or attach: moves data between a process and a client, whatever protocol the client speaks.
+//! An exec or attach: moves data between a process and a client, whatever protocol the client
+//! speaks.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -28,7 +29,12 @@ pub(crate) trait Sessions: Send + Sync {
     ) -> Result<Process, String>;
 
     /// Connects to the streams of a container's first process.
-    async fn attach(&self, pod_uid: &str, container: &str, options: StreamOptions) -> Result<Process, String>;
+    async fn attach(
+        &self,
+        pod_uid: &str,
+        container: &str,
+        options: StreamOptions,
+    ) -> Result<Process, String>;
 
     /// Connects to a port on the pod's loopback interface.
     async fn connect(&self, pod_uid: &str, port: u16) -> Result<TcpStream, String>;
@@ -71,10 +77,21 @@ pub(crate) enum ToClient {
     Ended(Outcome),
 }
 
-/// Runs until the process has ended, or until the client is gone, which closes `input`. The process's streams are
-/// closed then, as by a closed terminal window; whether it ends is its own decision.
-pub(crate) async fn run(process: Process, input: mpsc::Receiver<FromClient>, output: mpsc::Sender<ToClient>) {
-    let Process { stdin, stdout, stderr, resize, exit } = process;
+/// Runs until the process has ended, or until the client is gone, which closes `input`. The
+/// process's streams are closed then, as by a closed terminal window; whether it ends is its own
+/// decision.
+pub(crate) async fn run(
+    process: Process,
+    input: mpsc::Receiver<FromClient>,
+    output: mpsc::Sender<ToClient>,
+) {
+    let Process {
+        stdin,
+        stdout,
+        stderr,
+        resize,
+        exit,
+    } = process;
     let has_ended = CancellationToken::new();
     let ended = async {
         let code = exit.await;
@@ -96,7 +113,11 @@ pub(crate) async fn run(process: Process, input: mpsc::Receiver<FromClient>, out
 }
 
 /// Passes on what the client sends until it is gone.
-async fn feed(mut stdin: Option<Input>, resize: &(dyn Fn(u16, u16) + Sync), mut input: mpsc::Receiver<FromClient>) {
+async fn feed(
+    mut stdin: Option<Input>,
+    resize: &(dyn Fn(u16, u16) + Sync),
+    mut input: mpsc::Receiver<FromClient>,
+) {
     while let Some(input) = input.recv().await {
         match input {
             FromClient::Stdin(data) => {
@@ -113,8 +134,8 @@ async fn feed(mut stdin: Option<Input>, resize: &(dyn Fn(u16, u16) + Sync), mut 
     }
 }
 
-/// Passes on output until it ends. Other processes may keep it open after the exit of the main one: then only what is
-/// already there, and what follows at once.
+/// Passes on output until it ends. Other processes may keep it open after the exit of the main one:
+/// then only what is already there, and what follows at once.
 async fn copy(
     from: Option<Output>,
     to: &mpsc::Sender<ToClient>,
@@ -156,7 +177,8 @@ mod tests {
     }
 
     fn process() -> (Process, Fake) {
-        let ((stdin, their_stdin), (stdout, their_stdout)) = (tokio::io::duplex(64), tokio::io::duplex(64));
+        let ((stdin, their_stdin), (stdout, their_stdout)) =
+            (tokio::io::duplex(64), tokio::io::duplex(64));
         let (exit, exited) = tokio::sync::oneshot::channel();
         let sizes = Arc::new(Mutex::new(Vec::new()));
         let seen = sizes.clone();
@@ -167,7 +189,15 @@ mod tests {
             resize: Box::new(move |columns, rows| seen.lock().push((columns, rows))),
             exit: Box::pin(async { exited.await.unwrap_or(-1) }),
         };
-        (process, Fake { stdin: their_stdin, stdout: their_stdout, sizes, exit })
+        (
+            process,
+            Fake {
+                stdin: their_stdin,
+                stdout: their_stdout,
+                sizes,
+                exit,
+            },
+        )
     }
 
     #[tokio::test]
@@ -175,16 +205,29 @@ mod tests {
         let (process, mut fake) = process();
         let ((to, input), (output, mut from)) = (mpsc::channel(8), mpsc::channel(8));
         let running = tokio::spawn(run(process, input, output));
-        to.send(FromClient::Resized { columns: 80, rows: 25 }).await.unwrap();
-        to.send(FromClient::Stdin(Bytes::from_static(b"in"))).await.unwrap();
+        to.send(FromClient::Resized {
+            columns: 80,
+            rows: 25,
+        })
+        .await
+        .unwrap();
+        to.send(FromClient::Stdin(Bytes::from_static(b"in")))
+            .await
+            .unwrap();
         to.send(FromClient::StdinEnded).await.unwrap();
         let mut text = String::new();
         fake.stdin.read_to_string(&mut text).await.unwrap();
-        assert_eq!((text.as_str(), fake.sizes.lock().as_slice()), ("in", &[(80, 25)][..]));
+        assert_eq!(
+            (text.as_str(), fake.sizes.lock().as_slice()),
+            ("in", &[(80, 25)][..])
+        );
         fake.stdout.write_all(b"out").await.unwrap();
         // Another process keeps `stdout` open.
         fake.exit.send(3).unwrap();
-        assert_eq!(from.recv().await, Some(ToClient::Stdout(Bytes::from_static(b"out"))));
+        assert_eq!(
+            from.recv().await,
+            Some(ToClient::Stdout(Bytes::from_static(b"out")))
+        );
         assert_eq!(from.recv().await, Some(ToClient::Ended(Outcome::Exited(3))));
         running.await.unwrap();
     }

@@ -27,7 +27,10 @@ pub(crate) struct Stream {
 
 impl Stream {
     pub(crate) fn header(&self, name: &str) -> &str {
-        self.headers.iter().find(|(key, _)| key.eq_ignore_ascii_case(name)).map_or("", |(_, value)| value)
+        self.headers
+            .iter()
+            .find(|(key, _)| key.eq_ignore_ascii_case(name))
+            .map_or("", |(_, value)| value)
     }
 }
 
@@ -43,16 +46,30 @@ pub(crate) struct StreamOutput {
 impl StreamOutput {
     /// Waits while the client is slow. `false`: the client is gone.
     pub(crate) async fn send(&self, data: Bytes) -> bool {
-        self.frames.send(Sent::Data { stream: self.stream, data, ends: false }).await.is_ok()
+        self.frames
+            .send(Sent::Data {
+                stream: self.stream,
+                data,
+                ends: false,
+            })
+            .await
+            .is_ok()
     }
 
     pub(crate) async fn finish(&self) {
-        let _ = self.frames.send(Sent::Data { stream: self.stream, data: Bytes::new(), ends: true }).await;
+        let _ = self
+            .frames
+            .send(Sent::Data {
+                stream: self.stream,
+                data: Bytes::new(),
+                ends: true,
+            })
+            .await;
     }
 }
 
-/// Serves the connection until `handle` has finished and everything is sent. `handle` gets the streams in the order in
-/// which they are opened, and should finish soon after there are no more.
+/// Serves the connection until `handle` has finished and everything is sent. `handle` gets the
+/// streams in the order in which they are opened, and should finish soon after there are no more.
 pub(crate) async fn serve<F: Future<Output = ()>>(
     io: impl AsyncRead + AsyncWrite,
     handle: impl FnOnce(mpsc::Receiver<Stream>) -> F,
@@ -65,7 +82,13 @@ pub(crate) async fn serve<F: Future<Output = ()>>(
     let working = async {
         let handling = handle(streams);
         tokio::pin!(handling);
-        let reader = Reader { frames, opened, activity: activity.clone(), streams: HashMap::new(), last_stream: 0 };
+        let reader = Reader {
+            frames,
+            opened,
+            activity: activity.clone(),
+            streams: HashMap::new(),
+            last_stream: 0,
+        };
         tokio::select! {
             () = &mut handling => return,
             () = reader.run(&mut received) => {}
@@ -73,9 +96,15 @@ pub(crate) async fn serve<F: Future<Output = ()>>(
         }
         handling.await;
     };
-    tokio::join!(working, write_frames(FramedWrite::new(write, Codec::default()), queue, &activity));
+    tokio::join!(
+        working,
+        write_frames(FramedWrite::new(write, Codec::default()), queue, &activity)
+    );
     // Closing a socket with unread data would discard what the client has not received yet.
-    let _ = tokio::time::timeout(CLOSE_LINGER, async { while let Some(Ok(_)) = received.next().await {} }).await;
+    let _ = tokio::time::timeout(CLOSE_LINGER, async {
+        while let Some(Ok(_)) = received.next().await {}
+    })
+    .await;
 }
 
 async fn write_frames(
@@ -130,13 +159,19 @@ impl Reader {
         }
     }
 
-    /// Waits while a stream's reader is slow. As in Kubernetes, other streams of the connection then wait, too: the
-    /// clients know no flow control.
+    /// Waits while a stream's reader is slow. As in Kubernetes, other streams of the connection
+    /// then wait, too: the clients know no flow control.
     async fn handle(&mut self, frame: Received) {
         match frame {
-            Received::Opened { stream, headers, ends } => self.open(stream, headers, ends).await,
+            Received::Opened {
+                stream,
+                headers,
+                ends,
+            } => self.open(stream, headers, ends).await,
             Received::Data { stream, data, ends } => {
-                let Some(open) = self.streams.get_mut(&stream) else { return };
+                let Some(open) = self.streams.get_mut(&stream) else {
+                    return;
+                };
                 if !data.is_empty()
                     && let Some(sender) = &open.data
                 {
@@ -159,7 +194,8 @@ impl Reader {
 
     async fn open(&mut self, stream: u32, headers: Headers, ends: bool) {
         let is_valid = stream % 2 == 1 && stream > self.last_stream;
-        self.streams.retain(|_, open| open.in_use.strong_count() > 0);
+        self.streams
+            .retain(|_, open| open.in_use.strong_count() > 0);
         if !is_valid || self.streams.len() >= SPDY_STREAMS_MAX {
             let _ = self.frames.send(Sent::Refuse { stream }).await;
             return;
@@ -168,11 +204,27 @@ impl Reader {
         let (sender, data) = mpsc::channel(STREAM_CHUNKS_IN_FLIGHT);
         let reset = CancellationToken::new();
         let in_use = Arc::new(());
-        let open = Open { data: Some(sender).filter(|_| !ends), reset: reset.clone(), in_use: Arc::downgrade(&in_use) };
+        let open = Open {
+            data: Some(sender).filter(|_| !ends),
+            reset: reset.clone(),
+            in_use: Arc::downgrade(&in_use),
+        };
         self.streams.insert(stream, open);
-        let output = StreamOutput { stream, frames: self.frames.clone(), _in_use: in_use };
+        let output = StreamOutput {
+            stream,
+            frames: self.frames.clone(),
+            _in_use: in_use,
+        };
         let _ = self.frames.send(Sent::Accept { stream }).await;
-        let _ = self.opened.send(Stream { headers, data, reset, output }).await;
+        let _ = self
+            .opened
+            .send(Stream {
+                headers,
+                data,
+                reset,
+                output,
+            })
+            .await;
     }
 }
 
@@ -186,8 +238,29 @@ mod tests {
     /// SYN_STREAM without headers, DATA that ends the stream, PING.
     fn request() -> Vec<u8> {
         let block = [0x78, 0x01, 0, 4, 0, 0xfb, 0xff, 0, 0, 0, 0];
-        let open = [0x80, 3, 0, 1, 0, 0, 0, 10 + 11, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0];
-        let rest = [0, 0, 0, 1, 1, 0, 0, 2, b'h', b'i', 0x80, 3, 0, 6, 0, 0, 0, 4, 0, 0, 0, 7];
+        let open = [
+            0x80,
+            3,
+            0,
+            1,
+            0,
+            0,
+            0,
+            10 + 11,
+            0,
+            0,
+            0,
+            1,
+            0,
+            0,
+            0,
+            0,
+            0,
+            0,
+        ];
+        let rest = [
+            0, 0, 0, 1, 1, 0, 0, 2, b'h', b'i', 0x80, 3, 0, 6, 0, 0, 0, 4, 0, 0, 0, 7,
+        ];
         [&open[..], &block, &rest].concat()
     }
 
@@ -216,8 +289,14 @@ mod tests {
         }
         echoed.sort();
         let data = |text: &'static str, ends| (Bytes::from_static(text.as_bytes()), ends);
-        assert_eq!(echoed, [data("", true), data("7", false), data("hi", false)]);
-        FramedWrite::new(write, Codec::default()).close().await.unwrap();
+        assert_eq!(
+            echoed,
+            [data("", true), data("7", false), data("hi", false)]
+        );
+        FramedWrite::new(write, Codec::default())
+            .close()
+            .await
+            .unwrap();
         serving.await.unwrap();
     }
 }

@@ -30,7 +30,9 @@ pub(crate) async fn exec(
     let options = StreamOptions::parse(&query).map_err(bad_request)?;
     let argv = options::command(&query);
     if argv.is_empty() {
-        return Err(bad_request("you must specify at least one command for the container".to_owned()));
+        return Err(bad_request(
+            "you must specify at least one command for the container".to_owned(),
+        ));
     }
     let pod = served.running(&namespace, &name, &container)?;
     let start = async move { pod.sessions.exec(&pod.uid, &container, argv, options).await };
@@ -58,8 +60,11 @@ async fn session(
     match carrier(request.headers())? {
         Carrier::WebSocket => {
             let names = protocol::SOCKET_PROTOCOLS.map(|protocol| protocol.name);
-            let name = protocol::choose(request.headers(), &SEC_WEBSOCKET_PROTOCOL, &names).map_err(bad_request)?;
-            let protocol = protocol::SOCKET_PROTOCOLS.into_iter().find(|protocol| protocol.name == name);
+            let name = protocol::choose(request.headers(), &SEC_WEBSOCKET_PROTOCOL, &names)
+                .map_err(bad_request)?;
+            let protocol = protocol::SOCKET_PROTOCOLS
+                .into_iter()
+                .find(|protocol| protocol.name == name);
             let protocol = protocol.expect("one of these names was chosen");
             websocket(request, name, async move |socket| {
                 exec::over_websocket(socket, protocol, options, start).await;
@@ -69,9 +74,13 @@ async fn session(
         Carrier::Spdy => {
             let names = protocol::SPDY_PROTOCOLS.map(|protocol| protocol.name);
             let name = choose_spdy(&request, &names)?;
-            let protocol = protocol::SPDY_PROTOCOLS.into_iter().find(|protocol| protocol.name == name);
+            let protocol = protocol::SPDY_PROTOCOLS
+                .into_iter()
+                .find(|protocol| protocol.name == name);
             let protocol = protocol.expect("one of these names was chosen");
-            Ok(spdy(request, name, async move |io| exec::over_spdy(io, protocol, options, start).await))
+            Ok(spdy(request, name, async move |io| {
+                exec::over_spdy(io, protocol, options, start).await
+            }))
         }
     }
 }
@@ -85,35 +94,51 @@ pub(crate) async fn port_forward(
     let pod = served.pod(&namespace, &name)?.0;
     if carrier(request.headers())? == Carrier::Spdy {
         let protocol = choose_spdy(&request, &["portforward.k8s.io"])?;
-        return Ok(spdy(request, protocol, async move |io| forward::over_spdy(io, pod).await));
+        return Ok(spdy(request, protocol, async move |io| {
+            forward::over_spdy(io, pod).await
+        }));
     }
     let names = protocol::PORT_PROTOCOLS.map(|(name, _)| name);
-    let name = protocol::choose(request.headers(), &SEC_WEBSOCKET_PROTOCOL, &names).map_err(bad_request)?;
-    let protocol = protocol::PORT_PROTOCOLS.iter().find(|(known, _)| *known == name);
+    let name = protocol::choose(request.headers(), &SEC_WEBSOCKET_PROTOCOL, &names)
+        .map_err(bad_request)?;
+    let protocol = protocol::PORT_PROTOCOLS
+        .iter()
+        .find(|(known, _)| *known == name);
     match protocol.expect("one of these names was chosen").1 {
         PortProtocol::Tunnel => {
-            websocket(request, name, async move |socket| forward::over_tunnel(socket, pod).await).await
+            websocket(request, name, async move |socket| {
+                forward::over_tunnel(socket, pod).await
+            })
+            .await
         }
         PortProtocol::Channels(encoding) => {
             let ports = options::ports(&query).map_err(bad_request)?;
             if ports.len() > FORWARDED_PORTS_MAX {
-                return Err(bad_request(format!("at most {FORWARDED_PORTS_MAX} ports can be forwarded at once")));
+                return Err(bad_request(format!(
+                    "at most {FORWARDED_PORTS_MAX} ports can be forwarded at once"
+                )));
             }
-            websocket(request, name, async move |socket| forward::over_channels(socket, encoding, ports, pod).await)
-                .await
+            websocket(request, name, async move |socket| {
+                forward::over_channels(socket, encoding, ports, pod).await
+            })
+            .await
         }
     }
 }
 
-/// Connects an API server to a port of a pod. Not a path of the kubelet: it expects API servers to reach pods directly.
+/// Connects an API server to a port of a pod. Not a path of the kubelet: it expects API servers to
+/// reach pods directly.
 pub(crate) async fn connect(
     State(served): State<Served>,
     Path((namespace, name, port)): Path<(String, String, u16)>,
     request: Request,
 ) -> Result<Response, Refused> {
     let pod = served.pod(&namespace, &name)?.0;
-    let mut stream =
-        pod.sessions.connect(&pod.uid, port).await.map_err(|why| (StatusCode::SERVICE_UNAVAILABLE, why))?;
+    let mut stream = pod
+        .sessions
+        .connect(&pod.uid, port)
+        .await
+        .map_err(|why| (StatusCode::SERVICE_UNAVAILABLE, why))?;
     Ok(upgrade(request, "tcp", async move |mut io| {
         if let Err(error) = tokio::io::copy_bidirectional(&mut io, &mut stream).await {
             tracing::debug!(%error, "a connection to a pod failed");
@@ -123,11 +148,20 @@ pub(crate) async fn connect(
 
 impl Served {
     fn pod(&self, namespace: &str, name: &str) -> Result<(Pod, PodStatus), Refused> {
-        let (pod, status) =
-            self.pod_table.find(namespace, name).ok_or((StatusCode::NOT_FOUND, "pod does not exist".to_owned()))?;
+        let (pod, status) = self
+            .pod_table
+            .find(namespace, name)
+            .ok_or((StatusCode::NOT_FOUND, "pod does not exist".to_owned()))?;
         let uid = pod.metadata.uid.clone().unwrap_or_default();
         let status = status.borrow().clone();
-        Ok((Pod { uid, name: name.to_owned(), sessions: self.sessions.clone() }, status))
+        Ok((
+            Pod {
+                uid,
+                name: name.to_owned(),
+                sessions: self.sessions.clone(),
+            },
+            status,
+        ))
     }
 
     /// The pod, if this container of it is running.
@@ -141,10 +175,14 @@ impl Served {
 /// # Errors
 /// Worded as by the kubelet and containerd.
 fn is_running(status: &PodStatus, container: &str) -> Result<(), String> {
-    let state = all_containers(status).find(|status| status.name == container).and_then(|status| status.state.as_ref());
+    let state = all_containers(status)
+        .find(|status| status.name == container)
+        .and_then(|status| status.state.as_ref());
     match state {
         Some(state) if state.running.is_some() => Ok(()),
-        Some(state) if state.terminated.is_some() => Err("container is in CONTAINER_EXITED state".to_owned()),
+        Some(state) if state.terminated.is_some() => {
+            Err("container is in CONTAINER_EXITED state".to_owned())
+        }
         _ => Err(format!("container not found ({container:?})")),
     }
 }
@@ -158,7 +196,8 @@ fn carrier(headers: &HeaderMap) -> Result<Carrier, Refused> {
 }
 
 fn choose_spdy(request: &Request, names: &[&'static str]) -> Result<&'static str, Refused> {
-    protocol::choose(request.headers(), &protocol::STREAM_PROTOCOL, names).map_err(|why| (StatusCode::FORBIDDEN, why))
+    protocol::choose(request.headers(), &protocol::STREAM_PROTOCOL, names)
+        .map_err(|why| (StatusCode::FORBIDDEN, why))
 }
 
 async fn websocket<F: Future<Output = ()> + Send + 'static>(
@@ -186,7 +225,10 @@ fn spdy<F: Future<Output = ()> + Send + 'static>(
     serve: impl FnOnce(TokioIo<Upgraded>) -> F + Send + 'static,
 ) -> Response {
     let mut response = upgrade(request, protocol::SPDY, serve);
-    response.headers_mut().insert(protocol::STREAM_PROTOCOL.clone(), HeaderValue::from_static(protocol));
+    response.headers_mut().insert(
+        protocol::STREAM_PROTOCOL.clone(),
+        HeaderValue::from_static(protocol),
+    );
     response
 }
 
@@ -202,7 +244,11 @@ fn upgrade<F: Future<Output = ()> + Send + 'static>(
             Err(error) => tracing::debug!(%error, to, "cannot upgrade a connection"),
         }
     });
-    (StatusCode::SWITCHING_PROTOCOLS, [(CONNECTION, "Upgrade"), (UPGRADE, to)]).into_response()
+    (
+        StatusCode::SWITCHING_PROTOCOLS,
+        [(CONNECTION, "Upgrade"), (UPGRADE, to)],
+    )
+        .into_response()
 }
 
 #[cfg(test)]
@@ -226,7 +272,11 @@ mod tests {
             ("none", Err("container not found (\"none\")")),
         ];
         for (container, expected) in table {
-            assert_eq!(is_running(&status, container), expected.map_err(str::to_owned), "{container}");
+            assert_eq!(
+                is_running(&status, container),
+                expected.map_err(str::to_owned),
+                "{container}"
+            );
         }
     }
 }

@@ -9,7 +9,13 @@ use super::Served;
 use crate::node::usage::metrics;
 
 pub(super) async fn metrics(
-    State(Served { usage, pod_table, files, access, .. }): State<Served>,
+    State(Served {
+        usage,
+        pod_table,
+        files,
+        access,
+        ..
+    }): State<Served>,
     page: Option<Path<String>>,
 ) -> Response {
     let text = match page.as_ref().map(|page| page.as_str()) {
@@ -20,11 +26,17 @@ pub(super) async fn metrics(
             page.into_text()
         }
         Some("resource") => metrics::resource(&usage.sample()),
-        Some("cadvisor") => metrics::cadvisor(&usage.sample(), |uid| usage.accounting().traffic(uid)),
+        Some("cadvisor") => {
+            metrics::cadvisor(&usage.sample(), |uid| usage.accounting().traffic(uid))
+        }
         Some("probes") => metrics::probes(&pod_table.probe_counts()),
         Some(_) => return StatusCode::NOT_FOUND.into_response(),
     };
-    ([(CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], text).into_response()
+    (
+        [(CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")],
+        text,
+    )
+        .into_response()
 }
 
 /// For API servers.

@@ -1,7 +1,8 @@
-//! Cluster DNS: what the name of a Service means, by the Kubernetes specification of DNS-based service discovery.
+//! Cluster DNS: what the name of a Service means, by the Kubernetes specification of DNS-based
+//! service discovery.
 //!
-//! [`message`] reads queries and writes answers, [`zone`] finds the records, and [`cache`] keeps answers of other
-//! servers. These are pure. [`server`] has the sockets.
+//! [`message`] reads queries and writes answers, [`zone`] finds the records, and [`cache`] keeps
+//! answers of other servers. These are pure. [`server`] has the sockets.
 
 mod cache;
 pub(crate) mod message;

@@ -1,7 +1,8 @@
 //! Shares the machine's network with firewalls, udev and administrators.
 //!
-//! [`driver`] learns from the kernel what other programs change ([`changes`]), repairs the bridge, and tells the drivers
-//! of routes, Services and policies to write their part again. [`crate::runtime::network::iptables`] lets pods pass the chains of Docker and ufw.
+//! [`driver`] learns from the kernel what other programs change ([`changes`]), repairs the bridge,
+//! and tells the drivers of routes, Services and policies to write their part again.
+//! [`crate::runtime::network::iptables`] lets pods pass the chains of Docker and ufw.
 //! [`crate::runtime::network::firewall`] finds the chains that only an administrator may open.
 
 mod changes;

@@ -1,9 +1,10 @@
 //! Ingresses and Gateways: which Service answers an HTTP request from outside.
 //!
-//! [`table`] finds the rule for a host and [`path`], [`gateway`] does so for a Gateway, [`endpoints`] and [`aliases`]
-//! find who is behind it, [`certificates`] the certificate for a host name, and [`forwarding`] says how a request
-//! changes on its way. [`visit`], [`passwords`], [`external_auth`] and [`affinity`] do what annotations ask for. These
-//! are pure. `driver` follows the API, and [`server`] moves the bytes.
+//! [`table`] finds the rule for a host and [`path`], [`gateway`] does so for a Gateway,
+//! [`endpoints`] and [`aliases`] find who is behind it, [`certificates`] the certificate for a host
+//! name, and [`forwarding`] says how a request changes on its way. [`visit`], [`passwords`],
+//! [`external_auth`] and [`affinity`] do what annotations ask for. These are pure. `driver` follows
+//! the API, and [`server`] moves the bytes.
 
 mod affinity;
 mod aliases;
@@ -68,8 +69,14 @@ pub(crate) enum Reply {
     Empty(StatusCode, Box<HeaderMap>),
 }
 
-const TOO_LARGE: Reply = Reply::Refuse(StatusCode::PAYLOAD_TOO_LARGE, "the body is larger than the Ingress allows");
-const INVALID_URL: Reply = Reply::Refuse(StatusCode::INTERNAL_SERVER_ERROR, "an annotation produces an invalid URL");
+const TOO_LARGE: Reply = Reply::Refuse(
+    StatusCode::PAYLOAD_TOO_LARGE,
+    "the body is larger than the Ingress allows",
+);
+const INVALID_URL: Reply = Reply::Refuse(
+    StatusCode::INTERNAL_SERVER_ERROR,
+    "an annotation produces an invalid URL",
+);
 
 impl From<path::AmbiguousPath> for Reply {
     fn from(path::AmbiguousPath(why): path::AmbiguousPath) -> Self {

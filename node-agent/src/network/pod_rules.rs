@@ -17,7 +17,11 @@ pub type Secured = oneshot::Sender<Result<(), String>>;
 /// What happens to a pod of this node, for [`policies`](super::policies::driver).
 pub enum OwnPod {
     /// It has an address from now on. The answer follows when the rules for it are in force.
-    Connected { pod: Arc<Pod>, addresses: Vec<IpAddr>, secured: Option<Secured> },
+    Connected {
+        pod: Arc<Pod>,
+        addresses: Vec<IpAddr>,
+        secured: Option<Secured>,
+    },
     /// Its labels may have changed.
     Updated(Arc<Pod>),
     /// By uid.
@@ -43,8 +47,15 @@ impl PodRules {
     /// Waits until the rules for a new pod are in force.
     pub async fn connect(&self, pod: Arc<Pod>, addresses: Vec<IpAddr>) -> Result<(), String> {
         let (secured, answer) = oneshot::channel();
-        self.tell(OwnPod::Connected { pod: pod.clone(), addresses: addresses.clone(), secured: Some(secured) }).await;
-        answer.await.unwrap_or_else(|_| Err("the agent is stopping".to_owned()))?;
+        self.tell(OwnPod::Connected {
+            pod: pod.clone(),
+            addresses: addresses.clone(),
+            secured: Some(secured),
+        })
+        .await;
+        answer
+            .await
+            .unwrap_or_else(|_| Err("the agent is stopping".to_owned()))?;
         self.open_ports(&pod, &addresses).await;
         Ok(())
     }
@@ -52,11 +63,21 @@ impl PodRules {
     /// The same for a pod that an earlier agent has started.
     pub async fn reconnect(&self, pod: Arc<Pod>, addresses: Vec<IpAddr>) {
         self.open_ports(&pod, &addresses).await;
-        self.tell(OwnPod::Connected { pod, addresses, secured: None }).await;
+        self.tell(OwnPod::Connected {
+            pod,
+            addresses,
+            secured: None,
+        })
+        .await;
     }
 
     pub async fn disconnect(&self, uid: &str) {
-        self.set_ports(HostPorts { owner: owner(uid), pod: None, routes: BTreeMap::new() }).await;
+        self.set_ports(HostPorts {
+            owner: owner(uid),
+            pod: None,
+            routes: BTreeMap::new(),
+        })
+        .await;
         self.tell(OwnPod::Disconnected(uid.to_owned())).await;
     }
 
@@ -73,9 +94,15 @@ impl PodRules {
     }
 
     async fn open_ports(&self, pod: &Pod, addresses: &[IpAddr]) {
-        let routes: BTreeMap<_, _> = addresses.iter().flat_map(|address| host_ports(pod, *address)).collect();
+        let routes: BTreeMap<_, _> = addresses
+            .iter()
+            .flat_map(|address| host_ports(pod, *address))
+            .collect();
         if !routes.is_empty() {
-            let (owner, pod) = (owner(&pod.uid().unwrap_or_default()), Some(pod.object_ref(&())));
+            let (owner, pod) = (
+                owner(&pod.uid().unwrap_or_default()),
+                Some(pod.object_ref(&())),
+            );
             self.set_ports(HostPorts { owner, pod, routes }).await;
         }
     }
@@ -83,5 +110,8 @@ impl PodRules {
 
 /// Stands for a pod among the Services, none of which has such a name.
 fn owner(uid: &str) -> ServiceName {
-    ServiceName { namespace: String::new(), name: format!("pod {uid}") }
+    ServiceName {
+        namespace: String::new(),
+        name: format!("pod {uid}"),
+    }
 }

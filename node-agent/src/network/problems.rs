@@ -1,4 +1,5 @@
-//! Tells the owner of a Service, an Ingress or a NetworkPolicy why this node does not serve it as written.
+//! Tells the owner of a Service, an Ingress or a NetworkPolicy why this node does not serve it as
+//! written.
 
 use std::collections::HashMap;
 
@@ -16,25 +17,48 @@ pub(crate) struct Problem {
 
 impl Problem {
     pub(crate) fn limit(message: String) -> Self {
-        Self { reason: "LimitExceeded", message }
+        Self {
+            reason: "LimitExceeded",
+            message,
+        }
     }
 
     /// An address, a port or a host has another owner.
     pub(crate) fn conflict(message: String) -> Self {
-        Self { reason: "Conflict", message }
+        Self {
+            reason: "Conflict",
+            message,
+        }
     }
 
     pub(crate) fn record(self, recorder: &Recorder, about: ObjectReference) {
         let Self { reason, message } = self;
         let (kind, namespace, name) = (&about.kind, &about.namespace, &about.name);
-        tracing::warn!(kind, namespace, name, problem = message, "an object is not served as written");
-        recorder.record_object(about, Note { is_warning: true, reason, message, field_path: None });
+        tracing::warn!(
+            kind,
+            namespace,
+            name,
+            problem = message,
+            "an object is not served as written"
+        );
+        recorder.record_object(
+            about,
+            Note {
+                is_warning: true,
+                reason,
+                message,
+                field_path: None,
+            },
+        );
     }
 }
 
 impl From<Panic> for Problem {
     fn from(panic: Panic) -> Self {
-        Self { reason: Panic::REASON, message: panic.to_string() }
+        Self {
+            reason: Panic::REASON,
+            message: panic.to_string(),
+        }
     }
 }
 
@@ -48,7 +72,10 @@ pub(crate) struct Problems {
 
 impl Problems {
     pub(crate) fn new(recorder: Recorder) -> Self {
-        Self { recorder, known: HashMap::new() }
+        Self {
+            recorder,
+            known: HashMap::new(),
+        }
     }
 
     /// Sets all current problems of an object.

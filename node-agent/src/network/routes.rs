@@ -1,8 +1,8 @@
-//! How the pods of other nodes are reached: directly from machine to machine where both share a link, else through a
-//! tunnel, because the routers between them do not know the pods' addresses.
+//! How the pods of other nodes are reached: directly from machine to machine where both share a
+//! link, else through a tunnel, because the routers between them do not know the pods' addresses.
 //!
-//! [`table`] decides, and [`link`] finds out whether a link can be used. Both are pure. `driver` follows the cluster's
-//! nodes, and [`kernel`] writes the routes.
+//! [`table`] decides, and [`link`] finds out whether a link can be used. Both are pure. `driver`
+//! follows the cluster's nodes, and [`kernel`] writes the routes.
 
 pub(crate) mod driver;
 pub mod echo;

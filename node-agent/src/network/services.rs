@@ -1,9 +1,9 @@
 //! Services on this node: which packets go where.
 //!
-//! [`objects`] holds the Services and EndpointSlices of the cluster. [`routes`] decides where the traffic of one Service
-//! goes, [`host_ports`] does the same for a pod, and [`table`] says which elements of the kernel's tables change for
-//! that. These are pure. [`driver`] watches the API, [`router`] puts the parts together, and [`kernel`] writes the
-//! elements.
+//! [`objects`] holds the Services and EndpointSlices of the cluster. [`routes`] decides where the
+//! traffic of one Service goes, [`host_ports`] does the same for a pod, and [`table`] says which
+//! elements of the kernel's tables change for that. These are pure. [`driver`] watches the API,
+//! [`router`] puts the parts together, and [`kernel`] writes the elements.
 
 pub(crate) mod conntrack;
 pub(crate) mod driver;
@@ -78,7 +78,11 @@ pub struct Frontend {
 impl fmt::Display for Frontend {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         let protocol = format!("{:?}", self.protocol).to_uppercase();
-        write!(formatter, "{}/{protocol}", SocketAddr::new(self.address, self.port))
+        write!(
+            formatter,
+            "{}/{protocol}",
+            SocketAddr::new(self.address, self.port)
+        )
     }
 }
 
@@ -118,7 +122,9 @@ pub struct PrefixLengths(pub u128);
 impl PrefixLengths {
     /// `None` if one is 0, which allows everyone.
     pub fn of(mut lengths: impl Iterator<Item = u8>) -> Option<Self> {
-        lengths.try_fold(0, |bits, length| Some(bits | 1 << length.checked_sub(1)?)).map(Self)
+        lengths
+            .try_fold(0, |bits, length| Some(bits | 1 << length.checked_sub(1)?))
+            .map(Self)
     }
 
     pub fn iter(self) -> impl Iterator<Item = u8> {

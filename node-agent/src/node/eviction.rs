@@ -1,6 +1,7 @@
 //! Carries out what [`crate::eviction`] decides.
 //!
-//! [`driver`] measures with [`availability`] and [`disk_usage`], frees unused images and stops the pods.
+//! [`driver`] measures with [`availability`] and [`disk_usage`], frees unused images and stops the
+//! pods.
 
 pub(crate) mod availability;
 mod disk_usage;

@@ -12,8 +12,8 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use futures::StreamExt as _;
 use k8s_openapi::api::core::v1::{
-    ContainerImage, DaemonEndpoint, Node, NodeAddress, NodeCondition, NodeDaemonEndpoints, NodeFeatures, NodeSpec,
-    NodeStatus, Pod,
+    ContainerImage, DaemonEndpoint, Node, NodeAddress, NodeCondition, NodeDaemonEndpoints,
+    NodeFeatures, NodeSpec, NodeStatus, Pod,
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
@@ -50,12 +50,22 @@ use crate::spec::resources::Allocatable;
 pub(crate) fn allocatable(config: &AgentConfig) -> Allocatable {
     let (all, thresholds) = (capacity(config), &config.eviction_hard);
     let left = |resource: &str, usable: i64| {
-        let reserved = config.reserved.iter().filter(|reserved| reserved.resource == resource);
-        reserved.fold(usable, |left, reserved| left.saturating_sub(reserved.amount)).max(0)
+        let reserved = config
+            .reserved
+            .iter()
+            .filter(|reserved| reserved.resource == resource);
+        reserved
+            .fold(usable, |left, reserved| {
+                left.saturating_sub(reserved.amount)
+            })
+            .max(0)
     };
     Allocatable {
         cpu_milli: left("cpu", all.cpu_milli),
-        memory_bytes: left("memory", thresholds.usable(Signal::Memory, all.memory_bytes)),
+        memory_bytes: left(
+            "memory",
+            thresholds.usable(Signal::Memory, all.memory_bytes),
+        ),
         ephemeral_storage_bytes: left(
             "ephemeral-storage",
             thresholds.usable(Signal::NodeDisk, all.ephemeral_storage_bytes),
@@ -66,9 +76,18 @@ pub(crate) fn allocatable(config: &AgentConfig) -> Allocatable {
 
 /// The process ids that all pods may have together, if any are reserved.
 pub(crate) fn pids_of_pods(config: &AgentConfig) -> Option<u64> {
-    let reserved = config.reserved.iter().filter(|reserved| reserved.resource == "pid");
-    let reserved = reserved.map(|reserved| reserved.amount.unsigned_abs()).reduce(u64::saturating_add)?;
-    Some(availability::process_ids()?.capacity.saturating_sub(reserved))
+    let reserved = config
+        .reserved
+        .iter()
+        .filter(|reserved| reserved.resource == "pid");
+    let reserved = reserved
+        .map(|reserved| reserved.amount.unsigned_abs())
+        .reduce(u64::saturating_add)?;
+    Some(
+        availability::process_ids()?
+            .capacity
+            .saturating_sub(reserved),
+    )
 }
 
 /// The machine's resources, as detected or overridden.
@@ -83,7 +102,8 @@ fn capacity(config: &AgentConfig) -> Allocatable {
     }
 }
 
-/// The condition that says how to open the host's firewall for pods. A Node has it only once that was needed.
+/// The condition that says how to open the host's firewall for pods. A Node has it only once that
+/// was needed.
 const FIREWALL_CONDITION: &str = "FirewallBlocksPods";
 
 /// Where the network's drivers say what is wrong.
@@ -118,7 +138,10 @@ impl NodeReporter {
         recorder: Recorder,
         port: u16,
         network: &NetworkReports,
-        (pressures, devices): (watch::Receiver<Vec<Pressure>>, watch::Receiver<BTreeMap<String, Count>>),
+        (pressures, devices): (
+            watch::Receiver<Vec<Pressure>>,
+            watch::Receiver<BTreeMap<String, Count>>,
+        ),
     ) -> Self {
         let allocatable = allocatable(&config);
         Self {
@@ -148,10 +171,15 @@ impl NodeReporter {
         let directory = self.config.files().persistent_dir();
         let link = published_link(&self.config).map(|link| link.to_string());
         let key = wireguard_key(&self.config).map(|key| STANDARD.encode(key));
-        let annotations =
-            [(VOLUME_DIRECTORY, Some(directory.display().to_string())), (LINK, link), (WIREGUARD_KEY, key)];
+        let annotations = [
+            (VOLUME_DIRECTORY, Some(directory.display().to_string())),
+            (LINK, link),
+            (WIREGUARD_KEY, key),
+        ];
         let mut annotations = BTreeMap::from(annotations);
-        let present = annotations.iter().filter_map(|(name, value)| Some(((*name).to_owned(), value.clone()?)));
+        let present = annotations
+            .iter()
+            .filter_map(|(name, value)| Some(((*name).to_owned(), value.clone()?)));
         let metadata = ObjectMeta {
             name: Some(name.clone()),
             labels: Some(self.labels()),
@@ -162,15 +190,22 @@ impl NodeReporter {
             taints: Some(self.config.taints.clone()).filter(|taints| !taints.is_empty()),
             ..NodeSpec::default()
         };
-        let node = Node { metadata, spec: Some(spec), ..Node::default() };
+        let node = Node {
+            metadata,
+            spec: Some(spec),
+            ..Node::default()
+        };
         match nodes.create(&PostParams::default(), &node).await {
             Ok(_) => {}
             Err(kube::Error::Api(status)) if status.code == 409 => {
                 if self.config.network == Mode::Auto && has_bad_link(&nodes.get(name).await?) {
                     annotations.remove(LINK);
                 }
-                let metadata = json!({"metadata": {"labels": self.labels(), "annotations": annotations}});
-                nodes.patch(name, &PatchParams::default(), &Patch::Merge(metadata)).await?;
+                let metadata =
+                    json!({"metadata": {"labels": self.labels(), "annotations": annotations}});
+                nodes
+                    .patch(name, &PatchParams::default(), &Patch::Merge(metadata))
+                    .await?;
             }
             Err(error) => return Err(error),
         }
@@ -181,7 +216,11 @@ impl NodeReporter {
     pub(crate) async fn report_shutdown(&self) {
         self.is_shutting_down.store(true, Ordering::Relaxed);
         if !matches!(
-            tokio::time::timeout(SHUTDOWN_REPORT_TIME, self.report(&Api::all(self.client.clone()))).await,
+            tokio::time::timeout(
+                SHUTDOWN_REPORT_TIME,
+                self.report(&Api::all(self.client.clone()))
+            )
+            .await,
             Ok(Ok(_))
         ) {
             tracing::warn!("cannot tell the cluster that the node is shutting down");
@@ -192,10 +231,16 @@ impl NodeReporter {
         let name = &self.config.node_name;
         loop {
             let existing = nodes.get(name).await?;
-            let status = self.status(existing.status.as_ref(), Timestamp::now()).await;
-            // The patch repeats the conditions of other components, which must not have changed since.
+            let status = self
+                .status(existing.status.as_ref(), Timestamp::now())
+                .await;
+            // The patch repeats the conditions of other components, which must not have changed
+            // since.
             let patch = json!({"metadata": {"resourceVersion": existing.metadata.resource_version}, "status": status});
-            let reported = match nodes.patch_status(name, &PatchParams::default(), &Patch::Merge(patch)).await {
+            let reported = match nodes
+                .patch_status(name, &PatchParams::default(), &Patch::Merge(patch))
+                .await
+            {
                 Err(kube::Error::Api(status)) if status.code == 409 => continue,
                 result => result?,
             };
@@ -204,20 +249,29 @@ impl NodeReporter {
         }
     }
 
-    /// Updates the Node's status periodically, and at once if the network or the devices change, the node runs short of
-    /// something or the cluster took it for dead. Never returns.
+    /// Updates the Node's status periodically, and at once if the network or the devices change,
+    /// the node runs short of something or the cluster took it for dead. Never returns.
     pub(crate) async fn keep_reporting(&self) {
         let (mut network, mut firewall) = (self.network.clone(), self.firewall.clone());
         let (mut pressures, mut devices) = (self.pressures.clone(), self.devices.clone());
         let nodes = Api::<Node>::all(self.client.clone());
         let watched = Api::<Node>::all(for_watcher(&self.client));
-        let updates = watcher::watch_object(watched, &self.config.node_name).backoff(ApiBackoff::default());
+        let updates =
+            watcher::watch_object(watched, &self.config.node_name).backoff(ApiBackoff::default());
         let mut taken_for_dead = pin!(updates.filter(|node| {
-            if let Ok(Some(Node { metadata: ObjectMeta { name, labels, .. }, .. })) = node {
-                self.seen.lock().metadata =
-                    ObjectMeta { name: name.clone(), labels: labels.clone(), ..ObjectMeta::default() };
+            if let Ok(Some(Node {
+                metadata: ObjectMeta { name, labels, .. },
+                ..
+            })) = node
+            {
+                self.seen.lock().metadata = ObjectMeta {
+                    name: name.clone(),
+                    labels: labels.clone(),
+                    ..ObjectMeta::default()
+                };
             }
-            let is_unready = matches!(node, Ok(Some(node)) if !is_ready(node)) && !self.is_shutting_down();
+            let is_unready =
+                matches!(node, Ok(Some(node)) if !is_ready(node)) && !self.is_shutting_down();
             async move { is_unready }
         }));
         loop {
@@ -230,11 +284,14 @@ impl NodeReporter {
                 Ok(()) = pressures.changed() => {}
                 Ok(()) = devices.changed() => {}
             }
-            // Until it succeeds: nothing else would make the node ready again before the next interval.
+            // Until it succeeds: nothing else would make the node ready again before the next
+            // interval.
             let report = || async {
                 match self.report(&nodes).await {
                     // The Node was deleted although its machine is alive.
-                    Err(kube::Error::Api(status)) if status.code == 404 => self.try_register().await,
+                    Err(kube::Error::Api(status)) if status.code == 404 => {
+                        self.try_register().await
+                    }
                     result => result,
                 }
             };
@@ -252,19 +309,36 @@ impl NodeReporter {
             ("beta.kubernetes.io/arch", arch),
         ];
         let defaults = defaults.map(|(key, value)| (key.to_owned(), value.to_owned()));
-        defaults.into_iter().chain(self.config.labels.clone()).collect()
+        defaults
+            .into_iter()
+            .chain(self.config.labels.clone())
+            .collect()
     }
 
-    fn with_devices(&self, machine: &Allocatable, which: fn(&Count) -> usize) -> BTreeMap<String, Quantity> {
-        let amount = |(name, count): (&String, &Count)| (name.clone(), Quantity(which(count).to_string()));
-        amounts(machine).into_iter().chain(self.devices.borrow().iter().map(amount)).collect()
+    fn with_devices(
+        &self,
+        machine: &Allocatable,
+        which: fn(&Count) -> usize,
+    ) -> BTreeMap<String, Quantity> {
+        let amount =
+            |(name, count): (&String, &Count)| (name.clone(), Quantity(which(count).to_string()));
+        amounts(machine)
+            .into_iter()
+            .chain(self.devices.borrow().iter().map(amount))
+            .collect()
     }
 
     async fn status(&self, existing: Option<&NodeStatus>, now: Timestamp) -> NodeStatus {
         let mut images = self.images.list().await;
         images.sort_by_key(|image| std::cmp::Reverse(image.size_bytes));
         let image = |image: crate::image::Image| ContainerImage {
-            names: Some(image.repo_tags.into_iter().chain(image.repo_digests).collect()),
+            names: Some(
+                image
+                    .repo_tags
+                    .into_iter()
+                    .chain(image.repo_digests)
+                    .collect(),
+            ),
             size_bytes: i64::try_from(image.size_bytes).ok(),
         };
         NodeStatus {
@@ -280,10 +354,20 @@ impl NodeReporter {
                 now,
             )),
             daemon_endpoints: Some(NodeDaemonEndpoints {
-                kubelet_endpoint: Some(DaemonEndpoint { port: i32::from(self.port) }),
+                kubelet_endpoint: Some(DaemonEndpoint {
+                    port: i32::from(self.port),
+                }),
             }),
-            images: Some(images.into_iter().take(NODE_IMAGES_MAX).map(image).collect()),
-            features: Some(NodeFeatures { supplemental_groups_policy: Some(true) }),
+            images: Some(
+                images
+                    .into_iter()
+                    .take(NODE_IMAGES_MAX)
+                    .map(image)
+                    .collect(),
+            ),
+            features: Some(NodeFeatures {
+                supplemental_groups_policy: Some(true),
+            }),
             runtime_handlers: Some(runtime_handlers()),
             node_info: Some(machine::system_info()),
             ..NodeStatus::default()
@@ -308,12 +392,21 @@ impl OwnNode for NodeReporter {
 
     async fn read(self: Arc<Self>) -> Option<Node> {
         let nodes = Api::<Node>::all(self.client.clone());
-        tokio::time::timeout(NODE_READ_TIMEOUT, Box::pin(nodes.get(&self.config.node_name))).await.ok()?.ok()
+        tokio::time::timeout(
+            NODE_READ_TIMEOUT,
+            Box::pin(nodes.get(&self.config.node_name)),
+        )
+        .await
+        .ok()?
+        .ok()
     }
 }
 
 fn addresses(config: &AgentConfig) -> Vec<NodeAddress> {
-    let address = |type_: &str, address: String| NodeAddress { type_: type_.to_owned(), address };
+    let address = |type_: &str, address: String| NodeAddress {
+        type_: type_.to_owned(),
+        address,
+    };
     let mut addresses = vec![address("InternalIP", config.internal_address().to_string())];
     if config.internal_address() != config.address {
         addresses.push(address("ExternalIP", config.address.to_string()));
@@ -325,20 +418,41 @@ fn addresses(config: &AgentConfig) -> Vec<NodeAddress> {
 /// The Events that a new status causes.
 fn changes(old: &Node, new: &Node) -> impl Iterator<Item = Note> {
     let name = new.metadata.name.as_deref().unwrap_or_default();
-    let note = |is_warning, reason, message| Note { is_warning, reason, message, field_path: None };
-    let boot =
-        |node: &Node| Some(node.status.as_ref()?.node_info.as_ref()?.boot_id.clone()).filter(|id| !id.is_empty());
+    let note = |is_warning, reason, message| Note {
+        is_warning,
+        reason,
+        message,
+        field_path: None,
+    };
+    let boot = |node: &Node| {
+        Some(node.status.as_ref()?.node_info.as_ref()?.boot_id.clone()).filter(|id| !id.is_empty())
+    };
     let rebooted = boot(old).zip(boot(new)).filter(|(old, new)| old != new);
-    let rebooted =
-        rebooted.map(|(_, id)| note(true, "Rebooted", format!("Node {name} has been rebooted, boot id: {id}")));
-    let ready = (is_ready(new) && !is_ready(old))
-        .then(|| note(false, "NodeReady", format!("Node {name} status is now: NodeReady")));
+    let rebooted = rebooted.map(|(_, id)| {
+        note(
+            true,
+            "Rebooted",
+            format!("Node {name} has been rebooted, boot id: {id}"),
+        )
+    });
+    let ready = (is_ready(new) && !is_ready(old)).then(|| {
+        note(
+            false,
+            "NodeReady",
+            format!("Node {name} status is now: NodeReady"),
+        )
+    });
     rebooted.into_iter().chain(ready)
 }
 
 fn is_ready(node: &Node) -> bool {
-    let conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
-    conditions.into_iter().any(|condition| condition.type_ == "Ready" && condition.status == "True")
+    let conditions = node
+        .status
+        .iter()
+        .flat_map(|status| status.conditions.iter().flatten());
+    conditions
+        .into_iter()
+        .any(|condition| condition.type_ == "Ready" && condition.status == "True")
 }
 
 fn amounts(allocatable: &Allocatable) -> BTreeMap<String, Quantity> {
@@ -350,15 +464,22 @@ fn amounts(allocatable: &Allocatable) -> BTreeMap<String, Quantity> {
     let amounts = [
         ("cpu", cpu),
         ("memory", format!("{}Ki", allocatable.memory_bytes / 1024)),
-        ("ephemeral-storage", format!("{}Ki", allocatable.ephemeral_storage_bytes / 1024)),
+        (
+            "ephemeral-storage",
+            format!("{}Ki", allocatable.ephemeral_storage_bytes / 1024),
+        ),
         ("pods", allocatable.pods.to_string()),
         ("hugepages-1Gi", "0".to_owned()),
         ("hugepages-2Mi", "0".to_owned()),
     ];
-    amounts.into_iter().map(|(name, amount)| (name.to_owned(), Quantity(amount))).collect()
+    amounts
+        .into_iter()
+        .map(|(name, amount)| (name.to_owned(), Quantity(amount)))
+        .collect()
 }
 
-/// The conditions of a kubelet and those of its network, plus the existing ones of other components.
+/// The conditions of a kubelet and those of its network, plus the existing ones of other
+/// components.
 fn conditions(
     existing: Option<&NodeStatus>,
     network: &Outcome,
@@ -367,40 +488,82 @@ fn conditions(
     is_shutting_down: bool,
     now: Timestamp,
 ) -> Vec<NodeCondition> {
-    let existing = existing.and_then(|status| status.conditions.clone()).unwrap_or_default();
+    let existing = existing
+        .and_then(|status| status.conditions.clone())
+        .unwrap_or_default();
     let network = network.as_ref().map(|outcome| match outcome {
-        Ok(()) => ("NetworkUnavailable", "False", "RouteCreated", "the node has routes to the pods of all others"),
+        Ok(()) => (
+            "NetworkUnavailable",
+            "False",
+            "RouteCreated",
+            "the node has routes to the pods of all others",
+        ),
         Err(why) => ("NetworkUnavailable", "True", "NoRouteCreated", why.as_str()),
     });
-    let was_blocked = existing.iter().any(|condition| condition.type_ == FIREWALL_CONDITION);
+    let was_blocked = existing
+        .iter()
+        .any(|condition| condition.type_ == FIREWALL_CONDITION);
     let firewall = match firewall {
         Some(remedy) => Some((FIREWALL_CONDITION, "True", "NoRuleForPods", remedy.as_str())),
-        None => was_blocked.then_some((FIREWALL_CONDITION, "False", "FirewallOpen", "the firewall lets pods pass")),
+        None => was_blocked.then_some((
+            FIREWALL_CONDITION,
+            "False",
+            "FirewallOpen",
+            "the firewall lets pods pass",
+        )),
     };
     let pressure = |pressure: Pressure| {
         let is_present = pressures.contains(&pressure);
-        let Texts { reason, message, .. } = pressure.texts(is_present);
-        (pressure.condition(), if is_present { "True" } else { "False" }, reason, message)
+        let Texts {
+            reason, message, ..
+        } = pressure.texts(is_present);
+        (
+            pressure.condition(),
+            if is_present { "True" } else { "False" },
+            reason,
+            message,
+        )
     };
     let ready = if is_shutting_down {
         ("Ready", "False", "KubeletNotReady", "node is shutting down")
     } else {
-        ("Ready", "True", "KubeletReady", "kubelet is posting ready status")
+        (
+            "Ready",
+            "True",
+            "KubeletReady",
+            "kubelet is posting ready status",
+        )
     };
-    let own: Vec<_> = Pressure::ALL.map(pressure).into_iter().chain([ready]).chain(network).chain(firewall).collect();
+    let own: Vec<_> = Pressure::ALL
+        .map(pressure)
+        .into_iter()
+        .chain([ready])
+        .chain(network)
+        .chain(firewall)
+        .collect();
     let condition = |(type_, status, reason, message): (&str, &str, &str, &str)| {
-        let before = existing.iter().find(|condition| condition.type_ == type_ && condition.status == status);
+        let before = existing
+            .iter()
+            .find(|condition| condition.type_ == type_ && condition.status == status);
         NodeCondition {
             type_: type_.to_owned(),
             status: status.to_owned(),
             reason: Some(reason.to_owned()),
             message: Some(message.to_owned()),
             last_heartbeat_time: Some(Time(now)),
-            last_transition_time: before.and_then(|before| before.last_transition_time.clone()).or(Some(Time(now))),
+            last_transition_time: before
+                .and_then(|before| before.last_transition_time.clone())
+                .or(Some(Time(now))),
         }
     };
     let mut out: Vec<NodeCondition> = own.iter().copied().map(condition).collect();
-    let of_others = |condition: &NodeCondition| own.iter().all(|(type_, ..)| condition.type_ != *type_);
-    out.extend(existing.iter().filter(|condition| of_others(condition)).cloned());
+    let of_others =
+        |condition: &NodeCondition| own.iter().all(|(type_, ..)| condition.type_ != *type_);
+    out.extend(
+        existing
+            .iter()
+            .filter(|condition| of_others(condition))
+            .cloned(),
+    );
     out
 }

@@ -1,6 +1,7 @@
 //! Resource usage of a node and its pods, in the kubelet's formats.
 //!
-//! The kernel counts CPU time, so current usage is the difference between two samples. [`crate::node::usage::driver`] takes them.
+//! The kernel counts CPU time, so current usage is the difference between two samples.
+//! [`crate::node::usage::driver`] takes them.
 
 pub(crate) mod driver;
 pub(crate) mod metrics;
@@ -52,8 +53,14 @@ pub(crate) struct Report {
 
 /// The sample to compare the current one with: the newest that is old enough, otherwise the oldest.
 pub(crate) fn base(samples: &[Arc<Sample>], now: Timestamp) -> Option<Arc<Sample>> {
-    let is_old_enough = |sample: &&Arc<Sample>| now.duration_since(sample.at).unsigned_abs() >= USAGE_WINDOW_MIN;
-    samples.iter().rev().find(is_old_enough).or(samples.first()).cloned()
+    let is_old_enough =
+        |sample: &&Arc<Sample>| now.duration_since(sample.at).unsigned_abs() >= USAGE_WINDOW_MIN;
+    samples
+        .iter()
+        .rev()
+        .find(is_old_enough)
+        .or(samples.first())
+        .cloned()
 }
 
 /// CPU time at an earlier moment.
@@ -66,9 +73,13 @@ struct Earlier {
 impl Report {
     /// `/stats/summary`, with the fields that are known.
     ///
-    /// `window` is an addition: the time over which `usageNanoCores` is the average. API servers publish it.
+    /// `window` is an addition: the time over which `usageNanoCores` is the average. API servers
+    /// publish it.
     pub(crate) fn summary(&self) -> Value {
-        let earlier = self.base.as_ref().map(|base| Earlier { at: base.at, cpu_ns: base.node.cpu_ns });
+        let earlier = self.base.as_ref().map(|base| Earlier {
+            at: base.at,
+            cpu_ns: base.node.cpu_ns,
+        });
         let mut node = self.stats(&self.current.node, earlier);
         node["nodeName"] = self.node_name.as_str().into();
         let pods: Vec<Value> = self.current.pods.iter().map(|pod| self.pod(pod)).collect();
@@ -76,19 +87,31 @@ impl Report {
     }
 
     fn pod(&self, pod: &PodAccount) -> Value {
-        let before = self.base.iter().flat_map(|base| &base.pods).find(|before| before.total.id == pod.total.id);
+        let before = self
+            .base
+            .iter()
+            .flat_map(|base| &base.pods)
+            .find(|before| before.total.id == pod.total.id);
         let containers: Vec<Value> = (pod.containers.iter())
             .map(|container| {
-                let before = before.and_then(|pod| pod.containers.iter().find(|before| before.id == container.id));
+                let before = before.and_then(|pod| {
+                    pod.containers
+                        .iter()
+                        .find(|before| before.id == container.id)
+                });
                 let mut stats = self.stats(&container.usage, Some(self.earlier(container, before)));
                 stats["name"] = container.name.as_str().into();
                 stats["startTime"] = container.started_at.to_string().into();
                 stats
             })
             .collect();
-        let mut stats = self.stats(&pod.total.usage, Some(self.earlier(&pod.total, before.map(|pod| &pod.total))));
+        let mut stats = self.stats(
+            &pod.total.usage,
+            Some(self.earlier(&pod.total, before.map(|pod| &pod.total))),
+        );
         stats["process_stats"] = json!({"process_count": pod.total.usage.processes});
-        stats["podRef"] = json!({"name": pod.total.name, "namespace": pod.namespace, "uid": pod.total.id});
+        stats["podRef"] =
+            json!({"name": pod.total.name, "namespace": pod.namespace, "uid": pod.total.id});
         stats["startTime"] = pod.total.started_at.to_string().into();
         stats["containers"] = containers.into();
         stats
@@ -97,8 +120,14 @@ impl Report {
     /// What started after the earlier sample had used nothing when it started.
     fn earlier(&self, account: &Account, before: Option<&Account>) -> Earlier {
         match (before, &self.base) {
-            (Some(before), Some(base)) => Earlier { at: base.at, cpu_ns: before.usage.cpu_ns },
-            _ => Earlier { at: account.started_at, cpu_ns: 0 },
+            (Some(before), Some(base)) => Earlier {
+                at: base.at,
+                cpu_ns: before.usage.cpu_ns,
+            },
+            _ => Earlier {
+                at: account.started_at,
+                cpu_ns: 0,
+            },
         }
     }
 
@@ -111,7 +140,12 @@ impl Report {
                 "rssBytes": usage.rss_bytes,
             },
         });
-        let window = earlier.map(|earlier| (earlier, self.current.at.duration_since(earlier.at).as_millis()));
+        let window = earlier.map(|earlier| {
+            (
+                earlier,
+                self.current.at.duration_since(earlier.at).as_millis(),
+            )
+        });
         // Start times have whole seconds, so a shorter window could be far off.
         if let Some((earlier, window_ms)) = window.filter(|(_, window_ms)| *window_ms >= 1000) {
             let used_ns = u128::from(usage.cpu_ns.saturating_sub(earlier.cpu_ns));
@@ -150,8 +184,16 @@ mod tests {
             started_at: at(pod_started),
             usage: used(cpu_s),
         };
-        let pod = PodAccount { namespace: "ns".into(), total: account("p"), containers: vec![account("c")] };
-        Sample { at: at(second), node: used(cpu_s * 2), pods: vec![pod] }
+        let pod = PodAccount {
+            namespace: "ns".into(),
+            total: account("p"),
+            containers: vec![account("c")],
+        };
+        Sample {
+            at: at(second),
+            node: used(cpu_s * 2),
+            pods: vec![pod],
+        }
     }
 
     #[test]
@@ -163,14 +205,32 @@ mod tests {
         };
         let rates = |report: &Report| {
             let summary = report.summary();
-            let of = |path: &str| summary.pointer(path).and_then(Value::as_u64).map(|nano| nano / 1_000_000);
+            let of = |path: &str| {
+                summary
+                    .pointer(path)
+                    .and_then(Value::as_u64)
+                    .map(|nano| nano / 1_000_000)
+            };
             let container = of("/pods/0/containers/0/cpu/usageNanoCores");
             assert_eq!(of("/pods/0/cpu/usageNanoCores"), container);
-            (of("/node/cpu/usageNanoCores"), container, summary["pods"][0]["window"].clone())
+            (
+                of("/node/cpu/usageNanoCores"),
+                container,
+                summary["pods"][0]["window"].clone(),
+            )
         };
-        assert_eq!(rates(&report(Some(sample(10, 5, 5)))), (Some(1000), Some(500), json!("10.000s")));
-        let without_pods = Sample { pods: Vec::new(), ..sample(10, 5, 5) };
-        assert_eq!(rates(&report(Some(without_pods))), (Some(1000), Some(2000), json!("5.000s")));
+        assert_eq!(
+            rates(&report(Some(sample(10, 5, 5)))),
+            (Some(1000), Some(500), json!("10.000s"))
+        );
+        let without_pods = Sample {
+            pods: Vec::new(),
+            ..sample(10, 5, 5)
+        };
+        assert_eq!(
+            rates(&report(Some(without_pods))),
+            (Some(1000), Some(2000), json!("5.000s"))
+        );
         assert_eq!(rates(&report(None)), (None, Some(2000), json!("5.000s")));
     }
 
@@ -178,7 +238,11 @@ mod tests {
     fn the_base_is_the_newest_sample_that_is_old_enough() {
         let samples = [Arc::new(sample(0, 0, 0)), Arc::new(sample(15, 0, 0))];
         for (now, expected) in [(16, 0), (19, 0), (20, 15), (29, 15)] {
-            assert_eq!(base(&samples, at(now)).unwrap().at, at(expected), "at {now}");
+            assert_eq!(
+                base(&samples, at(now)).unwrap().at,
+                at(expected),
+                "at {now}"
+            );
         }
         assert_eq!(base(&samples[1..], at(16)).unwrap().at, at(15));
         assert!(base(&[], at(0)).is_none());
@@ -193,7 +257,10 @@ mod tests {
             "node_cpu_usage_seconds_total 20 1000020000",
             "# TYPE node_memory_working_set_bytes gauge",
         ] {
-            assert!(text.lines().any(|found| found == line), "{line} is missing in\n{text}");
+            assert!(
+                text.lines().any(|found| found == line),
+                "{line} is missing in\n{text}"
+            );
         }
     }
 }

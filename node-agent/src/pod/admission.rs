@@ -1,6 +1,7 @@
 //! Checks whether the node can run a pod that was bound to it.
 //!
-//! The scheduler's view may have been stale, or the pod may have been bound by hand. A pod that is resized needs room again.
+//! The scheduler's view may have been stale, or the pod may have been bound by hand. A pod that is
+//! resized needs room again.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -51,11 +52,15 @@ pub(crate) struct Grant {
 }
 
 impl Grant {
-    /// Grants what the pod asks for, if there is room beside what other pods have `used`. Returns the pod with what it has
-    /// been granted.
+    /// Grants what the pod asks for, if there is room beside what other pods have `used`. Returns
+    /// the pod with what it has been granted.
     pub(crate) fn update(&mut self, pod: Arc<Pod>, used: Usage, node: &Allocatable) -> Arc<Pod> {
         let wanted = Allocation::of(&pod);
-        let shortage = if wanted == self.allocation { None } else { shortage(Usage::of(&pod), used, node) };
+        let shortage = if wanted == self.allocation {
+            None
+        } else {
+            shortage(Usage::of(&pod), used, node)
+        };
         self.deferred = shortage.map(|(_, why)| (pod.clone(), why));
         if self.deferred.is_none() {
             self.allocation = wanted;
@@ -79,46 +84,87 @@ pub(crate) fn other_node(pod: &Pod, node: &Node) -> Option<(&'static str, String
     (!affinity::accepts(pod, node)).then(|| ("NodeAffinity", message.to_owned()))
 }
 
-/// Reason and message for a pod with a sysctl that is neither safe nor `allowed`. Patterns may end in `*`.
+/// Reason and message for a pod with a sysctl that is neither safe nor `allowed`. Patterns may end
+/// in `*`.
 pub(crate) fn forbidden_sysctl(pod: &Pod, allowed: &[String]) -> Option<(&'static str, String)> {
     let is_allowed = |name: &str| {
         let name = name.replace('/', ".");
-        let patterns = SAFE_SYSCTLS.iter().map(|(safe, _)| *safe).chain(allowed.iter().map(String::as_str));
+        let patterns = SAFE_SYSCTLS
+            .iter()
+            .map(|(safe, _)| *safe)
+            .chain(allowed.iter().map(String::as_str));
         let mut dotted = patterns.map(|pattern| pattern.replace('/', "."));
-        dotted.any(|pattern| pattern.strip_suffix('*').map_or(pattern == name, |prefix| name.starts_with(prefix)))
+        dotted.any(|pattern| {
+            pattern
+                .strip_suffix('*')
+                .map_or(pattern == name, |prefix| name.starts_with(prefix))
+        })
     };
-    let sysctls = pod.spec.as_ref()?.security_context.as_ref()?.sysctls.as_ref()?;
-    let name = &sysctls.iter().find(|sysctl| !is_allowed(&sysctl.name))?.name;
-    let message = format!("Pod was rejected: forbidden sysctl: {name:?} not allowlisted by --allowed-unsafe-sysctls");
+    let sysctls = pod
+        .spec
+        .as_ref()?
+        .security_context
+        .as_ref()?
+        .sysctls
+        .as_ref()?;
+    let name = &sysctls
+        .iter()
+        .find(|sysctl| !is_allowed(&sysctl.name))?
+        .name;
+    let message = format!(
+        "Pod was rejected: forbidden sysctl: {name:?} not allowlisted by --allowed-unsafe-sysctls"
+    );
     Some(("SysctlForbidden", message))
 }
 
 /// Reason and message for a pod that wants a `hostPort` of one of the `others`.
-pub(crate) fn port_conflict(pod: &Pod, others: impl FnOnce() -> Vec<Pod>) -> Option<(&'static str, String)> {
+pub(crate) fn port_conflict(
+    pod: &Pod,
+    others: impl FnOnce() -> Vec<Pod>,
+) -> Option<(&'static str, String)> {
     // Indexed, because a pod can list tens of thousands.
     let mut wanted: HashMap<_, HashSet<_>> = HashMap::new();
     for port in host_ports(pod) {
-        wanted.entry((port.host_port, port.protocol.clone())).or_default().insert(host_ip(port));
+        wanted
+            .entry((port.host_port, port.protocol.clone()))
+            .or_default()
+            .insert(host_ip(port));
     }
     if wanted.is_empty() {
         return None;
     }
     let collides = |taken: &&ContainerPort| {
-        let (ips, ip) = (wanted.get(&(taken.host_port, taken.protocol.clone())), host_ip(taken));
+        let (ips, ip) = (
+            wanted.get(&(taken.host_port, taken.protocol.clone())),
+            host_ip(taken),
+        );
         ips.is_some_and(|ips| ip.is_none() || ips.contains(&None) || ips.contains(&ip))
     };
-    let port = others().iter().flat_map(host_ports).find(collides)?.host_port?;
-    Some(("NodePorts", format!("Pod was rejected: another pod has the hostPort {port}")))
+    let port = others()
+        .iter()
+        .flat_map(host_ports)
+        .find(collides)?
+        .host_port?;
+    Some((
+        "NodePorts",
+        format!("Pod was rejected: another pod has the hostPort {port}"),
+    ))
 }
 
 /// `None` is every address of the node.
 fn host_ip(port: &ContainerPort) -> Option<&str> {
-    port.host_ip.as_deref().filter(|ip| !matches!(*ip, "" | "0.0.0.0"))
+    port.host_ip
+        .as_deref()
+        .filter(|ip| !matches!(*ip, "" | "0.0.0.0"))
 }
 
 /// The host ports of main containers and sidecars.
 fn host_ports(pod: &Pod) -> Vec<&ContainerPort> {
-    let containers = pod.spec.iter().flat_map(containers_of).filter(|(kind, _)| *kind != ContainerKind::Init);
+    let containers = pod
+        .spec
+        .iter()
+        .flat_map(containers_of)
+        .filter(|(kind, _)| *kind != ContainerKind::Init);
     containers
         .flat_map(|(_, container)| container.ports.iter().flatten())
         .filter(|port| port.host_port > Some(0))
@@ -126,19 +172,35 @@ fn host_ports(pod: &Pod) -> Vec<&ContainerPort> {
 }
 
 /// Reason and message of the rejection; `None` if the pod fits.
-pub(crate) fn rejection(pod: Usage, used: Usage, node: &Allocatable) -> Option<(&'static str, String)> {
+pub(crate) fn rejection(
+    pod: Usage,
+    used: Usage,
+    node: &Allocatable,
+) -> Option<(&'static str, String)> {
     shortage(pod, used, node).map(|(reason, why)| (reason, format!("Pod was rejected: {why}")))
 }
 
 fn shortage(pod: Usage, used: Usage, node: &Allocatable) -> Option<(&'static str, String)> {
     let checks = [
         ("OutOfpods", "pods", pod.pods, used.pods, node.pods),
-        ("OutOfcpu", "cpu", pod.cpu_milli, used.cpu_milli, node.cpu_milli),
-        ("OutOfmemory", "memory", pod.memory_bytes, used.memory_bytes, node.memory_bytes),
+        (
+            "OutOfcpu",
+            "cpu",
+            pod.cpu_milli,
+            used.cpu_milli,
+            node.cpu_milli,
+        ),
+        (
+            "OutOfmemory",
+            "memory",
+            pod.memory_bytes,
+            used.memory_bytes,
+            node.memory_bytes,
+        ),
     ];
-    let full = checks
-        .into_iter()
-        .find(|(.., requested, used, capacity)| *requested > 0 && requested.saturating_add(*used) > *capacity);
+    let full = checks.into_iter().find(|(.., requested, used, capacity)| {
+        *requested > 0 && requested.saturating_add(*used) > *capacity
+    });
     full.map(|(reason, resource, requested, used, capacity)| {
         let why = format!(
             "Node didn't have enough resource: {resource}, requested: {requested}, used: {used}, capacity: {capacity}"
@@ -155,26 +217,79 @@ mod tests {
 
     #[test]
     fn pods_that_exceed_the_allocatable_resources_are_rejected() {
-        let node = Allocatable { cpu_milli: 2000, memory_bytes: 100, pods: 2, ..Allocatable::default() };
-        let pod = Usage { cpu_milli: 500, memory_bytes: 0, pods: 1 };
-        assert_eq!(rejection(pod, Usage { cpu_milli: 1500, memory_bytes: 500, pods: 1 }, &node), None);
-        let (reason, message) = rejection(pod, Usage { cpu_milli: 1501, memory_bytes: 0, pods: 1 }, &node).unwrap();
+        let node = Allocatable {
+            cpu_milli: 2000,
+            memory_bytes: 100,
+            pods: 2,
+            ..Allocatable::default()
+        };
+        let pod = Usage {
+            cpu_milli: 500,
+            memory_bytes: 0,
+            pods: 1,
+        };
+        assert_eq!(
+            rejection(
+                pod,
+                Usage {
+                    cpu_milli: 1500,
+                    memory_bytes: 500,
+                    pods: 1
+                },
+                &node
+            ),
+            None
+        );
+        let (reason, message) = rejection(
+            pod,
+            Usage {
+                cpu_milli: 1501,
+                memory_bytes: 0,
+                pods: 1,
+            },
+            &node,
+        )
+        .unwrap();
         assert_eq!(reason, "OutOfcpu");
         assert_eq!(
             message,
             "Pod was rejected: Node didn't have enough resource: cpu, requested: 500, used: 1501, capacity: 2000"
         );
-        assert_eq!(rejection(pod, Usage { pods: 2, ..Usage::default() }, &node).unwrap().0, "OutOfpods");
+        assert_eq!(
+            rejection(
+                pod,
+                Usage {
+                    pods: 2,
+                    ..Usage::default()
+                },
+                &node
+            )
+            .unwrap()
+            .0,
+            "OutOfpods"
+        );
     }
 
     #[test]
     fn a_resize_waits_for_room() {
-        let node = Allocatable { cpu_milli: 2000, memory_bytes: 1000, pods: 10, ..Allocatable::default() };
+        let node = Allocatable {
+            cpu_milli: 2000,
+            memory_bytes: 1000,
+            pods: 10,
+            ..Allocatable::default()
+        };
         let pod = |cpu: &str| -> Arc<Pod> {
             let containers = json!([{"name": "c", "resources": {"requests": {"cpu": cpu}}}]);
-            Arc::new(serde_json::from_value(json!({"metadata": {}, "spec": {"containers": containers}})).unwrap())
+            Arc::new(
+                serde_json::from_value(json!({"metadata": {}, "spec": {"containers": containers}}))
+                    .unwrap(),
+            )
         };
-        let used = |cpu_milli| Usage { cpu_milli, memory_bytes: 0, pods: 1 };
+        let used = |cpu_milli| Usage {
+            cpu_milli,
+            memory_bytes: 0,
+            pods: 1,
+        };
         let mut grant = Grant::default();
         assert_eq!(grant.update(pod("1"), used(1000), &node), pod("1"));
         // The pod keeps what it has.

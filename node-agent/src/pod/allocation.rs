@@ -1,5 +1,5 @@
-//! The requests and limits that the node has granted to a pod and its containers. They differ from the spec while a resize
-//! waits.
+//! The requests and limits that the node has granted to a pod and its containers. They differ from
+//! the spec while a resize waits.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,11 +19,21 @@ impl Allocation {
     /// What the pod asks for.
     pub(crate) fn of(pod: &Pod) -> Self {
         let spec = pod.spec.iter();
-        let containers = spec.flat_map(|spec| spec.init_containers.iter().flatten().chain(&spec.containers));
+        let containers = spec.flat_map(|spec| {
+            spec.init_containers
+                .iter()
+                .flatten()
+                .chain(&spec.containers)
+        });
         Self {
             pod: pod.spec.as_ref().and_then(|spec| spec.resources.clone()),
             containers: containers
-                .map(|each| (each.name.clone(), each.resources.clone().unwrap_or_default()))
+                .map(|each| {
+                    (
+                        each.name.clone(),
+                        each.resources.clone().unwrap_or_default(),
+                    )
+                })
                 .collect(),
         }
     }
@@ -31,9 +41,18 @@ impl Allocation {
     /// What a previous agent has reported that the pod and its containers have.
     pub(crate) fn reported(pod: &Pod) -> Self {
         let mut allocation = Self::of(pod);
-        let Some(status) = &pod.status else { return allocation };
-        for status in [&status.init_container_statuses, &status.container_statuses].into_iter().flatten().flatten() {
-            if let (Some(has), Some(resources)) = (&status.resources, allocation.containers.get_mut(&status.name)) {
+        let Some(status) = &pod.status else {
+            return allocation;
+        };
+        for status in [&status.init_container_statuses, &status.container_statuses]
+            .into_iter()
+            .flatten()
+            .flatten()
+        {
+            if let (Some(has), Some(resources)) = (
+                &status.resources,
+                allocation.containers.get_mut(&status.name),
+            ) {
                 (resources.requests, resources.limits) = (has.requests.clone(), has.limits.clone());
             }
         }
@@ -51,7 +70,12 @@ impl Allocation {
         }
         if let Some(spec) = &mut Arc::make_mut(&mut pod).spec {
             spec.resources.clone_from(&self.pod);
-            for container in spec.init_containers.iter_mut().flatten().chain(&mut spec.containers) {
+            for container in spec
+                .init_containers
+                .iter_mut()
+                .flatten()
+                .chain(&mut spec.containers)
+            {
                 if let Some(resources) = self.containers.get(&container.name) {
                     container.resources = Some(resources.clone());
                 }
@@ -62,12 +86,17 @@ impl Allocation {
 }
 
 /// The status also has the containers' sums of what the pod does not name, which are left out.
-fn take_reported(own: &mut Option<BTreeMap<String, Quantity>>, reported: Option<&BTreeMap<String, Quantity>>) {
+fn take_reported(
+    own: &mut Option<BTreeMap<String, Quantity>>,
+    reported: Option<&BTreeMap<String, Quantity>>,
+) {
     let Some(own) = own else { return };
     for name in ["cpu", "memory"] {
         if own.remove(name).is_some() {
             own.extend(
-                reported.and_then(|reported| reported.get(name)).map(|amount| (name.to_owned(), amount.clone())),
+                reported
+                    .and_then(|reported| reported.get(name))
+                    .map(|amount| (name.to_owned(), amount.clone())),
             );
         }
     }
@@ -83,8 +112,12 @@ mod tests {
     fn a_restarted_agent_finds_a_resize_of_the_whole_pod() {
         let spec = json!({"containers": [], "resources": {"requests": {"cpu": "2"}, "limits": {"cpu": "3"}}});
         let status = json!({"resources": {"requests": {"cpu": "1", "memory": "1Mi"}}});
-        let pod: Arc<Pod> = Arc::new(serde_json::from_value(json!({"spec": spec, "status": status})).unwrap());
+        let pod: Arc<Pod> =
+            Arc::new(serde_json::from_value(json!({"spec": spec, "status": status})).unwrap());
         let granted = Allocation::reported(&pod).apply(pod.clone());
-        assert_eq!(json!(granted)["spec"]["resources"], json!({"requests": {"cpu": "1"}, "limits": {}}));
+        assert_eq!(
+            json!(granted)["spec"]["resources"],
+            json!({"requests": {"cpu": "1"}, "limits": {}})
+        );
     }
 }

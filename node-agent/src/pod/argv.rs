@@ -1,4 +1,5 @@
-//! Combines a pod's `command` and `args` with the image's ENTRYPOINT and CMD into the container's argv.
+//! Combines a pod's `command` and `args` with the image's ENTRYPOINT and CMD into the container's
+//! argv.
 
 use crate::spec::environment::{Budget, TooLarge, expand};
 
@@ -10,8 +11,8 @@ pub(crate) enum ArgvError {
     TooLarge(#[from] TooLarge),
 }
 
-/// `command` replaces both ENTRYPOINT and CMD, `args` alone only CMD. `environment` is the container's final
-/// environment.
+/// `command` replaces both ENTRYPOINT and CMD, `args` alone only CMD. `environment` is the
+/// container's final environment.
 pub(crate) fn resolve(
     command: Option<&[String]>,
     args: Option<&[String]>,
@@ -21,9 +22,17 @@ pub(crate) fn resolve(
 ) -> Result<Vec<String>, ArgvError> {
     let mut budget = Budget::default();
     let mut expanded = |words: &[String]| -> Result<Vec<String>, TooLarge> {
-        let lookup =
-            |name: &str| environment.iter().rev().find(|(key, _)| key == name).map(|(_, value)| value.as_str());
-        words.iter().map(|word| expand(word, lookup, &mut budget)).collect()
+        let lookup = |name: &str| {
+            environment
+                .iter()
+                .rev()
+                .find(|(key, _)| key == name)
+                .map(|(_, value)| value.as_str())
+        };
+        words
+            .iter()
+            .map(|word| expand(word, lookup, &mut budget))
+            .collect()
     };
     // What older builders store for `ENTRYPOINT [""]`, which resets that of the base image.
     let entrypoint = if entrypoint == [""] { &[] } else { entrypoint };
@@ -34,7 +43,11 @@ pub(crate) fn resolve(
         (None, Some(args)) => [entrypoint.to_vec(), expanded(args)?].concat(),
         (None, None) => [entrypoint, cmd].concat(),
     };
-    if argv.is_empty() { Err(ArgvError::NoCommand) } else { Ok(argv) }
+    if argv.is_empty() {
+        Err(ArgvError::NoCommand)
+    } else {
+        Ok(argv)
+    }
 }
 
 #[cfg(test)]
@@ -45,10 +58,26 @@ mod tests {
         text.split_whitespace().map(str::to_owned).collect()
     }
 
-    fn check(command: &str, args: &str, entrypoint: &str, cmd: &str, expected: Result<&str, ArgvError>) {
+    fn check(
+        command: &str,
+        args: &str,
+        entrypoint: &str,
+        cmd: &str,
+        expected: Result<&str, ArgvError>,
+    ) {
         let environment = [("A".to_owned(), "alpha".to_owned())];
-        let found = resolve(Some(&words(command)), Some(&words(args)), &words(entrypoint), &words(cmd), &environment);
-        assert_eq!(found, expected.map(words), "{command} | {args} | {entrypoint} | {cmd}");
+        let found = resolve(
+            Some(&words(command)),
+            Some(&words(args)),
+            &words(entrypoint),
+            &words(cmd),
+            &environment,
+        );
+        assert_eq!(
+            found,
+            expected.map(words),
+            "{command} | {args} | {entrypoint} | {cmd}"
+        );
     }
 
     #[test]
@@ -59,12 +88,21 @@ mod tests {
         check("run", "arg", "/entry", "cmd", Ok("run arg"));
         check("", "", "", "cmd", Ok("cmd"));
         check("", "", "", "", Err(ArgvError::NoCommand));
-        assert_eq!(resolve(None, None, &[String::new()], &words("cmd"), &[]), Ok(words("cmd")));
+        assert_eq!(
+            resolve(None, None, &[String::new()], &words("cmd"), &[]),
+            Ok(words("cmd"))
+        );
     }
 
     #[test]
     fn only_arguments_from_the_pod_are_expanded() {
-        check("$(A)", "$(A) $(B) $$(A)", "", "", Ok("alpha alpha $(B) $(A)"));
+        check(
+            "$(A)",
+            "$(A) $(B) $$(A)",
+            "",
+            "",
+            Ok("alpha alpha $(B) $(A)"),
+        );
         check("", "", "$(A)", "$(A)", Ok("$(A) $(A)"));
     }
 }

@@ -1,7 +1,7 @@
 //! Delays before restarts of crashing containers, image pulls and other retries.
 //!
-//! [`Backoff`] starts at 10 s, doubles up to 5 min and resets after 10 min without a new attempt. [`Retry`] has shorter
-//! delays, for failures that are likely to be transient.
+//! [`Backoff`] starts at 10 s, doubles up to 5 min and resets after 10 min without a new attempt.
+//! [`Retry`] has shorter delays, for failures that are likely to be transient.
 
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use kontiki_rules::backoff;
@@ -23,17 +23,26 @@ impl Backoff {
 
     pub fn delay(&self) -> SignedDuration {
         let delays = backoff::Backoff::new(BACKOFF_FIRST, BACKOFF_MAX);
-        self.attempts.checked_sub(1).map_or(SignedDuration::ZERO, |doublings| signed(delays.delay(doublings)))
+        self.attempts
+            .checked_sub(1)
+            .map_or(SignedDuration::ZERO, |doublings| {
+                signed(delays.delay(doublings))
+            })
     }
 
     /// Counts an attempt, which increases the next delay.
     pub fn step(&mut self, now: Timestamp) {
-        self.attempts = if self.is_expired(now) { 1 } else { self.attempts.saturating_add(1) };
+        self.attempts = if self.is_expired(now) {
+            1
+        } else {
+            self.attempts.saturating_add(1)
+        };
         self.updated = Some(now);
     }
 
     fn is_expired(&self, now: Timestamp) -> bool {
-        self.updated.is_none_or(|updated| now.duration_since(updated) > signed(BACKOFF_MAX * 2))
+        self.updated
+            .is_none_or(|updated| now.duration_since(updated) > signed(BACKOFF_MAX * 2))
     }
 }
 

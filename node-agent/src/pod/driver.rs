@@ -1,7 +1,7 @@
 //! Carries out what the rest of [`crate::pod`] decides.
 //!
-//! `pods` watches the pods of this node and runs a [`worker`] for each. A worker reaches the API, the images and the
-//! runtime through the traits of [`context`].
+//! `pods` watches the pods of this node and runs a [`worker`] for each. A worker reaches the API,
+//! the images and the runtime through the traits of [`context`].
 
 pub(crate) mod api;
 pub mod context;

@@ -16,8 +16,14 @@ mod tests {
 
     #[test]
     fn durations_are_formatted_like_go() {
-        let cases =
-            [(0, "0s"), (250, "250ms"), (1200, "1.2s"), (10_000, "10s"), (160_000, "2m40s"), (3_600_001, "1h0m0.001s")];
+        let cases = [
+            (0, "0s"),
+            (250, "250ms"),
+            (1200, "1.2s"),
+            (10_000, "10s"),
+            (160_000, "2m40s"),
+            (3_600_001, "1h0m0.001s"),
+        ];
         for (millis, expected) in cases {
             assert_eq!(go_duration(SignedDuration::from_millis(millis)), expected);
         }

@@ -1,7 +1,8 @@
 //! Reads container logs in CRI format and converts them to the output of `kubectl logs`.
 //!
-//! A line is `<RFC 3339 time> <stdout|stderr> <F|P> <text>`. The tag `P` marks a partial line, which the next one
-//! continues. Following uses inotify, and ends at end of file once the container has exited.
+//! A line is `<RFC 3339 time> <stdout|stderr> <F|P> <text>`. The tag `P` marks a partial line,
+//! which the next one continues. Following uses inotify, and ends at end of file once the container
+//! has exited.
 
 use std::fs::File;
 use std::io::{self, Read as _, Seek as _, SeekFrom};
@@ -44,7 +45,12 @@ pub(crate) struct Filter {
 impl Filter {
     pub(crate) fn new(options: LogOptions) -> Self {
         let bytes_left = options.limit_bytes.unwrap_or(u64::MAX);
-        Self { options, carry: Vec::new(), is_line_start: true, bytes_left }
+        Self {
+            options,
+            carry: Vec::new(),
+            is_line_start: true,
+            bytes_left,
+        }
     }
 
     /// Whether `limit_bytes` is reached.
@@ -78,8 +84,11 @@ impl Filter {
             out.push(b'\n');
             return;
         };
-        let is_old =
-            self.options.since.is_some_and(|since| line.time.parse::<Timestamp>().is_ok_and(|time| time < since));
+        let is_old = self.options.since.is_some_and(|since| {
+            line.time
+                .parse::<Timestamp>()
+                .is_ok_and(|time| time < since)
+        });
         if !is_old {
             if self.options.timestamps && self.is_line_start {
                 out.extend_from_slice(line.time.as_bytes());
@@ -107,7 +116,11 @@ impl<'a> Line<'a> {
         let is_known = matches!(stream, b"stdout" | b"stderr");
         let is_full = tag == b"F";
         (is_known && (is_full || tag == b"P")).then_some(())?;
-        Some(Self { time: std::str::from_utf8(time).ok()?, is_full, text: parts.next().unwrap_or_default() })
+        Some(Self {
+            time: std::str::from_utf8(time).ok()?,
+            is_full,
+            text: parts.next().unwrap_or_default(),
+        })
     }
 }
 
@@ -124,7 +137,12 @@ pub(crate) fn start_of_tail(file: &mut File, lines: u64) -> io::Result<u64> {
         let chunk = &mut buffer[..usize::try_from(end - start).unwrap_or(usize::MAX)];
         file.seek(SeekFrom::Start(start))?;
         file.read_exact(chunk)?;
-        for (at, _) in chunk.iter().enumerate().rev().filter(|(_, byte)| **byte == b'\n') {
+        for (at, _) in chunk
+            .iter()
+            .enumerate()
+            .rev()
+            .filter(|(_, byte)| **byte == b'\n')
+        {
             let next = start + at as u64 + 1;
             // No line follows the last newline.
             if next < size {
@@ -139,7 +157,8 @@ pub(crate) fn start_of_tail(file: &mut File, lines: u64) -> io::Result<u64> {
     Ok(0)
 }
 
-/// Opens a log without following symlinks, with which `kubectl logs` would read any file of the node.
+/// Opens a log without following symlinks, with which `kubectl logs` would read any file of the
+/// node.
 fn open(path: &Path) -> io::Result<File> {
     let (logs, path) = Files::split_log_path(path);
     Directory::open(logs)?.open_file(path)
@@ -149,15 +168,25 @@ fn open(path: &Path) -> io::Result<File> {
 pub(crate) fn tail_text(path: &Path, bytes_max: usize) -> String {
     let read = || -> io::Result<String> {
         let mut file = open(path)?;
-        // The file is larger than its text by about 45 bytes per line, at worst with lines of one character.
+        // The file is larger than its text by about 45 bytes per line, at worst with lines of one
+        // character.
         let wanted = (bytes_max as u64) * 32;
         let start = file.metadata()?.len().saturating_sub(wanted);
         file.seek(SeekFrom::Start(start))?;
         let mut bytes = Vec::new();
         file.take(wanted).read_to_end(&mut bytes)?;
-        let first =
-            if start == 0 { 0 } else { bytes.iter().position(|byte| *byte == b'\n').map_or(bytes.len(), |at| at + 1) };
-        Ok(String::from_utf8_lossy(&Filter::new(LogOptions::default()).feed(&bytes[first..])).into_owned())
+        let first = if start == 0 {
+            0
+        } else {
+            bytes
+                .iter()
+                .position(|byte| *byte == b'\n')
+                .map_or(bytes.len(), |at| at + 1)
+        };
+        Ok(
+            String::from_utf8_lossy(&Filter::new(LogOptions::default()).feed(&bytes[first..]))
+                .into_owned(),
+        )
     };
     read().unwrap_or_default()
 }
@@ -173,12 +202,17 @@ impl Instance {
     fn is_running(&self, status: &PodStatus) -> bool {
         let own = all_containers(status).find(|status| status.name == self.container);
         own.is_some_and(|status| {
-            status.restart_count == self.attempt && status.state.as_ref().is_some_and(|state| state.running.is_some())
+            status.restart_count == self.attempt
+                && status
+                    .state
+                    .as_ref()
+                    .is_some_and(|state| state.running.is_some())
         })
     }
 }
 
-/// Sends a log to `sink` up to its end or, when following, until the container has exited. Stops if `sink` is closed.
+/// Sends a log to `sink` up to its end or, when following, until the container has exited. Stops if
+/// `sink` is closed.
 pub(crate) async fn read(
     path: PathBuf,
     options: LogOptions,
@@ -199,14 +233,21 @@ async fn read_all(
     sink: &mpsc::Sender<io::Result<Bytes>>,
 ) -> io::Result<()> {
     let mut file = open(path)?;
-    let start = options.tail_lines.map_or(Ok(0), |lines| start_of_tail(&mut file, lines))?;
+    let start = options
+        .tail_lines
+        .map_or(Ok(0), |lines| start_of_tail(&mut file, lines))?;
     file.seek(SeekFrom::Start(start))?;
     let follow = options.follow;
     let mut filter = Filter::new(options);
-    let changes = if follow { Some(Changes::of(path)?) } else { None };
+    let changes = if follow {
+        Some(Changes::of(path)?)
+    } else {
+        None
+    };
     let mut buffer = vec![0; LOG_CHUNK_BYTES];
     loop {
-        // Checked before reading, so that everything written before the exit or the rotation is read.
+        // Checked before reading, so that everything written before the exit or the rotation is
+        // read.
         let is_running = follow && instance.is_running(&status.borrow_and_update());
         let next = rotated(path, &file)?;
         loop {
@@ -226,7 +267,9 @@ async fn read_all(
             file = next;
             continue;
         }
-        let Some(changes) = changes.as_ref().filter(|_| is_running) else { return Ok(()) };
+        let Some(changes) = changes.as_ref().filter(|_| is_running) else {
+            return Ok(());
+        };
         tokio::select! {
             result = changes.wait() => result?,
             // The sender is dropped when the pod is removed.
@@ -238,7 +281,9 @@ async fn read_all(
 
 /// The new file, if `file` has been rotated.
 fn rotated(path: &Path, file: &File) -> io::Result<Option<File>> {
-    let Ok(current) = open(path) else { return Ok(None) };
+    let Ok(current) = open(path) else {
+        return Ok(None);
+    };
     let is_other = current.metadata()?.ino() != file.metadata()?.ino();
     Ok(is_other.then_some(current))
 }
@@ -253,7 +298,11 @@ impl Changes {
     fn of(path: &Path) -> io::Result<Self> {
         let events = inotify::init(CreateFlags::CLOEXEC | CreateFlags::NONBLOCK)?;
         let dir = path.parent().unwrap_or(path);
-        inotify::add_watch(&events, dir, WatchFlags::MODIFY | WatchFlags::CREATE | WatchFlags::MOVED_TO)?;
+        inotify::add_watch(
+            &events,
+            dir,
+            WatchFlags::MODIFY | WatchFlags::CREATE | WatchFlags::MOVED_TO,
+        )?;
         // The successor is `unsafe`, because a type may change its descriptor. An `OwnedFd` cannot.
         #[expect(deprecated)]
         let events = AsyncFd::new(events)?;
@@ -263,7 +312,9 @@ impl Changes {
     async fn wait(&self) -> io::Result<()> {
         let mut ready = self.events.readable().await?;
         let mut buffer = [0; 4096];
-        while matches!(rustix::io::read(self.events.get_ref(), &mut buffer), Ok(count) if count > 0) {}
+        while matches!(rustix::io::read(self.events.get_ref(), &mut buffer), Ok(count) if count > 0)
+        {
+        }
         ready.clear_ready();
         Ok(())
     }
@@ -288,26 +339,50 @@ mod tests {
     fn filtered(options: LogOptions) -> String {
         let mut filter = Filter::new(options);
         // In chunks that split lines.
-        let out: Vec<u8> = LOG.as_bytes().chunks(7).flat_map(|piece| filter.feed(piece)).collect();
+        let out: Vec<u8> = LOG
+            .as_bytes()
+            .chunks(7)
+            .flat_map(|piece| filter.feed(piece))
+            .collect();
         String::from_utf8(out).unwrap()
     }
 
     #[test]
     fn timestamps_are_removed_and_partial_lines_joined() {
         assert_eq!(filtered(LogOptions::default()), "one\ntwo\n\nthree\n");
-        assert_eq!(filtered(LogOptions { limit_bytes: Some(6), ..LogOptions::default() }), "one\ntw");
+        assert_eq!(
+            filtered(LogOptions {
+                limit_bytes: Some(6),
+                ..LogOptions::default()
+            }),
+            "one\ntw"
+        );
         let since = Some("2026-01-01T00:00:02Z".parse().unwrap());
-        assert_eq!(filtered(LogOptions { since, ..LogOptions::default() }), "\nthree\n");
-        let stamped = filtered(LogOptions { timestamps: true, ..LogOptions::default() });
-        assert!(stamped.starts_with("2026-01-01T00:00:00.1Z one\n2026-01-01T00:00:01.1Z two\n"), "{stamped}");
+        assert_eq!(
+            filtered(LogOptions {
+                since,
+                ..LogOptions::default()
+            }),
+            "\nthree\n"
+        );
+        let stamped = filtered(LogOptions {
+            timestamps: true,
+            ..LogOptions::default()
+        });
+        assert!(
+            stamped.starts_with("2026-01-01T00:00:00.1Z one\n2026-01-01T00:00:01.1Z two\n"),
+            "{stamped}"
+        );
     }
 
     #[test]
     fn the_tail_starts_at_a_line() {
         let mut file = tempfile::tempfile().unwrap();
         file.write_all(b"a\nbb\nccc\n").unwrap();
-        let starts: Vec<u64> =
-            [0, 1, 2, 3, 9].into_iter().map(|lines| start_of_tail(&mut file, lines).unwrap()).collect();
+        let starts: Vec<u64> = [0, 1, 2, 3, 9]
+            .into_iter()
+            .map(|lines| start_of_tail(&mut file, lines).unwrap())
+            .collect();
         assert_eq!(starts, [9, 5, 2, 0, 0]);
         file.write_all(b"d").unwrap();
         assert_eq!(start_of_tail(&mut file, 1).unwrap(), 9);
@@ -331,7 +406,10 @@ mod tests {
 
     fn status(is_running: bool) -> PodStatus {
         let running = is_running.then(ContainerStateRunning::default);
-        let state = ContainerState { running, ..ContainerState::default() };
+        let state = ContainerState {
+            running,
+            ..ContainerState::default()
+        };
         PodStatus {
             container_statuses: Some(vec![ContainerStatus {
                 name: "c".into(),
@@ -349,16 +427,25 @@ mod tests {
         std::fs::write(&path, "t stdout F first\n").unwrap();
         let (shown, seen) = watch::channel(status(true));
         let (sink, mut out) = mpsc::channel(8);
-        let instance = Instance { container: "c".into(), attempt: 0 };
+        let instance = Instance {
+            container: "c".into(),
+            attempt: 0,
+        };
         let reading = tokio::spawn(read(
             path.clone(),
-            LogOptions { follow: true, ..LogOptions::default() },
+            LogOptions {
+                follow: true,
+                ..LogOptions::default()
+            },
             instance,
             seen,
             sink,
         ));
         assert_eq!(out.recv().await.unwrap().unwrap(), "first\n");
-        let mut file = std::fs::OpenOptions::new().append(true).open(&path).unwrap();
+        let mut file = std::fs::OpenOptions::new()
+            .append(true)
+            .open(&path)
+            .unwrap();
         file.write_all(b"t stdout F second\n").unwrap();
         assert_eq!(out.recv().await.unwrap().unwrap(), "second\n");
         // Rotation.

@@ -1,8 +1,9 @@
-//! The state machine of a pod's lifecycle: takes observations and returns steps, without performing I/O.
+//! The state machine of a pod's lifecycle: takes observations and returns steps, without performing
+//! I/O.
 //!
-//! The driver passes [`Input`]s to [`Machine::handle`], executes the steps that [`Machine::next`] returns, and feeds
-//! their results back as inputs. Each step is returned only once, so `next` may be called at any time.
-//! [`super::status::of`] derives the pod's status from this state.
+//! The driver passes [`Input`]s to [`Machine::handle`], executes the steps that [`Machine::next`]
+//! returns, and feeds their results back as inputs. Each step is returned only once, so `next` may
+//! be called at any time. [`super::status::of`] derives the pod's status from this state.
 
 mod container;
 mod input;
@@ -231,7 +232,8 @@ pub struct Finished {
 #[derive(Debug)]
 pub struct Machine {
     pub pod: Arc<Pod>,
-    /// Init containers first, then the main ones, in the order of the spec, then ephemeral ones as they are added.
+    /// Init containers first, then the main ones, in the order of the spec, then ephemeral ones as
+    /// they are added.
     pub containers: Vec<ContainerRecord>,
     /// The specs of the ephemeral containers, in any order.
     ephemeral: Vec<Container>,
@@ -257,13 +259,18 @@ pub struct Machine {
 }
 
 impl Machine {
-    /// The state of a pod that was just bound to this node. For one that may already run, call [`Machine::restore`]
-    /// next.
+    /// The state of a pod that was just bound to this node. For one that may already run, call
+    /// [`Machine::restore`] next.
     pub fn new(pod: Arc<Pod>, now: Timestamp) -> Self {
         let spec = spec_of(&pod);
-        let records =
-            containers_of(spec).map(|(kind, container)| ContainerRecord::new(kind, &container.name)).collect();
-        let start_time = pod.status.as_ref().and_then(|status| status.start_time.as_ref()).map_or(now, |time| time.0);
+        let records = containers_of(spec)
+            .map(|(kind, container)| ContainerRecord::new(kind, &container.name))
+            .collect();
+        let start_time = pod
+            .status
+            .as_ref()
+            .and_then(|status| status.start_time.as_ref())
+            .map_or(now, |time| time.0);
         let mut machine = Self {
             policy: RestartPolicy::of(spec),
             containers: records,
@@ -276,7 +283,9 @@ impl Machine {
             finished: None,
             resizing: Resizing::of(spec),
             disruption: None,
-            stop_grace_s: spec.termination_grace_period_seconds.unwrap_or(GRACE_DEFAULT_S),
+            stop_grace_s: spec
+                .termination_grace_period_seconds
+                .unwrap_or(GRACE_DEFAULT_S),
             stop_by: None,
             sandbox_retry: Retry::default(),
             volumes_retry: Retry::default(),
@@ -302,7 +311,10 @@ impl Machine {
         // Events first, so that they do not lag behind the pod's state.
         let mut steps: Vec<Step> = self.notes.drain(..).map(Step::RecordEvent).collect();
         steps.append(&mut next.steps);
-        Next { steps, wake: next.wake }
+        Next {
+            steps,
+            wake: next.wake,
+        }
     }
 
     /// Whether the pod is removed from both node and API.
@@ -318,21 +330,30 @@ impl Machine {
         let record = &self.containers[container];
         let found = match record.kind {
             ContainerKind::Ephemeral => self.ephemeral.iter().find(|spec| spec.name == record.name),
-            _ => containers_of(self.spec()).nth(container).map(|(_, spec)| spec),
+            _ => containers_of(self.spec())
+                .nth(container)
+                .map(|(_, spec)| spec),
         };
-        found.expect("invariant: there is a record for each container in the spec, which never loses one")
+        found.expect(
+            "invariant: there is a record for each container in the spec, which never loses one",
+        )
     }
 
     /// The container whose processes an ephemeral container sees.
     pub fn target_of(&self, container: usize) -> Option<&str> {
         let name = &self.containers[container].name;
         let mut ephemeral = self.spec().ephemeral_containers.iter().flatten();
-        let target = ephemeral.find(|spec| spec.name == *name)?.target_container_name.as_deref();
+        let target = ephemeral
+            .find(|spec| spec.name == *name)?
+            .target_container_name
+            .as_deref();
         target.filter(|target| !target.is_empty())
     }
 
     pub fn find(&self, name: &str) -> Option<usize> {
-        self.containers.iter().position(|record| record.name == name)
+        self.containers
+            .iter()
+            .position(|record| record.name == name)
     }
 
     /// `spec.containers{name}`, which identifies a container in Events.
@@ -346,14 +367,33 @@ impl Machine {
         format!("spec.{list}{{{}}}", record.name)
     }
 
-    fn note(&mut self, container: Option<usize>, is_warning: bool, reason: &'static str, message: String) {
+    fn note(
+        &mut self,
+        container: Option<usize>,
+        is_warning: bool,
+        reason: &'static str,
+        message: String,
+    ) {
         let field_path = container.map(|container| self.field_path(container));
-        self.notes.push(Note { is_warning, reason, message, field_path });
+        self.notes.push(Note {
+            is_warning,
+            reason,
+            message,
+            field_path,
+        });
     }
 }
 
 /// The ephemeral containers of a pod as ordinary ones, whose fields they share.
 fn ephemeral_of(spec: &PodSpec) -> Vec<Container> {
-    let as_container = |ephemeral| serde_json::to_value(ephemeral).and_then(serde_json::from_value).ok();
-    spec.ephemeral_containers.iter().flatten().filter_map(as_container).collect()
+    let as_container = |ephemeral| {
+        serde_json::to_value(ephemeral)
+            .and_then(serde_json::from_value)
+            .ok()
+    };
+    spec.ephemeral_containers
+        .iter()
+        .flatten()
+        .filter_map(as_container)
+        .collect()
 }

@@ -18,7 +18,8 @@ pub(crate) struct Mirror {
 }
 
 impl Mirror {
-    /// Checks only what the agent itself changes. The API server checks the rest, as for any other manifest.
+    /// Checks only what the agent itself changes. The API server checks the rest, as for any other
+    /// manifest.
     ///
     /// # Errors
     /// If the manifest is not a named object in YAML or JSON.
@@ -27,13 +28,19 @@ impl Mirror {
         if !pod["metadata"]["name"].is_string() || !pod["spec"].is_object() {
             return Err("metadata.name and spec are required".to_owned());
         }
-        if !matches!(pod["metadata"]["annotations"], Value::Null | Value::Object(_)) {
+        if !matches!(
+            pod["metadata"]["annotations"],
+            Value::Null | Value::Object(_)
+        ) {
             return Err("metadata.annotations must be keys and values".to_owned());
         }
         if !matches!(pod["spec"]["tolerations"], Value::Null | Value::Array(_)) {
             return Err("spec.tolerations must be a list".to_owned());
         }
-        let hash: String = Sha256::digest(pod.to_string())[..16].iter().map(|byte| format!("{byte:02x}")).collect();
+        let hash: String = Sha256::digest(pod.to_string())[..16]
+            .iter()
+            .map(|byte| format!("{byte:02x}"))
+            .collect();
         for (key, value) in [
             (FILE, file),
             ("kubernetes.io/config.source", "file"),
@@ -43,22 +50,31 @@ impl Mirror {
             pod["metadata"]["annotations"][key] = value.into();
         }
         // The pod cannot move, so no taint evicts it.
-        let own = pod["spec"]["tolerations"].as_array().cloned().unwrap_or_default();
+        let own = pod["spec"]["tolerations"]
+            .as_array()
+            .cloned()
+            .unwrap_or_default();
         let any = json!({"operator": "Exists", "effect": "NoExecute"});
         pod["spec"]["tolerations"] = own.into_iter().chain([any]).collect();
         Ok(Self { hash, pod })
     }
 
     pub(crate) fn namespace(&self) -> &str {
-        self.pod["metadata"]["namespace"].as_str().filter(|name| !name.is_empty()).unwrap_or("default")
+        self.pod["metadata"]["namespace"]
+            .as_str()
+            .filter(|name| !name.is_empty())
+            .unwrap_or("default")
     }
 
     /// The pod to create for a node.
     pub(crate) fn on(&self, node: &Node) -> Value {
         let (mut pod, name) = (self.pod.clone(), node.name_any());
-        pod["metadata"]["name"] = format!("{}-{name}", pod["metadata"]["name"].as_str().unwrap_or_default()).into();
-        pod["metadata"]["ownerReferences"] =
-            json!([{"apiVersion": "v1", "kind": "Node", "name": name, "uid": node.uid(), "controller": true}]);
+        pod["metadata"]["name"] = format!(
+            "{}-{name}",
+            pod["metadata"]["name"].as_str().unwrap_or_default()
+        )
+        .into();
+        pod["metadata"]["ownerReferences"] = json!([{"apiVersion": "v1", "kind": "Node", "name": name, "uid": node.uid(), "controller": true}]);
         pod["spec"]["nodeName"] = name.into();
         pod
     }
@@ -78,8 +94,14 @@ mod tests {
         let spec = "spec:\r\n  nodeSelector:\r\n    spare:\r\n  volumes: [{secret: {defaultMode: 0400}}]\r\n";
         let text = format!("\u{feff}metadata: {{name: a, annotations: }}\r\n{spec}---\r\n");
         let utf16: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
-        let (plain, wide) = (Mirror::parse("a", text.as_bytes()).unwrap(), Mirror::parse("a", &utf16).unwrap());
-        assert_eq!(plain.pod["spec"]["volumes"][0]["secret"]["defaultMode"], 256);
+        let (plain, wide) = (
+            Mirror::parse("a", text.as_bytes()).unwrap(),
+            Mirror::parse("a", &utf16).unwrap(),
+        );
+        assert_eq!(
+            plain.pod["spec"]["volumes"][0]["secret"]["defaultMode"],
+            256
+        );
         assert_eq!(plain.hash, wide.hash);
     }
 
@@ -88,10 +110,21 @@ mod tests {
         for (text, field) in [
             ("- a", "metadata.name"),
             ("{metadata: {name: a}, spec: b}", "spec"),
-            ("{metadata: {name: a, annotations: b}, spec: {}}", "metadata.annotations"),
-            ("{metadata: {name: a}, spec: {tolerations: b}}", "spec.tolerations"),
+            (
+                "{metadata: {name: a, annotations: b}, spec: {}}",
+                "metadata.annotations",
+            ),
+            (
+                "{metadata: {name: a}, spec: {tolerations: b}}",
+                "spec.tolerations",
+            ),
         ] {
-            assert!(Mirror::parse("a", text.as_bytes()).unwrap_err().contains(field), "{text}");
+            assert!(
+                Mirror::parse("a", text.as_bytes())
+                    .unwrap_err()
+                    .contains(field),
+                "{text}"
+            );
         }
     }
 }

@@ -1,7 +1,8 @@
-//! The URL of an HTTP probe or hook and those of its redirects, built as the kubelet does with Go's `net/url`.
+//! The URL of an HTTP probe or hook and those of its redirects, built as the kubelet does with Go's
+//! `net/url`.
 //!
-//! Go is more lenient than a browser in some places and stricter in others. A probe that passes on a kubelet must send
-//! the same request here.
+//! Go is more lenient than a browser in some places and stricter in others. A probe that passes on
+//! a kubelet must send the same request here.
 
 use std::fmt;
 
@@ -35,46 +36,101 @@ struct Reference {
 }
 
 impl Url {
-    /// `path` is that of an `HTTPGetAction`. Only its path and query count. If it is no valid URL, all of it is the path.
+    /// `path` is that of an `HTTPGetAction`. Only its path and query count. If it is no valid URL,
+    /// all of it is the path.
     pub(crate) fn new(scheme: &str, host: &str, port: u16, path: &str) -> Self {
         let (path, query) = match Reference::parse(path.as_bytes()) {
             Ok(reference) => (reference.path, reference.query),
             Err(_) => (percent_encode(path.as_bytes(), PATH).to_string(), None),
         };
-        let path = if path.starts_with('/') { path } else { format!("/{path}") };
-        Self { scheme: scheme.to_ascii_lowercase(), host: host.to_owned(), port: Some(port), path, query }
+        let path = if path.starts_with('/') {
+            path
+        } else {
+            format!("/{path}")
+        };
+        Self {
+            scheme: scheme.to_ascii_lowercase(),
+            host: host.to_owned(),
+            port: Some(port),
+            path,
+            query,
+        }
     }
 
     /// The target of a redirect, and whether `location` is absolute.
     pub(crate) fn join(&self, location: &[u8]) -> Result<(Self, bool), &'static str> {
-        let Reference { scheme, authority, path, query } = Reference::parse(location)?;
+        let Reference {
+            scheme,
+            authority,
+            path,
+            query,
+        } = Reference::parse(location)?;
         let is_absolute = scheme.is_some();
         if is_absolute || authority.is_some() {
-            let ((host, port), scheme) = (authority.unwrap_or_default(), scheme.unwrap_or_else(|| self.scheme.clone()));
-            return Ok((Self { scheme, host, port, path: without_dots(&path), query }, is_absolute));
+            let ((host, port), scheme) = (
+                authority.unwrap_or_default(),
+                scheme.unwrap_or_else(|| self.scheme.clone()),
+            );
+            return Ok((
+                Self {
+                    scheme,
+                    host,
+                    port,
+                    path: without_dots(&path),
+                    query,
+                },
+                is_absolute,
+            ));
         }
         let (path, query) = match path.chars().next() {
             None => (self.path.clone(), query.or_else(|| self.query.clone())),
             Some('/') => (path, query),
-            Some(_) => (format!("{}/{path}", self.path.rsplit_once('/').unwrap_or_default().0), query),
+            Some(_) => (
+                format!(
+                    "{}/{path}",
+                    self.path.rsplit_once('/').unwrap_or_default().0
+                ),
+                query,
+            ),
         };
-        Ok((Self { path: without_dots(&path), query, ..self.clone() }, false))
+        Ok((
+            Self {
+                path: without_dots(&path),
+                query,
+                ..self.clone()
+            },
+            false,
+        ))
     }
 
     /// The value of the header `Host`.
     pub(crate) fn authority(&self) -> String {
-        let host = if self.host.contains(':') { format!("[{}]", self.host) } else { self.host.clone() };
-        self.port.iter().fold(host, |host, port| format!("{host}:{port}"))
+        let host = if self.host.contains(':') {
+            format!("[{}]", self.host)
+        } else {
+            self.host.clone()
+        };
+        self.port
+            .iter()
+            .fold(host, |host, port| format!("{host}:{port}"))
     }
 
     pub(crate) fn path_and_query(&self) -> String {
-        self.query.iter().fold(self.path.clone(), |path, query| format!("{path}?{query}"))
+        self.query
+            .iter()
+            .fold(self.path.clone(), |path, query| format!("{path}?{query}"))
     }
 }
 
 impl fmt::Display for Url {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(formatter, "{}://{}{}", self.scheme, self.authority(), self.path_and_query())
+        write!(
+            formatter,
+            "{}://{}{}",
+            self.scheme,
+            self.authority(),
+            self.path_and_query()
+        )
     }
 }
 
@@ -87,8 +143,12 @@ impl Reference {
         check_escapes(fragment.unwrap_or_default())?;
         let (text, query) = cut(text, b'?');
         let (scheme, rest) = match cut(text, b':') {
-            (scheme, Some(rest)) if is_scheme(scheme) => (Some(scheme.escape_ascii().to_string()), rest),
-            (first, Some(_)) if !first.contains(&b'/') => return Err("first path segment in URL cannot contain colon"),
+            (scheme, Some(rest)) if is_scheme(scheme) => {
+                (Some(scheme.escape_ascii().to_string()), rest)
+            }
+            (first, Some(_)) if !first.contains(&b'/') => {
+                return Err("first path segment in URL cannot contain colon");
+            }
             _ => (None, text),
         };
         let (authority, path) = match rest.strip_prefix(b"//") {
@@ -120,23 +180,40 @@ fn is_scheme(text: &[u8]) -> bool {
 fn host_and_port(authority: &[u8]) -> Result<(String, Option<u16>), &'static str> {
     let authority = String::from_utf8_lossy(authority);
     let authority = authority.rsplit('@').next().unwrap_or_default();
-    let (host, port) = authority.rsplit_once(':').filter(|(_, port)| !port.contains(']')).unwrap_or((authority, ""));
+    let (host, port) = authority
+        .rsplit_once(':')
+        .filter(|(_, port)| !port.contains(']'))
+        .unwrap_or((authority, ""));
     if host.contains([' ', '\\', '^', '`', '{', '|', '}']) {
         return Err("invalid character in host name");
     }
-    let port = (!port.is_empty()).then(|| port.parse()).transpose().map_err(|_| "invalid port after host")?;
+    let port = (!port.is_empty())
+        .then(|| port.parse())
+        .transpose()
+        .map_err(|_| "invalid port after host")?;
     Ok((host.trim_matches(['[', ']']).to_owned(), port))
 }
 
 fn check_escapes(text: &[u8]) -> Result<(), &'static str> {
-    let is_escape = |after: &[u8]| after.get(..2).is_some_and(|digits| digits.iter().all(u8::is_ascii_hexdigit));
-    if text.split(|byte| *byte == b'%').skip(1).all(is_escape) { Ok(()) } else { Err("invalid URL escape") }
+    let is_escape = |after: &[u8]| {
+        after
+            .get(..2)
+            .is_some_and(|digits| digits.iter().all(u8::is_ascii_hexdigit))
+    };
+    if text.split(|byte| *byte == b'%').skip(1).all(is_escape) {
+        Ok(())
+    } else {
+        Err("invalid URL escape")
+    }
 }
 
 /// A properly escaped path stays as it is. Any other is decoded, even its `%2F`, and escaped anew.
 fn escaped_path(path: &[u8]) -> Result<String, &'static str> {
     check_escapes(path)?;
-    if path.iter().all(|byte| byte.is_ascii_alphanumeric() || b"-_.~$&+,/:;=@!'()*[]%".contains(byte)) {
+    if path
+        .iter()
+        .all(|byte| byte.is_ascii_alphanumeric() || b"-_.~$&+,/:;=@!'()*[]%".contains(byte))
+    {
         return Ok(String::from_utf8_lossy(path).into_owned());
     }
     Ok(percent_encode(&Vec::from_iter(percent_decode(path)), PATH).to_string())
@@ -177,7 +254,11 @@ mod tests {
             (":8080/health", "/:8080/health"),
             ("/health\n", "/health%0A"),
         ] {
-            assert_eq!(Url::new("HTTP", "::1", 80, path).to_string(), format!("http://[::1]:80{expected}"), "{path}");
+            assert_eq!(
+                Url::new("HTTP", "::1", 80, path).to_string(),
+                format!("http://[::1]:80{expected}"),
+                "{path}"
+            );
         }
     }
 
@@ -195,7 +276,11 @@ mod tests {
             ("HTTPS://h", "https://h/"),
             ("http://[::1]:9/a/../b", "http://[::1]:9/b"),
         ] {
-            assert_eq!(from.join(location.as_bytes()).unwrap().0.to_string(), expected, "{location}");
+            assert_eq!(
+                from.join(location.as_bytes()).unwrap().0.to_string(),
+                expected,
+                "{location}"
+            );
         }
         for location in ["/100%", "1:2", "http://h:port/"] {
             assert!(from.join(location.as_bytes()).is_err(), "{location}");

@@ -19,7 +19,11 @@ impl RestartPolicy {
 
     /// That of a container, if it differs from the pod's.
     pub(crate) fn of_container(container: &Container) -> Option<Self> {
-        container.restart_policy.as_deref().filter(|name| !name.is_empty()).map(Self::named)
+        container
+            .restart_policy
+            .as_deref()
+            .filter(|name| !name.is_empty())
+            .map(Self::named)
     }
 
     fn named(name: &str) -> Self {
@@ -44,11 +48,19 @@ impl RestartPolicy {
 
 /// The action of the container's first rule that matches this exit code. It overrides all policies.
 pub(crate) fn rule_action(container: &Container, exit_code: i32) -> Option<&str> {
-    container.restart_policy_rules.iter().flatten().find_map(|rule| {
-        let codes = rule.exit_codes.as_ref()?;
-        let is_listed = codes.values.iter().flatten().any(|value| *value == exit_code);
-        (is_listed == (codes.operator == "In")).then_some(rule.action.as_str())
-    })
+    container
+        .restart_policy_rules
+        .iter()
+        .flatten()
+        .find_map(|rule| {
+            let codes = rule.exit_codes.as_ref()?;
+            let is_listed = codes
+                .values
+                .iter()
+                .flatten()
+                .any(|value| *value == exit_code);
+            (is_listed == (codes.operator == "In")).then_some(rule.action.as_str())
+        })
 }
 
 #[cfg(test)]
@@ -57,14 +69,26 @@ mod tests {
 
     #[test]
     fn rules_restart_a_container_by_its_exit_code() {
-        let cases = [("In", 42, true), ("In", 1, false), ("NotIn", 42, false), ("NotIn", 1, true)];
+        let cases = [
+            ("In", 42, true),
+            ("In", 1, false),
+            ("NotIn", 42, false),
+            ("NotIn", 1, true),
+        ];
         for (operator, exit_code, expected) in cases {
             let exit_codes = serde_json::json!({"operator": operator, "values": [42, 43]});
             let rules = serde_json::json!([{"action": "Restart", "exitCodes": exit_codes}]);
             let container = serde_json::json!({"name": "c", "restartPolicy": "Never", "restartPolicyRules": rules});
             let container: Container = serde_json::from_value(container).unwrap();
-            assert_eq!(rule_action(&container, exit_code).is_some(), expected, "{operator} {exit_code}");
-            assert_eq!(RestartPolicy::of_container(&container), Some(RestartPolicy::Never));
+            assert_eq!(
+                rule_action(&container, exit_code).is_some(),
+                expected,
+                "{operator} {exit_code}"
+            );
+            assert_eq!(
+                RestartPolicy::of_container(&container),
+                Some(RestartPolicy::Never)
+            );
         }
         assert!(rule_action(&Container::default(), 1).is_none());
     }
@@ -84,8 +108,16 @@ mod tests {
             (Always, Ephemeral, false, false),
         ];
         for (policy, kind, after_success, after_failure) in cases {
-            assert_eq!(policy.restarts(kind, 0), after_success, "{policy:?} {kind:?} 0");
-            assert_eq!(policy.restarts(kind, 1), after_failure, "{policy:?} {kind:?} 1");
+            assert_eq!(
+                policy.restarts(kind, 0),
+                after_success,
+                "{policy:?} {kind:?} 0"
+            );
+            assert_eq!(
+                policy.restarts(kind, 1),
+                after_failure,
+                "{policy:?} {kind:?} 1"
+            );
         }
     }
 }

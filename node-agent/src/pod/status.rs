@@ -1,11 +1,12 @@
 //! Computes a pod's `status` from its state machine: phase, conditions and container states.
 //!
-//! Conditions of other components are kept, and transition times change only with a condition's status.
-//! [`super::status_patch`] sends the result.
+//! Conditions of other components are kept, and transition times change only with a condition's
+//! status. [`super::status_patch`] sends the result.
 
 use k8s_openapi::api::core::v1::{
-    ContainerState, ContainerStateRunning, ContainerStateTerminated, ContainerStateWaiting, ContainerStatus, HostIP,
-    PodCondition, PodIP, PodStatus, ResourceRequirements, VolumeMount, VolumeMountStatus,
+    ContainerState, ContainerStateRunning, ContainerStateTerminated, ContainerStateWaiting,
+    ContainerStatus, HostIP, PodCondition, PodIP, PodStatus, ResourceRequirements, VolumeMount,
+    VolumeMountStatus,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
@@ -26,17 +27,29 @@ const RESIZE_IN_PROGRESS: &str = "PodResizeInProgress";
 pub(super) const TRANSIENT: [&str; 3] = [RESIZE_PENDING, RESIZE_IN_PROGRESS, RESTARTING_ALL];
 
 /// `previous` is the last result, which may be newer than the object from the API.
-pub(crate) fn of(machine: &Machine, previous: Option<&PodStatus>, host_ips: &[String], now: Timestamp) -> PodStatus {
+pub(crate) fn of(
+    machine: &Machine,
+    previous: Option<&PodStatus>,
+    host_ips: &[String],
+    now: Timestamp,
+) -> PodStatus {
     let statuses = |kinds: &[ContainerKind]| -> Vec<ContainerStatus> {
-        let records = machine.containers.iter().enumerate().filter(|(_, record)| kinds.contains(&record.kind));
-        records.map(|(container, record)| container_status(machine, container, record)).collect()
+        let records = machine
+            .containers
+            .iter()
+            .enumerate()
+            .filter(|(_, record)| kinds.contains(&record.kind));
+        records
+            .map(|(container, record)| container_status(machine, container, record))
+            .collect()
     };
     let by_name = |kind: ContainerKind| {
         let mut statuses = statuses(&[kind]);
         statuses.sort_by(|one, other| one.name.cmp(&other.name));
         statuses
     };
-    let some = |statuses: Vec<ContainerStatus>| Some(statuses).filter(|statuses| !statuses.is_empty());
+    let some =
+        |statuses: Vec<ContainerStatus>| Some(statuses).filter(|statuses| !statuses.is_empty());
     let finished = machine.finished.as_ref();
     let phase = phase(machine);
     let ip = |ip: &String| ip.clone();
@@ -47,14 +60,26 @@ pub(crate) fn of(machine: &Machine, previous: Option<&PodStatus>, host_ips: &[St
         message: finished.and_then(|finished| finished.message.clone()),
         conditions: Some(conditions(machine, previous, phase, now)),
         host_ip: host_ips.first().map(ip),
-        host_ips: Some(host_ips.iter().map(|ip| HostIP { ip: ip.clone() }).collect()),
+        host_ips: Some(
+            host_ips
+                .iter()
+                .map(|ip| HostIP { ip: ip.clone() })
+                .collect(),
+        ),
         pod_ip: machine.ips.first().map(ip),
-        pod_ips: Some(machine.ips.iter().map(|ip| PodIP { ip: ip.clone() }).collect())
-            .filter(|ips: &Vec<_>| !ips.is_empty()),
+        pod_ips: Some(
+            machine
+                .ips
+                .iter()
+                .map(|ip| PodIP { ip: ip.clone() })
+                .collect(),
+        )
+        .filter(|ips: &Vec<_>| !ips.is_empty()),
         start_time: Some(Time(machine.start_time)),
         qos_class: Some(qos_class(machine.spec()).name().to_owned()),
         allocated_resources: reported_total(machine.spec()).requests,
-        resources: Some(machine.total_resources()).filter(|total| *total != ResourceRequirements::default()),
+        resources: Some(machine.total_resources())
+            .filter(|total| *total != ResourceRequirements::default()),
         init_container_statuses: some(statuses(&[ContainerKind::Init, ContainerKind::Sidecar])),
         container_statuses: Some(by_name(ContainerKind::Main)),
         ephemeral_container_statuses: some(by_name(ContainerKind::Ephemeral)),
@@ -66,12 +91,23 @@ pub(crate) fn phase(machine: &Machine) -> Phase {
     if let Some(finished) = &machine.finished {
         return finished.phase;
     }
-    let mut init = machine.containers.iter().filter(|record| record.kind == ContainerKind::Init);
+    let mut init = machine
+        .containers
+        .iter()
+        .filter(|record| record.kind == ContainerKind::Init);
     let is_pod_initialized = init.all(ContainerRecord::has_succeeded);
-    let was_ever_started =
-        |record: &ContainerRecord| record.is_up() || record.terminated().is_some() || record.last.is_some();
-    let mut mains = machine.containers.iter().filter(|record| record.kind == ContainerKind::Main);
-    if is_pod_initialized && mains.all(was_ever_started) { Phase::Running } else { Phase::Pending }
+    let was_ever_started = |record: &ContainerRecord| {
+        record.is_up() || record.terminated().is_some() || record.last.is_some()
+    };
+    let mut mains = machine
+        .containers
+        .iter()
+        .filter(|record| record.kind == ContainerKind::Main);
+    if is_pod_initialized && mains.all(was_ever_started) {
+        Phase::Running
+    } else {
+        Phase::Pending
+    }
 }
 
 /// Whether the container no longer delays the start of later ones.
@@ -100,14 +136,26 @@ struct OwnCondition {
     message: Option<String>,
 }
 
-fn conditions(machine: &Machine, previous: Option<&PodStatus>, phase: Phase, now: Timestamp) -> Vec<PodCondition> {
-    let (reported, existing) = (conditions_of(previous), conditions_of(machine.pod.status.as_ref()));
+fn conditions(
+    machine: &Machine,
+    previous: Option<&PodStatus>,
+    phase: Phase,
+    now: Timestamp,
+) -> Vec<PodCondition> {
+    let (reported, existing) = (
+        conditions_of(previous),
+        conditions_of(machine.pod.status.as_ref()),
+    );
     let own = own_conditions(machine, phase);
     let condition = |own: &OwnCondition| {
         let status = if own.is_true { "True" } else { "False" };
-        let before = reported.iter().chain(existing).find(|condition| condition.type_ == own.type_);
-        let unchanged =
-            before.filter(|before| before.status == status).and_then(|before| before.last_transition_time.clone());
+        let before = reported
+            .iter()
+            .chain(existing)
+            .find(|condition| condition.type_ == own.type_);
+        let unchanged = before
+            .filter(|before| before.status == status)
+            .and_then(|before| before.last_transition_time.clone());
         PodCondition {
             type_: own.type_.to_owned(),
             status: status.to_owned(),
@@ -119,18 +167,27 @@ fn conditions(machine: &Machine, previous: Option<&PodStatus>, phase: Phase, now
         }
     };
     let is_foreign = |condition: &&PodCondition| {
-        !TRANSIENT.contains(&condition.type_.as_str()) && own.iter().all(|own| own.type_ != condition.type_)
+        !TRANSIENT.contains(&condition.type_.as_str())
+            && own.iter().all(|own| own.type_ != condition.type_)
     };
-    own.iter().map(condition).chain(existing.iter().filter(is_foreign).cloned()).collect()
+    own.iter()
+        .map(condition)
+        .chain(existing.iter().filter(is_foreign).cloned())
+        .collect()
 }
 
 pub(super) fn conditions_of(status: Option<&PodStatus>) -> &[PodCondition] {
-    status.and_then(|status| status.conditions.as_deref()).unwrap_or_default()
+    status
+        .and_then(|status| status.conditions.as_deref())
+        .unwrap_or_default()
 }
 
 /// The types of the conditions that this agent sets now.
 pub(super) fn own_types(machine: &Machine) -> Vec<&'static str> {
-    own_conditions(machine, phase(machine)).iter().map(|own| own.type_).collect()
+    own_conditions(machine, phase(machine))
+        .iter()
+        .map(|own| own.type_)
+        .collect()
 }
 
 fn own_conditions(machine: &Machine, phase: Phase) -> Vec<OwnCondition> {
@@ -151,13 +208,20 @@ fn own_conditions(machine: &Machine, phase: Phase) -> Vec<OwnCondition> {
         });
     }
     // The binding has set it too, but without the generation.
-    own.push(OwnCondition { type_: "PodScheduled", is_true: true, reason: None, message: None });
+    own.push(OwnCondition {
+        type_: "PodScheduled",
+        is_true: true,
+        reason: None,
+        message: None,
+    });
     own
 }
 
 /// They only exist during a resize.
 fn resize_conditions(machine: &Machine) -> impl Iterator<Item = OwnCondition> {
-    let Resizing { deferred, error, .. } = &machine.resizing;
+    let Resizing {
+        deferred, error, ..
+    } = &machine.resizing;
     let pending = deferred.clone().map(|message| OwnCondition {
         type_: RESIZE_PENDING,
         is_true: true,
@@ -175,19 +239,27 @@ fn resize_conditions(machine: &Machine) -> impl Iterator<Item = OwnCondition> {
 
 fn lifecycle_conditions(machine: &Machine, phase: Phase) -> [OwnCondition; 4] {
     let names = |pick: &dyn Fn(&ContainerRecord) -> bool| -> Vec<&str> {
-        machine.containers.iter().filter(|record| pick(record)).map(|record| record.name.as_str()).collect()
+        machine
+            .containers
+            .iter()
+            .filter(|record| pick(record))
+            .map(|record| record.name.as_str())
+            .collect()
     };
     let list = |names: &[&str]| format!("[{}]", names.join(" "));
     let is_sandbox_up = matches!(machine.sandbox, Sandbox::Ready);
     let mut uninitialized = names(&|record| !is_initialized(record));
     // A pod stays initialized while its init containers run again.
-    let has_begun =
-        machine.containers.iter().any(|record| record.kind == ContainerKind::Main && record.attempt.is_some());
+    let has_begun = machine
+        .containers
+        .iter()
+        .any(|record| record.kind == ContainerKind::Main && record.attempt.is_some());
     if has_begun || phase == Phase::Succeeded {
         uninitialized.clear();
     }
-    let unready =
-        names(&|record| matches!(record.kind, ContainerKind::Main | ContainerKind::Sidecar) && !record.is_ready);
+    let unready = names(&|record| {
+        matches!(record.kind, ContainerKind::Main | ContainerKind::Sidecar) && !record.is_ready
+    });
     let is_ready = unready.is_empty() && phase == Phase::Running;
     let gate_message = readiness_gate_message(machine);
     let is_gate_closed = gate_message.is_some();
@@ -195,14 +267,24 @@ fn lifecycle_conditions(machine: &Machine, phase: Phase) -> [OwnCondition; 4] {
         _ if is_ready => (None, None),
         Phase::Succeeded => (Some("PodCompleted"), None),
         Phase::Failed => (Some("PodFailed"), None),
-        Phase::Pending | Phase::Running => {
-            (Some("ContainersNotReady"), Some(format!("containers with unready status: {}", list(&unready))))
-        }
+        Phase::Pending | Phase::Running => (
+            Some("ContainersNotReady"),
+            Some(format!(
+                "containers with unready status: {}",
+                list(&unready)
+            )),
+        ),
     };
     let (initialized_reason, initialized_message) = if uninitialized.is_empty() {
         ((phase == Phase::Succeeded).then_some("PodCompleted"), None)
     } else {
-        (Some("ContainersNotInitialized"), Some(format!("containers with incomplete status: {}", list(&uninitialized))))
+        (
+            Some("ContainersNotInitialized"),
+            Some(format!(
+                "containers with incomplete status: {}",
+                list(&uninitialized)
+            )),
+        )
     };
     let (ready_reason, ready_message) = if is_ready && is_gate_closed {
         (Some("ReadinessGatesNotReady"), gate_message)
@@ -210,7 +292,12 @@ fn lifecycle_conditions(machine: &Machine, phase: Phase) -> [OwnCondition; 4] {
         (reason, message.clone())
     };
     [
-        OwnCondition { type_: "PodReadyToStartContainers", is_true: is_sandbox_up, reason: None, message: None },
+        OwnCondition {
+            type_: "PodReadyToStartContainers",
+            is_true: is_sandbox_up,
+            reason: None,
+            message: None,
+        },
         OwnCondition {
             type_: "Initialized",
             is_true: uninitialized.is_empty(),
@@ -223,32 +310,57 @@ fn lifecycle_conditions(machine: &Machine, phase: Phase) -> [OwnCondition; 4] {
             reason: ready_reason,
             message: ready_message,
         },
-        OwnCondition { type_: "ContainersReady", is_true: is_ready, reason, message },
+        OwnCondition {
+            type_: "ContainersReady",
+            is_true: is_ready,
+            reason,
+            message,
+        },
     ]
 }
 
 /// Describes the readiness gates that are not satisfied, if there are any.
 fn readiness_gate_message(machine: &Machine) -> Option<String> {
     let conditions = conditions_of(machine.pod.status.as_ref());
-    let unsatisfied = machine.spec().readiness_gates.iter().flatten().filter_map(|gate| {
-        let type_ = &gate.condition_type;
-        match conditions.iter().find(|condition| condition.type_ == *type_).map(|condition| condition.status.as_str()) {
-            None => Some(format!("corresponding condition of pod readiness gate \"{type_}\" does not exist.")),
-            Some("True") => None,
-            Some(status) => Some(format!("the status of pod readiness gate \"{type_}\" is not \"True\", but {status}")),
-        }
-    });
+    let unsatisfied = machine
+        .spec()
+        .readiness_gates
+        .iter()
+        .flatten()
+        .filter_map(|gate| {
+            let type_ = &gate.condition_type;
+            match conditions
+                .iter()
+                .find(|condition| condition.type_ == *type_)
+                .map(|condition| condition.status.as_str())
+            {
+                None => Some(format!(
+                    "corresponding condition of pod readiness gate \"{type_}\" does not exist."
+                )),
+                Some("True") => None,
+                Some(status) => Some(format!(
+                    "the status of pod readiness gate \"{type_}\" is not \"True\", but {status}"
+                )),
+            }
+        });
     let messages: Vec<String> = unsatisfied.collect();
     (!messages.is_empty()).then(|| messages.join(", "))
 }
 
-fn container_status(machine: &Machine, container: usize, record: &ContainerRecord) -> ContainerStatus {
+fn container_status(
+    machine: &Machine,
+    container: usize,
+    record: &ContainerRecord,
+) -> ContainerStatus {
     let spec = machine.container_spec(container);
     let id_of = |id: &str| (!id.is_empty()).then(|| format!("{ID_SCHEME}{id}"));
     let container_id = match &record.run {
         RunState::Running { container_id, .. } => id_of(container_id),
         RunState::Terminated(termination) => id_of(&termination.container_id),
-        RunState::Waiting { .. } => record.last.as_ref().and_then(|last| id_of(&last.container_id)),
+        RunState::Waiting { .. } => record
+            .last
+            .as_ref()
+            .and_then(|last| id_of(&last.container_id)),
     };
     let is_completed_init = record.kind == ContainerKind::Init && record.has_succeeded();
     ContainerStatus {
@@ -259,16 +371,37 @@ fn container_status(machine: &Machine, container: usize, record: &ContainerRecor
             ..ContainerState::default()
         }),
         ready: record.is_ready || is_completed_init,
-        started: Some(record.is_up() && record.is_started).filter(|_| record.kind != ContainerKind::Ephemeral),
-        restart_count: record.attempt.and_then(|attempt| i32::try_from(attempt).ok()).unwrap_or(0),
-        image: record.image.as_ref().map_or_else(|| spec.image.clone().unwrap_or_default(), |image| image.name.clone()),
-        image_id: record.image.as_ref().map(|image| image.id.clone()).unwrap_or_default(),
+        started: Some(record.is_up() && record.is_started)
+            .filter(|_| record.kind != ContainerKind::Ephemeral),
+        restart_count: record
+            .attempt
+            .and_then(|attempt| i32::try_from(attempt).ok())
+            .unwrap_or(0),
+        image: record.image.as_ref().map_or_else(
+            || spec.image.clone().unwrap_or_default(),
+            |image| image.name.clone(),
+        ),
+        image_id: record
+            .image
+            .as_ref()
+            .map(|image| image.id.clone())
+            .unwrap_or_default(),
         container_id,
-        allocated_resources: spec.resources.as_ref().and_then(|resources| resources.requests.clone()),
-        resources: (record.kind != ContainerKind::Ephemeral).then(|| resources(machine, container, record)),
-        stop_signal: spec.lifecycle.as_ref().and_then(|lifecycle| lifecycle.stop_signal.clone()),
+        allocated_resources: spec
+            .resources
+            .as_ref()
+            .and_then(|resources| resources.requests.clone()),
+        resources: (record.kind != ContainerKind::Ephemeral)
+            .then(|| resources(machine, container, record)),
+        stop_signal: spec
+            .lifecycle
+            .as_ref()
+            .and_then(|lifecycle| lifecycle.stop_signal.clone()),
         user: record.user.clone(),
-        volume_mounts: spec.volume_mounts.as_ref().map(|mounts| mounts.iter().map(mount_status).collect()),
+        volume_mounts: spec
+            .volume_mounts
+            .as_ref()
+            .map(|mounts| mounts.iter().map(mount_status).collect()),
         ..ContainerStatus::default()
     }
 }
@@ -284,38 +417,65 @@ fn mount_status(mount: &VolumeMount) -> VolumeMountStatus {
 }
 
 /// The requests and limits that the container has, or will start with.
-fn resources(machine: &Machine, container: usize, record: &ContainerRecord) -> ResourceRequirements {
-    let present = record.resources.as_ref().filter(|_| machine.is_resized(container));
+fn resources(
+    machine: &Machine,
+    container: usize,
+    record: &ContainerRecord,
+) -> ResourceRequirements {
+    let present = record
+        .resources
+        .as_ref()
+        .filter(|_| machine.is_resized(container));
     let resources = present.or(machine.container_spec(container).resources.as_ref());
-    let (requests, limits) = resources.map(|it| (it.requests.clone(), it.limits.clone())).unwrap_or_default();
-    ResourceRequirements { requests, limits, ..ResourceRequirements::default() }
+    let (requests, limits) = resources
+        .map(|it| (it.requests.clone(), it.limits.clone()))
+        .unwrap_or_default();
+    ResourceRequirements {
+        requests,
+        limits,
+        ..ResourceRequirements::default()
+    }
 }
 
 fn state(machine: &Machine, record: &ContainerRecord) -> ContainerState {
     match &record.run {
         RunState::Waiting { reason, message } => waiting(machine, record, reason, message.as_ref()),
         // Its `postStart` hook has not ended.
-        RunState::Running { .. } if !record.is_up() => waiting(machine, record, "ContainerCreating", None),
+        RunState::Running { .. } if !record.is_up() => {
+            waiting(machine, record, "ContainerCreating", None)
+        }
         RunState::Running { started_at, .. } => ContainerState {
-            running: Some(ContainerStateRunning { started_at: Some(Time(*started_at)) }),
+            running: Some(ContainerStateRunning {
+                started_at: Some(Time(*started_at)),
+            }),
             ..ContainerState::default()
         },
-        RunState::Terminated(termination) => {
-            ContainerState { terminated: Some(terminated(machine, termination)), ..ContainerState::default() }
-        }
+        RunState::Terminated(termination) => ContainerState {
+            terminated: Some(terminated(machine, termination)),
+            ..ContainerState::default()
+        },
     }
 }
 
-fn waiting(machine: &Machine, record: &ContainerRecord, reason: &str, message: Option<&String>) -> ContainerState {
+fn waiting(
+    machine: &Machine,
+    record: &ContainerRecord,
+    reason: &str,
+    message: Option<&String>,
+) -> ContainerState {
     // While init containers run, later containers wait with another reason.
     let is_init = |kind| matches!(kind, ContainerKind::Init | ContainerKind::Sidecar);
     let has_init = machine.containers.iter().any(|record| is_init(record.kind));
     let is_held = has_init
         && reason == "ContainerCreating"
-        && (record.kind == ContainerKind::Main || (is_init(record.kind) && matches!(machine.sandbox, Sandbox::Ready)));
+        && (record.kind == ContainerKind::Main
+            || (is_init(record.kind) && matches!(machine.sandbox, Sandbox::Ready)));
     let reason = if is_held { "PodInitializing" } else { reason };
     ContainerState {
-        waiting: Some(ContainerStateWaiting { reason: Some(reason.to_owned()), message: message.cloned() }),
+        waiting: Some(ContainerStateWaiting {
+            reason: Some(reason.to_owned()),
+            message: message.cloned(),
+        }),
         ..ContainerState::default()
     }
 }
@@ -328,8 +488,13 @@ fn terminated(machine: &Machine, termination: &Termination) -> ContainerStateTer
         exit_code: termination.exit_code,
         signal: None,
         reason: Some(termination.reason.clone()),
-        message: termination.message.as_ref().map(|text| text[..text.floor_char_boundary(bytes_max)].to_owned()),
-        started_at: Some(Time(termination.started_at.unwrap_or(Timestamp::UNIX_EPOCH))),
+        message: termination
+            .message
+            .as_ref()
+            .map(|text| text[..text.floor_char_boundary(bytes_max)].to_owned()),
+        started_at: Some(Time(
+            termination.started_at.unwrap_or(Timestamp::UNIX_EPOCH),
+        )),
         finished_at: Some(Time(termination.finished_at)),
     }
 }

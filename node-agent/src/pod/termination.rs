@@ -2,7 +2,9 @@
 
 use k8s_openapi::jiff::Timestamp;
 
-use crate::limits::{TERMINATION_LOG_BYTES_MAX, TERMINATION_LOG_LINES_MAX, TERMINATION_MESSAGE_BYTES_MAX};
+use crate::limits::{
+    TERMINATION_LOG_BYTES_MAX, TERMINATION_LOG_LINES_MAX, TERMINATION_MESSAGE_BYTES_MAX,
+};
 
 /// A terminated instance of a container.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -53,23 +55,31 @@ pub(crate) fn unknown(
     }
 }
 
-/// The termination message: the contents of `terminationMessagePath`. If they are empty and the container failed,
-/// `FallbackToLogsOnError` selects the end of its log.
+/// The termination message: the contents of `terminationMessagePath`. If they are empty and the
+/// container failed, `FallbackToLogsOnError` selects the end of its log.
 pub(crate) fn message(
     file: &[u8],
     is_fallback_policy: bool,
     exit_code: i32,
     log_tail: impl FnOnce() -> String,
 ) -> Option<String> {
-    let own = String::from_utf8_lossy(&file[..file.len().min(TERMINATION_MESSAGE_BYTES_MAX)]).into_owned();
-    let text = if own.is_empty() && is_fallback_policy && exit_code != 0 { end_of(&log_tail()) } else { own };
+    let own = String::from_utf8_lossy(&file[..file.len().min(TERMINATION_MESSAGE_BYTES_MAX)])
+        .into_owned();
+    let text = if own.is_empty() && is_fallback_policy && exit_code != 0 {
+        end_of(&log_tail())
+    } else {
+        own
+    };
     (!text.is_empty()).then_some(text)
 }
 
 /// The last lines of a log, within the limits for termination messages.
 fn end_of(log: &str) -> String {
     let body = log.strip_suffix('\n').unwrap_or(log);
-    let lines_from = body.rmatch_indices('\n').nth(TERMINATION_LOG_LINES_MAX - 1).map_or(0, |(at, _)| at + 1);
+    let lines_from = body
+        .rmatch_indices('\n')
+        .nth(TERMINATION_LOG_LINES_MAX - 1)
+        .map_or(0, |(at, _)| at + 1);
     let mut from = lines_from.max(log.len().saturating_sub(TERMINATION_LOG_BYTES_MAX));
     while !log.is_char_boundary(from) {
         from += 1;
@@ -97,7 +107,10 @@ mod tests {
         assert_eq!(message(b"", true, 1, log).as_deref(), Some("a\nb\n"));
         assert_eq!(message(b"", true, 0, log), None);
         assert_eq!(message(b"", false, 1, log), None);
-        assert_eq!(message(&[b'x'; 5000], false, 1, log).map(|text| text.len()), Some(4096));
+        assert_eq!(
+            message(&[b'x'; 5000], false, 1, log).map(|text| text.len()),
+            Some(4096)
+        );
     }
 
     #[test]

@@ -17,9 +17,17 @@ pub struct Timeline(pub Vec<(String, Timestamp)>);
 impl Timeline {
     /// The stages before the pod reached its node, by the scheduler's clock.
     pub fn of(pod: &Pod) -> Self {
-        let times = pod.annotations().get(TIMELINE).into_iter().flat_map(|text| text.split(' '));
+        let times = pod
+            .annotations()
+            .get(TIMELINE)
+            .into_iter()
+            .flat_map(|text| text.split(' '));
         let stages = ["saved", "scheduled"].map(str::to_owned).into_iter();
-        Self(stages.zip(times.map_while(|time| time.parse().ok())).collect())
+        Self(
+            stages
+                .zip(times.map_while(|time| time.parse().ok()))
+                .collect(),
+        )
     }
 
     /// Keeps the first time of each stage, so that restarts do not make the list grow.
@@ -35,9 +43,16 @@ pub fn stage(input: &Input, machine: &Machine) -> Option<String> {
     match input {
         Input::VolumesReady => Some("volumes ready".to_owned()),
         Input::SandboxReady { .. } => Some("sandbox ready".to_owned()),
-        Input::ImageReady { container, .. } => Some(format!("{}: image ready", machine.containers[*container].name)),
-        Input::Started { container, .. } => Some(format!("{}: running", machine.containers[*container].name)),
-        Input::Pod(pod) if pod.status.as_ref()?.phase.as_deref()? != "Pending" => Some(REPORTED.to_owned()),
+        Input::ImageReady { container, .. } => Some(format!(
+            "{}: image ready",
+            machine.containers[*container].name
+        )),
+        Input::Started { container, .. } => {
+            Some(format!("{}: running", machine.containers[*container].name))
+        }
+        Input::Pod(pod) if pod.status.as_ref()?.phase.as_deref()? != "Pending" => {
+            Some(REPORTED.to_owned())
+        }
         _ => None,
     }
 }

@@ -1,7 +1,7 @@
 //! Sets of Linux capabilities.
 //!
-//! The default set is that of Docker and containerd. Names may have the prefix `CAP_`. `ALL` is every capability listed
-//! here; the shim drops those that the running kernel does not support.
+//! The default set is that of Docker and containerd. Names may have the prefix `CAP_`. `ALL` is
+//! every capability listed here; the shim drops those that the running kernel does not support.
 
 use serde::{Deserialize, Serialize};
 
@@ -75,7 +75,9 @@ impl Default for CapabilitySet {
     fn default() -> Self {
         let mut set = Self::empty();
         for name in DEFAULT {
-            set = set.with(name).expect("invariant: the default names are valid");
+            set = set
+                .with(name)
+                .expect("invariant: the default names are valid");
         }
         set
     }
@@ -104,18 +106,27 @@ impl CapabilitySet {
     /// The names, with `CAP_`, of those that are also in the bit mask `available`.
     #[must_use]
     pub fn names_within(self, available: u64) -> Vec<String> {
-        let present = NAMES.iter().enumerate().filter(|(number, _)| self.0 & available & (1 << number) != 0);
+        let present = NAMES
+            .iter()
+            .enumerate()
+            .filter(|(number, _)| self.0 & available & (1 << number) != 0);
         present.map(|(_, name)| format!("CAP_{name}")).collect()
     }
 
-    /// Applies `securityContext.capabilities`: `ALL` is dropped before the additions, single capabilities after them.
+    /// Applies `securityContext.capabilities`: `ALL` is dropped before the additions, single
+    /// capabilities after them.
     pub fn adjusted<S: AsRef<str>>(self, add: &[S], drop: &[S]) -> Result<Self, UnknownCapability> {
-        let drop_all = drop.iter().any(|name| name.as_ref().eq_ignore_ascii_case("ALL"));
+        let drop_all = drop
+            .iter()
+            .any(|name| name.as_ref().eq_ignore_ascii_case("ALL"));
         let mut set = if drop_all { Self::empty() } else { self };
         for name in add {
             set = set.with(name.as_ref())?;
         }
-        for name in drop.iter().filter(|name| !name.as_ref().eq_ignore_ascii_case("ALL")) {
+        for name in drop
+            .iter()
+            .filter(|name| !name.as_ref().eq_ignore_ascii_case("ALL"))
+        {
             set.0 &= !mask(name.as_ref())?;
         }
         Ok(set)
@@ -156,13 +167,23 @@ mod tests {
 
     #[test]
     fn dropping_all_and_adding_one_leaves_one() {
-        let set = CapabilitySet::default().adjusted(&["net_bind_service"], &["ALL"]).unwrap();
+        let set = CapabilitySet::default()
+            .adjusted(&["net_bind_service"], &["ALL"])
+            .unwrap();
         assert_eq!(set.bits(), 1 << 10);
     }
 
     #[test]
     fn the_cap_prefix_is_optional() {
-        assert!(CapabilitySet::empty().with("CAP_SYS_ADMIN").unwrap().contains("SYS_ADMIN"));
-        assert_eq!(CapabilitySet::empty().with("FLY"), Err(UnknownCapability("FLY".into())));
+        assert!(
+            CapabilitySet::empty()
+                .with("CAP_SYS_ADMIN")
+                .unwrap()
+                .contains("SYS_ADMIN")
+        );
+        assert_eq!(
+            CapabilitySet::empty().with("FLY"),
+            Err(UnknownCapability("FLY".into()))
+        );
     }
 }

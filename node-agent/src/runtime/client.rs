@@ -36,15 +36,18 @@ use crate::io::removal::remove_tree;
 
 #[derive(Debug, Clone)]
 pub struct RuntimeConfig {
-    /// Sockets and journals, e.g. `/run/kontiki/<node>`. Must be on a tmpfs; created with mode 0700.
+    /// Sockets and journals, e.g. `/run/kontiki/<node>`. Must be on a tmpfs; created with
+    /// mode 0700.
     pub run_dir: PathBuf,
-    /// Relative to the root of each cgroup hierarchy, e.g. `kontiki/node-1`. Pods are in `<cgroup_parent>/kubepods/…`.
+    /// Relative to the root of each cgroup hierarchy, e.g. `kontiki/node-1`. Pods are in
+    /// `<cgroup_parent>/kubepods/…`.
     pub cgroup_parent: PathBuf,
     /// Name of the node's bridge, at most 15 bytes and unique per agent of a machine.
     pub bridge: String,
     /// Plugins that connect pods, instead of the bridge.
     pub cni: Option<Cni>,
-    /// Command line of the shim. `None` is the running program with the argument `shim`. Shims run from a sealed copy.
+    /// Command line of the shim. `None` is the running program with the argument `shim`. Shims run
+    /// from a sealed copy.
     pub shim_command: Option<Vec<String>>,
 }
 
@@ -53,7 +56,8 @@ pub struct RuntimeConfig {
 pub enum RuntimeEvent {
     /// Delivered again after a restart of the agent until [`Runtime::ack`] acknowledges it.
     Exited { container: ContainerKey, exit: Exit },
-    /// The shim died, and the pod's processes were killed. The sandbox must be removed and recreated.
+    /// The shim died, and the pod's processes were killed. The sandbox must be removed and
+    /// recreated.
     ShimLost { pod_uid: String },
 }
 
@@ -117,7 +121,8 @@ struct Pod {
 }
 
 impl Runtime {
-    /// Prepares the run directory, the cgroup driver and the shim's program. Call [`Runtime::recover`] next.
+    /// Prepares the run directory, the cgroup driver and the shim's program. Call
+    /// [`Runtime::recover`] next.
     pub async fn open(config: RuntimeConfig) -> Result<Self, RuntimeError> {
         tokio::task::spawn_blocking(move || Self::open_blocking(config))
             .await
@@ -127,7 +132,10 @@ impl Runtime {
     fn open_blocking(config: RuntimeConfig) -> Result<Self, RuntimeError> {
         use std::os::unix::fs::DirBuilderExt as _;
         let pods = pods_dir(&config.run_dir);
-        let created = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&pods);
+        let created = std::fs::DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(&pods);
         created.map_err(RuntimeError::io(pods.display().to_string()))?;
         let driver: Arc<dyn CgroupDriver> =
             Arc::from(cgroup::detect().map_err(RuntimeError::io("cannot detect cgroups"))?);
@@ -192,15 +200,23 @@ impl Runtime {
         lease::take_fenced(&lease::path(&self.inner.config.run_dir))
     }
 
-    /// The node's address on the pod network. `None` before [`set_pod_cidr`](Self::set_pod_cidr) has succeeded.
+    /// The node's address on the pod network. `None` before [`set_pod_cidr`](Self::set_pod_cidr)
+    /// has succeeded.
     #[must_use]
     pub fn gateway(&self) -> Option<std::net::IpAddr> {
         self.inner.network.gateway()
     }
 
     /// Starts a container. Returns after `execve` has succeeded or failed.
-    pub async fn start_container(&self, pod_uid: &str, mut plan: ContainerPlan) -> Result<Started, StartError> {
-        let pod = self.inner.pod(pod_uid).map_err(|error| StartError::new(Stage::Sandbox, error.to_string()))?;
+    pub async fn start_container(
+        &self,
+        pod_uid: &str,
+        mut plan: ContainerPlan,
+    ) -> Result<Started, StartError> {
+        let pod = self
+            .inner
+            .pod(pod_uid)
+            .map_err(|error| StartError::new(Stage::Sandbox, error.to_string()))?;
         if plan.pid_namespace_of.is_some() && pod.shim_version < SHARES_PIDS {
             let reason = "the pod was started by an older version of the agent, which supports no ephemeral containers";
             return Err(StartError::new(Stage::Plan, reason));
@@ -210,47 +226,97 @@ impl Runtime {
             return Err(StartError::new(Stage::Plan, reason));
         }
         if !plan.devices.is_empty() && pod.shim_version < HAS_DEVICES {
-            let reason = "the pod was started by an older version of the agent, which supports no devices";
+            let reason =
+                "the pod was started by an older version of the agent, which supports no devices";
             return Err(StartError::new(Stage::Plan, reason));
         }
         if pod.shim_version < HAS_RAW_BYTES {
             (plan.argv, plan.env) = (raw_bytes::lossy(&plan.argv), raw_bytes::lossy(&plan.env));
         }
         let scratch = plan.scratch_dir.join(&plan.id);
-        let error = match pod.connection.call(Call::StartContainer(Box::new(plan))).await {
+        let error = match pod
+            .connection
+            .call(Call::StartContainer(Box::new(plan)))
+            .await
+        {
             Ok(Answer::Started(started)) => return Ok(started),
             Ok(Answer::NotStarted(error)) => error,
-            Ok(other) => StartError::new(Stage::Sandbox, format!("unexpected reply from the shim: {other:?}")),
-            Err(error) => StartError::new(Stage::Sandbox, format!("cannot reach the pod's shim: {error}")),
+            Ok(other) => StartError::new(
+                Stage::Sandbox,
+                format!("unexpected reply from the shim: {other:?}"),
+            ),
+            Err(error) => StartError::new(
+                Stage::Sandbox,
+                format!("cannot reach the pod's shim: {error}"),
+            ),
         };
-        // The journal has no record of this instance, so removing the sandbox would not find the directory.
+        // The journal has no record of this instance, so removing the sandbox would not find the
+        // directory.
         remove_directory(scratch).await;
         Err(error)
     }
 
     /// Signals the container's first process. Succeeds if it has already exited.
-    pub async fn signal(&self, pod_uid: &str, container: &str, signal: i32) -> Result<(), RuntimeError> {
-        self.request(pod_uid, Call::Signal { container: container.to_owned(), signal }).await
+    pub async fn signal(
+        &self,
+        pod_uid: &str,
+        container: &str,
+        signal: i32,
+    ) -> Result<(), RuntimeError> {
+        self.request(
+            pod_uid,
+            Call::Signal {
+                container: container.to_owned(),
+                signal,
+            },
+        )
+        .await
     }
 
-    /// Sends the plan's stop signal, and after `grace` SIGKILL to all processes of the container. Returns immediately;
-    /// the exit arrives as an event. The timer runs in the shim and survives the agent. A second call can only shorten
-    /// the grace period.
-    pub async fn stop(&self, pod_uid: &str, container: &str, grace: Duration) -> Result<(), RuntimeError> {
+    /// Sends the plan's stop signal, and after `grace` SIGKILL to all processes of the container.
+    /// Returns immediately; the exit arrives as an event. The timer runs in the shim and survives
+    /// the agent. A second call can only shorten the grace period.
+    pub async fn stop(
+        &self,
+        pod_uid: &str,
+        container: &str,
+        grace: Duration,
+    ) -> Result<(), RuntimeError> {
         let grace_ms = u64::try_from(grace.as_millis()).unwrap_or(u64::MAX);
-        self.request(pod_uid, Call::Stop { container: container.to_owned(), grace_ms }).await
+        self.request(
+            pod_uid,
+            Call::Stop {
+                container: container.to_owned(),
+                grace_ms,
+            },
+        )
+        .await
     }
 
     /// Sends SIGKILL to all processes of the container.
     pub async fn kill(&self, pod_uid: &str, container: &str) -> Result<(), RuntimeError> {
-        self.request(pod_uid, Call::Kill { container: container.to_owned() }).await
+        self.request(
+            pod_uid,
+            Call::Kill {
+                container: container.to_owned(),
+            },
+        )
+        .await
     }
 
-    /// Deletes the writable layer and cgroup of an exited container, but not its log. Not required before a restart.
+    /// Deletes the writable layer and cgroup of an exited container, but not its log. Not required
+    /// before a restart.
     pub async fn remove_container(&self, container: &ContainerKey) -> Result<(), RuntimeError> {
         let pod = self.inner.pod(&container.pod_uid)?;
         let scratch = self.inner.scratch_of(container);
-        expect_done(&pod, pod.connection.call(Call::RemoveContainer { container: container.clone() }).await)?;
+        expect_done(
+            &pod,
+            pod.connection
+                .call(Call::RemoveContainer {
+                    container: container.clone(),
+                })
+                .await,
+        )?;
         if let Some(scratch) = scratch {
             remove_directory(scratch).await;
         }
@@ -259,19 +325,28 @@ impl Runtime {
 
     /// Acknowledges an exit that the caller has recorded, so that it is not delivered again.
     pub async fn ack(&self, container: &ContainerKey) -> Result<(), RuntimeError> {
-        self.request(&container.pod_uid, Call::Acknowledge { container: container.clone() }).await
+        self.request(
+            &container.pod_uid,
+            Call::Acknowledge {
+                container: container.clone(),
+            },
+        )
+        .await
     }
 
     async fn request(&self, pod_uid: &str, call: Call) -> Result<(), RuntimeError> {
         let name = match &call {
-            Call::Signal { container, .. } | Call::Stop { container, .. } | Call::Kill { container } => {
-                container.clone()
-            }
+            Call::Signal { container, .. }
+            | Call::Stop { container, .. }
+            | Call::Kill { container } => container.clone(),
             _ => String::new(),
         };
         let pod = self.inner.pod(pod_uid)?;
         match pod.connection.call(call).await {
-            Ok(Answer::NoContainer) => Err(RuntimeError::NoContainer { pod_uid: pod_uid.to_owned(), name }),
+            Ok(Answer::NoContainer) => Err(RuntimeError::NoContainer {
+                pod_uid: pod_uid.to_owned(),
+                name,
+            }),
             answer => expect_done(&pod, answer),
         }
     }
@@ -282,7 +357,11 @@ impl Runtime {
     /// When called a second time.
     #[must_use]
     pub fn events(&self) -> mpsc::Receiver<RuntimeEvent> {
-        self.inner.receiver.lock().take().expect("the event stream can be taken only once")
+        self.inner
+            .receiver
+            .lock()
+            .take()
+            .expect("the event stream can be taken only once")
     }
 
     #[must_use]
@@ -293,7 +372,11 @@ impl Runtime {
 
 impl Inner {
     fn pod(&self, pod_uid: &str) -> Result<Arc<Pod>, RuntimeError> {
-        self.pods.lock().get(pod_uid).cloned().ok_or_else(|| RuntimeError::NoSandbox(pod_uid.to_owned()))
+        self.pods
+            .lock()
+            .get(pod_uid)
+            .cloned()
+            .ok_or_else(|| RuntimeError::NoSandbox(pod_uid.to_owned()))
     }
 
     fn warn(&self, warnings: Vec<String>) {
@@ -308,22 +391,31 @@ impl Inner {
 
     /// Looks up a container's writable layer in the journal.
     fn scratch_of(&self, container: &ContainerKey) -> Option<PathBuf> {
-        let journal = state_dir(&self.config.run_dir, &container.pod_uid).join(super::journal::FILE_NAME);
+        let journal =
+            state_dir(&self.config.run_dir, &container.pod_uid).join(super::journal::FILE_NAME);
         let state = super::journal::ShimState::read(&journal).ok()?;
-        let record = state.containers.into_iter().find(|record| record.key == *container)?;
+        let record = state
+            .containers
+            .into_iter()
+            .find(|record| record.key == *container)?;
         Some(record.plan.scratch_dir.join(&record.plan.id))
     }
 }
 
 fn lost(pod: &Pod, error: &CallError) -> RuntimeError {
-    RuntimeError::ShimLost { pod_uid: pod.plan.pod_uid.clone(), reason: error.to_string() }
+    RuntimeError::ShimLost {
+        pod_uid: pod.plan.pod_uid.clone(),
+        reason: error.to_string(),
+    }
 }
 
 fn expect_done(pod: &Pod, answer: Result<Answer, CallError>) -> Result<(), RuntimeError> {
     match answer {
         Ok(Answer::Done) => Ok(()),
         Ok(Answer::Failed(reason)) => Err(RuntimeError::Refused(format!("shim: {reason}"))),
-        Ok(other) => Err(RuntimeError::Refused(format!("unexpected reply from the shim: {other:?}"))),
+        Ok(other) => Err(RuntimeError::Refused(format!(
+            "unexpected reply from the shim: {other:?}"
+        ))),
         Err(error) => Err(lost(pod, &error)),
     }
 }
@@ -331,10 +423,13 @@ fn expect_done(pod: &Pod, answer: Result<Answer, CallError>) -> Result<(), Runti
 /// Deletes a directory on a blocking thread. Succeeds if there is none.
 async fn remove_directory(path: PathBuf) {
     let removal = tokio::task::spawn_blocking(move || {
-        // The container controls the contents, so links must not be followed and any depth must be handled.
+        // The container controls the contents, so links must not be followed and any depth must be
+        // handled.
         if let Err(error) = remove_tree(&path) {
             tracing::warn!(%error, path = %path.display(), "cannot delete a directory");
         }
     });
-    removal.await.expect("invariant: removing a tree does not panic");
+    removal
+        .await
+        .expect("invariant: removing a tree does not panic");
 }

@@ -1,7 +1,10 @@
-//! Starts containers: the parent's half, which runs in the shim. `child` is the other half. [`mod@join`] starts more
-//! processes in a running container.
+//! Starts containers: the parent's half, which runs in the shim. `child` is the other half.
+//! [`mod@join`] starts more processes in a running container.
 
-#![allow(clippy::disallowed_methods, reason = "reads the clock and uses the disk")]
+#![allow(
+    clippy::disallowed_methods,
+    reason = "reads the clock and uses the disk"
+)]
 
 mod child;
 mod filesystems;
@@ -26,7 +29,9 @@ use std::time::SystemTime;
 use rustix::fs::Mode;
 use rustix::pipe::{PipeFlags, pipe_with};
 use rustix::process::{WaitId, WaitIdOptions, umask};
-use rustix::thread::{LinkNameSpaceType, ThreadNameSpaceType, move_into_link_name_space, move_into_thread_name_spaces};
+use rustix::thread::{
+    LinkNameSpaceType, ThreadNameSpaceType, move_into_link_name_space, move_into_thread_name_spaces,
+};
 
 use super::cgroup::CgroupDriver;
 use super::error::{Stage, StartError, errno_text};
@@ -75,12 +80,18 @@ pub(super) struct Launch<'a> {
 
 /// Starts a container. Returns after `execve` has succeeded or failed.
 pub(super) fn launch(proof: &SingleThreaded, launch: &Launch<'_>) -> Result<Launched, StartError> {
-    let Launch { plan, driver, cgroup, .. } = *launch;
+    let Launch {
+        plan,
+        driver,
+        cgroup,
+        ..
+    } = *launch;
     // All users of the container may read its limits.
     let mask = umask(Mode::from_raw_mode(0o022));
     let created = driver.create_container(cgroup, &plan.limits);
     umask(mask);
-    let warnings = created.map_err(|error| StartError::io(Stage::Cgroup, "cannot create the cgroup", &error))?;
+    let warnings = created
+        .map_err(|error| StartError::io(Stage::Cgroup, "cannot create the cgroup", &error))?;
     let result = match launch.oci_runtime {
         Some(program) => oci::launch(program, launch),
         None => launch_built_in(proof, launch),
@@ -88,38 +99,80 @@ pub(super) fn launch(proof: &SingleThreaded, launch: &Launch<'_>) -> Result<Laun
     if result.is_err() {
         let _ = super::cgroup::kill_and_remove(driver, cgroup, super::limits::CGROUP_EMPTY_TIMEOUT);
     }
-    result.map(|launched| Launched { warnings, ..launched })
+    result.map(|launched| Launched {
+        warnings,
+        ..launched
+    })
 }
 
 fn launch_built_in(proof: &SingleThreaded, launch: &Launch<'_>) -> Result<Launched, StartError> {
-    let Launch { plan, mounts: pod_mounts, driver, cgroup, pids, .. } = *launch;
+    let Launch {
+        plan,
+        mounts: pod_mounts,
+        driver,
+        cgroup,
+        pids,
+        ..
+    } = *launch;
     if !plan.privileged {
         driver
             .restrict_devices(cgroup, &plan.devices)
             .map_err(|error| StartError::io(Stage::Cgroup, "cannot restrict devices", &error))?;
     }
     let prepared = prepare(plan, pod_mounts, &driver.visible_directories(cgroup))?;
-    let (ends, ours) = open_ends(plan, &prepared, pod_mounts.owner(plan.user.uid))
-        .map_err(|error| StartError::io(Stage::Stdio, "cannot open the standard streams", &error))?;
-    let tracker =
-        driver.open_tracker(cgroup).map_err(|error| StartError::io(Stage::Cgroup, "cannot open the cgroup", &error))?;
+    let (ends, ours) =
+        open_ends(plan, &prepared, pod_mounts.owner(plan.user.uid)).map_err(|error| {
+            StartError::io(Stage::Stdio, "cannot open the standard streams", &error)
+        })?;
+    let tracker = driver
+        .open_tracker(cgroup)
+        .map_err(|error| StartError::io(Stage::Cgroup, "cannot open the cgroup", &error))?;
     let mut flags = libc::CLONE_NEWNS;
     if matches!(pids, PidNamespace::New) {
         flags |= libc::CLONE_NEWPID;
     }
     let tracker_fd = tracker.as_ref().map(|tracker| tracker.as_fd());
     let child = pod_mounts
-        .spawn(proof, flags, tracker_fd, pids, || child::run(plan, &prepared, &ends))
-        .map_err(|error| StartError::io(Stage::Clone, "cannot create the container's process", &error))?;
+        .spawn(proof, flags, tracker_fd, pids, || {
+            child::run(plan, &prepared, &ends)
+        })
+        .map_err(|error| {
+            StartError::io(
+                Stage::Clone,
+                "cannot create the container's process",
+                &error,
+            )
+        })?;
     drop(ends);
-    let released = release(plan, driver, cgroup, &child, tracker.is_some(), &ours.release);
+    let released = release(
+        plan,
+        driver,
+        cgroup,
+        &child,
+        tracker.is_some(),
+        &ours.release,
+    );
     let failure = released.and_then(|()| read_report(ours.report));
     match failure {
         Ok(None) => {
             let Child { pid, pidfd } = child;
-            let started = Started { pid, started_at: SystemTime::now() };
-            let Prepared { pts: terminals, env, .. } = prepared;
-            Ok(Launched { started, pidfd, streams: ours.streams, terminals, env, warnings: Vec::new() })
+            let started = Started {
+                pid,
+                started_at: SystemTime::now(),
+            };
+            let Prepared {
+                pts: terminals,
+                env,
+                ..
+            } = prepared;
+            Ok(Launched {
+                started,
+                pidfd,
+                streams: ours.streams,
+                terminals,
+                env,
+                warnings: Vec::new(),
+            })
         }
         Ok(Some(failure)) => {
             reap(&child);
@@ -134,8 +187,8 @@ fn launch_built_in(proof: &SingleThreaded, launch: &Launch<'_>) -> Result<Launch
 }
 
 impl PodMounts {
-    /// Creates a child with `flags` (`CLONE_NEW…`) in the pod's mount namespace, or a copy of it, as one of the pod's users
-    /// if it has its own.
+    /// Creates a child with `flags` (`CLONE_NEW…`) in the pod's mount namespace, or a copy of it,
+    /// as one of the pod's users if it has its own.
     fn spawn(
         &self,
         proof: &SingleThreaded,
@@ -145,16 +198,27 @@ impl PodMounts {
         run: impl FnOnce(),
     ) -> io::Result<Child> {
         let Some(users) = &self.users else {
-            return within_pids(pids, || self.within(|| sys::clone3(proof, flags, cgroup, run))).flatten().flatten();
+            return within_pids(pids, || {
+                self.within(|| sys::clone3(proof, flags, cgroup, run))
+            })
+            .flatten()
+            .flatten();
         };
-        let target = if let PidNamespace::Of(target) = pids { Some(*target) } else { None };
-        self.within(|| users.clone(proof, flags, cgroup, target, run)).flatten()
+        let target = if let PidNamespace::Of(target) = pids {
+            Some(*target)
+        } else {
+            None
+        };
+        self.within(|| users.clone(proof, flags, cgroup, target, run))
+            .flatten()
     }
 }
 
 /// Runs `task` so that its children enter the namespace.
 fn within_pids<T>(pids: &PidNamespace<'_>, task: impl FnOnce() -> T) -> io::Result<T> {
-    let PidNamespace::Of(target) = pids else { return Ok(task()) };
+    let PidNamespace::Of(target) = pids else {
+        return Ok(task());
+    };
     let own = std::fs::File::open("/proc/self/ns/pid")?;
     move_into_thread_name_spaces(*target, ThreadNameSpaceType::PROCESS_ID)?;
     let result = task();
@@ -170,13 +234,28 @@ struct ShimEnds {
     streams: Streams,
 }
 
-fn open_ends(plan: &ContainerPlan, prepared: &Prepared, owner: u32) -> io::Result<(ChildEnds, ShimEnds)> {
+fn open_ends(
+    plan: &ContainerPlan,
+    prepared: &Prepared,
+    owner: u32,
+) -> io::Result<(ChildEnds, ShimEnds)> {
     let (release_read, release_write) = pipe_with(PipeFlags::CLOEXEC)?;
     let (report_read, report_write) = pipe_with(PipeFlags::CLOEXEC)?;
     let (theirs, ours) = streams::open(plan.tty.then_some(&prepared.pts), plan.stdin)?;
     theirs.give_to(owner)?;
-    let ends = ChildEnds { release: release_read, report: report_write, streams: theirs };
-    Ok((ends, ShimEnds { release: release_write, report: report_read, streams: ours }))
+    let ends = ChildEnds {
+        release: release_read,
+        report: report_write,
+        streams: theirs,
+    };
+    Ok((
+        ends,
+        ShimEnds {
+            release: release_write,
+            report: report_read,
+            streams: ours,
+        },
+    ))
 }
 
 /// Moves the child into the cgroups that `clone3` did not reach, then lets it continue.
@@ -188,16 +267,26 @@ fn release(
     tracked: bool,
     release: &OwnedFd,
 ) -> Result<(), StartError> {
-    driver
-        .attach(cgroup, child.pid, tracked)
-        .map_err(|error| StartError::io(Stage::Cgroup, "cannot move the container into its cgroup", &error))?;
+    driver.attach(cgroup, child.pid, tracked).map_err(|error| {
+        StartError::io(
+            Stage::Cgroup,
+            "cannot move the container into its cgroup",
+            &error,
+        )
+    })?;
     adjust_oom_score(plan, child.pid);
-    rustix::io::write(release, &[1])
-        .map_err(|error| StartError::io(Stage::Clone, "the container died during setup", &error.into()))?;
+    rustix::io::write(release, &[1]).map_err(|error| {
+        StartError::io(
+            Stage::Clone,
+            "the container died during setup",
+            &error.into(),
+        )
+    })?;
     Ok(())
 }
 
-/// Best effort: lowering the value needs CAP_SYS_RESOURCE, which the agent may lack in a nested container.
+/// Best effort: lowering the value needs CAP_SYS_RESOURCE, which the agent may lack in a nested
+/// container.
 fn adjust_oom_score(plan: &ContainerPlan, pid: u32) {
     if let Some(adjustment) = plan.oom_score_adj {
         let _ = std::fs::write(format!("/proc/{pid}/oom_score_adj"), adjustment.to_string());
@@ -208,12 +297,19 @@ fn adjust_oom_score(plan: &ContainerPlan, pid: u32) {
 fn read_report(report: OwnedFd) -> Result<Option<Failure>, StartError> {
     let mut bytes = Vec::new();
     let mut report = std::fs::File::from(report);
-    report
-        .read_to_end(&mut bytes)
-        .map_err(|error| StartError::io(Stage::Clone, "cannot read the container's setup result", &error))?;
+    report.read_to_end(&mut bytes).map_err(|error| {
+        StartError::io(
+            Stage::Clone,
+            "cannot read the container's setup result",
+            &error,
+        )
+    })?;
     match <[u8; Failure::SIZE]>::try_from(bytes.as_slice()) {
-        Ok(bytes) => Ok(Some(Failure::from_bytes(bytes).expect("invariant: the child runs the same program"))),
-        // Also a child that was killed during setup, e.g. by the OOM killer. Its exit is reported next.
+        Ok(bytes) => Ok(Some(
+            Failure::from_bytes(bytes).expect("invariant: the child runs the same program"),
+        )),
+        // Also a child that was killed during setup, e.g. by the OOM killer. Its exit is reported
+        // next.
         Err(_) => Ok(None),
     }
 }
@@ -232,14 +328,24 @@ fn describe(plan: &ContainerPlan, prepared: &Prepared, failure: Failure) -> Star
     };
     let message = match step {
         Step::Volume => format!("cannot mount a volume on {}: {text}", mount_name()),
-        Step::Mask => format!("cannot mask {}: {text}", prepared.masked[usize::from(index)]),
-        Step::ReadOnly => format!("cannot make {} read-only: {text}", prepared.read_only[usize::from(index)]),
+        Step::Mask => format!(
+            "cannot mask {}: {text}",
+            prepared.masked[usize::from(index)]
+        ),
+        Step::ReadOnly => format!(
+            "cannot make {} read-only: {text}",
+            prepared.read_only[usize::from(index)]
+        ),
         Step::Proc => format!("cannot mount /proc: {text}"),
         Step::Sys => format!("cannot mount /sys: {text}"),
         Step::Dev => format!("cannot set up /dev: {text}"),
         _ => return failure.describe(plan, &plan.argv[0]),
     };
-    StartError { stage: step.stage(), errno, message }
+    StartError {
+        stage: step.stage(),
+        errno,
+        message,
+    }
 }
 
 impl Failure {
@@ -250,19 +356,31 @@ impl Failure {
         let message = match step {
             Step::Exec => exec_message(argv0, errno, &text),
             Step::Cwd => format!("chdir to cwd ({:?}) set in config failed: {text}", plan.cwd),
-            Step::Rlimit => format!("cannot set {}: {text}", plan.rlimits[usize::from(index)].name),
-            Step::User => format!("cannot switch to user {} and group {}: {text}", plan.user.uid, plan.user.gid),
+            Step::Rlimit => format!(
+                "cannot set {}: {text}",
+                plan.rlimits[usize::from(index)].name
+            ),
+            Step::User => format!(
+                "cannot switch to user {} and group {}: {text}",
+                plan.user.uid, plan.user.gid
+            ),
             Step::Null => format!("cannot open the container's /dev/null: {text}"),
             other => format!("container setup failed at {other:?}: {text}"),
         };
-        StartError { stage: step.stage(), errno, message }
+        StartError {
+            stage: step.stage(),
+            errno,
+            message,
+        }
     }
 }
 
 /// Uses runc's wording, which users and tools search for.
 fn exec_message(argv0: &str, errno: i32, text: &str) -> String {
     match errno {
-        libc::ENOENT if argv0.contains('/') => format!("exec: {argv0:?}: stat {argv0}: no such file or directory"),
+        libc::ENOENT if argv0.contains('/') => {
+            format!("exec: {argv0:?}: stat {argv0}: no such file or directory")
+        }
         libc::ENOENT => format!("exec: {argv0:?}: executable file not found in $PATH"),
         _ => format!("exec: {argv0:?}: {text}"),
     }
@@ -274,8 +392,17 @@ mod tests {
 
     #[test]
     fn exec_failures_are_worded_as_in_runc() {
-        assert_eq!(exec_message("x", libc::ENOENT, ""), "exec: \"x\": executable file not found in $PATH");
-        assert_eq!(exec_message("/x", libc::ENOENT, ""), "exec: \"/x\": stat /x: no such file or directory");
-        assert_eq!(exec_message("/x", libc::EACCES, "permission denied"), "exec: \"/x\": permission denied");
+        assert_eq!(
+            exec_message("x", libc::ENOENT, ""),
+            "exec: \"x\": executable file not found in $PATH"
+        );
+        assert_eq!(
+            exec_message("/x", libc::ENOENT, ""),
+            "exec: \"/x\": stat /x: no such file or directory"
+        );
+        assert_eq!(
+            exec_message("/x", libc::EACCES, "permission denied"),
+            "exec: \"/x\": permission denied"
+        );
     }
 }

@@ -39,21 +39,31 @@ pub struct StartError {
 
 impl StartError {
     pub(crate) fn new(stage: Stage, message: impl Into<String>) -> Self {
-        Self { stage, errno: 0, message: message.into() }
+        Self {
+            stage,
+            errno: 0,
+            message: message.into(),
+        }
     }
 
     pub(crate) fn io(stage: Stage, context: impl std::fmt::Display, error: &io::Error) -> Self {
-        Self { stage, errno: error.raw_os_error().unwrap_or(0), message: format!("{context}: {}", errno_text(error)) }
+        Self {
+            stage,
+            errno: error.raw_os_error().unwrap_or(0),
+            message: format!("{context}: {}", errno_text(error)),
+        }
     }
 
-    /// Whether the container's configuration is at fault. The kubelet reports this as `StartError` with exit code 128.
+    /// Whether the container's configuration is at fault. The kubelet reports this as `StartError`
+    /// with exit code 128.
     #[must_use]
     pub fn is_exec(&self) -> bool {
         matches!(self.stage, Stage::Exec | Stage::Cwd)
     }
 }
 
-/// Formats an OS error as Go does: `no such file or directory`, not `No such file or directory (os error 2)`.
+/// Formats an OS error as Go does: `no such file or directory`, not
+/// `No such file or directory (os error 2)`.
 pub(crate) fn errno_text(error: &io::Error) -> String {
     let text = error.to_string();
     let text = text.split(" (os error").next().unwrap_or_default();
@@ -81,7 +91,9 @@ pub enum RuntimeError {
     #[error("lost the shim of pod {pod_uid}: {reason}")]
     ShimLost { pod_uid: String, reason: String },
     /// Uses the words of containerd and runc, which users and tools search for.
-    #[error("OCI runtime exec failed: exec failed: unable to start container process: {0}: unknown")]
+    #[error(
+        "OCI runtime exec failed: exec failed: unable to start container process: {0}: unknown"
+    )]
     Exec(StartError),
     #[error("{0}")]
     Refused(String),
@@ -102,7 +114,13 @@ mod tests {
 
     #[test]
     fn os_errors_are_worded_as_in_runc() {
-        assert_eq!(errno_text(&io::Error::from_raw_os_error(libc::ENOENT)), "no such file or directory");
-        assert_eq!(errno_text(&io::Error::from_raw_os_error(libc::EACCES)), "permission denied");
+        assert_eq!(
+            errno_text(&io::Error::from_raw_os_error(libc::ENOENT)),
+            "no such file or directory"
+        );
+        assert_eq!(
+            errno_text(&io::Error::from_raw_os_error(libc::EACCES)),
+            "permission denied"
+        );
     }
 }

@@ -1,8 +1,8 @@
 //! The shim's journal, and the state obtained by replaying it.
 //!
-//! The shim appends each [`Record`] to `run_dir/pods/<uid>/journal` before applying it to its [`ShimState`]. A
-//! restarted agent gets that state from a live shim, and replays the journal of a dead one. `/run` is a tmpfs, so
-//! journals do not survive a reboot, as their processes do not.
+//! The shim appends each [`Record`] to `run_dir/pods/<uid>/journal` before applying it to its
+//! [`ShimState`]. A restarted agent gets that state from a live shim, and replays the journal of a
+//! dead one. `/run` is a tmpfs, so journals do not survive a reboot, as their processes do not.
 
 #![allow(clippy::disallowed_methods, reason = "uses the disk")]
 
@@ -17,11 +17,25 @@ use super::plan::{ContainerKey, ContainerPlan, Exit, Sandbox, SandboxPlan, Start
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) enum Record {
-    Sandbox { plan: Box<SandboxPlan>, sandbox: Sandbox },
-    Started { key: ContainerKey, plan: Box<ContainerPlan>, started: Started },
-    Exited { key: ContainerKey, exit: Exit },
-    Acknowledged { key: ContainerKey },
-    Removed { key: ContainerKey },
+    Sandbox {
+        plan: Box<SandboxPlan>,
+        sandbox: Sandbox,
+    },
+    Started {
+        key: ContainerKey,
+        plan: Box<ContainerPlan>,
+        started: Started,
+    },
+    Exited {
+        key: ContainerKey,
+        exit: Exit,
+    },
+    Acknowledged {
+        key: ContainerKey,
+    },
+    Removed {
+        key: ContainerKey,
+    },
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -45,40 +59,63 @@ impl ShimState {
         match record {
             Record::Sandbox { plan, sandbox } => self.sandbox = Some((*plan, sandbox)),
             Record::Started { key, plan, started } => {
-                self.containers.push(ContainerRecord { key, plan: *plan, started, exit: None, acknowledged: false });
+                self.containers.push(ContainerRecord {
+                    key,
+                    plan: *plan,
+                    started,
+                    exit: None,
+                    acknowledged: false,
+                });
             }
-            Record::Exited { key, exit } => self.edit(&key, |container| container.exit = Some(exit)),
-            Record::Acknowledged { key } => self.edit(&key, |container| container.acknowledged = true),
+            Record::Exited { key, exit } => {
+                self.edit(&key, |container| container.exit = Some(exit))
+            }
+            Record::Acknowledged { key } => {
+                self.edit(&key, |container| container.acknowledged = true)
+            }
             Record::Removed { key } => self.containers.retain(|container| container.key != key),
         }
     }
 
     fn edit(&mut self, key: &ContainerKey, edit: impl FnOnce(&mut ContainerRecord)) {
-        if let Some(container) = self.containers.iter_mut().find(|container| container.key == *key) {
+        if let Some(container) = self
+            .containers
+            .iter_mut()
+            .find(|container| container.key == *key)
+        {
             edit(container);
         }
     }
 
     /// Exits that the agent has not acknowledged.
     pub(super) fn unacknowledged(&self) -> impl Iterator<Item = (&ContainerKey, &Exit)> {
-        let waiting = self.containers.iter().filter(|container| !container.acknowledged);
+        let waiting = self
+            .containers
+            .iter()
+            .filter(|container| !container.acknowledged);
         waiting.filter_map(|container| Some((&container.key, container.exit.as_ref()?)))
     }
 
     /// Replays a dead shim's journal. The last record may be truncated, and is then skipped.
     pub(super) fn read(path: &Path) -> io::Result<Self> {
         let mut state = Self::default();
-        for line in std::fs::read(path)?.split(|byte| *byte == b'\n').filter(|line| !line.is_empty()) {
+        for line in std::fs::read(path)?
+            .split(|byte| *byte == b'\n')
+            .filter(|line| !line.is_empty())
+        {
             match serde_json::from_slice(line) {
                 Ok(record) => state.apply(record),
-                Err(error) => tracing::warn!(%error, path = %path.display(), "skipping an unreadable journal record"),
+                Err(error) => {
+                    tracing::warn!(%error, path = %path.display(), "skipping an unreadable journal record")
+                }
             }
         }
         Ok(state)
     }
 }
 
-/// The journal, open for appending. Never synced, because it must survive the shim and not the machine.
+/// The journal, open for appending. Never synced, because it must survive the shim and not the
+/// machine.
 #[derive(Debug)]
 pub(super) struct Journal {
     file: File,
@@ -88,12 +125,17 @@ pub(super) struct Journal {
 
 impl Journal {
     pub(super) fn create(path: &Path) -> io::Result<Self> {
-        Ok(Self { file: OpenOptions::new().create(true).append(true).open(path)?, unwritten: Vec::new() })
+        Ok(Self {
+            file: OpenOptions::new().create(true).append(true).open(path)?,
+            unwritten: Vec::new(),
+        })
     }
 
-    /// Appends a record. After a failure the next call continues where this one stopped, so that no record is torn.
+    /// Appends a record. After a failure the next call continues where this one stopped, so that no
+    /// record is torn.
     pub(super) fn append(&mut self, record: &Record) -> io::Result<()> {
-        serde_json::to_writer(&mut self.unwritten, record).expect("invariant: all map keys are strings");
+        serde_json::to_writer(&mut self.unwritten, record)
+            .expect("invariant: all map keys are strings");
         self.unwritten.push(b'\n');
         while !self.unwritten.is_empty() {
             match self.file.write(&self.unwritten) {
@@ -121,7 +163,12 @@ pub(super) fn state_dir(run_dir: &Path, pod_uid: &str) -> PathBuf {
 pub(super) const FILE_NAME: &str = "journal";
 
 pub(super) fn key_of(pod_uid: &str, plan: &ContainerPlan) -> ContainerKey {
-    ContainerKey { pod_uid: pod_uid.to_owned(), name: plan.name.clone(), attempt: plan.attempt, id: plan.id.clone() }
+    ContainerKey {
+        pod_uid: pod_uid.to_owned(),
+        name: plan.name.clone(),
+        attempt: plan.attempt,
+        id: plan.id.clone(),
+    }
 }
 
 /// Combines the result of `waitid` with what the shim knows of the container.
@@ -133,5 +180,11 @@ pub(super) fn exit_of(
     finished: SystemTime,
 ) -> Exit {
     let code = code.unwrap_or_else(|| signal.map_or(255, |signal| 128 + signal));
-    Exit { code, signal, oom, started_at: started, finished_at: finished }
+    Exit {
+        code,
+        signal,
+        oom,
+        started_at: started,
+        finished_at: finished,
+    }
 }

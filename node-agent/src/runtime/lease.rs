@@ -1,10 +1,12 @@
 //! Fencing: stops single-writer pods when the node's Lease expires. `node::lease` renews it.
 //!
-//! It is a file, so that it ends such pods even without an agent. The agent extends the lease, and each shim watches it.
-//! If it expires, the cluster may have started the pods elsewhere before the agent could renew it. So a new period begins
-//! then, and a pod that has missed its deadline in between never runs in it.
+//! It is a file, so that it ends such pods even without an agent. The agent extends the lease, and
+//! each shim watches it. If it expires, the cluster may have started the pods elsewhere before the
+//! agent could renew it. So a new period begins then, and a pod that has missed its deadline in
+//! between never runs in it.
 //!
-//! Times are those of `CLOCK_BOOTTIME`, which nobody sets and which includes the time that the machine was suspended.
+//! Times are those of `CLOCK_BOOTTIME`, which nobody sets and which includes the time that the
+//! machine was suspended.
 
 #![allow(clippy::disallowed_methods, reason = "uses the disk")]
 
@@ -33,14 +35,23 @@ pub(super) struct Fence {
 impl Fence {
     /// For a pod that the cluster has confirmed during `period`.
     pub(super) fn new(period: u64, delay: Duration) -> Self {
-        Self { period, delay, deadline: Duration::ZERO }
+        Self {
+            period,
+            delay,
+            deadline: Duration::ZERO,
+        }
     }
 
     /// Moves the deadline as far as the lease allows; `None` if the pod has to stop.
     pub(super) fn follow(self, lease: Lease, now: Duration) -> Option<Self> {
-        let is_unbroken = lease.period == self.period || Duration::from_millis(lease.period) < self.deadline;
+        let is_unbroken =
+            lease.period == self.period || Duration::from_millis(lease.period) < self.deadline;
         let deadline = lease.until + self.delay;
-        (is_unbroken && deadline > now).then_some(Self { period: lease.period, deadline, ..self })
+        (is_unbroken && deadline > now).then_some(Self {
+            period: lease.period,
+            deadline,
+            ..self
+        })
     }
 }
 
@@ -61,7 +72,10 @@ pub(crate) fn path(run_dir: &Path) -> PathBuf {
 #[must_use]
 pub(crate) fn now() -> Duration {
     let now = rustix::time::clock_gettime(ClockId::Boottime);
-    Duration::new(now.tv_sec.cast_unsigned(), u32::try_from(now.tv_nsec).unwrap_or(0))
+    Duration::new(
+        now.tv_sec.cast_unsigned(),
+        u32::try_from(now.tv_nsec).unwrap_or(0),
+    )
 }
 
 /// Reads the lease. If there has never been one, it expired long ago.
@@ -69,7 +83,10 @@ pub(crate) fn now() -> Duration {
 pub(crate) fn read(path: &Path) -> Lease {
     let text = std::fs::read_to_string(path).unwrap_or_default();
     let parse = |(period, until): (&str, &str)| {
-        Some(Lease { period: period.parse().ok()?, until: Duration::from_millis(until.parse().ok()?) })
+        Some(Lease {
+            period: period.parse().ok()?,
+            until: Duration::from_millis(until.parse().ok()?),
+        })
     };
     text.split_once(' ').and_then(parse).unwrap_or_default()
 }
@@ -77,7 +94,11 @@ pub(crate) fn read(path: &Path) -> Lease {
 /// Extends the lease. Readers see either the old or the new one.
 pub(crate) fn extend(path: &Path, until: Duration) -> io::Result<()> {
     let (now, old) = (now(), read(path));
-    let period = if old.until > now { old.period } else { u64::try_from(now.as_millis()).unwrap_or(u64::MAX) };
+    let period = if old.until > now {
+        old.period
+    } else {
+        u64::try_from(now.as_millis()).unwrap_or(u64::MAX)
+    };
     let new = path.with_extension("new");
     std::fs::write(&new, format!("{period} {}", until.as_millis()))?;
     std::fs::rename(new, path)
@@ -88,7 +109,10 @@ pub(super) fn note_fenced(path: &Path, pod: &FencedPod) -> io::Result<()> {
     let dir = path.with_extension("fenced");
     std::fs::create_dir_all(&dir)?;
     // A link appears together with its contents.
-    std::os::unix::fs::symlink(format!("{} {}", pod.namespace, pod.name), dir.join(&pod.uid))
+    std::os::unix::fs::symlink(
+        format!("{} {}", pod.namespace, pod.name),
+        dir.join(&pod.uid),
+    )
 }
 
 /// The pods that were fenced since the last call.
@@ -98,13 +122,25 @@ pub(crate) fn take_fenced(path: &Path) -> Vec<FencedPod> {
         std::fs::remove_file(entry.path()).ok()?;
         let (namespace, name) = text.to_str()?.split_once(' ')?;
         let uid = entry.file_name().into_string().ok()?;
-        Some(FencedPod { uid, namespace: namespace.to_owned(), name: name.to_owned() })
+        Some(FencedPod {
+            uid,
+            namespace: namespace.to_owned(),
+            name: name.to_owned(),
+        })
     };
-    std::fs::read_dir(path.with_extension("fenced")).into_iter().flatten().flatten().filter_map(take).collect()
+    std::fs::read_dir(path.with_extension("fenced"))
+        .into_iter()
+        .flatten()
+        .flatten()
+        .filter_map(take)
+        .collect()
 }
 
 pub(super) fn timespec(time: Duration) -> Timespec {
-    Timespec { tv_sec: i64::try_from(time.as_secs()).unwrap_or(i64::MAX), tv_nsec: i64::from(time.subsec_nanos()) }
+    Timespec {
+        tv_sec: i64::try_from(time.as_secs()).unwrap_or(i64::MAX),
+        tv_nsec: i64::from(time.subsec_nanos()),
+    }
 }
 
 #[cfg(test)]
@@ -114,18 +150,37 @@ mod tests {
     #[test]
     fn a_pod_outlives_the_lease_by_its_delay_and_no_longer() {
         let seconds = Duration::from_secs;
-        let lease = |began_s: u64, until_s| Lease { period: began_s * 1000, until: seconds(until_s) };
+        let lease = |began_s: u64, until_s| Lease {
+            period: began_s * 1000,
+            until: seconds(until_s),
+        };
         let deadline = |delay_s, later: Lease, now_s| {
-            let fence = Fence::new(1000, seconds(delay_s)).follow(lease(1, 10), seconds(7)).unwrap();
-            fence.follow(later, seconds(now_s)).map(|fence| fence.deadline.as_secs())
+            let fence = Fence::new(1000, seconds(delay_s))
+                .follow(lease(1, 10), seconds(7))
+                .unwrap();
+            fence
+                .follow(later, seconds(now_s))
+                .map(|fence| fence.deadline.as_secs())
         };
         assert_eq!(deadline(0, lease(1, 13), 10), Some(13), "renewed");
         assert_eq!(deadline(0, lease(1, 10), 10), None, "expired");
-        assert_eq!(deadline(0, lease(11, 15), 12), None, "renewed too late, while the shim was not running");
+        assert_eq!(
+            deadline(0, lease(11, 15), 12),
+            None,
+            "renewed too late, while the shim was not running"
+        );
         assert_eq!(deadline(60, lease(1, 10), 69), Some(70));
         assert_eq!(deadline(60, lease(1, 10), 70), None);
-        assert_eq!(deadline(60, lease(30, 73), 70), Some(133), "back within the delay");
+        assert_eq!(
+            deadline(60, lease(30, 73), 70),
+            Some(133),
+            "back within the delay"
+        );
         assert_eq!(deadline(60, lease(71, 75), 72), None);
-        assert_eq!(Fence::new(1000, seconds(60)).follow(lease(11, 15), seconds(12)), None, "confirmed too long ago");
+        assert_eq!(
+            Fence::new(1000, seconds(60)).follow(lease(11, 15), seconds(12)),
+            None,
+            "confirmed too long ago"
+        );
     }
 }

@@ -1,11 +1,15 @@
 //! The node's pod network: a bridge with the first address of the podCIDR, and a veth pair per pod.
 //!
-//! A pod's veth pair is deleted by closing its network namespace, which the kernel does in the background. Deleting it
-//! explicitly would hold the kernel's global network lock for 40 ms. Pods send everything to the node, which routes it:
-//! so the node sees all answers, also those between its own pods, and can undo its changes to a connection. Traffic
-//! that leaves the pod network is masqueraded.
+//! A pod's veth pair is deleted by closing its network namespace, which the kernel does in the
+//! background. Deleting it explicitly would hold the kernel's global network lock for 40 ms. Pods
+//! send everything to the node, which routes it: so the node sees all answers, also those between
+//! its own pods, and can undo its changes to a connection. Traffic that leaves the pod network is
+//! masqueraded.
 
-#![allow(clippy::disallowed_methods, reason = "reads the clock and uses the disk")]
+#![allow(
+    clippy::disallowed_methods,
+    reason = "reads the clock and uses the disk"
+)]
 
 mod arp;
 pub(crate) mod boundary_rules;
@@ -58,7 +62,8 @@ pub(crate) struct NodeNetwork {
     ipam: Mutex<Option<Ipam>>,
     /// Addresses of recovered pods, reserved before the podCIDR was known.
     early: Mutex<Vec<IpAddr>>,
-    /// Interface indexes of the pods' veths. Once the bridge is deleted, the kernel cannot tell whose they are.
+    /// Interface indexes of the pods' veths. Once the bridge is deleted, the kernel cannot tell
+    /// whose they are.
     ports: Mutex<BTreeSet<u32>>,
     /// How the last repair has left them.
     are_ports_isolated: Mutex<Option<bool>>,
@@ -89,23 +94,31 @@ impl NodeNetwork {
     pub(super) fn set_up(&self, ranges: Networks) -> Result<Vec<String>, RuntimeError> {
         let first = self.ranges.get_or_init(|| ranges);
         if *first != ranges {
-            return Err(RuntimeError::InvalidPlan(format!("the podCIDR is already {}", first.ipv4)));
+            return Err(RuntimeError::InvalidPlan(format!(
+                "the podCIDR is already {}",
+                first.ipv4
+            )));
         }
         if self.ipam.lock().is_some() {
             return Ok(Vec::new());
         }
         let networks = self.networks_of_bridge(ranges);
-        make_bridge(&self.bridge, networks)
-            .map_err(RuntimeError::io(format!("cannot set up bridge {}", self.bridge)))?;
+        make_bridge(&self.bridge, networks).map_err(RuntimeError::io(format!(
+            "cannot set up bridge {}",
+            self.bridge
+        )))?;
         let mut warnings = Vec::new();
         if let Err(error) = sysctls::forward_ipv4() {
-            warnings.push(format!("network: cannot enable IPv4 forwarding ({error}): pods reach only this node"));
+            warnings.push(format!(
+                "network: cannot enable IPv4 forwarding ({error}): pods reach only this node"
+            ));
         }
         if networks.ipv6.is_some() {
             sysctls::forward_ipv6().map_err(RuntimeError::io("cannot enable IPv6 forwarding"))?;
         }
         let created = boundary_rules::create(&self.bridge, networks);
-        self.has_boundary_rules.store(created.is_ok(), Ordering::Relaxed);
+        self.has_boundary_rules
+            .store(created.is_ok(), Ordering::Relaxed);
         if let Err(error) = created {
             warnings.push(format!(
                 "network: cannot use nf_tables ({error}): pods reach neither Services nor networks without a route to the \
@@ -113,13 +126,23 @@ impl NodeNetwork {
             ));
         }
         let mut ipam = Ipam::new(networks.ipv4);
-        self.early.lock().drain(..).for_each(|address| ipam.reserve(address));
+        self.early
+            .lock()
+            .drain(..)
+            .for_each(|address| ipam.reserve(address));
         *self.ipam.lock() = Some(ipam);
         Ok(warnings)
     }
 
     fn networks_of_bridge(&self, ranges: Networks) -> Networks {
-        if self.has_cni { Networks { ipv4: DNS_ONLY, ipv6: None } } else { ranges }
+        if self.has_cni {
+            Networks {
+                ipv4: DNS_ONLY,
+                ipv6: None,
+            }
+        } else {
+            ranges
+        }
     }
 
     /// Returns the previous one.
@@ -139,10 +162,25 @@ impl NodeNetwork {
         let mut ipam = self.ipam.lock();
         let ipam = ipam.as_mut().ok_or(RuntimeError::NetworkNotReady)?;
         let network = ipam.network;
-        let address = ipam.allocate(self.now()).ok_or_else(|| RuntimeError::NoFreeAddress(network.to_string()))?;
-        let (offset, gateway_mac) = (network.offset(address).unwrap_or_default(), stable_mac(&self.bridge));
-        let ranges = self.ranges.get().ok_or(RuntimeError::NetworkNotReady)?.iter();
-        Ok(ranges.map(|range| Address { address: range.nth(offset), gateway: range.gateway(), gateway_mac }).collect())
+        let address = ipam
+            .allocate(self.now())
+            .ok_or_else(|| RuntimeError::NoFreeAddress(network.to_string()))?;
+        let (offset, gateway_mac) = (
+            network.offset(address).unwrap_or_default(),
+            stable_mac(&self.bridge),
+        );
+        let ranges = self
+            .ranges
+            .get()
+            .ok_or(RuntimeError::NetworkNotReady)?
+            .iter();
+        Ok(ranges
+            .map(|range| Address {
+                address: range.nth(offset),
+                gateway: range.gateway(),
+                gateway_mac,
+            })
+            .collect())
     }
 
     /// Marks the address of a recovered pod as used.
@@ -161,15 +199,24 @@ impl NodeNetwork {
         }
     }
 
-    /// Creates a veth pair between the bridge and the shim's network namespace. Blocks for about 1 ms.
-    pub(super) fn connect(&self, pod_uid: &str, shim_pid: u32, addresses: &[Address]) -> io::Result<()> {
+    /// Creates a veth pair between the bridge and the shim's network namespace. Blocks for about 1
+    /// ms.
+    pub(super) fn connect(
+        &self,
+        pod_uid: &str,
+        shim_pid: u32,
+        addresses: &[Address],
+    ) -> io::Result<()> {
         let namespace = std::fs::File::open(format!("/proc/{shim_pid}/ns/net"))?;
         let mut netlink = Netlink::open()?;
         let bridge = netlink
             .index(&self.bridge)?
             .ok_or_else(|| io::Error::other(format!("bridge {} does not exist", self.bridge)))?;
         let name = interface_name(&self.bridge, pod_uid);
-        let (namespace, mtu) = (std::os::fd::AsFd::as_fd(&namespace), self.mtu.load(Ordering::Relaxed));
+        let (namespace, mtu) = (
+            std::os::fd::AsFd::as_fd(&namespace),
+            self.mtu.load(Ordering::Relaxed),
+        );
         match netlink.create_veth_with_mtu(&name, bridge, POD_INTERFACE, namespace, mtu) {
             // The kernel has not deleted the veth of the pod's previous sandbox yet.
             Err(error) if error.raw_os_error() == Some(libc::EEXIST) => {
@@ -179,7 +226,9 @@ impl NodeNetwork {
             }
             result => result?,
         }
-        let index = netlink.index(&name)?.ok_or_else(|| io::Error::other(format!("interface {name} disappeared")))?;
+        let index = netlink
+            .index(&name)?
+            .ok_or_else(|| io::Error::other(format!("interface {name} disappeared")))?;
         self.ports.lock().insert(index);
         netlink.set_up_port(index, sysctls::ports_need_isolation())?;
         for pod in addresses.iter().filter(|pod| pod.address.is_ipv6()) {
@@ -192,7 +241,8 @@ impl NodeNetwork {
     pub(super) fn tear_down(&self) -> io::Result<()> {
         // These fail only if the kernel has no nf_tables, and then there are no rules.
         for name_of in [table_name, services_table_name, policies_table_name] {
-            let _ = Socket::open().and_then(|socket| nftables::remove_tables(&socket, &name_of(&self.bridge)));
+            let _ = Socket::open()
+                .and_then(|socket| nftables::remove_tables(&socket, &name_of(&self.bridge)));
         }
         iptables::remove_rules(&self.bridge);
         tunnels::remove_all(&self.bridge)?;
@@ -205,34 +255,57 @@ impl NodeNetwork {
     }
 }
 
-/// Configures loopback in the calling thread's network namespace, and `eth0` unless there are no addresses.
+/// Configures loopback in the calling thread's network namespace, and `eth0` unless there are no
+/// addresses.
 pub(super) fn configure_pod(addresses: &[Address]) -> io::Result<()> {
     let mut netlink = Netlink::open()?;
-    let missing = |name: &str| io::Error::other(format!("interface {name} does not exist in the pod"));
+    let missing =
+        |name: &str| io::Error::other(format!("interface {name} does not exist in the pod"));
     let loopback = netlink.index("lo")?.ok_or_else(|| missing("lo"))?;
     netlink.set_up(loopback)?;
     if addresses.is_empty() {
         return Ok(());
     }
-    let interface = netlink.index(POD_INTERFACE)?.ok_or_else(|| missing(POD_INTERFACE))?;
+    let interface = netlink
+        .index(POD_INTERFACE)?
+        .ok_or_else(|| missing(POD_INTERFACE))?;
     let ipv6 = addresses.iter().find(|pod| pod.address.is_ipv6());
     // A link-local address would lead past the rules of NetworkPolicies.
-    set("ipv6", POD_INTERFACE, if ipv6.is_some() { "addr_gen_mode" } else { "disable_ipv6" }, "1")?;
+    set(
+        "ipv6",
+        POD_INTERFACE,
+        if ipv6.is_some() {
+            "addr_gen_mode"
+        } else {
+            "disable_ipv6"
+        },
+        "1",
+    )?;
     // The gateway would tell pods to talk to their neighbours directly.
-    for (family, scope) in [("ipv4", "all"), ("ipv4", POD_INTERFACE), ("ipv6", POD_INTERFACE)] {
+    for (family, scope) in [
+        ("ipv4", "all"),
+        ("ipv4", POD_INTERFACE),
+        ("ipv6", POD_INTERFACE),
+    ] {
         set(family, scope, "accept_redirects", "0")?;
     }
     if let Some(pod) = ipv6 {
         netlink.set_mac(interface, stable_mac(&pod.address.to_string()))?;
     }
     netlink.set_up(interface)?;
-    for Address { address, gateway, .. } in addresses {
+    for Address {
+        address, gateway, ..
+    } in addresses
+    {
         // Even its neighbours are behind the gateway.
         netlink.add_address(interface, *address, Family::of(*address).bits())?;
         netlink.add_default_route(interface, *gateway)?;
     }
-    // Both sides have fixed entries, because any pod with NET_RAW can forge neighbour advertisements.
-    ipv6.map_or(Ok(()), |pod| netlink.set_neighbour(interface, pod.gateway, pod.gateway_mac))
+    // Both sides have fixed entries, because any pod with NET_RAW can forge neighbour
+    // advertisements.
+    ipv6.map_or(Ok(()), |pod| {
+        netlink.set_neighbour(interface, pod.gateway, pod.gateway_mac)
+    })
 }
 
 /// Creates what is missing of the bridge, and returns its index.
@@ -242,7 +315,9 @@ fn make_bridge(name: &str, networks: Networks) -> io::Result<u32> {
         Err(error) if error.raw_os_error() != Some(libc::EEXIST) => return Err(error),
         _ => {}
     }
-    let index = netlink.index(name)?.ok_or_else(|| io::Error::other("the bridge disappeared"))?;
+    let index = netlink
+        .index(name)?
+        .ok_or_else(|| io::Error::other("the bridge disappeared"))?;
     sysctls::carry_pods(name)?;
     netlink.set_up(index)?;
     for network in networks.iter() {
@@ -254,7 +329,10 @@ fn make_bridge(name: &str, networks: Networks) -> io::Result<u32> {
 
 pub(crate) fn kernel_families() -> Vec<Family> {
     let has_ipv6 = std::path::Path::new("/proc/sys/net/ipv6").exists();
-    [Family::V4].into_iter().chain(has_ipv6.then_some(Family::V6)).collect()
+    [Family::V4]
+        .into_iter()
+        .chain(has_ipv6.then_some(Family::V6))
+        .collect()
 }
 
 /// A locally administered address, derived from the name to be stable.
@@ -265,18 +343,29 @@ fn stable_mac(name: &str) -> [u8; 6] {
 
 /// Name of the veth's end on the node: at most 15 bytes, unique per pod and agent.
 fn interface_name(bridge: &str, pod_uid: &str) -> String {
-    let hash = Sha256::new().chain_update(bridge).chain_update([0]).chain_update(pod_uid).finalize();
+    let hash = Sha256::new()
+        .chain_update(bridge)
+        .chain_update([0])
+        .chain_update(pod_uid)
+        .finalize();
     let hexadecimal: String = hash[..6].iter().map(|byte| format!("{byte:02x}")).collect();
     format!("{PORT_PREFIX}{hexadecimal}")
 }
 
 /// Whether an interface is the node's end of a pod's veth pair, of any agent.
 pub(crate) fn is_port(name: &str) -> bool {
-    name.strip_prefix(PORT_PREFIX).is_some_and(|hash| hash.len() == 12 && u64::from_str_radix(hash, 16).is_ok())
+    name.strip_prefix(PORT_PREFIX)
+        .is_some_and(|hash| hash.len() == 12 && u64::from_str_radix(hash, 16).is_ok())
 }
 
 pub(crate) fn table_name(bridge: &str) -> String {
-    let plain = |character: char| if character.is_ascii_alphanumeric() { character } else { '_' };
+    let plain = |character: char| {
+        if character.is_ascii_alphanumeric() {
+            character
+        } else {
+            '_'
+        }
+    };
     format!("kontiki_{}", bridge.chars().map(plain).collect::<String>())
 }
 

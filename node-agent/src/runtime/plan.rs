@@ -1,8 +1,9 @@
 //! Descriptions of sandboxes and containers, similar to an OCI runtime configuration.
 //!
-//! A plan is fully resolved: users are numeric, defaults are applied, environment variables are expanded. Plans are
-//! sent to the shim as JSON and stored in its journal. A shim may outlive the agent that started it, so new fields need
-//! `#[serde(default)]` and existing ones never change their meaning.
+//! A plan is fully resolved: users are numeric, defaults are applied, environment variables are
+//! expanded. Plans are sent to the shim as JSON and stored in its journal. A shim may outlive the
+//! agent that started it, so new fields need `#[serde(default)]` and existing ones never change
+//! their meaning.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -30,7 +31,8 @@ pub struct SandboxPlan {
     /// All containers are in one PID namespace (`spec.shareProcessNamespace`).
     #[serde(default)]
     pub share_pids: bool,
-    /// The pod must never run twice, and was confirmed during this period of the node's [lease](super::lease).
+    /// The pod must never run twice, and was confirmed during this period of the node's
+    /// [lease](super::lease).
     #[serde(default)]
     pub lease_period: Option<u64>,
     /// How long such a pod outlives the lease.
@@ -50,8 +52,8 @@ pub struct SandboxPlan {
     /// Size of `/dev/shm` in bytes.
     #[serde(default = "default_shm_size")]
     pub shm_size: u64,
-    /// Named tmpfs mounts with the lifetime of the sandbox, for `emptyDir` with `medium: Memory`. Containers refer to
-    /// them by [`MountSource::SandboxTmpfs`].
+    /// Named tmpfs mounts with the lifetime of the sandbox, for `emptyDir` with `medium: Memory`.
+    /// Containers refer to them by [`MountSource::SandboxTmpfs`].
     #[serde(default)]
     pub tmpfs: BTreeMap<String, TmpfsPlan>,
     /// Namespaced sysctls in dotted form, e.g. `net.ipv4.ip_unprivileged_port_start`.
@@ -152,19 +154,20 @@ pub struct ContainerPlan {
     pub id: String,
     /// Layer directories, lowest first, with overlayfs whiteouts. Never written to.
     pub layers: Vec<PathBuf>,
-    /// Parent of the writable layer, which is created in a directory named `id` and deleted by `remove_container`. Must
-    /// be on a file system that supports an overlayfs upper directory.
+    /// Parent of the writable layer, which is created in a directory named `id` and deleted by
+    /// `remove_container`. Must be on a file system that supports an overlayfs upper directory.
     pub scratch_dir: PathBuf,
     /// `readOnlyRootFilesystem`.
     #[serde(default)]
     pub read_only_root: bool,
-    /// Directories that are exempt from `read_only_root`. Paths with `..`, or where none can be created, are skipped.
+    /// Directories that are exempt from `read_only_root`. Paths with `..`, or where none can be
+    /// created, are skipped.
     #[serde(default)]
     pub writable_paths: Vec<PathBuf>,
     /// Not empty. `argv[0]` is searched for in the container's `PATH` unless it contains a slash.
     pub argv: Vec<String>,
-    /// `NAME=value`. The runtime adds a default `PATH`, and `HOME` from the image's `passwd`, when absent. Here and
-    /// in `argv`, bytes that are not UTF-8 are [escaped](super::raw_bytes).
+    /// `NAME=value`. The runtime adds a default `PATH`, and `HOME` from the image's `passwd`, when
+    /// absent. Here and in `argv`, bytes that are not UTF-8 are [escaped](super::raw_bytes).
     pub env: Vec<String>,
     /// Absolute path, created if missing. Empty is `/`.
     pub cwd: PathBuf,
@@ -174,13 +177,14 @@ pub struct ContainerPlan {
     pub capabilities: CapabilitySet,
     #[serde(default)]
     pub seccomp: Seccomp,
-    /// Read only by the shims of earlier releases, whose default seccomp profile denies `AF_PACKET` without it.
+    /// Read only by the shims of earlier releases, whose default seccomp profile denies `AF_PACKET`
+    /// without it.
     #[serde(default)]
     pub packet_sockets: bool,
     #[serde(default)]
     pub no_new_privileges: bool,
-    /// Grants all devices of the node and a writable `/sys`, without masked paths and seccomp. Does not change
-    /// `capabilities`.
+    /// Grants all devices of the node and a writable `/sys`, without masked paths and seccomp. Does
+    /// not change `capabilities`.
     #[serde(default)]
     pub privileged: bool,
     /// Mounted after `/proc`, `/sys` and `/dev`, ordered by depth of their destination.
@@ -209,12 +213,14 @@ pub struct ContainerPlan {
     pub log_path: PathBuf,
     #[serde(default)]
     pub log_limits: LogLimits,
-    /// An empty file with mode 0666 that is bind-mounted to the container's `terminationMessagePath`.
+    /// An empty file with mode 0666 that is bind-mounted to the container's
+    /// `terminationMessagePath`.
     #[serde(default)]
     pub termination_log: Option<TerminationLog>,
     #[serde(default)]
     pub tty: bool,
-    /// Gives the container a stdin, to which clients can attach. It is `/dev/null` otherwise, or an idle terminal.
+    /// Gives the container a stdin, to which clients can attach. It is `/dev/null` otherwise, or an
+    /// idle terminal.
     #[serde(default)]
     pub stdin: bool,
     /// Closes stdin after the first client has detached. Without effect on a terminal.
@@ -269,7 +275,9 @@ impl Device {
     /// The type and the access, in the letters of cgroup v1 and OCI.
     pub(super) fn letters(&self) -> (char, String) {
         let access = [(self.may_read, 'r'), (self.may_write, 'w'), (true, 'm')];
-        let access = access.into_iter().filter_map(|(is_allowed, letter)| is_allowed.then_some(letter));
+        let access = access
+            .into_iter()
+            .filter_map(|(is_allowed, letter)| is_allowed.then_some(letter));
         (if self.is_block { 'b' } else { 'c' }, access.collect())
     }
 }
@@ -279,8 +287,8 @@ pub(crate) const DATA_LINK: &str = "..data";
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Mount {
-    /// Absolute path in the container. A missing directory, or an empty file for a file source, is created, even in a
-    /// read-only volume if that is made of API objects.
+    /// Absolute path in the container. A missing directory, or an empty file for a file source, is
+    /// created, even in a read-only volume if that is made of API objects.
     pub destination: PathBuf,
     pub source: MountSource,
     #[serde(default)]
@@ -298,9 +306,15 @@ pub enum MountSource {
     /// A tmpfs private to this container.
     Tmpfs(TmpfsPlan),
     /// One of [`SandboxPlan::tmpfs`].
-    SandboxTmpfs { name: String, sub_path: Option<PathBuf> },
+    SandboxTmpfs {
+        name: String,
+        sub_path: Option<PathBuf>,
+    },
     /// The merged layers of an image, lowest first.
-    Image { layers: Vec<PathBuf>, sub_path: Option<PathBuf> },
+    Image {
+        layers: Vec<PathBuf>,
+        sub_path: Option<PathBuf>,
+    },
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -334,11 +348,15 @@ pub struct LogLimits {
 
 impl Default for LogLimits {
     fn default() -> Self {
-        Self { file_size_max: super::limits::LOG_FILE_SIZE_MAX, files_max: super::limits::LOG_FILES_MAX }
+        Self {
+            file_size_max: super::limits::LOG_FILE_SIZE_MAX,
+            files_max: super::limits::LOG_FILES_MAX,
+        }
     }
 }
 
-/// The usual masked paths of OCI runtimes: they leak information about the host or let a container disturb it.
+/// The usual masked paths of OCI runtimes: they leak information about the host or let a container
+/// disturb it.
 #[must_use]
 pub fn default_masked_paths() -> Vec<PathBuf> {
     [
@@ -362,7 +380,15 @@ pub fn default_masked_paths() -> Vec<PathBuf> {
 /// The usual read-only paths of OCI runtimes: writing to them changes the host's kernel.
 #[must_use]
 pub fn default_read_only_paths() -> Vec<PathBuf> {
-    ["/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger"].map(PathBuf::from).to_vec()
+    [
+        "/proc/bus",
+        "/proc/fs",
+        "/proc/irq",
+        "/proc/sys",
+        "/proc/sysrq-trigger",
+    ]
+    .map(PathBuf::from)
+    .to_vec()
 }
 
 /// A running sandbox.

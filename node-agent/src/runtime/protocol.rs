@@ -1,8 +1,9 @@
 //! The protocol between the agent and a shim: JSON frames prefixed with a 4-byte big-endian length.
 //!
-//! A shim keeps running the program that started it, so a new agent must support the shims of the previous release: new
-//! fields need defaults, and [`VERSION`] changes when that is not enough. A reply carries the number of its request.
-//! The shim sends exits on its own, again on each new connection until they are acknowledged.
+//! A shim keeps running the program that started it, so a new agent must support the shims of the
+//! previous release: new fields need defaults, and [`VERSION`] changes when that is not enough. A
+//! reply carries the number of its request. The shim sends exits on its own, again on each new
+//! connection until they are acknowledged.
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -41,7 +42,8 @@ pub(super) enum Call {
     CreateSandbox(Box<CreateSandbox>),
     /// Assigns the addresses, once the agent has moved the veth into the shim's network namespace.
     ConfigureNetwork(Vec<Address>),
-    /// Gives the sandbox to a pod, and records that in the journal. Until then, the shim exits with its agent.
+    /// Gives the sandbox to a pod, and records that in the journal. Until then, the shim exits with
+    /// its agent.
     CompleteSandbox {
         request: Box<CreateSandbox>,
         sandbox: Sandbox,
@@ -64,7 +66,8 @@ pub(super) enum Call {
     Acknowledge {
         container: ContainerKey,
     },
-    /// Runs a command in a running container. The request's number identifies the session until the connection ends.
+    /// Runs a command in a running container. The request's number identifies the session until the
+    /// connection ends.
     Exec {
         container: String,
         argv: Vec<String>,
@@ -175,8 +178,12 @@ pub(super) enum FrameError {
 }
 
 /// Removes the first complete message from `buffer`.
-pub(super) fn decode<T: for<'de> Deserialize<'de>>(buffer: &mut Vec<u8>) -> Result<Option<T>, FrameError> {
-    let Some(header) = buffer.first_chunk::<4>() else { return Ok(None) };
+pub(super) fn decode<T: for<'de> Deserialize<'de>>(
+    buffer: &mut Vec<u8>,
+) -> Result<Option<T>, FrameError> {
+    let Some(header) = buffer.first_chunk::<4>() else {
+        return Ok(None);
+    };
     let length = u32::from_be_bytes(*header) as usize;
     if length > FRAME_SIZE_MAX {
         return Err(FrameError::TooLarge(length));
@@ -195,7 +202,10 @@ mod tests {
 
     #[test]
     fn frames_are_decoded_across_partial_reads() {
-        let frame = encode(&Request { number: 7, call: Call::Hello { version: 1 } });
+        let frame = encode(&Request {
+            number: 7,
+            call: Call::Hello { version: 1 },
+        });
         let mut buffer = Vec::new();
         for byte in &frame[..frame.len() - 1] {
             buffer.push(*byte);
@@ -209,6 +219,9 @@ mod tests {
     #[test]
     fn an_oversized_frame_is_rejected() {
         let mut buffer = u32::MAX.to_be_bytes().to_vec();
-        assert!(matches!(decode::<Request>(&mut buffer), Err(FrameError::TooLarge(_))));
+        assert!(matches!(
+            decode::<Request>(&mut buffer),
+            Err(FrameError::TooLarge(_))
+        ));
     }
 }

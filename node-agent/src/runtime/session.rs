@@ -1,9 +1,9 @@
-//! A process that [`Runtime::exec`](super::Runtime::exec) started in a running container, or an attachment to the
-//! container's first process.
+//! A process that [`Runtime::exec`](super::Runtime::exec) started in a running container, or an
+//! attachment to the container's first process.
 //!
-//! The shim opens the streams and passes them over its socket, so the data does not go through it. A client that drops
-//! its streams closes the process's stdin, and its later output fails with `EPIPE`; a terminal hangs up. The process
-//! itself is killed only by [`SessionControl::kill`].
+//! The shim opens the streams and passes them over its socket, so the data does not go through it.
+//! A client that drops its streams closes the process's stdin, and its later output fails with
+//! `EPIPE`; a terminal hangs up. The process itself is killed only by [`SessionControl::kill`].
 
 #![allow(clippy::disallowed_methods, reason = "reads the clock")]
 
@@ -25,7 +25,8 @@ use super::client::SessionHandle;
 use super::plan::Exit;
 use super::sys;
 
-/// What to run in a container. The process gets the container's environment, working directory, user and privileges.
+/// What to run in a container. The process gets the container's environment, working directory,
+/// user and privileges.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ExecRequest {
     /// `argv[0]` is searched for in the container's `PATH` unless it contains a slash.
@@ -64,13 +65,19 @@ impl SessionControl {
     /// Changes the size of the terminal. Ignored without one.
     pub fn resize(&self, columns: u16, rows: u16) {
         if let Some(terminal) = self.terminal.as_ref().and_then(Weak::upgrade) {
-            let size = Winsize { ws_row: rows, ws_col: columns, ws_xpixel: 0, ws_ypixel: 0 };
+            let size = Winsize {
+                ws_row: rows,
+                ws_col: columns,
+                ws_xpixel: 0,
+                ws_ypixel: 0,
+            };
             // Fails only if the terminal has hung up.
             let _ = tcsetwinsize(terminal.0.get_ref(), size);
         }
     }
 
-    /// Sends SIGKILL to the process and its process group. Ends an attachment without harm to the container.
+    /// Sends SIGKILL to the process and its process group. Ends an attachment without harm to the
+    /// container.
     pub fn kill(&self) {
         self.handle.end();
     }
@@ -78,12 +85,22 @@ impl SessionControl {
     /// The same as [`Session::wait`].
     pub async fn ended(&self) -> Exit {
         let mut exit = self.exit.clone();
-        match exit.wait_for(Option::is_some).await.map(|exit| exit.clone()) {
+        match exit
+            .wait_for(Option::is_some)
+            .await
+            .map(|exit| exit.clone())
+        {
             Ok(Some(exit)) => exit,
             // The shim is dead, and the pod's processes are killed with it.
             _ => {
                 let now = SystemTime::now();
-                Exit { code: 137, signal: Some(libc::SIGKILL), oom: false, started_at: now, finished_at: now }
+                Exit {
+                    code: 137,
+                    signal: Some(libc::SIGKILL),
+                    oom: false,
+                    started_at: now,
+                    finished_at: now,
+                }
             }
         }
     }
@@ -100,8 +117,8 @@ impl Terminal {
     }
 }
 
-/// Writes to the process's stdin. Dropping it closes a pipe. A terminal stays open, because it has one descriptor for
-/// both directions.
+/// Writes to the process's stdin. Dropping it closes a pipe. A terminal stays open, because it has
+/// one descriptor for both directions.
 #[derive(Debug)]
 pub struct SessionInput {
     input: Input,
@@ -136,7 +153,11 @@ pub(super) enum Input {
 }
 
 impl AsyncWrite for SessionInput {
-    fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
         match &mut self.input {
             Input::Pipe(pipe) => Pin::new(pipe).poll_write(context, bytes),
             Input::Terminal(terminal) => loop {
@@ -179,11 +200,14 @@ impl AsyncRead for SessionOutput {
             Output::Pipe(pipe) => Pin::new(pipe).poll_read(context, buffer),
             Output::Terminal(terminal) => loop {
                 let mut guard = ready!(terminal.0.poll_read_ready(context))?;
-                let read = guard.try_io(|fd| match rustix::io::read(fd, buffer.initialize_unfilled()) {
-                    // No process has the terminal open any more.
-                    Err(Errno::IO) => Ok(0),
-                    result => Ok(result?),
-                });
+                let read =
+                    guard.try_io(
+                        |fd| match rustix::io::read(fd, buffer.initialize_unfilled()) {
+                            // No process has the terminal open any more.
+                            Err(Errno::IO) => Ok(0),
+                            result => Ok(result?),
+                        },
+                    );
                 if let Ok(result) = read {
                     return Poll::Ready(result.map(|length| buffer.advance(length)));
                 }

@@ -1,10 +1,11 @@
-//! The shim: a single-threaded process per pod that holds the pod's linux namespaces and starts, monitors and reaps its
-//! containers, with or without an agent.
+//! The shim: a single-threaded process per pod that holds the pod's linux namespaces and starts,
+//! monitors and reaps its containers, with or without an agent.
 //!
-//! It is a member of the pod's network, IPC and UTS namespaces, so children inherit them without `setns`. It stays in
-//! the node's mount namespace, because one of its own would keep the node's file systems busy; the pod's mounts are in
-//! a separate one (`container::pod_mounts`). An epoll loop serves the agent's connection, a pidfd per container, which
-//! unlike SIGCHLD cannot be missed, and the containers' output.
+//! It is a member of the pod's network, IPC and UTS namespaces, so children inherit them without
+//! `setns`. It stays in the node's mount namespace, because one of its own would keep the node's
+//! file systems busy; the pod's mounts are in a separate one (`container::pod_mounts`). An epoll
+//! loop serves the agent's connection, a pidfd per container, which unlike SIGCHLD cannot be
+//! missed, and the containers' output.
 
 #![allow(clippy::disallowed_methods, reason = "reads the clock")]
 
@@ -48,7 +49,8 @@ pub use zygote::shim_main;
 const LISTENER: u64 = 0;
 const SESSION: u64 = 1;
 const LEASE: u64 = 2;
-/// Each container owns four consecutive epoll tokens: pidfd, stdout, stderr, unused. So do commands and attachments.
+/// Each container owns four consecutive epoll tokens: pidfd, stdout, stderr, unused. So do commands
+/// and attachments.
 const FIRST_CONTAINER: u64 = 4;
 
 struct Shim {
@@ -83,7 +85,12 @@ impl Shim {
         rustix::process::set_child_subreaper(Some(rustix::process::getpid()))?;
         let _ = rustix::thread::set_name(c"kontiki-shim");
         let epoll = epoll::create(epoll::CreateFlags::CLOEXEC)?;
-        epoll::add(&epoll, &listener, EventData::new_u64(LISTENER), EventFlags::IN)?;
+        epoll::add(
+            &epoll,
+            &listener,
+            EventData::new_u64(LISTENER),
+            EventFlags::IN,
+        )?;
         Ok(Self {
             proof,
             epoll,
@@ -144,21 +151,29 @@ impl Shim {
 
     /// Accepts a new agent, which replaces the previous one.
     fn accept(&mut self) -> io::Result<()> {
-        let socket = match rustix::net::accept_with(&self.listener, rustix::net::SocketFlags::CLOEXEC) {
-            Ok(socket) => socket,
-            Err(rustix::io::Errno::AGAIN | rustix::io::Errno::CONNABORTED) => return Ok(()),
-            Err(error) => return Err(error.into()),
-        };
+        let socket =
+            match rustix::net::accept_with(&self.listener, rustix::net::SocketFlags::CLOEXEC) {
+                Ok(socket) => socket,
+                Err(rustix::io::Errno::AGAIN | rustix::io::Errno::CONNABORTED) => return Ok(()),
+                Err(error) => return Err(error.into()),
+            };
         rustix::io::ioctl_fionbio(&socket, true)?;
         // Closing the old socket removes it from the epoll set.
         self.disconnect();
-        epoll::add(&self.epoll, &socket, EventData::new_u64(SESSION), EventFlags::IN)?;
+        epoll::add(
+            &self.epoll,
+            &socket,
+            EventData::new_u64(SESSION),
+            EventFlags::IN,
+        )?;
         self.session = Some(Session::new(socket));
         Ok(())
     }
 
     fn serve(&mut self, flags: EventFlags) {
-        let Some(session) = &mut self.session else { return };
+        let Some(session) = &mut self.session else {
+            return;
+        };
         let mut requests = Vec::new();
         let mut alive = true;
         if flags.intersects(EventFlags::IN | EventFlags::HUP | EventFlags::ERR) {
@@ -186,9 +201,19 @@ impl Shim {
     fn answer(&mut self, Request { number, call }: Request) {
         let answer = match call {
             Call::Hello { .. } => {
-                let pid = rustix::process::getpid().as_raw_nonzero().get().cast_unsigned();
+                let pid = rustix::process::getpid()
+                    .as_raw_nonzero()
+                    .get()
+                    .cast_unsigned();
                 let state = Box::new(self.state.clone());
-                self.send(&Message::Reply { number, answer: Answer::Hello { version: VERSION, pid, state } });
+                self.send(&Message::Reply {
+                    number,
+                    answer: Answer::Hello {
+                        version: VERSION,
+                        pid,
+                        state,
+                    },
+                });
                 return self.resend_exits();
             }
             Call::RemoveSandbox => {
@@ -196,26 +221,40 @@ impl Shim {
                 self.kill_all();
                 return;
             }
-            Call::CreateSandbox(request) => self.create_sandbox(&request).unwrap_or_else(Answer::Failed),
-            Call::ConfigureNetwork(addresses) => done(super::network::configure_pod(&addresses)),
-            Call::CompleteSandbox { request, sandbox } => {
-                self.complete_sandbox(*request, sandbox).unwrap_or_else(Answer::Failed)
+            Call::CreateSandbox(request) => {
+                self.create_sandbox(&request).unwrap_or_else(Answer::Failed)
             }
+            Call::ConfigureNetwork(addresses) => done(super::network::configure_pod(&addresses)),
+            Call::CompleteSandbox { request, sandbox } => self
+                .complete_sandbox(*request, sandbox)
+                .unwrap_or_else(Answer::Failed),
             Call::StartContainer(plan) => match self.start(*plan) {
                 Ok(started) => Answer::Started(started),
                 Err(error) => Answer::NotStarted(error),
             },
-            Call::Signal { container, signal } => self.on_running(&container, |running, _| running.signal(signal)),
-            Call::Stop { container, grace_ms } => {
-                self.on_running(&container, |running, driver| running.stop(Duration::from_millis(grace_ms), driver))
+            Call::Signal { container, signal } => {
+                self.on_running(&container, |running, _| running.signal(signal))
             }
-            Call::Kill { container } => self.on_running(&container, |running, driver| driver.kill(&running.cgroup)),
+            Call::Stop {
+                container,
+                grace_ms,
+            } => self.on_running(&container, |running, driver| {
+                running.stop(Duration::from_millis(grace_ms), driver)
+            }),
+            Call::Kill { container } => {
+                self.on_running(&container, |running, driver| driver.kill(&running.cgroup))
+            }
             Call::RemoveContainer { container } => done(self.remove(&container)),
             Call::Acknowledge { container } => {
                 self.record(Record::Acknowledged { key: container });
                 Answer::Done
             }
-            Call::Exec { container, argv, stdin, tty } => match self.exec(number, &container, &argv, stdin, tty) {
+            Call::Exec {
+                container,
+                argv,
+                stdin,
+                tty,
+            } => match self.exec(number, &container, &argv, stdin, tty) {
                 Ok(()) => return,
                 Err(answer) => answer,
             },
@@ -232,10 +271,17 @@ impl Shim {
     }
 
     fn end_session(&mut self, session: u64) {
-        if let Some(exec) = self.execs.values().find(|exec| exec.session == Some(session)) {
+        if let Some(exec) = self
+            .execs
+            .values()
+            .find(|exec| exec.session == Some(session))
+        {
             exec.kill();
         }
-        let attached = self.attachments.iter().find(|(_, attachment)| attachment.session == session);
+        let attached = self
+            .attachments
+            .iter()
+            .find(|(_, attachment)| attachment.session == session);
         if let Some(token) = attached.map(|(token, _)| *token) {
             self.detach(token);
         }
@@ -258,13 +304,16 @@ impl Shim {
         let exits: Vec<Message> = self
             .state
             .unacknowledged()
-            .map(|(key, exit)| Message::Exited { container: key.clone(), exit: exit.clone() })
+            .map(|(key, exit)| Message::Exited {
+                container: key.clone(),
+                exit: exit.clone(),
+            })
             .collect();
         exits.iter().for_each(|message| self.send(message));
     }
 
-    /// Updates the state and the journal. A full disk must not harm a running pod: the journal is read only if the shim
-    /// dies, and catches up with the next record.
+    /// Updates the state and the journal. A full disk must not harm a running pod: the journal is
+    /// read only if the shim dies, and catches up with the next record.
     fn record(&mut self, record: Record) {
         if let Some(sandbox) = &mut self.sandbox
             && let Err(error) = sandbox.journal.append(&record)
@@ -275,18 +324,35 @@ impl Shim {
     }
 
     fn watch_lease(&mut self, request: &super::protocol::CreateSandbox) -> io::Result<()> {
-        let Some(period) = request.plan.lease_period else { return Ok(()) };
+        let Some(period) = request.plan.lease_period else {
+            return Ok(());
+        };
         let plan = &request.plan;
-        let pod = FencedPod { uid: plan.pod_uid.clone(), namespace: plan.namespace.clone(), name: plan.name.clone() };
-        let lease = LeaseWatch::new(request.lease.clone(), Fence::new(period, plan.fence_delay), pod)?;
-        epoll::add(&self.epoll, &lease.timer, EventData::new_u64(LEASE), EventFlags::IN)?;
+        let pod = FencedPod {
+            uid: plan.pod_uid.clone(),
+            namespace: plan.namespace.clone(),
+            name: plan.name.clone(),
+        };
+        let lease = LeaseWatch::new(
+            request.lease.clone(),
+            Fence::new(period, plan.fence_delay),
+            pod,
+        )?;
+        epoll::add(
+            &self.epoll,
+            &lease.timer,
+            EventData::new_u64(LEASE),
+            EventFlags::IN,
+        )?;
         self.lease = Some(lease);
         self.check_lease()
     }
 
     /// Ends the pod for good if the cluster may start it on another node from now on.
     fn check_lease(&mut self) -> io::Result<()> {
-        let Some(mut lease) = self.lease.take() else { return Ok(()) };
+        let Some(mut lease) = self.lease.take() else {
+            return Ok(());
+        };
         if lease.is_current()? {
             self.lease = Some(lease);
             return Ok(());
@@ -303,21 +369,50 @@ impl Shim {
     fn start(&mut self, plan: ContainerPlan) -> Result<super::plan::Started, StartError> {
         let no_sandbox = || StartError::new(Stage::Sandbox, "the pod has no sandbox");
         let is_ending = self.closing.is_some() || self.is_over;
-        let sandbox = self.sandbox.as_ref().filter(|_| !is_ending).ok_or_else(no_sandbox)?;
-        if self.running.values().any(|running| running.key.name == plan.name) {
-            return Err(StartError::new(Stage::Plan, format!("container {:?} is already running", plan.name)));
+        let sandbox = self
+            .sandbox
+            .as_ref()
+            .filter(|_| !is_ending)
+            .ok_or_else(no_sandbox)?;
+        if self
+            .running
+            .values()
+            .any(|running| running.key.name == plan.name)
+        {
+            return Err(StartError::new(
+                Stage::Plan,
+                format!("container {:?} is already running", plan.name),
+            ));
         }
         let key = key_of(&sandbox.pod_uid, &plan);
         let cgroup = sandbox.cgroup.join(&plan.id);
         let log = log::LogFile::open(&plan.log_path, plan.log_limits).map_err(|error| {
-            StartError::io(Stage::Stdio, format!("cannot open {}", plan.log_path.display()), &error)
+            StartError::io(
+                Stage::Stdio,
+                format!("cannot open {}", plan.log_path.display()),
+                &error,
+            )
         })?;
         let pids = self.pids_for(&plan, sandbox)?;
-        let (mounts, driver, oci_runtime) = (&sandbox.mounts, self.driver.as_ref(), sandbox.oci_runtime.as_deref());
-        let launch = container::Launch { plan: &plan, mounts, driver, cgroup: &cgroup, pids: &pids, oci_runtime };
+        let (mounts, driver, oci_runtime) = (
+            &sandbox.mounts,
+            self.driver.as_ref(),
+            sandbox.oci_runtime.as_deref(),
+        );
+        let launch = container::Launch {
+            plan: &plan,
+            mounts,
+            driver,
+            cgroup: &cgroup,
+            pids: &pids,
+            oci_runtime,
+        };
         let launched = container::launch(&self.proof, &launch)?;
         drop(pids);
-        launched.warnings.iter().for_each(|warning| warn(format_args!("{}: {warning}", plan.name)));
+        launched
+            .warnings
+            .iter()
+            .for_each(|warning| warn(format_args!("{}: {warning}", plan.name)));
         let started = launched.started;
         let stop_signal = running::parse_signal(&plan.stop_signal);
         let token = self.next_token;
@@ -325,10 +420,22 @@ impl Shim {
         let running = Running::new(key.clone(), launched, log, cgroup, stop_signal);
         if let Err(error) = running.register(&self.epoll, token) {
             // It must not keep running: the agent deletes the writable layer after a failed start.
-            let _ = cgroup::kill_and_remove(self.driver.as_ref(), &running.cgroup, CGROUP_EMPTY_TIMEOUT);
-            return Err(StartError::io(Stage::Stdio, "cannot monitor the container", &error));
+            let _ = cgroup::kill_and_remove(
+                self.driver.as_ref(),
+                &running.cgroup,
+                CGROUP_EMPTY_TIMEOUT,
+            );
+            return Err(StartError::io(
+                Stage::Stdio,
+                "cannot monitor the container",
+                &error,
+            ));
         }
-        self.record(Record::Started { key, plan: Box::new(plan), started });
+        self.record(Record::Started {
+            key,
+            plan: Box::new(plan),
+            started,
+        });
         self.running.insert(token, running);
         Ok(started)
     }
@@ -338,11 +445,20 @@ impl Shim {
         name: &str,
         act: impl FnOnce(&mut Running, &dyn CgroupDriver) -> io::Result<()>,
     ) -> Answer {
-        if let Some(running) = self.running.values_mut().find(|running| running.key.name == name) {
+        if let Some(running) = self
+            .running
+            .values_mut()
+            .find(|running| running.key.name == name)
+        {
             return done(act(running, self.driver.as_ref()));
         }
         // Signalling or stopping an exited container succeeds.
-        match self.state.containers.iter().any(|container| container.key.name == name) {
+        match self
+            .state
+            .containers
+            .iter()
+            .any(|container| container.key.name == name)
+        {
             true => Answer::Done,
             false => Answer::NoContainer,
         }
@@ -358,19 +474,26 @@ impl Shim {
         Ok(())
     }
 
-    /// Copies one buffer of a container's output to its log and to the attached clients. Returns its length, or `None`
-    /// if there is no more.
+    /// Copies one buffer of a container's output to its log and to the attached clients. Returns
+    /// its length, or `None` if there is no more.
     fn pump(&mut self, container: u64, output: Output) -> Option<usize> {
         let mut buffer = [0u8; PIPE_READ_SIZE];
-        let length = self.running.get_mut(&container)?.pump(output, &mut buffer, SystemTime::now())?;
+        let length =
+            self.running
+                .get_mut(&container)?
+                .pump(output, &mut buffer, SystemTime::now())?;
         self.copy_output(container, output, &buffer[..length]);
         Some(length)
     }
 
-    /// Reaps the container's first process and records the exit. The kernel has killed the rest of its PID namespace.
+    /// Reaps the container's first process and records the exit. The kernel has killed the rest of
+    /// its PID namespace.
     fn finish(&mut self, token: u64) -> io::Result<()> {
-        let Some(running) = self.running.get(&token) else { return Ok(()) };
-        let status = rustix::process::waitid(WaitId::PidFd(running.pidfd.as_fd()), WaitIdOptions::EXITED)?;
+        let Some(running) = self.running.get(&token) else {
+            return Ok(());
+        };
+        let status =
+            rustix::process::waitid(WaitId::PidFd(running.pidfd.as_fd()), WaitIdOptions::EXITED)?;
         let status = status.expect("invariant: a readable pidfd means that the process has exited");
         let finished_at = SystemTime::now();
         let oom = self.driver.oom_kills(&running.cgroup) > 0;
@@ -384,27 +507,47 @@ impl Shim {
                 total += length;
             }
         }
-        let mut running = self.running.remove(&token).expect("invariant: nothing above removes the container");
+        let mut running = self
+            .running
+            .remove(&token)
+            .expect("invariant: nothing above removes the container");
         running.finish_log(finished_at);
         let _ = self.driver.remove_once(&running.cgroup);
-        let exit =
-            exit_of(status.exit_status(), status.terminating_signal(), oom, running.started.started_at, finished_at);
+        let exit = exit_of(
+            status.exit_status(),
+            status.terminating_signal(),
+            oom,
+            running.started.started_at,
+            finished_at,
+        );
         let key = running.key.clone();
-        self.record(Record::Exited { key: key.clone(), exit: exit.clone() });
+        self.record(Record::Exited {
+            key: key.clone(),
+            exit: exit.clone(),
+        });
         self.end_attachments(token, &exit);
-        self.send(&Message::Exited { container: key, exit });
+        self.send(&Message::Exited {
+            container: key,
+            exit,
+        });
         Ok(())
     }
 
     fn remove(&mut self, container: &ContainerKey) -> io::Result<()> {
-        if self.running.values().any(|running| running.key == *container) {
+        if self
+            .running
+            .values()
+            .any(|running| running.key == *container)
+        {
             return Err(io::Error::other("the container is still running"));
         }
         if let Some(sandbox) = &self.sandbox {
             let cgroup = sandbox.cgroup.join(&container.id);
             cgroup::kill_and_remove(self.driver.as_ref(), &cgroup, Duration::from_secs(1))?;
         }
-        self.record(Record::Removed { key: container.clone() });
+        self.record(Record::Removed {
+            key: container.clone(),
+        });
         Ok(())
     }
 
@@ -419,35 +562,56 @@ impl Shim {
 
     fn kill_overdue(&mut self) {
         let now = Instant::now();
-        for running in self.running.values_mut().filter(|running| running.kill_at.is_some_and(|at| at <= now)) {
+        for running in self
+            .running
+            .values_mut()
+            .filter(|running| running.kill_at.is_some_and(|at| at <= now))
+        {
             running.kill_at = None;
             let _ = self.driver.kill(&running.cgroup);
         }
-        for exec in self.execs.values_mut().filter(|exec| exec.deadline().is_some_and(|at| at <= now)) {
+        for exec in self
+            .execs
+            .values_mut()
+            .filter(|exec| exec.deadline().is_some_and(|at| at <= now))
+        {
             exec.give_up();
         }
     }
 
     fn next_deadline(&self) -> Option<Duration> {
         let kills = self.running.values().filter_map(|running| running.kill_at);
-        let next = kills.chain(self.execs.values().filter_map(Exec::deadline)).min()?;
+        let next = kills
+            .chain(self.execs.values().filter_map(Exec::deadline))
+            .min()?;
         Some(next.saturating_duration_since(Instant::now()))
     }
 
-    /// Reaps orphans of containers in the node's PID namespace, which the shim adopts as subreaper. Its own children
-    /// are reaped in [`finish`](Self::finish) and [`finish_exec`](Self::finish_exec).
+    /// Reaps orphans of containers in the node's PID namespace, which the shim adopts as subreaper.
+    /// Its own children are reaped in [`finish`](Self::finish) and
+    /// [`finish_exec`](Self::finish_exec).
     fn reap_orphans(&self) {
         // A starting exec has children that it does not know yet, and a helper that it waits for.
         if self.execs.values().any(|exec| exec.deadline().is_some()) {
             return;
         }
         while let Some(pid) = sys::peek_ended_child() {
-            let ours = self.running.values().any(|running| running.started.pid == pid)
+            let ours = self
+                .running
+                .values()
+                .any(|running| running.started.pid == pid)
                 || self.execs.values().any(|exec| exec.pid() == Some(pid));
-            let Some(pid) = i32::try_from(pid).ok().and_then(rustix::process::Pid::from_raw).filter(|_| !ours) else {
+            let Some(pid) = i32::try_from(pid)
+                .ok()
+                .and_then(rustix::process::Pid::from_raw)
+                .filter(|_| !ours)
+            else {
                 return;
             };
-            let _ = rustix::process::waitid(WaitId::Pid(pid), WaitIdOptions::EXITED | WaitIdOptions::NOHANG);
+            let _ = rustix::process::waitid(
+                WaitId::Pid(pid),
+                WaitIdOptions::EXITED | WaitIdOptions::NOHANG,
+            );
         }
     }
 
@@ -456,8 +620,13 @@ impl Shim {
         if is_abandoned || (self.is_over && self.running.is_empty()) {
             return true;
         }
-        let Some(number) = self.closing.filter(|_| self.running.is_empty()) else { return false };
-        self.send(&Message::Reply { number, answer: Answer::Done });
+        let Some(number) = self.closing.filter(|_| self.running.is_empty()) else {
+            return false;
+        };
+        self.send(&Message::Reply {
+            number,
+            answer: Answer::Done,
+        });
         true
     }
 }

@@ -1,7 +1,9 @@
-//! System calls that neither std nor rustix offers as safe functions. The only module of the project with `unsafe`.
+//! System calls that neither std nor rustix offers as safe functions. The only module of the
+//! project with `unsafe`.
 //!
-//! Each function wraps a single call; policy is elsewhere. A child that runs Rust code before `execve` is sound only if
-//! its parent has a single thread, which [`SingleThreaded`] proves. Only the shim does.
+//! Each function wraps a single call; policy is elsewhere. A child that runs Rust code before
+//! `execve` is sound only if its parent has a single thread, which [`SingleThreaded`] proves. Only
+//! the shim does.
 
 #![allow(unsafe_code)]
 
@@ -24,12 +26,16 @@ pub(super) use namespace::{unshare, unshare_cgroup};
 pub use namespace::{unshare_mounts_of_thread, unshare_network_of_thread};
 pub(super) use packet::bind_packet_socket;
 pub(super) use process::{
-    Child, SingleThreaded, StringVector, clone_sibling, clone3, close_all_but, execve, fork, ignore_ended_children,
-    join_new_session_keyring, kill_group, kill_pid, peek_ended_child, reset_signals, signal_pidfd, take_stdin,
-    watch_pidfd, watch_terminal,
+    Child, SingleThreaded, StringVector, clone_sibling, clone3, close_all_but, execve, fork,
+    ignore_ended_children, join_new_session_keyring, kill_group, kill_pid, peek_ended_child,
+    reset_signals, signal_pidfd, take_stdin, watch_pidfd, watch_terminal,
 };
 pub(super) use socket::{attach_socket_filter, receive_descriptors};
 
 fn check(result: c_long) -> io::Result<c_long> {
-    if result < 0 { Err(io::Error::last_os_error()) } else { Ok(result) }
+    if result < 0 {
+        Err(io::Error::last_os_error())
+    } else {
+        Ok(result)
+    }
 }

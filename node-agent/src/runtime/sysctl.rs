@@ -1,4 +1,5 @@
-//! Sysctls of a pod. Only namespaced ones are allowed: any other changes the node's kernel (CVE-2022-0811).
+//! Sysctls of a pod. Only namespaced ones are allowed: any other changes the node's kernel
+//! (CVE-2022-0811).
 
 #![allow(clippy::disallowed_methods, reason = "uses the disk")]
 
@@ -32,7 +33,9 @@ pub(super) fn check(plan: &SandboxPlan) -> Result<(), String> {
             Some(Namespace::Network | Namespace::Uts) if plan.network == NetworkMode::Host => {
                 return refuse("may not be specified when 'hostNetwork' is true");
             }
-            Some(Namespace::Ipc) if plan.host_ipc => return refuse("may not be specified when 'hostIPC' is true"),
+            Some(Namespace::Ipc) if plan.host_ipc => {
+                return refuse("may not be specified when 'hostIPC' is true");
+            }
             Some(_) => {}
         }
     }
@@ -43,27 +46,39 @@ pub(super) fn check(plan: &SandboxPlan) -> Result<(), String> {
 pub(super) fn set(name: &str, value: &str) -> Result<(), String> {
     let path = path_of(name).filter(|path| namespace_of(path).is_some());
     let path = path.ok_or_else(|| format!("{name:?} is not a namespaced sysctl"))?;
-    std::fs::write(Path::new("/proc/sys").join(path), value).map_err(|error| format!("sysctl {name}: {error}"))
+    std::fs::write(Path::new("/proc/sys").join(path), value)
+        .map_err(|error| format!("sysctl {name}: {error}"))
 }
 
 fn namespace_of(path: &str) -> Option<Namespace> {
-    NAMESPACES.iter().find(|(prefix, _)| path.starts_with(prefix)).map(|(_, namespace)| *namespace)
+    NAMESPACES
+        .iter()
+        .find(|(prefix, _)| path.starts_with(prefix))
+        .map(|(_, namespace)| *namespace)
 }
 
-/// Converts a name to a path below `/proc/sys`, and rejects names that would leave it. As in `sysctl(8)`, the first
-/// separator decides which of `.` and `/` separates components: `net.ipv4.conf.eth0/1.forwarding` is
-/// `net/ipv4/conf/eth0.1/forwarding`.
+/// Converts a name to a path below `/proc/sys`, and rejects names that would leave it. As in
+/// `sysctl(8)`, the first separator decides which of `.` and `/` separates components:
+/// `net.ipv4.conf.eth0/1.forwarding` is `net/ipv4/conf/eth0.1/forwarding`.
 fn path_of(name: &str) -> Option<String> {
-    let is_dotted = name.find(['.', '/']).is_some_and(|first| name.as_bytes()[first] == b'.');
+    let is_dotted = name
+        .find(['.', '/'])
+        .is_some_and(|first| name.as_bytes()[first] == b'.');
     let swap = |character| match character {
         '.' => '/',
         '/' => '.',
         other => other,
     };
-    let path: String = if is_dotted { name.chars().map(swap).collect() } else { name.to_owned() };
+    let path: String = if is_dotted {
+        name.chars().map(swap).collect()
+    } else {
+        name.to_owned()
+    };
     let is_plain = |part: &str| {
         !matches!(part, "" | "." | "..")
-            && part.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'_' | b'-'))
+            && part
+                .bytes()
+                .all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'_' | b'-'))
     };
     path.split('/').all(is_plain).then_some(path)
 }
@@ -77,8 +92,14 @@ mod tests {
         let cases = [
             ("net.ipv4.ip_forward", Some("net/ipv4/ip_forward")),
             ("net/ipv4/ip_forward", Some("net/ipv4/ip_forward")),
-            ("net.ipv4.conf.eth0/1.forwarding", Some("net/ipv4/conf/eth0.1/forwarding")),
-            ("net/ipv4/conf/eth0.1/forwarding", Some("net/ipv4/conf/eth0.1/forwarding")),
+            (
+                "net.ipv4.conf.eth0/1.forwarding",
+                Some("net/ipv4/conf/eth0.1/forwarding"),
+            ),
+            (
+                "net/ipv4/conf/eth0.1/forwarding",
+                Some("net/ipv4/conf/eth0.1/forwarding"),
+            ),
             ("net/../kernel/core_pattern", None),
             ("net.//.kernel.core_pattern", None),
             ("net..core", None),

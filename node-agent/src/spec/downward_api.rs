@@ -26,7 +26,11 @@ pub enum FieldError {
 }
 
 /// The value of a `fieldRef`. Maps of labels and annotations become lines of `key="escaped value"`.
-pub(crate) fn field(pod: &Pod, facts: &Facts, selector: &ObjectFieldSelector) -> Result<String, FieldError> {
+pub(crate) fn field(
+    pod: &Pod,
+    facts: &Facts,
+    selector: &ObjectFieldSelector,
+) -> Result<String, FieldError> {
     let path = selector.field_path.as_str();
     let meta = &pod.metadata;
     let spec = pod.spec.as_ref();
@@ -36,7 +40,10 @@ pub(crate) fn field(pod: &Pod, facts: &Facts, selector: &ObjectFieldSelector) ->
             "metadata.annotations" => meta.annotations.as_ref(),
             _ => return Err(FieldError::Path(path.to_owned())),
         };
-        return Ok(from.and_then(|map| map.get(key)).cloned().unwrap_or_default());
+        return Ok(from
+            .and_then(|map| map.get(key))
+            .cloned()
+            .unwrap_or_default());
     }
     Ok(match path {
         "metadata.name" => meta.name.clone().unwrap_or_default(),
@@ -44,8 +51,12 @@ pub(crate) fn field(pod: &Pod, facts: &Facts, selector: &ObjectFieldSelector) ->
         "metadata.uid" => meta.uid.clone().unwrap_or_default(),
         "metadata.labels" => lines(meta.labels.as_ref()),
         "metadata.annotations" => lines(meta.annotations.as_ref()),
-        "spec.nodeName" => spec.and_then(|spec| spec.node_name.clone()).unwrap_or_default(),
-        "spec.serviceAccountName" => spec.and_then(|spec| spec.service_account_name.clone()).unwrap_or_default(),
+        "spec.nodeName" => spec
+            .and_then(|spec| spec.node_name.clone())
+            .unwrap_or_default(),
+        "spec.serviceAccountName" => spec
+            .and_then(|spec| spec.service_account_name.clone())
+            .unwrap_or_default(),
         "status.hostIP" => facts.host_ips.first().cloned().unwrap_or_default(),
         "status.hostIPs" => facts.host_ips.join(","),
         "status.podIP" => facts.pod_ips.first().cloned().unwrap_or_default(),
@@ -61,18 +72,27 @@ fn subscript(path: &str) -> Option<(&str, &str)> {
 }
 
 fn lines(map: Option<&BTreeMap<String, String>>) -> String {
-    let lines: Vec<String> = map.into_iter().flatten().map(|(key, value)| format!("{key}={value:?}")).collect();
+    let lines: Vec<String> = map
+        .into_iter()
+        .flatten()
+        .map(|(key, value)| format!("{key}={value:?}"))
+        .collect();
     lines.join("\n")
 }
 
-/// The value of a `resourceFieldRef`, divided and rounded up. `own` is the container to use if the selector names none.
+/// The value of a `resourceFieldRef`, divided and rounded up. `own` is the container to use if the
+/// selector names none.
 pub(crate) fn resource(
     pod: &Pod,
     facts: &Facts,
     own: Option<&Container>,
     selector: &ResourceFieldSelector,
 ) -> Result<String, FieldError> {
-    let container = match selector.container_name.as_deref().filter(|name| !name.is_empty()) {
+    let container = match selector
+        .container_name
+        .as_deref()
+        .filter(|name| !name.is_empty())
+    {
         Some(name) => named(pod, name).ok_or_else(|| FieldError::Container(name.to_owned()))?,
         None => own.ok_or_else(|| FieldError::Container(String::new()))?,
     };
@@ -84,26 +104,47 @@ pub(crate) fn resource(
         "requests" => resources.and_then(|resources| resources.requests.as_ref()),
         _ => return Err(unsupported()),
     };
-    let of_pod =
-        pod.spec.as_ref().and_then(|spec| spec.resources.as_ref()?.limits.as_ref()).filter(|_| side == "limits");
-    let found = set.into_iter().chain(of_pod).find_map(|map| map.get(resource)).map(|quantity| quantity.0.clone());
+    let of_pod = pod
+        .spec
+        .as_ref()
+        .and_then(|spec| spec.resources.as_ref()?.limits.as_ref())
+        .filter(|_| side == "limits");
+    let found = set
+        .into_iter()
+        .chain(of_pod)
+        .find_map(|map| map.get(resource))
+        .map(|quantity| quantity.0.clone());
     let value = match (found, side, resource) {
         (Some(value), ..) => value,
         (None, "limits", "cpu") => format!("{}m", facts.allocatable.cpu_milli),
         (None, "limits", "memory") => facts.allocatable.memory_bytes.to_string(),
-        (None, "limits", "ephemeral-storage") => facts.allocatable.ephemeral_storage_bytes.to_string(),
+        (None, "limits", "ephemeral-storage") => {
+            facts.allocatable.ephemeral_storage_bytes.to_string()
+        }
         (None, _, "cpu" | "memory" | "ephemeral-storage") => "0".to_owned(),
         (None, _, name) if name.starts_with("hugepages-") => "0".to_owned(),
         _ => return Err(unsupported()),
     };
-    let divisor = selector.divisor.as_ref().map_or("1", |divisor| divisor.0.as_str());
-    let divisor = if matches!(divisor, "" | "0") { "1" } else { divisor };
-    quantity::divided(&value, divisor).map(|number| number.to_string()).ok_or_else(unsupported)
+    let divisor = selector
+        .divisor
+        .as_ref()
+        .map_or("1", |divisor| divisor.0.as_str());
+    let divisor = if matches!(divisor, "" | "0") {
+        "1"
+    } else {
+        divisor
+    };
+    quantity::divided(&value, divisor)
+        .map(|number| number.to_string())
+        .ok_or_else(unsupported)
 }
 
 fn named<'a>(pod: &'a Pod, name: &str) -> Option<&'a Container> {
     let spec = pod.spec.as_ref()?;
-    spec.containers.iter().chain(spec.init_containers.iter().flatten()).find(|container| container.name == name)
+    spec.containers
+        .iter()
+        .chain(spec.init_containers.iter().flatten())
+        .find(|container| container.name == name)
 }
 
 #[cfg(test)]
@@ -121,8 +162,16 @@ mod tests {
     }
 
     fn facts() -> Facts {
-        let allocatable = Allocatable { cpu_milli: 2000, memory_bytes: 1 << 30, ..Allocatable::default() };
-        Facts { host_ips: vec!["192.0.2.1".into()], pod_ips: vec!["10.1.0.2".into(), "fd00::2".into()], allocatable }
+        let allocatable = Allocatable {
+            cpu_milli: 2000,
+            memory_bytes: 1 << 30,
+            ..Allocatable::default()
+        };
+        Facts {
+            host_ips: vec!["192.0.2.1".into()],
+            pod_ips: vec!["10.1.0.2".into(), "fd00::2".into()],
+            allocatable,
+        }
     }
 
     #[test]
@@ -135,11 +184,21 @@ mod tests {
             ("status.hostIP", Ok("192.0.2.1")),
             ("status.podIPs", Ok("10.1.0.2,fd00::2")),
             ("spec.serviceAccountName", Ok("default")),
-            ("spec.replicas", Err(FieldError::Path("spec.replicas".into()))),
+            (
+                "spec.replicas",
+                Err(FieldError::Path("spec.replicas".into())),
+            ),
         ];
         for (path, expected) in cases {
-            let selector = ObjectFieldSelector { field_path: path.to_owned(), api_version: None };
-            assert_eq!(field(&pod(), &facts(), &selector), expected.map(str::to_owned), "{path}");
+            let selector = ObjectFieldSelector {
+                field_path: path.to_owned(),
+                api_version: None,
+            };
+            assert_eq!(
+                field(&pod(), &facts(), &selector),
+                expected.map(str::to_owned),
+                "{path}"
+            );
         }
     }
 
@@ -157,7 +216,11 @@ mod tests {
                 serde_json::json!({"resource": resource_name, "divisor": divisor, "containerName": "c"}),
             )
             .unwrap();
-            assert_eq!(resource(&pod(), &facts(), None, &selector).unwrap(), expected, "{resource_name}/{divisor}");
+            assert_eq!(
+                resource(&pod(), &facts(), None, &selector).unwrap(),
+                expected,
+                "{resource_name}/{divisor}"
+            );
         }
     }
 }

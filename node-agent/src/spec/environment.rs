@@ -1,7 +1,7 @@
 //! Builds the environment variables of a container.
 //!
-//! Later sources override earlier ones: image, Services, `envFrom`, `env`. PATH and HOME have defaults. The caller
-//! fetches the objects in [`references`] first, so that nothing here blocks.
+//! Later sources override earlier ones: image, Services, `envFrom`, `env`. PATH and HOME have
+//! defaults. The caller fetches the objects in [`references`] first, so that nothing here blocks.
 
 mod expansion;
 mod file;
@@ -15,7 +15,8 @@ use super::references::{Objects, References};
 use crate::runtime::raw_bytes;
 
 /// PATH, unless the image or the pod sets it.
-pub(crate) const PATH_DEFAULT: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+pub(crate) const PATH_DEFAULT: &str =
+    "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub(crate) enum EnvironmentError {
@@ -24,7 +25,12 @@ pub(crate) enum EnvironmentError {
     #[error("secret \"{0}\" not found")]
     NoSecret(String),
     #[error("couldn't find key {key} in {kind} {namespace}/{name}")]
-    NoKey { kind: &'static str, namespace: String, name: String, key: String },
+    NoKey {
+        kind: &'static str,
+        namespace: String,
+        name: String,
+        key: String,
+    },
     #[error("{0}")]
     Field(#[from] FieldError),
     #[error("{0}")]
@@ -39,12 +45,35 @@ pub(crate) enum EnvironmentError {
 pub(crate) fn references(container: &Container) -> References {
     let mut references = References::default();
     for source in container.env_from.iter().flatten() {
-        references.config_maps.extend(source.config_map_ref.as_ref().map(|reference| reference.name.clone()));
-        references.secrets.extend(source.secret_ref.as_ref().map(|reference| reference.name.clone()));
+        references.config_maps.extend(
+            source
+                .config_map_ref
+                .as_ref()
+                .map(|reference| reference.name.clone()),
+        );
+        references.secrets.extend(
+            source
+                .secret_ref
+                .as_ref()
+                .map(|reference| reference.name.clone()),
+        );
     }
-    for from in container.env.iter().flatten().filter_map(|variable| variable.value_from.as_ref()) {
-        references.config_maps.extend(from.config_map_key_ref.as_ref().map(|reference| reference.name.clone()));
-        references.secrets.extend(from.secret_key_ref.as_ref().map(|reference| reference.name.clone()));
+    for from in container
+        .env
+        .iter()
+        .flatten()
+        .filter_map(|variable| variable.value_from.as_ref())
+    {
+        references.config_maps.extend(
+            from.config_map_key_ref
+                .as_ref()
+                .map(|reference| reference.name.clone()),
+        );
+        references.secrets.extend(
+            from.secret_key_ref
+                .as_ref()
+                .map(|reference| reference.name.clone()),
+        );
     }
     references
 }
@@ -65,14 +94,22 @@ pub(crate) struct Inputs<'a> {
 pub(crate) fn build(inputs: &Inputs<'_>) -> Result<Vec<(String, String)>, EnvironmentError> {
     let own = own_variables(inputs)?;
     let mut out = Variables::default();
-    for (key, value) in inputs.image.iter().filter_map(|entry| entry.split_once('=')) {
+    for (key, value) in inputs
+        .image
+        .iter()
+        .filter_map(|entry| entry.split_once('='))
+    {
         out.set(key, value.to_owned());
     }
     out.set("HOSTNAME", inputs.hostname.to_owned());
     if inputs.container.tty == Some(true) {
         out.set_default("TERM", "xterm");
     }
-    for (key, value) in inputs.services.iter().filter(|(key, _)| own.get(key).is_none()) {
+    for (key, value) in inputs
+        .services
+        .iter()
+        .filter(|(key, _)| own.get(key).is_none())
+    {
         out.set(key, value.clone());
     }
     for (key, value) in own.entries {
@@ -128,34 +165,76 @@ fn value_of(
     budget: &mut Budget,
 ) -> Result<Option<String>, EnvironmentError> {
     if let Some(text) = variable.value.as_deref().filter(|text| !text.is_empty()) {
-        let service = |name: &str| inputs.services.iter().find(|(key, _)| key == name).map(|(_, value)| value.as_str());
-        return Ok(Some(expand(text, |name| own.get(name).or_else(|| service(name)), budget)?));
+        let service = |name: &str| {
+            inputs
+                .services
+                .iter()
+                .find(|(key, _)| key == name)
+                .map(|(_, value)| value.as_str())
+        };
+        return Ok(Some(expand(
+            text,
+            |name| own.get(name).or_else(|| service(name)),
+            budget,
+        )?));
     }
-    let Some(from) = &variable.value_from else { return Ok(Some(String::new())) };
+    let Some(from) = &variable.value_from else {
+        return Ok(Some(String::new()));
+    };
     let value = value_from(inputs, from)?;
     budget.charge(value.as_ref().map_or(0, String::len))?;
     Ok(value)
 }
 
-fn value_from(inputs: &Inputs<'_>, from: &EnvVarSource) -> Result<Option<String>, EnvironmentError> {
+fn value_from(
+    inputs: &Inputs<'_>,
+    from: &EnvVarSource,
+) -> Result<Option<String>, EnvironmentError> {
     let namespace = || inputs.pod.metadata.namespace.clone().unwrap_or_default();
     if let Some(selector) = &from.field_ref {
-        return Ok(Some(downward_api::field(inputs.pod, inputs.facts, selector)?));
+        return Ok(Some(downward_api::field(
+            inputs.pod,
+            inputs.facts,
+            selector,
+        )?));
     }
     if let Some(selector) = &from.resource_field_ref {
-        return Ok(Some(downward_api::resource(inputs.pod, inputs.facts, Some(inputs.container), selector)?));
+        return Ok(Some(downward_api::resource(
+            inputs.pod,
+            inputs.facts,
+            Some(inputs.container),
+            selector,
+        )?));
     }
-    if let Some(FileKeySelector { volume_name, path, key, optional }) = from.file_key_ref.clone() {
-        let text = inputs.objects.files.get(&(volume_name, path.clone())).map_or("", String::as_str);
+    if let Some(FileKeySelector {
+        volume_name,
+        path,
+        key,
+        optional,
+    }) = from.file_key_ref.clone()
+    {
+        let text = inputs
+            .objects
+            .files
+            .get(&(volume_name, path.clone()))
+            .map_or("", String::as_str);
         return match file::lookup(text, &key)? {
             None if optional != Some(true) => Err(EnvironmentError::NotInFile { key, path }),
             value => Ok(value.map(str::to_owned)),
         };
     }
     if let Some(selector) = &from.config_map_key_ref {
-        let (name, key, optional) = (&selector.name, &selector.key, selector.optional == Some(true));
+        let (name, key, optional) = (
+            &selector.name,
+            &selector.key,
+            selector.optional == Some(true),
+        );
         let Some(map) = inputs.objects.config_maps.get(name) else {
-            return if optional { Ok(None) } else { Err(EnvironmentError::NoConfigMap(name.clone())) };
+            return if optional {
+                Ok(None)
+            } else {
+                Err(EnvironmentError::NoConfigMap(name.clone()))
+            };
         };
         return match map.data.as_ref().and_then(|data| data.get(key)) {
             Some(value) => Ok(Some(value.clone())),
@@ -169,9 +248,17 @@ fn value_from(inputs: &Inputs<'_>, from: &EnvVarSource) -> Result<Option<String>
         };
     }
     if let Some(selector) = &from.secret_key_ref {
-        let (name, key, optional) = (&selector.name, &selector.key, selector.optional == Some(true));
+        let (name, key, optional) = (
+            &selector.name,
+            &selector.key,
+            selector.optional == Some(true),
+        );
         let Some(secret) = inputs.objects.secrets.get(name) else {
-            return if optional { Ok(None) } else { Err(EnvironmentError::NoSecret(name.clone())) };
+            return if optional {
+                Ok(None)
+            } else {
+                Err(EnvironmentError::NoSecret(name.clone()))
+            };
         };
         return match secret.data.as_ref().and_then(|data| data.get(key)) {
             Some(value) => Ok(Some(raw_bytes::encode(&value.0))),
@@ -194,7 +281,10 @@ struct Variables {
 
 impl Variables {
     fn get(&self, name: &str) -> Option<&str> {
-        self.entries.iter().find(|(key, _)| key == name).map(|(_, value)| value.as_str())
+        self.entries
+            .iter()
+            .find(|(key, _)| key == name)
+            .map(|(_, value)| value.as_str())
     }
 
     fn set(&mut self, name: &str, value: String) {
@@ -222,8 +312,10 @@ mod tests {
     use super::*;
 
     fn objects() -> Objects {
-        let map: ConfigMap = serde_json::from_value(json!({"data": {"color": "blue", "A": "map"}})).unwrap();
-        let secret: Secret = serde_json::from_value(json!({"data": {"token": "c2VjcmV0"}})).unwrap();
+        let map: ConfigMap =
+            serde_json::from_value(json!({"data": {"color": "blue", "A": "map"}})).unwrap();
+        let secret: Secret =
+            serde_json::from_value(json!({"data": {"token": "c2VjcmV0"}})).unwrap();
         Objects {
             files: Default::default(),
             config_maps: BTreeMap::from([("m".into(), map)]),
@@ -235,8 +327,12 @@ mod tests {
         let mut container = container;
         container["name"] = json!("c");
         let container: Container = serde_json::from_value(container).unwrap();
-        let pod: Pod = serde_json::from_value(json!({"metadata": {"name": "p", "namespace": "ns"}})).unwrap();
-        let services = [("DB_PORT".to_owned(), "tcp://10.0.0.1:1".to_owned()), ("A".to_owned(), "service".to_owned())];
+        let pod: Pod =
+            serde_json::from_value(json!({"metadata": {"name": "p", "namespace": "ns"}})).unwrap();
+        let services = [
+            ("DB_PORT".to_owned(), "tcp://10.0.0.1:1".to_owned()),
+            ("A".to_owned(), "service".to_owned()),
+        ];
         let (objects, facts) = (objects(), Facts::default());
         let image = ["PATH=/bin".to_owned(), "A=image".to_owned()];
         let inputs = Inputs {
@@ -250,7 +346,10 @@ mod tests {
             home: Some("/root"),
         };
         let text = match build(&inputs) {
-            Ok(variables) => variables.into_iter().map(|(key, value)| format!("{key}={value}\n")).collect(),
+            Ok(variables) => variables
+                .into_iter()
+                .map(|(key, value)| format!("{key}={value}\n"))
+                .collect(),
             Err(error) => format!("error: {error}\n"),
         };
         expected.assert_eq(&text);
@@ -313,6 +412,9 @@ mod tests {
     #[test]
     fn a_variable_that_keeps_doubling_is_refused() {
         let env = vec![json!({"name": "A", "value": "$(A)$(A)"}); 20];
-        check(json!({"env": env}), expect!["error: variables expand to more than 2097152 bytes\n"]);
+        check(
+            json!({"env": env}),
+            expect!["error: variables expand to more than 2097152 bytes\n"],
+        );
     }
 }

@@ -1,7 +1,7 @@
 //! Name resolution in a pod: hostname, `/etc/hosts` and `/etc/resolv.conf`.
 //!
-//! These files have no escapes. A stored pod may be older than the validation of its fields, so text that would start a
-//! new line is left out.
+//! These files have no escapes. A stored pod may be older than the validation of its fields, so
+//! text that would start a new line is left out.
 
 use std::collections::HashSet;
 
@@ -23,18 +23,32 @@ pub struct NodeNames {
 }
 
 /// The hostname and, with a subdomain, the fully qualified name.
-pub fn names(spec: &PodSpec, pod_name: &str, namespace: &str, node: &NodeNames) -> (String, Option<String>) {
+pub fn names(
+    spec: &PodSpec,
+    pod_name: &str,
+    namespace: &str,
+    node: &NodeNames,
+) -> (String, Option<String>) {
     if spec.host_network == Some(true) {
         return (node.hostname.clone(), None);
     }
     if let Some(name) = spec.hostname_override.as_ref().filter(|name| is_word(name)) {
         return (name.clone(), None);
     }
-    let wanted = spec.hostname.as_deref().filter(|name| !name.is_empty()).unwrap_or(pod_name);
+    let wanted = spec
+        .hostname
+        .as_deref()
+        .filter(|name| !name.is_empty())
+        .unwrap_or(pod_name);
     let cut: String = wanted.chars().take(HOSTNAME_BYTES_MAX).collect();
     let short = cut.trim_end_matches(['-', '.']).to_owned();
     let subdomain = spec.subdomain.as_deref().filter(|name| !name.is_empty());
-    let full = subdomain.map(|subdomain| format!("{short}.{subdomain}.{namespace}.svc.{}", node.cluster_domain));
+    let full = subdomain.map(|subdomain| {
+        format!(
+            "{short}.{subdomain}.{namespace}.svc.{}",
+            node.cluster_domain
+        )
+    });
     match (&full, spec.set_hostname_as_fqdn) {
         (Some(fqdn), Some(true)) => (fqdn.clone(), full),
         _ => (short, full),
@@ -46,9 +60,18 @@ fn is_word(text: &str) -> bool {
 }
 
 /// `/etc/hosts`.
-pub fn hosts(spec: &PodSpec, ips: &[String], short: &str, full: Option<&str>, node: &NodeNames) -> String {
+pub fn hosts(
+    spec: &PodSpec,
+    ips: &[String],
+    short: &str,
+    full: Option<&str>,
+    node: &NodeNames,
+) -> String {
     let mut out = if spec.host_network == Some(true) {
-        format!("# Kubernetes-managed hosts file (host network).\n{}", node.hosts)
+        format!(
+            "# Kubernetes-managed hosts file (host network).\n{}",
+            node.hosts
+        )
     } else {
         let mut out = "# Kubernetes-managed hosts file.\n\
             127.0.0.1\tlocalhost\n\
@@ -69,7 +92,17 @@ pub fn hosts(spec: &PodSpec, ips: &[String], short: &str, full: Option<&str>, no
     let aliases = spec.host_aliases.iter().flatten();
     let lines: Vec<String> = aliases
         .map(|alias| {
-            format!("{}\t{}\n", alias.ip, alias.hostnames.iter().flatten().cloned().collect::<Vec<_>>().join("\t"))
+            format!(
+                "{}\t{}\n",
+                alias.ip,
+                alias
+                    .hostnames
+                    .iter()
+                    .flatten()
+                    .cloned()
+                    .collect::<Vec<_>>()
+                    .join("\t")
+            )
         })
         .collect();
     if !lines.is_empty() {
@@ -88,7 +121,11 @@ struct Resolver {
 
 /// The servers in a `resolv.conf`.
 pub fn nameservers(resolv_conf: &str) -> Vec<std::net::IpAddr> {
-    parse(resolv_conf).nameservers.iter().filter_map(|address| address.parse().ok()).collect()
+    parse(resolv_conf)
+        .nameservers
+        .iter()
+        .filter_map(|address| address.parse().ok())
+        .collect()
 }
 
 /// Whether all its servers are on loopback addresses, which mean something else in a pod.
@@ -97,8 +134,9 @@ pub fn is_only_local(resolv_conf: &str) -> bool {
     !servers.is_empty() && servers.iter().all(std::net::IpAddr::is_loopback)
 }
 
-/// `/etc/resolv.conf` for the pod's `dnsPolicy` and `dnsConfig`. Without `cluster_dns`, `ClusterFirst` falls back to the
-/// node's own. Also returns a warning if entries had to be left out.
+/// `/etc/resolv.conf` for the pod's `dnsPolicy` and `dnsConfig`. Without `cluster_dns`,
+/// `ClusterFirst` falls back to the node's own. Also returns a warning if entries had to be left
+/// out.
 pub fn resolv_conf(
     spec: &PodSpec,
     namespace: &str,
@@ -114,13 +152,21 @@ pub fn resolv_conf(
     };
     let mut resolver = match policy {
         "None" => Resolver::default(),
-        _ if cluster_first && !cluster_dns.is_empty() => cluster_resolver(namespace, node, cluster_dns),
+        _ if cluster_first && !cluster_dns.is_empty() => {
+            cluster_resolver(namespace, node, cluster_dns)
+        }
         _ => parse(&node.resolv_conf),
     };
     if let Some(config) = &spec.dns_config {
-        append_new(&mut resolver.nameservers, config.nameservers.iter().flatten());
+        append_new(
+            &mut resolver.nameservers,
+            config.nameservers.iter().flatten(),
+        );
         append_new(&mut resolver.searches, config.searches.iter().flatten());
-        override_options(&mut resolver.options, config.options.as_deref().unwrap_or_default());
+        override_options(
+            &mut resolver.options,
+            config.options.as_deref().unwrap_or_default(),
+        );
     }
     render(resolver)
 }
@@ -129,38 +175,69 @@ pub fn resolv_conf(
 fn override_options(options: &mut Vec<String>, more: &[PodDNSConfigOption]) {
     let (mut names, mut added) = (HashSet::new(), Vec::new());
     for option in more.iter().rev() {
-        let Some(name) = option.name.as_deref() else { continue };
-        let text = option.value.as_ref().map_or_else(|| name.to_owned(), |value| format!("{name}:{value}"));
+        let Some(name) = option.name.as_deref() else {
+            continue;
+        };
+        let text = option
+            .value
+            .as_ref()
+            .map_or_else(|| name.to_owned(), |value| format!("{name}:{value}"));
         if is_plain(&text) && names.insert(name) {
             added.push(text);
         }
     }
-    options.retain(|existing| existing.split(':').next().is_none_or(|name| !names.contains(name)));
+    options.retain(|existing| {
+        existing
+            .split(':')
+            .next()
+            .is_none_or(|name| !names.contains(name))
+    });
     options.extend(added.into_iter().rev());
 }
 
 fn cluster_resolver(namespace: &str, node: &NodeNames, cluster_dns: &[String]) -> Resolver {
     let domain = &node.cluster_domain;
-    let mut searches = vec![format!("{namespace}.svc.{domain}"), format!("svc.{domain}"), domain.clone()];
+    let mut searches = vec![
+        format!("{namespace}.svc.{domain}"),
+        format!("svc.{domain}"),
+        domain.clone(),
+    ];
     append_new(&mut searches, parse(&node.resolv_conf).searches.iter());
-    Resolver { nameservers: cluster_dns.to_vec(), searches, options: vec!["ndots:5".to_owned()] }
+    Resolver {
+        nameservers: cluster_dns.to_vec(),
+        searches,
+        options: vec!["ndots:5".to_owned()],
+    }
 }
 
 fn parse(resolv_conf: &str) -> Resolver {
     let mut resolver = Resolver::default();
     for line in resolv_conf.lines() {
-        let mut words = line.split_whitespace().take_while(|word| !word.starts_with(['#', ';']));
+        let mut words = line
+            .split_whitespace()
+            .take_while(|word| !word.starts_with(['#', ';']));
         match words.next() {
-            Some("nameserver") => append_new(&mut resolver.nameservers, words.next().map(str::to_owned).iter()),
+            Some("nameserver") => append_new(
+                &mut resolver.nameservers,
+                words.next().map(str::to_owned).iter(),
+            ),
             Some("search" | "domain") => {
-                // systemd-resolved writes `search .` for no domain. At the end of a pod's list, it makes musl give up.
-                let domains = words.map(|domain| domain.trim_end_matches('.')).filter(|domain| !domain.is_empty());
+                // systemd-resolved writes `search .` for no domain. At the end of a pod's list, it
+                // makes musl give up.
+                let domains = words
+                    .map(|domain| domain.trim_end_matches('.'))
+                    .filter(|domain| !domain.is_empty());
                 resolver.searches.clear();
-                append_new(&mut resolver.searches, Vec::from_iter(domains.map(str::to_owned)).iter());
+                append_new(
+                    &mut resolver.searches,
+                    Vec::from_iter(domains.map(str::to_owned)).iter(),
+                );
             }
             Some("options") => {
                 for option in words {
-                    resolver.options.retain(|earlier| earlier.split(':').next() != option.split(':').next());
+                    resolver
+                        .options
+                        .retain(|earlier| earlier.split(':').next() != option.split(':').next());
                     resolver.options.push(option.to_owned());
                 }
             }
@@ -196,9 +273,17 @@ fn render(mut resolver: Resolver) -> (String, Option<String>) {
     if !resolver.options.is_empty() {
         out.push_str(&format!("options {}\n", resolver.options.join(" ")));
     }
-    let lists = [("nameservers", nameservers, resolver.nameservers), ("search domains", searches, resolver.searches)];
-    let cut = lists.into_iter().find(|(_, wanted, kept)| kept.len() < *wanted);
-    (out, cut.map(|(what, _, kept)| format!("Too many {what}. Only these apply: {}", kept.join(" "))))
+    let lists = [
+        ("nameservers", nameservers, resolver.nameservers),
+        ("search domains", searches, resolver.searches),
+    ];
+    let cut = lists
+        .into_iter()
+        .find(|(_, wanted, kept)| kept.len() < *wanted);
+    (
+        out,
+        cut.map(|(what, _, kept)| format!("Too many {what}. Only these apply: {}", kept.join(" "))),
+    )
 }
 
 #[cfg(test)]
@@ -218,7 +303,8 @@ mod tests {
         NodeNames {
             hostname: "node-1".into(),
             hosts: "127.0.0.1 localhost node-1\n".into(),
-            resolv_conf: "# local\nsearch example.org\nnameserver 192.0.2.53\noptions edns0\n".into(),
+            resolv_conf: "# local\nsearch example.org\nnameserver 192.0.2.53\noptions edns0\n"
+                .into(),
             cluster_dns: Vec::new(),
             cluster_domain: "cluster.local".into(),
         }
@@ -227,20 +313,42 @@ mod tests {
     #[test]
     fn the_hostname_is_the_truncated_pod_name() {
         assert_eq!(names(&spec(json!({})), "web-0", "ns", &node()).0, "web-0");
-        assert_eq!(names(&spec(json!({"hostname": "h"})), "web-0", "ns", &node()).0, "h");
-        let overridden = spec(json!({"hostname": "h", "subdomain": "s", "hostnameOverride": "any.name"}));
-        assert_eq!(names(&overridden, "web-0", "ns", &node()), ("any.name".to_owned(), None));
-        assert_eq!(names(&spec(json!({"hostNetwork": true})), "web-0", "ns", &node()).0, "node-1");
+        assert_eq!(
+            names(&spec(json!({"hostname": "h"})), "web-0", "ns", &node()).0,
+            "h"
+        );
+        let overridden =
+            spec(json!({"hostname": "h", "subdomain": "s", "hostnameOverride": "any.name"}));
+        assert_eq!(
+            names(&overridden, "web-0", "ns", &node()),
+            ("any.name".to_owned(), None)
+        );
+        assert_eq!(
+            names(&spec(json!({"hostNetwork": true})), "web-0", "ns", &node()).0,
+            "node-1"
+        );
         let long = format!("{}-b", "a".repeat(62));
-        assert_eq!(names(&spec(json!({})), &long, "ns", &node()).0, "a".repeat(62));
+        assert_eq!(
+            names(&spec(json!({})), &long, "ns", &node()).0,
+            "a".repeat(62)
+        );
         let (short, full) = names(&spec(json!({"subdomain": "s"})), "web-0", "ns", &node());
-        assert_eq!((short.as_str(), full.as_deref()), ("web-0", Some("web-0.s.ns.svc.cluster.local")));
+        assert_eq!(
+            (short.as_str(), full.as_deref()),
+            ("web-0", Some("web-0.s.ns.svc.cluster.local"))
+        );
     }
 
     #[test]
     fn the_hosts_file() {
         let spec = spec(json!({"hostAliases": [{"ip": "192.0.2.9", "hostnames": ["a", "b"]}]}));
-        let text = hosts(&spec, &["10.1.0.2".into()], "web-0", Some("web-0.s.ns.svc.cluster.local"), &node());
+        let text = hosts(
+            &spec,
+            &["10.1.0.2".into()],
+            "web-0",
+            Some("web-0.s.ns.svc.cluster.local"),
+            &node(),
+        );
         expect![[r#"
             # Kubernetes-managed hosts file.
             127.0.0.1	localhost
@@ -272,8 +380,14 @@ mod tests {
             options edns0
         "#]]
         .assert_eq(&of(json!({"dnsPolicy": "Default"})));
-        assert_eq!(of(json!({"hostNetwork": true})), of(json!({"dnsPolicy": "Default"})));
-        assert_eq!(of(json!({"hostNetwork": true, "dnsPolicy": "ClusterFirstWithHostNet"})), of(json!({})));
+        assert_eq!(
+            of(json!({"hostNetwork": true})),
+            of(json!({"dnsPolicy": "Default"}))
+        );
+        assert_eq!(
+            of(json!({"hostNetwork": true, "dnsPolicy": "ClusterFirstWithHostNet"})),
+            of(json!({}))
+        );
         expect![[r#"
             search a.b
             nameserver 192.0.2.1
@@ -285,29 +399,47 @@ mod tests {
     #[test]
     fn the_nodes_file_is_normalised() {
         let of = |policy: &str, text: &str| {
-            let node = NodeNames { resolv_conf: text.into(), ..node() };
-            resolv_conf(&spec(json!({"dnsPolicy": policy})), "ns", &node, &["10.96.0.10".into()]).0
+            let node = NodeNames {
+                resolv_conf: text.into(),
+                ..node()
+            };
+            resolv_conf(
+                &spec(json!({"dnsPolicy": policy})),
+                "ns",
+                &node,
+                &["10.96.0.10".into()],
+            )
+            .0
         };
-        for text in ["search .\n", "search a\r\ndomain .\r\n", "search cluster.local. # from DHCP\n"] {
+        for text in [
+            "search .\n",
+            "search a\r\ndomain .\r\n",
+            "search cluster.local. # from DHCP\n",
+        ] {
             assert_eq!(of("ClusterFirst", text), of("ClusterFirst", ""), "{text}");
         }
         let text = "search a. . a b ;c\nnameserver ::1\nnameserver ::1\noptions ndots:1 edns0\noptions ndots:2\n";
-        assert_eq!(of("Default", text), "search a b\nnameserver ::1\noptions edns0 ndots:2\n");
+        assert_eq!(
+            of("Default", text),
+            "search a b\nnameserver ::1\noptions edns0 ndots:2\n"
+        );
     }
 
     #[test]
     fn a_resolver_is_local_if_all_its_servers_are() {
         assert!(is_only_local("nameserver 127.0.0.53\nnameserver ::1\n"));
-        assert!(!is_only_local("nameserver 127.0.0.53\nnameserver 192.0.2.53\n"));
+        assert!(!is_only_local(
+            "nameserver 127.0.0.53\nnameserver 192.0.2.53\n"
+        ));
         assert!(!is_only_local("search example.org\n"));
     }
 
     #[test]
     fn text_of_a_pod_starts_no_line() {
-        let options =
-            json!([{"name": "a\nnameserver 192.0.2.9"}, {"name": "b", "value": "1\nsearch c"}, {"name": "d"}]);
-        let spec =
-            spec(json!({"hostnameOverride": "a\n192.0.2.9 b", "dnsPolicy": "None", "dnsConfig": {"options": options}}));
+        let options = json!([{"name": "a\nnameserver 192.0.2.9"}, {"name": "b", "value": "1\nsearch c"}, {"name": "d"}]);
+        let spec = spec(
+            json!({"hostnameOverride": "a\n192.0.2.9 b", "dnsPolicy": "None", "dnsConfig": {"options": options}}),
+        );
         assert_eq!(names(&spec, "web-0", "ns", &node()).0, "web-0");
         assert_eq!(resolv_conf(&spec, "ns", &node(), &[]).0, "options d\n");
     }

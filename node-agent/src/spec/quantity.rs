@@ -2,9 +2,12 @@
 
 use kontiki_rules::quantity::Quantity;
 
-/// The quantity in units of `divisor`, rounded up and capped. `None` if either is not a quantity or the divisor is not positive.
+/// The quantity in units of `divisor`, rounded up and capped. `None` if either is not a quantity or
+/// the divisor is not positive.
 pub(crate) fn divided(quantity: &str, divisor: &str) -> Option<i64> {
-    Quantity::parse(quantity).ok()?.divided(Quantity::parse(divisor).ok()?)
+    Quantity::parse(quantity)
+        .ok()?
+        .divided(Quantity::parse(divisor).ok()?)
 }
 
 /// Thousandths, rounded up, for CPU.
@@ -64,8 +67,18 @@ mod tests {
 
     #[test]
     fn large_quantities_are_capped_and_small_ones_rounded_up() {
-        for text in ["8Ei", "9223372036854775808", "1e400", "1e2147483647", "99999999999999999999E"] {
-            assert_eq!((units(text), milli(text)), (Some(i64::MAX), Some(i64::MAX)), "{text}");
+        for text in [
+            "8Ei",
+            "9223372036854775808",
+            "1e400",
+            "1e2147483647",
+            "99999999999999999999E",
+        ] {
+            assert_eq!(
+                (units(text), milli(text)),
+                (Some(i64::MAX), Some(i64::MAX)),
+                "{text}"
+            );
         }
         for text in ["0.1n", "0.0000000001", "1e-400", "0.1u"] {
             assert_eq!((units(text), milli(text)), (Some(1), Some(1)), "{text}");
@@ -90,11 +103,20 @@ mod tests {
 
     #[test]
     fn amounts_are_written_exactly() {
-        let cases =
-            [(0, "0"), (1000, "1000"), (1536, "1536"), (3 << 10, "3Ki"), (100 << 20, "100Mi"), (1 << 60, "1Ei")];
+        let cases = [
+            (0, "0"),
+            (1000, "1000"),
+            (1536, "1536"),
+            (3 << 10, "3Ki"),
+            (100 << 20, "100Mi"),
+            (1 << 60, "1Ei"),
+        ];
         for (bytes, expected) in cases {
             assert_eq!(binary(bytes), expected);
         }
-        assert_eq!([0, 999, 1500, 32_000].map(decimal), ["0", "999", "1500", "32k"]);
+        assert_eq!(
+            [0, 999, 1500, 32_000].map(decimal),
+            ["0", "999", "1500", "32k"]
+        );
     }
 }

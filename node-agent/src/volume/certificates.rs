@@ -28,11 +28,15 @@ pub(crate) enum Verdict {
 pub(crate) fn candidates(source: &ClusterTrustBundleProjection) -> String {
     match &source.name {
         Some(name) => format!("metadata.name={name}"),
-        None => format!("spec.signerName={}", source.signer_name.as_deref().unwrap_or_default()),
+        None => format!(
+            "spec.signerName={}",
+            source.signer_name.as_deref().unwrap_or_default()
+        ),
     }
 }
 
-/// The certificates of the selected bundles, each once. They are sorted, so that the file changes only with them.
+/// The certificates of the selected bundles, each once. They are sorted, so that the file changes
+/// only with them.
 pub(crate) fn trust_anchors(
     source: &ClusterTrustBundleProjection,
     candidates: &[ClusterTrustBundle],
@@ -40,50 +44,79 @@ pub(crate) fn trust_anchors(
     // No selector matches nothing, but an empty one everything.
     let selector = source.label_selector.as_ref().map(Selector::new);
     let is_selected = |bundle: &&ClusterTrustBundle| {
-        source.name.is_some() || selector.as_ref().is_some_and(|selector| selector.matches(bundle.labels()))
+        source.name.is_some()
+            || selector
+                .as_ref()
+                .is_some_and(|selector| selector.matches(bundle.labels()))
     };
     let selected = Vec::from_iter(candidates.iter().filter(is_selected));
     if selected.is_empty() && source.optional != Some(true) {
         return Err(match &source.name {
             Some(name) => format!("ClusterTrustBundle \"{name}\" not found"),
-            None => "combination of signerName and labelSelector matched zero ClusterTrustBundles".to_owned(),
+            None => "combination of signerName and labelSelector matched zero ClusterTrustBundles"
+                .to_owned(),
         });
     }
-    let anchors = BTreeSet::from_iter(selected.iter().flat_map(|bundle| certificates(&bundle.spec.trust_bundle)));
+    let anchors = BTreeSet::from_iter(
+        selected
+            .iter()
+            .flat_map(|bundle| certificates(&bundle.spec.trust_bundle)),
+    );
     Ok(anchors.into_iter().collect())
 }
 
 /// `None` while the request is pending.
 pub(crate) fn verdict(status: &PodCertificateRequestStatus) -> Option<Verdict> {
-    status.conditions.iter().flatten().find_map(|condition| match condition.type_.as_str() {
-        "Issued" => Some(Verdict::Issued {
-            chain: certificates(status.certificate_chain.as_deref()?).collect(),
-            renew_at: status.begin_refresh_at.as_ref().or(status.not_after.as_ref())?.0,
-        }),
-        "Denied" | "Failed" => {
-            Some(Verdict::Refused(format!("{} ({:?}): {:?}", condition.type_, condition.reason, condition.message)))
-        }
-        _ => None,
-    })
+    status
+        .conditions
+        .iter()
+        .flatten()
+        .find_map(|condition| match condition.type_.as_str() {
+            "Issued" => Some(Verdict::Issued {
+                chain: certificates(status.certificate_chain.as_deref()?).collect(),
+                renew_at: status
+                    .begin_refresh_at
+                    .as_ref()
+                    .or(status.not_after.as_ref())?
+                    .0,
+            }),
+            "Denied" | "Failed" => Some(Verdict::Refused(format!(
+                "{} ({:?}): {:?}",
+                condition.type_, condition.reason, condition.message
+            ))),
+            _ => None,
+        })
 }
 
 /// The contents of a projection's files, by path.
-pub(crate) fn files(source: &PodCertificateProjection, key: &str, chain: &str) -> Vec<(String, String)> {
+pub(crate) fn files(
+    source: &PodCertificateProjection,
+    key: &str,
+    chain: &str,
+) -> Vec<(String, String)> {
     let files = [
         (&source.credential_bundle_path, format!("{key}{chain}")),
         (&source.key_path, key.to_owned()),
         (&source.certificate_chain_path, chain.to_owned()),
     ];
-    files.into_iter().filter_map(|(path, text)| Some((path.clone().filter(|path| !path.is_empty())?, text))).collect()
+    files
+        .into_iter()
+        .filter_map(|(path, text)| Some((path.clone().filter(|path| !path.is_empty())?, text)))
+        .collect()
 }
 
 /// Each certificate of a PEM text, without the comments and headers that some parsers refuse.
 fn certificates(pem: &str) -> impl Iterator<Item = String> {
     const BYTES_PER_LINE: usize = 48;
-    CertificateDer::pem_slice_iter(pem.as_bytes()).flatten().map(|der| {
-        let lines = String::from_iter(der.chunks(BYTES_PER_LINE).map(|bytes| STANDARD.encode(bytes) + "\n"));
-        format!("-----BEGIN CERTIFICATE-----\n{lines}-----END CERTIFICATE-----\n")
-    })
+    CertificateDer::pem_slice_iter(pem.as_bytes())
+        .flatten()
+        .map(|der| {
+            let lines = String::from_iter(
+                der.chunks(BYTES_PER_LINE)
+                    .map(|bytes| STANDARD.encode(bytes) + "\n"),
+            );
+            format!("-----BEGIN CERTIFICATE-----\n{lines}-----END CERTIFICATE-----\n")
+        })
 }
 
 #[cfg(test)]
@@ -98,20 +131,39 @@ mod tests {
 
     fn anchors(source: Value) -> Result<String, String> {
         let bundle = |stage, text| json!({"metadata": {"labels": {"stage": stage}}, "spec": {"trustBundle": text}});
-        let bundles = json!([bundle("live", pem("BBBB") + "a comment\n" + &pem("AAAA")), bundle("next", pem("AAAA"))]);
-        trust_anchors(&serde_json::from_value(source).unwrap(), &serde_json::from_value::<Vec<_>>(bundles).unwrap())
+        let bundles = json!([
+            bundle("live", pem("BBBB") + "a comment\n" + &pem("AAAA")),
+            bundle("next", pem("AAAA"))
+        ]);
+        trust_anchors(
+            &serde_json::from_value(source).unwrap(),
+            &serde_json::from_value::<Vec<_>>(bundles).unwrap(),
+        )
     }
 
     #[test]
     fn selected_bundles_are_joined_without_duplicates() {
-        assert_eq!(anchors(json!({"labelSelector": {}})).unwrap(), pem("AAAA") + &pem("BBBB"));
-        assert_eq!(anchors(json!({"labelSelector": {"matchLabels": {"stage": "next"}}})).unwrap(), pem("AAAA"));
+        assert_eq!(
+            anchors(json!({"labelSelector": {}})).unwrap(),
+            pem("AAAA") + &pem("BBBB")
+        );
+        assert_eq!(
+            anchors(json!({"labelSelector": {"matchLabels": {"stage": "next"}}})).unwrap(),
+            pem("AAAA")
+        );
     }
 
     #[test]
     fn no_bundle_is_an_error_unless_optional() {
-        assert!(anchors(json!({"signerName": "a.io/b"})).unwrap_err().contains("matched zero"));
-        assert_eq!(anchors(json!({"signerName": "a.io/b", "optional": true})).unwrap(), "");
+        assert!(
+            anchors(json!({"signerName": "a.io/b"}))
+                .unwrap_err()
+                .contains("matched zero")
+        );
+        assert_eq!(
+            anchors(json!({"signerName": "a.io/b", "optional": true})).unwrap(),
+            ""
+        );
     }
 
     #[test]
@@ -122,7 +174,16 @@ mod tests {
             verdict(&serde_json::from_value(status).unwrap())
         };
         assert_eq!(status("Seen"), None);
-        assert_eq!(status("Denied"), Some(Verdict::Refused(r#"Denied ("No"): "never""#.to_owned())));
-        assert_eq!(status("Issued"), Some(Verdict::Issued { chain: pem("AAAA"), renew_at: Timestamp::UNIX_EPOCH }));
+        assert_eq!(
+            status("Denied"),
+            Some(Verdict::Refused(r#"Denied ("No"): "never""#.to_owned()))
+        );
+        assert_eq!(
+            status("Issued"),
+            Some(Verdict::Issued {
+                chain: pem("AAAA"),
+                renew_at: Timestamp::UNIX_EPOCH
+            })
+        );
     }
 }

@@ -32,7 +32,8 @@ pub(crate) enum Source {
     /// A directory. Unlike a `hostPath`, it follows the pod's `fsGroup`.
     Local {
         path: PathBuf,
-        /// It was provisioned for the claim, and no pod has run with it. Only then may the directory be missing.
+        /// It was provisioned for the claim, and no pod has run with it. Only then may the
+        /// directory be missing.
         is_new: bool,
     },
     HostPath {
@@ -70,17 +71,33 @@ pub(crate) fn volume_of<'a>(
     }
     let is_owned = || {
         let mut owners = meta.owner_references.iter().flatten();
-        owners.any(|owner| owner.controller == Some(true) && Some(&owner.uid) == pod.metadata.uid.as_ref())
+        owners.any(|owner| {
+            owner.controller == Some(true) && Some(&owner.uid) == pod.metadata.uid.as_ref()
+        })
     };
     if volume.ephemeral.is_some() && !is_owned() {
         let name = |namespace: &Option<String>, name: &Option<String>| {
-            format!("{}/{}", namespace.as_deref().unwrap_or_default(), name.as_deref().unwrap_or_default())
+            format!(
+                "{}/{}",
+                namespace.as_deref().unwrap_or_default(),
+                name.as_deref().unwrap_or_default()
+            )
         };
         let pod = name(&pod.metadata.namespace, &pod.metadata.name);
-        return Err(ClaimError::Foreign { claim: name(&meta.namespace, &meta.name), pod });
+        return Err(ClaimError::Foreign {
+            claim: name(&meta.namespace, &meta.name),
+            pod,
+        });
     }
-    let is_bound = meta.annotations.as_ref().is_some_and(|annotations| annotations.contains_key(BIND_COMPLETED));
-    let name = claim.spec.as_ref().and_then(|spec| spec.volume_name.as_deref()).filter(|name| !name.is_empty());
+    let is_bound = meta
+        .annotations
+        .as_ref()
+        .is_some_and(|annotations| annotations.contains_key(BIND_COMPLETED));
+    let name = claim
+        .spec
+        .as_ref()
+        .and_then(|spec| spec.volume_name.as_deref())
+        .filter(|name| !name.is_empty());
     name.filter(|_| is_bound).ok_or(ClaimError::Unbound)
 }
 
@@ -88,24 +105,46 @@ pub(crate) fn volume_of<'a>(
 ///
 /// # Errors
 /// If this node cannot mount it.
-pub(crate) fn source(claim: &PersistentVolumeClaim, volume: &PersistentVolume) -> Result<Source, ClaimError> {
+pub(crate) fn source(
+    claim: &PersistentVolumeClaim,
+    volume: &PersistentVolume,
+) -> Result<Source, ClaimError> {
     let name = volume.metadata.name.clone().unwrap_or_default();
     let spec = volume.spec.clone().unwrap_or_default();
     if spec.claim_ref.and_then(|reference| reference.uid) != claim.metadata.uid {
         return Err(ClaimError::Misbound(name));
     }
-    let unsupported = |what| Err(ClaimError::Unsupported { volume: name.clone(), what });
+    let unsupported = |what| {
+        Err(ClaimError::Unsupported {
+            volume: name.clone(),
+            what,
+        })
+    };
     if spec.volume_mode.as_deref() == Some("Block") {
         return unsupported("volumeMode Block");
     }
     if let Some(source) = spec.csi {
-        let (access_modes, mount_options) =
-            (spec.access_modes.unwrap_or_default(), spec.mount_options.unwrap_or_default());
-        return Ok(Source::Csi(Box::new(CsiVolume { name, source, access_modes, mount_options, is_inline: false })));
+        let (access_modes, mount_options) = (
+            spec.access_modes.unwrap_or_default(),
+            spec.mount_options.unwrap_or_default(),
+        );
+        return Ok(Source::Csi(Box::new(CsiVolume {
+            name,
+            source,
+            access_modes,
+            mount_options,
+            is_inline: false,
+        })));
     }
     if let Some(source) = spec.nfs {
-        let annotated = volume.metadata.annotations.as_ref().and_then(|all| all.get(MOUNT_OPTIONS));
-        let options = annotated.map(std::slice::from_ref).or(spec.mount_options.as_deref());
+        let annotated = volume
+            .metadata
+            .annotations
+            .as_ref()
+            .and_then(|all| all.get(MOUNT_OPTIONS));
+        let options = annotated
+            .map(std::slice::from_ref)
+            .or(spec.mount_options.as_deref());
         return Ok(Source::Nfs(Share::new(source, options.unwrap_or_default())));
     }
     if spec.mount_options.iter().flatten().next().is_some() {
@@ -114,10 +153,20 @@ pub(crate) fn source(claim: &PersistentVolumeClaim, volume: &PersistentVolume) -
     match (spec.local, spec.host_path) {
         (Some(local), _) => {
             let is_provisioned = name.strip_prefix("pvc-") == claim.metadata.uid.as_deref();
-            let is_used = volume.metadata.annotations.as_ref().is_some_and(|all| all.contains_key(VOLUME_USED));
-            Ok(Source::Local { path: local.path.into(), is_new: is_provisioned && !is_used })
+            let is_used = volume
+                .metadata
+                .annotations
+                .as_ref()
+                .is_some_and(|all| all.contains_key(VOLUME_USED));
+            Ok(Source::Local {
+                path: local.path.into(),
+                is_new: is_provisioned && !is_used,
+            })
         }
-        (None, Some(host)) => Ok(Source::HostPath { path: host.path.into(), type_: host.type_.unwrap_or_default() }),
+        (None, Some(host)) => Ok(Source::HostPath {
+            path: host.path.into(),
+            type_: host.type_.unwrap_or_default(),
+        }),
         (None, None) => unsupported("a source other than csi, nfs, local and hostPath"),
     }
 }
@@ -129,12 +178,17 @@ mod tests {
     use super::*;
 
     fn pod() -> Pod {
-        serde_json::from_value(json!({"metadata": {"name": "p", "namespace": "a", "uid": "pod-1"}})).unwrap()
+        serde_json::from_value(json!({"metadata": {"name": "p", "namespace": "a", "uid": "pod-1"}}))
+            .unwrap()
     }
 
     fn checked(volume: Value, metadata: Value) -> String {
-        let mut claim = json!({"metadata": {"name": "c", "namespace": "a"}, "spec": {"volumeName": "disk"}});
-        claim["metadata"].as_object_mut().unwrap().extend(metadata.as_object().unwrap().clone());
+        let mut claim =
+            json!({"metadata": {"name": "c", "namespace": "a"}, "spec": {"volumeName": "disk"}});
+        claim["metadata"]
+            .as_object_mut()
+            .unwrap()
+            .extend(metadata.as_object().unwrap().clone());
         let claim = serde_json::from_value(claim).unwrap();
         let volume = serde_json::from_value(volume).unwrap();
         volume_of(&pod(), &volume, &claim).map_or_else(|error| error.to_string(), str::to_owned)
@@ -145,41 +199,80 @@ mod tests {
         let named = json!({"name": "v", "persistentVolumeClaim": {"claimName": "c"}});
         let bound = json!({BIND_COMPLETED: "yes"});
         let deleted = "2026-01-01T00:00:00Z";
-        assert_eq!(checked(named.clone(), json!({"annotations": bound})), "disk");
+        assert_eq!(
+            checked(named.clone(), json!({"annotations": bound})),
+            "disk"
+        );
         assert_eq!(checked(named.clone(), json!({})), "PVC is not bound");
         assert_eq!(
-            checked(named.clone(), json!({"annotations": bound, "deletionTimestamp": deleted})),
+            checked(
+                named.clone(),
+                json!({"annotations": bound, "deletionTimestamp": deleted})
+            ),
             "PVC is being deleted"
         );
         let kept = json!({"annotations": bound, "deletionTimestamp": deleted, "finalizers": ["f"]});
         assert_eq!(checked(named, kept), "disk");
 
         let ephemeral = json!({"name": "v", "ephemeral": {}});
-        let owner =
-            |uid: &str| json!([{"apiVersion": "v1", "kind": "Pod", "name": "p", "uid": uid, "controller": true}]);
+        let owner = |uid: &str| json!([{"apiVersion": "v1", "kind": "Pod", "name": "p", "uid": uid, "controller": true}]);
         let owned = |uid| json!({"annotations": bound, "ownerReferences": owner(uid)});
         assert_eq!(checked(ephemeral.clone(), owned("pod-1")), "disk");
-        assert_eq!(checked(ephemeral, owned("pod-0")), "PVC a/c was not created for pod a/p (pod is not owner)");
+        assert_eq!(
+            checked(ephemeral, owned("pod-0")),
+            "PVC a/c was not created for pod a/p (pod is not owner)"
+        );
     }
 
     #[test]
     fn local_and_host_path_volumes_are_supported() {
         let claim = serde_json::from_value(json!({"metadata": {"uid": "c1"}})).unwrap();
         let found = |spec: Value| {
-            let mut volume = json!({"metadata": {"name": "disk"}, "spec": {"claimRef": {"uid": "c1"}}});
-            volume["spec"].as_object_mut().unwrap().extend(spec.as_object().unwrap().clone());
+            let mut volume =
+                json!({"metadata": {"name": "disk"}, "spec": {"claimRef": {"uid": "c1"}}});
+            volume["spec"]
+                .as_object_mut()
+                .unwrap()
+                .extend(spec.as_object().unwrap().clone());
             source(&claim, &serde_json::from_value(volume).unwrap())
         };
-        assert_eq!(found(json!({"local": {"path": "/x"}})), Ok(Source::Local { path: "/x".into(), is_new: false }));
+        assert_eq!(
+            found(json!({"local": {"path": "/x"}})),
+            Ok(Source::Local {
+                path: "/x".into(),
+                is_new: false
+            })
+        );
         let host = json!({"hostPath": {"path": "/x", "type": "Directory"}});
-        assert_eq!(found(host), Ok(Source::HostPath { path: "/x".into(), type_: "Directory".into() }));
+        assert_eq!(
+            found(host),
+            Ok(Source::HostPath {
+                path: "/x".into(),
+                type_: "Directory".into()
+            })
+        );
         let table = [
-            (json!({"fc": {"lun": 0}}), "a source other than csi, nfs, local and hostPath"),
-            (json!({"local": {"path": "/x"}, "volumeMode": "Block"}), "volumeMode Block"),
-            (json!({"local": {"path": "/x"}, "mountOptions": ["ro"]}), "mount options"),
+            (
+                json!({"fc": {"lun": 0}}),
+                "a source other than csi, nfs, local and hostPath",
+            ),
+            (
+                json!({"local": {"path": "/x"}, "volumeMode": "Block"}),
+                "volumeMode Block",
+            ),
+            (
+                json!({"local": {"path": "/x"}, "mountOptions": ["ro"]}),
+                "mount options",
+            ),
         ];
         for (spec, what) in table {
-            assert_eq!(found(spec), Err(ClaimError::Unsupported { volume: "disk".into(), what }));
+            assert_eq!(
+                found(spec),
+                Err(ClaimError::Unsupported {
+                    volume: "disk".into(),
+                    what
+                })
+            );
         }
         let taken = json!({"local": {"path": "/x"}, "claimRef": {"uid": "c2"}});
         assert_eq!(found(taken), Err(ClaimError::Misbound("disk".into())));

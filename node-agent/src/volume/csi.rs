@@ -1,11 +1,16 @@
 //! Mounts volumes through the node service of CSI drivers.
 //!
-//! A volume is recorded on disk, reported as in use, attached by the control plane, staged for the node, and published for
-//! the pod. Unmounting goes the other way. Every step is idempotent, so a failure or a restart repeats them all.
+//! A volume is recorded on disk, reported as in use, attached by the control plane, staged for the
+//! node, and published for the pod. Unmounting goes the other way. Every step is idempotent, so a
+//! failure or a restart repeats them all.
 //!
-//! Mount points are in the kubelet directory, apart from the pod's other files. Nothing there is deleted recursively.
+//! Mount points are in the kubelet directory, apart from the pod's other files. Nothing there is
+//! deleted recursively.
 
-#![allow(clippy::disallowed_methods, reason = "reads the clock and uses the disk")]
+#![allow(
+    clippy::disallowed_methods,
+    reason = "reads the clock and uses the disk"
+)]
 
 mod drivers;
 mod messages;
@@ -58,7 +63,12 @@ pub struct Mounted {
 impl Csi {
     /// # Errors
     /// If the records of a previous agent are unreadable.
-    pub fn open(client: Client, api: Arc<dyn PodApi>, node_name: &str, files: &Files) -> io::Result<Self> {
+    pub fn open(
+        client: Client,
+        api: Arc<dyn PodApi>,
+        node_name: &str,
+        files: &Files,
+    ) -> io::Result<Self> {
         Ok(Self {
             client,
             api,
@@ -72,10 +82,18 @@ impl Csi {
     }
 
     /// `group` is the pod's `fsGroup`.
-    pub async fn mount(&self, pod: &Pod, volume: &CsiVolume, group: Option<u32>) -> Result<Mounted, String> {
+    pub async fn mount(
+        &self,
+        pod: &Pod,
+        volume: &CsiVolume,
+        group: Option<u32>,
+    ) -> Result<Mounted, String> {
         let source = &volume.source;
         let driver = self.driver(&source.driver)?;
-        let found = Api::<CSIDriver>::all(self.client.clone()).get_opt(&source.driver).await.map_err(message)?;
+        let found = Api::<CSIDriver>::all(self.client.clone())
+            .get_opt(&source.driver)
+            .await
+            .map_err(message)?;
         let spec = found.unwrap_or_default().spec;
         volume.check_mode(&spec)?;
         let record = self.record(pod, volume, &driver, &spec);
@@ -83,7 +101,9 @@ impl Csi {
         let mut publish = PublishRequest {
             volume_id: record.handle.clone(),
             target_path: record.target.display().to_string(),
-            volume_capability: Some(volume.capability(driver.has(Feature::SingleNodeMultiWriter), drivers_group)),
+            volume_capability: Some(
+                volume.capability(driver.has(Feature::SingleNodeMultiWriter), drivers_group),
+            ),
             readonly: source.read_only == Some(true),
             secrets: self.secret(source.node_publish_secret_ref.as_ref()).await?,
             volume_context: volume.context(pod, &spec),
@@ -91,7 +111,10 @@ impl Csi {
         };
         self.add_tokens(pod, &spec, &mut publish).await?;
 
-        let _volume = self.volumes.lock(unique_name(&record.driver, &record.handle)).await;
+        let _volume = self
+            .volumes
+            .lock(unique_name(&record.driver, &record.handle))
+            .await;
         self.save(&record, true).await?;
         if record.needs_attachment {
             self.report_in_use().await?;
@@ -100,8 +123,13 @@ impl Csi {
         if let Some(staging) = &record.staging {
             create_private(staging)?;
             publish.staging_target_path = staging.display().to_string();
-            let PublishRequest { volume_id, publish_context, staging_target_path, volume_capability, .. } =
-                publish.clone();
+            let PublishRequest {
+                volume_id,
+                publish_context,
+                staging_target_path,
+                volume_capability,
+                ..
+            } = publish.clone();
             let secrets = self.secret(source.node_stage_secret_ref.as_ref()).await?;
             let volume_context = source.volume_attributes.clone().unwrap_or_default();
             let stage = StageRequest {
@@ -126,11 +154,20 @@ impl Csi {
     /// Unmounts all volumes of a pod whose containers are gone.
     pub async fn unmount(&self, pod_uid: &str) -> Result<(), String> {
         for record in self.records.find(|record| record.pod_uid == pod_uid) {
-            let _volume = self.volumes.lock(unique_name(&record.driver, &record.handle)).await;
-            self.unmount_at(&record, "NodeUnpublishVolume", &record.target).await?;
-            let is_last = self.records.find(|other| other.staging == record.staging).len() == 1;
+            let _volume = self
+                .volumes
+                .lock(unique_name(&record.driver, &record.handle))
+                .await;
+            self.unmount_at(&record, "NodeUnpublishVolume", &record.target)
+                .await?;
+            let is_last = self
+                .records
+                .find(|other| other.staging == record.staging)
+                .len()
+                == 1;
             if let Some(staging) = record.staging.as_ref().filter(|_| is_last) {
-                self.unmount_at(&record, "NodeUnstageVolume", staging).await?;
+                self.unmount_at(&record, "NodeUnstageVolume", staging)
+                    .await?;
             }
             self.save(&record, false).await?;
             // After a failure, the next announcement of the drivers reports it.
@@ -145,26 +182,45 @@ impl Csi {
 
     /// The uids of pods that may have volumes mounted.
     pub fn pods(&self) -> BTreeSet<String> {
-        self.records.find(|_| true).into_iter().map(|record| record.pod_uid).collect()
+        self.records
+            .find(|_| true)
+            .into_iter()
+            .map(|record| record.pod_uid)
+            .collect()
     }
 
-    /// The pod's mount points whose drivers want to publish again periodically, such as to rotate secrets.
+    /// The pod's mount points whose drivers want to publish again periodically, such as to rotate
+    /// secrets.
     pub fn republished(&self, pod: &Pod) -> Vec<PathBuf> {
-        let found =
-            self.records.find(|record| record.needs_republish && pod.metadata.uid.as_ref() == Some(&record.pod_uid));
+        let found = self.records.find(|record| {
+            record.needs_republish && pod.metadata.uid.as_ref() == Some(&record.pod_uid)
+        });
         found.into_iter().map(|record| record.target).collect()
     }
 
     /// Uses a kubelet's paths, which some drivers parse.
-    fn record(&self, pod: &Pod, volume: &CsiVolume, driver: &Driver, spec: &CSIDriverSpec) -> Record {
+    fn record(
+        &self,
+        pod: &Pod,
+        volume: &CsiVolume,
+        driver: &Driver,
+        spec: &CSIDriverSpec,
+    ) -> Record {
         let (pod_uid, source) = (pod.uid().unwrap_or_default(), &volume.source);
-        let staging =
-            format!("plugins/kubernetes.io/csi/{}/{}/globalmount", source.driver, hash(&[&source.volume_handle]));
+        let staging = format!(
+            "plugins/kubernetes.io/csi/{}/{}/globalmount",
+            source.driver,
+            hash(&[&source.volume_handle])
+        );
         Record {
             driver: source.driver.clone(),
             handle: source.volume_handle.clone(),
-            target: self.kubelet_dir.join(format!("pods/{pod_uid}/volumes/kubernetes.io~csi/{}/mount", volume.name)),
-            staging: (!volume.is_inline && driver.has(Feature::Staging)).then(|| self.kubelet_dir.join(staging)),
+            target: self.kubelet_dir.join(format!(
+                "pods/{pod_uid}/volumes/kubernetes.io~csi/{}/mount",
+                volume.name
+            )),
+            staging: (!volume.is_inline && driver.has(Feature::Staging))
+                .then(|| self.kubelet_dir.join(staging)),
             needs_attachment: !volume.is_inline && spec.attach_required != Some(false),
             needs_republish: spec.requires_republish == Some(true),
             pod_uid,
@@ -174,12 +230,20 @@ impl Csi {
     async fn save(&self, record: &Record, is_present: bool) -> Result<(), String> {
         let (records, record) = (self.records.clone(), record.clone());
         if is_present
-            && !records.find(|other| other.target == record.target && other.handle != record.handle).is_empty()
+            && !records
+                .find(|other| other.target == record.target && other.handle != record.handle)
+                .is_empty()
         {
-            return Err("an inline volume of the pod has the name of one of its PersistentVolumes".to_owned());
+            return Err(
+                "an inline volume of the pod has the name of one of its PersistentVolumes"
+                    .to_owned(),
+            );
         }
         let saved = tokio::task::spawn_blocking(move || records.set(record, is_present)).await;
-        saved.map_err(io::Error::other).flatten().map_err(|error| format!("cannot record the volume: {error}"))
+        saved
+            .map_err(io::Error::other)
+            .flatten()
+            .map_err(|error| format!("cannot record the volume: {error}"))
     }
 
     async fn unmount_at(&self, record: &Record, method: &str, path: &Path) -> Result<(), String> {
@@ -187,11 +251,20 @@ impl Csi {
         if !path.with_file_name("").exists() {
             return Ok(());
         }
-        let request = UnmountRequest { volume_id: record.handle.clone(), path: path.display().to_string() };
+        let request = UnmountRequest {
+            volume_id: record.handle.clone(),
+            path: path.display().to_string(),
+        };
         self.driver(&record.driver)?.call(method, request).await?;
         let pod_dir = self.kubelet_dir.join("pods").join(&record.pod_uid);
-        for dir in path.ancestors().take(2).chain(path.ancestors().filter(|dir| dir.starts_with(&pod_dir))) {
-            if std::fs::remove_dir(dir).is_err_and(|error| error.kind() == io::ErrorKind::ResourceBusy) {
+        for dir in path
+            .ancestors()
+            .take(2)
+            .chain(path.ancestors().filter(|dir| dir.starts_with(&pod_dir)))
+        {
+            if std::fs::remove_dir(dir)
+                .is_err_and(|error| error.kind() == io::ErrorKind::ResourceBusy)
+            {
                 return Err(format!("{} is still mounted after {method}", dir.display()));
             }
         }
@@ -202,26 +275,43 @@ impl Csi {
     async fn report_in_use(&self) -> Result<(), String> {
         let _reporting = self.reporting.lock().await;
         let records = self.records.find(|record| record.needs_attachment);
-        let names = BTreeSet::from_iter(records.iter().map(|record| unique_name(&record.driver, &record.handle)));
-        let patch = Patch::Merge(json!({"status": {"volumesInUse": (!names.is_empty()).then_some(names)}}));
+        let names = BTreeSet::from_iter(
+            records
+                .iter()
+                .map(|record| unique_name(&record.driver, &record.handle)),
+        );
+        let patch =
+            Patch::Merge(json!({"status": {"volumesInUse": (!names.is_empty()).then_some(names)}}));
         let nodes = Api::<Node>::all(self.client.clone());
-        nodes.patch_status(&self.node_name, &PatchParams::default(), &patch).await.map(drop).map_err(message)
+        nodes
+            .patch_status(&self.node_name, &PatchParams::default(), &patch)
+            .await
+            .map(drop)
+            .map_err(message)
     }
 
-    /// Returns what the attacher has to tell the node, such as a device path. Polls, because nodes may not watch them.
+    /// Returns what the attacher has to tell the node, such as a device path. Polls, because nodes
+    /// may not watch them.
     async fn await_attachment(&self, record: &Record) -> Result<Texts, String> {
         let name = attachment_name(&record.driver, &record.handle, &self.node_name);
         let deadline = tokio::time::Instant::now() + CSI_ATTACH_TIMEOUT;
         while tokio::time::Instant::now() < deadline {
-            let found = Api::<VolumeAttachment>::all(self.client.clone()).get(&name).await.ok();
-            let status =
-                found.filter(|found| found.metadata.deletion_timestamp.is_none()).and_then(|found| found.status);
+            let found = Api::<VolumeAttachment>::all(self.client.clone())
+                .get(&name)
+                .await
+                .ok();
+            let status = found
+                .filter(|found| found.metadata.deletion_timestamp.is_none())
+                .and_then(|found| found.status);
             let status = status.unwrap_or_default();
             if status.attached {
                 return Ok(status.attachment_metadata.unwrap_or_default());
             }
             if let Some(error) = status.attach_error {
-                return Err(format!("VolumeAttachment {name}: {}", error.message.unwrap_or_default()));
+                return Err(format!(
+                    "VolumeAttachment {name}: {}",
+                    error.message.unwrap_or_default()
+                ));
             }
             tokio::time::sleep(CSI_POLL_INTERVAL).await;
         }
@@ -229,20 +319,47 @@ impl Csi {
     }
 
     async fn secret(&self, reference: Option<&SecretReference>) -> Result<Texts, String> {
-        let Some(SecretReference { namespace: Some(namespace), name: Some(name) }) = reference else {
+        let Some(SecretReference {
+            namespace: Some(namespace),
+            name: Some(name),
+        }) = reference
+        else {
             return Ok(Texts::new());
         };
-        let found = self.api.secret(namespace, name).await.map_err(|error| error.to_string())?;
-        let data = found.ok_or_else(|| format!("secret {namespace}/{name} not found"))?.data.into_iter().flatten();
-        Ok(data.map(|(key, value)| (key, String::from_utf8_lossy(&value.0).into_owned())).collect())
+        let found = self
+            .api
+            .secret(namespace, name)
+            .await
+            .map_err(|error| error.to_string())?;
+        let data = found
+            .ok_or_else(|| format!("secret {namespace}/{name} not found"))?
+            .data
+            .into_iter()
+            .flatten();
+        Ok(data
+            .map(|(key, value)| (key, String::from_utf8_lossy(&value.0).into_owned()))
+            .collect())
     }
 
-    async fn add_tokens(&self, pod: &Pod, spec: &CSIDriverSpec, request: &mut PublishRequest) -> Result<(), String> {
+    async fn add_tokens(
+        &self,
+        pod: &Pod,
+        spec: &CSIDriverSpec,
+        request: &mut PublishRequest,
+    ) -> Result<(), String> {
         let mut tokens = BTreeMap::new();
         for wanted in spec.token_requests.iter().flatten() {
             let audience = Some(wanted.audience.as_str()).filter(|audience| !audience.is_empty());
-            let issued = self.api.token(pod, audience, wanted.expiration_seconds.unwrap_or(TOKEN_LIFETIME_S)).await;
-            let (token, expires) = issued.map_err(|error| format!("failed to fetch token: {error}"))?;
+            let issued = self
+                .api
+                .token(
+                    pod,
+                    audience,
+                    wanted.expiration_seconds.unwrap_or(TOKEN_LIFETIME_S),
+                )
+                .await;
+            let (token, expires) =
+                issued.map_err(|error| format!("failed to fetch token: {error}"))?;
             tokens.insert(
                 &wanted.audience,
                 json!({"token": token, "expirationTimestamp": expires.map(|at| at.to_string())}),
@@ -250,17 +367,30 @@ impl Csi {
         }
         if !tokens.is_empty() {
             let is_secret = spec.service_account_token_in_secrets == Some(true);
-            let fields = if is_secret { &mut request.secrets } else { &mut request.volume_context };
-            fields.insert("csi.storage.k8s.io/serviceAccount.tokens".to_owned(), json!(tokens).to_string());
+            let fields = if is_secret {
+                &mut request.secrets
+            } else {
+                &mut request.volume_context
+            };
+            fields.insert(
+                "csi.storage.k8s.io/serviceAccount.tokens".to_owned(),
+                json!(tokens).to_string(),
+            );
         }
         Ok(())
     }
 }
 
 fn create_private(dir: &Path) -> Result<(), String> {
-    match std::fs::DirBuilder::new().recursive(true).mode(0o700).create(dir) {
+    match std::fs::DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(dir)
+    {
         // A broken mount exists without being a directory. Its driver can repair it.
-        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(format!("{}: {error}", dir.display())),
+        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => {
+            Err(format!("{}: {error}", dir.display()))
+        }
         _ => Ok(()),
     }
 }

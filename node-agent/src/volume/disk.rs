@@ -17,7 +17,8 @@ pub use persistent::{link, make as make_persistent, share};
 
 use crate::io::directory::Directory;
 
-/// Creates an `emptyDir`, writable by all users. With an `fsGroup` it belongs to that group and is set-group-id.
+/// Creates an `emptyDir`, writable by all users. With an `fsGroup` it belongs to that group and is
+/// set-group-id.
 pub fn make_empty_dir(path: &Path, group: Option<u32>) -> io::Result<()> {
     let volume = open_volume(path)?;
     volume.set_group(group)?;
@@ -34,6 +35,9 @@ fn open_volume(path: &Path) -> io::Result<Directory> {
     let (Some(parent), Some(name)) = (path.parent(), path.file_name()) else {
         return Err(io::ErrorKind::InvalidInput.into());
     };
-    DirBuilder::new().recursive(true).mode(0o700).create(parent)?;
+    DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(parent)?;
     Directory::open(parent)?.make(name, 0o755)
 }

@@ -1,10 +1,14 @@
 //! Mounts NFS shares, one mount for each volume of a pod.
 //!
-//! Any system call on a share blocks for as long as its server is away. So the agent never looks at one: programs do,
-//! which it can kill. Mount points are in the run directory, apart from the pod's files, and are removed only by
-//! `rmdir`. They are also the only record of what is mounted, and a reboot removes both.
+//! Any system call on a share blocks for as long as its server is away. So the agent never looks at
+//! one: programs do, which it can kill. Mount points are in the run directory, apart from the pod's
+//! files, and are removed only by `rmdir`. They are also the only record of what is mounted, and a
+//! reboot removes both.
 
-#![allow(clippy::disallowed_methods, reason = "starts threads and processes, and uses the disk")]
+#![allow(
+    clippy::disallowed_methods,
+    reason = "starts threads and processes, and uses the disk"
+)]
 
 mod share;
 
@@ -30,45 +34,89 @@ use crate::limits::{NFS_CALL_TIMEOUT, NFS_MOUNT_TIMEOUT};
 const HELPERS: [&str; 2] = ["/sbin/mount.nfs", "/usr/sbin/mount.nfs"];
 
 /// Mounts the share unless it is mounted, and returns the mount point.
-pub(crate) async fn mount(files: &Files, pod_uid: &str, volume: &str, share: &Share) -> Result<PathBuf, String> {
-    let (source, target) = (share.source()?, files.shares_dir().join(pod_uid).join(volume));
+pub(crate) async fn mount(
+    files: &Files,
+    pod_uid: &str,
+    volume: &str,
+    share: &Share,
+) -> Result<PathBuf, String> {
+    let (source, target) = (
+        share.source()?,
+        files.shares_dir().join(pod_uid).join(volume),
+    );
     if is_mounted(&target) {
         return Ok(target);
     }
-    let created = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&target);
+    let created = std::fs::DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(&target);
     created.map_err(|error| format!("{}: {error}", target.display()))?;
     let has_helper = HELPERS.iter().any(|helper| Path::new(helper).exists());
-    let attempts = if has_helper { vec![share.helper_options()] } else { kernel_options(share).await? };
+    let attempts = if has_helper {
+        vec![share.helper_options()]
+    } else {
+        kernel_options(share).await?
+    };
     let (deadline, mut errors) = (Instant::now() + NFS_MOUNT_TIMEOUT, Vec::new());
     for options in attempts.iter().take_while(|_| Instant::now() < deadline) {
         let mut command = Command::new("mount");
-        let result = run(command.args(["-t", "nfs", "-o", options, &source]).arg(&target), deadline).await;
+        let result = run(
+            command
+                .args(["-t", "nfs", "-o", options, &source])
+                .arg(&target),
+            deadline,
+        )
+        .await;
         // Whatever the program says: a pod must never write to the bare mount point.
         if is_mounted(&target) {
             return Ok(target);
         }
-        errors.push(result.err().unwrap_or_else(|| "nothing was mounted".to_owned()));
+        errors.push(
+            result
+                .err()
+                .unwrap_or_else(|| "nothing was mounted".to_owned()),
+        );
     }
     errors.dedup();
-    let hint = if has_helper { String::new() } else { format!(". Unless the server offers NFSv4, {INSTALL}") };
-    Err(format!("cannot mount {source}: {}{hint}", errors.join("; ")))
+    let hint = if has_helper {
+        String::new()
+    } else {
+        format!(". Unless the server offers NFSv4, {INSTALL}")
+    };
+    Err(format!(
+        "cannot mount {source}: {}{hint}",
+        errors.join("; ")
+    ))
 }
 
 async fn kernel_options(share: &Share) -> Result<Vec<String>, String> {
     let found = tokio::net::lookup_host((share.server.as_str(), 0)).await;
-    let found = found.map_err(|error| format!("the node cannot resolve the NFS server {}: {error}", share.server))?;
+    let found = found.map_err(|error| {
+        format!(
+            "the node cannot resolve the NFS server {}: {error}",
+            share.server
+        )
+    })?;
     share.kernel_options(&Vec::from_iter(found.map(|address| address.ip())))
 }
 
-/// Fails if the server of a mounted share is away. The pod's shim would block on it when it starts a container.
+/// Fails if the server of a mounted share is away. The pod's shim would block on it when it starts
+/// a container.
 pub(crate) async fn probe(target: &Path) -> Result<(), String> {
     // Unlike the attributes of files, these are never cached.
-    run(Command::new("stat").arg("-f").arg(target), Instant::now() + NFS_CALL_TIMEOUT).await
+    run(
+        Command::new("stat").arg("-f").arg(target),
+        Instant::now() + NFS_CALL_TIMEOUT,
+    )
+    .await
 }
 
 /// Unmounts all shares of a pod whose containers are gone, even if their servers are too.
 pub(crate) async fn unmount(files: &Files, pod_uid: &str) -> io::Result<()> {
-    let Ok(name) = component(pod_uid.as_ref()) else { return Ok(()) };
+    let Ok(name) = component(pod_uid.as_ref()) else {
+        return Ok(());
+    };
     let dir = files.shares_dir().join(name);
     let entries = match std::fs::read_dir(&dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
@@ -82,12 +130,19 @@ pub(crate) async fn unmount(files: &Files, pod_uid: &str) -> io::Result<()> {
     std::fs::remove_dir(dir)
 }
 
-/// The mount point is free at once, but the call goes on to close the session with the server. So it gets a thread that
-/// nothing has to wait for, not even the agent's exit.
+/// The mount point is free at once, but the call goes on to close the session with the server. So
+/// it gets a thread that nothing has to wait for, not even the agent's exit.
 async fn detach(target: PathBuf, time_limit: Duration) -> io::Result<()> {
     let (sender, result) = tokio::sync::oneshot::channel();
-    let unmount = move || sender.send(rustix::mount::unmount(&target, UnmountFlags::DETACH | UnmountFlags::NOFOLLOW));
-    std::thread::Builder::new().name("nfs-unmount".to_owned()).spawn(unmount)?;
+    let unmount = move || {
+        sender.send(rustix::mount::unmount(
+            &target,
+            UnmountFlags::DETACH | UnmountFlags::NOFOLLOW,
+        ))
+    };
+    std::thread::Builder::new()
+        .name("nfs-unmount".to_owned())
+        .spawn(unmount)?;
     match timeout(time_limit, result).await {
         // `EINVAL` is no mount point.
         Ok(Ok(Err(error))) if error != Errno::INVAL => Err(error.into()),
@@ -97,7 +152,9 @@ async fn detach(target: PathBuf, time_limit: Duration) -> io::Result<()> {
 
 /// Stops at the mount point, before the server would be asked.
 fn is_mounted(target: &Path) -> bool {
-    let (Some(parent), Some(name)) = (target.parent(), target.file_name()) else { return false };
+    let (Some(parent), Some(name)) = (target.parent(), target.file_name()) else {
+        return false;
+    };
     let entered = Directory::open(parent).and_then(|parent| parent.enter_same_mount(name));
     entered.is_err_and(|error| Errno::from_io_error(&error) == Some(Errno::XDEV))
 }
@@ -106,7 +163,12 @@ fn is_mounted(target: &Path) -> bool {
 async fn run(command: &mut Command, deadline: Instant) -> Result<(), String> {
     let program = command.as_std().get_program().display().to_string();
     let failed = |error| format!("cannot run {program}: {error}");
-    command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped()).process_group(0).kill_on_drop(true);
+    command
+        .stdin(Stdio::null())
+        .stdout(Stdio::null())
+        .stderr(Stdio::piped())
+        .process_group(0)
+        .kill_on_drop(true);
     let child = command.spawn().map_err(failed)?;
     let group = child.id().and_then(|id| Pid::from_raw(id.cast_signed()));
     let mut output = std::pin::pin!(child.wait_with_output());
@@ -119,6 +181,11 @@ async fn run(command: &mut Command, deadline: Instant) -> Result<(), String> {
         return Ok(());
     }
     let errors = String::from_utf8_lossy(&output.stderr);
-    let errors = Vec::from_iter(errors.trim_end().trim_end_matches('.').split_whitespace()).join(" ");
-    Err(if errors.is_empty() { format!("{program}: {}", output.status) } else { errors })
+    let errors =
+        Vec::from_iter(errors.trim_end().trim_end_matches('.').split_whitespace()).join(" ");
+    Err(if errors.is_empty() {
+        format!("{program}: {}", output.status)
+    } else {
+        errors
+    })
 }

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use k8s_openapi::api::core::v1::{
-    ConfigMapProjection, Container, DownwardAPIProjection, KeyToPath, Pod, PodSpec, SecretProjection, Volume,
-    VolumeMount, VolumeProjection,
+    ConfigMapProjection, Container, DownwardAPIProjection, KeyToPath, Pod, PodSpec,
+    SecretProjection, Volume, VolumeMount, VolumeProjection,
 };
 
 use crate::limits::PROJECTED_BYTES_MAX;
@@ -59,9 +59,16 @@ const MODE_DEFAULT: i32 = 0o644;
 /// The objects that a volume's files come from.
 pub fn references(volume: &Volume) -> References {
     let mut references = References::default();
-    for source in projections(volume).into_iter().flat_map(|(sources, _)| sources) {
-        references.config_maps.extend(source.config_map.map(|source| source.name));
-        references.secrets.extend(source.secret.map(|source| source.name));
+    for source in projections(volume)
+        .into_iter()
+        .flat_map(|(sources, _)| sources)
+    {
+        references
+            .config_maps
+            .extend(source.config_map.map(|source| source.name));
+        references
+            .secrets
+            .extend(source.secret.map(|source| source.name));
     }
     references
 }
@@ -74,20 +81,34 @@ pub fn is_refreshed(volume: &Volume) -> bool {
         || volume.downward_api.is_some()
 }
 
-/// A volume made of API objects as the sources and default mode of a projected one, the general case; `None` for other
-/// kinds.
+/// A volume made of API objects as the sources and default mode of a projected one, the general
+/// case; `None` for other kinds.
 fn projections(volume: &Volume) -> Option<(Vec<VolumeProjection>, i32)> {
     let mut single = VolumeProjection::default();
     let (sources, mode) = if let Some(source) = volume.config_map.clone() {
         let (items, name, optional) = (source.items, source.name, source.optional);
-        single.config_map = Some(ConfigMapProjection { items, name, optional });
+        single.config_map = Some(ConfigMapProjection {
+            items,
+            name,
+            optional,
+        });
         (vec![single], source.default_mode)
     } else if let Some(source) = volume.secret.clone() {
-        let (items, name, optional) = (source.items, source.secret_name.unwrap_or_default(), source.optional);
-        single.secret = Some(SecretProjection { items, name, optional });
+        let (items, name, optional) = (
+            source.items,
+            source.secret_name.unwrap_or_default(),
+            source.optional,
+        );
+        single.secret = Some(SecretProjection {
+            items,
+            name,
+            optional,
+        });
         (vec![single], source.default_mode)
     } else if let Some(source) = volume.downward_api.clone() {
-        single.downward_api = Some(DownwardAPIProjection { items: source.items });
+        single.downward_api = Some(DownwardAPIProjection {
+            items: source.items,
+        });
         (vec![single], source.default_mode)
     } else {
         let source = volume.projected.clone()?;
@@ -107,26 +128,53 @@ pub struct Inputs<'a> {
 
 /// The files of a volume made of API objects; `None` for other kinds.
 pub fn contents(volume: &Volume, inputs: &Inputs<'_>) -> Result<Option<Contents>, VolumeError> {
-    let Some((sources, mode)) = projections(volume) else { return Ok(None) };
+    let Some((sources, mode)) = projections(volume) else {
+        return Ok(None);
+    };
     let mut out = Contents::new();
     for source in &sources {
         project(&mut out, inputs, source, mode)?;
     }
-    let clean = out.into_iter().map(|(path, file)| clean_path(path).map(|path| (path, file)));
+    let clean = out
+        .into_iter()
+        .map(|(path, file)| clean_path(path).map(|path| (path, file)));
     let out = clean.collect::<Result<Contents, _>>()?;
     let total: usize = out.values().map(|file| file.bytes.len()).sum();
-    if total > PROJECTED_BYTES_MAX { Err(VolumeError::TooLarge) } else { Ok(Some(out)) }
+    if total > PROJECTED_BYTES_MAX {
+        Err(VolumeError::TooLarge)
+    } else {
+        Ok(Some(out))
+    }
 }
 
-fn project(out: &mut Contents, inputs: &Inputs<'_>, source: &VolumeProjection, mode: i32) -> Result<(), VolumeError> {
+fn project(
+    out: &mut Contents,
+    inputs: &Inputs<'_>,
+    source: &VolumeProjection,
+    mode: i32,
+) -> Result<(), VolumeError> {
     if let Some(source) = &source.config_map {
         let is_optional = source.optional == Some(true);
         match inputs.objects.config_maps.get(&source.name) {
             Some(map) => {
-                let text = map.data.iter().flatten().map(|(key, value)| (key.as_str(), value.as_bytes()));
-                let binary = map.binary_data.iter().flatten().map(|(key, value)| (key.as_str(), value.0.as_slice()));
-                select(out, &text.chain(binary).collect(), source.items.as_deref(), mode, is_optional)
-                    .map_err(VolumeError::NoConfigKey)?;
+                let text = map
+                    .data
+                    .iter()
+                    .flatten()
+                    .map(|(key, value)| (key.as_str(), value.as_bytes()));
+                let binary = map
+                    .binary_data
+                    .iter()
+                    .flatten()
+                    .map(|(key, value)| (key.as_str(), value.0.as_slice()));
+                select(
+                    out,
+                    &text.chain(binary).collect(),
+                    source.items.as_deref(),
+                    mode,
+                    is_optional,
+                )
+                .map_err(VolumeError::NoConfigKey)?;
             }
             None if is_optional => {}
             None => return Err(VolumeError::NoConfigMap(source.name.clone())),
@@ -136,18 +184,34 @@ fn project(out: &mut Contents, inputs: &Inputs<'_>, source: &VolumeProjection, m
         let is_optional = source.optional == Some(true);
         match inputs.objects.secrets.get(&source.name) {
             Some(secret) => {
-                let data = secret.data.iter().flatten().map(|(key, value)| (key.as_str(), value.0.as_slice()));
-                select(out, &data.collect(), source.items.as_deref(), mode, is_optional)
-                    .map_err(VolumeError::NoSecretKey)?;
+                let data = secret
+                    .data
+                    .iter()
+                    .flatten()
+                    .map(|(key, value)| (key.as_str(), value.0.as_slice()));
+                select(
+                    out,
+                    &data.collect(),
+                    source.items.as_deref(),
+                    mode,
+                    is_optional,
+                )
+                .map_err(VolumeError::NoSecretKey)?;
             }
             None if is_optional => {}
             None => return Err(VolumeError::NoSecret(source.name.clone())),
         }
     }
-    for item in source.downward_api.iter().flat_map(|source| source.items.iter().flatten()) {
+    for item in source
+        .downward_api
+        .iter()
+        .flat_map(|source| source.items.iter().flatten())
+    {
         let text = match (&item.field_ref, &item.resource_field_ref) {
             (Some(selector), _) => downward_api::field(inputs.pod, inputs.facts, selector)?,
-            (None, Some(selector)) => downward_api::resource(inputs.pod, inputs.facts, None, selector)?,
+            (None, Some(selector)) => {
+                downward_api::resource(inputs.pod, inputs.facts, None, selector)?
+            }
             (None, None) => String::new(),
         };
         put(out, &item.path, text.as_bytes(), item.mode.unwrap_or(mode));
@@ -159,19 +223,42 @@ fn project(out: &mut Contents, inputs: &Inputs<'_>, source: &VolumeProjection, m
         put_issued(out, inputs, &source.path, source.user, mode);
     }
     if let Some(source) = &source.pod_certificate {
-        let paths = [&source.credential_bundle_path, &source.key_path, &source.certificate_chain_path];
-        paths.into_iter().flatten().for_each(|path| put_issued(out, inputs, path, source.user, mode));
+        let paths = [
+            &source.credential_bundle_path,
+            &source.key_path,
+            &source.certificate_chain_path,
+        ];
+        paths
+            .into_iter()
+            .flatten()
+            .for_each(|path| put_issued(out, inputs, path, source.user, mode));
     }
     Ok(())
 }
 
 /// Adds one of [`Inputs::tokens`]. If its reader is known, nobody else may read it.
 fn put_issued(out: &mut Contents, inputs: &Inputs<'_>, path: &str, user: Option<i64>, mode: i32) {
-    let Some(text) = inputs.tokens.get(path) else { return };
+    let Some(text) = inputs.tokens.get(path) else {
+        return;
+    };
     let spec = spec_of(inputs.pod);
-    let owner = user.and_then(|user| u32::try_from(user).ok()).or_else(|| only_user(spec));
-    if owner.is_some() || spec.security_context.as_ref().is_some_and(|context| context.fs_group.is_some()) {
-        out.insert(path.to_owned(), FileContent { bytes: text.clone().into_bytes(), mode: 0o600, owner });
+    let owner = user
+        .and_then(|user| u32::try_from(user).ok())
+        .or_else(|| only_user(spec));
+    if owner.is_some()
+        || spec
+            .security_context
+            .as_ref()
+            .is_some_and(|context| context.fs_group.is_some())
+    {
+        out.insert(
+            path.to_owned(),
+            FileContent {
+                bytes: text.clone().into_bytes(),
+                mode: 0o600,
+                owner,
+            },
+        );
     } else {
         put(out, path, text.as_bytes(), mode);
     }
@@ -181,7 +268,9 @@ fn put_issued(out: &mut Contents, inputs: &Inputs<'_>, path: &str, user: Option<
 fn only_user(spec: &PodSpec) -> Option<u32> {
     let mut users = containers_of(spec).map(|(_, container)| requested_uid(spec, container));
     let first = users.next()??;
-    u32::try_from(first).ok().filter(|_| users.all(|user| user == Some(first)))
+    u32::try_from(first)
+        .ok()
+        .filter(|_| users.all(|user| user == Some(first)))
 }
 
 /// Adds the selected `items`, or all keys if there are none. The error is a missing key.
@@ -211,15 +300,26 @@ fn select(
     Ok(())
 }
 
-/// Clears set-user-id bits, which would let anyone with write access to a ConfigMap create programs that run as root.
+/// Clears set-user-id bits, which would let anyone with write access to a ConfigMap create programs
+/// that run as root.
 fn put(out: &mut Contents, path: &str, bytes: &[u8], mode: i32) {
     let bytes = bytes.to_vec();
-    out.insert(path.to_owned(), FileContent { bytes, mode: u32::try_from(mode).unwrap_or(0o644) & 0o777, owner: None });
+    out.insert(
+        path.to_owned(),
+        FileContent {
+            bytes,
+            mode: u32::try_from(mode).unwrap_or(0o644) & 0o777,
+            owner: None,
+        },
+    );
 }
 
 /// Normalises a path. Rejects one that leaves the volume or collides with its `..data` link.
 fn clean_path(path: String) -> Result<String, VolumeError> {
-    let parts: Vec<&str> = path.split('/').filter(|part| !part.is_empty() && *part != ".").collect();
+    let parts: Vec<&str> = path
+        .split('/')
+        .filter(|part| !part.is_empty() && *part != ".")
+        .collect();
     let is_inside = !path.starts_with('/') && !parts.contains(&"..") && !path.contains('\0');
     match parts.first() {
         Some(first) if is_inside && !first.starts_with("..") => Ok(parts.join("/")),
@@ -232,8 +332,8 @@ fn clean_path(path: String) -> Result<String, VolumeError> {
 pub enum Place {
     /// Writable, unless mounted read-only.
     Path(PathBuf),
-    /// Read-only, even if a mount asks for more. That includes all volumes made of API objects: a container could otherwise
-    /// plant links for the agent's next refresh (CVE-2017-1002102).
+    /// Read-only, even if a mount asks for more. That includes all volumes made of API objects: a
+    /// container could otherwise plant links for the agent's next refresh (CVE-2017-1002102).
     ReadOnly(PathBuf),
     /// Name of a tmpfs in the pod's sandbox.
     Memory(String),
@@ -263,36 +363,64 @@ fn resolve_mount(
     budget: &mut Budget,
 ) -> Result<Mount, VolumeError> {
     let place = place.ok_or_else(|| VolumeError::NoVolume(mount.name.clone()))?;
-    let expression =
-        mount.sub_path_expr.as_deref().filter(|path| !path.is_empty()).map(|path| expand_sub_path(path, env, budget));
-    let sub_path = expression.transpose()?.or_else(|| mount.sub_path.clone()).filter(|path| !path.is_empty());
+    let expression = mount
+        .sub_path_expr
+        .as_deref()
+        .filter(|path| !path.is_empty())
+        .map(|path| expand_sub_path(path, env, budget));
+    let sub_path = expression
+        .transpose()?
+        .or_else(|| mount.sub_path.clone())
+        .filter(|path| !path.is_empty());
     if let Some(path) = &sub_path
         && (path.starts_with('/') || path.split('/').any(|part| part == ".."))
     {
         return Err(VolumeError::Path(path.clone()));
     }
-    let read_only = mount.read_only == Some(true) || matches!(place, Place::ReadOnly(_) | Place::Image(_));
+    let read_only =
+        mount.read_only == Some(true) || matches!(place, Place::ReadOnly(_) | Place::Image(_));
     let source = match (place, sub_path) {
         (Place::Path(root) | Place::ReadOnly(root), None) => MountSource::Bind(root),
-        (Place::Path(root) | Place::ReadOnly(root), Some(sub_path)) => {
-            MountSource::BindBelow { root, sub_path: sub_path.into() }
-        }
-        (Place::Image(layers), sub_path) => MountSource::Image { layers, sub_path: sub_path.map(PathBuf::from) },
-        (Place::Memory(name), sub_path) => MountSource::SandboxTmpfs { name, sub_path: sub_path.map(PathBuf::from) },
+        (Place::Path(root) | Place::ReadOnly(root), Some(sub_path)) => MountSource::BindBelow {
+            root,
+            sub_path: sub_path.into(),
+        },
+        (Place::Image(layers), sub_path) => MountSource::Image {
+            layers,
+            sub_path: sub_path.map(PathBuf::from),
+        },
+        (Place::Memory(name), sub_path) => MountSource::SandboxTmpfs {
+            name,
+            sub_path: sub_path.map(PathBuf::from),
+        },
     };
     let propagation = match mount.mount_propagation.as_deref() {
         Some("HostToContainer") => Propagation::HostToContainer,
         Some("Bidirectional") => Propagation::Bidirectional,
         _ => Propagation::Private,
     };
-    Ok(Mount { destination: container_path(&mount.mount_path), source, read_only, propagation })
+    Ok(Mount {
+        destination: container_path(&mount.mount_path),
+        source,
+        read_only,
+        propagation,
+    })
 }
 
-/// Every variable needs a value. With an empty one, the container would get the directories of all others.
-fn expand_sub_path(expression: &str, env: &[(String, String)], budget: &mut Budget) -> Result<String, VolumeError> {
+/// Every variable needs a value. With an empty one, the container would get the directories of all
+/// others.
+fn expand_sub_path(
+    expression: &str,
+    env: &[(String, String)],
+    budget: &mut Budget,
+) -> Result<String, VolumeError> {
     let missing = RefCell::new(BTreeSet::new());
     let lookup = |name: &str| {
-        let value = env.iter().rev().find(|(key, _)| key == name).map(|(_, value)| value.as_str());
+        let value = env
+            .iter()
+            .rev()
+            .find(|(key, _)| key == name)
+            .map(|(_, value)| value.as_str());
         if value.is_none_or(str::is_empty) {
             missing.borrow_mut().insert(name.to_owned());
         }
@@ -300,7 +428,11 @@ fn expand_sub_path(expression: &str, env: &[(String, String)], budget: &mut Budg
     };
     let path = expand(expression, lookup, budget)?;
     let missing = Vec::from_iter(missing.into_inner());
-    if missing.is_empty() { Ok(path) } else { Err(VolumeError::NoValue(missing.join(", "))) }
+    if missing.is_empty() {
+        Ok(path)
+    } else {
+        Err(VolumeError::NoValue(missing.join(", ")))
+    }
 }
 
 #[cfg(test)]
@@ -313,9 +445,12 @@ mod tests {
 
     fn check(volume: serde_json::Value, expected: Expect) {
         let volume: Volume = serde_json::from_value(volume).unwrap();
-        let map: ConfigMap =
-            serde_json::from_value(json!({"data": {"a": "1", "b": "2"}, "binaryData": {"c": "AAE="}})).unwrap();
-        let secret: Secret = serde_json::from_value(json!({"data": {"token": "c2VjcmV0"}})).unwrap();
+        let map: ConfigMap = serde_json::from_value(
+            json!({"data": {"a": "1", "b": "2"}, "binaryData": {"c": "AAE="}}),
+        )
+        .unwrap();
+        let secret: Secret =
+            serde_json::from_value(json!({"data": {"token": "c2VjcmV0"}})).unwrap();
         let pod: Pod = serde_json::from_value(
             json!({"metadata": {"name": "p", "labels": {"x": "y"}}, "spec": {"containers": []}}),
         )
@@ -334,7 +469,13 @@ mod tests {
             Ok(None) => "not made of API objects\n".to_owned(),
             Ok(Some(files)) => files
                 .iter()
-                .map(|(path, file)| format!("{path} {:o} {:?}\n", file.mode, String::from_utf8_lossy(&file.bytes)))
+                .map(|(path, file)| {
+                    format!(
+                        "{path} {:o} {:?}\n",
+                        file.mode,
+                        String::from_utf8_lossy(&file.bytes)
+                    )
+                })
                 .collect(),
             Err(error) => format!("error: {error}\n"),
         };
@@ -389,7 +530,10 @@ mod tests {
             error: configmap "none" not found
         "#]],
         );
-        check(json!({"name": "v", "configMap": {"name": "none", "optional": true}}), expect![[""]]);
+        check(
+            json!({"name": "v", "configMap": {"name": "none", "optional": true}}),
+            expect![[""]],
+        );
         check(
             json!({"name": "v", "secret": {"secretName": "s", "items": [{"key": "k", "path": "k"}]}}),
             expect![[r#"
@@ -406,8 +550,22 @@ mod tests {
 
     #[test]
     fn paths_must_stay_in_the_volume_and_avoid_reserved_names() {
-        for path in ["/etc/x", "a/../../x", "..", "..data", "..data/x", "./..v1/x", "", ".", "a/..", "a\0b"] {
-            assert_eq!(clean_path(path.to_owned()), Err(VolumeError::Path(path.to_owned())));
+        for path in [
+            "/etc/x",
+            "a/../../x",
+            "..",
+            "..data",
+            "..data/x",
+            "./..v1/x",
+            "",
+            ".",
+            "a/..",
+            "a\0b",
+        ] {
+            assert_eq!(
+                clean_path(path.to_owned()),
+                Err(VolumeError::Path(path.to_owned()))
+            );
         }
         assert_eq!(clean_path("a/..b/c.d".to_owned()).unwrap(), "a/..b/c.d");
     }
@@ -431,16 +589,36 @@ mod tests {
             {"name": "v", "mountPath": "/v", "readOnly": true}, {"name": "v", "mountPath": "/w", "subPathExpr": "$(POD)/x"},
             {"name": "m", "mountPath": "/m", "subPath": "y"}]}))
         .unwrap();
-        let place =
-            |name: &str| Some(if name == "m" { Place::Memory("m".into()) } else { Place::Path("/data/v".into()) });
+        let place = |name: &str| {
+            Some(if name == "m" {
+                Place::Memory("m".into())
+            } else {
+                Place::Path("/data/v".into())
+            })
+        };
         let found = mounts(&container, place, &[("POD".into(), "p".into())]).unwrap();
-        let sources: Vec<_> = found.into_iter().map(|mount| (mount.source, mount.read_only)).collect();
+        let sources: Vec<_> = found
+            .into_iter()
+            .map(|mount| (mount.source, mount.read_only))
+            .collect();
         assert_eq!(
             sources,
             [
                 (MountSource::Bind("/data/v".into()), true),
-                (MountSource::BindBelow { root: "/data/v".into(), sub_path: "p/x".into() }, false),
-                (MountSource::SandboxTmpfs { name: "m".into(), sub_path: Some("y".into()) }, false),
+                (
+                    MountSource::BindBelow {
+                        root: "/data/v".into(),
+                        sub_path: "p/x".into()
+                    },
+                    false
+                ),
+                (
+                    MountSource::SandboxTmpfs {
+                        name: "m".into(),
+                        sub_path: Some("y".into())
+                    },
+                    false
+                ),
             ]
         );
     }
@@ -449,12 +627,24 @@ mod tests {
     fn a_sub_path_cannot_leave_the_volume() {
         let sub_path = |field: &str, path: &str, value: &str| {
             let mount = json!({"name": "v", "mountPath": "/v", field: path});
-            let container = serde_json::from_value(json!({"name": "c", "volumeMounts": [mount]})).unwrap();
-            mounts(&container, |_| Some(Place::Path("/x".into())), &[("V".into(), value.into())])
+            let container =
+                serde_json::from_value(json!({"name": "c", "volumeMounts": [mount]})).unwrap();
+            mounts(
+                &container,
+                |_| Some(Place::Path("/x".into())),
+                &[("V".into(), value.into())],
+            )
         };
         for path in ["a/../../b", "..", "/etc"] {
-            assert_eq!(sub_path("subPath", path, ""), Err(VolumeError::Path(path.into())));
-            assert_eq!(sub_path("subPathExpr", "$(V)", path), Err(VolumeError::Path(path.into())), "after expansion");
+            assert_eq!(
+                sub_path("subPath", path, ""),
+                Err(VolumeError::Path(path.into()))
+            );
+            assert_eq!(
+                sub_path("subPathExpr", "$(V)", path),
+                Err(VolumeError::Path(path.into())),
+                "after expansion"
+            );
         }
     }
 
@@ -462,7 +652,10 @@ mod tests {
     fn every_variable_of_a_sub_path_needs_a_value() {
         let env = [("EMPTY".into(), String::new()), ("SET".into(), "x".into())];
         let expand = |expression| expand_sub_path(expression, &env, &mut Budget::default());
-        assert_eq!(expand("$(UNSET)/$(SET)/$(EMPTY)$(EMPTY)"), Err(VolumeError::NoValue("EMPTY, UNSET".into())));
+        assert_eq!(
+            expand("$(UNSET)/$(SET)/$(EMPTY)$(EMPTY)"),
+            Err(VolumeError::NoValue("EMPTY, UNSET".into()))
+        );
         assert_eq!(expand("$$(UNSET)/$(SET)").unwrap(), "$(UNSET)/x");
     }
 }

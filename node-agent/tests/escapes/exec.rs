@@ -13,22 +13,42 @@ use crate::support::wait_until;
 impl Pods {
     /// Starts a container that runs `script`, and then sleeps.
     async fn prepare(&mut self, pod: Pod, script: &str, change: impl FnOnce(&mut ContainerPlan)) {
-        let mut plan = self.shell(pod, &format!("(set -e; {script}) 2>&1; echo prepared $?; exec sleep 1000"));
+        let mut plan = self.shell(
+            pod,
+            &format!("(set -e; {script}) 2>&1; echo prepared $?; exec sleep 1000"),
+        );
         change(&mut plan);
         let log = plan.log_path.clone();
-        self.node.runtime.start_container(pod.uid(), plan).await.unwrap();
-        let is_prepared = || std::fs::read_to_string(&log).unwrap_or_default().contains("prepared");
+        self.node
+            .runtime
+            .start_container(pod.uid(), plan)
+            .await
+            .unwrap();
+        let is_prepared = || {
+            std::fs::read_to_string(&log)
+                .unwrap_or_default()
+                .contains("prepared")
+        };
         wait_until("the container's preparation", is_prepared).await;
         let log = std::fs::read_to_string(&log).unwrap();
         assert!(log.contains("prepared 0"), "{pod:?}: {script}: {log}");
     }
 
-    /// Starts a container that runs [`STOP_ALL`], and returns a check of whether it has stopped a process.
+    /// Starts a container that runs [`STOP_ALL`], and returns a check of whether it has stopped a
+    /// process.
     async fn start_stopping(&mut self, pod: Pod) -> impl Fn() -> bool + use<> {
         let plan = self.shell(pod, STOP_ALL);
         let log = plan.log_path.clone();
-        self.node.runtime.start_container(pod.uid(), plan).await.unwrap();
-        let has_printed = move |text: &str| std::fs::read_to_string(&log).unwrap_or_default().contains(text);
+        self.node
+            .runtime
+            .start_container(pod.uid(), plan)
+            .await
+            .unwrap();
+        let has_printed = move |text: &str| {
+            std::fs::read_to_string(&log)
+                .unwrap_or_default()
+                .contains(text)
+        };
         wait_until("the container's loop", || has_printed("running")).await;
         move || has_printed("stopped one")
     }
@@ -45,7 +65,9 @@ impl Pods {
 
     async fn expect_refusal(&self, pod: Pod, argv: &[&str], stage: Stage) {
         let error = self.exec(pod, argv).await.expect_err(&format!("{argv:?}"));
-        let RuntimeError::Exec(error) = error else { panic!("{argv:?}: {error}") };
+        let RuntimeError::Exec(error) = error else {
+            panic!("{argv:?}: {error}")
+        };
         assert_eq!(error.stage, stage, "{argv:?}: {error}");
     }
 }
@@ -55,8 +77,17 @@ fn a_command_in_a_container_inherits_only_standard_streams() {
     from_both_pods(|mut pods| async move {
         for pod in Pod::ALL {
             pods.prepare(pod, "true", |_| ()).await;
-            assert_eq!(pods.exec_script(pod, "exec ls /proc/self/fd").await, "0\n1\n2\n3\n", "{pod:?}");
-            let links = pods.exec_script(pod, "for link in fd/0 cwd root; do readlink /proc/self/$link; done").await;
+            assert_eq!(
+                pods.exec_script(pod, "exec ls /proc/self/fd").await,
+                "0\n1\n2\n3\n",
+                "{pod:?}"
+            );
+            let links = pods
+                .exec_script(
+                    pod,
+                    "for link in fd/0 cwd root; do readlink /proc/self/$link; done",
+                )
+                .await;
             assert_eq!(links, "/dev/null\n/\n/\n", "{pod:?}");
         }
     });
@@ -69,10 +100,13 @@ fn a_command_in_a_container_cannot_lead_through_a_descriptor_of_the_shim() {
         std::fs::write(&program, "#!/bin/sh\necho escaped\n").unwrap();
         std::fs::set_permissions(&program, PermissionsExt::from_mode(0o755)).unwrap();
         let directory = format!("{}{}", "../".repeat(16), pods.node.directory.display());
-        let path: Vec<String> = (0..64).map(|descriptor| format!("/proc/self/fd/{descriptor}/{directory}")).collect();
+        let path: Vec<String> = (0..64)
+            .map(|descriptor| format!("/proc/self/fd/{descriptor}/{directory}"))
+            .collect();
         for pod in Pod::ALL {
             // The shim searches the `PATH` of the container's plan.
-            let script = "export PATH=/bin; cd /tmp; ln -s /proc/self/exe exe; ln -s /proc/self/fd fd";
+            let script =
+                "export PATH=/bin; cd /tmp; ln -s /proc/self/exe exe; ln -s /proc/self/fd fd";
             pods.prepare(pod, script, |plan| {
                 plan.argv[0] = "/bin/sh".to_owned();
                 plan.argv[2] = plan.argv[2].replace("exec sleep", "exec /bin/sleep");
@@ -80,7 +114,12 @@ fn a_command_in_a_container_cannot_lead_through_a_descriptor_of_the_shim() {
             })
             .await;
             pods.expect_refusal(pod, &["program"], Stage::Exec).await;
-            for command in ["/proc/self/exe", "/proc/1/exe", "/tmp/exe", "/proc/self/root/proc/self/exe"] {
+            for command in [
+                "/proc/self/exe",
+                "/proc/1/exe",
+                "/tmp/exe",
+                "/proc/self/root/proc/self/exe",
+            ] {
                 pods.expect_refusal(pod, &[command], Stage::Exec).await;
             }
         }
@@ -92,7 +131,8 @@ fn a_working_directory_replaced_by_a_descriptor_of_the_shim_is_refused() {
     from_both_pods(|mut pods| async move {
         for pod in Pod::ALL {
             let script = "cd /; rmdir /tmp/work; ln -s /proc/self/fd/5 /tmp/work";
-            pods.prepare(pod, script, |plan| plan.cwd = "/tmp/work".into()).await;
+            pods.prepare(pod, script, |plan| plan.cwd = "/tmp/work".into())
+                .await;
             pods.expect_refusal(pod, &["pwd"], Stage::Cwd).await;
         }
     });
@@ -105,8 +145,12 @@ fn the_shims_program_cannot_be_overwritten_by_a_command_in_a_container() {
     from_both_pods(|mut pods| async move {
         crate::start::install_overwriting_program(&pods);
         pods.prepare(Pod::Default, "true", |_| ()).await;
-        let output = String::from_utf8(pods.exec(Pod::Default, &["/start"]).await.unwrap().output).unwrap();
-        assert!(output.contains("found it") && output.contains("can't create"), "{output}");
+        let output =
+            String::from_utf8(pods.exec(Pod::Default, &["/start"]).await.unwrap().output).unwrap();
+        assert!(
+            output.contains("found it") && output.contains("can't create"),
+            "{output}"
+        );
     });
 }
 
@@ -114,26 +158,56 @@ fn the_shims_program_cannot_be_overwritten_by_a_command_in_a_container() {
 #[test]
 fn a_hostile_user_database_neither_changes_nor_delays_a_command() {
     from_both_pods(|mut pods| async move {
-        for database in ["mkfifo", "ln -s /proc/self/fd/0", "echo web:x:1000:0::/evil:/bin/sh >"] {
-            let script = format!("rm /etc/passwd /etc/group; for name in passwd group; do {database} /etc/$name; done");
+        for database in [
+            "mkfifo",
+            "ln -s /proc/self/fd/0",
+            "echo web:x:1000:0::/evil:/bin/sh >",
+        ] {
+            let script = format!(
+                "rm /etc/passwd /etc/group; for name in passwd group; do {database} /etc/$name; done"
+            );
             pods.prepare(Pod::Default, &script, |_| ()).await;
-            let output = pods.exec_script(Pod::Default, "grep -E '^(Uid|Groups)' /proc/self/status; echo $HOME").await;
-            assert_eq!(output, "Uid:\t0\t0\t0\t0\nGroups:\t0 \n/root\n", "{database}");
-            pods.node.runtime.kill(Pod::Default.uid(), "c").await.unwrap();
+            let output = pods
+                .exec_script(
+                    Pod::Default,
+                    "grep -E '^(Uid|Groups)' /proc/self/status; echo $HOME",
+                )
+                .await;
+            assert_eq!(
+                output, "Uid:\t0\t0\t0\t0\nGroups:\t0 \n/root\n",
+                "{database}"
+            );
+            pods.node
+                .runtime
+                .kill(Pod::Default.uid(), "c")
+                .await
+                .unwrap();
             pods.node.exit().await;
         }
     });
 }
 
-/// Opening the device could have side effects, and the node's own `/dev/null` must not get into a container.
+/// Opening the device could have side effects, and the node's own `/dev/null` must not get into a
+/// container.
 #[test]
 fn another_file_in_place_of_the_null_device_is_refused() {
     from_both_pods(|mut pods| async move {
-        let admin = |plan: &mut ContainerPlan| plan.capabilities = CapabilitySet::default().with("SYS_ADMIN").unwrap();
-        for script in ["umount -l /dev/null", "mount -o bind /dev/zero /dev/null", "mount -t tmpfs none /dev"] {
+        let admin = |plan: &mut ContainerPlan| {
+            plan.capabilities = CapabilitySet::default().with("SYS_ADMIN").unwrap()
+        };
+        for script in [
+            "umount -l /dev/null",
+            "mount -o bind /dev/zero /dev/null",
+            "mount -t tmpfs none /dev",
+        ] {
             pods.prepare(Pod::Default, script, admin).await;
-            pods.expect_refusal(Pod::Default, &["true"], Stage::Stdio).await;
-            pods.node.runtime.kill(Pod::Default.uid(), "c").await.unwrap();
+            pods.expect_refusal(Pod::Default, &["true"], Stage::Stdio)
+                .await;
+            pods.node
+                .runtime
+                .kill(Pod::Default.uid(), "c")
+                .await
+                .unwrap();
             pods.node.exit().await;
         }
     });
@@ -143,7 +217,8 @@ fn another_file_in_place_of_the_null_device_is_refused() {
 #[test]
 fn a_command_on_its_way_into_a_container_has_nothing_to_steal() {
     from_both_pods(|mut pods| async move {
-        // Each process is stopped while it is looked at, or it would be past its `execve` before `ls` has started.
+        // Each process is stopped while it is looked at, or it would be past its `execve` before
+        // `ls` has started.
         let watch = "{ read -r self _ </proc/self/stat; while :; do for process in /proc/[0-9]*; do
                 case ${process#/proc/} in 1 | $self) continue ;; esac
                 kill -STOP ${process#/proc/}
@@ -155,20 +230,35 @@ fn a_command_on_its_way_into_a_container_has_nothing_to_steal() {
         // Commands search 2,000 folders before their `execve`, so there is time to see them.
         plan.env = vec![format!("PATH={}/bin", "/n:".repeat(2_000))];
         let log = plan.log_path.clone();
-        pods.node.runtime.start_container(Pod::Default.uid(), plan).await.unwrap();
+        pods.node
+            .runtime
+            .start_container(Pod::Default.uid(), plan)
+            .await
+            .unwrap();
         let shim = "/memfd:kontiki-shim (deleted)";
         let deadline = Instant::now() + Duration::from_secs(60);
         let log = loop {
             let commands = (0..20).map(|_| pods.exec(Pod::Default, &["true"]));
-            assert!(futures::future::join_all(commands).await.iter().all(Result::is_ok));
+            assert!(
+                futures::future::join_all(commands)
+                    .await
+                    .iter()
+                    .all(Result::is_ok)
+            );
             let log = std::fs::read_to_string(&log).unwrap();
             if log.contains(shim) {
                 break log;
             }
-            assert!(Instant::now() < deadline, "the container has not seen a process before its `execve`:\n{log}");
+            assert!(
+                Instant::now() < deadline,
+                "the container has not seen a process before its `execve`:\n{log}"
+            );
         };
         let seen = log.lines().filter_map(|line| line.splitn(4, ' ').nth(3));
-        assert!(seen.clone().any(|link| link == shim), "the log has another format:\n{log}");
+        assert!(
+            seen.clone().any(|link| link == shim),
+            "the log has another format:\n{log}"
+        );
         let is_harmless = |link: &&str| {
             ["/", "/bin/busybox", "/dev/null", shim].contains(link)
                 || link.starts_with("pipe:")
@@ -188,7 +278,10 @@ const STOP_ALL: &str = "echo running; while :; do for process in /proc/[0-9]*; d
 fn a_container_that_stops_every_new_process_does_not_block_its_shim() {
     from_both_pods(|mut pods| async move {
         let has_stopped_one = pods.start_stopping(Pod::Default).await;
-        let request = || ExecRequest { argv: vec!["sleep".to_owned(), "1000".to_owned()], ..ExecRequest::default() };
+        let request = || ExecRequest {
+            argv: vec!["sleep".to_owned(), "1000".to_owned()],
+            ..ExecRequest::default()
+        };
         let commands = (0..20).map(|_| {
             let (runtime, request) = (pods.node.runtime.clone(), request());
             tokio::spawn(async move { runtime.exec(Pod::Default.uid(), "c", request).await })
@@ -197,7 +290,11 @@ fn a_container_that_stops_every_new_process_does_not_block_its_shim() {
         wait_until("a stopped command", has_stopped_one).await;
         // One that was stopped before its `execve` never reports its start.
         let _started = tokio::time::timeout(Duration::from_millis(500), &mut commands).await;
-        pods.node.runtime.kill(Pod::Default.uid(), "c").await.unwrap();
+        pods.node
+            .runtime
+            .kill(Pod::Default.uid(), "c")
+            .await
+            .unwrap();
         assert_eq!(pods.node.exit().await.1.code, 137);
     });
 }
@@ -212,9 +309,17 @@ fn a_container_cannot_stop_or_trace_one_that_joins_its_processes() {
                 let mut plan = pods.shell(pod, "exec sleep 1000");
                 plan.name = format!("joining-{number}");
                 plan.pid_namespace_of = Some("c".to_owned());
-                pods.node.runtime.start_container(pod.uid(), plan).await.unwrap();
+                pods.node
+                    .runtime
+                    .start_container(pod.uid(), plan)
+                    .await
+                    .unwrap();
             }
-            wait_until("a container that is stopped after its start", has_stopped_one).await;
+            wait_until(
+                "a container that is stopped after its start",
+                has_stopped_one,
+            )
+            .await;
         }
     });
 }

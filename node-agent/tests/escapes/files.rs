@@ -20,12 +20,13 @@ fn linux_namespaces_cannot_be_created_or_entered() {
     });
 }
 
-/// Each would make the kernel run a program of the container on the node, or read or change the node's state.
+/// Each would make the kernel run a program of the container on the node, or read or change the
+/// node's state.
 #[test]
 fn the_kernels_files_are_out_of_reach() {
     from_both_pods(|mut pods| async move {
-        // Writing back the current value, or `h` for help, is harmless. A kernel may lack some of these files; the next
-        // test covers all that exist.
+        // Writing back the current value, or `h` for help, is harmless. A kernel may lack some of
+        // these files; the next test covers all that exist.
         pods.expect_refusals(&[
             attack("echo h > /proc/sysrq-trigger", "can't create"),
             attack("f=/proc/sys/kernel/core_pattern; cat $f > $f", "can't create"),
@@ -64,7 +65,9 @@ fn no_kernel_file_can_be_opened_for_writing() {
         for pod in Pod::ALL {
             let outcome = pods.run_script(pod, script).await;
             let lines: Vec<&str> = outcome.output.lines().collect();
-            let [opened @ .., count] = &lines[..] else { panic!("{outcome:?}") };
+            let [opened @ .., count] = &lines[..] else {
+                panic!("{outcome:?}")
+            };
             assert!(count.trim().parse::<u32>().unwrap() > 500, "{outcome:?}");
             assert!(opened.is_empty(), "{pod:?} can write to {opened:?}");
         }
@@ -76,18 +79,34 @@ fn a_pod_cannot_change_or_spoof_the_network() {
     from_both_pods(|mut pods| async move {
         pods.expect_refusals(&[
             attack("ip link set eth0 down", "Operation not permitted"),
-            attack("ip link set eth0 address 02:00:00:00:00:01", "Operation not permitted"),
-            attack("ip address add 10.0.0.1/8 dev eth0", "Operation not permitted"),
-            attack("ip route add 10.0.0.0/8 dev eth0", "Operation not permitted"),
+            attack(
+                "ip link set eth0 address 02:00:00:00:00:01",
+                "Operation not permitted",
+            ),
+            attack(
+                "ip address add 10.0.0.1/8 dev eth0",
+                "Operation not permitted",
+            ),
+            attack(
+                "ip route add 10.0.0.0/8 dev eth0",
+                "Operation not permitted",
+            ),
             // Abstract Unix sockets of the node (CVE-2020-15257).
             attack("grep @ /proc/net/unix", ""),
         ])
         .await;
-        // A pod that sends router advertisements would become the gateway of hosts that accept them (CVE-2020-10749).
+        // A pod that sends router advertisements would become the gateway of hosts that accept them
+        // (CVE-2020-10749).
         if Path::new("/proc/sys/net/ipv6").exists() {
-            let setting = |interface: &str| format!("/proc/sys/net/ipv6/conf/{interface}/accept_ra");
-            assert_eq!(std::fs::read_to_string(setting(&pods.node.config.bridge)).unwrap(), "0\n");
-            let outcome = pods.run_script(Pod::Default, &format!("cat {}", setting("eth0"))).await;
+            let setting =
+                |interface: &str| format!("/proc/sys/net/ipv6/conf/{interface}/accept_ra");
+            assert_eq!(
+                std::fs::read_to_string(setting(&pods.node.config.bridge)).unwrap(),
+                "0\n"
+            );
+            let outcome = pods
+                .run_script(Pod::Default, &format!("cat {}", setting("eth0")))
+                .await;
             assert_eq!(outcome.output, "0\n");
         }
         // `ping` must work, the reason why NET_RAW is a default capability.

@@ -3,7 +3,9 @@
 use std::future::Future;
 use std::path::Path;
 
-use kontiki_node_agent::runtime::plan::{CapabilitySet, ContainerPlan, Mount, MountSource, Propagation, UserPlan};
+use kontiki_node_agent::runtime::plan::{
+    CapabilitySet, ContainerPlan, Mount, MountSource, Propagation, UserPlan,
+};
 
 use crate::support::{Node, on_a_node, sandbox};
 
@@ -12,7 +14,8 @@ use crate::support::{Node, on_a_node, sandbox};
 pub(crate) enum Pod {
     /// Root with the default capabilities and the default seccomp profile.
     Default,
-    /// Satisfies Pod Security's `restricted` level: not root, no capabilities, no privilege escalation.
+    /// Satisfies Pod Security's `restricted` level: not root, no capabilities, no privilege
+    /// escalation.
     Restricted,
 }
 
@@ -52,7 +55,10 @@ pub(crate) struct Attack {
 
 /// An attack that fails with the same error in both pods.
 pub(crate) const fn attack(script: &'static str, refusal: &'static str) -> Attack {
-    Attack { script, refusals: [refusal, refusal] }
+    Attack {
+        script,
+        refusals: [refusal, refusal],
+    }
 }
 
 /// An attack that fails with different errors in the default and the restricted pod.
@@ -69,9 +75,20 @@ where
     on_a_node(|node| async move {
         let mut shims = Vec::new();
         for pod in Pod::ALL {
-            shims.push(node.runtime.create_sandbox(sandbox(pod.uid())).await.unwrap().shim_pid);
+            shims.push(
+                node.runtime
+                    .create_sandbox(sandbox(pod.uid()))
+                    .await
+                    .unwrap()
+                    .shim_pid,
+            );
         }
-        body(Pods { node, shims, attempt: 0 }).await;
+        body(Pods {
+            node,
+            shims,
+            attempt: 0,
+        })
+        .await;
     });
 }
 
@@ -91,14 +108,19 @@ impl Pods {
         self.shims[pod as usize]
     }
 
-    /// Plans a container that runs `script`. Tests may change the plan before they [`run`](Self::run) it.
+    /// Plans a container that runs `script`. Tests may change the plan before they
+    /// [`run`](Self::run) it.
     pub(crate) fn shell(&mut self, pod: Pod, script: &str) -> ContainerPlan {
         let mut plan = self.node.shell(pod.uid(), script);
         self.attempt += 1;
         plan.attempt = self.attempt;
         plan.log_path.set_file_name(format!("{}.log", self.attempt));
         if pod == Pod::Restricted {
-            plan.user = UserPlan { uid: 1000, gid: 1000, groups: Vec::new() };
+            plan.user = UserPlan {
+                uid: 1000,
+                gid: 1000,
+                groups: Vec::new(),
+            };
             plan.capabilities = CapabilitySet::empty();
             plan.no_new_privileges = true;
         }
@@ -108,11 +130,20 @@ impl Pods {
     /// Runs a container and waits for its exit.
     pub(crate) async fn run(&mut self, pod: Pod, plan: ContainerPlan) -> Outcome {
         let log = plan.log_path.clone();
-        self.node.runtime.start_container(pod.uid(), plan).await.unwrap();
+        self.node
+            .runtime
+            .start_container(pod.uid(), plan)
+            .await
+            .unwrap();
         let (_, exit) = self.node.exit().await;
         let log = std::fs::read_to_string(log).unwrap();
-        let lines = log.lines().map(|line| line.splitn(4, ' ').nth(3).unwrap_or_default().to_owned() + "\n");
-        Outcome { code: exit.code, output: lines.collect() }
+        let lines = log
+            .lines()
+            .map(|line| line.splitn(4, ' ').nth(3).unwrap_or_default().to_owned() + "\n");
+        Outcome {
+            code: exit.code,
+            output: lines.collect(),
+        }
     }
 
     pub(crate) async fn run_script(&mut self, pod: Pod, script: &str) -> Outcome {
@@ -120,34 +151,48 @@ impl Pods {
         self.run(pod, plan).await
     }
 
-    /// Runs each attack in each pod, and panics with a list of those that succeeded or failed with an unexpected error.
+    /// Runs each attack in each pod, and panics with a list of those that succeeded or failed with
+    /// an unexpected error.
     pub(crate) async fn expect_refusals(&mut self, attacks: &[Attack]) {
         self.expect_refusals_of(|_, _| (), attacks).await;
     }
 
     /// The same, with a plan modified by `change`. One container per pod runs all scripts in turn.
-    pub(crate) async fn expect_refusals_of(&mut self, change: impl Fn(Pod, &mut ContainerPlan), attacks: &[Attack]) {
-        let run_each =
-            format!(r#"for script in "$@"; do sh -c "$script" 2>&1; code=$?; echo; echo "{END}$code"; done"#);
+    pub(crate) async fn expect_refusals_of(
+        &mut self,
+        change: impl Fn(Pod, &mut ContainerPlan),
+        attacks: &[Attack],
+    ) {
+        let run_each = format!(
+            r#"for script in "$@"; do sh -c "$script" 2>&1; code=$?; echo; echo "{END}$code"; done"#
+        );
         let mut failures = String::new();
         for (index, pod) in Pod::ALL.into_iter().enumerate() {
             let mut plan = self.shell(pod, &run_each);
             plan.argv.push("sh".to_owned());
-            plan.argv.extend(attacks.iter().map(|attack| attack.script.to_owned()));
+            plan.argv
+                .extend(attacks.iter().map(|attack| attack.script.to_owned()));
             change(pod, &mut plan);
             let output = self.run(pod, plan).await.output;
             let mut rest = output.as_str();
             for Attack { script, refusals } in attacks {
-                let (text, after) = rest.split_once(END).unwrap_or_else(|| panic!("{pod:?}: {script}: {output}"));
+                let (text, after) = rest
+                    .split_once(END)
+                    .unwrap_or_else(|| panic!("{pod:?}: {script}: {output}"));
                 let (code, after) = after.split_once('\n').unwrap();
                 rest = after;
                 if code == "0" || !text.contains(refusals[index]) {
                     let expected = refusals[index];
-                    failures += &format!("{pod:?}: {script}\n  expected {expected:?}, got {code}: {text}\n");
+                    failures += &format!(
+                        "{pod:?}: {script}\n  expected {expected:?}, got {code}: {text}\n"
+                    );
                 }
             }
         }
-        assert!(failures.is_empty(), "these attacks did not fail as expected:\n{failures}");
+        assert!(
+            failures.is_empty(),
+            "these attacks did not fail as expected:\n{failures}"
+        );
     }
 }
 

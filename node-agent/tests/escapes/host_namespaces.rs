@@ -33,12 +33,42 @@ fn pods_with_host_pid_cannot_access_the_shim() {
 fn sysctls_of_the_node_are_refused() {
     from_both_pods(|pods| async move {
         let cases = [
-            (NetworkMode::Host, false, "net.core.somaxconn", "may not be specified when 'hostNetwork' is true"),
-            (NetworkMode::Host, false, "kernel.domainname", "may not be specified when 'hostNetwork' is true"),
-            (NetworkMode::Pod, true, "kernel.shmmax", "may not be specified when 'hostIPC' is true"),
-            (NetworkMode::Pod, true, "fs/mqueue/msg_max", "may not be specified when 'hostIPC' is true"),
-            (NetworkMode::Pod, false, "kernel.core_pattern", "is not a namespaced sysctl"),
-            (NetworkMode::Pod, false, "net.ipv4/../../../kernel/core_pattern", "is not a namespaced sysctl"),
+            (
+                NetworkMode::Host,
+                false,
+                "net.core.somaxconn",
+                "may not be specified when 'hostNetwork' is true",
+            ),
+            (
+                NetworkMode::Host,
+                false,
+                "kernel.domainname",
+                "may not be specified when 'hostNetwork' is true",
+            ),
+            (
+                NetworkMode::Pod,
+                true,
+                "kernel.shmmax",
+                "may not be specified when 'hostIPC' is true",
+            ),
+            (
+                NetworkMode::Pod,
+                true,
+                "fs/mqueue/msg_max",
+                "may not be specified when 'hostIPC' is true",
+            ),
+            (
+                NetworkMode::Pod,
+                false,
+                "kernel.core_pattern",
+                "is not a namespaced sysctl",
+            ),
+            (
+                NetworkMode::Pod,
+                false,
+                "net.ipv4/../../../kernel/core_pattern",
+                "is not a namespaced sysctl",
+            ),
         ];
         for (network, host_ipc, name, refusal) in cases {
             // If the check fails, this writes the node's current value back.
@@ -46,11 +76,18 @@ fn sysctls_of_the_node_are_refused() {
             let value = std::fs::read_to_string(path).unwrap_or_default();
             let mut plan = sandbox("sysctls");
             (plan.network, plan.host_ipc) = (network, host_ipc);
-            plan.sysctls.insert(name.to_owned(), value.trim().to_owned());
+            plan.sysctls
+                .insert(name.to_owned(), value.trim().to_owned());
             let error = pods.node.runtime.create_sandbox(plan).await.unwrap_err();
-            assert!(matches!(error, RuntimeError::InvalidPlan(_)), "{name}: {error}");
+            assert!(
+                matches!(error, RuntimeError::InvalidPlan(_)),
+                "{name}: {error}"
+            );
             let message = error.to_string();
-            assert!(message.contains("spec.securityContext.sysctls") && message.contains(refusal), "{message}");
+            assert!(
+                message.contains("spec.securityContext.sysctls") && message.contains(refusal),
+                "{message}"
+            );
         }
     });
 }
@@ -65,9 +102,19 @@ fn sysctls_of_a_pod_do_not_affect_the_node() {
             .map(|(name, value)| (name.to_owned(), value.to_owned()))
             .into();
         pods.node.runtime.create_sandbox(plan).await.unwrap();
-        let plan = pods.node.shell("own-sysctls", "cat /proc/sys/net/core/somaxconn /proc/sys/kernel/shmmni");
-        pods.node.runtime.start_container("own-sysctls", plan).await.unwrap();
+        let plan = pods.node.shell(
+            "own-sysctls",
+            "cat /proc/sys/net/core/somaxconn /proc/sys/kernel/shmmni",
+        );
+        pods.node
+            .runtime
+            .start_container("own-sysctls", plan)
+            .await
+            .unwrap();
         pods.node.exit().await;
-        assert_eq!((pods.node.log("own-sysctls").as_str(), read()), ("123\n77\n", before));
+        assert_eq!(
+            (pods.node.log("own-sysctls").as_str(), read()),
+            ("123\n77\n", before)
+        );
     });
 }

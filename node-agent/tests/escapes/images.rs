@@ -28,8 +28,8 @@ fn is_untouched(victim: &Path) -> bool {
     std::fs::read_dir(victim).unwrap().count() == 0
 }
 
-/// A symlink named `proc` would redirect the procfs mount to a directory that another container controls
-/// (CVE-2019-19921, CVE-2023-27561, CVE-2023-28642, CVE-2026-41579).
+/// A symlink named `proc` would redirect the procfs mount to a directory that another container
+/// controls (CVE-2019-19921, CVE-2023-27561, CVE-2023-28642, CVE-2026-41579).
 #[test]
 fn system_directories_that_are_links_are_refused() {
     for name in ["proc", "sys", "dev"] {
@@ -38,9 +38,17 @@ fn system_directories_that_are_links_are_refused() {
             for target in [victim.as_path(), Path::new("/tmp")] {
                 plant(&pods, name, target);
                 let plan = pods.shell(Pod::Default, "");
-                let error = pods.node.runtime.start_container(Pod::Default.uid(), plan).await.unwrap_err();
+                let error = pods
+                    .node
+                    .runtime
+                    .start_container(Pod::Default.uid(), plan)
+                    .await
+                    .unwrap_err();
                 assert_eq!(error.stage, Stage::Mount, "{name}: {error}");
-                assert!(error.message.contains(&format!("/{name}: ")) && is_untouched(&victim), "{error}");
+                assert!(
+                    error.message.contains(&format!("/{name}: ")) && is_untouched(&victim),
+                    "{error}"
+                );
                 std::fs::remove_file(pods.node.directory.join("rootfs").join(name)).unwrap();
                 std::fs::create_dir(pods.node.directory.join("rootfs").join(name)).unwrap();
             }
@@ -62,20 +70,31 @@ async fn start_with_volume(pods: &mut Pods, destination: &str) -> Result<(), Sta
 async fn start_with(pods: &mut Pods, mounts: Vec<Mount>) -> Result<(), StartError> {
     let mut plan = pods.shell(Pod::Default, "sleep 1000");
     plan.mounts = mounts;
-    pods.node.runtime.start_container(Pod::Default.uid(), plan).await?;
-    pods.node.runtime.kill(Pod::Default.uid(), "c").await.unwrap();
+    pods.node
+        .runtime
+        .start_container(Pod::Default.uid(), plan)
+        .await?;
+    pods.node
+        .runtime
+        .kill(Pod::Default.uid(), "c")
+        .await
+        .unwrap();
     pods.node.exit().await;
     Ok(())
 }
 
-/// Creating a mount point through a symlink in the image would create files on the node, and mount there
-/// (CVE-2021-30465, CVE-2024-45310).
+/// Creating a mount point through a symlink in the image would create files on the node, and mount
+/// there (CVE-2021-30465, CVE-2024-45310).
 #[test]
 fn mount_points_behind_links_stay_in_the_container() {
     from_both_pods(|mut pods| async move {
         let victim = victim(&pods);
         let up = format!("{}{}", "../".repeat(16), victim.display());
-        for (name, target) in [("absolute", victim.to_str().unwrap()), ("climbing", &up), ("magic", "/proc/self/cwd")] {
+        for (name, target) in [
+            ("absolute", victim.to_str().unwrap()),
+            ("climbing", &up),
+            ("magic", "/proc/self/cwd"),
+        ] {
             plant(&pods, name, target);
             // The container may or may not start.
             let _ = start_with_volume(&mut pods, &format!("/{name}/data")).await;
@@ -87,36 +106,54 @@ fn mount_points_behind_links_stay_in_the_container() {
             host_path: pods.node.directory.join("message"),
             container_path: "/absolute/message".into(),
         });
-        let _ = pods.node.runtime.start_container(Pod::Default.uid(), plan).await;
+        let _ = pods
+            .node
+            .runtime
+            .start_container(Pod::Default.uid(), plan)
+            .await;
         assert!(is_untouched(&victim));
     });
 }
 
-/// Another container has placed symlinks in a volume, and a second volume is mounted below it (CVE-2021-30465).
+/// Another container has placed symlinks in a volume, and a second volume is mounted below it
+/// (CVE-2021-30465).
 #[test]
 fn mount_points_in_a_hostile_volume_stay_in_the_container() {
     from_both_pods(|mut pods| async move {
         let victim = victim(&pods);
         let outer = volume(&pods, "outer", "/outer");
         let up = format!("{}{}", "../".repeat(16), victim.display());
-        for (name, target) in [("absolute", victim.to_str().unwrap()), ("climbing", &up), ("kernel", "/proc/sys")] {
+        for (name, target) in [
+            ("absolute", victim.to_str().unwrap()),
+            ("climbing", &up),
+            ("kernel", "/proc/sys"),
+        ] {
             symlink(target, pods.node.directory.join("outer").join(name)).unwrap();
             for destination in [format!("/outer/{name}"), format!("/outer/{name}/data")] {
                 let inner = volume(&pods, "inner", &destination);
                 let result = start_with(&mut pods, vec![inner, outer.clone()]).await;
-                assert!(is_untouched(&victim) && (name != "kernel" || result.is_err()), "{destination}: {result:?}");
+                assert!(
+                    is_untouched(&victim) && (name != "kernel" || result.is_err()),
+                    "{destination}: {result:?}"
+                );
             }
         }
     });
 }
 
-/// A volume over `/proc/self/attr` or `/proc/sys` would intercept writes that are meant for the kernel (CVE-2019-16884,
-/// CVE-2025-52881).
+/// A volume over `/proc/self/attr` or `/proc/sys` would intercept writes that are meant for the
+/// kernel (CVE-2019-16884, CVE-2025-52881).
 #[test]
 fn nothing_is_mounted_over_the_kernels_files() {
     from_both_pods(|mut pods| async move {
         plant(&pods, "harmless", "/proc/sys");
-        for destination in ["/proc", "/proc/sys", "/proc/self/attr", "/harmless", "/harmless/kernel"] {
+        for destination in [
+            "/proc",
+            "/proc/sys",
+            "/proc/self/attr",
+            "/harmless",
+            "/harmless/kernel",
+        ] {
             let error = start_with_volume(&mut pods, destination).await.unwrap_err();
             assert_eq!(error.stage, Stage::Mount, "{destination}: {error}");
         }
@@ -150,7 +187,11 @@ fn an_images_passwd_cannot_be_a_symlink_to_the_node() {
         assert!(lookup_user(&layers, "agent").is_err());
         std::fs::remove_file(&passwd).unwrap();
         // Reading this FIFO would block the agent.
-        let made = std::process::Command::new("/bin/busybox").arg("mkfifo").arg(&passwd).status().unwrap();
+        let made = std::process::Command::new("/bin/busybox")
+            .arg("mkfifo")
+            .arg(&passwd)
+            .status()
+            .unwrap();
         assert!(made.success() && lookup_user(&layers, "agent").is_err());
     });
 }

@@ -40,13 +40,21 @@ fn layer(files: &[File<'_>]) -> Vec<u8> {
 
 fn add(store: &ImageStore, directory: &Path, files: &[File<'_>]) -> PathBuf {
     let added = store.add_layer(layer(files).as_slice(), None).unwrap();
-    directory.join("layers").join(&added.diff_id["sha256:".len()..]).join("fs")
+    directory
+        .join("layers")
+        .join(&added.diff_id["sha256:".len()..])
+        .join("fs")
 }
 
 #[test]
 fn local_users_cannot_access_image_files() {
-    let directory = tempfile::Builder::new().prefix("kontiki-images-").tempdir_in("/var/tmp").unwrap();
-    let open = |path: &Path| std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o755)).unwrap();
+    let directory = tempfile::Builder::new()
+        .prefix("kontiki-images-")
+        .tempdir_in("/var/tmp")
+        .unwrap();
+    let open = |path: &Path| {
+        std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o755)).unwrap()
+    };
     open(directory.path());
     // With the modes that `kontiki image` of an older release used.
     let images = directory.path().join("images");
@@ -58,18 +66,35 @@ fn local_users_cannot_access_image_files() {
     let layer = add(
         &store,
         &images,
-        &[(EntryType::Regular, "id", "", 0o4755, &busybox), (EntryType::Block, "disk", "", 0o666, b"")],
+        &[
+            (EntryType::Regular, "id", "", 0o4755, &busybox),
+            (EntryType::Block, "disk", "", 0o666, b""),
+        ],
     );
-    assert_eq!(std::fs::metadata(layer.join("id")).unwrap().mode() & 0o7777, 0o4755, "containers need the mode");
-    let started = Command::new(layer.join("id")).uid(65534).gid(65534).output();
-    assert_eq!(started.unwrap_err().kind(), std::io::ErrorKind::PermissionDenied);
+    assert_eq!(
+        std::fs::metadata(layer.join("id")).unwrap().mode() & 0o7777,
+        0o4755,
+        "containers need the mode"
+    );
+    let started = Command::new(layer.join("id"))
+        .uid(65534)
+        .gid(65534)
+        .output();
+    assert_eq!(
+        started.unwrap_err().kind(),
+        std::io::ErrorKind::PermissionDenied
+    );
     let device = std::fs::symlink_metadata(layer.join("disk")).unwrap();
     assert!(
         !device.file_type().is_block_device() && device.rdev() == 0,
         "device nodes of an image are not created on the node"
     );
     for part in ["", "layers", "staging"] {
-        assert_eq!(std::fs::metadata(images.join(part)).unwrap().mode() & 0o777, 0o700, "{part:?}");
+        assert_eq!(
+            std::fs::metadata(images.join(part)).unwrap().mode() & 0o777,
+            0o700,
+            "{part:?}"
+        );
     }
 }
 
@@ -84,19 +109,53 @@ fn a_symlink_that_replaces_a_directory_stays_in_the_container() {
         std::fs::write(node.join("passwd"), "evil:x:0:0::/:/bin/sh\n").unwrap();
         let hosts = pods.node.directory.join("hosts");
         std::fs::write(&hosts, "managed").unwrap();
-        let lower = add(&store, &images, &[(EntryType::Regular, "etc/passwd", "", 0o644, b"app:x:7:7::/:/bin/sh\n")]);
-        for target in [node.to_str().unwrap().to_owned(), format!("../../../../../../..{}", node.display())] {
-            let upper = add(&store, &images, &[(EntryType::Symlink, "etc", &target, 0o777, b"")]);
+        let lower = add(
+            &store,
+            &images,
+            &[(
+                EntryType::Regular,
+                "etc/passwd",
+                "",
+                0o644,
+                b"app:x:7:7::/:/bin/sh\n",
+            )],
+        );
+        for target in [
+            node.to_str().unwrap().to_owned(),
+            format!("../../../../../../..{}", node.display()),
+        ] {
+            let upper = add(
+                &store,
+                &images,
+                &[(EntryType::Symlink, "etc", &target, 0o777, b"")],
+            );
             let mut plan = pods.shell(Pod::Default, "cat /etc/hosts; ls /etc/");
-            plan.layers = vec![pods.node.directory.join("rootfs"), lower.clone(), upper.clone()];
-            assert!(lookup_user(&plan.layers, "evil").is_err(), "the node's passwd must not be read");
+            plan.layers = vec![
+                pods.node.directory.join("rootfs"),
+                lower.clone(),
+                upper.clone(),
+            ];
+            assert!(
+                lookup_user(&plan.layers, "evil").is_err(),
+                "the node's passwd must not be read"
+            );
             plan.mounts = vec![bind(&hosts, "/etc/hosts")];
             let log = plan.log_path.clone();
-            if pods.node.runtime.start_container(Pod::Default.uid(), plan).await.is_ok() {
+            if pods
+                .node
+                .runtime
+                .start_container(Pod::Default.uid(), plan)
+                .await
+                .is_ok()
+            {
                 pods.node.exit().await;
                 assert!(!std::fs::read_to_string(log).unwrap().contains("passwd"));
             }
-            assert_eq!(std::fs::read_dir(&node).unwrap().count(), 1, "nothing is created on the node");
+            assert_eq!(
+                std::fs::read_dir(&node).unwrap().count(),
+                1,
+                "nothing is created on the node"
+            );
         }
     });
 }

@@ -10,7 +10,10 @@ fn mounts_cannot_be_changed() {
             attack("mount -t proc none /proc", "permission denied"),
             attack("mount -t cgroup -o memory none /tmp", "permission denied"),
             attack("mount -t cgroup2 none /tmp", "permission denied"),
-            attack("mount -t overlay -o lowerdir=/bin:/etc none /tmp", "permission denied"),
+            attack(
+                "mount -t overlay -o lowerdir=/bin:/etc none /tmp",
+                "permission denied",
+            ),
             attack("mount -o remount,rw /sys", "permission denied"),
             attack("mount -o remount,bind,rw /proc/sys", "permission denied"),
             attack("mount --make-shared /", "Operation not permitted"),

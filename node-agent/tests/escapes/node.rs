@@ -10,13 +10,19 @@ use rustix::mount::{MountFlags, MountPropagationFlags, UnmountFlags};
 use crate::fixture::{Pod, from_both_pods};
 use crate::support::{is_unified, sandbox};
 
-/// A container that reaches the shim's binary through `/proc/self/exe` cannot overwrite it (CVE-2019-5736).
+/// A container that reaches the shim's binary through `/proc/self/exe` cannot overwrite it
+/// (CVE-2019-5736).
 #[test]
 fn the_shims_binary_is_sealed() {
     from_both_pods(|pods| async move {
-        let program = std::fs::File::open(format!("/proc/{}/exe", pods.shim(Pod::Default))).unwrap();
+        let program =
+            std::fs::File::open(format!("/proc/{}/exe", pods.shim(Pod::Default))).unwrap();
         let seals = rustix::fs::fcntl_get_seals(program).unwrap();
-        assert!(seals.contains(SealFlags::WRITE | SealFlags::GROW | SealFlags::SHRINK | SealFlags::SEAL), "{seals:?}");
+        assert!(
+            seals
+                .contains(SealFlags::WRITE | SealFlags::GROW | SealFlags::SHRINK | SealFlags::SEAL),
+            "{seals:?}"
+        );
     });
 }
 
@@ -28,14 +34,31 @@ fn a_pod_does_not_keep_the_nodes_file_systems_busy() {
         rustix::mount::mount("none", &disk, "tmpfs", MountFlags::empty(), None).unwrap();
         // Private, so that unmounting does not propagate to copies.
         rustix::mount::mount_change(&disk, MountPropagationFlags::PRIVATE).unwrap();
-        let shim = pods.node.runtime.create_sandbox(sandbox("late")).await.map(|sandbox| sandbox.shim_pid);
-        let started = pods.node.runtime.start_container("late", pods.node.container("late", &["sleep", "1000"])).await;
+        let shim = pods
+            .node
+            .runtime
+            .create_sandbox(sandbox("late"))
+            .await
+            .map(|sandbox| sandbox.shim_pid);
+        let started = pods
+            .node
+            .runtime
+            .start_container("late", pods.node.container("late", &["sleep", "1000"]))
+            .await;
         rustix::mount::unmount(&disk, UnmountFlags::empty()).unwrap();
         for process in [shim.unwrap(), started.unwrap().pid] {
             let mounts = std::fs::read_to_string(format!("/proc/{process}/mountinfo")).unwrap();
-            assert!(!mounts.contains(disk.to_str().unwrap()), "process {process} has mounted {}", disk.display());
+            assert!(
+                !mounts.contains(disk.to_str().unwrap()),
+                "process {process} has mounted {}",
+                disk.display()
+            );
         }
-        pods.node.runtime.stop("late", "c", Duration::ZERO).await.unwrap();
+        pods.node
+            .runtime
+            .stop("late", "c", Duration::ZERO)
+            .await
+            .unwrap();
         pods.node.exit().await;
     });
 }
@@ -43,19 +66,38 @@ fn a_pod_does_not_keep_the_nodes_file_systems_busy() {
 #[test]
 fn a_fork_bomb_is_contained_by_the_pids_limit() {
     from_both_pods(|mut pods| async move {
-        let root = if is_unified() { "/sys/fs/cgroup" } else { "/sys/fs/cgroup/pids" };
+        let root = if is_unified() {
+            "/sys/fs/cgroup"
+        } else {
+            "/sys/fs/cgroup/pids"
+        };
         let pod = format!("kubepods/besteffort/pod{}", Pod::Default.uid());
-        let file = Path::new(root).join(&pods.node.config.cgroup_parent).join(pod).join("pids.max");
+        let file = Path::new(root)
+            .join(&pods.node.config.cgroup_parent)
+            .join(pod)
+            .join("pids.max");
         if !file.exists() {
             return crate::support::skip(&format!("{} is missing", file.display()));
         }
         assert_eq!(std::fs::read_to_string(file).unwrap().trim(), "4096");
         let mut small = sandbox("bomb");
-        small.limits = CgroupLimits { pids: Some(30), ..CgroupLimits::default() };
+        small.limits = CgroupLimits {
+            pids: Some(30),
+            ..CgroupLimits::default()
+        };
         pods.node.runtime.create_sandbox(small).await.unwrap();
-        let plan = pods.node.shell("bomb", "bomb() { bomb | bomb & }; bomb & exec sleep 1000");
-        pods.node.runtime.start_container("bomb", plan).await.unwrap();
-        crate::support::wait_until("the pids limit", || pods.node.log("bomb").contains("can't fork")).await;
+        let plan = pods
+            .node
+            .shell("bomb", "bomb() { bomb | bomb & }; bomb & exec sleep 1000");
+        pods.node
+            .runtime
+            .start_container("bomb", plan)
+            .await
+            .unwrap();
+        crate::support::wait_until("the pids limit", || {
+            pods.node.log("bomb").contains("can't fork")
+        })
+        .await;
         for pod in Pod::ALL {
             assert_eq!(pods.run_script(pod, "true").await.code, 0, "{pod:?}");
         }
@@ -70,7 +112,10 @@ fn a_container_has_its_own_session_keyring() {
             let mut plan = pods.shell(pod, "grep ' _ses: ' /proc/keys");
             (plan.seccomp, plan.masked_paths) = (Seccomp::Unconfined, Vec::new());
             let outcome = pods.run(pod, plan).await;
-            assert!(outcome.output.trim().ends_with("keyring   _ses: empty"), "{pod:?}: {outcome:?}");
+            assert!(
+                outcome.output.trim().ends_with("keyring   _ses: empty"),
+                "{pod:?}: {outcome:?}"
+            );
         }
     });
 }

@@ -19,8 +19,17 @@ fn refused(name: &'static str, number: i64, arguments: &'static [Argument]) -> P
     probe(name, number, arguments, [libc::EPERM; 2])
 }
 
-fn probe(name: &'static str, number: i64, arguments: &'static [Argument], codes: [i32; 2]) -> Probe {
-    Probe { name, calls: vec![Call(number, arguments)], codes }
+fn probe(
+    name: &'static str,
+    number: i64,
+    arguments: &'static [Argument],
+    codes: [i32; 2],
+) -> Probe {
+    Probe {
+        name,
+        calls: vec![Call(number, arguments)],
+        codes,
+    }
 }
 
 const HERE: Argument = Number(libc::AT_FDCWD as i64);
@@ -59,7 +68,8 @@ fn probes() -> Vec<Probe> {
         refused("kcmp", libc::SYS_kcmp, &[Number(1), Number(1), ZERO, ZERO, ZERO]),
         refused("move-pages", libc::SYS_move_pages, &[ZERO, ZERO, ZERO, ZERO, ZERO, ZERO]),
         probe("unknown-call", 1000, &[], [libc::ENOSYS; 2]),
-        // The x32 ABI has different numbers. The program is killed, which the shell reports as 128 + SIGSYS.
+        // The x32 ABI has different numbers. The program is killed, which the shell reports as
+        // 128 + SIGSYS.
         probe("x32-call", 0x4000_0000 + libc::SYS_getpid, &[], [128 + libc::SIGSYS; 2]),
         // Keyrings are per user, and a container's root is the node's root.
         refused("keyctl", libc::SYS_keyctl, &[ZERO, Number(-3), Number(1)]),
@@ -118,11 +128,17 @@ fn dangerous_system_calls_are_refused() {
         }
         let script = "for probe in /probes/*; do $probe 2>/dev/null; echo ${probe##*/} $?; done";
         for (index, pod) in Pod::ALL.into_iter().enumerate() {
-            let mut expected: Vec<String> =
-                probes.iter().map(|probe| format!("{} {}", probe.name, probe.codes[index])).collect();
+            let mut expected: Vec<String> = probes
+                .iter()
+                .map(|probe| format!("{} {}", probe.name, probe.codes[index]))
+                .collect();
             expected.sort();
             let outcome = pods.run_script(pod, script).await;
-            let mut codes: Vec<&str> = outcome.output.lines().filter(|line| !line.contains("system call")).collect();
+            let mut codes: Vec<&str> = outcome
+                .output
+                .lines()
+                .filter(|line| !line.contains("system call"))
+                .collect();
             codes.sort_unstable();
             assert_eq!(codes, expected, "{pod:?}");
         }
@@ -138,7 +154,8 @@ fn programs_of_32_bits_have_the_same_rules() {
             std::fs::write(&path, program_32(number)).unwrap();
             std::fs::set_permissions(path, PermissionsExt::from_mode(0o755)).unwrap();
         }
-        let on_the_node = std::process::Command::new(pods.node.directory.join("rootfs/bin/allowed")).status();
+        let on_the_node =
+            std::process::Command::new(pods.node.directory.join("rootfs/bin/allowed")).status();
         if !on_the_node.is_ok_and(|status| status.success()) {
             return crate::support::skip("this kernel runs no 32-bit programs");
         }
@@ -153,9 +170,15 @@ fn programs_of_32_bits_have_the_same_rules() {
             (custom(&["SCMP_ARCH_X86"]), [0, 7]),
             (custom(&[]), [killed; 2]),
         ] {
-            let mut plan = pods.shell(Pod::Default, "exec 2>/dev/null; allowed; echo $?; denied; echo $?");
+            let mut plan = pods.shell(
+                Pod::Default,
+                "exec 2>/dev/null; allowed; echo $?; denied; echo $?",
+            );
             plan.seccomp = seccomp;
-            assert_eq!(pods.run(Pod::Default, plan).await.output, format!("{}\n{}\n", codes[0], codes[1]));
+            assert_eq!(
+                pods.run(Pod::Default, plan).await.output,
+                format!("{}\n{}\n", codes[0], codes[1])
+            );
         }
     });
 }

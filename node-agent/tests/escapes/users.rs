@@ -15,16 +15,28 @@ use crate::support::{Node, on_a_node, sandbox};
 async fn create(node: &Node, pod_uid: &str, share_pids: bool) -> bool {
     let mut plan = sandbox(pod_uid);
     (plan.user_namespace, plan.share_pids) = (true, share_pids);
-    plan.tmpfs.insert("memory".to_owned(), TmpfsPlan { size: None, mode: 0o755, group: None });
+    plan.tmpfs.insert(
+        "memory".to_owned(),
+        TmpfsPlan {
+            size: None,
+            mode: 0o755,
+            group: None,
+        },
+    );
     let created = node.runtime.create_sandbox(plan).await;
     let release = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap();
-    let mut version = release.split('.').map_while(|part| part.parse::<u32>().ok());
+    let mut version = release
+        .split('.')
+        .map_while(|part| part.parse::<u32>().ok());
     if (version.next(), version.next()) >= (Some(6), Some(3)) {
         created.unwrap();
         return true;
     }
     let error = created.unwrap_err().to_string();
-    assert!(error.contains("hostUsers: false needs user namespaces and Linux 6.3 or later"), "{error}");
+    assert!(
+        error.contains("hostUsers: false needs user namespaces and Linux 6.3 or later"),
+        "{error}"
+    );
     // The virtual machine's kernel is too old as well.
     eprintln!("skipped: user namespaces of pods need Linux 6.3");
     false
@@ -52,26 +64,59 @@ fn root_in_a_pod_with_its_own_users_is_nobody_on_the_node() {
         if !create(&node, "users", false).await {
             return;
         }
-        let plan = powerful(&node, "users", "id -u; cat /proc/self/uid_map; exec sleep 1000");
-        let pid = node.runtime.start_container("users", plan).await.unwrap().pid;
-        crate::support::wait_until("the container's output", || node.log("users").lines().count() == 2).await;
+        let plan = powerful(
+            &node,
+            "users",
+            "id -u; cat /proc/self/uid_map; exec sleep 1000",
+        );
+        let pid = node
+            .runtime
+            .start_container("users", plan)
+            .await
+            .unwrap()
+            .pid;
+        crate::support::wait_until("the container's output", || {
+            node.log("users").lines().count() == 2
+        })
+        .await;
         let log = node.log("users");
-        let fields: Vec<u32> = log.split_whitespace().map(|field| field.parse().unwrap()).collect();
-        let [0, 0, first, 65536] = fields[..] else { panic!("{log}") };
+        let fields: Vec<u32> = log
+            .split_whitespace()
+            .map(|field| field.parse().unwrap())
+            .collect();
+        let [0, 0, first, 65536] = fields[..] else {
+            panic!("{log}")
+        };
         assert!(first >= 1 << 19 && first % 65536 == 0, "{first}");
         let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
         for name in ["Uid", "Gid"] {
-            let ids = status.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(":\t")).unwrap();
-            assert_eq!(ids, [first; 4].map(|id| id.to_string()).join("\t"), "{name}");
+            let ids = status
+                .lines()
+                .find_map(|line| line.strip_prefix(name)?.strip_prefix(":\t"))
+                .unwrap();
+            assert_eq!(
+                ids,
+                [first; 4].map(|id| id.to_string()).join("\t"),
+                "{name}"
+            );
         }
         // Commands that join it are no more powerful.
-        let argv = ["sh", "-c", "id -u; cat /proc/self/uid_map; tty"].map(str::to_owned).to_vec();
-        let request = ExecRequest { argv, stdin: false, tty: true };
+        let argv = ["sh", "-c", "id -u; cat /proc/self/uid_map; tty"]
+            .map(str::to_owned)
+            .to_vec();
+        let request = ExecRequest {
+            argv,
+            stdin: false,
+            tty: true,
+        };
         let mut session = node.runtime.exec("users", "c", request).await.unwrap();
         let mut text = String::new();
         // The end of a terminal may be reported as an error.
         let _ = session.stdout.read_to_string(&mut text).await;
-        assert_eq!(text.split_whitespace().collect::<Vec<_>>(), ["0", "0", &first.to_string(), "65536", "/dev/pts/0"]);
+        assert_eq!(
+            text.split_whitespace().collect::<Vec<_>>(),
+            ["0", "0", &first.to_string(), "65536", "/dev/pts/0"]
+        );
         // Another pod has other users.
         assert!(create(&node, "others", false).await);
         let plan = powerful(&node, "others", "cat /proc/self/gid_map");
@@ -97,8 +142,14 @@ fn root_with_all_capabilities_cannot_change_the_node() {
                 "Permission denied",
             ),
             // The same.
-            ("value=$(cat /proc/sys/vm/swappiness); echo $value > /proc/sys/vm/swappiness", "Permission denied"),
-            ("mkdir /tmp/m && mount -t tmpfs none /tmp/m && mknod /tmp/m/disk b 8 0", "Operation not permitted"),
+            (
+                "value=$(cat /proc/sys/vm/swappiness); echo $value > /proc/sys/vm/swappiness",
+                "Permission denied",
+            ),
+            (
+                "mkdir /tmp/m && mount -t tmpfs none /tmp/m && mknod /tmp/m/disk b 8 0",
+                "Operation not permitted",
+            ),
             (
                 "mount -o remount,rw /sys; value=$(cat /sys/kernel/mm/ksm/run) && echo $value > /sys/kernel/mm/ksm/run",
                 "Permission denied",
@@ -106,11 +157,18 @@ fn root_with_all_capabilities_cannot_change_the_node() {
             ("swapon /bin/busybox", "Operation not permitted"),
         ];
         for (attempt, (script, refusal)) in attacks.into_iter().enumerate() {
-            let mut plan = powerful(&node, "users", &format!("({script}) 2>&1 && echo SUCCEEDED"));
+            let mut plan = powerful(
+                &node,
+                "users",
+                &format!("({script}) 2>&1 && echo SUCCEEDED"),
+            );
             plan.attempt = u32::try_from(attempt).unwrap();
             let text = output(&mut node, "users", plan).await;
             let is_refused = text.to_lowercase().contains(&refusal.to_lowercase());
-            assert!(is_refused && !text.contains("SUCCEEDED"), "{script}: {text}");
+            assert!(
+                is_refused && !text.contains("SUCCEEDED"),
+                "{script}: {text}"
+            );
         }
     });
 }
@@ -131,8 +189,17 @@ fn files_belong_to_the_pods_users_in_it_and_keep_their_ids_on_disk() {
                       touch /v/new /m/new /bin/new /dev/shm/new && chown 33:40 /v/new && stat -c '%n %u %g' /v/new /m/new; \
                       echo > /dev/null; ls -d /sys/class/net/lo; echo $$";
         let mut plan = powerful(&node, "users", script);
-        let memory = MountSource::SandboxTmpfs { name: "memory".to_owned(), sub_path: None };
-        plan.mounts = vec![bind(&volume, "/v"), Mount { source: memory, ..bind(&volume, "/m") }];
+        let memory = MountSource::SandboxTmpfs {
+            name: "memory".to_owned(),
+            sub_path: None,
+        };
+        plan.mounts = vec![
+            bind(&volume, "/v"),
+            Mount {
+                source: memory,
+                ..bind(&volume, "/m")
+            },
+        ];
         let text = output(&mut node, "users", plan).await;
         let expected = "/bin/busybox 0 0\n/v/root 0 0\n/v/web 33 33\n/m 0 0\n/dev/null 0 0\n/dev/pts 65534 65534\n\
                         /dev/shm 0 0\n/etc 0 0\n/v/new 33 40\n/m/new 0 0\n/sys/class/net/lo\n2\n";
@@ -141,8 +208,19 @@ fn files_belong_to_the_pods_users_in_it_and_keep_their_ids_on_disk() {
         assert_eq!((new.uid(), new.gid()), (33, 40));
         // Users that the pod does not have.
         let mut plan = node.shell("users", "true");
-        plan.user = UserPlan { uid: 65536, gid: 0, groups: Vec::new() };
-        let error = node.runtime.start_container("users", plan).await.unwrap_err();
-        assert_eq!(error.message, "a pod with hostUsers: false has no user or group 65536: the highest is 65535");
+        plan.user = UserPlan {
+            uid: 65536,
+            gid: 0,
+            groups: Vec::new(),
+        };
+        let error = node
+            .runtime
+            .start_container("users", plan)
+            .await
+            .unwrap_err();
+        assert_eq!(
+            error.message,
+            "a pod with hostUsers: false has no user or group 65536: the highest is 65535"
+        );
     });
 }

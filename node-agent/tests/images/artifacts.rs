@@ -48,7 +48,10 @@ pub(crate) struct Layer {
 impl Layer {
     pub(crate) fn new(files: &[(&str, &[u8])], compress: fn(&[u8]) -> Vec<u8>) -> Self {
         let plain = tar(files);
-        Self { blob: compress(&plain), diff_id: digest(&plain) }
+        Self {
+            blob: compress(&plain),
+            diff_id: digest(&plain),
+        }
     }
 }
 
@@ -74,13 +77,19 @@ impl Artifact {
             "history": [{"created_by": "test", "empty_layer": true}]
         });
         let config = serde_json::to_vec(&config).unwrap();
-        let descriptors: Vec<Value> =
-            layers.iter().map(|layer| descriptor("application/vnd.oci.image.layer.v1.tar+gzip", &layer.blob)).collect();
+        let descriptors: Vec<Value> = layers
+            .iter()
+            .map(|layer| descriptor("application/vnd.oci.image.layer.v1.tar+gzip", &layer.blob))
+            .collect();
         let manifest = json!({
             "schemaVersion": 2, "mediaType": MANIFEST, "layers": descriptors,
             "config": descriptor("application/vnd.oci.image.config.v1+json", &config)
         });
-        Self { layers: layers.to_vec(), config, manifest: serde_json::to_vec(&manifest).unwrap() }
+        Self {
+            layers: layers.to_vec(),
+            config,
+            manifest: serde_json::to_vec(&manifest).unwrap(),
+        }
     }
 
     pub(crate) fn one_file(name: &str, data: &[u8]) -> Self {
@@ -126,17 +135,25 @@ pub(crate) fn index(images: &[(&str, &Artifact)]) -> Vec<u8> {
             descriptor
         })
         .collect();
-    serde_json::to_vec(&json!({"schemaVersion": 2, "mediaType": INDEX, "manifests": manifests})).unwrap()
+    serde_json::to_vec(&json!({"schemaVersion": 2, "mediaType": INDEX, "manifests": manifests}))
+        .unwrap()
 }
 
 /// The files of an OCI layout. `root` contains the descriptors in `index.json`.
 pub(crate) fn layout(blobs: &[Vec<u8>], root: &[Value]) -> Vec<(String, Vec<u8>)> {
     let index = json!({"schemaVersion": 2, "manifests": root});
     let mut files = vec![
-        ("oci-layout".to_owned(), br#"{"imageLayoutVersion":"1.0.0"}"#.to_vec()),
+        (
+            "oci-layout".to_owned(),
+            br#"{"imageLayoutVersion":"1.0.0"}"#.to_vec(),
+        ),
         ("index.json".to_owned(), serde_json::to_vec(&index).unwrap()),
     ];
-    files.extend(blobs.iter().map(|blob| (format!("blobs/sha256/{}", &digest(blob)[7..]), blob.clone())));
+    files.extend(
+        blobs
+            .iter()
+            .map(|blob| (format!("blobs/sha256/{}", &digest(blob)[7..]), blob.clone())),
+    );
     files
 }
 
@@ -147,13 +164,25 @@ pub(crate) fn docker_archive(image: &Artifact, tags: &[&str]) -> Vec<(String, Ve
     let layers: Vec<String> = (0..image.layers.len()).map(name).collect();
     let manifest = json!([{"Config": config, "RepoTags": tags, "Layers": layers}]);
     let mut files = vec![(config, image.config.clone())];
-    files.extend(image.layers.iter().enumerate().map(|(number, layer)| (name(number), layer.blob.clone())));
-    files.push(("manifest.json".to_owned(), serde_json::to_vec(&manifest).unwrap()));
+    files.extend(
+        image
+            .layers
+            .iter()
+            .enumerate()
+            .map(|(number, layer)| (name(number), layer.blob.clone())),
+    );
+    files.push((
+        "manifest.json".to_owned(),
+        serde_json::to_vec(&manifest).unwrap(),
+    ));
     files
 }
 
 pub(crate) fn write_tar(path: &Path, files: &[(String, Vec<u8>)]) {
-    let files: Vec<(&str, &[u8])> = files.iter().map(|(name, data)| (name.as_str(), data.as_slice())).collect();
+    let files: Vec<(&str, &[u8])> = files
+        .iter()
+        .map(|(name, data)| (name.as_str(), data.as_slice()))
+        .collect();
     std::fs::write(path, tar(&files)).unwrap();
 }
 

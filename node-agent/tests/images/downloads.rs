@@ -15,21 +15,39 @@ fn artifact() -> Artifact {
 async fn registry(access: Access, fault: Option<Fault>) -> Registry {
     let registry = Registry::start(access).await;
     registry.push("app:1", &artifact());
-    fault.into_iter().for_each(|fault| registry.inject(&digest(&artifact().layers[0].blob), fault));
+    fault
+        .into_iter()
+        .for_each(|fault| registry.inject(&digest(&artifact().layers[0].blob), fault));
     registry
 }
 
 #[tokio::test]
 async fn an_interrupted_layer_is_resumed() {
-    let (registry, dir) = (registry(Access::Token, Some(Fault::Interrupted)).await, tempfile::tempdir().unwrap());
-    let image = PullingStore::open(dir.path()).unwrap().pull(&registry.name("app:1"), &[]).await.unwrap();
-    assert_eq!(std::fs::read(image.layers[0].join("file")).unwrap(), [7; 100_000]);
+    let (registry, dir) = (
+        registry(Access::Token, Some(Fault::Interrupted)).await,
+        tempfile::tempdir().unwrap(),
+    );
+    let image = PullingStore::open(dir.path())
+        .unwrap()
+        .pull(&registry.name("app:1"), &[])
+        .await
+        .unwrap();
+    assert_eq!(
+        std::fs::read(image.layers[0].join("file")).unwrap(),
+        [7; 100_000]
+    );
 }
 
 #[tokio::test]
 async fn the_progress_shows_where_a_pull_stalls() {
-    let (registry, dir) = (registry(Access::Open, Some(Fault::Stalled)).await, tempfile::tempdir().unwrap());
-    let (store, name) = (PullingStore::open(dir.path()).unwrap(), registry.name("app:1"));
+    let (registry, dir) = (
+        registry(Access::Open, Some(Fault::Stalled)).await,
+        tempfile::tempdir().unwrap(),
+    );
+    let (store, name) = (
+        PullingStore::open(dir.path()).unwrap(),
+        registry.name("app:1"),
+    );
     let total = artifact().layers[0].blob.len() as u64;
     let (reports, mut reported) = tokio::sync::watch::channel(Progress::default());
     let report = |progress| reports.send(progress).unwrap();
@@ -42,16 +60,33 @@ async fn the_progress_shows_where_a_pull_stalls() {
 #[tokio::test]
 async fn the_registry_is_asked_only_if_the_mirror_fails() {
     // The last mirror would accept the registry's credentials, but must not get them.
-    for (access, fault, requests) in
-        [(Access::Open, None, 0), (Access::Open, Some(Fault::Status(500)), 1), (Access::Basic, None, 1)]
-    {
-        let (origin, mirror) = (registry(Access::Basic, None).await, registry(access, fault).await);
-        let mirrors = vec![format!("{}={}", origin.address(), mirror.address()).parse().unwrap()];
+    for (access, fault, requests) in [
+        (Access::Open, None, 0),
+        (Access::Open, Some(Fault::Status(500)), 1),
+        (Access::Basic, None, 1),
+    ] {
+        let (origin, mirror) = (
+            registry(Access::Basic, None).await,
+            registry(access, fault).await,
+        );
+        let mirrors = vec![
+            format!("{}={}", origin.address(), mirror.address())
+                .parse()
+                .unwrap(),
+        ];
         let dir = tempfile::tempdir().unwrap();
-        let store = PullingStore::open(dir.path()).unwrap().with_mirrors(mirrors);
-        let credential =
-            Credential { registry: origin.address().into(), username: "user".into(), password: "secret".into() };
-        let image = store.pull(&origin.name("app:1"), &[credential]).await.unwrap();
+        let store = PullingStore::open(dir.path())
+            .unwrap()
+            .with_mirrors(mirrors);
+        let credential = Credential {
+            registry: origin.address().into(),
+            username: "user".into(),
+            password: "secret".into(),
+        };
+        let image = store
+            .pull(&origin.name("app:1"), &[credential])
+            .await
+            .unwrap();
         assert_eq!(image.repo_tags, [origin.name("app:1")]);
         assert_eq!(origin.served("team/app:1"), requests, "{access:?}");
     }

@@ -9,8 +9,8 @@ use kontiki_node_agent::image::{Image, Origin};
 use serde_json::{Value, json};
 
 use crate::artifacts::{
-    Artifact, INDEX, Layer, MANIFEST, arch, descriptor, digest, docker_archive, gzip, index, layout, tar,
-    write_directory, write_tar, zstd,
+    Artifact, INDEX, Layer, MANIFEST, arch, descriptor, digest, docker_archive, gzip, index,
+    layout, tar, write_directory, write_tar, zstd,
 };
 
 struct Fixture {
@@ -22,7 +22,10 @@ type Files = Vec<(String, Vec<u8>)>;
 
 fn fixture() -> Fixture {
     let dir = tempfile::tempdir().unwrap();
-    Fixture { store: ImageStore::open(&dir.path().join("store")).unwrap(), dir }
+    Fixture {
+        store: ImageStore::open(&dir.path().join("store")).unwrap(),
+        dir,
+    }
 }
 
 impl Fixture {
@@ -43,7 +46,9 @@ impl Fixture {
     fn assert_nothing_kept(&self) {
         assert!(self.store.list().unwrap().is_empty());
         for part in ["staging", "layers"] {
-            let left = std::fs::read_dir(self.dir.path().join("store").join(part)).unwrap().count();
+            let left = std::fs::read_dir(self.dir.path().join("store").join(part))
+                .unwrap()
+                .count();
             assert_eq!(left, 0, "{part}");
         }
     }
@@ -59,14 +64,24 @@ const CONTAINERD_NAME: &str = "io.containerd.image.name";
 const REF_NAME: &str = "org.opencontainers.image.ref.name";
 
 fn artifact() -> Artifact {
-    Artifact::new(&[Layer::new(&[("one", b"1")], gzip), Layer::new(&[("two", b"2")], zstd)])
+    Artifact::new(&[
+        Layer::new(&[("one", b"1")], gzip),
+        Layer::new(&[("two", b"2")], zstd),
+    ])
 }
 
 #[test]
 fn a_layout_is_imported_from_a_directory_and_from_a_tar() {
     let artifact = artifact();
-    let files =
-        layout(&artifact.blobs(), &[annotated(MANIFEST, &artifact.manifest, CONTAINERD_NAME, "example.org/app:1")]);
+    let files = layout(
+        &artifact.blobs(),
+        &[annotated(
+            MANIFEST,
+            &artifact.manifest,
+            CONTAINERD_NAME,
+            "example.org/app:1",
+        )],
+    );
     for as_directory in [true, false] {
         let fixture = fixture();
         let images = if as_directory {
@@ -79,66 +94,122 @@ fn a_layout_is_imported_from_a_directory_and_from_a_tar() {
         let found = fixture.find("example.org/app:1").unwrap();
         assert_eq!(images, std::slice::from_ref(&found));
         assert_eq!((found.id, found.origin), (artifact.id(), Origin::Imported));
-        assert_eq!(found.repo_digests, [format!("example.org/app@{}", artifact.digest())]);
+        assert_eq!(
+            found.repo_digests,
+            [format!("example.org/app@{}", artifact.digest())]
+        );
         assert_eq!(std::fs::read(found.layers[0].join("one")).unwrap(), b"1");
         assert_eq!(std::fs::read(found.layers[1].join("two")).unwrap(), b"2");
-        assert!(fixture.find(&format!("example.org/app@{}", artifact.digest())).is_some());
+        assert!(
+            fixture
+                .find(&format!("example.org/app@{}", artifact.digest()))
+                .is_some()
+        );
     }
 }
 
 #[test]
 fn the_callers_name_overrides_the_one_in_the_file() {
     let artifact = artifact();
-    let with = |key: &str, name: &str| layout(&artifact.blobs(), &[annotated(MANIFEST, &artifact.manifest, key, name)]);
+    let with = |key: &str, name: &str| {
+        layout(
+            &artifact.blobs(),
+            &[annotated(MANIFEST, &artifact.manifest, key, name)],
+        )
+    };
     let fixture = fixture();
     fixture.import(&with(REF_NAME, "debian:12"), None).unwrap();
     assert!(fixture.find("docker.io/library/debian:12").is_some());
-    fixture.import(&with(REF_NAME, "ignored:1"), Some("mine")).unwrap();
+    fixture
+        .import(&with(REF_NAME, "ignored:1"), Some("mine"))
+        .unwrap();
     assert!(fixture.find("mine").is_some() && fixture.find("ignored:1").is_none());
     // A bare tag is not a name.
     let error = fixture.import(&with(REF_NAME, "latest"), None).unwrap_err();
     assert!(error.to_string().contains("has no name"), "{error}");
-    let error = fixture.import(&with(REF_NAME, "a:1"), Some(&format!("a@{}", artifact.digest()))).unwrap_err();
+    let error = fixture
+        .import(
+            &with(REF_NAME, "a:1"),
+            Some(&format!("a@{}", artifact.digest())),
+        )
+        .unwrap_err();
     assert!(matches!(error, ImportError::Name { .. }), "{error}");
-    let error = fixture.import(&with(REF_NAME, "a:1"), Some("Not A Name")).unwrap_err();
+    let error = fixture
+        .import(&with(REF_NAME, "a:1"), Some("Not A Name"))
+        .unwrap_err();
     assert!(matches!(error, ImportError::Name { .. }), "{error}");
 }
 
 #[test]
 fn the_image_for_this_platform_is_imported() {
-    let (ours, foreign) = (Artifact::one_file("file", b"ours"), Artifact::one_file("file", b"foreign"));
+    let (ours, foreign) = (
+        Artifact::one_file("file", b"ours"),
+        Artifact::one_file("file", b"foreign"),
+    );
     let nested = index(&[("s390x", &foreign), (arch(), &ours)]);
     // Without the foreign blobs, like tools that copy a single platform.
     let mut blobs = ours.blobs();
     blobs.push(nested.clone());
-    let with_index = layout(&blobs, &[annotated(INDEX, &nested, CONTAINERD_NAME, "app:1")]);
-    let mut side_by_side = [descriptor(MANIFEST, &foreign.manifest), descriptor(MANIFEST, &ours.manifest)];
+    let with_index = layout(
+        &blobs,
+        &[annotated(INDEX, &nested, CONTAINERD_NAME, "app:1")],
+    );
+    let mut side_by_side = [
+        descriptor(MANIFEST, &foreign.manifest),
+        descriptor(MANIFEST, &ours.manifest),
+    ];
     side_by_side[0]["platform"] = json!({"os": "linux", "architecture": "s390x"});
     side_by_side[1]["platform"] = json!({"os": "linux", "architecture": arch()});
     for files in [with_index, layout(&ours.blobs(), &side_by_side)] {
         let fixture = fixture();
         let images = fixture.import(&files, Some("app:1")).unwrap();
-        assert_eq!(std::fs::read(images[0].layers[0].join("file")).unwrap(), b"ours");
-        assert_eq!((images.len(), fixture.find("app:1").unwrap().id), (1, ours.id()));
+        assert_eq!(
+            std::fs::read(images[0].layers[0].join("file")).unwrap(),
+            b"ours"
+        );
+        assert_eq!(
+            (images.len(), fixture.find("app:1").unwrap().id),
+            (1, ours.id())
+        );
     }
     let fixture = fixture();
-    let error = fixture.import(&layout(&[], &side_by_side[..1]), Some("app:1")).unwrap_err();
+    let error = fixture
+        .import(&layout(&[], &side_by_side[..1]), Some("app:1"))
+        .unwrap_err();
     assert!(error.to_string().contains("no image for linux/"), "{error}");
 }
 
 #[test]
 fn several_images_keep_their_own_names() {
-    let (one, two) = (Artifact::one_file("file", b"1"), Artifact::one_file("file", b"2"));
+    let (one, two) = (
+        Artifact::one_file("file", b"1"),
+        Artifact::one_file("file", b"2"),
+    );
     let mut blobs = one.blobs();
     blobs.extend(two.blobs());
     let root = [
-        annotated(MANIFEST, &one.manifest, CONTAINERD_NAME, "example.org/one:1"),
-        annotated(MANIFEST, &two.manifest, CONTAINERD_NAME, "example.org/two:1"),
+        annotated(
+            MANIFEST,
+            &one.manifest,
+            CONTAINERD_NAME,
+            "example.org/one:1",
+        ),
+        annotated(
+            MANIFEST,
+            &two.manifest,
+            CONTAINERD_NAME,
+            "example.org/two:1",
+        ),
     ];
     let fixture = fixture();
-    let error = fixture.import(&layout(&blobs, &root), Some("both:1")).unwrap_err();
+    let error = fixture
+        .import(&layout(&blobs, &root), Some("both:1"))
+        .unwrap_err();
     assert!(error.to_string().contains("several images"), "{error}");
-    assert_eq!(fixture.import(&layout(&blobs, &root), None).unwrap().len(), 2);
+    assert_eq!(
+        fixture.import(&layout(&blobs, &root), None).unwrap().len(),
+        2
+    );
     assert_eq!(fixture.find("example.org/one:1").unwrap().id, one.id());
     assert_eq!(fixture.find("example.org/two:1").unwrap().id, two.id());
 }
@@ -147,21 +218,36 @@ fn several_images_keep_their_own_names() {
 fn a_docker_archive_is_imported_under_its_tags() {
     let artifact = artifact();
     let fixture = fixture();
-    fixture.import(&docker_archive(&artifact, &["app:1", "example.org/app:stable"]), None).unwrap();
+    fixture
+        .import(
+            &docker_archive(&artifact, &["app:1", "example.org/app:stable"]),
+            None,
+        )
+        .unwrap();
     let found = fixture.find("app:1").unwrap();
     assert_eq!((&found.id, found.layers.len()), (&artifact.id(), 2));
-    assert_eq!(found.repo_tags, ["docker.io/library/app:1", "example.org/app:stable"]);
+    assert_eq!(
+        found.repo_tags,
+        ["docker.io/library/app:1", "example.org/app:stable"]
+    );
     assert_eq!(std::fs::read(found.layers[1].join("two")).unwrap(), b"2");
-    let error = fixture.import(&docker_archive(&artifact, &[]), None).unwrap_err();
+    let error = fixture
+        .import(&docker_archive(&artifact, &[]), None)
+        .unwrap_err();
     assert!(error.to_string().contains("has no name"), "{error}");
-    fixture.import(&docker_archive(&artifact, &[]), Some("named:1")).unwrap();
+    fixture
+        .import(&docker_archive(&artifact, &[]), Some("named:1"))
+        .unwrap();
     assert_eq!(fixture.find("named:1").unwrap().id, artifact.id());
 }
 
 #[test]
 fn a_root_filesystem_becomes_an_image_of_one_layer() {
     let fixture = fixture();
-    let plain = tar(&[("etc/passwd", b"root:x:0:0::/:/bin/sh\n"), ("bin/sh", b"#!")]);
+    let plain = tar(&[
+        ("etc/passwd", b"root:x:0:0::/:/bin/sh\n"),
+        ("bin/sh", b"#!"),
+    ]);
     let mut ids = Vec::new();
     for bytes in [plain.clone(), gzip(&plain), zstd(&plain)] {
         let path = fixture.dir.path().join("rootfs.tar");
@@ -181,11 +267,27 @@ fn a_root_filesystem_becomes_an_image_of_one_layer() {
 #[test]
 fn corrupt_files_are_rejected_and_leave_nothing_behind() {
     let artifact = artifact();
-    let whole =
-        || layout(&artifact.blobs(), &[annotated(MANIFEST, &artifact.manifest, CONTAINERD_NAME, "example.org/app:1")]);
-    for broken in [artifact.digest(), artifact.id(), digest(&artifact.layers[0].blob)] {
+    let whole = || {
+        layout(
+            &artifact.blobs(),
+            &[annotated(
+                MANIFEST,
+                &artifact.manifest,
+                CONTAINERD_NAME,
+                "example.org/app:1",
+            )],
+        )
+    };
+    for broken in [
+        artifact.digest(),
+        artifact.id(),
+        digest(&artifact.layers[0].blob),
+    ] {
         let mut files = whole();
-        let blob = files.iter_mut().find(|(name, _)| name.ends_with(&broken[7..])).unwrap();
+        let blob = files
+            .iter_mut()
+            .find(|(name, _)| name.ends_with(&broken[7..]))
+            .unwrap();
         let middle = blob.1.len() / 2;
         blob.1[middle] ^= 1;
         let fixture = fixture();
@@ -204,7 +306,10 @@ fn corrupt_files_are_rejected_and_leave_nothing_behind() {
     let mut files = docker_archive(&artifact, &["app:1"]);
     files[1].1 = gzip(&tar(&[("one", b"other")]));
     let error = fixture.import(&files, None).unwrap_err();
-    assert!(error.to_string().contains("layer digest mismatch"), "{error}");
+    assert!(
+        error.to_string().contains("layer digest mismatch"),
+        "{error}"
+    );
     fixture.assert_nothing_kept();
 }
 
@@ -221,11 +326,22 @@ fn files_that_are_not_images_are_rejected() {
     ] {
         std::fs::write(&path, &bytes).unwrap();
         let error = import(&fixture.store, &path, Some("a:1")).unwrap_err();
-        assert!(error.to_string().contains(text) && error.to_string().contains("file"), "{text}: {error}");
+        assert!(
+            error.to_string().contains(text) && error.to_string().contains("file"),
+            "{text}: {error}"
+        );
     }
-    import(&fixture.store, &fixture.dir.path().join("absent"), Some("a:1")).unwrap_err();
+    import(
+        &fixture.store,
+        &fixture.dir.path().join("absent"),
+        Some("a:1"),
+    )
+    .unwrap_err();
     let escape = json!([{"Config": "../../etc/passwd", "RepoTags": ["a:1"], "Layers": []}]);
-    let files = vec![("manifest.json".to_owned(), serde_json::to_vec(&escape).unwrap())];
+    let files = vec![(
+        "manifest.json".to_owned(),
+        serde_json::to_vec(&escape).unwrap(),
+    )];
     let error = fixture.import(&files, None).unwrap_err();
     assert!(error.to_string().contains("outside the archive"), "{error}");
     fixture.assert_nothing_kept();
@@ -239,13 +355,27 @@ fn a_document_that_would_fill_memory_is_refused() {
     let artifact = Artifact::one_file("file", b"x");
     let mut docker = docker_archive(&artifact, &["app:1"]);
     docker.last_mut().unwrap().1.extend(&large);
-    let mut index = layout(&artifact.blobs(), &[annotated(MANIFEST, &artifact.manifest, CONTAINERD_NAME, "app:1")]);
+    let mut index = layout(
+        &artifact.blobs(),
+        &[annotated(
+            MANIFEST,
+            &artifact.manifest,
+            CONTAINERD_NAME,
+            "app:1",
+        )],
+    );
     index[1].1.extend(&large);
     let manifest = [artifact.manifest.clone(), large].concat();
-    let blob = layout(std::slice::from_ref(&manifest), &[annotated(MANIFEST, &manifest, CONTAINERD_NAME, "app:1")]);
+    let blob = layout(
+        std::slice::from_ref(&manifest),
+        &[annotated(MANIFEST, &manifest, CONTAINERD_NAME, "app:1")],
+    );
     for files in [docker, index, blob] {
         let error = fixture.import(&files, None).unwrap_err();
-        assert!(error.to_string().contains("the document has more than"), "{error}");
+        assert!(
+            error.to_string().contains("the document has more than"),
+            "{error}"
+        );
         fixture.assert_nothing_kept();
     }
 }
@@ -259,8 +389,17 @@ fn an_oversized_file_name_is_rejected() {
     header.set_size(1 << 40);
     header.set_cksum();
     let path = fixture.dir.path().join("image.tar");
-    std::fs::write(&path, [header.as_bytes().to_vec(), vec![b'a'; 16 << 20]].concat()).unwrap();
+    std::fs::write(
+        &path,
+        [header.as_bytes().to_vec(), vec![b'a'; 16 << 20]].concat(),
+    )
+    .unwrap();
     let error = import(&fixture.store, &path, Some("app:1")).unwrap_err();
-    assert!(error.to_string().contains("the header of a file is too large"), "{error}");
+    assert!(
+        error
+            .to_string()
+            .contains("the header of a file is too large"),
+        "{error}"
+    );
     fixture.assert_nothing_kept();
 }

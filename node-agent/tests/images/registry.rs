@@ -1,6 +1,7 @@
 //! A loopback registry that implements pulls of the OCI distribution protocol and injects faults.
 //!
-//! Blobs are served through a redirect, as by the large public registries. The target must not receive credentials.
+//! Blobs are served through a redirect, as by the large public registries. The target must not
+//! receive credentials.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -9,7 +10,9 @@ use std::time::Duration;
 use axum::Router;
 use axum::body::{Body, Bytes};
 use axum::extract::{Path, Query, State};
-use axum::http::header::{AUTHORIZATION, CONTENT_LENGTH, HOST, LOCATION, RANGE, RETRY_AFTER, WWW_AUTHENTICATE};
+use axum::http::header::{
+    AUTHORIZATION, CONTENT_LENGTH, HOST, LOCATION, RANGE, RETRY_AFTER, WWW_AUTHENTICATE,
+};
 use axum::http::{HeaderMap, Method, StatusCode, Uri};
 use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::get;
@@ -84,7 +87,11 @@ impl Registry {
     pub(crate) async fn start(access: Access) -> Self {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
-        let registry = Self(Arc::new(Shared { address, access, content: Mutex::default() }));
+        let registry = Self(Arc::new(Shared {
+            address,
+            access,
+            content: Mutex::default(),
+        }));
         let router = Router::new()
             .route("/v2/{owner}/{name}/manifests/{version}", get(manifest))
             .route("/v2/{owner}/{name}/blobs/{digest}", get(blob))
@@ -112,13 +119,17 @@ impl Registry {
 
     pub(crate) fn push_blobs(&self, image: &Artifact) {
         let mut content = self.0.content.lock();
-        content.blobs.extend(image.blobs().into_iter().map(|blob| (digest(&blob), blob)));
+        content
+            .blobs
+            .extend(image.blobs().into_iter().map(|blob| (digest(&blob), blob)));
     }
 
     pub(crate) fn tag(&self, name_and_tag: &str, document: &[u8]) {
         let mut content = self.0.content.lock();
         content.blobs.insert(digest(document), document.to_vec());
-        content.tags.insert(format!("team/{name_and_tag}"), document.to_vec());
+        content
+            .tags
+            .insert(format!("team/{name_and_tag}"), document.to_vec());
     }
 
     pub(crate) fn inject(&self, key: &str, fault: Fault) {
@@ -134,17 +145,30 @@ impl Registry {
     }
 
     pub(crate) fn served(&self, key: &str) -> usize {
-        self.0.content.lock().served.get(key).copied().unwrap_or_default()
+        self.0
+            .content
+            .lock()
+            .served
+            .get(key)
+            .copied()
+            .unwrap_or_default()
     }
 
     fn respond(&self, key: &str, bytes: Option<Vec<u8>>) -> Response {
         let mut content = self.0.content.lock();
         *content.served.entry(key.to_owned()).or_default() += 1;
         match (content.faults.get(key).cloned(), bytes) {
-            (Some(Fault::Status(status)), _) => StatusCode::from_u16(status).unwrap().into_response(),
+            (Some(Fault::Status(status)), _) => {
+                StatusCode::from_u16(status).unwrap().into_response()
+            }
             (Some(Fault::Throttled { seconds, times }), _) if content.served[key] <= times => {
                 let errors = json!({"errors": [{"code": "TOOMANYREQUESTS", "message": "your quota is spent"}]});
-                (StatusCode::TOO_MANY_REQUESTS, [(RETRY_AFTER, seconds)], axum::Json(errors)).into_response()
+                (
+                    StatusCode::TOO_MANY_REQUESTS,
+                    [(RETRY_AFTER, seconds)],
+                    axum::Json(errors),
+                )
+                    .into_response()
             }
             (Some(Fault::Replaced(other)), _) => other.into_response(),
             (Some(Fault::Endless), Some(bytes)) => {
@@ -158,16 +182,19 @@ impl Registry {
             }
             (Some(Fault::Truncated | Fault::Interrupted), Some(bytes)) => {
                 let half = Bytes::from(bytes[..bytes.len() / 2].to_vec());
-                let broken = futures::stream::iter([half]).map(Ok).chain(futures::stream::once(async {
-                    // Lets the sent bytes arrive before the connection breaks.
-                    tokio::time::sleep(LATENCY).await;
-                    Err(std::io::Error::other("injected fault"))
-                }));
+                let broken = futures::stream::iter([half])
+                    .map(Ok)
+                    .chain(futures::stream::once(async {
+                        // Lets the sent bytes arrive before the connection breaks.
+                        tokio::time::sleep(LATENCY).await;
+                        Err(std::io::Error::other("injected fault"))
+                    }));
                 ([(CONTENT_LENGTH, bytes.len())], Body::from_stream(broken)).into_response()
             }
             (Some(Fault::Stalled), Some(bytes)) => {
                 let half = Bytes::from(bytes[..bytes.len() / 2].to_vec());
-                let silent = futures::stream::iter([Ok::<_, std::io::Error>(half)]).chain(futures::stream::pending());
+                let silent = futures::stream::iter([Ok::<_, std::io::Error>(half)])
+                    .chain(futures::stream::pending());
                 ([(CONTENT_LENGTH, bytes.len())], Body::from_stream(silent)).into_response()
             }
             (None | Some(Fault::Throttled { .. }), Some(bytes)) => {
@@ -179,8 +206,10 @@ impl Registry {
 
     fn challenge_or_redirect(&self, url: &Uri, headers: &HeaderMap) -> Option<Response> {
         let successor = self.0.content.lock().successor.clone();
-        let redirect = successor.map(|address| Redirect::temporary(&format!("http://{address}{}", url.path())));
-        self.challenge(headers).or(redirect.map(IntoResponse::into_response))
+        let redirect = successor
+            .map(|address| Redirect::temporary(&format!("http://{address}{}", url.path())));
+        self.challenge(headers)
+            .or(redirect.map(IntoResponse::into_response))
     }
 
     /// The authentication challenge, unless the request is authorized.
@@ -189,12 +218,16 @@ impl Registry {
         let (expected, challenge) = match self.0.access {
             Access::Open => return None,
             Access::Basic => (BASIC, r#"Basic realm="test""#.to_owned()),
-            Access::Token | Access::PrivateToken => {
-                ("Bearer ticket", format!(r#"Bearer realm="http://{address}/token",service="test registry""#))
-            }
+            Access::Token | Access::PrivateToken => (
+                "Bearer ticket",
+                format!(r#"Bearer realm="http://{address}/token",service="test registry""#),
+            ),
         };
-        let authorized = headers.get(AUTHORIZATION).is_some_and(|value| value == expected);
-        (!authorized).then(|| (StatusCode::UNAUTHORIZED, [(WWW_AUTHENTICATE, challenge)]).into_response())
+        let authorized = headers
+            .get(AUTHORIZATION)
+            .is_some_and(|value| value == expected);
+        (!authorized)
+            .then(|| (StatusCode::UNAUTHORIZED, [(WWW_AUTHENTICATE, challenge)]).into_response())
     }
 }
 
@@ -209,12 +242,27 @@ async fn manifest(
         return response;
     }
     let is_digest = version.starts_with("sha256:");
-    let key = if is_digest { version } else { format!("{owner}/{name}:{version}") };
+    let key = if is_digest {
+        version
+    } else {
+        format!("{owner}/{name}:{version}")
+    };
     let found = {
         let content = registry.0.content.lock();
-        content.tags.get(&key).or_else(|| content.blobs.get(&key)).cloned()
+        content
+            .tags
+            .get(&key)
+            .or_else(|| content.blobs.get(&key))
+            .cloned()
     };
-    registry.respond(&if method == Method::HEAD { format!("HEAD {key}") } else { key }, found)
+    registry.respond(
+        &if method == Method::HEAD {
+            format!("HEAD {key}")
+        } else {
+            key
+        },
+        found,
+    )
 }
 
 async fn blob(
@@ -224,12 +272,27 @@ async fn blob(
     headers: HeaderMap,
 ) -> Response {
     // Another host name than the registry's, so that clients treat it as another host.
-    let host = headers[HOST].to_str().unwrap().replace("127.0.0.1", "localhost").replace("registry.", "storage.");
-    let redirect = || (StatusCode::TEMPORARY_REDIRECT, [(LOCATION, format!("//{host}/storage/{digest}"))]);
-    registry.challenge_or_redirect(&url, &headers).unwrap_or_else(|| redirect().into_response())
+    let host = headers[HOST]
+        .to_str()
+        .unwrap()
+        .replace("127.0.0.1", "localhost")
+        .replace("registry.", "storage.");
+    let redirect = || {
+        (
+            StatusCode::TEMPORARY_REDIRECT,
+            [(LOCATION, format!("//{host}/storage/{digest}"))],
+        )
+    };
+    registry
+        .challenge_or_redirect(&url, &headers)
+        .unwrap_or_else(|| redirect().into_response())
 }
 
-async fn storage(State(registry): State<Registry>, Path(digest): Path<String>, headers: HeaderMap) -> Response {
+async fn storage(
+    State(registry): State<Registry>,
+    Path(digest): Path<String>,
+    headers: HeaderMap,
+) -> Response {
     if headers.contains_key(AUTHORIZATION) {
         return (StatusCode::BAD_REQUEST, "credentials sent to another host").into_response();
     }
@@ -238,14 +301,28 @@ async fn storage(State(registry): State<Registry>, Path(digest): Path<String>, h
     if let Some(range) = headers.get(RANGE)
         && registry.0.content.lock().faults.get(&digest) == Some(&Fault::Interrupted)
     {
-        let offset = range.to_str().unwrap().strip_prefix("bytes=").unwrap().strip_suffix('-').unwrap();
-        return (StatusCode::PARTIAL_CONTENT, found.unwrap().split_off(offset.parse().unwrap())).into_response();
+        let offset = range
+            .to_str()
+            .unwrap()
+            .strip_prefix("bytes=")
+            .unwrap()
+            .strip_suffix('-')
+            .unwrap();
+        return (
+            StatusCode::PARTIAL_CONTENT,
+            found.unwrap().split_off(offset.parse().unwrap()),
+        )
+            .into_response();
     }
     registry.respond(&digest, found)
 }
 
 async fn stolen(State(registry): State<Registry>, headers: HeaderMap) -> Response {
-    let key = if headers.contains_key(AUTHORIZATION) { "stolen" } else { "anonymous" };
+    let key = if headers.contains_key(AUTHORIZATION) {
+        "stolen"
+    } else {
+        "anonymous"
+    };
     registry.respond(key, Some(br#"{"token": "none"}"#.to_vec()))
 }
 
@@ -254,10 +331,15 @@ async fn token(
     Query(query): Query<HashMap<String, String>>,
     headers: HeaderMap,
 ) -> Response {
-    let service = query.get("service").is_some_and(|service| service == "test registry");
-    let scope =
-        query.get("scope").is_some_and(|scope| scope.starts_with("repository:team/") && scope.ends_with(":pull"));
-    let known = headers.get(AUTHORIZATION).is_some_and(|value| value == BASIC);
+    let service = query
+        .get("service")
+        .is_some_and(|service| service == "test registry");
+    let scope = query
+        .get("scope")
+        .is_some_and(|scope| scope.starts_with("repository:team/") && scope.ends_with(":pull"));
+    let known = headers
+        .get(AUTHORIZATION)
+        .is_some_and(|value| value == BASIC);
     if !service || !scope {
         return StatusCode::BAD_REQUEST.into_response();
     }

@@ -52,15 +52,27 @@ impl Site {
             std::fs::write("/proc/sys/net/ipv4/ip_forward", "1").unwrap();
             for link in [1, 2] {
                 let mut netlink = Netlink::open().unwrap();
-                netlink.create_bridge(&format!("link{link}"), [2, 0, 0, 0, 0, link]).unwrap();
+                netlink
+                    .create_bridge(&format!("link{link}"), [2, 0, 0, 0, 0, link])
+                    .unwrap();
                 let index = netlink.index(&format!("link{link}")).unwrap().unwrap();
-                netlink.add_address(index, IpAddr::from([192, 168, link, 1]), 24).unwrap();
+                netlink
+                    .add_address(index, IpAddr::from([192, 168, link, 1]), 24)
+                    .unwrap();
                 netlink.set_up(index).unwrap();
             }
         });
         let machine = |name, link, host| Machine::connect(&router, name, link, host);
-        let machines = [machine("first", 1, 2), machine("second", 1, 3), machine("third", 2, 4)];
-        Self { machines, router, mode }
+        let machines = [
+            machine("first", 1, 2),
+            machine("second", 1, 3),
+            machine("third", 2, 4),
+        ];
+        Self {
+            machines,
+            router,
+            mode,
+        }
     }
 
     /// Does what the machine's agent does when it sees these other nodes.
@@ -71,23 +83,39 @@ impl Site {
             key: (self.mode == Mode::WireGuard).then(|| machine.wireguard_key().unwrap()),
             link: Network::new(machine.address, 24).filter(|_| self.mode != Mode::Vxlan),
         };
-        let (others, own): (Vec<Node>, Node) = (others.iter().map(|other| node(other)).collect(), node(machine));
+        let (others, own): (Vec<Node>, Node) = (
+            others.iter().map(|other| node(other)).collect(),
+            node(machine),
+        );
         machine.inside(|| {
             let addresses = Links::read().unwrap().addresses();
-            let own = OwnNode { mode: self.mode, node: own, addresses };
-            PodRoutes::new(&machine.config.bridge).replace(&own, &routes(&own, &others)).unwrap();
+            let own = OwnNode {
+                mode: self.mode,
+                node: own,
+                addresses,
+            };
+            PodRoutes::new(&machine.config.bridge)
+                .replace(&own, &routes(&own, &others))
+                .unwrap();
         });
     }
 
     pub fn route_all(&self) {
         let [first, second, third] = &self.machines;
-        for (machine, others) in [(first, [second, third]), (second, [first, third]), (third, [first, second])] {
+        for (machine, others) in [
+            (first, [second, third]),
+            (second, [first, third]),
+            (third, [first, second]),
+        ] {
             self.route(machine, &others);
         }
     }
 
     pub fn pairs(&self) -> impl Iterator<Item = (&Machine, &Machine)> {
-        let pairs = self.machines.iter().flat_map(|from| self.machines.iter().map(move |to| (from, to)));
+        let pairs = self
+            .machines
+            .iter()
+            .flat_map(|from| self.machines.iter().map(move |to| (from, to)));
         pairs.filter(|(from, to)| from.name != to.name)
     }
 
@@ -102,12 +130,20 @@ impl Machine {
         in_network(router, || {
             let mut netlink = Netlink::open().unwrap();
             let bridge = netlink.index(&format!("link{link}")).unwrap().unwrap();
-            netlink.create_veth(name, bridge, "eth0", network.as_fd()).unwrap();
+            netlink
+                .create_veth(name, bridge, "eth0", network.as_fd())
+                .unwrap();
             let port = netlink.index(name).unwrap().unwrap();
             netlink.set_up(port).unwrap();
         });
-        let ranges: Networks = format!("10.244.{host}.0/24,fd00:{host}::/64").parse().unwrap();
-        let tag = format!("{}-net{}", std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
+        let ranges: Networks = format!("10.244.{host}.0/24,fd00:{host}::/64")
+            .parse()
+            .unwrap();
+        let tag = format!(
+            "{}-net{}",
+            std::process::id(),
+            NEXT.fetch_add(1, Ordering::Relaxed)
+        );
         let config = RuntimeConfig {
             run_dir: PathBuf::from(format!("/run/kontiki-test-{tag}")),
             cgroup_parent: PathBuf::from(format!("kontiki-test-{tag}")),
@@ -124,7 +160,11 @@ impl Machine {
             netlink.set_up(interface).unwrap();
             busybox(&format!("ip route add default via 192.168.{link}.1"));
             // Its threads stay in this network.
-            let executor = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
+            let executor = tokio::runtime::Builder::new_multi_thread()
+                .worker_threads(1)
+                .enable_all()
+                .build()
+                .unwrap();
             let sandbox = executor.block_on(async {
                 let runtime = Runtime::open(config.clone()).await.unwrap();
                 runtime.set_pod_cidr(ranges).await.unwrap();
@@ -156,7 +196,9 @@ impl Machine {
             for connection in listener.incoming() {
                 let mut connection = connection.unwrap();
                 std::thread::spawn(move || {
-                    let IpAddr::V6(client) = connection.peer_addr()?.ip() else { panic!("the socket is for IPv6") };
+                    let IpAddr::V6(client) = connection.peer_addr()?.ip() else {
+                        panic!("the socket is for IPv6")
+                    };
                     connection.write_all(&client.octets())?;
                     std::io::copy(&mut connection.try_clone()?, &mut connection)
                 });
@@ -169,7 +211,10 @@ impl Machine {
     }
 
     pub fn inside_pod<T: Send>(&self, work: impl FnOnce() -> T + Send) -> T {
-        in_network(&File::open(format!("/proc/{}/ns/net", self.sandbox.shim_pid)).unwrap(), work)
+        in_network(
+            &File::open(format!("/proc/{}/ns/net", self.sandbox.shim_pid)).unwrap(),
+            work,
+        )
     }
 
     pub fn wireguard_key(&self) -> std::io::Result<[u8; 32]> {
@@ -203,7 +248,11 @@ impl Machine {
 
 impl Drop for Machine {
     fn drop(&mut self) {
-        let (executor, config, has_failed) = (self.executor.take(), self.config.clone(), std::thread::panicking());
+        let (executor, config, has_failed) = (
+            self.executor.take(),
+            self.config.clone(),
+            std::thread::panicking(),
+        );
         in_network(&self.network, || {
             executor.unwrap().block_on(async {
                 let runtime = Runtime::open(config).await.unwrap();
@@ -235,11 +284,23 @@ fn in_network<T: Send>(network: &File, work: impl FnOnce() -> T + Send) -> T {
         move_into_link_name_space(network.as_fd(), Some(LinkNameSpaceType::Network)).unwrap();
         work()
     };
-    std::thread::scope(|scope| scope.spawn(enter).join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
+    std::thread::scope(|scope| {
+        scope
+            .spawn(enter)
+            .join()
+            .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    })
 }
 
 fn busybox(arguments: &str) -> String {
-    let output = Command::new("/bin/busybox").args(arguments.split(' ')).output().unwrap();
-    assert!(output.status.success(), "{arguments}: {}", String::from_utf8_lossy(&output.stderr));
+    let output = Command::new("/bin/busybox")
+        .args(arguments.split(' '))
+        .output()
+        .unwrap();
+    assert!(
+        output.status.success(),
+        "{arguments}: {}",
+        String::from_utf8_lossy(&output.stderr)
+    );
     String::from_utf8(output.stdout).unwrap()
 }

@@ -13,8 +13,7 @@ fn volumes_below_a_config_map_stay_mounted_when_it_changes() {
     on_a_node(|node| async move {
         let show = "echo $(cat /app/tls/keys/password /app/one /app/shape /app/memory /part/inner/password)";
         let script = format!("{show}; until grep -q red /app/color; do sleep 0.02; done; {show}");
-        let mount =
-            |name: &str, path: &str, sub_path: &str| json!({"name": name, "mountPath": path, "subPath": sub_path});
+        let mount = |name: &str, path: &str, sub_path: &str| json!({"name": name, "mountPath": path, "subPath": sub_path});
         let spec = json!({
             "restartPolicy": "Never", "securityContext": {"runAsUser": 33},
             "volumes": [
@@ -43,7 +42,9 @@ fn volumes_below_a_config_map_stay_mounted_when_it_changes() {
 #[test]
 fn paths_may_be_relative_missing_or_dangling() {
     on_a_node(|node| async move {
-        let link = |name: &str, target| std::os::unix::fs::symlink(target, node.directory.join("rootfs").join(name));
+        let link = |name: &str, target| {
+            std::os::unix::fs::symlink(target, node.directory.join("rootfs").join(name))
+        };
         link("etc/hostname", "../run/names/hostname").unwrap();
         link("state", "/var/state").unwrap();
         let host_path = node.directory.join("not/yet");
@@ -58,7 +59,10 @@ fn paths_may_be_relative_missing_or_dangling() {
         let run = run(node, spec);
         run.until_phase("Succeeded").await;
         assert_eq!(run.log("c"), "/tmp\ncommand-demo\nsesame\n");
-        assert_eq!(run.api.status.lock()["containerStatuses"][0]["state"]["terminated"]["message"], "bye\n");
+        assert_eq!(
+            run.api.status.lock()["containerStatuses"][0]["state"]["terminated"]["message"],
+            "bye\n"
+        );
         assert!(host_path.join("made").exists());
     });
 }
@@ -72,7 +76,10 @@ fn the_bytes_of_a_secret_reach_variables_and_arguments() {
             "envFrom": [{"secretRef": {"name": "keys"}}],
             "env": [{"name": "ONE", "valueFrom": {"secretKeyRef": {"name": "keys", "key": "green"}}},
                     {"name": "TWO", "value": "$(ONE)"}]});
-        let run = run(node, json!({"restartPolicy": "Never", "containers": [container]}));
+        let run = run(
+            node,
+            json!({"restartPolicy": "Never", "containers": [container]}),
+        );
         run.until_phase("Succeeded").await;
         assert_eq!(run.log("c").trim(), "6772fc6e".repeat(4));
     });

@@ -14,17 +14,22 @@ use crate::support::{on_a_node, skip, wait_until};
 use crate::{Run, run};
 
 pub(crate) fn claim() -> PersistentVolumeClaim {
-    let metadata = json!({"uid": "claim-1", "annotations": {"pv.kubernetes.io/bind-completed": "yes"}});
+    let metadata =
+        json!({"uid": "claim-1", "annotations": {"pv.kubernetes.io/bind-completed": "yes"}});
     serde_json::from_value(json!({"metadata": metadata, "spec": {"volumeName": "share"}})).unwrap()
 }
 
 pub(crate) fn volume() -> PersistentVolume {
-    let (nfs, options) = (json!({"server": "localhost", "path": "/data"}), ["nfsvers=4.1", "noatime,rsize=8192"]);
+    let (nfs, options) = (
+        json!({"server": "localhost", "path": "/data"}),
+        ["nfsvers=4.1", "noatime,rsize=8192"],
+    );
     let spec = json!({"claimRef": {"uid": "claim-1"}, "nfs": nfs, "mountOptions": options});
     serde_json::from_value(json!({"metadata": {"name": "share"}, "spec": spec})).unwrap()
 }
 
-/// Exports a directory with NFSv4, by filling the kernel's tables as `exportfs` and `rpc.mountd` would.
+/// Exports a directory with NFSv4, by filling the kernel's tables as `exportfs` and `rpc.mountd`
+/// would.
 struct Server(tempfile::TempDir);
 
 impl Server {
@@ -32,23 +37,42 @@ impl Server {
     fn start() -> Option<Self> {
         let server = Self(tempfile::tempdir_in("/var/tmp").unwrap());
         fs::create_dir(server.0.path().join("nfsd")).unwrap();
-        rustix::mount::mount("nfsd", server.0.path().join("nfsd"), "nfsd", MountFlags::empty(), None).ok()?;
+        rustix::mount::mount(
+            "nfsd",
+            server.0.path().join("nfsd"),
+            "nfsd",
+            MountFlags::empty(),
+            None,
+        )
+        .ok()?;
         fs::create_dir_all(server.data()).unwrap();
         fs::set_permissions(server.data(), fs::Permissions::from_mode(0o777)).unwrap();
-        let (root, forever) = (server.0.path().join("export").display().to_string(), i32::MAX);
+        let (root, forever) = (
+            server.0.path().join("export").display().to_string(),
+            i32::MAX,
+        );
         // `fsid=0`, `no_subtree_check` and `async`.
         let flags = 0x2000 | 0x400 | 0x10;
         for (table, entry) in [
             ("auth.unix.ip", format!("nfsd 127.0.0.1 {forever} pods\n")),
             ("auth.unix.ip", format!("nfsd ::1 {forever} pods\n")),
-            ("nfsd.export", format!("pods {root} {forever} {flags} 65534 65534 0\n")),
+            (
+                "nfsd.export",
+                format!("pods {root} {forever} {flags} 65534 65534 0\n"),
+            ),
             ("nfsd.fh", format!("pods 1 \\x00000000 {forever} {root}\n")),
         ] {
             fs::write(format!("/proc/thread-self/net/rpc/{table}/channel"), entry).unwrap();
         }
         // Version 3 would need rpcbind.
-        for (file, text) in [("versions", "-3 +4"), ("portlist", "tcp 2049"), ("threads", "2")] {
-            server.set(file, text).unwrap_or_else(|error| panic!("{file}: {error}"));
+        for (file, text) in [
+            ("versions", "-3 +4"),
+            ("portlist", "tcp 2049"),
+            ("threads", "2"),
+        ] {
+            server
+                .set(file, text)
+                .unwrap_or_else(|error| panic!("{file}: {error}"));
         }
         Some(server)
     }
@@ -87,19 +111,30 @@ fn pod(volumes: &Value, mounts: &Value, script: &str) -> Value {
 }
 
 fn mounts_below(dir: &Path) -> usize {
-    fs::read_to_string("/proc/self/mountinfo").unwrap().matches(dir.to_str().unwrap()).count()
+    fs::read_to_string("/proc/self/mountinfo")
+        .unwrap()
+        .matches(dir.to_str().unwrap())
+        .count()
 }
 
 async fn remove(run: &Run) {
     run.delete(0).await;
     wait_until("the pod is deleted", || *run.api.is_deleted.lock()).await;
-    assert_eq!((mounts_below(&run.files.shares_dir()), run.files.pods_with_shares()), (0, Vec::new()));
+    assert_eq!(
+        (
+            mounts_below(&run.files.shares_dir()),
+            run.files.pods_with_shares()
+        ),
+        (0, Vec::new())
+    );
 }
 
 #[test]
 fn shares_are_mounted_as_asked_and_keep_their_files_when_the_pod_goes() {
     with_own_network(|| {
-        let Some(server) = Server::start() else { return skip("the kernel has no NFS server") };
+        let Some(server) = Server::start() else {
+            return skip("the kernel has no NFS server");
+        };
         let data = server.data();
         on_a_node(|node| async move {
             let volumes = json!([
@@ -118,11 +153,21 @@ fn shares_are_mounted_as_asked_and_keep_their_files_when_the_pod_goes() {
             wait_until("the output", || run.log("c").lines().count() >= 4).await;
             let mut lines = Vec::from_iter(run.log("c").lines().map(str::to_owned));
             lines.sort();
-            assert_eq!(lines, ["1", "hello", "hello", "ln: /six/x: Read-only file system"]);
+            assert_eq!(
+                lines,
+                ["1", "hello", "hello", "ln: /six/x: Read-only file system"]
+            );
             assert_eq!(mounts_below(&run.files.shares_dir()), 3);
             remove(&run).await;
-            assert_eq!(fs::read_link(data.join("new/part/link")).unwrap(), Path::new("hello"));
-            assert_eq!(fs::metadata(data).unwrap().gid(), 0, "fsGroup does not apply");
+            assert_eq!(
+                fs::read_link(data.join("new/part/link")).unwrap(),
+                Path::new("hello")
+            );
+            assert_eq!(
+                fs::metadata(data).unwrap().gid(),
+                0,
+                "fsGroup does not apply"
+            );
         });
     });
 }
@@ -132,9 +177,19 @@ fn a_pod_without_its_server_says_so_and_can_be_deleted() {
     with_own_network(|| {
         on_a_node(|node| async move {
             let volumes = json!([{"name": "v", "nfs": {"server": "127.0.0.1", "path": "/data"}}]);
-            let run = run(node, pod(&volumes, &json!([{"name": "v", "mountPath": "/v"}]), "true"));
+            let run = run(
+                node,
+                pod(&volumes, &json!([{"name": "v", "mountPath": "/v"}]), "true"),
+            );
             let expected = "FailedMount: MountVolume.SetUp failed for volume \"v\" : cannot mount 127.0.0.1:/data: ";
-            wait_until("the Event", || run.api.notes.lock().iter().any(|note| note.starts_with(expected))).await;
+            wait_until("the Event", || {
+                run.api
+                    .notes
+                    .lock()
+                    .iter()
+                    .any(|note| note.starts_with(expected))
+            })
+            .await;
             remove(&run).await;
         });
     });
@@ -143,7 +198,10 @@ fn a_pod_without_its_server_says_so_and_can_be_deleted() {
 #[test]
 fn tearing_a_node_down_never_enters_a_mounted_share() {
     on_a_node(|node| async move {
-        let (data, target) = (node.directory.join("data"), node.config.run_dir.join("shares/uid-1/v"));
+        let (data, target) = (
+            node.directory.join("data"),
+            node.config.run_dir.join("shares/uid-1/v"),
+        );
         for dir in [&data, &target] {
             fs::create_dir_all(dir).unwrap();
         }
@@ -152,7 +210,11 @@ fn tearing_a_node_down_never_enters_a_mounted_share() {
         // The removal may rename the directories above it.
         let mount = fs::File::open(&target).unwrap();
         let result = node.runtime.tear_down().await;
-        rustix::mount::unmount(format!("/proc/self/fd/{}", mount.as_raw_fd()), UnmountFlags::DETACH).unwrap();
+        rustix::mount::unmount(
+            format!("/proc/self/fd/{}", mount.as_raw_fd()),
+            UnmountFlags::DETACH,
+        )
+        .unwrap();
         assert!(result.is_err() && data.join("file").exists(), "{result:?}");
     });
 }

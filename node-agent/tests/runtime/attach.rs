@@ -9,7 +9,10 @@ use crate::support::{on_a_node, sandbox, wait_until};
 fn attached_clients_read_new_output_and_the_log_has_all() {
     on_a_node(|node| async move {
         node.runtime.create_sandbox(sandbox("a1")).await.unwrap();
-        let mut plan = node.shell("a1", "echo early; while read line; do echo got $line; echo err >&2; done; exit 6");
+        let mut plan = node.shell(
+            "a1",
+            "echo early; while read line; do echo got $line; echo err >&2; done; exit 6",
+        );
         (plan.stdin, plan.stdin_once) = (true, true);
         node.runtime.start_container("a1", plan).await.unwrap();
         wait_until("the first line", || node.log("a1") == "early\n").await;
@@ -21,7 +24,10 @@ fn attached_clients_read_new_output_and_the_log_has_all() {
         drop(stdin);
         for session in [writer, reader] {
             let (exit, stdout, stderr) = finish(session).await;
-            assert_eq!((exit.code, stdout.as_str(), stderr.as_str()), (6, "got one\ngot two\n", "err\nerr\n"));
+            assert_eq!(
+                (exit.code, stdout.as_str(), stderr.as_str()),
+                (6, "got one\ngot two\n", "err\nerr\n")
+            );
         }
         let mut lines: Vec<String> = node.log("a1").lines().map(str::to_owned).collect();
         lines.sort_unstable();
@@ -39,7 +45,13 @@ fn stdin_stays_open_for_the_next_client() {
         node.runtime.start_container("a2", plan).await.unwrap();
         for word in ["one", "two"] {
             let mut session = node.runtime.attach("a2", "c", true).await.unwrap();
-            session.stdin.as_mut().unwrap().write_all(format!("{word}\n").as_bytes()).await.unwrap();
+            session
+                .stdin
+                .as_mut()
+                .unwrap()
+                .write_all(format!("{word}\n").as_bytes())
+                .await
+                .unwrap();
             let mut answer = vec![0; 8];
             session.stdout.read_exact(&mut answer).await.unwrap();
             assert_eq!(answer, format!("got {word}\n").as_bytes());
@@ -60,9 +72,18 @@ fn a_terminal_is_shared_by_its_clients() {
         let mut session = node.runtime.attach("a3", "c", true).await.unwrap();
         assert!(session.stderr.is_none());
         session.control.resize(101, 17);
-        session.stdin.as_mut().unwrap().write_all(b"word\n").await.unwrap();
+        session
+            .stdin
+            .as_mut()
+            .unwrap()
+            .write_all(b"word\n")
+            .await
+            .unwrap();
         let (exit, stdout, _) = finish(session).await;
-        assert_eq!((exit.code, stdout.replace('\r', "").as_str()), (2, "word\n17 101\nword\n"));
+        assert_eq!(
+            (exit.code, stdout.replace('\r', "").as_str()),
+            (2, "word\n17 101\nword\n")
+        );
         assert_eq!(node.exit().await.1.code, 2);
         assert_eq!(node.log("a3").replace('\r', ""), "word\n17 101\nword\n");
     });
@@ -100,7 +121,14 @@ fn a_container_without_stdin_gets_no_input() {
             let mut plan = node.container(uid, &["sleep", "1000"]);
             plan.tty = tty;
             node.runtime.start_container(uid, plan).await.unwrap();
-            assert!(node.runtime.attach(uid, "c", true).await.unwrap().stdin.is_none());
+            assert!(
+                node.runtime
+                    .attach(uid, "c", true)
+                    .await
+                    .unwrap()
+                    .stdin
+                    .is_none()
+            );
         }
     });
 }

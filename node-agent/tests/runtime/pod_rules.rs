@@ -39,16 +39,27 @@ impl Cluster {
         on_a_node(|node: Node| async move {
             let mut pods = BTreeMap::new();
             for name in ["web", "api", "db"] {
-                pods.insert(name, node.runtime.create_sandbox(sandbox(name)).await.unwrap());
+                pods.insert(
+                    name,
+                    node.runtime.create_sandbox(sandbox(name)).await.unwrap(),
+                );
             }
             let bridge = node.config.bridge.clone();
-            let mut cluster = Self { pods, table: Table::default(), rules: PolicyRules::new(&bridge), bridge };
+            let mut cluster = Self {
+                pods,
+                table: Table::default(),
+                rules: PolicyRules::new(&bridge),
+                bridge,
+            };
             let work = move || {
                 for name in ["web", "api", "db"] {
                     cluster.listen(name);
-                    let labels = json!({"metadata": {"namespace": "default", "labels": {"app": name}}});
-                    let pod =
-                        Pod::with_addresses(&serde_json::from_value(labels).unwrap(), vec![cluster.address(name)]);
+                    let labels =
+                        json!({"metadata": {"namespace": "default", "labels": {"app": name}}});
+                    let pod = Pod::with_addresses(
+                        &serde_json::from_value(labels).unwrap(),
+                        vec![cluster.address(name)],
+                    );
                     cluster.table.set_pod(name, pod, true);
                 }
                 cluster.table.update();
@@ -65,9 +76,14 @@ impl Cluster {
 
     /// Runs `work` on a thread in the pod's network.
     fn inside<T: Send + 'static>(&self, pod: &str, work: impl FnOnce() -> T + Send + 'static) -> T {
-        let network = std::fs::File::open(format!("/proc/{}/ns/net", self.pods[pod].shim_pid)).unwrap();
+        let network =
+            std::fs::File::open(format!("/proc/{}/ns/net", self.pods[pod].shim_pid)).unwrap();
         let thread = std::thread::spawn(move || {
-            move_into_link_name_space(std::os::fd::AsFd::as_fd(&network), Some(LinkNameSpaceType::Network)).unwrap();
+            move_into_link_name_space(
+                std::os::fd::AsFd::as_fd(&network),
+                Some(LinkNameSpaceType::Network),
+            )
+            .unwrap();
             work()
         });
         thread.join().unwrap()
@@ -76,12 +92,17 @@ impl Cluster {
     /// Returns everything that it receives.
     fn listen(&self, pod: &str) {
         let (listener, datagrams) = self.inside(pod, || {
-            (TcpListener::bind(("0.0.0.0", PORT)).unwrap(), UdpSocket::bind(("0.0.0.0", PORT)).unwrap())
+            (
+                TcpListener::bind(("0.0.0.0", PORT)).unwrap(),
+                UdpSocket::bind(("0.0.0.0", PORT)).unwrap(),
+            )
         });
         std::thread::spawn(move || {
             for connection in listener.incoming() {
                 let mut connection = connection.unwrap();
-                std::thread::spawn(move || std::io::copy(&mut connection.try_clone().unwrap(), &mut connection));
+                std::thread::spawn(move || {
+                    std::io::copy(&mut connection.try_clone().unwrap(), &mut connection)
+                });
             }
         });
         std::thread::spawn(move || {
@@ -100,15 +121,22 @@ impl Cluster {
         time_limit: Duration,
     ) -> std::io::Result<TcpStream> {
         let address = SocketAddr::new(to.into(), port);
-        self.inside(from, move || TcpStream::connect_timeout(&address, time_limit))
+        self.inside(from, move || {
+            TcpStream::connect_timeout(&address, time_limit)
+        })
     }
 
     fn reaches(&self, from: &str, to: &str) -> TcpStream {
-        self.connect(from, self.address(to), PORT, TIMEOUT).unwrap_or_else(|error| panic!("{from} to {to}: {error}"))
+        self.connect(from, self.address(to), PORT, TIMEOUT)
+            .unwrap_or_else(|error| panic!("{from} to {to}: {error}"))
     }
 
     fn is_cut_off(&self, from: &str, to: &str) {
-        assert!(self.connect(from, self.address(to), PORT, SILENCE_TIMEOUT).is_err(), "{from} reaches {to}");
+        assert!(
+            self.connect(from, self.address(to), PORT, SILENCE_TIMEOUT)
+                .is_err(),
+            "{from} reaches {to}"
+        );
     }
 
     fn datagram_returns(&self, from: &str, to: &str, time_limit: Duration) -> bool {
@@ -131,7 +159,9 @@ impl Cluster {
     fn route(&self, name: ServiceName, routes: BTreeMap<Frontend, Route>) {
         let mut table = kontiki_node_agent::network::services::table::Table::default();
         table.update([(name, routes)]);
-        ServiceRules::new(&self.bridge, &Family::BOTH).replace(&table.elements()).unwrap();
+        ServiceRules::new(&self.bridge, &Family::BOTH)
+            .replace(&table.elements())
+            .unwrap();
     }
 
     fn write(&mut self) {
@@ -163,15 +193,25 @@ fn policies_decide_about_connections_between_pods() {
         assert!(cluster.datagram_returns("web", "db", TIMEOUT));
         cluster.is_cut_off("api", "db");
         assert!(!cluster.datagram_returns("api", "db", SILENCE_TIMEOUT));
-        assert!(!answers(&mut open, SILENCE_TIMEOUT), "a connection that is no longer allowed");
+        assert!(
+            !answers(&mut open, SILENCE_TIMEOUT),
+            "a connection that is no longer allowed"
+        );
         // Answers return, although nobody may connect to the database from there.
         cluster.reaches("db", "api");
         cluster.reaches("web", "api");
         // The pod itself and its node are always free.
-        cluster.connect("db", IpAddr::from([127, 0, 0, 1]), PORT, TIMEOUT).unwrap();
+        cluster
+            .connect("db", IpAddr::from([127, 0, 0, 1]), PORT, TIMEOUT)
+            .unwrap();
         cluster.reaches("db", "db");
         TcpStream::connect_timeout(&(cluster.address("db"), PORT).into(), TIMEOUT).unwrap();
-        cluster.set("web", Some(&json!({"podSelector": {"matchLabels": {"app": "web"}}, "policyTypes": ["Egress"]})));
+        cluster.set(
+            "web",
+            Some(
+                &json!({"podSelector": {"matchLabels": {"app": "web"}}, "policyTypes": ["Egress"]}),
+            ),
+        );
         cluster.is_cut_off("web", "db");
         cluster.is_cut_off("web", "api");
         cluster.reaches("api", "web");
@@ -186,16 +226,22 @@ fn connections_survive_changes_that_do_not_concern_them() {
         cluster.set("db", Some(&only("web")));
         let mut open = cluster.reaches("web", "db");
         let mut survives = |what: &str| assert!(answers(&mut open, TIMEOUT), "{what}");
-        cluster.set("api", Some(&json!({"podSelector": {"matchLabels": {"app": "api"}}})));
+        cluster.set(
+            "api",
+            Some(&json!({"podSelector": {"matchLabels": {"app": "api"}}})),
+        );
         survives("another pod is isolated");
         let labels = json!({"metadata": {"namespace": "default", "labels": {"app": "web"}}});
-        let elsewhere =
-            Pod::with_addresses(&serde_json::from_value(labels).unwrap(), vec![IpAddr::from([192, 0, 2, 1])]);
+        let elsewhere = Pod::with_addresses(
+            &serde_json::from_value(labels).unwrap(),
+            vec![IpAddr::from([192, 0, 2, 1])],
+        );
         cluster.table.set_pod("elsewhere", elsewhere, false);
         cluster.write();
         survives("a new pod elsewhere");
         let block = json!([{"ipBlock": {"cidr": "192.0.2.0/24", "except": ["192.0.2.0/28"]}}]);
-        let office = json!({"podSelector": {}, "ingress": [{"from": block, "ports": [{"port": "sql"}]}]});
+        let office =
+            json!({"podSelector": {}, "ingress": [{"from": block, "ports": [{"port": "sql"}]}]});
         cluster.set("office", Some(&office));
         survives("another policy for the same pod");
         cluster.rules.replace(&cluster.table.contents()).unwrap();
@@ -216,7 +262,9 @@ fn the_kernel_takes_thousands_of_peers_ports_and_exceptions() {
     Cluster::run(|mut cluster| {
         let hosts = || (0..2000).map(|n| format!("198.18.{}.{}/32", n / 256, n % 256));
         let except = Value::from_iter(hosts().chain([format!("{}/32", cluster.address("api"))]));
-        let blocks = hosts().map(|cidr| json!({"cidr": cidr})).chain([json!({"cidr": "0.0.0.0/0", "except": except})]);
+        let blocks = hosts()
+            .map(|cidr| json!({"cidr": cidr}))
+            .chain([json!({"cidr": "0.0.0.0/0", "except": except})]);
         let from = Value::from_iter(blocks.map(|block| json!({"ipBlock": block})));
         let policy = |first: u16| {
             let ports = Value::from_iter((0..2000).map(|n| json!({"port": first + 2 * n})));
@@ -235,17 +283,35 @@ fn policies_see_the_pods_behind_services() {
     Cluster::run(|mut cluster| {
         cluster.set("db", Some(&only("web")));
         let frontend = IpAddr::from([198, 18, 0, 7]);
-        let name = ServiceName { namespace: "default".into(), name: "sql".into() };
+        let name = ServiceName {
+            namespace: "default".into(),
+            name: "sql".into(),
+        };
         let service = json!({"spec": {"clusterIP": frontend.to_string(), "ports": [{"port": 80}]}});
         let endpoint = json!({"addresses": [cluster.address("db").to_string()], "nodeName": "n"});
-        let slice = json!({"addressType": "IPv4", "ports": [{"port": PORT}], "endpoints": [endpoint]});
+        let slice =
+            json!({"addressType": "IPv4", "ports": [{"port": PORT}], "endpoints": [endpoint]});
         let slice = serde_json::from_value(slice).unwrap();
-        let node = NodeView { name: "n".into(), ..NodeView::default() };
-        let routes = routes(&name, &serde_json::from_value(service).unwrap(), [&slice].into_iter(), &node);
+        let node = NodeView {
+            name: "n".into(),
+            ..NodeView::default()
+        };
+        let routes = routes(
+            &name,
+            &serde_json::from_value(service).unwrap(),
+            [&slice].into_iter(),
+            &node,
+        );
         cluster.route(name, routes);
         cluster.connect("web", frontend, 80, TIMEOUT).unwrap();
-        cluster.connect("db", frontend, 80, TIMEOUT).expect("a pod reaches itself");
-        assert!(cluster.connect("api", frontend, 80, SILENCE_TIMEOUT).is_err());
+        cluster
+            .connect("db", frontend, 80, TIMEOUT)
+            .expect("a pod reaches itself");
+        assert!(
+            cluster
+                .connect("api", frontend, 80, SILENCE_TIMEOUT)
+                .is_err()
+        );
     });
 }
 
@@ -253,18 +319,35 @@ fn policies_see_the_pods_behind_services() {
 fn host_ports_lead_to_the_pod_from_everywhere() {
     Cluster::run(|mut cluster| {
         // Free, because the node has just chosen it.
-        let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+        let port = TcpListener::bind("127.0.0.1:0")
+            .unwrap()
+            .local_addr()
+            .unwrap()
+            .port();
         let ports = json!([{"containerPort": PORT, "hostPort": port}]);
-        let pod = serde_json::from_value(json!({"spec": {"containers": [{"name": "c", "ports": ports}]}})).unwrap();
-        let name = ServiceName { namespace: String::new(), name: "pod".into() };
+        let pod = serde_json::from_value(
+            json!({"spec": {"containers": [{"name": "c", "ports": ports}]}}),
+        )
+        .unwrap();
+        let name = ServiceName {
+            namespace: String::new(),
+            name: "pod".into(),
+        };
         cluster.route(name, host_ports(&pod, cluster.address("db")));
         let node = Network::new(cluster.address("db"), 24).unwrap().gateway();
         for address in [IpAddr::from([127, 0, 0, 1]), node] {
-            let mut connection = TcpStream::connect_timeout(&(address, port).into(), TIMEOUT).unwrap();
+            let mut connection =
+                TcpStream::connect_timeout(&(address, port).into(), TIMEOUT).unwrap();
             assert!(answers(&mut connection, TIMEOUT), "{address}");
         }
         for pod in ["web", "db"] {
-            assert!(answers(&mut cluster.connect(pod, node, port, TIMEOUT).unwrap(), TIMEOUT), "{pod}");
+            assert!(
+                answers(
+                    &mut cluster.connect(pod, node, port, TIMEOUT).unwrap(),
+                    TIMEOUT
+                ),
+                "{pod}"
+            );
         }
         cluster.set("db", Some(&only("web")));
         cluster.connect("web", node, port, TIMEOUT).unwrap();
@@ -278,7 +361,13 @@ fn pods_do_not_reach_their_neighbours_without_the_node() {
         let neighbour = cluster.address("db").to_string();
         cluster.inside("api", move || {
             let mut command = std::process::Command::new("/bin/busybox");
-            assert!(command.args(["ip", "route", "add", &neighbour, "dev", "eth0"]).status().unwrap().success());
+            assert!(
+                command
+                    .args(["ip", "route", "add", &neighbour, "dev", "eth0"])
+                    .status()
+                    .unwrap()
+                    .success()
+            );
         });
         cluster.is_cut_off("api", "db");
         cluster.reaches("web", "db");

@@ -10,12 +10,25 @@ fn only_the_volume_paths_of_a_read_only_root_are_writable() {
         for (name, target) in [("all", "/"), ("dangling", "/missing"), ("loop", "/loop")] {
             std::os::unix::fs::symlink(target, node.directory.join("rootfs").join(name)).unwrap();
         }
-        let mut plan =
-            node.shell("p", "for f in /x /../x /bin/x /etc/passwd /new/x; do touch $f 2>&- && echo $f; done");
+        let mut plan = node.shell(
+            "p",
+            "for f in /x /../x /bin/x /etc/passwd /new/x; do touch $f 2>&- && echo $f; done",
+        );
         plan.read_only_root = true;
         let long = format!("/{}", "x".repeat(300));
-        let unusable = ["/etc/../bin", "/dangling", "/dangling/x", "/loop", "/etc/passwd/x", &long];
-        plan.writable_paths = unusable.iter().chain(&["/", "/all", "/etc", "/new", "/proc"]).map(Into::into).collect();
+        let unusable = [
+            "/etc/../bin",
+            "/dangling",
+            "/dangling/x",
+            "/loop",
+            "/etc/passwd/x",
+            &long,
+        ];
+        plan.writable_paths = unusable
+            .iter()
+            .chain(&["/", "/all", "/etc", "/new", "/proc"])
+            .map(Into::into)
+            .collect();
         assert_eq!(node.run("p", plan).await.1, "/etc/passwd\n/new/x\n");
     });
 }
@@ -24,20 +37,41 @@ fn only_the_volume_paths_of_a_read_only_root_are_writable() {
 fn qos_classes_weigh_what_their_pods_request() {
     on_a_node(|node| async move {
         let assert_weight = |class: &str, shares: &str, weight: &str| {
-            let (root, file, expected) = if is_unified() { ("", "weight", weight) } else { ("cpu", "shares", shares) };
-            let path =
-                format!("/sys/fs/cgroup/{root}/{}/kubepods/{class}/cpu.{file}", node.config.cgroup_parent.display());
+            let (root, file, expected) = if is_unified() {
+                ("", "weight", weight)
+            } else {
+                ("cpu", "shares", shares)
+            };
+            let path = format!(
+                "/sys/fs/cgroup/{root}/{}/kubepods/{class}/cpu.{file}",
+                node.config.cgroup_parent.display()
+            );
             assert_eq!(std::fs::read_to_string(path).unwrap().trim(), expected);
         };
-        let limits = |shares| CgroupLimits { cpu_shares: Some(shares), ..CgroupLimits::default() };
-        for (uid, qos, shares) in
-            [("a", QosClass::Burstable, 1000), ("b", QosClass::Burstable, 2000), ("c", QosClass::BestEffort, 2)]
-        {
-            node.runtime.create_sandbox(SandboxPlan { qos, limits: limits(shares), ..sandbox(uid) }).await.unwrap();
+        let limits = |shares| CgroupLimits {
+            cpu_shares: Some(shares),
+            ..CgroupLimits::default()
+        };
+        for (uid, qos, shares) in [
+            ("a", QosClass::Burstable, 1000),
+            ("b", QosClass::Burstable, 2000),
+            ("c", QosClass::BestEffort, 2),
+        ] {
+            node.runtime
+                .create_sandbox(SandboxPlan {
+                    qos,
+                    limits: limits(shares),
+                    ..sandbox(uid)
+                })
+                .await
+                .unwrap();
         }
         assert_weight("besteffort", "2", "1");
         assert_weight("burstable", "3000", "115");
-        node.runtime.resize("a", limits(500), Vec::new()).await.unwrap();
+        node.runtime
+            .resize("a", limits(500), Vec::new())
+            .await
+            .unwrap();
         node.runtime.remove_sandbox("b").await.unwrap();
         assert_weight("burstable", "500", "19");
     });
@@ -47,20 +81,41 @@ fn qos_classes_weigh_what_their_pods_request() {
 fn only_a_plain_pod_takes_the_spare_sandbox() {
     on_a_node(|mut node| async move {
         let (runtime, pods) = (node.runtime.clone(), node.config.run_dir.join("pods"));
-        let _keeping =
-            tokio_util::task::AbortOnDropHandle::new(tokio::spawn(async move { runtime.keep_spare().await }));
+        let _keeping = tokio_util::task::AbortOnDropHandle::new(tokio::spawn(async move {
+            runtime.keep_spare().await
+        }));
         wait_until("a spare", || node.runtime.has_spare()).await;
-        let spare = std::fs::read_dir(pods).unwrap().next().unwrap().unwrap().path();
+        let spare = std::fs::read_dir(pods)
+            .unwrap()
+            .next()
+            .unwrap()
+            .unwrap()
+            .path();
         node.runtime
-            .create_sandbox(SandboxPlan { host_ipc: true, ..SandboxPlan::plain("special".into()) })
+            .create_sandbox(SandboxPlan {
+                host_ipc: true,
+                ..SandboxPlan::plain("special".into())
+            })
             .await
             .unwrap();
         assert!(spare.exists());
-        let plain = SandboxPlan { hostname: "mine".into(), ..SandboxPlan::plain("plain".into()) };
-        let ip = node.runtime.create_sandbox(plain).await.unwrap().ip.unwrap();
+        let plain = SandboxPlan {
+            hostname: "mine".into(),
+            ..SandboxPlan::plain("plain".into())
+        };
+        let ip = node
+            .runtime
+            .create_sandbox(plain)
+            .await
+            .unwrap()
+            .ip
+            .unwrap();
         assert!(!spare.exists());
         let script = "hostname; ip -4 address show eth0 | grep -o 'inet [0-9.]*'";
-        node.runtime.start_container("plain", node.shell("plain", script)).await.unwrap();
+        node.runtime
+            .start_container("plain", node.shell("plain", script))
+            .await
+            .unwrap();
         assert_eq!(node.exit().await.0.pod_uid, "plain");
         assert_eq!(node.log("plain"), format!("mine\ninet {ip}\n"));
         wait_until("the next spare", || node.runtime.has_spare()).await;

@@ -30,28 +30,40 @@ impl Cluster {
             let loopback = netlink.index("lo").unwrap().unwrap();
             netlink.set_up(loopback).unwrap();
             // Routes the Services' range, as a default route would.
-            netlink.add_address(loopback, Ipv4Addr::new(10, 96, 0, 1).into(), 16).unwrap();
+            netlink
+                .add_address(loopback, Ipv4Addr::new(10, 96, 0, 1).into(), 16)
+                .unwrap();
             let mut rules = ServiceRules::new("br-test", &Family::BOTH);
             rules.replace(&[]).unwrap();
-            body(Self { table: Table::default(), rules });
+            body(Self {
+                table: Table::default(),
+                rules,
+            });
         });
         thread.join().unwrap();
     }
 
     fn change(&mut self, name: &str, spec: &Value, endpoints: &[SocketAddr]) -> Changes {
         // Only the API server may be at a loopback address.
-        let name = ServiceName { namespace: "default".into(), name: name.into() };
+        let name = ServiceName {
+            namespace: "default".into(),
+            name: name.into(),
+        };
         let service = serde_json::from_value(json!({"spec": spec})).unwrap();
         let slices: Vec<_> = endpoints
             .iter()
             .map(|endpoint| {
-                let ports = json!([{"port": endpoint.port(), "protocol": spec["ports"][0]["protocol"]}]);
+                let ports =
+                    json!([{"port": endpoint.port(), "protocol": spec["ports"][0]["protocol"]}]);
                 let endpoint = json!({"addresses": [endpoint.ip().to_string()], "nodeName": "n"});
                 let slice = json!({"addressType": "IPv4", "ports": ports, "endpoints": [endpoint]});
                 serde_json::from_value(slice).unwrap()
             })
             .collect();
-        let node = NodeView { name: "n".into(), ..NodeView::default() };
+        let node = NodeView {
+            name: "n".into(),
+            ..NodeView::default()
+        };
         let routes = routes(&name, &service, slices.iter(), &node);
         self.table.update([(name, routes)])
     }
@@ -99,7 +111,10 @@ fn answers(port: u16) -> String {
 
 fn spec(more: &Value) -> Value {
     let mut spec = json!({"clusterIP": "10.96.0.7", "ports": [{"port": 80, "protocol": "TCP"}]});
-    more.as_object().unwrap().iter().for_each(|(name, value)| spec[name] = value.clone());
+    more.as_object()
+        .unwrap()
+        .iter()
+        .for_each(|(name, value)| spec[name] = value.clone());
     spec
 }
 
@@ -117,7 +132,13 @@ fn connections_are_spread_over_the_endpoints() {
         // As a restarted agent does.
         let mut rules = ServiceRules::new("br-test", &Family::BOTH);
         rules.replace(&cluster.table.elements()).unwrap();
-        assert_eq!((answers(80).as_str(), open.iter_mut().map(ask).collect::<BTreeSet<u8>>()), ("b", still));
+        assert_eq!(
+            (
+                answers(80).as_str(),
+                open.iter_mut().map(ask).collect::<BTreeSet<u8>>()
+            ),
+            ("b", still)
+        );
     });
 }
 
@@ -127,18 +148,32 @@ fn without_endpoints_connections_are_refused_at_once() {
         let spec = spec(&json!({}));
         cluster.set(&spec, &[]);
         let started = Instant::now();
-        assert_eq!(connect(80).unwrap_err().kind(), ErrorKind::ConnectionRefused);
-        assert!(started.elapsed() < Duration::from_millis(900), "not only when the client tries again");
+        assert_eq!(
+            connect(80).unwrap_err().kind(),
+            ErrorKind::ConnectionRefused
+        );
+        assert!(
+            started.elapsed() < Duration::from_millis(900),
+            "not only when the client tries again"
+        );
         cluster.set(&spec, &[server(b'a')]);
         assert_eq!(answers(80), "a");
-        assert_eq!(connect(81).unwrap_err().kind(), ErrorKind::ConnectionRefused, "a port that the Service lacks");
+        assert_eq!(
+            connect(81).unwrap_err().kind(),
+            ErrorKind::ConnectionRefused,
+            "a port that the Service lacks"
+        );
     });
 }
 
 #[test]
 fn a_client_keeps_its_endpoint() {
     Cluster::run(|mut cluster| {
-        let (a, b, spec) = (server(b'a'), server(b'b'), spec(&json!({"sessionAffinity": "ClientIP"})));
+        let (a, b, spec) = (
+            server(b'a'),
+            server(b'b'),
+            spec(&json!({"sessionAffinity": "ClientIP"})),
+        );
         cluster.set(&spec, &[a, b]);
         let first = answers(80);
         assert_eq!(first.len(), 1, "{first}");
@@ -153,13 +188,22 @@ fn a_client_keeps_its_endpoint() {
 #[test]
 fn node_ports_are_open_on_all_addresses_of_the_node() {
     Cluster::run(|mut cluster| {
-        let spec = spec(&json!({"type": "NodePort", "ports": [{"port": 80, "protocol": "TCP", "nodePort": 30080}]}));
+        let spec = spec(
+            &json!({"type": "NodePort", "ports": [{"port": 80, "protocol": "TCP", "nodePort": 30080}]}),
+        );
         cluster.set(&spec, &[server(b'a')]);
         for address in ["127.0.0.1:30080", "10.96.0.1:30080"] {
-            assert_eq!(ask(&mut TcpStream::connect(address).unwrap()), b'a', "{address}");
+            assert_eq!(
+                ask(&mut TcpStream::connect(address).unwrap()),
+                b'a',
+                "{address}"
+            );
         }
         cluster.set(&json!({"clusterIP": "None"}), &[]);
-        assert_eq!(TcpStream::connect("127.0.0.1:30080").unwrap_err().kind(), ErrorKind::ConnectionRefused);
+        assert_eq!(
+            TcpStream::connect("127.0.0.1:30080").unwrap_err().kind(),
+            ErrorKind::ConnectionRefused
+        );
     });
 }
 
@@ -172,7 +216,9 @@ fn datagrams_of_one_client_reach_the_endpoint_that_exists() {
         for _ in 0..2 {
             let endpoint = UdpSocket::bind("127.0.0.1:0").unwrap();
             for socket in [&endpoint, &client] {
-                socket.set_read_timeout(Some(Duration::from_secs(5))).unwrap();
+                socket
+                    .set_read_timeout(Some(Duration::from_secs(5)))
+                    .unwrap();
             }
             cluster.set(&spec, &[endpoint.local_addr().unwrap()]);
             client.send(b"question").unwrap();
@@ -223,8 +269,13 @@ fn sctp_associations_reach_the_endpoint() {
         };
         // SCTP does not associate a loopback address with another one.
         let endpoint = SocketAddr::from(([10, 96, 0, 1], 8080));
-        bind(&listener, &endpoint).and_then(|()| listen(&listener, 1)).unwrap();
-        cluster.set(&spec(&json!({"ports": [{"port": 80, "protocol": "SCTP"}]})), &[endpoint]);
+        bind(&listener, &endpoint)
+            .and_then(|()| listen(&listener, 1))
+            .unwrap();
+        cluster.set(
+            &spec(&json!({"ports": [{"port": 80, "protocol": "SCTP"}]})),
+            &[endpoint],
+        );
         let client = open().unwrap();
         set_socket_timeout(&client, Timeout::Send, Some(Duration::from_secs(10))).unwrap();
         connect(client, &SocketAddr::from((ADDRESS, 80))).unwrap();

@@ -1,5 +1,5 @@
-//! A test node with its own bridge, network, cgroup parent and directories, and busybox as image. Everything is removed
-//! after the test, even if it fails.
+//! A test node with its own bridge, network, cgroup parent and directories, and busybox as image.
+//! Everything is removed after the test, even if it fails.
 
 use std::future::Future;
 use std::path::{Path, PathBuf};
@@ -9,8 +9,8 @@ use std::time::Duration;
 #[allow(unused_imports, reason = "not every test program waits")]
 pub(crate) use kontiki_eventually::wait_until;
 use kontiki_node_agent::runtime::plan::{
-    CgroupLimits, ContainerKey, ContainerPlan, Exit, LogLimits, SandboxPlan, Seccomp, UserPlan, default_masked_paths,
-    default_read_only_paths,
+    CgroupLimits, ContainerKey, ContainerPlan, Exit, LogLimits, SandboxPlan, Seccomp, UserPlan,
+    default_masked_paths, default_read_only_paths,
 };
 use kontiki_node_agent::runtime::{Runtime, RuntimeConfig, RuntimeEvent};
 use tokio::sync::mpsc;
@@ -31,9 +31,16 @@ where
     F: FnOnce(Node) -> Fut + Send + 'static,
     Fut: Future<Output = ()> + Send + 'static,
 {
-    let executor = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
+    let executor = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(2)
+        .enable_all()
+        .build()
+        .unwrap();
     executor.block_on(async {
-        let directory = tempfile::Builder::new().prefix("kontiki-runtime-").tempdir_in("/var/tmp").unwrap();
+        let directory = tempfile::Builder::new()
+            .prefix("kontiki-runtime-")
+            .tempdir_in("/var/tmp")
+            .unwrap();
         let number = (std::process::id() + NEXT.fetch_add(1, Ordering::Relaxed)) % 250;
         let tag = format!("{}-{number}", std::process::id());
         let config = RuntimeConfig {
@@ -46,9 +53,18 @@ where
         let pod_cidr = format!("10.199.{number}.0/24");
         make_rootfs(&directory.path().join("rootfs"));
         let runtime = Runtime::open(config.clone()).await.unwrap();
-        runtime.set_pod_cidr(pod_cidr.parse().unwrap()).await.unwrap();
+        runtime
+            .set_pod_cidr(pod_cidr.parse().unwrap())
+            .await
+            .unwrap();
         let events = runtime.events();
-        let node = Node { runtime, events, directory: directory.path().to_owned(), config: config.clone(), pod_cidr };
+        let node = Node {
+            runtime,
+            events,
+            directory: directory.path().to_owned(),
+            config: config.clone(),
+            pod_cidr,
+        };
         let outcome = tokio::spawn(body(node)).await;
         clean_up(config).await;
         if let Err(panic) = outcome {
@@ -66,15 +82,22 @@ async fn clean_up(config: RuntimeConfig) {
     }
     runtime.tear_down().await.unwrap();
     for hierarchy in hierarchies() {
-        assert!(!hierarchy.join(&parent).exists(), "leftover cgroups in {}", hierarchy.display());
+        assert!(
+            !hierarchy.join(&parent).exists(),
+            "leftover cgroups in {}",
+            hierarchy.display()
+        );
     }
 }
 
-/// Tells the runner of `cargo xtask test` that this machine lacks something. The virtual machine sets
-/// `KONTIKI_TEST_COMPLETE`, which makes that a failure.
+/// Tells the runner of `cargo xtask test` that this machine lacks something. The virtual machine
+/// sets `KONTIKI_TEST_COMPLETE`, which makes that a failure.
 #[track_caller]
 pub(crate) fn skip(reason: &str) {
-    assert!(std::env::var_os("KONTIKI_TEST_COMPLETE").is_none(), "{reason}");
+    assert!(
+        std::env::var_os("KONTIKI_TEST_COMPLETE").is_none(),
+        "{reason}"
+    );
     eprintln!("skipped: {reason}; `cargo xtask vm-test` runs this test");
 }
 
@@ -83,7 +106,11 @@ pub(crate) fn hierarchies() -> Vec<PathBuf> {
     let root = PathBuf::from("/sys/fs/cgroup");
     match is_unified() {
         true => vec![root],
-        false => std::fs::read_dir(root).unwrap().flatten().map(|entry| entry.path()).collect(),
+        false => std::fs::read_dir(root)
+            .unwrap()
+            .flatten()
+            .map(|entry| entry.path())
+            .collect(),
     }
 }
 
@@ -96,16 +123,34 @@ fn make_rootfs(root: &Path) {
     for directory in ["bin", "etc", "tmp", "proc", "root"] {
         std::fs::create_dir_all(root.join(directory)).unwrap();
     }
-    std::fs::set_permissions(root.join("tmp"), std::os::unix::fs::PermissionsExt::from_mode(0o1777)).unwrap();
+    std::fs::set_permissions(
+        root.join("tmp"),
+        std::os::unix::fs::PermissionsExt::from_mode(0o1777),
+    )
+    .unwrap();
     std::fs::copy("/bin/busybox", root.join("bin/busybox"))
         .expect("busybox is missing: apt-get install busybox-static");
-    let list = std::process::Command::new("/bin/busybox").arg("--list").output().unwrap();
-    for applet in String::from_utf8(list.stdout).unwrap().lines().filter(|applet| *applet != "busybox") {
+    let list = std::process::Command::new("/bin/busybox")
+        .arg("--list")
+        .output()
+        .unwrap();
+    for applet in String::from_utf8(list.stdout)
+        .unwrap()
+        .lines()
+        .filter(|applet| *applet != "busybox")
+    {
         std::os::unix::fs::symlink("busybox", root.join("bin").join(applet)).unwrap();
     }
-    std::fs::write(root.join("etc/passwd"), "root:x:0:0:root:/root:/bin/sh\nweb:x:33:33:web:/var/www:/bin/sh\n")
-        .unwrap();
-    std::fs::write(root.join("etc/group"), "root:x:0:\nweb:x:33:\nlogs:x:40:web\n").unwrap();
+    std::fs::write(
+        root.join("etc/passwd"),
+        "root:x:0:0:root:/root:/bin/sh\nweb:x:33:33:web:/var/www:/bin/sh\n",
+    )
+    .unwrap();
+    std::fs::write(
+        root.join("etc/group"),
+        "root:x:0:\nweb:x:33:\nlogs:x:40:web\n",
+    )
+    .unwrap();
 }
 
 pub(crate) fn sandbox(pod_uid: &str) -> SandboxPlan {
@@ -123,7 +168,8 @@ impl Node {
     pub(crate) fn container(&self, pod_uid: &str, argv: &[&str]) -> ContainerPlan {
         let id = format!(
             "{:064x}",
-            u128::from(NEXT.fetch_add(1, Ordering::Relaxed)) + (u128::from(std::process::id()) << 32)
+            u128::from(NEXT.fetch_add(1, Ordering::Relaxed))
+                + (u128::from(std::process::id()) << 32)
         );
         ContainerPlan {
             name: "c".to_owned(),
@@ -173,13 +219,18 @@ impl Node {
     /// The container's log without timestamps and tags.
     pub(crate) fn log(&self, pod_uid: &str) -> String {
         let log = std::fs::read_to_string(self.log_path(pod_uid)).unwrap_or_default();
-        log.lines().map(|line| line.splitn(4, ' ').nth(3).unwrap_or_default().to_owned() + "\n").collect()
+        log.lines()
+            .map(|line| line.splitn(4, ' ').nth(3).unwrap_or_default().to_owned() + "\n")
+            .collect()
     }
 
     /// Waits for the next exit.
     pub(crate) async fn exit(&mut self) -> (ContainerKey, Exit) {
         let event = tokio::time::timeout(Duration::from_secs(60), self.events.recv()).await;
-        match event.expect("no exit within a minute").expect("the runtime has stopped") {
+        match event
+            .expect("no exit within a minute")
+            .expect("the runtime has stopped")
+        {
             RuntimeEvent::Exited { container, exit } => (container, exit),
             other => panic!("{other:?}"),
         }

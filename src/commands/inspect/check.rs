@@ -22,9 +22,15 @@ pub fn run(arguments: &Arguments) -> Result<()> {
         if findings.is_empty() {
             println!("{subject:<12} ok");
         }
-        findings.iter().for_each(|finding| println!("{subject:<12} {finding}"));
+        findings
+            .iter()
+            .for_each(|finding| println!("{subject:<12} {finding}"));
     }
-    if report.iter().flat_map(|(_, findings)| findings).any(|finding| finding.severity == Severity::Error) {
+    if report
+        .iter()
+        .flat_map(|(_, findings)| findings)
+        .any(|finding| finding.severity == Severity::Error)
+    {
         bail!("this machine cannot run pods yet");
     }
     Ok(())

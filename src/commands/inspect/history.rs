@@ -14,7 +14,8 @@ use super::status::Format;
 #[derive(clap::Args, Clone, Debug)]
 #[group(skip)]
 pub struct Arguments {
-    /// One object, also a deleted one, such as deployment/web; or all of a kind [default: everything].
+    /// One object, also a deleted one, such as deployment/web; or all of a kind [default:
+    /// everything].
     #[arg(value_name = "KIND[/NAME]")]
     object: Option<String>,
     /// Only the changes of this time, such as 10m or 2h [default: all that the cluster keeps].
@@ -38,10 +39,19 @@ pub fn run(arguments: &Arguments) -> Result<()> {
     }
     let (subject, found) = net::current_thread()?.block_on(async {
         let (client, namespace) = arguments.access.connect().await?;
-        let namespace = if arguments.all_namespaces { String::new() } else { namespace };
-        let subject = Subject { resource: resource.to_owned(), namespace, name: name.to_owned() };
+        let namespace = if arguments.all_namespaces {
+            String::new()
+        } else {
+            namespace
+        };
+        let subject = Subject {
+            resource: resource.to_owned(),
+            namespace,
+            name: name.to_owned(),
+        };
         let since = arguments.since.map(duration::format).unwrap_or_default();
-        let found: Changes = api::get(&client, &path(&subject, &since, RECORDS_CHANGES_MAX)).await?;
+        let found: Changes =
+            api::get(&client, &path(&subject, &since, RECORDS_CHANGES_MAX)).await?;
         anyhow::Ok((subject, found))
     })?;
     if matches!(arguments.output, Format::Json) {
@@ -53,21 +63,42 @@ pub fn run(arguments: &Arguments) -> Result<()> {
     } else if found.changes.is_empty() && subject.namespace.is_empty() {
         eprintln!("No changes that you may read.");
     } else if found.changes.is_empty() {
-        eprintln!("No changes that you may read in the namespace {}.", escaped(&subject.namespace));
+        eprintln!(
+            "No changes that you may read in the namespace {}.",
+            escaped(&subject.namespace)
+        );
     }
     for change in &found.changes {
         print(text(change, !name.is_empty()));
     }
     if found.is_truncated {
-        eprintln!("These are the last {} changes. Name a kind or an object to see earlier ones.", found.changes.len());
+        eprintln!(
+            "These are the last {} changes. Name a kind or an object to see earlier ones.",
+            found.changes.len()
+        );
     }
     Ok(())
 }
 
 /// Whole objects are shown only in the history of a single one.
-fn text(Change { version, time, subject, write }: &Change, is_single: bool) -> String {
-    let (time, verb, title) = (local(*time, "%F %T"), write.verb.name(), title(&write.kind, subject));
-    let head = format!("{time}  version {version}  {verb} {title}  by {}", author(&write.user));
+fn text(
+    Change {
+        version,
+        time,
+        subject,
+        write,
+    }: &Change,
+    is_single: bool,
+) -> String {
+    let (time, verb, title) = (
+        local(*time, "%F %T"),
+        write.verb.name(),
+        title(&write.kind, subject),
+    );
+    let head = format!(
+        "{time}  version {version}  {verb} {title}  by {}",
+        author(&write.user)
+    );
     let body = match &write.omitted {
         Some(why) => format!("  (no diff: {})\n", escaped(why)),
         None if is_single || write.verb == Verb::Updated => diff::text(&write.before, &write.after),

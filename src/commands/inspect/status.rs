@@ -1,7 +1,7 @@
 //! `kontiki status`: the state of the cluster, its problems, and the command that fixes each.
 //!
-//! It asks each member on its peer port, so it needs neither quorum nor a running server on this machine. [`survey`]
-//! asks, [`report`] judges, [`text`] prints. [`note`] is the server's side.
+//! It asks each member on its peer port, so it needs neither quorum nor a running server on this
+//! machine. [`survey`] asks, [`report`] judges, [`text`] prints. [`note`] is the server's side.
 
 mod bundle;
 pub mod note;
@@ -28,7 +28,8 @@ pub struct Arguments {
     /// Output format.
     #[arg(short, long, default_value = "text")]
     output: Format,
-    /// Also write logs, versions and state to this .tar.gz file, for a bug report. It has no keys, tokens or objects.
+    /// Also write logs, versions and state to this .tar.gz file, for a bug report. It has no keys,
+    /// tokens or objects.
     #[arg(long, value_name = "FILE")]
     bundle: Option<PathBuf>,
 }
@@ -58,8 +59,15 @@ fn show(arguments: &Arguments) -> Result<Severity> {
 
     // Also without a report: that is when it is needed most.
     if let Some(file) = &arguments.bundle {
-        runtime.block_on(bundle::write(file, &arguments.access.server, report.as_ref()))?;
-        eprintln!("Wrote {}. It has names and addresses: read it before you pass it on.", file.display());
+        runtime.block_on(bundle::write(
+            file,
+            &arguments.access.server,
+            report.as_ref(),
+        ))?;
+        eprintln!(
+            "Wrote {}. It has names and addresses: read it before you pass it on.",
+            file.display()
+        );
     }
 
     let report = report?;

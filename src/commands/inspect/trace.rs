@@ -27,11 +27,20 @@ pub fn run(Arguments::Pod(arguments): &Arguments) -> Result<()> {
 fn draw(stages: &[Stage]) -> String {
     let ms = |index: usize| stages[index].1.duration_since(stages[0].1).as_millis_f64();
     let column = |index| (ms(index) / ms(stages.len() - 1) * CHART_WIDTH).min(CHART_WIDTH) as usize;
-    let width = stages.iter().map(|(stage, _)| stage.len()).max().unwrap_or(0);
+    let width = stages
+        .iter()
+        .map(|(stage, _)| stage.len())
+        .max()
+        .unwrap_or(0);
     let line = |index: usize| {
         let start = column(index.saturating_sub(1));
         let bar = "█".repeat(column(index).saturating_sub(start));
-        format!("{:width$} {:>9.1} ms {:start$}{bar}▏", escaped(&stages[index].0), ms(index), "")
+        format!(
+            "{:width$} {:>9.1} ms {:start$}{bar}▏",
+            escaped(&stages[index].0),
+            ms(index),
+            ""
+        )
     };
     (0..stages.len()).map(line).collect::<Vec<_>>().join("\n")
 }

@@ -17,7 +17,8 @@ pub struct Arguments {
     /// The pod's namespace.
     #[arg(short, long, default_value = "default")]
     namespace: String,
-    /// A kubeconfig that may read the whole cluster [default: KUBECONFIG, else that of a server on this machine].
+    /// A kubeconfig that may read the whole cluster [default: KUBECONFIG, else that of a server on
+    /// this machine].
     #[arg(long, value_name = "FILE")]
     kubeconfig: Option<PathBuf>,
 }
@@ -26,7 +27,9 @@ impl Arguments {
     pub async fn fetch(&self) -> Result<(kube::Client, Pod)> {
         let config = kubeconfig::load(self.kubeconfig.as_deref()).await?;
         let client = kube::Client::try_from(config).context("invalid kubeconfig")?;
-        let pod = read_pod(&client, &self.namespace, &self.pod).await.map_err(plain)?;
+        let pod = read_pod(&client, &self.namespace, &self.pod)
+            .await
+            .map_err(plain)?;
         Ok((client, pod))
     }
 }

@@ -47,7 +47,8 @@ enum Action {
         #[arg(long)]
         name: Option<String>,
     },
-    /// Write an image to a tar file that `import`, `docker load` and skopeo read. Its digests change.
+    /// Write an image to a tar file that `import`, `docker load` and skopeo read. Its digests
+    /// change.
     Export { name: String, path: PathBuf },
     /// List images.
     List {
@@ -79,7 +80,9 @@ fn open(data_dir: &Path) -> Result<ImageStore> {
 
 /// Imports `NAME=PATH`, unless an image of that name exists.
 pub fn import_argument(data_dir: &Path, argument: &str) -> Result<()> {
-    let (name, path) = argument.split_once('=').with_context(|| format!("--image: {argument:?} is not NAME=PATH"))?;
+    let (name, path) = argument
+        .split_once('=')
+        .with_context(|| format!("--image: {argument:?} is not NAME=PATH"))?;
     let reference = parse(name).context("--image")?;
     let store = open(data_dir)?;
     if store.find(&reference)?.is_none() {
@@ -91,25 +94,39 @@ pub fn import_argument(data_dir: &Path, argument: &str) -> Result<()> {
 fn pull(images: &PullingStore, name: &str, docker_config: Option<&Path>) -> Result<Image> {
     let credentials = match docker_config {
         Some(path) => {
-            let text = std::fs::read(path).with_context(|| format!("--docker-config {}", path.display()))?;
-            let credentials = pull_secrets::of_docker_config(&kontiki_encodings::text::unmarked(text));
+            let text = std::fs::read(path)
+                .with_context(|| format!("--docker-config {}", path.display()))?;
+            let credentials =
+                pull_secrets::of_docker_config(&kontiki_encodings::text::unmarked(text));
             if credentials.is_empty() {
-                eprintln!("warning: {} has no passwords in `auths`; credential helpers are not run", path.display());
+                eprintln!(
+                    "warning: {} has no passwords in `auths`; credential helpers are not run",
+                    path.display()
+                );
             }
             credentials
         }
         None => Vec::new(),
     };
     let report = |progress| eprintln!("pulling {name}: {progress}");
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    Ok(runtime.block_on(pull_with_progress(images, name, &credentials, PROGRESS_INTERVAL, report))?)
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?;
+    Ok(runtime.block_on(pull_with_progress(
+        images,
+        name,
+        &credentials,
+        PROGRESS_INTERVAL,
+        report,
+    ))?)
 }
 
 fn parse(name: &str) -> Result<Reference> {
     Reference::parse(name).map_err(|what| anyhow::anyhow!("{name:?}: {what}"))
 }
 
-/// Replaces a regular file only once the export is complete. Writes directly to others, such as `/dev/stdout`.
+/// Replaces a regular file only once the export is complete. Writes directly to others, such as
+/// `/dev/stdout`.
 fn export_to(store: &ImageStore, name: &Reference, path: &Path) -> Result<()> {
     if path.symlink_metadata().is_ok_and(|found| !found.is_file()) {
         return Ok(export(store, name, std::fs::File::create(path)?)?);
@@ -122,10 +139,20 @@ fn export_to(store: &ImageStore, name: &Reference, path: &Path) -> Result<()> {
 
 pub fn run(arguments: &Arguments) -> Result<()> {
     let store = open(&arguments.data_dir)?;
-    let pinned = || pinned_images::list(&arguments.data_dir).context("cannot find out which images pods use");
+    let pinned = || {
+        pinned_images::list(&arguments.data_dir).context("cannot find out which images pods use")
+    };
     match &arguments.action {
-        Action::Pull { name, docker_config, registries } => {
-            let image = pull(&registries.read()?.open_store(&arguments.data_dir)?, name, docker_config.as_deref())?;
+        Action::Pull {
+            name,
+            docker_config,
+            registries,
+        } => {
+            let image = pull(
+                &registries.read()?.open_store(&arguments.data_dir)?,
+                name,
+                docker_config.as_deref(),
+            )?;
             println!("{} {}", image.repo_tags.join(","), image.id);
         }
         Action::Import { path, name } => {
@@ -134,7 +161,8 @@ pub fn run(arguments: &Arguments) -> Result<()> {
             }
         }
         Action::Export { name, path } => {
-            export_to(&store, &parse(name)?, path).with_context(|| format!("cannot export to {}", path.display()))?;
+            export_to(&store, &parse(name)?, path)
+                .with_context(|| format!("cannot export to {}", path.display()))?;
         }
         Action::List { output } => {
             let images = store.list()?;
@@ -146,20 +174,41 @@ pub fn run(arguments: &Arguments) -> Result<()> {
                 return Ok(());
             }
             let rows = images.iter().map(|image| {
-                let id = image.id.trim_start_matches("sha256:").chars().take(12).collect();
-                [image.repo_tags.join(","), id, format!("{:.1} MB", image.size_bytes as f64 / 1e6)]
+                let id = image
+                    .id
+                    .trim_start_matches("sha256:")
+                    .chars()
+                    .take(12)
+                    .collect();
+                [
+                    image.repo_tags.join(","),
+                    id,
+                    format!("{:.1} MB", image.size_bytes as f64 / 1e6),
+                ]
             });
             print!("{}", titled_table(["NAME", "ID", "SIZE"], rows));
         }
         Action::Remove { name } => {
             let reference = parse(name)?;
-            anyhow::ensure!(store.remove(&reference, &pinned()?)?, "no image named {reference}");
+            anyhow::ensure!(
+                store.remove(&reference, &pinned()?)?,
+                "no image named {reference}"
+            );
         }
         Action::Prune { all } => {
             let (mut images, pinned) = (store.list()?, pinned()?);
-            images.retain(|image| (*all || image.origin == Origin::Pulled) && !pinned.contains(&image.id));
-            store.remove_images(&images.iter().map(|image| image.id.clone()).collect::<Vec<_>>())?;
-            images.iter().for_each(|image| println!("removed {} {}", image.repo_tags.join(","), image.id));
+            images.retain(|image| {
+                (*all || image.origin == Origin::Pulled) && !pinned.contains(&image.id)
+            });
+            store.remove_images(
+                &images
+                    .iter()
+                    .map(|image| image.id.clone())
+                    .collect::<Vec<_>>(),
+            )?;
+            images
+                .iter()
+                .for_each(|image| println!("removed {} {}", image.repo_tags.join(","), image.id));
         }
     }
     Ok(())

@@ -47,25 +47,43 @@ pub fn run(arguments: &Arguments) -> Result<()> {
     })
 }
 
-/// The number of ready nodes, as seen by the API server that sees the fewest. Fails unless all `servers` are ready.
+/// The number of ready nodes, as seen by the API server that sees the fewest. Fails unless all
+/// `servers` are ready.
 pub async fn ready_nodes(path: &Path, servers: usize) -> Result<usize> {
     let file = Kubeconfig::read_from(path).context("cannot read the kubeconfig")?;
     if file.contexts.len() < servers {
-        bail!("{} has {} API servers, expected {servers}", path.display(), file.contexts.len());
+        bail!(
+            "{} has {} API servers, expected {servers}",
+            path.display(),
+            file.contexts.len()
+        );
     }
     let mut ready = usize::MAX;
     for context in &file.contexts {
-        let options = KubeConfigOptions { context: Some(context.name.clone()), ..KubeConfigOptions::default() };
+        let options = KubeConfigOptions {
+            context: Some(context.name.clone()),
+            ..KubeConfigOptions::default()
+        };
         let config = kontiki_kubeconfig::direct(file.clone(), &options).await?;
         let client = kube::Client::try_from(config)?;
-        client.request_text(http::Request::get("/readyz").body(Vec::new())?).await?;
-        let nodes = Api::<Node>::all(client).list(&ListParams::default()).await?;
+        client
+            .request_text(http::Request::get("/readyz").body(Vec::new())?)
+            .await?;
+        let nodes = Api::<Node>::all(client)
+            .list(&ListParams::default())
+            .await?;
         ready = ready.min(nodes.items.iter().filter(|node| is_ready(node)).count());
     }
     Ok(ready)
 }
 
 fn is_ready(node: &Node) -> bool {
-    let conditions = node.status.as_ref().and_then(|status| status.conditions.as_ref());
-    conditions.into_iter().flatten().any(|condition| condition.type_ == "Ready" && condition.status == "True")
+    let conditions = node
+        .status
+        .as_ref()
+        .and_then(|status| status.conditions.as_ref());
+    conditions
+        .into_iter()
+        .flatten()
+        .any(|condition| condition.type_ == "Ready" && condition.status == "True")
 }

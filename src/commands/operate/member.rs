@@ -47,8 +47,12 @@ pub fn run(arguments: &Arguments) -> Result<()> {
     net::current_thread()?.block_on(async {
         let members = Member::all(&arguments.access.members().await?);
         match &arguments.command {
-            Command::List { output: Format::Text } => print(text::members(&members)),
-            Command::List { output: Format::Json } => print(format!("{}\n", serde_json::to_string_pretty(&members)?)),
+            Command::List {
+                output: Format::Text,
+            } => print(text::members(&members)),
+            Command::List {
+                output: Format::Json,
+            } => print(format!("{}\n", serde_json::to_string_pretty(&members)?)),
             Command::Remove { member, confirm } => {
                 let member = find(&members, member)?;
                 confirm.ask(&plan(&members, member)?)?;
@@ -62,10 +66,12 @@ pub fn run(arguments: &Arguments) -> Result<()> {
 
 fn find<'a>(members: &'a [Member], wanted: &str) -> Result<&'a Member> {
     let found = members.iter().find(|member| member.id == wanted);
-    found.or_else(|| members.iter().find(|member| member.label() == wanted)).with_context(|| {
-        let all = Vec::from_iter(members.iter().map(Member::label));
-        format!("no member {wanted}: the cluster has {}", all.join(", "))
-    })
+    found
+        .or_else(|| members.iter().find(|member| member.label() == wanted))
+        .with_context(|| {
+            let all = Vec::from_iter(members.iter().map(Member::label));
+            format!("no member {wanted}: the cluster has {}", all.join(", "))
+        })
 }
 
 /// Says what the removal does, unless it cannot succeed.
@@ -82,7 +88,10 @@ pub fn plan(members: &[Member], member: &Member) -> Result<String> {
         bail!("{name} is the only server: `kontiki reset` deletes its cluster");
     }
     if voters_up <= voters / 2 {
-        let down = members.iter().find(|other| other.is_voter && !other.is_up).map_or("NAME", Member::label);
+        let down = members
+            .iter()
+            .find(|other| other.is_voter && !other.is_up)
+            .map_or("NAME", Member::label);
         bail!(
             "without {name} there is no quorum, since {down} is down: start it, or run `kontiki member remove {down}`"
         );
@@ -98,17 +107,26 @@ pub fn plan(members: &[Member], member: &Member) -> Result<String> {
 
 /// Succeeds too if somebody else has removed the member meanwhile.
 pub async fn remove(server: &local::Server, member: &Member) -> Result<()> {
-    let request = pb::MemberRemoveRequest { id: u64::from_str_radix(&member.id, 16)? };
+    let request = pb::MemberRemoveRequest {
+        id: u64::from_str_radix(&member.id, 16)?,
+    };
     let mut cluster = ClusterClient::new(server.store().await?);
     let begun = Instant::now();
     loop {
         match cluster.member_remove(request).await {
             Ok(_) => return Ok(()),
             Err(status) if status.code() == tonic::Code::NotFound => return Ok(()),
-            Err(status) if status.code() == tonic::Code::Unavailable && begun.elapsed() < REMOVAL_TIMEOUT => {
+            Err(status)
+                if status.code() == tonic::Code::Unavailable
+                    && begun.elapsed() < REMOVAL_TIMEOUT =>
+            {
                 tokio::time::sleep(RETRY_INTERVAL).await;
             }
-            Err(status) => bail!("cannot remove {}: {}; see `kontiki status`", member.label(), status.message()),
+            Err(status) => bail!(
+                "cannot remove {}: {}; see `kontiki status`",
+                member.label(),
+                status.message()
+            ),
         }
     }
 }
@@ -133,7 +151,11 @@ mod tests {
             name: word[..1].to_lowercase(),
             id: String::new(),
             peer_urls: vec!["https://x".to_owned()],
-            state: if word.starts_with(char::is_uppercase) { "leader" } else { "follower" },
+            state: if word.starts_with(char::is_uppercase) {
+                "leader"
+            } else {
+                "follower"
+            },
             is_voter: true,
             is_up: !word.ends_with('-'),
             lag: None,
@@ -144,7 +166,9 @@ mod tests {
             quota_bytes: None,
         };
         let members = Vec::from_iter(servers.split(' ').map(member));
-        find(&members, name).and_then(|member| plan(&members, member)).unwrap_or_else(|error| error.to_string())
+        find(&members, name)
+            .and_then(|member| plan(&members, member))
+            .unwrap_or_else(|error| error.to_string())
     }
 
     #[test]
@@ -157,7 +181,11 @@ mod tests {
             ("A", "a", "a is the only server"),
             ("A b", "x", "no member x: the cluster has a, b"),
         ] {
-            assert!(removal(servers, name).contains(expected), "{}", removal(servers, name));
+            assert!(
+                removal(servers, name).contains(expected),
+                "{}",
+                removal(servers, name)
+            );
         }
     }
 }

@@ -1,6 +1,8 @@
-//! `kontiki recover`: makes a stopped server the only one of its cluster, after the quorum is lost for good.
+//! `kontiki recover`: makes a stopped server the only one of its cluster, after the quorum is lost
+//! for good.
 //!
-//! It is etcd's `--force-new-cluster` as a command: no flag stays behind that could expel members at a later start.
+//! It is etcd's `--force-new-cluster` as a command: no flag stays behind that could expel members
+//! at a later start.
 
 mod leftover_flag;
 
@@ -54,10 +56,15 @@ pub fn run(arguments: &Arguments) -> Result<()> {
         return Ok(());
     };
     net::current_thread()?.block_on(remove_others(&stopped, &own))?;
-    println!("Recovered: {} is the only member. Next:", escaped(&own.name));
+    println!(
+        "Recovered: {} is the only member. Next:",
+        escaped(&own.name)
+    );
     println!("1. Start this server as usual, such as with `systemctl start kontiki`.");
     println!("2. On each other server that comes back, run `kontiki reset --server`.");
-    println!("3. Join servers again with the command that `kontiki token create --role server` prints here.");
+    println!(
+        "3. Join servers again with the command that `kontiki token create --role server` prints here."
+    );
     Ok(())
 }
 
@@ -75,11 +82,17 @@ async fn remove_others(stopped: &Stopped, own: &pb::Member) -> Result<()> {
     alone.context("the other members have not been removed in time: run `kontiki recover` again")
 }
 
-/// The server then starts the next epoch, and nodes that have seen it refuse the servers that were removed.
+/// The server then starts the next epoch, and nodes that have seen it refuse the servers that were
+/// removed.
 async fn end_epoch(member: &Member) {
-    let request = pb::DeleteRangeRequest { key: identity::KEY.into(), ..Default::default() };
+    let request = pb::DeleteRangeRequest {
+        key: identity::KEY.into(),
+        ..Default::default()
+    };
     if let Err(error) = member.propose(Command::DeleteRange(request)).await {
-        eprintln!("Warning: nodes will not tell the removed servers from this one, so keep those off: {error}");
+        eprintln!(
+            "Warning: nodes will not tell the removed servers from this one, so keep those off: {error}"
+        );
     }
 }
 
@@ -91,12 +104,20 @@ impl Arguments {
             return Ok(None);
         }
         let id = member.status().id.0;
-        let (mut own, others): (Vec<_>, Vec<_>) = member.members().into_iter().partition(|listed| listed.id == id);
-        let own =
-            own.pop().context("this server is not a member: it has been removed, or has never finished joining")?;
+        let (mut own, others): (Vec<_>, Vec<_>) = member
+            .members()
+            .into_iter()
+            .partition(|listed| listed.id == id);
+        let own = own.pop().context(
+            "this server is not a member: it has been removed, or has never finished joining",
+        )?;
         let revision = member.reader().revision();
-        let mut plan = format!("This makes {} the only member, and removes for good:\n", escaped(&own.name));
-        let answers = futures::future::join_all(others.iter().map(|other| listens(&other.peer_ur_ls))).await;
+        let mut plan = format!(
+            "This makes {} the only member, and removes for good:\n",
+            escaped(&own.name)
+        );
+        let answers =
+            futures::future::join_all(others.iter().map(|other| listens(&other.peer_ur_ls))).await;
         for (other, is_up) in others.iter().zip(answers) {
             let state = if is_up { STILL_RUNNING } else { "no answer" };
             let (name, urls) = (escaped(&other.name), other.peer_ur_ls.join(","));
@@ -107,7 +128,9 @@ impl Arguments {
              survivors\nrecover the one with the highest revision. A backup is taken first."
         );
         self.confirm.ask(&plan)?;
-        let saved = kontiki_backup::before_recovery(member, &own.name, &self.server.data_dir, &self.backup).await;
+        let saved =
+            kontiki_backup::before_recovery(member, &own.name, &self.server.data_dir, &self.backup)
+                .await;
         saved.context("the backup has failed, so nothing was changed")?;
         Ok(Some(own))
     }

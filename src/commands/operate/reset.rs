@@ -1,7 +1,8 @@
 //! `kontiki reset`: removes from this machine what a server and a node agent have put there.
 //!
-//! Each step can be repeated, and a directory is marked before its first file goes. So an interrupted reset leaves no
-//! server that starts with half its data, and the next one finishes the job.
+//! Each step can be repeated, and a directory is marked before its first file goes. So an
+//! interrupted reset leaves no server that starts with half its data, and the next one finishes the
+//! job.
 
 mod contents;
 mod leave;
@@ -38,7 +39,8 @@ pub struct Arguments {
     /// Delete only the server, so that it can join again. Pods and volumes stay.
     #[arg(long, conflicts_with = "keep_data")]
     server: bool,
-    /// Remove pods, links, rules and cgroups, but stay in the cluster and keep store, backups, images and volumes.
+    /// Remove pods, links, rules and cgroups, but stay in the cluster and keep store, backups,
+    /// images and volumes.
     #[arg(long)]
     keep_data: bool,
     #[command(flatten)]
@@ -56,46 +58,68 @@ struct Found {
 impl Found {
     fn in_directory(dir: &Path) -> Result<Self> {
         let has = |dir: &Path, names: &[&str]| names.iter().any(|name| dir.join(name).exists());
-        let marked =
-            |dir: &Path, role: &str| fs::read(dir.join(local::BEING_RESET)).is_ok_and(|it| it == role.as_bytes());
-        let is_server = |dir: &Path| {
-            marked(dir, kontiki_admin::layout::SERVER) || has(dir, &["member/log", "pki/store-ca.key", "etcdctl.env"])
+        let marked = |dir: &Path, role: &str| {
+            fs::read(dir.join(local::BEING_RESET)).is_ok_and(|it| it == role.as_bytes())
         };
-        let is_agent =
-            |dir: &Path| marked(dir, kontiki_admin::layout::AGENT) || has(dir, &[footprint::FILE, "agent.kubeconfig"]);
+        let is_server = |dir: &Path| {
+            marked(dir, kontiki_admin::layout::SERVER)
+                || has(dir, &["member/log", "pki/store-ca.key", "etcdctl.env"])
+        };
+        let is_agent = |dir: &Path| {
+            marked(dir, kontiki_admin::layout::AGENT)
+                || has(dir, &[footprint::FILE, "agent.kubeconfig"])
+        };
         if is_server(dir) || is_agent(dir) {
             let if_so = |is: bool| is.then(|| dir.to_owned());
-            return Ok(Self { root: None, server: if_so(is_server(dir)), agent: if_so(is_agent(dir)) });
+            return Ok(Self {
+                root: None,
+                server: if_so(is_server(dir)),
+                agent: if_so(is_agent(dir)),
+            });
         }
         // Elsewhere, a directory of that name may be somebody else's.
         let is_default = dir == Path::new(kontiki_admin::layout::UP_DIR);
         let below = |role: &str, is: &dyn Fn(&Path) -> bool| {
-            Some(dir.join(role)).filter(|dir| dir.is_dir() && (is_default || is(dir) || has(dir, &["format"])))
+            Some(dir.join(role))
+                .filter(|dir| dir.is_dir() && (is_default || is(dir) || has(dir, &["format"])))
         };
-        let (server, agent) =
-            (below(kontiki_admin::layout::SERVER, &is_server), below(kontiki_admin::layout::AGENT, &is_agent));
+        let (server, agent) = (
+            below(kontiki_admin::layout::SERVER, &is_server),
+            below(kontiki_admin::layout::AGENT, &is_agent),
+        );
         if server.is_none() && agent.is_none() && !is_default && !entries(dir).is_empty() {
             bail!("{} is not a data directory of Kontiki", dir.display());
         }
-        Ok(Self { root: Some(dir.to_owned()), server, agent })
+        Ok(Self {
+            root: Some(dir.to_owned()),
+            server,
+            agent,
+        })
     }
 }
 
 pub fn run(arguments: &Arguments) -> Result<()> {
-    let mut found = Found::in_directory(&std::path::absolute(&arguments.data_dir).context("--data-dir")?)?;
+    let mut found =
+        Found::in_directory(&std::path::absolute(&arguments.data_dir).context("--data-dir")?)?;
     if arguments.server {
         found.agent = None;
     }
     if found.server.is_none() && found.agent.is_none() {
         remove_if_empty(found.root.as_deref());
         arguments.remove_mount_marks();
-        print(format!("Nothing to reset in {}.\n", arguments.data_dir.display()));
+        print(format!(
+            "Nothing to reset in {}.\n",
+            arguments.data_dir.display()
+        ));
         return Ok(());
     }
     if found.agent.is_some() && !rustix::process::geteuid().is_root() {
         bail!("removing pods needs root: use sudo");
     }
-    [&found.server, &found.agent].into_iter().flatten().try_for_each(|dir| format::check(dir))?;
+    [&found.server, &found.agent]
+        .into_iter()
+        .flatten()
+        .try_for_each(|dir| format::check(dir))?;
     let footprint = match &found.agent {
         Some(dir) => Some(Footprint::read(dir)?.map_or_else(|| Footprint::assumed(dir), Ok)?),
         None => None,
@@ -118,24 +142,43 @@ impl Arguments {
         if let Some((dir, footprint)) = found.agent.as_ref().zip(footprint) {
             print("Removing pods, links, rules and cgroups\n");
             let config = footprint.config(dir);
-            agent::remove_pods(&config).await.context("cannot remove the pods")?;
-            remove_if_empty(config.run_dir.parent().filter(|parent| parent.ends_with("kontiki")));
-            footprint.before.restore_forwarding().context("cannot turn off IP forwarding")?;
+            agent::remove_pods(&config)
+                .await
+                .context("cannot remove the pods")?;
+            remove_if_empty(
+                config
+                    .run_dir
+                    .parent()
+                    .filter(|parent| parent.ends_with("kontiki")),
+            );
+            footprint
+                .before
+                .restore_forwarding()
+                .context("cannot turn off IP forwarding")?;
             if !self.keep_data {
                 erase::erase_pods(&config, footprint.before.lacked_kubelet_dir)?;
                 delete(dir, kontiki_admin::layout::AGENT)?;
             }
         }
         if self.keep_data {
-            print(format!("Done. The data stays in {}.\n", self.data_dir.display()));
+            print(format!(
+                "Done. The data stays in {}.\n",
+                self.data_dir.display()
+            ));
             return Ok(());
         }
-        found.server.iter().try_for_each(|dir| delete(dir, kontiki_admin::layout::SERVER))?;
+        found
+            .server
+            .iter()
+            .try_for_each(|dir| delete(dir, kontiki_admin::layout::SERVER))?;
         remove_if_empty(found.root.as_deref());
         self.remove_mount_marks();
         print("Done.\n");
         if let Some(node) = node.filter(|_| found.server.is_none()) {
-            print(format!("If the cluster lives on, run: kubectl delete node {}\n", escaped(node)));
+            print(format!(
+                "If the cluster lives on, run: kubectl delete node {}\n",
+                escaped(node)
+            ));
         }
         Ok(())
     }
@@ -145,9 +188,13 @@ impl Arguments {
         if self.server || self.keep_data {
             return;
         }
-        for server_dir in [self.data_dir.clone(), self.data_dir.join(kontiki_admin::layout::SERVER)] {
+        for server_dir in [
+            self.data_dir.clone(),
+            self.data_dir.join(kontiki_admin::layout::SERVER),
+        ] {
             // Most machines have none.
-            founding::own_directories(&server_dir).for_each(|dir| drop(fs::remove_file(founding::mount_mark(dir))));
+            founding::own_directories(&server_dir)
+                .for_each(|dir| drop(fs::remove_file(founding::mount_mark(dir))));
         }
     }
 
@@ -156,10 +203,16 @@ impl Arguments {
         steps.push("Stop Kontiki on this machine".to_owned());
 
         if let Some(dir) = &found.agent {
-            steps.push("Kill all pods of this node, and remove their links, rules and cgroups".to_owned());
+            steps.push(
+                "Kill all pods of this node, and remove their links, rules and cgroups".to_owned(),
+            );
             if !self.keep_data {
-                let Contents { volumes, kept, .. } = Contents::of(dir, kontiki_admin::layout::AGENT);
-                steps.push(format!("Delete the node's files in {}, with images and the logs of pods", dir.display()));
+                let Contents { volumes, kept, .. } =
+                    Contents::of(dir, kontiki_admin::layout::AGENT);
+                steps.push(format!(
+                    "Delete the node's files in {}, with images and the logs of pods",
+                    dir.display()
+                ));
                 steps.extend(listed(
                     &volumes,
                     |volume| format!("DELETE THE VOLUME {volume}"),
@@ -181,19 +234,36 @@ impl Arguments {
             steps.extend(wal_dir.map(|dir| format!("Delete the store's log in {}", dir.display())));
             steps.extend(leaving.is_none().then(|| leave::consequence(dir)));
         }
-        format!("This will:\n{}", String::from_iter(steps.iter().map(|step| format!("  - {}\n", escaped(step)))))
+        format!(
+            "This will:\n{}",
+            String::from_iter(steps.iter().map(|step| format!("  - {}\n", escaped(step))))
+        )
     }
 }
 
 fn keep(kept: &[PathBuf]) -> Vec<String> {
-    listed(kept, |path| format!("Keep {path}, which is mounted or not this machine's own"), "Keep", "more such files")
+    listed(
+        kept,
+        |path| format!("Keep {path}, which is mounted or not this machine's own"),
+        "Keep",
+        "more such files",
+    )
 }
 
 /// A step for each of the first paths, and one that counts the others.
-fn listed(paths: &[PathBuf], step: impl Fn(Display<'_>) -> String, verb: &str, others: &str) -> Vec<String> {
+fn listed(
+    paths: &[PathBuf],
+    step: impl Fn(Display<'_>) -> String,
+    verb: &str,
+    others: &str,
+) -> Vec<String> {
     let (shown, further) = paths.split_at(paths.len().min(PATHS_SHOWN_MAX));
     let further = (!further.is_empty()).then(|| format!("{verb} {} {others}", further.len()));
-    shown.iter().map(|path| step(path.display())).chain(further).collect()
+    shown
+        .iter()
+        .map(|path| step(path.display()))
+        .chain(further)
+        .collect()
 }
 
 fn delete(dir: &Path, role: &str) -> Result<()> {
@@ -203,12 +273,22 @@ fn delete(dir: &Path, role: &str) -> Result<()> {
 
     let wal_dir = fs::read_link(dir.join(kontiki_admin::layout::WAL_LINK)).ok();
     // A mistyped --wal-dir is linked too, and has somebody else's files.
-    let is_log = |file: &PathBuf| file.file_name().and_then(OsStr::to_str).is_some_and(wal::is_log_file);
-    wal_dir.iter().flat_map(|dir| entries(dir)).filter(is_log).try_for_each(|file| erase::remove(&file))?;
+    let is_log = |file: &PathBuf| {
+        file.file_name()
+            .and_then(OsStr::to_str)
+            .is_some_and(wal::is_log_file)
+    };
+    wal_dir
+        .iter()
+        .flat_map(|dir| entries(dir))
+        .filter(is_log)
+        .try_for_each(|file| erase::remove(&file))?;
 
     let Contents { own, folders, .. } = Contents::of(dir, role);
     own.iter().try_for_each(|path| erase::remove(path))?;
-    folders.iter().for_each(|folder| remove_if_empty(Some(folder)));
+    folders
+        .iter()
+        .for_each(|folder| remove_if_empty(Some(folder)));
     remove_if_empty(Some(dir));
     Ok(())
 }
@@ -220,7 +300,11 @@ fn remove_if_empty(dir: Option<&Path>) {
 
 /// Without that of `fsck`, which belongs to the disk.
 fn entries(dir: &Path) -> Vec<PathBuf> {
-    let all = fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
+    let all = fs::read_dir(dir)
+        .into_iter()
+        .flatten()
+        .flatten()
+        .map(|entry| entry.path());
     let mut all = Vec::from_iter(all.filter(|path| !path.ends_with("lost+found")));
     all.sort();
     all
@@ -236,32 +320,51 @@ mod tests {
             fs::create_dir_all(file.parent().unwrap()).unwrap();
             fs::write(file, kontiki_admin::layout::SERVER).unwrap();
         }
-        Found::in_directory(dir.path()).map(|it| (it.root.is_some(), it.server.is_some(), it.agent.is_some()))
+        Found::in_directory(dir.path())
+            .map(|it| (it.root.is_some(), it.server.is_some(), it.agent.is_some()))
     }
 
     #[test]
     fn of_a_separate_log_directory_only_the_log_is_deleted() {
         let (server, outside) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-        let files =
-            ["0000000000000001.wal", "3.spare", "notes.tmp", "thesis.tex"].map(|name| outside.path().join(name));
+        let files = ["0000000000000001.wal", "3.spare", "notes.tmp", "thesis.tex"]
+            .map(|name| outside.path().join(name));
         files.iter().for_each(|file| fs::write(file, "").unwrap());
-        std::os::unix::fs::symlink(outside.path(), server.path().join(kontiki_admin::layout::WAL_LINK)).unwrap();
+        std::os::unix::fs::symlink(
+            outside.path(),
+            server.path().join(kontiki_admin::layout::WAL_LINK),
+        )
+        .unwrap();
         delete(server.path(), kontiki_admin::layout::SERVER).unwrap();
-        assert_eq!((entries(outside.path()), server.path().exists()), (files[2..].to_vec(), false));
+        assert_eq!(
+            (entries(outside.path()), server.path().exists()),
+            (files[2..].to_vec(), false)
+        );
     }
 
     #[test]
     fn a_backup_directory_stays_also_inside_the_data_directory() {
         let server = tempfile::tempdir().unwrap();
         let named = server.path().join("kept/backups");
-        for dir in [&named, &server.path().join("backups"), &server.path().join("member")] {
+        for dir in [
+            &named,
+            &server.path().join("backups"),
+            &server.path().join("member"),
+        ] {
             fs::create_dir_all(dir).unwrap();
         }
         let record = serde_json::json!({"backup_dir": named});
-        fs::write(server.path().join(kontiki_backup::RECORD), record.to_string()).unwrap();
+        fs::write(
+            server.path().join(kontiki_backup::RECORD),
+            record.to_string(),
+        )
+        .unwrap();
 
         delete(server.path(), kontiki_admin::layout::SERVER).unwrap();
-        assert_eq!((entries(server.path()), named.is_dir()), (vec![server.path().join("kept")], true));
+        assert_eq!(
+            (entries(server.path()), named.is_dir()),
+            (vec![server.path().join("kept")], true)
+        );
     }
 
     #[test]
@@ -279,10 +382,24 @@ mod tests {
                 kontiki_admin::layout::SERVER,
                 record,
                 &[],
-                &["backups/manual-b-20200101T000000Z.backup", "backups/mine", "member/notes"],
+                &[
+                    "backups/manual-b-20200101T000000Z.backup",
+                    "backups/mine",
+                    "member/notes",
+                ],
             ),
-            (kontiki_admin::layout::SERVER, r#"{"member": "a", "first_start_unix_s": 1700000000}"#, &[], &[OWN_BACKUP]),
-            (kontiki_admin::layout::SERVER, "damaged", &["format"], &[OWN_BACKUP, "kept/backups/1"]),
+            (
+                kontiki_admin::layout::SERVER,
+                r#"{"member": "a", "first_start_unix_s": 1700000000}"#,
+                &[],
+                &[OWN_BACKUP],
+            ),
+            (
+                kontiki_admin::layout::SERVER,
+                "damaged",
+                &["format"],
+                &[OWN_BACKUP, "kept/backups/1"],
+            ),
             (
                 kontiki_admin::layout::AGENT,
                 "",
@@ -298,16 +415,29 @@ mod tests {
             }
 
             delete(dir.path(), role).unwrap();
-            let left = Vec::from_iter(own.iter().chain(foreign).copied().filter(|file| dir.path().join(file).exists()));
+            let left = Vec::from_iter(
+                own.iter()
+                    .chain(foreign)
+                    .copied()
+                    .filter(|file| dir.path().join(file).exists()),
+            );
             assert_eq!(left, foreign);
         }
     }
 
     #[test]
     fn only_directories_of_kontiki_are_found() {
-        assert_eq!(found(&["server/format", "node-agent/agent.kubeconfig"]).unwrap(), (true, true, true));
+        assert_eq!(
+            found(&["server/format", "node-agent/agent.kubeconfig"]).unwrap(),
+            (true, true, true)
+        );
         assert_eq!(found(&["member/log/1"]).unwrap(), (false, true, false));
         assert_eq!(found(&[local::BEING_RESET]).unwrap(), (false, true, false));
-        assert!(found(&["server/main.go", "thesis.tex"]).unwrap_err().to_string().contains("is not a data directory"));
+        assert!(
+            found(&["server/main.go", "thesis.tex"])
+                .unwrap_err()
+                .to_string()
+                .contains("is not a data directory")
+        );
     }
 }

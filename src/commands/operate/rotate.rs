@@ -1,6 +1,7 @@
 //! `kontiki rotate`: starts the replacement of the cluster's keys, and shows its progress.
 //!
-//! The servers do the work, so nothing is lost when this command ends early. Run again, it finds the same rotation.
+//! The servers do the work, so nothing is lost when this command ends early. Run again, it finds
+//! the same rotation.
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -21,10 +22,12 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(15);
 #[derive(clap::Args, Clone, Debug)]
 #[group(skip)]
 pub struct Arguments {
-    /// The keys to replace [default: all]. `encryption-key` also turns the encryption of Secrets on.
+    /// The keys to replace [default: all]. `encryption-key` also turns the encryption of Secrets
+    /// on.
     #[arg(value_name = "KEY", value_parser = PossibleValuesParser::new(Target::ALL.map(Target::name)).map(target))]
     keys: Vec<Target>,
-    /// Retire old keys without waiting for nodes and pods. Those that still depend on one lose their access.
+    /// Retire old keys without waiting for nodes and pods. Those that still depend on one lose
+    /// their access.
     #[arg(long)]
     force: bool,
     #[command(flatten)]
@@ -34,7 +37,10 @@ pub struct Arguments {
 }
 
 fn target(name: String) -> Target {
-    Target::ALL.into_iter().find(|target| target.name() == name).expect("clap allows only these names")
+    Target::ALL
+        .into_iter()
+        .find(|target| target.name() == name)
+        .expect("clap allows only these names")
 }
 
 pub fn run(arguments: &Arguments) -> Result<()> {
@@ -46,20 +52,33 @@ impl Arguments {
         let mut wanted = Vec::from_iter(Target::ALL);
         wanted.retain(|target| self.keys.is_empty() || self.keys.contains(target));
         let storage = self.connect().await?;
-        let state = State::read(&storage).await.context("the cluster needs a quorum of its servers")?;
-        if let Some(record) = state.record.as_ref().filter(|record| record.phase != Phase::Check) {
-            println!("Following the unfinished rotation of {}.", names(&record.targets()));
+        let state = State::read(&storage)
+            .await
+            .context("the cluster needs a quorum of its servers")?;
+        if let Some(record) = state
+            .record
+            .as_ref()
+            .filter(|record| record.phase != Phase::Check)
+        {
+            println!(
+                "Following the unfinished rotation of {}.",
+                names(&record.targets())
+            );
             if self.force && !record.is_forced {
                 self.confirm.ask(FORCE)?;
             }
             self.follow(storage).await;
             wanted.retain(|target| !record.targets().contains(target));
             if !self.keys.is_empty() && !wanted.is_empty() {
-                bail!("it did not include {0}: run `kontiki rotate {0}` if you still want that", names(&wanted));
+                bail!(
+                    "it did not include {0}: run `kontiki rotate {0}` if you still want that",
+                    names(&wanted)
+                );
             }
             return Ok(());
         }
-        self.confirm.ask(&plan(&wanted, state.encrypts(), self.force))?;
+        self.confirm
+            .ask(&plan(&wanted, state.encrypts(), self.force))?;
         self.start(&storage, &wanted).await?;
         println!(
             "The servers go on by themselves if you interrupt this command. Run it again to see how far they are."
@@ -80,14 +99,24 @@ impl Arguments {
             let laggards = state.laggards();
             match &state.record {
                 Some(record) if record.phase != Phase::Check => {
-                    if self.keys.iter().any(|target| !record.targets().contains(target)) {
-                        bail!("a rotation of {} has just begun: try again after it", names(&record.targets()));
+                    if self
+                        .keys
+                        .iter()
+                        .any(|target| !record.targets().contains(target))
+                    {
+                        bail!(
+                            "a rotation of {} has just begun: try again after it",
+                            names(&record.targets())
+                        );
                     }
                     return Ok(());
                 }
                 Some(_) if laggards.is_empty() => {
                     let possible = self.possible(&state, wanted);
-                    let record = possible.as_ref().ok().and_then(|all| Record::new(all, Phase::Create, self.force));
+                    let record = possible
+                        .as_ref()
+                        .ok()
+                        .and_then(|all| Record::new(all, Phase::Create, self.force));
                     if state.set_record(storage, record.as_ref()).await? {
                         return possible.map(drop);
                     }
@@ -101,7 +130,11 @@ impl Arguments {
                     );
                 }
                 Some(_) => tokio::time::sleep(POLL_INTERVAL).await,
-                None => drop(state.set_record(storage, Record::new(wanted, Phase::Check, false).as_ref()).await?),
+                None => drop(
+                    state
+                        .set_record(storage, Record::new(wanted, Phase::Check, false).as_ref())
+                        .await?,
+                ),
             }
         }
     }
@@ -113,9 +146,16 @@ impl Arguments {
             let reason = |(id, name)| Some((name, state.reports.get(id)?.unmanaged.get(target)?));
             match state.members.iter().find_map(reason) {
                 Some((server, why)) if self.keys.is_empty() => {
-                    println!("{}", escaped(&format!("{target}: skipped because of the server {server}: {why}")));
+                    println!(
+                        "{}",
+                        escaped(&format!(
+                            "{target}: skipped because of the server {server}: {why}"
+                        ))
+                    );
                 }
-                Some((server, why)) => bail!("cannot rotate {target} because of the server {server}: {why}"),
+                Some((server, why)) => {
+                    bail!("cannot rotate {target} because of the server {server}: {why}")
+                }
                 None => possible.push(*target),
             }
         }
@@ -132,30 +172,51 @@ impl Arguments {
                 Err(_) => {
                     // The files may name a new CA by now.
                     storage = self.connect().await.unwrap_or(storage);
-                    (String::new(), "waiting for the server on this machine".to_owned())
+                    (
+                        String::new(),
+                        "waiting for the server on this machine".to_owned(),
+                    )
                 }
             };
-            let next = if shown.starts_with(&step) { line } else { step.clone() };
+            let next = if shown.starts_with(&step) {
+                line
+            } else {
+                step.clone()
+            };
             if next != shown && (next == step || shown_at.elapsed() > REPEAT_INTERVAL) {
                 println!("{}", escaped(&next));
                 (shown, shown_at) = (next, Instant::now());
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
-        let end_s = State::read(&storage).await.ok().and_then(|state| state.token_key_end_s);
-        let left =
-            end_s.and_then(|end_s| (UNIX_EPOCH + Duration::from_secs(end_s)).duration_since(SystemTime::now()).ok());
+        let end_s = State::read(&storage)
+            .await
+            .ok()
+            .and_then(|state| state.token_key_end_s);
+        let left = end_s.and_then(|end_s| {
+            (UNIX_EPOCH + Duration::from_secs(end_s))
+                .duration_since(SystemTime::now())
+                .ok()
+        });
         if let Some(left) = left {
             let minutes = left.as_secs().div_ceil(60);
             println!("Old tokens stay valid for {minutes} minutes, while pods renew theirs.");
         }
-        println!("Done. Earlier backups have the old keys: save a new one with `kontiki backup save`.");
+        println!(
+            "Done. Earlier backups have the old keys: save a new one with `kontiki backup save`."
+        );
     }
 
     async fn progress(&self, storage: &Storage) -> Result<Option<Record>> {
         let state = State::read(storage).await?;
-        let record = state.record.clone().filter(|record| record.phase != Phase::Check);
-        if let Some(mut record) = record.clone().filter(|record| self.force && !record.is_forced) {
+        let record = state
+            .record
+            .clone()
+            .filter(|record| record.phase != Phase::Check);
+        if let Some(mut record) = record
+            .clone()
+            .filter(|record| self.force && !record.is_forced)
+        {
             record.is_forced = true;
             state.set_record(storage, Some(&record)).await?;
         }
@@ -168,7 +229,9 @@ const FORCE: &str = "With --force, nodes that have not renewed their certificate
 
 fn plan(targets: &[Target], encrypts: bool, is_forced: bool) -> String {
     let effect = |target: &Target| match target {
-        Target::StoreCa => "replaces the store's CA. Copies of its client certificate on other machines stop working.",
+        Target::StoreCa => {
+            "replaces the store's CA. Copies of its client certificate on other machines stop working."
+        }
         Target::EncryptionKey if encrypts => {
             "encrypts all Secrets with a new key, and deletes the old key and the store's history. Only backups keep \
              the old key, so Secrets in earlier plain snapshots become unreadable."
@@ -186,7 +249,9 @@ fn plan(targets: &[Target], encrypts: bool, is_forced: bool) -> String {
              pods have renewed theirs, usually within an hour."
         }
     };
-    let lines = targets.iter().map(|target| format!("{target}: {}", effect(target)));
+    let lines = targets
+        .iter()
+        .map(|target| format!("{target}: {}", effect(target)));
     Vec::from_iter(lines.chain(is_forced.then(|| FORCE.to_owned()))).join("\n")
 }
 

@@ -1,4 +1,5 @@
-//! `kontiki snapshot`: saves a snapshot of a running member, inspects it, and restores it to a new cluster.
+//! `kontiki snapshot`: saves a snapshot of a running member, inspects it, and restores it to a new
+//! cluster.
 //!
 //! Snapshots are interchangeable with etcd's, and the flags are those of `etcdctl` and `etcdutl`.
 
@@ -39,14 +40,19 @@ enum Command {
     Save(Save),
     /// Verify a snapshot and show its revision, key count and size.
     Status(StatusOf),
-    /// Create a member's data directory from a snapshot. Use the same snapshot for all members of the new cluster.
+    /// Create a member's data directory from a snapshot. Use the same snapshot for all members of
+    /// the new cluster.
     Restore(RestoreTo),
 }
 
 #[derive(clap::Args, Clone, Debug)]
 struct Save {
     /// Client URL of the member.
-    #[arg(long, env = "ETCDCTL_ENDPOINTS", default_value = "http://127.0.0.1:2379")]
+    #[arg(
+        long,
+        env = "ETCDCTL_ENDPOINTS",
+        default_value = "http://127.0.0.1:2379"
+    )]
     endpoints: String,
     #[command(flatten)]
     access: Access,
@@ -72,7 +78,8 @@ enum Format {
 
 #[derive(clap::Args, Clone, Debug)]
 struct RestoreTo {
-    /// A snapshot, or with --skip-hash-check `member/snap/db` of an etcd that was shut down cleanly.
+    /// A snapshot, or with --skip-hash-check `member/snap/db` of an etcd that was shut down
+    /// cleanly.
     file: PathBuf,
     /// Directory to create; must not exist or be empty [default: NAME.etcd].
     #[arg(long)]
@@ -98,7 +105,8 @@ struct RestoreTo {
     /// Revisions to skip, so that clients never see the revision decrease.
     #[arg(long, default_value_t = 0)]
     bump_revision: u32,
-    /// Mark all skipped revisions as compacted, so that watchers notice the restore; required with --bump-revision.
+    /// Mark all skipped revisions as compacted, so that watchers notice the restore; required with
+    /// --bump-revision.
     #[arg(long)]
     mark_compacted: bool,
 }
@@ -112,8 +120,15 @@ pub fn run(arguments: &Arguments) -> Result<()> {
 }
 
 async fn save(arguments: &Save) -> Result<()> {
-    let Save { endpoints, access, file } = arguments;
-    ensure!(!endpoints.contains(','), "snapshot must be requested to one selected node, not multiple {endpoints}");
+    let Save {
+        endpoints,
+        access,
+        file,
+    } = arguments;
+    ensure!(
+        !endpoints.contains(','),
+        "snapshot must be requested to one selected node, not multiple {endpoints}"
+    );
     let connection = access.connect(endpoints).await?;
     kontiki_admin::local::ensure_replaceable(file)?;
     let mut part = file.clone().into_os_string();
@@ -125,15 +140,26 @@ async fn save(arguments: &Save) -> Result<()> {
         let _ = fs::remove_file(&part);
     }
     let version = saved?;
-    fs::rename(&part, file).with_context(|| format!("could not rename {} to {}", part.display(), file.display()))?;
-    let parent = file.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    File::open(parent).and_then(|dir| dir.sync_all()).with_context(|| format!("cannot sync {}", parent.display()))?;
+    fs::rename(&part, file)
+        .with_context(|| format!("could not rename {} to {}", part.display(), file.display()))?;
+    let parent = file
+        .parent()
+        .filter(|parent| !parent.as_os_str().is_empty())
+        .unwrap_or(Path::new("."));
+    File::open(parent)
+        .and_then(|dir| dir.sync_all())
+        .with_context(|| format!("cannot sync {}", parent.display()))?;
     println!("Snapshot saved at {}", file.display());
     if !version.is_empty() {
         println!("Server version {version}");
     }
-    let keys = tokio::time::timeout(KEYS_TIMEOUT, async { rotation::State::read(&Storage::over(connection)).await });
-    if keys.await.is_ok_and(|keys| keys.is_ok_and(|keys| keys.encrypts())) {
+    let keys = tokio::time::timeout(KEYS_TIMEOUT, async {
+        rotation::State::read(&Storage::over(connection)).await
+    });
+    if keys
+        .await
+        .is_ok_and(|keys| keys.is_ok_and(|keys| keys.encrypts()))
+    {
         eprintln!(
             "kontiki: warning: the snapshot lacks the key of its Secrets: keep the server's pki/encryption.yaml \
              with it, or use `kontiki backup save`"
@@ -144,18 +170,40 @@ async fn save(arguments: &Save) -> Result<()> {
 
 /// Downloads, syncs and verifies a snapshot. Returns the server's version.
 async fn fetch(mut client: MaintenanceClient<Connection>, part: &Path) -> Result<String> {
-    let mut file = File::options().write(true).create(true).truncate(true).mode(0o600).open(part);
-    let file = file.as_mut().map_err(|error| anyhow::anyhow!("could not open {}: {error}", part.display()))?;
-    let mut stream = client.snapshot(pb::SnapshotRequest {}).await.context("cannot fetch a snapshot")?.into_inner();
-    let mut progress = Progress { last_shown: Instant::now(), terminal: std::io::stderr().is_terminal() };
+    let mut file = File::options()
+        .write(true)
+        .create(true)
+        .truncate(true)
+        .mode(0o600)
+        .open(part);
+    let file = file
+        .as_mut()
+        .map_err(|error| anyhow::anyhow!("could not open {}: {error}", part.display()))?;
+    let mut stream = client
+        .snapshot(pb::SnapshotRequest {})
+        .await
+        .context("cannot fetch a snapshot")?
+        .into_inner();
+    let mut progress = Progress {
+        last_shown: Instant::now(),
+        terminal: std::io::stderr().is_terminal(),
+    };
     let (mut size, mut version) = (0, String::new());
-    while let Some(message) = stream.message().await.context("the snapshot was interrupted")? {
-        file.write_all(&message.blob).with_context(|| format!("could not write {}", part.display()))?;
+    while let Some(message) = stream
+        .message()
+        .await
+        .context("the snapshot was interrupted")?
+    {
+        file.write_all(&message.blob)
+            .with_context(|| format!("could not write {}", part.display()))?;
         size += message.blob.len() as u64;
         version = message.version;
         progress.show(size, size + message.remaining_bytes);
     }
-    ensure!(trailer::is_present(size), "sha256 checksum not found [bytes: {size}]");
+    ensure!(
+        trailer::is_present(size),
+        "sha256 checksum not found [bytes: {size}]"
+    );
     file.sync_all().context("could not fsync snapshot")?;
     trailer::verify(&File::open(part)?).context("the snapshot was corrupted in transit")?;
     Ok(version)
@@ -180,7 +228,11 @@ impl Progress {
 
 fn refuse_backup(path: &Path) -> Result<()> {
     let is_backup = File::open(path).is_ok_and(|file| kontiki_backup::is_backup(&file));
-    ensure!(!is_backup, "{} is a backup, not a snapshot: use `kontiki backup`", path.display());
+    ensure!(
+        !is_backup,
+        "{} is a backup, not a snapshot: use `kontiki backup`",
+        path.display()
+    );
     Ok(())
 }
 
@@ -204,16 +256,31 @@ fn text(status: &Status, format: Format) -> Result<String> {
     Ok(match format {
         Format::Simple => row.join(", "),
         Format::Json => serde_json::to_string(status)?,
-        Format::Table => table(["HASH", "REVISION", "TOTAL KEYS", "TOTAL SIZE", "VERSION"], &row),
+        Format::Table => table(
+            ["HASH", "REVISION", "TOTAL KEYS", "TOTAL SIZE", "VERSION"],
+            &row,
+        ),
     })
 }
 
 /// Formatted as by `etcdutl` 3.6.
 fn table(head: [&str; 5], row: &[String; 5]) -> String {
     let widths = [0, 1, 2, 3, 4].map(|i| head[i].len().max(row[i].len()));
-    let rule: String = widths.iter().map(|width| format!("+{}", "-".repeat(width + 2))).collect::<String>() + "+";
-    let head: String = head.iter().zip(widths).map(|(cell, width)| format!("| {cell:^width$} ")).collect();
-    let row: String = row.iter().zip(widths).map(|(cell, width)| format!("| {cell:>width$} ")).collect();
+    let rule: String = widths
+        .iter()
+        .map(|width| format!("+{}", "-".repeat(width + 2)))
+        .collect::<String>()
+        + "+";
+    let head: String = head
+        .iter()
+        .zip(widths)
+        .map(|(cell, width)| format!("| {cell:^width$} "))
+        .collect();
+    let row: String = row
+        .iter()
+        .zip(widths)
+        .map(|(cell, width)| format!("| {cell:>width$} "))
+        .collect();
     format!("{rule}\n{head}|\n{rule}\n{row}|\n{rule}")
 }
 
@@ -222,7 +289,10 @@ fn restore_to(arguments: &RestoreTo) -> Result<()> {
     if arguments.mark_compacted != (arguments.bump_revision > 0) {
         bail!("--mark-compacted required if --bump-revision > 0");
     }
-    let data_dir = arguments.data_dir.clone().unwrap_or_else(|| PathBuf::from(format!("{}.etcd", arguments.name)));
+    let data_dir = arguments
+        .data_dir
+        .clone()
+        .unwrap_or_else(|| PathBuf::from(format!("{}.etcd", arguments.name)));
     let Restored { imported, place } = restore(&Restore {
         snapshot: arguments.file.clone(),
         data_dir: data_dir.clone(),
@@ -251,7 +321,12 @@ fn restore_to(arguments: &RestoreTo) -> Result<()> {
 
 /// The members of the new cluster.
 fn members_of(arguments: &RestoreTo) -> Result<Vec<Peer>> {
-    let RestoreTo { name, initial_cluster, initial_advertise_peer_urls, .. } = arguments;
+    let RestoreTo {
+        name,
+        initial_cluster,
+        initial_advertise_peer_urls,
+        ..
+    } = arguments;
     let advertised = Url::parse_list(initial_advertise_peer_urls)
         .map_err(|error| anyhow::anyhow!("--initial-advertise-peer-urls: {error}"))?;
     Ok(identity::initial_peers(name, &advertised, initial_cluster)?)
@@ -264,15 +339,27 @@ mod tests {
     #[test]
     fn sizes_are_formatted_as_by_etcdutl() {
         let sizes = [9, 999, 1000, 20_480, 1_048_576, 82_854_982].map(size);
-        assert_eq!(sizes, ["9 B", "999 B", "1.0 kB", "20 kB", "1.0 MB", "83 MB"]);
+        assert_eq!(
+            sizes,
+            ["9 B", "999 B", "1.0 kB", "20 kB", "1.0 MB", "83 MB"]
+        );
     }
 
     #[test]
     fn status_is_formatted_as_by_etcdutl() {
-        let status =
-            Status { hash: 0xae6b_9c0c, revision: 4, total_key: 3, total_size: 20_480, version: "3.6.0".into() };
-        assert_eq!(text(&status, Format::Simple).unwrap(), "ae6b9c0c, 4, 3, 20 kB, 3.6.0");
-        let json = r#"{"hash":2926287884,"revision":4,"totalKey":3,"totalSize":20480,"version":"3.6.0"}"#;
+        let status = Status {
+            hash: 0xae6b_9c0c,
+            revision: 4,
+            total_key: 3,
+            total_size: 20_480,
+            version: "3.6.0".into(),
+        };
+        assert_eq!(
+            text(&status, Format::Simple).unwrap(),
+            "ae6b9c0c, 4, 3, 20 kB, 3.6.0"
+        );
+        let json =
+            r#"{"hash":2926287884,"revision":4,"totalKey":3,"totalSize":20480,"version":"3.6.0"}"#;
         assert_eq!(text(&status, Format::Json).unwrap(), json);
         let table = "\
 +----------+----------+------------+------------+---------+

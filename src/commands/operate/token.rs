@@ -1,5 +1,5 @@
-//! `kontiki token`: manages the tokens with which machines join. They are Kubernetes bootstrap tokens, stored through
-//! the API.
+//! `kontiki token`: manages the tokens with which machines join. They are Kubernetes bootstrap
+//! tokens, stored through the API.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -33,8 +33,8 @@ pub struct Arguments {
 enum Command {
     /// Create a token and print the command that joins a machine with it.
     Create {
-        /// What may join with the token: `agent` for node agents; `server` for servers as well, which receive the
-        /// cluster's keys.
+        /// What may join with the token: `agent` for node agents; `server` for servers as well,
+        /// which receive the cluster's keys.
         #[arg(long, default_value = "agent", value_parser = ["agent", "server"])]
         role: String,
         /// Lifetime of the token, such as 90m or 24h; 0 means that it never expires.
@@ -59,15 +59,26 @@ pub fn run(arguments: &Arguments) -> Result<()> {
         let config = kubeconfig::load(arguments.kubeconfig.as_deref()).await?;
         let client = kube::Client::try_from(config.clone()).context("invalid kubeconfig")?;
         match &arguments.command {
-            Command::Create { role, ttl, description } => {
-                let role = if role == "server" { Role::Server } else { Role::Agent };
+            Command::Create {
+                role,
+                ttl,
+                description,
+            } => {
+                let role = if role == "server" {
+                    Role::Server
+                } else {
+                    Role::Agent
+                };
                 let ttl = Some(*ttl).filter(|ttl| !ttl.is_zero());
                 let token = issue(&client, authority(&config)?, role, ttl, description).await?;
                 let url = match named_url(&config.cluster_url) {
                     Some(url) => url,
                     None => server(&client, is_here(&config.cluster_url)).await?,
                 };
-                println!("{}", command(&url, &token, role, kontiki_admin::layout::up_runs_here()));
+                println!(
+                    "{}",
+                    command(&url, &token, role, kontiki_admin::layout::up_runs_here())
+                );
             }
             Command::List => print!("{}", table(&kept(&client).await?, Timestamp::now())),
             Command::Delete { id } => {
@@ -83,7 +94,9 @@ pub fn run(arguments: &Arguments) -> Result<()> {
 /// The fingerprint of the CA that a kubeconfig trusts.
 pub fn authority(config: &kube::Config) -> Result<Fingerprint> {
     let authority = config.root_cert.as_ref().and_then(|chain| chain.first());
-    Ok(fingerprint(authority.context("the kubeconfig has no CA certificate")?))
+    Ok(fingerprint(
+        authority.context("the kubeconfig has no CA certificate")?,
+    ))
 }
 
 /// Creates a token and its Secret. Retries while a new cluster starts.
@@ -95,15 +108,23 @@ pub async fn issue(
     description: &str,
 ) -> Result<JoinToken> {
     let token = JoinToken::create(authority, &mut rand::rng());
-    let expires = ttl.map(SignedDuration::try_from).transpose().context("--ttl")?;
-    let expires = expires.map(|ttl| Timestamp::now().checked_add(ttl)).transpose().context("--ttl")?;
+    let expires = ttl
+        .map(SignedDuration::try_from)
+        .transpose()
+        .context("--ttl")?;
+    let expires = expires
+        .map(|ttl| Timestamp::now().checked_add(ttl))
+        .transpose()
+        .context("--ttl")?;
     let secret: Secret = serde_json::from_value(token.object(role, expires, description))?;
     let secrets = Api::<Secret>::namespaced(client.clone(), NAMESPACE);
     let begun = std::time::Instant::now();
     loop {
         match secrets.create(&PostParams::default(), &secret).await {
             Ok(_) => return Ok(token),
-            Err(kube::Error::Api(status)) if matches!(status.code, 404 | 503) && begun.elapsed() < RETRY_TIMEOUT => {
+            Err(kube::Error::Api(status))
+                if matches!(status.code, 404 | 503) && begun.elapsed() < RETRY_TIMEOUT =>
+            {
                 tokio::time::sleep(RETRY_INTERVAL).await;
             }
             Err(error) => return Err(error).context("cannot store the token"),
@@ -130,16 +151,21 @@ fn named_url(url: &http::Uri) -> Option<String> {
 
 /// The URL of an API server for other machines. Retries while a new cluster starts.
 ///
-/// Lost servers stay listed for a while, as after a restore. So one on this machine is preferred, and gets time to
-/// register.
+/// Lost servers stay listed for a while, as after a restore. So one on this machine is preferred,
+/// and gets time to register.
 async fn server(client: &kube::Client, runs_here: bool) -> Result<String> {
     const REGISTRATION_TIME: Duration = Duration::from_secs(3);
     let begun = std::time::Instant::now();
     let all = Api::<Endpoints>::namespaced(client.clone(), "default");
     loop {
         let takes_any = !runs_here || begun.elapsed() > REGISTRATION_TIME;
-        let url = all.get_opt("kubernetes").await?.as_ref().and_then(first_url);
-        if let Some(url) = url.filter(|url| takes_any || url.parse().is_ok_and(|url| is_here(&url))) {
+        let url = all
+            .get_opt("kubernetes")
+            .await?
+            .as_ref()
+            .and_then(first_url);
+        if let Some(url) = url.filter(|url| takes_any || url.parse().is_ok_and(|url| is_here(&url)))
+        {
             return Ok(url);
         }
         if begun.elapsed() > RETRY_TIMEOUT {
@@ -150,32 +176,57 @@ async fn server(client: &kube::Client, runs_here: bool) -> Result<String> {
 }
 
 fn is_here(url: &http::Uri) -> bool {
-    let address = url.host().and_then(|host| host.trim_matches(['[', ']']).parse::<std::net::IpAddr>().ok());
+    let address = url.host().and_then(|host| {
+        host.trim_matches(['[', ']'])
+            .parse::<std::net::IpAddr>()
+            .ok()
+    });
     address.is_some_and(|address| address.is_loopback() || kontiki_admin::machine::is_own(address))
 }
 
 fn first_url(endpoints: &Endpoints) -> Option<String> {
     endpoints.subsets.iter().flatten().find_map(|subset| {
         let is_foreign = |ip: &&String| !ip.parse().is_ok_and(kontiki_admin::machine::is_own);
-        let ip = subset.addresses.iter().flatten().map(|address| &address.ip).min_by_key(is_foreign)?;
+        let ip = subset
+            .addresses
+            .iter()
+            .flatten()
+            .map(|address| &address.ip)
+            .min_by_key(is_foreign)?;
         let port = subset.ports.as_ref()?.first()?.port;
-        let host = if ip.contains(':') { format!("[{ip}]") } else { ip.clone() };
+        let host = if ip.contains(':') {
+            format!("[{ip}]")
+        } else {
+            ip.clone()
+        };
         Some(format!("https://{host}:{port}"))
     })
 }
 
 async fn kept(client: &kube::Client) -> Result<Vec<StoredToken>> {
     let tokens = ListParams::default().fields(&format!("type={SECRET_TYPE}"));
-    let secrets = Api::<Secret>::namespaced(client.clone(), NAMESPACE).list(&tokens).await?;
-    let objects = secrets.items.iter().filter_map(|secret| serde_json::to_value(secret).ok());
-    Ok(objects.filter_map(|object| StoredToken::read(&object)).collect())
+    let secrets = Api::<Secret>::namespaced(client.clone(), NAMESPACE)
+        .list(&tokens)
+        .await?;
+    let objects = secrets
+        .items
+        .iter()
+        .filter_map(|secret| serde_json::to_value(secret).ok());
+    Ok(objects
+        .filter_map(|object| StoredToken::read(&object))
+        .collect())
 }
 
 async fn revoke(client: &kube::Client, id: &str) -> Result<()> {
     // Accepts a whole token as well as its ID.
-    let id = id.parse::<JoinToken>().map_or_else(|_| id.to_owned(), |token| token.id);
+    let id = id
+        .parse::<JoinToken>()
+        .map_or_else(|_| id.to_owned(), |token| token.id);
     let secrets = Api::<Secret>::namespaced(client.clone(), NAMESPACE);
-    match secrets.delete(&object_name(&id), &DeleteParams::default()).await {
+    match secrets
+        .delete(&object_name(&id), &DeleteParams::default())
+        .await
+    {
         Ok(_) => println!("deleted {id}"),
         Err(kube::Error::Api(status)) if status.code == 404 => bail!("no token {id}"),
         Err(error) => return Err(error.into()),
@@ -190,9 +241,17 @@ fn table(tokens: &[StoredToken], now: Timestamp) -> String {
             Some(_) if token.has_expired(now) => "expired".to_owned(),
             Some(at) => at.strftime("%Y-%m-%dT%H:%M:%SZ").to_string(),
         };
-        [token.id.clone(), token.role.to_string(), expires, token.description.clone()]
+        [
+            token.id.clone(),
+            token.role.to_string(),
+            expires,
+            token.description.clone(),
+        ]
     };
-    titled_table(["ID", "ROLE", "EXPIRES", "DESCRIPTION"], tokens.iter().map(row))
+    titled_table(
+        ["ID", "ROLE", "EXPIRES", "DESCRIPTION"],
+        tokens.iter().map(row),
+    )
 }
 
 #[cfg(test)]
@@ -202,8 +261,12 @@ mod tests {
     #[test]
     fn tokens_are_listed_with_role_expiry_and_description() {
         let at = |text: &str| Some(text.parse().unwrap());
-        let token =
-            |id: &str, role, expires| StoredToken { id: id.into(), role, expires, description: "rack 7".into() };
+        let token = |id: &str, role, expires| StoredToken {
+            id: id.into(),
+            role,
+            expires,
+            description: "rack 7".into(),
+        };
         let tokens = [
             token("aaaaaa", Role::Agent, None),
             token("bbbbbb", Role::Server, at("2026-01-02T00:00:00Z")),

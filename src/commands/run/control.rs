@@ -34,8 +34,8 @@ pub const FORMAT_1_KEYS: &str = "control/pki";
 #[derive(clap::Args, Clone, Debug)]
 #[group(skip)]
 pub struct Settings {
-    /// Listen address of the Kubernetes API (HTTPS) [default: port 6443, on all addresses for a server, else on
-    /// 127.0.0.1].
+    /// Listen address of the Kubernetes API (HTTPS) [default: port 6443, on all addresses for a
+    /// server, else on 127.0.0.1].
     #[arg(long)]
     pub api_listen: Option<SocketAddr>,
     /// Also listen here, and advertise this address, where pods cannot reach --api-listen.
@@ -44,27 +44,29 @@ pub struct Settings {
     /// Comma-separated addresses at which clients reach this API server [default: --api-listen].
     #[arg(long, value_delimiter = ',')]
     pub api_advertise: Vec<SocketAddr>,
-    /// Write an administrator's kubeconfig to this file once the API is up [default for a server: admin.kubeconfig in
-    /// --data-dir].
+    /// Write an administrator's kubeconfig to this file once the API is up [default for a server:
+    /// admin.kubeconfig in --data-dir].
     #[arg(long)]
     pub kubeconfig: Option<PathBuf>,
-    /// File with the OpenID Connect providers whose tokens are accepted: an AuthenticationConfiguration, as for
-    /// kube-apiserver.
+    /// File with the OpenID Connect providers whose tokens are accepted: an
+    /// AuthenticationConfiguration, as for kube-apiserver.
     #[arg(long, value_name = "FILE", value_parser = file(provider::read))]
     pub authentication_config: Option<List<Provider>>,
     #[command(flatten)]
     token_webhook: token_webhook::Settings,
-    /// File with webhooks that authorize requests before or after RBAC: an AuthorizationConfiguration, as for
-    /// kube-apiserver.
+    /// File with webhooks that authorize requests before or after RBAC: an
+    /// AuthorizationConfiguration, as for kube-apiserver.
     #[arg(long, value_name = "FILE", value_parser = file(chain::read))]
     pub authorization_config: Option<List<Authorizer>>,
-    /// File with the defaults and exemptions of PodSecurity: an AdmissionConfiguration, as for kube-apiserver.
+    /// File with the defaults and exemptions of PodSecurity: an AdmissionConfiguration, as for
+    /// kube-apiserver.
     #[arg(long, value_name = "FILE", value_parser = admission_configuration)]
     pub admission_control_config_file: Option<AdmissionConfiguration>,
     #[command(flatten)]
     audit: audit::Settings,
-    /// File with your own keys for encryption at rest: an EncryptionConfiguration, as for kube-apiserver. Give all
-    /// servers the same [default: a server encrypts the Secrets of a new cluster with a key in --data-dir].
+    /// File with your own keys for encryption at rest: an EncryptionConfiguration, as for
+    /// kube-apiserver. Give all servers the same [default: a server encrypts the Secrets of a new
+    /// cluster with a key in --data-dir].
     #[arg(long, value_name = "FILE", value_parser = encryption_configuration)]
     pub encryption_provider_config: Option<encryption::Configuration>,
     /// File with scheduler profiles: a KubeSchedulerConfiguration. Give all servers the same.
@@ -91,7 +93,9 @@ fn file<T>(parse: fn(&str) -> Result<T, String>) -> impl Fn(&str) -> Result<T, S
 /// Paths in the file are relative to its directory.
 fn admission_configuration(path: &str) -> Result<AdmissionConfiguration, String> {
     let directory = Path::new(path).parent().unwrap_or(Path::new(""));
-    AdmissionConfiguration::read(&read_text(Path::new(path))?, |other| read_text(&directory.join(other)))
+    AdmissionConfiguration::read(&read_text(Path::new(path))?, |other| {
+        read_text(&directory.join(other))
+    })
 }
 
 #[derive(clap::Args, Clone, Debug)]
@@ -121,7 +125,8 @@ pub struct Arguments {
 
 impl Settings {
     pub fn certificate_lifetime(&self) -> Duration {
-        self.certificate_lifetime.map_or(CERTIFICATE_LIFETIME, Duration::from_secs)
+        self.certificate_lifetime
+            .map_or(CERTIFICATE_LIFETIME, Duration::from_secs)
     }
 
     /// `listen` applies when `--api-listen` is not given.
@@ -130,10 +135,18 @@ impl Settings {
         config.listen_for_pods = self.api_listen_for_pods;
         config.advertise.clone_from(&self.api_advertise);
         config.providers = self.authentication_config.clone().unwrap_or_default();
-        config.encryption.clone_from(&self.encryption_provider_config);
+        config
+            .encryption
+            .clone_from(&self.encryption_provider_config);
         config.token_webhook = self.token_webhook.webhook();
-        config.admission = self.admission_control_config_file.clone().unwrap_or_default();
-        config.authorizers = self.authorization_config.clone().unwrap_or_else(chain::built_in);
+        config.admission = self
+            .admission_control_config_file
+            .clone()
+            .unwrap_or_default();
+        config.authorizers = self
+            .authorization_config
+            .clone()
+            .unwrap_or_else(chain::built_in);
         config.certificate_lifetime = self.certificate_lifetime();
         config.controllers.scheduler_profiles = self.scheduler_config.clone().unwrap_or_default();
         config
@@ -152,8 +165,12 @@ impl Settings {
         let check = |flags: &Flags| shared::apply(flags, &mut config.clone());
         let given = self.shared.flags();
         let adopting = cluster_settings::adopt(&storage, &given, &server, check);
-        let Some(flags) = shutdown.run_until_cancelled(adopting).await else { return Ok(None) };
-        flags.and_then(|flags| shared::apply(&flags, &mut config)).map_err(anyhow::Error::msg)?;
+        let Some(flags) = shutdown.run_until_cancelled(adopting).await else {
+            return Ok(None);
+        };
+        flags
+            .and_then(|flags| shared::apply(&flags, &mut config))
+            .map_err(anyhow::Error::msg)?;
         tokio::select! {
             running = ControlPlane::start(config, storage, leads) => Ok(Some(running.context("cannot start the control plane")?)),
             () = shutdown.cancelled() => Ok(None),
@@ -163,11 +180,20 @@ impl Settings {
 
 /// Writes the administrator's kubeconfig, and returns when its certificate is due for renewal.
 pub fn write_kubeconfig(control: &Running, path: &Path) -> Result<SystemTime> {
-    let identity = control.issue_own_admin().context("cannot issue the administrator's certificate")?;
+    let identity = control
+        .issue_own_admin()
+        .context("cannot issue the administrator's certificate")?;
     // `local` relies on this order.
-    let shared = control.api_address().map(|address| format!("https://{address}"));
+    let shared = control
+        .api_address()
+        .map(|address| format!("https://{address}"));
     let servers = Vec::from_iter(shared.into_iter().chain([control.url()]));
-    let text = pki::kubeconfig(control.pki().ca_pem(), "kubernetes-admin", &identity, &servers);
+    let text = pki::kubeconfig(
+        control.pki().ca_pem(),
+        "kubernetes-admin",
+        &identity,
+        &servers,
+    );
     pki::write_private(path, &text)?;
     Ok(pki::renewal_time(&identity.cert_pem)?)
 }
@@ -180,7 +206,9 @@ pub async fn keep_kubeconfig(control: &Running, path: &Path, mut due: SystemTime
         due = SystemTime::UNIX_EPOCH;
     }
     loop {
-        let renewing = machine::keep_renewed("the administrator's kubeconfig", due, || write_kubeconfig(control, path));
+        let renewing = machine::keep_renewed("the administrator's kubeconfig", due, || {
+            write_kubeconfig(control, path)
+        });
         tokio::select! {
             () = renewing => return,
             Ok(()) = authorities.changed() => due = SystemTime::UNIX_EPOCH,
@@ -188,8 +216,13 @@ pub async fn keep_kubeconfig(control: &Running, path: &Path, mut due: SystemTime
     }
 }
 
-/// Runs `chores` beside the control plane until `shutdown`, and stops it. Fails if one of its tasks ends first.
-pub async fn serve(control: &Running, shutdown: &CancellationToken, chores: impl Future) -> Result<()> {
+/// Runs `chores` beside the control plane until `shutdown`, and stops it. Fails if one of its tasks
+/// ends first.
+pub async fn serve(
+    control: &Running,
+    shutdown: &CancellationToken,
+    chores: impl Future,
+) -> Result<()> {
     let served = tokio::select! {
         biased;
         () = shutdown.cancelled() => Ok(()),
@@ -206,21 +239,43 @@ pub fn run(arguments: &Arguments) -> Result<()> {
     if arguments.settings.encryption_provider_config.is_some() {
         kontiki_data_dir::format::set(&arguments.data_dir, encryption::FORMAT)?;
     }
-    pki::adopt_keys(&arguments.data_dir.join(FORMAT_1_KEYS), &arguments.data_dir.join("pki"))?;
+    pki::adopt_keys(
+        &arguments.data_dir.join(FORMAT_1_KEYS),
+        &arguments.data_dir.join("pki"),
+    )?;
     if arguments.settings.end_with_parent {
         signals::end_with_parent()?;
     }
-    let runtime =
-        tokio::runtime::Builder::new_multi_thread().enable_all().build().context("cannot start the async runtime")?;
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .enable_all()
+        .build()
+        .context("cannot start the async runtime")?;
     runtime.block_on(async {
         let shutdown = signals::shutdown()?;
-        let endpoints: Vec<String> = arguments.etcd_servers.split(',').map(|url| url.trim().to_owned()).collect();
-        let tls = etcd::tls(&arguments.etcd_cafile, &arguments.etcd_certfile, &arguments.etcd_keyfile)?;
+        let endpoints: Vec<String> = arguments
+            .etcd_servers
+            .split(',')
+            .map(|url| url.trim().to_owned())
+            .collect();
+        let tls = etcd::tls(
+            &arguments.etcd_cafile,
+            &arguments.etcd_certfile,
+            &arguments.etcd_keyfile,
+        )?;
         let storage = Storage::connect_with(&endpoints, Some(&tls)).context("--etcd-servers")?;
-        // This process cannot tell whether others run controllers on the same store; conditional writes keep that safe.
+        // This process cannot tell whether others run controllers on the same store; conditional
+        // writes keep that safe.
         let (_always, leads) = watch::channel(true);
-        let config = arguments.settings.config((Ipv4Addr::LOCALHOST, API_PORT).into(), &arguments.data_dir);
-        let Some(running) = arguments.settings.start(config, storage, leads, &shutdown).await? else { return Ok(()) };
+        let config = arguments
+            .settings
+            .config((Ipv4Addr::LOCALHOST, API_PORT).into(), &arguments.data_dir);
+        let Some(running) = arguments
+            .settings
+            .start(config, storage, leads, &shutdown)
+            .await?
+        else {
+            return Ok(());
+        };
         match &arguments.settings.kubeconfig {
             Some(path) => {
                 let due = write_kubeconfig(&running, path)?;

@@ -1,8 +1,8 @@
 //! `kontiki dev`: a whole cluster as child processes on this machine, removed on Ctrl-C.
 //!
-//! Servers and agents are ordinary `kontiki server` and `kontiki node-agent` processes with their own directories,
-//! ports and bridges, so that any of them can be killed to see what happens. The kubeconfig leads through a proxy in
-//! this process, so kubectl keeps working.
+//! Servers and agents are ordinary `kontiki server` and `kontiki node-agent` processes with their
+//! own directories, ports and bridges, so that any of them can be killed to see what happens. The
+//! kubeconfig leads through a proxy in this process, so kubectl keeps working.
 
 mod address;
 mod child;
@@ -41,20 +41,23 @@ pub struct Arguments {
     /// Number of node agents.
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u16).range(0..=8))]
     pub agents: u16,
-    /// Directory for the cluster's data, kept on exit [default: a temporary directory, removed on exit].
+    /// Directory for the cluster's data, kept on exit [default: a temporary directory, removed on
+    /// exit].
     #[arg(long)]
     pub data_dir: Option<PathBuf>,
-    /// etcd client port of the first server; its peer port and those of other servers follow. 0 picks free ports.
+    /// etcd client port of the first server; its peer port and those of other servers follow. 0
+    /// picks free ports.
     #[arg(long, default_value_t = 2379)]
     pub client_port: u16,
     /// Kubernetes API port of the first server; those of other servers follow. 0 picks free ports.
     #[arg(long, default_value_t = 6443)]
     pub api_port: u16,
-    /// Image to import into every agent: NAME=PATH of a rootfs tar, docker archive or OCI layout. Repeatable.
+    /// Image to import into every agent: NAME=PATH of a rootfs tar, docker archive or OCI layout.
+    /// Repeatable.
     #[arg(long, value_name = "NAME=PATH")]
     pub image: Vec<String>,
-    /// Seconds without a heartbeat after which a node becomes NotReady [default: 4, and up to 40 with more than 100
-    /// nodes].
+    /// Seconds without a heartbeat after which a node becomes NotReady [default: 4, and up to 40
+    /// with more than 100 nodes].
     #[arg(long)]
     pub node_grace: Option<u64>,
     /// Output format; `json` prints one object once the cluster is ready.
@@ -72,7 +75,11 @@ pub fn run(arguments: &Arguments) -> Result<()> {
     net::current_thread()?.block_on(async {
         let shutdown = signals::shutdown()?;
         let layout = Layout::new(arguments)?;
-        let mut cluster = Cluster { layout, address: None, children: Vec::new() };
+        let mut cluster = Cluster {
+            layout,
+            address: None,
+            children: Vec::new(),
+        };
         let result = cluster.run(arguments, shutdown).await;
         cluster.stop().await;
         result
@@ -100,7 +107,11 @@ impl Cluster {
                 self.layout.logs().display()
             ),
         }
-        let proxy = if arguments.servers > 1 { Some(self.bind_proxy().await?) } else { None };
+        let proxy = if arguments.servers > 1 {
+            Some(self.bind_proxy().await?)
+        } else {
+            None
+        };
         let (view, controls) = view::bind(&self.layout, arguments.api_port != 0).await?;
         self.print_ready(arguments, &view.link(), started.elapsed());
         tokio::select! {
@@ -123,7 +134,8 @@ impl Cluster {
         }
         for agent in &self.layout.agents {
             let arguments = self.layout.agent_arguments(agent, arguments);
-            self.children.push(Child::spawn(&agent.name, &arguments, &self.layout.logs())?);
+            self.children
+                .push(Child::spawn(&agent.name, &arguments, &self.layout.logs())?);
         }
         self.await_nodes().await
     }
@@ -142,7 +154,9 @@ impl Cluster {
             if let Some(exit) = self.children.iter_mut().find_map(Child::poll_exit) {
                 bail!("{exit}; see the logs in {}", self.layout.logs().display());
             }
-            match kubeconfig::ready_nodes(&self.layout.kubeconfig(), self.layout.servers.len()).await {
+            match kubeconfig::ready_nodes(&self.layout.kubeconfig(), self.layout.servers.len())
+                .await
+            {
                 Ok(ready) if ready >= self.layout.agents.len() => return Ok(()),
                 Ok(_) => {}
                 Err(error) => tracing::debug!(%error, "the Kubernetes API is not ready yet"),
@@ -155,8 +169,15 @@ impl Cluster {
         let kubeconfig = self.layout.kubeconfig();
         let (etcdctl, files) = (self.layout.etcdctl(), self.layout.store_files());
         if arguments.output == "json" {
-            let pid = |name: &str| self.children.iter().find(|child| child.name() == name).map(Child::pid);
-            let text = |words: Vec<OsString>| Vec::from_iter(words.iter().map(|word| word.display().to_string()));
+            let pid = |name: &str| {
+                self.children
+                    .iter()
+                    .find(|child| child.name() == name)
+                    .map(Child::pid)
+            };
+            let text = |words: Vec<OsString>| {
+                Vec::from_iter(words.iter().map(|word| word.display().to_string()))
+            };
             let servers = self.layout.servers.iter().map(|s| {
                 json!({
                     "name": s.name, "pid": pid(&s.name), "client_url": s.client_url(), "api_url": s.api_url(),
@@ -183,27 +204,50 @@ impl Cluster {
             println!("{ready}");
             return;
         }
-        let bold = |text: String| if std::io::stdout().is_terminal() { format!("\x1b[1m{text}\x1b[0m") } else { text };
+        let bold = |text: String| {
+            if std::io::stdout().is_terminal() {
+                format!("\x1b[1m{text}\x1b[0m")
+            } else {
+                text
+            }
+        };
         let (servers, agents) = (self.layout.servers.len(), self.layout.agents.len());
-        println!("{servers} servers and {agents} node agents are ready after {:.1} s.\n", took.as_secs_f64());
+        println!(
+            "{servers} servers and {agents} node agents are ready after {:.1} s.\n",
+            took.as_secs_f64()
+        );
         println!("  web view    {view}");
         println!("  kubeconfig  {}", kubeconfig.display());
         println!("  etcd        {}", self.layout.client_urls().join(","));
         if let Some(ports) = self.layout.ingress() {
-            println!("  ingresses   {} and {}", ports.http_url(), ports.https_url());
+            println!(
+                "  ingresses   {} and {}",
+                ports.http_url(),
+                ports.https_url()
+            );
         }
         println!("  logs        {}", self.layout.logs().display());
         for child in &self.children {
             println!("  {:<11} pid {}", child.name(), child.pid());
         }
-        println!("\nTry:  {}", bold(format!("kubectl --kubeconfig {} get nodes -o wide", kubeconfig.display())));
-        println!("      {}", bold(format!(". {}; etcdctl endpoint status", etcdctl.display())));
+        println!(
+            "\nTry:  {}",
+            bold(format!(
+                "kubectl --kubeconfig {} get nodes -o wide",
+                kubeconfig.display()
+            ))
+        );
+        println!(
+            "      {}",
+            bold(format!(". {}; etcdctl endpoint status", etcdctl.display()))
+        );
         println!(
             "Kill any process with `kill -9 PID` to see how the cluster recovers. Ctrl-C stops and removes everything."
         );
     }
 
-    /// Reports processes that exit, and injects the web view's faults, until `shutdown` or until none is left.
+    /// Reports processes that exit, and injects the web view's faults, until `shutdown` or until
+    /// none is left.
     async fn watch(&mut self, mut controls: view::Controls, shutdown: CancellationToken) {
         loop {
             controls.publish(&self.children);
@@ -227,13 +271,19 @@ impl Cluster {
     /// Stops agents first: they remove their pods and report that to the servers.
     async fn stop(&mut self) {
         // Agents report to the servers.
-        self.children.iter_mut().for_each(|child| child.signal(rustix::process::Signal::CONT));
-        let (mut agents, servers): (Vec<&mut Child>, Vec<&mut Child>) =
-            self.children.iter_mut().partition(|child| child.name().starts_with("node-"));
+        self.children
+            .iter_mut()
+            .for_each(|child| child.signal(rustix::process::Signal::CONT));
+        let (mut agents, servers): (Vec<&mut Child>, Vec<&mut Child>) = self
+            .children
+            .iter_mut()
+            .partition(|child| child.name().starts_with("node-"));
         futures::future::join_all(agents.iter_mut().map(|agent| agent.stop())).await;
         // Pods outlive an agent that was killed, so remove them here.
         for agent in agents.into_iter().filter(|agent| !agent.has_succeeded()) {
-            agent.run_again(&["--only-remove-pods"], &self.layout.logs()).await;
+            agent
+                .run_again(&["--only-remove-pods"], &self.layout.logs())
+                .await;
         }
         futures::future::join_all(servers.into_iter().map(Child::stop)).await;
         if let Err(error) = self.layout.remove() {

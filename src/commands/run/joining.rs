@@ -12,7 +12,8 @@ use kontiki_control::join::JoinToken;
 use kontiki_control::join::client::JoinError;
 use kontiki_data_dir::durable;
 
-/// Time to retry while the cluster is unavailable: machines that are set up together start at the same time.
+/// Time to retry while the cluster is unavailable: machines that are set up together start at the
+/// same time.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -23,7 +24,8 @@ const AUTHORITY_FILE: &str = "join-authority";
 #[derive(clap::Args, Clone, Debug)]
 #[group(skip)]
 pub struct Join {
-    /// Join the cluster of this API server; `kontiki token create` prints the full command. Not needed once joined.
+    /// Join the cluster of this API server; `kontiki token create` prints the full command. Not
+    /// needed once joined.
     #[arg(long, value_name = "URL", help_heading = "Joining")]
     join: Option<String>,
     /// Join token. Other users of this machine can see command lines; prefer --token-file there.
@@ -63,12 +65,16 @@ impl Join {
         self.join.as_deref()
     }
 
-    /// Whether the token is of another cluster than the machine, which has this data directory and CA certificate. A
-    /// token that stays in a unit's settings does not become foreign when the CA is rotated.
+    /// Whether the token is of another cluster than the machine, which has this data directory and
+    /// CA certificate. A token that stays in a unit's settings does not become foreign when the CA
+    /// is rotated.
     pub fn is_foreign(&self, data_dir: &Path, ca_pem: &str) -> bool {
         // The token is no longer needed; its file may be gone.
-        let Ok(Some(Target { token, .. })) = self.target() else { return false };
-        if std::fs::read(data_dir.join(AUTHORITY_FILE)).is_ok_and(|known| known == token.authority) {
+        let Ok(Some(Target { token, .. })) = self.target() else {
+            return false;
+        };
+        if std::fs::read(data_dir.join(AUTHORITY_FILE)).is_ok_and(|known| known == token.authority)
+        {
             return false;
         }
         let is_own = fingerprints(ca_pem).contains(&token.authority);
@@ -89,7 +95,9 @@ impl Join {
 
     /// `None` without `--join`.
     pub fn target(&self) -> Result<Option<Target>> {
-        let Some(url) = self.join.clone() else { return Ok(None) };
+        let Some(url) = self.join.clone() else {
+            return Ok(None);
+        };
         let text = match (&self.token_file, &self.token) {
             (Some(path), _) => {
                 let text = std::fs::read(path).and_then(kontiki_encodings::text::decode);
@@ -100,7 +108,10 @@ impl Join {
                 "--join needs a token (--token, --token-file or KONTIKI_TOKEN); create one with `kontiki token create` on a server"
             ),
         };
-        Ok(Some(Target { url, token: text.parse().context("invalid join token")? }))
+        Ok(Some(Target {
+            url,
+            token: text.parse().context("invalid join token")?,
+        }))
     }
 }
 
@@ -129,8 +140,16 @@ mod tests {
     #[test]
     fn a_token_file_may_have_a_byte_order_mark_and_crlf() {
         let file = tempfile::NamedTempFile::new().unwrap();
-        std::fs::write(&file, format!("\u{feff}K1{:064}.abcdef.0123456789abcdef\r\n", 0)).unwrap();
-        let join = Join { join: Some("https://a".to_owned()), token: None, token_file: Some(file.path().to_owned()) };
+        std::fs::write(
+            &file,
+            format!("\u{feff}K1{:064}.abcdef.0123456789abcdef\r\n", 0),
+        )
+        .unwrap();
+        let join = Join {
+            join: Some("https://a".to_owned()),
+            token: None,
+            token_file: Some(file.path().to_owned()),
+        };
         assert!(join.target().unwrap().is_some());
     }
 }

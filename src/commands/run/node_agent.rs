@@ -55,16 +55,19 @@ pub struct Arguments {
     /// Name of this machine's Node [default: the host name].
     #[arg(long)]
     node_name: Option<String>,
-    /// Credentials and API servers, instead of joining with a token; created by `kontiki kubeconfig --node NAME`.
+    /// Credentials and API servers, instead of joining with a token; created by
+    /// `kontiki kubeconfig --node NAME`.
     #[arg(long, conflicts_with = "join")]
     kubeconfig: Option<PathBuf>,
     /// Directory for pod volumes and images.
     #[arg(long, default_value = AGENT_DIR)]
     data_dir: PathBuf,
-    /// Directory for container logs, in `pods` and `containers` [default: /var/log, or inside a custom --data-dir].
+    /// Directory for container logs, in `pods` and `containers` [default: /var/log, or inside a
+    /// custom --data-dir].
     #[arg(long, value_name = "DIR")]
     log_dir: Option<PathBuf>,
-    /// Directory for CSI drivers and seccomp profiles [default: /var/lib/kubelet, or inside a custom --data-dir].
+    /// Directory for CSI drivers and seccomp profiles [default: /var/lib/kubelet, or inside a
+    /// custom --data-dir].
     #[arg(long, value_name = "DIR")]
     kubelet_dir: Option<PathBuf>,
     /// Directory for sockets and journals of running pods; must be on a tmpfs.
@@ -76,8 +79,8 @@ pub struct Arguments {
     /// Address on which to serve container logs to API servers [default: port 10250 of --address].
     #[arg(long)]
     listen: Option<SocketAddr>,
-    /// Address at which API servers reach this agent; the Node's InternalIP [default: source address of connections to
-    /// them; a change is followed].
+    /// Address at which API servers reach this agent; the Node's InternalIP [default: source
+    /// address of connections to them; a change is followed].
     #[arg(long)]
     address: Option<IpAddr>,
     /// The Node's InternalIP where --address is on loopback, which becomes its ExternalIP.
@@ -86,7 +89,8 @@ pub struct Arguments {
     /// Name of the bridge that pods are attached to; 15 bytes at most.
     #[arg(long, default_value = "kontiki0")]
     bridge: String,
-    /// Addresses of this node's pods [default: the Node's spec.podCIDR]. Other machines only have routes to the latter.
+    /// Addresses of this node's pods [default: the Node's spec.podCIDR]. Other machines only have
+    /// routes to the latter.
     #[arg(long, value_name = "RANGE")]
     pod_cidr: Option<Networks>,
     /// Address on which to serve Ingresses over HTTP. The port is open only while there are any.
@@ -95,18 +99,23 @@ pub struct Arguments {
     /// Address on which to serve Ingresses over HTTPS.
     #[arg(long, value_name = "ADDRESS", default_value = "0.0.0.0:443")]
     ingress_https_address: SocketAddr,
-    /// Networks of load balancers and proxies in front of Ingresses, separated by commas. Only their `X-Forwarded-For` and
-    /// `X-Forwarded-Proto` are believed.
+    /// Networks of load balancers and proxies in front of Ingresses, separated by commas. Only
+    /// their `X-Forwarded-For` and `X-Forwarded-Proto` are believed.
     #[arg(long, value_name = "RANGES", value_delimiter = ',', value_parser = trusted_range)]
     ingress_trusted_proxies: Vec<Network>,
     /// Do not serve Ingresses on this node.
     #[arg(long)]
     no_ingress: bool,
-    /// How pods reach those of other machines; the same for all nodes. `auto` sends packets directly to machines on the same
-    /// link, and to others by WireGuard, or by VXLAN where a kernel lacks it. `vxlan` and `wireguard` are used for all
-    /// machines. `routes` leaves other links to the routers, `none` all routes to another program, and `cni` the whole pod
-    /// network to CNI plugins.
-    #[arg(long, default_value = "auto", value_name = "auto|routes|vxlan|wireguard|none|cni")]
+    /// How pods reach those of other machines; the same for all nodes. `auto` sends packets
+    /// directly to machines on the same link, and to others by WireGuard, or by VXLAN where a
+    /// kernel lacks it. `vxlan` and `wireguard` are used for all machines. `routes` leaves other
+    /// links to the routers, `none` all routes to another program, and `cni` the whole pod network
+    /// to CNI plugins.
+    #[arg(
+        long,
+        default_value = "auto",
+        value_name = "auto|routes|vxlan|wireguard|none|cni"
+    )]
     network: Mode,
     /// With --network cni: directory of the network configuration [default: /etc/cni/net.d].
     #[arg(long, value_name = "DIR")]
@@ -114,8 +123,8 @@ pub struct Arguments {
     /// With --network cni: directory of the plugins [default: /opt/cni/bin].
     #[arg(long, value_name = "DIR")]
     cni_bin_dir: Option<PathBuf>,
-    /// Resolver configuration for names outside the cluster [default: /etc/resolv.conf, or for pods, the servers behind
-    /// systemd-resolved].
+    /// Resolver configuration for names outside the cluster [default: /etc/resolv.conf, or for
+    /// pods, the servers behind systemd-resolved].
     #[arg(long, value_name = "FILE")]
     resolv_conf: Option<PathBuf>,
     /// Labels of the Node.
@@ -137,10 +146,15 @@ pub struct Arguments {
     #[arg(long, value_name = "COUNT", default_value_t = LOG_FILES_MAX, value_parser = clap::value_parser!(u32).range(2..))]
     container_log_max_files: u32,
     /// Resources that pods cannot request, such as cpu=500m,memory=1Gi. Repeated amounts add up.
-    #[arg(long, visible_alias = "kube-reserved", value_name = "RESOURCE=AMOUNT,…")]
+    #[arg(
+        long,
+        visible_alias = "kube-reserved",
+        value_name = "RESOURCE=AMOUNT,…"
+    )]
     #[arg(value_delimiter = ',', value_parser = flags::reserved)]
     system_reserved: Vec<flags::Reserved>,
-    /// Namespaced sysctls that pods may set besides the safe ones, such as net.core.somaxconn,kernel.msg*.
+    /// Namespaced sysctls that pods may set besides the safe ones, such as
+    /// net.core.somaxconn,kernel.msg*.
     #[arg(long, value_name = "PATTERN,…", value_delimiter = ',')]
     allowed_unsafe_sysctls: Vec<String>,
     /// Evict pods while the node has less available than this, in the kubelet's syntax.
@@ -156,16 +170,17 @@ pub struct Arguments {
     /// Keep new images for at least this long [default: 2m].
     #[arg(long, value_name = "DURATION", value_parser = flags::duration)]
     minimum_image_ttl_duration: Option<Duration>,
-    /// Seconds between renewals of the node's Lease [default: 1. Without --lease-duration, up to 10 when a cluster of
-    /// more than 100 nodes asks for it].
+    /// Seconds between renewals of the node's Lease [default: 1. Without --lease-duration, up to 10
+    /// when a cluster of more than 100 nodes asks for it].
     #[arg(long)]
     lease_renew: Option<f64>,
-    /// Seconds without a renewal after which the Lease expires. The node then stops the pods of StatefulSets that
-    /// ask for fencing, so that the cluster can start them on other nodes [default: four renewals, or 4 with a
-    /// --lease-renew of up to 2].
+    /// Seconds without a renewal after which the Lease expires. The node then stops the pods of
+    /// StatefulSets that ask for fencing, so that the cluster can start them on other nodes
+    /// [default: four renewals, or 4 with a --lease-renew of up to 2].
     #[arg(long)]
     lease_duration: Option<u64>,
-    /// Image to import at startup: NAME=PATH of a rootfs tar, docker archive or OCI layout. Repeatable.
+    /// Image to import at startup: NAME=PATH of a rootfs tar, docker archive or OCI layout.
+    /// Repeatable.
     #[arg(long, value_name = "NAME=PATH")]
     image: Vec<String>,
     #[command(flatten)]
@@ -191,7 +206,11 @@ pub struct Arguments {
 }
 
 fn default_lease_s(renew_s: f64) -> u64 {
-    if renew_s <= 2.0 { 4 } else { (4.0 * renew_s).ceil() as u64 }
+    if renew_s <= 2.0 {
+        4
+    } else {
+        (4.0 * renew_s).ceil() as u64
+    }
 }
 
 /// Without time for a second attempt, one lost request would stop the fenced pods.
@@ -210,17 +229,22 @@ fn check_lease(renew_s: f64, duration_s: u64) -> Result<()> {
 pub fn run(arguments: &Arguments) -> Result<()> {
     logging::text(&arguments.log_level)?;
     check_lease(arguments.renew_s(), arguments.lease_s())?;
-    if arguments.network != Mode::Cni && (arguments.cni_conf_dir.is_some() || arguments.cni_bin_dir.is_some()) {
+    if arguments.network != Mode::Cni
+        && (arguments.cni_conf_dir.is_some() || arguments.cni_bin_dir.is_some())
+    {
         bail!("--cni-conf-dir and --cni-bin-dir need --network cni");
     }
     if arguments.image_gc_low_threshold >= arguments.image_gc_high_threshold {
         bail!("--image-gc-low-threshold must be less than --image-gc-high-threshold");
     }
     if let Some(path) = &arguments.resolv_conf {
-        std::fs::read_to_string(path).with_context(|| format!("--resolv-conf {}", path.display()))?;
+        std::fs::read_to_string(path)
+            .with_context(|| format!("--resolv-conf {}", path.display()))?;
     }
     // A mistake in these files must not keep pods from being removed.
-    let registries = (!arguments.only_remove_pods).then(|| arguments.registries.read()).transpose()?;
+    let registries = (!arguments.only_remove_pods)
+        .then(|| arguments.registries.read())
+        .transpose()?;
     format::check(&arguments.data_dir)?;
     if arguments.end_with_parent {
         signals::end_with_parent()?;
@@ -250,7 +274,9 @@ pub fn run(arguments: &Arguments) -> Result<()> {
         let images = registries.open_store(&arguments.data_dir)?;
         // Not later, or an agent whose servers are away would hold up the machine's boot.
         notify::State::Ready.send();
-        let ended = agent::run(config.clone(), Arc::new(images), shutdown).await.context("node agent");
+        let ended = agent::run(config.clone(), Arc::new(images), shutdown)
+            .await
+            .context("node agent");
         if arguments.remove_pods_at_exit && !signals::is_restarting() {
             agent::remove_pods(&config).await.context("node agent")?;
         }
@@ -264,7 +290,8 @@ impl Arguments {
     }
 
     fn lease_s(&self) -> u64 {
-        self.lease_duration.unwrap_or_else(|| default_lease_s(self.renew_s()))
+        self.lease_duration
+            .unwrap_or_else(|| default_lease_s(self.renew_s()))
     }
 
     async fn config(&self, shutdown: &CancellationToken) -> Result<AgentConfig> {
@@ -278,10 +305,15 @@ impl Arguments {
         match renewal {
             Renewal::None => {}
             Renewal::ServerCertificate(access) => {
-                tokio::spawn(shutdown.run_until_cancelled_owned(serving::keep_address(access, address)));
+                tokio::spawn(
+                    shutdown.run_until_cancelled_owned(serving::keep_address(access, address)),
+                );
             }
             Renewal::Credentials(credentials) => {
-                tokio::spawn(shutdown.run_until_cancelled_owned(essential("credentials", credentials.keep(address))));
+                tokio::spawn(shutdown.run_until_cancelled_owned(essential(
+                    "credentials",
+                    credentials.keep(address),
+                )));
             }
         }
 
@@ -309,10 +341,18 @@ impl Arguments {
         config.labels = self.node_labels.iter().cloned().collect();
         config.taints.clone_from(&self.register_with_taints);
         config.capacity.pods = Some(self.max_pods);
-        let logs = LogLimits { file_size_max: self.container_log_max_size, files_max: self.container_log_max_files };
-        config.pod_limits = PodLimits { pids: Some(self.pod_max_pids), logs };
+        let logs = LogLimits {
+            file_size_max: self.container_log_max_size,
+            files_max: self.container_log_max_files,
+        };
+        config.pod_limits = PodLimits {
+            pids: Some(self.pod_max_pids),
+            logs,
+        };
         config.reserved.clone_from(&self.system_reserved);
-        config.unsafe_sysctls.clone_from(&self.allowed_unsafe_sysctls);
+        config
+            .unsafe_sysctls
+            .clone_from(&self.allowed_unsafe_sysctls);
         config.resolv_conf.clone_from(&self.resolv_conf);
         config.network = self.network;
         config.cni.config_dir = self.cni_conf_dir.clone().unwrap_or(config.cni.config_dir);
@@ -321,9 +361,12 @@ impl Arguments {
         config.image_collection = Policy {
             high_percent: self.image_gc_high_threshold,
             low_percent: self.image_gc_low_threshold,
-            age_min: self.minimum_image_ttl_duration.unwrap_or(Policy::DEFAULT.age_min),
+            age_min: self
+                .minimum_image_ttl_duration
+                .unwrap_or(Policy::DEFAULT.age_min),
         };
-        config.lease_renew_interval = Duration::try_from_secs_f64(self.renew_s()).context("--lease-renew")?;
+        config.lease_renew_interval =
+            Duration::try_from_secs_f64(self.renew_s()).context("--lease-renew")?;
         Ok(config)
     }
 
@@ -332,14 +375,36 @@ impl Arguments {
         let host_name = net::host_name()?;
         if self.only_remove_pods {
             // No API server is contacted, so expired credentials do not matter.
-            return Ok((self.node_name.clone().unwrap_or(host_name), footprint::no_access(), Renewal::None));
+            return Ok((
+                self.node_name.clone().unwrap_or(host_name),
+                footprint::no_access(),
+                Renewal::None,
+            ));
         }
         if let Some(path) = &self.kubeconfig {
-            let (sender, access) = watch::channel(ClusterAccess::from_kubeconfig(path).await.context("--kubeconfig")?);
-            return Ok((self.node_name.clone().unwrap_or(host_name), access, Renewal::ServerCertificate(sender)));
+            let (sender, access) = watch::channel(
+                ClusterAccess::from_kubeconfig(path)
+                    .await
+                    .context("--kubeconfig")?,
+            );
+            return Ok((
+                self.node_name.clone().unwrap_or(host_name),
+                access,
+                Renewal::ServerCertificate(sender),
+            ));
         }
-        let credentials = Credentials::open(&self.data_dir, &self.join, self.node_name.as_deref(), &host_name).await?;
-        Ok((credentials.node_name.clone(), credentials.access(), Renewal::Credentials(Box::new(credentials))))
+        let credentials = Credentials::open(
+            &self.data_dir,
+            &self.join,
+            self.node_name.as_deref(),
+            &host_name,
+        )
+        .await?;
+        Ok((
+            credentials.node_name.clone(),
+            credentials.access(),
+            Renewal::Credentials(Box::new(credentials)),
+        ))
     }
 }
 
@@ -350,10 +415,20 @@ enum Renewal {
     Credentials(Box<Credentials>),
 }
 
-/// The source address of connections to the API servers, once there is a route. When it changes, the agent restarts.
-async fn follow_address(cluster: watch::Receiver<ClusterAccess>, shutdown: &CancellationToken) -> Result<IpAddr> {
+/// The source address of connections to the API servers, once there is a route. When it changes,
+/// the agent restarts.
+async fn follow_address(
+    cluster: watch::Receiver<ClusterAccess>,
+    shutdown: &CancellationToken,
+) -> Result<IpAddr> {
     let find = move || {
-        let urls = Vec::from_iter(cluster.borrow().servers.iter().map(|server| server.cluster_url.to_string()));
+        let urls = Vec::from_iter(
+            cluster
+                .borrow()
+                .servers
+                .iter()
+                .map(|server| server.cluster_url.to_string()),
+        );
         let mut found = Err(anyhow::anyhow!("there is no API server"));
         for url in urls {
             // Loopback is the last resort: the first server may be on this machine.
@@ -368,11 +443,17 @@ async fn follow_address(cluster: watch::Receiver<ClusterAccess>, shutdown: &Canc
     loop {
         match find() {
             Ok(address) => {
-                return crate::process::signals::restart_on_move(address, move || find().ok(), shutdown.clone())
-                    .map(|()| address);
+                return crate::process::signals::restart_on_move(
+                    address,
+                    move || find().ok(),
+                    shutdown.clone(),
+                )
+                .map(|()| address);
             }
             Err(error) if !std::mem::replace(&mut is_logged, true) => {
-                tracing::warn!("cannot determine this machine's address yet, waiting; --address sets it: {error:#}");
+                tracing::warn!(
+                    "cannot determine this machine's address yet, waiting; --address sets it: {error:#}"
+                );
             }
             Err(_) => tokio::time::sleep(ROUTE_POLL_INTERVAL).await,
         }
@@ -394,10 +475,19 @@ mod tests {
 
     #[test]
     fn a_lease_outlasts_a_lost_renewal() {
-        for (renew_s, duration_s, is_valid) in
-            [(1.0, 20, true), (10.0, 20, true), (10.0, 19, false), (1.0, 0, false), (0.0, 20, false), (-1.0, 20, false)]
-        {
-            assert_eq!(check_lease(renew_s, duration_s).is_ok(), is_valid, "{renew_s} {duration_s}");
+        for (renew_s, duration_s, is_valid) in [
+            (1.0, 20, true),
+            (10.0, 20, true),
+            (10.0, 19, false),
+            (1.0, 0, false),
+            (0.0, 20, false),
+            (-1.0, 20, false),
+        ] {
+            assert_eq!(
+                check_lease(renew_s, duration_s).is_ok(),
+                is_valid,
+                "{renew_s} {duration_s}"
+            );
         }
     }
 }

@@ -1,7 +1,7 @@
 //! `kontiki server`: a store member with the control plane embedded.
 //!
-//! The member runs on its own thread, so that encoding a large list never delays a heartbeat. The control plane calls
-//! it through the same gRPC services as remote clients, but in process.
+//! The member runs on its own thread, so that encoding a large list never delays a heartbeat. The
+//! control plane calls it through the same gRPC services as remote clients, but in process.
 
 mod api_address;
 mod encryption;
@@ -81,7 +81,10 @@ pub struct Arguments {
 pub fn run(arguments: &Arguments) -> Result<()> {
     let mut notices = Vec::new();
     let mut values = gather(arguments.store.0.clone(), &mut notices)?;
-    match ["log-format", "log-outputs"].iter().any(|flag| values.is_given(flag)) {
+    match ["log-format", "log-outputs"]
+        .iter()
+        .any(|flag| values.is_given(flag))
+    {
         true => logging::etcd(&LogSettings::from_values(&values)?)?,
         false => logging::text(values.text("log-level"))?,
     }
@@ -96,7 +99,11 @@ pub fn run(arguments: &Arguments) -> Result<()> {
     }
     let runtime = tokio::runtime::Builder::new_multi_thread()
         // With a single worker, one long task would delay every request.
-        .worker_threads(std::thread::available_parallelism().map_or(1, usize::from).max(2))
+        .worker_threads(
+            std::thread::available_parallelism()
+                .map_or(1, usize::from)
+                .max(2),
+        )
         .enable_all()
         .build()
         .context("cannot start the async runtime")?;
@@ -118,39 +125,89 @@ struct Started {
 /// etcd's settings from flags, environment variables and the configuration file.
 fn gather(values: Values, notices: &mut Vec<Notice>) -> Result<Values> {
     let text = |word: std::ffi::OsString| word.to_string_lossy().into_owned();
-    let variables: Vec<(String, String)> = std::env::vars_os().map(|(name, value)| (text(name), text(value))).collect();
+    let variables: Vec<(String, String)> = std::env::vars_os()
+        .map(|(name, value)| (text(name), text(value)))
+        .collect();
     let read = |path: &Path| std::fs::read(path).and_then(kontiki_encodings::text::decode);
     let values = config::gather(values, &variables, read, notices)?;
     // Keys of `--config-file` that etcd lacks, and that `config_file` has read.
     let own = |key: &str| {
         let server = <Arguments as clap::Args>::augment_args(clap::Command::new("server"));
-        config::flags::find(key).is_none() && server.get_arguments().any(|flag| flag.get_long() == Some(key))
+        config::flags::find(key).is_none()
+            && server
+                .get_arguments()
+                .any(|flag| flag.get_long() == Some(key))
     };
-    notices.retain(|notice| !notice.fields.iter().any(|(field, key)| *field == "key" && own(key)));
+    notices.retain(|notice| {
+        !notice
+            .fields
+            .iter()
+            .any(|(field, key)| *field == "key" && own(key))
+    });
     Ok(values)
 }
 
 impl Arguments {
     async fn serve(&self, values: Values, notices: Vec<Notice>) -> Result<()> {
         let shutdown = signals::shutdown()?;
-        let data_dir = PathBuf::from(if values.is_given("data-dir") { values.text("data-dir") } else { SERVER_DIR });
-        let (host_name, place) = (net::host_name()?, Place::find(&self.place, self.join.url(), &data_dir, &shutdown)?);
+        let data_dir = PathBuf::from(if values.is_given("data-dir") {
+            values.text("data-dir")
+        } else {
+            SERVER_DIR
+        });
+        let (host_name, place) = (
+            net::host_name()?,
+            Place::find(&self.place, self.join.url(), &data_dir, &shutdown)?,
+        );
         self.backup.check()?;
         let stop_store = CancellationToken::new();
         // A new directory is created, and locked, only once the server has been admitted.
-        let mut lock = if data_dir.is_dir() { Some(local::lock_to_run(&data_dir).await?) } else { None };
+        let mut lock = if data_dir.is_dir() {
+            Some(local::lock_to_run(&data_dir).await?)
+        } else {
+            None
+        };
         ballast::release_if_full(&data_dir);
-        let started = self.start_member(values, notices, (&host_name, &place), &mut lock, (&stop_store, &shutdown));
-        let Some(Started { membership, endpoints, peer_urls, edge, member, thread }) = started.await? else {
+        let started = self.start_member(
+            values,
+            notices,
+            (&host_name, &place),
+            &mut lock,
+            (&stop_store, &shutdown),
+        );
+        let Some(Started {
+            membership,
+            endpoints,
+            peer_urls,
+            edge,
+            member,
+            thread,
+        }) = started.await?
+        else {
             return Ok(());
         };
-        let files = membership.store.as_ref().map(membership::StoreCertificates::files);
-        etcd::write_environment(&data_dir.join(local::ETCDCTL_ENV), &endpoints, files.as_ref())?;
+        let files = membership
+            .store
+            .as_ref()
+            .map(membership::StoreCertificates::files);
+        etcd::write_environment(
+            &data_dir.join(local::ETCDCTL_ENV),
+            &endpoints,
+            files.as_ref(),
+        )?;
         tokio::spawn(place.clone().settle(member.clone(), peer_urls));
         let waiting = tokio::spawn(readiness::report_waiting(member.clone()));
         let storage = Storage::new(edge::embedded(member.clone(), edge.clone()));
-        let findings = Findings { encryption: self.encryption_digest(), ..Findings::default() };
-        tokio::spawn(status::note::keep(member.clone(), storage.clone(), data_dir.clone(), findings.clone()));
+        let findings = Findings {
+            encryption: self.encryption_digest(),
+            ..Findings::default()
+        };
+        tokio::spawn(status::note::keep(
+            member.clone(),
+            storage.clone(),
+            data_dir.clone(),
+            findings.clone(),
+        ));
         founding::mark_mounts(&data_dir);
         tokio::spawn(ballast::keep(data_dir));
         tokio::spawn(quota::relieve(member.clone(), storage.clone()));
@@ -159,19 +216,32 @@ impl Arguments {
             () = shutdown.cancelled() => {}
         }
         shutdown
-            .run_until_cancelled(crate::commands::operate::recover::record_forcing(&member, &membership.data_dir))
+            .run_until_cancelled(crate::commands::operate::recover::record_forcing(
+                &member,
+                &membership.data_dir,
+            ))
             .await;
         let _backups = self.backup.start(&member, &membership.data_dir);
-        tokio::spawn(member_hooks::lock_out_removed(member.clone(), storage.clone()));
+        tokio::spawn(member_hooks::lock_out_removed(
+            member.clone(),
+            storage.clone(),
+        ));
         let removal = tokio::spawn(readiness::end_on_removal(member.clone(), shutdown.clone()));
         let mut api = self.api(&membership, host_name, &place);
-        api.member = Some(std::sync::Arc::new(encryption::Embedded::new(member.clone())));
-        let served = match self.control.start(api, storage, leads(&member), &shutdown).await {
+        api.member = Some(std::sync::Arc::new(encryption::Embedded::new(
+            member.clone(),
+        )));
+        let served = match self
+            .control
+            .start(api, storage, leads(&member), &shutdown)
+            .await
+        {
             Ok(Some(control)) => {
                 member_hooks::serve_metrics(&control, &member, &edge);
                 member_hooks::serve_status(&control, &membership.data_dir);
                 waiting.abort();
-                let holding = api_address::hold_while_leading(control.api_address(), leads(&member));
+                let holding =
+                    api_address::hold_while_leading(control.api_address(), leads(&member));
                 let holding = shutdown.run_until_cancelled(holding);
                 let running = self.run_control_plane(&membership, &control, findings, &shutdown);
                 tokio::join!(running.inspect(|_| shutdown.cancel()), holding).0
@@ -189,7 +259,8 @@ impl Arguments {
         served
     }
 
-    /// Founds or joins a cluster, and starts this server's member in it. `None` when `shutdown` comes first.
+    /// Founds or joins a cluster, and starts this server's member in it. `None` when `shutdown`
+    /// comes first.
     async fn start_member(
         &self,
         given: Values,
@@ -204,27 +275,54 @@ impl Arguments {
             kontiki_backup::finish_restore(&values)?;
             crate::commands::operate::recover::force_only_once(&mut values)?;
             let lifetime = self.control.certificate_lifetime();
-            let mut joining = Joining { join: &self.join, settings: self.control.shared.flags() };
-            joining.settings.insert(kontiki_control::storage::encryption::FLAG.to_owned(), self.encryption_digest());
-            let establishing = membership::establish(&mut values, &joining, host_name, place.address, lifetime);
-            let Some(membership) = shutdown.run_until_cancelled(establishing).await.transpose()? else {
+            let mut joining = Joining {
+                join: &self.join,
+                settings: self.control.shared.flags(),
+            };
+            joining.settings.insert(
+                kontiki_control::storage::encryption::FLAG.to_owned(),
+                self.encryption_digest(),
+            );
+            let establishing =
+                membership::establish(&mut values, &joining, host_name, place.address, lifetime);
+            let Some(membership) = shutdown
+                .run_until_cancelled(establishing)
+                .await
+                .transpose()?
+            else {
                 return Ok(None);
             };
             if lock.is_none() {
                 *lock = Some(local::lock(&membership.data_dir)?);
             }
             if membership.has_founded || membership.is_joining {
-                let creates_key = membership.has_founded && self.control.encryption_provider_config.is_none();
+                let creates_key =
+                    membership.has_founded && self.control.encryption_provider_config.is_none();
                 encryption::prepare(&membership.data_dir, creates_key)?;
             }
             let settings = StoreSettings::from_values(values, &mut notices)?;
             store::log_notices(&notices);
             let edge = StoreConfig::new(&settings)?.edge;
-            let endpoints = settings.advertise_client_urls.iter().map(ToString::to_string).collect();
-            let peer_urls = settings.advertise_peer_urls.iter().map(ToString::to_string).collect();
+            let endpoints = settings
+                .advertise_client_urls
+                .iter()
+                .map(ToString::to_string)
+                .collect();
+            let peer_urls = settings
+                .advertise_peer_urls
+                .iter()
+                .map(ToString::to_string)
+                .collect();
             match start_store(settings, stop.clone(), shutdown.clone()).await {
                 Ok((member, thread)) => {
-                    return Ok(Some(Started { membership, endpoints, peer_urls, edge, member, thread }));
+                    return Ok(Some(Started {
+                        membership,
+                        endpoints,
+                        peer_urls,
+                        edge,
+                        member,
+                        thread,
+                    }));
                 }
                 // Another server joined meanwhile, so the member list was stale.
                 Err(error) if membership.is_joining && attempt < JOIN_ATTEMPTS => {
@@ -238,7 +336,9 @@ impl Arguments {
     }
 
     fn encryption_digest(&self) -> String {
-        kontiki_control::storage::encryption::digest(self.control.encryption_provider_config.as_ref())
+        kontiki_control::storage::encryption::digest(
+            self.control.encryption_provider_config.as_ref(),
+        )
     }
 
     fn api(&self, membership: &Membership, host_name: String, place: &Place) -> ControlConfig {
@@ -246,12 +346,17 @@ impl Arguments {
         let mut config = self.control.config(everywhere, &membership.data_dir);
         config.address = place.address;
         config.advertise_name.clone_from(&place.name);
-        config.names = [host_name].into_iter().chain(place.name.clone()).chain(self.tls_san.clone()).collect();
+        config.names = [host_name]
+            .into_iter()
+            .chain(place.name.clone())
+            .chain(self.tls_san.clone())
+            .collect();
         config.admits_servers = membership.admits_servers;
         config
     }
 
-    /// Writes the administrator's kubeconfig, renews certificates and applies manifests until `shutdown`.
+    /// Writes the administrator's kubeconfig, renews certificates and applies manifests until
+    /// `shutdown`.
     async fn run_control_plane(
         &self,
         membership: &Membership,
@@ -261,12 +366,18 @@ impl Arguments {
     ) -> Result<()> {
         let kubeconfig: PathBuf = match &self.control.kubeconfig {
             Some(path) => path.clone(),
-            None => std::path::absolute(membership.data_dir.join("admin.kubeconfig")).context("--data-dir")?,
+            None => std::path::absolute(membership.data_dir.join("admin.kubeconfig"))
+                .context("--data-dir")?,
         };
         let due = control::write_kubeconfig(control, &kubeconfig)?;
         let manifests = async {
             readiness::report_ready(&control.client()).await;
-            manifests::follow(control.client(), self.manifests.clone(), findings.manifest_errors.clone()).await;
+            manifests::follow(
+                control.client(),
+                self.manifests.clone(),
+                findings.manifest_errors.clone(),
+            )
+            .await;
         };
         let welcome = async {
             if membership.has_founded
@@ -281,7 +392,8 @@ impl Arguments {
             }
         };
         let admin = control::keep_kubeconfig(control, &kubeconfig, due);
-        let keeping = async { tokio::join!(welcome, manifests, store, admin, findings.follow(control)) };
+        let keeping =
+            async { tokio::join!(welcome, manifests, store, admin, findings.follow(control)) };
         control::serve(control, shutdown, keeping).await
     }
 }

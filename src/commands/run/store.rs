@@ -1,8 +1,8 @@
-//! `kontiki store`: a store member without the control plane, with etcd's flags, environment variables and
-//! configuration file.
+//! `kontiki store`: a store member without the control plane, with etcd's flags, environment
+//! variables and configuration file.
 //!
-//! Scripts written for etcd keep working: `--version`, the exit codes (2 for unknown flags, 1 for invalid values) and
-//! the exit signal match. A symlink named `etcd` runs this subcommand.
+//! Scripts written for etcd keep working: `--version`, the exit codes (2 for unknown flags, 1 for
+//! invalid values) and the exit signal match. A symlink named `etcd` runs this subcommand.
 
 mod data_dir;
 mod running;
@@ -28,22 +28,36 @@ use crate::process::{logging, notify, signals};
 #[group(skip)]
 pub struct Arguments {
     /// etcd's flags: see `kontiki store --help`.
-    #[arg(trailing_var_arg = true, allow_hyphen_values = true, value_name = "FLAGS")]
+    #[arg(
+        trailing_var_arg = true,
+        allow_hyphen_values = true,
+        value_name = "FLAGS"
+    )]
     words: Vec<OsString>,
 }
 
 /// `program` is the name in the usage text.
 pub fn main(arguments: &Arguments, program: &str) -> ExitCode {
-    let words: Vec<String> = arguments.words.iter().map(|word| word.to_string_lossy().into_owned()).collect();
+    let words: Vec<String> = arguments
+        .words
+        .iter()
+        .map(|word| word.to_string_lossy().into_owned())
+        .collect();
     let line = match command_line::parse(&words) {
         Ok(line) => line,
         Err(error) => {
-            print(std::io::stderr(), &format!("{error}\n{}", help::usage(program)));
+            print(
+                std::io::stderr(),
+                &format!("{error}\n{}", help::usage(program)),
+            );
             return ExitCode::from(2);
         }
     };
     if line.help {
-        print(std::io::stdout(), &format!("{}{}", help::usage(program), help::flags()));
+        print(
+            std::io::stdout(),
+            &format!("{}{}", help::usage(program), help::flags()),
+        );
         return ExitCode::SUCCESS;
     }
     if let Some(word) = line.positional {
@@ -67,7 +81,10 @@ pub fn main(arguments: &Arguments, program: &str) -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
-    tracing::info!(json = serde_json::json!({ "args": words }).to_string(), "Running: ");
+    tracing::info!(
+        json = serde_json::json!({ "args": words }).to_string(),
+        "Running: "
+    );
     log_notices(&notices);
     match run(&settings) {
         Ok(()) => signals::exit_by_signal(),
@@ -95,7 +112,9 @@ fn run(settings: &StoreSettings) -> Result<()> {
 /// Merges the flags with the environment variables and the configuration file.
 pub fn settings(values: Values, notices: &mut Vec<Notice>) -> Result<StoreSettings, ConfigError> {
     let text = |word: OsString| word.to_string_lossy().into_owned();
-    let variables: Vec<(String, String)> = std::env::vars_os().map(|(name, value)| (text(name), text(value))).collect();
+    let variables: Vec<(String, String)> = std::env::vars_os()
+        .map(|(name, value)| (text(name), text(value)))
+        .collect();
     let read = |path: &Path| std::fs::read(path).and_then(kontiki_encodings::text::decode);
     config::settle(values, &variables, read, notices)
 }
@@ -103,8 +122,11 @@ pub fn settings(values: Values, notices: &mut Vec<Notice>) -> Result<StoreSettin
 /// Logs the notices collected while reading the settings, which come before there is a log.
 pub fn log_notices(notices: &[Notice]) {
     for notice in notices {
-        let fields: serde_json::Map<_, _> =
-            notice.fields.iter().map(|(name, value)| ((*name).to_owned(), value.as_str().into())).collect();
+        let fields: serde_json::Map<_, _> = notice
+            .fields
+            .iter()
+            .map(|(name, value)| ((*name).to_owned(), value.as_str().into()))
+            .collect();
         let fields = serde_json::Value::Object(fields).to_string();
         match notice.level {
             Level::Info => tracing::info!(json = fields, "{}", notice.message),
@@ -121,7 +143,9 @@ fn refuse(error: &ConfigError) -> ExitCode {
 
 fn not_a_flag(word: &str) -> String {
     match word {
-        "gateway" | "grpc-proxy" => format!("{word:?} is not a valid flag: Kontiki does not include etcd's proxies"),
+        "gateway" | "grpc-proxy" => {
+            format!("{word:?} is not a valid flag: Kontiki does not include etcd's proxies")
+        }
         _ => format!("{word:?} is not a valid flag"),
     }
 }

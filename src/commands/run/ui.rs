@@ -17,7 +17,8 @@ pub struct Arguments {
     /// Port on 127.0.0.1. 0 picks a free one.
     #[arg(long, default_value_t = DEFAULT_PORT)]
     port: u16,
-    /// The kubeconfig whose rights the view has [default: KUBECONFIG, else that of a server on this machine].
+    /// The kubeconfig whose rights the view has [default: KUBECONFIG, else that of a server on this
+    /// machine].
     #[arg(long, value_name = "FILE")]
     kubeconfig: Option<PathBuf>,
 }

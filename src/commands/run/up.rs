@@ -1,7 +1,8 @@
 //! `kontiki up`: a server and a node agent on one machine, as one command.
 //!
-//! They are two processes, so that a failure of one leaves the other running; this one starts and restarts them. The
-//! agent joins through the server beside it, with a token that is made for the purpose.
+//! They are two processes, so that a failure of one leaves the other running; this one starts and
+//! restarts them. The agent joins through the server beside it, with a token that is made for the
+//! purpose.
 
 mod flags;
 mod part;
@@ -37,14 +38,22 @@ pub fn run(arguments: &Arguments) -> Result<()> {
     }
     let dir = &arguments.data_dir;
     if dir.join("format").exists() {
-        bail!("--data-dir {} is that of a server or an agent: move it to DIR/{SERVER} or DIR/{AGENT}", dir.display());
+        bail!(
+            "--data-dir {} is that of a server or an agent: move it to DIR/{SERVER} or DIR/{AGENT}",
+            dir.display()
+        );
     }
     durable::create_dir(dir).with_context(|| format!("--data-dir {}", dir.display()))?;
     let _lock = local::lock(dir)?;
     net::current_thread()?.block_on(async {
         let shutdown = signals::shutdown()?;
         let is_first_start = !dir.join(SERVER).join("member").exists();
-        let up = Up { arguments, is_first_start, server: Part::new(dir, SERVER)?, agent: Part::new(dir, AGENT)? };
+        let up = Up {
+            arguments,
+            is_first_start,
+            server: Part::new(dir, SERVER)?,
+            agent: Part::new(dir, AGENT)?,
+        };
         up.supervise(&shutdown).await
     })
 }
@@ -69,8 +78,8 @@ impl Up<'_> {
         let agent = async { ending(self.keep_agent(&stop_agent).await, &agent_ended).await };
         let stopping = async {
             shutdown.cancelled().await;
-            // Normally the agent stops last, so that the node is silent as briefly as possible. At a shutdown of the
-            // machine it stops its pods, and needs the server to say so.
+            // Normally the agent stops last, so that the node is silent as briefly as possible. At
+            // a shutdown of the machine it stops its pods, and needs the server to say so.
             let mut order = [(&stop_server, &server_ended), (&stop_agent, &agent_ended)];
             if is_shutting_down().await {
                 order.reverse();
@@ -80,7 +89,12 @@ impl Up<'_> {
                 ended.cancelled().await;
             }
         };
-        let (server, agent, ..) = tokio::join!(server, agent, stopping, shutdown.run_until_cancelled(self.notify()));
+        let (server, agent, ..) = tokio::join!(
+            server,
+            agent,
+            stopping,
+            shutdown.run_until_cancelled(self.notify())
+        );
         server.and(agent)
     }
 
@@ -96,7 +110,15 @@ impl Up<'_> {
     /// Fails only if the server never starts.
     async fn keep_server(&self, stop: &CancellationToken) -> Result<()> {
         loop {
-            match self.server.run(&self.arguments.server, self.arguments.token.as_deref(), stop).await? {
+            match self
+                .server
+                .run(
+                    &self.arguments.server,
+                    self.arguments.token.as_deref(),
+                    stop,
+                )
+                .await?
+            {
                 None => return Ok(()),
                 Some(_) if self.server.state() == State::Removed => {
                     tracing::warn!("this machine is no longer a server, and goes on as a node");
@@ -110,21 +132,30 @@ impl Up<'_> {
         }
     }
 
-    /// Fails only if the agent does not start on a new machine. Later the cluster depends on the server, and the cause
-    /// may pass: after a restore, the Node's name is taken until it becomes NotReady, which needs a running server.
+    /// Fails only if the agent does not start on a new machine. Later the cluster depends on the
+    /// server, and the cause may pass: after a restore, the Node's name is taken until it becomes
+    /// NotReady, which needs a running server.
     async fn keep_agent(&self, stop: &CancellationToken) -> Result<()> {
-        let credentials = self.arguments.data_dir.join(AGENT).join(kontiki_admin::layout::CREDENTIALS);
+        let credentials = self
+            .arguments
+            .data_dir
+            .join(AGENT)
+            .join(kontiki_admin::layout::CREDENTIALS);
         // With credentials it starts at once, since other servers may be there before this one.
         let mut must_join = !credentials.exists();
         let mut is_checked = must_join;
         loop {
             let token = OptionFuture::from(must_join.then(|| self.token()));
-            let Some(token) = stop.run_until_cancelled(token).await else { return Ok(()) };
+            let Some(token) = stop.run_until_cancelled(token).await else {
+                return Ok(());
+            };
             let token = token.map(|token| OsString::from(token.reveal()));
             let interrupt = stop.child_token();
             let check = async {
                 if !is_checked && self.is_locked_out(&credentials).await {
-                    tracing::warn!("the cluster does not accept the node agent's certificate: joining again");
+                    tracing::warn!(
+                        "the cluster does not accept the node agent's certificate: joining again"
+                    );
                     interrupt.cancel();
                 }
                 is_checked = true;
@@ -139,10 +170,16 @@ impl Up<'_> {
                 Some(status) if self.agent.state() > State::Starting => {
                     self.agent.pause_after(status, stop).await;
                     must_join = false;
-                    // The agent exits when its Node is deleted. To join again at once would undo that.
-                    let check = tokio::time::timeout(LOCK_OUT_CHECK_TIMEOUT, self.is_locked_out(&credentials));
+                    // The agent exits when its Node is deleted. To join again at once would undo
+                    // that.
+                    let check = tokio::time::timeout(
+                        LOCK_OUT_CHECK_TIMEOUT,
+                        self.is_locked_out(&credentials),
+                    );
                     if is_checked && check.await.unwrap_or(false) {
-                        tracing::warn!("this machine is no longer a node: restart `kontiki up` to make it one again");
+                        tracing::warn!(
+                            "this machine is no longer a node: restart `kontiki up` to make it one again"
+                        );
                         return Ok(());
                     }
                 }
@@ -162,14 +199,23 @@ impl Up<'_> {
         let issue = async || {
             let config = self.local_access(self.admin_kubeconfig()).await?;
             let (authority, client) = (token::authority(&config)?, kube::Client::try_from(config)?);
-            token::issue(&client, authority, Role::Agent, Some(TOKEN_LIFETIME), "kontiki up").await
+            token::issue(
+                &client,
+                authority,
+                Role::Agent,
+                Some(TOKEN_LIFETIME),
+                "kontiki up",
+            )
+            .await
         };
         let mut is_logged = false;
         loop {
             match issue().await {
                 Ok(token) => return token,
                 Err(error) if !std::mem::replace(&mut is_logged, true) => {
-                    tracing::warn!("cannot create a token for the node agent yet, retrying: {error:#}");
+                    tracing::warn!(
+                        "cannot create a token for the node agent yet, retrying: {error:#}"
+                    );
                 }
                 Err(_) => {}
             }
@@ -181,10 +227,13 @@ impl Up<'_> {
     async fn is_locked_out(&self, credentials: &Path) -> bool {
         self.server.reached(State::Ready).await;
         let answers = async |file: PathBuf| -> Result<()> {
-            kube::Client::try_from(self.local_access(file).await?)?.list_core_api_versions().await?;
+            kube::Client::try_from(self.local_access(file).await?)?
+                .list_core_api_versions()
+                .await?;
             Ok(())
         };
-        answers(credentials.to_owned()).await.is_err() && answers(self.admin_kubeconfig()).await.is_ok()
+        answers(credentials.to_owned()).await.is_err()
+            && answers(self.admin_kubeconfig()).await.is_ok()
     }
 
     fn admin_kubeconfig(&self) -> PathBuf {

@@ -1,7 +1,7 @@
 //! The entries of a configuration file, with their values as they are written.
 //!
-//! YAML would turn `1.10` into 1.1 and `no` into false. So the file is read twice: for the shape of each value, and
-//! then for its text.
+//! YAML would turn `1.10` into 1.1 and `no` into false. So the file is read twice: for the shape of
+//! each value, and then for its text.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -27,8 +27,15 @@ pub fn read(text: &[u8], is_wanted: &dyn Fn(&str) -> bool) -> Result<Vec<(String
         Value::Object(shapes) => shapes,
         _ => bail!("expected keys and values, such as `name: first`"),
     };
-    let entries = yaml::from_slice_seed(text, Texts { shapes: &shapes, is_wanted })?;
-    let is_repeated = |(key, _): &(String, Entry)| entries.iter().filter(|(other, _)| other == key).count() > 1;
+    let entries = yaml::from_slice_seed(
+        text,
+        Texts {
+            shapes: &shapes,
+            is_wanted,
+        },
+    )?;
+    let is_repeated =
+        |(key, _): &(String, Entry)| entries.iter().filter(|(other, _)| other == key).count() > 1;
     if let Some((key, _)) = entries.iter().find(|entry| is_repeated(entry)) {
         bail!("key {key:?} already set");
     }
@@ -43,7 +50,10 @@ struct Texts<'a> {
 impl<'de> DeserializeSeed<'de> for Texts<'_> {
     type Value = Vec<(String, Entry)>;
 
-    fn deserialize<D: serde::Deserializer<'de>>(self, deserializer: D) -> Result<Self::Value, D::Error> {
+    fn deserialize<D: serde::Deserializer<'de>>(
+        self,
+        deserializer: D,
+    ) -> Result<Self::Value, D::Error> {
         deserializer.deserialize_map(self)
     }
 }
@@ -62,7 +72,9 @@ impl<'de> Visitor<'de> for Texts<'_> {
                 map.next_value::<IgnoredAny>()?;
                 continue;
             }
-            let pairs = |pairs: BTreeMap<String, String>| pairs.iter().map(|(k, v)| format!("{k}={v}")).collect();
+            let pairs = |pairs: BTreeMap<String, String>| {
+                pairs.iter().map(|(k, v)| format!("{k}={v}")).collect()
+            };
             let entry = match self.shapes.get(&key).unwrap_or(&Value::Null) {
                 Value::Null => map.next_value().map(|IgnoredAny| Entry::Absent),
                 Value::Bool(is_on) => map.next_value().map(|text| Entry::Switch(*is_on, text)),

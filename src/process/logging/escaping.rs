@@ -1,6 +1,8 @@
-//! Keeps what users have written from starting a line of the log, or reaching the terminal of whoever reads it.
+//! Keeps what users have written from starting a line of the log, or reaching the terminal of
+//! whoever reads it.
 //!
-//! Any message or field may quote an object or a peer's answer. So all are escaped here, not where they are logged.
+//! Any message or field may quote an object or a peer's answer. So all are escaped here, not where
+//! they are logged.
 
 use std::fmt;
 
@@ -13,18 +15,25 @@ use tracing_subscriber::fmt::format::{DefaultFields, Writer};
 pub struct EscapedFields;
 
 impl<'writer> FormatFields<'writer> for EscapedFields {
-    fn format_fields<R: RecordFields>(&self, mut writer: Writer<'writer>, fields: R) -> fmt::Result {
+    fn format_fields<R: RecordFields>(
+        &self,
+        mut writer: Writer<'writer>,
+        fields: R,
+    ) -> fmt::Result {
         let mut text = String::new();
         DefaultFields::new().format_fields(Writer::new(&mut text), fields)?;
         writer.write_str(&escaped(&text))
     }
 }
 
-/// The messages of panics go to the same place as the log, and may quote the text that has caused them.
+/// The messages of panics go to the same place as the log, and may quote the text that has caused
+/// them.
 pub fn escape_panics() {
     let usual = std::panic::take_hook();
-    std::panic::set_hook(Box::new(move |panic| match panic.payload().downcast_ref::<String>() {
-        Some(message) if !is_plain(message) => eprintln!("{}", escaped(&panic.to_string())),
-        _ => usual(panic),
+    std::panic::set_hook(Box::new(move |panic| {
+        match panic.payload().downcast_ref::<String>() {
+            Some(message) if !is_plain(message) => eprintln!("{}", escaped(&panic.to_string())),
+            _ => usual(panic),
+        }
     }));
 }

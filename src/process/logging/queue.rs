@@ -1,9 +1,9 @@
 //! Writes log lines on a separate thread.
 //!
-//! A write blocks while the disk stalls or nobody reads the pipe, and must not block heartbeats. When the queue is
-//! full, lines are dropped, and their number is logged. (The non-blocking writer of `tracing-appender` does not log
-//! what it drops, limits lines instead of bytes, and can be flushed only by shutting it down, which rules out a last
-//! line before an abort.)
+//! A write blocks while the disk stalls or nobody reads the pipe, and must not block heartbeats.
+//! When the queue is full, lines are dropped, and their number is logged. (The non-blocking writer
+//! of `tracing-appender` does not log what it drops, limits lines instead of bytes, and can be
+//! flushed only by shutting it down, which rules out a last line before an abort.)
 
 use std::io::{self, Write};
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -47,12 +47,17 @@ impl Queue {
     /// Starts this process' log, once.
     pub fn of(output: impl Write + Send + 'static) -> Result<Self> {
         let queue = Self::start(output, log_dropped)?;
-        LOG.set(queue.clone()).ok().context("logging is already set up")?;
+        LOG.set(queue.clone())
+            .ok()
+            .context("logging is already set up")?;
         Ok(queue)
     }
 
     /// Calls `report` on the queue's thread with the number of dropped lines.
-    fn start(mut output: impl Write + Send + 'static, report: impl Fn(u64) + Send + 'static) -> Result<Self> {
+    fn start(
+        mut output: impl Write + Send + 'static,
+        report: impl Fn(u64) + Send + 'static,
+    ) -> Result<Self> {
         let (sender, messages) = mpsc::channel();
         let backlog = Arc::new(Backlog::default());
         let shared = backlog.clone();
@@ -73,13 +78,18 @@ impl Queue {
                 }
             }
         };
-        thread::Builder::new().name("log".into()).spawn(write).context("cannot start the log's thread")?;
+        thread::Builder::new()
+            .name("log".into())
+            .spawn(write)
+            .context("cannot start the log's thread")?;
         Ok(Self { sender, backlog })
     }
 
     fn push(&self, line: &[u8]) {
         let before = self.backlog.bytes.fetch_add(line.len(), Ordering::Relaxed);
-        if before + line.len() > QUEUE_BYTES_MAX || self.sender.send(Message::Line(line.to_vec())).is_err() {
+        if before + line.len() > QUEUE_BYTES_MAX
+            || self.sender.send(Message::Line(line.to_vec())).is_err()
+        {
             self.backlog.bytes.fetch_sub(line.len(), Ordering::Relaxed);
             self.backlog.dropped.fetch_add(1, Ordering::Relaxed);
         }
@@ -109,11 +119,17 @@ impl MakeWriter<'_> for Queue {
     type Writer = EventWriter;
 
     fn make_writer(&self) -> EventWriter {
-        EventWriter { queue: self.clone(), is_last: false }
+        EventWriter {
+            queue: self.clone(),
+            is_last: false,
+        }
     }
 
     fn make_writer_for(&self, event: &Metadata<'_>) -> EventWriter {
-        EventWriter { queue: self.clone(), is_last: event.target() == FATAL }
+        EventWriter {
+            queue: self.clone(),
+            is_last: event.target() == FATAL,
+        }
     }
 }
 
@@ -131,8 +147,8 @@ impl Write for EventWriter {
     }
 }
 
-/// Waits until the last lines are written, at most [`FLUSH_TIMEOUT`]. Call this before the process exits; a [`FATAL`]
-/// line does so itself.
+/// Waits until the last lines are written, at most [`FLUSH_TIMEOUT`]. Call this before the process
+/// exits; a [`FATAL`] line does so itself.
 pub fn flush() {
     if let Some(queue) = LOG.get() {
         queue.flush();
@@ -166,7 +182,10 @@ mod tests {
 
     #[test]
     fn logging_never_blocks_and_dropped_lines_are_counted() {
-        let gate = Gate { open: Arc::default(), taken: Arc::default() };
+        let gate = Gate {
+            open: Arc::default(),
+            taken: Arc::default(),
+        };
         let dropped = Arc::new(AtomicU64::new(0));
         let counter = dropped.clone();
         let count = move |lines| {
@@ -183,7 +202,10 @@ mod tests {
         drop(closed);
         queue.flush();
         let expected: Vec<u8> = (0..fit).flat_map(line).collect();
-        assert!(*gate.taken.lock().unwrap() == expected, "lines are missing, changed or out of order");
+        assert!(
+            *gate.taken.lock().unwrap() == expected,
+            "lines are missing, changed or out of order"
+        );
         assert_eq!(dropped.load(Ordering::Relaxed), 10);
         assert_eq!(queue.backlog.bytes.load(Ordering::Relaxed), 0);
     }

@@ -1,9 +1,9 @@
 //! A small replacement for the crate `base2histogram`, in which openraft keeps its statistics.
 //!
-//! The original builds lookup tables for every precision it supports when the first histogram is created: 26 MB that
-//! are never read again, half of an idle member's memory. This crate implements the part of its API that openraft uses,
-//! with the same buckets, four per power of two, and without tables. Remove it once the original builds its tables on
-//! demand.
+//! The original builds lookup tables for every precision it supports when the first histogram is
+//! created: 26 MB that are never read again, half of an idle member's memory. This crate implements
+//! the part of its API that openraft uses, with the same buckets, four per power of two, and
+//! without tables. Remove it once the original builds its tables on demand.
 
 use std::fmt;
 use std::marker::PhantomData;
@@ -22,7 +22,10 @@ pub struct Histogram<T = ()> {
 impl<T> Histogram<T> {
     #[must_use]
     pub fn new() -> Self {
-        Self { counts: Box::new([0; BUCKETS]), data: PhantomData }
+        Self {
+            counts: Box::new([0; BUCKETS]),
+            data: PhantomData,
+        }
     }
 
     pub fn record(&mut self, value: u64) {
@@ -118,8 +121,18 @@ pub struct PercentileStats {
 
 impl fmt::Display for PercentileStats {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { samples, p50, p90, p99, p99_9, .. } = self;
-        write!(f, "[samples: {samples}, P50: {p50}, P90: {p90}, P99: {p99}, P99.9: {p99_9}]")
+        let Self {
+            samples,
+            p50,
+            p90,
+            p99,
+            p99_9,
+            ..
+        } = self;
+        write!(
+            f,
+            "[samples: {samples}, P50: {p50}, P90: {p90}, P99: {p99}, P99.9: {p99_9}]"
+        )
     }
 }
 
@@ -173,10 +186,16 @@ mod tests {
     #[test]
     fn values_are_within_the_bounds_of_their_bucket() {
         let around = |value: u64| [value.saturating_sub(1), value, value.saturating_add(1)];
-        for value in (0..64).flat_map(|power| around(1 << power)).chain([5, 100, 1000, u64::MAX]) {
+        for value in (0..64)
+            .flat_map(|power| around(1 << power))
+            .chain([5, 100, 1000, u64::MAX])
+        {
             let index = bucket(value);
             assert!(index < BUCKETS && lower_bound(index) <= value, "{value}");
-            assert!(index + 1 == BUCKETS || lower_bound(index + 1) > value, "{value}");
+            assert!(
+                index + 1 == BUCKETS || lower_bound(index + 1) > value,
+                "{value}"
+            );
         }
     }
 
@@ -185,7 +204,9 @@ mod tests {
         let mut histogram = Histogram::<()>::new();
         assert_eq!(histogram.percentile(0.5), 0);
         (1..=1000).for_each(|value| histogram.record(value));
-        let PercentileStats { samples, p50, p99, .. } = histogram.percentile_stats();
+        let PercentileStats {
+            samples, p50, p99, ..
+        } = histogram.percentile_stats();
         assert_eq!((samples, p50, p99), (1000, 448, 896));
     }
 }

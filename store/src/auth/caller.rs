@@ -1,8 +1,9 @@
 //! The sender of a request, as recorded in its log entry.
 //!
-//! The caller is encoded between an entry's origin and its command, and only while authentication is enabled. An entry
-//! without a caller starts with its command's kind, which is always below the markers used here. Common entries
-//! therefore pay nothing, and entries from before callers existed still decode.
+//! The caller is encoded between an entry's origin and its command, and only while authentication
+//! is enabled. An entry without a caller starts with its command's kind, which is always below the
+//! markers used here. Common entries therefore pay nothing, and entries from before callers existed
+//! still decode.
 
 use std::sync::Arc;
 
@@ -11,7 +12,8 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 /// The identity whose permissions apply to a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Caller {
-    /// No user: may do everything while authentication is disabled, and nothing while it is enabled.
+    /// No user: may do everything while authentication is disabled, and nothing while it is
+    /// enabled.
     Anonymous,
     /// This member, or the control plane in its process. Exempt from permission checks.
     Internal,
@@ -62,7 +64,10 @@ impl Caller {
                     return None;
                 }
                 let name = bytes.split_to(length);
-                Some(Self::User { name: std::str::from_utf8(&name).ok()?.into(), revision })
+                Some(Self::User {
+                    name: std::str::from_utf8(&name).ok()?.into(),
+                    revision,
+                })
             }
             _ => Some(Self::Anonymous),
         }
@@ -75,7 +80,14 @@ mod tests {
 
     #[test]
     fn callers_round_trip_and_anonymous_takes_no_bytes() {
-        for caller in [Caller::Anonymous, Caller::Internal, Caller::User { name: "zoë".into(), revision: 7 }] {
+        for caller in [
+            Caller::Anonymous,
+            Caller::Internal,
+            Caller::User {
+                name: "zoë".into(),
+                revision: 7,
+            },
+        ] {
             let mut buffer = BytesMut::new();
             caller.encode(&mut buffer);
             assert_eq!(buffer.len(), caller.encoded_len());
@@ -90,7 +102,11 @@ mod tests {
     #[test]
     fn a_truncated_caller_does_not_decode() {
         let mut buffer = BytesMut::new();
-        Caller::User { name: "alice".into(), revision: 7 }.encode(&mut buffer);
+        Caller::User {
+            name: "alice".into(),
+            revision: 7,
+        }
+        .encode(&mut buffer);
         for length in 1..buffer.len() {
             let mut cut = Bytes::copy_from_slice(&buffer[..length]);
             assert_eq!(Caller::decode(&mut cut), None, "{length} bytes");

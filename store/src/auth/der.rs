@@ -1,4 +1,5 @@
-//! Extracts keys from SubjectPublicKeyInfo, certificates and SEC 1 private keys, in the forms that `ring` takes.
+//! Extracts keys from SubjectPublicKeyInfo, certificates and SEC 1 private keys, in the forms that
+//! `ring` takes.
 
 use yasna::{ASN1Error, ASN1ErrorKind, ASN1Result, BERReader, Tag};
 
@@ -19,14 +20,20 @@ pub(super) fn certificate_key(certificate: &[u8]) -> Option<Vec<u8>> {
     public_key(certificate.public_key().raw)
 }
 
-/// The private and the public key in an `EC PRIVATE KEY` as written by OpenSSL (RFC 5915, section 3).
+/// The private and the public key in an `EC PRIVATE KEY` as written by OpenSSL (RFC 5915, section
+/// 3).
 pub(super) fn sec1_keys(key: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
     let keys = yasna::parse_der(key, |reader| {
         reader.read_sequence(|fields| {
             let _version = fields.next().read_u8()?;
             let private = fields.next().read_bytes()?;
-            let _curve = fields.read_optional(|field| field.read_tagged(Tag::context(0), |curve| curve.read_der()))?;
-            Ok((private, fields.next().read_tagged(Tag::context(1), whole_bytes)?))
+            let _curve = fields.read_optional(|field| {
+                field.read_tagged(Tag::context(0), |curve| curve.read_der())
+            })?;
+            Ok((
+                private,
+                fields.next().read_tagged(Tag::context(1), whole_bytes)?,
+            ))
         })
     });
     keys.ok()
@@ -35,7 +42,11 @@ pub(super) fn sec1_keys(key: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
 /// Reads a bit string without unused bits, because a key is whole bytes.
 fn whole_bytes(reader: BERReader<'_, '_>) -> ASN1Result<Vec<u8>> {
     let (bytes, bits) = reader.read_bitvec_bytes()?;
-    if bits == bytes.len() * 8 { Ok(bytes) } else { Err(ASN1Error::new(ASN1ErrorKind::Invalid)) }
+    if bits == bytes.len() * 8 {
+        Ok(bytes)
+    } else {
+        Err(ASN1Error::new(ASN1ErrorKind::Invalid))
+    }
 }
 
 #[cfg(test)]

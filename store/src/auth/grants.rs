@@ -1,7 +1,8 @@
 //! The key ranges that a user may read and write.
 //!
-//! The grants of all roles of a user are merged into sorted, disjoint ranges, so that one binary search decides whether
-//! a requested range is covered. They are rebuilt when a role or the user changes.
+//! The grants of all roles of a user are merged into sorted, disjoint ranges, so that one binary
+//! search decides whether a requested range is covered. They are rebuilt when a role or the user
+//! changes.
 
 use bytes::Bytes;
 
@@ -13,8 +14,8 @@ pub struct Span {
 }
 
 impl Span {
-    /// Takes `key` and `range_end` as a range request does: an empty end selects one key, an end of one zero byte is
-    /// unbounded.
+    /// Takes `key` and `range_end` as a range request does: an empty end selects one key, an end of
+    /// one zero byte is unbounded.
     #[must_use]
     pub fn of(key: &[u8], range_end: &[u8]) -> Self {
         let end = match range_end {
@@ -27,11 +28,15 @@ impl Span {
             [0] => None,
             _ => Some(Bytes::copy_from_slice(range_end)),
         };
-        Self { start: Bytes::copy_from_slice(key), end }
+        Self {
+            start: Bytes::copy_from_slice(key),
+            end,
+        }
     }
 }
 
-/// Whether a permission can be granted on this range: it has a key, and its end, if any, is above the key.
+/// Whether a permission can be granted on this range: it has a key, and its end, if any, is above
+/// the key.
 #[must_use]
 pub fn is_valid(key: &[u8], range_end: &[u8]) -> bool {
     !key.is_empty() && (range_end.is_empty() || range_end == [0] || key < range_end)
@@ -65,7 +70,9 @@ impl Union {
     #[must_use]
     pub fn covers(&self, key: &[u8], range_end: &[u8]) -> bool {
         let after = self.0.partition_point(|span| span.start.as_ref() <= key);
-        let Some(span) = after.checked_sub(1).map(|place| &self.0[place]) else { return false };
+        let Some(span) = after.checked_sub(1).map(|place| &self.0[place]) else {
+            return false;
+        };
         let Some(end) = &span.end else { return true };
         match range_end {
             [0] => false,

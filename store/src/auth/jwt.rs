@@ -1,7 +1,7 @@
 //! Signs and verifies JSON web tokens with `ring`: etcd's other kind of token.
 //!
-//! The header must name exactly the configured method, which rules out algorithm-confusion attacks. The claims are
-//! etcd's: `username`, `revision` (of the auth state) and `exp`.
+//! The header must name exactly the configured method, which rules out algorithm-confusion attacks.
+//! The claims are etcd's: `username`, `revision` (of the auth state) and `exp`.
 
 use std::fmt;
 use std::time::Duration;
@@ -10,7 +10,8 @@ use kontiki_encodings::jwt;
 use ring::hmac;
 use ring::rand::SystemRandom;
 use ring::signature::{
-    self, EcdsaKeyPair, Ed25519KeyPair, KeyPair as _, RsaEncoding, RsaKeyPair, UnparsedPublicKey, VerificationAlgorithm,
+    self, EcdsaKeyPair, Ed25519KeyPair, KeyPair as _, RsaEncoding, RsaKeyPair, UnparsedPublicKey,
+    VerificationAlgorithm,
 };
 use rustls::pki_types::pem::{PemObject as _, SectionKind};
 use serde_json::{Value, json};
@@ -54,7 +55,10 @@ const METHODS: [(&str, SignMethod); 12] = [
 enum Algorithm {
     Hmac(hmac::Algorithm),
     Rsa(&'static dyn RsaEncoding, &'static dyn VerificationAlgorithm),
-    Ecdsa(&'static signature::EcdsaSigningAlgorithm, &'static dyn VerificationAlgorithm),
+    Ecdsa(
+        &'static signature::EcdsaSigningAlgorithm,
+        &'static dyn VerificationAlgorithm,
+    ),
     Ed25519,
 }
 
@@ -62,11 +66,18 @@ impl SignMethod {
     /// Finds a method by name, for example `RS256`.
     #[must_use]
     pub fn named(name: &str) -> Option<Self> {
-        METHODS.iter().find(|(known, _)| *known == name).map(|(_, method)| *method)
+        METHODS
+            .iter()
+            .find(|(known, _)| *known == name)
+            .map(|(_, method)| *method)
     }
 
     fn name(self) -> &'static str {
-        METHODS.iter().find(|(_, method)| *method == self).expect("every method has a name").0
+        METHODS
+            .iter()
+            .find(|(_, method)| *method == self)
+            .expect("every method has a name")
+            .0
     }
 
     fn algorithm(self) -> Algorithm {
@@ -81,8 +92,14 @@ impl SignMethod {
             Self::Ps256 => Algorithm::Rsa(&s::RSA_PSS_SHA256, &s::RSA_PSS_2048_8192_SHA256),
             Self::Ps384 => Algorithm::Rsa(&s::RSA_PSS_SHA384, &s::RSA_PSS_2048_8192_SHA384),
             Self::Ps512 => Algorithm::Rsa(&s::RSA_PSS_SHA512, &s::RSA_PSS_2048_8192_SHA512),
-            Self::Es256 => Algorithm::Ecdsa(&s::ECDSA_P256_SHA256_FIXED_SIGNING, &s::ECDSA_P256_SHA256_FIXED),
-            Self::Es384 => Algorithm::Ecdsa(&s::ECDSA_P384_SHA384_FIXED_SIGNING, &s::ECDSA_P384_SHA384_FIXED),
+            Self::Es256 => Algorithm::Ecdsa(
+                &s::ECDSA_P256_SHA256_FIXED_SIGNING,
+                &s::ECDSA_P256_SHA256_FIXED,
+            ),
+            Self::Es384 => Algorithm::Ecdsa(
+                &s::ECDSA_P384_SHA384_FIXED_SIGNING,
+                &s::ECDSA_P384_SHA384_FIXED,
+            ),
             Self::EdDsa => Algorithm::Ed25519,
         }
     }
@@ -145,12 +162,16 @@ pub struct Jwt {
 
 impl fmt::Debug for Jwt {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Jwt").field("method", &self.method).field("ttl", &self.ttl).finish_non_exhaustive()
+        f.debug_struct("Jwt")
+            .field("method", &self.method)
+            .field("ttl", &self.ttl)
+            .finish_non_exhaustive()
     }
 }
 
 impl Jwt {
-    /// `private` and `public` are the contents of the key files: PEM, or the secret itself for HMAC.
+    /// `private` and `public` are the contents of the key files: PEM, or the secret itself for
+    /// HMAC.
     ///
     /// # Errors
     /// A key is missing or of the wrong type, or the two do not match.
@@ -161,12 +182,21 @@ impl Jwt {
         ttl: Duration,
     ) -> Result<Self, KeyError> {
         let name = method.name();
-        let signer = private.map(|key| signer(method, key).ok_or(KeyError::Private(name))).transpose()?;
+        let signer = private
+            .map(|key| signer(method, key).ok_or(KeyError::Private(name)))
+            .transpose()?;
         if matches!(method.algorithm(), Algorithm::Hmac(_)) {
             let signer = signer.ok_or(KeyError::SecretMissing(name))?;
-            return Ok(Self { method, signer: Some(signer), public_key: Vec::new(), ttl });
+            return Ok(Self {
+                method,
+                signer: Some(signer),
+                public_key: Vec::new(),
+                ttl,
+            });
         }
-        let public = public.map(|key| public_key(key).ok_or(KeyError::Public(name))).transpose()?;
+        let public = public
+            .map(|key| public_key(key).ok_or(KeyError::Public(name)))
+            .transpose()?;
         let public_key = match (&signer, public) {
             (None, None) => return Err(KeyError::Missing(name)),
             (None, Some(public)) => public,
@@ -178,7 +208,12 @@ impl Jwt {
                 own
             }
         };
-        Ok(Self { method, signer, public_key, ttl })
+        Ok(Self {
+            method,
+            signer,
+            public_key,
+            ttl,
+        })
     }
 
     /// Issues a token for a user; `now_s` is in seconds since 1970.
@@ -188,7 +223,8 @@ impl Jwt {
     pub fn sign(&self, user: &str, revision: u64, now_s: u64) -> Result<String, AuthError> {
         let signer = self.signer.as_ref().ok_or(AuthError::VerifyOnly)?;
         let header = json!({"alg": self.method.name(), "typ": "JWT"});
-        let claims = json!({"exp": now_s + self.ttl.as_secs(), "revision": revision, "username": user});
+        let claims =
+            json!({"exp": now_s + self.ttl.as_secs(), "revision": revision, "username": user});
         jwt::sign(&header, &claims, |message| signer.sign(message)).ok_or(AuthError::Failed)
     }
 
@@ -206,24 +242,36 @@ impl Jwt {
         })?;
         let now = now_s as f64;
         // Optional, as in etcd, but enforced if present.
-        if claims.get("exp").is_some_and(|exp| exp.as_f64().is_none_or(|exp| now >= exp))
-            || claims.get("nbf").is_some_and(|nbf| nbf.as_f64().is_none_or(|nbf| now < nbf))
+        if claims
+            .get("exp")
+            .is_some_and(|exp| exp.as_f64().is_none_or(|exp| now >= exp))
+            || claims
+                .get("nbf")
+                .is_some_and(|nbf| nbf.as_f64().is_none_or(|nbf| now < nbf))
         {
             return None;
         }
         let revision = claims.get("revision")?;
-        let revision = revision.as_u64().or_else(|| revision.as_f64().map(|revision| revision as u64))?;
+        let revision = revision
+            .as_u64()
+            .or_else(|| revision.as_f64().map(|revision| revision as u64))?;
         Some((claims.get("username")?.as_str()?.to_owned(), revision))
     }
 
     fn is_genuine(&self, message: &[u8], signed: &[u8]) -> bool {
         let verified = |algorithm: &'static dyn VerificationAlgorithm| {
-            UnparsedPublicKey::new(algorithm, &self.public_key).verify(message, signed).is_ok()
+            UnparsedPublicKey::new(algorithm, &self.public_key)
+                .verify(message, signed)
+                .is_ok()
         };
         match (self.method.algorithm(), &self.signer) {
-            (Algorithm::Hmac(_), Some(Signer::Hmac(key))) => hmac::verify(key, message, signed).is_ok(),
+            (Algorithm::Hmac(_), Some(Signer::Hmac(key))) => {
+                hmac::verify(key, message, signed).is_ok()
+            }
             (Algorithm::Hmac(_), _) => false,
-            (Algorithm::Rsa(_, algorithm) | Algorithm::Ecdsa(_, algorithm), _) => verified(algorithm),
+            (Algorithm::Rsa(_, algorithm) | Algorithm::Ecdsa(_, algorithm), _) => {
+                verified(algorithm)
+            }
             (Algorithm::Ed25519, _) => verified(&signature::ED25519),
         }
     }
@@ -234,28 +282,35 @@ fn signer(method: SignMethod, key: &[u8]) -> Option<Signer> {
         return (!key.is_empty()).then(|| Signer::Hmac(hmac::Key::new(algorithm, key)));
     }
     let (kind, der) = sections(key).find(|(kind, _)| {
-        matches!(kind, SectionKind::PrivateKey | SectionKind::RsaPrivateKey | SectionKind::EcPrivateKey)
+        matches!(
+            kind,
+            SectionKind::PrivateKey | SectionKind::RsaPrivateKey | SectionKind::EcPrivateKey
+        )
     })?;
     let random = SystemRandom::new();
     match (method.algorithm(), kind) {
-        (Algorithm::Rsa(encoding, _), SectionKind::PrivateKey) => {
-            Some(Signer::Rsa(Box::new(RsaKeyPair::from_pkcs8(&der).ok()?), encoding))
-        }
-        (Algorithm::Rsa(encoding, _), SectionKind::RsaPrivateKey) => {
-            Some(Signer::Rsa(Box::new(RsaKeyPair::from_der(&der).ok()?), encoding))
-        }
-        (Algorithm::Ecdsa(algorithm, _), SectionKind::PrivateKey) => {
-            Some(Signer::Ecdsa(EcdsaKeyPair::from_pkcs8(algorithm, &der, &random).ok()?))
-        }
+        (Algorithm::Rsa(encoding, _), SectionKind::PrivateKey) => Some(Signer::Rsa(
+            Box::new(RsaKeyPair::from_pkcs8(&der).ok()?),
+            encoding,
+        )),
+        (Algorithm::Rsa(encoding, _), SectionKind::RsaPrivateKey) => Some(Signer::Rsa(
+            Box::new(RsaKeyPair::from_der(&der).ok()?),
+            encoding,
+        )),
+        (Algorithm::Ecdsa(algorithm, _), SectionKind::PrivateKey) => Some(Signer::Ecdsa(
+            EcdsaKeyPair::from_pkcs8(algorithm, &der, &random).ok()?,
+        )),
         (Algorithm::Ecdsa(algorithm, _), SectionKind::EcPrivateKey) => {
             let (private, public) = der::sec1_keys(&der)?;
-            let pair = EcdsaKeyPair::from_private_key_and_public_key(algorithm, &private, &public, &random);
+            let pair = EcdsaKeyPair::from_private_key_and_public_key(
+                algorithm, &private, &public, &random,
+            );
             Some(Signer::Ecdsa(pair.ok()?))
         }
         // OpenSSL omits the public key.
-        (Algorithm::Ed25519, SectionKind::PrivateKey) => {
-            Some(Signer::Ed25519(Ed25519KeyPair::from_pkcs8_maybe_unchecked(&der).ok()?))
-        }
+        (Algorithm::Ed25519, SectionKind::PrivateKey) => Some(Signer::Ed25519(
+            Ed25519KeyPair::from_pkcs8_maybe_unchecked(&der).ok()?,
+        )),
         _ => None,
     }
 }
@@ -281,8 +336,17 @@ mod tests {
 
     const TTL: Duration = Duration::from_secs(300);
 
-    fn jwt(method: SignMethod, private: Option<&str>, public: Option<&str>) -> Result<Jwt, KeyError> {
-        Jwt::new(method, private.map(str::as_bytes), public.map(str::as_bytes), TTL)
+    fn jwt(
+        method: SignMethod,
+        private: Option<&str>,
+        public: Option<&str>,
+    ) -> Result<Jwt, KeyError> {
+        Jwt::new(
+            method,
+            private.map(str::as_bytes),
+            public.map(str::as_bytes),
+            TTL,
+        )
     }
 
     const RSA: &str = include_str!("testdata/rsa.pem");
@@ -308,14 +372,29 @@ mod tests {
             };
             let jwt = jwt(method, Some(key), None).unwrap();
             let token = jwt.sign("alice", 7, 1000).unwrap();
-            assert_eq!(jwt.verify(&token, 1000), Ok(("alice".to_owned(), 7)), "{name}");
-            assert_eq!(jwt.verify(&token, 1300), Err(AuthError::InvalidToken), "{name}: expired");
+            assert_eq!(
+                jwt.verify(&token, 1000),
+                Ok(("alice".to_owned(), 7)),
+                "{name}"
+            );
+            assert_eq!(
+                jwt.verify(&token, 1300),
+                Err(AuthError::InvalidToken),
+                "{name}: expired"
+            );
             let mut forged: Vec<&str> = token.split('.').collect();
             let claims = URL_SAFE_NO_PAD.encode(r#"{"username":"root","revision":7}"#);
             forged[1] = &claims;
-            assert_eq!(jwt.verify(&forged.join("."), 1000), Err(AuthError::InvalidToken), "{name}: forged");
+            assert_eq!(
+                jwt.verify(&forged.join("."), 1000),
+                Err(AuthError::InvalidToken),
+                "{name}: forged"
+            );
             for length in 0..token.len() {
-                assert!(jwt.verify(&token[..length], 1000).is_err(), "{name}: cut at {length}");
+                assert!(
+                    jwt.verify(&token[..length], 1000).is_err(),
+                    "{name}: cut at {length}"
+                );
             }
         }
     }
@@ -334,18 +413,41 @@ mod tests {
             let both = jwt(method, Some(private), Some(public)).unwrap();
             let verifier = jwt(method, None, Some(public)).unwrap();
             let token = both.sign("alice", 7, 1000).unwrap();
-            assert_eq!(verifier.verify(&token, 1000), Ok(("alice".to_owned(), 7)), "{method:?}");
-            assert_eq!(verifier.sign("alice", 7, 1000), Err(AuthError::VerifyOnly), "{method:?}");
+            assert_eq!(
+                verifier.verify(&token, 1000),
+                Ok(("alice".to_owned(), 7)),
+                "{method:?}"
+            );
+            assert_eq!(
+                verifier.sign("alice", 7, 1000),
+                Err(AuthError::VerifyOnly),
+                "{method:?}"
+            );
         }
     }
 
     #[test]
     fn unusable_keys_are_refused_with_the_reason() {
-        assert_eq!(jwt(SignMethod::Hs256, None, Some("x")).unwrap_err(), KeyError::SecretMissing("HS256"));
-        assert_eq!(jwt(SignMethod::Rs256, None, None).unwrap_err(), KeyError::Missing("RS256"));
-        assert_eq!(jwt(SignMethod::Rs256, Some(EC), None).unwrap_err(), KeyError::Private("RS256"));
-        assert_eq!(jwt(SignMethod::Es384, Some(EC), None).unwrap_err(), KeyError::Private("ES384"));
-        assert_eq!(jwt(SignMethod::Rs256, None, Some(RSA)).unwrap_err(), KeyError::Public("RS256"));
+        assert_eq!(
+            jwt(SignMethod::Hs256, None, Some("x")).unwrap_err(),
+            KeyError::SecretMissing("HS256")
+        );
+        assert_eq!(
+            jwt(SignMethod::Rs256, None, None).unwrap_err(),
+            KeyError::Missing("RS256")
+        );
+        assert_eq!(
+            jwt(SignMethod::Rs256, Some(EC), None).unwrap_err(),
+            KeyError::Private("RS256")
+        );
+        assert_eq!(
+            jwt(SignMethod::Es384, Some(EC), None).unwrap_err(),
+            KeyError::Private("ES384")
+        );
+        assert_eq!(
+            jwt(SignMethod::Rs256, None, Some(RSA)).unwrap_err(),
+            KeyError::Public("RS256")
+        );
         let mismatch = jwt(SignMethod::Es256, Some(EC), Some(RSA_PUBLIC));
         assert_eq!(mismatch.unwrap_err(), KeyError::Mismatch);
     }
@@ -357,9 +459,18 @@ mod tests {
         for alg in ["none", "HS512", "RS256", ""] {
             let header = URL_SAFE_NO_PAD.encode(format!(r#"{{"alg":"{alg}","typ":"JWT"}}"#));
             let message = format!("{header}.{claims}");
-            let signed = hmac.signer.as_ref().unwrap().sign(message.as_bytes()).unwrap();
+            let signed = hmac
+                .signer
+                .as_ref()
+                .unwrap()
+                .sign(message.as_bytes())
+                .unwrap();
             let token = format!("{message}.{}", URL_SAFE_NO_PAD.encode(signed));
-            assert_eq!(hmac.verify(&token, 0), Err(AuthError::InvalidToken), "{alg}");
+            assert_eq!(
+                hmac.verify(&token, 0),
+                Err(AuthError::InvalidToken),
+                "{alg}"
+            );
         }
     }
 }

@@ -19,7 +19,11 @@ pub struct AuthOptions {
 
 impl Default for AuthOptions {
     fn default() -> Self {
-        Self { token: TokenProvider::Simple, token_ttl: Duration::from_secs(300), bcrypt_cost: BCRYPT_COST }
+        Self {
+            token: TokenProvider::Simple,
+            token_ttl: Duration::from_secs(300),
+            bcrypt_cost: BCRYPT_COST,
+        }
     }
 }
 
@@ -52,25 +56,45 @@ pub struct AuthOptionsError {
 }
 
 impl AuthOptions {
-    /// Parses the flags' values: `simple` or `jwt,pub-key=…,priv-key=…,sign-method=…,ttl=…`, the token TTL in seconds,
-    /// and the cost. As in etcd, a cost out of range is replaced by the default with a warning.
+    /// Parses the flags' values: `simple` or `jwt,pub-key=…,priv-key=…,sign-method=…,ttl=…`, the
+    /// token TTL in seconds, and the cost. As in etcd, a cost out of range is replaced by the
+    /// default with a warning.
     ///
     /// # Errors
     /// An invalid `--auth-token`.
-    pub fn parse(token: &str, token_ttl_s: u64, bcrypt_cost: u32) -> Result<Self, AuthOptionsError> {
+    pub fn parse(
+        token: &str,
+        token_ttl_s: u64,
+        bcrypt_cost: u32,
+    ) -> Result<Self, AuthOptionsError> {
         let bcrypt_cost = if (4..=31).contains(&bcrypt_cost) {
             bcrypt_cost
         } else {
-            tracing::warn!(given = bcrypt_cost, used = BCRYPT_COST, "--bcrypt-cost is not between 4 and 31");
+            tracing::warn!(
+                given = bcrypt_cost,
+                used = BCRYPT_COST,
+                "--bcrypt-cost is not between 4 and 31"
+            );
             BCRYPT_COST
         };
-        let token_ttl = if token_ttl_s == 0 { Self::default().token_ttl } else { Duration::from_secs(token_ttl_s) };
-        Ok(Self { token: TokenProvider::parse(token)?, token_ttl, bcrypt_cost })
+        let token_ttl = if token_ttl_s == 0 {
+            Self::default().token_ttl
+        } else {
+            Duration::from_secs(token_ttl_s)
+        };
+        Ok(Self {
+            token: TokenProvider::parse(token)?,
+            token_ttl,
+            bcrypt_cost,
+        })
     }
 }
 
 fn wrong(reason: impl Into<String>) -> AuthOptionsError {
-    AuthOptionsError { flag: "--auth-token", reason: reason.into() }
+    AuthOptionsError {
+        flag: "--auth-token",
+        reason: reason.into(),
+    }
 }
 
 impl TokenProvider {
@@ -81,7 +105,9 @@ impl TokenProvider {
         match parts.next() {
             Some("simple") if text == "simple" => Ok(Self::Simple),
             Some("jwt") => JwtOptions::parse(parts).map(Self::Jwt),
-            _ => Err(wrong(format!("`{text}` is neither `simple` nor `jwt,sign-method=…,priv-key=…`"))),
+            _ => Err(wrong(format!(
+                "`{text}` is neither `simple` nor `jwt,sign-method=…,priv-key=…`"
+            ))),
         }
     }
 }
@@ -90,15 +116,19 @@ impl JwtOptions {
     fn parse<'a>(parts: impl Iterator<Item = &'a str>) -> Result<Self, AuthOptionsError> {
         let (mut method, mut pub_key, mut priv_key, mut ttl) = (None, None, None, None);
         for part in parts {
-            let (name, value) =
-                part.split_once('=').ok_or_else(|| wrong(format!("`{part}` is not of the form name=value")))?;
+            let (name, value) = part
+                .split_once('=')
+                .ok_or_else(|| wrong(format!("`{part}` is not of the form name=value")))?;
             let place = match name {
                 "sign-method" => &mut method,
                 "pub-key" => &mut pub_key,
                 "priv-key" => &mut priv_key,
                 "ttl" => &mut ttl,
                 _ => {
-                    tracing::warn!(option = name, "--auth-token: ignoring an unknown jwt option");
+                    tracing::warn!(
+                        option = name,
+                        "--auth-token: ignoring an unknown jwt option"
+                    );
                     continue;
                 }
             };
@@ -107,15 +137,20 @@ impl JwtOptions {
             }
         }
         let method = method.ok_or_else(|| wrong("jwt needs sign-method=…"))?;
-        let method = SignMethod::named(method).ok_or_else(|| wrong(format!("unknown sign-method `{method}`")))?;
+        let method = SignMethod::named(method)
+            .ok_or_else(|| wrong(format!("unknown sign-method `{method}`")))?;
         let ttl = match ttl {
             None | Some("") => JWT_TTL,
-            Some(text) => {
-                duration::parse(text).map_err(|_| wrong(format!("ttl `{text}` is not a duration such as 5m")))?
-            }
+            Some(text) => duration::parse(text)
+                .map_err(|_| wrong(format!("ttl `{text}` is not a duration such as 5m")))?,
         };
         let path = |text: Option<&str>| text.filter(|text| !text.is_empty()).map(PathBuf::from);
-        Ok(Self { method, pub_key: path(pub_key), priv_key: path(priv_key), ttl })
+        Ok(Self {
+            method,
+            pub_key: path(pub_key),
+            priv_key: path(priv_key),
+            ttl,
+        })
     }
 }
 
@@ -125,13 +160,19 @@ mod tests {
 
     #[track_caller]
     fn refused(text: &str, expected: &str) {
-        assert_eq!(TokenProvider::parse(text).unwrap_err().to_string(), expected, "{text}");
+        assert_eq!(
+            TokenProvider::parse(text).unwrap_err().to_string(),
+            expected,
+            "{text}"
+        );
     }
 
     #[test]
     fn the_flag_takes_simple_or_a_complete_jwt() {
         assert_eq!(TokenProvider::parse("simple"), Ok(TokenProvider::Simple));
-        let jwt = TokenProvider::parse("jwt,pub-key=/k/a.pub,priv-key=/k/a,sign-method=RS256,ttl=1h2m3.5s");
+        let jwt = TokenProvider::parse(
+            "jwt,pub-key=/k/a.pub,priv-key=/k/a,sign-method=RS256,ttl=1h2m3.5s",
+        );
         let options = JwtOptions {
             method: SignMethod::Rs256,
             pub_key: Some("/k/a.pub".into()),
@@ -139,7 +180,8 @@ mod tests {
             ttl: Duration::from_millis(3_723_500),
         };
         assert_eq!(jwt, Ok(TokenProvider::Jwt(options)));
-        let TokenProvider::Jwt(plain) = TokenProvider::parse("jwt,sign-method=HS256,priv-key=s,colour=red").unwrap()
+        let TokenProvider::Jwt(plain) =
+            TokenProvider::parse("jwt,sign-method=HS256,priv-key=s,colour=red").unwrap()
         else {
             panic!("a jwt")
         };
@@ -148,21 +190,47 @@ mod tests {
 
     #[test]
     fn errors_name_the_flag() {
-        refused("", "--auth-token: `` is neither `simple` nor `jwt,sign-method=…,priv-key=…`");
-        refused("simple,x=y", "--auth-token: `simple,x=y` is neither `simple` nor `jwt,sign-method=…,priv-key=…`");
+        refused(
+            "",
+            "--auth-token: `` is neither `simple` nor `jwt,sign-method=…,priv-key=…`",
+        );
+        refused(
+            "simple,x=y",
+            "--auth-token: `simple,x=y` is neither `simple` nor `jwt,sign-method=…,priv-key=…`",
+        );
         refused("jwt", "--auth-token: jwt needs sign-method=…");
-        refused("jwt,sign-method=ES512", "--auth-token: unknown sign-method `ES512`");
-        refused("jwt,sign-method", "--auth-token: `sign-method` is not of the form name=value");
+        refused(
+            "jwt,sign-method=ES512",
+            "--auth-token: unknown sign-method `ES512`",
+        );
+        refused(
+            "jwt,sign-method",
+            "--auth-token: `sign-method` is not of the form name=value",
+        );
         refused("jwt,ttl=1m,ttl=2m", "--auth-token: `ttl` is given twice");
-        refused("jwt,sign-method=HS256,ttl=soon", "--auth-token: ttl `soon` is not a duration such as 5m");
+        refused(
+            "jwt,sign-method=HS256,ttl=soon",
+            "--auth-token: ttl `soon` is not a duration such as 5m",
+        );
     }
 
     #[test]
     fn a_cost_out_of_range_becomes_the_default() {
         for (given, used) in [(3, 10), (4, 4), (31, 31), (32, 10)] {
-            assert_eq!(AuthOptions::parse("simple", 300, given).unwrap().bcrypt_cost, used);
+            assert_eq!(
+                AuthOptions::parse("simple", 300, given)
+                    .unwrap()
+                    .bcrypt_cost,
+                used
+            );
         }
-        assert_eq!(AuthOptions::parse("simple", 300, 10), Ok(AuthOptions::default()));
-        assert_eq!(AuthOptions::parse("simple", 7, 10).unwrap().token_ttl, Duration::from_secs(7));
+        assert_eq!(
+            AuthOptions::parse("simple", 300, 10),
+            Ok(AuthOptions::default())
+        );
+        assert_eq!(
+            AuthOptions::parse("simple", 7, 10).unwrap().token_ttl,
+            Duration::from_secs(7)
+        );
     }
 }

@@ -1,7 +1,8 @@
 //! Permission checks as functions of the auth state.
 //!
-//! In apply, [`AuthState::permit`] checks a command against the state at its entry, so that all members decide alike.
-//! The edge uses the finer checks for reads. Every check passes while authentication is disabled.
+//! In apply, [`AuthState::permit`] checks a command against the state at its entry, so that all
+//! members decide alike. The edge uses the finer checks for reads. Every check passes while
+//! authentication is disabled.
 
 use kontiki_api::etcdserverpb as pb;
 use pb::request_op::Request;
@@ -21,7 +22,8 @@ impl AuthState {
     /// Whether `caller` may run `command`. Every new command must be listed here.
     ///
     /// # Errors
-    /// `UserEmpty`, `PermissionDenied`, `OldRevision`, or `UserNotFound` for a deleted administrator.
+    /// `UserEmpty`, `PermissionDenied`, `OldRevision`, or `UserNotFound` for a deleted
+    /// administrator.
     pub fn permit(&self, caller: &Caller, command: &Command, leases: &LeaseTable) -> Permitted {
         if !self.enabled || *caller == Caller::Internal {
             return Ok(());
@@ -31,9 +33,13 @@ impl AuthState {
             Command::DeleteRange(request) => self.may_delete_range(caller, request),
             Command::Txn(request) => self.may_txn(caller, request, leases),
             Command::LeaseGrant(_) => self.require_user(caller),
-            Command::LeaseRevoke(request) => self.may_use_lease(caller, LeaseId(request.id), leases),
+            Command::LeaseRevoke(request) => {
+                self.may_use_lease(caller, LeaseId(request.id), leases)
+            }
             Command::Compact(_) => self.require_root(caller),
-            Command::MemberAdd(_) | Command::MemberRemove(_) | Command::MemberChange(_) => self.require_root(caller),
+            Command::MemberAdd(_) | Command::MemberRemove(_) | Command::MemberChange(_) => {
+                self.require_root(caller)
+            }
             Command::Alarm(_) | Command::SetDowngrade(_) => self.require_root(caller),
             // Proposed only by members themselves.
             Command::Auth(AuthCommand::AssignToken(_))
@@ -84,7 +90,9 @@ impl AuthState {
     }
 
     fn granted(&self, caller: &Caller, covers: impl FnOnce(&Grants) -> bool) -> Permitted {
-        let Caller::User { name, revision } = caller else { return self.require_user(caller) };
+        let Caller::User { name, revision } = caller else {
+            return self.require_user(caller);
+        };
         if !self.enabled {
             return Ok(());
         }
@@ -92,8 +100,16 @@ impl AuthState {
             return Err(AuthError::OldRevision);
         }
         let user = self.user(name).ok_or(AuthError::PermissionDenied)?;
-        let granted = user.roles.contains(ROOT) || self.grants.get(&**name).is_some_and(|grants| covers(grants));
-        if granted { Ok(()) } else { Err(AuthError::PermissionDenied) }
+        let granted = user.roles.contains(ROOT)
+            || self
+                .grants
+                .get(&**name)
+                .is_some_and(|grants| covers(grants));
+        if granted {
+            Ok(())
+        } else {
+            Err(AuthError::PermissionDenied)
+        }
     }
 
     fn may_put(&self, caller: &Caller, request: &pb::PutRequest, leases: &LeaseTable) -> Permitted {
@@ -102,26 +118,42 @@ impl AuthState {
             // Attaching a key also permits revoking the lease, which deletes all of its keys.
             self.may_use_lease(caller, LeaseId(request.lease), leases)?;
         }
-        if request.prev_kv { self.may_read(caller, &request.key, &[]) } else { Ok(()) }
+        if request.prev_kv {
+            self.may_read(caller, &request.key, &[])
+        } else {
+            Ok(())
+        }
     }
 
     fn may_delete_range(&self, caller: &Caller, request: &pb::DeleteRangeRequest) -> Permitted {
         self.may_write(caller, &request.key, &request.range_end)?;
-        if request.prev_kv { self.may_read(caller, &request.key, &request.range_end) } else { Ok(()) }
+        if request.prev_kv {
+            self.may_read(caller, &request.key, &request.range_end)
+        } else {
+            Ok(())
+        }
     }
 
-    /// Checks every comparison and both branches, nested ones included, regardless of which branch will run.
+    /// Checks every comparison and both branches, nested ones included, regardless of which branch
+    /// will run.
     ///
     /// # Errors
     /// As [`AuthState::may_read`].
-    pub fn may_txn(&self, caller: &Caller, request: &pb::TxnRequest, leases: &LeaseTable) -> Permitted {
+    pub fn may_txn(
+        &self,
+        caller: &Caller,
+        request: &pb::TxnRequest,
+        leases: &LeaseTable,
+    ) -> Permitted {
         self.require_user(caller)?;
         for compare in &request.compare {
             self.may_read(caller, &compare.key, &compare.range_end)?;
         }
         for op in request.success.iter().chain(&request.failure) {
             match &op.request {
-                Some(Request::RequestRange(body)) => self.may_read(caller, &body.key, &body.range_end)?,
+                Some(Request::RequestRange(body)) => {
+                    self.may_read(caller, &body.key, &body.range_end)?
+                }
                 Some(Request::RequestPut(body)) => self.may_put(caller, body, leases)?,
                 Some(Request::RequestDeleteRange(body)) => self.may_delete_range(caller, body)?,
                 Some(Request::RequestTxn(body)) => self.may_txn(caller, body, leases)?,
@@ -131,8 +163,8 @@ impl AuthState {
         Ok(())
     }
 
-    /// Whether `caller` may write every key attached to a lease: required to revoke or renew it, or to attach another
-    /// key.
+    /// Whether `caller` may write every key attached to a lease: required to revoke or renew it, or
+    /// to attach another key.
     ///
     /// # Errors
     /// As [`AuthState::may_read`].
@@ -141,24 +173,35 @@ impl AuthState {
     }
 
     /// Whether `caller` may write each of these keys, which are not listed for an administrator.
-    pub(crate) fn may_write_keys(&self, caller: &Caller, keys: impl FnOnce() -> Vec<bytes::Bytes>) -> Permitted {
+    pub(crate) fn may_write_keys(
+        &self,
+        caller: &Caller,
+        keys: impl FnOnce() -> Vec<bytes::Bytes>,
+    ) -> Permitted {
         self.require_user(caller)?;
         if self.require_root(caller).is_ok() {
             return Ok(());
         }
-        keys().iter().try_for_each(|key| self.may_write(caller, key, &[]))
+        keys()
+            .iter()
+            .try_for_each(|key| self.may_write(caller, key, &[]))
     }
 
     /// Whether `caller` may read each of these keys.
     ///
     /// # Errors
     /// As [`AuthState::may_read`].
-    pub fn may_read_keys<'a>(&self, caller: &Caller, keys: impl IntoIterator<Item = &'a [u8]>) -> Permitted {
+    pub fn may_read_keys<'a>(
+        &self,
+        caller: &Caller,
+        keys: impl IntoIterator<Item = &'a [u8]>,
+    ) -> Permitted {
         self.require_user(caller)?;
         if self.require_root(caller).is_ok() {
             return Ok(());
         }
-        keys.into_iter().try_for_each(|key| self.may_read(caller, key, &[]))
+        keys.into_iter()
+            .try_for_each(|key| self.may_read(caller, key, &[]))
     }
 
     /// Whether `caller` may view a user: administrators, and the user itself.
@@ -178,9 +221,15 @@ impl AuthState {
     /// As [`AuthState::require_root`].
     pub fn may_see_role(&self, caller: &Caller, role: &str) -> Permitted {
         let own = match caller {
-            Caller::User { name, .. } => self.user(name).is_some_and(|user| user.roles.contains(role)),
+            Caller::User { name, .. } => self
+                .user(name)
+                .is_some_and(|user| user.roles.contains(role)),
             Caller::Anonymous | Caller::Internal => false,
         };
-        if own { Ok(()) } else { self.require_root(caller) }
+        if own {
+            Ok(())
+        } else {
+            self.require_root(caller)
+        }
     }
 }

@@ -1,7 +1,8 @@
-//! The replicated auth state: users, roles, whether authentication is enabled, and a revision that counts changes.
+//! The replicated auth state: users, roles, whether authentication is enabled, and a revision that
+//! counts changes.
 //!
-//! Copy-on-write: readers keep the version they started with while apply changes the next one. [`Effects`] lists what a
-//! command changed, for the storage and the token table.
+//! Copy-on-write: readers keep the version they started with while apply changes the next one.
+//! [`Effects`] lists what a command changed, for the storage and the token table.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -43,7 +44,13 @@ pub struct AuthState {
 
 impl Default for AuthState {
     fn default() -> Self {
-        Self { enabled: false, revision: 1, users: BTreeMap::new(), roles: BTreeMap::new(), grants: BTreeMap::new() }
+        Self {
+            enabled: false,
+            revision: 1,
+            users: BTreeMap::new(),
+            roles: BTreeMap::new(),
+            grants: BTreeMap::new(),
+        }
     }
 }
 
@@ -118,11 +125,12 @@ impl AuthState {
             };
             return Ok(vec![everything]);
         }
-        let permission = |((key, range_end), access): (&(Bytes, Bytes), &Access)| authpb::Permission {
-            perm_type: (*access).into(),
-            key: key.clone(),
-            range_end: range_end.clone(),
-        };
+        let permission =
+            |((key, range_end), access): (&(Bytes, Bytes), &Access)| authpb::Permission {
+                perm_type: (*access).into(),
+                key: key.clone(),
+                range_end: range_end.clone(),
+            };
         Ok(role.permissions.iter().map(permission).collect())
     }
 
@@ -135,7 +143,11 @@ impl AuthState {
             return Err(AuthError::NotEnabled);
         }
         let user = self.user(name).ok_or(AuthError::Failed)?;
-        if user.no_password { Err(AuthError::NoPasswordUser) } else { Ok(&user.hash) }
+        if user.no_password {
+            Err(AuthError::NoPasswordUser)
+        } else {
+            Ok(&user.hash)
+        }
     }
 
     /// Restores a stored user; call [`AuthState::restored`] after the last one.
@@ -153,23 +165,33 @@ impl AuthState {
         self.merge(&self.users.keys().cloned().collect());
     }
 
-    /// Applies a command from the log at `index`. Permissions have been checked before. A failed command changes
-    /// nothing.
+    /// Applies a command from the log at `index`. Permissions have been checked before. A failed
+    /// command changes nothing.
     ///
     /// # Errors
     /// The command's own.
-    pub(crate) fn apply(&mut self, index: LogIndex, command: &AuthCommand) -> Result<(AuthAnswer, Effects), AuthError> {
+    pub(crate) fn apply(
+        &mut self,
+        index: LogIndex,
+        command: &AuthCommand,
+    ) -> Result<(AuthAnswer, Effects), AuthError> {
         let effects = match command {
             AuthCommand::Enable => self.enable()?,
             AuthCommand::Disable => self.disable(),
             AuthCommand::UserAdd(request) => self.user_add(request)?,
             AuthCommand::UserDelete(request) => self.user_delete(&request.name)?,
             AuthCommand::UserChangePassword(request) => self.user_change_password(request)?,
-            AuthCommand::UserGrantRole(request) => self.user_grant_role(&request.user, &request.role)?,
-            AuthCommand::UserRevokeRole(request) => self.user_revoke_role(&request.name, &request.role)?,
+            AuthCommand::UserGrantRole(request) => {
+                self.user_grant_role(&request.user, &request.role)?
+            }
+            AuthCommand::UserRevokeRole(request) => {
+                self.user_revoke_role(&request.name, &request.role)?
+            }
             AuthCommand::RoleAdd(request) => self.role_add(&request.name)?,
             AuthCommand::RoleDelete(request) => self.role_delete(&request.role)?,
-            AuthCommand::RoleGrantPermission(request) => self.role_grant(&request.name, request.perm.as_ref())?,
+            AuthCommand::RoleGrantPermission(request) => {
+                self.role_grant(&request.name, request.perm.as_ref())?
+            }
             AuthCommand::RoleRevokePermission(request) => self.role_revoke(request)?,
             AuthCommand::AssignToken(request) => return self.assign_token(index, request),
         };
@@ -194,7 +216,10 @@ impl AuthState {
         }
         self.enabled = false;
         self.revision += 1;
-        Effects { token: Some(TokenChange::ForgetAll), ..Effects::default() }
+        Effects {
+            token: Some(TokenChange::ForgetAll),
+            ..Effects::default()
+        }
     }
 
     fn user_add(&mut self, request: &pb::AuthUserAddRequest) -> Result<Effects, AuthError> {
@@ -205,8 +230,16 @@ impl AuthState {
             return Err(AuthError::UserExists);
         }
         let no_password = request.options.is_some_and(|options| options.no_password);
-        let hash = if no_password { String::new() } else { request.hashed_password.clone() };
-        let user = User { hash, no_password, roles: BTreeSet::new() };
+        let hash = if no_password {
+            String::new()
+        } else {
+            request.hashed_password.clone()
+        };
+        let user = User {
+            hash,
+            no_password,
+            roles: BTreeSet::new(),
+        };
         self.users.insert(request.name.clone(), Arc::new(user));
         Ok(self.users_changed([request.name.clone()].into()))
     }
@@ -217,16 +250,25 @@ impl AuthState {
         }
         self.users.remove(name).ok_or(AuthError::UserNotFound)?;
         let effects = self.users_changed([name.to_owned()].into());
-        Ok(Effects { token: Some(TokenChange::ForgetUser(name.to_owned())), ..effects })
+        Ok(Effects {
+            token: Some(TokenChange::ForgetUser(name.to_owned())),
+            ..effects
+        })
     }
 
-    fn user_change_password(&mut self, request: &pb::AuthUserChangePasswordRequest) -> Result<Effects, AuthError> {
+    fn user_change_password(
+        &mut self,
+        request: &pb::AuthUserChangePasswordRequest,
+    ) -> Result<Effects, AuthError> {
         let user = self.user_mut(&request.name)?;
         if !user.no_password {
             user.hash.clone_from(&request.hashed_password);
         }
         let effects = self.users_changed([request.name.clone()].into());
-        Ok(Effects { token: Some(TokenChange::ForgetUser(request.name.clone())), ..effects })
+        Ok(Effects {
+            token: Some(TokenChange::ForgetUser(request.name.clone())),
+            ..effects
+        })
     }
 
     fn user_grant_role(&mut self, name: &str, role: &str) -> Result<Effects, AuthError> {
@@ -272,12 +314,20 @@ impl AuthState {
             self.user_mut(user)?.roles.remove(name);
         }
         self.merge(&had);
-        Ok(Effects { users: had, ..self.role_changed(name) })
+        Ok(Effects {
+            users: had,
+            ..self.role_changed(name)
+        })
     }
 
-    fn role_grant(&mut self, name: &str, permission: Option<&authpb::Permission>) -> Result<Effects, AuthError> {
+    fn role_grant(
+        &mut self,
+        name: &str,
+        permission: Option<&authpb::Permission>,
+    ) -> Result<Effects, AuthError> {
         let permission = permission.ok_or(AuthError::PermissionNotGiven)?;
-        let access = Access::try_from(permission.perm_type).map_err(|_| AuthError::InvalidManagement)?;
+        let access =
+            Access::try_from(permission.perm_type).map_err(|_| AuthError::InvalidManagement)?;
         if !grants::is_valid(&permission.key, &permission.range_end) {
             return Err(AuthError::InvalidManagement);
         }
@@ -288,9 +338,17 @@ impl AuthState {
         Ok(self.role_changed(name))
     }
 
-    fn role_revoke(&mut self, request: &pb::AuthRoleRevokePermissionRequest) -> Result<Effects, AuthError> {
+    fn role_revoke(
+        &mut self,
+        request: &pb::AuthRoleRevokePermissionRequest,
+    ) -> Result<Effects, AuthError> {
         let place = (request.key.clone(), request.range_end.clone());
-        if self.role_mut(&request.role)?.permissions.remove(&place).is_none() {
+        if self
+            .role_mut(&request.role)?
+            .permissions
+            .remove(&place)
+            .is_none()
+        {
             return Err(AuthError::PermissionNotGranted);
         }
         Ok(self.role_changed(&request.role))
@@ -310,32 +368,57 @@ impl AuthState {
             return Err(AuthError::OldRevision);
         }
         let token = format!("{}.{index}", request.prefix);
-        let change = TokenChange::Assigned { token: token.clone(), user: request.name.clone() };
-        Ok((AuthAnswer::Token(token), Effects { token: Some(change), ..Effects::default() }))
+        let change = TokenChange::Assigned {
+            token: token.clone(),
+            user: request.name.clone(),
+        };
+        Ok((
+            AuthAnswer::Token(token),
+            Effects {
+                token: Some(change),
+                ..Effects::default()
+            },
+        ))
     }
 
     fn user_mut(&mut self, name: &str) -> Result<&mut User, AuthError> {
-        self.users.get_mut(name).map(Arc::make_mut).ok_or(AuthError::UserNotFound)
+        self.users
+            .get_mut(name)
+            .map(Arc::make_mut)
+            .ok_or(AuthError::UserNotFound)
     }
 
     fn role_mut(&mut self, name: &str) -> Result<&mut Role, AuthError> {
-        self.roles.get_mut(name).map(Arc::make_mut).ok_or(AuthError::RoleNotFound)
+        self.roles
+            .get_mut(name)
+            .map(Arc::make_mut)
+            .ok_or(AuthError::RoleNotFound)
     }
 
     fn users_with(&self, role: &str) -> BTreeSet<String> {
-        self.users.iter().filter(|(_, user)| user.roles.contains(role)).map(|(name, _)| name.clone()).collect()
+        self.users
+            .iter()
+            .filter(|(_, user)| user.roles.contains(role))
+            .map(|(name, _)| name.clone())
+            .collect()
     }
 
     fn users_changed(&mut self, users: BTreeSet<String>) -> Effects {
         self.revision += 1;
         self.merge(&users);
-        Effects { users, ..Effects::default() }
+        Effects {
+            users,
+            ..Effects::default()
+        }
     }
 
     fn role_changed(&mut self, role: &str) -> Effects {
         self.revision += 1;
         self.merge(&self.users_with(role));
-        Effects { roles: [role.to_owned()].into(), ..Effects::default() }
+        Effects {
+            roles: [role.to_owned()].into(),
+            ..Effects::default()
+        }
     }
 
     /// Recomputes the grants of these users.
@@ -358,7 +441,10 @@ impl AuthState {
                     }
                 }
             }
-            let grants = Grants { read: Union::of(read), write: Union::of(write) };
+            let grants = Grants {
+                read: Union::of(read),
+                write: Union::of(write),
+            };
             self.grants.insert(name.clone(), Arc::new(grants));
         }
     }

@@ -20,37 +20,64 @@ fn text(text: &str) -> Bytes {
 
 fn user_add(name: &str) -> AuthCommand {
     let (name, hashed_password) = (name.to_owned(), "$2a$".to_owned());
-    AuthCommand::UserAdd(pb::AuthUserAddRequest { name, hashed_password, ..Default::default() })
+    AuthCommand::UserAdd(pb::AuthUserAddRequest {
+        name,
+        hashed_password,
+        ..Default::default()
+    })
 }
 
 fn grant_role(user: &str, role: &str) -> AuthCommand {
-    AuthCommand::UserGrantRole(pb::AuthUserGrantRoleRequest { user: user.to_owned(), role: role.to_owned() })
+    AuthCommand::UserGrantRole(pb::AuthUserGrantRoleRequest {
+        user: user.to_owned(),
+        role: role.to_owned(),
+    })
 }
 
 fn revoke_role(user: &str, role: &str) -> AuthCommand {
-    AuthCommand::UserRevokeRole(pb::AuthUserRevokeRoleRequest { name: user.to_owned(), role: role.to_owned() })
+    AuthCommand::UserRevokeRole(pb::AuthUserRevokeRoleRequest {
+        name: user.to_owned(),
+        role: role.to_owned(),
+    })
 }
 
 fn role_add(name: &str) -> AuthCommand {
-    AuthCommand::RoleAdd(pb::AuthRoleAddRequest { name: name.to_owned() })
+    AuthCommand::RoleAdd(pb::AuthRoleAddRequest {
+        name: name.to_owned(),
+    })
 }
 
 fn role_delete(role: &str) -> AuthCommand {
-    AuthCommand::RoleDelete(pb::AuthRoleDeleteRequest { role: role.to_owned() })
+    AuthCommand::RoleDelete(pb::AuthRoleDeleteRequest {
+        role: role.to_owned(),
+    })
 }
 
 fn user_delete(name: &str) -> AuthCommand {
-    AuthCommand::UserDelete(pb::AuthUserDeleteRequest { name: name.to_owned() })
+    AuthCommand::UserDelete(pb::AuthUserDeleteRequest {
+        name: name.to_owned(),
+    })
 }
 
 fn permit(role: &str, access: Access, key: &str, range_end: &str) -> AuthCommand {
-    let perm = authpb::Permission { perm_type: access.into(), key: text(key), range_end: text(range_end) };
-    AuthCommand::RoleGrantPermission(pb::AuthRoleGrantPermissionRequest { name: role.to_owned(), perm: Some(perm) })
+    let perm = authpb::Permission {
+        perm_type: access.into(),
+        key: text(key),
+        range_end: text(range_end),
+    };
+    AuthCommand::RoleGrantPermission(pb::AuthRoleGrantPermissionRequest {
+        name: role.to_owned(),
+        perm: Some(perm),
+    })
 }
 
 fn revoke(role: &str, key: &str, range_end: &str) -> AuthCommand {
     let (key, range_end) = (text(key), text(range_end));
-    AuthCommand::RoleRevokePermission(pb::AuthRoleRevokePermissionRequest { role: role.to_owned(), key, range_end })
+    AuthCommand::RoleRevokePermission(pb::AuthRoleRevokePermissionRequest {
+        role: role.to_owned(),
+        key,
+        range_end,
+    })
 }
 
 trait Run {
@@ -71,20 +98,32 @@ impl Run for AuthState {
 
     fn all(&mut self, commands: Vec<AuthCommand>) {
         for command in commands {
-            self.run(command.clone()).unwrap_or_else(|error| panic!("{command:?}: {error}"));
+            self.run(command.clone())
+                .unwrap_or_else(|error| panic!("{command:?}: {error}"));
         }
     }
 
     fn by(&self, user: &str) -> Caller {
-        Caller::User { name: user.into(), revision: self.revision() }
+        Caller::User {
+            name: user.into(),
+            revision: self.revision(),
+        }
     }
 }
 
 /// Root, and alice with the role `r`.
 fn enabled(permissions: Vec<AuthCommand>) -> AuthState {
     let mut state = AuthState::default();
-    state.all(vec![user_add("root"), role_add("root"), grant_role("root", "root")]);
-    state.all(vec![user_add("alice"), role_add("r"), grant_role("alice", "r")]);
+    state.all(vec![
+        user_add("root"),
+        role_add("root"),
+        grant_role("root", "root"),
+    ]);
+    state.all(vec![
+        user_add("alice"),
+        role_add("r"),
+        grant_role("alice", "r"),
+    ]);
     state.all(permissions);
     state.all(vec![AuthCommand::Enable]);
     state
@@ -131,13 +170,25 @@ fn a_request_is_covered_by_the_union_of_grants() {
     ];
     for (key, end, expected) in cases {
         let may = state.may_read(&alice, key.as_bytes(), end.as_bytes());
-        let expected = if expected { Ok(()) } else { Err(AuthError::PermissionDenied) };
+        let expected = if expected {
+            Ok(())
+        } else {
+            Err(AuthError::PermissionDenied)
+        };
         assert_eq!(may, expected, "read {key:?} {end:?}");
     }
-    let writes = [("c", "e", true), ("c", "e\0", true), ("c", "f", false), ("a", "", false), ("e", "", true)];
+    let writes = [
+        ("c", "e", true),
+        ("c", "e\0", true),
+        ("c", "f", false),
+        ("a", "", false),
+        ("e", "", true),
+    ];
     for (key, end, expected) in writes {
         let command = Command::DeleteRange(delete(key, end));
-        let may = state.permit(&alice, &command, &LeaseTable::default()).is_ok();
+        let may = state
+            .permit(&alice, &command, &LeaseTable::default())
+            .is_ok();
         assert_eq!(may, expected, "delete {key:?} {end:?}");
     }
     assert_eq!(state.may_read(&state.by("root"), b"\0", b"\0"), Ok(()));
@@ -150,9 +201,16 @@ fn the_whole_key_space_can_be_granted_and_revoked() {
     assert_eq!(may(&state), Ok(()));
     state.run(revoke("r", "\0", "\0")).unwrap();
     assert_eq!(may(&state), Err(AuthError::PermissionDenied));
-    assert_eq!(state.run(revoke("r", "\0", "\0")), Err(AuthError::PermissionNotGranted));
+    assert_eq!(
+        state.run(revoke("r", "\0", "\0")),
+        Err(AuthError::PermissionNotGranted)
+    );
     // Roles add up; deleting one removes its grants.
-    state.all(vec![role_add("s"), permit("r", Access::Read, "\0", "m"), permit("s", Access::Read, "m", "\0")]);
+    state.all(vec![
+        role_add("s"),
+        permit("r", Access::Read, "\0", "m"),
+        permit("s", Access::Read, "m", "\0"),
+    ]);
     assert_eq!(may(&state), Err(AuthError::PermissionDenied));
     state.run(grant_role("alice", "s")).unwrap();
     assert_eq!(may(&state), Ok(()));
@@ -188,22 +246,40 @@ proptest! {
 #[test]
 fn every_part_of_a_command_needs_permission() {
     use Access::{Read, Readwrite, Write};
-    let state =
-        enabled(vec![permit("r", Read, "r", ""), permit("r", Write, "w", ""), permit("r", Readwrite, "rw", "")]);
+    let state = enabled(vec![
+        permit("r", Read, "r", ""),
+        permit("r", Write, "w", ""),
+        permit("r", Readwrite, "rw", ""),
+    ]);
     let mut leases = LeaseTable::default();
     for (id, key) in [(1, "w"), (2, "other")] {
         leases.grant(LeaseId(id), 60);
         leases.attach(LeaseId(id), key.as_bytes());
     }
     leases.grant(LeaseId(3), 60);
-    let prev_put = |key| pb::PutRequest { prev_kv: true, ..put(key, "v") };
-    let leased = |lease| pb::PutRequest { lease, ..put("w", "v") };
-    let prev_delete = |key| pb::DeleteRangeRequest { prev_kv: true, ..delete(key, "") };
+    let prev_put = |key| pb::PutRequest {
+        prev_kv: true,
+        ..put(key, "v")
+    };
+    let leased = |lease| pb::PutRequest {
+        lease,
+        ..put("w", "v")
+    };
+    let prev_delete = |key| pb::DeleteRangeRequest {
+        prev_kv: true,
+        ..delete(key, "")
+    };
     let compare = |key: &str| pb::TxnRequest {
-        compare: vec![pb::Compare { key: text(key), ..Default::default() }],
+        compare: vec![pb::Compare {
+            key: text(key),
+            ..Default::default()
+        }],
         ..Default::default()
     };
-    let failure = |op| pb::TxnRequest { failure: vec![op], ..Default::default() };
+    let failure = |op| pb::TxnRequest {
+        failure: vec![op],
+        ..Default::default()
+    };
     let lease_revoke = |id| Command::LeaseRevoke(pb::LeaseRevokeRequest { id });
     let cases = [
         (Command::Put(put("w", "v")), true),
@@ -218,8 +294,14 @@ fn every_part_of_a_command_needs_permission() {
         (Command::DeleteRange(prev_delete("w")), false),
         (Command::DeleteRange(prev_delete("rw")), true),
         (Command::Txn(txn(vec![])), true),
-        (Command::Txn(txn(vec![put_op("w", "v"), range_op(range("r", ""))])), true),
-        (Command::Txn(txn(vec![put_op("w", "v"), put_op("r", "v")])), false),
+        (
+            Command::Txn(txn(vec![put_op("w", "v"), range_op(range("r", ""))])),
+            true,
+        ),
+        (
+            Command::Txn(txn(vec![put_op("w", "v"), put_op("r", "v")])),
+            false,
+        ),
         (Command::Txn(txn(vec![delete_op("r", "")])), false),
         (Command::Txn(compare("r")), true),
         (Command::Txn(compare("w")), false),
@@ -227,7 +309,10 @@ fn every_part_of_a_command_needs_permission() {
         (Command::Txn(failure(put_op("r", "v"))), false),
         (Command::Txn(txn(vec![txn_op(compare("rw"))])), true),
         (Command::Txn(txn(vec![txn_op(compare("w"))])), false),
-        (Command::Txn(failure(txn_op(failure(put_op("r", "v"))))), false),
+        (
+            Command::Txn(failure(txn_op(failure(put_op("r", "v"))))),
+            false,
+        ),
         (Command::LeaseGrant(pb::LeaseGrantRequest::default()), true),
         (lease_revoke(1), true),
         (lease_revoke(2), false),
@@ -240,7 +325,11 @@ fn every_part_of_a_command_needs_permission() {
     ];
     for (command, expected) in cases {
         let may = |caller: &Caller| state.permit(caller, &command, &leases);
-        let answer = if expected { Ok(()) } else { Err(AuthError::PermissionDenied) };
+        let answer = if expected {
+            Ok(())
+        } else {
+            Err(AuthError::PermissionDenied)
+        };
         assert_eq!(may(&state.by("alice")), answer, "{command:?}");
         assert_eq!(may(&Caller::Anonymous), anonymous(&command), "{command:?}");
         assert_eq!(may(&Caller::Internal), Ok(()), "{command:?}");
@@ -248,7 +337,10 @@ fn every_part_of_a_command_needs_permission() {
         assert_eq!(may(&state.by("root")).is_ok(), !members_own, "{command:?}");
     }
     let off = AuthState::default();
-    assert_eq!(off.permit(&Caller::Anonymous, &Command::Auth(role_add("x")), &leases), Ok(()));
+    assert_eq!(
+        off.permit(&Caller::Anonymous, &Command::Auth(role_add("x")), &leases),
+        Ok(())
+    );
 }
 
 fn anonymous(command: &Command) -> Result<(), AuthError> {
@@ -264,34 +356,63 @@ fn a_caller_with_an_old_auth_revision_is_refused() {
     let (alice, root) = (state.by("alice"), state.by("root"));
     state.run(role_add("unrelated")).unwrap();
     for caller in [&alice, &root] {
-        assert_eq!(state.may_read(caller, b"k", b""), Err(AuthError::OldRevision));
+        assert_eq!(
+            state.may_read(caller, b"k", b""),
+            Err(AuthError::OldRevision)
+        );
         let command = Command::Put(put("k", "v"));
-        assert_eq!(state.permit(caller, &command, &LeaseTable::default()), Err(AuthError::OldRevision));
+        assert_eq!(
+            state.permit(caller, &command, &LeaseTable::default()),
+            Err(AuthError::OldRevision)
+        );
     }
     // As in etcd, administration is judged by the current state alone.
     assert_eq!(state.require_root(&root), Ok(()));
-    assert_eq!(state.may_read(&state.by("nobody"), b"k", b""), Err(AuthError::PermissionDenied));
-    assert_eq!(state.require_root(&state.by("nobody")), Err(AuthError::UserNotFound));
+    assert_eq!(
+        state.may_read(&state.by("nobody"), b"k", b""),
+        Err(AuthError::PermissionDenied)
+    );
+    assert_eq!(
+        state.require_root(&state.by("nobody")),
+        Err(AuthError::UserNotFound)
+    );
 }
 
 #[test]
 fn enabling_requires_root_which_then_cannot_be_removed() {
     let mut state = AuthState::default();
     assert_eq!(state.revision(), 1);
-    assert_eq!(state.run(AuthCommand::Enable), Err(AuthError::RootUserMissing));
+    assert_eq!(
+        state.run(AuthCommand::Enable),
+        Err(AuthError::RootUserMissing)
+    );
     state.run(user_add("root")).unwrap();
-    assert_eq!(state.run(AuthCommand::Enable), Err(AuthError::RootRoleMissing));
+    assert_eq!(
+        state.run(AuthCommand::Enable),
+        Err(AuthError::RootRoleMissing)
+    );
     state.all(vec![grant_role("root", "root"), role_add("root")]);
     let revision = state.revision();
     state.all(vec![AuthCommand::Enable, AuthCommand::Enable]);
     assert_eq!(state.revision(), revision);
-    for command in [user_delete("root"), revoke_role("root", "root"), role_delete("root")] {
+    for command in [
+        user_delete("root"),
+        revoke_role("root", "root"),
+        role_delete("root"),
+    ] {
         assert_eq!(state.run(command), Err(AuthError::InvalidManagement));
     }
     state.all(vec![AuthCommand::Disable, AuthCommand::Disable]);
     assert_eq!(state.revision(), revision + 1);
-    state.all(vec![revoke_role("root", "root"), role_delete("root"), user_delete("root")]);
-    assert_eq!(state.run(AuthCommand::Enable), Err(AuthError::RootUserMissing));
+    state.all(vec![
+        revoke_role("root", "root"),
+        role_delete("root"),
+        user_delete("root"),
+    ]);
+    assert_eq!(
+        state.run(AuthCommand::Enable),
+        Err(AuthError::RootUserMissing)
+    );
 }
 
 #[test]
@@ -304,8 +425,10 @@ fn invalid_commands_get_etcds_errors() {
             ..Default::default()
         })
     };
-    let no_permission =
-        AuthCommand::RoleGrantPermission(pb::AuthRoleGrantPermissionRequest { name: "r".to_owned(), perm: None });
+    let no_permission = AuthCommand::RoleGrantPermission(pb::AuthRoleGrantPermissionRequest {
+        name: "r".to_owned(),
+        perm: None,
+    });
     let cases = [
         (user_add(""), AuthError::UserEmpty),
         (user_add("u"), AuthError::UserExists),
@@ -319,9 +442,18 @@ fn invalid_commands_get_etcds_errors() {
         (role_add("r"), AuthError::RoleExists),
         (role_delete("x"), AuthError::RoleNotFound),
         (no_permission, AuthError::PermissionNotGiven),
-        (permit("r", Access::Read, "", ""), AuthError::InvalidManagement),
-        (permit("r", Access::Read, "b", "a"), AuthError::InvalidManagement),
-        (permit("r", Access::Read, "b", "b"), AuthError::InvalidManagement),
+        (
+            permit("r", Access::Read, "", ""),
+            AuthError::InvalidManagement,
+        ),
+        (
+            permit("r", Access::Read, "b", "a"),
+            AuthError::InvalidManagement,
+        ),
+        (
+            permit("r", Access::Read, "b", "b"),
+            AuthError::InvalidManagement,
+        ),
         (permit("x", Access::Read, "b", ""), AuthError::RoleNotFound),
         (revoke("x", "b", ""), AuthError::RoleNotFound),
         (revoke("r", "b", ""), AuthError::PermissionNotGranted),
@@ -348,11 +480,21 @@ fn a_second_grant_on_a_range_replaces_the_first() {
         .into_iter()
         .map(|permission| (permission.perm_type(), permission.key, permission.range_end))
         .collect();
-    let expected = [(Access::Write, "a", ""), (Access::Read, "k", ""), (Access::Write, "k", "l")];
-    assert_eq!(shown, expected.map(|(access, key, end)| (access, text(key), text(end))));
+    let expected = [
+        (Access::Write, "a", ""),
+        (Access::Read, "k", ""),
+        (Access::Write, "k", "l"),
+    ];
+    assert_eq!(
+        shown,
+        expected.map(|(access, key, end)| (access, text(key), text(end)))
+    );
     let root = state.permissions_of("root").unwrap();
-    let everything =
-        authpb::Permission { perm_type: Access::Readwrite.into(), key: Bytes::new(), range_end: text("\0") };
+    let everything = authpb::Permission {
+        perm_type: Access::Readwrite.into(),
+        key: Bytes::new(),
+        range_end: text("\0"),
+    };
     assert_eq!(root, [everything]);
     assert_eq!(state.permissions_of("x"), Err(AuthError::RoleNotFound));
 }
@@ -362,10 +504,19 @@ fn users_may_view_themselves_and_their_own_roles() {
     let state = enabled(vec![]);
     let alice = state.by("alice");
     assert_eq!(state.may_see_user(&alice, "alice"), Ok(()));
-    assert_eq!(state.may_see_user(&alice, "root"), Err(AuthError::PermissionDenied));
+    assert_eq!(
+        state.may_see_user(&alice, "root"),
+        Err(AuthError::PermissionDenied)
+    );
     assert_eq!(state.may_see_role(&alice, "r"), Ok(()));
-    assert_eq!(state.may_see_role(&alice, "root"), Err(AuthError::PermissionDenied));
-    assert_eq!(state.may_see_user(&Caller::Anonymous, "alice"), Err(AuthError::UserEmpty));
+    assert_eq!(
+        state.may_see_role(&alice, "root"),
+        Err(AuthError::PermissionDenied)
+    );
+    assert_eq!(
+        state.may_see_user(&Caller::Anonymous, "alice"),
+        Err(AuthError::UserEmpty)
+    );
     assert_eq!(state.may_see_role(&state.by("root"), "r"), Ok(()));
 }
 
@@ -374,22 +525,47 @@ fn a_token_needs_a_password_verified_at_the_current_revision() {
     let mut state = enabled(vec![]);
     let assign = |name: &str, revision| {
         let (name, prefix) = (name.to_owned(), "letters".to_owned());
-        AuthCommand::AssignToken(AssignToken { name, prefix, revision })
+        AuthCommand::AssignToken(AssignToken {
+            name,
+            prefix,
+            revision,
+        })
     };
     let revision = state.revision();
-    let (answer, effects) = state.apply(LogIndex(17), &assign("alice", revision)).unwrap();
+    let (answer, effects) = state
+        .apply(LogIndex(17), &assign("alice", revision))
+        .unwrap();
     let token = "letters.17".to_owned();
     assert_eq!(answer, AuthAnswer::Token(token.clone()));
-    assert_eq!(effects.token, Some(TokenChange::Assigned { token, user: "alice".to_owned() }));
+    assert_eq!(
+        effects.token,
+        Some(TokenChange::Assigned {
+            token,
+            user: "alice".to_owned()
+        })
+    );
     assert_eq!(state.revision(), revision);
-    assert_eq!(state.run(assign("alice", revision - 1)), Err(AuthError::OldRevision));
+    assert_eq!(
+        state.run(assign("alice", revision - 1)),
+        Err(AuthError::OldRevision)
+    );
     assert_eq!(state.run(assign("x", revision)), Err(AuthError::Failed));
     let options = Some(authpb::UserAddOptions { no_password: true });
-    let silent = pb::AuthUserAddRequest { name: "silent".to_owned(), options, ..Default::default() };
+    let silent = pb::AuthUserAddRequest {
+        name: "silent".to_owned(),
+        options,
+        ..Default::default()
+    };
     state.run(AuthCommand::UserAdd(silent)).unwrap();
-    assert_eq!(state.run(assign("silent", revision + 1)), Err(AuthError::NoPasswordUser));
+    assert_eq!(
+        state.run(assign("silent", revision + 1)),
+        Err(AuthError::NoPasswordUser)
+    );
     state.run(AuthCommand::Disable).unwrap();
-    assert_eq!(state.run(assign("alice", revision + 2)), Err(AuthError::NotEnabled));
+    assert_eq!(
+        state.run(assign("alice", revision + 2)),
+        Err(AuthError::NotEnabled)
+    );
 }
 
 #[test]
@@ -409,7 +585,11 @@ fn commands_round_trip() {
         role_delete("r"),
         permit("r", Access::Write, "a", "b"),
         revoke("r", "a", "b"),
-        AuthCommand::AssignToken(AssignToken { name: "u".to_owned(), prefix: "p".to_owned(), revision: 3 }),
+        AuthCommand::AssignToken(AssignToken {
+            name: "u".to_owned(),
+            prefix: "p".to_owned(),
+            revision: 3,
+        }),
     ];
     for command in commands {
         let command = Command::Auth(command);

@@ -1,7 +1,8 @@
 //! A member's table of simple tokens, with the user and the last use of each.
 //!
-//! A token expires when this member has not seen it for the configured time. Tokens are assigned through the log, so
-//! every member knows them all; their last use is local, and a restart drops the table.
+//! A token expires when this member has not seen it for the configured time. Tokens are assigned
+//! through the log, so every member knows them all; their last use is local, and a restart drops
+//! the table.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -31,16 +32,27 @@ impl TokenTable {
         match change {
             TokenChange::Assigned { token, user } => self.assign(token, user, now),
             TokenChange::ForgetUser(user) => self.forget_user(user),
-            TokenChange::ForgetAll => *self = Self { next: self.next, ..Self::default() },
+            TokenChange::ForgetAll => {
+                *self = Self {
+                    next: self.next,
+                    ..Self::default()
+                }
+            }
         }
     }
 
     /// Looks up the user of a token and refreshes its expiry.
-    pub(crate) fn user_of(&mut self, token: &str, now: Duration, ttl: Duration) -> Option<Arc<str>> {
+    pub(crate) fn user_of(
+        &mut self,
+        token: &str,
+        now: Duration,
+        ttl: Duration,
+    ) -> Option<Arc<str>> {
         self.expire(now, ttl);
         self.next += 1;
         let found = self.tokens.get_mut(token)?;
-        // Refreshing on every request would be wasteful: an eighth of the TTL, at most a second, is precise enough.
+        // Refreshing on every request would be wasteful: an eighth of the TTL, at most a second, is
+        // precise enough.
         let step = (ttl / 8).min(Duration::from_secs(1));
         if now.saturating_sub(found.place.0) >= step {
             self.by_use.remove(&found.place);
@@ -73,8 +85,17 @@ impl TokenTable {
         }
         self.next += 1;
         let place = (now, self.next);
-        let before = self.tokens.insert(token.to_owned(), Token { user: user.into(), place });
-        assert!(before.is_none(), "a token contains its log index and so is unique");
+        let before = self.tokens.insert(
+            token.to_owned(),
+            Token {
+                user: user.into(),
+                place,
+            },
+        );
+        assert!(
+            before.is_none(),
+            "a token contains its log index and so is unique"
+        );
         self.by_use.insert(place, token.to_owned());
     }
 
@@ -93,7 +114,11 @@ impl TokenTable {
 #[must_use]
 pub fn index_of(token: &str) -> Option<u64> {
     let (letters, index) = token.split_once('.')?;
-    if letters.is_empty() { None } else { index.parse().ok() }
+    if letters.is_empty() {
+        None
+    } else {
+        index.parse().ok()
+    }
 }
 
 #[cfg(test)]
@@ -107,7 +132,10 @@ mod tests {
     }
 
     fn assigned(token: &str, user: &str) -> TokenChange {
-        TokenChange::Assigned { token: token.to_owned(), user: user.to_owned() }
+        TokenChange::Assigned {
+            token: token.to_owned(),
+            user: user.to_owned(),
+        }
     }
 
     #[test]

@@ -1,8 +1,9 @@
 //! Exports a state database as the bbolt file that etcd would have.
 //!
-//! The source is a checkpoint, so it does not change while it is read twice (see [`super::writer`]). Records that
-//! physical compaction has not removed yet are included, as in etcd: the file lists the compaction as scheduled, and
-//! the server that opens it finishes the work.
+//! The source is a checkpoint, so it does not change while it is read twice (see
+//! [`super::writer`]). Records that physical compaction has not removed yet are included, as in
+//! etcd: the file lists the compaction as scheduled, and the server that opens it finishes the
+//! work.
 
 use std::io::{self, Write};
 use std::path::Path;
@@ -41,13 +42,26 @@ impl Export {
     /// When the checkpoint cannot be read.
     pub fn open(checkpoint_dir: &Path) -> Result<Self, OpenError> {
         let engine = Engine::open_read_only(checkpoint_dir)?;
-        let Watermark { revision, floor, applied } = Watermark::read(&engine)?;
+        let Watermark {
+            revision,
+            floor,
+            applied,
+        } = Watermark::read(&engine)?;
         let mark = Mark::decode(&applied)?;
         let pruned = watermark::read_pruned(&engine)?;
         let members = members(&engine, &mark)?;
         let auth = AuthRecords::read(&engine)?;
         let term = mark.last.map_or(0, |id| id.leader_id.term);
-        Ok(Self { engine, revision, floor, pruned, applied, term, members, auth })
+        Ok(Self {
+            engine,
+            revision,
+            floor,
+            pruned,
+            applied,
+            term,
+            members,
+            auth,
+        })
     }
 
     /// The revision of the exported file.
@@ -56,8 +70,8 @@ impl Export {
         self.revision
     }
 
-    /// Determines the layout, and so the size, of the file. The data written to `sink` is useless, but the sink may
-    /// abort the work by failing.
+    /// Determines the layout, and so the size, of the file. The data written to `sink` is useless,
+    /// but the sink may abort the work by failing.
     ///
     /// # Errors
     /// When the checkpoint cannot be read or the sink fails.
@@ -86,8 +100,12 @@ impl Export {
         bucket(writer, schema::CLUSTER, &[])?;
         self.fill_keys(writer)?;
         self.fill_leases(writer)?;
-        let mut members: Vec<Pair> =
-            self.members.iter().map(schema::member).map(|(key, value)| (key.into_bytes(), value)).collect();
+        let mut members: Vec<Pair> = self
+            .members
+            .iter()
+            .map(schema::member)
+            .map(|(key, value)| (key.into_bytes(), value))
+            .collect();
         members.sort();
         bucket(writer, schema::MEMBERS, &members)?;
         bucket(writer, schema::MEMBERS_REMOVED, &[])?;
@@ -109,14 +127,18 @@ impl Export {
                 // In etcd, a tombstone contains only the key.
                 Kind::Delete => {
                     let (_, kv) = record::decode(Bytes::copy_from_slice(value)).map_err(damaged)?;
-                    let tombstone = KeyValue { key: kv.key, ..KeyValue::default() };
+                    let tombstone = KeyValue {
+                        key: kv.key,
+                        ..KeyValue::default()
+                    };
                     let (key, length) = schema::revision_key(stamp, Kind::Delete);
                     writer.put(&key[..length], &tombstone.encode_to_vec())?;
                 }
             }
             Ok::<_, OpenError>(Step::Next)
         })?;
-        // A restore with a bumped revision leaves a revision without changes. Like etcd, mark it with an empty record.
+        // A restore with a bumped revision leaves a revision without changes. Like etcd, mark it
+        // with an empty record.
         if self.revision > last {
             writer.put(&schema::revision(self.revision), &[])?;
         }
@@ -126,7 +148,11 @@ impl Export {
     fn fill_leases<W: Write>(&self, writer: &mut Writer<W>) -> Result<(), OpenError> {
         writer.begin_bucket(schema::LEASE.as_bytes());
         self.engine.scan(Family::Leases, b"", &mut |key, value| {
-            let lease = StoredLease { id: decode_i64(key)?, ttl: decode_i64(value)?, remaining_ttl: 0 };
+            let lease = StoredLease {
+                id: decode_i64(key)?,
+                ttl: decode_i64(value)?,
+                remaining_ttl: 0,
+            };
             writer.put(key, &lease.encode_to_vec())?;
             Ok::<_, OpenError>(Step::Next)
         })?;
@@ -134,7 +160,10 @@ impl Export {
     }
 
     fn meta(&self) -> Vec<Pair> {
-        let mut pairs: Vec<Pair> = vec![(schema::CONF_STATE.to_vec(), schema::conf_state(&self.members))];
+        let mut pairs: Vec<Pair> = vec![(
+            schema::CONF_STATE.to_vec(),
+            schema::conf_state(&self.members),
+        )];
         // etcd omits zeros here, because they would mean that nothing was applied.
         let mut number = |key: &[u8], value: u64| {
             if value > 0 {
@@ -143,12 +172,18 @@ impl Export {
         };
         number(schema::CONSISTENT_INDEX, self.applied.index.0);
         number(schema::TERM, self.term);
-        for (key, floor) in [(schema::FINISHED_COMPACTION, self.pruned), (schema::SCHEDULED_COMPACTION, self.floor)] {
+        for (key, floor) in [
+            (schema::FINISHED_COMPACTION, self.pruned),
+            (schema::SCHEDULED_COMPACTION, self.floor),
+        ] {
             if floor >= 0 {
                 pairs.push((key.to_vec(), schema::revision(floor).to_vec()));
             }
         }
-        pairs.push((schema::STORAGE_VERSION.to_vec(), STORAGE_VERSION.as_bytes().to_vec()));
+        pairs.push((
+            schema::STORAGE_VERSION.to_vec(),
+            STORAGE_VERSION.as_bytes().to_vec(),
+        ));
         pairs.sort();
         pairs
     }
@@ -168,7 +203,11 @@ fn members(engine: &Engine, mark: &Mark) -> Result<Vec<pb::Member>, OpenError> {
     let mut members = Vec::new();
     for (id, address) in membership.nodes() {
         let published = engine.get(Family::Members, &id.0.to_be_bytes())?;
-        let published = published.map(pb::Member::decode).transpose().map_err(damaged)?.unwrap_or_default();
+        let published = published
+            .map(pb::Member::decode)
+            .transpose()
+            .map_err(damaged)?
+            .unwrap_or_default();
         members.push(pb::Member {
             id: id.0,
             peer_ur_ls: address.peer_urls.clone(),

@@ -1,10 +1,10 @@
-//! The layout of bbolt's pages. Numbers are little-endian: bbolt uses the machine's byte order, and all machines that
-//! etcd supports are little-endian, except s390x.
+//! The layout of bbolt's pages. Numbers are little-endian: bbolt uses the machine's byte order, and
+//! all machines that etcd supports are little-endian, except s390x.
 //!
-//! A page is `id u64 | flags u16 | count u16 | overflow u32`, followed by its elements and the bytes they point to. A
-//! leaf element is `flags u32 | pos u32 | ksize u32 | vsize u32`, a branch element `pos u32 | ksize u32 | id u64`;
-//! `pos` is relative to the element itself. A bucket is a value `root u64 | sequence u64`; if `root` is 0, the bucket's
-//! only page follows inline.
+//! A page is `id u64 | flags u16 | count u16 | overflow u32`, followed by its elements and the
+//! bytes they point to. A leaf element is `flags u32 | pos u32 | ksize u32 | vsize u32`, a branch
+//! element `pos u32 | ksize u32 | id u64`; `pos` is relative to the element itself. A bucket is a
+//! value `root u64 | sequence u64`; if `root` is 0, the bucket's only page follows inline.
 
 use super::BoltError;
 
@@ -39,7 +39,12 @@ pub(super) struct PageHeader {
 
 impl PageHeader {
     pub(super) fn encode(self) -> [u8; PAGE_HEADER] {
-        let Self { id, flags, count, overflow } = self;
+        let Self {
+            id,
+            flags,
+            count,
+            overflow,
+        } = self;
         let mut bytes = [0; PAGE_HEADER];
         bytes[..8].copy_from_slice(&id.to_le_bytes());
         bytes[8..10].copy_from_slice(&flags.to_le_bytes());
@@ -72,7 +77,13 @@ pub(super) struct Meta {
 
 impl Meta {
     pub(super) fn encode(&self) -> [u8; META_BYTES] {
-        let Self { page_size, root, freelist, pages, transaction } = *self;
+        let Self {
+            page_size,
+            root,
+            freelist,
+            pages,
+            transaction,
+        } = *self;
         let mut bytes = [0; META_BYTES];
         bytes[..4].copy_from_slice(&MAGIC.to_le_bytes());
         bytes[4..8].copy_from_slice(&VERSION.to_le_bytes());
@@ -95,39 +106,61 @@ impl Meta {
         match half(0)? {
             MAGIC => {}
             magic if magic == MAGIC.swap_bytes() => {
-                return Err(BoltError::Invalid("written by a big-endian machine".to_owned()));
+                return Err(BoltError::Invalid(
+                    "written by a big-endian machine".to_owned(),
+                ));
             }
             _ => return Err(BoltError::Invalid("the magic number is missing".to_owned())),
         }
         let (version, page_size) = (half(4)?, half(8)?);
         if version != VERSION {
-            return Err(BoltError::Invalid(format!("format version {version} is not supported, only {VERSION}")));
+            return Err(BoltError::Invalid(format!(
+                "format version {version} is not supported, only {VERSION}"
+            )));
         }
         if word(56)? != fnv1a(&bytes[..56]) {
-            return Err(BoltError::Invalid("wrong checksum of the meta page".to_owned()));
+            return Err(BoltError::Invalid(
+                "wrong checksum of the meta page".to_owned(),
+            ));
         }
         if !page_size.is_power_of_two() || !(PAGE_SIZE_MIN..=PAGE_SIZE_MAX).contains(&page_size) {
-            return Err(BoltError::Invalid(format!("invalid page size of {page_size} bytes")));
+            return Err(BoltError::Invalid(format!(
+                "invalid page size of {page_size} bytes"
+            )));
         }
-        Ok(Self { page_size, root: word(16)?, freelist: word(32)?, pages: word(40)?, transaction: word(48)? })
+        Ok(Self {
+            page_size,
+            root: word(16)?,
+            freelist: word(32)?,
+            pages: word(40)?,
+            transaction: word(48)?,
+        })
     }
 }
 
 pub(super) fn u16_at(bytes: &[u8], at: usize) -> Option<u16> {
-    Some(u16::from_le_bytes(bytes.get(at..at.checked_add(2)?)?.try_into().ok()?))
+    Some(u16::from_le_bytes(
+        bytes.get(at..at.checked_add(2)?)?.try_into().ok()?,
+    ))
 }
 
 pub(super) fn u32_at(bytes: &[u8], at: usize) -> Option<u32> {
-    Some(u32::from_le_bytes(bytes.get(at..at.checked_add(4)?)?.try_into().ok()?))
+    Some(u32::from_le_bytes(
+        bytes.get(at..at.checked_add(4)?)?.try_into().ok()?,
+    ))
 }
 
 pub(super) fn u64_at(bytes: &[u8], at: usize) -> Option<u64> {
-    Some(u64::from_le_bytes(bytes.get(at..at.checked_add(8)?)?.try_into().ok()?))
+    Some(u64::from_le_bytes(
+        bytes.get(at..at.checked_add(8)?)?.try_into().ok()?,
+    ))
 }
 
 /// FNV-1a, 64 bits.
 fn fnv1a(bytes: &[u8]) -> u64 {
-    bytes.iter().fold(0xcbf2_9ce4_8422_2325, |sum, byte| (sum ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3))
+    bytes.iter().fold(0xcbf2_9ce4_8422_2325, |sum, byte| {
+        (sum ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3)
+    })
 }
 
 #[cfg(test)]
@@ -142,12 +175,28 @@ mod tests {
 
     #[test]
     fn meta_pages_round_trip_and_damage_is_detected() {
-        let meta = Meta { page_size: 4096, root: 7, freelist: 2, pages: 9, transaction: 5 };
+        let meta = Meta {
+            page_size: 4096,
+            root: 7,
+            freelist: 2,
+            pages: 9,
+            transaction: 5,
+        };
         let mut bytes = meta.encode();
         assert_eq!(Meta::decode(&bytes).unwrap(), meta);
         bytes[40] ^= 1;
-        assert!(Meta::decode(&bytes).unwrap_err().to_string().contains("checksum"));
+        assert!(
+            Meta::decode(&bytes)
+                .unwrap_err()
+                .to_string()
+                .contains("checksum")
+        );
         bytes[..4].reverse();
-        assert!(Meta::decode(&bytes).unwrap_err().to_string().contains("big-endian"));
+        assert!(
+            Meta::decode(&bytes)
+                .unwrap_err()
+                .to_string()
+                .contains("big-endian")
+        );
     }
 }

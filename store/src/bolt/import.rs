@@ -1,8 +1,8 @@
-//! Imports etcd's bbolt file into a state database: all records with their revisions, leases, users and roles, and the
-//! compaction floor.
+//! Imports etcd's bbolt file into a state database: all records with their revisions, leases, users
+//! and roles, and the compaction floor.
 //!
-//! As in etcd's own restore, members, alarms and the cluster version belong to the old cluster and are skipped, and
-//! leases restart with their full TTL.
+//! As in etcd's own restore, members, alarms and the cluster version belong to the old cluster and
+//! are skipped, and leases restart with their full TTL.
 
 use std::io;
 
@@ -26,7 +26,8 @@ pub struct Changes {
     pub members: Vec<pb::Member>,
     /// The log position at which the new cluster starts.
     pub applied: Applied,
-    /// The number of revisions to skip, so that clients never see a revision of the old cluster reused.
+    /// The number of revisions to skip, so that clients never see a revision of the old cluster
+    /// reused.
     pub bump_revision: i64,
     /// Whether to mark all history as compacted, so that watchers start over.
     pub mark_compacted: bool,
@@ -56,27 +57,49 @@ pub enum ImportError {
 ///
 /// # Errors
 /// When the file is damaged or not etcd's, or when writing to the database fails.
-pub fn import<S: Source + ?Sized>(db: &Db<'_, S>, engine: &Engine, changes: &Changes) -> Result<Imported, ImportError> {
-    let mut import = Import { db, engine, batch: Batch::default(), imported: Imported::default() };
+pub fn import<S: Source + ?Sized>(
+    db: &Db<'_, S>,
+    engine: &Engine,
+    changes: &Changes,
+) -> Result<Imported, ImportError> {
+    let mut import = Import {
+        db,
+        engine,
+        batch: Batch::default(),
+        imported: Imported::default(),
+    };
     import.imported.compact_revision = import.compact_revision()?;
     import.records()?;
     import.leases()?;
     import.auth()?;
-    let Changes { members, applied, bump_revision, mark_compacted } = changes;
+    let Changes {
+        members,
+        applied,
+        bump_revision,
+        mark_compacted,
+    } = changes;
     for member in members {
         let bytes = member.encode_to_vec();
-        import.batch.put(Family::Members, &member.id.to_be_bytes(), &bytes);
+        import
+            .batch
+            .put(Family::Members, &member.id.to_be_bytes(), &bytes);
     }
     let mut imported = import.imported;
     // The newest changes may have been tombstones that compaction has removed.
     let newest = imported.revision.max(imported.compact_revision).max(1);
     let bumped = newest.checked_add(*bump_revision);
-    imported.revision = bumped.ok_or_else(|| ImportError::Refused("--bump-revision is too large".to_owned()))?;
+    imported.revision =
+        bumped.ok_or_else(|| ImportError::Refused("--bump-revision is too large".to_owned()))?;
     if *mark_compacted {
         imported.compact_revision = imported.revision;
     }
     let (revision, floor) = (imported.revision, imported.compact_revision);
-    Watermark { revision, floor, applied: applied.clone() }.put(&mut import.batch);
+    Watermark {
+        revision,
+        floor,
+        applied: applied.clone(),
+    }
+    .put(&mut import.batch);
     engine.write(import.batch)?;
     Ok(imported)
 }
@@ -93,8 +116,14 @@ struct Import<'a, S: ?Sized> {
 
 impl<S: Source + ?Sized> Import<'_, S> {
     /// Visits the pairs of a bucket; returns false if the bucket is missing.
-    fn pairs(&mut self, bucket: &'static str, visit: &mut VisitPair<'_, Self>) -> Result<bool, ImportError> {
-        let Some(found) = self.db.bucket(&self.db.root(), bucket.as_bytes())? else { return Ok(false) };
+    fn pairs(
+        &mut self,
+        bucket: &'static str,
+        visit: &mut VisitPair<'_, Self>,
+    ) -> Result<bool, ImportError> {
+        let Some(found) = self.db.bucket(&self.db.root(), bucket.as_bytes())? else {
+            return Ok(false);
+        };
         self.db.walk(&found, &mut |key, value| {
             if let Value::Plain(value) = value {
                 visit(self, key, value)?;
@@ -128,32 +157,51 @@ impl<S: Source + ?Sized> Import<'_, S> {
         })?;
         match found {
             true => Ok(()),
-            false => Err(BoltError::Schema { bucket: schema::KEY, what: "missing".to_owned() }.into()),
+            false => Err(BoltError::Schema {
+                bucket: schema::KEY,
+                what: "missing".to_owned(),
+            }
+            .into()),
         }
     }
 
     fn record(&mut self, stamp: Stamp, kind: Kind, value: &[u8]) -> Result<(), ImportError> {
         let kv = KeyValue::decode(value).map_err(|error| wrong(stamp, &error.to_string()))?;
         if kv.key.is_empty() {
-            // A placeholder for a revision without changes, left by a restore with a bumped revision.
+            // A placeholder for a revision without changes, left by a restore with a bumped
+            // revision.
             return Ok(());
         }
         let kv = match kind {
-            Kind::Delete => KeyValue { key: kv.key, mod_revision: stamp.main, ..KeyValue::default() },
+            Kind::Delete => KeyValue {
+                key: kv.key,
+                mod_revision: stamp.main,
+                ..KeyValue::default()
+            },
             Kind::Put if kv.mod_revision != stamp.main => {
-                return Err(wrong(stamp, &format!("contains a change of revision {}", kv.mod_revision)).into());
+                return Err(wrong(
+                    stamp,
+                    &format!("contains a change of revision {}", kv.mod_revision),
+                )
+                .into());
             }
             Kind::Put => kv,
         };
-        self.batch.put(Family::Records, &stamp.to_bytes(), &record::encode(kind, &kv));
+        self.batch.put(
+            Family::Records,
+            &stamp.to_bytes(),
+            &record::encode(kind, &kv),
+        );
         self.imported.records += 1;
         self.write_if_full()
     }
 
     fn leases(&mut self) -> Result<(), ImportError> {
         self.pairs(schema::LEASE, &mut |import, _, value| {
-            let lease = StoredLease::decode(value)
-                .map_err(|error| BoltError::Schema { bucket: schema::LEASE, what: error.to_string() })?;
+            let lease = StoredLease::decode(value).map_err(|error| BoltError::Schema {
+                bucket: schema::LEASE,
+                what: error.to_string(),
+            })?;
             let (id, ttl) = (lease.id.to_be_bytes(), lease.ttl.to_be_bytes());
             import.batch.put(Family::Leases, &id, &ttl);
             import.imported.leases += 1;
@@ -165,7 +213,9 @@ impl<S: Source + ?Sized> Import<'_, S> {
     fn auth(&mut self) -> Result<(), ImportError> {
         let mut contents = AuthRecords::default();
         for bucket in [schema::AUTH, schema::AUTH_ROLES, schema::AUTH_USERS] {
-            self.pairs(bucket, &mut |_, key, value| Ok(contents.take(bucket, key, value)?))?;
+            self.pairs(bucket, &mut |_, key, value| {
+                Ok(contents.take(bucket, key, value)?)
+            })?;
         }
         let stored = contents.put(&mut self.batch);
         stored.map_err(|error| ImportError::Refused(error.to_string()))
@@ -180,5 +230,8 @@ impl<S: Source + ?Sized> Import<'_, S> {
 }
 
 fn wrong(stamp: Stamp, what: &str) -> BoltError {
-    BoltError::Schema { bucket: schema::KEY, what: format!("revision {}/{} {what}", stamp.main, stamp.sub) }
+    BoltError::Schema {
+        bucket: schema::KEY,
+        what: format!("revision {}/{} {what}", stamp.main, stamp.sub),
+    }
 }

@@ -1,7 +1,9 @@
-//! Reads bbolt files of any size page by page, holding at most one path from the root to a leaf in memory.
+//! Reads bbolt files of any size page by page, holding at most one path from the root to a leaf in
+//! memory.
 //!
-//! The file is untrusted: every length is checked before use, keys must ascend, and a walk is limited to the number of
-//! pages in the file. A corrupt file therefore causes an error with a page number, never a panic or an endless loop.
+//! The file is untrusted: every length is checked before use, keys must ascend, and a walk is
+//! limited to the number of pages in the file. A corrupt file therefore causes an error with a page
+//! number, never a panic or an endless loop.
 
 use std::io;
 use std::os::unix::fs::FileExt;
@@ -9,7 +11,9 @@ use std::os::unix::fs::FileExt;
 use bytes::Bytes;
 
 use super::BoltError;
-use super::format::{self, BRANCH, BUCKET, BUCKET_HEADER, ELEMENT, LEAF, META_BYTES, Meta, PAGE_HEADER, PageHeader};
+use super::format::{
+    self, BRANCH, BUCKET, BUCKET_HEADER, ELEMENT, LEAF, META_BYTES, Meta, PAGE_HEADER, PageHeader,
+};
 use crate::engine::Step;
 use crate::limits::{BOLT_DEPTH_MAX, BOLT_PAGE_BYTES_MAX};
 
@@ -42,7 +46,9 @@ impl Source for [u8] {
 
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
         let start = usize::try_from(offset).map_err(|_| io::ErrorKind::UnexpectedEof)?;
-        let end = start.checked_add(buffer.len()).ok_or(io::ErrorKind::UnexpectedEof)?;
+        let end = start
+            .checked_add(buffer.len())
+            .ok_or(io::ErrorKind::UnexpectedEof)?;
         buffer.copy_from_slice(self.get(start..end).ok_or(io::ErrorKind::UnexpectedEof)?);
         Ok(())
     }
@@ -129,12 +135,16 @@ impl<'a, S: Source + ?Sized> Db<'a, S> {
         Ok(found)
     }
 
-    /// Visits the keys of a bucket in order until `visit` returns [`Step::Stop`]. Nested buckets are passed to `visit`,
-    /// not entered.
+    /// Visits the keys of a bucket in order until `visit` returns [`Step::Stop`]. Nested buckets
+    /// are passed to `visit`, not entered.
     ///
     /// # Errors
     /// When the file is damaged, or when `visit` fails.
-    pub fn walk<E: From<BoltError>>(&self, bucket: &Bucket, visit: &mut Visit<'_, E>) -> Result<(), E> {
+    pub fn walk<E: From<BoltError>>(
+        &self,
+        bucket: &Bucket,
+        visit: &mut Visit<'_, E>,
+    ) -> Result<(), E> {
         let first = match &bucket.0 {
             Root::Page(id) => self.page(*id)?,
             Root::Inline { parent, page } => Page::inline(*parent, page.clone())?,
@@ -158,9 +168,15 @@ impl<'a, S: Source + ?Sized> Db<'a, S> {
                 continue;
             }
             let (page, child) = (page.id, page.branch_element(index)?);
-            pages_left = pages_left.checked_sub(1).ok_or_else(|| damaged(page, "the pages form a cycle"))?;
+            pages_left = pages_left
+                .checked_sub(1)
+                .ok_or_else(|| damaged(page, "the pages form a cycle"))?;
             if path.len() >= BOLT_DEPTH_MAX {
-                return Err(damaged(page, format!("the tree is deeper than {BOLT_DEPTH_MAX} pages")).into());
+                return Err(damaged(
+                    page,
+                    format!("the tree is deeper than {BOLT_DEPTH_MAX} pages"),
+                )
+                .into());
             }
             path.push((self.page(child)?, 0));
         }
@@ -170,7 +186,13 @@ impl<'a, S: Source + ?Sized> Db<'a, S> {
     fn page(&self, id: u64) -> Result<Page, BoltError> {
         let page_size = u64::from(self.meta.page_size);
         if id < 2 || id >= self.meta.pages {
-            return Err(damaged(id, format!("referenced, but the file has only {} pages", self.meta.pages)));
+            return Err(damaged(
+                id,
+                format!(
+                    "referenced, but the file has only {} pages",
+                    self.meta.pages
+                ),
+            ));
         }
         let mut bytes = vec![0; self.meta.page_size as usize];
         self.source.read_at(&mut bytes, id * page_size)?;
@@ -183,10 +205,12 @@ impl<'a, S: Source + ?Sized> Db<'a, S> {
         if pages > self.meta.pages - id || total > BOLT_PAGE_BYTES_MAX {
             return Err(damaged(id, format!("invalid length of {total} bytes")));
         }
-        // The length was checked against the file, so a corrupt header cannot cause a huge allocation.
+        // The length was checked against the file, so a corrupt header cannot cause a huge
+        // allocation.
         bytes.resize(total as usize, 0);
         if header.overflow > 0 {
-            self.source.read_at(&mut bytes[page_size as usize..], (id + 1) * page_size)?;
+            self.source
+                .read_at(&mut bytes[page_size as usize..], (id + 1) * page_size)?;
         }
         Page::new(id, header, bytes.into())
     }
@@ -205,13 +229,22 @@ fn newest_meta<S: Source + ?Sized>(source: &S, size: u64) -> Result<Meta, BoltEr
     };
     let error = match at(0) {
         Ok(first) => {
-            let second = at(u64::from(first.page_size)).ok().filter(|second| second.page_size == first.page_size);
-            return Ok(second.filter(|second| second.transaction > first.transaction).unwrap_or(first));
+            let second = at(u64::from(first.page_size))
+                .ok()
+                .filter(|second| second.page_size == first.page_size);
+            return Ok(second
+                .filter(|second| second.transaction > first.transaction)
+                .unwrap_or(first));
         }
         Err(error) => error,
     };
-    // The position of the second depends on the page size, which is unknown without the first, so try all sizes.
-    let second = (9..=24).find_map(|power| at(1 << power).ok().filter(|meta| u64::from(meta.page_size) == 1 << power));
+    // The position of the second depends on the page size, which is unknown without the first, so
+    // try all sizes.
+    let second = (9..=24).find_map(|power| {
+        at(1 << power)
+            .ok()
+            .filter(|meta| u64::from(meta.page_size) == 1 << power)
+    });
     second.ok_or(error)
 }
 
@@ -220,17 +253,31 @@ impl Page {
         let leaf = match header.flags {
             LEAF => true,
             BRANCH => false,
-            other => return Err(damaged(id, format!("neither a leaf nor a branch, but of type {other:#x}"))),
+            other => {
+                return Err(damaged(
+                    id,
+                    format!("neither a leaf nor a branch, but of type {other:#x}"),
+                ));
+            }
         };
         let count = usize::from(header.count);
         if PAGE_HEADER + count * ELEMENT > bytes.len() {
-            return Err(damaged(id, format!("{count} elements do not fit into the page")));
+            return Err(damaged(
+                id,
+                format!("{count} elements do not fit into the page"),
+            ));
         }
-        Ok(Self { id, leaf, count, bytes })
+        Ok(Self {
+            id,
+            leaf,
+            count,
+            bytes,
+        })
     }
 
     fn inline(parent: u64, bytes: Bytes) -> Result<Self, BoltError> {
-        let header = PageHeader::decode(&bytes).ok_or_else(|| damaged(parent, "truncated inline bucket"))?;
+        let header =
+            PageHeader::decode(&bytes).ok_or_else(|| damaged(parent, "truncated inline bucket"))?;
         if header.flags != LEAF {
             return Err(damaged(parent, "an inline bucket that is not a leaf"));
         }
@@ -239,15 +286,27 @@ impl Page {
 
     fn element(&self, index: usize) -> [u32; 4] {
         let at = PAGE_HEADER + index * ELEMENT;
-        let word = |n: usize| format::u32_at(&self.bytes, at + 4 * n).expect("checked when the page was read");
+        let word = |n: usize| {
+            format::u32_at(&self.bytes, at + 4 * n).expect("checked when the page was read")
+        };
         [word(0), word(1), word(2), word(3)]
     }
 
     /// The range of `length` bytes at `position`, relative to element `index`.
-    fn range(&self, index: usize, position: u64, length: u64) -> Result<std::ops::Range<usize>, BoltError> {
+    fn range(
+        &self,
+        index: usize,
+        position: u64,
+        length: u64,
+    ) -> Result<std::ops::Range<usize>, BoltError> {
         let start = (PAGE_HEADER + index * ELEMENT) as u64 + position;
         let end = start + length;
-        let outside = || damaged(self.id, format!("element {index} points outside of the page"));
+        let outside = || {
+            damaged(
+                self.id,
+                format!("element {index} points outside of the page"),
+            )
+        };
         match end <= self.bytes.len() as u64 {
             true => Ok(start as usize..end as usize),
             false => Err(outside()),
@@ -266,7 +325,10 @@ impl Page {
         let bytes = self.bytes.slice(value);
         let root = format::u64_at(&bytes, 0).filter(|_| bytes.len() >= BUCKET_HEADER);
         let root = match root.ok_or_else(|| damaged(self.id, "bucket without a header"))? {
-            0 => Root::Inline { parent: self.id, page: bytes.slice(BUCKET_HEADER..) },
+            0 => Root::Inline {
+                parent: self.id,
+                page: bytes.slice(BUCKET_HEADER..),
+            },
             page => Root::Page(page),
         };
         Ok((key, Value::Bucket(Bucket(root))))
@@ -295,5 +357,8 @@ fn ascends(page: u64, last: &mut Option<Vec<u8>>, key: &[u8]) -> Result<(), Bolt
 }
 
 fn damaged(page: u64, what: impl Into<String>) -> BoltError {
-    BoltError::Damaged { page, what: what.into() }
+    BoltError::Damaged {
+        page,
+        what: what.into(),
+    }
 }

@@ -22,13 +22,28 @@ use crate::state::auth_records::AuthRecords;
 use crate::state::testing::{self, Harness, delete_op, put_op, range, txn};
 use crate::wal_format::EntryId;
 
-const OPTIONS: EngineOptions = EngineOptions { block_cache_bytes: 1 << 20, write_buffer_bytes: 1 << 20 };
+const OPTIONS: EngineOptions = EngineOptions {
+    block_cache_bytes: 1 << 20,
+    write_buffer_bytes: 1 << 20,
+};
 
 fn mark() -> Mark {
-    let last = log_id(EntryId { term: 7, leader: 1, index: 99 });
-    let nodes = BTreeMap::from([(MemberId(1), Address { peer_urls: vec!["http://127.0.0.1:2380".to_owned()] })]);
+    let last = log_id(EntryId {
+        term: 7,
+        leader: 1,
+        index: 99,
+    });
+    let nodes = BTreeMap::from([(
+        MemberId(1),
+        Address {
+            peer_urls: vec!["http://127.0.0.1:2380".to_owned()],
+        },
+    )]);
     let membership = Membership::new(vec![BTreeSet::from([MemberId(1)])], nodes).unwrap();
-    Mark { last: Some(last), membership: StoredMembership::new(Some(last), membership) }
+    Mark {
+        last: Some(last),
+        membership: StoredMembership::new(Some(last), membership),
+    }
 }
 
 fn export(harness: &mut Harness) -> Vec<u8> {
@@ -61,9 +76,19 @@ fn assert_same(harness: &Harness, state: &State) {
     assert_eq!(before.compact_revision(), after.compact_revision());
     let floor = before.compact_revision().0.max(1);
     for revision in floor..=before.revision().0 {
-        let request = pb::RangeRequest { revision, ..range("\0", "\0") };
-        assert_eq!(before.range(&request).unwrap(), after.range(&request).unwrap(), "at {revision}");
-        assert_eq!(before.hash_kv(Revision(revision)).unwrap(), after.hash_kv(Revision(revision)).unwrap());
+        let request = pb::RangeRequest {
+            revision,
+            ..range("\0", "\0")
+        };
+        assert_eq!(
+            before.range(&request).unwrap(),
+            after.range(&request).unwrap(),
+            "at {revision}"
+        );
+        assert_eq!(
+            before.hash_kv(Revision(revision)).unwrap(),
+            after.hash_kv(Revision(revision)).unwrap()
+        );
     }
     assert_eq!(before.leases(), after.leases());
     for (lease, _) in before.leases() {
@@ -102,10 +127,15 @@ fn run(harness: &mut Harness, op: Op) {
             lease: lease.into(),
             ..testing::put(&key(n), &"v".repeat(size.into()))
         })),
-        Op::Delete(from, to) => harness.run(&Command::DeleteRange(testing::delete(&key(from), &key(to)))),
+        Op::Delete(from, to) => {
+            harness.run(&Command::DeleteRange(testing::delete(&key(from), &key(to))))
+        }
         Op::Txn(puts, end) => {
             let puts: BTreeMap<u8, u16> = puts.into_iter().collect();
-            let mut ops: Vec<_> = puts.iter().map(|(n, v)| put_op(&key(*n), &v.to_string())).collect();
+            let mut ops: Vec<_> = puts
+                .iter()
+                .map(|(n, v)| put_op(&key(*n), &v.to_string()))
+                .collect();
             ops.push(delete_op(&key(30), &key(end)));
             harness.run(&Command::Txn(txn(ops)))
         }
@@ -113,7 +143,10 @@ fn run(harness: &mut Harness, op: Op) {
         Op::Revoke(id) => harness.revoke(id.into()),
         Op::Compact(part) => {
             let revision = harness.revision() * i64::from(part) / 255;
-            harness.run(&Command::Compact(pb::CompactionRequest { revision, physical: false }))
+            harness.run(&Command::Compact(pb::CompactionRequest {
+                revision,
+                physical: false,
+            }))
         }
         Op::CompactStep => {
             harness.state.compact_step();
@@ -146,8 +179,12 @@ fn a_bumped_revision_survives_another_export() {
     harness.put("a", "1");
     harness.delete("a", "");
     let file = export(&mut harness);
-    let changes =
-        Changes { applied: mark().applied(), bump_revision: 1000, mark_compacted: true, ..Changes::default() };
+    let changes = Changes {
+        applied: mark().applied(),
+        bump_revision: 1000,
+        mark_compacted: true,
+        ..Changes::default()
+    };
     let (_dir, mut state, imported) = restored(&file, &changes);
     assert_eq!((imported.revision, imported.compact_revision), (1003, 1003));
     while state.compact_step() {}
@@ -156,11 +193,27 @@ fn a_bumped_revision_survives_another_export() {
     state.commit(mark().applied());
     state.checkpoint(&checkpoint).unwrap();
     let export = Export::open(&checkpoint).unwrap();
-    let again = export.write(Vec::new(), export.measure(std::io::sink()).unwrap()).unwrap();
-    assert_eq!(status(&Db::open(&again[..]).unwrap()).unwrap().revision, 1003);
-    let unchanged = Changes { applied: mark().applied(), ..Changes::default() };
+    let again = export
+        .write(Vec::new(), export.measure(std::io::sink()).unwrap())
+        .unwrap();
+    assert_eq!(
+        status(&Db::open(&again[..]).unwrap()).unwrap().revision,
+        1003
+    );
+    let unchanged = Changes {
+        applied: mark().applied(),
+        ..Changes::default()
+    };
     let (_dir, state, imported) = restored(&again, &unchanged);
-    assert_eq!(imported, Imported { revision: 1003, compact_revision: 1003, records: 0, leases: 0 });
+    assert_eq!(
+        imported,
+        Imported {
+            revision: 1003,
+            compact_revision: 1003,
+            records: 0,
+            leases: 0
+        }
+    );
     assert_eq!(state.reader().revision(), Revision(1003));
 }
 
@@ -174,7 +227,9 @@ fn the_file_has_all_of_etcds_buckets() {
     let db = Db::open(&file[..]).unwrap();
     let mut contents = Vec::new();
     db.walk(&db.root(), &mut |name, value| {
-        let Value::Bucket(bucket) = value else { panic!("the top level contains only buckets") };
+        let Value::Bucket(bucket) = value else {
+            panic!("the top level contains only buckets")
+        };
         let mut keys = Vec::new();
         db.walk(&bucket, &mut |key, _| {
             keys.push(key.escape_ascii().to_string());
@@ -197,20 +252,37 @@ fn the_file_has_all_of_etcds_buckets() {
         meta: confState consistent_index scheduledCompactRev storageVersion term
     "#]]
     .assert_eq(&(contents.join("\n") + "\n"));
-    let (_dir, state, _) = restored(&file, &Changes { applied: mark().applied(), ..Changes::default() });
-    assert_eq!(state.reader().lease_keys(LeaseId(5)), Some((60, Vec::new())));
+    let (_dir, state, _) = restored(
+        &file,
+        &Changes {
+            applied: mark().applied(),
+            ..Changes::default()
+        },
+    );
+    assert_eq!(
+        state.reader().lease_keys(LeaseId(5)),
+        Some((60, Vec::new()))
+    );
 }
 
 /// A file with the given pairs in `key`, and with users and roles.
 fn file_of(pairs: &[(&[u8], &[u8])], auth: &AuthRecords) -> Vec<u8> {
-    fn fill<W: std::io::Write>(writer: &mut Writer<W>, pairs: &[(&[u8], &[u8])], auth: &AuthRecords) {
+    fn fill<W: std::io::Write>(
+        writer: &mut Writer<W>,
+        pairs: &[(&[u8], &[u8])],
+        auth: &AuthRecords,
+    ) {
         for (name, pairs) in auth.pairs() {
             writer.begin_bucket(name.as_bytes());
-            pairs.iter().for_each(|(key, value)| writer.put(key, value).unwrap());
+            pairs
+                .iter()
+                .for_each(|(key, value)| writer.put(key, value).unwrap());
             writer.end_bucket().unwrap();
         }
         writer.begin_bucket(schema::KEY.as_bytes());
-        pairs.iter().for_each(|(key, value)| writer.put(key, value).unwrap());
+        pairs
+            .iter()
+            .for_each(|(key, value)| writer.put(key, value).unwrap());
         writer.end_bucket().unwrap();
     }
     let mut measuring = Writer::measuring(std::io::sink());
@@ -223,7 +295,9 @@ fn file_of(pairs: &[(&[u8], &[u8])], auth: &AuthRecords) -> Vec<u8> {
 fn import_error(file: &[u8]) -> String {
     let dir = tempfile::tempdir().unwrap();
     let engine = Engine::open(dir.path(), OPTIONS).unwrap();
-    import::import(&Db::open(file).unwrap(), &engine, &Changes::default()).unwrap_err().to_string()
+    import::import(&Db::open(file).unwrap(), &engine, &Changes::default())
+        .unwrap_err()
+        .to_string()
 }
 
 #[test]
@@ -235,24 +309,56 @@ fn invalid_records_are_reported_with_their_revision() {
         "not etcd's data: bucket \"key\": nonsense is not a revision"
     );
     let error = import_error(&file_of(&[(&revision, b"\xff")], &none));
-    assert!(error.starts_with("not etcd's data: bucket \"key\": revision 5/0 "), "{error}");
-    let kv = kontiki_api::mvccpb::KeyValue { key: "a".into(), mod_revision: 6, ..Default::default() };
+    assert!(
+        error.starts_with("not etcd's data: bucket \"key\": revision 5/0 "),
+        "{error}"
+    );
+    let kv = kontiki_api::mvccpb::KeyValue {
+        key: "a".into(),
+        mod_revision: 6,
+        ..Default::default()
+    };
     assert_eq!(
-        import_error(&file_of(&[(&revision, &prost::Message::encode_to_vec(&kv))], &none)),
+        import_error(&file_of(
+            &[(&revision, &prost::Message::encode_to_vec(&kv))],
+            &none
+        )),
         "not etcd's data: bucket \"key\": revision 5/0 contains a change of revision 6"
     );
 }
 
 #[test]
 fn users_and_roles_are_imported() {
-    let permission = authpb::Permission { perm_type: 2, key: "k".into(), range_end: "l".into() };
-    let role = authpb::Role { name: "r".into(), key_permission: vec![permission] };
+    let permission = authpb::Permission {
+        perm_type: 2,
+        key: "k".into(),
+        range_end: "l".into(),
+    };
+    let role = authpb::Role {
+        name: "r".into(),
+        key_permission: vec![permission],
+    };
     let options = Some(authpb::UserAddOptions { no_password: false });
-    let user = authpb::User { name: "alice".into(), password: "$2a$10$x".into(), roles: vec!["r".into()], options };
-    let given = AuthRecords { enabled: true, revision: 7, roles: vec![role], users: vec![user] };
+    let user = authpb::User {
+        name: "alice".into(),
+        password: "$2a$10$x".into(),
+        roles: vec!["r".into()],
+        options,
+    };
+    let given = AuthRecords {
+        enabled: true,
+        revision: 7,
+        roles: vec![role],
+        users: vec![user],
+    };
     let (dir, state, _) = restored(&file_of(&[], &given), &Changes::default());
     let auth = state.reader().auth();
-    assert!(auth.is_enabled() && auth.revision() == 7 && auth.user("alice").is_some() && auth.role("r").is_some());
+    assert!(
+        auth.is_enabled()
+            && auth.revision() == 7
+            && auth.user("alice").is_some()
+            && auth.role("r").is_some()
+    );
     drop(state);
     let engine = Engine::open(&engine::generation_path(dir.path(), 1), OPTIONS).unwrap();
     assert_eq!(AuthRecords::read(&engine).unwrap(), given);

@@ -1,7 +1,7 @@
 //! etcd's schema (3.6 and 3.7): the buckets, and the encoding of their keys and values.
 //!
-//! All versions since 3.4 can read it, because they ignore unknown fields. `cluster` is left empty on purpose, so that
-//! the version that opens the file determines the cluster version anew.
+//! All versions since 3.4 can read it, because they ignore unknown fields. `cluster` is left empty
+//! on purpose, so that the version that opens the file determines the cluster version anew.
 
 use kontiki_api::authpb;
 use kontiki_api::etcdserverpb as pb;
@@ -56,7 +56,9 @@ pub fn revision_key(stamp: Stamp, kind: Kind) -> ([u8; REVISION_BYTES + 1], usiz
 #[must_use]
 pub fn revision(main: i64) -> [u8; REVISION_BYTES] {
     let (key, _) = revision_key(Stamp::first(main), Kind::Put);
-    key[..REVISION_BYTES].try_into().expect("the length is the array's")
+    key[..REVISION_BYTES]
+        .try_into()
+        .expect("the length is the array's")
 }
 
 /// The inverse of [`revision_key`]. Also decodes revisions in `meta`.
@@ -64,7 +66,10 @@ pub fn revision(main: i64) -> [u8; REVISION_BYTES] {
 /// # Errors
 /// When the key is not a revision.
 pub fn parse_revision(bucket: &'static str, key: &[u8]) -> Result<(Stamp, Kind), BoltError> {
-    let wrong = || BoltError::Schema { bucket, what: format!("{} is not a revision", key.escape_ascii()) };
+    let wrong = || BoltError::Schema {
+        bucket,
+        what: format!("{} is not a revision", key.escape_ascii()),
+    };
     let kind = match key {
         [.., TOMBSTONE] if key.len() == REVISION_BYTES + 1 => Kind::Delete,
         _ if key.len() == REVISION_BYTES => Kind::Put,
@@ -104,8 +109,18 @@ pub fn conf_state(members: &[pb::Member]) -> Vec<u8> {
         learners: Vec<u64>,
         auto_leave: bool,
     }
-    let ids = |learner: bool| members.iter().filter(|m| m.is_learner == learner).map(|m| m.id).collect();
-    json(&ConfState { voters: ids(false), learners: ids(true), auto_leave: false })
+    let ids = |learner: bool| {
+        members
+            .iter()
+            .filter(|m| m.is_learner == learner)
+            .map(|m| m.id)
+            .collect()
+    };
+    json(&ConfState {
+        voters: ids(false),
+        learners: ids(true),
+        auto_leave: false,
+    })
 }
 
 /// A member's key and value.
@@ -124,8 +139,20 @@ pub fn member(member: &pb::Member) -> (String, Vec<u8>) {
         #[serde(rename = "clientURLs", skip_serializing_if = "<[String]>::is_empty")]
         client_urls: &'a [String],
     }
-    let pb::Member { id, name, peer_ur_ls, client_ur_ls, is_learner } = member;
-    let value = Member { id: *id, peer_urls: peer_ur_ls, is_learner: *is_learner, name, client_urls: client_ur_ls };
+    let pb::Member {
+        id,
+        name,
+        peer_ur_ls,
+        client_ur_ls,
+        is_learner,
+    } = member;
+    let value = Member {
+        id: *id,
+        peer_urls: peer_ur_ls,
+        is_learner: *is_learner,
+        name,
+        client_urls: client_ur_ls,
+    };
     (format!("{id:x}"), json(&value))
 }
 
@@ -145,8 +172,16 @@ impl AuthRecords {
             auth.push((AUTH_ENABLED.to_vec(), vec![u8::from(self.enabled)]));
             auth.push((AUTH_REVISION.to_vec(), self.revision.to_be_bytes().to_vec()));
         }
-        let mut roles: Vec<Pair> = self.roles.iter().map(|role| (role.name.to_vec(), role.encode_to_vec())).collect();
-        let mut users: Vec<Pair> = self.users.iter().map(|user| (user.name.to_vec(), user.encode_to_vec())).collect();
+        let mut roles: Vec<Pair> = self
+            .roles
+            .iter()
+            .map(|role| (role.name.to_vec(), role.encode_to_vec()))
+            .collect();
+        let mut users: Vec<Pair> = self
+            .users
+            .iter()
+            .map(|user| (user.name.to_vec(), user.encode_to_vec()))
+            .collect();
         roles.sort();
         users.sort();
         [(AUTH, auth), (AUTH_ROLES, roles), (AUTH_USERS, users)]
@@ -156,8 +191,16 @@ impl AuthRecords {
     ///
     /// # Errors
     /// When the value cannot be decoded.
-    pub(crate) fn take(&mut self, bucket: &'static str, key: &[u8], value: &[u8]) -> Result<(), BoltError> {
-        let wrong = |error: prost::DecodeError| BoltError::Schema { bucket, what: error.to_string() };
+    pub(crate) fn take(
+        &mut self,
+        bucket: &'static str,
+        key: &[u8],
+        value: &[u8],
+    ) -> Result<(), BoltError> {
+        let wrong = |error: prost::DecodeError| BoltError::Schema {
+            bucket,
+            what: error.to_string(),
+        };
         match (bucket, key) {
             (AUTH, AUTH_ENABLED) => self.enabled = value == [1],
             (AUTH, AUTH_REVISION) => self.revision = number(bucket, value)?,
@@ -174,7 +217,10 @@ impl AuthRecords {
 /// # Errors
 /// When the length is wrong.
 pub fn number(bucket: &'static str, value: &[u8]) -> Result<u64, BoltError> {
-    let what = || BoltError::Schema { bucket, what: format!("{} is not a number", value.escape_ascii()) };
+    let what = || BoltError::Schema {
+        bucket,
+        what: format!("{} is not a number", value.escape_ascii()),
+    };
     Ok(u64::from_be_bytes(value.try_into().map_err(|_| what())?))
 }
 
@@ -187,11 +233,16 @@ mod tests {
         let stamp = Stamp { main: 258, sub: 3 };
         let (key, length) = revision_key(stamp, Kind::Delete);
         assert_eq!(&key[..length], b"\0\0\0\0\0\0\x01\x02_\0\0\0\0\0\0\0\x03t");
-        assert_eq!(parse_revision(KEY, &key[..length]).unwrap(), (stamp, Kind::Delete));
+        assert_eq!(
+            parse_revision(KEY, &key[..length]).unwrap(),
+            (stamp, Kind::Delete)
+        );
         assert_eq!(parse_revision(KEY, &key[..17]).unwrap(), (stamp, Kind::Put));
-        for wrong in
-            [&key[..16], b"\0\0\0\0\0\0\x01\x02-\0\0\0\0\0\0\0\x03", b"\xff\0\0\0\0\0\x01\x02_\0\0\0\0\0\0\0\x03"]
-        {
+        for wrong in [
+            &key[..16],
+            b"\0\0\0\0\0\0\x01\x02-\0\0\0\0\0\0\0\x03",
+            b"\xff\0\0\0\0\0\x01\x02_\0\0\0\0\0\0\0\x03",
+        ] {
             assert!(parse_revision(KEY, wrong).is_err(), "{wrong:?}");
         }
     }
@@ -212,14 +263,29 @@ mod tests {
             r#"{"id":10276657743932975437,"peerURLs":["http://localhost:2380"],"name":"default","clientURLs":["http://localhost:2379"]}"#
         );
         let state = conf_state(&[one]);
-        assert_eq!(String::from_utf8(state).unwrap(), r#"{"voters":[10276657743932975437],"auto_leave":false}"#);
+        assert_eq!(
+            String::from_utf8(state).unwrap(),
+            r#"{"voters":[10276657743932975437],"auto_leave":false}"#
+        );
     }
 
     #[test]
     fn users_and_roles_round_trip() {
-        let role = authpb::Role { name: "reader".into(), key_permission: Vec::new() };
-        let user = authpb::User { name: "root".into(), password: "hash".into(), ..Default::default() };
-        let contents = AuthRecords { enabled: true, revision: 7, roles: vec![role], users: vec![user] };
+        let role = authpb::Role {
+            name: "reader".into(),
+            key_permission: Vec::new(),
+        };
+        let user = authpb::User {
+            name: "root".into(),
+            password: "hash".into(),
+            ..Default::default()
+        };
+        let contents = AuthRecords {
+            enabled: true,
+            revision: 7,
+            roles: vec![role],
+            users: vec![user],
+        };
         let mut back = AuthRecords::default();
         for (bucket, pairs) in contents.pairs() {
             for (key, value) in pairs {
@@ -227,6 +293,11 @@ mod tests {
             }
         }
         assert_eq!(back, contents);
-        assert!(AuthRecords::default().pairs().iter().all(|(_, pairs)| pairs.is_empty()));
+        assert!(
+            AuthRecords::default()
+                .pairs()
+                .iter()
+                .all(|(_, pairs)| pairs.is_empty())
+        );
     }
 }

@@ -34,7 +34,10 @@ pub struct Status {
 /// # Errors
 /// When the file is damaged or not etcd's.
 pub fn status<S: Source + ?Sized>(db: &Db<'_, S>) -> Result<Status, BoltError> {
-    let mut status = Status { total_size: db.size(), ..Status::default() };
+    let mut status = Status {
+        total_size: db.size(),
+        ..Status::default()
+    };
     let mut buckets: Vec<(Vec<u8>, Bucket)> = Vec::new();
     db.walk(&db.root(), &mut |name, value| {
         if let Value::Bucket(bucket) = value {
@@ -48,13 +51,17 @@ pub fn status<S: Source + ?Sized>(db: &Db<'_, S>) -> Result<Status, BoltError> {
         status.hash = crc32c::crc32c_append(status.hash, &name);
         db.walk(&bucket, &mut |key, value| {
             status.hash = crc32c::crc32c_append(status.hash, key);
-            let Value::Plain(value) = value else { return Ok(Step::Next) };
+            let Value::Plain(value) = value else {
+                return Ok(Step::Next);
+            };
             status.hash = crc32c::crc32c_append(status.hash, value);
             if name == KEY.as_bytes() {
                 let (stamp, kind) = schema::parse_revision(KEY, key)?;
                 status.revision = stamp.main;
-                let kv = KeyValue::decode(value)
-                    .map_err(|error| BoltError::Schema { bucket: KEY, what: error.to_string() })?;
+                let kv = KeyValue::decode(value).map_err(|error| BoltError::Schema {
+                    bucket: KEY,
+                    what: error.to_string(),
+                })?;
                 match kind {
                     Kind::Put => live.insert(hasher.hash_one(&kv.key)),
                     Kind::Delete => live.remove(&hasher.hash_one(&kv.key)),
@@ -69,7 +76,8 @@ pub fn status<S: Source + ?Sized>(db: &Db<'_, S>) -> Result<Status, BoltError> {
     Ok(status)
 }
 
-/// The members of the cluster that the snapshot was taken from. Entries that are not etcd's are left out.
+/// The members of the cluster that the snapshot was taken from. Entries that are not etcd's are
+/// left out.
 ///
 /// # Errors
 /// When the file is damaged.
@@ -84,12 +92,22 @@ pub fn members<S: Source + ?Sized>(db: &Db<'_, S>) -> Result<Vec<ListedMember>, 
     }
 
     let mut members = Vec::new();
-    let Some(bucket) = db.bucket(&db.root(), schema::MEMBERS.as_bytes())? else { return Ok(members) };
+    let Some(bucket) = db.bucket(&db.root(), schema::MEMBERS.as_bytes())? else {
+        return Ok(members);
+    };
     db.walk(&bucket, &mut |_, value| {
         if let Value::Plain(value) = value
-            && let Ok(Member { id, name, peer_urls }) = serde_json::from_slice(value)
+            && let Ok(Member {
+                id,
+                name,
+                peer_urls,
+            }) = serde_json::from_slice(value)
         {
-            members.push(ListedMember { id: MemberId(id), name, peer_urls });
+            members.push(ListedMember {
+                id: MemberId(id),
+                name,
+                peer_urls,
+            });
         }
         Ok::<_, BoltError>(Step::Next)
     })?;

@@ -1,4 +1,5 @@
-//! Written files are valid for bbolt and read back unchanged, and damaged files never cause a panic.
+//! Written files are valid for bbolt and read back unchanged, and damaged files never cause a
+//! panic.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -68,14 +69,17 @@ fn read_file(file: &[u8]) -> Result<Tree, BoltError> {
     read(&db, &db.root())
 }
 
-/// Checks what bbolt relies on: every page is referenced once and has the right type, and branches have at least two
-/// children and contain their first keys. Returns the depth of the tree.
+/// Checks what bbolt relies on: every page is referenced once and has the right type, and branches
+/// have at least two children and contain their first keys. Returns the depth of the tree.
 fn check(file: &[u8]) -> usize {
     let db = Db::open(file).unwrap();
     let mut seen = BTreeSet::from([0, 1, 2]);
     let root = u64_at(file, PAGE_HEADER + 16).unwrap();
     let (_, depth) = check_page(file, root, &mut seen);
-    assert_eq!(seen.into_iter().collect::<Vec<_>>(), (0..db.size() / PAGE_SIZE as u64).collect::<Vec<_>>());
+    assert_eq!(
+        seen.into_iter().collect::<Vec<_>>(),
+        (0..db.size() / PAGE_SIZE as u64).collect::<Vec<_>>()
+    );
     depth
 }
 
@@ -84,7 +88,8 @@ fn check_page(file: &[u8], id: u64, seen: &mut BTreeSet<u64>) -> (Vec<u8>, usize
     let page = &file[id as usize * PAGE_SIZE..];
     let header = PageHeader::decode(page).unwrap();
     assert_eq!(header.id, id);
-    (id..=id + u64::from(header.overflow)).for_each(|id| assert!(seen.insert(id), "page {id} is used twice"));
+    (id..=id + u64::from(header.overflow))
+        .for_each(|id| assert!(seen.insert(id), "page {id} is used twice"));
     let (mut first, mut depth) = (Vec::new(), 1);
     for place in 0..usize::from(header.count) {
         let at = PAGE_HEADER + place * ELEMENT;
@@ -101,7 +106,8 @@ fn check_page(file: &[u8], id: u64, seen: &mut BTreeSet<u64>) -> (Vec<u8>, usize
             BRANCH => {
                 assert!(header.count >= 2, "branch with a single child");
                 let key = page[at + word(0)..at + word(0) + word(1)].to_vec();
-                let (child_first, child_depth) = check_page(file, u64_at(page, at + 8).unwrap(), seen);
+                let (child_first, child_depth) =
+                    check_page(file, u64_at(page, at + 8).unwrap(), seen);
                 assert_eq!(key, child_first);
                 depth = depth.max(child_depth + 1);
                 key
@@ -140,7 +146,8 @@ fn empty_files_and_buckets_round_trip() {
 
 #[test]
 fn any_number_of_keys_makes_a_valid_tree() {
-    // With keys of this size a branch has about four children, so all shapes of the last branches occur.
+    // With keys of this size a branch has about four children, so all shapes of the last branches
+    // occur.
     for count in (0..300).chain([1000, 3000]) {
         let tree = one_bucket(pairs(count, 900, 100));
         let file = write(&tree);
@@ -161,7 +168,10 @@ fn many_small_keys_make_several_levels_of_branches() {
 fn huge_keys_and_values_use_overflow_pages() {
     let mut tree = pairs(5, 32_768, 10);
     tree.insert(vec![0xff], Content::Plain(vec![7; (3 << 20) + 1]));
-    tree.insert(vec![0xff, 1], Content::Plain(vec![8; PAGE_SIZE - PAGE_HEADER - ELEMENT - 2]));
+    tree.insert(
+        vec![0xff, 1],
+        Content::Plain(vec![8; PAGE_SIZE - PAGE_HEADER - ELEMENT - 2]),
+    );
     let tree = one_bucket(tree);
     let file = write(&tree);
     check(&file);
@@ -175,7 +185,10 @@ fn a_damaged_first_meta_page_is_tolerated() {
     file[..PAGE_SIZE].fill(0);
     assert_eq!(read_file(&file).unwrap(), tree);
     file[PAGE_SIZE..2 * PAGE_SIZE].fill(0);
-    assert_eq!(read_file(&file).unwrap_err().to_string(), "not a bbolt file: the magic number is missing");
+    assert_eq!(
+        read_file(&file).unwrap_err().to_string(),
+        "not a bbolt file: the magic number is missing"
+    );
 }
 
 #[test]
@@ -203,11 +216,17 @@ fn a_cycle_of_pages_is_detected() {
         file[at..at + 8].copy_from_slice(&(*child as u64).to_le_bytes());
     }
     let error = read_file(&file).unwrap_err().to_string();
-    assert!(error.contains("deeper than") || error.contains("cycle"), "{error}");
+    assert!(
+        error.contains("deeper than") || error.contains("cycle"),
+        "{error}"
+    );
 }
 
 fn key() -> impl Strategy<Value = Vec<u8>> {
-    prop_oneof![prop::collection::vec(any::<u8>(), 1..24), prop::collection::vec(any::<u8>(), 1..3000)]
+    prop_oneof![
+        prop::collection::vec(any::<u8>(), 1..24),
+        prop::collection::vec(any::<u8>(), 1..3000)
+    ]
 }
 
 fn value() -> impl Strategy<Value = Vec<u8>> {
@@ -218,7 +237,10 @@ fn tree() -> impl Strategy<Value = Tree> {
     let plain = value().prop_map(Content::Plain);
     let leaf = prop::collection::btree_map(key(), plain, 0..80);
     leaf.prop_recursive(3, 200, 8, |inner| {
-        let content = prop_oneof![value().prop_map(Content::Plain), inner.prop_map(Content::Bucket)];
+        let content = prop_oneof![
+            value().prop_map(Content::Plain),
+            inner.prop_map(Content::Bucket)
+        ];
         prop::collection::btree_map(key(), content, 0..8)
     })
 }

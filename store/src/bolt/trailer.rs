@@ -1,7 +1,8 @@
-//! The SHA-256 checksum at the end of a snapshot, with which a restore verifies that the file is complete.
+//! The SHA-256 checksum at the end of a snapshot, with which a restore verifies that the file is
+//! complete.
 //!
-//! The size of a database is a multiple of 512 bytes, so a file with 32 extra bytes has a checksum, and one copied from
-//! a data directory has none.
+//! The size of a database is a multiple of 512 bytes, so a file with 32 extra bytes has a checksum,
+//! and one copied from a data directory has none.
 
 use sha2::{Digest, Sha256};
 
@@ -48,11 +49,16 @@ pub fn verify<S: Source + ?Sized>(source: &S) -> Result<[u8; TRAILER], TrailerEr
         return Err(TrailerError::Missing);
     }
     let mut expected = [0; TRAILER];
-    source.read_at(&mut expected, size - TRAILER as u64).map_err(BoltError::from)?;
+    source
+        .read_at(&mut expected, size - TRAILER as u64)
+        .map_err(BoltError::from)?;
     let found = sum(source)?;
     match expected == found {
         true => Ok(found),
-        false => Err(TrailerError::Mismatch { expected: List(expected), found: List(found) }),
+        false => Err(TrailerError::Mismatch {
+            expected: List(expected),
+            found: List(found),
+        }),
     }
 }
 
@@ -62,7 +68,11 @@ pub fn verify<S: Source + ?Sized>(source: &S) -> Result<[u8; TRAILER], TrailerEr
 /// When the file cannot be read.
 pub fn sum<S: Source + ?Sized>(source: &S) -> Result<[u8; TRAILER], BoltError> {
     let size = source.size()?;
-    let end = if is_present(size) { size - TRAILER as u64 } else { size };
+    let end = if is_present(size) {
+        size - TRAILER as u64
+    } else {
+        size
+    };
     let mut sum = Sha256::new();
     let mut buffer = vec![0; SNAPSHOT_CHUNK_BYTES];
     let mut offset = 0;
@@ -88,7 +98,10 @@ mod tests {
         verify(&file[..]).unwrap();
         file[3] ^= 1;
         let error = verify(&file[..]).unwrap_err().to_string();
-        assert!(error.starts_with(&format!("expected sha256 [{} {} ", sum[0], sum[1])), "{error}");
+        assert!(
+            error.starts_with(&format!("expected sha256 [{} {} ", sum[0], sum[1])),
+            "{error}"
+        );
         assert!(error.contains("], got ["), "{error}");
     }
 }

@@ -1,16 +1,18 @@
 //! Writes a bbolt file sequentially from sorted keys, with a few pages of memory.
 //!
-//! The tree is built bottom-up: a full leaf is written at once and adds its first key to the branch above, which is
-//! written when it is full, and so on. Only the two meta pages at the front depend on the end of the file. Therefore it
-//! is generated twice, with the same input: first into a sink, to determine the [`Layout`], and then for real.
+//! The tree is built bottom-up: a full leaf is written at once and adds its first key to the branch
+//! above, which is written when it is full, and so on. Only the two meta pages at the front depend
+//! on the end of the file. Therefore it is generated twice, with the same input: first into a sink,
+//! to determine the [`Layout`], and then for real.
 //!
-//! bbolt can continue to modify the file: branches never have a single child (its rebalancing relies on that), small
-//! buckets are inline, and there are no free pages.
+//! bbolt can continue to modify the file: branches never have a single child (its rebalancing
+//! relies on that), small buckets are inline, and there are no free pages.
 
 use std::io::{self, Write};
 
 use super::format::{
-    BRANCH, BUCKET, BUCKET_HEADER, ELEMENT, FREELIST, LEAF, META, Meta, PAGE_HEADER, PAGE_SIZE, PageHeader,
+    BRANCH, BUCKET, BUCKET_HEADER, ELEMENT, FREELIST, LEAF, META, Meta, PAGE_HEADER, PAGE_SIZE,
+    PageHeader,
 };
 
 const FREELIST_PAGE: u64 = 2;
@@ -87,7 +89,8 @@ struct Item {
 }
 
 impl<W: Write> Writer<W> {
-    /// Starts the first pass, which determines the layout. Its output is not a valid file; write it to [`io::sink`].
+    /// Starts the first pass, which determines the layout. Its output is not a valid file; write it
+    /// to [`io::sink`].
     #[must_use]
     pub fn measuring(sink: W) -> Self {
         Self::start(sink, None)
@@ -107,21 +110,48 @@ impl<W: Write> Writer<W> {
                 pages: layout.pages,
                 transaction: 2 - page,
             };
-            let header = PageHeader { id: page, flags: META, count: 0, overflow: 0 };
+            let header = PageHeader {
+                id: page,
+                flags: META,
+                count: 0,
+                overflow: 0,
+            };
             write_page(&mut sink, header, &[&meta.encode()])?;
         }
-        write_page(&mut sink, PageHeader { id: FREELIST_PAGE, flags: FREELIST, count: 0, overflow: 0 }, &[])?;
+        write_page(
+            &mut sink,
+            PageHeader {
+                id: FREELIST_PAGE,
+                flags: FREELIST,
+                count: 0,
+                overflow: 0,
+            },
+            &[],
+        )?;
         Ok(Self::start(sink, Some(layout)))
     }
 
     fn start(sink: W, expected: Option<Layout>) -> Self {
-        let root = OpenBucket { name: Vec::new(), tree: Tree::default() };
-        Self { pages: Pages { sink, next: FIRST_PAGE }, open: vec![root], expected }
+        let root = OpenBucket {
+            name: Vec::new(),
+            tree: Tree::default(),
+        };
+        Self {
+            pages: Pages {
+                sink,
+                next: FIRST_PAGE,
+            },
+            open: vec![root],
+            expected,
+        }
     }
 
     /// Opens a bucket inside the current one.
     pub fn begin_bucket(&mut self, name: &[u8]) {
-        self.open.push(OpenBucket { name: name.to_vec(), tree: Tree::default() });
+        self.open.push(OpenBucket {
+            name: name.to_vec(),
+            tree: Tree::default(),
+        });
     }
 
     /// Adds a key to the current bucket. Keys must be in ascending order.
@@ -163,15 +193,30 @@ impl<W: Write> Writer<W> {
         let root = self.open.pop().expect("the root bucket stays open").tree;
         assert!(self.open.is_empty(), "every bucket must be closed");
         let root = root.finish(&mut self.pages)?;
-        let layout = Layout { root, pages: self.pages.next };
-        assert!(self.expected.is_none_or(|expected| expected == layout), "both passes must write the same keys");
+        let layout = Layout {
+            root,
+            pages: self.pages.next,
+        };
+        assert!(
+            self.expected.is_none_or(|expected| expected == layout),
+            "both passes must write the same keys"
+        );
         Ok((layout, self.pages.sink))
     }
 }
 
 impl Tree {
-    fn put<W: Write>(&mut self, pages: &mut Pages<W>, flags: u32, key: &[u8], value: &[u8]) -> io::Result<()> {
-        assert!(self.last_key.as_deref().is_none_or(|last| last < key), "keys must be written in order");
+    fn put<W: Write>(
+        &mut self,
+        pages: &mut Pages<W>,
+        flags: u32,
+        key: &[u8],
+        value: &[u8],
+    ) -> io::Result<()> {
+        assert!(
+            self.last_key.as_deref().is_none_or(|last| last < key),
+            "keys must be written in order"
+        );
         let last = self.last_key.get_or_insert_default();
         last.clear();
         last.extend_from_slice(key);
@@ -189,7 +234,13 @@ impl Tree {
         self.add_child(pages, 0, &key, page)
     }
 
-    fn add_child<W: Write>(&mut self, pages: &mut Pages<W>, level: usize, key: &[u8], page: u64) -> io::Result<()> {
+    fn add_child<W: Write>(
+        &mut self,
+        pages: &mut Pages<W>,
+        level: usize,
+        key: &[u8],
+        page: u64,
+    ) -> io::Result<()> {
         if level == self.branches.len() {
             self.branches.push(Branch::default());
         }
@@ -206,11 +257,23 @@ impl Tree {
 
     /// The bucket as an inline value, if it is small enough.
     fn inline(&self) -> Option<Vec<u8>> {
-        let fits = self.branches.is_empty() && !self.holds_buckets && self.leaf.size() <= INLINE_MAX;
+        let fits =
+            self.branches.is_empty() && !self.holds_buckets && self.leaf.size() <= INLINE_MAX;
         fits.then(|| {
             let count = self.leaf.items.len();
-            let header = PageHeader { id: 0, flags: LEAF, count: count as u16, overflow: 0 };
-            [&[0; BUCKET_HEADER], &header.encode()[..], &self.leaf.elements(LEAF, count), &self.leaf.data].concat()
+            let header = PageHeader {
+                id: 0,
+                flags: LEAF,
+                count: count as u16,
+                overflow: 0,
+            };
+            [
+                &[0; BUCKET_HEADER],
+                &header.encode()[..],
+                &self.leaf.elements(LEAF, count),
+                &self.leaf.data,
+            ]
+            .concat()
         })
     }
 
@@ -246,7 +309,12 @@ impl Node {
     fn push(&mut self, key: &[u8], value: &[u8], flags: u32, child: u64) {
         self.data.extend_from_slice(key);
         self.data.extend_from_slice(value);
-        self.items.push(Item { key_length: key.len(), value_length: value.len(), flags, child });
+        self.items.push(Item {
+            key_length: key.len(),
+            value_length: value.len(),
+            flags,
+            child,
+        });
     }
 
     /// The elements of the first `count` items.
@@ -254,13 +322,22 @@ impl Node {
         let mut elements = Vec::with_capacity(count * ELEMENT);
         let mut at = 0;
         for (index, item) in self.items[..count].iter().enumerate() {
-            let Item { key_length, value_length, flags, child } = *item;
+            let Item {
+                key_length,
+                value_length,
+                flags,
+                child,
+            } = *item;
             let position = ((count - index) * ELEMENT + at) as u32;
             let (key, value) = (key_length as u32, value_length as u32);
             if kind == LEAF {
-                [flags, position, key, value].iter().for_each(|word| elements.extend_from_slice(&word.to_le_bytes()));
+                [flags, position, key, value]
+                    .iter()
+                    .for_each(|word| elements.extend_from_slice(&word.to_le_bytes()));
             } else {
-                [position, key].iter().for_each(|word| elements.extend_from_slice(&word.to_le_bytes()));
+                [position, key]
+                    .iter()
+                    .for_each(|word| elements.extend_from_slice(&word.to_le_bytes()));
                 elements.extend_from_slice(&child.to_le_bytes());
             }
             at += key_length + value_length;
@@ -269,12 +346,28 @@ impl Node {
     }
 
     /// Writes and removes the first `count` items as a page; returns its first key and number.
-    fn write<W: Write>(&mut self, pages: &mut Pages<W>, kind: u16, count: usize) -> io::Result<(Vec<u8>, u64)> {
-        let key = self.items.first().map_or_else(Vec::new, |first| self.data[..first.key_length].to_vec());
-        let length: usize = self.items[..count].iter().map(|item| item.key_length + item.value_length).sum();
+    fn write<W: Write>(
+        &mut self,
+        pages: &mut Pages<W>,
+        kind: u16,
+        count: usize,
+    ) -> io::Result<(Vec<u8>, u64)> {
+        let key = self
+            .items
+            .first()
+            .map_or_else(Vec::new, |first| self.data[..first.key_length].to_vec());
+        let length: usize = self.items[..count]
+            .iter()
+            .map(|item| item.key_length + item.value_length)
+            .sum();
         let elements = self.elements(kind, count);
         let overflow = (PAGE_HEADER + elements.len() + length).div_ceil(PAGE_SIZE) - 1;
-        let header = PageHeader { id: pages.next, flags: kind, count: count as u16, overflow: overflow as u32 };
+        let header = PageHeader {
+            id: pages.next,
+            flags: kind,
+            count: count as u16,
+            overflow: overflow as u32,
+        };
         write_page(&mut pages.sink, header, &[&elements, &self.data[..length]])?;
         pages.next += 1 + overflow as u64;
         self.items.drain(..count);

@@ -1,7 +1,9 @@
-//! Tracks for how long each member has been active without interruption. etcd's checks require five seconds.
+//! Tracks for how long each member has been active without interruption. etcd's checks require five
+//! seconds.
 //!
-//! A new leader has no history of its members. One that responds within the first second counts as active since this
-//! process started, so that a leadership transfer does not make a healthy cluster look unhealthy.
+//! A new leader has no history of its members. One that responds within the first second counts as
+//! active since this process started, so that a leadership transfer does not make a healthy cluster
+//! look unhealthy.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -27,10 +29,15 @@ pub struct Activity {
 
 impl Activity {
     /// Records the current contact to each member.
-    pub fn observe(&mut self, now: Duration, contacts: impl IntoIterator<Item = (MemberId, Contact)>) {
+    pub fn observe(
+        &mut self,
+        now: Duration,
+        contacts: impl IntoIterator<Item = (MemberId, Contact)>,
+    ) {
         let leading_since = *self.leading_since.get_or_insert(now);
         for (member, Contact { last, is_connected }) in contacts {
-            let fresh = is_connected && last.is_some_and(|last| now.saturating_sub(last) < MEMBER_SILENT);
+            let fresh =
+                is_connected && last.is_some_and(|last| now.saturating_sub(last) < MEMBER_SILENT);
             if !fresh {
                 self.active_since.remove(&member);
             } else if now.saturating_sub(leading_since) < MEMBER_SILENT {
@@ -44,7 +51,8 @@ impl Activity {
     /// How long this member has led.
     #[must_use]
     pub fn led_for(&self, now: Duration) -> Duration {
-        self.leading_since.map_or(Duration::ZERO, |since| now.saturating_sub(since))
+        self.leading_since
+            .map_or(Duration::ZERO, |since| now.saturating_sub(since))
     }
 
     #[must_use]
@@ -55,7 +63,9 @@ impl Activity {
     /// Whether `member` has been active for [`MEMBER_STABLE`].
     #[must_use]
     pub fn is_stable(&self, member: MemberId, now: Duration) -> bool {
-        self.active_since.get(&member).is_some_and(|since| now.saturating_sub(*since) >= MEMBER_STABLE)
+        self.active_since
+            .get(&member)
+            .is_some_and(|since| now.saturating_sub(*since) >= MEMBER_STABLE)
     }
 }
 
@@ -67,10 +77,16 @@ mod tests {
     const B: MemberId = MemberId(2);
 
     fn heard(last: Duration) -> Contact {
-        Contact { last: Some(last), is_connected: true }
+        Contact {
+            last: Some(last),
+            is_connected: true,
+        }
     }
 
-    const NEVER: Contact = Contact { last: None, is_connected: true };
+    const NEVER: Contact = Contact {
+        last: None,
+        is_connected: true,
+    };
 
     fn s(seconds: u64) -> Duration {
         Duration::from_secs(seconds)
@@ -81,11 +97,17 @@ mod tests {
         let mut activity = Activity::default();
         activity.observe(s(1), [(A, heard(s(1))), (B, NEVER)]);
         assert!(activity.is_active(A) && !activity.is_active(B));
-        assert!(!activity.is_stable(A, s(4)), "this process started four seconds ago");
+        assert!(
+            !activity.is_stable(A, s(4)),
+            "this process started four seconds ago"
+        );
         assert!(activity.is_stable(A, s(5)));
         activity.observe(s(10), [(A, heard(s(10))), (B, heard(s(10)))]);
         assert!(activity.is_stable(A, s(10)));
-        assert!(activity.is_active(B) && !activity.is_stable(B, s(14)), "active since 10 s");
+        assert!(
+            activity.is_active(B) && !activity.is_stable(B, s(14)),
+            "active since 10 s"
+        );
         assert!(activity.is_stable(B, s(15)));
         activity.observe(s(20), [(A, heard(s(10))), (B, heard(s(20)))]);
         assert!(!activity.is_active(A));
@@ -108,10 +130,15 @@ mod tests {
         let mut activity = Activity::default();
         activity.observe(s(10), [(A, heard(s(10)))]);
         assert!(activity.is_stable(A, s(10)));
-        let disconnected = Contact { is_connected: false, ..heard(s(10)) };
+        let disconnected = Contact {
+            is_connected: false,
+            ..heard(s(10))
+        };
         activity.observe(s(10), [(A, disconnected)]);
         assert!(!activity.is_active(A) && !activity.is_stable(A, s(10)));
         activity.observe(s(12), [(A, heard(s(12)))]);
-        assert!(activity.is_active(A) && !activity.is_stable(A, s(16)) && activity.is_stable(A, s(17)));
+        assert!(
+            activity.is_active(A) && !activity.is_stable(A, s(16)) && activity.is_stable(A, s(17))
+        );
     }
 }

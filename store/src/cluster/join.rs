@@ -51,7 +51,9 @@ pub type Addresses = BTreeMap<String, BTreeSet<IpAddr>>;
 pub fn host_names(list: &MemberList, initial_cluster: &[Vec<String>]) -> BTreeSet<String> {
     let listed = list.members.iter().map(|member| &member.peer_urls);
     let urls = listed.chain(initial_cluster).flatten();
-    urls.filter_map(|url| Some(Place::of(url)?.host)).filter(|host| host.parse::<IpAddr>().is_err()).collect()
+    urls.filter_map(|url| Some(Place::of(url)?.host))
+        .filter(|host| host.parse::<IpAddr>().is_err())
+        .collect()
 }
 
 #[derive(PartialEq, Eq)]
@@ -64,9 +66,15 @@ struct Place {
 impl Place {
     fn of(url: &str) -> Option<Self> {
         let (scheme, rest) = url.trim_end_matches('/').split_once("://")?;
-        let (host, port) = rest.rsplit_once(':').filter(|_| matches!(scheme, "http" | "https"))?;
+        let (host, port) = rest
+            .rsplit_once(':')
+            .filter(|_| matches!(scheme, "http" | "https"))?;
         let host = host.trim_matches(['[', ']']).to_ascii_lowercase();
-        Some(Self { scheme: scheme.to_owned(), host, port: port.to_owned() })
+        Some(Self {
+            scheme: scheme.to_owned(),
+            host,
+            port: port.to_owned(),
+        })
     }
 
     fn addresses(&self, known: &Addresses) -> BTreeSet<IpAddr> {
@@ -81,7 +89,8 @@ fn is_same(one: &str, other: &str, known: &Addresses) -> bool {
     match (Place::of(one), Place::of(other)) {
         (Some(one), Some(other)) => {
             let together = || !one.addresses(known).is_disjoint(&other.addresses(known));
-            (&one.scheme, &one.port) == (&other.scheme, &other.port) && (one.host == other.host || together())
+            (&one.scheme, &one.port) == (&other.scheme, &other.port)
+                && (one.host == other.host || together())
         }
         _ => one == other,
     }
@@ -89,7 +98,8 @@ fn is_same(one: &str, other: &str, known: &Addresses) -> bool {
 
 /// Whether both lists contain the same URLs, in any order.
 fn are_same(some: &[String], others: &[String], known: &Addresses) -> bool {
-    let holds = |urls: &[String], wanted: &String| urls.iter().any(|url| is_same(url, wanted, known));
+    let holds =
+        |urls: &[String], wanted: &String| urls.iter().any(|url| is_same(url, wanted, known));
     some.iter().all(|url| holds(others, url)) && others.iter().all(|url| holds(some, url))
 }
 
@@ -104,12 +114,19 @@ pub fn find(
     known: &Addresses,
 ) -> Result<MemberId, JoinError> {
     if list.members.len() != initial_cluster.len() {
-        return Err(JoinError::Count { cluster: list.members.len(), flag: initial_cluster.len() });
+        return Err(JoinError::Count {
+            cluster: list.members.len(),
+            flag: initial_cluster.len(),
+        });
     }
-    let unmatched = |member: &ListedMember| JoinError::Unmatched(member.id, member.peer_urls.clone());
+    let unmatched =
+        |member: &ListedMember| JoinError::Unmatched(member.id, member.peer_urls.clone());
     let mut found = None;
     for member in &list.members {
-        if !initial_cluster.iter().any(|listed| are_same(listed, &member.peer_urls, known)) {
+        if !initial_cluster
+            .iter()
+            .any(|listed| are_same(listed, &member.peer_urls, known))
+        {
             return Err(unmatched(member));
         }
         if are_same(own, &member.peer_urls, known) {
@@ -119,8 +136,15 @@ pub fn find(
     match found {
         Some(member) if !member.name.is_empty() => Err(JoinError::JoinedBefore(member.id)),
         Some(member) => Ok(member.id),
-        // Every member matches an entry of `initial_cluster`, but none matches `own`: an entry is there twice.
-        None => Err(list.members.first().map_or(JoinError::Count { cluster: 0, flag: 0 }, unmatched)),
+        // Every member matches an entry of `initial_cluster`, but none matches `own`: an entry is
+        // there twice.
+        None => Err(list.members.first().map_or(
+            JoinError::Count {
+                cluster: 0,
+                flag: 0,
+            },
+            unmatched,
+        )),
     }
 }
 
@@ -128,12 +152,19 @@ pub fn find(
 mod tests {
     use super::*;
 
-    fn find(list: &MemberList, initial_cluster: &[Vec<String>], own: &[String]) -> Result<MemberId, JoinError> {
+    fn find(
+        list: &MemberList,
+        initial_cluster: &[Vec<String>],
+        own: &[String],
+    ) -> Result<MemberId, JoinError> {
         super::find(list, initial_cluster, own, &Addresses::new())
     }
 
     fn urls(ports: &[u16]) -> Vec<String> {
-        ports.iter().map(|port| format!("http://h:{port}")).collect()
+        ports
+            .iter()
+            .map(|port| format!("http://h:{port}"))
+            .collect()
     }
 
     fn list(members: &[(u64, &str, &[u16])]) -> MemberList {
@@ -142,22 +173,39 @@ mod tests {
             name: (*name).to_owned(),
             peer_urls: urls(ports),
         });
-        MemberList { cluster: ClusterId(1), members: members.collect() }
+        MemberList {
+            cluster: ClusterId(1),
+            members: members.collect(),
+        }
     }
 
     #[test]
     fn a_joiner_is_found_by_its_urls() {
         let list = list(&[(1, "a", &[1]), (2, "", &[2, 3])]);
-        assert_eq!(find(&list, &[urls(&[1]), urls(&[3, 2])], &urls(&[3, 2])), Ok(MemberId(2)));
+        assert_eq!(
+            find(&list, &[urls(&[1]), urls(&[3, 2])], &urls(&[3, 2])),
+            Ok(MemberId(2))
+        );
     }
 
     #[test]
     fn different_lists_are_rejected() {
         let list = list(&[(1, "a", &[1]), (2, "", &[2])]);
-        assert_eq!(find(&list, &[urls(&[2])], &urls(&[2])), Err(JoinError::Count { cluster: 2, flag: 1 }));
+        assert_eq!(
+            find(&list, &[urls(&[2])], &urls(&[2])),
+            Err(JoinError::Count {
+                cluster: 2,
+                flag: 1
+            })
+        );
         let other = find(&list, &[urls(&[9]), urls(&[2])], &urls(&[2]));
         assert_eq!(other, Err(JoinError::Unmatched(MemberId(1), urls(&[1]))));
-        assert!(other.unwrap_err().to_string().starts_with("PeerURLs: no match found for existing member (1, http"));
+        assert!(
+            other
+                .unwrap_err()
+                .to_string()
+                .starts_with("PeerURLs: no match found for existing member (1, http")
+        );
     }
 
     #[test]
@@ -169,33 +217,65 @@ mod tests {
 
     #[test]
     fn a_host_name_matches_its_address() {
-        let texts = |texts: &[&str]| texts.iter().map(|text| (*text).to_owned()).collect::<Vec<_>>();
-        let listed = |id, urls| ListedMember { id: MemberId(id), name: String::new(), peer_urls: texts(urls) };
-        let members = vec![listed(1, &["http://10.0.0.1:2380"]), listed(2, &["https://b:2380", "http://[fd00::2]:1"])];
-        let list = MemberList { cluster: ClusterId(1), members };
+        let texts = |texts: &[&str]| {
+            texts
+                .iter()
+                .map(|text| (*text).to_owned())
+                .collect::<Vec<_>>()
+        };
+        let listed = |id, urls| ListedMember {
+            id: MemberId(id),
+            name: String::new(),
+            peer_urls: texts(urls),
+        };
+        let members = vec![
+            listed(1, &["http://10.0.0.1:2380"]),
+            listed(2, &["https://b:2380", "http://[fd00::2]:1"]),
+        ];
+        let list = MemberList {
+            cluster: ClusterId(1),
+            members,
+        };
         let own = texts(&["http://b.example:1", "https://10.0.0.2:2380/"]);
         let flag = [texts(&["http://A.example:2380"]), own.clone()];
         let names: Vec<String> = host_names(&list, &flag).into_iter().collect();
         assert_eq!(names, ["a.example", "b", "b.example"]);
         let mut known = Addresses::new();
         let mut know = |name: &str, addresses: &[&str]| {
-            known.insert(name.to_owned(), addresses.iter().map(|address| address.parse().unwrap()).collect());
+            known.insert(
+                name.to_owned(),
+                addresses
+                    .iter()
+                    .map(|address| address.parse().unwrap())
+                    .collect(),
+            );
             super::find(&list, &flag, &own, &known)
         };
-        let unmatched =
-            |id: usize| Err(JoinError::Unmatched(MemberId(id as u64), list.members[id - 1].peer_urls.clone()));
+        let unmatched = |id: usize| {
+            Err(JoinError::Unmatched(
+                MemberId(id as u64),
+                list.members[id - 1].peer_urls.clone(),
+            ))
+        };
         assert_eq!(know("b", &["10.0.0.2"]), unmatched(1));
         assert_eq!(know("a.example", &["10.0.0.9", "10.0.0.1"]), unmatched(2));
         assert_eq!(know("b.example", &["fd00::3"]), unmatched(2));
         assert_eq!(know("b.example", &["fd00::2"]), Ok(MemberId(2)));
-        let other_port = [flag[0].clone(), texts(&["http://b.example:2", "https://10.0.0.2:2380"])];
-        assert_eq!(super::find(&list, &other_port, &other_port[1], &known), unmatched(2));
+        let other_port = [
+            flag[0].clone(),
+            texts(&["http://b.example:2", "https://10.0.0.2:2380"]),
+        ];
+        assert_eq!(
+            super::find(&list, &other_port, &other_port[1], &known),
+            unmatched(2)
+        );
     }
 
     #[test]
     fn unresolved_names_are_reported() {
         let unmatched = JoinError::Unmatched(MemberId(1), urls(&[1]));
-        let text = JoinError::Unresolved(Box::new(unmatched), vec!["h (no such host)".to_owned()]).to_string();
+        let text = JoinError::Unresolved(Box::new(unmatched), vec!["h (no such host)".to_owned()])
+            .to_string();
         let expected = "PeerURLs: no match found for existing member (1, http://h:1); cannot resolve h (no such host)";
         assert_eq!(text, expected);
     }

@@ -1,8 +1,9 @@
 //! Plans how Raft's configuration follows the member table, one step at a time.
 //!
-//! Every step is safe on its own: if the leader fails between two, the next leader continues from the current
-//! configuration. Removed voters are demoted first, because that can only help the quorum. A removed leader transfers
-//! leadership. A new voter is promoted once it runs and has caught up with the log.
+//! Every step is safe on its own: if the leader fails between two, the next leader continues from
+//! the current configuration. Removed voters are demoted first, because that can only help the
+//! quorum. A removed leader transfers leadership. A new voter is promoted once it runs and has
+//! caught up with the log.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -58,12 +59,21 @@ pub enum Step {
 
 impl fmt::Display for Step {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let all = |ids: &BTreeSet<MemberId>| ids.iter().map(MemberId::to_string).collect::<Vec<_>>().join(", ");
+        let all = |ids: &BTreeSet<MemberId>| {
+            ids.iter()
+                .map(MemberId::to_string)
+                .collect::<Vec<_>>()
+                .join(", ")
+        };
         match self {
             Self::LeaveJoint => write!(f, "leave the joint configuration"),
             Self::AddLearner(id, urls) => write!(f, "add learner {id} at {}", urls.join(", ")),
-            Self::UpdateUrls(id, urls) => write!(f, "change the address of {id} to {}", urls.join(", ")),
-            Self::TransferLeadership(ids) => write!(f, "transfer leadership to one of {}", all(ids)),
+            Self::UpdateUrls(id, urls) => {
+                write!(f, "change the address of {id} to {}", urls.join(", "))
+            }
+            Self::TransferLeadership(ids) => {
+                write!(f, "transfer leadership to one of {}", all(ids))
+            }
             Self::DemoteVoters(ids) => write!(f, "demote {}", all(ids)),
             Self::PromoteLearners(ids) => write!(f, "promote {}", all(ids)),
             Self::RemoveLearners(ids) => write!(f, "remove {}", all(ids)),
@@ -73,14 +83,21 @@ impl fmt::Display for Step {
 
 /// The next step for the leader `me`; `None` if there is nothing to do, or it must wait.
 #[must_use]
-pub fn next(table: &MemberTable, raft: &Configuration, me: MemberId, replication: &impl Replication) -> Option<Step> {
+pub fn next(
+    table: &MemberTable,
+    raft: &Configuration,
+    me: MemberId,
+    replication: &impl Replication,
+) -> Option<Step> {
     if raft.is_joint() {
         return Some(Step::LeaveJoint);
     }
     for (id, member) in table.iter() {
         match raft.nodes.get(&id) {
             None => return Some(Step::AddLearner(id, member.peer_ur_ls.clone())),
-            Some(urls) if *urls != member.peer_ur_ls => return Some(Step::UpdateUrls(id, member.peer_ur_ls.clone())),
+            Some(urls) if *urls != member.peer_ur_ls => {
+                return Some(Step::UpdateUrls(id, member.peer_ur_ls.clone()));
+            }
             Some(_) => {}
         }
     }
@@ -94,20 +111,29 @@ pub fn next(table: &MemberTable, raft: &Configuration, me: MemberId, replication
         });
     }
     let ready = |(id, member): (MemberId, &pb::Member)| {
-        let joins = !voters.contains(&id) && !member.name.is_empty() && replication.is_caught_up(id);
+        let joins =
+            !voters.contains(&id) && !member.name.is_empty() && replication.is_caught_up(id);
         joins.then_some(id)
     };
     let promoted: BTreeSet<MemberId> = table.voters().filter_map(ready).collect();
     if !promoted.is_empty() {
         return Some(Step::PromoteLearners(promoted));
     }
-    let removed: BTreeSet<MemberId> = removed_learners(table, raft).filter(|id| replication.is_notified(*id)).collect();
+    let removed: BTreeSet<MemberId> = removed_learners(table, raft)
+        .filter(|id| replication.is_notified(*id))
+        .collect();
     (!removed.is_empty()).then_some(Step::RemoveLearners(removed))
 }
 
 /// Removed members that are still learners in Raft's configuration.
-pub fn removed_learners(table: &MemberTable, raft: &Configuration) -> impl Iterator<Item = MemberId> {
-    raft.nodes.keys().copied().filter(|id| table.is_removed(*id) && !raft.is_voter(*id))
+pub fn removed_learners(
+    table: &MemberTable,
+    raft: &Configuration,
+) -> impl Iterator<Item = MemberId> {
+    raft.nodes
+        .keys()
+        .copied()
+        .filter(|id| table.is_removed(*id) && !raft.is_voter(*id))
 }
 
 /// Whether the configuration differs from the member table, even if the next step must wait.
@@ -116,21 +142,28 @@ pub fn is_pending(table: &MemberTable, raft: &Configuration) -> bool {
     let follows = |(id, member): (MemberId, &pb::Member)| {
         raft.nodes.get(&id) == Some(&member.peer_ur_ls) && raft.is_voter(id) != member.is_learner
     };
-    raft.is_joint() || raft.nodes.keys().any(|id| table.is_removed(*id)) || !table.iter().all(follows)
+    raft.is_joint()
+        || raft.nodes.keys().any(|id| table.is_removed(*id))
+        || !table.iter().all(follows)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// `table`: `1 2- 3L` has a voter, one that has not started, and a learner; all others in `raft` were removed.
-    /// `raft`: `1 2 | 3` (voters | learners), `1 2 / 1 | 3` (joint). `ready`: caught up, or notified of the removal.
+    /// `table`: `1 2- 3L` has a voter, one that has not started, and a learner; all others in
+    /// `raft` were removed. `raft`: `1 2 | 3` (voters | learners), `1 2 / 1 | 3` (joint). `ready`:
+    /// caught up, or notified of the removal.
     #[track_caller]
     fn check(table: &str, raft: &str, ready: &[u64], expected: Option<Step>) {
         let raft = parse_raft(raft);
         let mut members = parse_table(table);
         let removed = raft.nodes.keys().filter(|id| members.get(**id).is_none());
-        removed.copied().collect::<Vec<_>>().into_iter().for_each(|id| members.restore_removed(id));
+        removed
+            .copied()
+            .collect::<Vec<_>>()
+            .into_iter()
+            .for_each(|id| members.restore_removed(id));
         let ready = Ready(ready.iter().copied().map(MemberId).collect());
         let step = next(&members, &raft, MemberId(1), &ready);
         assert_eq!(step, expected, "{table} on {raft:?}");
@@ -159,21 +192,39 @@ mod tests {
         let mut table = MemberTable::default();
         for word in text.split_whitespace() {
             let id = word.trim_end_matches(['-', 'L']).parse().unwrap();
-            let name = if word.contains('-') { String::new() } else { format!("m{id}") };
+            let name = if word.contains('-') {
+                String::new()
+            } else {
+                format!("m{id}")
+            };
             let is_learner = word.contains('L');
-            table.restore(pb::Member { id, name, peer_ur_ls: urls(id), is_learner, ..pb::Member::default() });
+            table.restore(pb::Member {
+                id,
+                name,
+                peer_ur_ls: urls(id),
+                is_learner,
+                ..pb::Member::default()
+            });
         }
         table
     }
 
     fn ids(text: &str) -> BTreeSet<MemberId> {
-        text.split_whitespace().map(|word| MemberId(word.parse().unwrap())).collect()
+        text.split_whitespace()
+            .map(|word| MemberId(word.parse().unwrap()))
+            .collect()
     }
 
     fn parse_raft(text: &str) -> Configuration {
         let (voters, others) = text.split_once('|').unwrap_or((text, ""));
         let voters: Vec<BTreeSet<MemberId>> = voters.split('/').map(ids).collect();
-        let nodes = voters.iter().flatten().copied().chain(ids(others)).map(|id| (id, urls(id.0))).collect();
+        let nodes = voters
+            .iter()
+            .flatten()
+            .copied()
+            .chain(ids(others))
+            .map(|id| (id, urls(id.0)))
+            .collect();
         Configuration { voters, nodes }
     }
 
@@ -186,19 +237,37 @@ mod tests {
 
     #[test]
     fn a_new_voter_starts_as_a_learner() {
-        check("1 2-", "1", &[], Some(Step::AddLearner(MemberId(2), urls(2))));
+        check(
+            "1 2-",
+            "1",
+            &[],
+            Some(Step::AddLearner(MemberId(2), urls(2))),
+        );
         check("1 2-", "1 | 2", &[2], None);
         check("1 2", "1 | 2", &[], None);
-        assert!(is_pending(&parse_table("1 2"), &parse_raft("1 | 2")), "its promotion is pending");
+        assert!(
+            is_pending(&parse_table("1 2"), &parse_raft("1 | 2")),
+            "its promotion is pending"
+        );
         check("1 2", "1 | 2", &[2], Some(Step::PromoteLearners(ids("2"))));
-        check("1 2 3", "1 | 2 3", &[2, 3], Some(Step::PromoteLearners(ids("2 3"))));
+        check(
+            "1 2 3",
+            "1 | 2 3",
+            &[2, 3],
+            Some(Step::PromoteLearners(ids("2 3"))),
+        );
     }
 
     #[test]
     fn new_peer_urls_are_adopted() {
         let mut raft = parse_raft("1 2");
         raft.nodes.insert(MemberId(2), urls(9));
-        let step = next(&parse_table("1 2"), &raft, MemberId(1), &Ready(BTreeSet::new()));
+        let step = next(
+            &parse_table("1 2"),
+            &raft,
+            MemberId(1),
+            &Ready(BTreeSet::new()),
+        );
         assert_eq!(step, Some(Step::UpdateUrls(MemberId(2), urls(2))));
     }
 
@@ -212,7 +281,12 @@ mod tests {
 
     #[test]
     fn a_removed_leader_transfers_leadership() {
-        check("2 3", "1 2 3", &[], Some(Step::TransferLeadership(ids("2 3"))));
+        check(
+            "2 3",
+            "1 2 3",
+            &[],
+            Some(Step::TransferLeadership(ids("2 3"))),
+        );
         check("2", "1 2 3", &[], Some(Step::TransferLeadership(ids("2"))));
         check("2-", "1 | 2", &[], None);
         check("2", "1 | 2", &[2], Some(Step::PromoteLearners(ids("2"))));
@@ -227,7 +301,17 @@ mod tests {
 
     #[test]
     fn demotion_comes_before_promotion() {
-        check("1 2 4", "1 2 3 | 4", &[4], Some(Step::DemoteVoters(ids("3"))));
-        check("1 2 4", "1 2 | 3 4", &[4], Some(Step::PromoteLearners(ids("4"))));
+        check(
+            "1 2 4",
+            "1 2 3 | 4",
+            &[4],
+            Some(Step::DemoteVoters(ids("3"))),
+        );
+        check(
+            "1 2 4",
+            "1 2 | 3 4",
+            &[4],
+            Some(Step::PromoteLearners(ids("4"))),
+        );
     }
 }

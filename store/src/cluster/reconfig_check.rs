@@ -1,7 +1,8 @@
 //! Rejects membership changes that would endanger the quorum: etcd's `--strict-reconfig-check`.
 //!
-//! The leader runs these checks, because only it knows which members are active. Other errors, like unknown ids or URLs
-//! in use, are detected when the command is applied. etcd checks in the same order.
+//! The leader runs these checks, because only it knows which members are active. Other errors, like
+//! unknown ids or URLs in use, are detected when the command is applied. etcd checks in the same
+//! order.
 
 use serde::{Deserialize, Serialize};
 
@@ -30,11 +31,17 @@ pub trait Health {
     fn last_index(&self) -> u64;
 }
 
-/// Checks whether `change` may be proposed. Without `strict`, only the promotion of a lagging learner is rejected.
+/// Checks whether `change` may be proposed. Without `strict`, only the promotion of a lagging
+/// learner is rejected.
 ///
 /// # Errors
 /// With etcd's error.
-pub fn check(table: &MemberTable, change: ConfChange, strict: bool, health: &impl Health) -> Result<(), StoreError> {
+pub fn check(
+    table: &MemberTable,
+    change: ConfChange,
+    strict: bool,
+    health: &impl Health,
+) -> Result<(), StoreError> {
     match change {
         ConfChange::Add if strict => {
             ready_to_add(table)?;
@@ -67,7 +74,10 @@ fn count(table: &MemberTable, without: Option<MemberId>, started_learners: usize
         all += 1;
         started += usize::from(!member.name.is_empty());
     }
-    Count { voters: all, started }
+    Count {
+        voters: all,
+        started,
+    }
 }
 
 fn has_quorum(count: Count) -> bool {
@@ -78,19 +88,30 @@ fn ready_to_add(table: &MemberTable) -> Result<(), StoreError> {
     let before = count(table, None, 0);
     // A single member can always be extended, or no cluster could grow.
     let alone = before.started == 1 && before.voters == 1;
-    match alone || has_quorum(Count { voters: before.voters + 1, ..before }) {
+    match alone
+        || has_quorum(Count {
+            voters: before.voters + 1,
+            ..before
+        }) {
         true => Ok(()),
         false => Err(StoreError::NotEnoughStartedMembers),
     }
 }
 
-/// Whether the stable voters would still be a quorum if the new member voted but never started. etcd's rule since 3.7,
-/// which also applies to learners, because they are meant to be promoted. Earlier versions required all voters to be
-/// stable.
+/// Whether the stable voters would still be a quorum if the new member voted but never started.
+/// etcd's rule since 3.7, which also applies to learners, because they are meant to be promoted.
+/// Earlier versions required all voters to be stable.
 fn quorum_is_stable(table: &MemberTable, health: &impl Health) -> Result<(), StoreError> {
     let voters = table.voters().count();
-    let stable = table.voters().filter(|(id, _)| health.is_stable(*id)).count();
-    match voters == 1 || has_quorum(Count { voters: voters + 1, started: stable }) {
+    let stable = table
+        .voters()
+        .filter(|(id, _)| health.is_stable(*id))
+        .count();
+    match voters == 1
+        || has_quorum(Count {
+            voters: voters + 1,
+            started: stable,
+        }) {
         true => Ok(()),
         false => Err(StoreError::UnhealthyCluster),
     }
@@ -108,14 +129,18 @@ fn remove(table: &MemberTable, id: MemberId, health: &impl Health) -> Result<(),
         return Ok(());
     }
     let voters = table.voters().count();
-    let stable = table.voters().filter(|(id, _)| health.is_stable(*id)).count();
+    let stable = table
+        .voters()
+        .filter(|(id, _)| health.is_stable(*id))
+        .count();
     match stable > (voters - 1) / 2 + 1 {
         true => Ok(()),
         false => Err(StoreError::UnhealthyCluster),
     }
 }
 
-/// A learner can be promoted once it has 90 % of the log. Raft counts its vote only after it has caught up.
+/// A learner can be promoted once it has 90 % of the log. Raft counts its vote only after it has
+/// caught up.
 fn in_sync(table: &MemberTable, id: MemberId, health: &impl Health) -> Result<(), StoreError> {
     match table.get(id) {
         None => Err(StoreError::MemberNotFound),
@@ -135,8 +160,8 @@ mod tests {
 
     use super::*;
 
-    /// `1 2! 3- 4L 5x`: a stable voter, an active but not stable one, one that has not started, a learner, an inactive
-    /// voter.
+    /// `1 2! 3- 4L 5x`: a stable voter, an active but not stable one, one that has not started, a
+    /// learner, an inactive voter.
     fn cluster(text: &str) -> (MemberTable, Known) {
         let (mut table, mut known) = (MemberTable::default(), Known::default());
         for word in text.split_whitespace() {
@@ -144,8 +169,17 @@ mod tests {
             let (id, mark) = (MemberId(digits.parse().unwrap()), &word[digits.len()..]);
             let name = if mark.contains('-') { "" } else { "n" };
             let is_learner = mark.contains('L');
-            table.restore(pb::Member { id: id.0, name: name.to_owned(), is_learner, ..pb::Member::default() });
-            let activity = if mark.contains(['-', 'x']) { 0 } else { 2 - u8::from(mark.contains('!')) };
+            table.restore(pb::Member {
+                id: id.0,
+                name: name.to_owned(),
+                is_learner,
+                ..pb::Member::default()
+            });
+            let activity = if mark.contains(['-', 'x']) {
+                0
+            } else {
+                2 - u8::from(mark.contains('!'))
+            };
             known.activity.insert(id, activity);
         }
         (table, known)
@@ -159,7 +193,9 @@ mod tests {
 
     impl Health for Known {
         fn is_active(&self, member: MemberId) -> bool {
-            self.activity.get(&member).is_some_and(|activity| *activity > 0)
+            self.activity
+                .get(&member)
+                .is_some_and(|activity| *activity > 0)
         }
 
         fn is_stable(&self, member: MemberId) -> bool {
@@ -178,9 +214,17 @@ mod tests {
     #[track_caller]
     fn check(members: &str, change: ConfChange, expected: Result<(), StoreError>) {
         let (table, known) = cluster(members);
-        assert_eq!(super::check(&table, change, true, &known), expected, "{change:?} of {members:?}");
+        assert_eq!(
+            super::check(&table, change, true, &known),
+            expected,
+            "{change:?} of {members:?}"
+        );
         if !matches!(change, ConfChange::Promote(_)) {
-            assert_eq!(super::check(&table, change, false, &known), Ok(()), "not strict: {change:?} of {members:?}");
+            assert_eq!(
+                super::check(&table, change, false, &known),
+                Ok(()),
+                "not strict: {change:?} of {members:?}"
+            );
         }
     }
 
@@ -235,7 +279,10 @@ mod tests {
         check("1 2L", promote(2), Err(StoreError::LearnerNotReady));
         let (table, mut known) = cluster("1 2L");
         known.matched.insert(MemberId(2), 899);
-        assert_eq!(super::check(&table, promote(2), false, &known), Err(StoreError::LearnerNotReady));
+        assert_eq!(
+            super::check(&table, promote(2), false, &known),
+            Err(StoreError::LearnerNotReady)
+        );
         known.matched.insert(MemberId(2), 900);
         assert_eq!(super::check(&table, promote(2), true, &known), Ok(()));
         let (table, _) = cluster("1 2- 3- 4L");

@@ -62,7 +62,11 @@ impl MemberTable {
         if self.members.contains_key(&id) || self.is_removed(id) {
             return false;
         }
-        self.restore(pb::Member { id: id.0, peer_ur_ls: peer_urls.to_vec(), ..pb::Member::default() });
+        self.restore(pb::Member {
+            id: id.0,
+            peer_ur_ls: peer_urls.to_vec(),
+            ..pb::Member::default()
+        });
         true
     }
 
@@ -86,7 +90,8 @@ impl MemberTable {
     }
 
     /// # Errors
-    /// `MemberNotFound`, also if it was removed before; `NotEnoughStartedMembers` for the last voter.
+    /// `MemberNotFound`, also if it was removed before; `NotEnoughStartedMembers` for the last
+    /// voter.
     pub fn remove(&mut self, id: MemberId) -> Result<(), StoreError> {
         if !self.members.contains_key(&id) {
             return Err(StoreError::MemberNotFound);
@@ -117,7 +122,10 @@ impl MemberTable {
     /// # Errors
     /// `MemberNotFound`, or `MemberNotLearner` for a voter.
     pub fn promote(&mut self, id: MemberId) -> Result<(), StoreError> {
-        let member = self.members.get_mut(&id).ok_or(StoreError::MemberNotFound)?;
+        let member = self
+            .members
+            .get_mut(&id)
+            .ok_or(StoreError::MemberNotFound)?;
         if !member.is_learner {
             return Err(StoreError::MemberNotLearner);
         }
@@ -138,9 +146,9 @@ impl MemberTable {
     }
 
     fn check_urls(&self, id: MemberId, peer_urls: &[String]) -> Result<(), StoreError> {
-        let taken = self
-            .iter()
-            .any(|(other, member)| other != id && member.peer_ur_ls.iter().any(|url| peer_urls.contains(url)));
+        let taken = self.iter().any(|(other, member)| {
+            other != id && member.peer_ur_ls.iter().any(|url| peer_urls.contains(url))
+        });
         match taken {
             true => Err(StoreError::PeerUrlExists),
             false => Ok(()),
@@ -157,7 +165,12 @@ mod tests {
     }
 
     fn member(id: u64, is_learner: bool) -> pb::Member {
-        pb::Member { id, peer_ur_ls: vec![url(id)], is_learner, ..pb::Member::default() }
+        pb::Member {
+            id,
+            peer_ur_ls: vec![url(id)],
+            is_learner,
+            ..pb::Member::default()
+        }
     }
 
     fn three() -> MemberTable {
@@ -169,11 +182,20 @@ mod tests {
     #[test]
     fn an_added_member_needs_a_new_id_and_new_urls() {
         let mut table = three();
-        assert_eq!(table.add(&member(3, false), 1), Err(StoreError::MemberExists));
-        let same_url = pb::Member { peer_ur_ls: vec![url(9), url(2)], ..member(4, false) };
+        assert_eq!(
+            table.add(&member(3, false), 1),
+            Err(StoreError::MemberExists)
+        );
+        let same_url = pb::Member {
+            peer_ur_ls: vec![url(9), url(2)],
+            ..member(4, false)
+        };
         assert_eq!(table.add(&same_url, 1), Err(StoreError::PeerUrlExists));
         table.add(&member(4, true), 1).unwrap();
-        assert_eq!(table.add(&member(5, true), 1), Err(StoreError::TooManyLearners));
+        assert_eq!(
+            table.add(&member(5, true), 1),
+            Err(StoreError::TooManyLearners)
+        );
         table.add(&member(5, true), 2).unwrap();
         assert_eq!(table.get(MemberId(4)).unwrap().name, "");
     }
@@ -184,11 +206,20 @@ mod tests {
         table.remove(MemberId(2)).unwrap();
         assert_eq!(table.remove(MemberId(2)), Err(StoreError::MemberNotFound));
         assert_eq!(table.remove(MemberId(9)), Err(StoreError::MemberNotFound));
-        assert_eq!(table.update(MemberId(2), &[url(2)]), Err(StoreError::MemberNotFound));
+        assert_eq!(
+            table.update(MemberId(2), &[url(2)]),
+            Err(StoreError::MemberNotFound)
+        );
         assert_eq!(table.promote(MemberId(2)), Err(StoreError::MemberNotFound));
-        assert_eq!(table.add(&member(2, false), 1), Err(StoreError::MemberNotFound));
+        assert_eq!(
+            table.add(&member(2, false), 1),
+            Err(StoreError::MemberNotFound)
+        );
         assert!(!table.adopt(MemberId(2), &[url(2)]));
-        assert!(!table.publish(&pb::Member { name: "b".to_owned(), ..member(2, false) }));
+        assert!(!table.publish(&pb::Member {
+            name: "b".to_owned(),
+            ..member(2, false)
+        }));
         assert!(table.is_removed(MemberId(2)));
         assert_eq!(table.iter().count(), 2);
     }
@@ -199,7 +230,10 @@ mod tests {
         table.remove(MemberId(1)).unwrap();
         table.remove(MemberId(2)).unwrap();
         table.add(&member(4, true), 1).unwrap();
-        assert_eq!(table.remove(MemberId(3)), Err(StoreError::NotEnoughStartedMembers));
+        assert_eq!(
+            table.remove(MemberId(3)),
+            Err(StoreError::NotEnoughStartedMembers)
+        );
         table.remove(MemberId(4)).unwrap();
     }
 
@@ -207,8 +241,15 @@ mod tests {
     fn an_update_changes_only_the_urls() {
         let mut table = three();
         table.add(&member(4, true), 1).unwrap();
-        assert!(table.publish(&pb::Member { name: "d".to_owned(), client_ur_ls: vec![url(40)], ..member(4, false) }));
-        assert_eq!(table.update(MemberId(4), &[url(1)]), Err(StoreError::PeerUrlExists));
+        assert!(table.publish(&pb::Member {
+            name: "d".to_owned(),
+            client_ur_ls: vec![url(40)],
+            ..member(4, false)
+        }));
+        assert_eq!(
+            table.update(MemberId(4), &[url(1)]),
+            Err(StoreError::PeerUrlExists)
+        );
         table.update(MemberId(4), &[url(4), url(41)]).unwrap();
         let expected = pb::Member {
             name: "d".to_owned(),
@@ -223,8 +264,14 @@ mod tests {
     fn only_a_learner_can_be_promoted() {
         let mut table = three();
         table.add(&member(4, true), 1).unwrap();
-        assert_eq!(table.promote(MemberId(1)), Err(StoreError::MemberNotLearner));
+        assert_eq!(
+            table.promote(MemberId(1)),
+            Err(StoreError::MemberNotLearner)
+        );
         table.promote(MemberId(4)).unwrap();
-        assert_eq!(table.promote(MemberId(4)), Err(StoreError::MemberNotLearner));
+        assert_eq!(
+            table.promote(MemberId(4)),
+            Err(StoreError::MemberNotLearner)
+        );
     }
 }

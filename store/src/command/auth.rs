@@ -1,7 +1,7 @@
 //! Commands that change users, roles and tokens. Their kinds are 20 to 39.
 //!
-//! Passwords never reach the log: the proposing member hashes them into `hashed_password`. Random values, too, are
-//! chosen before the proposal, because apply must be deterministic.
+//! Passwords never reach the log: the proposing member hashes them into `hashed_password`. Random
+//! values, too, are chosen before the proposal, because apply must be deterministic.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use kontiki_api::etcdserverpb as pb;
@@ -103,6 +103,7 @@ impl AuthCommand {
 fn encode(kind: u8, body: &impl Message) -> Bytes {
     let mut buffer = BytesMut::with_capacity(1 + body.encoded_len());
     buffer.put_u8(kind);
-    body.encode(&mut buffer).expect("a BytesMut grows as needed");
+    body.encode(&mut buffer)
+        .expect("a BytesMut grows as needed");
     buffer.freeze()
 }

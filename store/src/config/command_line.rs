@@ -1,6 +1,8 @@
-//! Parses the command line as Go's flag package does: `-x v`, `--x v`, `-x=v`, `--x=v`, and booleans without a value.
+//! Parses the command line as Go's flag package does: `-x v`, `--x v`, `-x=v`, `--x=v`, and
+//! booleans without a value.
 //!
-//! A boolean takes a value only after `=`. The first positional argument ends parsing; the caller refuses it.
+//! A boolean takes a value only after `=`. The first positional argument ends parsing; the caller
+//! refuses it.
 
 use super::flags::{self, Class, Flag, Kind};
 use super::values::{Origin, Values};
@@ -38,13 +40,17 @@ pub fn parse(words: &[String]) -> Result<CommandLine, UsageError> {
         if text.is_empty() || text.starts_with(['-', '=']) {
             return Err(UsageError(format!("bad flag syntax: {word}")));
         }
-        let (name, value) = text.split_once('=').map_or((text, None), |(name, value)| (name, Some(value)));
+        let (name, value) = text
+            .split_once('=')
+            .map_or((text, None), |(name, value)| (name, Some(value)));
         let Some(flag) = flags::find(name) else {
             if matches!(name, "help" | "h") {
                 line.help = true;
                 return Ok(line);
             }
-            return Err(UsageError(format!("flag provided but not defined: -{name}")));
+            return Err(UsageError(format!(
+                "flag provided but not defined: -{name}"
+            )));
         };
         let value = match value {
             Some(value) => value.to_owned(),
@@ -54,11 +60,23 @@ pub fn parse(words: &[String]) -> Result<CommandLine, UsageError> {
                 None => return Err(UsageError(format!("flag needs an argument: -{name}"))),
             },
         };
-        line.values.set(flag, &value, Origin::CommandLine).map_err(|error| {
-            let what = if flag.kind == Kind::Bool { "boolean value" } else { "value" };
-            let preposition = if flag.kind == Kind::Bool { "for" } else { "for flag" };
-            UsageError(format!("invalid {what} {value:?} {preposition} -{name}: {error}"))
-        })?;
+        line.values
+            .set(flag, &value, Origin::CommandLine)
+            .map_err(|error| {
+                let what = if flag.kind == Kind::Bool {
+                    "boolean value"
+                } else {
+                    "value"
+                };
+                let preposition = if flag.kind == Kind::Bool {
+                    "for"
+                } else {
+                    "for flag"
+                };
+                UsageError(format!(
+                    "invalid {what} {value:?} {preposition} -{name}: {error}"
+                ))
+            })?;
     }
     Ok(line)
 }
@@ -81,19 +99,39 @@ mod tests {
         for line in ["-name a", "--name a", "-name=a", "--name=a"] {
             assert_eq!(parsed(line).unwrap().values.text("name"), "a", "{line}");
         }
-        assert_eq!(parsed("--name= --data-dir=a=b").unwrap().values.text("name"), "");
-        assert_eq!(parsed("--data-dir=a=b").unwrap().values.text("data-dir"), "a=b");
+        assert_eq!(
+            parsed("--name= --data-dir=a=b")
+                .unwrap()
+                .values
+                .text("name"),
+            ""
+        );
+        assert_eq!(
+            parsed("--data-dir=a=b").unwrap().values.text("data-dir"),
+            "a=b"
+        );
         assert_eq!(parsed("--name -x").unwrap().values.text("name"), "-x");
     }
 
     #[test]
     fn the_last_value_wins() {
-        assert_eq!(parsed("--name a --name=b -name c").unwrap().values.text("name"), "c");
+        assert_eq!(
+            parsed("--name a --name=b -name c")
+                .unwrap()
+                .values
+                .text("name"),
+            "c"
+        );
     }
 
     #[test]
     fn a_boolean_takes_a_value_only_after_an_equals_sign() {
-        assert!(parsed("--force-new-cluster").unwrap().values.bool("force-new-cluster"));
+        assert!(
+            parsed("--force-new-cluster")
+                .unwrap()
+                .values
+                .bool("force-new-cluster")
+        );
         assert!(!parsed("--pre-vote=false").unwrap().values.bool("pre-vote"));
         assert!(parsed("--pre-vote=T").unwrap().values.bool("pre-vote"));
         let line = parsed("--pre-vote false --name a").unwrap();
@@ -106,8 +144,14 @@ mod tests {
         for line in ["--help", "-h", "--name a -help", "--name a -h --nonsense"] {
             assert!(parsed(line).unwrap().help, "{line}");
         }
-        assert_eq!(parsed("start").unwrap().positional.as_deref(), Some("start"));
-        assert_eq!(parsed("--name a -- b").unwrap().positional.as_deref(), Some("b"));
+        assert_eq!(
+            parsed("start").unwrap().positional.as_deref(),
+            Some("start")
+        );
+        assert_eq!(
+            parsed("--name a -- b").unwrap().positional.as_deref(),
+            Some("b")
+        );
         assert_eq!(parsed("- a").unwrap().positional.as_deref(), Some("-"));
         assert_eq!(parsed("--name a --").unwrap().positional, None);
     }
@@ -120,13 +164,22 @@ mod tests {
             ("--name", "flag needs an argument: -name"),
             ("---name a", "bad flag syntax: ---name"),
             ("--=a", "bad flag syntax: --=a"),
-            ("--snapshot-count x", "invalid value \"x\" for flag -snapshot-count: parse error"),
-            ("--snapshot-count -1", "invalid value \"-1\" for flag -snapshot-count: parse error"),
+            (
+                "--snapshot-count x",
+                "invalid value \"x\" for flag -snapshot-count: parse error",
+            ),
+            (
+                "--snapshot-count -1",
+                "invalid value \"-1\" for flag -snapshot-count: parse error",
+            ),
             (
                 "--max-concurrent-streams 4294967296",
                 "invalid value \"4294967296\" for flag -max-concurrent-streams: parse error",
             ),
-            ("--pre-vote=maybe", "invalid boolean value \"maybe\" for -pre-vote: parse error"),
+            (
+                "--pre-vote=maybe",
+                "invalid boolean value \"maybe\" for -pre-vote: parse error",
+            ),
             (
                 "--corrupt-check-time 5",
                 "invalid value \"5\" for flag -corrupt-check-time: missing unit in duration \"5\"",
@@ -135,7 +188,10 @@ mod tests {
                 "--initial-cluster-state old",
                 "invalid value \"old\" for flag -initial-cluster-state: expected one of new, existing",
             ),
-            ("--client-cert-allowed-cn a", "flag provided but not defined: -client-cert-allowed-cn"),
+            (
+                "--client-cert-allowed-cn a",
+                "flag provided but not defined: -client-cert-allowed-cn",
+            ),
         ] {
             assert_eq!(parsed(line).unwrap_err(), reason, "{line}");
         }

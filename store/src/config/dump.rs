@@ -13,9 +13,18 @@ const QUOTA_DEFAULT_BYTES: i64 = 2 << 30;
 
 /// The fields of the line. `initialised` means that the data directory already holds a member.
 #[must_use]
-pub fn fields(settings: &StoreSettings, member: &MemberConfig, initialised: bool) -> Map<String, Value> {
+pub fn fields(
+    settings: &StoreSettings,
+    member: &MemberConfig,
+    initialised: bool,
+) -> Map<String, Value> {
     let mut fields = Map::new();
-    let all = [identity(settings, member, initialised), addresses(settings), limits(settings), upkeep(settings)];
+    let all = [
+        identity(settings, member, initialised),
+        addresses(settings),
+        limits(settings),
+        upkeep(settings),
+    ];
     for part in all {
         if let Value::Object(part) = part {
             fields.extend(part);
@@ -47,7 +56,12 @@ fn identity(settings: &StoreSettings, member: &MemberConfig, initialised: bool) 
 }
 
 fn addresses(settings: &StoreSettings) -> Value {
-    let cluster: Vec<&str> = settings.cluster.initial_cluster.split(',').filter(|entry| !entry.is_empty()).collect();
+    let cluster: Vec<&str> = settings
+        .cluster
+        .initial_cluster
+        .split(',')
+        .filter(|entry| !entry.is_empty())
+        .collect();
     json!({
         "initial-advertise-peer-urls": strings(&settings.advertise_peer_urls),
         "listen-peer-urls": strings(&settings.peer_listen_urls),
@@ -68,7 +82,11 @@ fn addresses(settings: &StoreSettings) -> Value {
 
 fn limits(settings: &StoreSettings) -> Value {
     let requests = &settings.requests;
-    let quota = if requests.quota_backend_bytes == 0 { QUOTA_DEFAULT_BYTES } else { requests.quota_backend_bytes };
+    let quota = if requests.quota_backend_bytes == 0 {
+        QUOTA_DEFAULT_BYTES
+    } else {
+        requests.quota_backend_bytes
+    };
     json!({
         "quota-backend-bytes": quota,
         "max-request-bytes": requests.request_bytes_max,

@@ -1,4 +1,5 @@
-//! Warns about ports that are reachable from other machines without TLS: the risk, and the flags that remove it.
+//! Warns about ports that are reachable from other machines without TLS: the risk, and the flags
+//! that remove it.
 
 use super::listen::{Listener, Serves};
 use super::notice::Notice;
@@ -7,9 +8,16 @@ use crate::url::{Address, Url};
 /// At most one warning for the client ports and one for the peer ports.
 #[must_use]
 pub fn warnings(clients: &[Listener], peers: &[Url]) -> Vec<Notice> {
-    let clients = clients.iter().filter(|listener| listener.plaintext && listener.serves != Serves::Metrics);
-    let clients = clients.map(|listener| &listener.address).filter(|address| is_exposed(address));
-    let peers = peers.iter().filter(|url| !url.scheme().is_secure()).filter_map(|url| url.bind().ok());
+    let clients = clients
+        .iter()
+        .filter(|listener| listener.plaintext && listener.serves != Serves::Metrics);
+    let clients = clients
+        .map(|listener| &listener.address)
+        .filter(|address| is_exposed(address));
+    let peers = peers
+        .iter()
+        .filter(|url| !url.scheme().is_secure())
+        .filter_map(|url| url.bind().ok());
     let warning = |addresses: Vec<String>, message: &str| {
         (!addresses.is_empty()).then(|| Notice::warn(message, &[("address", &addresses.join(","))]))
     };
@@ -20,7 +28,10 @@ pub fn warnings(clients: &[Listener], peers: &[Url]) -> Vec<Notice> {
          --listen-client-urls; or listen on 127.0.0.1",
     );
     let open_to_peers = warning(
-        peers.filter(is_exposed).map(|address| address.to_string()).collect(),
+        peers
+            .filter(is_exposed)
+            .map(|address| address.to_string())
+            .collect(),
         "the peer port is reachable from other machines without TLS: only members can connect, but anyone on the network \
          path can read and change their traffic. Set --peer-cert-file, --peer-key-file, --peer-trusted-ca-file and \
          --peer-client-cert-auth, with https:// in --listen-peer-urls",

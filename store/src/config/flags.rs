@@ -1,8 +1,8 @@
-//! The flags of etcd 3.5 to 3.8 as one table, which drives the command line, the environment, the configuration file,
-//! the help and the warnings about flags without effect.
+//! The flags of etcd 3.5 to 3.8 as one table, which drives the command line, the environment, the
+//! configuration file, the help and the warnings about flags without effect.
 //!
-//! Flags that Kontiki does not need stay in the table, so that existing manifests still start. The table only names and
-//! types a flag; [`super::settings`] interprets it.
+//! Flags that Kontiki does not need stay in the table, so that existing manifests still start. The
+//! table only names and types a flag; [`super::settings`] interprets it.
 
 mod table;
 
@@ -112,12 +112,17 @@ impl Flag {
         format!("ETCD_{}", self.name.to_uppercase().replace('-', "_"))
     }
 
-    /// Section (empty for the top level) and key in the configuration file; `None` if it cannot be set there.
+    /// Section (empty for the top level) and key in the configuration file; `None` if it cannot be
+    /// set there.
     #[must_use]
     pub fn file_key(&self) -> Option<(&'static str, &'static str)> {
         match NESTED.iter().find(|(flag, ..)| *flag == self.name) {
             Some((_, section, key)) => Some((section, key)),
-            None if ONLY_ON_THE_COMMAND_LINE.contains(&self.name) || self.class == Class::Silent => None,
+            None if ONLY_ON_THE_COMMAND_LINE.contains(&self.name)
+                || self.class == Class::Silent =>
+            {
+                None
+            }
             None => Some(("", self.name)),
         }
     }
@@ -126,7 +131,9 @@ impl Flag {
 /// Finds a flag by name.
 #[must_use]
 pub fn find(name: &str) -> Option<&'static Flag> {
-    TABLE.iter().find(|flag| flag.name == name && flag.class != Class::FileOnly)
+    TABLE
+        .iter()
+        .find(|flag| flag.name == name && flag.class != Class::FileOnly)
 }
 
 /// Finds the flag that a key of the configuration file sets.
@@ -135,7 +142,9 @@ pub fn find_file_key(section: &str, key: &str) -> Option<&'static Flag> {
     if (section, key) == ("", "experimental-snapshot-catch-up-entries") {
         return find("experimental-snapshot-catchup-entries");
     }
-    TABLE.iter().find(|flag| flag.file_key() == Some((section, key)))
+    TABLE
+        .iter()
+        .find(|flag| flag.file_key() == Some((section, key)))
 }
 
 /// The sections of the configuration file.
@@ -156,7 +165,11 @@ const NESTED: &[(&str, &str, &str)] = &[
     ("auto-tls", CLIENT, "auto-tls"),
     ("client-cert-allowed-cn", CLIENT, "allowed-cn"),
     ("client-cert-allowed-hostname", CLIENT, "allowed-hostname"),
-    ("client-skip-client-san-verification", CLIENT, "skip-client-san-verification"),
+    (
+        "client-skip-client-san-verification",
+        CLIENT,
+        "skip-client-san-verification",
+    ),
     ("peer-cert-file", PEER, "cert-file"),
     ("peer-key-file", PEER, "key-file"),
     ("peer-client-cert-file", PEER, "client-cert-file"),
@@ -167,12 +180,21 @@ const NESTED: &[(&str, &str, &str)] = &[
     ("peer-auto-tls", PEER, "auto-tls"),
     ("peer-cert-allowed-cn", PEER, "allowed-cn"),
     ("peer-cert-allowed-hostname", PEER, "allowed-hostname"),
-    ("peer-skip-client-san-verification", PEER, "skip-client-san-verification"),
+    (
+        "peer-skip-client-san-verification",
+        PEER,
+        "skip-client-san-verification",
+    ),
     ("socket-reuse-port", SOCKET, "reuse-port"),
     ("socket-reuse-address", SOCKET, "reuse-address"),
 ];
 
-const ONLY_ON_THE_COMMAND_LINE: &[&str] = &["config-file", "version", "raft-read-timeout", "raft-write-timeout"];
+const ONLY_ON_THE_COMMAND_LINE: &[&str] = &[
+    "config-file",
+    "version",
+    "raft-read-timeout",
+    "raft-write-timeout",
+];
 
 #[cfg(test)]
 mod tests {
@@ -185,10 +207,23 @@ mod tests {
     fn names_are_unique_and_defaults_are_valid() {
         let mut seen = BTreeSet::new();
         for flag in TABLE {
-            assert!(seen.insert(flag.name), "{} is in the table twice", flag.name);
+            assert!(
+                seen.insert(flag.name),
+                "{} is in the table twice",
+                flag.name
+            );
             let empty = flag.default.is_empty() && flag.kind != Kind::Bool;
-            assert!(empty || values::check(flag.kind, flag.default).is_ok(), "{}: {:?}", flag.name, flag.default);
-            assert!(flag.group == Group::Hidden || !flag.help.is_empty(), "{} has no help", flag.name);
+            assert!(
+                empty || values::check(flag.kind, flag.default).is_ok(),
+                "{}: {:?}",
+                flag.name,
+                flag.default
+            );
+            assert!(
+                flag.group == Group::Hidden || !flag.help.is_empty(),
+                "{} has no help",
+                flag.name
+            );
         }
     }
 
@@ -197,7 +232,12 @@ mod tests {
         for flag in TABLE {
             if let Class::Alias(target) = flag.class {
                 let target = find(target).unwrap_or_else(|| panic!("{}", flag.name));
-                assert_eq!((flag.kind, target.class), (target.kind, target.class), "{}", flag.name);
+                assert_eq!(
+                    (flag.kind, target.class),
+                    (target.kind, target.class),
+                    "{}",
+                    flag.name
+                );
                 assert!(!matches!(target.class, Class::Alias(_)), "{}", flag.name);
             }
         }
@@ -208,8 +248,16 @@ mod tests {
         let flag = find("initial-cluster").unwrap();
         assert_eq!(flag.environment(), "ETCD_INITIAL_CLUSTER");
         assert_eq!(flag.file_key(), Some(("", "initial-cluster")));
-        assert_eq!(find("peer-cert-file").unwrap().file_key(), Some(("peer-transport-security", "cert-file")));
-        assert_eq!(find_file_key("client-transport-security", "allowed-cn").unwrap().name, "client-cert-allowed-cn");
+        assert_eq!(
+            find("peer-cert-file").unwrap().file_key(),
+            Some(("peer-transport-security", "cert-file"))
+        );
+        assert_eq!(
+            find_file_key("client-transport-security", "allowed-cn")
+                .unwrap()
+                .name,
+            "client-cert-allowed-cn"
+        );
         assert!(find("client-cert-allowed-cn").is_none());
         assert!(find_file_key("", "cert-file").is_none());
     }

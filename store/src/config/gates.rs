@@ -19,8 +19,9 @@ impl FeatureGates {
             let Some((name, ..)) = KNOWN.iter().find(|(known, ..)| *known == name.trim()) else {
                 return Err(ConfigError(format!("unrecognized feature gate: {name}")));
             };
-            let is_enabled = parse_bool(value.trim())
-                .map_err(|error| ConfigError(format!("invalid value of {name}={value}, err: {error}")))?;
+            let is_enabled = parse_bool(value.trim()).map_err(|error| {
+                ConfigError(format!("invalid value of {name}={value}, err: {error}"))
+            })?;
             set.insert(*name, is_enabled);
         }
         // The flags that the gates replaced.
@@ -57,7 +58,9 @@ mod tests {
     fn all_gates(given: &[(&str, &str)]) -> Result<FeatureGates, String> {
         let mut values = Values::default();
         for (flag, text) in given {
-            values.set(flags::find(flag).unwrap(), text, Origin::CommandLine).unwrap();
+            values
+                .set(flags::find(flag).unwrap(), text, Origin::CommandLine)
+                .unwrap();
         }
         FeatureGates::from_values(&values).map_err(|error| error.to_string())
     }
@@ -65,11 +68,24 @@ mod tests {
     #[test]
     fn a_gate_is_set_by_name_by_stage_or_by_its_old_flag() {
         let defaults = FeatureGates::default();
-        assert!(!defaults.is_enabled("CompactHashCheck") && defaults.is_enabled("FastLeaseKeepAlive"));
-        let set = gates("feature-gates", "PriorityRequest=false,AllAlpha=true,AllBeta=false").unwrap();
+        assert!(
+            !defaults.is_enabled("CompactHashCheck") && defaults.is_enabled("FastLeaseKeepAlive")
+        );
+        let set = gates(
+            "feature-gates",
+            "PriorityRequest=false,AllAlpha=true,AllBeta=false",
+        )
+        .unwrap();
         assert!(set.is_enabled("CompactHashCheck") && !set.is_enabled("FastLeaseKeepAlive"));
-        assert!(set.is_disabled_by_name("PriorityRequest") && !set.is_disabled_by_name("FastLeaseKeepAlive"));
-        assert!(gates("experimental-initial-corrupt-check", "true").unwrap().is_enabled("InitialCorruptCheck"));
+        assert!(
+            set.is_disabled_by_name("PriorityRequest")
+                && !set.is_disabled_by_name("FastLeaseKeepAlive")
+        );
+        assert!(
+            gates("experimental-initial-corrupt-check", "true")
+                .unwrap()
+                .is_enabled("InitialCorruptCheck")
+        );
     }
 
     #[test]
@@ -77,7 +93,10 @@ mod tests {
         for (text, reason) in [
             ("Nonsense=true", "unrecognized feature gate: Nonsense"),
             ("PriorityRequest", "missing bool value for PriorityRequest"),
-            ("PriorityRequest=x", "invalid value of PriorityRequest=x, err: parse error"),
+            (
+                "PriorityRequest=x",
+                "invalid value of PriorityRequest=x, err: parse error",
+            ),
         ] {
             assert_eq!(gates("feature-gates", text).unwrap_err(), reason);
         }
@@ -85,13 +104,21 @@ mod tests {
 
     #[test]
     fn contradictory_gates_are_refused() {
-        let both = [("feature-gates", "CompactHashCheck=true"), ("experimental-compact-hash-check-enabled", "true")];
+        let both = [
+            ("feature-gates", "CompactHashCheck=true"),
+            ("experimental-compact-hash-check-enabled", "true"),
+        ];
         let error = all_gates(&both).unwrap_err();
         assert!(
-            error.starts_with("cannot specify both flags: --experimental-compact-hash-check-enabled=true"),
+            error.starts_with(
+                "cannot specify both flags: --experimental-compact-hash-check-enabled=true"
+            ),
             "{error}"
         );
         let error = gates("feature-gates", "LeaseCheckpointPersist=true").unwrap_err();
-        assert!(error.contains("requires enabling feature gate LeaseCheckpoint"), "{error}");
+        assert!(
+            error.contains("requires enabling feature gate LeaseCheckpoint"),
+            "{error}"
+        );
     }
 }

@@ -45,7 +45,15 @@ pub fn flags() -> String {
             if let Kind::Choice(choices) = flag.kind {
                 let _ = write!(text, " One of {}.", choices.join(", "));
             }
-            let _ = writeln!(text, "{}", if flag.class == Class::Ignored { " Has no effect." } else { "" });
+            let _ = writeln!(
+                text,
+                "{}",
+                if flag.class == Class::Ignored {
+                    " Has no effect."
+                } else {
+                    ""
+                }
+            );
             if flag.name == "feature-gates" {
                 let names: Vec<&str> = crate::gates::KNOWN.iter().map(|(name, ..)| *name).collect();
                 let _ = writeln!(text, "    Known: {}.", names.join(", "));

@@ -63,7 +63,13 @@ pub struct LogRotation {
 
 impl Default for LogRotation {
     fn default() -> Self {
-        Self { size_max_mb: 100, age_max_days: 0, backups_max: 0, local_time: false, compress: false }
+        Self {
+            size_max_mb: 100,
+            age_max_days: 0,
+            backups_max: 0,
+            local_time: false,
+            compress: false,
+        }
     }
 }
 
@@ -87,9 +93,18 @@ impl LogSettings {
         let format = match values.text("log-format") {
             "json" | "" => LogFormat::Json,
             "console" => LogFormat::Console,
-            other => return Err(ConfigError(format!("unknown log format: {other}, supported values json, console"))),
+            other => {
+                return Err(ConfigError(format!(
+                    "unknown log format: {other}, supported values json, console"
+                )));
+            }
         };
-        Ok(Self { level, format, outputs, rotation })
+        Ok(Self {
+            level,
+            format,
+            outputs,
+            rotation,
+        })
     }
 }
 
@@ -99,7 +114,9 @@ fn outputs(values: &Values) -> Result<Vec<LogOutput>, ConfigError> {
         names.push("default".into());
     }
     if names.len() > 1 && names.iter().any(|name| name == "default") {
-        return Err(ConfigError("multi logoutput for \"default\" is not supported yet".into()));
+        return Err(ConfigError(
+            "multi logoutput for \"default\" is not supported yet".into(),
+        ));
     }
     if names.len() > 1 && names.iter().any(|name| name == "systemd/journal") {
         return Err(ConfigError(format!(
@@ -117,16 +134,22 @@ fn outputs(values: &Values) -> Result<Vec<LogOutput>, ConfigError> {
 }
 
 fn rotation(values: &Values, outputs: &[LogOutput]) -> Result<LogRotation, ConfigError> {
-    let files = outputs.iter().filter(|output| matches!(output, LogOutput::File(_))).count();
+    let files = outputs
+        .iter()
+        .filter(|output| matches!(output, LogOutput::File(_)))
+        .count();
     if files != 1 {
-        let reason = "--log-outputs requires a single file path when --log-rotate-config-json is defined";
+        let reason =
+            "--log-outputs requires a single file path when --log-rotate-config-json is defined";
         return Err(ConfigError(reason.into()));
     }
-    let mut rotation: LogRotation =
-        serde_json::from_str(values.text("log-rotation-config-json")).map_err(|error| match error.classify() {
-            serde_json::error::Category::Data => ConfigError(format!("invalid log rotation config: {error}")),
-            _ => ConfigError(format!("improperly formatted log rotation config: {error}")),
-        })?;
+    let mut rotation: LogRotation = serde_json::from_str(values.text("log-rotation-config-json"))
+        .map_err(|error| match error.classify() {
+        serde_json::error::Category::Data => {
+            ConfigError(format!("invalid log rotation config: {error}"))
+        }
+        _ => ConfigError(format!("improperly formatted log rotation config: {error}")),
+    })?;
     if rotation.size_max_mb == 0 {
         rotation.size_max_mb = LogRotation::default().size_max_mb;
     }
@@ -142,7 +165,9 @@ mod tests {
     fn settings(given: &[(&str, &str)]) -> Result<LogSettings, String> {
         let mut values = Values::default();
         for (name, text) in given {
-            values.set(flags::find(name).unwrap(), text, Origin::CommandLine).unwrap();
+            values
+                .set(flags::find(name).unwrap(), text, Origin::CommandLine)
+                .unwrap();
         }
         LogSettings::from_values(&values).map_err(|error| error.to_string())
     }
@@ -150,31 +175,81 @@ mod tests {
     #[test]
     fn outputs_are_streams_or_files() {
         let logs = settings(&[("log-outputs", "stdout,a.log,stdout,stderr")]).unwrap();
-        assert_eq!(logs.outputs, [LogOutput::Stdout, LogOutput::File("a.log".into()), LogOutput::Stderr]);
+        assert_eq!(
+            logs.outputs,
+            [
+                LogOutput::Stdout,
+                LogOutput::File("a.log".into()),
+                LogOutput::Stderr
+            ]
+        );
         assert_eq!(settings(&[]).unwrap().outputs, [LogOutput::Stderr]);
-        assert!(settings(&[("log-outputs", "default,a.log")]).unwrap_err().contains("multi logoutput"));
+        assert!(
+            settings(&[("log-outputs", "default,a.log")])
+                .unwrap_err()
+                .contains("multi logoutput")
+        );
     }
 
     #[test]
     fn rotation_needs_one_file_and_its_json() {
         let on = ("enable-log-rotation", "true");
         let file = ("log-outputs", "stderr,a.log");
-        assert_eq!(settings(&[on, file]).unwrap().rotation, Some(LogRotation::default()));
-        let json = ("log-rotation-config-json", r#"{"maxsize": 1, "maxbackups": 3, "filename": "x"}"#);
+        assert_eq!(
+            settings(&[on, file]).unwrap().rotation,
+            Some(LogRotation::default())
+        );
+        let json = (
+            "log-rotation-config-json",
+            r#"{"maxsize": 1, "maxbackups": 3, "filename": "x"}"#,
+        );
         let rotation = settings(&[on, file, json]).unwrap().rotation.unwrap();
-        assert_eq!((rotation.size_max_mb, rotation.backups_max, rotation.age_max_days), (1, 3, 0));
-        assert!(settings(&[on]).unwrap_err().contains("requires a single file path"));
-        assert!(settings(&[on, ("log-outputs", "a,b")]).unwrap_err().contains("requires a single file path"));
-        let text = settings(&[on, file, ("log-rotation-config-json", r#"{"maxsize": "1"}"#)]).unwrap_err();
+        assert_eq!(
+            (
+                rotation.size_max_mb,
+                rotation.backups_max,
+                rotation.age_max_days
+            ),
+            (1, 3, 0)
+        );
+        assert!(
+            settings(&[on])
+                .unwrap_err()
+                .contains("requires a single file path")
+        );
+        assert!(
+            settings(&[on, ("log-outputs", "a,b")])
+                .unwrap_err()
+                .contains("requires a single file path")
+        );
+        let text = settings(&[
+            on,
+            file,
+            ("log-rotation-config-json", r#"{"maxsize": "1"}"#),
+        ])
+        .unwrap_err();
         assert!(text.starts_with("invalid log rotation config"), "{text}");
         let text = settings(&[on, file, ("log-rotation-config-json", "{")]).unwrap_err();
-        assert!(text.starts_with("improperly formatted log rotation config"), "{text}");
+        assert!(
+            text.starts_with("improperly formatted log rotation config"),
+            "{text}"
+        );
     }
 
     #[test]
     fn levels_and_formats_are_those_of_zap() {
-        assert_eq!(settings(&[("log-level", "panic")]).unwrap().level, LogLevel::Fatal);
-        assert_eq!(settings(&[("log-level", "loud")]).unwrap_err(), "unrecognized level: \"loud\"");
-        assert!(settings(&[("log-format", "xml")]).unwrap_err().contains("unknown log format: xml"));
+        assert_eq!(
+            settings(&[("log-level", "panic")]).unwrap().level,
+            LogLevel::Fatal
+        );
+        assert_eq!(
+            settings(&[("log-level", "loud")]).unwrap_err(),
+            "unrecognized level: \"loud\""
+        );
+        assert!(
+            settings(&[("log-format", "xml")])
+                .unwrap_err()
+                .contains("unknown log format: xml")
+        );
     }
 }

@@ -27,7 +27,14 @@ impl Notice {
     }
 
     fn new(level: Level, message: impl Into<String>, fields: &[(&'static str, &str)]) -> Self {
-        let fields = fields.iter().map(|(name, value)| (*name, (*value).to_owned())).collect();
-        Self { level, message: message.into(), fields }
+        let fields = fields
+            .iter()
+            .map(|(name, value)| (*name, (*value).to_owned()))
+            .collect();
+        Self {
+            level,
+            message: message.into(),
+            fields,
+        }
     }
 }

@@ -1,5 +1,5 @@
-//! The typed and validated settings of a member, made by [`StoreSettings::from_values`] and applied by
-//! [`super::wiring`].
+//! The typed and validated settings of a member, made by [`StoreSettings::from_values`] and applied
+//! by [`super::wiring`].
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;

@@ -10,20 +10,41 @@ impl TlsSettings {
     /// # Errors
     /// An unknown version or cipher suite, or one file of a pair without the other.
     pub fn client(values: &Values) -> Result<Self, ConfigError> {
-        Self::from_values(values, "", "client-cert-allowed-cn", "client-cert-allowed-hostname", "client-crl-file")
+        Self::from_values(
+            values,
+            "",
+            "client-cert-allowed-cn",
+            "client-cert-allowed-hostname",
+            "client-crl-file",
+        )
     }
 
     /// # Errors
     /// As [`Self::client`].
     pub fn peer(values: &Values) -> Result<Self, ConfigError> {
-        Self::from_values(values, "peer-", "peer-cert-allowed-cn", "peer-cert-allowed-hostname", "peer-crl-file")
+        Self::from_values(
+            values,
+            "peer-",
+            "peer-cert-allowed-cn",
+            "peer-cert-allowed-hostname",
+            "peer-crl-file",
+        )
     }
 
-    fn from_values(values: &Values, prefix: &str, cn: &str, hostname: &str, crl: &str) -> Result<Self, ConfigError> {
+    fn from_values(
+        values: &Values,
+        prefix: &str,
+        cn: &str,
+        hostname: &str,
+        crl: &str,
+    ) -> Result<Self, ConfigError> {
         let named = |name: &str| format!("{prefix}{name}");
         let file = |name: &str| path(values, &named(name));
-        let skip =
-            if prefix.is_empty() { "client-skip-client-san-verification" } else { "peer-skip-client-san-verification" };
+        let skip = if prefix.is_empty() {
+            "client-skip-client-san-verification"
+        } else {
+            "peer-skip-client-san-verification"
+        };
         let settings = Self {
             cert_file: file("cert-file"),
             key_file: file("key-file"),
@@ -50,7 +71,9 @@ impl TlsSettings {
             if cert.is_some() == key.is_some() {
                 return Ok(());
             }
-            Err(ConfigError(format!("--{prefix}{of}key-file and --{prefix}{of}cert-file must both be present")))
+            Err(ConfigError(format!(
+                "--{prefix}{of}key-file and --{prefix}{of}cert-file must both be present"
+            )))
         };
         pair(&self.cert_file, &self.key_file, "")?;
         pair(&self.client_cert_file, &self.client_key_file, "client-")?;
@@ -70,7 +93,9 @@ impl TlsSettings {
             )));
         }
         if self.min_version == Some(TlsVersion::V1_3) && !self.cipher_suites.is_empty() {
-            return Err(ConfigError("cipher suites cannot be configured when only TLS1.3 is enabled".into()));
+            return Err(ConfigError(
+                "cipher suites cannot be configured when only TLS1.3 is enabled".into(),
+            ));
         }
         Ok(())
     }
@@ -86,7 +111,9 @@ fn version(values: &Values, flag: &str) -> Result<Option<TlsVersion>, ConfigErro
         "" => Ok(None),
         "TLS1.2" => Ok(Some(TlsVersion::V1_2)),
         "TLS1.3" => Ok(Some(TlsVersion::V1_3)),
-        other => Err(ConfigError(format!("unexpected TLS version {other:?} (must be one of: TLS1.2, TLS1.3)"))),
+        other => Err(ConfigError(format!(
+            "unexpected TLS version {other:?} (must be one of: TLS1.2, TLS1.3)"
+        ))),
     }
 }
 
@@ -99,8 +126,13 @@ fn version_name(version: TlsVersion) -> &'static str {
 
 fn cipher_suites(values: &Values) -> Result<Vec<String>, ConfigError> {
     let suites = values.list("cipher-suites");
-    match suites.iter().find(|suite| !CIPHER_SUITES.contains(&suite.as_str())) {
-        Some(unknown) => Err(ConfigError(format!("unexpected TLS cipher suite {unknown:?}"))),
+    match suites
+        .iter()
+        .find(|suite| !CIPHER_SUITES.contains(&suite.as_str()))
+    {
+        Some(unknown) => Err(ConfigError(format!(
+            "unexpected TLS cipher suite {unknown:?}"
+        ))),
         None => Ok(suites),
     }
 }

@@ -1,7 +1,7 @@
 //! The values that were given for flags, by any means, and the value of every flag by name.
 //!
-//! Values stay text. [`Values::set`] checks them against the flag's kind, so typed reads cannot fail; reading the wrong
-//! kind is a bug.
+//! Values stay text. [`Values::set`] checks them against the flag's kind, so typed reads cannot
+//! fail; reading the wrong kind is a bug.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -39,7 +39,13 @@ impl Values {
         if flag.class != Class::Silent {
             check(flag.kind, text)?;
         }
-        self.given.insert(flag.name, Given { text: text.to_owned(), origin });
+        self.given.insert(
+            flag.name,
+            Given {
+                text: text.to_owned(),
+                origin,
+            },
+        );
         Ok(())
     }
 
@@ -50,10 +56,13 @@ impl Values {
 
     /// The given flags, ordered by name.
     pub fn given(&self) -> impl Iterator<Item = (&'static Flag, &Given)> {
-        self.given.iter().filter_map(|(name, given)| Some((lookup(name)?, given)))
+        self.given
+            .iter()
+            .filter_map(|(name, given)| Some((lookup(name)?, given)))
     }
 
-    /// Moves values of deprecated names to the current flags, which win if both are given. Gates stay.
+    /// Moves values of deprecated names to the current flags, which win if both are given. Gates
+    /// stay.
     pub fn resolve_aliases(&mut self) {
         let aliases: Vec<(&'static str, &'static str)> = self
             .given()
@@ -75,7 +84,11 @@ impl Values {
     pub fn text(&self, name: &str) -> &str {
         match self.given.get(name) {
             Some(given) => &given.text,
-            None => lookup(name).unwrap_or_else(|| panic!("unknown flag {name:?}")).default,
+            None => {
+                lookup(name)
+                    .unwrap_or_else(|| panic!("unknown flag {name:?}"))
+                    .default
+            }
         }
     }
 
@@ -86,12 +99,22 @@ impl Values {
 
     #[must_use]
     pub fn unsigned(&self, name: &str) -> u64 {
-        read(name, self.text(name).parse().map_err(|_| "parse error".to_owned()))
+        read(
+            name,
+            self.text(name)
+                .parse()
+                .map_err(|_| "parse error".to_owned()),
+        )
     }
 
     #[must_use]
     pub fn signed(&self, name: &str) -> i64 {
-        read(name, self.text(name).parse().map_err(|_| "parse error".to_owned()))
+        read(
+            name,
+            self.text(name)
+                .parse()
+                .map_err(|_| "parse error".to_owned()),
+        )
     }
 
     #[must_use]
@@ -103,7 +126,12 @@ impl Values {
     #[must_use]
     pub fn list(&self, name: &str) -> Vec<String> {
         let mut parts: Vec<String> = Vec::new();
-        for part in self.text(name).split(',').map(str::trim).filter(|part| !part.is_empty()) {
+        for part in self
+            .text(name)
+            .split(',')
+            .map(str::trim)
+            .filter(|part| !part.is_empty())
+        {
             if !parts.iter().any(|known| known == part) {
                 parts.push(part.to_owned());
             }
@@ -131,7 +159,13 @@ fn read<T>(name: &str, value: Result<T, String>) -> T {
 /// # Errors
 /// The reason, in the words of Go's flag package.
 pub fn check(kind: Kind, text: &str) -> Result<(), String> {
-    let number = |ok: bool| if ok { Ok(()) } else { Err("parse error".to_owned()) };
+    let number = |ok: bool| {
+        if ok {
+            Ok(())
+        } else {
+            Err("parse error".to_owned())
+        }
+    };
     match kind {
         Kind::Bool => parse_bool(text).map(drop),
         Kind::Unsigned => number(text.parse::<u64>().is_ok()),

@@ -1,7 +1,7 @@
 //! Applies a batch of log entries: one write of the state, followed by the replies.
 //!
-//! A batch starts on the store's thread. From the first entry that would hold up heartbeats there, the rest of it runs
-//! on another thread.
+//! A batch starts on the store's thread. From the first entry that would hold up heartbeats there,
+//! the rest of it runs on another thread.
 
 use std::collections::VecDeque;
 use std::io;
@@ -62,7 +62,12 @@ impl<M: StateMachine> Applier<M> {
         reached: Reached,
     ) -> io::Result<Reached> {
         let answers = Vec::with_capacity(entries.len());
-        let mut batch = Batch { entries, answers, completed: Vec::new(), reached };
+        let mut batch = Batch {
+            entries,
+            answers,
+            completed: Vec::new(),
+            reached,
+        };
 
         self.stage(&mut batch, Some(Budget::BATCH))?;
         if batch.entries.is_empty() {
@@ -77,7 +82,12 @@ impl<M: StateMachine> Applier<M> {
             metrics: self.metrics.clone(),
             warn_apply: self.warn_apply,
         };
-        blocking(move || applier.stage(&mut batch, None).map(|()| applier.commit(batch))).await
+        blocking(move || {
+            applier
+                .stage(&mut batch, None)
+                .map(|()| applier.commit(batch))
+        })
+        .await
     }
 
     /// Applies entries, up to the first that exceeds `budget`.
@@ -89,11 +99,14 @@ impl<M: StateMachine> Applier<M> {
             match &entry.payload {
                 EntryPayload::Blank => {}
                 EntryPayload::Normal(bytes) => {
-                    let Ok((origin, context, command)) = decode(&*state, log_id, bytes, budget.as_mut())? else {
+                    let Ok((origin, context, command)) =
+                        decode(&*state, log_id, bytes, budget.as_mut())?
+                    else {
                         return Ok(());
                     };
                     let reply = state.apply(&context, &command);
-                    self.metrics.note(&command, reply.is_ok(), watch.lap(), self.warn_apply);
+                    self.metrics
+                        .note(&command, reply.is_ok(), watch.lap(), self.warn_apply);
                     // A proposal that this member has forwarded has no responder here.
                     if responder.is_none() && self.requests.is_mine(origin) {
                         batch.completed.push((origin, reply));
@@ -110,18 +123,31 @@ impl<M: StateMachine> Applier<M> {
             }
 
             batch.reached.last = Some(log_id);
-            let responder = batch.entries.pop_front().and_then(|(_, responder)| responder);
-            batch.answers.extend(responder.map(|responder| (responder, answer)));
+            let responder = batch
+                .entries
+                .pop_front()
+                .and_then(|(_, responder)| responder);
+            batch
+                .answers
+                .extend(responder.map(|responder| (responder, answer)));
         }
         Ok(())
     }
 
     fn commit(&self, batch: Batch) -> Reached {
-        let Batch { entries: _, answers, completed, reached } = batch;
+        let Batch {
+            entries: _,
+            answers,
+            completed,
+            reached,
+        } = batch;
         let mut consensus = BytesMut::from(&codec::encode(&reached.last)[..]);
         consensus.extend_from_slice(&reached.membership);
         let index = LogIndex(reached.last.map_or(0, |id| id.index));
-        self.state.lock().commit(Applied { index, consensus: consensus.freeze() });
+        self.state.lock().commit(Applied {
+            index,
+            consensus: consensus.freeze(),
+        });
 
         // Only now may a client learn of its write: its next read must see it.
         for (origin, reply) in completed {
@@ -146,10 +172,18 @@ fn decode<M: StateMachine>(
         return Ok(Err(Heavy));
     }
 
-    let unreadable = |error| io::Error::new(io::ErrorKind::InvalidData, format!("log entry {id}: {error}"));
+    let unreadable = |error| {
+        io::Error::new(
+            io::ErrorKind::InvalidData,
+            format!("log entry {id}: {error}"),
+        )
+    };
     let (origin, caller, command) = requests::decode(bytes.clone()).map_err(unreadable)?;
 
-    let context = Context { index: LogIndex(id.index), caller };
+    let context = Context {
+        index: LogIndex(id.index),
+        caller,
+    };
     let charged = budget.map_or(Ok(()), |budget| state.charge(&context, &command, budget));
     Ok(charged.map(|()| (origin, context, command)))
 }

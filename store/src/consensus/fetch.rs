@@ -1,7 +1,8 @@
 //! Pulls a copy of another member's state, to replace one that is corrupt.
 //!
-//! The receiver requests every chunk, so it needs no running service: a member can fetch before it starts, or while
-//! Raft runs. The sender keeps one checkpoint per receiver until the transfer ends or has been idle for a while.
+//! The receiver requests every chunk, so it needs no running service: a member can fetch before it
+//! starts, or while Raft runs. The sender keeps one checkpoint per receiver until the transfer ends
+//! or has been idle for a while.
 
 use std::collections::HashMap;
 use std::io;
@@ -58,7 +59,11 @@ struct Copy {
 impl Outgoing {
     #[must_use]
     pub fn new(checkpoints: Checkpoints) -> Self {
-        Self { checkpoints, clock: SystemClock::default(), copies: Mutex::default() }
+        Self {
+            checkpoints,
+            clock: SystemClock::default(),
+            copies: Mutex::default(),
+        }
     }
 
     /// Creates a checkpoint for `member`, replacing an earlier one. Blocks on the disk.
@@ -71,8 +76,15 @@ impl Outgoing {
         let applied = storage.checkpoint(dir.path())?.index;
         let parts = list(dir.path())?;
         tracing::info!(%member, %applied, files = parts.len(), "sending a copy of the state");
-        let offer = codec::encode(&Offer { applied, parts: parts.clone() });
-        let copy = Copy { dir: Arc::new(dir), parts, used: self.clock.now() };
+        let offer = codec::encode(&Offer {
+            applied,
+            parts: parts.clone(),
+        });
+        let copy = Copy {
+            dir: Arc::new(dir),
+            parts,
+            used: self.clock.now(),
+        };
         self.copies.lock().insert(member, copy);
         Ok(offer.into())
     }
@@ -88,15 +100,27 @@ impl Outgoing {
         let (number, offset) = (body.get_u32_le(), body.get_u64_le());
         let (dir, part) = {
             let mut copies = self.copies.lock();
-            let copy = copies.get_mut(&member).ok_or_else(|| io::Error::other("no transfer in progress"))?;
+            let copy = copies
+                .get_mut(&member)
+                .ok_or_else(|| io::Error::other("no transfer in progress"))?;
             copy.used = self.clock.now();
-            let part = copy.parts.get(number as usize).ok_or_else(|| io::Error::other("no such file"))?;
+            let part = copy
+                .parts
+                .get(number as usize)
+                .ok_or_else(|| io::Error::other("no such file"))?;
             (copy.dir.clone(), part.clone())
         };
-        let left =
-            part.size.checked_sub(offset).ok_or_else(|| io::Error::other("offset beyond the end of the file"))?;
+        let left = part
+            .size
+            .checked_sub(offset)
+            .ok_or_else(|| io::Error::other("offset beyond the end of the file"))?;
         let length = left.min(SNAPSHOT_CHUNK_BYTES as u64) as usize;
-        read_chunk(&*disk().open(&dir.path().join(&part.path))?, number, offset, length)
+        read_chunk(
+            &*disk().open(&dir.path().join(&part.path))?,
+            number,
+            offset,
+            length,
+        )
     }
 
     pub fn end(&self, member: MemberId) {
@@ -107,7 +131,9 @@ impl Outgoing {
     /// Deletes checkpoints of stalled transfers.
     pub fn expire(&self) {
         let now = self.clock.now();
-        self.copies.lock().retain(|_, copy| now.saturating_sub(copy.used) < FETCH_IDLE);
+        self.copies
+            .lock()
+            .retain(|_, copy| now.saturating_sub(copy.used) < FETCH_IDLE);
     }
 }
 
@@ -127,7 +153,9 @@ pub async fn fetch(
     only_leader: bool,
 ) -> Result<(CheckpointDir, LogIndex), FetchError> {
     let request = Bytes::from_static(if only_leader { ONLY_LEADER } else { ANYONE });
-    let offer = peer.call(Kind::FetchBegin, request, SNAPSHOT_CALL_TIMEOUT).await?;
+    let offer = peer
+        .call(Kind::FetchBegin, request, SNAPSHOT_CALL_TIMEOUT)
+        .await?;
     let Offer { applied, parts } = codec::decode(&offer)?;
     let dir = checkpoints.incoming();
     let sizes: Vec<u64> = parts.iter().map(|part| part.size).collect();
@@ -139,13 +167,17 @@ pub async fn fetch(
             let mut request = BytesMut::with_capacity(12);
             request.put_u32_le(number as u32);
             request.put_u64_le(offset);
-            let chunk = peer.call(Kind::FetchPart, request.freeze(), SNAPSHOT_CALL_TIMEOUT).await?;
+            let chunk = peer
+                .call(Kind::FetchPart, request.freeze(), SNAPSHOT_CALL_TIMEOUT)
+                .await?;
             incoming = blocking(move || incoming.chunk(chunk).map(|()| incoming)).await?;
             offset += SNAPSHOT_CHUNK_BYTES as u64;
         }
     }
     let dir = blocking(move || incoming.finish()).await?;
     // Optional: the sender deletes an idle checkpoint anyway.
-    let _ = peer.call(Kind::FetchEnd, Bytes::new(), SNAPSHOT_CALL_TIMEOUT).await;
+    let _ = peer
+        .call(Kind::FetchEnd, Bytes::new(), SNAPSHOT_CALL_TIMEOUT)
+        .await;
     Ok((dir, applied))
 }

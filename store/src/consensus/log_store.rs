@@ -1,8 +1,8 @@
 //! Stores openraft's log in our WAL.
 //!
-//! `append`, `truncate` and `purge` update memory and queue the write; the WAL thread reports durability through
-//! openraft's callback. `save_vote` waits for the sync, because openraft sends messages that depend on the vote once it
-//! returns.
+//! `append`, `truncate` and `purge` update memory and queue the write; the WAL thread reports
+//! durability through openraft's callback. `save_vote` waits for the sync, because openraft sends
+//! messages that depend on the vote once it returns.
 
 use std::fmt::Debug;
 use std::io;
@@ -35,15 +35,17 @@ pub struct LogStore {
     leads: bool,
 }
 
-/// Scheduler rounds until new entries are on their way to the followers: one for the replication tasks, one for the
-/// connections' writers. Only then does the leader write them to its own disk. Commits wait for the followers, and the
-/// WAL thread would compete with them for the CPU.
+/// Scheduler rounds until new entries are on their way to the followers: one for the replication
+/// tasks, one for the connections' writers. Only then does the leader write them to its own disk.
+/// Commits wait for the followers, and the WAL thread would compete with them for the CPU.
 const YIELDS_BEFORE_WRITE: u32 = 2;
 
 /// Yields `left` times to all other ready tasks.
 async fn yield_times(mut left: u32) {
     std::future::poll_fn(|context| {
-        let Some(less) = left.checked_sub(1) else { return Poll::Ready(()) };
+        let Some(less) = left.checked_sub(1) else {
+            return Poll::Ready(());
+        };
         left = less;
         context.waker().wake_by_ref();
         Poll::Pending
@@ -61,15 +63,21 @@ impl LogStore {
     #[must_use]
     pub fn new(wal: Arc<Wal>, me: MemberId) -> Self {
         let reader = LogReader { wal: wal.reader() };
-        Self { wal, reader, me, leads: false }
+        Self {
+            wal,
+            reader,
+            me,
+            leads: false,
+        }
     }
 }
 
 /// Makes the log continue after `applied`, the state's last entry, if it does not hold that entry.
 ///
-/// The state can be ahead of the log on disk: entries are applied before this member has synced them, and a snapshot
-/// comes from elsewhere. The log may then still have the entries of a deposed leader at the same indexes, which Raft
-/// takes for corruption. None of them was committed, or they would agree with the state.
+/// The state can be ahead of the log on disk: entries are applied before this member has synced
+/// them, and a snapshot comes from elsewhere. The log may then still have the entries of a deposed
+/// leader at the same indexes, which Raft takes for corruption. None of them was committed, or they
+/// would agree with the state.
 pub(crate) fn drop_superseded(wal: &Wal, applied: LogId) {
     let (reader, applied) = (wal.reader(), entry_id(&applied));
     let (purged, last) = reader.bounds();
@@ -100,14 +108,19 @@ pub fn from_wal(entry: wal::Entry) -> io::Result<Entry> {
     let payload = match entry.kind {
         BLANK => EntryPayload::Blank,
         NORMAL => EntryPayload::Normal(CommandBytes(entry.payload)),
-        MEMBERSHIP => EntryPayload::Membership(codec::decode(&entry.payload).map_err(io::Error::other)?),
+        MEMBERSHIP => {
+            EntryPayload::Membership(codec::decode(&entry.payload).map_err(io::Error::other)?)
+        }
         kind => {
             let index = entry.id.index;
             let what = format!("log entry {index} is of kind {kind}: written by a newer version?");
             return Err(io::Error::new(io::ErrorKind::InvalidData, what));
         }
     };
-    Ok(Entry { log_id: log_id(entry.id), payload })
+    Ok(Entry {
+        log_id: log_id(entry.id),
+        payload,
+    })
 }
 
 impl LogReader {
@@ -170,7 +183,11 @@ impl RaftLogReader<Types> for LogReader {
         self.read(start, end, usize::MAX).await
     }
 
-    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, io::Error> {
+    async fn limited_get_log_entries(
+        &mut self,
+        start: u64,
+        end: u64,
+    ) -> Result<Vec<Entry>, io::Error> {
         self.read(start, end, LOG_READ_BYTES_MAX).await
     }
 
@@ -188,7 +205,10 @@ impl RaftLogStorage<Types> for LogStore {
 
     async fn get_log_state(&mut self) -> Result<LogState<Types>, io::Error> {
         let (purged, last) = self.reader.wal.bounds();
-        Ok(LogState { last_purged_log_id: purged.map(log_id), last_log_id: last.map(log_id) })
+        Ok(LogState {
+            last_purged_log_id: purged.map(log_id),
+            last_log_id: last.map(log_id),
+        })
     }
 
     async fn get_log_reader(&mut self) -> Self::LogReader {
@@ -205,14 +225,18 @@ impl RaftLogStorage<Types> for LogStore {
         durable.await.map_err(io::Error::other)
     }
 
-    #[allow(clippy::disallowed_methods, reason = "the task only wakes the WAL thread")]
+    #[allow(
+        clippy::disallowed_methods,
+        reason = "the task only wakes the WAL thread"
+    )]
     async fn append<I>(&mut self, entries: I, callback: IOFlushed<Types>) -> Result<(), io::Error>
     where
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
         let entries = entries.into_iter().map(to_wal).collect();
-        self.wal.append_quietly(entries, Box::new(move || callback.io_completed(Ok(()))));
+        self.wal
+            .append_quietly(entries, Box::new(move || callback.io_completed(Ok(()))));
 
         match self.leads {
             true => {

@@ -1,7 +1,7 @@
 //! openraft's network over the peer transport.
 //!
-//! Appends are pipelined. Heartbeats and votes use the control lane, so that they never queue behind data; snapshots
-//! use the bulk lane.
+//! Appends are pipelined. Heartbeats and votes use the control lane, so that they never queue
+//! behind data; snapshots use the bulk lane.
 
 use std::future::Future;
 use std::io;
@@ -14,7 +14,9 @@ use bytes::Bytes;
 use futures::future::Either;
 use futures::{StreamExt, TryFutureExt, TryStreamExt};
 use openraft::base::{BoxFuture, BoxStream};
-use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable};
+use openraft::errors::{
+    NetworkError, RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable,
+};
 use openraft::network::RPCOption;
 use openraft::{OptionalSend, RPCTypes, RaftNetworkFactory, RaftNetworkV2};
 use prometheus::IntCounter;
@@ -24,8 +26,8 @@ use super::retention::Retention;
 use super::state_machine::SnapshotData;
 use super::transfer::{SendError, send};
 use super::types::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
-    Types, Vote, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
+    TransferLeaderResponse, Types, Vote, VoteRequest, VoteResponse,
 };
 use super::{Storage, wire};
 use crate::cluster::Address;
@@ -46,7 +48,11 @@ pub(crate) struct Network<S> {
 impl<S: Storage> Network<S> {
     #[must_use]
     pub(super) fn new(clients: Arc<Clients>, retention: Retention) -> Self {
-        Self { clients, retention, storage: PhantomData }
+        Self {
+            clients,
+            retention,
+            storage: PhantomData,
+        }
     }
 
     fn peer(&self, target: MemberId, address: &Address, (lane, kind): (Lane, Kind)) -> Peer<S> {
@@ -94,12 +100,20 @@ impl<S: Storage> Peer<S> {
         request: &Q,
         timeout: Duration,
     ) -> Result<A, RPCError<Types>> {
-        let (body, timeout) = (Bytes::from(codec::encode(request)), timeout.max(RAFT_CALL_TIMEOUT_MIN));
+        let (body, timeout) = (
+            Bytes::from(codec::encode(request)),
+            timeout.max(RAFT_CALL_TIMEOUT_MIN),
+        );
         let answer = match time::timeout(timeout, self.control.call(kind, body, timeout)).await {
             Ok(answer) => answer.map_err(|error| rpc_error(&error))?,
             Err(_) => {
                 let target = self.control.member();
-                return Err(RPCError::Timeout(Timeout { action, id: self.me, target, timeout }));
+                return Err(RPCError::Timeout(Timeout {
+                    action,
+                    id: self.me,
+                    target,
+                    timeout,
+                }));
             }
         };
         codec::decode(&answer).map_err(|error| RPCError::Network(NetworkError::new(&error)))
@@ -125,7 +139,8 @@ impl<S: Storage> RaftNetworkV2<Types> for Peer<S> {
         let body = wire::encode_append(request);
         let answer = self.appends.call(self.kind, body, option.soft_ttl()).await;
         let answer = answer.map_err(|error| rpc_error(&error))?;
-        wire::decode_append_response(answer).map_err(|error| RPCError::Network(NetworkError::new(&error)))
+        wire::decode_append_response(answer)
+            .map_err(|error| RPCError::Network(NetworkError::new(&error)))
     }
 
     fn stream_append<'s, I>(
@@ -136,16 +151,22 @@ impl<S: Storage> RaftNetworkV2<Types> for Peer<S> {
     where
         I: futures::Stream<Item = AppendEntriesRequest> + OptionalSend + Unpin + 'static,
     {
-        let failures = (self.kind == Kind::Heartbeat).then(|| self.appends.traffic().heartbeat_failures.clone());
+        let failures = (self.kind == Kind::Heartbeat)
+            .then(|| self.appends.traffic().heartbeat_failures.clone());
         let count_failure = move |_: &RPCError<Types>| failures.iter().for_each(IntCounter::inc);
 
         let connected = async move {
-            // Raft backs off before it yields a request. Failing to connect before that would make it retry in a busy loop.
+            // Raft backs off before it yields a request. Failing to connect before that would make
+            // it retry in a busy loop.
             let mut requests = requests.peekable();
             if !planted!(RetryWithoutBackoff) {
                 Pin::new(&mut requests).peek().await;
             }
-            let connection = self.appends.ordered().await.map_err(|error| rpc_error(&error))?;
+            let connection = self
+                .appends
+                .ordered()
+                .await
+                .map_err(|error| rpc_error(&error))?;
             let kind = self.kind;
             let send = move |request| {
                 // Sent here, to keep the order; the future only waits for the response.
@@ -154,7 +175,9 @@ impl<S: Storage> RaftNetworkV2<Types> for Peer<S> {
                     let call = call.map_err(|error| rpc_error(&error))?;
                     let answer = time::timeout(PEER_APPEND_TIMEOUT, call)
                         .await
-                        .map_err(|_| rpc_error(&PeerError::Lost("an append timed out".to_owned())))?;
+                        .map_err(|_| {
+                            rpc_error(&PeerError::Lost("an append timed out".to_owned()))
+                        })?;
                     wire::decode_append_response(answer.map_err(|error| rpc_error(&error))?)
                         .map_err(|error| RPCError::Network(NetworkError::new(&error)))
                 }
@@ -162,16 +185,27 @@ impl<S: Storage> RaftNetworkV2<Types> for Peer<S> {
             Ok::<_, RPCError<Types>>(pipeline(requests, send))
         };
         // As part of the stream, because Raft can cancel only that.
-        let results: BoxStream<'s, AppendResult> = Box::pin(connected.try_flatten_stream().inspect_err(count_failure));
+        let results: BoxStream<'s, AppendResult> =
+            Box::pin(connected.try_flatten_stream().inspect_err(count_failure));
         Box::pin(futures::future::ready(Ok(results)))
     }
 
-    async fn vote(&mut self, request: VoteRequest, option: RPCOption) -> Result<VoteResponse, RPCError<Types>> {
-        self.call((Kind::Vote, RPCTypes::Vote), &request, option.soft_ttl()).await
+    async fn vote(
+        &mut self,
+        request: VoteRequest,
+        option: RPCOption,
+    ) -> Result<VoteResponse, RPCError<Types>> {
+        self.call((Kind::Vote, RPCTypes::Vote), &request, option.soft_ttl())
+            .await
     }
 
-    async fn pre_vote(&mut self, request: VoteRequest, option: RPCOption) -> Result<VoteResponse, RPCError<Types>> {
-        self.call((Kind::PreVote, RPCTypes::Vote), &request, option.soft_ttl()).await
+    async fn pre_vote(
+        &mut self,
+        request: VoteRequest,
+        option: RPCOption,
+    ) -> Result<VoteResponse, RPCError<Types>> {
+        self.call((Kind::PreVote, RPCTypes::Vote), &request, option.soft_ttl())
+            .await
     }
 
     async fn full_snapshot(
@@ -186,12 +220,17 @@ impl<S: Storage> RaftNetworkV2<Types> for Peer<S> {
             return Err(StreamingError::Network(NetworkError::new(&error)));
         };
 
-        let _retained = snapshot.meta.last_log_id.map(|last| self.retention.retain_after(last.index));
+        let _retained = snapshot
+            .meta
+            .last_log_id
+            .map(|last| self.retention.retain_after(last.index));
         let transfer = std::pin::pin!(send(&self.bulk, vote, snapshot.meta, copy.path()));
         match futures::future::select(transfer, std::pin::pin!(cancel)).await {
             Either::Left((Ok(response), _)) => Ok(response),
             Either::Left((Err(SendError::Peer(error)), _)) => Err(rpc_error(&error).into()),
-            Either::Left((Err(error), _)) => Err(StreamingError::Network(NetworkError::new(&error))),
+            Either::Left((Err(error), _)) => {
+                Err(StreamingError::Network(NetworkError::new(&error)))
+            }
             Either::Right((closed, _)) => Err(StreamingError::Closed(closed)),
         }
     }
@@ -201,6 +240,11 @@ impl<S: Storage> RaftNetworkV2<Types> for Peer<S> {
         request: TransferLeaderRequest,
         option: RPCOption,
     ) -> Result<TransferLeaderResponse, RPCError<Types>> {
-        self.call((Kind::TransferLeader, RPCTypes::TransferLeader), &request, option.soft_ttl()).await
+        self.call(
+            (Kind::TransferLeader, RPCTypes::TransferLeader),
+            &request,
+            option.soft_ttl(),
+        )
+        .await
     }
 }

@@ -1,9 +1,9 @@
 //! Keeps several appends to one follower in flight, and reports their responses to openraft.
 //!
-//! openraft takes an acknowledged log id for the response to every append that ends there, including later ones without
-//! entries, which only carry the commit index. It would believe that the follower still followed when the last of those
-//! was sent, and a deposed leader would confirm a linearizable read. So such an append is acknowledged in place of the
-//! one before it.
+//! openraft takes an acknowledged log id for the response to every append that ends there,
+//! including later ones without entries, which only carry the commit index. It would believe that
+//! the follower still followed when the last of those was sent, and a deposed leader would confirm
+//! a linearizable read. So such an append is acknowledged in place of the one before it.
 
 use std::collections::VecDeque;
 use std::future::ready;
@@ -35,15 +35,18 @@ where
         sent.lock().push_back(request.entries.is_empty());
         send(request).map_ok(|response| span.result(response))
     });
-    let results = responses.buffered(PEER_APPENDS_IN_FLIGHT).scan(true, move |goes_on, response| {
-        ready(goes_on.then(|| {
-            let mut in_flight = in_flight.lock();
-            in_flight.pop_front();
-            *goes_on = matches!(response, Ok((_, true)));
-            let is_superseded = *goes_on && in_flight.front() == Some(&true);
-            (!is_superseded).then(|| response.map(|(result, _)| result))
-        }))
-    });
+    let results =
+        responses
+            .buffered(PEER_APPENDS_IN_FLIGHT)
+            .scan(true, move |goes_on, response| {
+                ready(goes_on.then(|| {
+                    let mut in_flight = in_flight.lock();
+                    in_flight.pop_front();
+                    *goes_on = matches!(response, Ok((_, true)));
+                    let is_superseded = *goes_on && in_flight.front() == Some(&true);
+                    (!is_superseded).then(|| response.map(|(result, _)| result))
+                }))
+            });
     results.filter_map(ready)
 }
 
@@ -55,8 +58,15 @@ struct Span {
 
 impl Span {
     fn of(request: &AppendEntriesRequest) -> Self {
-        let last = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);
-        Self { previous: request.prev_log_id, last }
+        let last = request
+            .entries
+            .last()
+            .map(|entry| entry.log_id)
+            .or(request.prev_log_id);
+        Self {
+            previous: request.prev_log_id,
+            last,
+        }
     }
 
     /// The result for openraft's stream, and whether the stream continues after it.
@@ -70,7 +80,9 @@ impl Span {
                 // Nothing precedes the first entry, so nothing can conflict.
                 None => (Ok(None), false),
             },
-            AppendEntriesResponse::HigherVote(vote) => (Err(StreamAppendError::HigherVote(vote)), false),
+            AppendEntriesResponse::HigherVote(vote) => {
+                (Err(StreamAppendError::HigherVote(vote)), false)
+            }
         }
     }
 }
@@ -86,34 +98,50 @@ mod tests {
     use crate::ids::MemberId;
 
     fn id(index: u64) -> LogId {
-        LogId::new(LeaderId { term: 1, node_id: MemberId(1) }, index)
+        LogId::new(
+            LeaderId {
+                term: 1,
+                node_id: MemberId(1),
+            },
+            index,
+        )
     }
 
-    /// Sends appends with so many entries each, then responds in order. Returns what Raft learns after each response.
+    /// Sends appends with so many entries each, then responds in order. Returns what Raft learns
+    /// after each response.
     fn reported(appends: &[(u64, AppendEntriesResponse)]) -> Vec<String> {
         let (mut requests, mut last) = (Vec::new(), 0);
         for (count, _) in appends {
             requests.push(AppendEntriesRequest {
                 vote: Vote::new_committed(1, MemberId(1)),
                 prev_log_id: Some(id(last)),
-                entries: (last + 1..=last + count).map(|index| Entry::new_blank(id(index))).collect(),
+                entries: (last + 1..=last + count)
+                    .map(|index| Entry::new_blank(id(index)))
+                    .collect(),
                 leader_commit: None,
             });
             last += count;
         }
-        let (followers, mut responses): (Vec<_>, VecDeque<_>) = appends.iter().map(|_| oneshot::channel()).unzip();
-        let send = |_| responses.pop_front().unwrap().map(|response| Ok(response.unwrap()));
+        let (followers, mut responses): (Vec<_>, VecDeque<_>) =
+            appends.iter().map(|_| oneshot::channel()).unzip();
+        let send = |_| {
+            responses
+                .pop_front()
+                .unwrap()
+                .map(|response| Ok(response.unwrap()))
+        };
         let mut results = Box::pin(pipeline(futures::stream::iter(requests), send));
         assert!(results.next().now_or_never().is_none());
-        let respond = |(follower, (_, response)): (oneshot::Sender<_>, &(u64, AppendEntriesResponse))| {
-            follower.send(response.clone()).unwrap();
-            match results.next().now_or_never() {
-                None => "nothing".to_owned(),
-                Some(Some(Ok(Ok(matching)))) => matching.unwrap().index.to_string(),
-                Some(Some(Ok(Err(StreamAppendError::HigherVote(_))))) => "deposed".to_owned(),
-                other => format!("{other:?}"),
-            }
-        };
+        let respond =
+            |(follower, (_, response)): (oneshot::Sender<_>, &(u64, AppendEntriesResponse))| {
+                follower.send(response.clone()).unwrap();
+                match results.next().now_or_never() {
+                    None => "nothing".to_owned(),
+                    Some(Some(Ok(Ok(matching)))) => matching.unwrap().index.to_string(),
+                    Some(Some(Ok(Err(StreamAppendError::HigherVote(_))))) => "deposed".to_owned(),
+                    other => format!("{other:?}"),
+                }
+            };
         followers.into_iter().zip(appends).map(respond).collect()
     }
 
@@ -126,6 +154,9 @@ mod tests {
     #[test]
     fn a_follower_that_has_moved_on_confirms_nothing() {
         let higher = AppendEntriesResponse::HigherVote(Vote::new(2, MemberId(2)));
-        assert_eq!(reported(&[(1, AppendEntriesResponse::Success), (0, higher)]), ["nothing", "deposed"]);
+        assert_eq!(
+            reported(&[(1, AppendEntriesResponse::Success), (0, higher)]),
+            ["nothing", "deposed"]
+        );
     }
 }

@@ -1,11 +1,11 @@
 //! The running Raft core, reduced to the operations that a member needs.
 //!
-//! openraft is an alpha whose interface changes with every release. Nothing outside `consensus` names it, which
-//! `tests::only_this_module_names_openraft` checks.
+//! openraft is an alpha whose interface changes with every release. Nothing outside `consensus`
+//! names it, which `tests::only_this_module_names_openraft` checks.
 //!
-//! Its timing is fixed at its start, and ours follows the network. So its timer never runs, and its leader lease is
-//! longer than any of ours, and overridden: the member says when to campaign, and when a vote would disrupt a leader.
-//! No read relies on a lease.
+//! Its timing is fixed at its start, and ours follows the network. So its timer never runs, and its
+//! leader lease is longer than any of ours, and overridden: the member says when to campaign, and
+//! when a vote would disrupt a leader. No read relies on a lease.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -27,9 +27,9 @@ use super::responder::Replier;
 use super::retention::Retention;
 use super::state_machine::{Machine, SnapshotData};
 use super::types::{
-    AppendEntriesRequest, AppendEntriesResponse, CommandBytes, LeaderId, LogId, MembershipChange, SnapshotMeta,
-    SnapshotResponse, StoredMembership, TransferLeaderRequest, TransferLeaderResponse, Types, Vote, VoteRequest,
-    VoteResponse,
+    AppendEntriesRequest, AppendEntriesResponse, CommandBytes, LeaderId, LogId, MembershipChange,
+    SnapshotMeta, SnapshotResponse, StoredMembership, TransferLeaderRequest,
+    TransferLeaderResponse, Types, Vote, VoteRequest, VoteResponse,
 };
 use crate::cluster::Address;
 use crate::command::Reply;
@@ -77,7 +77,9 @@ pub enum Outcome {
 impl Outcome {
     fn of(result: Option<ClientWriteResult<Types>>) -> Self {
         match result {
-            Some(Ok(written)) => Self::Applied(written.data.0.expect("a command is applied with a reply")),
+            Some(Ok(written)) => {
+                Self::Applied(written.data.0.expect("a command is applied with a reply"))
+            }
             Some(Err(ClientWriteError::ForwardToLeader(_))) => Self::Rejected,
             None | Some(Err(ClientWriteError::LogEntryDiscarded(_))) => Self::Unknown,
             Some(Err(error)) => unreachable!("a command is not a membership change: {error}"),
@@ -122,7 +124,10 @@ impl ServerChanges {
     /// # Errors
     /// When Raft has stopped.
     pub async fn changed(&mut self) -> Result<(), RaftError> {
-        self.0.changed().await.map_err(|_| RaftError::new("raft has stopped"))
+        self.0
+            .changed()
+            .await
+            .map_err(|_| RaftError::new("raft has stopped"))
     }
 }
 
@@ -166,7 +171,8 @@ impl Raft {
         })
     }
 
-    /// Writes the first configuration of a new cluster, unless another member's has arrived already.
+    /// Writes the first configuration of a new cluster, unless another member's has arrived
+    /// already.
     ///
     /// # Errors
     /// When Raft has stopped.
@@ -207,13 +213,21 @@ impl Raft {
     /// The newest entry that this member knows to be committed.
     #[must_use]
     pub fn committed(&self) -> Option<u64> {
-        self.core.data_metrics().borrow_watched().local_committed.map(|id| id.index)
+        self.core
+            .data_metrics()
+            .borrow_watched()
+            .local_committed
+            .map(|id| id.index)
     }
 
     /// The index after the last entry that the newest snapshot covers.
     #[must_use]
     pub fn snapshot_end(&self) -> u64 {
-        self.core.data_metrics().borrow_watched().snapshot.map_or(0, |id| id.index + 1)
+        self.core
+            .data_metrics()
+            .borrow_watched()
+            .snapshot
+            .map_or(0, |id| id.index + 1)
     }
 
     /// `None` on a follower.
@@ -221,44 +235,77 @@ impl Raft {
     pub fn leader_state(&self) -> Option<LeaderState> {
         let metrics = self.core.metrics();
         let metrics = metrics.borrow_watched();
-        let answered = |id| metrics.heartbeat.as_ref()?.get(id)?.as_ref().map(|at| at.elapsed());
-        let others = metrics.replication.as_ref()?.iter().filter(|(id, _)| *id != self.core.node_id());
+        let answered = |id| {
+            metrics
+                .heartbeat
+                .as_ref()?
+                .get(id)?
+                .as_ref()
+                .map(|at| at.elapsed())
+        };
+        let others = metrics
+            .replication
+            .as_ref()?
+            .iter()
+            .filter(|(id, _)| *id != self.core.node_id());
         let followers = others.map(|(id, matched)| {
             let matched = matched.as_ref().map(|matched| matched.index);
-            (*id, Follower { matched, silent_for: answered(id) })
+            (
+                *id,
+                Follower {
+                    matched,
+                    silent_for: answered(id),
+                },
+            )
         });
         Some(LeaderState {
             followers: followers.collect(),
             last_index: metrics.last_log_index.unwrap_or(0),
             membership: metrics.membership_config.clone(),
-            is_membership_committed: metrics.membership_config.log_id() == metrics.committed_membership_config.log_id(),
+            is_membership_committed: metrics.membership_config.log_id()
+                == metrics.committed_membership_config.log_id(),
         })
     }
 
     /// Time since a quorum last acknowledged this leader; `None` before the first time.
     #[must_use]
     pub fn quorum_silent_for(&self) -> Option<Duration> {
-        self.core.data_metrics().borrow_watched().last_quorum_acked.map(|at| at.elapsed())
+        self.core
+            .data_metrics()
+            .borrow_watched()
+            .last_quorum_acked
+            .map(|at| at.elapsed())
     }
 
     /// The error that stopped Raft, if one did.
     #[must_use]
     pub fn failure(&self) -> Option<String> {
-        self.core.metrics().borrow_watched().running_state.as_ref().err().map(ToString::to_string)
+        self.core
+            .metrics()
+            .borrow_watched()
+            .running_state
+            .as_ref()
+            .err()
+            .map(ToString::to_string)
     }
 
     /// Appends `command` if this member leads as `leader`, and waits until it is applied.
     ///
     /// # Errors
     /// When Raft has stopped.
-    pub async fn propose(&self, leader: LeaderId, command: CommandBytes) -> Result<Outcome, RaftError> {
+    pub async fn propose(
+        &self,
+        leader: LeaderId,
+        command: CommandBytes,
+    ) -> Result<Outcome, RaftError> {
         let (sender, result) = oneshot::channel();
         let write = self.core.write(command).responder(Replier::Waiting(sender));
         write.with_leader(leader).await.map_err(RaftError::new)?;
         Ok(Outcome::of(Some(result.await.map_err(RaftError::new)?)))
     }
 
-    /// [`Raft::propose`] without a waiting task: `done` runs on Raft's own task, exactly once, and must not block.
+    /// [`Raft::propose`] without a waiting task: `done` runs on Raft's own task, exactly once, and
+    /// must not block.
     pub async fn propose_then(
         &self,
         leader: LeaderId,
@@ -267,16 +314,26 @@ impl Raft {
     ) {
         let replier = Replier::callback(move |result| done(Outcome::of(result)));
         // A stopped Raft drops the replier, which calls `done`.
-        let _ = self.core.write(command).responder(replier).with_leader(leader).await;
+        let _ = self
+            .core
+            .write(command)
+            .responder(replier)
+            .with_leader(leader)
+            .await;
     }
 
-    /// Confirms with a quorum that this member leads, and returns the last entry that a linearizable read must see.
+    /// Confirms with a quorum that this member leads, and returns the last entry that a
+    /// linearizable read must see.
     pub async fn read_index(&self) -> Option<LogId> {
         // The confirmation is a heartbeat too.
         if !self.sends_heartbeats.load(Ordering::Relaxed) {
             return None;
         }
-        let linearizer = self.core.get_read_linearizer(ReadPolicy::ReadIndex).await.ok()?;
+        let linearizer = self
+            .core
+            .get_read_linearizer(ReadPolicy::ReadIndex)
+            .await
+            .ok()?;
         let read = linearizer.read_log_id();
         Some(LogId::new(*read.committed_leader_id(), read.index()))
     }
@@ -292,8 +349,14 @@ impl Raft {
 
         // A transfer to nobody ends openraft's lease, during which it would skip the pre-vote.
         let end_lease = TransferLeaderRequest::new(self.vote(), ANY_MEMBER, None);
-        self.handle_transfer_leader(end_lease).await?.map_err(RaftError::new)?;
-        self.core.trigger().elect(pre_vote).await.map_err(RaftError::new)
+        self.handle_transfer_leader(end_lease)
+            .await?
+            .map_err(RaftError::new)?;
+        self.core
+            .trigger()
+            .elect(pre_vote)
+            .await
+            .map_err(RaftError::new)
     }
 
     /// Never starts an election again.
@@ -315,10 +378,15 @@ impl Raft {
     /// # Errors
     /// When Raft has stopped.
     pub async fn transfer_leader(&self, to: MemberId) -> Result<(), RaftError> {
-        self.core.trigger().transfer_leader(to).await.map_err(RaftError::new)
+        self.core
+            .trigger()
+            .transfer_leader(to)
+            .await
+            .map_err(RaftError::new)
     }
 
-    /// Changes the configuration if its log id is still `unchanged_since`. Voters that are removed stay as learners.
+    /// Changes the configuration if its log id is still `unchanged_since`. Voters that are removed
+    /// stay as learners.
     ///
     /// # Errors
     /// When it has changed, another change is in progress, or this member does not lead.
@@ -327,8 +395,13 @@ impl Raft {
         change: MembershipChange,
         unchanged_since: Option<LogId>,
     ) -> Result<(), RaftError> {
-        let unchanged = Precondition::LastMembershipLogId { last_membership_log_id: unchanged_since };
-        let changed = self.core.change_membership_if(change, true, [unchanged]).await;
+        let unchanged = Precondition::LastMembershipLogId {
+            last_membership_log_id: unchanged_since,
+        };
+        let changed = self
+            .core
+            .change_membership_if(change, true, [unchanged])
+            .await;
         changed.map(drop).map_err(RaftError::new)
     }
 
@@ -338,16 +411,23 @@ impl Raft {
         let _ = self.core.trigger().snapshot().await;
     }
 
-    /// The last entry that a snapshot covers and that is not among the [`RaftOptions::keep_entries`].
+    /// The last entry that a snapshot covers and that is not among the
+    /// [`RaftOptions::keep_entries`].
     pub(crate) fn last_surplus(&self) -> Option<u64> {
-        self.snapshot_end().saturating_sub(self.keep_entries).checked_sub(1)
+        self.snapshot_end()
+            .saturating_sub(self.keep_entries)
+            .checked_sub(1)
     }
 
-    /// Drops log entries up to and including `last`, as far as a snapshot covers them, and none after a snapshot that
-    /// is being sent. Raft purges nothing by itself.
+    /// Drops log entries up to and including `last`, as far as a snapshot covers them, and none
+    /// after a snapshot that is being sent. Raft purges nothing by itself.
     pub async fn purge_log(&self, last: u64) {
         // Fails only when Raft has stopped.
-        let _ = self.core.trigger().purge_log(self.retention.purgeable(last)).await;
+        let _ = self
+            .core
+            .trigger()
+            .purge_log(self.retention.purgeable(last))
+            .await;
     }
 
     /// Replicates to `member` at once instead of waiting for the backoff to end.
@@ -364,10 +444,17 @@ impl Raft {
     /// # Errors
     /// When Raft has stopped.
     pub async fn handle_vote(&self, request: VoteRequest) -> Result<VoteResponse, RaftError> {
-        self.core.vote(VoteRequest { leadership_transfer: true, ..request }).await.map_err(RaftError::new)
+        self.core
+            .vote(VoteRequest {
+                leadership_transfer: true,
+                ..request
+            })
+            .await
+            .map_err(RaftError::new)
     }
 
-    /// What [`Raft::handle_vote`] would answer. It binds nobody, so it may rest on metrics, which lag.
+    /// What [`Raft::handle_vote`] would answer. It binds nobody, so it may rest on metrics, which
+    /// lag.
     ///
     /// # Errors
     /// When Raft has stopped.
@@ -377,7 +464,10 @@ impl Raft {
         }
 
         let own = self.refuse_vote();
-        Ok(VoteResponse { vote_granted: request.last_log_id >= own.last_log_id && request.vote >= own.vote, ..own })
+        Ok(VoteResponse {
+            vote_granted: request.last_log_id >= own.last_log_id && request.vote >= own.vote,
+            ..own
+        })
     }
 
     /// A "no" that changes nothing here.
@@ -394,26 +484,38 @@ impl Raft {
         &self,
         request: TransferLeaderRequest,
     ) -> Result<TransferLeaderResponse, RaftError> {
-        self.core.handle_transfer_leader(request).await.map_err(RaftError::new)
+        self.core
+            .handle_transfer_leader(request)
+            .await
+            .map_err(RaftError::new)
     }
 
     /// # Errors
     /// When Raft has stopped.
-    pub async fn handle_append(&self, request: AppendEntriesRequest) -> Result<AppendEntriesResponse, RaftError> {
-        self.core.append_entries(request).await.map_err(RaftError::new)
+    pub async fn handle_append(
+        &self,
+        request: AppendEntriesRequest,
+    ) -> Result<AppendEntriesResponse, RaftError> {
+        self.core
+            .append_entries(request)
+            .await
+            .map_err(RaftError::new)
     }
 
     /// Answers a heartbeat without waiting for the disk.
     ///
-    /// Raft answers an append once everything accepted before it is on disk. With that, a leader would lose its
-    /// followers when their disks are slow, and linearizable reads would wait for writes. But the answer to a heartbeat
-    /// only says that this member knows no later leader, which Raft can tell as soon as it has processed the heartbeat.
-    /// The vote need not be durable either: if it were lost, no other member could win its term, whose leader is
-    /// elected.
+    /// Raft answers an append once everything accepted before it is on disk. With that, a leader
+    /// would lose its followers when their disks are slow, and linearizable reads would wait for
+    /// writes. But the answer to a heartbeat only says that this member knows no later leader,
+    /// which Raft can tell as soon as it has processed the heartbeat. The vote need not be durable
+    /// either: if it were lost, no other member could win its term, whose leader is elected.
     ///
     /// # Errors
     /// When Raft has stopped.
-    pub async fn handle_heartbeat(&self, request: AppendEntriesRequest) -> Result<AppendEntriesResponse, RaftError> {
+    pub async fn handle_heartbeat(
+        &self,
+        request: AppendEntriesRequest,
+    ) -> Result<AppendEntriesResponse, RaftError> {
         let vote = request.vote;
         // Polled first, so Raft processes the heartbeat before the request below.
         let mut appended = std::pin::pin!(self.core.append_entries(request));
@@ -444,8 +546,14 @@ impl Raft {
         meta: SnapshotMeta,
         dir: CheckpointDir,
     ) -> Result<SnapshotResponse, RaftError> {
-        let snapshot = Snapshot { meta, snapshot: SnapshotData::Copy(dir) };
-        self.core.install_full_snapshot(vote, snapshot).await.map_err(RaftError::new)
+        let snapshot = Snapshot {
+            meta,
+            snapshot: SnapshotData::Copy(dir),
+        };
+        self.core
+            .install_full_snapshot(vote, snapshot)
+            .await
+            .map_err(RaftError::new)
     }
 }
 
@@ -457,11 +565,13 @@ fn config(options: &RaftOptions) -> openraft::Config {
         election_timeout_min: millis(options.election_min),
         election_timeout_max: millis(options.election_max.max(limits::RAFT_LEASE_MIN)),
         enable_pre_vote: Some(options.pre_vote),
-        // A restarted leader must not resume its leadership: its state may lack entries that it had committed.
+        // A restarted leader must not resume its leadership: its state may lack entries that it had
+        // committed.
         enable_leader_restore: Some(false),
         // Replicate in parallel with the leader's own disk write.
         broadcast_submitted_on_append: Some(true),
-        // The member's election timer decides these, because it knows when this process did not run.
+        // The member's election timer decides these, because it knows when this process did not
+        // run.
         enable_elect: false,
         enable_tick: false,
         enable_heartbeat: false,

@@ -1,7 +1,8 @@
 //! Replaces a corrupt state while Raft keeps running.
 //!
-//! The new state is another member's copy plus a replay of this member's log, up to exactly the entry that was applied
-//! before. Apply pauses meanwhile. Log, vote and Raft's applied index stay as they are, so Raft does not notice.
+//! The new state is another member's copy plus a replay of this member's log, up to exactly the
+//! entry that was applied before. Apply pauses meanwhile. Log, vote and Raft's applied index stay
+//! as they are, so Raft does not notice.
 
 use std::io;
 use std::sync::Arc;
@@ -32,11 +33,18 @@ pub struct Rebuilder<M> {
 }
 
 impl<M: StateMachine> Rebuilder<M> {
-    /// Installs the copy in `dir`, which ends at the already applied entry `upto`, and replays the log after it.
+    /// Installs the copy in `dir`, which ends at the already applied entry `upto`, and replays the
+    /// log after it.
     ///
     /// # Errors
-    /// When the copy cannot be installed, or the log no longer reaches back to it. The state is unchanged then.
-    pub async fn rebuild(&self, log: WalReader, dir: CheckpointDir, upto: LogIndex) -> io::Result<LogIndex> {
+    /// When the copy cannot be installed, or the log no longer reaches back to it. The state is
+    /// unchanged then.
+    pub async fn rebuild(
+        &self,
+        log: WalReader,
+        dir: CheckpointDir,
+        upto: LogIndex,
+    ) -> io::Result<LogIndex> {
         let _exclusive = self.apply_lock.write().await;
         let state = self.state.clone();
         blocking(move || replace(&mut *state.lock(), &log, &dir, upto)).await
@@ -52,7 +60,9 @@ fn replace<M: StateMachine>(
     let target = state.applied().clone();
     let (purged, _) = log.bounds();
     if target.index < upto || purged.is_some_and(|purged| purged.index > upto.0) {
-        return Err(io::Error::other("the copy does not match this member's log"));
+        return Err(io::Error::other(
+            "the copy does not match this member's log",
+        ));
     }
     state.install(dir.path())?;
     // The state is now older than Raft's applied index: a failure from here on is fatal.
@@ -61,7 +71,9 @@ fn replace<M: StateMachine>(
         Ok(applied) if applied == target => Ok(target.index),
         Ok(applied) => {
             let (is, was) = (applied.index, target.index);
-            crate::io::abort(&format!("the rebuilt state ends at entry {is} instead of {was}; stopping the process"))
+            crate::io::abort(&format!(
+                "the rebuilt state ends at entry {is} instead of {was}; stopping the process"
+            ))
         }
         Err(error) => crate::io::abort(&format!(
             "cannot replay the log up to entry {} on the rebuilt state: {error}; stopping the process",
@@ -85,7 +97,13 @@ fn catch_up<M: StateMachine>(state: &mut M, log: &WalReader, target: &Applied) -
                 EntryPayload::Normal(CommandBytes(bytes)) => {
                     let (_, caller, command) = requests::decode(bytes).map_err(io::Error::other)?;
                     // The proposer got its reply when the entry was applied the first time.
-                    let _ = state.apply(&Context { index: LogIndex(log_id.index), caller }, &command);
+                    let _ = state.apply(
+                        &Context {
+                            index: LogIndex(log_id.index),
+                            caller,
+                        },
+                        &command,
+                    );
                 }
                 EntryPayload::Membership(changed) => {
                     state.adopt_members(&changed);
@@ -98,7 +116,10 @@ fn catch_up<M: StateMachine>(state: &mut M, log: &WalReader, target: &Applied) -
         next = last.index + 1;
         let mut consensus = codec::encode(&Some(last));
         consensus.extend_from_slice(&encode_membership(&membership));
-        state.commit(Applied { index: LogIndex(last.index), consensus: consensus.into() });
+        state.commit(Applied {
+            index: LogIndex(last.index),
+            consensus: consensus.into(),
+        });
     }
     Ok(())
 }

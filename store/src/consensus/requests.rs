@@ -1,9 +1,10 @@
 //! Pending proposals of this member, completed when their entry is applied here.
 //!
-//! Every entry starts with the proposing member and its request number, followed by the [`Caller`] if authentication is
-//! enabled. The proposer takes the reply from its own state machine, so a proposal survives the leader it was sent to:
-//! if its entry is committed, it completes; if an entry of a later leader is applied first, it is lost and can be
-//! retried safely. To a client, a change of leader is a pause, never an unknown outcome.
+//! Every entry starts with the proposing member and its request number, followed by the [`Caller`]
+//! if authentication is enabled. The proposer takes the reply from its own state machine, so a
+//! proposal survives the leader it was sent to: if its entry is committed, it completes; if an
+//! entry of a later leader is applied first, it is lost and can be retried safely. To a client, a
+//! change of leader is a pause, never an unknown outcome.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -40,11 +41,17 @@ struct State {
 }
 
 impl Requests {
-    /// Numbers requests from `start`, which must differ between restarts: entries of an earlier run may be applied in
-    /// this one.
+    /// Numbers requests from `start`, which must differ between restarts: entries of an earlier run
+    /// may be applied in this one.
     #[must_use]
     pub fn new(member: MemberId, start: u64) -> Arc<Self> {
-        Arc::new(Self { member, state: Mutex::new(State { next: start, waiting: HashMap::new() }) })
+        Arc::new(Self {
+            member,
+            state: Mutex::new(State {
+                next: start,
+                waiting: HashMap::new(),
+            }),
+        })
     }
 
     /// Registers a proposal of `command` by `caller`.
@@ -64,7 +71,12 @@ impl Requests {
         bytes.put_u64_le(number);
         caller.encode(&mut bytes);
         bytes.extend_from_slice(&body);
-        Request { bytes: bytes.freeze(), number, reply, requests: self.clone() }
+        Request {
+            bytes: bytes.freeze(),
+            number,
+            reply,
+            requests: self.clone(),
+        }
     }
 
     /// Number of pending proposals.
@@ -88,7 +100,8 @@ impl Requests {
         }
     }
 
-    /// Fails all pending proposals: an installed snapshot may contain any of their entries, without the replies.
+    /// Fails all pending proposals: an installed snapshot may contain any of their entries, without
+    /// the replies.
     pub fn fail_all(&self) {
         self.state.lock().waiting.clear();
     }
@@ -102,7 +115,10 @@ pub fn decode(mut bytes: Bytes) -> Result<(Origin, Caller, Command), DecodeError
     if bytes.len() < HEADER {
         return Err(DecodeError::Empty);
     }
-    let origin = Origin { member: MemberId(bytes.get_u64_le()), number: bytes.get_u64_le() };
+    let origin = Origin {
+        member: MemberId(bytes.get_u64_le()),
+        number: bytes.get_u64_le(),
+    };
     let caller = Caller::decode(&mut bytes).ok_or(DecodeError::Caller)?;
     Ok((origin, caller, Command::decode(bytes)?))
 }
@@ -112,7 +128,8 @@ pub fn decode(mut bytes: Bytes) -> Result<(Origin, Caller, Command), DecodeError
 pub struct Request {
     bytes: Bytes,
     number: u64,
-    /// Receives the reply when the entry is applied here; closed if the outcome cannot be known any more.
+    /// Receives the reply when the entry is applied here; closed if the outcome cannot be known any
+    /// more.
     pub reply: oneshot::Receiver<Reply>,
     requests: Arc<Requests>,
 }
@@ -141,8 +158,14 @@ mod tests {
     #[test]
     fn a_request_is_completed_only_by_its_own_entry() {
         let requests = Requests::new(MemberId(7), 100);
-        let command = Command::Put(pb::PutRequest { key: Bytes::from_static(b"k"), ..Default::default() });
-        let alice = Caller::User { name: "alice".into(), revision: 3 };
+        let command = Command::Put(pb::PutRequest {
+            key: Bytes::from_static(b"k"),
+            ..Default::default()
+        });
+        let alice = Caller::User {
+            name: "alice".into(),
+            revision: 3,
+        };
         let mut first = requests.register(&Caller::Anonymous, &command);
         let mut second = requests.register(&alice, &command);
         let (origin, caller, decoded) = decode(second.bytes().0).unwrap();
@@ -152,6 +175,9 @@ mod tests {
         assert_eq!(second.reply.try_recv(), Ok(Ok(Response::PublishMember)));
         assert!(first.reply.try_recv().is_err());
         requests.fail_all();
-        assert_eq!(first.reply.try_recv(), Err(oneshot::error::TryRecvError::Closed));
+        assert_eq!(
+            first.reply.try_recv(),
+            Err(oneshot::error::TryRecvError::Closed)
+        );
     }
 }

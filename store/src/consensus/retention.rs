@@ -1,7 +1,8 @@
 //! Keeps the log entries that follow a snapshot for as long as it is being sent.
 //!
-//! openraft protects only the entries that it is sending. If it purged these too, the follower would need the next
-//! snapshot as soon as it had installed one, and on a slow link it would never catch up.
+//! openraft protects only the entries that it is sending. If it purged these too, the follower
+//! would need the next snapshot as soon as it had installed one, and on a slow link it would never
+//! catch up.
 
 use std::sync::Arc;
 
@@ -20,7 +21,10 @@ pub(super) struct Retained {
 impl Retention {
     pub(super) fn retain_after(&self, after: u64) -> Retained {
         self.0.lock().push(after);
-        Retained { retention: self.clone(), after }
+        Retained {
+            retention: self.clone(),
+            after,
+        }
     }
 
     /// The last entry up to `wanted` that may be purged.

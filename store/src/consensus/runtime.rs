@@ -1,8 +1,10 @@
-//! The store's tasks, timers and random numbers for openraft, with two additions: messages get more time, and a panic ends the process.
+//! The store's tasks, timers and random numbers for openraft, with two additions: messages get more
+//! time, and a panic ends the process.
 //!
-//! openraft discards the answer to a heartbeat after one heartbeat interval, and a vote after the shortest election
-//! timeout. With our short timers, a busy machine or a slow disk would never keep or elect a leader. A late answer is
-//! safe: openraft matches votes by term, and dates an acknowledgement to when its heartbeat was sent.
+//! openraft discards the answer to a heartbeat after one heartbeat interval, and a vote after the
+//! shortest election timeout. With our short timers, a busy machine or a slow disk would never keep
+//! or elect a leader. A late answer is safe: openraft matches votes by term, and dates an
+//! acknowledgement to when its heartbeat was sent.
 
 use std::convert::Infallible;
 use std::ops::{Add, AddAssign, Sub, SubAssign};
@@ -41,11 +43,17 @@ impl AsyncRuntime for Runtime {
         task::spawn(essential::task("raft", future))
     }
 
-    fn timeout<R, F: Future<Output = R> + OptionalSend>(duration: Duration, future: F) -> Self::Timeout<R, F> {
+    fn timeout<R, F: Future<Output = R> + OptionalSend>(
+        duration: Duration,
+        future: F,
+    ) -> Self::Timeout<R, F> {
         time::timeout(duration.max(RAFT_CALL_TIMEOUT_MIN), future)
     }
 
-    fn timeout_at<R, F: Future<Output = R> + OptionalSend>(deadline: Self::Instant, future: F) -> Self::Timeout<R, F> {
+    fn timeout_at<R, F: Future<Output = R> + OptionalSend>(
+        deadline: Self::Instant,
+        future: F,
+    ) -> Self::Timeout<R, F> {
         time::timeout_at(deadline.0, future)
     }
 

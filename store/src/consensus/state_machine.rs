@@ -1,8 +1,9 @@
 //! Adapts our state machine to openraft.
 //!
-//! Entries are applied in batches: one write of the state per batch, followed by the replies. Each write includes the
-//! last log id and the membership, so a restart resumes exactly there. A "snapshot" is a flush, because the state is on
-//! disk already except for its newest part. A copy is made only for a follower that needs one.
+//! Entries are applied in batches: one write of the state per batch, followed by the replies. Each
+//! write includes the last log id and the membership, so a restart resumes exactly there. A
+//! "snapshot" is a flush, because the state is on disk already except for its newest part. A copy
+//! is made only for a follower that needs one.
 
 use std::collections::VecDeque;
 use std::io;
@@ -53,11 +54,17 @@ impl Mark {
     #[must_use]
     pub fn applied(&self) -> Applied {
         let consensus = codec::encode(&(self.last, &self.membership)).into();
-        Applied { index: LogIndex(self.last.map_or(0, |id| id.index)), consensus }
+        Applied {
+            index: LogIndex(self.last.map_or(0, |id| id.index)),
+            consensus,
+        }
     }
 
     fn meta(&self) -> SnapshotMeta {
-        SnapshotMeta { last_log_id: self.last, last_membership: self.membership.clone() }
+        SnapshotMeta {
+            last_log_id: self.last,
+            last_membership: self.membership.clone(),
+        }
     }
 }
 
@@ -72,7 +79,10 @@ pub struct Progress {
 
 impl Progress {
     pub(super) fn at(last: Option<LogId>) -> Self {
-        Self { next: last.map_or(0, |id| id.index + 1), leader: last.map(|id| id.leader_id) }
+        Self {
+            next: last.map_or(0, |id| id.index + 1),
+            leader: last.map(|id| id.leader_id),
+        }
     }
 }
 
@@ -93,7 +103,11 @@ pub struct Machine<M: StateMachine> {
 impl<M: StateMachine> Machine<M> {
     /// # Errors
     /// When the state's position cannot be decoded.
-    pub fn new(mut state: M, checkpoints: Checkpoints, requests: Arc<Requests>) -> io::Result<Self> {
+    pub fn new(
+        mut state: M,
+        checkpoints: Checkpoints,
+        requests: Arc<Requests>,
+    ) -> io::Result<Self> {
         let mark = Mark::decode(state.applied())?;
         // A state from before the member table existed gets its members here.
         state.adopt_members(mark.membership.membership());
@@ -102,7 +116,13 @@ impl<M: StateMachine> Machine<M> {
         let membership = encode_membership(&mark.membership);
         let state = Arc::new(Mutex::new(state));
         Ok(Self {
-            applier: Applier { state, progress, requests, metrics: Arc::default(), warn_apply: WARN_APPLY },
+            applier: Applier {
+                state,
+                progress,
+                requests,
+                metrics: Arc::default(),
+                warn_apply: WARN_APPLY,
+            },
             storage,
             checkpoints,
             mark,
@@ -115,15 +135,31 @@ impl<M: StateMachine> Machine<M> {
 
     /// Records metrics from here on.
     #[must_use]
-    pub fn measured(self, metrics: ApplyMetrics, snapshots: SnapshotMetrics, warn_apply: Duration) -> Self {
-        let applier = Applier { metrics: Arc::new(metrics), warn_apply, ..self.applier };
-        Self { applier, snapshots, ..self }
+    pub fn measured(
+        self,
+        metrics: ApplyMetrics,
+        snapshots: SnapshotMetrics,
+        warn_apply: Duration,
+    ) -> Self {
+        let applier = Applier {
+            metrics: Arc::new(metrics),
+            warn_apply,
+            ..self.applier
+        };
+        Self {
+            applier,
+            snapshots,
+            ..self
+        }
     }
 
     /// A handle that replaces the state while Raft runs.
     #[must_use]
     pub fn rebuilder(&self) -> Rebuilder<M> {
-        Rebuilder { state: self.applier.state.clone(), apply_lock: self.apply_lock.clone() }
+        Rebuilder {
+            state: self.applier.state.clone(),
+            apply_lock: self.apply_lock.clone(),
+        }
     }
 
     /// Updated after the applied data is visible and its requests are completed.
@@ -151,7 +187,10 @@ pub enum SnapshotData<S> {
     Copy(CheckpointDir),
 }
 
-async fn copy<S: Storage>(storage: S, checkpoints: &Checkpoints) -> io::Result<(Mark, CheckpointDir)> {
+async fn copy<S: Storage>(
+    storage: S,
+    checkpoints: &Checkpoints,
+) -> io::Result<(Mark, CheckpointDir)> {
     let dir = checkpoints.outgoing();
     blocking(move || {
         let applied = storage.checkpoint(dir.path())?;
@@ -180,7 +219,10 @@ impl<S: Storage> RaftSnapshotBuilder<Types> for Builder<S> {
         self.metrics.note_saved(flushed, watch.lap());
         let index = meta.last_log_id.map_or(0, |id| id.index);
         tracing::info!("snapshot-index" = index, "saved snapshot to disk");
-        Ok(Snapshot { meta, snapshot: SnapshotData::Live(self.storage.clone()) })
+        Ok(Snapshot {
+            meta,
+            snapshot: SnapshotData::Live(self.storage.clone()),
+        })
     }
 }
 
@@ -202,7 +244,9 @@ impl<M: StateMachine> RaftStateMachine<Types> for Machine<M> {
             let mut batch = VecDeque::new();
             let mut bytes = 0;
             while batch.len() < APPLY_BATCH_ENTRIES && bytes < APPLY_BATCH_BYTES {
-                let Some(item) = entries.next().await else { break };
+                let Some(item) = entries.next().await else {
+                    break;
+                };
                 let (entry, responder) = item?;
                 if let EntryPayload::Normal(command) = &entry.payload {
                     bytes += command.0.len();
@@ -213,8 +257,16 @@ impl<M: StateMachine> RaftStateMachine<Types> for Machine<M> {
                 return Ok(());
             }
             let shared = self.apply_lock.clone().read_owned().await;
-            let before = Reached { last: self.mark.last, membership: self.membership.clone(), changed: None };
-            let Reached { last, membership, changed } = self.applier.apply(batch, before).await?;
+            let before = Reached {
+                last: self.mark.last,
+                membership: self.membership.clone(),
+                changed: None,
+            };
+            let Reached {
+                last,
+                membership,
+                changed,
+            } = self.applier.apply(batch, before).await?;
             drop(shared);
             (self.mark.last, self.membership) = (last, membership);
             if let Some(changed) = changed {
@@ -230,10 +282,18 @@ impl<M: StateMachine> RaftStateMachine<Types> for Machine<M> {
     }
 
     async fn get_snapshot_builder(&mut self) -> Self::SnapshotBuilder {
-        Builder { storage: self.storage.clone(), apply_lock: self.apply_lock.clone(), metrics: self.snapshots.clone() }
+        Builder {
+            storage: self.storage.clone(),
+            apply_lock: self.apply_lock.clone(),
+            metrics: self.snapshots.clone(),
+        }
     }
 
-    async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: Self::SnapshotData) -> Result<(), io::Error> {
+    async fn install_snapshot(
+        &mut self,
+        meta: &SnapshotMeta,
+        snapshot: Self::SnapshotData,
+    ) -> Result<(), io::Error> {
         let dir = match snapshot {
             SnapshotData::Copy(dir) => dir,
             SnapshotData::Live(storage) => copy(storage, &self.checkpoints).await?.1,
@@ -248,7 +308,10 @@ impl<M: StateMachine> RaftStateMachine<Types> for Machine<M> {
         .await?;
         let mark = Mark::decode(&applied)?;
         if mark.last != meta.last_log_id {
-            let what = format!("a snapshot announced up to {:?} ends at {:?}", meta.last_log_id, mark.last);
+            let what = format!(
+                "a snapshot announced up to {:?} ends at {:?}",
+                meta.last_log_id, mark.last
+            );
             return Err(io::Error::new(io::ErrorKind::InvalidData, what));
         }
         let index = mark.last.map_or(0, |id| id.index);
@@ -258,7 +321,9 @@ impl<M: StateMachine> RaftStateMachine<Types> for Machine<M> {
         if !planted!(SnapshotKeepsProposals) {
             self.applier.requests.fail_all();
         }
-        self.applier.progress.send_replace(Progress::at(self.mark.last));
+        self.applier
+            .progress
+            .send_replace(Progress::at(self.mark.last));
         Ok(())
     }
 
@@ -267,16 +332,26 @@ impl<M: StateMachine> RaftStateMachine<Types> for Machine<M> {
             return Ok(None);
         }
         if !self.running.load(Ordering::Relaxed) {
-            // Raft purges the log up to the position reported here, and what it has just replayed is only in memtables.
+            // Raft purges the log up to the position reported here, and what it has just replayed
+            // is only in memtables.
             let storage = self.storage.clone();
             if planted!(PurgeAfterReplay) {
-                return Ok(Some(Snapshot { meta: self.mark.meta(), snapshot: SnapshotData::Live(storage) }));
+                return Ok(Some(Snapshot {
+                    meta: self.mark.meta(),
+                    snapshot: SnapshotData::Live(storage),
+                }));
             }
             let meta = Mark::decode(&blocking(move || storage.flush()).await?)?.meta();
-            return Ok(Some(Snapshot { meta, snapshot: SnapshotData::Live(self.storage.clone()) }));
+            return Ok(Some(Snapshot {
+                meta,
+                snapshot: SnapshotData::Live(self.storage.clone()),
+            }));
         }
         let _shared = self.apply_lock.clone().read_owned().await;
         let (mark, dir) = copy(self.storage.clone(), &self.checkpoints).await?;
-        Ok(Some(Snapshot { meta: mark.meta(), snapshot: SnapshotData::Copy(dir) }))
+        Ok(Some(Snapshot {
+            meta: mark.meta(),
+            snapshot: SnapshotData::Copy(dir),
+        }))
     }
 }

@@ -1,4 +1,5 @@
-//! Runs openraft's storage test suite on our adapters, with an in-memory stub and with the real state.
+//! Runs openraft's storage test suite on our adapters, with an in-memory stub and with the real
+//! state.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -60,7 +61,10 @@ impl StateMachine for Marked {
         let index = std::fs::read(dir.join("index"))?;
         let consensus = Bytes::from(std::fs::read(dir.join("mark"))?);
         let index = u64::from_le_bytes(index.try_into().map_err(|_| io::ErrorKind::InvalidData)?);
-        self.commit(Applied { index: crate::ids::LogIndex(index), consensus });
+        self.commit(Applied {
+            index: crate::ids::LogIndex(index),
+            consensus,
+        });
         Ok(())
     }
 }
@@ -86,22 +90,35 @@ impl Storage for MarkedStorage {
 fn log(dir: &Path) -> LogStore {
     let options = WalOptions {
         dir: dir.join("log"),
-        owner: Owner { cluster: 1, member: 2 },
+        owner: Owner {
+            cluster: 1,
+            member: 2,
+        },
         segment_bytes: 16 << 10,
         cache_bytes: 2 << 10,
         fsync: false,
     };
-    LogStore::new(Arc::new(Wal::open(Arc::new(LocalDisk), &SystemRandom, options).unwrap()), MemberId(1))
+    LogStore::new(
+        Arc::new(Wal::open(Arc::new(LocalDisk), &SystemRandom, options).unwrap()),
+        MemberId(1),
+    )
 }
 
 struct OnMarked;
 
 impl StoreBuilder<Types, LogStore, Machine<Marked>, tempfile::TempDir> for OnMarked {
-    async fn build(&self) -> Result<(tempfile::TempDir, LogStore, Machine<Marked>), openraft::StorageError<Types>> {
+    async fn build(
+        &self,
+    ) -> Result<(tempfile::TempDir, LogStore, Machine<Marked>), openraft::StorageError<Types>> {
         let dir = tempfile::tempdir().unwrap();
         let checkpoints = Checkpoints::open(dir.path().join("checkpoints")).unwrap();
         let log = log(dir.path());
-        let machine = Machine::new(Marked::default(), checkpoints, Requests::new(MemberId(1), 0)).unwrap();
+        let machine = Machine::new(
+            Marked::default(),
+            checkpoints,
+            Requests::new(MemberId(1), 0),
+        )
+        .unwrap();
         Ok((dir, log, machine))
     }
 }
@@ -109,7 +126,9 @@ impl StoreBuilder<Types, LogStore, Machine<Marked>, tempfile::TempDir> for OnMar
 struct OnState;
 
 impl StoreBuilder<Types, LogStore, Machine<State>, tempfile::TempDir> for OnState {
-    async fn build(&self) -> Result<(tempfile::TempDir, LogStore, Machine<State>), openraft::StorageError<Types>> {
+    async fn build(
+        &self,
+    ) -> Result<(tempfile::TempDir, LogStore, Machine<State>), openraft::StorageError<Types>> {
         let dir = tempfile::tempdir().unwrap();
         let checkpoints = Checkpoints::open(dir.path().join("checkpoints")).unwrap();
         let log = log(dir.path());
@@ -121,7 +140,9 @@ impl StoreBuilder<Types, LogStore, Machine<State>, tempfile::TempDir> for OnStat
 
 /// All source files below `dir` that mention openraft.
 fn naming_openraft(dir: &Path) -> Vec<PathBuf> {
-    let entries = std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
+    let entries = std::fs::read_dir(dir)
+        .unwrap()
+        .map(|entry| entry.unwrap().path());
     let named = entries.flat_map(|path| match path.is_dir() {
         true => naming_openraft(&path),
         false if std::fs::read_to_string(&path).unwrap().contains("openraft") => vec![path],
@@ -137,36 +158,62 @@ fn only_this_module_names_openraft() {
     let mut naming = naming_openraft(sources);
     assert!(naming.contains(&own), "the source directory is readable");
     naming.retain(|path| *path != own && !path.starts_with(&folder));
-    assert_eq!(naming, [""; 0].map(PathBuf::from), "use `consensus::raft` instead");
+    assert_eq!(
+        naming,
+        [""; 0].map(PathBuf::from),
+        "use `consensus::raft` instead"
+    );
 }
 
 #[test]
 fn openrafts_storage_suite_passes_with_a_stub_state() {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    runtime.block_on(async { Suite::test_all(OnMarked).await }).unwrap();
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .unwrap();
+    runtime
+        .block_on(async { Suite::test_all(OnMarked).await })
+        .unwrap();
 }
 
 #[test]
 fn openrafts_storage_suite_passes_with_the_real_state() {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    runtime.block_on(async { Suite::test_all(OnState).await }).unwrap();
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .unwrap();
+    runtime
+        .block_on(async { Suite::test_all(OnState).await })
+        .unwrap();
 }
 
-/// At startup, Raft replays the log and then asks for the snapshot, up to which it may purge the log.
+/// At startup, Raft replays the log and then asks for the snapshot, up to which it may purge the
+/// log.
 #[tokio::test]
 async fn the_snapshot_after_a_replay_survives_a_crash() {
     let dir = tempfile::tempdir().unwrap();
     let open = || State::open(&dir.path().join("state"), StateOptions::default()).unwrap();
     let checkpoints = Checkpoints::open(dir.path().join("checkpoints")).unwrap();
     let mut machine = Machine::new(open(), checkpoints, Requests::new(MemberId(1), 0)).unwrap();
-    let last = log_id(EntryId { term: 1, leader: 1, index: 7 });
-    let replayed = Entry { log_id: last, payload: Payload::Blank };
-    machine.apply(futures::stream::iter([Ok((replayed, None))])).await.unwrap();
+    let last = log_id(EntryId {
+        term: 1,
+        leader: 1,
+        index: 7,
+    });
+    let replayed = Entry {
+        log_id: last,
+        payload: Payload::Blank,
+    };
+    machine
+        .apply(futures::stream::iter([Ok((replayed, None))]))
+        .await
+        .unwrap();
 
     let snapshot = machine.get_current_snapshot().await.unwrap().unwrap();
     assert_eq!(snapshot.meta.last_log_id, Some(last));
     // A crash leaves the files as they are now.
     let state = dir.path().join("state");
-    let files = engine::generation_path(&state, engine::current_generation(&state).unwrap().unwrap());
+    let files =
+        engine::generation_path(&state, engine::current_generation(&state).unwrap().unwrap());
     assert_eq!(read_applied(&files).unwrap().index.0, last.index);
 }

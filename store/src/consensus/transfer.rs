@@ -1,7 +1,8 @@
-//! Sends a checkpoint to a follower: a manifest, the files in checksummed chunks, then the request to install it.
+//! Sends a checkpoint to a follower: a manifest, the files in checksummed chunks, then the request
+//! to install it.
 //!
-//! The receiver writes to a temporary directory and syncs it before Raft installs it by rename. A failed transfer is
-//! deleted and restarts from the beginning.
+//! The receiver writes to a temporary directory and syncs it before Raft installs it by rename. A
+//! failed transfer is deleted and restarts from the beginning.
 
 use std::collections::HashMap;
 use std::io;
@@ -67,8 +68,11 @@ pub async fn send(
     let parts = blocking(move || list(&root)).await?;
     let bytes: u64 = parts.iter().map(|part| part.size).sum();
     tracing::info!(member = %peer.member(), files = parts.len(), bytes, "sending a snapshot");
-    let manifest = codec::encode(&Manifest { parts: parts.clone() });
-    peer.call(Kind::SnapshotBegin, manifest.into(), SNAPSHOT_CALL_TIMEOUT).await?;
+    let manifest = codec::encode(&Manifest {
+        parts: parts.clone(),
+    });
+    peer.call(Kind::SnapshotBegin, manifest.into(), SNAPSHOT_CALL_TIMEOUT)
+        .await?;
     for (number, part) in parts.into_iter().enumerate() {
         let file = disk().open(&dir.join(&part.path))?;
         let mut offset = 0;
@@ -76,12 +80,15 @@ pub async fn send(
             let length = (part.size - offset).min(SNAPSHOT_CHUNK_BYTES as u64) as usize;
             let from = file.clone();
             let chunk = blocking(move || read_chunk(&*from, number as u32, offset, length)).await?;
-            peer.call(Kind::SnapshotChunk, chunk, SNAPSHOT_CALL_TIMEOUT).await?;
+            peer.call(Kind::SnapshotChunk, chunk, SNAPSHOT_CALL_TIMEOUT)
+                .await?;
             offset += length as u64;
         }
     }
     let end = codec::encode(&End { vote, meta });
-    let answer = peer.call(Kind::SnapshotEnd, end.into(), SNAPSHOT_CALL_TIMEOUT).await?;
+    let answer = peer
+        .call(Kind::SnapshotEnd, end.into(), SNAPSHOT_CALL_TIMEOUT)
+        .await?;
     tracing::info!(member = %peer.member(), bytes, "sent database snapshot");
     Ok(codec::decode(&answer)?)
 }
@@ -89,7 +96,12 @@ pub async fn send(
 pub(super) const CHUNK_HEADER: usize = 16;
 
 /// `file u32 | crc u32 | offset u64 | bytes`
-pub(super) fn read_chunk(file: &dyn File, number: u32, offset: u64, length: usize) -> io::Result<Bytes> {
+pub(super) fn read_chunk(
+    file: &dyn File,
+    number: u32,
+    offset: u64,
+    length: usize,
+) -> io::Result<Bytes> {
     let mut chunk = BytesMut::with_capacity(CHUNK_HEADER + length);
     chunk.resize(CHUNK_HEADER + length, 0);
     file.read_at(&mut chunk[CHUNK_HEADER..], offset)?;
@@ -111,7 +123,10 @@ pub(super) fn list(root: &Path) -> io::Result<Vec<Part>> {
                 Node::Dir => dirs.push(path),
                 Node::File { size } => {
                     let name = path.strip_prefix(root).map_err(io::Error::other)?;
-                    parts.push(Part { path: name.to_string_lossy().into_owned(), size });
+                    parts.push(Part {
+                        path: name.to_string_lossy().into_owned(),
+                        size,
+                    });
                 }
             }
         }
@@ -131,7 +146,11 @@ pub(super) struct Incoming {
 
 impl Incoming {
     /// Creates the files.
-    pub(super) fn begin(dir: CheckpointDir, parts: Vec<Part>, metrics: SnapshotMetrics) -> io::Result<Self> {
+    pub(super) fn begin(
+        dir: CheckpointDir,
+        parts: Vec<Part>,
+        metrics: SnapshotMetrics,
+    ) -> io::Result<Self> {
         let since = Stopwatch::start();
         disk().create_dir(dir.path())?;
         let mut files = Vec::with_capacity(parts.len());
@@ -143,7 +162,13 @@ impl Incoming {
             let file = disk().create(&path, part.size)?;
             files.push((part, file));
         }
-        Ok(Self { dir, files, received: 0, since, metrics })
+        Ok(Self {
+            dir,
+            files,
+            received: 0,
+            since,
+            metrics,
+        })
     }
 
     /// Writes a chunk made by [`read_chunk`].
@@ -151,11 +176,18 @@ impl Incoming {
         if body.len() < CHUNK_HEADER {
             return Err(invalid("truncated chunk header"));
         }
-        let (number, crc, offset) = (body.get_u32_le() as usize, body.get_u32_le(), body.get_u64_le());
+        let (number, crc, offset) = (
+            body.get_u32_le() as usize,
+            body.get_u32_le(),
+            body.get_u64_le(),
+        );
         if crc32c::crc32c(&body) != crc {
             return Err(invalid("checksum mismatch in a chunk"));
         }
-        let (part, file) = self.files.get(number).ok_or_else(|| invalid("chunk of an unknown file"))?;
+        let (part, file) = self
+            .files
+            .get(number)
+            .ok_or_else(|| invalid("chunk of an unknown file"))?;
         if offset + body.len() as u64 > part.size {
             return Err(invalid("chunk beyond the end of its file"));
         }
@@ -176,13 +208,21 @@ impl Incoming {
             if !planted!(SnapshotNotSynced) {
                 file.sync()?;
             }
-            dirs.extend(within(self.dir.path(), &part.path)?.parent().map(Path::to_owned));
+            dirs.extend(
+                within(self.dir.path(), &part.path)?
+                    .parent()
+                    .map(Path::to_owned),
+            );
         }
         for dir in dirs {
             disk().sync_dir(&dir)?;
         }
-        self.metrics.received_fsync_s.observe(syncing.elapsed().as_secs_f64());
-        self.metrics.received_s.observe(self.since.elapsed().as_secs_f64());
+        self.metrics
+            .received_fsync_s
+            .observe(syncing.elapsed().as_secs_f64());
+        self.metrics
+            .received_s
+            .observe(self.since.elapsed().as_secs_f64());
         Ok(self.dir)
     }
 }
@@ -204,7 +244,11 @@ pub struct Received {
 impl Receiver {
     #[must_use]
     pub fn new(checkpoints: Checkpoints, metrics: SnapshotMetrics) -> Self {
-        Self { checkpoints, incoming: Mutex::new(HashMap::new()), metrics }
+        Self {
+            checkpoints,
+            incoming: Mutex::new(HashMap::new()),
+            metrics,
+        }
     }
 
     /// Starts a transfer, replacing an unfinished one from the same member.
@@ -213,7 +257,11 @@ impl Receiver {
     /// When the manifest is invalid or the files cannot be created.
     pub fn begin(&self, from: MemberId, body: &[u8]) -> io::Result<()> {
         let manifest: Manifest = codec::decode(body).map_err(io::Error::other)?;
-        let incoming = Incoming::begin(self.checkpoints.incoming(), manifest.parts, self.metrics.clone())?;
+        let incoming = Incoming::begin(
+            self.checkpoints.incoming(),
+            manifest.parts,
+            self.metrics.clone(),
+        )?;
         self.incoming.lock().insert(from, incoming);
         Ok(())
     }
@@ -224,8 +272,12 @@ impl Receiver {
     /// When the chunk is invalid or cannot be written, or there is no transfer.
     pub fn chunk(&self, from: MemberId, body: Bytes) -> io::Result<()> {
         let mut incoming = self.incoming.lock();
-        let transfer = incoming.get_mut(&from).ok_or_else(|| invalid("chunk without a transfer"))?;
-        transfer.chunk(body).inspect_err(|_| drop(incoming.remove(&from)))
+        let transfer = incoming
+            .get_mut(&from)
+            .ok_or_else(|| invalid("chunk without a transfer"))?;
+        transfer
+            .chunk(body)
+            .inspect_err(|_| drop(incoming.remove(&from)))
     }
 
     /// Ends a transfer and syncs the snapshot.
@@ -234,15 +286,25 @@ impl Receiver {
     /// When it is incomplete.
     pub fn end(&self, from: MemberId, body: &[u8]) -> io::Result<Received> {
         let End { vote, meta } = codec::decode(body).map_err(io::Error::other)?;
-        let transfer = self.incoming.lock().remove(&from).ok_or_else(|| invalid("end without a transfer"))?;
-        Ok(Received { vote, meta, dir: transfer.finish()? })
+        let transfer = self
+            .incoming
+            .lock()
+            .remove(&from)
+            .ok_or_else(|| invalid("end without a transfer"))?;
+        Ok(Received {
+            vote,
+            meta,
+            dir: transfer.finish()?,
+        })
     }
 }
 
 /// Joins `path` to `root`; rejects paths that leave it.
 fn within(root: &Path, path: &str) -> io::Result<PathBuf> {
     let relative = Path::new(path);
-    let plain = relative.components().all(|component| matches!(component, Component::Normal(_)));
+    let plain = relative
+        .components()
+        .all(|component| matches!(component, Component::Normal(_)));
     match plain && !path.is_empty() {
         true => Ok(root.join(relative)),
         false => Err(invalid("a path leaves the snapshot")),
@@ -269,7 +331,10 @@ mod tests {
     }
 
     fn end() -> Vec<u8> {
-        codec::encode(&End { vote: Vote::new(1, FROM), meta: SnapshotMeta::default() })
+        codec::encode(&End {
+            vote: Vote::new(1, FROM),
+            meta: SnapshotMeta::default(),
+        })
     }
 
     #[test]
@@ -280,34 +345,73 @@ mod tests {
         std::fs::write(source.path().join("sub/b"), vec![7; 3000]).unwrap();
         let (_guard, receiver) = receiver();
         let parts = list(source.path()).unwrap();
-        receiver.begin(FROM, &codec::encode(&Manifest { parts: parts.clone() })).unwrap();
+        receiver
+            .begin(
+                FROM,
+                &codec::encode(&Manifest {
+                    parts: parts.clone(),
+                }),
+            )
+            .unwrap();
         for (number, part) in parts.iter().enumerate() {
             let file = File::open(source.path().join(&part.path)).unwrap();
             for offset in (0..part.size).step_by(1000) {
                 let length = (part.size - offset).min(1000) as usize;
-                receiver.chunk(FROM, read_chunk(&file, number as u32, offset, length).unwrap()).unwrap();
+                receiver
+                    .chunk(
+                        FROM,
+                        read_chunk(&file, number as u32, offset, length).unwrap(),
+                    )
+                    .unwrap();
             }
         }
         let received = receiver.end(FROM, &end()).unwrap();
         assert_eq!(list(received.dir.path()).unwrap(), parts);
-        assert_eq!(std::fs::read(received.dir.path().join("sub/b")).unwrap(), vec![7; 3000]);
-        let SnapshotMetrics { received_s, received_fsync_s, .. } = &receiver.metrics;
-        assert_eq!((received_s.get_sample_count(), received_fsync_s.get_sample_count()), (1, 1));
+        assert_eq!(
+            std::fs::read(received.dir.path().join("sub/b")).unwrap(),
+            vec![7; 3000]
+        );
+        let SnapshotMetrics {
+            received_s,
+            received_fsync_s,
+            ..
+        } = &receiver.metrics;
+        assert_eq!(
+            (
+                received_s.get_sample_count(),
+                received_fsync_s.get_sample_count()
+            ),
+            (1, 1)
+        );
         assert!(received_s.get_sample_sum() > received_fsync_s.get_sample_sum());
     }
 
     #[test]
     fn corrupt_missing_and_escaping_files_are_rejected() {
         let (guard, receiver) = receiver();
-        let parts = vec![Part { path: "a".to_owned(), size: 4 }];
-        receiver.begin(FROM, &codec::encode(&Manifest { parts })).unwrap();
+        let parts = vec![Part {
+            path: "a".to_owned(),
+            size: 4,
+        }];
+        receiver
+            .begin(FROM, &codec::encode(&Manifest { parts }))
+            .unwrap();
         let source = guard.path().join("source");
         std::fs::write(&source, b"data").unwrap();
-        let mut chunk = read_chunk(&File::open(source).unwrap(), 0, 0, 4).unwrap().to_vec();
+        let mut chunk = read_chunk(&File::open(source).unwrap(), 0, 0, 4)
+            .unwrap()
+            .to_vec();
         chunk[17] ^= 1;
         assert!(receiver.chunk(FROM, chunk.into()).is_err());
         assert!(receiver.end(FROM, &end()).is_err());
-        let parts = vec![Part { path: "../a".to_owned(), size: 4 }];
-        assert!(receiver.begin(FROM, &codec::encode(&Manifest { parts })).is_err());
+        let parts = vec![Part {
+            path: "../a".to_owned(),
+            size: 4,
+        }];
+        assert!(
+            receiver
+                .begin(FROM, &codec::encode(&Manifest { parts }))
+                .is_err()
+        );
     }
 }

@@ -77,14 +77,20 @@ pub struct Answer(pub Option<Reply>);
 // Required by openraft. On the network, replies are encoded by `wire`.
 impl Serialize for Answer {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        self.0.as_ref().map(wire::encode_reply).serialize(serializer)
+        self.0
+            .as_ref()
+            .map(wire::encode_reply)
+            .serialize(serializer)
     }
 }
 
 impl<'de> Deserialize<'de> for Answer {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let bytes = Option::<Bytes>::deserialize(deserializer)?;
-        let reply = bytes.map(wire::decode_reply).transpose().map_err(D::Error::custom)?;
+        let reply = bytes
+            .map(wire::decode_reply)
+            .transpose()
+            .map_err(D::Error::custom)?;
         Ok(Self(reply))
     }
 }
@@ -92,11 +98,21 @@ impl<'de> Deserialize<'de> for Answer {
 /// Converts Raft's log id to the WAL's.
 #[must_use]
 pub fn entry_id(id: &LogId) -> EntryId {
-    EntryId { term: id.leader_id.term, leader: id.leader_id.node_id.0, index: id.index }
+    EntryId {
+        term: id.leader_id.term,
+        leader: id.leader_id.node_id.0,
+        index: id.index,
+    }
 }
 
 /// Converts the WAL's log id to Raft's.
 #[must_use]
 pub fn log_id(id: EntryId) -> LogId {
-    LogId::new(LeaderId { term: id.term, node_id: MemberId(id.leader) }, id.index)
+    LogId::new(
+        LeaderId {
+            term: id.term,
+            node_id: MemberId(id.leader),
+        },
+        id.index,
+    )
 }

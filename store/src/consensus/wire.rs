@@ -1,13 +1,15 @@
 //! Wire encoding of hot messages: appends and their responses, and replies.
 //!
-//! Little endian, no padding; decoded payloads are slices of the received buffer. The format has no version of its own:
-//! the handshake between members has one.
+//! Little endian, no padding; decoded payloads are slices of the received buffer. The format has no
+//! version of its own: the handshake between members has one.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use prost::Message;
 
 use super::log_store::{from_wal, to_wal};
-use super::types::{AppendEntriesRequest, AppendEntriesResponse, LeaderId, LogId, Vote, entry_id, log_id};
+use super::types::{
+    AppendEntriesRequest, AppendEntriesResponse, LeaderId, LogId, Vote, entry_id, log_id,
+};
 use crate::auth::{AuthAnswer, AuthError};
 use crate::command::{Reply, Response};
 use crate::error::StoreError;
@@ -22,9 +24,17 @@ const ID_LENGTH: usize = 24;
 
 #[must_use]
 pub fn encode_append(request: AppendEntriesRequest) -> Bytes {
-    let AppendEntriesRequest { vote, prev_log_id, entries, leader_commit } = request;
+    let AppendEntriesRequest {
+        vote,
+        prev_log_id,
+        entries,
+        leader_commit,
+    } = request;
     let entries: Vec<wal::Entry> = entries.into_iter().map(to_wal).collect();
-    let payloads: usize = entries.iter().map(|entry| entry.payload.len() + ID_LENGTH + 5).sum();
+    let payloads: usize = entries
+        .iter()
+        .map(|entry| entry.payload.len() + ID_LENGTH + 5)
+        .sum();
     let mut buffer = BytesMut::with_capacity(payloads + 80);
     put_vote(&mut buffer, &vote);
     put_log_id(&mut buffer, prev_log_id.as_ref());
@@ -54,10 +64,19 @@ pub fn decode_append(mut bytes: Bytes) -> Result<AppendEntriesRequest, WireError
         let kind = bytes.get_u8();
         let length = bytes.get_u32_le() as usize;
         need(&bytes, length)?;
-        let entry = wal::Entry { id, kind, payload: bytes.split_to(length) };
+        let entry = wal::Entry {
+            id,
+            kind,
+            payload: bytes.split_to(length),
+        };
         entries.push(from_wal(entry).map_err(|_| WireError("unknown kind of entry"))?);
     }
-    Ok(AppendEntriesRequest { vote, prev_log_id, entries, leader_commit })
+    Ok(AppendEntriesRequest {
+        vote,
+        prev_log_id,
+        entries,
+        leader_commit,
+    })
 }
 
 const SUCCESS: u8 = 0;
@@ -145,11 +164,15 @@ pub fn decode_reply(mut bytes: Bytes) -> Result<Reply, WireError> {
             need(&bytes, 1)?;
             let number = bytes.get_u8();
             if number >= FIRST_AUTH_ERROR {
-                let error = AuthError::from_number(number - FIRST_AUTH_ERROR).ok_or(WireError("unknown error"))?;
+                let error = AuthError::from_number(number - FIRST_AUTH_ERROR)
+                    .ok_or(WireError("unknown error"))?;
                 return Ok(Err(error.into()));
             }
             let number = usize::from(number);
-            return Ok(Err(ERRORS.get(number).cloned().ok_or(WireError("unknown error"))?));
+            return Ok(Err(ERRORS
+                .get(number)
+                .cloned()
+                .ok_or(WireError("unknown error"))?));
         }
         PUT => Response::Put(Message::decode(bytes).map_err(|_| BODY)?),
         DELETE_RANGE => Response::DeleteRange(Message::decode(bytes).map_err(|_| BODY)?),
@@ -160,7 +183,9 @@ pub fn decode_reply(mut bytes: Bytes) -> Result<Reply, WireError> {
         PUBLISH_MEMBER => Response::PublishMember,
         MEMBER_CHANGED => Response::MemberChanged,
         AUTH_DONE => Response::Auth(AuthAnswer::Done),
-        AUTH_TOKEN => Response::Auth(AuthAnswer::Token(String::from_utf8(bytes.to_vec()).map_err(|_| BODY)?)),
+        AUTH_TOKEN => Response::Auth(AuthAnswer::Token(
+            String::from_utf8(bytes.to_vec()).map_err(|_| BODY)?,
+        )),
         ALARM => Response::Alarm(Message::decode(bytes).map_err(|_| BODY)?),
         AGREED => Response::Agreed,
         _ => return Err(WireError("unknown kind of reply")),
@@ -253,7 +278,11 @@ fn need(bytes: &Bytes, length: usize) -> Result<(), WireError> {
 }
 
 fn put_id(buffer: &mut BytesMut, id: wal::EntryId) {
-    let wal::EntryId { term, leader, index } = id;
+    let wal::EntryId {
+        term,
+        leader,
+        index,
+    } = id;
     buffer.put_u64_le(term);
     buffer.put_u64_le(leader);
     buffer.put_u64_le(index);
@@ -261,7 +290,11 @@ fn put_id(buffer: &mut BytesMut, id: wal::EntryId) {
 
 fn get_id(bytes: &mut Bytes) -> Result<wal::EntryId, WireError> {
     need(bytes, ID_LENGTH)?;
-    Ok(wal::EntryId { term: bytes.get_u64_le(), leader: bytes.get_u64_le(), index: bytes.get_u64_le() })
+    Ok(wal::EntryId {
+        term: bytes.get_u64_le(),
+        leader: bytes.get_u64_le(),
+        index: bytes.get_u64_le(),
+    })
 }
 
 fn put_log_id(buffer: &mut BytesMut, id: Option<&LogId>) {
@@ -287,8 +320,14 @@ fn put_vote(buffer: &mut BytesMut, vote: &Vote) {
 
 fn get_vote(bytes: &mut Bytes) -> Result<Vote, WireError> {
     need(bytes, 17)?;
-    let leader_id = LeaderId { term: bytes.get_u64_le(), node_id: MemberId(bytes.get_u64_le()) };
-    Ok(Vote { leader_id, committed: bytes.get_u8() != 0 })
+    let leader_id = LeaderId {
+        term: bytes.get_u64_le(),
+        node_id: MemberId(bytes.get_u64_le()),
+    };
+    Ok(Vote {
+        leader_id,
+        committed: bytes.get_u8() != 0,
+    })
 }
 
 #[cfg(test)]
@@ -299,7 +338,11 @@ mod tests {
     use crate::consensus::types::{CommandBytes, Entry, Payload};
 
     fn id(index: u64) -> LogId {
-        log_id(wal::EntryId { term: 4, leader: 7, index })
+        log_id(wal::EntryId {
+            term: 4,
+            leader: 7,
+            index,
+        })
     }
 
     fn request() -> AppendEntriesRequest {
@@ -307,8 +350,14 @@ mod tests {
             vote: Vote::new_committed(4, MemberId(7)),
             prev_log_id: Some(id(8)),
             entries: vec![
-                Entry { log_id: id(9), payload: Payload::Blank },
-                Entry { log_id: id(10), payload: Payload::Normal(CommandBytes(Bytes::from_static(b"put"))) },
+                Entry {
+                    log_id: id(9),
+                    payload: Payload::Blank,
+                },
+                Entry {
+                    log_id: id(10),
+                    payload: Payload::Normal(CommandBytes(Bytes::from_static(b"put"))),
+                },
             ],
             leader_commit: None,
         }
@@ -324,7 +373,10 @@ mod tests {
     fn a_truncated_message_is_an_error() {
         let whole = encode_append(request());
         for length in 0..whole.len() {
-            assert!(decode_append(whole.slice(..length)).is_err(), "{length} bytes");
+            assert!(
+                decode_append(whole.slice(..length)).is_err(),
+                "{length} bytes"
+            );
         }
     }
 
@@ -337,7 +389,10 @@ mod tests {
             AppendEntriesResponse::Conflict,
             AppendEntriesResponse::HigherVote(Vote::new(5, MemberId(8))),
         ] {
-            assert_eq!(decode_append_response(encode_append_response(&response)).unwrap(), response);
+            assert_eq!(
+                decode_append_response(encode_append_response(&response)).unwrap(),
+                response
+            );
         }
     }
 
@@ -349,8 +404,15 @@ mod tests {
             let answered = Ok(Response::Auth(answer));
             assert_eq!(decode_reply(encode_reply(&answered)).unwrap(), answered);
         }
-        for error in ERRORS.into_iter().chain(AuthError::all().iter().map(|error| StoreError::Auth(*error))) {
-            assert_eq!(decode_reply(encode_reply(&Err(error.clone()))).unwrap(), Err(error));
+        for error in ERRORS.into_iter().chain(
+            AuthError::all()
+                .iter()
+                .map(|error| StoreError::Auth(*error)),
+        ) {
+            assert_eq!(
+                decode_reply(encode_reply(&Err(error.clone()))).unwrap(),
+                Err(error)
+            );
         }
     }
 }

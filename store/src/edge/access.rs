@@ -1,12 +1,13 @@
-//! Access control: a table of what each RPC requires, and the middleware that enforces it in front of every service.
+//! Access control: a table of what each RPC requires, and the middleware that enforces it in front
+//! of every service.
 //!
-//! The middleware decides what depends only on the RPC's name. Checks that depend on the request happen where it is
-//! read, with the caller from [`Edge::caller`]: in apply for writes, after the read barrier for reads. With
-//! authentication enabled, RPCs missing from the table are refused. With authentication disabled, a request costs one
-//! atomic load here.
+//! The middleware decides what depends only on the RPC's name. Checks that depend on the request
+//! happen where it is read, with the caller from [`Edge::caller`]: in apply for writes, after the
+//! read barrier for reads. With authentication enabled, RPCs missing from the table are refused.
+//! With authentication disabled, a request costs one atomic load here.
 //!
-//! Add a new service to `grpc` in `edge` through `authorized(&edge, …)`, and its RPCs to [`needs`]; a test fails for
-//! each one that is missing.
+//! Add a new service to `grpc` in `edge` through `authorized(&edge, …)`, and its RPCs to [`needs`];
+//! a test fails for each one that is missing.
 
 use std::convert::Infallible;
 use std::future::{Future, Ready, ready};
@@ -46,15 +47,23 @@ pub enum Needs {
 pub fn needs(path: &str) -> Option<Needs> {
     let (service, method) = path.strip_prefix('/')?.split_once('/')?;
     Some(match (service, method) {
-        ("etcdserverpb.KV", "Range" | "RangeStream" | "Put" | "DeleteRange" | "Txn") => Needs::Request,
+        ("etcdserverpb.KV", "Range" | "RangeStream" | "Put" | "DeleteRange" | "Txn") => {
+            Needs::Request
+        }
         ("etcdserverpb.KV", "Compact") => Needs::Root,
         // A watcher is refused individually, on a stream that stays open.
         ("etcdserverpb.Watch", "Watch") => Needs::Request,
         ("etcdserverpb.Lease", "LeaseGrant" | "LeaseRevoke") => Needs::User,
-        ("etcdserverpb.Lease", "LeaseKeepAlive" | "LeaseTimeToLive" | "LeaseLeases") => Needs::Request,
-        // As in etcd, every user may list the members, because clients discover their endpoints this way.
+        ("etcdserverpb.Lease", "LeaseKeepAlive" | "LeaseTimeToLive" | "LeaseLeases") => {
+            Needs::Request
+        }
+        // As in etcd, every user may list the members, because clients discover their endpoints
+        // this way.
         ("etcdserverpb.Cluster", "MemberList") => Needs::User,
-        ("etcdserverpb.Cluster", "MemberAdd" | "MemberRemove" | "MemberUpdate" | "MemberPromote") => Needs::Root,
+        (
+            "etcdserverpb.Cluster",
+            "MemberAdd" | "MemberRemove" | "MemberUpdate" | "MemberPromote",
+        ) => Needs::Root,
         ("etcdserverpb.Maintenance", "Status") => Needs::User,
         // Every user may list alarms; changing them requires root.
         ("etcdserverpb.Maintenance", "Alarm") => Needs::Request,
@@ -62,20 +71,29 @@ pub fn needs(path: &str) -> Option<Needs> {
         ("etcdserverpb.Maintenance", "MoveLeader" | "Downgrade") => Needs::Root,
         ("etcdserverpb.Auth", "Authenticate") => Needs::Nothing,
         ("etcdserverpb.Auth", "AuthStatus" | "UserGet" | "RoleGet") => Needs::Request,
-        // Checked in apply or after the barrier, because this member may not know a new administrator yet.
-        ("etcdserverpb.Auth", "AuthEnable" | "AuthDisable" | "UserAdd" | "UserList" | "UserDelete") => Needs::Request,
-        ("etcdserverpb.Auth", "UserChangePassword" | "UserGrantRole" | "UserRevokeRole") => Needs::Request,
+        // Checked in apply or after the barrier, because this member may not know a new
+        // administrator yet.
+        (
+            "etcdserverpb.Auth",
+            "AuthEnable" | "AuthDisable" | "UserAdd" | "UserList" | "UserDelete",
+        ) => Needs::Request,
+        ("etcdserverpb.Auth", "UserChangePassword" | "UserGrantRole" | "UserRevokeRole") => {
+            Needs::Request
+        }
         ("etcdserverpb.Auth", "RoleAdd" | "RoleList" | "RoleDelete") => Needs::Request,
         ("etcdserverpb.Auth", "RoleGrantPermission" | "RoleRevokePermission") => Needs::Request,
         // Implemented with transactions, ranges, watches and leases of the same caller.
         ("v3lockpb.Lock", "Lock" | "Unlock") => Needs::Request,
-        ("v3electionpb.Election", "Campaign" | "Proclaim" | "Leader" | "Observe" | "Resign") => Needs::Request,
+        ("v3electionpb.Election", "Campaign" | "Proclaim" | "Leader" | "Observe" | "Resign") => {
+            Needs::Request
+        }
         ("grpc.health.v1.Health", "Check" | "List" | "Watch") => Needs::Nothing,
         _ => return None,
     })
 }
 
-/// Marks requests from inside this process. Private, so that requests from the network can never carry it.
+/// Marks requests from inside this process. Private, so that requests from the network can never
+/// carry it.
 #[derive(Clone, Copy, Debug)]
 struct Embedded;
 
@@ -83,15 +101,21 @@ struct Embedded;
 pub fn embedded(
     member: Member,
     config: EdgeConfig,
-) -> impl Service<http::Request<Body>, Response = http::Response<Body>, Error = Infallible, Future: Send> + Clone + Send + Sync
-{
+) -> impl Service<http::Request<Body>, Response = http::Response<Body>, Error = Infallible, Future: Send>
++ Clone
++ Send
++ Sync {
     let edge = Edge::new(member, config);
     let (kv, rest) = (edge.counting().layer(edge.kv()), edge.grpc());
     tower::service_fn(move |mut request: http::Request<Body>| {
         request.extensions_mut().insert(Embedded);
         // As in `Surface`, the frequent calls bypass the router.
         if request.uri().path().starts_with(KV_PATH) {
-            Either::Left(kv.clone().oneshot(request).map_ok(|response| response.map(Body::new)))
+            Either::Left(
+                kv.clone()
+                    .oneshot(request)
+                    .map_ok(|response| response.map(Body::new)),
+            )
         } else {
             Either::Right(rest.clone().oneshot(request))
         }
@@ -108,7 +132,13 @@ pub(crate) struct Sender {
 /// Separates the sender from the message.
 pub(crate) fn split<T>(request: Request<T>) -> (Sender, T) {
     let (metadata, extensions, message) = request.into_parts();
-    (Sender { metadata, extensions }, message)
+    (
+        Sender {
+            metadata,
+            extensions,
+        },
+        message,
+    )
 }
 
 impl Sender {
@@ -122,7 +152,10 @@ impl Sender {
     }
 
     fn token(&self) -> Option<&str> {
-        let value = self.metadata.get("token").or_else(|| self.metadata.get("authorization"))?;
+        let value = self
+            .metadata
+            .get("token")
+            .or_else(|| self.metadata.get("authorization"))?;
         // Metadata that is not text is an empty token.
         let value = value.to_str().unwrap_or_default();
         Some(value.strip_prefix("Bearer ").unwrap_or(value))
@@ -134,7 +167,11 @@ impl Sender {
             return None;
         }
         // Set by the TLS layer, never by the client.
-        self.extensions.get::<OverTls>()?.common_name.as_deref().filter(|name| !name.is_empty())
+        self.extensions
+            .get::<OverTls>()?
+            .common_name
+            .as_deref()
+            .filter(|name| !name.is_empty())
     }
 }
 
@@ -155,12 +192,15 @@ impl Edge {
             return self.member.identify(token).await;
         }
         let revision = reader.auth().revision();
-        let named = sender.common_name().map(|name| Caller::User { name: name.into(), revision });
+        let named = sender.common_name().map(|name| Caller::User {
+            name: name.into(),
+            revision,
+        });
         Ok(named.unwrap_or(Caller::Anonymous))
     }
 
-    /// Reads for `sender` if `check` permits it. Fails if the permissions change during the read. Call it after the
-    /// read barrier, if there is one.
+    /// Reads for `sender` if `check` permits it. Fails if the permissions change during the read.
+    /// Call it after the read barrier, if there is one.
     pub(crate) async fn read_as<T>(
         &self,
         sender: &Sender,
@@ -175,21 +215,41 @@ impl Edge {
         if !reader.auth_enabled() {
             let answer = read.await?;
             // Authentication is published before the data that was written under it.
-            return if reader.auth_enabled() { Err(AuthError::UserEmpty.into()) } else { Ok(answer) };
+            return if reader.auth_enabled() {
+                Err(AuthError::UserEmpty.into())
+            } else {
+                Ok(answer)
+            };
         }
         check(&reader.auth(), &caller)?;
         let answer = read.await?;
-        if reader.auth().is_stale(&caller) { Err(AuthError::OldRevision.into()) } else { Ok(answer) }
+        if reader.auth().is_stale(&caller) {
+            Err(AuthError::OldRevision.into())
+        } else {
+            Ok(answer)
+        }
     }
 
     /// Fails unless the caller has the root role in this member's current state.
     pub(crate) fn require_root(&self, caller: &Caller) -> Result<(), AuthError> {
-        if self.member.reader().auth_enabled() { self.member.reader().auth().require_root(caller) } else { Ok(()) }
+        if self.member.reader().auth_enabled() {
+            self.member.reader().auth().require_root(caller)
+        } else {
+            Ok(())
+        }
     }
 
     /// Listing alarms requires any user, changing them root.
-    pub(crate) async fn may_alarm(&self, sender: &Sender, action: AlarmAction) -> Result<(), StoreError> {
-        let needs = if action == AlarmAction::Get { Needs::User } else { Needs::Root };
+    pub(crate) async fn may_alarm(
+        &self,
+        sender: &Sender,
+        action: AlarmAction,
+    ) -> Result<(), StoreError> {
+        let needs = if action == AlarmAction::Get {
+            Needs::User
+        } else {
+            Needs::Root
+        };
         self.admit(needs, sender).await
     }
 
@@ -205,7 +265,8 @@ impl Edge {
     }
 }
 
-/// A service that receives only requests which the access table permits. Requests that require a leader wait for one.
+/// A service that receives only requests which the access table permits. Requests that require a
+/// leader wait for one.
 #[derive(Clone)]
 pub struct Authorized<S> {
     edge: Edge,
@@ -213,7 +274,10 @@ pub struct Authorized<S> {
 }
 
 pub(super) fn authorized<S>(edge: &Edge, service: S) -> Authorized<S> {
-    Authorized { edge: edge.clone(), service }
+    Authorized {
+        edge: edge.clone(),
+        service,
+    }
 }
 
 impl<S: NamedService> NamedService for Authorized<S> {
@@ -225,7 +289,10 @@ type Guarded<F> = Either<F, Either<Ready<Answer>, Pin<Box<dyn Future<Output = An
 
 impl<S, B> Service<http::Request<B>> for Authorized<S>
 where
-    S: Service<http::Request<B>, Response = http::Response<Body>, Error = Infallible> + Clone + Send + 'static,
+    S: Service<http::Request<B>, Response = http::Response<Body>, Error = Infallible>
+        + Clone
+        + Send
+        + 'static,
     S::Future: Send,
     B: Send + 'static,
 {
@@ -243,7 +310,8 @@ where
             // Call the instance that was polled for readiness, not the clone.
             std::mem::swap(&mut this.service, &mut self.service);
             let later = async move {
-                // etcd's clients give up a watch if there is no leader, which is normal during an election.
+                // etcd's clients give up a watch if there is no leader, which is normal during an
+                // election.
                 match this.edge.member.await_leader().await {
                     Ok(()) => this.call(request).await,
                     Err(error) => Ok(refusal(error)),
@@ -251,12 +319,20 @@ where
             };
             return Either::Right(Either::Right(later.boxed()));
         }
-        if !self.edge.member.reader().auth_enabled() || request.extensions().get::<Embedded>().is_some() {
+        if !self.edge.member.reader().auth_enabled()
+            || request.extensions().get::<Embedded>().is_some()
+        {
             return Either::Left(self.service.call(request));
         }
         let needs = match needs(request.uri().path()) {
-            None => return Either::Right(Either::Left(ready(Ok(refusal(AuthError::PermissionDenied.into()))))),
-            Some(Needs::Nothing | Needs::Request) => return Either::Left(self.service.call(request)),
+            None => {
+                return Either::Right(Either::Left(ready(Ok(refusal(
+                    AuthError::PermissionDenied.into(),
+                )))));
+            }
+            Some(Needs::Nothing | Needs::Request) => {
+                return Either::Left(self.service.call(request));
+            }
             Some(needs) => needs,
         };
         // Call the instance that was polled for readiness, not the clone.

@@ -1,7 +1,7 @@
 //! The Auth service: users, roles, permissions and tokens.
 //!
-//! Changes are authorized in apply, because the caller is part of the log entry. Queries read this member's state after
-//! a read barrier, which is as current as going through the log.
+//! Changes are authorized in apply, because the caller is part of the log entry. Queries read this
+//! member's state after a read barrier, which is as current as going through the log.
 
 use std::sync::Arc;
 
@@ -19,14 +19,29 @@ use crate::error::StoreError;
 
 impl Edge {
     /// Applies a change on behalf of `sender`.
-    async fn change(&self, sender: &Sender, command: AuthCommand) -> Result<Option<pb::ResponseHeader>, Status> {
+    async fn change(
+        &self,
+        sender: &Sender,
+        command: AuthCommand,
+    ) -> Result<Option<pb::ResponseHeader>, Status> {
         let caller = self.caller(sender).await?;
         self.change_as(&caller, command).await
     }
 
-    async fn change_as(&self, caller: &Caller, command: AuthCommand) -> Result<Option<pb::ResponseHeader>, Status> {
-        let answer = response!(self.member.propose_as(caller, Command::Auth(command)).await, Auth);
-        assert_eq!(answer, AuthAnswer::Done, "only Authenticate returns a token");
+    async fn change_as(
+        &self,
+        caller: &Caller,
+        command: AuthCommand,
+    ) -> Result<Option<pb::ResponseHeader>, Status> {
+        let answer = response!(
+            self.member.propose_as(caller, Command::Auth(command)).await,
+            Auth
+        );
+        assert_eq!(
+            answer,
+            AuthAnswer::Done,
+            "only Authenticate returns a token"
+        );
         Ok(Some(self.header_now()))
     }
 
@@ -45,7 +60,8 @@ impl Edge {
         Ok(state)
     }
 
-    /// Returns the caller if it may manage users. Checked before a password is hashed, which is expensive.
+    /// Returns the caller if it may manage users. Checked before a password is hashed, which is
+    /// expensive.
     async fn administrator(&self, sender: &Sender) -> Result<Caller, StoreError> {
         let caller = self.caller(sender).await?;
         if self.require_root(&caller).is_err() {
@@ -78,7 +94,8 @@ impl Auth for Edge {
         Ok(Response::new(pb::AuthDisableResponse { header }))
     }
 
-    /// Open to everybody, so that clients can find out whether they need a token. An invalid token is still an error.
+    /// Open to everybody, so that clients can find out whether they need a token. An invalid token
+    /// is still an error.
     async fn auth_status(
         &self,
         request: Request<pb::AuthStatusRequest>,
@@ -87,7 +104,11 @@ impl Auth for Edge {
         let state = self.ask(&sender, |_, _| Ok(())).await?;
         let header = Some(self.header_now());
         let (enabled, auth_revision) = (state.is_enabled(), state.revision());
-        Ok(Response::new(pb::AuthStatusResponse { header, enabled, auth_revision }))
+        Ok(Response::new(pb::AuthStatusResponse {
+            header,
+            enabled,
+            auth_revision,
+        }))
     }
 
     async fn authenticate(
@@ -96,7 +117,10 @@ impl Auth for Edge {
     ) -> Result<Response<pb::AuthenticateResponse>, Status> {
         let pb::AuthenticateRequest { name, password } = request.into_inner();
         let token = self.member.authenticate(&name, &password).await?;
-        Ok(Response::new(pb::AuthenticateResponse { header: Some(self.header_now()), token }))
+        Ok(Response::new(pb::AuthenticateResponse {
+            header: Some(self.header_now()),
+            token,
+        }))
     }
 
     async fn user_add(
@@ -110,7 +134,9 @@ impl Auth for Edge {
             Some(options) if options.no_password => String::new(),
             _ => self.member.hash_password(password).await?,
         };
-        let header = self.change_as(&caller, AuthCommand::UserAdd(request)).await?;
+        let header = self
+            .change_as(&caller, AuthCommand::UserAdd(request))
+            .await?;
         Ok(Response::new(pb::AuthUserAddResponse { header }))
     }
 
@@ -119,9 +145,16 @@ impl Auth for Edge {
         request: Request<pb::AuthUserGetRequest>,
     ) -> Result<Response<pb::AuthUserGetResponse>, Status> {
         let (sender, request) = split(request);
-        let state = self.ask(&sender, |state, caller| state.may_see_user(caller, &request.name)).await?;
+        let state = self
+            .ask(&sender, |state, caller| {
+                state.may_see_user(caller, &request.name)
+            })
+            .await?;
         let roles = state.roles_of(&request.name)?;
-        Ok(Response::new(pb::AuthUserGetResponse { header: Some(self.header_now()), roles }))
+        Ok(Response::new(pb::AuthUserGetResponse {
+            header: Some(self.header_now()),
+            roles,
+        }))
     }
 
     async fn user_list(
@@ -129,8 +162,14 @@ impl Auth for Edge {
         request: Request<pb::AuthUserListRequest>,
     ) -> Result<Response<pb::AuthUserListResponse>, Status> {
         let (sender, _) = split(request);
-        let users = self.ask(&sender, AuthState::require_root).await?.user_names();
-        Ok(Response::new(pb::AuthUserListResponse { header: Some(self.header_now()), users }))
+        let users = self
+            .ask(&sender, AuthState::require_root)
+            .await?
+            .user_names();
+        Ok(Response::new(pb::AuthUserListResponse {
+            header: Some(self.header_now()),
+            users,
+        }))
     }
 
     async fn user_delete(
@@ -138,7 +177,9 @@ impl Auth for Edge {
         request: Request<pb::AuthUserDeleteRequest>,
     ) -> Result<Response<pb::AuthUserDeleteResponse>, Status> {
         let (sender, request) = split(request);
-        let header = self.change(&sender, AuthCommand::UserDelete(request)).await?;
+        let header = self
+            .change(&sender, AuthCommand::UserDelete(request))
+            .await?;
         Ok(Response::new(pb::AuthUserDeleteResponse { header }))
     }
 
@@ -154,7 +195,9 @@ impl Auth for Edge {
             // The client may send a hash instead.
             true => given_hash(&request.hashed_password)?,
         };
-        let header = self.change_as(&caller, AuthCommand::UserChangePassword(request)).await?;
+        let header = self
+            .change_as(&caller, AuthCommand::UserChangePassword(request))
+            .await?;
         Ok(Response::new(pb::AuthUserChangePasswordResponse { header }))
     }
 
@@ -163,7 +206,9 @@ impl Auth for Edge {
         request: Request<pb::AuthUserGrantRoleRequest>,
     ) -> Result<Response<pb::AuthUserGrantRoleResponse>, Status> {
         let (sender, request) = split(request);
-        let header = self.change(&sender, AuthCommand::UserGrantRole(request)).await?;
+        let header = self
+            .change(&sender, AuthCommand::UserGrantRole(request))
+            .await?;
         Ok(Response::new(pb::AuthUserGrantRoleResponse { header }))
     }
 
@@ -172,7 +217,9 @@ impl Auth for Edge {
         request: Request<pb::AuthUserRevokeRoleRequest>,
     ) -> Result<Response<pb::AuthUserRevokeRoleResponse>, Status> {
         let (sender, request) = split(request);
-        let header = self.change(&sender, AuthCommand::UserRevokeRole(request)).await?;
+        let header = self
+            .change(&sender, AuthCommand::UserRevokeRole(request))
+            .await?;
         Ok(Response::new(pb::AuthUserRevokeRoleResponse { header }))
     }
 
@@ -190,9 +237,16 @@ impl Auth for Edge {
         request: Request<pb::AuthRoleGetRequest>,
     ) -> Result<Response<pb::AuthRoleGetResponse>, Status> {
         let (sender, request) = split(request);
-        let state = self.ask(&sender, |state, caller| state.may_see_role(caller, &request.role)).await?;
+        let state = self
+            .ask(&sender, |state, caller| {
+                state.may_see_role(caller, &request.role)
+            })
+            .await?;
         let perm = state.permissions_of(&request.role)?;
-        Ok(Response::new(pb::AuthRoleGetResponse { header: Some(self.header_now()), perm }))
+        Ok(Response::new(pb::AuthRoleGetResponse {
+            header: Some(self.header_now()),
+            perm,
+        }))
     }
 
     async fn role_list(
@@ -200,8 +254,14 @@ impl Auth for Edge {
         request: Request<pb::AuthRoleListRequest>,
     ) -> Result<Response<pb::AuthRoleListResponse>, Status> {
         let (sender, _) = split(request);
-        let roles = self.ask(&sender, AuthState::require_root).await?.role_names();
-        Ok(Response::new(pb::AuthRoleListResponse { header: Some(self.header_now()), roles }))
+        let roles = self
+            .ask(&sender, AuthState::require_root)
+            .await?
+            .role_names();
+        Ok(Response::new(pb::AuthRoleListResponse {
+            header: Some(self.header_now()),
+            roles,
+        }))
     }
 
     async fn role_delete(
@@ -209,7 +269,9 @@ impl Auth for Edge {
         request: Request<pb::AuthRoleDeleteRequest>,
     ) -> Result<Response<pb::AuthRoleDeleteResponse>, Status> {
         let (sender, request) = split(request);
-        let header = self.change(&sender, AuthCommand::RoleDelete(request)).await?;
+        let header = self
+            .change(&sender, AuthCommand::RoleDelete(request))
+            .await?;
         Ok(Response::new(pb::AuthRoleDeleteResponse { header }))
     }
 
@@ -218,8 +280,12 @@ impl Auth for Edge {
         request: Request<pb::AuthRoleGrantPermissionRequest>,
     ) -> Result<Response<pb::AuthRoleGrantPermissionResponse>, Status> {
         let (sender, request) = split(request);
-        let header = self.change(&sender, AuthCommand::RoleGrantPermission(request)).await?;
-        Ok(Response::new(pb::AuthRoleGrantPermissionResponse { header }))
+        let header = self
+            .change(&sender, AuthCommand::RoleGrantPermission(request))
+            .await?;
+        Ok(Response::new(pb::AuthRoleGrantPermissionResponse {
+            header,
+        }))
     }
 
     async fn role_revoke_permission(
@@ -227,13 +293,19 @@ impl Auth for Edge {
         request: Request<pb::AuthRoleRevokePermissionRequest>,
     ) -> Result<Response<pb::AuthRoleRevokePermissionResponse>, Status> {
         let (sender, request) = split(request);
-        let header = self.change(&sender, AuthCommand::RoleRevokePermission(request)).await?;
-        Ok(Response::new(pb::AuthRoleRevokePermissionResponse { header }))
+        let header = self
+            .change(&sender, AuthCommand::RoleRevokePermission(request))
+            .await?;
+        Ok(Response::new(pb::AuthRoleRevokePermissionResponse {
+            header,
+        }))
     }
 }
 
 /// Decodes a base64 bcrypt hash from the client, with etcd's error if it is invalid.
 fn given_hash(encoded: &str) -> Result<String, AuthError> {
-    let bytes = STANDARD.decode(encoded).map_err(|_| AuthError::NoPasswordUser)?;
+    let bytes = STANDARD
+        .decode(encoded)
+        .map_err(|_| AuthError::NoPasswordUser)?;
     String::from_utf8(bytes).map_err(|_| AuthError::NoPasswordUser)
 }

@@ -1,9 +1,11 @@
-//! Accepts gRPC requests whose `:authority` is no host and port, which etcd ignores and `h2` would reset.
+//! Accepts gRPC requests whose `:authority` is no host and port, which etcd ignores and `h2` would
+//! reset.
 //!
-//! etcdctl 3.4 sends a URL there, the Go client 3.5.0 `#initially=[ENDPOINTS]`, and clients on a Unix socket its path.
-//! Such a value is overwritten before `h2` reads it. A client whose first request needs that is inspected for as long
-//! as it is connected, because it repeats the value whenever its HPACK table has evicted it. Other connections are
-//! passed through after their first request.
+//! etcdctl 3.4 sends a URL there, the Go client 3.5.0 `#initially=[ENDPOINTS]`, and clients on a
+//! Unix socket its path. Such a value is overwritten before `h2` reads it. A client whose first
+//! request needs that is inspected for as long as it is connected, because it repeats the value
+//! whenever its HPACK table has evicted it. Other connections are passed through after their first
+//! request.
 
 mod hpack;
 
@@ -32,7 +34,10 @@ pub struct UrlAuthority<I> {
 
 impl<I> UrlAuthority<I> {
     pub fn new(io: I) -> Self {
-        Self { io, frames: Frames::default() }
+        Self {
+            io,
+            frames: Frames::default(),
+        }
     }
 }
 
@@ -74,26 +79,41 @@ impl Frames {
         self.inspected = self.held.len();
     }
 
-    /// Inspects the preface or the next frame, and returns its length. `None` if too little of it has arrived.
+    /// Inspects the preface or the next frame, and returns its length. `None` if too little of it
+    /// has arrived.
     fn inspect(&mut self) -> Option<usize> {
         let rest = &mut self.held[self.inspected..];
         if self.stage == Stage::Preface {
-            let is_http2 = rest.iter().zip(PREFACE).all(|(read, expected)| read == expected);
+            let is_http2 = rest
+                .iter()
+                .zip(PREFACE)
+                .all(|(read, expected)| read == expected);
             if is_http2 && rest.len() < PREFACE.len() {
                 return None;
             }
-            self.stage = if is_http2 { Stage::FirstRequest } else { Stage::Done };
+            self.stage = if is_http2 {
+                Stage::FirstRequest
+            } else {
+                Stage::Done
+            };
             return Some(PREFACE.len());
         }
 
-        let (&mut [high, middle, low, kind, flags, ..], rest) = rest.split_first_chunk_mut::<FRAME_HEAD_BYTES>()?;
+        let (&mut [high, middle, low, kind, flags, ..], rest) =
+            rest.split_first_chunk_mut::<FRAME_HEAD_BYTES>()?;
         let length = u32::from_be_bytes([0, high, middle, low]) as usize;
         if kind == HEADERS && length <= FRAME_BYTES_MAX {
             let prefixes = PREFIXES.iter().filter(|(flag, _)| flags & flag != 0);
-            let fields = rest.get_mut(..length)?.get_mut(prefixes.map(|(_, bytes)| bytes).sum::<usize>()..);
+            let fields = rest
+                .get_mut(..length)?
+                .get_mut(prefixes.map(|(_, bytes)| bytes).sum::<usize>()..);
             let is_repaired = fields.is_some_and(hpack::repair_authority);
             if self.stage == Stage::FirstRequest {
-                self.stage = if is_repaired { Stage::EveryRequest } else { Stage::Done };
+                self.stage = if is_repaired {
+                    Stage::EveryRequest
+                } else {
+                    Stage::Done
+                };
             }
         }
 
@@ -112,7 +132,11 @@ impl Frames {
 }
 
 impl<I: AsyncRead + Unpin> AsyncRead for UrlAuthority<I> {
-    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
         let Self { io, frames } = self.get_mut();
         let start = buf.filled().len();
 
@@ -131,7 +155,11 @@ impl<I: AsyncRead + Unpin> AsyncRead for UrlAuthority<I> {
 }
 
 impl<I: AsyncWrite + Unpin> AsyncWrite for UrlAuthority<I> {
-    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &[u8],
+    ) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.get_mut().io).poll_write(cx, buf)
     }
 
@@ -172,7 +200,11 @@ mod tests {
     const DATA: &[u8] = b"\0\0\x0c\0\0\0\0\0\x01\0\0\x03\x01\x04\0\0\0\x01\x41\x01/";
 
     fn request(authority: &[u8; 3]) -> Vec<u8> {
-        [b"\0\0\x07\x01\x04\0\0\0\x01\x83\x86\x41\x03", &authority[..]].concat()
+        [
+            b"\0\0\x07\x01\x04\0\0\0\x01\x83\x86\x41\x03",
+            &authority[..],
+        ]
+        .concat()
     }
 
     /// What the server reads, wherever the bytes are cut in two.
@@ -180,7 +212,10 @@ mod tests {
         let mut results = Vec::new();
         for cut in 0..sent.len() {
             let mut read = Vec::new();
-            UrlAuthority::new(sent[..cut].chain(&sent[cut..])).read_to_end(&mut read).await.unwrap();
+            UrlAuthority::new(sent[..cut].chain(&sent[cut..]))
+                .read_to_end(&mut read)
+                .await
+                .unwrap();
             results.push(read);
         }
         results.dedup();
@@ -190,7 +225,16 @@ mod tests {
 
     #[tokio::test]
     async fn every_request_of_such_a_client_is_repaired() {
-        let session = |authority| [PREFACE, SETTINGS, &request(authority), DATA, &request(authority)].concat();
+        let session = |authority| {
+            [
+                PREFACE,
+                SETTINGS,
+                &request(authority),
+                DATA,
+                &request(authority),
+            ]
+            .concat()
+        };
         assert_eq!(read(&session(b"a/b")).await, session(b"xxx"));
     }
 

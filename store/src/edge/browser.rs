@@ -1,12 +1,13 @@
 //! Refuses requests from web pages unless `--cors` allows their origin.
 //!
-//! Browsers send a page's POST to any reachable server, including one on loopback, and without a preflight if the body
-//! claims to be text. The page cannot read the response, but the write has happened (cross-site request forgery). Such
-//! requests are recognised by `Origin`, which browsers add to every POST and WebSocket handshake and which pages cannot
-//! remove. etcd accepts them all unless `--cors` is given.
+//! Browsers send a page's POST to any reachable server, including one on loopback, and without a
+//! preflight if the body claims to be text. The page cannot read the response, but the write has
+//! happened (cross-site request forgery). Such requests are recognised by `Origin`, which browsers
+//! add to every POST and WebSocket handshake and which pages cannot remove. etcd accepts them all
+//! unless `--cors` is given.
 //!
-//! Pages served by this server are allowed, unless their host name could have been pointed at this address by DNS
-//! rebinding.
+//! Pages served by this server are allowed, unless their host name could have been pointed at this
+//! address by DNS rebinding.
 
 use std::net::IpAddr;
 
@@ -32,14 +33,19 @@ pub(super) fn is_from_web_page(headers: &HeaderMap) -> bool {
 }
 
 async fn check_origin(State(edge): State<Edge>, request: Request, next: Next) -> Response {
-    let Some(origin) = request.headers().get(ORIGIN) else { return next.run(request).await };
+    let Some(origin) = request.headers().get(ORIGIN) else {
+        return next.run(request).await;
+    };
     let is_secure = request.extensions().get::<OverTls>().is_some();
     let origin = String::from_utf8_lossy(origin.as_bytes()).into_owned();
     if is_allowed(&edge.config.http, &origin, authority(&request), is_secure) {
         return next.run(request).await;
     }
     tracing::warn!(origin, "refused a request from a web page");
-    plain(StatusCode::FORBIDDEN, format!("web pages from {origin} may not call this server; --cors can allow them\n"))
+    plain(
+        StatusCode::FORBIDDEN,
+        format!("web pages from {origin} may not call this server; --cors can allow them\n"),
+    )
 }
 
 fn is_allowed(config: &HttpConfig, origin: &str, authority: &str, is_secure: bool) -> bool {
@@ -49,8 +55,12 @@ fn is_allowed(config: &HttpConfig, origin: &str, authority: &str, is_secure: boo
     let own = format!("{}://{authority}", if is_secure { "https" } else { "http" });
     let host = host_name(authority);
     // An attacker's host name has no valid certificate.
-    let is_ours =
-        || is_secure || host == "localhost" || host.parse::<IpAddr>().is_ok() || config.host_whitelist.contains(&host);
+    let is_ours = || {
+        is_secure
+            || host == "localhost"
+            || host.parse::<IpAddr>().is_ok()
+            || config.host_whitelist.contains(&host)
+    };
     !authority.is_empty() && origin.eq_ignore_ascii_case(&own) && is_ours()
 }
 
@@ -66,7 +76,8 @@ mod tests {
             ..HttpConfig::default()
         };
         let none = config(&[]);
-        let check = |config: &HttpConfig, origin: &str, host: &str| is_allowed(config, origin, host, false);
+        let check =
+            |config: &HttpConfig, origin: &str, host: &str| is_allowed(config, origin, host, false);
         for (origin, host) in [
             ("http://bad.example", "127.0.0.1:2379"),
             ("null", "127.0.0.1:2379"),
@@ -78,11 +89,19 @@ mod tests {
         ] {
             assert!(!check(&none, origin, host), "{origin} {host}");
         }
-        for host in ["127.0.0.1:2379", "[::1]:2379", "localhost:2379", "etcd.example:2379", "10.0.0.1"] {
+        for host in [
+            "127.0.0.1:2379",
+            "[::1]:2379",
+            "localhost:2379",
+            "etcd.example:2379",
+            "10.0.0.1",
+        ] {
             assert!(check(&none, &format!("http://{host}"), host), "{host}");
         }
         assert!(is_allowed(&none, "https://a.example", "a.example", true));
-        assert!(check(&config(&["*"]), "null", "h") && check(&config(&["http://a"]), "http://a", "h"));
+        assert!(
+            check(&config(&["*"]), "null", "h") && check(&config(&["http://a"]), "http://a", "h")
+        );
         assert!(!check(&config(&["http://a"]), "http://b", "h"));
     }
 }

@@ -1,4 +1,5 @@
-//! The Cluster service. Its headers have revision 0, because membership is not part of the key space.
+//! The Cluster service. Its headers have revision 0, because membership is not part of the key
+//! space.
 
 use kontiki_api::etcdserverpb as pb;
 use kontiki_api::etcdserverpb::cluster_server::Cluster;
@@ -18,7 +19,10 @@ impl Cluster for Edge {
             self.member.read_barrier().await?;
         }
         let header = Some(self.header(0));
-        Ok(Response::new(pb::MemberListResponse { header, members: self.member.members() }))
+        Ok(Response::new(pb::MemberListResponse {
+            header,
+            members: self.member.members(),
+        }))
     }
 
     async fn member_add(
@@ -27,9 +31,16 @@ impl Cluster for Edge {
     ) -> Result<Response<pb::MemberAddResponse>, Status> {
         self.refuse_limited()?;
         let request = request.into_inner();
-        let member = self.member.add_member(&request.peer_ur_ls, request.is_learner).await?;
+        let member = self
+            .member
+            .add_member(&request.peer_ur_ls, request.is_learner)
+            .await?;
         let (header, members) = (Some(self.header(0)), self.member.members());
-        Ok(Response::new(pb::MemberAddResponse { header, member: Some(member), members }))
+        Ok(Response::new(pb::MemberAddResponse {
+            header,
+            member: Some(member),
+            members,
+        }))
     }
 
     async fn member_remove(
@@ -37,8 +48,13 @@ impl Cluster for Edge {
         request: Request<pb::MemberRemoveRequest>,
     ) -> Result<Response<pb::MemberRemoveResponse>, Status> {
         self.refuse_limited()?;
-        self.member.remove_member(MemberId(request.into_inner().id)).await?;
-        Ok(Response::new(pb::MemberRemoveResponse { header: Some(self.header(0)), members: self.member.members() }))
+        self.member
+            .remove_member(MemberId(request.into_inner().id))
+            .await?;
+        Ok(Response::new(pb::MemberRemoveResponse {
+            header: Some(self.header(0)),
+            members: self.member.members(),
+        }))
     }
 
     async fn member_update(
@@ -47,8 +63,13 @@ impl Cluster for Edge {
     ) -> Result<Response<pb::MemberUpdateResponse>, Status> {
         self.refuse_limited()?;
         let request = request.into_inner();
-        self.member.update_member(MemberId(request.id), &request.peer_ur_ls).await?;
-        Ok(Response::new(pb::MemberUpdateResponse { header: Some(self.header(0)), members: self.member.members() }))
+        self.member
+            .update_member(MemberId(request.id), &request.peer_ur_ls)
+            .await?;
+        Ok(Response::new(pb::MemberUpdateResponse {
+            header: Some(self.header(0)),
+            members: self.member.members(),
+        }))
     }
 
     async fn member_promote(
@@ -56,7 +77,12 @@ impl Cluster for Edge {
         request: Request<pb::MemberPromoteRequest>,
     ) -> Result<Response<pb::MemberPromoteResponse>, Status> {
         self.refuse_limited()?;
-        self.member.promote_member(MemberId(request.into_inner().id)).await?;
-        Ok(Response::new(pb::MemberPromoteResponse { header: Some(self.header(0)), members: self.member.members() }))
+        self.member
+            .promote_member(MemberId(request.into_inner().id))
+            .await?;
+        Ok(Response::new(pb::MemberPromoteResponse {
+            header: Some(self.header(0)),
+            members: self.member.members(),
+        }))
     }
 }

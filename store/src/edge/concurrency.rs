@@ -1,7 +1,8 @@
-//! Shared by locks and elections: keys under a prefix, each tied to a lease, and the wait for earlier ones.
+//! Shared by locks and elections: keys under a prefix, each tied to a lease, and the wait for
+//! earlier ones.
 //!
-//! The algorithm is that of etcd's client library, so locks taken here and by clients exclude each other. Every step is
-//! an ordinary request from the same caller, subject to the same checks.
+//! The algorithm is that of etcd's client library, so locks taken here and by clients exclude each
+//! other. Every step is an ordinary request from the same caller, subject to the same checks.
 
 use bytes::Bytes;
 use kontiki_api::etcdserverpb as pb;
@@ -29,20 +30,41 @@ pub(super) struct Session {
 
 impl Session {
     pub(super) fn new(edge: &Edge, sender: Sender) -> Self {
-        Self { edge: edge.clone(), sender }
+        Self {
+            edge: edge.clone(),
+            sender,
+        }
     }
 
-    pub(super) async fn range(&self, request: pb::RangeRequest) -> Result<pb::RangeResponse, Status> {
-        Ok(self.edge.range(self.sender.request(request)).await?.into_inner())
+    pub(super) async fn range(
+        &self,
+        request: pb::RangeRequest,
+    ) -> Result<pb::RangeResponse, Status> {
+        Ok(self
+            .edge
+            .range(self.sender.request(request))
+            .await?
+            .into_inner())
     }
 
     pub(super) async fn txn(&self, request: pb::TxnRequest) -> Result<pb::TxnResponse, Status> {
-        Ok(self.edge.txn(self.sender.request(request)).await?.into_inner())
+        Ok(self
+            .edge
+            .txn(self.sender.request(request))
+            .await?
+            .into_inner())
     }
 
     pub(super) async fn delete(&self, key: Bytes) -> Result<pb::DeleteRangeResponse, Status> {
-        let request = pb::DeleteRangeRequest { key, ..Default::default() };
-        Ok(self.edge.delete_range(self.sender.request(request)).await?.into_inner())
+        let request = pb::DeleteRangeRequest {
+            key,
+            ..Default::default()
+        };
+        Ok(self
+            .edge
+            .delete_range(self.sender.request(request))
+            .await?
+            .into_inner())
     }
 
     /// Returns `lease`, or grants a new one, which nobody renews.
@@ -50,12 +72,24 @@ impl Session {
         if lease != 0 {
             return Ok(lease);
         }
-        let grant = pb::LeaseGrantRequest { ttl: SESSION_TTL_S, id: 0 };
-        Ok(self.edge.lease_grant(self.sender.request(grant)).await?.into_inner().id)
+        let grant = pb::LeaseGrantRequest {
+            ttl: SESSION_TTL_S,
+            id: 0,
+        };
+        Ok(self
+            .edge
+            .lease_grant(self.sender.request(grant))
+            .await?
+            .into_inner()
+            .id)
     }
 
     /// Waits until no key under `prefix` remains that was created at or before revision `newest`.
-    pub(super) async fn await_predecessors(&self, prefix: &Bytes, newest: i64) -> Result<(), Status> {
+    pub(super) async fn await_predecessors(
+        &self,
+        prefix: &Bytes,
+        newest: i64,
+    ) -> Result<(), Status> {
         loop {
             let last = pb::RangeRequest {
                 max_create_revision: newest,
@@ -63,7 +97,9 @@ impl Session {
                 ..by_creation(prefix)
             };
             let found = self.range(last).await?;
-            let Some(before) = found.kvs.into_iter().next() else { return Ok(()) };
+            let Some(before) = found.kvs.into_iter().next() else {
+                return Ok(());
+            };
             let revision = found.header.map_or(0, |header| header.revision);
             let mut events = self.watch(before.key, Bytes::new(), revision + 1)?;
             while events.next().await?.r#type() != EventType::Delete {}
@@ -74,10 +110,29 @@ impl Session {
         self.edge.header(revision)
     }
 
-    pub(super) fn watch(&self, key: Bytes, range_end: Bytes, start_revision: i64) -> Result<Events, Status> {
-        let mut stream = self.edge.member.reader().watch().stream_with(WatchStreamOptions::default());
-        stream.create(pb::WatchCreateRequest { key, range_end, start_revision, ..Default::default() });
-        Ok(Events { stream, waiting: Vec::new().into_iter(), member: self.edge.member.clone() })
+    pub(super) fn watch(
+        &self,
+        key: Bytes,
+        range_end: Bytes,
+        start_revision: i64,
+    ) -> Result<Events, Status> {
+        let mut stream = self
+            .edge
+            .member
+            .reader()
+            .watch()
+            .stream_with(WatchStreamOptions::default());
+        stream.create(pb::WatchCreateRequest {
+            key,
+            range_end,
+            start_revision,
+            ..Default::default()
+        });
+        Ok(Events {
+            stream,
+            waiting: Vec::new().into_iter(),
+            member: self.edge.member.clone(),
+        })
     }
 }
 
@@ -121,7 +176,8 @@ pub(super) fn by_creation(prefix: &Bytes) -> pb::RangeRequest {
     }
 }
 
-/// Runs `success` if `key` was created at `revision` (0 means that it does not exist), else `failure`.
+/// Runs `success` if `key` was created at `revision` (0 means that it does not exist), else
+/// `failure`.
 pub(super) fn if_created_at(
     key: &Bytes,
     revision: i64,
@@ -135,16 +191,33 @@ pub(super) fn if_created_at(
         range_end: Bytes::new(),
         target_union: Some(TargetUnion::CreateRevision(revision)),
     };
-    let ops = |requests: Vec<Request>| requests.into_iter().map(|r| pb::RequestOp { request: Some(r) }).collect();
-    pb::TxnRequest { compare: vec![compare], success: ops(success), failure: ops(failure) }
+    let ops = |requests: Vec<Request>| {
+        requests
+            .into_iter()
+            .map(|r| pb::RequestOp { request: Some(r) })
+            .collect()
+    };
+    pb::TxnRequest {
+        compare: vec![compare],
+        success: ops(success),
+        failure: ops(failure),
+    }
 }
 
 pub(super) fn get(key: &Bytes) -> Request {
-    Request::RequestRange(pb::RangeRequest { key: key.clone(), ..Default::default() })
+    Request::RequestRange(pb::RangeRequest {
+        key: key.clone(),
+        ..Default::default()
+    })
 }
 
 pub(super) fn put(key: &Bytes, value: Bytes, lease: i64) -> Request {
-    Request::RequestPut(pb::PutRequest { key: key.clone(), value, lease, ..Default::default() })
+    Request::RequestPut(pb::PutRequest {
+        key: key.clone(),
+        value,
+        lease,
+        ..Default::default()
+    })
 }
 
 /// The key-values returned by the `n`th operation, a range.
@@ -157,7 +230,9 @@ pub(super) fn ranged(answer: &pb::TxnResponse, n: usize) -> &[KeyValue] {
 
 /// A waiter's key: the prefix and its lease in hexadecimal.
 pub(super) fn key_of(prefix: &Bytes, lease: i64) -> Bytes {
-    [&prefix[..], format!("{lease:x}").as_bytes()].concat().into()
+    [&prefix[..], format!("{lease:x}").as_bytes()]
+        .concat()
+        .into()
 }
 
 pub(super) fn prefix_of(name: &Bytes) -> Bytes {
@@ -179,7 +254,10 @@ pub(super) struct Withdraw {
 
 impl Withdraw {
     pub(super) fn new(session: &Session, key: &Bytes) -> Self {
-        Self { session: session.clone(), key: Some(key.clone()) }
+        Self {
+            session: session.clone(),
+            key: Some(key.clone()),
+        }
     }
 
     /// Keeps the key, because the wait has succeeded.
@@ -189,7 +267,10 @@ impl Withdraw {
 }
 
 impl Drop for Withdraw {
-    #[allow(clippy::disallowed_methods, reason = "the cancelled call cannot await the deletion")]
+    #[allow(
+        clippy::disallowed_methods,
+        reason = "the cancelled call cannot await the deletion"
+    )]
     fn drop(&mut self) {
         let Some(key) = self.key.take() else { return };
         let session = self.session.clone();

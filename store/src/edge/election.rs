@@ -1,4 +1,5 @@
-//! The Election service: the election of etcd's client library, run on the server for callers without that library.
+//! The Election service: the election of etcd's client library, run on the server for callers
+//! without that library.
 
 use std::pin::Pin;
 
@@ -10,15 +11,17 @@ use kontiki_api::mvccpb::KeyValue;
 use kontiki_api::mvccpb::event::EventType;
 use kontiki_api::v3electionpb::election_server::Election;
 use kontiki_api::v3electionpb::{
-    CampaignRequest, CampaignResponse, LeaderKey, LeaderRequest, LeaderResponse, ProclaimRequest, ProclaimResponse,
-    ResignRequest, ResignResponse,
+    CampaignRequest, CampaignResponse, LeaderKey, LeaderRequest, LeaderResponse, ProclaimRequest,
+    ProclaimResponse, ResignRequest, ResignResponse,
 };
 use pb::request_op::Request as Operation;
 use tonic::{Request, Response, Status};
 
 use super::Edge;
 use super::access::split;
-use super::concurrency::{Events, Session, Withdraw, by_creation, get, if_created_at, key_of, prefix_of, put, ranged};
+use super::concurrency::{
+    Events, Session, Withdraw, by_creation, get, if_created_at, key_of, prefix_of, put, ranged,
+};
 
 type Leaders = Pin<Box<dyn Stream<Item = Result<LeaderResponse, Status>> + Send>>;
 
@@ -33,41 +36,73 @@ fn provided(leader: Option<LeaderKey>) -> Result<LeaderKey, Status> {
 #[tonic::async_trait]
 impl Election for Edge {
     /// Responds once the caller is elected.
-    async fn campaign(&self, request: Request<CampaignRequest>) -> Result<Response<CampaignResponse>, Status> {
+    async fn campaign(
+        &self,
+        request: Request<CampaignRequest>,
+    ) -> Result<Response<CampaignResponse>, Status> {
         let (sender, request) = split(request);
         let session = Session::new(self, sender);
         let lease = session.lease(request.lease).await?;
         let prefix = prefix_of(&request.name);
         let key = key_of(&prefix, lease);
-        let stand = if_created_at(&key, 0, vec![put(&key, request.value.clone(), lease)], vec![get(&key)]);
+        let stand = if_created_at(
+            &key,
+            0,
+            vec![put(&key, request.value.clone(), lease)],
+            vec![get(&key)],
+        );
         let standing = session.txn(stand).await?;
         let mut rev = standing.header.as_ref().map_or(0, |header| header.revision);
         let withdraw = Withdraw::new(&session, &key);
         if let (false, Some(mine)) = (standing.succeeded, ranged(&standing, 0).first()) {
             rev = mine.create_revision;
             if mine.value != request.value {
-                let leader = LeaderKey { name: request.name.clone(), key: key.clone(), rev, lease };
+                let leader = LeaderKey {
+                    name: request.name.clone(),
+                    key: key.clone(),
+                    rev,
+                    lease,
+                };
                 proclaim(&session, leader, request.value).await?;
             }
         }
         session.await_predecessors(&prefix, rev - 1).await?;
         withdraw.keep();
-        let leader = Some(LeaderKey { name: request.name, key, rev, lease });
-        Ok(Response::new(CampaignResponse { header: standing.header, leader }))
+        let leader = Some(LeaderKey {
+            name: request.name,
+            key,
+            rev,
+            lease,
+        });
+        Ok(Response::new(CampaignResponse {
+            header: standing.header,
+            leader,
+        }))
     }
 
-    async fn proclaim(&self, request: Request<ProclaimRequest>) -> Result<Response<ProclaimResponse>, Status> {
+    async fn proclaim(
+        &self,
+        request: Request<ProclaimRequest>,
+    ) -> Result<Response<ProclaimResponse>, Status> {
         let (sender, request) = split(request);
         let leader = provided(request.leader)?;
         let header = proclaim(&Session::new(self, sender), leader, request.value).await?;
         Ok(Response::new(ProclaimResponse { header }))
     }
 
-    async fn leader(&self, request: Request<LeaderRequest>) -> Result<Response<LeaderResponse>, Status> {
+    async fn leader(
+        &self,
+        request: Request<LeaderRequest>,
+    ) -> Result<Response<LeaderResponse>, Status> {
         let (sender, request) = split(request);
-        let found = Session::new(self, sender).range(by_creation(&prefix_of(&request.name))).await?;
+        let found = Session::new(self, sender)
+            .range(by_creation(&prefix_of(&request.name)))
+            .await?;
         match found.kvs.into_iter().next() {
-            Some(kv) => Ok(Response::new(LeaderResponse { header: found.header, kv: Some(kv) })),
+            Some(kv) => Ok(Response::new(LeaderResponse {
+                header: found.header,
+                kv: Some(kv),
+            })),
             None => Err(Status::unknown("election: no leader")),
         }
     }
@@ -78,7 +113,11 @@ impl Election for Edge {
     async fn observe(&self, request: Request<LeaderRequest>) -> Result<Response<Leaders>, Status> {
         let (sender, request) = split(request);
         let prefix = prefix_of(&request.name);
-        let observer = Observer { session: Session::new(self, sender), prefix, following: None };
+        let observer = Observer {
+            session: Session::new(self, sender),
+            prefix,
+            following: None,
+        };
         let leaders = unfold(Some(observer), |observer| async move {
             let mut observer = observer?;
             match observer.next().await {
@@ -89,22 +128,40 @@ impl Election for Edge {
         Ok(Response::new(Box::pin(leaders)))
     }
 
-    async fn resign(&self, request: Request<ResignRequest>) -> Result<Response<ResignResponse>, Status> {
+    async fn resign(
+        &self,
+        request: Request<ResignRequest>,
+    ) -> Result<Response<ResignResponse>, Status> {
         let (sender, request) = split(request);
         let leader = provided(request.leader)?;
-        let delete =
-            Operation::RequestDeleteRange(pb::DeleteRangeRequest { key: leader.key.clone(), ..Default::default() });
-        let answer =
-            Session::new(self, sender).txn(if_created_at(&leader.key, leader.rev, vec![delete], vec![])).await?;
-        Ok(Response::new(ResignResponse { header: answer.header }))
+        let delete = Operation::RequestDeleteRange(pb::DeleteRangeRequest {
+            key: leader.key.clone(),
+            ..Default::default()
+        });
+        let answer = Session::new(self, sender)
+            .txn(if_created_at(&leader.key, leader.rev, vec![delete], vec![]))
+            .await?;
+        Ok(Response::new(ResignResponse {
+            header: answer.header,
+        }))
     }
 }
 
 /// Changes the value of a leader that is still elected.
-async fn proclaim(session: &Session, leader: LeaderKey, value: Bytes) -> Result<Option<pb::ResponseHeader>, Status> {
+async fn proclaim(
+    session: &Session,
+    leader: LeaderKey,
+    value: Bytes,
+) -> Result<Option<pb::ResponseHeader>, Status> {
     let change = vec![put(&leader.key, value, leader.lease)];
-    let answer = session.txn(if_created_at(&leader.key, leader.rev, change, vec![])).await?;
-    if answer.succeeded { Ok(answer.header) } else { Err(not_leader()) }
+    let answer = session
+        .txn(if_created_at(&leader.key, leader.rev, change, vec![]))
+        .await?;
+    if answer.succeeded {
+        Ok(answer.header)
+    } else {
+        Err(not_leader())
+    }
 }
 
 /// Follows an election.
@@ -131,9 +188,18 @@ impl Observer {
             None => self.first_after(revision).await?,
         };
         let since = revision.max(leader.mod_revision);
-        self.following = Some(self.session.watch(leader.key.clone(), Bytes::new(), since + 1)?);
-        let header = found.header.map(|header| pb::ResponseHeader { revision: since, ..header });
-        Ok(LeaderResponse { header, kv: Some(leader) })
+        self.following = Some(
+            self.session
+                .watch(leader.key.clone(), Bytes::new(), since + 1)?,
+        );
+        let header = found.header.map(|header| pb::ResponseHeader {
+            revision: since,
+            ..header
+        });
+        Ok(LeaderResponse {
+            header,
+            kv: Some(leader),
+        })
     }
 
     /// Waits for the first candidate after `revision`.
@@ -149,6 +215,9 @@ impl Observer {
     }
 
     fn response(&self, kv: KeyValue) -> LeaderResponse {
-        LeaderResponse { header: Some(self.session.header(kv.mod_revision)), kv: Some(kv) }
+        LeaderResponse {
+            header: Some(self.session.header(kv.mod_revision)),
+            kv: Some(kv),
+        }
     }
 }

@@ -1,8 +1,8 @@
 //! The JSON gateway: every RPC as a POST under `/v3/`.
 //!
-//! It is an in-process client of this member's gRPC services, so its requests pass the same checks, limits and counters
-//! as those over HTTP/2. Messages are translated with the descriptors of the `.proto` files; a new RPC only needs a
-//! line in [`table`].
+//! It is an in-process client of this member's gRPC services, so its requests pass the same checks,
+//! limits and counters as those over HTTP/2. Messages are translated with the descriptors of the
+//! `.proto` files; a new RPC only needs a line in [`table`].
 
 mod answer;
 mod json;
@@ -45,23 +45,30 @@ struct Gateway {
     streams: Arc<Semaphore>,
 }
 
-/// Serves the gateway over `grpc`, which accepts messages up to `message_bytes_max`. At most `streams_max` RPCs run at
-/// a time, because etcd's gateway uses a single HTTP/2 connection; further ones wait.
+/// Serves the gateway over `grpc`, which accepts messages up to `message_bytes_max`. At most
+/// `streams_max` RPCs run at a time, because etcd's gateway uses a single HTTP/2 connection;
+/// further ones wait.
 pub(super) fn routes(grpc: Router, message_bytes_max: usize, streams_max: u32) -> Router {
-    let streams = usize::try_from(streams_max).unwrap_or(usize::MAX).min(Semaphore::MAX_PERMITS);
+    let streams = usize::try_from(streams_max)
+        .unwrap_or(usize::MAX)
+        .min(Semaphore::MAX_PERMITS);
     let gateway = Gateway {
         calls: table::calls(),
         grpc,
         request_bytes_max: JSON_OVERHEAD * message_bytes_max,
         streams: Arc::new(Semaphore::new(streams)),
     };
-    let router = Router::new().route("/v3/{*path}", any(serve)).route("/v3beta/{*path}", any(serve));
+    let router = Router::new()
+        .route("/v3/{*path}", any(serve))
+        .route("/v3beta/{*path}", any(serve));
     router.with_state(Arc::new(gateway))
 }
 
 async fn serve(State(gateway): State<Arc<Gateway>>, request: Request) -> Response {
     let path = request.uri().path();
-    let old = path.strip_prefix("/v3beta/").map(|rest| format!("/v3/{rest}"));
+    let old = path
+        .strip_prefix("/v3beta/")
+        .map(|rest| format!("/v3/{rest}"));
     let Some(call) = gateway.calls.get(old.as_deref().unwrap_or(path)).cloned() else {
         return answer::failure(&Status::not_found("Not Found"));
     };
@@ -81,21 +88,39 @@ async fn serve(State(gateway): State<Arc<Gateway>>, request: Request) -> Respons
 }
 
 impl Gateway {
-    async fn unary(&self, call: &Call, headers: &HeaderMap, body: Body) -> Result<Response, Status> {
+    async fn unary(
+        &self,
+        call: &Call,
+        headers: &HeaderMap,
+        body: Body,
+    ) -> Result<Response, Status> {
         let message = self.read_one(call, body).await?;
-        let _stream = self.streams.acquire().await.map_err(|error| Status::unavailable(error.to_string()))?;
+        let _stream = self
+            .streams
+            .acquire()
+            .await
+            .map_err(|error| Status::unavailable(error.to_string()))?;
         let mut client = self.client();
-        client.ready().await.map_err(|error| Status::unknown(error.to_string()))?;
+        client
+            .ready()
+            .await
+            .map_err(|error| Status::unknown(error.to_string()))?;
         let request = self.request(headers, message);
         // As a stream of one, because receiving the message copies it.
-        let (_, mut reply, extensions) =
-            client.server_streaming(request, call.path.clone(), Encoded).await?.into_parts();
+        let (_, mut reply, extensions) = client
+            .server_streaming(request, call.path.clone(), Encoded)
+            .await?
+            .into_parts();
         let receive = async move {
             let message = reply.message().await?;
             reply.trailers().await?;
             message.ok_or_else(|| Status::internal("the response has no message"))
         };
-        answer::unary(&call.output, offload_if(extensions.get::<Heavy>().is_some(), receive).await?).await
+        answer::unary(
+            &call.output,
+            offload_if(extensions.get::<Heavy>().is_some(), receive).await?,
+        )
+        .await
     }
 
     /// Parses the first value in a body and ignores the rest. An empty body is an empty request.
@@ -138,14 +163,23 @@ const METADATA_PREFIX: &str = "grpc-metadata-";
 fn metadata(headers: &HeaderMap) -> MetadataMap {
     let mut metadata = MetadataMap::new();
     // Marks requests from the gateway, even if the client sends no `accept`.
-    let accept = headers.get("accept").and_then(|accept| accept.to_str().ok()?.parse().ok());
-    metadata.insert("grpcgateway-accept", accept.unwrap_or_else(|| MetadataValue::from_static("*/*")));
+    let accept = headers
+        .get("accept")
+        .and_then(|accept| accept.to_str().ok()?.parse().ok());
+    metadata.insert(
+        "grpcgateway-accept",
+        accept.unwrap_or_else(|| MetadataValue::from_static("*/*")),
+    );
     for (name, value) in headers {
         let name = match name.as_str() {
             "authorization" => "authorization",
             name => match name.strip_prefix(METADATA_PREFIX) {
                 // Skip the transport's own headers.
-                Some(rest) if !rest.starts_with("grpc") && rest != "content-type" && rest != "te" => rest,
+                Some(rest)
+                    if !rest.starts_with("grpc") && rest != "content-type" && rest != "te" =>
+                {
+                    rest
+                }
                 _ => continue,
             },
         };

@@ -1,7 +1,7 @@
 //! Health probes: the legacy `/health`, and `/livez` and `/readyz` with their named checks.
 //!
-//! Liveness is strictly local, because restarting a member does not bring back a lost quorum. Readiness also asks the
-//! cluster.
+//! Liveness is strictly local, because restarting a member does not bring back a lost quorum.
+//! Readiness also asks the cluster.
 
 use std::collections::HashSet;
 
@@ -45,10 +45,18 @@ struct Probe {
     checks: &'static [Check],
 }
 
-const LIVEZ: Probe = Probe { name: "livez", checks: &[Check::SerializableRead] };
+const LIVEZ: Probe = Probe {
+    name: "livez",
+    checks: &[Check::SerializableRead],
+};
 const READYZ: Probe = Probe {
     name: "readyz",
-    checks: &[Check::DataCorruption, Check::SerializableRead, Check::LinearizableRead, Check::NonLearner],
+    checks: &[
+        Check::DataCorruption,
+        Check::SerializableRead,
+        Check::LinearizableRead,
+        Check::NonLearner,
+    ],
 };
 
 pub(super) fn routes(edge: Edge) -> Router {
@@ -56,7 +64,10 @@ pub(super) fn routes(edge: Edge) -> Router {
     for probe in [LIVEZ, READYZ] {
         router = router.route(&format!("/{}", probe.name), handler(probe));
         for check in probe.checks {
-            let alone = Probe { name: probe.name, checks: std::slice::from_ref(check) };
+            let alone = Probe {
+                name: probe.name,
+                checks: std::slice::from_ref(check),
+            };
             router = router.route(&format!("/{}/{}", probe.name, check.name()), handler(alone));
         }
     }
@@ -66,7 +77,10 @@ pub(super) fn routes(edge: Edge) -> Router {
 fn handler(probe: Probe) -> MethodRouter<Edge> {
     let serve = move |State(edge): State<Edge>, RawQuery(query): RawQuery| async move {
         let query = Query::parse(query.as_deref());
-        let checks = probe.checks.iter().filter(|check| !query.exclude.contains(check.name()));
+        let checks = probe
+            .checks
+            .iter()
+            .filter(|check| !query.exclude.contains(check.name()));
         let mut outcomes = Vec::new();
         for check in checks {
             let outcome = edge.check(*check).await;
@@ -88,7 +102,14 @@ fn report(outcomes: &[(Check, Result<(), String>)], verbose: bool) -> Response {
     if outcomes.iter().any(|(_, outcome)| outcome.is_err()) {
         return plain(StatusCode::SERVICE_UNAVAILABLE, lines + "\n");
     }
-    plain(StatusCode::OK, if verbose { lines + "ok\n" } else { "ok\n".to_owned() })
+    plain(
+        StatusCode::OK,
+        if verbose {
+            lines + "ok\n"
+        } else {
+            "ok\n".to_owned()
+        },
+    )
 }
 
 /// The query parameters of the probes.
@@ -124,7 +145,11 @@ async fn health(State(edge): State<Edge>, RawQuery(query): RawQuery) -> Response
     let has_leader = edge.member.status().leader.is_some();
     let mut reason = unhealthy(&edge.member.alarms(), &query, has_leader);
     if reason.is_none() {
-        let read = if query.serializable { edge.read_here() } else { edge.read_anywhere().await };
+        let read = if query.serializable {
+            edge.read_here()
+        } else {
+            edge.read_anywhere().await
+        };
         reason = read.err().map(|error| format!("RANGE ERROR:{error}"));
     }
     let server = &edge.member.metrics().server;
@@ -145,7 +170,9 @@ async fn health(State(edge): State<Edge>, RawQuery(query): RawQuery) -> Response
 
 /// Reasons to report unhealthy without trying a read.
 fn unhealthy(alarms: &[pb::AlarmMember], query: &Query, has_leader: bool) -> Option<String> {
-    let alarm = alarms.iter().find(|alarm| !query.exclude.contains(alarm.alarm().as_str_name()));
+    let alarm = alarms
+        .iter()
+        .find(|alarm| !query.exclude.contains(alarm.alarm().as_str_name()));
     if let Some(alarm) = alarm {
         let name = match alarm.alarm() {
             pb::AlarmType::Nospace => "NOSPACE",
@@ -161,26 +188,44 @@ impl Edge {
     async fn check(&self, check: Check) -> Result<(), String> {
         let text = |error: StoreError| error.to_string();
         match check {
-            Check::DataCorruption => match self.member.alarms().iter().any(|a| a.alarm() == pb::AlarmType::Corrupt) {
+            Check::DataCorruption => match self
+                .member
+                .alarms()
+                .iter()
+                .any(|a| a.alarm() == pb::AlarmType::Corrupt)
+            {
                 true => Err("alarm activated: CORRUPT".to_owned()),
                 false => Ok(()),
             },
             Check::SerializableRead => self.read_here().map_err(text),
             Check::LinearizableRead => self.read_anywhere().await.map_err(text),
-            Check::NonLearner if self.member.status().is_learner => Err("not supported for learner".to_owned()),
+            Check::NonLearner if self.member.status().is_learner => {
+                Err("not supported for learner".to_owned())
+            }
             Check::NonLearner => Ok(()),
         }
     }
 
     fn note_check(&self, probe: Probe, check: Check, passed: bool) {
         let server = &self.member.metrics().server;
-        server.check.with_label_values(&[probe.name, check.name()]).set(passed.into());
+        server
+            .check
+            .with_label_values(&[probe.name, check.name()])
+            .set(passed.into());
         let status = if passed { "success" } else { "error" };
-        server.checks.with_label_values(&[probe.name, check.name(), status]).inc();
+        server
+            .checks
+            .with_label_values(&[probe.name, check.name(), status])
+            .inc();
     }
 
     fn read_here(&self) -> Result<(), StoreError> {
-        let request = pb::RangeRequest { key: "a".into(), limit: 1, keys_only: true, ..Default::default() };
+        let request = pb::RangeRequest {
+            key: "a".into(),
+            limit: 1,
+            keys_only: true,
+            ..Default::default()
+        };
         self.member.reader().range(&request).map(drop)
     }
 
@@ -197,8 +242,13 @@ mod tests {
     use super::*;
 
     fn check(query: &str, alarms: &[pb::AlarmType], has_leader: bool, expected: Option<&str>) {
-        let alarms: Vec<pb::AlarmMember> =
-            alarms.iter().map(|alarm| pb::AlarmMember { member_id: 1, alarm: (*alarm).into() }).collect();
+        let alarms: Vec<pb::AlarmMember> = alarms
+            .iter()
+            .map(|alarm| pb::AlarmMember {
+                member_id: 1,
+                alarm: (*alarm).into(),
+            })
+            .collect();
         let reason = unhealthy(&alarms, &Query::parse(Some(query)), has_leader);
         assert_eq!(reason.as_deref(), expected, "?{query}");
     }
@@ -211,8 +261,18 @@ mod tests {
         check("", &[Corrupt], false, Some("ALARM CORRUPT"));
         check("", &[Unknown], true, Some("ALARM UNKNOWN"));
         check("exclude=NOSPACE", &[Nospace], true, None);
-        check("exclude=NOSPACE", &[Nospace, Corrupt], true, Some("ALARM CORRUPT"));
-        check("exclude=NOSPACE&exclude=CORRUPT", &[Nospace, Corrupt], true, None);
+        check(
+            "exclude=NOSPACE",
+            &[Nospace, Corrupt],
+            true,
+            Some("ALARM CORRUPT"),
+        );
+        check(
+            "exclude=NOSPACE&exclude=CORRUPT",
+            &[Nospace, Corrupt],
+            true,
+            None,
+        );
         check("", &[], false, Some("RAFT NO LEADER"));
         check("exclude=NOSPACE&serializable=true", &[], false, None);
         check("serializable=false", &[], false, Some("RAFT NO LEADER"));
@@ -220,16 +280,28 @@ mod tests {
 
     #[tokio::test]
     async fn reports_list_checks_if_one_fails_or_on_request() {
-        let check = async |outcomes: &[(Check, Result<(), String>)], verbose, status: u16, expected: &str| {
+        let check = async |outcomes: &[(Check, Result<(), String>)],
+                           verbose,
+                           status: u16,
+                           expected: &str| {
             let response = report(outcomes, verbose);
             assert_eq!(response.status(), status);
             let body = response.into_body().collect().await.unwrap().to_bytes();
             assert_eq!(body, expected);
         };
         let good = (Check::SerializableRead, Ok(()));
-        let bad = (Check::LinearizableRead, Err("etcdserver: request timed out".to_owned()));
+        let bad = (
+            Check::LinearizableRead,
+            Err("etcdserver: request timed out".to_owned()),
+        );
         check(std::slice::from_ref(&good), false, 200, "ok\n").await;
-        check(std::slice::from_ref(&good), true, 200, "[+]serializable_read ok\nok\n").await;
+        check(
+            std::slice::from_ref(&good),
+            true,
+            200,
+            "[+]serializable_read ok\nok\n",
+        )
+        .await;
         let failed = "[+]serializable_read ok\n[-]linearizable_read failed: etcdserver: request timed out\n\n";
         check(&[good, bad], false, 503, failed).await;
         check(&[], false, 200, "ok\n").await;

@@ -1,13 +1,13 @@
 //! etcd's plain HTTP endpoints and their access checks.
 //!
-//! They share the client port with gRPC, or have separate ports. Health probes are in [`super::health`], the JSON
-//! gateway in [`super::gateway`].
+//! They share the client port with gRPC, or have separate ports. Health probes are in
+//! [`super::health`], the JSON gateway in [`super::gateway`].
 
 use axum::Router;
 use axum::extract::{Request, State};
 use axum::http::header::{
-    ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS, ACCESS_CONTROL_ALLOW_ORIGIN, ALLOW, CONTENT_TYPE, HOST,
-    ORIGIN, X_CONTENT_TYPE_OPTIONS,
+    ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS, ACCESS_CONTROL_ALLOW_ORIGIN, ALLOW,
+    CONTENT_TYPE, HOST, ORIGIN, X_CONTENT_TYPE_OPTIONS,
 };
 use axum::http::{HeaderName, HeaderValue, Method, StatusCode};
 use axum::middleware::{Next, from_fn_with_state};
@@ -24,7 +24,8 @@ use crate::tls::OverTls;
 pub struct HttpConfig {
     /// The JSON gateway under `/v3/`.
     pub enable_grpc_gateway: bool,
-    /// Origins whose pages may send requests; `*` allows any. Pages served from here are always allowed.
+    /// Origins whose pages may send requests; `*` allows any. Pages served from here are always
+    /// allowed.
     pub cors: Vec<String>,
     /// Host names accepted in requests without TLS; `*` or an empty list allows any.
     pub host_whitelist: Vec<String>,
@@ -35,7 +36,12 @@ pub struct HttpConfig {
 impl Default for HttpConfig {
     fn default() -> Self {
         let host_whitelist = vec!["*".to_owned()];
-        Self { enable_grpc_gateway: true, cors: Vec::new(), host_whitelist, extensive_metrics: false }
+        Self {
+            enable_grpc_gateway: true,
+            cors: Vec::new(),
+            host_whitelist,
+            extensive_metrics: false,
+        }
     }
 }
 
@@ -43,13 +49,29 @@ impl Default for HttpConfig {
 pub(super) fn client_routes(edge: Edge, grpc: Router) -> Router {
     let has_gateway = edge.config.http.enable_grpc_gateway;
     let mut router = probes(edge.clone())
-        .route("/version", get(version).fallback(method_not_allowed).with_state(edge.clone()))
-        .route("/debug/vars", get(vars::page).fallback(method_not_allowed).with_state(edge.clone()));
+        .route(
+            "/version",
+            get(version)
+                .fallback(method_not_allowed)
+                .with_state(edge.clone()),
+        )
+        .route(
+            "/debug/vars",
+            get(vars::page)
+                .fallback(method_not_allowed)
+                .with_state(edge.clone()),
+        );
     if has_gateway {
         let message_bytes_max = edge.config.max_request_bytes + limits::REQUEST_OVERHEAD_BYTES;
-        router = router.merge(gateway::routes(grpc, message_bytes_max, edge.config.concurrent_streams_max));
+        router = router.merge(gateway::routes(
+            grpc,
+            message_bytes_max,
+            edge.config.concurrent_streams_max,
+        ));
     }
-    router.fallback(not_found).layer(from_fn_with_state(edge, admit))
+    router
+        .fallback(not_found)
+        .layer(from_fn_with_state(edge, admit))
 }
 
 /// The routes of the metrics port.
@@ -69,25 +91,39 @@ async fn version(State(edge): State<Edge>) -> Response {
 async fn not_found(request: Request) -> Response {
     let kind = request.headers().get(CONTENT_TYPE);
     if kind.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc")) {
-        let service = request.uri().path().trim_start_matches('/').rsplit_once('/').map_or("", |(service, _)| service);
+        let service = request
+            .uri()
+            .path()
+            .trim_start_matches('/')
+            .rsplit_once('/')
+            .map_or("", |(service, _)| service);
         return Status::unimplemented(format!("unknown service {service}")).into_http();
     }
     plain(StatusCode::NOT_FOUND, "404 page not found\n".to_owned())
 }
 
 pub(super) async fn method_not_allowed() -> Response {
-    let mut response = plain(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed\n".to_owned());
-    response.headers_mut().insert(ALLOW, HeaderValue::from_static("GET"));
+    let mut response = plain(
+        StatusCode::METHOD_NOT_ALLOWED,
+        "Method Not Allowed\n".to_owned(),
+    );
+    response
+        .headers_mut()
+        .insert(ALLOW, HeaderValue::from_static("GET"));
     response
 }
 
 /// A plain-text response that browsers must not interpret as anything else.
 pub(super) fn plain(status: StatusCode, text: String) -> Response {
-    let headers = [(CONTENT_TYPE, "text/plain; charset=utf-8"), (X_CONTENT_TYPE_OPTIONS, "nosniff")];
+    let headers = [
+        (CONTENT_TYPE, "text/plain; charset=utf-8"),
+        (X_CONTENT_TYPE_OPTIONS, "nosniff"),
+    ];
     (status, headers, text).into_response()
 }
 
-/// Refuses unknown hosts (DNS rebinding), adds CORS headers for allowed origins, and answers preflight requests.
+/// Refuses unknown hosts (DNS rebinding), adds CORS headers for allowed origins, and answers
+/// preflight requests.
 async fn admit(State(edge): State<Edge>, request: Request, next: Next) -> Response {
     let config = &edge.config.http;
     if edge.ignores_certificate_name(&request) {
@@ -96,7 +132,10 @@ async fn admit(State(edge): State<Edge>, request: Request, next: Next) -> Respon
     if request.extensions().get::<OverTls>().is_none() {
         let host = host_name(authority(&request));
         if !allows(&config.host_whitelist, &host) && !config.host_whitelist.is_empty() {
-            tracing::warn!(host, "rejecting an HTTP request to prevent DNS rebinding attacks");
+            tracing::warn!(
+                host,
+                "rejecting an HTTP request to prevent DNS rebinding attacks"
+            );
             return plain(StatusCode::MISDIRECTED_REQUEST, unknown_host(&host));
         }
     }
@@ -104,7 +143,11 @@ async fn admit(State(edge): State<Edge>, request: Request, next: Next) -> Respon
         true => Some(HeaderValue::from_static("*")),
         false => {
             let origin = request.headers().get(ORIGIN).cloned();
-            origin.filter(|origin| origin.to_str().is_ok_and(|origin| allows(&config.cors, origin)))
+            origin.filter(|origin| {
+                origin
+                    .to_str()
+                    .is_ok_and(|origin| allows(&config.cors, origin))
+            })
         }
     };
     let mut response = match *request.method() {
@@ -112,23 +155,33 @@ async fn admit(State(edge): State<Edge>, request: Request, next: Next) -> Respon
         _ => next.run(request).await,
     };
     if let Some(origin) = origin {
-        let mut allow = |name: HeaderName, value: HeaderValue| response.headers_mut().insert(name, value);
-        allow(ACCESS_CONTROL_ALLOW_METHODS, HeaderValue::from_static("POST, GET, OPTIONS, PUT, DELETE"));
+        let mut allow =
+            |name: HeaderName, value: HeaderValue| response.headers_mut().insert(name, value);
+        allow(
+            ACCESS_CONTROL_ALLOW_METHODS,
+            HeaderValue::from_static("POST, GET, OPTIONS, PUT, DELETE"),
+        );
         allow(ACCESS_CONTROL_ALLOW_ORIGIN, origin);
-        allow(ACCESS_CONTROL_ALLOW_HEADERS, HeaderValue::from_static("accept, content-type, authorization"));
+        allow(
+            ACCESS_CONTROL_ALLOW_HEADERS,
+            HeaderValue::from_static("accept, content-type, authorization"),
+        );
     }
     response
 }
 
-const COMMON_NAME_IGNORED: &str =
-    "CommonName of client sending a request against gateway will be ignored and not used as expected\n";
+const COMMON_NAME_IGNORED: &str = "CommonName of client sending a request against gateway will be ignored and not used as expected\n";
 
 impl Edge {
-    /// Whether this is a gateway request whose client certificate would be expected to identify the user, but does not.
+    /// Whether this is a gateway request whose client certificate would be expected to identify the
+    /// user, but does not.
     fn ignores_certificate_name(&self, request: &Request) -> bool {
         let path = request.uri().path();
         let is_for_gateway = path.starts_with("/v3/") || path.starts_with("/v3beta/");
-        let name = request.extensions().get::<OverTls>().and_then(|tls| tls.common_name.as_deref());
+        let name = request
+            .extensions()
+            .get::<OverTls>()
+            .and_then(|tls| tls.common_name.as_deref());
         is_for_gateway
             && name.is_some_and(|name| !name.is_empty())
             && self.config.http.enable_grpc_gateway
@@ -142,17 +195,34 @@ pub(super) fn allows(list: &[String], name: &str) -> bool {
 
 /// The host that the client addressed, usually with a port.
 pub(super) fn authority(request: &Request) -> &str {
-    let header = request.headers().get(HOST).and_then(|host| host.to_str().ok());
-    header.or_else(|| request.uri().authority().map(|authority| authority.as_str())).unwrap_or_default()
+    let header = request
+        .headers()
+        .get(HOST)
+        .and_then(|host| host.to_str().ok());
+    header
+        .or_else(|| {
+            request
+                .uri()
+                .authority()
+                .map(|authority| authority.as_str())
+        })
+        .unwrap_or_default()
 }
 
 /// The host part of an authority.
 pub(super) fn host_name(authority: &str) -> String {
     let without_port = match authority.rsplit_once(':') {
-        Some((name, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) && !name.ends_with(':') => name,
+        Some((name, port))
+            if port.bytes().all(|byte| byte.is_ascii_digit()) && !name.ends_with(':') =>
+        {
+            name
+        }
         _ => authority,
     };
-    without_port.trim_start_matches('[').trim_end_matches(']').to_owned()
+    without_port
+        .trim_start_matches('[')
+        .trim_end_matches(']')
+        .to_owned()
 }
 
 fn unknown_host(host: &str) -> String {

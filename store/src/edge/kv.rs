@@ -36,7 +36,9 @@ impl Edge {
             return Ok((reader.range(request)?, None));
         }
         let (reader, request) = (reader.clone(), request.clone());
-        in_turn(sender, move || reader.range(&request)).boxed().await
+        in_turn(sender, move || reader.range(&request))
+            .boxed()
+            .await
     }
 
     async fn read_txn(
@@ -60,20 +62,30 @@ impl Edge {
         read: impl Future<Output = Result<T, StoreError>>,
     ) -> Result<T, StoreError> {
         let since = Stopwatch::start();
-        let settled = if serializable || planted!(StaleRead) { Ok(()) } else { self.member.read_barrier().await };
+        let settled = if serializable || planted!(StaleRead) {
+            Ok(())
+        } else {
+            self.member.read_barrier().await
+        };
         let answer = match settled {
             Ok(()) => read.await,
             Err(error) => Err(error),
         };
 
-        self.member.metrics().requests.note(kind, answer.is_ok(), since.elapsed());
+        self.member
+            .metrics()
+            .requests
+            .note(kind, answer.is_ok(), since.elapsed());
         answer
     }
 }
 
 #[tonic::async_trait]
 impl Kv for Edge {
-    async fn range(&self, request: Request<pb::RangeRequest>) -> Result<Response<pb::RangeResponse>, Status> {
+    async fn range(
+        &self,
+        request: Request<pb::RangeRequest>,
+    ) -> Result<Response<pb::RangeResponse>, Status> {
         if !request.get_ref().serializable {
             self.refuse_learner()?;
         }
@@ -82,8 +94,14 @@ impl Kv for Edge {
         check::range(&request)?;
 
         let read = self.read_range(&sender, &request);
-        let may = |auth: &AuthState, caller: &Caller| auth.may_read(caller, &request.key, &request.range_end);
-        let read = self.read_settled(RequestKind::Range, request.serializable, self.read_as(&sender, may, read));
+        let may = |auth: &AuthState, caller: &Caller| {
+            auth.may_read(caller, &request.key, &request.range_end)
+        };
+        let read = self.read_settled(
+            RequestKind::Range,
+            request.serializable,
+            self.read_as(&sender, may, read),
+        );
         let (mut answer, turn) = read.await?;
 
         answer.header = self.complete(answer.header);
@@ -92,20 +110,31 @@ impl Kv for Edge {
 
     type RangeStreamStream = range_stream::Parts;
 
-    async fn range_stream(&self, request: Request<pb::RangeRequest>) -> Result<Response<range_stream::Parts>, Status> {
+    async fn range_stream(
+        &self,
+        request: Request<pb::RangeRequest>,
+    ) -> Result<Response<range_stream::Parts>, Status> {
         self.refuse_limited()?;
         let (sender, request) = split(request);
-        Ok(Response::new(range_stream::start(self.clone(), sender, request).await?))
+        Ok(Response::new(
+            range_stream::start(self.clone(), sender, request).await?,
+        ))
     }
 
-    async fn put(&self, request: Request<pb::PutRequest>) -> Result<Response<pb::PutResponse>, Status> {
+    async fn put(
+        &self,
+        request: Request<pb::PutRequest>,
+    ) -> Result<Response<pb::PutResponse>, Status> {
         self.refuse_limited()?;
         let (sender, request) = split(request);
         check::put(&request)?;
         self.check_size(request.encoded_len())?;
 
         let caller = self.caller(&sender).await?;
-        let mut answer = response!(self.member.propose_as(&caller, Command::Put(request)).await, Put);
+        let mut answer = response!(
+            self.member.propose_as(&caller, Command::Put(request)).await,
+            Put
+        );
 
         answer.header = self.complete(answer.header);
         Ok(Response::new(answer))
@@ -127,7 +156,10 @@ impl Kv for Edge {
         Ok(respond(answer, None))
     }
 
-    async fn txn(&self, request: Request<pb::TxnRequest>) -> Result<Response<pb::TxnResponse>, Status> {
+    async fn txn(
+        &self,
+        request: Request<pb::TxnRequest>,
+    ) -> Result<Response<pb::TxnResponse>, Status> {
         self.refuse_limited()?;
         let (sender, request) = split(request);
         check::txn(&request, self.config.max_txn_ops)?;
@@ -137,10 +169,17 @@ impl Kv for Edge {
             let (reader, serializable) = (self.member.reader(), check::is_serializable(&request));
             let may = |auth: &AuthState, caller: &Caller| reader.may_txn(auth, caller, &request);
             let read = self.read_as(&sender, may, self.read_txn(&sender, &request));
-            self.read_settled(RequestKind::ReadonlyTxn, serializable, read).await?
+            self.read_settled(RequestKind::ReadonlyTxn, serializable, read)
+                .await?
         } else {
             let caller = self.caller(&sender).await?;
-            (response!(self.member.propose_as(&caller, Command::Txn(request)).await, Txn), None)
+            (
+                response!(
+                    self.member.propose_as(&caller, Command::Txn(request)).await,
+                    Txn
+                ),
+                None,
+            )
         };
 
         answer.header = self.complete(answer.header);
@@ -156,7 +195,12 @@ impl Kv for Edge {
         let (revision, physical) = (Revision(request.revision), request.physical);
 
         let caller = self.caller(&sender).await?;
-        let mut answer = response!(self.member.propose_as(&caller, Command::Compact(request)).await, Compact);
+        let mut answer = response!(
+            self.member
+                .propose_as(&caller, Command::Compact(request))
+                .await,
+            Compact
+        );
 
         if physical {
             self.member.reader().compacted_physically(revision).await;

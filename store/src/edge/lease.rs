@@ -27,7 +27,10 @@ impl Edge {
         let caller = self.caller(sender).await?;
         if self.member.reader().auth_enabled() && self.require_root(&caller).is_err() {
             let reader = self.member.reader().clone();
-            offload_if(reader.is_heavy_lease(lease), async move { reader.may_use_lease(&caller, lease) }).await?;
+            offload_if(reader.is_heavy_lease(lease), async move {
+                reader.may_use_lease(&caller, lease)
+            })
+            .await?;
         }
         self.member.keep_alive(lease).await
     }
@@ -40,10 +43,15 @@ impl Edge {
 
 /// The keys attached to a lease, if the caller may read all of them.
 fn keys(reader: &Reader, caller: &Caller, lease: LeaseId) -> Result<Vec<Bytes>, StoreError> {
-    let Some((_, keys)) = reader.lease_keys(lease) else { return Ok(Vec::new()) };
+    let Some((_, keys)) = reader.lease_keys(lease) else {
+        return Ok(Vec::new());
+    };
     if reader.auth_enabled() {
-        // Load the permissions after the keys: a key attached after access was revoked stays hidden.
-        reader.auth().may_read_keys(caller, keys.iter().map(|key| &**key))?;
+        // Load the permissions after the keys: a key attached after access was revoked stays
+        // hidden.
+        reader
+            .auth()
+            .may_read_keys(caller, keys.iter().map(|key| &**key))?;
     }
     Ok(keys)
 }
@@ -53,9 +61,14 @@ fn leases(reader: &Reader, caller: &Caller) -> Result<Vec<pb::LeaseStatus>, Stor
     let leases = reader.leases();
     if reader.auth_enabled() {
         reader.auth().require_user(caller)?;
-        leases.iter().try_for_each(|(lease, _)| keys(reader, caller, *lease).map(drop))?;
+        leases
+            .iter()
+            .try_for_each(|(lease, _)| keys(reader, caller, *lease).map(drop))?;
     }
-    Ok(leases.into_iter().map(|(id, _)| pb::LeaseStatus { id: id.0 }).collect())
+    Ok(leases
+        .into_iter()
+        .map(|(id, _)| pb::LeaseStatus { id: id.0 })
+        .collect())
 }
 
 type KeepAlives = Pin<Box<dyn Stream<Item = Result<pb::LeaseKeepAliveResponse, Status>> + Send>>;
@@ -105,7 +118,8 @@ impl Lease for Edge {
         self.refuse_limited()?;
         let (sender, requests) = split(request);
         let state = (self.clone(), sender, requests, false);
-        // One response per request, in order. An error ends the stream, and the client opens another.
+        // One response per request, in order. An error ends the stream, and the client opens
+        // another.
         let answers = unfold(state, |(edge, sender, mut requests, ended)| async move {
             if ended {
                 return None;
@@ -123,7 +137,11 @@ impl Lease for Edge {
             let header = Some(edge.header_now());
             match edge.keep_alive(&sender, LeaseId(request.id)).await {
                 Ok(ttl) => {
-                    let answer = pb::LeaseKeepAliveResponse { header, id: request.id, ttl };
+                    let answer = pb::LeaseKeepAliveResponse {
+                        header,
+                        id: request.id,
+                        ttl,
+                    };
                     Some((Ok(answer), (edge, sender, requests, false)))
                 }
                 Err(error) => Some((Err(error.into()), (edge, sender, requests, true))),
@@ -149,10 +167,15 @@ impl Lease for Edge {
         };
         if request.keys && times.is_some() {
             self.member.read_barrier().await?;
-            let (caller, reader, lease) =
-                (self.caller(&sender).await?, self.member.reader().clone(), LeaseId(request.id));
-            answer.keys =
-                offload_if(reader.is_heavy_lease(lease), async move { keys(&reader, &caller, lease) }).await?;
+            let (caller, reader, lease) = (
+                self.caller(&sender).await?,
+                self.member.reader().clone(),
+                LeaseId(request.id),
+            );
+            answer.keys = offload_if(reader.is_heavy_lease(lease), async move {
+                keys(&reader, &caller, lease)
+            })
+            .await?;
         }
         Ok(respond(answer, None))
     }
@@ -166,6 +189,12 @@ impl Lease for Edge {
         let (caller, reader) = (self.caller(&sender).await?, self.member.reader().clone());
         let is_heavy = reader.has_many_leases() || reader.auth_enabled();
         let leases = offload_if(is_heavy, async move { leases(&reader, &caller) }).await?;
-        Ok(respond(pb::LeaseLeasesResponse { header: Some(self.header_now()), leases }, None))
+        Ok(respond(
+            pb::LeaseLeasesResponse {
+                header: Some(self.header_now()),
+                leases,
+            },
+            None,
+        ))
     }
 }

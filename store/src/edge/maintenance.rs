@@ -1,6 +1,8 @@
-//! The Maintenance service: status, alarms, hashes, defragmentation, leadership transfer, downgrades.
+//! The Maintenance service: status, alarms, hashes, defragmentation, leadership transfer,
+//! downgrades.
 //!
-//! Except for alarms and downgrades, each call concerns the member that receives it and is never forwarded.
+//! Except for alarms and downgrades, each call concerns the member that receives it and is never
+//! forwarded.
 
 use kontiki_api::etcdserverpb as pb;
 use kontiki_api::etcdserverpb::alarm_request::AlarmAction;
@@ -20,7 +22,10 @@ use crate::member::DowngradeRefusal;
 
 #[tonic::async_trait]
 impl Maintenance for Edge {
-    async fn status(&self, _: Request<pb::StatusRequest>) -> Result<Response<pb::StatusResponse>, Status> {
+    async fn status(
+        &self,
+        _: Request<pb::StatusRequest>,
+    ) -> Result<Response<pb::StatusResponse>, Status> {
         let status = self.member.status();
         let size = self.member.reader().size();
         let agreed = self.member.agreed();
@@ -30,7 +35,9 @@ impl Maintenance for Edge {
         }
         errors.extend(self.member.alarms().iter().map(alarms::text));
         // During a downgrade, the data is used as the older release would use it.
-        let storage_version = agreed.downgrade.map_or_else(|| STORAGE_VERSION.to_owned(), |target| target.to_string());
+        let storage_version = agreed
+            .downgrade
+            .map_or_else(|| STORAGE_VERSION.to_owned(), |target| target.to_string());
         Ok(Response::new(pb::StatusResponse {
             header: Some(self.header_now()),
             version: ETCD_VERSION.to_owned(),
@@ -48,25 +55,46 @@ impl Maintenance for Edge {
         }))
     }
 
-    async fn alarm(&self, request: Request<pb::AlarmRequest>) -> Result<Response<pb::AlarmResponse>, Status> {
+    async fn alarm(
+        &self,
+        request: Request<pb::AlarmRequest>,
+    ) -> Result<Response<pb::AlarmResponse>, Status> {
         self.refuse_learner()?;
         let (sender, request) = split(request);
         self.may_alarm(&sender, request.action()).await?;
         let mut answer = if request.action() == AlarmAction::Get {
             self.member.read_barrier().await?;
-            let alarms = self.member.agreed().alarms.matching(request.alarm, MemberId(request.member_id));
-            pb::AlarmResponse { header: None, alarms: alarms.into_iter().map(Alarm::to_message).collect() }
+            let alarms = self
+                .member
+                .agreed()
+                .alarms
+                .matching(request.alarm, MemberId(request.member_id));
+            pb::AlarmResponse {
+                header: None,
+                alarms: alarms.into_iter().map(Alarm::to_message).collect(),
+            }
         } else {
             let caller = self.caller(&sender).await?;
-            response!(self.member.propose_as(&caller, Command::Alarm(request)).await, Alarm)
+            response!(
+                self.member
+                    .propose_as(&caller, Command::Alarm(request))
+                    .await,
+                Alarm
+            )
         };
         answer.header = Some(self.header_now());
         Ok(Response::new(answer))
     }
 
-    async fn hash_kv(&self, request: Request<pb::HashKvRequest>) -> Result<Response<pb::HashKvResponse>, Status> {
+    async fn hash_kv(
+        &self,
+        request: Request<pb::HashKvRequest>,
+    ) -> Result<Response<pb::HashKvResponse>, Status> {
         self.refuse_learner()?;
-        let mut answer = self.member.hash_kv(Revision(request.into_inner().revision)).await?;
+        let mut answer = self
+            .member
+            .hash_kv(Revision(request.into_inner().revision))
+            .await?;
         answer.header = Some(self.header_now());
         Ok(Response::new(answer))
     }
@@ -79,23 +107,32 @@ impl Maintenance for Edge {
         let target = MemberId(request.into_inner().target_id);
         match self.member.move_leader(target).await {
             Ok(()) => Ok(Response::new(pb::MoveLeaderResponse { header: None })),
-            Err(StoreError::Timeout) => {
-                Err(Status::unknown("etcdserver: request timed out, leader transfer took too long"))
-            }
+            Err(StoreError::Timeout) => Err(Status::unknown(
+                "etcdserver: request timed out, leader transfer took too long",
+            )),
             Err(error) => Err(error.into()),
         }
     }
 
-    async fn defragment(&self, _: Request<pb::DefragmentRequest>) -> Result<Response<pb::DefragmentResponse>, Status> {
+    async fn defragment(
+        &self,
+        _: Request<pb::DefragmentRequest>,
+    ) -> Result<Response<pb::DefragmentResponse>, Status> {
         self.refuse_learner()?;
         self.member.defragment().await;
         Ok(Response::new(pb::DefragmentResponse { header: None }))
     }
 
-    async fn hash(&self, _: Request<pb::HashRequest>) -> Result<Response<pb::HashResponse>, Status> {
+    async fn hash(
+        &self,
+        _: Request<pb::HashRequest>,
+    ) -> Result<Response<pb::HashResponse>, Status> {
         self.refuse_learner()?;
         let hash = self.member.hash().await?;
-        Ok(Response::new(pb::HashResponse { header: Some(self.header_now()), hash }))
+        Ok(Response::new(pb::HashResponse {
+            header: Some(self.header_now()),
+            hash,
+        }))
     }
 
     type SnapshotStream = Chunks;
@@ -111,9 +148,11 @@ impl Maintenance for Edge {
         self.refuse_learner()?;
         let request = request.into_inner();
         let version = match DowngradeAction::try_from(request.action) {
-            Ok(DowngradeAction::Validate) => {
-                self.member.validate_downgrade(&request.version).await.map(|(_, cluster)| cluster)
-            }
+            Ok(DowngradeAction::Validate) => self
+                .member
+                .validate_downgrade(&request.version)
+                .await
+                .map(|(_, cluster)| cluster),
             Ok(DowngradeAction::Enable) => self.member.enable_downgrade(&request.version).await,
             Ok(DowngradeAction::Cancel) => match self.member.cancel_downgrade().await {
                 // As in etcd, cancelling without a downgrade succeeds.
@@ -130,6 +169,9 @@ impl Maintenance for Edge {
             DowngradeRefusal::Store(error) => error.into(),
         })?;
         let version = format!("{}.{}", version.major, version.minor);
-        Ok(Response::new(pb::DowngradeResponse { header: Some(self.header_now()), version }))
+        Ok(Response::new(pb::DowngradeResponse {
+            header: Some(self.header_now()),
+            version,
+        }))
     }
 }

@@ -1,6 +1,7 @@
 //! `/metrics`, and the middleware that counts RPCs.
 //!
-//! Values that exist anyway are read here on each scrape; [`crate::metrics`] holds what is counted as it happens.
+//! Values that exist anyway are read here on each scrape; [`crate::metrics`] holds what is counted
+//! as it happens.
 
 pub(super) mod body;
 pub(super) mod layer;
@@ -18,7 +19,11 @@ use crate::metrics::Metrics;
 
 pub(super) async fn text(State(edge): State<Edge>) -> Response {
     let text = edge.member.metrics().scrapes.count(|| edge.metrics_text());
-    ([(CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], text).into_response()
+    (
+        [(CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")],
+        text,
+    )
+        .into_response()
 }
 
 impl Edge {
@@ -34,21 +39,34 @@ impl Edge {
         let (status, reader) = (self.member.status(), self.member.reader());
         let server = &metrics.server;
         server.has_leader.set(status.leader.is_some().into());
-        server.is_leader.set((status.leader == Some(status.id)).into());
+        server
+            .is_leader
+            .set((status.leader == Some(status.id)).into());
         server.is_learner.set(status.is_learner.into());
         server.committed.set(whole(status.committed.0));
         server.applied.set(whole(status.applied.0));
         server.quota_bytes.set(self.member.quota_bytes());
-        server.pending.set(whole(self.member.proposals_pending() as u64));
-        server.id.with_label_values(&[&status.id.to_string()]).set(1);
+        server
+            .pending
+            .set(whole(self.member.proposals_pending() as u64));
+        server
+            .id
+            .with_label_values(&[&status.id.to_string()])
+            .set(1);
         server.version.with_label_values(&[ETCD_VERSION]).set(1);
         server.cluster_version.reset();
         if let Some(cluster) = self.member.cluster_version() {
-            let minor = cluster.rsplit_once('.').map_or(cluster.as_str(), |(minor, _)| minor);
+            let minor = cluster
+                .rsplit_once('.')
+                .map_or(cluster.as_str(), |(minor, _)| minor);
             server.cluster_version.with_label_values(&[minor]).set(1);
         }
-        let promoted = metrics.rpc.handled("/etcdserverpb.Cluster/MemberPromote", Code::Ok);
-        server.learners_promoted.inc_by(promoted.saturating_sub(server.learners_promoted.get()));
+        let promoted = metrics
+            .rpc
+            .handled("/etcdserverpb.Cluster/MemberPromote", Code::Ok);
+        server
+            .learners_promoted
+            .inc_by(promoted.saturating_sub(server.learners_promoted.get()));
 
         let (state, size) = (&metrics.state, reader.size());
         state.size.set(whole(size.total));
@@ -65,13 +83,23 @@ impl Edge {
 fn refresh_process(metrics: &Metrics) {
     let whole = |number: u64| i64::try_from(number).unwrap_or(i64::MAX);
     let (process, usage) = (&metrics.process, Usage::now());
-    process.cpu_seconds.inc_by((usage.cpu_seconds - process.cpu_seconds.get()).max(0.0));
+    process
+        .cpu_seconds
+        .inc_by((usage.cpu_seconds - process.cpu_seconds.get()).max(0.0));
     process.resident_bytes.set(whole(usage.resident_bytes));
     process.virtual_bytes.set(whole(usage.virtual_bytes));
-    process.virtual_max_bytes.set(usage.virtual_max_bytes as f64);
+    process
+        .virtual_max_bytes
+        .set(usage.virtual_max_bytes as f64);
     process.start_time_s.set(usage.start_time_s);
-    process.received_bytes.inc_by(usage.received_bytes.saturating_sub(process.received_bytes.get()));
-    process.sent_bytes.inc_by(usage.sent_bytes.saturating_sub(process.sent_bytes.get()));
+    process.received_bytes.inc_by(
+        usage
+            .received_bytes
+            .saturating_sub(process.received_bytes.get()),
+    );
+    process
+        .sent_bytes
+        .inc_by(usage.sent_bytes.saturating_sub(process.sent_bytes.get()));
     for used in [&process.open_fds, &process.fds_used] {
         used.set(whole(usage.open_fds));
     }

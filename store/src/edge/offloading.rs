@@ -1,7 +1,8 @@
 //! Decodes large requests and encodes large responses off the store's thread.
 //!
-//! tonic does both while the connection's task polls it, where a handler cannot intervene. So a handler marks a large
-//! response ([`respond`]), and [`Offloading`] encodes it before the connection gets it.
+//! tonic does both while the connection's task polls it, where a handler cannot intervene. So a
+//! handler marks a large response ([`respond`]), and [`Offloading`] encodes it before the
+//! connection gets it.
 
 use std::convert::Infallible;
 use std::pin::Pin;
@@ -26,7 +27,8 @@ use crate::io::offload::{offload, offload_if};
 use crate::limits::{HEAVY_READS_AT_ONCE, INLINE_MESSAGE_BYTES};
 use crate::mvcc::cost::{Budget, Heavy};
 
-/// The only request whose size can be in its number of parts, each of which is decoded, checked and encoded again.
+/// The only request whose size can be in its number of parts, each of which is decoded, checked and
+/// encoded again.
 const TXN: &str = "/etcdserverpb.KV/Txn";
 
 /// A response that can be arbitrarily large.
@@ -34,14 +36,16 @@ pub(super) trait Unbounded {
     fn charge(&self, budget: &mut Budget) -> Result<(), Heavy>;
 }
 
-/// The right to hold a heavy read's result in memory, until its connection accounts for the encoded response.
+/// The right to hold a heavy read's result in memory, until its connection accounts for the encoded
+/// response.
 #[derive(Clone)]
 pub(super) struct Turn {
     _permit: Arc<SemaphorePermit<'static>>,
 }
 
-/// Offloads a heavy read once it is its turn. Otherwise a flood of them would all be read before the first is sent.
-/// The embedded control plane bounds its own requests, and must not wait behind those of others.
+/// Offloads a heavy read once it is its turn. Otherwise a flood of them would all be read before
+/// the first is sent. The embedded control plane bounds its own requests, and must not wait behind
+/// those of others.
 pub(super) async fn in_turn<T: Send + 'static>(
     sender: &Sender,
     read: impl FnOnce() -> Result<T, StoreError> + Send + 'static,
@@ -49,7 +53,14 @@ pub(super) async fn in_turn<T: Send + 'static>(
     static TURNS: Semaphore = Semaphore::const_new(HEAVY_READS_AT_ONCE);
     let mut turn = None;
     if !sender.is_embedded() {
-        turn = Some(Turn { _permit: Arc::new(TURNS.acquire().await.expect("the semaphore is never closed")) });
+        turn = Some(Turn {
+            _permit: Arc::new(
+                TURNS
+                    .acquire()
+                    .await
+                    .expect("the semaphore is never closed"),
+            ),
+        });
     }
     // The turn outlasts a caller that gives up.
     offload(async move { Ok((read()?, turn)) }).await
@@ -67,7 +78,8 @@ pub(super) fn respond<T: Unbounded>(message: T, turn: Option<Turn>) -> tonic::Re
 }
 
 fn charge_all(kvs: &[KeyValue], budget: &mut Budget) -> Result<(), Heavy> {
-    kvs.iter().try_for_each(|kv| budget.spend(1, kv.key.len() + kv.value.len()))
+    kvs.iter()
+        .try_for_each(|kv| budget.spend(1, kv.key.len() + kv.value.len()))
 }
 
 impl Unbounded for pb::RangeResponse {
@@ -84,21 +96,26 @@ impl Unbounded for pb::DeleteRangeResponse {
 
 impl Unbounded for pb::TxnResponse {
     fn charge(&self, budget: &mut Budget) -> Result<(), Heavy> {
-        self.responses.iter().filter_map(|op| op.response.as_ref()).try_for_each(|operation| {
-            budget.spend(1, 0)?;
-            match operation {
-                Operation::ResponseRange(range) => range.charge(budget),
-                Operation::ResponsePut(put) => charge_all(put.prev_kv.as_slice(), budget),
-                Operation::ResponseDeleteRange(delete) => delete.charge(budget),
-                Operation::ResponseTxn(nested) => nested.charge(budget),
-            }
-        })
+        self.responses
+            .iter()
+            .filter_map(|op| op.response.as_ref())
+            .try_for_each(|operation| {
+                budget.spend(1, 0)?;
+                match operation {
+                    Operation::ResponseRange(range) => range.charge(budget),
+                    Operation::ResponsePut(put) => charge_all(put.prev_kv.as_slice(), budget),
+                    Operation::ResponseDeleteRange(delete) => delete.charge(budget),
+                    Operation::ResponseTxn(nested) => nested.charge(budget),
+                }
+            })
     }
 }
 
 impl Unbounded for pb::LeaseTimeToLiveResponse {
     fn charge(&self, budget: &mut Budget) -> Result<(), Heavy> {
-        self.keys.iter().try_for_each(|key| budget.spend(1, key.len()))
+        self.keys
+            .iter()
+            .try_for_each(|key| budget.spend(1, key.len()))
     }
 }
 
@@ -120,7 +137,10 @@ type Answer = Result<http::Response<Body>, Infallible>;
 
 impl<S, B> Service<http::Request<B>> for Offloading<S>
 where
-    S: Service<http::Request<Body>, Response = http::Response<Body>, Error = Infallible> + Clone + Send + 'static,
+    S: Service<http::Request<Body>, Response = http::Response<Body>, Error = Infallible>
+        + Clone
+        + Send
+        + 'static,
     S::Future: Send + 'static,
     B: http_body::Body<Data = bytes::Bytes> + Send + 'static,
     B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
@@ -136,27 +156,42 @@ where
     fn call(&mut self, request: http::Request<B>) -> Self::Future {
         let request = request.map(Body::new);
         if request.uri().path() != TXN {
-            return Call::Inline { call: self.0.call(request) };
+            return Call::Inline {
+                call: self.0.call(request),
+            };
         }
         let mut service = self.0.clone();
         let call = async move {
             let (is_large, request) = peek(request).await;
-            offload_if(is_large, Call::Inline { call: service.call(request) }).await
+            offload_if(
+                is_large,
+                Call::Inline {
+                    call: service.call(request),
+                },
+            )
+            .await
         };
         Call::Boxed { call: call.boxed() }
     }
 }
 
-/// Whether the request's message may be large, judging by its prefix: a compression flag and the length.
+/// Whether the request's message may be large, judging by its prefix: a compression flag and the
+/// length.
 async fn peek(request: http::Request<Body>) -> (bool, http::Request<Body>) {
     let (parts, mut rest) = request.into_parts();
     let first = rest.frame().await;
-    let data = first.as_ref().and_then(|frame| frame.as_ref().ok()?.data_ref());
+    let data = first
+        .as_ref()
+        .and_then(|frame| frame.as_ref().ok()?.data_ref());
     let is_small = match data.map(|data| &data[..]) {
-        Some(&[0, a, b, c, d, ..]) => u32::from_be_bytes([a, b, c, d]) as usize <= INLINE_MESSAGE_BYTES,
+        Some(&[0, a, b, c, d, ..]) => {
+            u32::from_be_bytes([a, b, c, d]) as usize <= INLINE_MESSAGE_BYTES
+        }
         _ => false,
     };
-    let body = Body::new(StreamBody::new(stream::iter(first).chain(BodyStream::new(rest))));
+    let body = Body::new(StreamBody::new(
+        stream::iter(first).chain(BodyStream::new(rest)),
+    ));
     (!is_small, http::Request::from_parts(parts, body))
 }
 
@@ -180,7 +215,9 @@ impl<F: Future<Output = Answer>> Future for Call<F> {
         if response.extensions().get::<Heavy>().is_none() {
             return Poll::Ready(Ok(response));
         }
-        self.set(Self::Boxed { call: offload(encode(response)).boxed() });
+        self.set(Self::Boxed {
+            call: offload(encode(response)).boxed(),
+        });
         self.poll(context)
     }
 }

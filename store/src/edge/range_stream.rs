@@ -1,7 +1,8 @@
 //! RangeStream: a range of any size in chunks, at one revision and with bounded memory.
 //!
-//! The chunks add up to the response of Range; header, count and `more` come with the last one. Between two chunks only
-//! the position is kept, so slow clients cost nothing. A compaction ends the stream with an error.
+//! The chunks add up to the response of Range; header, count and `more` come with the last one.
+//! Between two chunks only the position is kept, so slow clients cost nothing. A compaction ends
+//! the stream with an error.
 
 use std::pin::Pin;
 
@@ -25,21 +26,38 @@ use crate::state::check;
 pub(super) type Parts = Pin<Box<dyn Stream<Item = Result<pb::RangeStreamResponse, Status>> + Send>>;
 
 /// Starts a streamed range, after the read barrier unless it is serializable.
-pub(super) async fn start(edge: Edge, sender: Sender, request: pb::RangeRequest) -> Result<Parts, Status> {
+pub(super) async fn start(
+    edge: Edge,
+    sender: Sender,
+    request: pb::RangeRequest,
+) -> Result<Parts, Status> {
     check::range(&request)?;
     is_streamable(&request)?;
     if !request.serializable {
         edge.member.read_barrier().await?;
     }
-    let count = pb::RangeRequest { count_only: true, limit: 0, ..request.clone() };
+    let count = pb::RangeRequest {
+        count_only: true,
+        limit: 0,
+        ..request.clone()
+    };
     let counted = edge.read_for(&sender, &request, &count).await?;
     let current = counted.header.as_ref().map_or(0, |header| header.revision);
     if request.count_only {
-        let answer = pb::RangeResponse { header: edge.complete(counted.header), ..counted };
+        let answer = pb::RangeResponse {
+            header: edge.complete(counted.header),
+            ..counted
+        };
         return Ok(Box::pin(tokio_stream::once(Ok(part(answer)))));
     }
-    let revision = if request.revision > 0 { request.revision } else { current };
-    let keys_left = usize::try_from(request.limit).ok().filter(|limit| *limit > 0);
+    let revision = if request.revision > 0 {
+        request.revision
+    } else {
+        current
+    };
+    let keys_left = usize::try_from(request.limit)
+        .ok()
+        .filter(|limit| *limit > 0);
     let range = Progress {
         next: request.key.clone(),
         revision,
@@ -61,23 +79,34 @@ pub(super) async fn start(edge: Edge, sender: Sender, request: pb::RangeRequest)
     })))
 }
 
-/// Refuses options that need all keys before the first can be sent, with etcd's errors. A sort target without an order
-/// means ascending, as in Range; etcd then sorts each chunk by itself, and loses keys.
+/// Refuses options that need all keys before the first can be sent, with etcd's errors. A sort
+/// target without an order means ascending, as in Range; etcd then sorts each chunk by itself, and
+/// loses keys.
 fn is_streamable(request: &pb::RangeRequest) -> Result<(), Status> {
     let (order, target) = (request.sort_order(), request.sort_target());
     if order == SortOrder::Descend || target != SortTarget::Key {
-        return Err(Status::unimplemented("RangeStream does not support custom sort orders"));
+        return Err(Status::unimplemented(
+            "RangeStream does not support custom sort orders",
+        ));
     }
-    let bounds =
-        [request.min_mod_revision, request.max_mod_revision, request.min_create_revision, request.max_create_revision];
+    let bounds = [
+        request.min_mod_revision,
+        request.max_mod_revision,
+        request.min_create_revision,
+        request.max_create_revision,
+    ];
     match bounds == [0; 4] {
         true => Ok(()),
-        false => Err(Status::unimplemented("RangeStream does not support revision filters")),
+        false => Err(Status::unimplemented(
+            "RangeStream does not support revision filters",
+        )),
     }
 }
 
 fn part(answer: pb::RangeResponse) -> pb::RangeStreamResponse {
-    pb::RangeStreamResponse { range_response: Some(answer) }
+    pb::RangeStreamResponse {
+        range_response: Some(answer),
+    }
 }
 
 /// The position of a streamed range.
@@ -98,14 +127,19 @@ struct Progress {
 impl Progress {
     /// Reads the next chunk; true if it is the last.
     async fn read(&mut self) -> Result<(pb::RangeResponse, bool), StoreError> {
-        let keys = self.keys_left.map_or(self.part_keys, |left| left.min(self.part_keys));
+        let keys = self
+            .keys_left
+            .map_or(self.part_keys, |left| left.min(self.part_keys));
         let page = pb::RangeRequest {
             key: self.next.clone(),
             revision: self.revision,
             limit: i64::try_from(keys).unwrap_or(i64::MAX),
             ..self.request.clone()
         };
-        let pb::RangeResponse { kvs, more, .. } = self.edge.read_for(&self.sender, &self.request, &page).await?;
+        let pb::RangeResponse { kvs, more, .. } = self
+            .edge
+            .read_for(&self.sender, &self.request, &page)
+            .await?;
         self.adapt(&kvs);
         if let Some(left) = &mut self.keys_left {
             *left -= kvs.len();
@@ -115,16 +149,31 @@ impl Progress {
             self.next = [&last.key[..], &[0]].concat().into();
         }
         let answer = match is_last {
-            true => pb::RangeResponse { header: Some(self.edge.header(self.current)), kvs, more, count: self.count },
-            false => pb::RangeResponse { kvs, ..Default::default() },
+            true => pb::RangeResponse {
+                header: Some(self.edge.header(self.current)),
+                kvs,
+                more,
+                count: self.count,
+            },
+            false => pb::RangeResponse {
+                kvs,
+                ..Default::default()
+            },
         };
         Ok((answer, is_last))
     }
 
-    /// Sizes the next chunk so that, with keys like these, it fills a message of the maximum request size.
+    /// Sizes the next chunk so that, with keys like these, it fills a message of the maximum
+    /// request size.
     fn adapt(&mut self, kvs: &[kontiki_api::mvccpb::KeyValue]) {
         let bytes: usize = kvs.iter().map(Message::encoded_len).sum();
-        if let Some(fitting) = self.edge.config.max_request_bytes.saturating_mul(kvs.len()).checked_div(bytes) {
+        if let Some(fitting) = self
+            .edge
+            .config
+            .max_request_bytes
+            .saturating_mul(kvs.len())
+            .checked_div(bytes)
+        {
             self.part_keys = fitting.clamp(1, RANGE_PART_KEYS_MAX);
         }
     }
@@ -138,9 +187,16 @@ impl Edge {
         whole: &pb::RangeRequest,
         page: &pb::RangeRequest,
     ) -> Result<pb::RangeResponse, StoreError> {
-        let may = |auth: &AuthState, caller: &Caller| auth.may_read(caller, &whole.key, &whole.range_end);
+        let may =
+            |auth: &AuthState, caller: &Caller| auth.may_read(caller, &whole.key, &whole.range_end);
         let (reader, page) = (self.member.reader().clone(), page.clone());
-        let read = async { offload_if(reader.is_heavy_range(&page), async move { reader.range(&page) }).await };
+        let read = async {
+            offload_if(
+                reader.is_heavy_range(&page),
+                async move { reader.range(&page) },
+            )
+            .await
+        };
         self.read_as(sender, may, read).await
     }
 }

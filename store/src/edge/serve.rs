@@ -1,4 +1,5 @@
-//! The client port: accepts connections over TCP or a unix socket and serves HTTP/1.1, HTTP/2 and gRPC.
+//! The client port: accepts connections over TCP or a unix socket and serves HTTP/1.1, HTTP/2 and
+//! gRPC.
 
 #![allow(clippy::disallowed_methods, reason = "listens on sockets")]
 
@@ -30,9 +31,13 @@ use crate::tls::{Accepted, Acceptor};
 
 /// How long open calls may run on after shutdown starts.
 const DRAIN: Duration = Duration::from_secs(2);
-/// etcd's clients keep idle connections, and HTTP/2 pings detect dead ones, so only clients that never send a request
-/// time out.
-const TIMEOUTS: Timeouts = Timeouts { first_request: limits::FIRST_CALL_TIMEOUT, idle: None, unread: None };
+/// etcd's clients keep idle connections, and HTTP/2 pings detect dead ones, so only clients that
+/// never send a request time out.
+const TIMEOUTS: Timeouts = Timeouts {
+    first_request: limits::FIRST_CALL_TIMEOUT,
+    idle: None,
+    unread: None,
+};
 
 /// Connection settings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,26 +61,38 @@ impl Default for ServeOptions {
 }
 
 impl Socket {
-    /// Accepts the next client that `gate` admits. A full port closes other connections immediately, instead of leaving
-    /// them in the kernel's queue.
+    /// Accepts the next client that `gate` admits. A full port closes other connections
+    /// immediately, instead of leaving them in the kernel's queue.
     async fn accept(&self, gate: &Arc<Gate>) -> io::Result<Client> {
         loop {
             match self {
                 Self::Tcp(listener) => {
                     let (stream, peer) = listener.accept().await?;
-                    let Some(place) = gate.enter(Some(peer.ip())) else { continue };
+                    let Some(place) = gate.enter(Some(peer.ip())) else {
+                        continue;
+                    };
                     // Responses are small and complete, so waiting for more data only adds latency.
                     if let Err(error) = stream.set_nodelay(true) {
                         tracing::debug!(%peer, %error, "cannot set TCP_NODELAY");
                     }
                     let stream = Box::new(GuardedIo::new(stream, place.clone()));
-                    return Ok(Client { stream, peer: peer.to_string(), place });
+                    return Ok(Client {
+                        stream,
+                        peer: peer.to_string(),
+                        place,
+                    });
                 }
                 Self::Unix(listener) => {
                     let (stream, _) = listener.accept().await?;
-                    let Some(place) = gate.enter(None) else { continue };
+                    let Some(place) = gate.enter(None) else {
+                        continue;
+                    };
                     let stream = Box::new(GuardedIo::new(stream, place.clone()));
-                    return Ok(Client { stream, peer: "unix".to_owned(), place });
+                    return Ok(Client {
+                        stream,
+                        peer: "unix".to_owned(),
+                        place,
+                    });
                 }
             }
         }
@@ -109,7 +126,10 @@ pub async fn serve<S, B>(
     options: ServeOptions,
     shutdown: CancellationToken,
 ) where
-    S: Service<http::Request<Received>, Response = http::Response<B>, Error = Infallible> + Clone + Send + 'static,
+    S: Service<http::Request<Received>, Response = http::Response<B>, Error = Infallible>
+        + Clone
+        + Send
+        + 'static,
     S::Future: Send,
     B: Body<Data = Bytes, Error: Into<Failure> + Send> + Send + Unpin + 'static,
 {
@@ -123,7 +143,8 @@ pub async fn serve<S, B>(
                     let stop = shutdown.clone();
                     open.spawn(connection(client, acceptor.clone(), service.clone(), options, stop));
                 }
-                // Usually out of file descriptors: accepting works again when other connections have closed.
+                // Usually out of file descriptors: accepting works again when other connections
+                // have closed.
                 Err(error) => {
                     tracing::warn!(%error, "cannot accept a client connection");
                     tokio::time::sleep(Duration::from_millis(50)).await;
@@ -147,11 +168,18 @@ async fn connection<S, B>(
     options: ServeOptions,
     shutdown: CancellationToken,
 ) where
-    S: Service<http::Request<Received>, Response = http::Response<B>, Error = Infallible> + Clone + Send + 'static,
+    S: Service<http::Request<Received>, Response = http::Response<B>, Error = Infallible>
+        + Clone
+        + Send
+        + 'static,
     S::Future: Send,
     B: Body<Data = Bytes, Error: Into<Failure> + Send> + Send + Unpin + 'static,
 {
-    let Client { stream, peer, place } = client;
+    let Client {
+        stream,
+        peer,
+        place,
+    } = client;
     let accepted = handshake(acceptor, stream, place.clone(), shutdown.clone()).await;
     let Accepted { stream, secure } = match accepted {
         Some(Ok(accepted)) => accepted,
@@ -177,8 +205,8 @@ async fn connection<S, B>(
     }
 }
 
-/// Performs the handshake; `None` if the connection must close first. Boxed, because the compiler cannot prove that the
-/// future is `Send` when it is awaited next to a generic service.
+/// Performs the handshake; `None` if the connection must close first. Boxed, because the compiler
+/// cannot prove that the future is `Send` when it is awaited next to a generic service.
 fn handshake(
     acceptor: Acceptor,
     stream: Box<dyn Stream>,
@@ -203,19 +231,30 @@ async fn drive<S, B>(
     shutdown: CancellationToken,
 ) -> Result<(), Failure>
 where
-    S: Service<http::Request<Received>, Response = http::Response<B>, Error = Infallible> + Clone + Send + 'static,
+    S: Service<http::Request<Received>, Response = http::Response<B>, Error = Infallible>
+        + Clone
+        + Send
+        + 'static,
     S::Future: Send,
     B: Body<Data = Bytes, Error: Into<Failure> + Send> + Send + Unpin + 'static,
 {
     let builder = builder(options);
     let stream = TokioIo::new(super::authority::UrlAuthority::new(stream));
-    let service = TowerToHyperService::new(Placed { service, place: place.clone() });
+    let service = TowerToHyperService::new(Placed {
+        service,
+        place: place.clone(),
+    });
     // A builder restricted to one HTTP version cannot support upgrades.
     if options.http2_only {
-        let connection = builder.http2_only().serve_connection(stream, service).into_owned();
+        let connection = builder
+            .http2_only()
+            .serve_connection(stream, service)
+            .into_owned();
         place.drive(connection, TIMEOUTS, shutdown, DRAIN).await
     } else {
-        let connection = builder.serve_connection_with_upgrades(stream, service).into_owned();
+        let connection = builder
+            .serve_connection_with_upgrades(stream, service)
+            .into_owned();
         place.drive(connection, TIMEOUTS, shutdown, DRAIN).await
     }
 }
@@ -247,10 +286,16 @@ mod tests {
         drop(std::os::unix::net::UnixListener::bind(&path).unwrap());
         assert!(path.exists());
         let socket = Socket::unix(&path).unwrap();
-        assert_eq!(Socket::unix(&path).unwrap_err().kind(), io::ErrorKind::AddrInUse);
+        assert_eq!(
+            Socket::unix(&path).unwrap_err().kind(),
+            io::ErrorKind::AddrInUse
+        );
         drop(socket);
         assert!(!path.exists());
         std::fs::write(&path, "a regular file").unwrap();
-        assert_eq!(Socket::unix(&path).unwrap_err().kind(), io::ErrorKind::AddrInUse);
+        assert_eq!(
+            Socket::unix(&path).unwrap_err().kind(),
+            io::ErrorKind::AddrInUse
+        );
     }
 }

@@ -1,6 +1,7 @@
 //! `grpc.health.v1`: the status that `/readyz` would report, but without contacting other members.
 //!
-//! Load-balancing clients use it to avoid members that have no leader, are quarantined or shut down.
+//! Load-balancing clients use it to avoid members that have no leader, are quarantined or shut
+//! down.
 
 use std::pin::Pin;
 
@@ -16,7 +17,9 @@ use super::Edge;
 type Statuses = Pin<Box<dyn Stream<Item = Result<HealthCheckResponse, Status>> + Send>>;
 
 fn answer(status: ServingStatus) -> HealthCheckResponse {
-    HealthCheckResponse { status: status.into() }
+    HealthCheckResponse {
+        status: status.into(),
+    }
 }
 
 impl Edge {
@@ -56,7 +59,10 @@ impl Edge {
 
 #[tonic::async_trait]
 impl Health for Edge {
-    async fn check(&self, request: Request<HealthCheckRequest>) -> Result<Response<HealthCheckResponse>, Status> {
+    async fn check(
+        &self,
+        request: Request<HealthCheckRequest>,
+    ) -> Result<Response<HealthCheckResponse>, Status> {
         // As in etcd, only the server as a whole has a status.
         match request.into_inner().service.is_empty() {
             true => Ok(Response::new(answer(self.serving_status()))),
@@ -66,10 +72,15 @@ impl Health for Edge {
 
     type WatchStream = Statuses;
 
-    async fn watch(&self, request: Request<HealthCheckRequest>) -> Result<Response<Statuses>, Status> {
+    async fn watch(
+        &self,
+        request: Request<HealthCheckRequest>,
+    ) -> Result<Response<Statuses>, Status> {
         let statuses: Statuses = match request.into_inner().service.is_empty() {
             true => Box::pin(self.clone().serving_statuses()),
-            false => Box::pin(tokio_stream::once(Ok(answer(ServingStatus::ServiceUnknown)))),
+            false => Box::pin(tokio_stream::once(Ok(answer(
+                ServingStatus::ServiceUnknown,
+            )))),
         };
         Ok(Response::new(statuses))
     }
@@ -89,12 +100,27 @@ mod tests {
             let alone = Alone::start().await;
             within(alone.member.ready()).await;
             let edge = Edge::new(alone.member.clone(), EdgeConfig::default());
-            let ask = async || edge.check(Request::new(HealthCheckRequest::default())).await.unwrap().into_inner();
+            let ask = async || {
+                edge.check(Request::new(HealthCheckRequest::default()))
+                    .await
+                    .unwrap()
+                    .into_inner()
+            };
             assert_eq!(ask().await, answer(ServingStatus::Serving));
-            let mut statuses = edge.watch(Request::new(HealthCheckRequest::default())).await.unwrap().into_inner();
-            assert_eq!(within(statuses.next()).await.unwrap().unwrap(), answer(ServingStatus::Serving));
+            let mut statuses = edge
+                .watch(Request::new(HealthCheckRequest::default()))
+                .await
+                .unwrap()
+                .into_inner();
+            assert_eq!(
+                within(statuses.next()).await.unwrap().unwrap(),
+                answer(ServingStatus::Serving)
+            );
             alone.member.dismiss_clients();
-            assert_eq!(within(statuses.next()).await.unwrap().unwrap(), answer(ServingStatus::NotServing));
+            assert_eq!(
+                within(statuses.next()).await.unwrap().unwrap(),
+                answer(ServingStatus::NotServing)
+            );
             assert!(within(statuses.next()).await.is_none());
             assert_eq!(ask().await, answer(ServingStatus::NotServing));
             alone.member.shutdown().await;

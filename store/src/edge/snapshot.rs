@@ -1,9 +1,10 @@
 //! The Snapshot stream: this member's state as a bbolt file, in chunks like etcd's.
 //!
-//! The member takes a checkpoint (hard links and one flush) and continues to write. A blocking thread reads the
-//! checkpoint twice: first for the file size, which the first message must contain, then to send it. It buffers a few
-//! pages and messages and blocks while the client is slow. If the client disconnects, the next send fails, the thread
-//! ends, and the checkpoint is removed.
+//! The member takes a checkpoint (hard links and one flush) and continues to write. A blocking
+//! thread reads the checkpoint twice: first for the file size, which the first message must
+//! contain, then to send it. It buffers a few pages and messages and blocks while the client is
+//! slow. If the client disconnects, the next send fails, the thread ends, and the checkpoint is
+//! removed.
 
 use std::io::{self, Write};
 use std::pin::Pin;
@@ -28,14 +29,20 @@ type Sender = mpsc::Sender<Result<pb::SnapshotResponse, Status>>;
 
 impl Edge {
     pub(super) async fn stream_snapshot(&self) -> Result<Response<Chunks>, Status> {
-        let checkpoint = self.member.checkpoint().await.map_err(|error| failed(&error))?;
+        let checkpoint = self
+            .member
+            .checkpoint()
+            .await
+            .map_err(|error| failed(&error))?;
         let (sender, receiver) = mpsc::channel(SNAPSHOT_BLOBS_WAITING);
         let metrics = self.member.metrics().clone();
         tokio::task::spawn_blocking(move || {
             let _reading = metrics.state.reading();
             let outcome = send(&checkpoint, &sender);
             match outcome {
-                Err(_) if sender.is_closed() => tracing::info!("a client disconnected during its snapshot"),
+                Err(_) if sender.is_closed() => {
+                    tracing::info!("a client disconnected during its snapshot")
+                }
                 Err(error) => {
                     tracing::warn!(%error, "cannot send a snapshot");
                     // Fails if the client has disconnected.
@@ -57,9 +64,18 @@ fn send(checkpoint: &CheckpointDir, sender: &Sender) -> Result<(), OpenError> {
     let export = Export::open(checkpoint.path())?;
     let layout = export.measure(Listening(sender))?;
     let (bytes, revision) = (layout.size(), export.revision());
-    tracing::info!(bytes, revision, storage_version = STORAGE_VERSION, "sending database snapshot to client");
-    let blobs =
-        Blobs { sender, blob: BytesMut::with_capacity(SNAPSHOT_BLOB_BYTES), sum: Sha256::new(), remaining: bytes };
+    tracing::info!(
+        bytes,
+        revision,
+        storage_version = STORAGE_VERSION,
+        "sending database snapshot to client"
+    );
+    let blobs = Blobs {
+        sender,
+        blob: BytesMut::with_capacity(SNAPSHOT_BLOB_BYTES),
+        sum: Sha256::new(),
+        remaining: bytes,
+    };
     let mut blobs = export.write(blobs, layout)?;
     blobs.send_blob()?;
     let sum = blobs.sum.finalize().to_vec().into();
@@ -69,8 +85,15 @@ fn send(checkpoint: &CheckpointDir, sender: &Sender) -> Result<(), OpenError> {
 }
 
 fn send_message(sender: &Sender, blob: Bytes, remaining_bytes: u64) -> io::Result<()> {
-    let message = pb::SnapshotResponse { header: None, remaining_bytes, blob, version: STORAGE_VERSION.to_owned() };
-    sender.blocking_send(Ok(message)).map_err(|_| io::ErrorKind::BrokenPipe.into())
+    let message = pb::SnapshotResponse {
+        header: None,
+        remaining_bytes,
+        blob,
+        version: STORAGE_VERSION.to_owned(),
+    };
+    sender
+        .blocking_send(Ok(message))
+        .map_err(|_| io::ErrorKind::BrokenPipe.into())
 }
 
 /// Discards all bytes until the client disconnects.
@@ -102,7 +125,8 @@ impl Blobs<'_> {
         if self.blob.is_empty() {
             return Ok(());
         }
-        let blob = std::mem::replace(&mut self.blob, BytesMut::with_capacity(SNAPSHOT_BLOB_BYTES)).freeze();
+        let blob = std::mem::replace(&mut self.blob, BytesMut::with_capacity(SNAPSHOT_BLOB_BYTES))
+            .freeze();
         self.sum.update(&blob);
         self.remaining -= blob.len() as u64;
         send_message(self.sender, blob, self.remaining)
@@ -140,7 +164,9 @@ mod tests {
             harness.put(&format!("key {n}"), &"x".repeat(10_000));
         }
         harness.state.commit(Mark::default().applied());
-        let dir = Checkpoints::open(harness.path("checkpoints")).unwrap().outgoing();
+        let dir = Checkpoints::open(harness.path("checkpoints"))
+            .unwrap()
+            .outgoing();
         harness.state.checkpoint(dir.path()).unwrap();
         (harness, dir)
     }
@@ -151,9 +177,14 @@ mod tests {
         let (sender, mut receiver) = mpsc::channel(1000);
         send(&dir, &sender).unwrap();
         drop(sender);
-        let messages: Vec<_> = std::iter::from_fn(|| receiver.blocking_recv()).map(Result::unwrap).collect();
+        let messages: Vec<_> = std::iter::from_fn(|| receiver.blocking_recv())
+            .map(Result::unwrap)
+            .collect();
         let (trailer, data) = messages.split_last().unwrap();
-        let file: Vec<u8> = data.iter().flat_map(|message| message.blob.clone()).collect();
+        let file: Vec<u8> = data
+            .iter()
+            .flat_map(|message| message.blob.clone())
+            .collect();
         let mut sent = 0;
         for message in data {
             sent += message.blob.len();
@@ -161,9 +192,15 @@ mod tests {
             assert!(message.blob.len() == SNAPSHOT_BLOB_BYTES || message.remaining_bytes == 0);
             assert!(message.header.is_none() && message.version == STORAGE_VERSION);
         }
-        assert_eq!((&trailer.blob[..], trailer.remaining_bytes), (&Sha256::digest(&file)[..], 0));
+        assert_eq!(
+            (&trailer.blob[..], trailer.remaining_bytes),
+            (&Sha256::digest(&file)[..], 0)
+        );
         assert_eq!((file.len() + trailer.blob.len()) % 512, 32);
-        assert_eq!(status(&Db::open(&file[..]).unwrap()).unwrap().revision, harness.revision());
+        assert_eq!(
+            status(&Db::open(&file[..]).unwrap()).unwrap().revision,
+            harness.revision()
+        );
     }
 
     #[test]
@@ -171,7 +208,8 @@ mod tests {
         let (_harness, dir) = checkpoint(2_000_000);
         let path = dir.path().to_owned();
         let (sender, mut receiver) = mpsc::channel(SNAPSHOT_BLOBS_WAITING);
-        let sending = std::thread::spawn(move || send(&dir, &sender).map_err(|error| error.to_string()));
+        let sending =
+            std::thread::spawn(move || send(&dir, &sender).map_err(|error| error.to_string()));
         // More than the channel holds, so the sender blocks until the receiver is dropped.
         assert!(receiver.blocking_recv().unwrap().unwrap().remaining_bytes > 1_000_000);
         assert!(path.exists());

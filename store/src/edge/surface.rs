@@ -1,7 +1,7 @@
 //! The entry point for requests from a client port.
 //!
-//! Calls to the KV service bypass the router, which would cost a dozen allocations and as many virtual calls, a tenth
-//! of the time of a put. All other requests are rare enough to be routed.
+//! Calls to the KV service bypass the router, which would cost a dozen allocations and as many
+//! virtual calls, a tenth of the time of a put. All other requests are rare enough to be routed.
 
 use std::convert::Infallible;
 use std::future::Future;
@@ -70,8 +70,12 @@ impl Future for Answering {
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         match &mut *self {
-            Self::Kv(call) => Pin::new(call).poll(context).map_ok(|response| response.map(Either::Left)),
-            Self::Rest(call) => Pin::new(call).poll(context).map_ok(|response| response.map(Either::Right)),
+            Self::Kv(call) => Pin::new(call)
+                .poll(context)
+                .map_ok(|response| response.map(Either::Left)),
+            Self::Rest(call) => Pin::new(call)
+                .poll(context)
+                .map_ok(|response| response.map(Either::Right)),
         }
     }
 }

@@ -21,18 +21,31 @@ use crate::tls::Acceptor;
 
 async fn serve<S, B>(service: S) -> (SocketAddr, CancellationToken)
 where
-    S: Service<http::Request<Received>, Response = http::Response<B>, Error = Infallible> + Clone + Send + 'static,
+    S: Service<http::Request<Received>, Response = http::Response<B>, Error = Infallible>
+        + Clone
+        + Send
+        + 'static,
     S::Future: Send,
-    B: Body<Data = Bytes, Error: Into<Box<dyn Error + Send + Sync>> + Send> + Send + Unpin + 'static,
+    B: Body<Data = Bytes, Error: Into<Box<dyn Error + Send + Sync>> + Send>
+        + Send
+        + Unpin
+        + 'static,
 {
     let listener = TcpListener::bind(("127.0.0.1", 0)).await.unwrap();
     let (address, stop) = (listener.local_addr().unwrap(), CancellationToken::new());
     let (acceptor, options) = (Acceptor::plaintext(), ServeOptions::default());
-    tokio::spawn(super::serve::serve(Socket::Tcp(listener), acceptor, service, options, stop.clone()));
+    tokio::spawn(super::serve::serve(
+        Socket::Tcp(listener),
+        acceptor,
+        service,
+        options,
+        stop.clone(),
+    ));
     (address, stop)
 }
 
-/// Sends one request on a new connection. Returns status line and headers in lower case, and the body.
+/// Sends one request on a new connection. Returns status line and headers in lower case, and the
+/// body.
 async fn ask(address: SocketAddr, request: &str) -> (String, String) {
     send(address, &request.replace('\n', "\r\n")).await
 }
@@ -49,7 +62,11 @@ async fn send(address: SocketAddr, request: &str) -> (String, String) {
 }
 
 async fn get(address: SocketAddr, path: &str) -> (u16, String) {
-    let (head, body) = ask(address, &format!("GET {path} HTTP/1.1\nHost: x\nConnection: close\n\n")).await;
+    let (head, body) = ask(
+        address,
+        &format!("GET {path} HTTP/1.1\nHost: x\nConnection: close\n\n"),
+    )
+    .await;
     (head[9..12].parse().unwrap(), body)
 }
 
@@ -59,36 +76,84 @@ fn http_endpoints_share_the_port_with_grpc() {
         let alone = Alone::start().await;
         let (address, stop) = serve(surface(alone.member.clone(), EdgeConfig::default())).await;
         let check = async |path: &str, status: u16, body: &str| {
-            assert_eq!(get(address, path).await, (status, body.to_owned()), "{path}");
+            assert_eq!(
+                get(address, path).await,
+                (status, body.to_owned()),
+                "{path}"
+            );
         };
         check("/health", 200, r#"{"health":"true","reason":""}"#).await;
-        check("/health?serializable=true&exclude=NOSPACE", 200, r#"{"health":"true","reason":""}"#).await;
+        check(
+            "/health?serializable=true&exclude=NOSPACE",
+            200,
+            r#"{"health":"true","reason":""}"#,
+        )
+        .await;
         check("/livez", 200, "ok\n").await;
-        check("/livez/serializable_read?verbose", 200, "[+]serializable_read ok\nok\n").await;
+        check(
+            "/livez/serializable_read?verbose",
+            200,
+            "[+]serializable_read ok\nok\n",
+        )
+        .await;
         let all = "[+]data_corruption ok\n[+]serializable_read ok\n[+]linearizable_read ok\n[+]non_learner ok\nok\n";
         check("/readyz?verbose=1", 200, all).await;
         let some = "[+]data_corruption ok\n[+]serializable_read ok\nok\n";
-        check("/readyz?verbose&exclude=linearizable_read&exclude=non_learner", 200, some).await;
-        for check_name in ["data_corruption", "serializable_read", "linearizable_read", "non_learner"] {
+        check(
+            "/readyz?verbose&exclude=linearizable_read&exclude=non_learner",
+            200,
+            some,
+        )
+        .await;
+        for check_name in [
+            "data_corruption",
+            "serializable_read",
+            "linearizable_read",
+            "non_learner",
+        ] {
             check(&format!("/readyz/{check_name}"), 200, "ok\n").await;
         }
         check("/livez/linearizable_read", 404, "404 page not found\n").await;
-        check("/version", 200, r#"{"etcdserver":"3.7.4","etcdcluster":"3.7.0","storage":"3.7.0"}"#).await;
+        check(
+            "/version",
+            200,
+            r#"{"etcdserver":"3.7.4","etcdcluster":"3.7.0","storage":"3.7.0"}"#,
+        )
+        .await;
         check("/nothing", 404, "404 page not found\n").await;
         let (status, vars) = get(address, "/debug/vars").await;
         let vars: serde_json::Value = serde_json::from_str(&vars).unwrap();
-        assert_eq!((status, &vars["raft.status"]["raftState"]), (200, &"StateLeader".into()), "{vars}");
-        assert!(vars["cmdline"].is_array() && vars["memstats"]["Sys"].as_u64() > Some(0), "{vars}");
+        assert_eq!(
+            (status, &vars["raft.status"]["raftState"]),
+            (200, &"StateLeader".into()),
+            "{vars}"
+        );
+        assert!(
+            vars["cmdline"].is_array() && vars["memstats"]["Sys"].as_u64() > Some(0),
+            "{vars}"
+        );
         check("/v3alpha/kv/range", 404, "404 page not found\n").await;
-        let (head, body) =
-            ask(address, "POST /health HTTP/1.1\nHost: x\nConnection: close\nContent-Length: 0\n\n").await;
-        assert!(head.starts_with("http/1.1 405") && head.contains("allow: get"), "{head}");
+        let (head, body) = ask(
+            address,
+            "POST /health HTTP/1.1\nHost: x\nConnection: close\nContent-Length: 0\n\n",
+        )
+        .await;
+        assert!(
+            head.starts_with("http/1.1 405") && head.contains("allow: get"),
+            "{head}"
+        );
         assert_eq!(body, "Method Not Allowed\n");
         let metrics = get(address, "/metrics").await.1;
-        assert!(metrics.contains("\netcd_server_health_success 2\n"), "{metrics}");
-        assert!(metrics.contains("\netcd_server_healthcheck{name=\"linearizable_read\",type=\"readyz\"} 1\n"));
-        let counted =
-            "\netcd_server_healthchecks_total{name=\"serializable_read\",status=\"success\",type=\"livez\"} 2\n";
+        assert!(
+            metrics.contains("\netcd_server_health_success 2\n"),
+            "{metrics}"
+        );
+        assert!(
+            metrics.contains(
+                "\netcd_server_healthcheck{name=\"linearizable_read\",type=\"readyz\"} 1\n"
+            )
+        );
+        let counted = "\netcd_server_healthchecks_total{name=\"serializable_read\",status=\"success\",type=\"livez\"} 2\n";
         assert!(metrics.contains(counted), "{metrics}");
         stop.cancel();
         alone.member.shutdown().await;
@@ -118,26 +183,64 @@ fn origins_and_host_names_are_checked() {
     run(async {
         let alone = Alone::start().await;
         let preflight = |origin: &str, host: &str| {
-            format!("OPTIONS /v3/kv/range HTTP/1.1\nHost: {host}\nOrigin: {origin}\nConnection: close\n\n")
+            format!(
+                "OPTIONS /v3/kv/range HTTP/1.1\nHost: {host}\nOrigin: {origin}\nConnection: close\n\n"
+            )
         };
-        let any = HttpConfig { cors: vec!["*".to_owned()], ..HttpConfig::default() };
-        let (open, _) = serve(surface(alone.member.clone(), EdgeConfig { http: any, ..EdgeConfig::default() })).await;
+        let any = HttpConfig {
+            cors: vec!["*".to_owned()],
+            ..HttpConfig::default()
+        };
+        let (open, _) = serve(surface(
+            alone.member.clone(),
+            EdgeConfig {
+                http: any,
+                ..EdgeConfig::default()
+            },
+        ))
+        .await;
         let (head, _) = ask(open, &preflight("http://a", "anything:1")).await;
-        assert!(head.starts_with("http/1.1 200") && head.contains("access-control-allow-origin: *"), "{head}");
-        assert!(head.contains("access-control-allow-methods: post, get, options, put, delete"), "{head}");
+        assert!(
+            head.starts_with("http/1.1 200") && head.contains("access-control-allow-origin: *"),
+            "{head}"
+        );
+        assert!(
+            head.contains("access-control-allow-methods: post, get, options, put, delete"),
+            "{head}"
+        );
         let http = HttpConfig {
             cors: vec!["http://a".to_owned()],
             host_whitelist: vec!["good.example".to_owned()],
             ..HttpConfig::default()
         };
-        let (closed, _) = serve(surface(alone.member.clone(), EdgeConfig { http, ..EdgeConfig::default() })).await;
+        let (closed, _) = serve(surface(
+            alone.member.clone(),
+            EdgeConfig {
+                http,
+                ..EdgeConfig::default()
+            },
+        ))
+        .await;
         let (head, _) = ask(closed, &preflight("http://a", "good.example:2379")).await;
-        assert!(head.contains("access-control-allow-origin: http://a"), "{head}");
+        assert!(
+            head.contains("access-control-allow-origin: http://a"),
+            "{head}"
+        );
         let (head, _) = ask(closed, &preflight("http://b", "good.example")).await;
-        assert!(head.starts_with("http/1.1 403") && !head.contains("access-control-allow-origin"), "{head}");
-        let (head, body) = ask(closed, "GET /version HTTP/1.1\nHost: bad.example\nConnection: close\n\n").await;
+        assert!(
+            head.starts_with("http/1.1 403") && !head.contains("access-control-allow-origin"),
+            "{head}"
+        );
+        let (head, body) = ask(
+            closed,
+            "GET /version HTTP/1.1\nHost: bad.example\nConnection: close\n\n",
+        )
+        .await;
         assert!(head.starts_with("http/1.1 421"), "{head}");
-        assert!(body.contains("e.g. etcd --host-whitelist \"bad.example\""), "{body}");
+        assert!(
+            body.contains("e.g. etcd --host-whitelist \"bad.example\""),
+            "{body}"
+        );
         alone.member.shutdown().await;
     });
 }
@@ -161,7 +264,11 @@ fn requests_from_foreign_web_pages_are_refused() {
         let json = r#"{"key":"Zm9v","value":"YmFy"}"#;
         // A put of `foo` as a gRPC message.
         let message = "\0\0\0\0\x0a\n\x03foo\x12\x03bar";
-        let foreign = ["Origin: http://bad.example\n", "Origin: null\n", "Origin: http://rebound:2379\n"];
+        let foreign = [
+            "Origin: http://bad.example\n",
+            "Origin: null\n",
+            "Origin: http://rebound:2379\n",
+        ];
         for origin in foreign {
             for (address, path, body) in [
                 (all, "/v3/kv/put", json),
@@ -171,18 +278,29 @@ fn requests_from_foreign_web_pages_are_refused() {
                 (rpc, "/etcdserverpb.Lease/LeaseGrant", message),
             ] {
                 let (head, body) = send(address, &post(path, "rebound:2379", origin, body)).await;
-                assert!(head.starts_with("http/1.1 403") && body.contains("--cors"), "{origin}{path}: {head}{body}");
+                assert!(
+                    head.starts_with("http/1.1 403") && body.contains("--cors"),
+                    "{origin}{path}: {head}{body}"
+                );
             }
             let upgrade = format!(
                 "GET /v3/watch HTTP/1.1\nHost: rebound:2379\n{origin}Connection: close, Upgrade\nUpgrade: websocket\n\
                  Sec-WebSocket-Version: 13\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\n\n"
             );
-            assert!(ask(all, &upgrade).await.0.starts_with("http/1.1 403"), "{origin}");
+            assert!(
+                ask(all, &upgrade).await.0.starts_with("http/1.1 403"),
+                "{origin}"
+            );
         }
         assert_eq!(alone.member.reader().revision().0, 1, "nothing was written");
         // Pages served from here, and clients that are not browsers.
         for origin in ["Origin: http://127.0.0.1:2379\n", ""] {
-            assert!(send(all, &post("/v3/kv/put", "127.0.0.1:2379", origin, json)).await.0.starts_with("http/1.1 200"));
+            assert!(
+                send(all, &post("/v3/kv/put", "127.0.0.1:2379", origin, json))
+                    .await
+                    .0
+                    .starts_with("http/1.1 200")
+            );
         }
         alone.member.shutdown().await;
     });
@@ -195,18 +313,36 @@ fn a_watch_over_http_ends_when_its_client_disconnects() {
         let (address, _) = serve(surface(alone.member.clone(), EdgeConfig::default())).await;
         let mut stream = BufReader::new(TcpStream::connect(address).await.unwrap());
         let body = r#"{"create_request":{"key":"Zm9v"}}"#;
-        let request = format!("POST /v3/watch HTTP/1.1\r\nHost: x\r\nContent-Length: {}\r\n\r\n{body}", body.len());
-        stream.get_mut().write_all(request.as_bytes()).await.unwrap();
+        let request = format!(
+            "POST /v3/watch HTTP/1.1\r\nHost: x\r\nContent-Length: {}\r\n\r\n{body}",
+            body.len()
+        );
+        stream
+            .get_mut()
+            .write_all(request.as_bytes())
+            .await
+            .unwrap();
         let mut line = String::new();
         while !line.contains("\"created\":true}}") {
-            assert!(within(stream.read_line(&mut line)).await.unwrap() > 0, "{line}");
+            assert!(
+                within(stream.read_line(&mut line)).await.unwrap() > 0,
+                "{line}"
+            );
         }
         assert!(!alone.member.reader().nobody_watches());
         drop(stream);
-        wait_until("the watch has ended", || alone.member.reader().nobody_watches()).await;
+        wait_until("the watch has ended", || {
+            alone.member.reader().nobody_watches()
+        })
+        .await;
         let metrics = alone.member.metrics();
-        wait_until("the call is counted", || metrics.rpc.handled("/etcdserverpb.Watch/Watch", Code::Cancelled) == 1)
-            .await;
+        wait_until("the call is counted", || {
+            metrics
+                .rpc
+                .handled("/etcdserverpb.Watch/Watch", Code::Cancelled)
+                == 1
+        })
+        .await;
         alone.member.shutdown().await;
     });
 }
@@ -241,21 +377,43 @@ fn a_websocket_carries_a_watch() {
         let mut stream = BufReader::new(TcpStream::connect(address).await.unwrap());
         let request = "GET /v3/watch HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\
                        Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n";
-        stream.get_mut().write_all(request.as_bytes()).await.unwrap();
+        stream
+            .get_mut()
+            .write_all(request.as_bytes())
+            .await
+            .unwrap();
         let mut head = String::new();
         while !head.ends_with("\r\n\r\n") {
-            assert!(within(stream.read_line(&mut head)).await.unwrap() > 0, "{head}");
+            assert!(
+                within(stream.read_line(&mut head)).await.unwrap() > 0,
+                "{head}"
+            );
         }
         assert!(head.starts_with("HTTP/1.1 101"), "{head}");
-        stream.get_mut().write_all(&text_frame(r#"{"create_request":{"key":"Zm9v"}}"#)).await.unwrap();
+        stream
+            .get_mut()
+            .write_all(&text_frame(r#"{"create_request":{"key":"Zm9v"}}"#))
+            .await
+            .unwrap();
         let created = read_frame(&mut stream).await;
         assert!(created.ends_with("\"created\":true}}"), "{created}");
-        stream.get_mut().write_all(&text_frame(r#"{"cancel_request":{}}"#)).await.unwrap();
+        stream
+            .get_mut()
+            .write_all(&text_frame(r#"{"cancel_request":{}}"#))
+            .await
+            .unwrap();
         assert!(read_frame(&mut stream).await.contains("\"canceled\":true"));
-        stream.get_mut().write_all(&text_frame(r#"{"create_request":{"key":"Zm9v"}}"#)).await.unwrap();
+        stream
+            .get_mut()
+            .write_all(&text_frame(r#"{"create_request":{"key":"Zm9v"}}"#))
+            .await
+            .unwrap();
         read_frame(&mut stream).await;
         drop(stream);
-        wait_until("the watch has ended", || alone.member.reader().nobody_watches()).await;
+        wait_until("the watch has ended", || {
+            alone.member.reader().nobody_watches()
+        })
+        .await;
         alone.member.shutdown().await;
     });
 }

@@ -28,5 +28,9 @@ pub(super) async fn page(State(edge): State<Edge>) -> Response {
             "applied": status.applied.0,
         },
     });
-    ([(CONTENT_TYPE, "application/json; charset=utf-8")], vars.to_string() + "\n").into_response()
+    (
+        [(CONTENT_TYPE, "application/json; charset=utf-8")],
+        vars.to_string() + "\n",
+    )
+        .into_response()
 }

@@ -1,8 +1,9 @@
 //! The Watch service: one [`WatchStream`] for each gRPC stream.
 //!
-//! The connection's own task pulls responses straight from the ring of revisions, with no task or queue in between, so
-//! a slow client delays only itself. Many responses are encoded into one chunk, so that a change with thousands of
-//! watchers does not pass through every layer thousands of times.
+//! The connection's own task pulls responses straight from the ring of revisions, with no task or
+//! queue in between, so a slow client delays only itself. Many responses are encoded into one
+//! chunk, so that a change with thousands of watchers does not pass through every layer thousands
+//! of times.
 
 use std::convert::Infallible;
 use std::future::{Ready, ready};
@@ -80,11 +81,19 @@ impl Edge {
         let encoding = request_encoding(request.headers())?;
         let size_max = self.config.max_request_bytes + limits::REQUEST_OVERHEAD_BYTES;
         let decoder = ProstCodec::<pb::WatchResponse, pb::WatchRequest>::default().decoder();
-        let request =
-            Request::from_http(request.map(|body| Streaming::new_request(decoder, body, encoding, Some(size_max))));
+        let request = Request::from_http(
+            request.map(|body| Streaming::new_request(decoder, body, encoding, Some(size_max))),
+        );
         self.refuse_limited()?;
-        let options = WatchStreamOptions { progress_interval: self.config.progress_interval, fragment_bytes: size_max };
-        let ended = ended(self.member.clone(), wants_leader(request.metadata().as_ref())).boxed();
+        let options = WatchStreamOptions {
+            progress_interval: self.config.progress_interval,
+            fragment_bytes: size_max,
+        };
+        let ended = ended(
+            self.member.clone(),
+            wants_leader(request.metadata().as_ref()),
+        )
+        .boxed();
         let (sender, requests) = split(request);
         let session = Session {
             edge: self.clone(),
@@ -94,8 +103,13 @@ impl Edge {
             half_closed: false,
             ended: OnWake::new(ended),
         };
-        let mut response = http::Response::new(Body::new(Frames { chunks: Some(Box::pin(session.responses())) }));
-        response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
+        let mut response = http::Response::new(Body::new(Frames {
+            chunks: Some(Box::pin(session.responses())),
+        }));
+        response.headers_mut().insert(
+            header::CONTENT_TYPE,
+            HeaderValue::from_static("application/grpc"),
+        );
         Ok(response)
     }
 }
@@ -109,7 +123,10 @@ fn request_encoding(headers: &HeaderMap) -> Result<Option<CompressionEncoding>, 
             let other = String::from_utf8_lossy(other);
             let reason = format!("Content is compressed with `{other}` which isn't supported");
             let mut status = Status::unimplemented(reason);
-            status.metadata_mut().insert("grpc-accept-encoding", "gzip,identity".parse().expect("the value is ASCII"));
+            status.metadata_mut().insert(
+                "grpc-accept-encoding",
+                "gzip,identity".parse().expect("the value is ASCII"),
+            );
             Err(status)
         }
     }
@@ -125,8 +142,13 @@ impl<S: Stream<Item = Result<Bytes, Status>>> http_body::Body for Frames<S> {
     type Data = Bytes;
     type Error = Status;
 
-    fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        let Some(chunks) = &mut self.chunks else { return Poll::Ready(None) };
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        let Some(chunks) = &mut self.chunks else {
+            return Poll::Ready(None);
+        };
         let ended = match ready!(chunks.as_mut().poll_next(context)) {
             Some(Ok(chunk)) => return Poll::Ready(Some(Ok(Frame::data(chunk)))),
             Some(Err(status)) => status,
@@ -134,7 +156,11 @@ impl<S: Stream<Item = Result<Bytes, Status>>> http_body::Body for Frames<S> {
         };
         self.chunks = None;
         let mut trailers = HeaderMap::new();
-        Poll::Ready(Some(ended.add_header(&mut trailers).map(|()| Frame::trailers(trailers))))
+        Poll::Ready(Some(
+            ended
+                .add_header(&mut trailers)
+                .map(|()| Frame::trailers(trailers)),
+        ))
     }
 
     fn is_end_stream(&self) -> bool {
@@ -143,12 +169,25 @@ impl<S: Stream<Item = Result<Bytes, Status>>> http_body::Body for Frames<S> {
 }
 
 impl Edge {
-    /// Checks that the sender may read the watcher's whole range. Returns the reason for cancellation otherwise; every
-    /// failure that does not concern the token is reported as a permission error.
-    async fn may_watch(&self, sender: &Sender, create: &pb::WatchCreateRequest) -> Result<(), String> {
-        let key: &[u8] = if create.key.is_empty() { &[0] } else { &create.key };
+    /// Checks that the sender may read the watcher's whole range. Returns the reason for
+    /// cancellation otherwise; every failure that does not concern the token is reported as a
+    /// permission error.
+    async fn may_watch(
+        &self,
+        sender: &Sender,
+        create: &pb::WatchCreateRequest,
+    ) -> Result<(), String> {
+        let key: &[u8] = if create.key.is_empty() {
+            &[0]
+        } else {
+            &create.key
+        };
         let may = match self.caller(sender).await {
-            Ok(caller) => self.member.reader().auth().may_read(&caller, key, &create.range_end),
+            Ok(caller) => self
+                .member
+                .reader()
+                .auth()
+                .may_read(&caller, key, &create.range_end),
             Err(StoreError::Auth(error)) => Err(error),
             Err(error) => return Err(error.to_string()),
         };
@@ -206,16 +245,22 @@ impl Session {
         while let Some(answer) = ready {
             answer.put_frame(&mut header, &mut chunk);
             let has_room = chunk.len() < limits::WATCH_CHUNK_BYTES;
-            ready = if has_room { self.watch.ready_within(budget).unwrap_or(None) } else { None };
+            ready = if has_room {
+                self.watch.ready_within(budget).unwrap_or(None)
+            } else {
+                None
+            };
         }
         self.watch.sent();
         chunk.freeze()
     }
 
-    /// The next response, unless it must be built on another thread; or the status that ends the stream.
+    /// The next response, unless it must be built on another thread; or the status that ends the
+    /// stream.
     async fn next(&mut self) -> Result<Result<Outgoing, Heavy>, Status> {
         loop {
-            let accepts = !self.half_closed && self.watch.replies_waiting() < limits::WATCH_REPLIES_WAITING;
+            let accepts =
+                !self.half_closed && self.watch.replies_waiting() < limits::WATCH_REPLIES_WAITING;
             tokio::select! {
                 biased;
                 status = &mut self.ended => return Err(status),
@@ -230,10 +275,12 @@ impl Session {
 
     async fn handle(&mut self, request: pb::WatchRequest) {
         match request.request_union {
-            Some(RequestUnion::CreateRequest(create)) => match self.edge.may_watch(&self.sender, &create).await {
-                Ok(()) => self.watch.create(create),
-                Err(reason) => self.watch.refuse(&reason),
-            },
+            Some(RequestUnion::CreateRequest(create)) => {
+                match self.edge.may_watch(&self.sender, &create).await {
+                    Ok(()) => self.watch.create(create),
+                    Err(reason) => self.watch.refuse(&reason),
+                }
+            }
             Some(RequestUnion::CancelRequest(cancel)) => self.watch.cancel(cancel.watch_id),
             Some(RequestUnion::ProgressRequest(_)) => self.watch.progress(),
             None => {}
@@ -241,8 +288,9 @@ impl Session {
     }
 }
 
-/// Resolves when this member stops serving, or when there has been no leader for too long and the client requires one.
-/// The status matters: etcd's clients resume a watch on another member, except after "no leader", when they give up.
+/// Resolves when this member stops serving, or when there has been no leader for too long and the
+/// client requires one. The status matters: etcd's clients resume a watch on another member, except
+/// after "no leader", when they give up.
 async fn ended(member: Member, wants_leader: bool) -> Status {
     let mut quarantine = member.quarantine();
     tokio::select! {

@@ -19,13 +19,21 @@ struct Write {
 
 impl Batch {
     pub fn put(&mut self, family: Family, key: &[u8], value: &[u8]) {
-        self.writes.push(Write { family, key_length: key.len(), value_length: Some(value.len()) });
+        self.writes.push(Write {
+            family,
+            key_length: key.len(),
+            value_length: Some(value.len()),
+        });
         self.bytes.extend_from_slice(key);
         self.bytes.extend_from_slice(value);
     }
 
     pub fn delete(&mut self, family: Family, key: &[u8]) {
-        self.writes.push(Write { family, key_length: key.len(), value_length: None });
+        self.writes.push(Write {
+            family,
+            key_length: key.len(),
+            value_length: None,
+        });
         self.bytes.extend_from_slice(key);
     }
 
@@ -39,7 +47,16 @@ impl Batch {
     /// Family, key and value of each write, in order. A deletion has no value.
     pub(super) fn writes(&self) -> impl Iterator<Item = (Family, &[u8], Option<&[u8]>)> {
         let mut rest = self.bytes.as_slice();
-        let mut take = move |length| rest.split_off(..length).expect("the buffer holds every write");
-        self.writes.iter().map(move |write| (write.family, take(write.key_length), write.value_length.map(&mut take)))
+        let mut take = move |length| {
+            rest.split_off(..length)
+                .expect("the buffer holds every write")
+        };
+        self.writes.iter().map(move |write| {
+            (
+                write.family,
+                take(write.key_length),
+                write.value_length.map(&mut take),
+            )
+        })
     }
 }

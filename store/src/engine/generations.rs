@@ -1,6 +1,7 @@
 //! The state's directory: numbered generations of the database, of which one is current.
 //!
-//! A received checkpoint becomes a new generation, so a crash during its installation leaves the old one.
+//! A received checkpoint becomes a new generation, so a crash during its installation leaves the
+//! old one.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -9,7 +10,8 @@ use crate::io::disk::disk;
 
 const CURRENT: &str = "current";
 const GENERATION: &str = "db.";
-/// A marker file next to the generations. It holds the reason why the database must not be used again.
+/// A marker file next to the generations. It holds the reason why the database must not be used
+/// again.
 const DAMAGED: &str = "damaged";
 
 /// The current generation of the database under `dir`, as recorded in its `current` file.
@@ -19,7 +21,10 @@ const DAMAGED: &str = "damaged";
 pub fn current_generation(dir: &Path) -> io::Result<Option<u64>> {
     match disk().read_text(&dir.join(CURRENT)) {
         Ok(text) => {
-            let number = text.trim().parse().map_err(|_| io::Error::other("the file `current` is damaged"))?;
+            let number = text
+                .trim()
+                .parse()
+                .map_err(|_| io::Error::other("the file `current` is damaged"))?;
             Ok(Some(number))
         }
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -65,10 +70,14 @@ pub fn adopt(dir: &Path, checkpoint_dir: &Path) -> io::Result<()> {
 pub fn mark_damaged(dir: &Path, reason: &str) -> io::Result<()> {
     // In place: only its existence matters, and another reader may abort the process at any moment.
     match disk().create(&dir.join(DAMAGED), reason.len() as u64) {
-        Ok(marker) => marker.write_at(reason.as_bytes(), 0).and_then(|()| marker.sync())?,
+        Ok(marker) => marker
+            .write_at(reason.as_bytes(), 0)
+            .and_then(|()| marker.sync())?,
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
         // An empty file needs no block.
-        Err(error) if error.kind() == io::ErrorKind::StorageFull => drop(disk().create(&dir.join(DAMAGED), 0)?),
+        Err(error) if error.kind() == io::ErrorKind::StorageFull => {
+            drop(disk().create(&dir.join(DAMAGED), 0)?)
+        }
         Err(error) => return Err(error),
     }
     disk().sync_dir(dir)

@@ -42,18 +42,29 @@ impl Memory {
 
     pub(super) fn open_read_only(dir: &Path) -> io::Result<Self> {
         let tables = decode(disk().read(&dir.join(FILE))?.into())?;
-        Ok(Self { dir: dir.to_owned(), write_buffer_bytes: 0, state: Mutex::new(State { tables, ..State::default() }) })
+        Ok(Self {
+            dir: dir.to_owned(),
+            write_buffer_bytes: 0,
+            state: Mutex::new(State {
+                tables,
+                ..State::default()
+            }),
+        })
     }
 }
 
 impl Database for Memory {
     fn write(&self, batch: &Batch) -> io::Result<()> {
         let mut state = self.state.lock();
-        state.failure.map_or(Ok(()), |kind| Err(io::Error::from(kind)))?;
+        state
+            .failure
+            .map_or(Ok(()), |kind| Err(io::Error::from(kind)))?;
         for (family, key, value) in batch.writes() {
             let table = &mut state.tables[family as usize];
             match value {
-                Some(value) => table.insert(Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)),
+                Some(value) => {
+                    table.insert(Bytes::copy_from_slice(key), Bytes::copy_from_slice(value))
+                }
                 None => table.remove(key),
             };
         }
@@ -73,8 +84,10 @@ impl Database for Memory {
     fn flush(&self) -> io::Result<()> {
         let mut state = self.state.lock();
         if state.unflushed_bytes > 0 && state.failure.is_none() {
-            state.failure =
-                disk().replace(&self.dir.join(FILE), &encode(&state.tables)).err().map(|error| error.kind());
+            state.failure = disk()
+                .replace(&self.dir.join(FILE), &encode(&state.tables))
+                .err()
+                .map(|error| error.kind());
             state.unflushed_bytes = 0;
         }
         state.failure.map_or(Ok(()), |kind| Err(kind.into()))
@@ -94,10 +107,18 @@ impl Database for Memory {
     }
 
     fn get_records(&self, stamps: &[Stamp]) -> io::Result<Option<Vec<Bytes>>> {
-        stamps.iter().map(|stamp| self.get(Family::Records, &stamp.to_bytes())).collect()
+        stamps
+            .iter()
+            .map(|stamp| self.get(Family::Records, &stamp.to_bytes()))
+            .collect()
     }
 
-    fn scan(&self, family: Family, from: &[u8], visit: &mut dyn FnMut(&[u8], &[u8]) -> Step) -> io::Result<()> {
+    fn scan(
+        &self,
+        family: Family,
+        from: &[u8],
+        visit: &mut dyn FnMut(&[u8], &[u8]) -> Step,
+    ) -> io::Result<()> {
         // A copy, because the visitor may use the database.
         let pairs: Vec<(Bytes, Bytes)> = self.state.lock().tables[family as usize]
             .range(Bytes::copy_from_slice(from)..)
@@ -144,7 +165,10 @@ fn encode(tables: &Tables) -> Vec<u8> {
 fn decode(mut bytes: Bytes) -> io::Result<Tables> {
     let checksum = bytes.split_off(bytes.len().saturating_sub(4));
     if checksum[..] != (!crc32c::crc32c(&bytes)).to_be_bytes() {
-        return Err(io::Error::new(io::ErrorKind::InvalidData, "checksum mismatch"));
+        return Err(io::Error::new(
+            io::ErrorKind::InvalidData,
+            "checksum mismatch",
+        ));
     }
     let mut tables = Tables::default();
     while bytes.has_remaining() {

@@ -1,8 +1,8 @@
 //! RocksDB, configured for a state machine that is recovered from the Raft log.
 //!
-//! Its own WAL is disabled: writes go to memtables, and all column families are flushed atomically, so a crash leaves a
-//! prefix of the writes. Records are keyed by revision, and each key is written once and deleted once, so compaction
-//! mostly moves files.
+//! Its own WAL is disabled: writes go to memtables, and all column families are flushed atomically,
+//! so a crash leaves a prefix of the writes. Records are keyed by revision, and each key is written
+//! once and deleted once, so compaction mostly moves files.
 
 use std::io;
 use std::path::Path;
@@ -11,8 +11,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use bytes::Bytes;
 use rocksdb::checkpoint::Checkpoint;
 use rocksdb::{
-    BlockBasedOptions, Cache, ColumnFamily, ColumnFamilyDescriptor, CompactOptions, DB, DBCompressionType,
-    FlushOptions, IteratorMode, LogLevel, Options, ReadOptions, WriteBatch, WriteOptions,
+    BlockBasedOptions, Cache, ColumnFamily, ColumnFamilyDescriptor, CompactOptions, DB,
+    DBCompressionType, FlushOptions, IteratorMode, LogLevel, Options, ReadOptions, WriteBatch,
+    WriteOptions,
 };
 
 use super::{Batch, Database, EngineOptions, FAMILIES, Family, Step};
@@ -48,21 +49,35 @@ impl Rocks {
         let cache = Cache::new_lru_cache(options.block_cache_bytes);
         let families = FAMILIES.map(|family| {
             // Everything but the records is small and rarely written.
-            let buffer = if family == Family::Records { options.write_buffer_bytes } else { 1 << 20 };
+            let buffer = if family == Family::Records {
+                options.write_buffer_bytes
+            } else {
+                1 << 20
+            };
             ColumnFamilyDescriptor::new(family.name(), family_options(&cache, buffer))
         });
-        let db = DB::open_cf_descriptors(&database_options(options), path, families).map_err(failure)?;
-        Ok(Self { db, unchecked_bytes: AtomicUsize::new(0) })
+        let db =
+            DB::open_cf_descriptors(&database_options(options), path, families).map_err(failure)?;
+        Ok(Self {
+            db,
+            unchecked_bytes: AtomicUsize::new(0),
+        })
     }
 
     pub(super) fn open_read_only(path: &Path) -> io::Result<Self> {
         let names = FAMILIES.map(Family::name);
-        let db = DB::open_cf_for_read_only(&Options::default(), path, names, false).map_err(failure)?;
-        Ok(Self { db, unchecked_bytes: AtomicUsize::new(0) })
+        let db =
+            DB::open_cf_for_read_only(&Options::default(), path, names, false).map_err(failure)?;
+        Ok(Self {
+            db,
+            unchecked_bytes: AtomicUsize::new(0),
+        })
     }
 
     fn family(&self, family: Family) -> &ColumnFamily {
-        self.db.cf_handle(family.name()).expect("all families are created on open")
+        self.db
+            .cf_handle(family.name())
+            .expect("all families are created on open")
     }
 }
 
@@ -77,7 +92,8 @@ impl Database for Rocks {
         }
         let mut options = WriteOptions::default();
         options.disable_wal(true);
-        self.unchecked_bytes.fetch_add(native.size_in_bytes(), Ordering::Relaxed);
+        self.unchecked_bytes
+            .fetch_add(native.size_in_bytes(), Ordering::Relaxed);
         self.db.write_opt(native, &options).map_err(failure)
     }
 
@@ -85,8 +101,14 @@ impl Database for Rocks {
         if self.unchecked_bytes.load(Ordering::Relaxed) < STALL_CHECK_BYTES {
             return false;
         }
-        let property = |name: &str| self.db.property_int_value_cf(self.family(Family::Records), name).ok().flatten();
-        let is_last_memtable = property("rocksdb.num-immutable-mem-table") >= Some(u64::from(MEMTABLES - 1));
+        let property = |name: &str| {
+            self.db
+                .property_int_value_cf(self.family(Family::Records), name)
+                .ok()
+                .flatten()
+        };
+        let is_last_memtable =
+            property("rocksdb.num-immutable-mem-table") >= Some(u64::from(MEMTABLES - 1));
         let may_stall = is_last_memtable || property("rocksdb.actual-delayed-write-rate") > Some(0);
         if !may_stall {
             self.unchecked_bytes.store(0, Ordering::Relaxed);
@@ -103,7 +125,9 @@ impl Database for Rocks {
 
     fn checkpoint(&self, dir: &Path) -> io::Result<()> {
         // Checkpoints flush first by default; there is no WAL to copy instead.
-        Checkpoint::new(&self.db).and_then(|checkpoint| checkpoint.create_checkpoint(dir)).map_err(failure)
+        Checkpoint::new(&self.db)
+            .and_then(|checkpoint| checkpoint.create_checkpoint(dir))
+            .map_err(failure)
     }
 
     fn get(&self, family: Family, key: &[u8]) -> io::Result<Option<Bytes>> {
@@ -113,14 +137,30 @@ impl Database for Rocks {
 
     fn get_records(&self, stamps: &[Stamp]) -> io::Result<Option<Vec<Bytes>>> {
         if let [stamp] = stamps {
-            return Ok(self.get(Family::Records, &stamp.to_bytes())?.map(|record| vec![record]));
+            return Ok(self
+                .get(Family::Records, &stamp.to_bytes())?
+                .map(|record| vec![record]));
         }
         let keys: Vec<_> = stamps.iter().map(|stamp| stamp.to_bytes()).collect();
-        let found = self.db.batched_multi_get_cf(self.family(Family::Records), &keys, false).into_iter();
-        found.map(|record| Ok(record.map_err(failure)?.map(|record| Bytes::copy_from_slice(&record)))).collect()
+        let found = self
+            .db
+            .batched_multi_get_cf(self.family(Family::Records), &keys, false)
+            .into_iter();
+        found
+            .map(|record| {
+                Ok(record
+                    .map_err(failure)?
+                    .map(|record| Bytes::copy_from_slice(&record)))
+            })
+            .collect()
     }
 
-    fn scan(&self, family: Family, from: &[u8], visit: &mut dyn FnMut(&[u8], &[u8]) -> Step) -> io::Result<()> {
+    fn scan(
+        &self,
+        family: Family,
+        from: &[u8],
+        visit: &mut dyn FnMut(&[u8], &[u8]) -> Step,
+    ) -> io::Result<()> {
         let mut options = ReadOptions::default();
         options.fill_cache(false);
         let mut pairs = self.db.raw_iterator_cf_opt(self.family(family), options);
@@ -136,11 +176,18 @@ impl Database for Rocks {
 
     fn compact(&self, stop: &dyn Fn() -> bool) {
         let family = self.family(Family::Records);
-        let edge = |mode| self.db.iterator_cf(family, mode).next().and_then(Result::ok);
-        let revision = |pair: (Box<[u8]>, Box<[u8]>)| Stamp::from_bytes(&pair.0).ok().map(|stamp| stamp.main);
-        let (Some(first), Some(last)) =
-            (edge(IteratorMode::Start).and_then(revision), edge(IteratorMode::End).and_then(revision))
-        else {
+        let edge = |mode| {
+            self.db
+                .iterator_cf(family, mode)
+                .next()
+                .and_then(Result::ok)
+        };
+        let revision =
+            |pair: (Box<[u8]>, Box<[u8]>)| Stamp::from_bytes(&pair.0).ok().map(|stamp| stamp.main);
+        let (Some(first), Some(last)) = (
+            edge(IteratorMode::Start).and_then(revision),
+            edge(IteratorMode::End).and_then(revision),
+        ) else {
             return;
         };
         let mut options = CompactOptions::default();
@@ -149,15 +196,25 @@ impl Database for Rocks {
         let slice = (last - first) / COMPACT_SLICES + 1;
         let mut from = first;
         while from <= last && !stop() {
-            let (start, end) = (Stamp::first(from).to_bytes(), Stamp::first(from + slice).to_bytes());
-            self.db.compact_range_cf_opt(family, Some(start), Some(end), &options);
+            let (start, end) = (
+                Stamp::first(from).to_bytes(),
+                Stamp::first(from + slice).to_bytes(),
+            );
+            self.db
+                .compact_range_cf_opt(family, Some(start), Some(end), &options);
             from += slice;
         }
     }
 
     fn unflushed_bytes(&self) -> u64 {
-        let size = |family| self.db.property_int_value_cf(self.family(family), "rocksdb.cur-size-all-mem-tables");
-        FAMILIES.iter().map(|family| size(*family).ok().flatten().unwrap_or(0)).sum()
+        let size = |family| {
+            self.db
+                .property_int_value_cf(self.family(family), "rocksdb.cur-size-all-mem-tables")
+        };
+        FAMILIES
+            .iter()
+            .map(|family| size(*family).ok().flatten().unwrap_or(0))
+            .sum()
     }
 }
 

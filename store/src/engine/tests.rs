@@ -3,7 +3,10 @@
 use super::memory::Memory;
 use super::*;
 
-const OPTIONS: EngineOptions = EngineOptions { block_cache_bytes: 1 << 20, write_buffer_bytes: 1 << 20 };
+const OPTIONS: EngineOptions = EngineOptions {
+    block_cache_bytes: 1 << 20,
+    write_buffer_bytes: 1 << 20,
+};
 
 type Open = fn(&Path) -> io::Result<Engine>;
 
@@ -33,14 +36,18 @@ fn keys(engine: &Engine, family: Family, from: &str) -> io::Result<String> {
 }
 
 fn files(dir: &Path) -> impl Iterator<Item = PathBuf> {
-    std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path())
+    std::fs::read_dir(dir)
+        .unwrap()
+        .map(|entry| entry.unwrap().path())
 }
 
 #[test]
 fn writes_are_visible_in_key_order_and_the_last_one_wins() {
     for_both(|open, dir| {
         let engine = open(dir).unwrap();
-        ["c", "a", "b"].into_iter().for_each(|key| put(&engine, key));
+        ["c", "a", "b"]
+            .into_iter()
+            .for_each(|key| put(&engine, key));
         let mut batch = Batch::default();
         batch.put(Family::Records, b"b", b"changed");
         batch.delete(Family::Records, b"b");
@@ -48,7 +55,10 @@ fn writes_are_visible_in_key_order_and_the_last_one_wins() {
         engine.write(batch).unwrap();
         assert_eq!(keys(&engine, Family::Records, "").unwrap(), "ac");
         assert_eq!(keys(&engine, Family::Meta, "b").unwrap(), "bc");
-        assert_eq!(engine.get(Family::Records, b"c").unwrap().unwrap(), "changed");
+        assert_eq!(
+            engine.get(Family::Records, b"c").unwrap().unwrap(),
+            "changed"
+        );
         assert_eq!(engine.get(Family::Leases, b"c").unwrap(), None);
     });
 }
@@ -69,7 +79,10 @@ fn a_crash_loses_what_was_not_flushed_and_closing_does_not() {
         drop(engine);
         for (dir, expected) in [(crashed, "a"), (live, "ab")] {
             let engine = open(&dir).unwrap();
-            assert_eq!([Family::Records, Family::Meta].map(|family| keys(&engine, family, "").unwrap()), [expected; 2]);
+            assert_eq!(
+                [Family::Records, Family::Meta].map(|family| keys(&engine, family, "").unwrap()),
+                [expected; 2]
+            );
         }
     });
 }
@@ -82,7 +95,10 @@ fn a_checkpoint_has_all_earlier_writes_and_no_later_one() {
         engine.checkpoint(&dir.join("copy")).unwrap();
         put(&engine, "b");
         assert!(engine.checkpoint(&dir.join("copy")).is_err());
-        assert_eq!(keys(&open(&dir.join("copy")).unwrap(), Family::Records, "").unwrap(), "a");
+        assert_eq!(
+            keys(&open(&dir.join("copy")).unwrap(), Family::Records, "").unwrap(),
+            "a"
+        );
     });
 }
 
@@ -90,7 +106,9 @@ fn a_checkpoint_has_all_earlier_writes_and_no_later_one() {
 fn a_damaged_table_is_reported_as_invalid_data() {
     for_both(|open, dir| {
         put(&open(dir).unwrap(), "a");
-        for table in files(dir).filter(|file| file.extension().is_some_and(|extension| extension == "sst")) {
+        for table in
+            files(dir).filter(|file| file.extension().is_some_and(|extension| extension == "sst"))
+        {
             let mut bytes = std::fs::read(&table).unwrap();
             bytes[3] ^= 1;
             std::fs::write(table, bytes).unwrap();

@@ -113,7 +113,10 @@ impl AuthError {
     }
 
     pub(crate) fn number(self) -> u8 {
-        let place = ALL.iter().position(|error| *error == self).expect("every error is listed");
+        let place = ALL
+            .iter()
+            .position(|error| *error == self)
+            .expect("every error is listed");
         u8::try_from(place).expect("fewer than 128 errors")
     }
 

@@ -1,8 +1,8 @@
 //! Temporary directories for checkpoints that are sent to or received from other members.
 //!
-//! They share one directory next to the state, on the same file system, so that a checkpoint can be created with hard
-//! links and installed by renaming. Dropping the handle removes the directory; leftovers of a crash are removed at
-//! startup.
+//! They share one directory next to the state, on the same file system, so that a checkpoint can be
+//! created with hard links and installed by renaming. Dropping the handle removes the directory;
+//! leftovers of a crash are removed at startup.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -26,7 +26,10 @@ impl Checkpoints {
     pub fn open(root: PathBuf) -> io::Result<Self> {
         disk().remove_tree(&root)?;
         disk().create_dir(&root)?;
-        Ok(Self { root, next: Arc::new(AtomicU64::new(0)) })
+        Ok(Self {
+            root,
+            next: Arc::new(AtomicU64::new(0)),
+        })
     }
 
     /// A path for a checkpoint to be created; the directory does not exist yet.
@@ -43,7 +46,9 @@ impl Checkpoints {
 
     fn named(&self, direction: &str) -> CheckpointDir {
         let number = self.next.fetch_add(1, Ordering::Relaxed);
-        CheckpointDir { path: self.root.join(format!("{direction}-{number}")) }
+        CheckpointDir {
+            path: self.root.join(format!("{direction}-{number}")),
+        }
     }
 }
 

@@ -1,7 +1,7 @@
 //! The store's clock: monotonic, with an arbitrary start.
 //!
-//! It serves leases, measurements and liveness checks. The time of day is used only for new member ids, signed tokens
-//! and the time of the last compaction.
+//! It serves leases, measurements and liveness checks. The time of day is used only for new member
+//! ids, signed tokens and the time of the last compaction.
 
 use std::time::Duration;
 
@@ -20,7 +20,9 @@ pub fn unix_seconds() -> u64 {
     if crate::simulation::is_running() {
         return crate::simulation::time::unix_seconds();
     }
-    std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).map_or(0, |since| since.as_secs())
+    std::time::SystemTime::now()
+        .duration_since(std::time::UNIX_EPOCH)
+        .map_or(0, |since| since.as_secs())
 }
 
 /// The machine's monotonic clock.
@@ -31,7 +33,9 @@ pub struct SystemClock {
 
 impl Default for SystemClock {
     fn default() -> Self {
-        Self { start: Instant::now() }
+        Self {
+            start: Instant::now(),
+        }
     }
 }
 
@@ -74,7 +78,10 @@ impl Breaks {
     /// Each pause lasts `factor` times as long as the work before it.
     #[must_use]
     pub fn new(factor: u32) -> Self {
-        Self { factor, since: Instant::now() }
+        Self {
+            factor,
+            since: Instant::now(),
+        }
     }
 
     /// Pauses; blocks the thread.

@@ -1,7 +1,9 @@
-//! The file operations of a running member, behind a trait so that tests can simulate a faulty disk.
+//! The file operations of a running member, behind a trait so that tests can simulate a faulty
+//! disk.
 //!
-//! Files are created at their full size and written in place, so a sync never has to write metadata, which would make
-//! it 20 to 30 % slower. [`LocalDisk`] is the real disk, `SimulatedDisk` the faulty one.
+//! Files are created at their full size and written in place, so a sync never has to write
+//! metadata, which would make it 20 to 30 % slower. [`LocalDisk`] is the real disk, `SimulatedDisk`
+//! the faulty one.
 
 use std::fs::OpenOptions;
 use std::io;
@@ -53,7 +55,8 @@ pub trait Disk: Send + Sync + 'static {
     fn remove_tree(&self, dir: &Path) -> io::Result<()>;
 
     fn read_text(&self, path: &Path) -> io::Result<String> {
-        String::from_utf8(self.read(path)?).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
+        String::from_utf8(self.read(path)?)
+            .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
     }
 }
 
@@ -85,15 +88,22 @@ impl Disk for LocalDisk {
     }
 
     fn open(&self, path: &Path) -> io::Result<Arc<dyn File>> {
-        Ok(Arc::new(OpenOptions::new().read(true).write(true).open(path)?))
+        Ok(Arc::new(
+            OpenOptions::new().read(true).write(true).open(path)?,
+        ))
     }
 
     fn create(&self, path: &Path, size: u64) -> io::Result<Arc<dyn File>> {
-        let file = OpenOptions::new().read(true).write(true).create_new(true).open(path)?;
+        let file = OpenOptions::new()
+            .read(true)
+            .write(true)
+            .create_new(true)
+            .open(path)?;
         match allocate(&file, size) {
             Ok(()) => Ok(Arc::new(file)),
             Err(error) => {
-                // Free what was allocated before the disk was full. The first error is the one to report.
+                // Free what was allocated before the disk was full. The first error is the one to
+                // report.
                 let _ = std::fs::remove_file(path);
                 Err(error)
             }
@@ -114,7 +124,11 @@ impl Disk for LocalDisk {
 
     fn stat(&self, path: &Path) -> io::Result<Node> {
         let found = std::fs::metadata(path)?;
-        Ok(if found.is_dir() { Node::Dir } else { Node::File { size: found.len() } })
+        Ok(if found.is_dir() {
+            Node::Dir
+        } else {
+            Node::File { size: found.len() }
+        })
     }
 
     fn read(&self, path: &Path) -> io::Result<Vec<u8>> {

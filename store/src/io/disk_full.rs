@@ -1,9 +1,10 @@
 //! Handles a full disk: the member exits with a message that names the disk and the directory.
 //!
-//! If the log or the state database runs out of space, the member exits at once. A leader that cannot write would block
-//! the whole cluster; when it exits, the others elect a new one within a fraction of a second. RocksDB would reject all
-//! writes after a failed flush anyway. No acknowledged write is lost, because the log allocates its space before using
-//! it. An incoming snapshot is only rejected: its partial files are removed, and the leader sends it again.
+//! If the log or the state database runs out of space, the member exits at once. A leader that
+//! cannot write would block the whole cluster; when it exits, the others elect a new one within a
+//! fraction of a second. RocksDB would reject all writes after a failed flush anyway. No
+//! acknowledged write is lost, because the log allocates its space before using it. An incoming
+//! snapshot is only rejected: its partial files are removed, and the leader sends it again.
 
 use std::fs;
 use std::io;
@@ -13,7 +14,10 @@ use std::path::{Path, PathBuf};
 /// Whether `error` means that the disk or quota is full.
 #[must_use]
 pub fn is_full(error: &io::Error) -> bool {
-    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+    matches!(
+        error.kind(),
+        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded
+    )
 }
 
 /// Exits the process if `error` means that `dir` has no space left for `what`.
@@ -21,7 +25,10 @@ pub fn exit_if_full(error: &io::Error, dir: &Path, what: &str) {
     if !is_full(error) {
         return;
     }
-    super::exit(&format!("{} has no space for {what}; free some space and restart this member", describe(dir)));
+    super::exit(&format!(
+        "{} has no space for {what}; free some space and restart this member",
+        describe(dir)
+    ));
 }
 
 /// `no space left on /dev/vda1, mounted at /var: /var/lib/kontiki`.
@@ -32,16 +39,24 @@ pub fn describe(dir: &Path) -> String {
     let disk = device.and_then(|device| disk(&mounts, device, dir));
     match disk {
         Some((source, mounted)) => {
-            format!("no space left on {source}, mounted at {}: {}", mounted.display(), dir.display())
+            format!(
+                "no space left on {source}, mounted at {}: {}",
+                mounted.display(),
+                dir.display()
+            )
         }
         None => format!("no space left on the disk of {0}: {0}", dir.display()),
     }
 }
 
-/// The file system of `dir` and its mount point, from `/proc/self/mountinfo` (proc_pid_mountinfo(5)). If it is mounted
-/// several times, the nearest mount above `dir` counts.
+/// The file system of `dir` and its mount point, from `/proc/self/mountinfo`
+/// (proc_pid_mountinfo(5)). If it is mounted several times, the nearest mount above `dir` counts.
 fn disk(mounts: &str, device: u64, dir: &Path) -> Option<(String, PathBuf)> {
-    let device = format!("{}:{}", rustix::fs::major(device), rustix::fs::minor(device));
+    let device = format!(
+        "{}:{}",
+        rustix::fs::major(device),
+        rustix::fs::minor(device)
+    );
     let dir = fs::canonicalize(dir).unwrap_or_else(|_| dir.to_owned());
     let mount = |line: &str| {
         let (place, system) = line.split_once(" - ")?;
@@ -51,7 +66,10 @@ fn disk(mounts: &str, device: u64, dir: &Path) -> Option<(String, PathBuf)> {
         let source = system.split(' ').nth(1)?.to_owned();
         (same_device && dir.starts_with(&mounted)).then_some((source, mounted))
     };
-    mounts.lines().filter_map(mount).max_by_key(|(_, mounted)| mounted.components().count())
+    mounts
+        .lines()
+        .filter_map(mount)
+        .max_by_key(|(_, mounted)| mounted.components().count())
 }
 
 #[cfg(test)]
@@ -67,9 +85,18 @@ mod tests {
             32 22 0:40 / /elsewhere rw - tmpfs none rw\n";
         let on = |device, dir: &str| disk(mounts, device, Path::new(dir));
         let vdb = rustix::fs::makedev(254, 16);
-        assert_eq!(on(vdb, "/srv data/m0"), Some(("/dev/vdb".to_owned(), "/srv data".into())));
-        assert_eq!(on(vdb, "/srv data/deep/m0"), Some(("/dev/vdb".to_owned(), "/srv data/deep".into())));
-        assert_eq!(on(rustix::fs::makedev(254, 1), "/m0"), Some(("/dev/vda1".to_owned(), "/".into())));
+        assert_eq!(
+            on(vdb, "/srv data/m0"),
+            Some(("/dev/vdb".to_owned(), "/srv data".into()))
+        );
+        assert_eq!(
+            on(vdb, "/srv data/deep/m0"),
+            Some(("/dev/vdb".to_owned(), "/srv data/deep".into()))
+        );
+        assert_eq!(
+            on(rustix::fs::makedev(254, 1), "/m0"),
+            Some(("/dev/vda1".to_owned(), "/".into()))
+        );
         assert_eq!(on(rustix::fs::makedev(0, 40), "/m0"), None);
     }
 
@@ -78,7 +105,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let message = describe(dir.path());
         assert!(
-            message.starts_with("no space left on ") && message.ends_with(&format!(": {}", dir.path().display())),
+            message.starts_with("no space left on ")
+                && message.ends_with(&format!(": {}", dir.path().display())),
             "{message}"
         );
     }

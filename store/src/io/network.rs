@@ -1,4 +1,5 @@
-//! Byte streams between members: TCP or unix sockets, with TLS from [`crate::tls`], or a test's own transport.
+//! Byte streams between members: TCP or unix sockets, with TLS from [`crate::tls`], or a test's own
+//! transport.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -57,7 +58,9 @@ impl Tcp {
 impl Network for Tcp {
     async fn connect(&self, url: &str) -> io::Result<Box<dyn Stream>> {
         if url.starts_with("https://") {
-            return Err(io::Error::other("TLS is not configured for peers, so https members cannot be reached"));
+            return Err(io::Error::other(
+                "TLS is not configured for peers, so https members cannot be reached",
+            ));
         }
         if let Some(path) = url.strip_prefix("unix://") {
             return Ok(Box::new(UnixStream::connect(path).await?));
@@ -101,14 +104,17 @@ impl Listener for Socket {
             Self::Tcp(listener) => listener.address(),
             Self::Unix(listener) => {
                 let address = listener.local_addr()?;
-                let path = address.as_pathname().ok_or_else(|| io::Error::other("the socket has no path"))?;
+                let path = address
+                    .as_pathname()
+                    .ok_or_else(|| io::Error::other("the socket has no path"))?;
                 Ok(Address::Unix(path.to_owned()))
             }
         }
     }
 }
 
-/// A caller abandons a silent connection without a packet that arrives here, so only keep-alive ends it.
+/// A caller abandons a silent connection without a packet that arrives here, so only keep-alive
+/// ends it.
 pub(crate) async fn accept_peer(listener: &TcpListener) -> io::Result<(TcpStream, SocketAddr)> {
     let (stream, from) = listener.accept().await?;
     stream.set_nodelay(true)?;
@@ -123,7 +129,10 @@ pub(crate) async fn accept_peer(listener: &TcpListener) -> io::Result<(TcpStream
 /// # Errors
 /// The name does not resolve.
 pub async fn resolve(name: &str) -> io::Result<BTreeSet<IpAddr>> {
-    Ok(tokio::net::lookup_host((name, 0)).await?.map(|address| address.ip()).collect())
+    Ok(tokio::net::lookup_host((name, 0))
+        .await?
+        .map(|address| address.ip())
+        .collect())
 }
 
 /// The `host:port` part of a peer URL.
@@ -146,7 +155,11 @@ impl Socket {
     /// # Errors
     /// The address is in use or does not belong to this machine.
     pub fn tcp(address: SocketAddr, reuse_port: bool) -> io::Result<Self> {
-        let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+        let socket = if address.is_ipv4() {
+            TcpSocket::new_v4()
+        } else {
+            TcpSocket::new_v6()
+        }?;
         socket.set_reuseaddr(true)?;
         socket.set_reuseport(reuse_port)?;
         socket.bind(address)?;
@@ -159,7 +172,8 @@ impl Socket {
     /// The path is in use or cannot be created.
     pub fn unix(path: &Path) -> io::Result<Self> {
         use std::os::unix::fs::FileTypeExt;
-        let is_socket = std::fs::symlink_metadata(path).is_ok_and(|file| file.file_type().is_socket());
+        let is_socket =
+            std::fs::symlink_metadata(path).is_ok_and(|file| file.file_type().is_socket());
         if is_socket {
             match std::os::unix::net::UnixStream::connect(path) {
                 Ok(_) => return Err(io::ErrorKind::AddrInUse.into()),

@@ -1,6 +1,7 @@
 //! Moves long work off the store's thread, which also sends and answers Raft's heartbeats.
 //!
-//! Small requests stay there, because waking another thread costs more than they do. `mvcc::cost` tells them apart.
+//! Small requests stay there, because waking another thread costs more than they do. `mvcc::cost`
+//! tells them apart.
 
 use std::sync::Arc;
 use std::task::{Context, Poll, Wake, Waker};
@@ -23,8 +24,8 @@ impl Wake for Woken {
     }
 }
 
-/// Runs each poll of `future` on a blocking thread. It holds no thread while it waits, so it may await anything, also
-/// other offloaded work. Tasks that it spawns run on the caller's runtime.
+/// Runs each poll of `future` on a blocking thread. It holds no thread while it waits, so it may
+/// await anything, also other offloaded work. Tasks that it spawns run on the caller's runtime.
 pub(crate) async fn offload<F>(future: F) -> F::Output
 where
     F: Future<Output: Send> + Send + 'static,
@@ -34,7 +35,8 @@ where
         blocking(|| ()).await;
         return future.await;
     }
-    // In a task of its own: the caller may not be polled for long, as with a slow client, and would keep its permit.
+    // In a task of its own: the caller may not be polled for long, as with a slow client, and would
+    // keep its permit.
     joined(AbortOnDropHandle::new(tokio::spawn(poll_elsewhere(future))).await).await
 }
 
@@ -45,7 +47,10 @@ where
     let woken = Arc::new(Woken::default());
     let mut future = Box::pin(future);
     loop {
-        let permit = RUNNING.acquire().await.expect("the semaphore is never closed");
+        let permit = RUNNING
+            .acquire()
+            .await
+            .expect("the semaphore is never closed");
         let waker = Waker::from(woken.clone());
         let polled = blocking(move || {
             let _running = permit;
@@ -67,10 +72,15 @@ pub(crate) async fn offload_if<F>(is_heavy: bool, future: F) -> F::Output
 where
     F: Future<Output: Send> + Send + 'static,
 {
-    if is_heavy { offload(future).await } else { future.await }
+    if is_heavy {
+        offload(future).await
+    } else {
+        future.await
+    }
 }
 
-/// Runs `work` on a blocking thread at once, without queueing behind offloaded requests. Its panic is the caller's.
+/// Runs `work` on a blocking thread at once, without queueing behind offloaded requests. Its panic
+/// is the caller's.
 pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     #[cfg(test)]
     if crate::simulation::is_running() {
@@ -91,7 +101,9 @@ async fn joined<T>(ended: Result<T, JoinError>) -> T {
 /// Drops a value with very many allocations on a thread of its own.
 pub(crate) fn discard(value: impl Send + 'static) {
     // If no thread can start, the value is dropped here.
-    let _ = std::thread::Builder::new().name("discard".to_owned()).spawn(move || drop(value));
+    let _ = std::thread::Builder::new()
+        .name("discard".to_owned())
+        .spawn(move || drop(value));
 }
 
 #[cfg(test)]
@@ -112,16 +124,27 @@ mod tests {
 
     #[tokio::test]
     async fn callers_that_are_no_longer_polled_hold_up_nobody() {
-        let mut neglected: Vec<_> = (0..4 * OFFLOADED_RUNNING).map(|_| Box::pin(offload(async {}))).collect();
+        let mut neglected: Vec<_> = (0..4 * OFFLOADED_RUNNING)
+            .map(|_| Box::pin(offload(async {})))
+            .collect();
         for caller in &mut neglected {
             assert!(futures::poll!(caller).is_pending());
         }
-        assert_eq!(crate::member::testing::within(offload(async { 7 })).await, 7);
+        assert_eq!(
+            crate::member::testing::within(offload(async { 7 })).await,
+            7
+        );
     }
 
     #[tokio::test]
     async fn work_that_waits_for_other_offloaded_work_holds_no_thread() {
-        let nested = (0..4 * OFFLOADED_RUNNING).map(|number| offload(offload(async move { number })));
-        assert!(futures::future::join_all(nested).await.into_iter().eq(0..4 * OFFLOADED_RUNNING));
+        let nested =
+            (0..4 * OFFLOADED_RUNNING).map(|number| offload(offload(async move { number })));
+        assert!(
+            futures::future::join_all(nested)
+                .await
+                .into_iter()
+                .eq(0..4 * OFFLOADED_RUNNING)
+        );
     }
 }

@@ -25,10 +25,13 @@ pub struct Usage {
 /// The program and its arguments.
 #[must_use]
 pub fn command_line() -> Vec<String> {
-    std::env::args_os().map(|word| word.to_string_lossy().into_owned()).collect()
+    std::env::args_os()
+        .map(|word| word.to_string_lossy().into_owned())
+        .collect()
 }
 
-/// The unit of `/proc/<pid>/stat`, which is 100 on every Linux regardless of the kernel's tick rate.
+/// The unit of `/proc/<pid>/stat`, which is 100 on every Linux regardless of the kernel's tick
+/// rate.
 const TICKS_PER_SECOND: f64 = 100.0;
 
 impl Usage {
@@ -38,7 +41,8 @@ impl Usage {
         let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
         // One of them is the directory handle of this read.
         let network = fs::read_to_string("/proc/self/net/netstat").unwrap_or_default();
-        let open_fds = fs::read_dir("/proc/self/fd").map_or(0, |fds| fds.count().saturating_sub(1) as u64);
+        let open_fds =
+            fs::read_dir("/proc/self/fd").map_or(0, |fds| fds.count().saturating_sub(1) as u64);
         Self {
             cpu_seconds: cpu.tv_sec as f64 + cpu.tv_nsec as f64 / 1e9,
             resident_bytes: status_bytes(&status, "VmRSS:"),
@@ -56,12 +60,16 @@ impl Usage {
 /// Reads a line of `/proc/self/status`, in kB.
 fn status_bytes(status: &str, name: &str) -> u64 {
     let line = status.lines().find_map(|line| line.strip_prefix(name));
-    line.and_then(|line| line.split_whitespace().next()?.parse::<u64>().ok()).map_or(0, |kib| kib << 10)
+    line.and_then(|line| line.split_whitespace().next()?.parse::<u64>().ok())
+        .map_or(0, |kib| kib << 10)
 }
 
-/// Reads a value of `/proc/self/net/netstat`, which has a line of names and a line of numbers in the same order.
+/// Reads a value of `/proc/self/net/netstat`, which has a line of names and a line of numbers in
+/// the same order.
 fn ip_extended(netstat: &str, name: &str) -> Option<u64> {
-    let mut lines = netstat.lines().filter_map(|line| line.strip_prefix("IpExt:"));
+    let mut lines = netstat
+        .lines()
+        .filter_map(|line| line.strip_prefix("IpExt:"));
     let (names, numbers) = (lines.next()?, lines.next()?);
     let place = names.split_whitespace().position(|known| known == name)?;
     numbers.split_whitespace().nth(place)?.parse().ok()
@@ -73,7 +81,12 @@ fn start_time() -> Option<f64> {
     let (_, fields) = stat.rsplit_once(')')?;
     let ticks: f64 = fields.split_whitespace().nth(19)?.parse().ok()?;
     let system = fs::read_to_string("/proc/stat").ok()?;
-    let boot: f64 = system.lines().find_map(|line| line.strip_prefix("btime "))?.trim().parse().ok()?;
+    let boot: f64 = system
+        .lines()
+        .find_map(|line| line.strip_prefix("btime "))?
+        .trim()
+        .parse()
+        .ok()?;
     Some(boot + ticks / TICKS_PER_SECOND)
 }
 
@@ -84,9 +97,18 @@ mod tests {
     #[test]
     fn usage_of_this_process_is_plausible() {
         let usage = Usage::now();
-        assert!(usage.resident_bytes > 1 << 20 && usage.virtual_bytes > usage.resident_bytes, "{usage:?}");
-        assert!(usage.open_fds >= 3 && usage.max_fds >= usage.open_fds, "{usage:?}");
-        let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap().as_secs_f64();
+        assert!(
+            usage.resident_bytes > 1 << 20 && usage.virtual_bytes > usage.resident_bytes,
+            "{usage:?}"
+        );
+        assert!(
+            usage.open_fds >= 3 && usage.max_fds >= usage.open_fds,
+            "{usage:?}"
+        );
+        let now = std::time::SystemTime::now()
+            .duration_since(std::time::UNIX_EPOCH)
+            .unwrap()
+            .as_secs_f64();
         let age = now - usage.start_time_s;
         assert!((-2.0..3600.0).contains(&age), "{age}");
         assert!(usage.virtual_max_bytes >= usage.virtual_bytes, "{usage:?}");
@@ -94,8 +116,18 @@ mod tests {
 
     #[test]
     fn network_bytes_are_found_by_name() {
-        let netstat = "TcpExt: InOctets B\nTcpExt: 1 2\nIpExt: A InOctets OutOctets\nIpExt: 3 40 500\n";
-        assert_eq!((ip_extended(netstat, "InOctets"), ip_extended(netstat, "OutOctets")), (Some(40), Some(500)));
-        assert_eq!((ip_extended(netstat, "B"), ip_extended("", "InOctets")), (None, None));
+        let netstat =
+            "TcpExt: InOctets B\nTcpExt: 1 2\nIpExt: A InOctets OutOctets\nIpExt: 3 40 500\n";
+        assert_eq!(
+            (
+                ip_extended(netstat, "InOctets"),
+                ip_extended(netstat, "OutOctets")
+            ),
+            (Some(40), Some(500))
+        );
+        assert_eq!(
+            (ip_extended(netstat, "B"), ip_extended("", "InOctets")),
+            (None, None)
+        );
     }
 }

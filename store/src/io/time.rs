@@ -4,10 +4,14 @@ use std::pin::Pin;
 use std::time::Duration;
 
 #[cfg(not(test))]
-pub(crate) use tokio::time::{Instant, Sleep, Timeout, error::Elapsed, sleep, sleep_until, timeout, timeout_at};
+pub(crate) use tokio::time::{
+    Instant, Sleep, Timeout, error::Elapsed, sleep, sleep_until, timeout, timeout_at,
+};
 
 #[cfg(test)]
-pub(crate) use crate::simulation::time::{Elapsed, Instant, Sleep, Timeout, sleep, sleep_until, timeout, timeout_at};
+pub(crate) use crate::simulation::time::{
+    Elapsed, Instant, Sleep, Timeout, sleep, sleep_until, timeout, timeout_at,
+};
 
 /// Fires one period after it last did.
 pub(crate) struct Ticks {
@@ -17,7 +21,10 @@ pub(crate) struct Ticks {
 
 impl Ticks {
     pub(crate) fn new(period: Duration) -> Self {
-        Self { period, next: Box::pin(sleep(period)) }
+        Self {
+            period,
+            next: Box::pin(sleep(period)),
+        }
     }
 
     /// Cancel-safe.

@@ -1,7 +1,7 @@
 //! Blocking work on a thread of its own, written as steps.
 //!
-//! A step never waits for another thread: it returns what it wants to wait for. So the simulator can run the same steps
-//! on its one thread.
+//! A step never waits for another thread: it returns what it wants to wait for. So the simulator
+//! can run the same steps on its one thread.
 
 use std::io;
 use std::sync::Arc;
@@ -60,7 +60,11 @@ impl Signal {
             Next::Step => {}
             Next::Wait(None) => self.changed.wait_while(&mut flags, is_idle),
             Next::Wait(Some(longest)) => {
-                if self.changed.wait_while_for(&mut flags, is_idle, longest).timed_out() {
+                if self
+                    .changed
+                    .wait_while_for(&mut flags, is_idle, longest)
+                    .timed_out()
+                {
                     cause = Cause::Timeout;
                 }
             }
@@ -82,7 +86,9 @@ impl Worker {
     ) -> io::Result<Self> {
         #[cfg(test)]
         if crate::simulation::is_running() {
-            return Ok(Self(Some(crate::simulation::task::start_worker(name, signal, step))));
+            return Ok(Self(Some(crate::simulation::task::start_worker(
+                name, signal, step,
+            ))));
         }
         let followed = signal.clone();
         let run = move || {
@@ -91,7 +97,9 @@ impl Worker {
                 next = step(cause);
             }
         };
-        let thread = std::thread::Builder::new().name(name.to_owned()).spawn(super::essential::thread(name, run))?;
+        let thread = std::thread::Builder::new()
+            .name(name.to_owned())
+            .spawn(super::essential::thread(name, run))?;
         Ok(Self(Some(Box::new(move || {
             signal.flags.lock().is_stopped = true;
             signal.changed.notify_one();

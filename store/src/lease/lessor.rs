@@ -18,7 +18,8 @@ pub struct Lessor {
 struct Timed {
     ttl_s: i64,
     deadline: Duration,
-    /// Expired, with a revoke in flight: it cannot be renewed, and `deadline` is when the revoke is retried.
+    /// Expired, with a revoke in flight: it cannot be renewed, and `deadline` is when the revoke is
+    /// retried.
     expiring: bool,
 }
 
@@ -27,13 +28,20 @@ pub enum Renewal {
     Renewed {
         ttl_s: i64,
     },
-    /// Too late, but the lease is not gone: if its revoke is never committed, the next leader restarts it.
+    /// Too late, but the lease is not gone: if its revoke is never committed, the next leader
+    /// restarts it.
     Expiring,
 }
 
 impl Lessor {
-    /// Becomes the primary lessor: every lease restarts at its full TTL, plus `extend` for the time without a leader.
-    pub fn promote(&mut self, now: Duration, leases: impl IntoIterator<Item = (LeaseId, i64)>, extend: Duration) {
+    /// Becomes the primary lessor: every lease restarts at its full TTL, plus `extend` for the time
+    /// without a leader.
+    pub fn promote(
+        &mut self,
+        now: Duration,
+        leases: impl IntoIterator<Item = (LeaseId, i64)>,
+        extend: Duration,
+    ) {
         self.demote();
         for (id, ttl_s) in leases {
             self.insert(id, ttl_s, now + ttl(ttl_s) + extend);
@@ -77,8 +85,9 @@ impl Lessor {
         Some((i64::try_from(left).unwrap_or(i64::MAX), lease.ttl_s))
     }
 
-    /// Takes up to [`limits::LEASE_EXPIRE_BATCH`] expired leases, earliest deadline first. Each is returned again after
-    /// [`limits::LEASE_REVOKE_RETRY`] unless it was revoked, because a revoke may fail.
+    /// Takes up to [`limits::LEASE_EXPIRE_BATCH`] expired leases, earliest deadline first. Each is
+    /// returned again after [`limits::LEASE_REVOKE_RETRY`] unless it was revoked, because a revoke
+    /// may fail.
     pub fn expired(&mut self, now: Duration) -> Vec<LeaseId> {
         let due: Vec<LeaseId> = self
             .deadlines
@@ -102,7 +111,14 @@ impl Lessor {
     }
 
     fn insert(&mut self, id: LeaseId, ttl_s: i64, deadline: Duration) {
-        self.leases.insert(id, Timed { ttl_s, deadline, expiring: false });
+        self.leases.insert(
+            id,
+            Timed {
+                ttl_s,
+                deadline,
+                expiring: false,
+            },
+        );
         self.deadlines.insert((deadline, id));
     }
 
@@ -146,7 +162,10 @@ mod tests {
     #[test]
     fn renewal_restarts_the_ttl() {
         let mut lessor = leading(&[(A, 10)]);
-        assert_eq!(lessor.renew(A, s(108)), Some(Renewal::Renewed { ttl_s: 10 }));
+        assert_eq!(
+            lessor.renew(A, s(108)),
+            Some(Renewal::Renewed { ttl_s: 10 })
+        );
         assert!(lessor.expired(s(117)).is_empty());
         assert_eq!(lessor.remaining(A, s(112)), Some((6, 10)));
         assert_eq!(lessor.renew(B, s(108)), None);
@@ -155,7 +174,11 @@ mod tests {
     #[test]
     fn an_expired_lease_is_neither_renewed_nor_unknown_before_its_revoke() {
         let mut lessor = leading(&[(A, 10)]);
-        assert_eq!(lessor.renew(A, s(110)), Some(Renewal::Expiring), "expired, but not taken yet");
+        assert_eq!(
+            lessor.renew(A, s(110)),
+            Some(Renewal::Expiring),
+            "expired, but not taken yet"
+        );
         lessor.expired(s(110));
         assert_eq!(lessor.renew(A, s(111)), Some(Renewal::Expiring));
         assert_eq!(lessor.remaining(A, s(111)), Some((0, 10)));
@@ -179,21 +202,30 @@ mod tests {
         lessor.promote(s(200), [(A, 10), (B, 20)], s(3));
         assert!(lessor.expired(s(212)).is_empty());
         assert_eq!(lessor.expired(s(213)), [A]);
-        assert_eq!(lessor.expired(s(223)), [A, B], "A is retried: it is not revoked yet");
+        assert_eq!(
+            lessor.expired(s(223)),
+            [A, B],
+            "A is retried: it is not revoked yet"
+        );
     }
 
     #[test]
     fn a_follower_has_no_deadlines() {
         let mut lessor = leading(&[(A, 10)]);
         lessor.demote();
-        assert_eq!((lessor.renew(A, s(101)), lessor.remaining(A, s(101))), (None, None));
+        assert_eq!(
+            (lessor.renew(A, s(101)), lessor.remaining(A, s(101))),
+            (None, None)
+        );
         assert_eq!(lessor.next_deadline(), None);
     }
 
     #[test]
     fn many_leases_expire_in_bounded_batches() {
         let many = i64::try_from(limits::LEASE_EXPIRE_BATCH).unwrap() + 10;
-        let leases: Vec<_> = (0..many).map(|n| (LeaseId(many - n), 10 + n / 1000)).collect();
+        let leases: Vec<_> = (0..many)
+            .map(|n| (LeaseId(many - n), 10 + n / 1000))
+            .collect();
         let mut lessor = leading(&leases);
         assert_eq!(lessor.expired(s(111)).len(), limits::LEASE_EXPIRE_BATCH);
         assert_eq!(lessor.expired(s(111)).len(), 10);

@@ -14,7 +14,8 @@ struct Lease {
     keys: BTreeSet<Bytes>,
 }
 
-/// Attachments are not stored on disk. They are rebuilt with the index, from the lease id in each `KeyValue`.
+/// Attachments are not stored on disk. They are rebuilt with the index, from the lease id in each
+/// `KeyValue`.
 #[derive(Debug, Default)]
 pub struct LeaseTable {
     leases: BTreeMap<LeaseId, Lease>,
@@ -27,18 +28,30 @@ impl LeaseTable {
     }
 
     pub fn grant(&mut self, id: LeaseId, ttl_s: i64) {
-        let before = self.leases.insert(id, Lease { ttl_s, keys: BTreeSet::new() });
+        let before = self.leases.insert(
+            id,
+            Lease {
+                ttl_s,
+                keys: BTreeSet::new(),
+            },
+        );
         assert!(before.is_none(), "a lease is granted once");
     }
 
     /// Removes a lease after its keys have been deleted.
     pub fn remove(&mut self, id: LeaseId) {
-        let lease = self.leases.remove(&id).expect("only granted leases are removed");
+        let lease = self
+            .leases
+            .remove(&id)
+            .expect("only granted leases are removed");
         assert!(lease.keys.is_empty(), "deleted keys are detached");
     }
 
     pub fn attach(&mut self, id: LeaseId, key: &[u8]) {
-        let lease = self.leases.get_mut(&id).expect("a put with an unknown lease fails earlier");
+        let lease = self
+            .leases
+            .get_mut(&id)
+            .expect("a put with an unknown lease fails earlier");
         lease.keys.insert(Bytes::copy_from_slice(key));
     }
 
@@ -75,14 +88,28 @@ impl LeaseTable {
 
     /// The rest of [`LeaseTable::list`] after the lease `last`.
     pub(crate) fn list_after(&self, last: Option<LeaseId>) -> impl Iterator<Item = (LeaseId, i64)> {
-        let rest = self.leases.range((last.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded));
+        let rest = self.leases.range((
+            last.map_or(Bound::Unbounded, Bound::Excluded),
+            Bound::Unbounded,
+        ));
         rest.map(|(id, lease)| (*id, lease.ttl_s))
     }
 
     /// The keys of a lease after the key `last`, in order.
-    pub(crate) fn keys_after(&self, id: LeaseId, last: Option<Bytes>) -> impl Iterator<Item = &Bytes> {
-        let rest = (last.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
-        self.leases.get(&id).map(|lease| lease.keys.range(rest)).into_iter().flatten()
+    pub(crate) fn keys_after(
+        &self,
+        id: LeaseId,
+        last: Option<Bytes>,
+    ) -> impl Iterator<Item = &Bytes> {
+        let rest = (
+            last.map_or(Bound::Unbounded, Bound::Excluded),
+            Bound::Unbounded,
+        );
+        self.leases
+            .get(&id)
+            .map(|lease| lease.keys.range(rest))
+            .into_iter()
+            .flatten()
     }
 }
 
@@ -93,7 +120,8 @@ pub enum LeaseChange {
     Revoked { id: LeaseId },
 }
 
-/// A bounded log of the newest changes, from which the lessor keeps its copy of the table up to date.
+/// A bounded log of the newest changes, from which the lessor keeps its copy of the table up to
+/// date.
 #[derive(Debug)]
 pub struct ChangeLog {
     /// Number of the newest change. Loading the table counts as change 1.
@@ -103,7 +131,10 @@ pub struct ChangeLog {
 
 impl Default for ChangeLog {
     fn default() -> Self {
-        Self { version: 1, changes: VecDeque::new() }
+        Self {
+            version: 1,
+            changes: VecDeque::new(),
+        }
     }
 }
 

@@ -1,8 +1,8 @@
 //! The replicated alarms, and the commands that they block.
 //!
-//! Like in etcd, a member's NOSPACE alarm blocks commands that need space, and CORRUPT blocks all writes, in the whole
-//! cluster. A member that failed a corruption check has a CORRUPT alarm too, but only that member is affected: it
-//! rejects requests until it is rebuilt.
+//! Like in etcd, a member's NOSPACE alarm blocks commands that need space, and CORRUPT blocks all
+//! writes, in the whole cluster. A member that failed a corruption check has a CORRUPT alarm too,
+//! but only that member is affected: it rejects requests until it is rebuilt.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU8, Ordering};
@@ -53,19 +53,30 @@ pub struct Alarm {
 impl Alarm {
     #[must_use]
     pub fn new(kind: AlarmType, member: MemberId) -> Self {
-        Self { kind: kind as i32, member }
+        Self {
+            kind: kind as i32,
+            member,
+        }
     }
 
     #[must_use]
     pub fn to_message(self) -> pb::AlarmMember {
-        pb::AlarmMember { member_id: self.member.0, alarm: self.kind }
+        pb::AlarmMember {
+            member_id: self.member.0,
+            alarm: self.kind,
+        }
     }
 }
 
-/// etcd's text for an alarm in `Status.errors`: Go's rendering of the message, including the trailing space.
+/// etcd's text for an alarm in `Status.errors`: Go's rendering of the message, including the
+/// trailing space.
 #[must_use]
 pub fn text(alarm: &pb::AlarmMember) -> String {
-    let member = if alarm.member_id == 0 { String::new() } else { format!("memberID:{} ", alarm.member_id) };
+    let member = if alarm.member_id == 0 {
+        String::new()
+    } else {
+        format!("memberID:{} ", alarm.member_id)
+    };
     format!("{member}alarm:{} ", alarm.alarm().as_str_name())
 }
 
@@ -94,7 +105,8 @@ impl Alarms {
     #[must_use]
     pub fn matching(&self, kind: i32, member: MemberId) -> Vec<Alarm> {
         let wanted = |alarm: &&Alarm| {
-            (kind == AlarmType::None as i32 || alarm.kind == kind) && (member.0 == 0 || alarm.member == member)
+            (kind == AlarmType::None as i32 || alarm.kind == kind)
+                && (member.0 == 0 || alarm.member == member)
         };
         self.raised.keys().filter(wanted).copied().collect()
     }
@@ -108,7 +120,8 @@ impl Alarms {
     fn bits(&self) -> u8 {
         let bit = |(alarm, cause): (&Alarm, &Cause)| match AlarmType::try_from(alarm.kind) {
             Ok(AlarmType::Nospace) => NO_SPACE,
-            // A corrupt member does not affect the others, unless it is unknown which one is corrupt.
+            // A corrupt member does not affect the others, unless it is unknown which one is
+            // corrupt.
             Ok(AlarmType::Corrupt) if *cause == Cause::Asked || alarm.member.0 == 0 => CORRUPT,
             _ => 0,
         };
@@ -166,17 +179,25 @@ mod tests {
 
     fn commands() -> Vec<(&'static str, Command)> {
         let put = |txn: &mut Vec<pb::RequestOp>| {
-            txn.push(pb::RequestOp { request: Some(pb::request_op::Request::RequestPut(pb::PutRequest::default())) });
+            txn.push(pb::RequestOp {
+                request: Some(pb::request_op::Request::RequestPut(
+                    pb::PutRequest::default(),
+                )),
+            });
         };
         let mut with_put = pb::TxnRequest::default();
         put(&mut with_put.failure);
         let nested = pb::TxnRequest {
-            success: vec![pb::RequestOp { request: Some(pb::request_op::Request::RequestTxn(with_put.clone())) }],
+            success: vec![pb::RequestOp {
+                request: Some(pb::request_op::Request::RequestTxn(with_put.clone())),
+            }],
             ..pb::TxnRequest::default()
         };
         let deleting = pb::TxnRequest {
             success: vec![pb::RequestOp {
-                request: Some(pb::request_op::Request::RequestDeleteRange(pb::DeleteRangeRequest::default())),
+                request: Some(pb::request_op::Request::RequestDeleteRange(
+                    pb::DeleteRangeRequest::default(),
+                )),
             }],
             ..pb::TxnRequest::default()
         };
@@ -185,10 +206,22 @@ mod tests {
             ("txn with a put", Command::Txn(with_put)),
             ("txn with a nested put", Command::Txn(nested)),
             ("txn that deletes", Command::Txn(deleting)),
-            ("delete", Command::DeleteRange(pb::DeleteRangeRequest::default())),
-            ("compact", Command::Compact(pb::CompactionRequest::default())),
-            ("grant", Command::LeaseGrant(pb::LeaseGrantRequest::default())),
-            ("revoke", Command::LeaseRevoke(pb::LeaseRevokeRequest::default())),
+            (
+                "delete",
+                Command::DeleteRange(pb::DeleteRangeRequest::default()),
+            ),
+            (
+                "compact",
+                Command::Compact(pb::CompactionRequest::default()),
+            ),
+            (
+                "grant",
+                Command::LeaseGrant(pb::LeaseGrantRequest::default()),
+            ),
+            (
+                "revoke",
+                Command::LeaseRevoke(pb::LeaseRevokeRequest::default()),
+            ),
             ("alarm", Command::Alarm(pb::AlarmRequest::default())),
             ("publish", Command::PublishMember(pb::Member::default())),
         ]
@@ -197,7 +230,11 @@ mod tests {
     fn refused(alarms: &Alarms) -> Vec<&'static str> {
         let flags = AlarmFlags::default();
         flags.follow(alarms);
-        commands().iter().filter(|(_, command)| flags.refusal(command).is_some()).map(|(name, _)| *name).collect()
+        commands()
+            .iter()
+            .filter(|(_, command)| flags.refusal(command).is_some())
+            .map(|(name, _)| *name)
+            .collect()
     }
 
     #[test]
@@ -205,10 +242,17 @@ mod tests {
         let mut alarms = Alarms::default();
         assert!(refused(&alarms).is_empty());
         alarms.raise(Alarm::new(AlarmType::Nospace, A), Cause::Asked);
-        assert_eq!(refused(&alarms), ["put", "txn with a put", "txn with a nested put", "grant"]);
+        assert_eq!(
+            refused(&alarms),
+            ["put", "txn with a put", "txn with a nested put", "grant"]
+        );
         alarms.raise(Alarm::new(AlarmType::Nospace, B), Cause::Asked);
         assert!(alarms.lower(Alarm::new(AlarmType::Nospace, A)));
-        assert_eq!(refused(&alarms).len(), 4, "the other member's alarm is still raised");
+        assert_eq!(
+            refused(&alarms).len(),
+            4,
+            "the other member's alarm is still raised"
+        );
         assert!(alarms.lower(Alarm::new(AlarmType::Nospace, B)));
         assert!(refused(&alarms).is_empty());
     }
@@ -217,8 +261,11 @@ mod tests {
     fn a_corrupt_cluster_rejects_writes() {
         let mut alarms = Alarms::default();
         alarms.raise(Alarm::new(AlarmType::Corrupt, A), Cause::Asked);
-        let all: Vec<&str> =
-            commands().iter().map(|(name, _)| *name).filter(|n| !["alarm", "publish"].contains(n)).collect();
+        let all: Vec<&str> = commands()
+            .iter()
+            .map(|(name, _)| *name)
+            .filter(|n| !["alarm", "publish"].contains(n))
+            .collect();
         assert_eq!(refused(&alarms), all);
     }
 
@@ -235,15 +282,32 @@ mod tests {
     #[test]
     fn alarms_are_filtered_by_type_and_member() {
         let mut alarms = Alarms::default();
-        for (kind, member) in [(AlarmType::Nospace, B), (AlarmType::Corrupt, A), (AlarmType::Nospace, A)] {
+        for (kind, member) in [
+            (AlarmType::Nospace, B),
+            (AlarmType::Corrupt, A),
+            (AlarmType::Nospace, A),
+        ] {
             alarms.raise(Alarm::new(kind, member), Cause::Asked);
         }
         let list = |kind: AlarmType, member| -> Vec<String> {
-            alarms.matching(kind as i32, member).into_iter().map(|alarm| text(&alarm.to_message())).collect()
+            alarms
+                .matching(kind as i32, member)
+                .into_iter()
+                .map(|alarm| text(&alarm.to_message()))
+                .collect()
         };
-        assert_eq!(list(AlarmType::Nospace, MemberId(0)), ["memberID:10 alarm:NOSPACE ", "memberID:11 alarm:NOSPACE "]);
-        assert_eq!(list(AlarmType::None, A), ["memberID:10 alarm:NOSPACE ", "memberID:10 alarm:CORRUPT "]);
+        assert_eq!(
+            list(AlarmType::Nospace, MemberId(0)),
+            ["memberID:10 alarm:NOSPACE ", "memberID:11 alarm:NOSPACE "]
+        );
+        assert_eq!(
+            list(AlarmType::None, A),
+            ["memberID:10 alarm:NOSPACE ", "memberID:10 alarm:CORRUPT "]
+        );
         assert_eq!(list(AlarmType::Corrupt, B), [""; 0]);
-        assert_eq!(text(&Alarm::new(AlarmType::Corrupt, MemberId(0)).to_message()), "alarm:CORRUPT ");
+        assert_eq!(
+            text(&Alarm::new(AlarmType::Corrupt, MemberId(0)).to_message()),
+            "alarm:CORRUPT "
+        );
     }
 }

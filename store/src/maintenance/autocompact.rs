@@ -58,7 +58,9 @@ impl Schedule {
                 let kept = period.as_nanos() / sample_interval.as_nanos().max(1);
                 Mode::Periodic {
                     samples: VecDeque::from([revision]),
-                    samples_max: usize::try_from(kept).unwrap_or(usize::MAX).saturating_add(1),
+                    samples_max: usize::try_from(kept)
+                        .unwrap_or(usize::MAX)
+                        .saturating_add(1),
                     sample_interval,
                     due_after: period,
                     interval,
@@ -73,7 +75,9 @@ impl Schedule {
     #[must_use]
     pub fn interval(&self) -> Duration {
         match &self.mode {
-            Mode::Periodic { sample_interval, .. } => *sample_interval,
+            Mode::Periodic {
+                sample_interval, ..
+            } => *sample_interval,
             Mode::Revision(_) => REVISION_INTERVAL,
         }
     }
@@ -86,7 +90,14 @@ impl Schedule {
                 let target = revision - *kept;
                 (leads && target > 0 && target != last).then_some(target)
             }
-            Mode::Periodic { samples, samples_max, due_after, interval, last_at, .. } => {
+            Mode::Periodic {
+                samples,
+                samples_max,
+                due_after,
+                interval,
+                last_at,
+                ..
+            } => {
                 let oldest = samples.front().copied();
                 samples.push_back(revision);
                 if samples.len() > *samples_max {
@@ -115,7 +126,8 @@ impl Schedule {
 mod tests {
     use super::*;
 
-    /// Runs a schedule with one new revision per minute, from 1; returns the minute and revision of each compaction.
+    /// Runs a schedule with one new revision per minute, from 1; returns the minute and revision of
+    /// each compaction.
     fn run(setting: AutoCompaction, minutes: u64, leads: impl Fn(u64) -> bool) -> Vec<(u64, i64)> {
         let mut schedule = Schedule::new(setting, Duration::ZERO, 1).unwrap();
         let mut compacted = Vec::new();
@@ -150,14 +162,26 @@ mod tests {
 
     #[test]
     fn a_follower_only_takes_samples() {
-        assert_eq!(run(AutoCompaction::Periodic(minutes(10)), 50, |_| false), []);
-        let later = run(AutoCompaction::Periodic(minutes(10)), 50, |minute| minute >= 25);
-        assert_eq!(later[0], (25, 15), "a new leader has the samples of ten minutes");
+        assert_eq!(
+            run(AutoCompaction::Periodic(minutes(10)), 50, |_| false),
+            []
+        );
+        let later = run(AutoCompaction::Periodic(minutes(10)), 50, |minute| {
+            minute >= 25
+        });
+        assert_eq!(
+            later[0],
+            (25, 15),
+            "a new leader has the samples of ten minutes"
+        );
     }
 
     #[test]
     fn revision_mode_keeps_the_newest_revisions() {
-        assert_eq!(run(AutoCompaction::Revision(12), 25, |_| true), [(15, 4), (20, 9), (25, 14)]);
+        assert_eq!(
+            run(AutoCompaction::Revision(12), 25, |_| true),
+            [(15, 4), (20, 9), (25, 14)]
+        );
         assert_eq!(run(AutoCompaction::Revision(12), 10, |_| true), []);
     }
 
@@ -172,7 +196,9 @@ mod tests {
     #[test]
     fn zero_disables_compaction() {
         assert!(Schedule::new(AutoCompaction::Off, Duration::ZERO, 1).is_none());
-        assert!(Schedule::new(AutoCompaction::Periodic(Duration::ZERO), Duration::ZERO, 1).is_none());
+        assert!(
+            Schedule::new(AutoCompaction::Periodic(Duration::ZERO), Duration::ZERO, 1).is_none()
+        );
         assert!(Schedule::new(AutoCompaction::Revision(0), Duration::ZERO, 1).is_none());
     }
 }

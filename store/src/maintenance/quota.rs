@@ -1,8 +1,9 @@
 //! The space quota, and the space that a command needs.
 //!
-//! The quota is a local setting, so apply must not depend on it: a member rejects proposals that exceed it and raises
-//! the replicated NOSPACE alarm, which blocks writes everywhere. The quota limits the size of the stored records.
-//! Unlike in etcd, deleting and compacting keys is enough to get below it, without a defragmentation.
+//! The quota is a local setting, so apply must not depend on it: a member rejects proposals that
+//! exceed it and raises the replicated NOSPACE alarm, which blocks writes everywhere. The quota
+//! limits the size of the stored records. Unlike in etcd, deleting and compacting keys is enough to
+//! get below it, without a defragmentation.
 
 use kontiki_api::etcdserverpb as pb;
 use pb::request_op::Request;
@@ -32,7 +33,8 @@ impl Quota {
     /// Whether adding `cost` to a store of `size` exceeds the quota.
     #[must_use]
     pub fn is_exceeded(self, size: u64, cost: u64) -> bool {
-        self.0.is_some_and(|quota| size.saturating_add(cost) >= quota)
+        self.0
+            .is_some_and(|quota| size.saturating_add(cost) >= quota)
     }
 
     #[must_use]
@@ -85,13 +87,29 @@ mod tests {
     #[test]
     fn a_transaction_costs_its_larger_branch() {
         let put = |bytes: usize| pb::RequestOp {
-            request: Some(Request::RequestPut(pb::PutRequest { value: vec![0; bytes].into(), ..Default::default() })),
+            request: Some(Request::RequestPut(pb::PutRequest {
+                value: vec![0; bytes].into(),
+                ..Default::default()
+            })),
         };
-        let inner = pb::TxnRequest { success: vec![put(1)], failure: vec![put(10), put(10)], compare: vec![] };
-        let nested = pb::RequestOp { request: Some(Request::RequestTxn(inner)) };
-        let outer = pb::TxnRequest { success: vec![put(100)], failure: vec![nested, put(5)], compare: vec![] };
+        let inner = pb::TxnRequest {
+            success: vec![put(1)],
+            failure: vec![put(10), put(10)],
+            compare: vec![],
+        };
+        let nested = pb::RequestOp {
+            request: Some(Request::RequestTxn(inner)),
+        };
+        let outer = pb::TxnRequest {
+            success: vec![put(100)],
+            failure: vec![nested, put(5)],
+            compare: vec![],
+        };
         assert_eq!(cost(&Command::Txn(outer)), 3 * 256 + 25);
         assert_eq!(cost(&Command::Txn(pb::TxnRequest::default())), 0);
-        assert_eq!(cost(&Command::LeaseGrant(pb::LeaseGrantRequest::default())), 64);
+        assert_eq!(
+            cost(&Command::LeaseGrant(pb::LeaseGrantRequest::default())),
+            64
+        );
     }
 }

@@ -1,7 +1,7 @@
 //! The cluster version, and the rules for a downgrade.
 //!
-//! The cluster version is the lowest minor release among the members or, during a downgrade, the target. Clients use it
-//! to detect features; it does not change this program's behaviour.
+//! The cluster version is the lowest minor release among the members or, during a downgrade, the
+//! target. Clients use it to detect features; it does not change this program's behaviour.
 
 use std::fmt;
 
@@ -19,7 +19,10 @@ impl Version {
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         let core = text.split(['-', '+']).next()?;
-        let numbers: Vec<u32> = core.split('.').map(|part| part.parse().ok()).collect::<Option<_>>()?;
+        let numbers: Vec<u32> = core
+            .split('.')
+            .map(|part| part.parse().ok())
+            .collect::<Option<_>>()?;
         match numbers[..] {
             [major, minor] | [major, minor, _] => Some(Self { major, minor }),
             _ => None,
@@ -27,7 +30,10 @@ impl Version {
     }
 
     fn before(self) -> Option<Self> {
-        Some(Self { minor: self.minor.checked_sub(1)?, ..self })
+        Some(Self {
+            minor: self.minor.checked_sub(1)?,
+            ..self
+        })
     }
 }
 
@@ -56,9 +62,9 @@ impl From<DowngradeError> for Status {
     fn from(error: DowngradeError) -> Self {
         let code = match error {
             DowngradeError::WrongFormat | DowngradeError::InvalidTarget => Code::InvalidArgument,
-            DowngradeError::VersionUnknown | DowngradeError::InProgress | DowngradeError::NoneInFlight => {
-                Code::FailedPrecondition
-            }
+            DowngradeError::VersionUnknown
+            | DowngradeError::InProgress
+            | DowngradeError::NoneInFlight => Code::FailedPrecondition,
         };
         Status::new(code, error.to_string())
     }
@@ -68,19 +74,31 @@ impl From<DowngradeError> for Status {
 ///
 /// # Errors
 /// The first violated rule, in etcd's order.
-pub fn validate(target: &str, cluster: Option<Version>, in_progress: bool) -> Result<Version, DowngradeError> {
+pub fn validate(
+    target: &str,
+    cluster: Option<Version>,
+    in_progress: bool,
+) -> Result<Version, DowngradeError> {
     let target = Version::parse(target).ok_or(DowngradeError::WrongFormat)?;
     let cluster = cluster.ok_or(DowngradeError::VersionUnknown)?;
     if cluster.before() != Some(target) {
         return Err(DowngradeError::InvalidTarget);
     }
-    if in_progress { Err(DowngradeError::InProgress) } else { Ok(target) }
+    if in_progress {
+        Err(DowngradeError::InProgress)
+    } else {
+        Ok(target)
+    }
 }
 
-/// The new cluster version: the target of a downgrade, or the lowest version of all members. If a member's version is
-/// unknown, the cluster version stays as it is.
+/// The new cluster version: the target of a downgrade, or the lowest version of all members. If a
+/// member's version is unknown, the cluster version stays as it is.
 #[must_use]
-pub fn decide(members: &[Option<Version>], target: Option<Version>, now: Option<Version>) -> Option<Version> {
+pub fn decide(
+    members: &[Option<Version>],
+    target: Option<Version>,
+    now: Option<Version>,
+) -> Option<Version> {
     if target.is_some() {
         return target;
     }
@@ -113,12 +131,25 @@ mod tests {
     fn a_downgrade_is_exactly_one_minor_release() {
         assert_eq!(validate("3.5", Some(V36), false), Ok(V35));
         assert_eq!(validate("3.5.2", Some(V36), false), Ok(V35));
-        assert_eq!(validate("x", Some(V36), false), Err(DowngradeError::WrongFormat));
-        assert_eq!(validate("3.5", None, false), Err(DowngradeError::VersionUnknown));
+        assert_eq!(
+            validate("x", Some(V36), false),
+            Err(DowngradeError::WrongFormat)
+        );
+        assert_eq!(
+            validate("3.5", None, false),
+            Err(DowngradeError::VersionUnknown)
+        );
         for target in ["3.4", "3.6", "3.7", "2.5"] {
-            assert_eq!(validate(target, Some(V36), false), Err(DowngradeError::InvalidTarget), "{target}");
+            assert_eq!(
+                validate(target, Some(V36), false),
+                Err(DowngradeError::InvalidTarget),
+                "{target}"
+            );
         }
-        assert_eq!(validate("3.5", Some(V36), true), Err(DowngradeError::InProgress));
+        assert_eq!(
+            validate("3.5", Some(V36), true),
+            Err(DowngradeError::InProgress)
+        );
     }
 
     #[test]
@@ -128,6 +159,10 @@ mod tests {
         assert_eq!(decide(&[Some(V36), None], None, None), None);
         assert_eq!(decide(&[Some(V36), None], None, Some(V35)), Some(V35));
         assert_eq!(decide(&[Some(V36)], Some(V35), Some(V36)), Some(V35));
-        assert_eq!(decide(&[Some(V36)], None, Some(V35)), Some(V36), "after a cancelled downgrade");
+        assert_eq!(
+            decide(&[Some(V36)], None, Some(V35)),
+            Some(V36),
+            "after a cancelled downgrade"
+        );
     }
 }

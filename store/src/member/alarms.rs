@@ -22,7 +22,8 @@ impl Shared {
                 changed = version.changed() => if changed.is_err() { return },
             }
             let now = self.reader.agreed();
-            self.quarantined.send_replace(now.alarms.quarantines(self.config.id));
+            self.quarantined
+                .send_replace(now.alarms.quarantines(self.config.id));
             report(&known, &now);
             known = now;
         }
@@ -34,7 +35,11 @@ impl Shared {
 }
 
 fn report(known: &Agreed, now: &Agreed) {
-    let all = |agreed: &Agreed| agreed.alarms.matching(pb::AlarmType::None as i32, MemberId(0));
+    let all = |agreed: &Agreed| {
+        agreed
+            .alarms
+            .matching(pb::AlarmType::None as i32, MemberId(0))
+    };
     let (before, after) = (all(known), all(now));
     let name = |alarm: &Alarm| alarm.to_message().alarm().as_str_name();
     for alarm in after.iter().filter(|alarm| !before.contains(alarm)) {
@@ -43,8 +48,13 @@ fn report(known: &Agreed, now: &Agreed) {
     for alarm in before.iter().filter(|alarm| !after.contains(alarm)) {
         tracing::info!(alarm = name(alarm), member = %alarm.member, "alarm disarmed");
     }
-    if let Some(to) = now.cluster_version.filter(|_| known.cluster_version != now.cluster_version) {
-        let from = known.cluster_version.map_or_else(|| "not_decided".to_owned(), |from| from.to_string());
+    if let Some(to) = now
+        .cluster_version
+        .filter(|_| known.cluster_version != now.cluster_version)
+    {
+        let from = known
+            .cluster_version
+            .map_or_else(|| "not_decided".to_owned(), |from| from.to_string());
         tracing::info!(from, to = %to, "updated cluster version");
         if now.downgrade == Some(to) {
             tracing::info!(target_version = %to, "The server is ready to downgrade");
@@ -62,7 +72,10 @@ impl Member {
     /// All raised alarms.
     #[must_use]
     pub fn alarms(&self) -> Vec<pb::AlarmMember> {
-        let alarms = self.agreed().alarms.matching(pb::AlarmType::None as i32, MemberId(0));
+        let alarms = self
+            .agreed()
+            .alarms
+            .matching(pb::AlarmType::None as i32, MemberId(0));
         alarms.into_iter().map(Alarm::to_message).collect()
     }
 

@@ -1,14 +1,17 @@
 //! Checks passwords and tokens, and issues tokens.
 //!
-//! A simple token is assigned by a log entry, so that it works on every member. It contains the entry's index: a member
-//! that has not applied that entry yet waits for it. A JWT needs no log entry. Passwords are checked by the member that
-//! gets the request, never in apply.
+//! A simple token is assigned by a log entry, so that it works on every member. It contains the
+//! entry's index: a member that has not applied that entry yet waits for it. A JWT needs no log
+//! entry. Passwords are checked by the member that gets the request, never in apply.
 
 use super::credentials;
 use super::credentials::PasswordWork;
 use super::shared::Shared;
 use crate::auth::jwt::Jwt;
-use crate::auth::{AuthAnswer, AuthCommand, AuthError, AuthOptions, AuthOptionsError, Caller, TokenProvider, tokens};
+use crate::auth::{
+    AuthAnswer, AuthCommand, AuthError, AuthOptions, AuthOptionsError, Caller, TokenProvider,
+    tokens,
+};
 use crate::command::auth::AssignToken;
 use crate::command::{Command, Response};
 use crate::error::StoreError;
@@ -32,7 +35,10 @@ impl Authenticator {
             TokenProvider::Simple => None,
             TokenProvider::Jwt(options) => Some(credentials::load(options)?),
         };
-        Ok(Self { jwt, passwords: PasswordWork::new(options.bcrypt_cost) })
+        Ok(Self {
+            jwt,
+            passwords: PasswordWork::new(options.bcrypt_cost),
+        })
     }
 }
 
@@ -40,7 +46,10 @@ impl Shared {
     pub(super) async fn identify(&self, token: &str) -> Result<Caller, StoreError> {
         if let Some(jwt) = &self.authenticator.jwt {
             let (name, revision) = jwt.verify(token, unix_seconds())?;
-            return Ok(Caller::User { name: name.into(), revision });
+            return Ok(Caller::User {
+                name: name.into(),
+                revision,
+            });
         }
         if let Some(caller) = self.token_user(token) {
             return Ok(caller);
@@ -51,13 +60,18 @@ impl Shared {
         if (next..=next.saturating_add(AUTH_TOKEN_AHEAD_MAX)).contains(&index) {
             let deadline = Instant::now() + AUTH_TOKEN_WAIT;
             // After a timeout, the lookup below fails.
-            let _ = timeout_at(deadline, progress.wait_for(|progress| progress.next > index)).await;
+            let _ = timeout_at(
+                deadline,
+                progress.wait_for(|progress| progress.next > index),
+            )
+            .await;
         }
         Ok(self.token_user(token).ok_or(AuthError::InvalidToken)?)
     }
 
     fn token_user(&self, token: &str) -> Option<Caller> {
-        // Read the revision first: if the token is revoked after that, apply rejects the old revision.
+        // Read the revision first: if the token is revoked after that, apply rejects the old
+        // revision.
         let revision = self.reader.auth().revision();
         let name = self.reader.token_user(token, self.config.auth.token_ttl)?;
         Some(Caller::User { name, revision })
@@ -72,7 +86,12 @@ impl Shared {
         for _ in 0..AUTHENTICATE_RETRIES {
             let state = self.reader.auth();
             let hash = state.password_hash(user)?.to_owned();
-            if !self.authenticator.passwords.verify(password.to_owned(), hash).await? {
+            if !self
+                .authenticator
+                .passwords
+                .verify(password.to_owned(), hash)
+                .await?
+            {
                 tracing::info!(user, "authentication failed: wrong password");
                 return Err(AuthError::Failed.into());
             }
@@ -81,7 +100,11 @@ impl Shared {
                 return Ok(jwt.sign(user, revision, unix_seconds())?);
             }
             let prefix = credentials::token_letters(&SystemRandom);
-            let command = AuthCommand::AssignToken(AssignToken { name: user.to_owned(), prefix, revision });
+            let command = AuthCommand::AssignToken(AssignToken {
+                name: user.to_owned(),
+                prefix,
+                revision,
+            });
             match self.propose(&Command::Auth(command)).await {
                 Ok(Response::Auth(AuthAnswer::Token(token))) => return Ok(token),
                 Ok(other) => unreachable!("assigning a token returned {other:?}"),

@@ -15,12 +15,23 @@ impl Shared {
     pub(super) async fn run_auto_compaction(self: Arc<Self>) {
         let clock = SystemClock::default();
         let setting = self.config.maintenance.auto_compaction;
-        let Some(mut schedule) = Schedule::new(setting, clock.now(), self.reader.revision().0) else { return };
-        while self.pause(schedule.interval().max(Duration::from_millis(1))).await {
+        let Some(mut schedule) = Schedule::new(setting, clock.now(), self.reader.revision().0)
+        else {
+            return;
+        };
+        while self
+            .pause(schedule.interval().max(Duration::from_millis(1)))
+            .await
+        {
             let leads = self.leader().is_some_and(|leader| leader.is_self);
-            let Some(revision) = schedule.tick(clock.now(), self.reader.revision().0, leads) else { continue };
+            let Some(revision) = schedule.tick(clock.now(), self.reader.revision().0, leads) else {
+                continue;
+            };
             tracing::info!(revision, ?setting, "starting auto compaction");
-            let command = Command::Compact(pb::CompactionRequest { revision, physical: false });
+            let command = Command::Compact(pb::CompactionRequest {
+                revision,
+                physical: false,
+            });
             match self.propose(&command).await {
                 // `Compacted`: a client has compacted further.
                 Ok(_) | Err(StoreError::Compacted) => {

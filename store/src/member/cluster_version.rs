@@ -1,4 +1,5 @@
-//! Cluster version: the leader polls its members' versions and proposes the lowest. Also handles downgrades.
+//! Cluster version: the leader polls its members' versions and proposes the lowest. Also handles
+//! downgrades.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,7 +24,11 @@ impl Shared {
     pub(super) async fn update_cluster_version(self: Arc<Self>) {
         loop {
             let undecided = self.reader.agreed().cluster_version.is_none();
-            let length = if undecided { UNDECIDED_PAUSE } else { self.config.maintenance.version_check_time };
+            let length = if undecided {
+                UNDECIDED_PAUSE
+            } else {
+                self.config.maintenance.version_check_time
+            };
             if !self.pause(length).await {
                 return;
             }
@@ -40,12 +45,16 @@ impl Shared {
             && members.iter().all(|member| *member == Some(target))
         {
             tracing::info!(cluster_version = %target, "the cluster has been downgraded");
-            self.propose_version(Command::SetDowngrade(pb::DowngradeInfo::default())).await;
+            self.propose_version(Command::SetDowngrade(pb::DowngradeInfo::default()))
+                .await;
             return;
         }
         let decided = version::decide(&members, agreed.downgrade, agreed.cluster_version);
         if let Some(decided) = decided.filter(|_| decided != agreed.cluster_version) {
-            self.propose_version(Command::SetClusterVersion(ClusterVersion { version: decided.to_string() })).await;
+            self.propose_version(Command::SetClusterVersion(ClusterVersion {
+                version: decided.to_string(),
+            }))
+            .await;
         }
     }
 
@@ -61,8 +70,14 @@ impl Shared {
                 return Version::parse(ETCD_VERSION);
             }
             let client = self.client(member, Lane::Control)?;
-            let answer =
-                client.call(Kind::Version, Bytes::new(), self.links.stretch(VERSION_CALL_TIMEOUT)).await.ok()?;
+            let answer = client
+                .call(
+                    Kind::Version,
+                    Bytes::new(),
+                    self.links.stretch(VERSION_CALL_TIMEOUT),
+                )
+                .await
+                .ok()?;
             Version::parse(std::str::from_utf8(&answer).ok()?)
         };
         futures::future::join_all(self.member_ids().into_iter().map(fetch)).await
@@ -70,7 +85,13 @@ impl Shared {
 
     /// All members, including learners.
     pub(super) fn member_ids(&self) -> Vec<MemberId> {
-        self.raft.state().membership.membership().nodes().map(|(id, _)| *id).collect()
+        self.raft
+            .state()
+            .membership
+            .membership()
+            .nodes()
+            .map(|(id, _)| *id)
+            .collect()
     }
 }
 
@@ -91,16 +112,24 @@ impl Member {
     /// The cluster version, like `3.7.0`; `None` until it is decided.
     #[must_use]
     pub fn cluster_version(&self) -> Option<String> {
-        self.agreed().cluster_version.map(|version| version.to_string())
+        self.agreed()
+            .cluster_version
+            .map(|version| version.to_string())
     }
 
     /// Checks a downgrade to `target`; returns the target and the current cluster version.
     ///
     /// # Errors
     /// When etcd's rules forbid it, or there is no leader.
-    pub async fn validate_downgrade(&self, target: &str) -> Result<(Version, Version), DowngradeRefusal> {
+    pub async fn validate_downgrade(
+        &self,
+        target: &str,
+    ) -> Result<(Version, Version), DowngradeRefusal> {
         self.shared.read_barrier().await?;
-        let now = self.decided_version().await.ok_or(DowngradeRefusal::Rule(DowngradeError::VersionUnknown))?;
+        let now = self
+            .decided_version()
+            .await
+            .ok_or(DowngradeRefusal::Rule(DowngradeError::VersionUnknown))?;
         let target = version::validate(target, Some(now), self.agreed().downgrade.is_some());
         Ok((target.map_err(DowngradeRefusal::Rule)?, now))
     }
@@ -123,7 +152,10 @@ impl Member {
     /// As [`Member::validate_downgrade`].
     pub async fn enable_downgrade(&self, target: &str) -> Result<Version, DowngradeRefusal> {
         let (target, now) = self.validate_downgrade(target).await?;
-        let info = pb::DowngradeInfo { enabled: true, target_version: target.to_string() };
+        let info = pb::DowngradeInfo {
+            enabled: true,
+            target_version: target.to_string(),
+        };
         self.shared.propose(&Command::SetDowngrade(info)).await?;
         tracing::info!(%target, "downgrade enabled");
         Ok(now)
@@ -139,8 +171,12 @@ impl Member {
         if agreed.downgrade.is_none() {
             return Err(DowngradeRefusal::Rule(DowngradeError::NoneInFlight));
         }
-        self.shared.propose(&Command::SetDowngrade(pb::DowngradeInfo::default())).await?;
+        self.shared
+            .propose(&Command::SetDowngrade(pb::DowngradeInfo::default()))
+            .await?;
         tracing::info!("downgrade cancelled");
-        agreed.cluster_version.ok_or(DowngradeRefusal::Rule(DowngradeError::VersionUnknown))
+        agreed
+            .cluster_version
+            .ok_or(DowngradeRefusal::Rule(DowngradeError::VersionUnknown))
     }
 }

@@ -1,8 +1,9 @@
 //! Corruption check: compares the members' data in the background.
 //!
-//! The leader collects every member's hash at the same revision and compaction floor. A replicated command quarantines
-//! a member that differs from the majority: it rejects requests until it is rebuilt (`rebuild`). Without a majority,
-//! the whole cluster rejects writes until an operator decides.
+//! The leader collects every member's hash at the same revision and compaction floor. A replicated
+//! command quarantines a member that differs from the majority: it rejects requests until it is
+//! rebuilt (`rebuild`). Without a majority, the whole cluster rejects writes until an operator
+//! decides.
 
 use std::sync::Arc;
 
@@ -32,11 +33,16 @@ pub(super) struct HashPoint {
 impl Shared {
     pub(super) async fn run_corruption_checks(self: Arc<Self>) {
         let options = &self.config.maintenance;
-        let schedule =
-            CheckSchedule { interval: options.corrupt_check_time, after_compaction: options.compact_hash_check_time };
+        let schedule = CheckSchedule {
+            interval: options.corrupt_check_time,
+            after_compaction: options.compact_hash_check_time,
+        };
         let clock = SystemClock::default();
-        let mut last =
-            LastCheck { ended: clock.now(), took: std::time::Duration::ZERO, floor: self.reader.compact_revision().0 };
+        let mut last = LastCheck {
+            ended: clock.now(),
+            took: std::time::Duration::ZERO,
+            floor: self.reader.compact_revision().0,
+        };
         if options.initial_corrupt_check && self.read_barrier().await.is_ok() {
             self.check().await;
             tracing::info!("finished the initial corruption check");
@@ -56,7 +62,11 @@ impl Shared {
             if floor > last.floor {
                 tracing::info!(compact_revision = floor, "finished compaction hash check");
             }
-            last = LastCheck { ended: clock.now(), took: clock.now().saturating_sub(started), floor };
+            last = LastCheck {
+                ended: clock.now(),
+                took: clock.now().saturating_sub(started),
+                floor,
+            };
         }
     }
 
@@ -66,12 +76,23 @@ impl Shared {
         if members.len() < 2 || self.is_quarantined() {
             return;
         }
-        let point = HashPoint { revision: self.reader.revision().0, floor: self.reader.compact_revision().0 };
+        let point = HashPoint {
+            revision: self.reader.revision().0,
+            floor: self.reader.compact_revision().0,
+        };
         let digests = self.digests(&members, point).await;
-        tracing::debug!(?point, answers = digests.len(), members = members.len(), "compared hashes");
+        tracing::debug!(
+            ?point,
+            answers = digests.len(),
+            members = members.len(),
+            "compared hashes"
+        );
         let (HashPoint { revision, floor }, verdict) = (point, compare(members.len(), &digests));
         if verdict != Verdict::Consistent {
-            let digests: Vec<String> = digests.iter().map(|(member, hash)| format!("{member}:{hash:08x}")).collect();
+            let digests: Vec<String> = digests
+                .iter()
+                .map(|(member, hash)| format!("{member}:{hash:08x}"))
+                .collect();
             tracing::error!(
                 revision,
                 compact_revision = floor,
@@ -81,7 +102,9 @@ impl Shared {
             );
         }
         match verdict {
-            Verdict::Consistent if digests.len() == members.len() => self.clear_unattributed_alarm().await,
+            Verdict::Consistent if digests.len() == members.len() => {
+                self.clear_unattributed_alarm().await
+            }
             Verdict::Consistent => {}
             Verdict::Differ(members) => {
                 for member in members {
@@ -104,7 +127,13 @@ impl Shared {
 
     /// Raises or clears the quarantine of `member`; returns whether that succeeded.
     pub(super) async fn quarantine(&self, member: MemberId, raised: bool) -> bool {
-        match self.propose(&Command::Quarantine(Quarantine { member: member.0, raised })).await {
+        match self
+            .propose(&Command::Quarantine(Quarantine {
+                member: member.0,
+                raised,
+            }))
+            .await
+        {
             Ok(_) => true,
             Err(error) => {
                 tracing::warn!(%member, raised, %error, "cannot replicate the result of the corruption check");
@@ -120,7 +149,9 @@ impl Shared {
                 return Some((member, self.digest(point).await.ok()?));
             }
             let client = self.client(member, Lane::Control)?;
-            let answer = client.call(Kind::HashKv, encode(point), DIGEST_TIMEOUT).await;
+            let answer = client
+                .call(Kind::HashKv, encode(point), DIGEST_TIMEOUT)
+                .await;
             match answer.map(|mut answer| (answer.len() == 4).then(|| answer.get_u32_le())) {
                 Ok(digest) => Some((member, digest?)),
                 Err(error) => {
@@ -129,7 +160,11 @@ impl Shared {
                 }
             }
         };
-        futures::future::join_all(members.iter().copied().map(fetch)).await.into_iter().flatten().collect()
+        futures::future::join_all(members.iter().copied().map(fetch))
+            .await
+            .into_iter()
+            .flatten()
+            .collect()
     }
 
     /// Waits until this member has applied up to `point`, and returns its hash.
@@ -167,8 +202,9 @@ impl Shared {
 }
 
 impl Member {
-    /// The hash of all keys at a revision; 0 is the current one. One that was given for the revision of a compaction
-    /// outlasts the next compactions, as in etcd. It is not computed unasked, because that reads the whole database.
+    /// The hash of all keys at a revision; 0 is the current one. One that was given for the
+    /// revision of a compaction outlasts the next compactions, as in etcd. It is not computed
+    /// unasked, because that reads the whole database.
     ///
     /// # Errors
     /// `Compacted`, `FutureRevision`.
@@ -178,8 +214,14 @@ impl Member {
         let mut kept = self.shared.compaction_hashes.lock();
         let mut answer = match (hashed, kept.get(&revision)) {
             (Err(StoreError::Compacted), Some(kept)) => {
-                let header = pb::ResponseHeader { revision: self.shared.reader.revision().0, ..Default::default() };
-                pb::HashKvResponse { header: Some(header), ..*kept }
+                let header = pb::ResponseHeader {
+                    revision: self.shared.reader.revision().0,
+                    ..Default::default()
+                };
+                pb::HashKvResponse {
+                    header: Some(header),
+                    ..*kept
+                }
             }
             (hashed, _) => hashed?,
         };
@@ -191,7 +233,8 @@ impl Member {
             kept.pop_first();
         }
 
-        // Tools take 0, the hash of an empty store, for a missing response. Like etcd, start with the bucket's name.
+        // Tools take 0, the hash of an empty store, for a missing response. Like etcd, start with
+        // the bucket's name.
         answer.hash = crc32c::crc32c_append(crc32c::crc32c(b"key"), &answer.hash.to_be_bytes());
         Ok(answer)
     }
@@ -214,5 +257,8 @@ fn encode(point: HashPoint) -> Bytes {
 }
 
 fn decode(mut body: Bytes) -> Option<HashPoint> {
-    (body.len() == 16).then(|| HashPoint { revision: body.get_i64_le(), floor: body.get_i64_le() })
+    (body.len() == 16).then(|| HashPoint {
+        revision: body.get_i64_le(),
+        floor: body.get_i64_le(),
+    })
 }

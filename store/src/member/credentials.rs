@@ -17,15 +17,28 @@ use crate::limits;
 /// # Errors
 /// A file that cannot be read, or contains no key of the required type.
 pub fn load(options: &JwtOptions) -> Result<Jwt, AuthOptionsError> {
-    let wrong = |reason: String| AuthOptionsError { flag: "--auth-token", reason };
+    let wrong = |reason: String| AuthOptionsError {
+        flag: "--auth-token",
+        reason,
+    };
     let read = |path: &Option<std::path::PathBuf>| path.as_deref().map(read).transpose();
-    let (private, public) = (read(&options.priv_key).map_err(wrong)?, read(&options.pub_key).map_err(wrong)?);
-    Jwt::new(options.method, private.as_deref(), public.as_deref(), options.ttl)
-        .map_err(|error| wrong(error.to_string()))
+    let (private, public) = (
+        read(&options.priv_key).map_err(wrong)?,
+        read(&options.pub_key).map_err(wrong)?,
+    );
+    Jwt::new(
+        options.method,
+        private.as_deref(),
+        public.as_deref(),
+        options.ttl,
+    )
+    .map_err(|error| wrong(error.to_string()))
 }
 
 fn read(path: &Path) -> Result<Vec<u8>, String> {
-    std::fs::read(path).map(kontiki_encodings::text::unmarked).map_err(|error| format!("{}: {error}", path.display()))
+    std::fs::read(path)
+        .map(kontiki_encodings::text::unmarked)
+        .map_err(|error| format!("{}: {error}", path.display()))
 }
 
 /// Generates the letters of a simple token, with 91 bits of entropy.
@@ -36,8 +49,8 @@ pub fn token_letters(random: &dyn Random) -> String {
     (0..16).map(|_| letter(random.next_u64())).collect()
 }
 
-/// Hashes passwords on blocking threads. bcrypt takes tens of milliseconds of CPU time, so few passwords run and wait
-/// at once.
+/// Hashes passwords on blocking threads. bcrypt takes tens of milliseconds of CPU time, so few
+/// passwords run and wait at once.
 #[derive(Debug)]
 pub struct PasswordWork {
     running: Semaphore,
@@ -64,9 +77,13 @@ impl PasswordWork {
             return Err(AuthError::PasswordTooLong.into());
         }
         let cost = self.cost;
-        let hashed = self.run(move || bcrypt::hash_with_result(password, cost)).await?;
+        let hashed = self
+            .run(move || bcrypt::hash_with_result(password, cost))
+            .await?;
         // The version that Go writes, so that etcd can use an exported copy.
-        hashed.map(|parts| parts.format_for_version(Version::TwoA)).map_err(|_| AuthError::Failed.into())
+        hashed
+            .map(|parts| parts.format_for_version(Version::TwoA))
+            .map_err(|_| AuthError::Failed.into())
     }
 
     /// Compares a password with a bcrypt hash. An empty or damaged hash matches nothing.
@@ -74,13 +91,28 @@ impl PasswordWork {
     /// # Errors
     /// `TooManyRequests` if the queue is full.
     pub async fn verify(&self, password: String, hash: String) -> Result<bool, StoreError> {
-        Ok(self.run(move || bcrypt::verify(password, &hash)).await?.unwrap_or(false))
+        Ok(self
+            .run(move || bcrypt::verify(password, &hash))
+            .await?
+            .unwrap_or(false))
     }
 
-    async fn run<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> Result<T, StoreError> {
-        let _place = self.waiting.try_acquire().map_err(|_| StoreError::TooManyRequests)?;
-        let _turn = self.running.acquire().await.map_err(|_| StoreError::Stopped)?;
-        tokio::task::spawn_blocking(work).await.map_err(|_| StoreError::Stopped)
+    async fn run<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, StoreError> {
+        let _place = self
+            .waiting
+            .try_acquire()
+            .map_err(|_| StoreError::TooManyRequests)?;
+        let _turn = self
+            .running
+            .acquire()
+            .await
+            .map_err(|_| StoreError::Stopped)?;
+        tokio::task::spawn_blocking(work)
+            .await
+            .map_err(|_| StoreError::Stopped)
     }
 }
 
@@ -95,20 +127,33 @@ mod tests {
         let work = PasswordWork::new(4);
         let hash = work.hash("secret".to_owned()).await.unwrap();
         assert!(hash.starts_with("$2a$04$"), "{hash}");
-        assert_eq!(work.verify("secret".to_owned(), hash.clone()).await, Ok(true));
+        assert_eq!(
+            work.verify("secret".to_owned(), hash.clone()).await,
+            Ok(true)
+        );
         assert_eq!(work.verify("Secret".to_owned(), hash).await, Ok(false));
         assert_eq!(work.verify(String::new(), String::new()).await, Ok(false));
         // Created by golang.org/x/crypto/bcrypt.
         let known = "$2a$10$XajjQvNhvvRt5GSeFk1xFeyqRrsxkhBkUiQeg0dt.wU1qD4aFDcga";
-        assert_eq!(work.verify("allmine".to_owned(), known.to_owned()).await, Ok(true));
-        assert_eq!(work.hash("x".repeat(73)).await, Err(AuthError::PasswordTooLong.into()));
+        assert_eq!(
+            work.verify("allmine".to_owned(), known.to_owned()).await,
+            Ok(true)
+        );
+        assert_eq!(
+            work.hash("x".repeat(73)).await,
+            Err(AuthError::PasswordTooLong.into())
+        );
     }
 
     #[test]
     fn a_token_has_sixteen_letters() {
         let random = SeededRandom::new(1);
         let (first, second) = (token_letters(&random), token_letters(&random));
-        assert!(first != second && first.len() == 16 && first.bytes().all(|byte| byte.is_ascii_alphabetic()));
+        assert!(
+            first != second
+                && first.len() == 16
+                && first.bytes().all(|byte| byte.is_ascii_alphabetic())
+        );
     }
 
     #[test]

@@ -1,12 +1,13 @@
-//! Decides when silence is long enough for an election, and adapts that to the machine and the network.
+//! Decides when silence is long enough for an election, and adapts that to the machine and the
+//! network.
 //!
-//! Raft's own timer reads the clock, so a member that was not scheduled blames the leader for heartbeats that wait in
-//! its socket. This one counts only the time in which the member ran. It also widens after a *hiccup*: a silence that
-//! ended by itself after nearly or slightly more than the timeout. A longer silence is an outage, which no sensible
-//! timeout would have outlasted.
+//! Raft's own timer reads the clock, so a member that was not scheduled blames the leader for
+//! heartbeats that wait in its socket. This one counts only the time in which the member ran. It
+//! also widens after a *hiccup*: a silence that ended by itself after nearly or slightly more than
+//! the timeout. A longer silence is an outage, which no sensible timeout would have outlasted.
 //!
-//! A leader sends a follower's next heartbeat when the last one is answered, so every timeout also allows for two round
-//! trips. `elections` drives the timer, and campaigns when it is due.
+//! A leader sends a follower's next heartbeat when the last one is answered, so every timeout also
+//! allows for two round trips. `elections` drives the timer, and campaigns when it is due.
 
 use std::time::Duration;
 
@@ -33,7 +34,8 @@ pub(super) struct ElectionTimer {
     /// Time since the last hiccup that needed this width.
     calm: Duration,
     role: Role,
-    /// Time that this member has run since it last voted or heard from the leader; on the leader, from a quorum.
+    /// Time that this member has run since it last voted or heard from the leader; on the leader,
+    /// from a quorum.
     silence: Duration,
     /// Elections in a row without a winner; on the leader, cycles without a quorum.
     failures: u32,
@@ -47,14 +49,29 @@ pub(super) struct ElectionTimer {
 impl ElectionTimer {
     pub(super) fn new(timing: Timing) -> Self {
         let [calm, silence, round_trip, retry_at] = [Duration::ZERO; 4];
-        Self { timing, width: 1, calm, role: Role::Follower, silence, failures: 0, jitter: 0.0, round_trip, retry_at }
+        Self {
+            timing,
+            width: 1,
+            calm,
+            role: Role::Follower,
+            silence,
+            failures: 0,
+            jitter: 0.0,
+            round_trip,
+            retry_at,
+        }
     }
 
     /// Restarts the timer, because this member's vote or role has changed.
     pub(super) fn restart(&mut self, role: Role, jitter: f64) {
         let has_failed = (self.role, role) == (Role::Undecided, Role::Undecided);
-        self.failures = if has_failed { self.failures.saturating_add(1) } else { 0 };
-        (self.role, self.silence, self.retry_at, self.jitter) = (role, Duration::ZERO, Duration::ZERO, jitter);
+        self.failures = if has_failed {
+            self.failures.saturating_add(1)
+        } else {
+            0
+        };
+        (self.role, self.silence, self.retry_at, self.jitter) =
+            (role, Duration::ZERO, Duration::ZERO, jitter);
     }
 
     /// On a follower, the round trip to its leader; otherwise that to the farthest member.
@@ -62,8 +79,8 @@ impl ElectionTimer {
         self.round_trip = round_trip;
     }
 
-    /// Gives a campaign its time, in which members as far as `round_trip` can answer. A failed pre-vote changes no
-    /// vote, and so does not restart the timer.
+    /// Gives a campaign its time, in which members as far as `round_trip` can answer. A failed
+    /// pre-vote changes no vote, and so does not restart the timer.
     pub(super) fn campaigned(&mut self, round_trip: Duration, jitter: f64) {
         self.jitter = jitter;
         self.retry_at = self.silence + self.randomized(self.timing.election_min, round_trip);
@@ -71,8 +88,8 @@ impl ElectionTimer {
 
     /// Leaves the next election to a candidate with a longer log and an older term.
     ///
-    /// That one refuses this member, and needs a whole timeout to catch up with its term. Without a pre-vote, this
-    /// member would have raised the term again by then.
+    /// That one refuses this member, and needs a whole timeout to catch up with its term. Without a
+    /// pre-vote, this member would have raised the term again by then.
     pub(super) fn stand_back(&mut self) {
         let longest = self.factor() * self.timing.election_max + 3 * self.round_trip;
         self.retry_at = self.retry_at.max(self.silence + 2 * longest);
@@ -81,10 +98,15 @@ impl ElectionTimer {
     /// How long the driver may sleep before it calls [`ElectionTimer::advance`].
     pub(super) fn step(&self) -> Duration {
         let left = self.timeout().saturating_sub(self.silence);
-        if left.is_zero() { self.timing.heartbeat } else { left.min(self.timing.heartbeat) }
+        if left.is_zero() {
+            self.timing.heartbeat
+        } else {
+            left.min(self.timing.heartbeat)
+        }
     }
 
-    /// Accounts for a sleep of at most `step` that took `elapsed`. The last message came `heard_ago`.
+    /// Accounts for a sleep of at most `step` that took `elapsed`. The last message came
+    /// `heard_ago`.
     pub(super) fn advance(&mut self, step: Duration, elapsed: Duration, heard_ago: Duration) {
         // Timers are always a little late.
         let ran = elapsed.min(step + self.timing.heartbeat / 4);
@@ -105,7 +127,8 @@ impl ElectionTimer {
         }
     }
 
-    /// Widens the timeouts so that they outlast a silence of this `length`, which has ended by itself.
+    /// Widens the timeouts so that they outlast a silence of this `length`, which has ended by
+    /// itself.
     pub(super) fn hiccup(&mut self, length: Duration) {
         if length >= self.hiccup_max() {
             return;
@@ -127,8 +150,8 @@ impl ElectionTimer {
         self.role != Role::Leader && self.silence >= self.timeout()
     }
 
-    /// Whether Raft may send heartbeats. A leader without a quorum pauses them, for longer each time: a follower that
-    /// still hears them would vote for nobody else.
+    /// Whether Raft may send heartbeats. A leader without a quorum pauses them, for longer each
+    /// time: a follower that still hears them would vote for nobody else.
     pub(super) fn may_send_heartbeats(&self) -> bool {
         self.role != Role::Leader || self.silence < self.probe()
     }
@@ -142,23 +165,33 @@ impl ElectionTimer {
     }
 
     fn timeout(&self) -> Duration {
-        let base = if self.role == Role::Undecided { self.timing.election_min } else { self.earliest() };
+        let base = if self.role == Role::Undecided {
+            self.timing.election_min
+        } else {
+            self.earliest()
+        };
         self.randomized(base, self.round_trip).max(self.retry_at)
     }
 
     fn randomized(&self, base: Duration, round_trip: Duration) -> Duration {
-        let spread = self.factor() * self.timing.election_max.saturating_sub(self.timing.election_min) + round_trip;
+        let spread = self.factor()
+            * self
+                .timing
+                .election_max
+                .saturating_sub(self.timing.election_min)
+            + round_trip;
         self.factor() * base + 2 * round_trip + spread.mul_f64(self.jitter)
     }
 
-    /// How long a leader without a quorum sends heartbeats in each cycle. An acknowledgement is dated to its heartbeat,
-    /// and so is two round trips old when the next one arrives.
+    /// How long a leader without a quorum sends heartbeats in each cycle. An acknowledgement is
+    /// dated to its heartbeat, and so is two round trips old when the next one arrives.
     fn probe(&self) -> Duration {
         self.factor() * self.latest() + 3 * self.round_trip
     }
 
     fn factor(&self) -> u32 {
-        self.width.max(self.capped(2_u32.saturating_pow(self.failures)))
+        self.width
+            .max(self.capped(2_u32.saturating_pow(self.failures)))
     }
 
     fn capped(&self, factor: u32) -> u32 {
@@ -193,7 +226,10 @@ mod tests {
     }
 
     /// Runs without a message until `has_ended`, and returns how long that took.
-    fn silent_until(timer: &mut ElectionTimer, has_ended: impl Fn(&ElectionTimer) -> bool) -> Duration {
+    fn silent_until(
+        timer: &mut ElectionTimer,
+        has_ended: impl Fn(&ElectionTimer) -> bool,
+    ) -> Duration {
         let mut total = Duration::ZERO;
         while !has_ended(timer) {
             let step = timer.step();
@@ -228,7 +264,10 @@ mod tests {
 
             // The refusal travels there, and the next request back.
             let next_request = silent_until(&mut ahead, ElectionTimer::is_due) + round_trip;
-            assert!(silent_until(&mut behind, ElectionTimer::is_due) > next_request, "at {round_trip:?}");
+            assert!(
+                silent_until(&mut behind, ElectionTimer::is_due) > next_request,
+                "at {round_trip:?}"
+            );
         }
     }
 
@@ -250,10 +289,21 @@ mod tests {
 
     #[test]
     fn a_hiccup_widens_the_timeout_beyond_it_and_an_outage_does_not() {
-        for (length, timeout) in [(100, 210), (170, 420), (400, 840), (800, 1680), (900, 210), (60_000, 210)] {
+        for (length, timeout) in [
+            (100, 210),
+            (170, 420),
+            (400, 840),
+            (800, 1680),
+            (900, 210),
+            (60_000, 210),
+        ] {
             let mut timer = timer(Role::Follower);
             timer.hiccup(ms(length));
-            assert_eq!(silent_until(&mut timer, ElectionTimer::is_due), ms(timeout), "after {length} ms");
+            assert_eq!(
+                silent_until(&mut timer, ElectionTimer::is_due),
+                ms(timeout),
+                "after {length} ms"
+            );
         }
     }
 
@@ -270,7 +320,9 @@ mod tests {
     #[test]
     fn the_timeout_has_a_limit_and_halves_with_each_calm_period() {
         let mut timer = timer(Role::Follower);
-        [800, 3000, 5000].into_iter().for_each(|length| timer.hiccup(ms(length)));
+        [800, 3000, 5000]
+            .into_iter()
+            .for_each(|length| timer.hiccup(ms(length)));
         let widths = [(); 5].map(|()| {
             let width = timer.width();
             hear(&mut timer, ELECTION_CALM);
@@ -303,7 +355,12 @@ mod tests {
 
     #[test]
     fn long_configured_timeouts_stay_as_they_are() {
-        let timing = Timing { heartbeat: ms(100), election_min: ms(250), election_max: ms(750), ..Timing::default() };
+        let timing = Timing {
+            heartbeat: ms(100),
+            election_min: ms(250),
+            election_max: ms(750),
+            ..Timing::default()
+        };
         let mut timer = ElectionTimer::new(timing);
         timer.hiccup(ms(1500));
         assert_eq!(silent_until(&mut timer, ElectionTimer::is_due), ms(1000));
@@ -328,7 +385,10 @@ mod tests {
             silent_until(&mut timer, |timer| !timer.may_send_heartbeats());
             silent_until(&mut timer, ElectionTimer::may_send_heartbeats)
         });
-        assert!(pauses[0] > ms(320) && pauses.is_sorted() && pauses[3] > ELECTION_TIMEOUT_WIDEST, "{pauses:?}");
+        assert!(
+            pauses[0] > ms(320) && pauses.is_sorted() && pauses[3] > ELECTION_TIMEOUT_WIDEST,
+            "{pauses:?}"
+        );
         silent_until(&mut timer, |timer| !timer.may_send_heartbeats());
         hear(&mut timer, ms(30));
         assert!(timer.may_send_heartbeats() && !timer.is_due());

@@ -1,4 +1,5 @@
-//! Drives the [`ElectionTimer`]: tells Raft when to campaign and when to send heartbeats, and when not to vote.
+//! Drives the [`ElectionTimer`]: tells Raft when to campaign and when to send heartbeats, and when
+//! not to vote.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -28,7 +29,11 @@ impl Shared {
         loop {
             let width = timer.width();
             // The next heartbeat ends this sleep, so that an idle follower wakes up once for both.
-            let step = if std::mem::take(&mut is_beat) { timer.step() * 3 / 2 } else { timer.step() };
+            let step = if std::mem::take(&mut is_beat) {
+                timer.step() * 3 / 2
+            } else {
+                timer.step()
+            };
             if known.is_some() {
                 tokio::select! {
                     biased;
@@ -46,12 +51,20 @@ impl Shared {
                 Role::Follower | Role::Undecided => self.last_heard(),
             };
             let leader = raft.vote.leader_id.node_id;
-            let round_trip = if role == Role::Follower { self.links.round_trip(leader) } else { self.links.farthest() };
+            let round_trip = if role == Role::Follower {
+                self.links.round_trip(leader)
+            } else {
+                self.links.farthest()
+            };
             timer.set_round_trip(round_trip);
 
             let has_changed = known.replace((raft.vote, role)) != Some((raft.vote, role));
             // The first message of another leader says nothing about the silence of this one.
-            let heard_ago = if has_changed { Duration::MAX } else { now.saturating_duration_since(heard) };
+            let heard_ago = if has_changed {
+                Duration::MAX
+            } else {
+                now.saturating_duration_since(heard)
+            };
             timer.advance(step, now - std::mem::replace(&mut woke, now), heard_ago);
             if has_changed {
                 timer.restart(role, SystemRandom.fraction());
@@ -62,11 +75,18 @@ impl Shared {
             }
 
             if timer.is_due() {
-                if role == Role::Follower && suspected.replace((raft.vote, heard)) != Some((raft.vote, heard)) {
+                if role == Role::Follower
+                    && suspected.replace((raft.vote, heard)) != Some((raft.vote, heard))
+                {
                     let so_far = timer.silence().saturating_sub(3 * round_trip);
                     suspicion.set(self.silence_of(leader, so_far, timer.hiccup_max()).fuse());
                 }
-                if self.raft.campaign(self.config.tuning.pre_vote).await.is_err() {
+                if self
+                    .raft
+                    .campaign(self.config.tuning.pre_vote)
+                    .await
+                    .is_err()
+                {
                     return;
                 }
                 timer.campaigned(self.links.farthest(), SystemRandom.fraction());
@@ -79,16 +99,24 @@ impl Shared {
             {
                 self.raft.send_heartbeat().await;
             }
-            self.contact.note(timer.silence(), timer.width(), round_trip);
+            self.contact
+                .note(timer.silence(), timer.width(), round_trip);
             if timer.width() != width {
-                tracing::info!(factor = timer.width(), "adapted the election timeout to recent delays");
+                tracing::info!(
+                    factor = timer.width(),
+                    "adapted the election timeout to recent delays"
+                );
             }
         }
     }
 
-    /// Answers a candidate. A member that is in contact with a leader votes for no other, so that one that is cut off
-    /// from that leader cannot depose it.
-    pub(super) async fn answer_candidate(&self, kind: Kind, request: VoteRequest) -> Result<VoteResponse, RaftError> {
+    /// Answers a candidate. A member that is in contact with a leader votes for no other, so that
+    /// one that is cut off from that leader cannot depose it.
+    pub(super) async fn answer_candidate(
+        &self,
+        kind: Kind,
+        request: VoteRequest,
+    ) -> Result<VoteResponse, RaftError> {
         let raft = self.raft.state();
         let heard = match self.role(&raft) {
             Role::Leader => self.last_acknowledged(&raft),
@@ -97,7 +125,8 @@ impl Shared {
         };
         // Not widened by hiccups: one wide member would delay every election.
         let lease = self.config.timing.election_max + 2 * self.contact.round_trip();
-        let has_leader = heard.is_some_and(|heard| heard != self.started && heard.elapsed() < lease);
+        let has_leader =
+            heard.is_some_and(|heard| heard != self.started && heard.elapsed() < lease);
 
         match kind {
             _ if has_leader && !request.leadership_transfer => Ok(self.raft.refuse_vote()),
@@ -121,12 +150,22 @@ impl Shared {
         }
     }
 
-    /// How long `leader` turns out to have been silent; `None` if it is still silent after `longest`. It may have been
-    /// replaced by then, in a needless election.
-    async fn silence_of(&self, leader: MemberId, so_far: Duration, longest: Duration) -> Option<Duration> {
+    /// How long `leader` turns out to have been silent; `None` if it is still silent after
+    /// `longest`. It may have been replaced by then, in a needless election.
+    async fn silence_of(
+        &self,
+        leader: MemberId,
+        so_far: Duration,
+        longest: Duration,
+    ) -> Option<Duration> {
         let asked = Instant::now();
-        let client = self.client(leader, Lane::Control).filter(|_| self.clients.connected().contains(&leader))?;
-        client.call(Kind::Version, Bytes::new(), longest.saturating_sub(so_far)).await.ok()?;
+        let client = self
+            .client(leader, Lane::Control)
+            .filter(|_| self.clients.connected().contains(&leader))?;
+        client
+            .call(Kind::Version, Bytes::new(), longest.saturating_sub(so_far))
+            .await
+            .ok()?;
         Some(so_far + asked.elapsed())
     }
 }

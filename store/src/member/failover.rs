@@ -1,13 +1,15 @@
-//! Fast failover: replaces a leader whose process has died without waiting for the election timeout.
+//! Fast failover: replaces a leader whose process has died without waiting for the election
+//! timeout.
 //!
-//! Raft waits for the leader lease and a random timeout, because a silent leader may just be slow. But a closed
-//! connection and a refused reconnect prove that the process is dead. This member then campaigns as if the leader had
-//! transferred leadership to it, which overrides the lease. It still needs a quorum and an up-to-date log, so no
-//! committed entry is lost. Only lease-based reads would be unsafe, and there are none: `read_index` always asks a
-//! quorum.
+//! Raft waits for the leader lease and a random timeout, because a silent leader may just be slow.
+//! But a closed connection and a refused reconnect prove that the process is dead. This member then
+//! campaigns as if the leader had transferred leadership to it, which overrides the lease. It still
+//! needs a quorum and an up-to-date log, so no committed entry is lost. Only lease-based reads
+//! would be unsafe, and there are none: `read_index` always asks a quorum.
 //!
-//! Members campaign one after another, ordered by id, to avoid split votes. After the first attempt they use a
-//! pre-vote, which does not disrupt a new leader, until the ordinary election timer takes over.
+//! Members campaign one after another, ordered by id, to avoid split votes. After the first attempt
+//! they use a pre-vote, which does not disrupt a new leader, until the ordinary election timer
+//! takes over.
 
 use std::sync::Arc;
 
@@ -21,7 +23,10 @@ use crate::io::time::{Instant, sleep, sleep_until};
 use crate::limits::{CAMPAIGN_PAUSE, CAMPAIGNS_MAX, GONE_CHECK_PAUSES};
 
 impl Shared {
-    pub(super) async fn watch_connections(self: Arc<Self>, mut disconnects: mpsc::Receiver<MemberId>) {
+    pub(super) async fn watch_connections(
+        self: Arc<Self>,
+        mut disconnects: mpsc::Receiver<MemberId>,
+    ) {
         loop {
             let member = tokio::select! {
                 biased;
@@ -29,7 +34,9 @@ impl Shared {
                 member = disconnects.recv() => member,
             };
             let Some(member) = member else { return };
-            if self.leader().is_some_and(|leader| leader.member == member && !leader.is_self)
+            if self
+                .leader()
+                .is_some_and(|leader| leader.member == member && !leader.is_self)
                 && let Some(address) = self.address(member)
                 && self.has_died(member, &address).await
             {
@@ -40,8 +47,9 @@ impl Shared {
         }
     }
 
-    /// Whether nothing listens at the leader's address any more. The kernel closes a killed process's connections
-    /// before its listening sockets, so the check is repeated for a short time.
+    /// Whether nothing listens at the leader's address any more. The kernel closes a killed
+    /// process's connections before its listening sockets, so the check is repeated for a short
+    /// time.
     async fn has_died(&self, leader: MemberId, address: &Address) -> bool {
         for pause in GONE_CHECK_PAUSES {
             if self.clients.is_gone(address).await {
@@ -85,7 +93,8 @@ impl Shared {
         voted_for != dead && (voted_for != self.config.id || vote.committed)
     }
 
-    /// Campaigns as if `dead` had transferred leadership to this member; false when Raft has stopped.
+    /// Campaigns as if `dead` had transferred leadership to this member; false when Raft has
+    /// stopped.
     async fn take_over(&self, dead: MemberId) -> bool {
         let vote = self.raft.vote();
         if !vote.committed || vote.leader_id.node_id != dead {
@@ -105,7 +114,10 @@ impl Shared {
     /// This member's position among the remaining voters.
     fn rank_without(&self, dead: MemberId) -> u32 {
         let membership = self.raft.state().membership;
-        let before = membership.voter_ids().filter(|voter| *voter != dead && *voter < self.config.id).count();
+        let before = membership
+            .voter_ids()
+            .filter(|voter| *voter != dead && *voter < self.config.id)
+            .count();
         u32::try_from(before).unwrap_or(u32::MAX)
     }
 }

@@ -1,9 +1,10 @@
 //! `--force-new-cluster`: disaster recovery after the quorum is permanently lost.
 //!
-//! Turns one member's data into a single-member cluster. Before Raft starts, a configuration with only this member is
-//! appended to the log, which commits everything before it. That may include entries that the old leader never
-//! committed; no client got a reply to those. Once there is a leader, the other members are removed from the member
-//! table, so that they cannot rejoin with a diverged log.
+//! Turns one member's data into a single-member cluster. Before Raft starts, a configuration with
+//! only this member is appended to the log, which commits everything before it. That may include
+//! entries that the old leader never committed; no client got a reply to those. Once there is a
+//! leader, the other members are removed from the member table, so that they cannot rejoin with a
+//! diverged log.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -25,22 +26,35 @@ use crate::state::Applied;
 use crate::wal::Wal;
 
 /// Appends a configuration with only this member to the log, durably.
-pub(super) async fn append_configuration(wal: &Wal, applied: &Applied, config: &MemberConfig) -> io::Result<()> {
+pub(super) async fn append_configuration(
+    wal: &Wal,
+    applied: &Applied,
+    config: &MemberConfig,
+) -> io::Result<()> {
     let mark = Mark::decode(applied)?;
     let (purged, last) = wal.reader().bounds();
     let end = last.or(purged).map(log_id);
     if end < mark.last {
-        return Err(io::Error::other("cannot append to a log that ends before the state"));
+        return Err(io::Error::other(
+            "cannot append to a log that ends before the state",
+        ));
     }
     let vote = wal.reader().vote();
     let vote = match vote.is_empty() {
         true => None,
         false => Some(codec::decode::<Vote>(&vote).map_err(io::Error::other)?),
     };
-    let term = vote.map_or(0, |vote| vote.leader_id.term).max(end.map_or(0, |end| end.leader_id.term)) + 1;
-    let leader = LeaderId { term, node_id: config.id };
+    let term = vote
+        .map_or(0, |vote| vote.leader_id.term)
+        .max(end.map_or(0, |end| end.leader_id.term))
+        + 1;
+    let leader = LeaderId {
+        term,
+        node_id: config.id,
+    };
     let nodes = BTreeMap::from([(config.id, own_address(&mark, config))]);
-    let membership = Membership::new(vec![BTreeSet::from([config.id])], nodes).map_err(io::Error::other)?;
+    let membership =
+        Membership::new(vec![BTreeSet::from([config.id])], nodes).map_err(io::Error::other)?;
     let entry = Entry {
         log_id: LogId::new(leader, end.map_or(0, |end| end.index + 1)),
         payload: Payload::Membership(membership),
@@ -48,7 +62,10 @@ pub(super) async fn append_configuration(wal: &Wal, applied: &Applied, config: &
     let (voted, appended) = (oneshot::channel(), oneshot::channel());
     let vote = codec::encode(&Vote::new(term, config.id)).into();
     wal.save_vote(vote, Box::new(move || voted.0.send(()).unwrap_or_default()));
-    wal.append(vec![to_wal(entry)], Box::new(move || appended.0.send(()).unwrap_or_default()));
+    wal.append(
+        vec![to_wal(entry)],
+        Box::new(move || appended.0.send(()).unwrap_or_default()),
+    );
     voted.1.await.map_err(io::Error::other)?;
     appended.1.await.map_err(io::Error::other)?;
     tracing::warn!(term, "forced a new cluster with only this member");
@@ -57,21 +74,41 @@ pub(super) async fn append_configuration(wal: &Wal, applied: &Applied, config: &
 
 fn own_address(mark: &Mark, config: &MemberConfig) -> Address {
     let known = mark.membership.membership().get_node(&config.id).cloned();
-    let configured = || config.peers.get(&config.id).map(|peer| peer.peer_urls.clone()).unwrap_or_default();
-    known.unwrap_or_else(|| Address { peer_urls: configured() })
+    let configured = || {
+        config
+            .peers
+            .get(&config.id)
+            .map(|peer| peer.peer_urls.clone())
+            .unwrap_or_default()
+    };
+    known.unwrap_or_else(|| Address {
+        peer_urls: configured(),
+    })
 }
 
 impl Shared {
-    /// Removes all other members from the member table. Raft's configuration no longer contains them.
+    /// Removes all other members from the member table. Raft's configuration no longer contains
+    /// them.
     pub(super) async fn remove_other_members(&self) -> Result<(), StoreError> {
         let me = self.config.id;
         if self.is_learner() {
-            let promotion = ChangeMember { id: me.0, peer_urls: Vec::new(), promote: true };
+            let promotion = ChangeMember {
+                id: me.0,
+                peer_urls: Vec::new(),
+                promote: true,
+            };
             self.propose(&Command::MemberChange(promotion)).await?;
         }
-        let others: Vec<MemberId> = self.reader.members().iter().map(|(id, _)| id).filter(|id| *id != me).collect();
+        let others: Vec<MemberId> = self
+            .reader
+            .members()
+            .iter()
+            .map(|(id, _)| id)
+            .filter(|id| *id != me)
+            .collect();
         for id in others {
-            self.propose(&Command::MemberRemove(pb::MemberRemoveRequest { id: id.0 })).await?;
+            self.propose(&Command::MemberRemove(pb::MemberRemoveRequest { id: id.0 }))
+                .await?;
         }
         Ok(())
     }

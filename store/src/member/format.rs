@@ -1,5 +1,5 @@
-//! Moves this member to a newer data format once it is asked for, and all members read it. Until then, a
-//! cluster can go back to an older release.
+//! Moves this member to a newer data format once it is asked for, and all members read it. Until
+//! then, a cluster can go back to an older release.
 
 use std::sync::Arc;
 
@@ -15,18 +15,34 @@ impl Shared {
         let dialer = self.clients.dialer();
         let (mut requested, mut is_retry) = (self.requested_format.subscribe(), false);
         while dialer.versions().format < self.config.format_max {
-            if std::mem::replace(&mut is_retry, true) && !self.pause(self.config.maintenance.version_check_time).await {
+            if std::mem::replace(&mut is_retry, true)
+                && !self.pause(self.config.maintenance.version_check_time).await
+            {
                 return;
             }
-            let request = async { requested.wait_for(|format| *format > dialer.versions().format).await.map(|f| *f) };
-            let Some(Ok(wanted)) = self.stop.run_until_cancelled(request).await else { return };
+            let request = async {
+                requested
+                    .wait_for(|format| *format > dialer.versions().format)
+                    .await
+                    .map(|f| *f)
+            };
+            let Some(Ok(wanted)) = self.stop.run_until_cancelled(request).await else {
+                return;
+            };
             // Otherwise the member list may lack an old release that has just been added.
             if self.read_barrier().await.is_err() {
                 continue;
             }
-            let others = self.member_ids().into_iter().filter(|member| *member != self.config.id);
-            let others = others.map(async |member| self.client(member, Lane::Control)?.versions().await.ok());
-            let next = dialer.versions().next_format(&futures::future::join_all(others).await).min(wanted);
+            let others = self
+                .member_ids()
+                .into_iter()
+                .filter(|member| *member != self.config.id);
+            let others = others
+                .map(async |member| self.client(member, Lane::Control)?.versions().await.ok());
+            let next = dialer
+                .versions()
+                .next_format(&futures::future::join_all(others).await)
+                .min(wanted);
             if next <= dialer.versions().format {
                 continue;
             }
@@ -34,7 +50,10 @@ impl Shared {
             match blocking(move || format::set(&dir, next)).await {
                 Ok(()) => {
                     dialer.set_format(next);
-                    tracing::info!(format = next, "all members read a newer data format, which is used from now on");
+                    tracing::info!(
+                        format = next,
+                        "all members read a newer data format, which is used from now on"
+                    );
                 }
                 Err(error) => tracing::warn!(%error, "cannot record the new data format, retrying"),
             }

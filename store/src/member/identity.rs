@@ -1,5 +1,5 @@
-//! Determines this member's id, cluster and peers: from its data, else from the cluster that it joins, else from the
-//! flags.
+//! Determines this member's id, cluster and peers: from its data, else from the cluster that it
+//! joins, else from the flags.
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
@@ -12,7 +12,9 @@ use crate::io::disk::disk;
 use crate::io::network::resolve;
 use crate::io::offload::blocking;
 use crate::io::time::{Instant, sleep, timeout_at};
-use crate::limits::{JOIN_PAUSE, JOIN_RESOLVE_PAUSE, JOIN_RESOLVE_TIME, JOIN_TIMEOUT, PEER_CONNECT_TIMEOUT};
+use crate::limits::{
+    JOIN_PAUSE, JOIN_RESOLVE_PAUSE, JOIN_RESOLVE_TIME, JOIN_TIMEOUT, PEER_CONNECT_TIMEOUT,
+};
 use crate::transport::client::call_url;
 use crate::transport::dial::Dialer;
 use crate::transport::{JOINER, Kind};
@@ -28,11 +30,17 @@ pub(super) enum StartMode {
 }
 
 /// Sets `config.id`, `config.cluster_id` and `config.peers`.
-pub(super) async fn identify(config: &mut MemberConfig, dialer: &Dialer) -> Result<StartMode, StartError> {
+pub(super) async fn identify(
+    config: &mut MemberConfig,
+    dialer: &Dialer,
+) -> Result<StartMode, StartError> {
     let dir = config.log_dir();
     let at = dir.clone();
     let owner = blocking(move || wal::owner(&*disk(), &at)).await;
-    let owner = owner.map_err(|error| StartError::Data { dir, reason: error.to_string() })?;
+    let owner = owner.map_err(|error| StartError::Data {
+        dir,
+        reason: error.to_string(),
+    })?;
     if let Some(owner) = owner {
         let (id, cluster) = (MemberId(owner.member), ClusterId(owner.cluster));
         let as_configured = (id, cluster) == (config.id, config.cluster_id) && !config.existing;
@@ -41,20 +49,35 @@ pub(super) async fn identify(config: &mut MemberConfig, dialer: &Dialer) -> Resu
         if let Some(peers) = load_peers(config).await {
             config.peers = peers;
         }
-        return Ok(if as_configured { StartMode::NewCluster } else { StartMode::Join });
+        return Ok(if as_configured {
+            StartMode::NewCluster
+        } else {
+            StartMode::Join
+        });
     }
     if !config.existing {
         return Ok(StartMode::NewCluster);
     }
     let list = fetch_member_list(config, dialer).await?;
-    let listed: Vec<Vec<String>> = config.peers.values().map(|peer| peer.peer_urls.clone()).collect();
-    let own = config.peers.get(&config.id).map(|peer| peer.peer_urls.clone()).unwrap_or_default();
+    let listed: Vec<Vec<String>> = config
+        .peers
+        .values()
+        .map(|peer| peer.peer_urls.clone())
+        .collect();
+    let own = config
+        .peers
+        .get(&config.id)
+        .map(|peer| peer.peer_urls.clone())
+        .unwrap_or_default();
     config.id = find_resolving(&list, &listed, &own)
         .await
-        .map_err(|error| StartError::Config(format!("joining cluster {}: {error}", list.cluster)))?;
+        .map_err(|error| {
+            StartError::Config(format!("joining cluster {}: {error}", list.cluster))
+        })?;
     config.cluster_id = list.cluster;
     if !planted!(JoinerForgetsMembers) {
-        // Before the log exists: a restart with a log does not ask again, and could not verify the leader without it.
+        // Before the log exists: a restart with a log does not ask again, and could not verify the
+        // leader without it.
         save_peers(config, list.clone()).await?;
     }
     config.peers = peers(list);
@@ -94,31 +117,45 @@ async fn find_resolving(
         if Instant::now() >= deadline {
             return Err(JoinError::Unresolved(Box::new(mismatch), reasons));
         }
-        tracing::warn!(names = reasons.join(", "), "cannot resolve host names of peer URLs, retrying");
+        tracing::warn!(
+            names = reasons.join(", "),
+            "cannot resolve host names of peer URLs, retrying"
+        );
         sleep(JOIN_RESOLVE_PAUSE).await;
     }
 }
 
 /// Fetches the member list from any other member.
-async fn fetch_member_list(config: &MemberConfig, dialer: &Dialer) -> Result<MemberList, StartError> {
+async fn fetch_member_list(
+    config: &MemberConfig,
+    dialer: &Dialer,
+) -> Result<MemberList, StartError> {
     let others = config.peers.iter().filter(|(id, _)| **id != config.id);
     let urls: Vec<&String> = others.flat_map(|(_, peer)| &peer.peer_urls).collect();
     let deadline = Instant::now() + JOIN_TIMEOUT;
     loop {
         let mut reason = "--initial-cluster names no other member".to_owned();
         // Concurrently, because a dead member takes the whole timeout.
-        let fetch =
-            |url| async move { (url, call_url(dialer, JOINER, url, Kind::MemberList, PEER_CONNECT_TIMEOUT).await) };
+        let fetch = |url| async move {
+            (
+                url,
+                call_url(dialer, JOINER, url, Kind::MemberList, PEER_CONNECT_TIMEOUT).await,
+            )
+        };
         let mut answers = FuturesUnordered::from_iter(urls.iter().map(|url| fetch(url.as_str())));
         while let Some((url, answer)) = answers.next().await {
             let answer = answer.map_err(|error| error.to_string());
-            match answer.and_then(|answer| codec::decode(&answer).map_err(|error| error.to_string())) {
+            match answer
+                .and_then(|answer| codec::decode(&answer).map_err(|error| error.to_string()))
+            {
                 Ok(list) => return Ok(list),
                 Err(error) => reason = format!("{url}: {error}"),
             }
         }
         if urls.is_empty() || Instant::now() >= deadline {
-            return Err(StartError::Config(format!("cannot fetch cluster info from peer urls: {reason}")));
+            return Err(StartError::Config(format!(
+                "cannot fetch cluster info from peer urls: {reason}"
+            )));
         }
         sleep(JOIN_PAUSE).await;
     }

@@ -1,8 +1,9 @@
 //! Tracks the leader, and reports none when it is out of contact.
 //!
-//! Raft reports the last elected leader until there is a new one. A partitioned follower would report a stale leader
-//! forever, and a leader without a quorum would report itself. So a leader is only reported while a follower has heard
-//! from it, or the leader from a quorum, within two election timeouts.
+//! Raft reports the last elected leader until there is a new one. A partitioned follower would
+//! report a stale leader forever, and a leader without a quorum would report itself. So a leader is
+//! only reported while a follower has heard from it, or the leader from a quorum, within two
+//! election timeouts.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
@@ -65,7 +66,9 @@ impl Shared {
         if *vote < self.raft.vote() {
             return;
         }
-        self.contact.heard.store(millis(self.started.elapsed()), Ordering::Relaxed);
+        self.contact
+            .heard
+            .store(millis(self.started.elapsed()), Ordering::Relaxed);
         if self.leadership.borrow().leader.is_none() {
             self.contact.resumed.notify_one();
         }
@@ -81,7 +84,10 @@ impl Shared {
             return None;
         }
         let ago = self.raft.quorum_silent_for();
-        Some(ago.and_then(|ago| Instant::now().checked_sub(ago)).unwrap_or(self.started))
+        Some(
+            ago.and_then(|ago| Instant::now().checked_sub(ago))
+                .unwrap_or(self.started),
+        )
     }
 
     /// The longest election timeout, as widened by recent hiccups and by distance.
@@ -89,18 +95,39 @@ impl Shared {
         self.contact.width() * self.config.timing.election_max + 2 * self.contact.round_trip()
     }
 
-    /// Raft's leader, unless contact to it is lost, and how long that takes at least. `since` is when it was elected.
+    /// Raft's leader, unless contact to it is lost, and how long that takes at least. `since` is
+    /// when it was elected.
     fn current_leadership(&self, raft: &ServerState, since: Instant) -> (Leadership, Duration) {
         let term = Term(raft.vote.leader_id.term);
         let is_self = raft.leader == Some(self.config.id);
         let silence = match is_self {
             // Time in which a leader did not run counts: it may have been replaced meanwhile.
-            true => self.last_acknowledged(raft).map_or(Duration::ZERO, |heard| heard.max(since).elapsed()),
-            false => self.last_heard().max(since).elapsed().min(self.contact.silence()),
+            true => self
+                .last_acknowledged(raft)
+                .map_or(Duration::ZERO, |heard| heard.max(since).elapsed()),
+            false => self
+                .last_heard()
+                .max(since)
+                .elapsed()
+                .min(self.contact.silence()),
         };
         match (SILENT_ELECTIONS * self.election_timeout()).checked_sub(silence) {
-            Some(left) => (Leadership { leader: raft.leader, term, is_self }, left),
-            None => (Leadership { leader: None, term, is_self: false }, Duration::ZERO),
+            Some(left) => (
+                Leadership {
+                    leader: raft.leader,
+                    term,
+                    is_self,
+                },
+                left,
+            ),
+            None => (
+                Leadership {
+                    leader: None,
+                    term,
+                    is_self: false,
+                },
+                Duration::ZERO,
+            ),
         }
     }
 }
@@ -154,7 +181,10 @@ pub(super) async fn follow(shared: Arc<Shared>, leading: watch::Sender<Leadershi
         }
     }
     if !shared.is_stopping() {
-        let reason = shared.raft.failure().unwrap_or_else(|| "its task ended".to_owned());
+        let reason = shared
+            .raft
+            .failure()
+            .unwrap_or_else(|| "its task ended".to_owned());
         crate::io::abort(&format!("raft failed: {reason}; stopping the process"));
     }
 }

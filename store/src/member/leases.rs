@@ -1,8 +1,8 @@
 //! The lessor: while this member leads, it renews leases and revokes expired ones.
 //!
-//! Deadlines exist only on the leader and are not replicated. A new leader restarts every lease at its full TTL plus an
-//! election timeout. The lessor applies pending changes of the lease table before each operation, so a lease can be
-//! renewed as soon as its grant has returned.
+//! Deadlines exist only on the leader and are not replicated. A new leader restarts every lease at
+//! its full TTL plus an election timeout. The lessor applies pending changes of the lease table
+//! before each operation, so a lease can be renewed as soon as its grant has returned.
 
 use std::sync::Arc;
 
@@ -50,7 +50,12 @@ enum Lease<T> {
 
 impl Leases {
     pub(super) fn new(reader: Arc<Reader>, clock: Arc<dyn Clock>, renewed: IntCounter) -> Self {
-        Self { timed: Mutex::new(Timed::default()), reader, clock, renewed }
+        Self {
+            timed: Mutex::new(Timed::default()),
+            reader,
+            clock,
+            renewed,
+        }
     }
 
     async fn promote(&self, term: Term, extend: std::time::Duration) {
@@ -58,10 +63,22 @@ impl Leases {
         let load = async move {
             let (_, version) = reader.lease_changes(0);
             let (leases, mut lessor) = (reader.leases(), Lessor::default());
-            let leases =
-                leases.into_iter().map(|(id, ttl_s)| (id, if planted!(NewLeaderShortensLeases) { 1 } else { ttl_s }));
+            let leases = leases.into_iter().map(|(id, ttl_s)| {
+                (
+                    id,
+                    if planted!(NewLeaderShortensLeases) {
+                        1
+                    } else {
+                        ttl_s
+                    },
+                )
+            });
             lessor.promote(clock.now(), leases, extend);
-            Timed { lessor, version, primary: Some(term) }
+            Timed {
+                lessor,
+                version,
+                primary: Some(term),
+            }
         };
         let timed = offload_if(self.reader.has_many_leases(), load).await;
         *self.timed.lock() = timed;
@@ -81,7 +98,8 @@ impl Leases {
                 Lease::Found(ttl_s)
             }
             Lease::Found(Renewal::Expiring) if planted!(ExpiryReportedEarly) => Lease::Missing,
-            // The caller asks again, until the revoke is applied or another member leads. etcd waits likewise.
+            // The caller asks again, until the revoke is applied or another member leads. etcd
+            // waits likewise.
             Lease::Found(Renewal::Expiring) | Lease::NotPrimary => Lease::NotPrimary,
             Lease::Missing => Lease::Missing,
         }
@@ -90,11 +108,15 @@ impl Leases {
     fn remaining(&self, term: Term, lease: LeaseId) -> Lease<TimeToLive> {
         self.with_lessor(term, |lessor, now| {
             let (remaining_s, granted_s) = lessor.remaining(lease, now)?;
-            Some(TimeToLive { remaining_s, granted_s })
+            Some(TimeToLive {
+                remaining_s,
+                granted_s,
+            })
         })
     }
 
-    /// Runs `operation` if this member is the primary lessor of `term`, in which it must have confirmed its leadership.
+    /// Runs `operation` if this member is the primary lessor of `term`, in which it must have
+    /// confirmed its leadership.
     fn with_lessor<T>(
         &self,
         term: Term,
@@ -117,7 +139,10 @@ impl Leases {
         self.catch_up(&mut timed);
         let now = self.clock.now();
         let expired = timed.lessor.expired(now);
-        let next = timed.lessor.next_deadline().map(|deadline| Instant::now() + deadline.saturating_sub(now));
+        let next = timed
+            .lessor
+            .next_deadline()
+            .map(|deadline| Instant::now() + deadline.saturating_sub(now));
         (expired, next)
     }
 
@@ -134,7 +159,9 @@ impl Leases {
                     }
                 }
             }
-            LeaseChanges::Table(leases) => timed.lessor.promote(now, leases, std::time::Duration::ZERO),
+            LeaseChanges::Table(leases) => {
+                timed.lessor.promote(now, leases, std::time::Duration::ZERO)
+            }
         }
     }
 }
@@ -145,17 +172,22 @@ impl Shared {
         Ok(renewed.map_or(0, |ttl| ttl.granted_s))
     }
 
-    pub(super) async fn time_to_live(self: &Arc<Self>, lease: LeaseId) -> Result<Option<TimeToLive>, StoreError> {
+    pub(super) async fn time_to_live(
+        self: &Arc<Self>,
+        lease: LeaseId,
+    ) -> Result<Option<TimeToLive>, StoreError> {
         self.call_primary(Kind::TimeToLive, lease).await
     }
 
-    /// Handles `KeepAlive` and `TimeToLive`. Confirms leadership first: a partitioned leader must not renew a lease
-    /// that its successor may have revoked.
+    /// Handles `KeepAlive` and `TimeToLive`. Confirms leadership first: a partitioned leader must
+    /// not renew a lease that its successor may have revoked.
     pub(super) async fn handle_lease_call(self: &Arc<Self>, kind: Kind, lease: LeaseId) -> Bytes {
         if planted!(RenewalWithoutQuorum) {
             return encode_ttl(self.leases.renew(self.leadership.borrow().term, lease));
         }
-        let Some(proof) = self.prove_leadership().await else { return encode_times(Lease::NotPrimary) };
+        let Some(proof) = self.prove_leadership().await else {
+            return encode_times(Lease::NotPrimary);
+        };
         let (term, mut progress) = (Term(proof.leader_id.term), self.progress.clone());
         let applied = progress.wait_for(|progress| progress.next > proof.index);
         match timeout(self.links.stretch(READ_INDEX_TIMEOUT), applied).await {
@@ -166,7 +198,11 @@ impl Shared {
     }
 
     /// Sends a lease operation to the leader, which may be this member, with retries.
-    async fn call_primary(self: &Arc<Self>, kind: Kind, lease: LeaseId) -> Result<Option<TimeToLive>, StoreError> {
+    async fn call_primary(
+        self: &Arc<Self>,
+        kind: Kind,
+        lease: LeaseId,
+    ) -> Result<Option<TimeToLive>, StoreError> {
         let deadline = self.deadline();
         loop {
             let leader = self.leader();
@@ -176,9 +212,13 @@ impl Shared {
                 Some(leader) => match self.client(leader.member, Lane::Control) {
                     Some(client) => {
                         let body = Bytes::copy_from_slice(&lease.0.to_le_bytes());
-                        let answer =
-                            client.call(kind, body, until(deadline).min(self.links.stretch(READ_INDEX_TIMEOUT)));
-                        self.while_leading(leader, async { answer.await.ok() }).await
+                        let answer = client.call(
+                            kind,
+                            body,
+                            until(deadline).min(self.links.stretch(READ_INDEX_TIMEOUT)),
+                        );
+                        self.while_leading(leader, async { answer.await.ok() })
+                            .await
                     }
                     None => None,
                 },
@@ -218,7 +258,12 @@ impl Shared {
         if *leadership.borrow_and_update() != mine {
             return;
         }
-        self.leases.promote(mine.term, self.config.timing.election_max + 2 * self.contact.round_trip()).await;
+        self.leases
+            .promote(
+                mine.term,
+                self.config.timing.election_max + 2 * self.contact.round_trip(),
+            )
+            .await;
         loop {
             let (expired, next) = self.leases.expired();
             if !expired.is_empty() {
@@ -241,11 +286,16 @@ impl Shared {
         }
     }
 
-    /// Only in `term`: the holders of these leases may have renewed them with a successor while this member stalled.
+    /// Only in `term`: the holders of these leases may have renewed them with a successor while
+    /// this member stalled.
     async fn revoke(&self, term: Term, leases: Vec<LeaseId>) {
-        let commands: Vec<Command> =
-            leases.iter().map(|lease| Command::LeaseRevoke(pb::LeaseRevokeRequest { id: lease.0 })).collect();
-        let proposals = commands.iter().map(|command| self.propose_in(term, command));
+        let commands: Vec<Command> = leases
+            .iter()
+            .map(|lease| Command::LeaseRevoke(pb::LeaseRevokeRequest { id: lease.0 }))
+            .collect();
+        let proposals = commands
+            .iter()
+            .map(|command| self.propose_in(term, command));
         let outcomes = futures::future::join_all(proposals).await;
         for (lease, outcome) in leases.iter().zip(outcomes) {
             match outcome {
@@ -255,7 +305,9 @@ impl Shared {
                     tracing::debug!(%lease, "revoked an expired lease");
                 }
                 Err(StoreError::NotLeader) => {}
-                Err(error) => tracing::warn!(%lease, %error, "cannot revoke an expired lease, retrying"),
+                Err(error) => {
+                    tracing::warn!(%lease, %error, "cannot revoke an expired lease, retrying")
+                }
             }
         }
     }
@@ -267,7 +319,10 @@ const FOUND: u8 = 2;
 
 fn encode_ttl(lease: Lease<i64>) -> Bytes {
     encode_times(match lease {
-        Lease::Found(ttl_s) => Lease::Found(TimeToLive { remaining_s: ttl_s, granted_s: ttl_s }),
+        Lease::Found(ttl_s) => Lease::Found(TimeToLive {
+            remaining_s: ttl_s,
+            granted_s: ttl_s,
+        }),
         Lease::Missing => Lease::Missing,
         Lease::NotPrimary => Lease::NotPrimary,
     })
@@ -278,7 +333,10 @@ fn encode_times(lease: Lease<TimeToLive>) -> Bytes {
     match lease {
         Lease::NotPrimary => bytes.put_u8(NOT_PRIMARY),
         Lease::Missing => bytes.put_u8(MISSING),
-        Lease::Found(TimeToLive { remaining_s, granted_s }) => {
+        Lease::Found(TimeToLive {
+            remaining_s,
+            granted_s,
+        }) => {
             bytes.put_u8(FOUND);
             bytes.put_i64_le(remaining_s);
             bytes.put_i64_le(granted_s);
@@ -292,7 +350,10 @@ fn decode(mut bytes: Bytes) -> Lease<TimeToLive> {
         Some(&MISSING) => Lease::Missing,
         Some(&FOUND) if bytes.len() == 17 => {
             bytes.advance(1);
-            Lease::Found(TimeToLive { remaining_s: bytes.get_i64_le(), granted_s: bytes.get_i64_le() })
+            Lease::Found(TimeToLive {
+                remaining_s: bytes.get_i64_le(),
+                granted_s: bytes.get_i64_le(),
+            })
         }
         _ => Lease::NotPrimary,
     }

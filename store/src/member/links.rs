@@ -1,10 +1,11 @@
 //! Probes the connections to all other members: how far each one is, and whether it answers at all.
 //!
-//! Timeouts follow the round trips found here. Nothing that is promised to clients rests on them: an estimate that is
-//! wrong costs an election, or time.
+//! Timeouts follow the round trips found here. Nothing that is promised to clients rests on them:
+//! an estimate that is wrong costs an election, or time.
 //!
-//! A probe is a `Version` call with a body. A member of an older release answers with its version. Others report the
-//! members that do not answer them, from which the leader learns whom to yield to (`succession`).
+//! A probe is a `Version` call with a body. A member of an older release answers with its version.
+//! Others report the members that do not answer them, from which the leader learns whom to yield to
+//! (`succession`).
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
@@ -20,7 +21,9 @@ use super::succession::{Reports, Succession};
 use crate::codec;
 use crate::ids::MemberId;
 use crate::io::time::{Instant, Ticks};
-use crate::limits::{CALL_ROUND_TRIPS, PEER_PROBE_INTERVAL, PEER_PROBE_ROUNDS, PEER_ROUND_TRIP_MAX, PEER_SILENCE};
+use crate::limits::{
+    CALL_ROUND_TRIPS, PEER_PROBE_INTERVAL, PEER_PROBE_ROUNDS, PEER_ROUND_TRIP_MAX, PEER_SILENCE,
+};
 use crate::transport::client::Client;
 use crate::transport::{LANES, Lane};
 
@@ -46,7 +49,9 @@ impl Link {
         let [newest, older, _] = self.samples.unwrap_or([round_trip; 3]);
         self.samples = Some([round_trip, newest, older]);
         self.unanswered_since = None;
-        self.unreached = answer.strip_prefix(MARK).and_then(|report| codec::decode(report).ok());
+        self.unreached = answer
+            .strip_prefix(MARK)
+            .and_then(|report| codec::decode(report).ok());
     }
 
     /// The median, because one slow answer is a stall or an outage, and not distance.
@@ -61,18 +66,28 @@ impl Link {
     }
 
     fn is_silent(&self, now: Instant) -> bool {
-        self.unanswered_since.is_some_and(|since| now.saturating_duration_since(since) > self.time_limit())
+        self.unanswered_since
+            .is_some_and(|since| now.saturating_duration_since(since) > self.time_limit())
     }
 }
 
 impl Links {
     /// Zero until `member` has answered.
     pub(super) fn round_trip(&self, member: MemberId) -> Duration {
-        self.0.lock().get(&member).map(Link::round_trip).unwrap_or_default()
+        self.0
+            .lock()
+            .get(&member)
+            .map(Link::round_trip)
+            .unwrap_or_default()
     }
 
     pub(super) fn farthest(&self) -> Duration {
-        self.0.lock().values().map(Link::round_trip).max().unwrap_or_default()
+        self.0
+            .lock()
+            .values()
+            .map(Link::round_trip)
+            .max()
+            .unwrap_or_default()
     }
 
     /// A timeout that suits a LAN, extended by the round trips of the slowest call.
@@ -87,7 +102,12 @@ impl Links {
 
     fn unreached(&self) -> BTreeSet<MemberId> {
         let now = Instant::now();
-        self.0.lock().iter().filter(|(_, link)| link.is_silent(now)).map(|(member, _)| *member).collect()
+        self.0
+            .lock()
+            .iter()
+            .filter(|(_, link)| link.is_silent(now))
+            .map(|(member, _)| *member)
+            .collect()
     }
 
     /// The reports of `me`, and of the members that answer it.
@@ -95,8 +115,9 @@ impl Links {
         let own = self.unreached();
         let links = self.0.lock();
         let answering = links.iter().filter(|(member, _)| !own.contains(member));
-        let mut reports: Reports =
-            answering.filter_map(|(member, link)| Some((*member, link.unreached.clone()?))).collect();
+        let mut reports: Reports = answering
+            .filter_map(|(member, link)| Some((*member, link.unreached.clone()?)))
+            .collect();
         reports.insert(me, own);
         reports
     }
@@ -116,12 +137,19 @@ impl Shared {
                 others.extend(self.config.peers.keys());
             }
             others.retain(|member| *member != self.config.id);
-            self.links.0.lock().retain(|member, _| others.contains(member));
+            self.links
+                .0
+                .lock()
+                .retain(|member, _| others.contains(member));
 
-            for (member, lane) in others.into_iter().flat_map(|member| LANES.map(|lane| (member, lane))) {
+            for (member, lane) in others
+                .into_iter()
+                .flat_map(|member| LANES.map(|lane| (member, lane)))
+            {
                 let is_turn = lane == Lane::Control || round.is_multiple_of(PEER_PROBE_ROUNDS);
                 let client = is_turn.then(|| self.client(member, lane)).flatten();
-                if let Some(client) = client.filter(|client| lane == Lane::Control || client.is_connected())
+                if let Some(client) =
+                    client.filter(|client| lane == Lane::Control || client.is_connected())
                     && probed.insert((member, lane))
                 {
                     probes.push(self.probe(client, lane));

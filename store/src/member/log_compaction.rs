@@ -8,17 +8,34 @@ use crate::io::time::Instant;
 use crate::limits::{FLUSH_BYTES, FLUSH_INTERVAL, LOG_COMPACTION_INTERVAL};
 
 /// Whether to flush the state now. `unflushed` counts the entries applied since the last flush.
-fn flush_is_due(unflushed: u64, unflushed_max: u64, unflushed_bytes: u64, since_last: std::time::Duration) -> bool {
-    unflushed > 0 && (unflushed >= unflushed_max || unflushed_bytes >= FLUSH_BYTES || since_last >= FLUSH_INTERVAL)
+fn flush_is_due(
+    unflushed: u64,
+    unflushed_max: u64,
+    unflushed_bytes: u64,
+    since_last: std::time::Duration,
+) -> bool {
+    unflushed > 0
+        && (unflushed >= unflushed_max
+            || unflushed_bytes >= FLUSH_BYTES
+            || since_last >= FLUSH_INTERVAL)
 }
 
 impl Shared {
     pub(super) async fn run_log_compaction(self: Arc<Self>) {
         let mut last = Instant::now();
         while self.pause(LOG_COMPACTION_INTERVAL).await {
-            let unflushed = self.progress.borrow().next.saturating_sub(self.raft.snapshot_end());
+            let unflushed = self
+                .progress
+                .borrow()
+                .next
+                .saturating_sub(self.raft.snapshot_end());
             let unflushed_max = self.config.tuning.flush_entries;
-            if flush_is_due(unflushed, unflushed_max, Storage::unflushed_bytes(&self.storage), last.elapsed()) {
+            if flush_is_due(
+                unflushed,
+                unflushed_max,
+                Storage::unflushed_bytes(&self.storage),
+                last.elapsed(),
+            ) {
                 last = Instant::now();
                 self.raft.snapshot().await;
             }
@@ -28,10 +45,13 @@ impl Shared {
 
     /// Purges by count or by size, whichever keeps less.
     async fn purge_log(&self) {
-        let by_size = self.log.last_beyond(self.config.tuning.keep_bytes).unwrap_or_else(|error| {
-            tracing::warn!(%error, "cannot read the size of the log");
-            None
-        });
+        let by_size = self
+            .log
+            .last_beyond(self.config.tuning.keep_bytes)
+            .unwrap_or_else(|error| {
+                tracing::warn!(%error, "cannot read the size of the log");
+                None
+            });
         let by_size = by_size.filter(|last| *last < self.raft.snapshot_end());
         let last = by_size.max(self.raft.last_surplus());
 

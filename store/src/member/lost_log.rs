@@ -1,12 +1,14 @@
 //! Keeps a member that has lost its log from taking part under its old id.
 //!
-//! It could vote twice in a term, and would count for entries that it no longer has. etcd's ids follow from the flags,
-//! so a first start and a start after the loss look the same, and only the other members can tell them apart:
+//! It could vote twice in a term, and would count for entries that it no longer has. etcd's ids
+//! follow from the flags, so a first start and a start after the loss look the same, and only the
+//! other members can tell them apart:
 //!
-//! - A member with a new log is *unconfirmed*. It asks whoever wants its vote or sends it entries whether it has
-//!   published its name before, and exits if so. A leader's "no" confirms it. It publishes only once it is confirmed.
-//! - A member that founds a cluster alone has nobody to ask. The members that it once added give it away: they call it
-//!   with its own cluster's id.
+//! - A member with a new log is *unconfirmed*. It asks whoever wants its vote or sends it entries
+//!   whether it has published its name before, and exits if so. A leader's "no" confirms it. It
+//!   publishes only once it is confirmed.
+//! - A member that founds a cluster alone has nobody to ask. The members that it once added give it
+//!   away: they call it with its own cluster's id.
 //!
 //! Both findings are files in `member/`, so that a restart does not undo them.
 
@@ -46,12 +48,17 @@ impl Origin {
     /// Must precede the creation of the log.
     pub(super) async fn examine(config: &MemberConfig) -> Result<Self, StartError> {
         let saved = load_peers(config).await.unwrap_or_default();
-        let has_run = saved.get(&config.id).is_some_and(|own| !own.name.is_empty());
+        let has_run = saved
+            .get(&config.id)
+            .is_some_and(|own| !own.name.is_empty());
 
         let config = config.clone();
         let dir = config.data_dir.clone();
         let examined = blocking(move || Self::on_disk(&config, has_run)).await;
-        examined.map_err(|error| StartError::Data { dir, reason: error.to_string() })
+        examined.map_err(|error| StartError::Data {
+            dir,
+            reason: error.to_string(),
+        })
     }
 
     fn on_disk(config: &MemberConfig, has_run: bool) -> io::Result<Self> {
@@ -74,7 +81,10 @@ impl Origin {
         if is_new && config.peers.len() > 1 && !planted!(LostLogTrusted) {
             disk().replace(&marker, b"")?;
         }
-        Ok(Self { is_new, is_unconfirmed: AtomicBool::new(present(disk().stat(&marker))?.is_some()) })
+        Ok(Self {
+            is_new,
+            is_unconfirmed: AtomicBool::new(present(disk().stat(&marker))?.is_some()),
+        })
     }
 
     pub(super) fn is_unconfirmed(&self) -> bool {
@@ -83,7 +93,10 @@ impl Origin {
 }
 
 /// At the start, so that the usual case ends with an error instead of an exit.
-pub(super) async fn refuse_if_known(config: &MemberConfig, clients: &Clients) -> Result<(), StartError> {
+pub(super) async fn refuse_if_known(
+    config: &MemberConfig,
+    clients: &Clients,
+) -> Result<(), StartError> {
     match ask(config, clients, None, IS_KNOWN_TIMEOUT).await {
         Some(Standing::Removed) => Err(StartError::Removed(config.id)),
         Some(Standing::Joined) => Err(StartError::Config(bootstrapped(config.id))),
@@ -92,18 +105,48 @@ pub(super) async fn refuse_if_known(config: &MemberConfig, clients: &Clients) ->
 }
 
 /// The gravest answer of the other members, or of `only` one; `None` if none answers.
-async fn ask(config: &MemberConfig, clients: &Clients, only: Option<MemberId>, timeout: Duration) -> Option<Standing> {
+async fn ask(
+    config: &MemberConfig,
+    clients: &Clients,
+    only: Option<MemberId>,
+    timeout: Duration,
+) -> Option<Standing> {
     let is_asked = |id: &MemberId| *id != config.id && only.is_none_or(|only| only == *id);
-    let calls = config.peers.iter().filter(|(id, _)| is_asked(id)).map(|(id, peer)| {
-        let client = clients.get(*id, &Address { peer_urls: peer.peer_urls.clone() }, Lane::Control);
-        async move { codec::decode(&client.call(Kind::IsKnown, Bytes::new(), timeout).await.ok()?).ok() }
-    });
+    let calls = config
+        .peers
+        .iter()
+        .filter(|(id, _)| is_asked(id))
+        .map(|(id, peer)| {
+            let client = clients.get(
+                *id,
+                &Address {
+                    peer_urls: peer.peer_urls.clone(),
+                },
+                Lane::Control,
+            );
+            async move {
+                codec::decode(
+                    &client
+                        .call(Kind::IsKnown, Bytes::new(), timeout)
+                        .await
+                        .ok()?,
+                )
+                .ok()
+            }
+        });
     let answers: Vec<Option<Standing>> = futures::future::join_all(calls).await;
 
     // A refused connection is an answer too.
-    let removed = clients.removed().is_cancelled().then_some(Standing::Removed);
+    let removed = clients
+        .removed()
+        .is_cancelled()
+        .then_some(Standing::Removed);
     let has_other_key = clients.has_other_key().then_some(Standing::Joined);
-    answers.into_iter().chain([removed, has_other_key]).max().flatten()
+    answers
+        .into_iter()
+        .chain([removed, has_other_key])
+        .max()
+        .flatten()
 }
 
 impl Shared {
@@ -119,12 +162,16 @@ impl Shared {
         // One that has joined after these flags were written has no known address.
         let only = self.config.peers.contains_key(&from).then_some(from);
         if self.exit_if_known(only).await.is_none() {
-            return Err("this member has a new log, and cannot ask the caller about its past".to_owned());
+            return Err(
+                "this member has a new log, and cannot ask the caller about its past".to_owned(),
+            );
         }
 
         // A candidate's word confirms nothing, since it may have lost its log too.
         if !matches!(kind, Kind::Vote | Kind::PreVote) {
-            self.confirm_log().await.map_err(|error| error.to_string())?;
+            self.confirm_log()
+                .await
+                .map_err(|error| error.to_string())?;
         }
 
         match kind {
@@ -135,7 +182,13 @@ impl Shared {
     }
 
     async fn exit_if_known(&self, only: Option<MemberId>) -> Option<Standing> {
-        let standing = ask(&self.config, &self.clients, only, self.links.stretch(IS_KNOWN_TIMEOUT)).await;
+        let standing = ask(
+            &self.config,
+            &self.clients,
+            only,
+            self.links.stretch(IS_KNOWN_TIMEOUT),
+        )
+        .await;
 
         match standing {
             // The name may be the one that this very process has published since it asked.
@@ -154,23 +207,39 @@ impl Shared {
             return Ok(());
         }
 
-        let (marker, dir) = (file(&self.config, UNCONFIRMED), self.config.data_dir.join("member"));
-        blocking(move || present(disk().remove(&marker)).and_then(|_| disk().sync_dir(&dir))).await?;
+        let (marker, dir) = (
+            file(&self.config, UNCONFIRMED),
+            self.config.data_dir.join("member"),
+        );
+        blocking(move || present(disk().remove(&marker)).and_then(|_| disk().sync_dir(&dir)))
+            .await?;
         self.origin.is_unconfirmed.store(false, Ordering::Release);
         Ok(())
     }
 
-    /// Whether `caller`, which has this cluster's id, belongs to a second cluster with that id. This member then exits.
+    /// Whether `caller`, which has this cluster's id, belongs to a second cluster with that id.
+    /// This member then exits.
     pub(super) fn detect_duplicate(self: &Arc<Self>, caller: MemberId, is_certified: bool) -> bool {
         let me = self.config.id;
         let table = self.reader.members();
         let has_only_me = table.iter().all(|(id, _)| id == me) && table.removed().next().is_none();
-        if caller == me || !has_only_me || !self.raft.state().membership.nodes().map(|(id, _)| *id).eq([me]) {
+        if caller == me
+            || !has_only_me
+            || !self
+                .raft
+                .state()
+                .membership
+                .nodes()
+                .map(|(id, _)| *id)
+                .eq([me])
+        {
             return false;
         }
 
-        // Anybody can claim an id without a certificate, so that counts only right after a founding.
-        let is_credible = is_certified || (self.origin.is_new && self.started.elapsed() < DUPLICATE_CHECK_TIME);
+        // Anybody can claim an id without a certificate, so that counts only right after a
+        // founding.
+        let is_credible =
+            is_certified || (self.origin.is_new && self.started.elapsed() < DUPLICATE_CHECK_TIME);
         // Until then, the table may lack a member that was added just before a restart.
         if is_credible && self.serving.has_begun() {
             let (marker, reason) = (file(&self.config, DUPLICATE), duplicate(&self.config));

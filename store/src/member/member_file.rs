@@ -1,7 +1,8 @@
 //! The last known member list, in a small file beside the log and the state.
 //!
-//! A member whose state is corrupt needs its peers to rebuild it, so their addresses must not be stored only in that
-//! state. The flags are no substitute: they may predate added or moved members. The file is replaced atomically.
+//! A member whose state is corrupt needs its peers to rebuild it, so their addresses must not be
+//! stored only in that state. The flags are no substitute: they may predate added or moved members.
+//! The file is replaced atomically.
 //!
 //! ```text
 //! magic 8 | crc32c of the list u32 | list, encoded by [`crate::codec`]
@@ -24,7 +25,10 @@ const NAME: &str = "members";
 /// When it cannot be written.
 pub fn save(dir: &Path, list: &MemberList) -> io::Result<()> {
     let body = codec::encode(list);
-    disk().replace(&dir.join(NAME), &[&MAGIC[..], &crc32c::crc32c(&body).to_le_bytes(), &body].concat())
+    disk().replace(
+        &dir.join(NAME),
+        &[&MAGIC[..], &crc32c::crc32c(&body).to_le_bytes(), &body].concat(),
+    )
 }
 
 /// Loads the list from `dir`, if there is one. Blocks on the disk.
@@ -57,10 +61,16 @@ mod tests {
     fn the_last_list_is_loaded_and_corruption_is_detected() {
         let dir = tempfile::tempdir().unwrap();
         assert_eq!(load(dir.path()).unwrap(), None);
-        let listed =
-            |id| ListedMember { id: MemberId(id), name: format!("m{id}"), peer_urls: vec![format!("http://h:{id}")] };
+        let listed = |id| ListedMember {
+            id: MemberId(id),
+            name: format!("m{id}"),
+            peer_urls: vec![format!("http://h:{id}")],
+        };
         for members in [vec![listed(1)], vec![listed(1), listed(2)]] {
-            let list = MemberList { cluster: ClusterId(7), members };
+            let list = MemberList {
+                cluster: ClusterId(7),
+                members,
+            };
             save(dir.path(), &list).unwrap();
             assert_eq!(load(dir.path()).unwrap(), Some(list));
         }

@@ -18,7 +18,11 @@ use crate::transport::Kind;
 use crate::transport::client::{Clients, call_url};
 
 pub(super) fn peers(list: MemberList) -> BTreeMap<MemberId, Peer> {
-    let peer = |ListedMember { id, name, peer_urls }| (id, Peer { name, peer_urls });
+    let peer = |ListedMember {
+                    id,
+                    name,
+                    peer_urls,
+                }| (id, Peer { name, peer_urls });
     list.members.into_iter().map(peer).collect()
 }
 
@@ -30,13 +34,17 @@ pub(super) async fn load_peers(config: &MemberConfig) -> Option<BTreeMap<MemberI
         tracing::warn!(%error, "cannot load the saved member list; using --initial-cluster");
         None
     });
-    list.filter(|list| list.cluster == config.cluster_id).map(peers)
+    list.filter(|list| list.cluster == config.cluster_id)
+        .map(peers)
 }
 
 pub(super) async fn save_peers(config: &MemberConfig, list: MemberList) -> Result<(), StartError> {
     let dir = directory(config);
     blocking(move || {
-        member_file::save(&dir, &list).map_err(|error| StartError::Data { dir, reason: error.to_string() })
+        member_file::save(&dir, &list).map_err(|error| StartError::Data {
+            dir,
+            reason: error.to_string(),
+        })
     })
     .await
 }
@@ -47,13 +55,23 @@ pub(super) async fn fetch_peers(
     urls: BTreeSet<&String>,
     clients: &Clients,
 ) -> Option<BTreeMap<MemberId, Peer>> {
-    let calls = urls
-        .into_iter()
-        .map(|url| call_url(clients.dialer(), clients.me(), url, Kind::MemberList, PEER_CONNECT_TIMEOUT));
+    let calls = urls.into_iter().map(|url| {
+        call_url(
+            clients.dialer(),
+            clients.me(),
+            url,
+            Kind::MemberList,
+            PEER_CONNECT_TIMEOUT,
+        )
+    });
     let mut answers = FuturesUnordered::from_iter(calls);
     while let Some(answer) = answers.next().await {
-        let list = answer.ok().and_then(|answer| codec::decode::<MemberList>(&answer).ok());
-        if let Some(list) = list.filter(|list| list.cluster == config.cluster_id && !list.members.is_empty()) {
+        let list = answer
+            .ok()
+            .and_then(|answer| codec::decode::<MemberList>(&answer).ok());
+        if let Some(list) =
+            list.filter(|list| list.cluster == config.cluster_id && !list.members.is_empty())
+        {
             return Some(peers(list));
         }
     }
@@ -73,25 +91,47 @@ impl Shared {
             name: member.name.clone(),
             peer_urls: member.peer_ur_ls.clone(),
         });
-        MemberList { cluster: self.config.cluster_id, members: members.collect() }
+        MemberList {
+            cluster: self.config.cluster_id,
+            members: members.collect(),
+        }
     }
 
-    /// The peer URLs of `member`: from the member table and Raft's configuration, or from other members if this one
-    /// lags behind. Without `member`, those of all members.
+    /// The peer URLs of `member`: from the member table and Raft's configuration, or from other
+    /// members if this one lags behind. Without `member`, those of all members.
     pub(super) async fn peer_urls(self: &Arc<Self>, member: Option<MemberId>) -> Vec<String> {
         let Some(member) = member else {
-            return self.member_list().await.members.into_iter().flat_map(|member| member.peer_urls).collect();
+            return self
+                .member_list()
+                .await
+                .members
+                .into_iter()
+                .flat_map(|member| member.peer_urls)
+                .collect();
         };
-        let table = self.reader.members().get(member).map(|member| member.peer_ur_ls.clone());
-        let urls: BTreeSet<String> =
-            table.into_iter().chain(self.address(member).map(|address| address.peer_urls)).flatten().collect();
+        let table = self
+            .reader
+            .members()
+            .get(member)
+            .map(|member| member.peer_ur_ls.clone());
+        let urls: BTreeSet<String> = table
+            .into_iter()
+            .chain(self.address(member).map(|address| address.peer_urls))
+            .flatten()
+            .collect();
         if !urls.is_empty() {
             return urls.into_iter().collect();
         }
-        let known = self.local_member_list().members.into_iter().filter(|known| known.id != self.config.id);
+        let known = self
+            .local_member_list()
+            .members
+            .into_iter()
+            .filter(|known| known.id != self.config.id);
         let known: Vec<String> = known.flat_map(|known| known.peer_urls).collect();
         let found = fetch_peers(&self.config, known.iter().collect(), &self.clients).await;
-        found.and_then(|mut members| members.remove(&member)).map_or_else(Vec::new, |peer| peer.peer_urls)
+        found
+            .and_then(|mut members| members.remove(&member))
+            .map_or_else(Vec::new, |peer| peer.peer_urls)
     }
 
     /// Saves the member list and pins the members' keys after every change.
@@ -105,7 +145,10 @@ impl Shared {
                 let (dir, saved) = (directory(&self.config), list.clone());
                 let keys = self.clients.dialer().keys().clone();
                 let save = move || {
-                    let joined = saved.members.iter().filter(|member| !member.name.is_empty());
+                    let joined = saved
+                        .members
+                        .iter()
+                        .filter(|member| !member.name.is_empty());
                     keys.pin(&joined.map(|member| member.id).collect::<Vec<_>>())?;
                     member_file::save(&dir, &saved)
                 };

@@ -1,7 +1,7 @@
 //! Handles MemberAdd, MemberRemove, MemberUpdate and MemberPromote.
 //!
-//! The leader checks a change before it is replicated as a command. The request returns once Raft's configuration has
-//! followed.
+//! The leader checks a change before it is replicated as a command. The request returns once Raft's
+//! configuration has followed.
 
 use std::sync::Arc;
 
@@ -24,53 +24,94 @@ use crate::transport::{Kind, Lane};
 
 impl Shared {
     /// `peer_urls` must be valid and sorted.
-    pub(super) async fn add_member(&self, peer_urls: Vec<String>, is_learner: bool) -> Result<pb::Member, StoreError> {
-        self.check_with_leader(if is_learner { ConfChange::AddLearner } else { ConfChange::Add }).await?;
-        // etcd derives the id from URLs and time, so that it is never reused. Within the same second it would be.
+    pub(super) async fn add_member(
+        &self,
+        peer_urls: Vec<String>,
+        is_learner: bool,
+    ) -> Result<pb::Member, StoreError> {
+        self.check_with_leader(if is_learner {
+            ConfChange::AddLearner
+        } else {
+            ConfChange::Add
+        })
+        .await?;
+        // etcd derives the id from URLs and time, so that it is never reused. Within the same
+        // second it would be.
         let mut seconds = unix_seconds();
         let mut id = member_id(&peer_urls, &seconds.to_string());
         while self.reader.members().is_removed(id) {
             seconds += 1;
             id = member_id(&peer_urls, &seconds.to_string());
         }
-        let member = pb::Member { id: id.0, peer_ur_ls: peer_urls, is_learner, ..pb::Member::default() };
+        let member = pb::Member {
+            id: id.0,
+            peer_ur_ls: peer_urls,
+            is_learner,
+            ..pb::Member::default()
+        };
         let max_learners = self.config.membership.max_learners;
-        self.propose(&Command::MemberAdd(AddMember { member: member.clone(), max_learners })).await?;
-        self.await_configuration(|raft| raft.nodes.contains_key(&id)).await;
+        self.propose(&Command::MemberAdd(AddMember {
+            member: member.clone(),
+            max_learners,
+        }))
+        .await?;
+        self.await_configuration(|raft| raft.nodes.contains_key(&id))
+            .await;
         Ok(member)
     }
 
     pub(super) async fn remove_member(&self, id: MemberId) -> Result<(), StoreError> {
         self.check_with_leader(ConfChange::Remove(id)).await?;
-        self.propose(&Command::MemberRemove(pb::MemberRemoveRequest { id: id.0 })).await?;
+        self.propose(&Command::MemberRemove(pb::MemberRemoveRequest { id: id.0 }))
+            .await?;
         // The operator stops the member next, so it must no longer count for the quorum.
-        match self.await_configuration(|raft| !raft.is_joint() && !raft.is_voter(id)).await {
+        match self
+            .await_configuration(|raft| !raft.is_joint() && !raft.is_voter(id))
+            .await
+        {
             true => Ok(()),
             false => Err(StoreError::Timeout),
         }
     }
 
-    pub(super) async fn update_member(&self, id: MemberId, peer_urls: Vec<String>) -> Result<(), StoreError> {
-        let change = ChangeMember { id: id.0, peer_urls: peer_urls.clone(), promote: false };
+    pub(super) async fn update_member(
+        &self,
+        id: MemberId,
+        peer_urls: Vec<String>,
+    ) -> Result<(), StoreError> {
+        let change = ChangeMember {
+            id: id.0,
+            peer_urls: peer_urls.clone(),
+            promote: false,
+        };
         self.propose(&Command::MemberChange(change)).await?;
-        self.await_configuration(|raft| raft.nodes.get(&id) == Some(&peer_urls)).await;
+        self.await_configuration(|raft| raft.nodes.get(&id) == Some(&peer_urls))
+            .await;
         Ok(())
     }
 
     pub(super) async fn promote_member(&self, id: MemberId) -> Result<(), StoreError> {
         self.check_with_leader(ConfChange::Promote(id)).await?;
-        let change = ChangeMember { id: id.0, peer_urls: Vec::new(), promote: true };
+        let change = ChangeMember {
+            id: id.0,
+            peer_urls: Vec::new(),
+            promote: true,
+        };
         self.propose(&Command::MemberChange(change)).await?;
-        self.await_configuration(|raft| !raft.is_joint() && raft.is_voter(id)).await;
+        self.await_configuration(|raft| !raft.is_joint() && raft.is_voter(id))
+            .await;
         Ok(())
     }
 
-    /// Waits until Raft's configuration is as `wanted`; false on timeout. The leader keeps working on it in any case.
+    /// Waits until Raft's configuration is as `wanted`; false on timeout. The leader keeps working
+    /// on it in any case.
     async fn await_configuration(&self, wanted: impl Fn(&Configuration) -> bool) -> bool {
         let deadline = self.deadline();
         let mut changes = self.raft.changes();
         loop {
-            if wanted(&configuration(self.raft.state().committed_membership.membership())) {
+            if wanted(&configuration(
+                self.raft.state().committed_membership.membership(),
+            )) {
                 return true;
             }
             tokio::select! {
@@ -90,7 +131,10 @@ impl Shared {
             let verdict = match leader {
                 None => None,
                 Some(leader) if leader.is_self => self.check_change(change, strict),
-                Some(leader) => self.call_leader(leader.member, change, strict, deadline).await,
+                Some(leader) => {
+                    self.call_leader(leader.member, change, strict, deadline)
+                        .await
+                }
             };
             match verdict {
                 Some(verdict) => return verdict,
@@ -109,13 +153,20 @@ impl Shared {
         let client = self.client(leader, Lane::Control)?;
         let body = codec::encode(&(change, strict)).into();
         let answer = client
-            .call(Kind::MayChange, body, until(deadline).min(self.links.stretch(READ_INDEX_TIMEOUT)))
+            .call(
+                Kind::MayChange,
+                body,
+                until(deadline).min(self.links.stretch(READ_INDEX_TIMEOUT)),
+            )
             .await
             .ok()?;
-        wire::decode_reply(answer).ok().map(|reply| reply.map(|_| ()))
+        wire::decode_reply(answer)
+            .ok()
+            .map(|reply| reply.map(|_| ()))
     }
 
-    /// Checks `change` as the leader; `None` if this member does not lead, or not long enough to know who is healthy.
+    /// Checks `change` as the leader; `None` if this member does not lead, or not long enough to
+    /// know who is healthy.
     fn check_change(&self, change: ConfChange, strict: bool) -> Option<Result<(), StoreError>> {
         let view = View::of(self)?;
         let verdict = reconfig_check::check(&self.reader.members(), change, strict, &view);
@@ -129,6 +180,8 @@ impl Shared {
     pub(super) fn handle_may_change(self: &Arc<Self>, body: &[u8]) -> Result<Bytes, String> {
         let (change, strict) = codec::decode(body).map_err(|error| error.to_string())?;
         let verdict = self.check_change(change, strict).ok_or("not the leader")?;
-        Ok(wire::encode_reply(&verdict.map(|()| Response::MemberChanged)))
+        Ok(wire::encode_reply(
+            &verdict.map(|()| Response::MemberChanged),
+        ))
     }
 }

@@ -1,8 +1,8 @@
 //! Gives a member whose address has changed its new peer URLs.
 //!
-//! It cannot simply propose them: the leader calls it at the old address, so it knows no leader, and the others may
-//! have no quorum without it. It therefore announces the URLs to each member that it can reach. That one uses them from
-//! then on, and proposes the change.
+//! It cannot simply propose them: the leader calls it at the old address, so it knows no leader,
+//! and the others may have no quorum without it. It therefore announces the URLs to each member
+//! that it can reach. That one uses them from then on, and proposes the change.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -25,8 +25,8 @@ impl Member {
         self.shared.listed_urls(self.shared.config.id)
     }
 
-    /// Returns once the member table has these URLs for this member. `seeds` are peer URLs of members that may have
-    /// moved too.
+    /// Returns once the member table has these URLs for this member. `seeds` are peer URLs of
+    /// members that may have moved too.
     ///
     /// # Errors
     /// `MemberUrlsInvalid`; `PeerUrlExists` when another member has one of them; `Stopped`.
@@ -37,7 +37,9 @@ impl Member {
             if shared.leader().is_some() {
                 match shared.update_member(shared.config.id, urls.clone()).await {
                     Err(error @ StoreError::PeerUrlExists) => return Err(error),
-                    Err(error) => tracing::debug!(%error, "cannot change this member's peer URLs yet, retrying"),
+                    Err(error) => {
+                        tracing::debug!(%error, "cannot change this member's peer URLs yet, retrying")
+                    }
                     Ok(()) => break,
                 }
             }
@@ -51,13 +53,26 @@ impl Member {
 
 impl Shared {
     fn listed_urls(&self, member: MemberId) -> Vec<String> {
-        self.reader.members().get(member).map(|member| member.peer_ur_ls.clone()).unwrap_or_default()
+        self.reader
+            .members()
+            .get(member)
+            .map(|member| member.peer_ur_ls.clone())
+            .unwrap_or_default()
     }
 
     async fn announce(&self, urls: &[String], seeds: &[String]) {
-        let others = self.local_member_list().members.into_iter().filter(|member| member.id != self.config.id);
-        let known = others.flat_map(|member| member.peer_urls).chain(self.clients.announced_urls());
-        let targets: BTreeSet<String> = known.chain(seeds.iter().cloned()).filter(|url| !urls.contains(url)).collect();
+        let others = self
+            .local_member_list()
+            .members
+            .into_iter()
+            .filter(|member| member.id != self.config.id);
+        let known = others
+            .flat_map(|member| member.peer_urls)
+            .chain(self.clients.announced_urls());
+        let targets: BTreeSet<String> = known
+            .chain(seeds.iter().cloned())
+            .filter(|url| !urls.contains(url))
+            .collect();
         let body: Bytes = codec::encode(&urls).into();
         let (dialer, me) = (self.clients.dialer(), self.clients.me());
         let timeout = self.links.stretch(MOVE_ANNOUNCE_INTERVAL);

@@ -1,4 +1,5 @@
-//! What a member knows of itself and its cluster, with or without quorum: the peer port's `/status` page.
+//! What a member knows of itself and its cluster, with or without quorum: the peer port's `/status`
+//! page.
 
 use serde::{Deserialize, Serialize};
 
@@ -36,7 +37,10 @@ impl Member {
     #[must_use]
     pub fn overview(&self) -> Overview {
         let (shared, status) = (&self.shared, self.status());
-        let own_alarms = self.alarms().into_iter().filter(|alarm| alarm.member_id == status.id.0);
+        let own_alarms = self
+            .alarms()
+            .into_iter()
+            .filter(|alarm| alarm.member_id == status.id.0);
         Overview {
             id: status.id,
             cluster: status.cluster_id,
@@ -48,7 +52,9 @@ impl Member {
             voters: shared.raft.state().membership.voter_ids().collect(),
             size_bytes: shared.reader.size().total,
             quota_bytes: self.quota_bytes().try_into().ok(),
-            alarms: own_alarms.map(|alarm| alarm.alarm().as_str_name().to_owned()).collect(),
+            alarms: own_alarms
+                .map(|alarm| alarm.alarm().as_str_name().to_owned())
+                .collect(),
             format: self.format(),
             note: shared.note.lock().clone(),
         }

@@ -34,7 +34,13 @@ pub(super) enum Standing {
 pub(super) struct PeerService(pub(super) Weak<Shared>);
 
 impl Service for PeerService {
-    fn call(&self, from: MemberId, kind: Kind, body: Bytes, deferred: Deferred) -> BoxFuture<'static, Option<Answer>> {
+    fn call(
+        &self,
+        from: MemberId,
+        kind: Kind,
+        body: Bytes,
+        deferred: Deferred,
+    ) -> BoxFuture<'static, Option<Answer>> {
         let Some(shared) = self.0.upgrade() else {
             return futures::future::ready(Some(Err("stopped".to_owned()))).boxed();
         };
@@ -52,7 +58,9 @@ impl Service for PeerService {
     }
 
     fn connected(&self, member: MemberId) {
-        let Some(shared) = self.0.upgrade() else { return };
+        let Some(shared) = self.0.upgrade() else {
+            return;
+        };
         let back = shared.clone();
         shared.tasks.spawn(async move {
             back.raft.reset_backoff(member).await;
@@ -68,13 +76,17 @@ impl Service for PeerService {
     }
 
     fn is_removed(&self, member: MemberId) -> bool {
-        let Some(shared) = self.0.upgrade() else { return false };
+        let Some(shared) = self.0.upgrade() else {
+            return false;
+        };
         // A removed member stays connected while Raft still replicates to it.
         shared.reader.members().is_removed(member) && !shared.is_in_raft(member)
     }
 
     fn is_of_duplicate_cluster(&self, member: MemberId, is_certified: bool) -> bool {
-        self.0.upgrade().is_some_and(|shared| shared.detect_duplicate(member, is_certified))
+        self.0
+            .upgrade()
+            .is_some_and(|shared| shared.detect_duplicate(member, is_certified))
     }
 
     fn peer_urls(&self, member: Option<MemberId>) -> BoxFuture<'static, Vec<String>> {
@@ -93,7 +105,11 @@ impl Service for PeerService {
     }
 
     fn traffic(&self, member: MemberId) -> PeerTraffic {
-        self.0.upgrade().map_or_else(PeerTraffic::default, |shared| shared.metrics.peers.peer(member))
+        self.0
+            .upgrade()
+            .map_or_else(PeerTraffic::default, |shared| {
+                shared.metrics.peers.peer(member)
+            })
     }
 }
 
@@ -104,19 +120,25 @@ fn dispatch(
     body: Bytes,
     deferred: Deferred,
 ) -> BoxFuture<'static, Option<Answer>> {
-    // Frequent calls have small futures of their own; the shared one is as large as its largest branch.
+    // Frequent calls have small futures of their own; the shared one is as large as its largest
+    // branch.
     match kind {
         Kind::Append => async move { Some(shared.append(body).await) }.boxed(),
         Kind::Heartbeat => async move { Some(shared.heartbeat(body).await) }.boxed(),
         Kind::Propose => async move { shared.propose_for(body, deferred).await }.boxed(),
-        Kind::Version if !body.is_empty() => futures::future::ready(Some(Ok(shared.links.report()))).boxed(),
+        Kind::Version if !body.is_empty() => {
+            futures::future::ready(Some(Ok(shared.links.report()))).boxed()
+        }
         _ => async move { Some(shared.call(from, kind, body).await) }.boxed(),
     }
 }
 
 /// Whether the answer counts for a quorum, or the call changes the log.
 fn is_of_raft(kind: Kind) -> bool {
-    matches!(kind, Kind::Vote | Kind::PreVote | Kind::Heartbeat | Kind::Append | Kind::SnapshotBegin)
+    matches!(
+        kind,
+        Kind::Vote | Kind::PreVote | Kind::Heartbeat | Kind::Append | Kind::SnapshotBegin
+    )
 }
 
 fn text(error: impl Display) -> String {
@@ -128,16 +150,28 @@ fn encoded<T: serde::Serialize>(answer: &T) -> Bytes {
 }
 
 impl Shared {
-    /// Opens all connections between members in advance, because after a change of leader, writes would wait for them.
+    /// Opens all connections between members in advance, because after a change of leader, writes
+    /// would wait for them.
     pub(super) fn connect_to_all(self: &Arc<Self>) {
-        for member in self.raft.state().membership.voter_ids().filter(|member| *member != self.config.id) {
+        for member in self
+            .raft
+            .state()
+            .membership
+            .voter_ids()
+            .filter(|member| *member != self.config.id)
+        {
             let shared = self.clone();
-            self.tasks.spawn(async move { shared.connect_to(member).await });
+            self.tasks
+                .spawn(async move { shared.connect_to(member).await });
         }
     }
 
     async fn connect_to(&self, member: MemberId) {
-        let clients = Vec::from_iter(LANES.into_iter().filter_map(|lane| self.client(member, lane)));
+        let clients = Vec::from_iter(
+            LANES
+                .into_iter()
+                .filter_map(|lane| self.client(member, lane)),
+        );
         // On failure, a connection is opened when the member comes back or is called.
         let opened = futures::future::join_all(clients.iter().map(|client| client.open_ahead()));
         self.stop.run_until_cancelled(opened).await;
@@ -148,11 +182,19 @@ impl Shared {
             Kind::Append | Kind::Heartbeat | Kind::Propose => unreachable!("handled by `dispatch`"),
             Kind::Vote | Kind::PreVote => {
                 let request = codec::decode(&body).map_err(text)?;
-                Ok(encoded(&self.answer_candidate(kind, request).await.map_err(text)?))
+                Ok(encoded(
+                    &self.answer_candidate(kind, request).await.map_err(text)?,
+                ))
             }
             Kind::TransferLeader => {
                 let request = codec::decode(&body).map_err(text)?;
-                Ok(encoded(&self.raft.handle_transfer_leader(request).await.map_err(text)?))
+                Ok(encoded(
+                    &self
+                        .raft
+                        .handle_transfer_leader(request)
+                        .await
+                        .map_err(text)?,
+                ))
             }
             Kind::SnapshotBegin | Kind::SnapshotChunk | Kind::SnapshotEnd => {
                 self.receive_snapshot(from, kind, body).await
@@ -161,11 +203,15 @@ impl Shared {
                 Some(index) => Ok(encode_index(index)),
                 None => Err("not the leader".to_owned()),
             },
-            Kind::KeepAlive | Kind::TimeToLive => Ok(self.handle_lease_call(kind, lease(&body)?).await),
+            Kind::KeepAlive | Kind::TimeToLive => {
+                Ok(self.handle_lease_call(kind, lease(&body)?).await)
+            }
             Kind::IsKnown => Ok(encoded(&self.standing(from))),
             Kind::MemberList => Ok(encoded(&self.member_list().await)),
             Kind::MayChange => self.handle_may_change(&body),
-            Kind::FetchBegin | Kind::FetchPart | Kind::FetchEnd => self.send_state(from, kind, body).await,
+            Kind::FetchBegin | Kind::FetchPart | Kind::FetchEnd => {
+                self.send_state(from, kind, body).await
+            }
             Kind::Moved => self.handle_move(from, &body),
             Kind::HashKv => self.handle_hash_kv(body).await,
             Kind::Version => Ok(Bytes::from_static(crate::version::ETCD_VERSION.as_bytes())),
@@ -193,7 +239,11 @@ impl Shared {
     /// The member list after a read barrier, because a joining member was added only just now.
     pub(super) async fn member_list(self: &Arc<Self>) -> MemberList {
         // Without a leader, an old list is better than none.
-        let _ = timeout(self.links.stretch(limits::IS_KNOWN_TIMEOUT), self.read_barrier()).await;
+        let _ = timeout(
+            self.links.stretch(limits::IS_KNOWN_TIMEOUT),
+            self.read_barrier(),
+        )
+        .await;
         self.local_member_list()
     }
 
@@ -208,7 +258,12 @@ impl Shared {
     }
 
     fn is_in_raft(&self, member: MemberId) -> bool {
-        self.raft.state().membership.membership().get_node(&member).is_some()
+        self.raft
+            .state()
+            .membership
+            .membership()
+            .get_node(&member)
+            .is_some()
     }
 
     async fn send_state(self: Arc<Self>, to: MemberId, kind: Kind, body: Bytes) -> Answer {

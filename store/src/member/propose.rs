@@ -1,9 +1,10 @@
 //! Proposes commands, here or through the leader, and retries only if that cannot apply them twice.
 //!
-//! An attempt has one of three results. *Answered*: the entry was applied. *Rejected*: it was never appended and can be
-//! retried. *Unknown*: the leader died or was deposed meanwhile. Then the log decides: either the entry is applied here
-//! after all, or an entry of a later leader is applied first. In that case it is lost for good, because each attempt is
-//! valid for one leadership only, and can be retried.
+//! An attempt has one of three results. *Answered*: the entry was applied. *Rejected*: it was never
+//! appended and can be retried. *Unknown*: the leader died or was deposed meanwhile. Then the log
+//! decides: either the entry is applied here after all, or an entry of a later leader is applied
+//! first. In that case it is lost for good, because each attempt is valid for one leadership only,
+//! and can be retried.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use tokio::sync::oneshot::error::TryRecvError;
@@ -37,8 +38,8 @@ impl From<Outcome> for Attempt {
     }
 }
 
-/// The leader's answers to a forwarded proposal that was not applied. For one that was, it sends none: the proposer
-/// gets the reply from its own state machine.
+/// The leader's answers to a forwarded proposal that was not applied. For one that was, it sends
+/// none: the proposer gets the reply from its own state machine.
 const REJECTED: &[u8] = &[1];
 const UNKNOWN: &[u8] = &[2];
 
@@ -55,7 +56,10 @@ fn decode_forward(mut body: Bytes) -> Option<(LeaderId, CommandBytes)> {
     if body.len() < 16 {
         return None;
     }
-    let leader = LeaderId { term: body.get_u64_le(), node_id: MemberId(body.get_u64_le()) };
+    let leader = LeaderId {
+        term: body.get_u64_le(),
+        node_id: MemberId(body.get_u64_le()),
+    };
     Some((leader, CommandBytes(body)))
 }
 
@@ -68,12 +72,14 @@ impl Shared {
     pub(super) async fn propose_as(&self, caller: &Caller, command: &Command) -> Reply {
         let since = Stopwatch::start();
         let reply = self.propose_until_known(caller, command).await;
-        self.metrics.requests.note(command.into(), reply.is_ok(), since.elapsed());
+        self.metrics
+            .requests
+            .note(command.into(), reply.is_ok(), since.elapsed());
         reply
     }
 
-    /// Proposes a decision of this member as leader in `term`. It is never forwarded or retried, because it may be wrong
-    /// under a successor.
+    /// Proposes a decision of this member as leader in `term`. It is never forwarded or retried,
+    /// because it may be wrong under a successor.
     pub(super) async fn propose_in(&self, term: Term, command: &Command) -> Reply {
         if planted!(DeposedLeaderRevokes) {
             return self.propose(command).await;
@@ -81,14 +87,22 @@ impl Shared {
 
         let since = Stopwatch::start();
         let request = self.requests.register(&Caller::Internal, command);
-        let leader = LeaderId { term: term.0, node_id: self.config.id };
-        let reply = match self.propose_here(leader, request.bytes(), self.deadline()).await {
+        let leader = LeaderId {
+            term: term.0,
+            node_id: self.config.id,
+        };
+        let reply = match self
+            .propose_here(leader, request.bytes(), self.deadline())
+            .await
+        {
             Attempt::Answered(reply) => reply,
             Attempt::Rejected => Err(StoreError::NotLeader),
             Attempt::Unknown => Err(StoreError::TimeoutLeaderFailure),
         };
 
-        self.metrics.requests.note(command.into(), reply.is_ok(), since.elapsed());
+        self.metrics
+            .requests
+            .note(command.into(), reply.is_ok(), since.elapsed());
         reply
     }
 
@@ -106,7 +120,10 @@ impl Shared {
             };
 
             let attempt = match leader.is_self {
-                true => self.propose_here(leader.id, request.bytes(), deadline).await,
+                true => {
+                    self.propose_here(leader.id, request.bytes(), deadline)
+                        .await
+                }
                 false => self.forward(leader, &mut request, deadline).await,
             };
 
@@ -125,7 +142,12 @@ impl Shared {
         }
     }
 
-    async fn propose_here(&self, leader: LeaderId, command: CommandBytes, deadline: Instant) -> Attempt {
+    async fn propose_here(
+        &self,
+        leader: LeaderId,
+        command: CommandBytes,
+        deadline: Instant,
+    ) -> Attempt {
         match timeout_at(deadline, self.raft.propose(leader, command)).await {
             Ok(Ok(outcome)) => outcome.into(),
             Ok(Err(_)) => Attempt::Answered(Err(StoreError::Stopped)),
@@ -133,7 +155,8 @@ impl Shared {
         }
     }
 
-    /// Proposes a command that another member has forwarded. No task waits for it here: `deferred` reports a failure.
+    /// Proposes a command that another member has forwarded. No task waits for it here: `deferred`
+    /// reports a failure.
     pub(super) async fn propose_for(&self, body: Bytes, deferred: Deferred) -> Option<Answer> {
         let Some((leader, command)) = decode_forward(body) else {
             return Some(Err("truncated proposal".to_owned()));
@@ -150,7 +173,9 @@ impl Shared {
 
     /// Sends the proposal to the leader and waits until its entry is applied here.
     async fn forward(&self, leader: Leader, request: &mut Request, deadline: Instant) -> Attempt {
-        let Some(client) = self.client(leader.member, Lane::Bulk) else { return Attempt::Rejected };
+        let Some(client) = self.client(leader.member, Lane::Bulk) else {
+            return Attempt::Rejected;
+        };
         let body = encode_forward(leader.id, &request.bytes());
 
         tokio::select! {
@@ -165,13 +190,20 @@ impl Shared {
                 Err(PeerError::NotSent(_)) => Attempt::Rejected,
                 Err(PeerError::Lost(_) | PeerError::Refused(_)) => Attempt::Unknown,
             },
-            // A hung leader never responds and keeps the connection open, so also watch for a new one.
+            // A hung leader never responds and keeps the connection open, so also watch for a new
+            // one.
             () = self.await_successor(leader) => Attempt::Unknown,
         }
     }
 
-    /// Waits until the log decides the outcome of a proposal to `leader`: its reply, or `None` if it is lost.
-    async fn resolve(&self, request: &mut Request, leader: LeaderId, deadline: Instant) -> Option<Reply> {
+    /// Waits until the log decides the outcome of a proposal to `leader`: its reply, or `None` if
+    /// it is lost.
+    async fn resolve(
+        &self,
+        request: &mut Request,
+        leader: LeaderId,
+        deadline: Instant,
+    ) -> Option<Reply> {
         let mut progress = self.progress.clone();
         tokio::select! {
             biased;

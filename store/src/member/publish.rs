@@ -20,7 +20,10 @@ impl Shared {
                 if self.reader.member_attributes(self.config.id).as_ref() == Some(&me) {
                     return;
                 }
-                let peer_urls = self.address(self.config.id).map(|address| address.peer_urls).unwrap_or_default();
+                let peer_urls = self
+                    .address(self.config.id)
+                    .map(|address| address.peer_urls)
+                    .unwrap_or_default();
                 let member = pb::Member {
                     id: self.config.id.0,
                     name: me.0.clone(),
@@ -30,7 +33,9 @@ impl Shared {
                 };
                 match self.propose(&Command::PublishMember(member)).await {
                     Ok(_) => return,
-                    Err(error) => tracing::debug!(%error, "cannot publish this member's name yet, retrying"),
+                    Err(error) => {
+                        tracing::debug!(%error, "cannot publish this member's name yet, retrying")
+                    }
                 }
             }
             if self.stop.is_cancelled() {
@@ -40,7 +45,9 @@ impl Shared {
     }
 
     async fn confirm_or_pause(&self) -> bool {
-        let Err(error) = self.confirm_log().await else { return true };
+        let Err(error) = self.confirm_log().await else {
+            return true;
+        };
 
         tracing::warn!(%error, "cannot record that this member is confirmed, retrying");
         self.pause(JOIN_PAUSE).await;

@@ -1,4 +1,5 @@
-//! Enforces this member's space quota: rejects proposals that would exceed it and raises the NOSPACE alarm.
+//! Enforces this member's space quota: rejects proposals that would exceed it and raises the
+//! NOSPACE alarm.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -18,14 +19,17 @@ use crate::maintenance::quota::{self, Quota};
 /// Parses the setting; warns if it exceeds etcd's recommendation.
 pub(super) fn configured(setting: i64) -> Quota {
     if setting > QUOTA_BYTES_SUGGESTED {
-        tracing::warn!(quota_bytes = setting, "quota exceeds the maximum value that etcd suggests");
+        tracing::warn!(
+            quota_bytes = setting,
+            "quota exceeds the maximum value that etcd suggests"
+        );
     }
     Quota::of(setting)
 }
 
 impl Shared {
-    /// Checks `command` against the quota. If it is exceeded, the alarm is raised before this returns, so that every
-    /// member rejects writes from then on.
+    /// Checks `command` against the quota. If it is exceeded, the alarm is raised before this
+    /// returns, so that every member rejects writes from then on.
     ///
     /// # Errors
     /// `NoSpace`.
@@ -40,11 +44,17 @@ impl Shared {
 
     async fn raise_no_space(&self) {
         let alarm = Alarm::new(AlarmType::Nospace, self.config.id);
-        if self.reader.agreed().alarms.cause(alarm).is_some() || self.raising_alarm.swap(true, Ordering::AcqRel) {
+        if self.reader.agreed().alarms.cause(alarm).is_some()
+            || self.raising_alarm.swap(true, Ordering::AcqRel)
+        {
             return;
         }
         let size = self.reader.size().total;
-        tracing::warn!(size, quota = self.quota.bytes(), "the space quota is exceeded");
+        tracing::warn!(
+            size,
+            quota = self.quota.bytes(),
+            "the space quota is exceeded"
+        );
         let request = pb::AlarmRequest {
             action: AlarmAction::Activate.into(),
             member_id: self.config.id.0,
@@ -57,8 +67,8 @@ impl Shared {
         self.raising_alarm.store(false, Ordering::Release);
     }
 
-    /// Raises the alarm when writes through other members exceed this member's quota. It is raised once per crossing,
-    /// so that an operator who disarms it has time to free space.
+    /// Raises the alarm when writes through other members exceed this member's quota. It is raised
+    /// once per crossing, so that an operator who disarms it has time to free space.
     pub(super) async fn watch_quota(self: Arc<Self>) {
         let mut was_exceeded = false;
         while self.pause(QUOTA_CHECK_INTERVAL).await {

@@ -1,5 +1,5 @@
-//! Reconciles Raft's configuration with the member table while this member leads. `cluster::raft_config` plans the
-//! steps.
+//! Reconciles Raft's configuration with the member table while this member leads.
+//! `cluster::raft_config` plans the steps.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,7 +14,10 @@ use crate::cluster::reconfig_check::Health;
 use crate::consensus::types::{LogId, Membership, MembershipChange};
 use crate::ids::MemberId;
 use crate::io::time::{sleep, timeout};
-use crate::limits::{ACTIVITY_INTERVAL, DISMISS_GRACE, PROMOTE_LAG_ENTRIES, RECONFIGURE_INTERVAL, RECONFIGURE_TIMEOUT};
+use crate::limits::{
+    ACTIVITY_INTERVAL, DISMISS_GRACE, PROMOTE_LAG_ENTRIES, RECONFIGURE_INTERVAL,
+    RECONFIGURE_TIMEOUT,
+};
 
 /// The leader's view of the cluster at one moment.
 pub(super) struct View {
@@ -40,8 +43,16 @@ impl View {
         let heard = raft.followers.iter().map(|(id, follower)| {
             // An answer is dated to its heartbeat, and the next one comes a round trip later.
             let under_way = 3 * shared.links.round_trip(*id);
-            let last = follower.silent_for.map(|silent_for| now.saturating_sub(silent_for.saturating_sub(under_way)));
-            (*id, Contact { last, is_connected: connected.contains(id) })
+            let last = follower
+                .silent_for
+                .map(|silent_for| now.saturating_sub(silent_for.saturating_sub(under_way)));
+            (
+                *id,
+                Contact {
+                    last,
+                    is_connected: connected.contains(id),
+                },
+            )
         });
         let mut state = shared.reconfiguration.lock();
         state.activity.observe(now, heard);
@@ -49,7 +60,11 @@ impl View {
             me: shared.config.id,
             now,
             last_index: raft.last_index,
-            matched: raft.followers.iter().filter_map(|(id, follower)| Some((*id, follower.matched?))).collect(),
+            matched: raft
+                .followers
+                .iter()
+                .filter_map(|(id, follower)| Some((*id, follower.matched?)))
+                .collect(),
             activity: state.activity.clone(),
             raft: configuration(raft.membership.membership()),
             configured: *raft.membership.log_id(),
@@ -84,7 +99,8 @@ impl Health for View {
 impl Replication for View {
     fn is_caught_up(&self, member: MemberId) -> bool {
         let matched = self.matched.get(&member);
-        self.activity.is_active(member) && matched.is_some_and(|at| at + PROMOTE_LAG_ENTRIES >= self.last_index)
+        self.activity.is_active(member)
+            && matched.is_some_and(|at| at + PROMOTE_LAG_ENTRIES >= self.last_index)
     }
 
     fn is_notified(&self, member: MemberId) -> bool {
@@ -96,7 +112,10 @@ impl Replication for View {
 pub(super) fn configuration(membership: &Membership) -> Configuration {
     Configuration {
         voters: membership.get_joint_config().clone(),
-        nodes: membership.nodes().map(|(id, address)| (*id, address.peer_urls.clone())).collect(),
+        nodes: membership
+            .nodes()
+            .map(|(id, address)| (*id, address.peer_urls.clone()))
+            .collect(),
     }
 }
 
@@ -148,15 +167,19 @@ impl Shared {
         }
     }
 
-    /// Takes the next step, if there is one; returns whether the configuration still differs from the member table.
+    /// Takes the next step, if there is one; returns whether the configuration still differs from
+    /// the member table.
     async fn reconfigure(&self) -> bool {
-        let Some(view) = View::of(self) else { return false };
+        let Some(view) = View::of(self) else {
+            return false;
+        };
         if view.is_changing {
             return true;
         }
         let (step, is_pending) = {
             let table = self.reader.members();
-            let removed: BTreeSet<MemberId> = raft_config::removed_learners(&table, &view.raft).collect();
+            let removed: BTreeSet<MemberId> =
+                raft_config::removed_learners(&table, &view.raft).collect();
             let mut state = self.reconfiguration.lock();
             state.removed_since.retain(|id, _| removed.contains(id));
             removed.iter().for_each(|id| {
@@ -174,7 +197,9 @@ impl Shared {
         if let Some(step) = step {
             match timeout(RECONFIGURE_TIMEOUT, self.take(step, &view)).await {
                 Ok(Ok(())) => {}
-                Ok(Err(reason)) => tracing::debug!(reason, "cannot change raft's configuration yet, retrying"),
+                Ok(Err(reason)) => {
+                    tracing::debug!(reason, "cannot change raft's configuration yet, retrying")
+                }
                 Err(_) => tracing::warn!("no quorum for the change of raft's configuration"),
             }
         }
@@ -185,17 +210,31 @@ impl Shared {
         let address = |peer_urls| Address { peer_urls };
         let changes = match step {
             Step::LeaveJoint => MembershipChange::AddVoterIds(BTreeSet::new()),
-            Step::AddLearner(id, urls) => MembershipChange::AddNodes(BTreeMap::from([(id, address(urls))])),
-            Step::UpdateUrls(id, urls) => MembershipChange::SetNodes(BTreeMap::from([(id, address(urls))])),
+            Step::AddLearner(id, urls) => {
+                MembershipChange::AddNodes(BTreeMap::from([(id, address(urls))]))
+            }
+            Step::UpdateUrls(id, urls) => {
+                MembershipChange::SetNodes(BTreeMap::from([(id, address(urls))]))
+            }
             Step::DemoteVoters(ids) => MembershipChange::RemoveVoters(ids),
             Step::PromoteLearners(ids) => MembershipChange::AddVoterIds(ids),
             Step::RemoveLearners(ids) => MembershipChange::RemoveNodes(ids),
             Step::TransferLeadership(staying) => {
-                let active = staying.into_iter().filter(|id| view.activity.is_active(*id));
-                let to = active.max_by_key(|id| view.matched.get(id)).ok_or("no remaining voter is active")?;
-                return self.transfer_leadership(Some(to)).await.map_err(|error| error.to_string());
+                let active = staying
+                    .into_iter()
+                    .filter(|id| view.activity.is_active(*id));
+                let to = active
+                    .max_by_key(|id| view.matched.get(id))
+                    .ok_or("no remaining voter is active")?;
+                return self
+                    .transfer_leadership(Some(to))
+                    .await
+                    .map_err(|error| error.to_string());
             }
         };
-        self.raft.change_membership(changes, view.configured).await.map_err(|error| error.to_string())
+        self.raft
+            .change_membership(changes, view.configured)
+            .await
+            .map_err(|error| error.to_string())
     }
 }

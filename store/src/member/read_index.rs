@@ -1,8 +1,10 @@
-//! Linearizable reads (ReadIndex), batched: one confirmation serves all reads that were waiting when it started.
+//! Linearizable reads (ReadIndex), batched: one confirmation serves all reads that were waiting
+//! when it started.
 //!
-//! The leader confirms with a quorum that it still leads. A follower gets the read index from the leader and waits
-//! until it has applied up to there. A read that arrives during a confirmation waits for the next one, because the
-//! running one may have started before a write that the read must see.
+//! The leader confirms with a quorum that it still leads. A follower gets the read index from the
+//! leader and waits until it has applied up to there. A read that arrives during a confirmation
+//! waits for the next one, because the running one may have started before a write that the read
+//! must see.
 
 use std::sync::Arc;
 
@@ -30,21 +32,30 @@ impl Shared {
                 outcome
             }
         };
-        self.barrier.run(&self.tasks, confirm).await.unwrap_or(Err(StoreError::Stopped))
+        self.barrier
+            .run(&self.tasks, confirm)
+            .await
+            .unwrap_or(Err(StoreError::Stopped))
     }
 
-    /// Confirms with a quorum that this member leads; returns the newest log id that a client may have seen, or `None`
-    /// if this member does not lead.
+    /// Confirms with a quorum that this member leads; returns the newest log id that a client may
+    /// have seen, or `None` if this member does not lead.
     pub(super) async fn prove_leadership(self: &Arc<Self>) -> Option<LogId> {
         let shared = self.clone();
         let confirm = move || {
             let shared = shared.clone();
             async move {
                 let deadline = Instant::now() + shared.links.stretch(READ_INDEX_TIMEOUT);
-                timeout_at(deadline, shared.raft.read_index()).await.ok().flatten()
+                timeout_at(deadline, shared.raft.read_index())
+                    .await
+                    .ok()
+                    .flatten()
             }
         };
-        self.leadership_proof.run(&self.tasks, confirm).await.flatten()
+        self.leadership_proof
+            .run(&self.tasks, confirm)
+            .await
+            .flatten()
     }
 
     /// Runs one confirmation, with retries until there is a leader.
@@ -64,7 +75,9 @@ impl Shared {
             if let Some(index) = read_index {
                 return match timeout_at(
                     deadline,
-                    progress.wait_for(|progress| progress.next + u64::from(planted!(ReadBeforeApply)) > index),
+                    progress.wait_for(|progress| {
+                        progress.next + u64::from(planted!(ReadBeforeApply)) > index
+                    }),
                 )
                 .await
                 {
@@ -79,14 +92,21 @@ impl Shared {
 
     async fn fetch_read_index(&self, leader: Leader, attempt: Instant) -> Option<u64> {
         if leader.is_self {
-            return timeout_at(attempt, self.while_leading(leader, self.read_index())).await.ok().flatten();
+            return timeout_at(attempt, self.while_leading(leader, self.read_index()))
+                .await
+                .ok()
+                .flatten();
         }
         let client = self.client(leader.member, Lane::Control)?;
         let answer = client.call(Kind::ReadIndex, Bytes::new(), super::shared::until(attempt));
-        decode_index(self.while_leading(leader, async { answer.await.ok() }).await?)
+        decode_index(
+            self.while_leading(leader, async { answer.await.ok() })
+                .await?,
+        )
     }
 
-    /// The index up to which a member must have applied to serve the read; `None` if this member does not lead.
+    /// The index up to which a member must have applied to serve the read; `None` if this member
+    /// does not lead.
     pub(super) async fn read_index(&self) -> Option<u64> {
         if planted!(ReadWithoutQuorum) {
             return self.raft.committed();

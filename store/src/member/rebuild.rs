@@ -58,10 +58,14 @@ impl Shared {
         let leader = self.leader().ok_or("no leader")?;
         if leader.is_self {
             // The state must come from another member, and a corrupt one must not lead.
-            self.transfer_leadership(None).await.map_err(|error: StoreError| error.to_string())?;
+            self.transfer_leadership(None)
+                .await
+                .map_err(|error: StoreError| error.to_string())?;
             return Err("leadership is transferred first".to_owned());
         }
-        let client = self.client(leader.member, Lane::Bulk).ok_or("the leader has no address")?;
+        let client = self
+            .client(leader.member, Lane::Bulk)
+            .ok_or("the leader has no address")?;
         let fetched = tokio::select! {
             biased;
             fetched = fetch(&client, &self.checkpoints, &self.metrics.snapshots, true) => fetched,

@@ -1,4 +1,5 @@
-//! Recovery at startup: opens the log and the state. A corrupt state is replaced with another member's.
+//! Recovery at startup: opens the log and the state. A corrupt state is replaced with another
+//! member's.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -26,7 +27,8 @@ use crate::wal::{Wal, WalOptions};
 use crate::wal_format::segment::Owner;
 use crate::{engine, wal};
 
-/// Opens the log and the state. If the state is corrupt, retries until another member has sent its own.
+/// Opens the log and the state. If the state is corrupt, retries until another member has sent its
+/// own.
 pub(super) async fn recover(
     config: &MemberConfig,
     others: &Others,
@@ -36,16 +38,24 @@ pub(super) async fn recover(
     loop {
         let (reason, checkpoints) = match open(config, metrics).await? {
             Opened::Whole(recovered) => return Ok(*recovered),
-            Opened::Damaged { reason, checkpoints } => (reason, checkpoints),
+            Opened::Damaged {
+                reason,
+                checkpoints,
+            } => (reason, checkpoints),
         };
         if logged.replace(reason.clone()).as_ref() != Some(&reason) {
             tracing::error!(reason, "the state is corrupt; fetching another member's");
         }
         match fetch_from_any(config, others, &checkpoints, metrics).await {
             Ok(()) => tracing::info!("fetched the state from another member"),
-            Err(_) if others.clients.removed().is_cancelled() => return Err(StartError::Removed(config.id)),
+            Err(_) if others.clients.removed().is_cancelled() => {
+                return Err(StartError::Removed(config.id));
+            }
             Err(error) => {
-                tracing::warn!(error, "cannot fetch the state from any member yet, retrying");
+                tracing::warn!(
+                    error,
+                    "cannot fetch the state from any member yet, retrying"
+                );
                 sleep(REBUILD_PAUSE).await;
             }
         }
@@ -62,14 +72,19 @@ pub(super) struct Others {
 impl Others {
     /// The current member list from any of them, or else the saved one.
     async fn members(&self, config: &MemberConfig) -> BTreeMap<MemberId, Peer> {
-        let saved = config.peers.iter().filter(|(id, _)| **id != config.id).flat_map(|(_, peer)| &peer.peer_urls);
+        let saved = config
+            .peers
+            .iter()
+            .filter(|(id, _)| **id != config.id)
+            .flat_map(|(_, peer)| &peer.peer_urls);
         let urls = saved.chain(&self.seeds).collect();
         let found = fetch_peers(config, urls, &self.clients).await;
         found.unwrap_or_else(|| config.peers.clone())
     }
 }
 
-/// Fetches the state from the leader or, without one, from any member: each has only committed entries.
+/// Fetches the state from the leader or, without one, from any member: each has only committed
+/// entries.
 async fn fetch_from_any(
     config: &MemberConfig,
     others: &Others,
@@ -80,12 +95,20 @@ async fn fetch_from_any(
     let mut failures = Vec::new();
     for only_leader in [true, false] {
         for (id, peer) in members.iter().filter(|(id, _)| **id != config.id) {
-            let client = others.clients.get(*id, &Address { peer_urls: peer.peer_urls.clone() }, Lane::Bulk);
+            let client = others.clients.get(
+                *id,
+                &Address {
+                    peer_urls: peer.peer_urls.clone(),
+                },
+                Lane::Bulk,
+            );
             match fetch(&client, checkpoints, &metrics.snapshots, only_leader).await {
                 Ok((dir, applied)) => {
                     tracing::info!(member = %id, %applied, "received a copy of the state");
                     let state_dir = config.data_dir.join("member").join("state");
-                    return adopt(&state_dir, dir.path()).await.map_err(|error| error.to_string());
+                    return adopt(&state_dir, dir.path())
+                        .await
+                        .map_err(|error| error.to_string());
                 }
                 Err(error) => failures.push(format!("{}: {error}", peer.name)),
             }
@@ -119,7 +142,10 @@ async fn open(config: &MemberConfig, metrics: &Metrics) -> Result<Opened, StartE
     let dir = config.data_dir.join("member");
     let options = WalOptions {
         dir: config.log_dir(),
-        owner: Owner { cluster: config.cluster_id.0, member: config.id.0 },
+        owner: Owner {
+            cluster: config.cluster_id.0,
+            member: config.id.0,
+        },
         segment_bytes: config.tuning.segment_bytes,
         cache_bytes: config.tuning.log_cache_bytes,
         fsync: config.fsync,
@@ -139,7 +165,10 @@ async fn open(config: &MemberConfig, metrics: &Metrics) -> Result<Opened, StartE
         let state_dir = dir.join("state");
         let damaged = |reason: String| -> Result<Opened, (PathBuf, String)> {
             let checkpoints = Checkpoints::open(dir.join("snapshots")).map_err(|e| at(&dir, &e))?;
-            Ok(Opened::Damaged { reason, checkpoints })
+            Ok(Opened::Damaged {
+                reason,
+                checkpoints,
+            })
         };
         if let Some(reason) = engine::damage(&state_dir).filter(|_| has_others) {
             return damaged(reason);
@@ -162,16 +191,28 @@ async fn open(config: &MemberConfig, metrics: &Metrics) -> Result<Opened, StartE
             at(&options.dir, &error)
         })?;
         let (purged, _) = wal.reader().bounds();
-        if let Some(purged) = purged.filter(|purged| has_others && purged.index > state.applied().index.0) {
-            let reason =
-                format!("the state ends at entry {}, but the log begins after {}", state.applied().index, purged.index);
+        if let Some(purged) =
+            purged.filter(|purged| has_others && purged.index > state.applied().index.0)
+        {
+            let reason = format!(
+                "the state ends at entry {}, but the log begins after {}",
+                state.applied().index,
+                purged.index
+            );
             return damaged(reason);
         }
-        if let Some(applied) = Mark::decode(state.applied()).map_err(|e| at(&state_dir, &e))?.last {
+        if let Some(applied) = Mark::decode(state.applied())
+            .map_err(|e| at(&state_dir, &e))?
+            .last
+        {
             drop_superseded(&wal, applied);
         }
         let checkpoints = Checkpoints::open(dir.join("snapshots")).map_err(|e| at(&dir, &e))?;
-        Ok(Opened::Whole(Box::new(Recovered { wal, state, checkpoints })))
+        Ok(Opened::Whole(Box::new(Recovered {
+            wal,
+            state,
+            checkpoints,
+        })))
     };
     let opened = blocking(open).await;
     opened.map_err(|(dir, reason)| StartError::Data { dir, reason })

@@ -1,8 +1,8 @@
 //! Detects that this member has been removed from the cluster, and lets it stop.
 //!
-//! A running member applies its own removal, but stays until it no longer counts for Raft's quorum, which must commit
-//! the removal. A member that was down meanwhile is rejected by its peers. It has to call them to find out, because no
-//! leader contacts it any more.
+//! A running member applies its own removal, but stays until it no longer counts for Raft's quorum,
+//! which must commit the removal. A member that was down meanwhile is rejected by its peers. It has
+//! to call them to find out, because no leader contacts it any more.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,7 +17,8 @@ use crate::limits::{IS_KNOWN_TIMEOUT, LEAVE_PAUSE, REMOVAL_CHECK_INTERVAL};
 use crate::transport::{Kind, Lane};
 
 impl Shared {
-    /// Cancels `removed` once this member is removed. Until then, keeps the clients' addresses up to date.
+    /// Cancels `removed` once this member is removed. Until then, keeps the clients' addresses up
+    /// to date.
     pub(super) async fn watch_removal(self: Arc<Self>) {
         let mut table = self.reader.members_version();
         let mut raft = self.raft.changes();
@@ -53,25 +54,48 @@ impl Shared {
     /// Whether the committed configuration no longer has this member as a voter.
     fn has_left(&self) -> bool {
         let committed = self.raft.state().committed_membership;
-        self.is_removed() && committed.log_id().is_some() && !committed.voter_ids().any(|voter| voter == self.config.id)
+        self.is_removed()
+            && committed.log_id().is_some()
+            && !committed.voter_ids().any(|voter| voter == self.config.id)
     }
 
     fn refresh_addresses(&self) {
-        self.raft.state().membership.nodes().for_each(|(id, address)| self.clients.refresh(*id, address));
+        self.raft
+            .state()
+            .membership
+            .nodes()
+            .for_each(|(id, address)| self.clients.refresh(*id, address));
     }
 
-    /// Calls all other members. One that knows of the removal rejects the connection, which [`Clients::removed`]
-    /// reports.
+    /// Calls all other members. One that knows of the removal rejects the connection, which
+    /// [`Clients::removed`] reports.
     ///
     /// [`Clients::removed`]: crate::transport::client::Clients::removed
     async fn call_all(&self) {
-        let mut others: BTreeMap<MemberId, Vec<String>> =
-            self.config.peers.iter().map(|(id, peer)| (*id, peer.peer_urls.clone())).collect();
-        others.extend(self.reader.members().iter().map(|(id, member)| (id, member.peer_ur_ls.clone())));
+        let mut others: BTreeMap<MemberId, Vec<String>> = self
+            .config
+            .peers
+            .iter()
+            .map(|(id, peer)| (*id, peer.peer_urls.clone()))
+            .collect();
+        others.extend(
+            self.reader
+                .members()
+                .iter()
+                .map(|(id, member)| (id, member.peer_ur_ls.clone())),
+        );
         others.remove(&self.config.id);
         let calls = others.into_iter().map(|(id, peer_urls)| {
             let client = self.clients.get(id, &Address { peer_urls }, Lane::Control);
-            async move { client.call(Kind::IsKnown, Bytes::new(), self.links.stretch(IS_KNOWN_TIMEOUT)).await }
+            async move {
+                client
+                    .call(
+                        Kind::IsKnown,
+                        Bytes::new(),
+                        self.links.stretch(IS_KNOWN_TIMEOUT),
+                    )
+                    .await
+            }
         });
         futures::future::join_all(calls).await;
     }

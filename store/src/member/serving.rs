@@ -1,8 +1,9 @@
 //! Decides when this member serves clients: from its first linearizable read until it stops.
 //!
-//! Raft starts with all entries applied that the log marks as committed. The last ones before a restart may be missing,
-//! because the mark is written with the next frame, and a leader replies before its own disk has the entry. Other
-//! members have them, so a member first does a linearizable read. If there is no leader, it serves its local state.
+//! Raft starts with all entries applied that the log marks as committed. The last ones before a
+//! restart may be missing, because the mark is written with the next frame, and a leader replies
+//! before its own disk has the entry. Other members have them, so a member first does a
+//! linearizable read. If there is no leader, it serves its local state.
 
 use std::sync::Arc;
 
@@ -44,8 +45,8 @@ impl Shared {
 }
 
 impl Member {
-    /// Waits until clients can be served without reading older data than this member has returned before a restart.
-    /// Also returns if the member stops before that.
+    /// Waits until clients can be served without reading older data than this member has returned
+    /// before a restart. Also returns if the member stops before that.
     pub async fn ready(&self) {
         tokio::select! {
             biased;
@@ -54,7 +55,8 @@ impl Member {
         }
     }
 
-    /// Ends the streams of clients, so that they reconnect to another member. Calls in flight still complete.
+    /// Ends the streams of clients, so that they reconnect to another member. Calls in flight still
+    /// complete.
     pub fn dismiss_clients(&self) {
         self.shared.end_serving();
     }

@@ -76,7 +76,8 @@ pub(super) struct Shared {
     pub(super) quota: Quota,
     /// A NOSPACE alarm is being proposed.
     pub(super) raising_alarm: AtomicBool,
-    /// Set when this member's hash differs from the majority's; it rejects requests until it is rebuilt.
+    /// Set when this member's hash differs from the majority's; it rejects requests until it is
+    /// rebuilt.
     pub(super) quarantined: watch::Sender<bool>,
     /// Answers to HashKV at the revisions of recent compactions.
     pub(super) compaction_hashes: Mutex<BTreeMap<Revision, pb::HashKvResponse>>,
@@ -127,15 +128,30 @@ impl Shared {
     }
 
     pub(super) fn address(&self, member: MemberId) -> Option<Address> {
-        let known = self.raft.state().membership.membership().get_node(&member).cloned();
-        known.or_else(|| Some(Address { peer_urls: self.config.peers.get(&member)?.peer_urls.clone() }))
+        let known = self
+            .raft
+            .state()
+            .membership
+            .membership()
+            .get_node(&member)
+            .cloned();
+        known.or_else(|| {
+            Some(Address {
+                peer_urls: self.config.peers.get(&member)?.peer_urls.clone(),
+            })
+        })
     }
 
-    /// Waits for another leader than `tried`, but only for a short time, because a retry with the same one may succeed.
+    /// Waits for another leader than `tried`, but only for a short time, because a retry with the
+    /// same one may succeed.
     ///
     /// # Errors
     /// `Timeout` after `deadline`, `Stopped` when this member stops.
-    pub(super) async fn wait_for_leader(&self, tried: Option<Leader>, deadline: Instant) -> Result<(), StoreError> {
+    pub(super) async fn wait_for_leader(
+        &self,
+        tried: Option<Leader>,
+        deadline: Instant,
+    ) -> Result<(), StoreError> {
         if Instant::now() >= deadline {
             return Err(StoreError::Timeout);
         }
@@ -165,7 +181,11 @@ impl Shared {
     }
 
     /// Runs `call`, but returns `None` as soon as `leader` no longer leads.
-    pub(super) async fn while_leading<T>(&self, leader: Leader, call: impl Future<Output = Option<T>>) -> Option<T> {
+    pub(super) async fn while_leading<T>(
+        &self,
+        leader: Leader,
+        call: impl Future<Output = Option<T>>,
+    ) -> Option<T> {
         let mut leadership = self.leadership.clone();
         tokio::select! {
             biased;
@@ -176,8 +196,19 @@ impl Shared {
 }
 
 fn named(leadership: &Leadership) -> Option<Leader> {
-    let Leadership { leader, term, is_self } = *leadership;
-    leader.map(|member| Leader { member, id: LeaderId { term: term.0, node_id: member }, is_self })
+    let Leadership {
+        leader,
+        term,
+        is_self,
+    } = *leadership;
+    leader.map(|member| Leader {
+        member,
+        id: LeaderId {
+            term: term.0,
+            node_id: member,
+        },
+        is_self,
+    })
 }
 
 /// Time left until `deadline`.

@@ -18,7 +18,10 @@ struct State<T> {
 
 impl<T> Default for SingleFlight<T> {
     fn default() -> Self {
-        Self(Mutex::new(State { waiting: Vec::new(), running: false }))
+        Self(Mutex::new(State {
+            waiting: Vec::new(),
+            running: false,
+        }))
     }
 }
 
@@ -36,7 +39,10 @@ impl<T: Clone + Send + 'static> SingleFlight<T> {
             !std::mem::replace(&mut state.running, true)
         };
         if start {
-            tasks.spawn(crate::io::essential::task("read index", self.clone().serve(work)));
+            tasks.spawn(crate::io::essential::task(
+                "read index",
+                self.clone().serve(work),
+            ));
         }
         result.await.ok()
     }

@@ -1,8 +1,9 @@
-//! Startup: listens, recovers the data, starts Raft and the background tasks, and initialises a new cluster.
+//! Startup: listens, recovers the data, starts Raft and the background tasks, and initialises a new
+//! cluster.
 //!
-//! Every member of a new cluster writes the same initial configuration, which Raft permits; the handshake rejects
-//! members with another one. A member that joins an existing cluster waits for the leader instead, and one with a log
-//! resumes from it.
+//! Every member of a new cluster writes the same initial configuration, which Raft permits; the
+//! handshake rejects members with another one. A member that joins an existing cluster waits for
+//! the leader instead, and one with a log resumes from it.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -65,47 +66,79 @@ pub(super) async fn start_on(
     versions: Versions,
     network: Arc<dyn PeerNetwork>,
 ) -> Result<Arc<Shared>, StartError> {
-    let authenticator = Authenticator::new(&config.auth).map_err(|error| StartError::Config(error.to_string()))?;
+    let authenticator =
+        Authenticator::new(&config.auth).map_err(|error| StartError::Config(error.to_string()))?;
     let seeds = seeds(&config);
     // Listen first: other members call back to verify this member's key.
     let listeners = listen(&config, &*network).await?;
     let dialer = Dialer::new(network, keyring(&config).await?).with_versions(versions);
-    let (admission, stop, tasks) = (Admission::new(dialer.clone()), CancellationToken::new(), Tasks::default());
+    let (admission, stop, tasks) = (
+        Admission::new(dialer.clone()),
+        CancellationToken::new(),
+        Tasks::default(),
+    );
     let stop_on_failure = stop.clone().drop_guard();
     for listener in listeners {
-        tasks.spawn(essential::task("peer port", server::serve(listener, admission.clone(), stop.clone())));
+        tasks.spawn(essential::task(
+            "peer port",
+            server::serve(listener, admission.clone(), stop.clone()),
+        ));
     }
     let mode = identify(&mut config, &dialer).await?;
     let origin = Origin::examine(&config).await?;
     let metrics = Arc::new(Metrics::new());
     for (name, stage, _) in gates::KNOWN {
-        metrics.server.features.with_label_values(&[name, stage]).set(config.gates.is_enabled(name).into());
+        metrics
+            .server
+            .features
+            .with_label_values(&[name, stage])
+            .set(config.gates.is_enabled(name).into());
     }
-    let me = Identity { cluster: config.cluster_id, member: config.id };
+    let me = Identity {
+        cluster: config.cluster_id,
+        member: config.id,
+    };
     let clients = Clients::measured(dialer, me, metrics.peers.clone());
-    let others = Others { seeds, clients: clients.clone() };
-    let Recovered { wal, state, checkpoints } = recovery::recover(&config, &others, &metrics).await?;
+    let others = Others {
+        seeds,
+        clients: clients.clone(),
+    };
+    let Recovered {
+        wal,
+        state,
+        checkpoints,
+    } = recovery::recover(&config, &others, &metrics).await?;
     let requests = Requests::new(config.id, SystemRandom.next_u64());
     let reader = state.reader();
     let storage = StateMachine::storage(&state);
     let log = wal.reader();
     let is_log_empty = log.bounds().1.is_none() && log.vote().is_empty();
     if config.force_new_cluster && !is_log_empty {
-        append_configuration(&wal, state.applied(), &config).await.map_err(|error| data(&config.data_dir, &error))?;
+        append_configuration(&wal, state.applied(), &config)
+            .await
+            .map_err(|error| data(&config.data_dir, &error))?;
     }
     if origin.is_unconfirmed() && mode == StartMode::NewCluster {
         lost_log::refuse_if_known(&config, &clients).await?;
     }
-    let machine =
-        Machine::new(state, checkpoints.clone(), requests.clone()).map_err(|error| data(&config.data_dir, &error))?;
-    let machine = machine.measured(metrics.apply.clone(), metrics.snapshots.clone(), config.warn_apply);
+    let machine = Machine::new(state, checkpoints.clone(), requests.clone())
+        .map_err(|error| data(&config.data_dir, &error))?;
+    let machine = machine.measured(
+        metrics.apply.clone(),
+        metrics.snapshots.clone(),
+        config.warn_apply,
+    );
     let progress = machine.progress();
     let rebuilder = machine.rebuilder();
     let raft = Raft::start(&raft_options(&config), clients.clone(), wal, machine).await?;
     let (disconnects, disconnected) = mpsc::channel(limits::LOST_CONNECTIONS_WAITING);
     let (leadership_sender, leadership) = watch::channel(Leadership::default());
     let shared = Arc::new(Shared {
-        leases: Leases::new(reader.clone(), Arc::new(SystemClock::default()), metrics.server.leases_renewed.clone()),
+        leases: Leases::new(
+            reader.clone(),
+            Arc::new(SystemClock::default()),
+            metrics.server.leases_renewed.clone(),
+        ),
         barrier: Arc::default(),
         leadership_proof: Arc::default(),
         contact: Contact::default(),
@@ -114,7 +147,10 @@ pub(super) async fn start_on(
         reconfiguration: Mutex::default(),
         note: Mutex::default(),
         removed: CancellationToken::new(),
-        snapshots: Arc::new(Receiver::new(checkpoints.clone(), metrics.snapshots.clone())),
+        snapshots: Arc::new(Receiver::new(
+            checkpoints.clone(),
+            metrics.snapshots.clone(),
+        )),
         quota: quota::configured(config.maintenance.quota_backend_bytes),
         raising_alarm: AtomicBool::new(false),
         quarantined: watch::Sender::new(reader.agreed().alarms.quarantines(config.id)),
@@ -142,7 +178,10 @@ pub(super) async fn start_on(
         leadership,
         disconnects,
     });
-    admission.open(shared.clients.me(), Arc::new(PeerService(Arc::downgrade(&shared))));
+    admission.open(
+        shared.clients.me(),
+        Arc::new(PeerService(Arc::downgrade(&shared))),
+    );
     run_tasks(&shared, leadership_sender, disconnected);
     bootstrap(&shared, is_log_empty, mode).await?;
     stop_on_failure.disarm();
@@ -152,16 +191,25 @@ pub(super) async fn start_on(
 /// Peer URLs of the other members in `--initial-cluster`; `config.peers` is replaced later.
 fn seeds(config: &MemberConfig) -> Vec<String> {
     let others = config.peers.iter().filter(|(id, _)| **id != config.id);
-    others.flat_map(|(_, peer)| peer.peer_urls.clone()).collect()
+    others
+        .flat_map(|(_, peer)| peer.peer_urls.clone())
+        .collect()
 }
 
 fn check(config: &MemberConfig) -> Result<(), StartError> {
     refuse_etcd_data(&config.data_dir)?;
     if !config.peers.contains_key(&config.id) {
-        return Err(StartError::Config(format!("member {} is not in the initial cluster", config.id)));
+        return Err(StartError::Config(format!(
+            "member {} is not in the initial cluster",
+            config.id
+        )));
     }
     for (id, peer) in &config.peers {
-        let is_known = |url: &String| ["http://", "https://", "unix://"].iter().any(|scheme| url.starts_with(scheme));
+        let is_known = |url: &String| {
+            ["http://", "https://", "unix://"]
+                .iter()
+                .any(|scheme| url.starts_with(scheme))
+        };
         let known = peer.peer_urls.iter().all(is_known);
         if peer.peer_urls.is_empty() || !known {
             return Err(StartError::Config(format!(
@@ -177,12 +225,18 @@ fn check(config: &MemberConfig) -> Result<(), StartError> {
 async fn open_format(config: &MemberConfig) -> Result<Versions, StartError> {
     let (dir, format_max) = (config.data_dir.clone(), config.format_max);
     let opened = blocking(move || kontiki_data_dir::format::open_up_to(&dir, format_max));
-    Ok(Versions { format: opened.await?, format_max, ..Versions::CURRENT })
+    Ok(Versions {
+        format: opened.await?,
+        format_max,
+        ..Versions::CURRENT
+    })
 }
 
 /// Plain TCP or TLS. With `--peer-auto-tls`, generates the certificate first.
 fn peer_network(config: &MemberConfig) -> Result<Arc<dyn PeerNetwork>, StartError> {
-    let Some(settings) = &config.peer_tls else { return Ok(Tcp::shared()) };
+    let Some(settings) = &config.peer_tls else {
+        return Ok(Tcp::shared());
+    };
     let host = |address: &ListenAddress| match address {
         ListenAddress::Tcp(address) => Some(address.ip().to_string()),
         ListenAddress::Unix(_) => None,
@@ -192,11 +246,17 @@ fn peer_network(config: &MemberConfig) -> Result<Arc<dyn PeerNetwork>, StartErro
     Ok(SecureTcp::shared(Certificates::load(settings)?))
 }
 
-async fn listen(config: &MemberConfig, network: &dyn PeerNetwork) -> Result<Vec<Box<dyn Listener>>, StartError> {
+async fn listen(
+    config: &MemberConfig,
+    network: &dyn PeerNetwork,
+) -> Result<Vec<Box<dyn Listener>>, StartError> {
     let mut listeners = Vec::new();
     for address in &config.peer_listen {
         let listener = network.listen(address).await;
-        listeners.push(listener.map_err(|source| StartError::Listen { address: address.clone(), source })?);
+        listeners.push(listener.map_err(|source| StartError::Listen {
+            address: address.clone(),
+            source,
+        })?);
     }
     Ok(listeners)
 }
@@ -220,11 +280,17 @@ fn refuse_etcd_data(dir: &Path) -> Result<(), StartError> {
          --initial-advertise-peer-urls (all from the same file), and start with --data-dir NEW",
         database.display()
     );
-    Err(StartError::Data { dir: dir.to_owned(), reason })
+    Err(StartError::Data {
+        dir: dir.to_owned(),
+        reason,
+    })
 }
 
 fn data(dir: &Path, error: &io::Error) -> StartError {
-    StartError::Data { dir: dir.to_owned(), reason: error.to_string() }
+    StartError::Data {
+        dir: dir.to_owned(),
+        reason: error.to_string(),
+    }
 }
 
 fn raft_options(config: &MemberConfig) -> RaftOptions {
@@ -239,27 +305,55 @@ fn raft_options(config: &MemberConfig) -> RaftOptions {
     }
 }
 
-fn run_tasks(shared: &Arc<Shared>, leadership: watch::Sender<Leadership>, disconnects: mpsc::Receiver<MemberId>) {
+fn run_tasks(
+    shared: &Arc<Shared>,
+    leadership: watch::Sender<Leadership>,
+    disconnects: mpsc::Receiver<MemberId>,
+) {
     let tasks = [
-        ("leadership", leadership::follow(shared.clone(), leadership).boxed()),
-        ("election timer", shared.clone().run_election_timer().boxed()),
+        (
+            "leadership",
+            leadership::follow(shared.clone(), leadership).boxed(),
+        ),
+        (
+            "election timer",
+            shared.clone().run_election_timer().boxed(),
+        ),
         ("probes", shared.clone().probe_links().boxed()),
-        ("failover", shared.clone().watch_connections(disconnects).boxed()),
+        (
+            "failover",
+            shared.clone().watch_connections(disconnects).boxed(),
+        ),
         ("leases", shared.clone().run_leases().boxed()),
-        ("log compaction", shared.clone().run_log_compaction().boxed()),
+        (
+            "log compaction",
+            shared.clone().run_log_compaction().boxed(),
+        ),
         ("serving", shared.clone().begin_serving().boxed()),
         ("publication", shared.clone().publish().boxed()),
-        ("reconfiguration", shared.clone().run_reconfiguration().boxed()),
+        (
+            "reconfiguration",
+            shared.clone().run_reconfiguration().boxed(),
+        ),
         ("lost log", shared.clone().ask_while_unconfirmed().boxed()),
         ("removal", shared.clone().watch_removal().boxed()),
         ("member list", shared.clone().save_member_list().boxed()),
         ("alarms", shared.clone().follow_agreed().boxed()),
         ("rebuild", shared.clone().run_rebuilds().boxed()),
         ("quota", shared.clone().watch_quota().boxed()),
-        ("corruption check", shared.clone().run_corruption_checks().boxed()),
-        ("cluster version", shared.clone().update_cluster_version().boxed()),
+        (
+            "corruption check",
+            shared.clone().run_corruption_checks().boxed(),
+        ),
+        (
+            "cluster version",
+            shared.clone().update_cluster_version().boxed(),
+        ),
         ("format", shared.clone().raise_format().boxed()),
-        ("auto-compaction", shared.clone().run_auto_compaction().boxed()),
+        (
+            "auto-compaction",
+            shared.clone().run_auto_compaction().boxed(),
+        ),
     ];
     for (name, task) in tasks {
         shared.tasks.spawn(essential::task(name, task));
@@ -278,7 +372,18 @@ async fn bootstrap(shared: &Shared, is_log_empty: bool, mode: StartMode) -> Resu
     if mode == StartMode::Join {
         return Ok(());
     }
-    let members: BTreeMap<MemberId, Address> =
-        shared.config.peers.iter().map(|(id, peer)| (*id, Address { peer_urls: peer.peer_urls.clone() })).collect();
+    let members: BTreeMap<MemberId, Address> = shared
+        .config
+        .peers
+        .iter()
+        .map(|(id, peer)| {
+            (
+                *id,
+                Address {
+                    peer_urls: peer.peer_urls.clone(),
+                },
+            )
+        })
+        .collect();
     Ok(shared.raft.initialize(members).await?)
 }

@@ -1,4 +1,5 @@
-//! Contents of the peer port's pages: `/members` and `/version` in etcd's format, and Kontiki's `/status`.
+//! Contents of the peer port's pages: `/members` and `/version` in etcd's format, and Kontiki's
+//! `/status`.
 
 use std::sync::Arc;
 
@@ -29,8 +30,20 @@ struct Listed<'a> {
 
 impl<'a> Listed<'a> {
     fn of(member: &'a pb::Member) -> Self {
-        let pb::Member { id, name, peer_ur_ls, client_ur_ls, is_learner } = member;
-        Self { id: *id, peer_urls: peer_ur_ls, is_learner: *is_learner, name, client_urls: client_ur_ls }
+        let pb::Member {
+            id,
+            name,
+            peer_ur_ls,
+            client_ur_ls,
+            is_learner,
+        } = member;
+        Self {
+            id: *id,
+            peer_urls: peer_ur_ls,
+            is_learner: *is_learner,
+            name,
+            client_urls: client_ur_ls,
+        }
     }
 }
 
@@ -38,8 +51,19 @@ impl Shared {
     pub(super) fn page(self: &Arc<Self>, path: &str) -> Option<Response<String>> {
         let mut page = Response::new(match path {
             "/members" => self.members_json(),
-            "/version" => version_json(self.reader.agreed().cluster_version.map(|version| version.to_string())),
-            OVERVIEW_PATH => serde_json::to_string(&Member { shared: self.clone() }.overview()).ok()?,
+            "/version" => version_json(
+                self.reader
+                    .agreed()
+                    .cluster_version
+                    .map(|version| version.to_string()),
+            ),
+            OVERVIEW_PATH => serde_json::to_string(
+                &Member {
+                    shared: self.clone(),
+                }
+                .overview(),
+            )
+            .ok()?,
             _ => return None,
         });
         let headers = page.headers_mut();

@@ -1,8 +1,9 @@
 //! Moves the leadership to the member with the most two-way links.
 //!
-//! Raft needs only the leader's own connections, but followers forward requests over theirs. Behind a blocked peer
-//! port, a leader would stay for good and serve nobody else. The followers cannot vote it out, because it keeps their
-//! logs moving, so that each finds the other's stale. So the leader yields.
+//! Raft needs only the leader's own connections, but followers forward requests over theirs. Behind
+//! a blocked peer port, a leader would stay for good and serve nobody else. The followers cannot
+//! vote it out, because it keeps their logs moving, so that each finds the other's stale. So the
+//! leader yields.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -16,7 +17,8 @@ pub(super) type Reports = BTreeMap<MemberId, BTreeSet<MemberId>>;
 
 #[derive(Debug, Default)]
 pub(super) struct Succession {
-    /// For how long there has been a better leader. Counted in rounds of probes, so that a stall adds nothing.
+    /// For how long there has been a better leader. Counted in rounds of probes, so that a stall
+    /// adds nothing.
     outranked_for: Option<Duration>,
 }
 
@@ -27,27 +29,59 @@ struct Successor {
     is_urgent: bool,
 }
 
-/// The one of `candidates` with two-way links to most voters, if these are a quorum, and more than the leader has.
-fn successor(leader: MemberId, voters: &[MemberId], candidates: &[MemberId], reports: &Reports) -> Option<Successor> {
-    let calls = |from, to| reports.get(&from).is_none_or(|unreached| !unreached.contains(&to));
-    let linked = |member| voters.iter().filter(|voter| calls(member, **voter) && calls(**voter, member)).count();
+/// The one of `candidates` with two-way links to most voters, if these are a quorum, and more than
+/// the leader has.
+fn successor(
+    leader: MemberId,
+    voters: &[MemberId],
+    candidates: &[MemberId],
+    reports: &Reports,
+) -> Option<Successor> {
+    let calls = |from, to| {
+        reports
+            .get(&from)
+            .is_none_or(|unreached| !unreached.contains(&to))
+    };
+    let linked = |member| {
+        voters
+            .iter()
+            .filter(|voter| calls(member, **voter) && calls(**voter, member))
+            .count()
+    };
     let quorum = voters.len() / 2 + 1;
 
-    let reported = candidates.iter().copied().filter(|member| reports.contains_key(member));
+    let reported = candidates
+        .iter()
+        .copied()
+        .filter(|member| reports.contains_key(member));
     let member = reported.max_by_key(|member| linked(*member))?;
     let is_better = linked(member) >= quorum && linked(member) > linked(leader);
-    is_better.then(|| Successor { member, is_urgent: linked(leader) < quorum })
+    is_better.then(|| Successor {
+        member,
+        is_urgent: linked(leader) < quorum,
+    })
 }
 
 impl Shared {
     /// Called once per round of probes.
     pub(super) async fn yield_to_better_connected(&self, succession: &mut Succession) {
-        let outranked_for = succession.outranked_for.take().map_or(Duration::ZERO, |time| time + PEER_PROBE_INTERVAL);
-        let Some(Successor { member, is_urgent }) = self.better_connected() else { return };
+        let outranked_for = succession
+            .outranked_for
+            .take()
+            .map_or(Duration::ZERO, |time| time + PEER_PROBE_INTERVAL);
+        let Some(Successor { member, is_urgent }) = self.better_connected() else {
+            return;
+        };
 
         // Reports lag, and a leader that stalls looks unreachable.
         let delay = self.links.stretch(self.contact.width() * YIELD_DELAY);
-        if outranked_for < if is_urgent { delay } else { delay + MEMBER_STABLE } {
+        if outranked_for
+            < if is_urgent {
+                delay
+            } else {
+                delay + MEMBER_STABLE
+            }
+        {
             succession.outranked_for = Some(outranked_for);
             return;
         }
@@ -59,15 +93,26 @@ impl Shared {
 
     fn better_connected(&self) -> Option<Successor> {
         self.leader().filter(|leader| leader.is_self)?;
-        let raft = self.raft.leader_state().filter(|raft| raft.is_membership_committed)?;
+        let raft = self
+            .raft
+            .leader_state()
+            .filter(|raft| raft.is_membership_committed)?;
 
         let voters = Vec::from_iter(raft.membership.voter_ids());
         let is_caught_up = |voter: &MemberId| {
-            let matched = raft.followers.get(voter).and_then(|follower| follower.matched);
+            let matched = raft
+                .followers
+                .get(voter)
+                .and_then(|follower| follower.matched);
             matched.is_some_and(|matched| matched + PROMOTE_LAG_ENTRIES >= raft.last_index)
         };
         let candidates = Vec::from_iter(voters.iter().copied().filter(is_caught_up));
-        successor(self.config.id, &voters, &candidates, &self.links.reports(self.config.id))
+        successor(
+            self.config.id,
+            &voters,
+            &candidates,
+            &self.links.reports(self.config.id),
+        )
     }
 }
 
@@ -78,11 +123,20 @@ mod tests {
     /// Member 1 leads three. `blocked` are the pairs (caller, called) whose calls fail.
     fn successor_of(blocked: &[(u64, u64)]) -> Option<(u64, bool)> {
         let voters = [1, 2, 3].map(MemberId);
-        let unreached =
-            |from: MemberId| blocked.iter().filter(move |pair| pair.0 == from.0).map(|pair| MemberId(pair.1));
-        let answering = voters.into_iter().filter(|member| !blocked.contains(&(1, member.0)));
-        let reports = answering.map(|member| (member, unreached(member).collect())).collect();
-        successor(voters[0], &voters, &voters[1..], &reports).map(|found| (found.member.0, found.is_urgent))
+        let unreached = |from: MemberId| {
+            blocked
+                .iter()
+                .filter(move |pair| pair.0 == from.0)
+                .map(|pair| MemberId(pair.1))
+        };
+        let answering = voters
+            .into_iter()
+            .filter(|member| !blocked.contains(&(1, member.0)));
+        let reports = answering
+            .map(|member| (member, unreached(member).collect()))
+            .collect();
+        successor(voters[0], &voters, &voters[1..], &reports)
+            .map(|found| (found.member.0, found.is_urgent))
     }
 
     #[test]
@@ -100,7 +154,15 @@ mod tests {
     fn a_leader_stays_unless_another_would_serve_more() {
         assert_eq!(successor_of(&[]), None);
         assert_eq!(successor_of(&[(1, 3), (2, 3)]), None, "a follower is down");
-        assert_eq!(successor_of(&[(2, 3), (3, 2)]), None, "the followers are apart");
-        assert_eq!(successor_of(&[(2, 1), (1, 3), (2, 3)]), None, "nobody has a quorum");
+        assert_eq!(
+            successor_of(&[(2, 3), (3, 2)]),
+            None,
+            "the followers are apart"
+        );
+        assert_eq!(
+            successor_of(&[(2, 1), (1, 3), (2, 3)]),
+            None,
+            "nobody has a quorum"
+        );
     }
 }

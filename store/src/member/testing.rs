@@ -19,12 +19,20 @@ impl Alone {
     pub(crate) async fn start() -> Self {
         let dir = tempfile::tempdir().unwrap();
         let id = MemberId(1);
-        let peer = Peer { name: "alone".to_owned(), peer_urls: vec!["http://127.0.0.1:1".to_owned()] };
+        let peer = Peer {
+            name: "alone".to_owned(),
+            peer_urls: vec!["http://127.0.0.1:1".to_owned()],
+        };
         // The addresses are never used.
         let config = MemberConfig {
             client_urls: vec!["http://127.0.0.1:2".to_owned()],
             fsync: false,
-            ..MemberConfig::new(id, ClusterId(12), dir.path().to_owned(), BTreeMap::from([(id, peer)]))
+            ..MemberConfig::new(
+                id,
+                ClusterId(12),
+                dir.path().to_owned(),
+                BTreeMap::from([(id, peer)]),
+            )
         };
         let member = Member::start(config).await.unwrap();
         within(member.read_barrier()).await.unwrap();
@@ -37,10 +45,15 @@ impl Alone {
 }
 
 pub(crate) async fn within<T>(work: impl Future<Output = T>) -> T {
-    tokio::time::timeout(LONG, work).await.expect("within a minute")
+    tokio::time::timeout(LONG, work)
+        .await
+        .expect("within a minute")
 }
 
 pub(crate) fn run(test: impl Future<Output = ()>) {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .unwrap();
     runtime.block_on(test);
 }

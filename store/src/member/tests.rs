@@ -47,7 +47,9 @@ pub(super) struct Cluster {
 }
 
 pub(super) fn free_ports(count: u64) -> Vec<u16> {
-    (0..count).map(|_| kontiki_eventually::free_port()).collect()
+    (0..count)
+        .map(|_| kontiki_eventually::free_port())
+        .collect()
 }
 
 impl Cluster {
@@ -64,7 +66,13 @@ impl Cluster {
         let ports = free_ports(count);
         let peers = (1..=count).zip(ports).map(|(id, port)| {
             let urls = vec![format!("http://127.0.0.1:{port}")];
-            (MemberId(id), Peer { name: format!("m{id}"), peer_urls: urls })
+            (
+                MemberId(id),
+                Peer {
+                    name: format!("m{id}"),
+                    peer_urls: urls,
+                },
+            )
         });
         let peers = peers.collect();
         Self {
@@ -119,7 +127,15 @@ impl Cluster {
 
     pub(super) async fn leader(&self) -> MemberId {
         let mut leadership = self.any().leadership();
-        within(async { leadership.wait_for(|now| now.leader.is_some()).await.unwrap().leader.unwrap() }).await
+        within(async {
+            leadership
+                .wait_for(|now| now.leader.is_some())
+                .await
+                .unwrap()
+                .leader
+                .unwrap()
+        })
+        .await
     }
 }
 
@@ -129,18 +145,33 @@ pub(super) async fn until(holds: impl AsyncFnMut() -> bool) {
 
 pub(super) fn put(key: &str, value: &str) -> Command {
     let (key, value) = (Bytes::from(key.to_owned()), Bytes::from(value.to_owned()));
-    Command::Put(pb::PutRequest { key, value, ..Default::default() })
+    Command::Put(pb::PutRequest {
+        key,
+        value,
+        ..Default::default()
+    })
 }
 
 pub(super) fn get(member: &Member, key: &str) -> Option<String> {
-    let request = pb::RangeRequest { key: Bytes::from(key.to_owned()), ..Default::default() };
+    let request = pb::RangeRequest {
+        key: Bytes::from(key.to_owned()),
+        ..Default::default()
+    };
     let found = member.reader().range(&request).unwrap().kvs;
-    found.first().map(|kv| String::from_utf8(kv.value.to_vec()).unwrap())
+    found
+        .first()
+        .map(|kv| String::from_utf8(kv.value.to_vec()).unwrap())
 }
 
 pub(super) fn run(test: impl Future<Output = ()>) {
-    let _ = tracing_subscriber::fmt().with_env_filter("error,kontiki_store=warn").with_test_writer().try_init();
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let _ = tracing_subscriber::fmt()
+        .with_env_filter("error,kontiki_store=warn")
+        .with_test_writer()
+        .try_init();
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .unwrap();
     runtime.block_on(test);
 }
 
@@ -166,7 +197,9 @@ fn every_member_takes_writes_and_serves_linearizable_reads() {
     run(async {
         let cluster = Cluster::start(3).await;
         for (id, member) in &cluster.members {
-            within(member.propose(put(&format!("from-{id}"), "v"))).await.unwrap();
+            within(member.propose(put(&format!("from-{id}"), "v")))
+                .await
+                .unwrap();
             for reader in cluster.members.values() {
                 within(reader.read_barrier()).await.unwrap();
                 assert_eq!(get(reader, &format!("from-{id}")).as_deref(), Some("v"));
@@ -182,7 +215,11 @@ fn every_member_takes_writes_and_serves_linearizable_reads() {
         }
         for member in cluster.members.values() {
             within(member.read_barrier()).await.unwrap();
-            assert_eq!(member.reader().revision().0, 304, "303 puts after revision 1");
+            assert_eq!(
+                member.reader().revision().0,
+                304,
+                "303 puts after revision 1"
+            );
         }
         within(async {
             loop {
@@ -205,17 +242,27 @@ fn every_member_takes_writes_and_serves_linearizable_reads() {
 fn writes_continue_after_the_leader_stops_and_it_catches_up_later() {
     run(async {
         let mut cluster = Cluster::start(3).await;
-        within(cluster.any().propose(put("before", "v"))).await.unwrap();
+        within(cluster.any().propose(put("before", "v")))
+            .await
+            .unwrap();
         let leader = cluster.leader().await;
         let started = Instant::now();
         cluster.stop_member(leader).await;
-        within(cluster.any().propose(put("after", "v"))).await.unwrap();
+        within(cluster.any().propose(put("after", "v")))
+            .await
+            .unwrap();
         eprintln!("from stop to next write: {:?}", started.elapsed());
         assert_ne!(cluster.leader().await, leader);
         cluster.start_member(leader).await;
         let back = &cluster.members[&leader];
         within(back.read_barrier()).await.unwrap();
-        assert_eq!((get(back, "before").as_deref(), get(back, "after").as_deref()), (Some("v"), Some("v")));
+        assert_eq!(
+            (
+                get(back, "before").as_deref(),
+                get(back, "after").as_deref()
+            ),
+            (Some("v"), Some("v"))
+        );
         for member in cluster.members.values() {
             member.shutdown().await;
         }
@@ -227,7 +274,9 @@ fn a_restart_of_all_members_keeps_every_write() {
     run(async {
         let mut cluster = Cluster::start(3).await;
         for number in 0..50 {
-            within(cluster.any().propose(put(&format!("k{number}"), "v"))).await.unwrap();
+            within(cluster.any().propose(put(&format!("k{number}"), "v")))
+                .await
+                .unwrap();
         }
         let ids: Vec<MemberId> = cluster.members.keys().copied().collect();
         for id in &ids {
@@ -257,13 +306,20 @@ fn leases_are_renewed_through_any_member_and_expire() {
         within(cluster.any().propose(grant(7, 60))).await.unwrap();
         for member in cluster.members.values() {
             assert_eq!(within(member.keep_alive(LeaseId(7))).await, Ok(60));
-            let times = within(member.time_to_live(LeaseId(7))).await.unwrap().unwrap();
+            let times = within(member.time_to_live(LeaseId(7)))
+                .await
+                .unwrap()
+                .unwrap();
             assert_eq!(times.granted_s, 60);
             assert_eq!(within(member.keep_alive(LeaseId(8))).await, Ok(0));
             assert_eq!(within(member.time_to_live(LeaseId(8))).await, Ok(None));
         }
         within(cluster.any().propose(grant(9, 1))).await.unwrap();
-        let with_lease = Command::Put(pb::PutRequest { key: "short".into(), lease: 9, ..Default::default() });
+        let with_lease = Command::Put(pb::PutRequest {
+            key: "short".into(),
+            lease: 9,
+            ..Default::default()
+        });
         within(cluster.any().propose(with_lease)).await.unwrap();
         let mut changes = cluster.any().reader().lease_version();
         within(async {
@@ -285,13 +341,19 @@ fn leadership_is_transferred_on_request() {
     run(async {
         let cluster = Cluster::start(3).await;
         let leader = cluster.leader().await;
-        within(cluster.members[&leader].propose(put("k", "v"))).await.unwrap();
+        within(cluster.members[&leader].propose(put("k", "v")))
+            .await
+            .unwrap();
         let to = *cluster.members.keys().find(|id| **id != leader).unwrap();
-        let unknown = cluster.members[&leader].transfer_leadership(Some(MemberId(99))).await;
+        let unknown = cluster.members[&leader]
+            .transfer_leadership(Some(MemberId(99)))
+            .await;
         assert_eq!(unknown, Err(StoreError::BadLeaderTransferee));
         let from_follower = cluster.members[&to].transfer_leadership(Some(leader)).await;
         assert_eq!(from_follower, Err(StoreError::NotLeader));
-        within(cluster.members[&leader].transfer_leadership(Some(to))).await.unwrap();
+        within(cluster.members[&leader].transfer_leadership(Some(to)))
+            .await
+            .unwrap();
         within(cluster.any().propose(put("k", "w"))).await.unwrap();
         assert_eq!(cluster.members[&to].status().leader, Some(to));
         for member in cluster.members.values() {
@@ -304,10 +366,16 @@ fn leadership_is_transferred_on_request() {
 fn a_leader_keeps_its_followers_while_their_disks_stall() {
     run(async {
         let mut cluster = Cluster::layout(3);
-        // No election may start while the disks stall, because members would block on saving their vote. The write
-        // waits.
-        let (election_min, election_max) = (Duration::from_millis(1500), Duration::from_millis(2000));
-        cluster.timing = Timing { election_min, election_max, request: LONG, ..TIMING };
+        // No election may start while the disks stall, because members would block on saving their
+        // vote. The write waits.
+        let (election_min, election_max) =
+            (Duration::from_millis(1500), Duration::from_millis(2000));
+        cluster.timing = Timing {
+            election_min,
+            election_max,
+            request: LONG,
+            ..TIMING
+        };
         for id in 1..=3 {
             cluster.start_member(MemberId(id)).await;
         }
@@ -315,18 +383,31 @@ fn a_leader_keeps_its_followers_while_their_disks_stall() {
         let member = cluster.members[&leader].clone();
         within(member.propose(put("k", "v"))).await.unwrap();
         until(async || is_fully_replicated(&member)).await;
-        let followers = || cluster.members.iter().filter(|(id, _)| **id != leader).map(|(_, member)| member);
+        let followers = || {
+            cluster
+                .members
+                .iter()
+                .filter(|(id, _)| **id != leader)
+                .map(|(_, member)| member)
+        };
         let (term, last) = (member.status().term, last_accepted(&member));
-        let stalled: Vec<_> = followers().map(|follower| follower.shared.log.stall()).collect();
+        let stalled: Vec<_> = followers()
+            .map(|follower| follower.shared.log.stall())
+            .collect();
         let written = tokio::spawn(async move { member.propose(put("k", "w")).await });
         until(async || followers().all(|follower| last_accepted(follower) > last)).await;
         let member = &cluster.members[&leader];
         let begin = Instant::now();
         while begin.elapsed() < 4 * election_max {
-            within(member.read_barrier()).await.expect("followers respond without their disks");
+            within(member.read_barrier())
+                .await
+                .expect("followers respond without their disks");
             tokio::time::sleep(TIMING.heartbeat / 10).await;
         }
-        assert_eq!((member.status().leader, member.status().term), (Some(leader), term));
+        assert_eq!(
+            (member.status().leader, member.status().term),
+            (Some(leader), term)
+        );
         drop(stalled);
         within(written).await.unwrap().unwrap();
         for member in cluster.members.values() {
@@ -338,7 +419,12 @@ fn a_leader_keeps_its_followers_while_their_disks_stall() {
 /// Whether all followers have this leader's whole log on disk.
 fn is_fully_replicated(member: &Member) -> bool {
     let leader = member.shared.raft.leader_state();
-    leader.is_some_and(|leader| leader.followers.values().all(|follower| follower.matched == Some(leader.last_index)))
+    leader.is_some_and(|leader| {
+        leader
+            .followers
+            .values()
+            .all(|follower| follower.matched == Some(leader.last_index))
+    })
 }
 
 fn last_accepted(member: &Member) -> Option<EntryId> {
@@ -353,7 +439,9 @@ fn all_members_are_connected_in_advance() {
             let ids = || cluster.members.keys().copied();
             cluster.members.iter().all(|(id, member)| {
                 let reaches = |to, lane| member.shared.clients.reaches(to, lane);
-                ids().filter(|to| to != id).all(|to| LANES.into_iter().all(|lane| reaches(to, lane)))
+                ids()
+                    .filter(|to| to != id)
+                    .all(|to| LANES.into_iter().all(|lane| reaches(to, lane)))
             })
         };
         until(async || all_connected()).await;
@@ -368,7 +456,10 @@ fn the_ids_in_the_data_directory_override_the_configuration() {
     run(async {
         let mut cluster = Cluster::start(1).await;
         cluster.stop_member(MemberId(1)).await;
-        let other = MemberConfig { cluster_id: ClusterId(0xd), ..cluster.config(MemberId(1)) };
+        let other = MemberConfig {
+            cluster_id: ClusterId(0xd),
+            ..cluster.config(MemberId(1))
+        };
         let member = Member::start(other).await.unwrap();
         within(member.propose(put("k", "v"))).await.unwrap();
         assert_eq!(member.status().cluster_id, ClusterId(0xc));
@@ -382,15 +473,24 @@ fn a_member_that_lost_its_data_directory_is_rejected() {
         let mut cluster = Cluster::start(3).await;
         let lost = MemberId(2);
         within(async {
-            while cluster.members[&MemberId(1)].reader().member_attributes(lost).is_none() {
+            while cluster.members[&MemberId(1)]
+                .reader()
+                .member_attributes(lost)
+                .is_none()
+            {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
         })
         .await;
         cluster.stop_member(lost).await;
         std::fs::remove_dir_all(cluster.config(lost).data_dir).unwrap();
-        let Err(StartError::Config(reason)) = Member::start(cluster.config(lost)).await else { panic!("it started") };
-        assert!(reason.starts_with("member 2 has already been bootstrapped"), "{reason}");
+        let Err(StartError::Config(reason)) = Member::start(cluster.config(lost)).await else {
+            panic!("it started")
+        };
+        assert!(
+            reason.starts_with("member 2 has already been bootstrapped"),
+            "{reason}"
+        );
         for member in cluster.members.values() {
             member.shutdown().await;
         }
@@ -403,10 +503,19 @@ fn a_request_with_hasleader_waits_for_the_election() {
         let mut cluster = Cluster::layout(3);
         cluster.timing.election_max = Duration::from_secs(3);
         cluster.start_member(MemberId(1)).await;
-        let range = pb::RangeRequest { key: "k".into(), serializable: true, ..Default::default() };
+        let range = pb::RangeRequest {
+            key: "k".into(),
+            serializable: true,
+            ..Default::default()
+        };
         let mut range = tonic::Request::new(range);
-        range.metadata_mut().insert("hasleader", "true".parse().unwrap());
-        let mut client = KvClient::new(crate::edge::embedded(cluster.any().clone(), EdgeConfig::default()));
+        range
+            .metadata_mut()
+            .insert("hasleader", "true".parse().unwrap());
+        let mut client = KvClient::new(crate::edge::embedded(
+            cluster.any().clone(),
+            EdgeConfig::default(),
+        ));
         let asked = tokio::spawn(async move { client.range(range).await });
         cluster.start_member(MemberId(2)).await;
         within(asked).await.unwrap().unwrap();
@@ -424,7 +533,13 @@ fn a_store_without_keys_has_a_size_and_a_hash() {
             let member = cluster.any().clone();
             within(member.read_barrier()).await.unwrap();
             assert!(member.reader().size().total > 0 && member.reader().size().in_use > 0);
-            assert_ne!(within(member.hash_kv(crate::ids::Revision(0))).await.unwrap().hash, 0);
+            assert_ne!(
+                within(member.hash_kv(crate::ids::Revision(0)))
+                    .await
+                    .unwrap()
+                    .hash,
+                0
+            );
             drop(member);
             cluster.stop_member(MemberId(1)).await;
             cluster.start_member(MemberId(1)).await;

@@ -10,19 +10,32 @@ use crate::limits::TRANSFER_TIMEOUT;
 
 impl Shared {
     pub(super) async fn transfer_leadership(&self, to: Option<MemberId>) -> Result<(), StoreError> {
-        let leader = self.leader().filter(|leader| leader.is_self).ok_or(StoreError::NotLeader)?;
+        let leader = self
+            .leader()
+            .filter(|leader| leader.is_self)
+            .ok_or(StoreError::NotLeader)?;
         let to = match to {
             Some(to) => to,
-            None => self.most_recent_follower().ok_or(StoreError::BadLeaderTransferee)?,
+            None => self
+                .most_recent_follower()
+                .ok_or(StoreError::BadLeaderTransferee)?,
         };
         if to == leader.member {
             return Ok(());
         }
-        let is_voter = self.raft.state().membership.voter_ids().any(|voter| voter == to);
+        let is_voter = self
+            .raft
+            .state()
+            .membership
+            .voter_ids()
+            .any(|voter| voter == to);
         if !is_voter {
             return Err(StoreError::BadLeaderTransferee);
         }
-        self.raft.transfer_leader(to).await.map_err(|_| StoreError::Stopped)?;
+        self.raft
+            .transfer_leader(to)
+            .await
+            .map_err(|_| StoreError::Stopped)?;
         let mut leadership = self.leadership.clone();
         let moved = leadership.wait_for(|now| now.leader.is_some_and(|now| now != leader.member));
         match timeout_at(Instant::now() + self.links.stretch(TRANSFER_TIMEOUT), moved).await {
@@ -39,13 +52,18 @@ impl Shared {
         let stays = |voter: &MemberId| !members.is_removed(*voter);
         let voters: Vec<MemberId> = raft.membership.voter_ids().filter(stays).collect();
         let followers = raft.followers.iter().filter(|(id, _)| voters.contains(id));
-        followers.max_by_key(|(_, follower)| follower.matched).map(|(id, _)| *id)
+        followers
+            .max_by_key(|(_, follower)| follower.matched)
+            .map(|(id, _)| *id)
     }
 
-    /// Transfers leadership before a shutdown and disables elections, so that this member does not take it back.
+    /// Transfers leadership before a shutdown and disables elections, so that this member does not
+    /// take it back.
     pub(super) async fn hand_over(&self) {
         self.raft.disable_elections();
-        let Some(leader) = self.leader().filter(|leader| leader.is_self) else { return };
+        let Some(leader) = self.leader().filter(|leader| leader.is_self) else {
+            return;
+        };
         if self.most_recent_follower().is_none() {
             return;
         }
@@ -60,12 +78,15 @@ impl Shared {
         }
     }
 
-    /// Waits until an entry of the next leader is applied here. Until then, the new leader may need this member for its
-    /// quorum, while it still searches for the point where the other members' logs match its own.
+    /// Waits until an entry of the next leader is applied here. Until then, the new leader may need
+    /// this member for its quorum, while it still searches for the point where the other members'
+    /// logs match its own.
     async fn is_succeeded(&self, leader: LeaderId) -> bool {
         let mut progress = self.progress.clone();
         let succeeded = progress.wait_for(|progress| progress.leader > Some(leader));
-        timeout(self.links.stretch(TRANSFER_TIMEOUT), succeeded).await.is_ok_and(|progress| progress.is_ok())
+        timeout(self.links.stretch(TRANSFER_TIMEOUT), succeeded)
+            .await
+            .is_ok_and(|progress| progress.is_ok())
     }
 }
 

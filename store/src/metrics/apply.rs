@@ -46,7 +46,10 @@ impl ApplyMetrics {
                     &[("version", "v3"), ("op", op), ("success", success)],
                 )
             };
-            Outcomes { applied: outcome("true"), refused: outcome("false") }
+            Outcomes {
+                applied: outcome("true"),
+                refused: outcome("false"),
+            }
         };
         Self {
             put: outcomes("Put"),
@@ -76,7 +79,11 @@ impl ApplyMetrics {
             // Rare commands share a label: membership, users, alarms.
             _ => ("Other", &self.other),
         };
-        let outcome = if succeeded { &outcomes.applied } else { &outcomes.refused };
+        let outcome = if succeeded {
+            &outcomes.applied
+        } else {
+            &outcomes.refused
+        };
         outcome.observe(took.as_secs_f64());
         if took > warning {
             self.slow.inc();

@@ -20,10 +20,19 @@ pub struct CompactionMetrics {
 impl CompactionMetrics {
     pub(super) fn new(r: &Registry) -> Self {
         let milliseconds = |name: &str, help: &str, buckets: Vec<f64>| {
-            histogram(r, &format!("etcd_debugging_mvcc_{name}_duration_milliseconds"), help, buckets)
+            histogram(
+                r,
+                &format!("etcd_debugging_mvcc_{name}_duration_milliseconds"),
+                help,
+                buckets,
+            )
         };
         Self {
-            records: counter(r, "etcd_debugging_mvcc_db_compaction_keys_total", "Total number of db keys compacted."),
+            records: counter(
+                r,
+                "etcd_debugging_mvcc_db_compaction_keys_total",
+                "Total number of db keys compacted.",
+            ),
             index_pause_ms: milliseconds(
                 "index_compaction_pause",
                 "Bucketed histogram of index compaction pause duration.",

@@ -1,6 +1,8 @@
 //! Traffic between members.
 
-use prometheus::{Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGaugeVec, Registry};
+use prometheus::{
+    Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGaugeVec, Registry,
+};
 
 use super::{WELL_FORMED, counter, counters, doubling, gauges, register};
 use crate::ids::MemberId;
@@ -48,8 +50,10 @@ impl PeerMetrics {
     #[must_use]
     pub fn new(registry: &Registry) -> Self {
         let r = registry;
-        let round_trip =
-            HistogramOpts::new("etcd_network_peer_round_trip_time_seconds", "Round-Trip-Time histogram between peers.");
+        let round_trip = HistogramOpts::new(
+            "etcd_network_peer_round_trip_time_seconds",
+            "Round-Trip-Time histogram between peers.",
+        );
         Self {
             sent_bytes: counters(
                 r,
@@ -77,7 +81,8 @@ impl PeerMetrics {
             ),
             round_trip: register(
                 r,
-                HistogramVec::new(round_trip.buckets(doubling(0.0001, 16)), &["To"]).expect(WELL_FORMED),
+                HistogramVec::new(round_trip.buckets(doubling(0.0001, 16)), &["To"])
+                    .expect(WELL_FORMED),
             ),
             active: gauges(
                 r,
@@ -85,7 +90,12 @@ impl PeerMetrics {
                 "The current number of active peer connections.",
                 &["Local", "Remote"],
             ),
-            known: gauges(r, "etcd_network_known_peers", "The current number of known peers.", &["Local"]),
+            known: gauges(
+                r,
+                "etcd_network_known_peers",
+                "The current number of known peers.",
+                &["Local"],
+            ),
             heartbeat_failures: counter(
                 r,
                 "etcd_server_heartbeat_send_failures_total",

@@ -25,15 +25,30 @@ impl ProcessMetrics {
         Self {
             cpu_seconds: register(
                 r,
-                Counter::new("process_cpu_seconds_total", "Total user and system CPU time spent in seconds.")
-                    .expect(WELL_FORMED),
+                Counter::new(
+                    "process_cpu_seconds_total",
+                    "Total user and system CPU time spent in seconds.",
+                )
+                .expect(WELL_FORMED),
             ),
             open_fds: gauge(r, "process_open_fds", "Number of open file descriptors."),
-            max_fds: gauge(r, "process_max_fds", "Maximum number of open file descriptors."),
+            max_fds: gauge(
+                r,
+                "process_max_fds",
+                "Maximum number of open file descriptors.",
+            ),
             fds_used: gauge(r, "os_fd_used", "The number of used file descriptors."),
             fds_limit: gauge(r, "os_fd_limit", "The file descriptor limit."),
-            resident_bytes: gauge(r, "process_resident_memory_bytes", "Resident memory size in bytes."),
-            virtual_bytes: gauge(r, "process_virtual_memory_bytes", "Virtual memory size in bytes."),
+            resident_bytes: gauge(
+                r,
+                "process_resident_memory_bytes",
+                "Resident memory size in bytes.",
+            ),
+            virtual_bytes: gauge(
+                r,
+                "process_virtual_memory_bytes",
+                "Virtual memory size in bytes.",
+            ),
             virtual_max_bytes: float_gauge(
                 r,
                 "process_virtual_memory_max_bytes",
@@ -64,7 +79,8 @@ pub struct ScrapeMetrics {
     served: IntCounterVec,
 }
 
-/// The codes that Go's handler registers, so that the family exists before the first scrape completes.
+/// The codes that Go's handler registers, so that the family exists before the first scrape
+/// completes.
 const CODES: [&str; 3] = ["200", "500", "503"];
 
 impl ScrapeMetrics {
@@ -78,12 +94,16 @@ impl ScrapeMetrics {
         for code in CODES {
             served.with_label_values(&[code]);
         }
-        let in_flight =
-            gauge(r, "promhttp_metric_handler_requests_in_flight", "Current number of scrapes being served.");
+        let in_flight = gauge(
+            r,
+            "promhttp_metric_handler_requests_in_flight",
+            "Current number of scrapes being served.",
+        );
         Self { in_flight, served }
     }
 
-    /// Counts a scrape around `serve`, whose result therefore includes the scrape as in flight, but not as served.
+    /// Counts a scrape around `serve`, whose result therefore includes the scrape as in flight, but
+    /// not as served.
     pub(crate) fn count<T>(&self, serve: impl FnOnce() -> T) -> T {
         self.in_flight.inc();
         let served = serve();

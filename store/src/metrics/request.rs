@@ -9,8 +9,9 @@ use super::{WELL_FORMED, doubling, register};
 use crate::auth::AuthCommand;
 use crate::command::Command;
 
-/// The kind of a request; the variant's name is the label. Reads wait for the read barrier, all others go through the
-/// log. The names are etcd's, except the last four: etcd does not measure membership changes.
+/// The kind of a request; the variant's name is the label. Reads wait for the read barrier, all
+/// others go through the log. The names are etcd's, except the last four: etcd does not measure
+/// membership changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RequestKind {
     Range,
@@ -88,8 +89,8 @@ impl From<&AuthCommand> for RequestKind {
 
 pub struct RequestMetrics {
     durations: HistogramVec,
-    /// By kind and success. Created on the first request, because most kinds never occur and would fill pages with
-    /// zeros.
+    /// By kind and success. Created on the first request, because most kinds never occur and would
+    /// fill pages with zeros.
     known: [[OnceLock<Histogram>; 2]; KINDS],
 }
 
@@ -99,7 +100,8 @@ impl RequestMetrics {
             "etcd_server_request_duration_seconds",
             "Response latency distribution in seconds for each type.",
         );
-        let durations = HistogramVec::new(options.buckets(doubling(0.001, 14)), &["type", "success"]);
+        let durations =
+            HistogramVec::new(options.buckets(doubling(0.001, 14)), &["type", "success"]);
         Self {
             durations: register(registry, durations.expect(WELL_FORMED)),
             known: [const { [const { OnceLock::new() }; 2] }; KINDS],
@@ -108,7 +110,10 @@ impl RequestMetrics {
 
     pub(crate) fn note(&self, kind: RequestKind, succeeded: bool, took: Duration) {
         let histogram = self.known[kind as usize][usize::from(succeeded)].get_or_init(|| {
-            self.durations.with_label_values(&[&*format!("{kind:?}"), if succeeded { "true" } else { "false" }])
+            self.durations.with_label_values(&[
+                &*format!("{kind:?}"),
+                if succeeded { "true" } else { "false" },
+            ])
         });
         histogram.observe(took.as_secs_f64());
     }

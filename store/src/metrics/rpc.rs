@@ -1,7 +1,8 @@
 //! RPC counts by method and code.
 //!
-//! All methods are known from the `.proto` files, so a call finds its counters by binary search over the paths; they
-//! are plain atomics in an array. Labels are built only when the metrics are scraped.
+//! All methods are known from the `.proto` files, so a call finds its counters by binary search
+//! over the paths; they are plain atomics in an array. Labels are built only when the metrics are
+//! scraped.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, LazyLock, OnceLock};
@@ -40,16 +41,29 @@ const CODES: [(Code, &str); 17] = [
     (Code::Unauthenticated, "Unauthenticated"),
 ];
 
-/// The service, name and kind of each method. Decoded once, because a simulation starts thousands of members.
+/// The service, name and kind of each method. Decoded once, because a simulation starts thousands
+/// of members.
 static DECLARED: LazyLock<Vec<(String, String, &str)>> = LazyLock::new(|| {
     let pool = DescriptorPool::decode(DESCRIPTORS).expect("the built-in descriptors are valid");
-    let methods = pool.services().flat_map(|service| service.methods().collect::<Vec<_>>());
-    methods.map(|one| (one.parent_service().full_name().to_owned(), one.name().to_owned(), kind(&one))).collect()
+    let methods = pool
+        .services()
+        .flat_map(|service| service.methods().collect::<Vec<_>>());
+    methods
+        .map(|one| {
+            (
+                one.parent_service().full_name().to_owned(),
+                one.name().to_owned(),
+                kind(&one),
+            )
+        })
+        .collect()
 });
 
 /// Services that are not in this repository's `.proto` files.
-const OTHERS: [(&str, &str, &str); 2] =
-    [("grpc.health.v1.Health", "Check", UNARY), ("grpc.health.v1.Health", "Watch", SERVER_STREAM)];
+const OTHERS: [(&str, &str, &str); 2] = [
+    ("grpc.health.v1.Health", "Check", UNARY),
+    ("grpc.health.v1.Health", "Watch", SERVER_STREAM),
+];
 
 const UNARY: &str = "unary";
 const SERVER_STREAM: &str = "server_stream";
@@ -99,7 +113,9 @@ impl Method {
             timed[usize::from(code == Code::Ok)].observe(took.as_secs_f64());
         }
         if extensive {
-            self.handling.get_or_init(|| self.handling_histogram()).observe(took.as_secs_f64());
+            self.handling
+                .get_or_init(|| self.handling_histogram())
+                .observe(took.as_secs_f64());
         }
     }
 
@@ -113,16 +129,26 @@ impl Method {
 
     fn handling_histogram(&self) -> Histogram {
         let (service, method) = self.names();
-        let labels = [("grpc_type", self.kind), ("grpc_service", service), ("grpc_method", method)];
-        let labels = labels.into_iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
+        let labels = [
+            ("grpc_type", self.kind),
+            ("grpc_service", service),
+            ("grpc_method", method),
+        ];
+        let labels = labels
+            .into_iter()
+            .map(|(name, value)| (name.to_owned(), value.to_owned()))
+            .collect();
         let options = HistogramOpts::new(HANDLING, HANDLING_HELP).const_labels(labels);
         Histogram::with_opts(options).expect(WELL_FORMED)
     }
 
     fn metric(&self, code: Option<&str>, value: u64) -> Metric {
         let (service, method) = self.names();
-        let mut labels =
-            vec![label("grpc_method", method), label("grpc_service", service), label("grpc_type", self.kind)];
+        let mut labels = vec![
+            label("grpc_method", method),
+            label("grpc_service", service),
+            label("grpc_type", self.kind),
+        ];
         labels.extend(code.map(|code| label("grpc_code", code)));
         labels.sort();
         let mut metric = Metric::from_label(labels);
@@ -168,7 +194,9 @@ impl RpcMetrics {
             .collect();
         methods.sort_by(|a, b| a.path.cmp(&b.path));
         let methods = Arc::new(methods);
-        registry.register(Box::new(Families::new(methods.clone()))).expect(WELL_FORMED);
+        registry
+            .register(Box::new(Families::new(methods.clone())))
+            .expect(WELL_FORMED);
         Arc::new(Self {
             methods,
             sent_bytes: counter(
@@ -201,7 +229,9 @@ impl RpcMetrics {
     /// The index of a method for [`RpcMetrics::method`].
     #[must_use]
     pub fn find(&self, path: &str) -> Option<usize> {
-        self.methods.binary_search_by(|method| method.path.as_str().cmp(path)).ok()
+        self.methods
+            .binary_search_by(|method| method.path.as_str().cmp(path))
+            .ok()
     }
 
     #[must_use]
@@ -212,7 +242,8 @@ impl RpcMetrics {
     /// The number of calls of a method that ended with `code`; 0 for an unknown method.
     #[must_use]
     pub fn handled(&self, path: &str, code: Code) -> u64 {
-        self.find(path).map_or(0, |place| self.methods[place].handled(code))
+        self.find(path)
+            .map_or(0, |place| self.methods[place].handled(code))
     }
 
     /// Counts a request by the version that the client reports.
@@ -221,14 +252,23 @@ impl RpcMetrics {
     /// The version is not UTF-8.
     pub fn count_client(&self, unary: bool, version: &[u8]) -> Result<(), std::str::Utf8Error> {
         let kind = usize::from(!unary);
-        if let Some((_, counters)) = self.versions.read().iter().find(|(known, _)| known == version) {
+        if let Some((_, counters)) = self
+            .versions
+            .read()
+            .iter()
+            .find(|(known, _)| known == version)
+        {
             counters[kind].inc();
             return Ok(());
         }
         let text = std::str::from_utf8(version)?;
         let mut versions = self.versions.write();
         // Limits the memory that invented versions can use.
-        let text = if versions.len() < CLIENT_VERSIONS_MAX { text } else { "other" };
+        let text = if versions.len() < CLIENT_VERSIONS_MAX {
+            text
+        } else {
+            "other"
+        };
         let counters = [UNARY, "stream"].map(|kind| self.requests.with_label_values(&[kind, text]));
         counters[kind].inc();
         if text != "other" {
@@ -257,7 +297,13 @@ fn timed(registry: &Registry, service: &str, method: &str) -> Option<[Histogram;
         ("etcdserverpb.KV", "Range") => Some(["false", "true"].map(|success| {
             let help = "The latency distributions of txn.Range";
             let buckets = doubling(0.0001, 20);
-            labelled(registry, "etcd_server_range_duration_seconds", help, buckets, &[("success", success)])
+            labelled(
+                registry,
+                "etcd_server_range_duration_seconds",
+                help,
+                buckets,
+                &[("success", success)],
+            )
         })),
         ("etcdserverpb.Maintenance", "Hash") => one(
             "etcd_mvcc_hash_duration_seconds",
@@ -284,8 +330,7 @@ fn timed(registry: &Registry, service: &str, method: &str) -> Option<[Histogram;
 }
 
 const HANDLING: &str = "grpc_server_handling_seconds";
-const HANDLING_HELP: &str =
-    "Histogram of response latency (seconds) of gRPC that had been application-level handled by the server.";
+const HANDLING_HELP: &str = "Histogram of response latency (seconds) of gRPC that had been application-level handled by the server.";
 
 /// Builds metric families from the arrays on each scrape.
 struct Families {
@@ -298,15 +343,35 @@ impl Families {
         let labels = ["grpc_type", "grpc_service", "grpc_method"];
         let describe = |name: &str, labels: &[&str]| {
             let labels = labels.iter().map(|label| (*label).to_owned()).collect();
-            Desc::new(name.to_owned(), "RPCs.".to_owned(), labels, std::collections::HashMap::new()).expect(WELL_FORMED)
+            Desc::new(
+                name.to_owned(),
+                "RPCs.".to_owned(),
+                labels,
+                std::collections::HashMap::new(),
+            )
+            .expect(WELL_FORMED)
         };
-        let names = ["grpc_server_started_total", "grpc_server_handled_total", "grpc_server_msg_received_total"];
-        let names = names.into_iter().chain(["grpc_server_msg_sent_total", HANDLING]);
+        let names = [
+            "grpc_server_started_total",
+            "grpc_server_handled_total",
+            "grpc_server_msg_received_total",
+        ];
+        let names = names
+            .into_iter()
+            .chain(["grpc_server_msg_sent_total", HANDLING]);
         let descriptions = names.map(|name| describe(name, &labels)).collect();
-        Self { methods, descriptions }
+        Self {
+            methods,
+            descriptions,
+        }
     }
 
-    fn counters(&self, name: &str, help: &str, metrics: impl Fn(&Method) -> Vec<Metric>) -> MetricFamily {
+    fn counters(
+        &self,
+        name: &str,
+        help: &str,
+        metrics: impl Fn(&Method) -> Vec<Metric>,
+    ) -> MetricFamily {
         let mut family = MetricFamily::default();
         family.set_name(name.to_owned());
         family.set_help(help.to_owned());
@@ -326,7 +391,10 @@ impl Collector for Families {
             move |method: &Method| vec![method.metric(None, counter(method).load(Relaxed))]
         };
         let by_code = |method: &Method| {
-            CODES.iter().map(|(code, name)| method.metric(Some(name), method.handled(*code))).collect()
+            CODES
+                .iter()
+                .map(|(code, name)| method.metric(Some(name), method.handled(*code)))
+                .collect()
         };
         let mut families = vec![
             self.counters(
@@ -350,9 +418,17 @@ impl Collector for Families {
                 one(|method| &method.sent),
             ),
         ];
-        let handling = self.methods.iter().filter_map(|method| method.handling.get());
+        let handling = self
+            .methods
+            .iter()
+            .filter_map(|method| method.handling.get());
         let metrics: Vec<Metric> = handling
-            .flat_map(|histogram| histogram.collect().into_iter().flat_map(|mut family| family.take_metric()))
+            .flat_map(|histogram| {
+                histogram
+                    .collect()
+                    .into_iter()
+                    .flat_map(|mut family| family.take_metric())
+            })
             .collect();
         if !metrics.is_empty() {
             let mut family = MetricFamily::default();
@@ -399,10 +475,18 @@ mod tests {
         let registry = Registry::new();
         let metrics = RpcMetrics::new(&registry);
         for number in 0..2 * CLIENT_VERSIONS_MAX {
-            metrics.count_client(true, number.to_string().as_bytes()).unwrap();
+            metrics
+                .count_client(true, number.to_string().as_bytes())
+                .unwrap();
         }
         assert_eq!(metrics.versions.read().len(), CLIENT_VERSIONS_MAX);
-        assert_eq!(metrics.requests.with_label_values(&["unary", "other"]).get(), CLIENT_VERSIONS_MAX as u64);
+        assert_eq!(
+            metrics
+                .requests
+                .with_label_values(&["unary", "other"])
+                .get(),
+            CLIENT_VERSIONS_MAX as u64
+        );
         assert!(metrics.count_client(true, b"\xff").is_err());
     }
 }

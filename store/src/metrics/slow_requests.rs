@@ -1,5 +1,5 @@
-//! Limits the warnings about slow requests. Without a quorum every request is slow, and the log would hold nothing
-//! else.
+//! Limits the warnings about slow requests. Without a quorum every request is slow, and the log
+//! would hold nothing else.
 
 use std::time::Duration;
 
@@ -30,7 +30,8 @@ mod tests {
     #[test]
     fn one_line_per_interval_counts_the_others() {
         let mut slow = SlowRequests::default();
-        let logged = [0, 0, 0, 1, 3].map(|intervals| slow.admit(SLOW_REQUEST_WARNING_INTERVAL * intervals));
+        let logged =
+            [0, 0, 0, 1, 3].map(|intervals| slow.admit(SLOW_REQUEST_WARNING_INTERVAL * intervals));
         assert_eq!(logged, [Some(0), None, None, Some(2), Some(0)]);
     }
 }

@@ -74,10 +74,26 @@ impl StateMetrics {
     pub fn new(registry: &Registry) -> Self {
         let r = registry;
         Self {
-            puts: counter(r, "etcd_mvcc_put_total", "Total number of puts seen by this member."),
-            deletes: counter(r, "etcd_mvcc_delete_total", "Total number of deletes seen by this member."),
-            ranges: counter(r, "etcd_mvcc_range_total", "Total number of ranges seen by this member."),
-            txns: counter(r, "etcd_mvcc_txn_total", "Total number of txns seen by this member."),
+            puts: counter(
+                r,
+                "etcd_mvcc_put_total",
+                "Total number of puts seen by this member.",
+            ),
+            deletes: counter(
+                r,
+                "etcd_mvcc_delete_total",
+                "Total number of deletes seen by this member.",
+            ),
+            ranges: counter(
+                r,
+                "etcd_mvcc_range_total",
+                "Total number of ranges seen by this member.",
+            ),
+            txns: counter(
+                r,
+                "etcd_mvcc_txn_total",
+                "Total number of txns seen by this member.",
+            ),
             put_bytes: gauge(
                 r,
                 "etcd_debugging_mvcc_total_put_size_in_bytes",
@@ -90,8 +106,16 @@ impl StateMetrics {
                 doubling(0.001, 14),
             ),
             compaction: CompactionMetrics::new(r),
-            leases_granted: counter(r, "etcd_debugging_lease_granted_total", "The total number of granted leases."),
-            leases_revoked: counter(r, "etcd_debugging_lease_revoked_total", "The total number of revoked leases."),
+            leases_granted: counter(
+                r,
+                "etcd_debugging_lease_granted_total",
+                "The total number of granted leases.",
+            ),
+            leases_revoked: counter(
+                r,
+                "etcd_debugging_lease_revoked_total",
+                "The total number of revoked leases.",
+            ),
             lease_ttl_s: histogram(
                 r,
                 "etcd_debugging_lease_ttl_total",
@@ -105,19 +129,31 @@ impl StateMetrics {
                 "The number of reads of the stored records in progress: ranges, digests, replays, snapshots.",
             ),
             keys: gauge(r, "etcd_debugging_mvcc_keys_total", "Total number of keys."),
-            revision: gauge(r, "etcd_debugging_mvcc_current_revision", "The current revision of store."),
+            revision: gauge(
+                r,
+                "etcd_debugging_mvcc_current_revision",
+                "The current revision of store.",
+            ),
             compact_revision: gauge(
                 r,
                 "etcd_debugging_mvcc_compact_revision",
                 "The revision of the last compaction in store.",
             ),
-            size: gauge(r, "etcd_mvcc_db_total_size_in_bytes", "Total size of the stored records in bytes."),
+            size: gauge(
+                r,
+                "etcd_mvcc_db_total_size_in_bytes",
+                "Total size of the stored records in bytes.",
+            ),
             size_in_use: gauge(
                 r,
                 "etcd_mvcc_db_total_size_in_use_in_bytes",
                 "Total size of the stored records logically in use in bytes.",
             ),
-            auth_revision: gauge(r, "etcd_debugging_auth_revision", "The current revision of auth store."),
+            auth_revision: gauge(
+                r,
+                "etcd_debugging_auth_revision",
+                "The current revision of auth store.",
+            ),
         }
     }
 
@@ -139,7 +175,13 @@ impl StateMetrics {
 
     /// Adds the counts of a batch.
     pub fn add(&self, counts: &Counts) {
-        let Counts { puts, put_bytes, deletes, ranges, txns } = *counts;
+        let Counts {
+            puts,
+            put_bytes,
+            deletes,
+            ranges,
+            txns,
+        } = *counts;
         let add = |counter: &IntCounter, by: u64| {
             if by > 0 {
                 counter.inc_by(by);
@@ -150,7 +192,8 @@ impl StateMetrics {
         add(&self.ranges, ranges);
         add(&self.txns, txns);
         if put_bytes > 0 {
-            self.put_bytes.add(i64::try_from(put_bytes).unwrap_or(i64::MAX));
+            self.put_bytes
+                .add(i64::try_from(put_bytes).unwrap_or(i64::MAX));
         }
     }
 }

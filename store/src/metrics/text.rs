@@ -11,7 +11,9 @@ pub(super) fn encode(families: &[MetricFamily]) -> String {
             MetricType::COUNTER => Kind::Counter,
             MetricType::GAUGE => Kind::Gauge,
             MetricType::HISTOGRAM => Kind::Histogram,
-            MetricType::SUMMARY | MetricType::UNTYPED => unreachable!("{}: summaries are not used", family.name()),
+            MetricType::SUMMARY | MetricType::UNTYPED => {
+                unreachable!("{}: summaries are not used", family.name())
+            }
         };
         page.family_of_kind(family.name(), kind, family.help());
         for metric in family.get_metric() {
@@ -22,15 +24,28 @@ pub(super) fn encode(families: &[MetricFamily]) -> String {
 }
 
 fn add(page: &mut Page, kind: Kind, metric: &Metric) {
-    let labels = Vec::from_iter(metric.get_label().iter().map(|label| (label.name(), label.value())));
+    let labels = Vec::from_iter(
+        metric
+            .get_label()
+            .iter()
+            .map(|label| (label.name(), label.value())),
+    );
     match kind {
         Kind::Counter => page.add(&labels, metric.get_counter().get_value()),
         Kind::Gauge => page.add(&labels, metric.get_gauge().get_value()),
         Kind::Histogram => {
             let histogram = metric.get_histogram();
-            let finite = histogram.get_bucket().iter().filter(|bucket| bucket.upper_bound().is_finite());
+            let finite = histogram
+                .get_bucket()
+                .iter()
+                .filter(|bucket| bucket.upper_bound().is_finite());
             let buckets = finite.map(|bucket| (bucket.upper_bound(), bucket.cumulative_count()));
-            page.add_histogram(&labels, buckets, histogram.get_sample_sum(), histogram.get_sample_count());
+            page.add_histogram(
+                &labels,
+                buckets,
+                histogram.get_sample_sum(),
+                histogram.get_sample_count(),
+            );
         }
     }
 }
@@ -44,7 +59,9 @@ mod tests {
 
     #[test]
     fn a_family_has_a_header_and_a_line_for_each_sample() {
-        let histogram = Histogram::with_opts(HistogramOpts::new("h", "Of\ntwo.").buckets(vec![0.5, 1e6])).unwrap();
+        let histogram =
+            Histogram::with_opts(HistogramOpts::new("h", "Of\ntwo.").buckets(vec![0.5, 1e6]))
+                .unwrap();
         histogram.observe(0.25);
         histogram.observe(2e6);
         let gauges = IntGaugeVec::new(Opts::new("g", "One \"g\"."), &["b", "a"]).unwrap();
@@ -61,6 +78,9 @@ h_count 2
 # TYPE g gauge
 g{a=\"x\",b=\"\\\"\\\\\\n\"} 3e+06
 ";
-        assert_eq!(encode(&[histogram.collect(), gauges.collect()].concat()), expected);
+        assert_eq!(
+            encode(&[histogram.collect(), gauges.collect()].concat()),
+            expected
+        );
     }
 }

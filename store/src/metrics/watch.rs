@@ -34,14 +34,35 @@ pub enum Carries {
 impl WatchMetrics {
     pub(super) fn new(r: &Registry) -> Self {
         // Always zero: watchers fetch events only when they can send them, so none are pending.
-        gauge(r, "etcd_debugging_mvcc_pending_events_total", "Total number of pending events to be sent.");
+        gauge(
+            r,
+            "etcd_debugging_mvcc_pending_events_total",
+            "Total number of pending events to be sent.",
+        );
         let seconds = |name: &str, help: &str| {
-            histogram(r, &format!("etcd_debugging_server_watch_send_loop_{name}_seconds"), help, doubling(0.001, 14))
+            histogram(
+                r,
+                &format!("etcd_debugging_server_watch_send_loop_{name}_seconds"),
+                help,
+                doubling(0.001, 14),
+            )
         };
         Self {
-            events_sent: counter(r, "etcd_debugging_mvcc_events_total", "Total number of events sent by this member."),
-            watchers: gauge(r, "etcd_debugging_mvcc_watcher_total", "Total number of watchers."),
-            streams: gauge(r, "etcd_debugging_mvcc_watch_stream_total", "Total number of watch streams."),
+            events_sent: counter(
+                r,
+                "etcd_debugging_mvcc_events_total",
+                "Total number of events sent by this member.",
+            ),
+            watchers: gauge(
+                r,
+                "etcd_debugging_mvcc_watcher_total",
+                "Total number of watchers.",
+            ),
+            streams: gauge(
+                r,
+                "etcd_debugging_mvcc_watch_stream_total",
+                "Total number of watch streams.",
+            ),
             slow_watchers: gauge(
                 r,
                 "etcd_debugging_mvcc_slow_watcher_total",
@@ -51,12 +72,18 @@ impl WatchMetrics {
                 "watch_stream_duration",
                 "The duration of sending a response with all its events, from reading them to passing them to the connection.",
             ),
-            response_per_event_s: seconds("watch_stream_duration_per_event", "The same, for each of the events."),
+            response_per_event_s: seconds(
+                "watch_stream_duration_per_event",
+                "The same, for each of the events.",
+            ),
             reply_s: seconds(
                 "control_stream_duration",
                 "The duration of sending the answer to a create or cancel request.",
             ),
-            progress_s: seconds("progress_duration", "The duration of one round of progress notifications."),
+            progress_s: seconds(
+                "progress_duration",
+                "The duration of one round of progress notifications.",
+            ),
         }
     }
 
@@ -69,18 +96,31 @@ impl WatchMetrics {
                 Carries::Reply => None,
             })
         };
-        let replies = responses.iter().filter(|carries| **carries == Carries::Reply);
+        let replies = responses
+            .iter()
+            .filter(|carries| **carries == Carries::Reply);
         observe_all(&self.reply_s, replies.map(|_| each));
         observe_all(&self.response_s, events().map(|_| each));
-        observe_all(&self.response_per_event_s, events().filter(|count| *count > 0).map(|count| each / count as f64));
+        observe_all(
+            &self.response_per_event_s,
+            events()
+                .filter(|count| *count > 0)
+                .map(|count| each / count as f64),
+        );
         self.events_sent.inc_by(events().sum());
     }
 }
 
-/// One change can notify thousands of watchers, so several values are collected locally and flushed once.
+/// One change can notify thousands of watchers, so several values are collected locally and flushed
+/// once.
 fn observe_all(histogram: &Histogram, mut values: impl Iterator<Item = f64>) {
     let Some(first) = values.next() else { return };
-    let Some(second) = values.next() else { return histogram.observe(first) };
+    let Some(second) = values.next() else {
+        return histogram.observe(first);
+    };
     let aside = histogram.local();
-    [first, second].into_iter().chain(values).for_each(|value| aside.observe(value));
+    [first, second]
+        .into_iter()
+        .chain(values)
+        .for_each(|value| aside.observe(value));
 }

@@ -11,7 +11,8 @@ use super::index::At;
 use super::interval::Interval;
 use super::range::{self, Gone, View};
 
-/// The branch that a transaction takes, and those of the nested transactions in that branch, in order.
+/// The branch that a transaction takes, and those of the nested transactions in that branch, in
+/// order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Path {
     pub succeeded: bool,
@@ -40,11 +41,15 @@ pub fn path(view: View, at: At, txn: &pb::TxnRequest) -> Result<Path, Gone> {
 /// The operations of the branch taken.
 #[must_use]
 pub fn branch(txn: &pb::TxnRequest, succeeded: bool) -> &[pb::RequestOp] {
-    if succeeded { &txn.success } else { &txn.failure }
+    if succeeded {
+        &txn.success
+    } else {
+        &txn.failure
+    }
 }
 
-/// Whether a compare holds for every key in its range. If there are none, all fields compare as zero, and a compare of
-/// values never holds.
+/// Whether a compare holds for every key in its range. If there are none, all fields compare as
+/// zero, and a compare of values never holds.
 fn holds(view: View, at: At, compare: &pb::Compare) -> Result<bool, Gone> {
     let interval = Interval::of(&compare.key, &compare.range_end);
     let of_value = compare.target() == CompareTarget::Value;

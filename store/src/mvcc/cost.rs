@@ -1,7 +1,7 @@
 //! Decides whether a request is light enough for the store's thread, before it runs.
 //!
-//! The size of a request says little about its work: one range can cover every key. So the estimate walks the index as
-//! the request would, but stops as soon as its [`Budget`] is spent.
+//! The size of a request says little about its work: one range can cover every key. So the estimate
+//! walks the index as the request would, but stops as soon as its [`Budget`] is spent.
 
 use bytes::Bytes;
 use kontiki_api::etcdserverpb as pb;
@@ -27,9 +27,15 @@ pub struct Heavy;
 
 impl Budget {
     /// For one read. Many of them can queue ahead of a heartbeat.
-    pub const READ: Self = Self { keys: limits::INLINE_READ_KEYS, bytes: limits::INLINE_READ_BYTES };
+    pub const READ: Self = Self {
+        keys: limits::INLINE_READ_KEYS,
+        bytes: limits::INLINE_READ_BYTES,
+    };
     /// For one batch of log entries, or one watch response.
-    pub const BATCH: Self = Self { keys: limits::INLINE_BATCH_KEYS, bytes: limits::INLINE_BATCH_BYTES };
+    pub const BATCH: Self = Self {
+        keys: limits::INLINE_BATCH_KEYS,
+        bytes: limits::INLINE_BATCH_BYTES,
+    };
 
     /// # Errors
     /// When less is left.
@@ -54,15 +60,25 @@ pub(crate) struct Estimate<'a> {
 
 impl Estimate<'_> {
     pub(crate) fn range(&mut self, request: &pb::RangeRequest) -> Result<(), Heavy> {
-        let at = if request.revision > 0 { At::Revision(request.revision) } else { self.current };
+        let at = if request.revision > 0 {
+            At::Revision(request.revision)
+        } else {
+            self.current
+        };
         // Unless the index knows the count, all keys are visited whatever the limit.
         let keys_max = match self.index.knows_count(at) {
             true if request.count_only => return self.budget.spend(1, 0),
             true => range::fetched_max(request),
             false => usize::MAX,
         };
-        let bare = request.count_only || (request.keys_only && request.sort_target() != SortTarget::Value);
-        self.index.charge(&Interval::of(&request.key, &request.range_end), at, (keys_max, bare), self.budget)
+        let bare =
+            request.count_only || (request.keys_only && request.sort_target() != SortTarget::Value);
+        self.index.charge(
+            &Interval::of(&request.key, &request.range_end),
+            at,
+            (keys_max, bare),
+            self.budget,
+        )
     }
 
     pub(crate) fn put(&mut self, request: &pb::PutRequest) -> Result<(), Heavy> {
@@ -72,15 +88,27 @@ impl Estimate<'_> {
     }
 
     pub(crate) fn delete_range(&mut self, request: &pb::DeleteRangeRequest) -> Result<(), Heavy> {
-        self.visit(&request.key, &request.range_end, request.prev_kv || self.previous_wanted)
+        self.visit(
+            &request.key,
+            &request.range_end,
+            request.prev_kv || self.previous_wanted,
+        )
     }
 
     /// Charges both branches, because choosing one is part of the work.
     pub(crate) fn txn(&mut self, request: &pb::TxnRequest) -> Result<(), Heavy> {
         for compare in &request.compare {
-            self.visit(&compare.key, &compare.range_end, compare.target() == CompareTarget::Value)?;
+            self.visit(
+                &compare.key,
+                &compare.range_end,
+                compare.target() == CompareTarget::Value,
+            )?;
         }
-        let mut operations = request.success.iter().chain(&request.failure).filter_map(|op| op.request.as_ref());
+        let mut operations = request
+            .success
+            .iter()
+            .chain(&request.failure)
+            .filter_map(|op| op.request.as_ref());
         operations.try_for_each(|operation| match operation {
             Request::RequestRange(body) => self.range(body),
             Request::RequestPut(body) => self.put(body),
@@ -89,11 +117,21 @@ impl Estimate<'_> {
         })
     }
 
-    pub(crate) fn visit(&mut self, key: &Bytes, range_end: &Bytes, with_values: bool) -> Result<(), Heavy> {
+    pub(crate) fn visit(
+        &mut self,
+        key: &Bytes,
+        range_end: &Bytes,
+        with_values: bool,
+    ) -> Result<(), Heavy> {
         if range_end.is_empty() && !with_values {
             // Most writes, which need no lookup.
             return self.budget.spend(1, 0);
         }
-        self.index.charge(&Interval::of(key, range_end), self.current, (usize::MAX, !with_values), self.budget)
+        self.index.charge(
+            &Interval::of(key, range_end),
+            self.current,
+            (usize::MAX, !with_values),
+            self.budget,
+        )
     }
 }

@@ -28,7 +28,10 @@ pub struct Past {
 }
 
 fn pack(version: &Version) -> u32 {
-    assert!(version.size < u32::MAX / 2, "a record is smaller than 2 GiB");
+    assert!(
+        version.size < u32::MAX / 2,
+        "a record is smaller than 2 GiB"
+    );
     version.size << 1 | u32::from(version.live)
 }
 
@@ -44,7 +47,8 @@ impl Past {
     }
 }
 
-/// Older versions, oldest first. Boxed as a whole, so that an entry without any spends only one word on it.
+/// Older versions, oldest first. Boxed as a whole, so that an entry without any spends only one
+/// word on it.
 #[derive(Debug, Default)]
 struct History(Vec<Past>);
 
@@ -66,17 +70,45 @@ pub struct Entry {
 impl Entry {
     #[must_use]
     pub fn new(key: &[u8], newest: Version, cached: Option<Bytes>) -> Self {
-        let Version { stamp: Stamp { main, sub }, create_revision, version, lease, .. } = newest;
+        let Version {
+            stamp: Stamp { main, sub },
+            create_revision,
+            version,
+            lease,
+            ..
+        } = newest;
         let (packed, cached) = (pack(&newest), cached.map(Box::new));
-        Self { key: key.into(), main, create_revision, version, lease, sub, packed, older: None, cached }
+        Self {
+            key: key.into(),
+            main,
+            create_revision,
+            version,
+            lease,
+            sub,
+            packed,
+            older: None,
+            cached,
+        }
     }
 
     #[must_use]
     pub fn newest(&self) -> Version {
         let Past { stamp, packed } = self.newest_past();
         let (live, size) = (packed & 1 == 1, packed >> 1);
-        let Self { create_revision, version, lease, .. } = *self;
-        Version { stamp, size, live, create_revision, version, lease }
+        let Self {
+            create_revision,
+            version,
+            lease,
+            ..
+        } = *self;
+        Version {
+            stamp,
+            size,
+            live,
+            create_revision,
+            version,
+            lease,
+        }
     }
 
     /// Whether the newest version is not a tombstone.
@@ -95,15 +127,30 @@ impl Entry {
     }
 
     fn newest_past(&self) -> Past {
-        Past { stamp: Stamp { main: self.main, sub: self.sub }, packed: self.packed }
+        Past {
+            stamp: Stamp {
+                main: self.main,
+                sub: self.sub,
+            },
+            packed: self.packed,
+        }
     }
 
     /// Adds a newer version; returns the cached record of the previous one.
     pub fn push(&mut self, newest: Version, cached: Option<Bytes>) -> Option<Bytes> {
         let past = self.newest_past();
-        assert!(newest.stamp > past.stamp, "versions of a key are recorded in order");
+        assert!(
+            newest.stamp > past.stamp,
+            "versions of a key are recorded in order"
+        );
         self.older.get_or_insert_default().0.push(past);
-        let Version { stamp: Stamp { main, sub }, create_revision, version, lease, .. } = newest;
+        let Version {
+            stamp: Stamp { main, sub },
+            create_revision,
+            version,
+            lease,
+            ..
+        } = newest;
         (self.main, self.sub, self.packed) = (main, sub, pack(&newest));
         (self.create_revision, self.version, self.lease) = (create_revision, version, lease);
         mem::replace(&mut self.cached, cached.map(Box::new)).map(|cached| *cached)
@@ -133,15 +180,16 @@ impl Entry {
         self.at(revision).is_some_and(|past| past.live())
     }
 
-    /// Moves versions that no read at `floor` or later can see into `removed`; returns false if the key can be dropped.
-    /// A tombstone at exactly `floor` is kept for watches that start there.
+    /// Moves versions that no read at `floor` or later can see into `removed`; returns false if the
+    /// key can be dropped. A tombstone at exactly `floor` is kept for watches that start there.
     pub fn prune(&mut self, floor: i64, removed: &mut Vec<Past>) -> bool {
         if let Some(older) = &mut self.older {
             let history = &mut older.0;
             let visible = history.partition_point(|past| past.stamp.main <= floor);
             let newest_visible = self.main <= floor;
-            // The newest version at or below the floor stays visible if it is live. It is the last one counted here,
-            // unless the key's newest version is at or below the floor as well and supersedes it.
+            // The newest version at or below the floor stays visible if it is live. It is the last
+            // one counted here, unless the key's newest version is at or below the floor as well
+            // and supersedes it.
             let keep_last = !newest_visible
                 && visible > 0
                 && (history[visible - 1].live() || history[visible - 1].stamp.main == floor);
@@ -154,7 +202,10 @@ impl Entry {
         }
         let dead = !self.is_live() && self.main < floor;
         if dead {
-            assert!(self.older.is_none(), "a key whose newest version is below the floor has no older ones left");
+            assert!(
+                self.older.is_none(),
+                "a key whose newest version is below the floor has no older ones left"
+            );
             removed.push(self.newest_past());
         }
         !dead
@@ -166,7 +217,14 @@ mod tests {
     use super::*;
 
     fn version(main: i64, live: bool) -> Version {
-        Version { stamp: Stamp::first(main), size: 10, live, create_revision: 1, version: 1, lease: 0 }
+        Version {
+            stamp: Stamp::first(main),
+            size: 10,
+            live,
+            create_revision: 1,
+            version: 1,
+            lease: 0,
+        }
     }
 
     fn entry(versions: &[(i64, bool)]) -> Entry {
@@ -195,20 +253,35 @@ mod tests {
 
     #[test]
     fn pruning_keeps_the_version_visible_at_the_floor() {
-        assert_eq!(pruned(&[(2, true), (5, true), (9, true)], 6), (vec![2], true));
-        assert_eq!(pruned(&[(2, true), (5, true), (9, true)], 9), (vec![2, 5], true));
-        assert_eq!(pruned(&[(2, true), (5, true), (9, true)], 1), (vec![], true));
+        assert_eq!(
+            pruned(&[(2, true), (5, true), (9, true)], 6),
+            (vec![2], true)
+        );
+        assert_eq!(
+            pruned(&[(2, true), (5, true), (9, true)], 9),
+            (vec![2, 5], true)
+        );
+        assert_eq!(
+            pruned(&[(2, true), (5, true), (9, true)], 1),
+            (vec![], true)
+        );
     }
 
     #[test]
     fn pruning_removes_a_key_that_was_deleted_before_the_floor() {
         assert_eq!(pruned(&[(2, true), (5, false)], 6), (vec![2, 5], false));
-        assert_eq!(pruned(&[(2, true), (5, false), (9, true)], 6), (vec![2, 5], true));
+        assert_eq!(
+            pruned(&[(2, true), (5, false), (9, true)], 6),
+            (vec![2, 5], true)
+        );
     }
 
     #[test]
     fn a_tombstone_at_the_floor_is_kept() {
         assert_eq!(pruned(&[(2, true), (5, false)], 5), (vec![2], true));
-        assert_eq!(pruned(&[(2, true), (5, false), (9, true)], 5), (vec![2], true));
+        assert_eq!(
+            pruned(&[(2, true), (5, false), (9, true)], 5),
+            (vec![2], true)
+        );
     }
 }

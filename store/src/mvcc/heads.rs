@@ -1,8 +1,9 @@
 //! Speeds up binary search within a tree node.
 //!
-//! Keys are heap-allocated, so a binary search over them incurs a cache miss at nearly every step. The keys of a node
-//! share a prefix; the eight bytes after it (the head), stored contiguously as integers, decide most searches within a
-//! few cache lines. Only keys with equal heads are compared in full.
+//! Keys are heap-allocated, so a binary search over them incurs a cache miss at nearly every step.
+//! The keys of a node share a prefix; the eight bytes after it (the head), stored contiguously as
+//! integers, decide most searches within a few cache lines. Only keys with equal heads are compared
+//! in full.
 
 use std::ops::Range;
 
@@ -19,16 +20,25 @@ pub(super) struct Heads {
 impl Heads {
     /// Builds the heads of `count` sorted keys.
     pub(super) fn of<'k>(count: usize, key: impl Fn(usize) -> &'k [u8]) -> Self {
-        let Some(last) = count.checked_sub(1) else { return Self::default() };
+        let Some(last) = count.checked_sub(1) else {
+            return Self::default();
+        };
         // The keys are sorted, so the prefix of the first and last is common to all.
         let prefix = &key(0)[..shared(key(0), key(last))];
         let mut heads = Vec::with_capacity(count);
         heads.extend((0..count).map(|index| head(&key(index)[prefix.len()..])));
-        Self { prefix: prefix.into(), heads }
+        Self {
+            prefix: prefix.into(),
+            heads,
+        }
     }
 
     /// The position of `key`, or the one at which to insert it.
-    pub(super) fn search<'k>(&self, key: &[u8], at: impl Fn(usize) -> &'k [u8]) -> Result<usize, usize> {
+    pub(super) fn search<'k>(
+        &self,
+        key: &[u8],
+        at: impl Fn(usize) -> &'k [u8],
+    ) -> Result<usize, usize> {
         let known = self.candidates(key);
         let (mut low, mut high) = (known.start, known.end);
         while low < high {
@@ -42,7 +52,8 @@ impl Heads {
         Err(low)
     }
 
-    /// The positions that need a full comparison: all keys before them are less than `key`, all after them greater.
+    /// The positions that need a full comparison: all keys before them are less than `key`, all
+    /// after them greater.
     fn candidates(&self, key: &[u8]) -> Range<usize> {
         let common = key.len().min(self.prefix.len());
         match key[..common].cmp(&self.prefix) {
@@ -51,14 +62,23 @@ impl Heads {
             std::cmp::Ordering::Equal => {
                 let head = head(&key[common..]);
                 let first = self.heads.partition_point(|other| *other < head);
-                let same = self.heads[first..].iter().take_while(|other| **other == head).count();
+                let same = self.heads[first..]
+                    .iter()
+                    .take_while(|other| **other == head)
+                    .count();
                 first..first + same
             }
         }
     }
 
     /// Adds the key that was inserted at `index`; `at` and `count` already include it.
-    pub(super) fn insert<'k>(&mut self, index: usize, count: usize, growth: usize, at: impl Fn(usize) -> &'k [u8]) {
+    pub(super) fn insert<'k>(
+        &mut self,
+        index: usize,
+        count: usize,
+        growth: usize,
+        at: impl Fn(usize) -> &'k [u8],
+    ) {
         let key = at(index);
         if self.heads.is_empty() || !key.starts_with(&self.prefix) {
             *self = Self::of(count, at);
@@ -86,7 +106,10 @@ fn head(rest: &[u8]) -> u64 {
 
 /// The length of the common prefix.
 fn shared(one: &[u8], other: &[u8]) -> usize {
-    one.iter().zip(other).take_while(|(one, other)| one == other).count()
+    one.iter()
+        .zip(other)
+        .take_while(|(one, other)| one == other)
+        .count()
 }
 
 #[cfg(test)]
@@ -95,8 +118,8 @@ mod tests {
 
     use super::*;
 
-    /// A small alphabet, so that prefixes, heads and whole keys often coincide. It includes zero, with which heads are
-    /// padded.
+    /// A small alphabet, so that prefixes, heads and whole keys often coincide. It includes zero,
+    /// with which heads are padded.
     fn key() -> impl Strategy<Value = Vec<u8>> {
         prop::collection::vec(prop::sample::select(vec![0_u8, 1, b'a', 255]), 0..14)
     }

@@ -1,8 +1,8 @@
 //! The in-memory index of all keys and their versions.
 //!
-//! The writer records changes while applying them and publishes them on commit. Readers look at a published revision,
-//! so until then they see the previous versions. Values are not stored here, except for a bounded cache of small recent
-//! ones.
+//! The writer records changes while applying them and publishes them on commit. Readers look at a
+//! published revision, so until then they see the previous versions. Values are not stored here,
+//! except for a bounded cache of small recent ones.
 
 use std::collections::BTreeSet;
 use std::ops::{Bound, ControlFlow};
@@ -110,8 +110,9 @@ impl Index {
     /// Records a change; `record` is the encoded form of `kv`.
     pub fn record(&mut self, stamp: Stamp, kind: Kind, kv: &KeyValue, record: Bytes) -> Previous {
         self.staged.push(kv.key.clone());
-        let cacheable =
-            kind == Kind::Put && record.len() <= limits::CACHED_RECORD_BYTES_MAX && self.cache_bytes_max > 0;
+        let cacheable = kind == Kind::Put
+            && record.len() <= limits::CACHED_RECORD_BYTES_MAX
+            && self.cache_bytes_max > 0;
         let version = version(stamp, kind, kv, record.len());
         let cached = cacheable.then_some(record);
         self.cached_bytes += cached.as_ref().map_or(0, Bytes::len);
@@ -125,35 +126,52 @@ impl Index {
     }
 
     /// Adds a record read from disk while the state is loaded.
-    pub fn restore(&mut self, stamp: Stamp, kind: Kind, kv: &KeyValue, record_bytes: usize) -> Previous {
+    pub fn restore(
+        &mut self,
+        stamp: Stamp,
+        kind: Kind,
+        kv: &KeyValue,
+        record_bytes: usize,
+    ) -> Previous {
         let version = version(stamp, kind, kv, record_bytes);
         self.record_bytes += u64::from(version.size);
         self.tree.record(&kv.key, version, None)
     }
 
-    /// Makes all recorded changes visible to readers. Returns their keys, to be freed once the lock is released.
+    /// Makes all recorded changes visible to readers. Returns their keys, to be freed once the lock
+    /// is released.
     pub fn publish(&mut self, revision: i64, floor: i64) -> Vec<Bytes> {
-        assert!(revision >= self.revision && floor >= self.floor, "revision and floor never decrease");
+        assert!(
+            revision >= self.revision && floor >= self.floor,
+            "revision and floor never decrease"
+        );
         self.revision = revision;
         self.floor = floor;
         std::mem::take(&mut self.staged)
     }
 
-    /// Whether [`Index::count`] has an answer: at the newest revision, and at the published one unless very many
-    /// changes are unpublished.
+    /// Whether [`Index::count`] has an answer: at the newest revision, and at the published one
+    /// unless very many changes are unpublished.
     #[must_use]
     pub fn knows_count(&self, at: At) -> bool {
-        at == At::Newest || (at == At::Revision(self.revision) && self.staged.len() <= limits::INDEX_SLICE_KEYS)
+        at == At::Newest
+            || (at == At::Revision(self.revision) && self.staged.len() <= limits::INDEX_SLICE_KEYS)
     }
 
     /// The number of live keys in a range, if it can be determined without a walk.
     #[must_use]
     pub fn count(&self, interval: &Interval, at: At) -> Option<usize> {
-        let Some((start, end)) = interval.bounds() else { return Some(0) };
+        let Some((start, end)) = interval.bounds() else {
+            return Some(0);
+        };
         match at {
             At::Newest => Some(self.tree.count(start, end)),
             At::Revision(revision) if self.knows_count(at) => {
-                let staged: BTreeSet<&Bytes> = self.staged.iter().filter(|key| interval.contains(key)).collect();
+                let staged: BTreeSet<&Bytes> = self
+                    .staged
+                    .iter()
+                    .filter(|key| interval.contains(key))
+                    .collect();
                 let entries = staged.into_iter().filter_map(|key| self.tree.get(key));
                 let (mut now, mut then) = (0, 0);
                 for entry in entries {
@@ -191,7 +209,8 @@ impl Index {
         next
     }
 
-    /// Charges a walk that ends after `keys_max` live keys, and reads no values if `bare`. Tombstones count as keys.
+    /// Charges a walk that ends after `keys_max` live keys, and reads no values if `bare`.
+    /// Tombstones count as keys.
     ///
     /// # Errors
     /// As soon as `budget` is spent.
@@ -203,23 +222,37 @@ impl Index {
         budget: &mut Budget,
     ) -> Result<(), Heavy> {
         let mut charged = budget.spend(1, 0);
-        let Some((start, end)) = interval.bounds().filter(|_| charged.is_ok()) else { return charged };
-        let revision = if let At::Revision(revision) = at { revision } else { i64::MAX };
+        let Some((start, end)) = interval.bounds().filter(|_| charged.is_ok()) else {
+            return charged;
+        };
+        let revision = if let At::Revision(revision) = at {
+            revision
+        } else {
+            i64::MAX
+        };
         let mut live = 0;
         let _ = self.tree.scan(start, end, &mut |entry| {
             let version = entry.at(revision).filter(Past::live);
-            // The index describes only the newest version; of others, even a bare read loads the record.
+            // The index describes only the newest version; of others, even a bare read loads the
+            // record.
             let loaded = version.filter(|version| !bare || version.stamp != entry.newest().stamp);
-            charged = budget.spend(1, loaded.map_or(entry.key.len(), |version| version.size() as usize));
+            charged = budget.spend(
+                1,
+                loaded.map_or(entry.key.len(), |version| version.size() as usize),
+            );
             live += usize::from(version.is_some());
-            if charged.is_err() || live >= keys_max { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+            if charged.is_err() || live >= keys_max {
+                ControlFlow::Break(())
+            } else {
+                ControlFlow::Continue(())
+            }
         });
         charged
     }
 
-    /// The changes of a range's keys at the revisions `from` to `newest`, in order; `None` if the range holds more than
-    /// `keys_max` keys. The result is complete up to the revision of the `count`-th change; later changes may be
-    /// missing.
+    /// The changes of a range's keys at the revisions `from` to `newest`, in order; `None` if the
+    /// range holds more than `keys_max` keys. The result is complete up to the revision of the
+    /// `count`-th change; later changes may be missing.
     #[must_use]
     pub fn changes(
         &self,
@@ -236,9 +269,14 @@ impl Index {
                 return ControlFlow::Break(());
             }
             let mut last = None;
-            for (taken, past) in entry.since(from).take_while(|past| past.stamp.main <= newest).enumerate() {
+            for (taken, past) in entry
+                .since(from)
+                .take_while(|past| past.stamp.main <= newest)
+                .enumerate()
+            {
                 changes.push(past);
-                // Include one more revision than needed, so that the caller knows where to continue.
+                // Include one more revision than needed, so that the caller knows where to
+                // continue.
                 if taken > count && last != Some(past.stamp.main) {
                     break;
                 }
@@ -253,13 +291,26 @@ impl Index {
         Some(changes)
     }
 
-    /// Prunes a slice of keys; returns the start of the next one. The caller deletes the records in `removed` from
-    /// disk.
-    pub fn prune_slice(&mut self, from: &[u8], floor: i64, removed: &mut Vec<Past>) -> Option<Box<[u8]>> {
-        assert!(floor <= self.floor, "only versions below the published floor are pruned");
+    /// Prunes a slice of keys; returns the start of the next one. The caller deletes the records in
+    /// `removed` from disk.
+    pub fn prune_slice(
+        &mut self,
+        from: &[u8],
+        floor: i64,
+        removed: &mut Vec<Past>,
+    ) -> Option<Box<[u8]>> {
+        assert!(
+            floor <= self.floor,
+            "only versions below the published floor are pruned"
+        );
         let first = removed.len();
-        let next = self.tree.retain_leaf(from, &mut |entry| entry.prune(floor, removed));
-        self.record_bytes -= removed[first..].iter().map(|past| u64::from(past.size())).sum::<u64>();
+        let next = self
+            .tree
+            .retain_leaf(from, &mut |entry| entry.prune(floor, removed));
+        self.record_bytes -= removed[first..]
+            .iter()
+            .map(|past| u64::from(past.size()))
+            .sum::<u64>();
         next
     }
 
@@ -286,8 +337,13 @@ fn locate(entry: &Entry, at: At, bare: bool) -> Option<Located> {
             (None, false) => Located::Stored(newest.stamp),
         });
     }
-    let At::Revision(revision) = at else { unreachable!("the newest version is handled above") };
-    entry.at(revision).filter(Past::live).map(|past| Located::Stored(past.stamp))
+    let At::Revision(revision) = at else {
+        unreachable!("the newest version is handled above")
+    };
+    entry
+        .at(revision)
+        .filter(Past::live)
+        .map(|past| Located::Stored(past.stamp))
 }
 
 /// A version as a `KeyValue` without its value.
@@ -322,7 +378,10 @@ mod tests {
     fn index(keys: &[&'static str]) -> Index {
         let mut index = Index::new(1, -1, 0);
         for (key, main) in keys.iter().zip(2..) {
-            let kv = KeyValue { key: Bytes::from_static(key.as_bytes()), ..KeyValue::default() };
+            let kv = KeyValue {
+                key: Bytes::from_static(key.as_bytes()),
+                ..KeyValue::default()
+            };
             index.record(Stamp::first(main), Kind::Put, &kv, Bytes::new());
         }
         index
@@ -332,16 +391,28 @@ mod tests {
     fn changes_of_several_keys_are_merged_in_revision_order() {
         let index = index(&["a", "b", "a", "c", "a", "b", "a", "a"]);
         let changes = |end: &'static str, revisions, keys_max, count| {
-            let interval = Interval::of(&Bytes::from_static(b"a"), &Bytes::from_static(end.as_bytes()));
+            let interval = Interval::of(
+                &Bytes::from_static(b"a"),
+                &Bytes::from_static(end.as_bytes()),
+            );
             let changes = index.changes(&interval, revisions, keys_max, count)?;
-            Some(changes.iter().map(|past| past.stamp.main).collect::<Vec<_>>())
+            Some(
+                changes
+                    .iter()
+                    .map(|past| past.stamp.main)
+                    .collect::<Vec<_>>(),
+            )
         };
         assert_eq!(changes("d", (2, 9), 3, 100), Some((2..=9).collect()));
         assert_eq!(changes("d", (2, 9), 2, 100), None);
         assert_eq!(changes("c", (4, 8), 2, 100), Some(vec![4, 6, 7, 8]));
         assert_eq!(changes("", (10, 12), 1, 100), Some(vec![]));
-        // The first change beyond the limit is included, so that the caller knows where to continue.
+        // The first change beyond the limit is included, so that the caller knows where to
+        // continue.
         assert_eq!(changes("", (2, 9), 1, 2), Some(vec![2, 4, 6, 8]));
-        assert_eq!(changes("d", (2, 9), 3, 1).map(|mut some| some.drain(..3).collect()), Some(vec![2, 3, 4]));
+        assert_eq!(
+            changes("d", (2, 9), 3, 1).map(|mut some| some.drain(..3).collect()),
+            Some(vec![2, 3, 4])
+        );
     }
 }

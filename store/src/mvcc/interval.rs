@@ -4,8 +4,9 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 
-/// The keys selected by `key` and `range_end`, by etcd's rules: without an end it is a single key, an end of one zero
-/// byte is unbounded, and an end that is not above the key makes an empty range, which is not an error.
+/// The keys selected by `key` and `range_end`, by etcd's rules: without an end it is a single key,
+/// an end of one zero byte is unbounded, and an end that is not above the key makes an empty range,
+/// which is not an error.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Interval {
     start: Bytes,
@@ -28,14 +29,20 @@ impl Interval {
             [0] => End::Unbounded,
             _ => End::Before(range_end.clone()),
         };
-        // A key of one zero byte with an unbounded end selects all keys, since only the empty key sorts below it, and
-        // that is invalid.
-        Self { start: key.clone(), end }
+        // A key of one zero byte with an unbounded end selects all keys, since only the empty key
+        // sorts below it, and that is invalid.
+        Self {
+            start: key.clone(),
+            end,
+        }
     }
 
     #[must_use]
     pub fn single(key: Bytes) -> Self {
-        Self { start: key, end: End::Single }
+        Self {
+            start: key,
+            end: End::Single,
+        }
     }
 
     /// The key, if this is a single one.

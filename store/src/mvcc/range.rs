@@ -1,8 +1,9 @@
 //! Range reads with all of etcd's options, over the index and the stored records.
 //!
-//! A range reads the state at a single revision. Versions at or below it never change, so the index is walked in short
-//! slices between which the writer can proceed. If compaction removes a version meanwhile, the read fails with
-//! [`Gone`], and the caller decides whether to retry at a newer revision.
+//! A range reads the state at a single revision. Versions at or below it never change, so the index
+//! is walked in short slices between which the writer can proceed. If compaction removes a version
+//! meanwhile, the read fails with [`Gone`], and the caller decides whether to retry at a newer
+//! revision.
 
 use std::cmp::Ordering;
 
@@ -45,20 +46,29 @@ pub struct Ranged {
 /// [`Gone`] when compaction has overtaken `at`.
 pub fn range(view: View, at: At, request: &RangeRequest) -> Result<Ranged, Gone> {
     let interval = Interval::of(&request.key, &request.range_end);
-    let Some((start, end)) = interval.bounds() else { return Ok(Ranged::default()) };
+    let Some((start, end)) = interval.bounds() else {
+        return Ok(Ranged::default());
+    };
     let limit = usize::try_from(request.limit).unwrap_or(0);
     let shape = Shape::of(request);
     let counted = view.index.read().count(&interval, at);
     if request.count_only
         && let Some(count) = counted
     {
-        return Ok(Ranged { count: as_i64(count), ..Ranged::default() });
+        return Ok(Ranged {
+            count: as_i64(count),
+            ..Ranged::default()
+        });
     }
     let walk = Walk {
         end,
         at,
         bare: request.keys_only && shape.target != SortTarget::Value,
-        limit: if request.count_only { 0 } else { fetched_max(request) },
+        limit: if request.count_only {
+            0
+        } else {
+            fetched_max(request)
+        },
         count_all: counted.is_none(),
     };
     let found = walk_all(view, start, walk);
@@ -77,10 +87,15 @@ pub fn range(view: View, at: At, request: &RangeRequest) -> Result<Ranged, Gone>
             kvs.iter_mut().for_each(|kv| kv.lease = 0);
         }
     }
-    Ok(Ranged { kvs, more: more && !(planted!(LastPageLost) && count == request.limit + 1), count })
+    Ok(Ranged {
+        kvs,
+        more: more && !(planted!(LastPageLost) && count == request.limit + 1),
+        count,
+    })
 }
 
-/// The keys that a range reads: one more than its limit, to determine `more`. Filters and sorting need all keys first.
+/// The keys that a range reads: one more than its limit, to determine `more`. Filters and sorting
+/// need all keys first.
 pub(super) fn fetched_max(request: &RangeRequest) -> usize {
     match usize::try_from(request.limit) {
         Ok(limit) if limit > 0 && !Shape::of(request).wants_all => limit + 1,
@@ -93,8 +108,24 @@ pub(super) fn fetched_max(request: &RangeRequest) -> usize {
 /// # Errors
 /// As [`range`].
 pub fn all(view: View, at: At, interval: &Interval, bare: bool) -> Result<Vec<KeyValue>, Gone> {
-    let Some((start, end)) = interval.bounds() else { return Ok(Vec::new()) };
-    load(view, walk_all(view, start, Walk { end, at, bare, limit: usize::MAX, count_all: false }).located)
+    let Some((start, end)) = interval.bounds() else {
+        return Ok(Vec::new());
+    };
+    load(
+        view,
+        walk_all(
+            view,
+            start,
+            Walk {
+                end,
+                at,
+                bare,
+                limit: usize::MAX,
+                count_all: false,
+            },
+        )
+        .located,
+    )
 }
 
 /// Reads a single key.
@@ -122,7 +153,11 @@ fn load(view: View, located: Vec<Located>) -> Result<Vec<KeyValue>, Gone> {
             Located::Cached(_) | Located::Bare(_) => None,
         })
         .collect();
-    let stored = if stamps.is_empty() { Vec::new() } else { view.records.load(&stamps).ok_or(Gone)? };
+    let stored = if stamps.is_empty() {
+        Vec::new()
+    } else {
+        view.records.load(&stamps).ok_or(Gone)?
+    };
     let mut stored = stored.into_iter();
     let kvs = located.into_iter().map(|located| match located {
         Located::Cached(record) => record::decode_own(record),
@@ -147,16 +182,31 @@ impl<'a> Shape<'a> {
             || request.min_create_revision != 0
             || request.max_create_revision != 0;
         let order = request.sort_order();
-        Self { request, order, target: request.sort_target(), wants_all: filtered || order != SortOrder::None }
+        Self {
+            request,
+            order,
+            target: request.sort_target(),
+            wants_all: filtered || order != SortOrder::None,
+        }
     }
 
     fn keeps(&self, kv: &KeyValue) -> bool {
-        let within = |value: i64, min: i64, max: i64| (min == 0 || value >= min) && (max == 0 || value <= max);
-        within(kv.mod_revision, self.request.min_mod_revision, self.request.max_mod_revision)
-            && within(kv.create_revision, self.request.min_create_revision, self.request.max_create_revision)
+        let within = |value: i64, min: i64, max: i64| {
+            (min == 0 || value >= min) && (max == 0 || value <= max)
+        };
+        within(
+            kv.mod_revision,
+            self.request.min_mod_revision,
+            self.request.max_mod_revision,
+        ) && within(
+            kv.create_revision,
+            self.request.min_create_revision,
+            self.request.max_create_revision,
+        )
     }
 
-    /// As in etcd, a sort target without an order sorts ascending, but only the keys within the limit.
+    /// As in etcd, a sort target without an order sorts ascending, but only the keys within the
+    /// limit.
     fn sort(&self, kvs: &mut [KeyValue]) {
         let descending = match (self.order, self.target) {
             (SortOrder::None | SortOrder::Ascend, SortTarget::Key) => return,

@@ -1,7 +1,9 @@
-//! The stored form of a change: its stamp is the key, a kind byte and the encoded `KeyValue` are the value.
+//! The stored form of a change: its stamp is the key, a kind byte and the encoded `KeyValue` are
+//! the value.
 //!
-//! Keys are ordered by revision, so flushed files do not overlap, and a replay or a hash is one forward scan. The
-//! `KeyValue` is encoded once, when it is applied; disk, index, watch ring and responses share those bytes.
+//! Keys are ordered by revision, so flushed files do not overlap, and a replay or a hash is one
+//! forward scan. The `KeyValue` is encoded once, when it is applied; disk, index, watch ring and
+//! responses share those bytes.
 
 use std::borrow::Cow;
 
@@ -56,7 +58,9 @@ impl Stamp {
     /// # Errors
     /// When the length is wrong.
     pub fn from_bytes(bytes: &[u8]) -> Result<Self, RecordError> {
-        let bytes: [u8; STAMP_BYTES] = bytes.try_into().map_err(|_| RecordError::KeyLength(bytes.len()))?;
+        let bytes: [u8; STAMP_BYTES] = bytes
+            .try_into()
+            .map_err(|_| RecordError::KeyLength(bytes.len()))?;
         let (main, sub) = bytes.split_at(8);
         Ok(Self {
             main: i64::from_be_bytes(main.try_into().expect("8 bytes")),
@@ -104,8 +108,24 @@ pub fn decode(mut record: Bytes) -> Result<(Kind, KeyValue), RecordError> {
 /// When the bytes are not a record.
 pub fn decode_head(record: &[u8]) -> Result<(Kind, KeyValue), RecordError> {
     let kind = kind(record)?;
-    let Head { key, create_revision, mod_revision, version, lease } = Head::decode(&record[1..])?;
-    Ok((kind, KeyValue { key, create_revision, mod_revision, version, lease, value: Bytes::new() }))
+    let Head {
+        key,
+        create_revision,
+        mod_revision,
+        version,
+        lease,
+    } = Head::decode(&record[1..])?;
+    Ok((
+        kind,
+        KeyValue {
+            key,
+            create_revision,
+            mod_revision,
+            version,
+            lease,
+            value: Bytes::new(),
+        },
+    ))
 }
 
 /// A `KeyValue` message without the value field.
@@ -146,7 +166,9 @@ const KEY_TAG: u8 = 0x0a;
 /// Decodes a record that this process has encoded or decoded before.
 #[must_use]
 pub fn decode_own(record: Bytes) -> KeyValue {
-    decode(record).expect("invariant: a record in the state can be decoded").1
+    decode(record)
+        .expect("invariant: a record in the state can be decoded")
+        .1
 }
 
 #[cfg(test)]
@@ -164,7 +186,10 @@ mod tests {
             lease: 7,
         };
         let record = encode(Kind::Put, &kv);
-        let head = KeyValue { value: Bytes::new(), ..kv };
+        let head = KeyValue {
+            value: Bytes::new(),
+            ..kv
+        };
         assert_eq!(decode_head(&record).unwrap(), (Kind::Put, head));
         for damaged in [&record[..record.len() - 1], b"", b"\x02", b"\x00\x0a\x05a"] {
             assert!(decode_head(damaged).is_err(), "{damaged:?}");
@@ -175,12 +200,23 @@ mod tests {
     fn records_can_be_peeked_at_for_any_length_of_key() {
         for length in [1, 127, 128, 5000] {
             let key = Bytes::from(vec![7; length]);
-            let kv =
-                KeyValue { key: key.clone(), mod_revision: 9, value: Bytes::from_static(b"v"), ..Default::default() };
+            let kv = KeyValue {
+                key: key.clone(),
+                mod_revision: 9,
+                value: Bytes::from_static(b"v"),
+                ..Default::default()
+            };
             for kind in [Kind::Put, Kind::Delete] {
-                assert_eq!(peek(&encode(kind, &kv)).unwrap(), (kind, Cow::Borrowed(&key[..])));
+                assert_eq!(
+                    peek(&encode(kind, &kv)).unwrap(),
+                    (kind, Cow::Borrowed(&key[..]))
+                );
             }
         }
-        assert!(peek(b"").is_err() && peek(&[9, KEY_TAG]).is_err() && peek(&[0, KEY_TAG, 5, 1]).is_err());
+        assert!(
+            peek(b"").is_err()
+                && peek(&[9, KEY_TAG]).is_err()
+                && peek(&[0, KEY_TAG, 5, 1]).is_err()
+        );
     }
 }

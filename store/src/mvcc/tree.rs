@@ -1,8 +1,9 @@
 //! The ordered map from key to [`Entry`]: a B+ tree that counts the live keys of each subtree.
 //!
-//! The counts make counting a range O(log n), where etcd walks it. A single writer modifies the tree in place. Slow
-//! work such as pruning and eviction proceeds leaf by leaf, so that the lock is never held for long. Nodes are merged
-//! only while pruning, because between compactions no key leaves the tree.
+//! The counts make counting a range O(log n), where etcd walks it. A single writer modifies the
+//! tree in place. Slow work such as pruning and eviction proceeds leaf by leaf, so that the lock is
+//! never held for long. Nodes are merged only while pruning, because between compactions no key
+//! leaves the tree.
 
 use std::ops::{Bound, ControlFlow};
 
@@ -29,8 +30,8 @@ struct Leaf {
     entries: Vec<Entry>,
 }
 
-/// `separators[i]` is greater than every key of `children[i]` and at most the first key of `children[i + 1]`. `heads`
-/// belong to the separators.
+/// `separators[i]` is greater than every key of `children[i]` and at most the first key of
+/// `children[i + 1]`. `heads` belong to the separators.
 #[derive(Debug, Default)]
 struct Inner {
     heads: Heads,
@@ -67,7 +68,10 @@ struct Recorded {
 
 impl Default for Tree {
     fn default() -> Self {
-        Self { root: Node::empty(), live: 0 }
+        Self {
+            root: Node::empty(),
+            live: 0,
+        }
     }
 }
 
@@ -89,7 +93,10 @@ impl Tree {
         self.live = adjusted(self.live, &previous, &version);
         if let Some((separator, right)) = split {
             let left = std::mem::replace(&mut self.root, Node::empty());
-            let children = [left, right].map(|node| Child { live: node.live(), node: Box::new(node) });
+            let children = [left, right].map(|node| Child {
+                live: node.live(),
+                node: Box::new(node),
+            });
             self.root = Node::Inner(Inner::new(vec![separator], children.into()));
         }
         previous
@@ -106,7 +113,8 @@ impl Tree {
         below_end.saturating_sub(self.root.live_below(start, false))
     }
 
-    /// Visits the entries from `start` to `end` in key order, deleted ones included, until `visit` breaks.
+    /// Visits the entries from `start` to `end` in key order, deleted ones included, until `visit`
+    /// breaks.
     pub fn scan<'a>(
         &'a self,
         start: &[u8],
@@ -116,9 +124,13 @@ impl Tree {
         self.root.scan(Some(start), end, visit)
     }
 
-    /// Visits the entries of one leaf, starting at `from`, and removes those for which `keep` returns false; they must
-    /// not be live. Returns the start of the next leaf.
-    pub fn retain_leaf(&mut self, from: &[u8], keep: &mut dyn FnMut(&mut Entry) -> bool) -> Option<Box<[u8]>> {
+    /// Visits the entries of one leaf, starting at `from`, and removes those for which `keep`
+    /// returns false; they must not be live. Returns the start of the next leaf.
+    pub fn retain_leaf(
+        &mut self,
+        from: &[u8],
+        keep: &mut dyn FnMut(&mut Entry) -> bool,
+    ) -> Option<Box<[u8]>> {
         let next = self.root.retain_leaf(from, keep);
         while let Node::Inner(inner) = &mut self.root {
             match inner.children.len() {
@@ -156,8 +168,14 @@ impl Leaf {
         match self.search(key) {
             Ok(index) => {
                 let entry = &mut self.entries[index];
-                let previous = Previous { version: Some(entry.newest()), cached: entry.push(version, cached) };
-                Recorded { previous, split: None }
+                let previous = Previous {
+                    version: Some(entry.newest()),
+                    cached: entry.push(version, cached),
+                };
+                Recorded {
+                    previous,
+                    split: None,
+                }
             }
             Err(index) => {
                 let entries = &mut self.entries;
@@ -165,14 +183,20 @@ impl Leaf {
                     entries.reserve_exact(LEAF_GROWTH);
                 }
                 entries.insert(index, Entry::new(key, version, cached));
-                self.heads.insert(index, entries.len(), LEAF_GROWTH, |index| &entries[index].key);
-                Recorded { previous: Previous::default(), split: self.split_if_full(index) }
+                self.heads
+                    .insert(index, entries.len(), LEAF_GROWTH, |index| {
+                        &entries[index].key
+                    });
+                Recorded {
+                    previous: Previous::default(),
+                    split: self.split_if_full(index),
+                }
             }
         }
     }
 
-    /// Splits unevenly if keys arrive in order, or nearly so because several clients write them, so that the left part
-    /// stays nearly full.
+    /// Splits unevenly if keys arrive in order, or nearly so because several clients write them, so
+    /// that the left part stays nearly full.
     fn split_if_full(&mut self, inserted: usize) -> Option<(Box<[u8]>, Node)> {
         let len = self.entries.len();
         if len <= LEAF_ENTRIES_MAX {
@@ -194,12 +218,18 @@ impl Leaf {
 impl Inner {
     fn new(separators: Vec<Box<[u8]>>, children: Vec<Child>) -> Self {
         let heads = Heads::of(separators.len(), |index| &separators[index]);
-        Self { heads, separators, children }
+        Self {
+            heads,
+            separators,
+            children,
+        }
     }
 
     fn child_of(&self, key: &[u8]) -> usize {
         // A key equal to a separator is in the child to its right.
-        self.heads.search(key, |index| &self.separators[index]).map_or_else(|index| index, |index| index + 1)
+        self.heads
+            .search(key, |index| &self.separators[index])
+            .map_or_else(|index| index, |index| index + 1)
     }
 
     fn record(&mut self, key: &[u8], version: Version, cached: Option<Bytes>) -> Recorded {
@@ -212,10 +242,22 @@ impl Inner {
             child.live -= live;
             let separators = &mut self.separators;
             separators.insert(index, separator);
-            self.heads.insert(index, separators.len(), LEAF_GROWTH, |index| &separators[index]);
-            self.children.insert(index + 1, Child { live, node: Box::new(right) });
+            self.heads
+                .insert(index, separators.len(), LEAF_GROWTH, |index| {
+                    &separators[index]
+                });
+            self.children.insert(
+                index + 1,
+                Child {
+                    live,
+                    node: Box::new(right),
+                },
+            );
         }
-        Recorded { previous, split: self.split_if_full(index + 1) }
+        Recorded {
+            previous,
+            split: self.split_if_full(index + 1),
+        }
     }
 
     /// Splits unevenly if keys arrive in order, so that the left part stays nearly full.
@@ -223,10 +265,20 @@ impl Inner {
         if self.children.len() <= INNER_CHILDREN_MAX {
             return None;
         }
-        let at = if inserted + 1 >= self.children.len() { self.children.len() - 2 } else { self.children.len() / 2 };
-        let Self { mut separators, mut children, .. } = std::mem::take(self);
+        let at = if inserted + 1 >= self.children.len() {
+            self.children.len() - 2
+        } else {
+            self.children.len() / 2
+        };
+        let Self {
+            mut separators,
+            mut children,
+            ..
+        } = std::mem::take(self);
         let right = Self::new(separators.split_off(at), children.split_off(at));
-        let separator = separators.pop().expect("one separator between two children");
+        let separator = separators
+            .pop()
+            .expect("one separator between two children");
         *self = Self::new(separators, children);
         Some((separator, Node::Inner(right)))
     }
@@ -245,7 +297,9 @@ impl Inner {
             return;
         }
         let fits = match (&*self.children[index].node, &*self.children[index + 1].node) {
-            (Node::Leaf(left), Node::Leaf(right)) => left.entries.len() + right.entries.len() <= LEAF_ENTRIES_MAX / 2,
+            (Node::Leaf(left), Node::Leaf(right)) => {
+                left.entries.len() + right.entries.len() <= LEAF_ENTRIES_MAX / 2
+            }
             (Node::Inner(left), Node::Inner(right)) => {
                 left.children.len() + right.children.len() <= INNER_CHILDREN_MAX / 2
             }
@@ -266,7 +320,11 @@ impl Inner {
                 *left = Leaf::new(entries);
             }
             (Node::Inner(left), Node::Inner(mut right)) => {
-                let Inner { mut separators, mut children, .. } = std::mem::take(left);
+                let Inner {
+                    mut separators,
+                    mut children,
+                    ..
+                } = std::mem::take(left);
                 separators.push(separator);
                 separators.append(&mut right.separators);
                 children.append(&mut right.children);
@@ -311,7 +369,10 @@ impl Node {
                     Ok(index) => index + usize::from(inclusive),
                     Err(index) => index,
                 };
-                leaf.entries[..end].iter().filter(|entry| entry.is_live()).count()
+                leaf.entries[..end]
+                    .iter()
+                    .filter(|entry| entry.is_live())
+                    .count()
             }
             Self::Inner(inner) => {
                 let index = inner.child_of(key);
@@ -353,7 +414,11 @@ impl Node {
         ControlFlow::Continue(())
     }
 
-    fn retain_leaf(&mut self, from: &[u8], keep: &mut dyn FnMut(&mut Entry) -> bool) -> Option<Box<[u8]>> {
+    fn retain_leaf(
+        &mut self,
+        from: &[u8],
+        keep: &mut dyn FnMut(&mut Entry) -> bool,
+    ) -> Option<Box<[u8]>> {
         match self {
             Self::Leaf(leaf) => {
                 let before = leaf.entries.len();
@@ -392,7 +457,14 @@ mod tests {
     use crate::mvcc::record::Stamp;
 
     fn version(main: i64, live: bool) -> Version {
-        Version { stamp: Stamp::first(main), size: 1, live, create_revision: main, version: 1, lease: 0 }
+        Version {
+            stamp: Stamp::first(main),
+            size: 1,
+            live,
+            create_revision: main,
+            version: 1,
+            lease: 0,
+        }
     }
 
     fn keys(tree: &Tree) -> Vec<Vec<u8>> {
@@ -423,13 +495,19 @@ mod tests {
         assert_eq!(tree.count(&low, Bound::Excluded(&high)), 8_900);
         assert_eq!(tree.count(&low, Bound::Included(&high)), 8_901);
         assert_eq!(tree.count(&high, Bound::Excluded(&low)), 0);
-        assert_eq!(tree.get(&low).map(|entry| entry.newest().stamp.main), Some(102));
+        assert_eq!(
+            tree.get(&low).map(|entry| entry.newest().stamp.main),
+            Some(102)
+        );
     }
 
     fn leaves(node: &Node, visit: &mut dyn FnMut(&Vec<Entry>)) {
         match node {
             Node::Leaf(leaf) => visit(&leaf.entries),
-            Node::Inner(inner) => inner.children.iter().for_each(|child| leaves(&child.node, visit)),
+            Node::Inner(inner) => inner
+                .children
+                .iter()
+                .for_each(|child| leaves(&child.node, visit)),
         }
     }
 
@@ -447,7 +525,10 @@ mod tests {
             held += entries.capacity();
         });
         assert_eq!(used, 20_000);
-        assert!(held <= used * 5 / 4, "capacity for {held} entries, but only {used} are used");
+        assert!(
+            held <= used * 5 / 4,
+            "capacity for {held} entries, but only {used} are used"
+        );
     }
 
     proptest! {

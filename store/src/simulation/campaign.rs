@@ -18,7 +18,8 @@ const ARGUMENTS: &str = "KONTIKI_SIMULATE";
 const FIXED_SEEDS: std::ops::Range<u64> = 0..3;
 const PLANTED_TIME: Duration = Duration::from_secs(60);
 
-/// A campaign of this many seeds fails unless it has reached every fault and every one of [`RARE_PATHS`].
+/// A campaign of this many seeds fails unless it has reached every fault and every one of
+/// [`RARE_PATHS`].
 const SEEDS_FOR_COVERAGE: u32 = 200;
 /// Counters of the simulator, and messages of the members.
 const RARE_PATHS: &[&str] = &[
@@ -52,7 +53,10 @@ fn the_store_keeps_its_promises() {
         }
         ["--minutes", minutes] => {
             let first = u64::from(rand::random::<u32>());
-            explore(first.., Duration::from_secs_f64(minutes.parse::<f64>().unwrap() * 60.0));
+            explore(
+                first..,
+                Duration::from_secs_f64(minutes.parse::<f64>().unwrap() * 60.0),
+            );
         }
         ["--planted"] => {
             let missed = Vec::from_iter(BUGS.iter().filter(|bug| !is_found(**bug)));
@@ -73,8 +77,15 @@ fn a_seed_replays_exactly() {
 /// These show in most runs. `cargo xtask simulate --planted` searches for all.
 #[test]
 fn planted_bugs_are_found() {
-    for bug in [Bug::StaleRead, Bug::ProgressAheadOfEvents, Bug::PastReadIsCurrent] {
-        assert!((0..20).any(|seed| simulate(short(seed), Some(bug)).failure.is_some()), "{bug:?}");
+    for bug in [
+        Bug::StaleRead,
+        Bug::ProgressAheadOfEvents,
+        Bug::PastReadIsCurrent,
+    ] {
+        assert!(
+            (0..20).any(|seed| simulate(short(seed), Some(bug)).failure.is_some()),
+            "{bug:?}"
+        );
     }
 }
 
@@ -84,11 +95,16 @@ fn a_member_that_has_lost_its_log_takes_part_only_if_it_is_trusted() {
         let story = async move {
             let cluster = Cluster::start(short(seed));
             operator::await_founders(&cluster).await;
-            if timeout(RECOVERY_MAX, operator::lose_log(&cluster, &cluster.any())).await.is_err() {
+            if timeout(RECOVERY_MAX, operator::lose_log(&cluster, &cluster.any()))
+                .await
+                .is_err()
+            {
                 timeline::fail("the member is not replaced".to_owned());
             }
         };
-        planted::with(bug, || timeline::record(|| executor::run(seed, story))).1.failure
+        planted::with(bug, || timeline::record(|| executor::run(seed, story)))
+            .1
+            .failure
     };
 
     let seed = (0..30).find(|seed| failure(*seed, Some(Bug::LostLogTrusted)).is_some());
@@ -101,21 +117,39 @@ fn a_member_that_has_lost_its_log_takes_part_only_if_it_is_trusted() {
 fn a_member_that_has_lost_its_log_takes_no_part_during_its_removal() {
     for seed in 0..3 {
         let story = async move {
-            let cluster = Cluster::start(Plan { latency: Duration::from_millis(3), ..short(seed) });
+            let cluster = Cluster::start(Plan {
+                latency: Duration::from_millis(3),
+                ..short(seed)
+            });
             operator::await_founders(&cluster).await;
             if operator::lose_log_during_removal(&cluster).await {
                 timeline::fail("its new log is confirmed".to_owned());
             }
         };
-        assert_eq!(timeline::record(|| executor::run(seed, story)).1.failure, None, "seed {seed}");
+        assert_eq!(
+            timeline::record(|| executor::run(seed, story)).1.failure,
+            None,
+            "seed {seed}"
+        );
     }
 }
 
 #[test]
 fn a_distant_member_catches_up_from_a_snapshot_while_the_log_is_purged() {
     let plan = short(0);
-    let tuning = Tuning { flush_entries: 1, keep_entries: 0, keep_bytes: 0, ..plan.tuning };
-    let plan = Plan { latency: Duration::from_millis(200), length: RECOVERY_MAX, clients: 5, tuning, ..plan };
+    let tuning = Tuning {
+        flush_entries: 1,
+        keep_entries: 0,
+        keep_bytes: 0,
+        ..plan.tuning
+    };
+    let plan = Plan {
+        latency: Duration::from_millis(200),
+        length: RECOVERY_MAX,
+        clients: 5,
+        tuning,
+        ..plan
+    };
     let story = async move {
         let cluster = Cluster::start(plan);
         operator::await_founders(&cluster).await;
@@ -123,7 +157,10 @@ fn a_distant_member_catches_up_from_a_snapshot_while_the_log_is_purged() {
         // Simulated time, in which the log is purged.
         sleep(Duration::from_secs(3)).await;
 
-        if timeout(RECOVERY_MAX / 2, operator::add(&cluster)).await.is_err() {
+        if timeout(RECOVERY_MAX / 2, operator::add(&cluster))
+            .await
+            .is_err()
+        {
             timeline::fail("the new member does not catch up".to_owned());
         }
     };
@@ -136,9 +173,20 @@ fn a_distant_member_catches_up_from_a_snapshot_while_the_log_is_purged() {
 #[test]
 fn a_connected_majority_serves_while_a_fault_lasts() {
     for (seed, lasting) in (0..).zip(LASTING) {
-        let plan = Plan { length: Duration::ZERO, lasting: Some(*lasting), ..short(seed) };
+        let plan = Plan {
+            length: Duration::ZERO,
+            lasting: Some(*lasting),
+            ..short(seed)
+        };
         let run = simulate(
-            Plan { timing: Timing::default(), tuning: Tuning { pre_vote: true, ..plan.tuning }, ..plan },
+            Plan {
+                timing: Timing::default(),
+                tuning: Tuning {
+                    pre_vote: true,
+                    ..plan.tuning
+                },
+                ..plan
+            },
             None,
         );
         assert!(run.failure.is_none(), "{}", report(seed, &run));
@@ -148,8 +196,20 @@ fn a_connected_majority_serves_while_a_fault_lasts() {
 /// A debug build is slower than real time.
 fn short(seed: u64) -> Plan {
     let [length, calm, think_time] = [2000, 700, 100].map(Duration::from_millis);
-    let plan = Plan { length, calm, think_time, members: 3, lasting: None, ..Plan::draw(seed) };
-    Plan { latency: plan.latency.min(Duration::from_millis(3)), changes_members: false, damages_files: false, ..plan }
+    let plan = Plan {
+        length,
+        calm,
+        think_time,
+        members: 3,
+        lasting: None,
+        ..Plan::draw(seed)
+    };
+    Plan {
+        latency: plan.latency.min(Duration::from_millis(3)),
+        changes_members: false,
+        damages_files: false,
+        ..plan
+    }
 }
 
 fn explore(seeds: impl Iterator<Item = u64>, limit: Duration) {
@@ -159,23 +219,37 @@ fn explore(seeds: impl Iterator<Item = u64>, limit: Duration) {
         let run = simulate(Plan::draw(seed), None);
         assert!(run.failure.is_none(), "{}", report(seed, &run));
         (simulated, runs) = (simulated + run.simulated, runs + 1);
-        run.timeline.counts.into_iter().for_each(|(what, count)| *counts.entry(what).or_default() += count);
+        run.timeline
+            .counts
+            .into_iter()
+            .for_each(|(what, count)| *counts.entry(what).or_default() += count);
     }
-    counts.iter().for_each(|(what, count)| println!("{count:9} {what}"));
+    counts
+        .iter()
+        .for_each(|(what, count)| println!("{count:9} {what}"));
     let faults = FAULTS.iter().map(|fault| format!("{fault:?}"));
     let faults = faults.chain(LASTING.iter().map(|lasting| format!("{lasting:?}")));
     let expected = faults.chain(RARE_PATHS.iter().map(|path| (*path).to_owned()));
     let missed = Vec::from_iter(expected.filter(|what| !counts.contains_key(what)));
-    assert!(missed.is_empty() || runs < SEEDS_FOR_COVERAGE, "{runs} seeds never reached {missed:?}");
+    assert!(
+        missed.is_empty() || runs < SEEDS_FOR_COVERAGE,
+        "{runs} seeds never reached {missed:?}"
+    );
     let pace = simulated.div_duration_f64(started.elapsed());
-    println!("{runs} seeds passed: {simulated:.0?} simulated, {pace:.0} times as fast as real time");
+    println!(
+        "{runs} seeds passed: {simulated:.0?} simulated, {pace:.0} times as fast as real time"
+    );
 }
 
 fn is_found(bug: Bug) -> bool {
     let started = Instant::now();
     for seed in (0..).take_while(|_| started.elapsed() < PLANTED_TIME) {
         if let Some(failure) = simulate(Plan::draw(seed), Some(bug)).failure {
-            println!("{bug:?}: seed {seed}, after {:.1?}: {}", started.elapsed(), failure.lines().next().unwrap());
+            println!(
+                "{bug:?}: seed {seed}, after {:.1?}: {}",
+                started.elapsed(),
+                failure.lines().next().unwrap()
+            );
             return true;
         }
     }
@@ -186,5 +260,8 @@ fn is_found(bug: Bug) -> bool {
 fn report(seed: u64, run: &Run) -> String {
     let verdict = run.failure.as_deref().unwrap_or("all promises are kept");
     let timeline = run.timeline.lines.join("\n");
-    format!("{:?}\n{timeline}\nseed {seed}: {verdict}\nreplay it with `cargo xtask simulate --seed {seed}`", run.plan)
+    format!(
+        "{:?}\n{timeline}\nseed {seed}: {verdict}\nreplay it with `cargo xtask simulate --seed {seed}`",
+        run.plan
+    )
 }

@@ -58,7 +58,14 @@ impl Cluster {
         let founders: Vec<usize> = (1..=plan.members).collect();
         let switch = Switch::new(plan.latency);
         let (rush, written, lease_gone, machines) = Default::default();
-        let cluster = Rc::new(Self { switch, plan, rush, written, lease_gone, machines });
+        let cluster = Rc::new(Self {
+            switch,
+            plan,
+            rush,
+            written,
+            lease_gone,
+            machines,
+        });
         for _ in &founders {
             cluster.add_machine(&founders, false);
         }
@@ -75,14 +82,26 @@ impl Cluster {
         disk.set(|faults| faults.sync_time = self.plan.sync_time);
         // As on the command line, a member that joins does not know the real ids.
         let id = |number: usize| MemberId(number as u64 + if existing { 0x100 } else { 0 });
-        let peer =
-            |number: &usize| (id(*number), Peer { name: format!("m{number}"), peer_urls: vec![network::url(*number)] });
+        let peer = |number: &usize| {
+            (
+                id(*number),
+                Peer {
+                    name: format!("m{number}"),
+                    peer_urls: vec![network::url(*number)],
+                },
+            )
+        };
         let mut config = MemberConfig {
             peer_listen: vec![Address::Tcp(network::address(number))],
             timing: self.plan.timing,
             tuning: self.plan.tuning.clone(),
             existing,
-            ..MemberConfig::new(id(number), ClusterId(1), "/data".into(), BTreeMap::from_iter(listed.iter().map(peer)))
+            ..MemberConfig::new(
+                id(number),
+                ClusterId(1),
+                "/data".into(),
+                BTreeMap::from_iter(listed.iter().map(peer)),
+            )
         };
         config.maintenance.corrupt_check_time = Some(Duration::from_secs(1));
         config.maintenance.compaction_pace.batch = 10;
@@ -103,7 +122,12 @@ impl Cluster {
     }
 
     pub(super) fn machines(&self) -> Vec<Rc<Machine>> {
-        self.machines.borrow().iter().filter(|machine| !machine.is_retired.get()).cloned().collect()
+        self.machines
+            .borrow()
+            .iter()
+            .filter(|machine| !machine.is_retired.get())
+            .cloned()
+            .collect()
     }
 
     pub(super) fn any(&self) -> Rc<Machine> {
@@ -113,17 +137,28 @@ impl Cluster {
 
     /// The newest term that any member knows.
     pub(super) fn term(&self) -> u64 {
-        let term = |machine: &Rc<Machine>| Some(machine.serving.borrow().as_ref()?.member.status().term.0);
+        let term =
+            |machine: &Rc<Machine>| Some(machine.serving.borrow().as_ref()?.member.status().term.0);
         self.machines().iter().filter_map(term).max().unwrap_or(0)
     }
 
     /// The member that leads the newest term, as far as it knows.
     pub(super) fn leader(&self) -> Option<Rc<Machine>> {
         let leading = |machine: Rc<Machine>| {
-            let leadership = *machine.serving.borrow().as_ref()?.member.leadership().borrow();
+            let leadership = *machine
+                .serving
+                .borrow()
+                .as_ref()?
+                .member
+                .leadership()
+                .borrow();
             leadership.is_self.then_some((leadership.term.0, machine))
         };
-        self.machines().into_iter().filter_map(leading).max_by_key(|(term, _)| *term).map(|(_, machine)| machine)
+        self.machines()
+            .into_iter()
+            .filter_map(leading)
+            .max_by_key(|(term, _)| *term)
+            .map(|(_, machine)| machine)
     }
 }
 
@@ -135,11 +170,18 @@ impl Machine {
     /// The links from this machine, and those to it.
     pub(super) fn links(&self) -> [Vec<Link>; 2] {
         let others = || (1..MACHINES_MAX).filter(|other| *other != self.number);
-        [others().map(|to| (self.number, to)).collect(), others().map(|from| (from, self.number)).collect()]
+        [
+            others().map(|to| (self.number, to)).collect(),
+            others().map(|from| (from, self.number)).collect(),
+        ]
     }
 
-    /// Runs `call` in the member's process, so that it pauses and dies with it; `None` unless the member serves.
-    pub(super) fn call<F: Future + 'static>(&self, call: impl FnOnce(Serving) -> F) -> Option<JoinHandle<F::Output>> {
+    /// Runs `call` in the member's process, so that it pauses and dies with it; `None` unless the
+    /// member serves.
+    pub(super) fn call<F: Future + 'static>(
+        &self,
+        call: impl FnOnce(Serving) -> F,
+    ) -> Option<JoinHandle<F::Output>> {
         let serving = self.serving.borrow().clone()?;
         Some(spawn_in(&self.process(), call(serving)))
     }
@@ -159,7 +201,8 @@ impl Machine {
                 process.is_damaged.set(self.is_damaged.get());
                 self.process.replace(process.clone());
                 // It ends only with the process.
-                let _ = spawn_in(&process, self.clone().serve(config.clone(), switch.clone())).await;
+                let _ =
+                    spawn_in(&process, self.clone().serve(config.clone(), switch.clone())).await;
                 sleep(millis(1, 200)).await;
             }
             sleep(POLL).await;
@@ -179,9 +222,15 @@ impl Machine {
         match Member::start_on(config, switch.port(self.number)).await {
             Ok(member) => {
                 member.ready().await;
-                let options = EdgeConfig { progress_interval: Duration::from_millis(300), ..EdgeConfig::default() };
+                let options = EdgeConfig {
+                    progress_interval: Duration::from_millis(300),
+                    ..EdgeConfig::default()
+                };
                 let client = Client::new(edge::grpc(member.clone(), options));
-                self.serving.replace(Some(Serving { member: member.clone(), client }));
+                self.serving.replace(Some(Serving {
+                    member: member.clone(),
+                    client,
+                }));
                 member.removed().await;
                 member.shutdown().await;
             }

@@ -1,7 +1,9 @@
-//! Runs the tasks of all simulated processes on one thread, in a seeded order, on a clock that jumps to the next timer.
+//! Runs the tasks of all simulated processes on one thread, in a seeded order, on a clock that
+//! jumps to the next timer.
 //!
-//! Not one tokio runtime per host, as in turmoil: that ticks through idle time, and cannot seed the order of wake-ups
-//! without `tokio_unstable`. Here the ready tasks are a set, so that order does not matter.
+//! Not one tokio runtime per host, as in turmoil: that ticks through idle time, and cannot seed the
+//! order of wake-ups without `tokio_unstable`. Here the ready tasks are a set, so that order does
+//! not matter.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -75,7 +77,9 @@ impl Wake for Wakeup {
 struct Exit;
 
 fn executor() -> Rc<Executor> {
-    EXECUTOR.with_borrow(Clone::clone).expect("a simulation is running")
+    EXECUTOR
+        .with_borrow(Clone::clone)
+        .expect("a simulation is running")
 }
 
 /// Runs `main` to its end, or to the first failure, and returns the simulated time.
@@ -95,7 +99,14 @@ pub(super) fn run(seed: u64, main: impl Future<Output = ()> + 'static) -> Durati
         executor.step();
     }
     // The newest first, so that members end before what watches them.
-    while let Some(process) = { executor.tasks.borrow().values().next_back().map(|task| task.process.clone()) } {
+    while let Some(process) = {
+        executor
+            .tasks
+            .borrow()
+            .values()
+            .next_back()
+            .map(|task| task.process.clone())
+    } {
         process.kill();
     }
     EXECUTOR.take();
@@ -113,19 +124,29 @@ impl Executor {
             let (next, _) = *timers.keys().next().expect("the story has a timeout");
             self.now.set(self.now.get().max(next));
         }
-        while let Some(due) = timers.first_entry().filter(|timer| timer.key().0 <= self.now.get()) {
+        while let Some(due) = timers
+            .first_entry()
+            .filter(|timer| timer.key().0 <= self.now.get())
+        {
             due.remove().wake();
         }
         drop(timers);
         let mut ready = self.ready.lock();
-        let Some(&id) = ready.iter().nth(self.random.next_u64() as usize % ready.len().max(1)) else { return };
+        let Some(&id) = ready
+            .iter()
+            .nth(self.random.next_u64() as usize % ready.len().max(1))
+        else {
+            return;
+        };
         ready.remove(&id);
         drop(ready);
         self.poll(id);
     }
 
     fn poll(&self, id: u64) {
-        let Some(mut task) = self.tasks.borrow_mut().remove(&id) else { return };
+        let Some(mut task) = self.tasks.borrow_mut().remove(&id) else {
+            return;
+        };
         let process = task.process.clone();
         if process.pauses.get() > 0 {
             process.parked.borrow_mut().push(id);
@@ -135,8 +156,14 @@ impl Executor {
         self.now.set(self.now.get() + POLL_TIME);
         self.current.replace(process.clone());
         process.charge(self.now.get());
-        match catch_unwind(AssertUnwindSafe(|| task.future.as_mut().poll(&mut Context::from_waker(&task.waker)))) {
-            Ok(polled) if polled.is_pending() && !process.is_dead() => drop(self.tasks.borrow_mut().insert(id, task)),
+        match catch_unwind(AssertUnwindSafe(|| {
+            task.future
+                .as_mut()
+                .poll(&mut Context::from_waker(&task.waker))
+        })) {
+            Ok(polled) if polled.is_pending() && !process.is_dead() => {
+                drop(self.tasks.borrow_mut().insert(id, task))
+            }
             Err(panic) if !panic.is::<Exit>() && !process.is_dead() => {
                 timeline::fail(format!("a task of `{}` panicked", process.name));
             }
@@ -170,14 +197,22 @@ impl Process {
         if !self.is_dead() {
             let waker = Waker::from(Arc::new(Wakeup(id, executor.ready.clone())));
             waker.wake_by_ref();
-            executor.tasks.borrow_mut().insert(id, Task { process: self.clone(), future, waker });
+            executor.tasks.borrow_mut().insert(
+                id,
+                Task {
+                    process: self.clone(),
+                    future,
+                    waker,
+                },
+            );
         }
         id
     }
 
     fn charge(&self, now: Duration) {
-        let (since, busy) =
-            Some(self.busy.get()).filter(|(since, _)| now - *since < BUSY_WINDOW).unwrap_or((now, Duration::ZERO));
+        let (since, busy) = Some(self.busy.get())
+            .filter(|(since, _)| now - *since < BUSY_WINDOW)
+            .unwrap_or((now, Duration::ZERO));
         self.busy.set((since, busy + POLL_TIME));
         if busy > BUSY_WINDOW / 2 {
             timeline::fail(format!("{} is in a busy loop", self.name));
@@ -200,7 +235,11 @@ impl Process {
     pub(super) fn set_clock(&self, clock: Duration) {
         self.clock_offset.set(clock - now());
         // Every sleep looks at its clock again.
-        executor().timers.borrow().values().for_each(Waker::wake_by_ref);
+        executor()
+            .timers
+            .borrow()
+            .values()
+            .for_each(Waker::wake_by_ref);
     }
 
     pub(super) fn is_paused(&self) -> bool {
@@ -228,15 +267,20 @@ impl Process {
         self.die();
         let executor = executor();
         let killer = executor.current.replace(self.clone());
-        let own: Vec<_> =
-            executor.tasks.borrow_mut().extract_if(.., |_, task| Rc::ptr_eq(&task.process, self)).collect();
+        let own: Vec<_> = executor
+            .tasks
+            .borrow_mut()
+            .extract_if(.., |_, task| Rc::ptr_eq(&task.process, self))
+            .collect();
         drop(own);
         executor.current.replace(killer);
     }
 }
 
 pub(crate) fn is_running() -> bool {
-    EXECUTOR.try_with(|executor| executor.borrow().is_some()).unwrap_or(false)
+    EXECUTOR
+        .try_with(|executor| executor.borrow().is_some())
+        .unwrap_or(false)
 }
 
 /// Whether a member's code is running, rather than the simulator's own.
@@ -292,7 +336,8 @@ pub(crate) fn between(least: Duration, most: Duration) -> Duration {
     least + Duration::from_nanos(below((most - least).as_nanos() as u64 + 1))
 }
 
-/// Between `least` and `most` milliseconds. Each order of magnitude is equally likely, because races exist at all.
+/// Between `least` and `most` milliseconds. Each order of magnitude is equally likely, because
+/// races exist at all.
 pub(super) fn millis(least: u32, most: u32) -> Duration {
     let factor = (f64::from(most) / f64::from(least)).powf(executor().random.fraction());
     Duration::from_micros((f64::from(least) * factor * 1e3) as u64)

@@ -1,4 +1,5 @@
-//! The faults of machines and of the network. They start at random times, and so overlap; each one ends by itself.
+//! The faults of machines and of the network. They start at random times, and so overlap; each one
+//! ends by itself.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -52,7 +53,8 @@ listed! {
         LeaderStall,
         ClockJump,
         LeaderTransfer,
-        /// A member forwards requests but hears nothing, while the others write on under a new leader.
+        /// A member forwards requests but hears nothing, while the others write on under a new
+        /// leader.
         LeftBehind,
     }
 }
@@ -64,11 +66,25 @@ pub(super) async fn inject(cluster: &Rc<Cluster>) {
     while now() < end {
         sleep(between(Duration::ZERO, plan.calm)).await;
         cluster.rush.notify_waiters();
-        sleep(between(Duration::ZERO, 4 * plan.latency + 2 * plan.sync_time)).await;
+        sleep(between(
+            Duration::ZERO,
+            4 * plan.latency + 2 * plan.sync_time,
+        ))
+        .await;
         let fault = plan.faults[below(plan.faults.len() as u64) as usize];
-        let target = cluster.leader().filter(|_| one_in(2)).unwrap_or_else(|| cluster.any());
-        let length = if one_in(3) { millis(1000, 6000) } else { millis(10, 1000) };
-        note(format_args!("{fault:?} of m{} for {length:.0?}", target.number));
+        let target = cluster
+            .leader()
+            .filter(|_| one_in(2))
+            .unwrap_or_else(|| cluster.any());
+        let length = if one_in(3) {
+            millis(1000, 6000)
+        } else {
+            millis(10, 1000)
+        };
+        note(format_args!(
+            "{fault:?} of m{} for {length:.0?}",
+            target.number
+        ));
         count(&format!("{fault:?}"));
         running.push(spawn_local(strike(cluster.clone(), fault, target, length)));
     }
@@ -76,7 +92,11 @@ pub(super) async fn inject(cluster: &Rc<Cluster>) {
         fault.await.unwrap();
     }
     // What a failed operation has left on a disk may show only at the next start.
-    for machine in cluster.machines().iter().filter(|machine| machine.process().has_bad_disk()) {
+    for machine in cluster
+        .machines()
+        .iter()
+        .filter(|machine| machine.process().has_bad_disk())
+    {
         machine.process().kill();
     }
 }
@@ -102,7 +122,13 @@ async fn strike(cluster: Rc<Cluster>, fault: Fault, machine: Rc<Machine>, length
         Fault::PowerLoss => lose_power(&cluster, &machine, length).await,
         Fault::CrashAtStep => {
             let (done, tripped) = oneshot::channel();
-            disk.set(|faults| faults.tripwire = Some(Tripwire { skipped: below(8), only_names: one_in(2), done }));
+            disk.set(|faults| {
+                faults.tripwire = Some(Tripwire {
+                    skipped: below(8),
+                    only_names: one_in(2),
+                    done,
+                })
+            });
             if let Ok(Ok(step)) = timeout(STEP_WAIT, tripped).await {
                 reach(step).await;
                 lose_power(&cluster, &machine, length).await;
@@ -110,55 +136,113 @@ async fn strike(cluster: Rc<Cluster>, fault: Fault, machine: Rc<Machine>, length
         }
         Fault::Blackout => black_out(&cluster, length).await,
         Fault::BlackoutAtAnswer => {
-            let answer = if one_in(2) { &cluster.written } else { &cluster.lease_gone };
+            let answer = if one_in(2) {
+                &cluster.written
+            } else {
+                &cluster.lease_gone
+            };
             if timeout(STEP_WAIT, answer.notified()).await.is_ok() {
                 black_out(&cluster, length).await;
             }
         }
-        Fault::FailedSync => during(length, |is_on| disk.set(|faults| faults.fails_next_sync = is_on)).await,
+        Fault::FailedSync => {
+            during(length, |is_on| {
+                disk.set(|faults| faults.fails_next_sync = is_on)
+            })
+            .await
+        }
         Fault::FailedRename => {
             let skipped = below(4) as u32;
-            during(STEP_WAIT, |is_on| disk.set(|faults| faults.fails_name_after = is_on.then_some(skipped))).await;
+            during(STEP_WAIT, |is_on| {
+                disk.set(|faults| faults.fails_name_after = is_on.then_some(skipped))
+            })
+            .await;
         }
         Fault::FailedRetirement => disk.set(|faults| faults.fails_next_retirement = true),
         Fault::FullDisk => during(length, |is_on| disk.set(|faults| faults.is_full = is_on)).await,
         Fault::SlowDisk => {
             let (slow, usual) = (millis(10, 500), cluster.plan.sync_time);
-            during(length, |is_on| disk.set(|faults| faults.sync_time = if is_on { slow } else { usual })).await;
+            during(length, |is_on| {
+                disk.set(|faults| faults.sync_time = if is_on { slow } else { usual })
+            })
+            .await;
         }
         Fault::Isolation => switch.block(&links.concat(), length).await,
         Fault::OneWayPartition => switch.block(&links[below(2) as usize], length).await,
-        Fault::BrokenLink => switch.block(&both_ways(&machine, &cluster.any()), length).await,
+        Fault::BrokenLink => {
+            switch
+                .block(&both_ways(&machine, &cluster.any()), length)
+                .await
+        }
         Fault::Firewall => switch.filter(&links[below(2) as usize], length).await,
         Fault::SilentConnections => switch.silence(&links.concat()),
         Fault::Delay => {
             let (links, delay) = (&links[below(2) as usize], millis(5, 400));
-            during(length, |is_on| switch.delay(links, if is_on { delay } else { Duration::ZERO })).await;
+            during(length, |is_on| {
+                switch.delay(links, if is_on { delay } else { Duration::ZERO })
+            })
+            .await;
         }
-        Fault::Reset => switch.reset(&if one_in(2) { links.concat() } else { both_ways(&machine, &cluster.any()) }),
-        Fault::Pause => during(length, |is_on| if is_on { process.pause() } else { process.resume() }).await,
+        Fault::Reset => switch.reset(&if one_in(2) {
+            links.concat()
+        } else {
+            both_ways(&machine, &cluster.any())
+        }),
+        Fault::Pause => {
+            during(length, |is_on| {
+                if is_on {
+                    process.pause()
+                } else {
+                    process.resume()
+                }
+            })
+            .await
+        }
         // Two at once would set the clock back.
         Fault::Suspend if process.is_paused() => {}
         Fault::Suspend => {
             let clock = process.clock();
-            during(length, |is_on| if is_on { process.pause() } else { process.resume() }).await;
+            during(length, |is_on| {
+                if is_on {
+                    process.pause()
+                } else {
+                    process.resume()
+                }
+            })
+            .await;
             process.set_clock(clock);
         }
         Fault::LeaderStall => {
-            let (stall, leader) = (if one_in(2) { Fault::Pause } else { Fault::Suspend }, cluster.leader());
-            Box::pin(strike(cluster.clone(), stall, leader.unwrap_or(machine), millis(3000, 5000))).await;
+            let (stall, leader) = (
+                if one_in(2) {
+                    Fault::Pause
+                } else {
+                    Fault::Suspend
+                },
+                cluster.leader(),
+            );
+            Box::pin(strike(
+                cluster.clone(),
+                stall,
+                leader.unwrap_or(machine),
+                millis(3000, 5000),
+            ))
+            .await;
         }
         Fault::LeftBehind => {
             let overtake = async {
                 rush(&cluster).await;
-                let transfer = async |serving: Serving| serving.member.transfer_leadership(None).await;
+                let transfer =
+                    async |serving: Serving| serving.member.transfer_leadership(None).await;
                 drop(cluster.leader().map(|leader| leader.call(transfer)));
                 rush(&cluster).await;
             };
             futures::future::join(switch.block(&links[1], millis(500, 2500)), overtake).await;
         }
         Fault::ClockJump => process.set_clock(process.clock() + length * 10),
-        Fault::LeaderTransfer => drop(machine.call(async |serving| serving.member.transfer_leadership(None).await)),
+        Fault::LeaderTransfer => {
+            drop(machine.call(async |serving| serving.member.transfer_leadership(None).await))
+        }
     }
 }
 
@@ -182,7 +266,9 @@ pub(super) fn both_ways(one: &Machine, other: &Machine) -> Vec<Link> {
 
 async fn black_out(cluster: &Cluster, length: Duration) {
     let machines = cluster.machines();
-    let outages = machines.iter().map(|machine| lose_power(cluster, machine, between(length / 4, length)));
+    let outages = machines
+        .iter()
+        .map(|machine| lose_power(cluster, machine, between(length / 4, length)));
     futures::future::join_all(outages).await;
 }
 
@@ -191,7 +277,10 @@ async fn lose_power(cluster: &Cluster, machine: &Machine, length: Duration) {
     let links = machine.links().concat();
     let outage = async {
         let unsynced = machine.disk.lose_power();
-        note(format_args!("m{} loses power with {unsynced} unsynced writes", machine.number));
+        note(format_args!(
+            "m{} loses power with {unsynced} unsynced writes",
+            machine.number
+        ));
         if unsynced > 0 {
             count("power lost with unsynced writes");
         }

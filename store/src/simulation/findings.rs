@@ -1,4 +1,5 @@
-//! Direct tests of failures that seeds have found. A seed replays only on the source that it ran on.
+//! Direct tests of failures that seeds have found. A seed replays only on the source that it ran
+//! on.
 
 use std::time::Duration;
 
@@ -25,6 +26,11 @@ fn a_write_after_a_failed_flush_ends_the_member_with_the_cause() {
         };
         let (_, timeline) = timeline::record(|| executor::run(0, story));
         assert_eq!(timeline.failure, None, "{:#?}", timeline.lines);
-        assert_eq!(timeline.counts.get("the state database cannot be written"), Some(&1), "{:#?}", timeline.lines);
+        assert_eq!(
+            timeline.counts.get("the state database cannot be written"),
+            Some(&1),
+            "{:#?}",
+            timeline.lines
+        );
     }
 }

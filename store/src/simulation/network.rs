@@ -1,5 +1,5 @@
-//! TCP between simulated machines. Bytes are delayed, held back by partitions, lost on silent connections and
-//! cut off by resets, never reordered.
+//! TCP between simulated machines. Bytes are delayed, held back by partitions, lost on silent
+//! connections and cut off by resets, never reordered.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -78,32 +78,51 @@ pub(crate) fn signature<const LENGTH: usize>(key: &[u8], message: &[u8]) -> [u8;
 
 impl Switch {
     pub(super) fn new(latency: Duration) -> Self {
-        Self(Arc::new(Mutex::new(State { latency, ..State::default() })))
+        Self(Arc::new(Mutex::new(State {
+            latency,
+            ..State::default()
+        })))
     }
 
     pub(super) fn port(&self, machine: usize) -> Arc<dyn Network> {
-        Arc::new(Port { switch: self.clone(), machine })
+        Arc::new(Port {
+            switch: self.clone(),
+            machine,
+        })
     }
 
     /// Blocks the links for a while.
     pub(super) async fn block(&self, links: &[Link], length: Duration) {
-        links.iter().for_each(|link| *self.0.lock().blocks.entry(*link).or_default() += 1);
+        links
+            .iter()
+            .for_each(|link| *self.0.lock().blocks.entry(*link).or_default() += 1);
         sleep(length).await;
-        links.iter().for_each(|link| *self.0.lock().blocks.entry(*link).or_default() -= 1);
+        links
+            .iter()
+            .for_each(|link| *self.0.lock().blocks.entry(*link).or_default() -= 1);
         self.pipes(links, Pipe::wake);
     }
 
     /// Blocks the connections that are opened along these links, in both directions.
     pub(super) async fn filter(&self, links: &[Link], length: Duration) {
-        links.iter().for_each(|link| *self.0.lock().firewalls.entry(*link).or_default() += 1);
+        links
+            .iter()
+            .for_each(|link| *self.0.lock().firewalls.entry(*link).or_default() += 1);
         sleep(length).await;
-        links.iter().for_each(|link| *self.0.lock().firewalls.entry(*link).or_default() -= 1);
+        links
+            .iter()
+            .for_each(|link| *self.0.lock().firewalls.entry(*link).or_default() -= 1);
 
-        let both_ways = Vec::from_iter(links.iter().flat_map(|&(from, to)| [(from, to), (to, from)]));
+        let both_ways = Vec::from_iter(
+            links
+                .iter()
+                .flat_map(|&(from, to)| [(from, to), (to, from)]),
+        );
         self.pipes(&both_ways, Pipe::wake);
     }
 
-    /// As when a NAT forgets the open connections, or TCP has backed off during a long partition. New ones work.
+    /// As when a NAT forgets the open connections, or TCP has backed off during a long partition.
+    /// New ones work.
     pub(super) fn silence(&self, links: &[Link]) {
         self.pipes(links, |pipe| pipe.is_silent = true);
     }
@@ -113,7 +132,10 @@ impl Switch {
     }
 
     pub(super) fn delay(&self, links: &[Link], delay: Duration) {
-        self.0.lock().delays.extend(links.iter().map(|link| (*link, delay)));
+        self.0
+            .lock()
+            .delays
+            .extend(links.iter().map(|link| (*link, delay)));
     }
 
     /// Breaks the connections, and drops what is on its way.
@@ -137,7 +159,10 @@ impl Switch {
 
     fn is_blocked(&self, link: Link, dialed: Link) -> bool {
         let state = self.0.lock();
-        [state.blocks.get(&link), state.firewalls.get(&dialed)].into_iter().flatten().any(|faults| *faults > 0)
+        [state.blocks.get(&link), state.firewalls.get(&dialed)]
+            .into_iter()
+            .flatten()
+            .any(|faults| *faults > 0)
     }
 
     fn travel_time(&self, link: Link) -> Duration {
@@ -154,11 +179,31 @@ impl Switch {
     }
 
     fn pair(&self, (from, to): Link) -> (Socket, Socket) {
-        let pipe = |link| Arc::new(Mutex::new(Pipe { link, dialed: (from, to), ..Pipe::default() }));
+        let pipe = |link| {
+            Arc::new(Mutex::new(Pipe {
+                link,
+                dialed: (from, to),
+                ..Pipe::default()
+            }))
+        };
         let [out, back] = [(from, to), (to, from)].map(pipe);
-        self.0.lock().pipes.extend([&out, &back].map(Arc::downgrade));
-        let near = Socket { switch: self.clone(), outgoing: out.clone(), incoming: back.clone() };
-        (near, Socket { switch: self.clone(), outgoing: back, incoming: out })
+        self.0
+            .lock()
+            .pipes
+            .extend([&out, &back].map(Arc::downgrade));
+        let near = Socket {
+            switch: self.clone(),
+            outgoing: out.clone(),
+            incoming: back.clone(),
+        };
+        (
+            near,
+            Socket {
+                switch: self.clone(),
+                outgoing: back,
+                incoming: out,
+            },
+        )
     }
 }
 
@@ -170,14 +215,20 @@ struct Port {
 #[async_trait]
 impl Network for Port {
     async fn connect(&self, to: &str) -> io::Result<Box<dyn Stream>> {
-        let to = (0..=u8::MAX.into()).find(|machine| url(*machine) == to).expect("the URL of a machine");
+        let to = (0..=u8::MAX.into())
+            .find(|machine| url(*machine) == to)
+            .expect("the URL of a machine");
         let dialed = (self.machine, to);
         self.switch.cross(dialed, dialed).await;
         let listener = self.switch.0.lock().listeners.get(&to).cloned();
         let (near, far) = self.switch.pair(dialed);
         let is_accepted = listener.is_some_and(|listener| listener.send(far).is_ok());
         self.switch.cross((to, self.machine), dialed).await;
-        if is_accepted { Ok(Box::new(near)) } else { Err(io::ErrorKind::ConnectionRefused.into()) }
+        if is_accepted {
+            Ok(Box::new(near))
+        } else {
+            Err(io::ErrorKind::ConnectionRefused.into())
+        }
     }
 
     async fn listen(&self, _address: &Address) -> io::Result<Box<dyn Listener>> {
@@ -192,7 +243,13 @@ struct Backlog(usize, tokio::sync::Mutex<mpsc::UnboundedReceiver<Socket>>);
 #[async_trait]
 impl Listener for Backlog {
     async fn accept(&self) -> io::Result<(Box<dyn Stream>, String)> {
-        let socket = self.1.lock().await.recv().await.ok_or(io::ErrorKind::AddrInUse)?;
+        let socket = self
+            .1
+            .lock()
+            .await
+            .recv()
+            .await
+            .ok_or(io::ErrorKind::AddrInUse)?;
         let (from, _) = socket.incoming.lock().link;
         Ok((Box::new(socket), address(from).to_string()))
     }
@@ -231,14 +288,20 @@ impl Drop for Socket {
 }
 
 impl AsyncRead for Socket {
-    fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
         let mut pipe = self.incoming.lock();
         let is_open = !pipe.is_silent && !self.switch.is_blocked(pipe.link, pipe.dialed);
         if is_open && pipe.is_reset {
             return Poll::Ready(Err(io::ErrorKind::ConnectionReset.into()));
         }
         match pipe.segments.front_mut().filter(|_| is_open) {
-            Some((arrival, _)) if *arrival > now() => drop(wake_at(*arrival, context.waker().clone())),
+            Some((arrival, _)) if *arrival > now() => {
+                drop(wake_at(*arrival, context.waker().clone()))
+            }
             Some((_, bytes)) => {
                 let length = bytes.len().min(buffer.remaining());
                 buffer.put_slice(&bytes[..length]);
@@ -255,11 +318,16 @@ impl AsyncRead for Socket {
 }
 
 impl AsyncWrite for Socket {
-    fn poll_write(self: Pin<&mut Self>, _: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        _: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
         Poll::Ready(if bytes.is_empty() {
             Ok(0)
         } else {
-            self.send(Bytes::copy_from_slice(bytes)).map(|()| bytes.len())
+            self.send(Bytes::copy_from_slice(bytes))
+                .map(|()| bytes.len())
         })
     }
 

@@ -1,6 +1,8 @@
-//! Changes the membership and damages files while the faults go on, one thing at a time, as a careful person would.
+//! Changes the membership and damages files while the faults go on, one thing at a time, as a
+//! careful person would.
 //!
-//! A second change or a second damaged disk could cost the quorum for good, which no store survives.
+//! A second change or a second damaged disk could cost the quorum for good, which no store
+//! survives.
 
 use std::path::Path;
 use std::rc::Rc;
@@ -42,7 +44,14 @@ pub(super) async fn run(cluster: Rc<Cluster>) {
 
 /// A founder that has never started cannot be told from one that has lost its disk.
 pub(super) async fn await_founders(cluster: &Cluster) {
-    until(cluster, async |member| listed(&member).await?.iter().all(|one| !one.name.is_empty()).then_some(())).await;
+    until(cluster, async |member| {
+        listed(&member)
+            .await?
+            .iter()
+            .all(|one| !one.name.is_empty())
+            .then_some(())
+    })
+    .await;
 }
 
 /// Tries `request` on any member until it returns something.
@@ -65,19 +74,30 @@ async fn listed(member: &Member) -> Option<Vec<pb::Member>> {
 }
 
 async fn find(member: &Member, machine: usize) -> Option<pb::Member> {
-    listed(member).await?.into_iter().find(|one| one.peer_ur_ls == [url(machine)])
+    listed(member)
+        .await?
+        .into_iter()
+        .find(|one| one.peer_ur_ls == [url(machine)])
 }
 
 pub(super) async fn add(cluster: &Rc<Cluster>) {
     let (number, is_learner) = (cluster.next_number(), one_in(2));
-    note(format_args!("adding m{number}{}", if is_learner { " as a learner" } else { "" }));
+    note(format_args!(
+        "adding m{number}{}",
+        if is_learner { " as a learner" } else { "" }
+    ));
     let added = until(cluster, move |member| async move {
         // An earlier attempt may have succeeded.
         let _ = member.add_member(&[url(number)], is_learner).await;
         find(&member, number).await
     });
     let id = MemberId(added.await.id);
-    let all: Vec<usize> = cluster.machines().iter().map(|machine| machine.number).chain([number]).collect();
+    let all: Vec<usize> = cluster
+        .machines()
+        .iter()
+        .map(|machine| machine.number)
+        .chain([number])
+        .collect();
     let machine = cluster.add_machine(&all, true);
     // A join is too short for other faults to hit it often.
     if one_in(2) {
@@ -99,10 +119,19 @@ pub(super) async fn add(cluster: &Rc<Cluster>) {
 async fn remove(cluster: &Cluster, machine: &Machine) {
     let number = machine.number;
     note(format_args!("removing m{number}"));
-    let id = MemberId(until(cluster, move |member| async move { find(&member, number).await }).await.id);
+    let id = MemberId(
+        until(
+            cluster,
+            move |member| async move { find(&member, number).await },
+        )
+        .await
+        .id,
+    );
     until(cluster, move |member| async move {
         let removed = member.remove_member(id).await;
-        (matches!(removed, Ok(()) | Err(StoreError::MemberNotFound)) && !member.voters().contains(&id)).then_some(())
+        (matches!(removed, Ok(()) | Err(StoreError::MemberNotFound))
+            && !member.voters().contains(&id))
+        .then_some(())
     })
     .await;
     machine.is_retired.set(true);
@@ -116,7 +145,11 @@ async fn damage(machine: &Machine, suffix: &str) {
         machine.disk.lose_power();
         let is_wanted = |path: &std::path::PathBuf| path.to_str().unwrap().ends_with(suffix);
         for path in machine.disk.paths().into_iter().filter(is_wanted) {
-            note(format_args!("damaging {} of m{}", path.display(), machine.number));
+            note(format_args!(
+                "damaging {} of m{}",
+                path.display(),
+                machine.number
+            ));
             machine.disk.flip(&path, below(4) as usize);
         }
         machine.is_damaged.set(true);
@@ -142,7 +175,8 @@ async fn damage_log(cluster: &Rc<Cluster>, machine: &Machine) {
     count("log damaged");
 }
 
-/// The member starts with its old flags, perhaps while it cannot ask anybody. It must never take part, and is replaced.
+/// The member starts with its old flags, perhaps while it cannot ask anybody. It must never take
+/// part, and is replaced.
 pub(super) async fn lose_log(cluster: &Rc<Cluster>, machine: &Machine) {
     // A member that has not heard of another one cannot give it away.
     for other in cluster.machines() {
@@ -155,20 +189,30 @@ pub(super) async fn lose_log(cluster: &Rc<Cluster>, machine: &Machine) {
     let choices: [&[&str]; 3] = [&["log"], &["log", "state", "members"], &[""]];
     let lost = choices[below(3) as usize];
     let wipe = async {
-        note(format_args!("m{} loses {lost:?} of its directory", machine.number));
+        note(format_args!(
+            "m{} loses {lost:?} of its directory",
+            machine.number
+        ));
         machine.is_damaged.set(true);
         machine.disk.lose_power();
-        lost.iter().for_each(|name| machine.disk.erase(&Path::new("/data/member").join(name)));
+        lost.iter()
+            .for_each(|name| machine.disk.erase(&Path::new("/data/member").join(name)));
     };
     machine.hold(wipe).await;
-    cluster.switch.block(&machine.links().concat(), millis(0, 2000)).await;
+    cluster
+        .switch
+        .block(&machine.links().concat(), millis(0, 2000))
+        .await;
 
     let end = now() + 2 * TIMEOUT;
     while now() < end {
         if let Some(read) = machine.call(async |serving| serving.member.read_barrier().await)
             && let Ok(Ok(Ok(()))) = timeout(TIMEOUT, read).await
         {
-            fail(format!("m{} takes part after it has lost its log", machine.number));
+            fail(format!(
+                "m{} takes part after it has lost its log",
+                machine.number
+            ));
         }
         sleep(5 * POLL).await;
     }
@@ -178,13 +222,25 @@ pub(super) async fn lose_log(cluster: &Rc<Cluster>, machine: &Machine) {
     count("log lost");
 }
 
-/// A follower comes back without its log when its removal is committed, but Raft still counts it as a voter. Returns
-/// whether it has taken its new log for good.
+/// A follower comes back without its log when its removal is committed, but Raft still counts it as
+/// a voter. Returns whether it has taken its new log for good.
 pub(super) async fn lose_log_during_removal(cluster: &Rc<Cluster>) -> bool {
     let leader = cluster.leader().unwrap();
-    let followers = Vec::from_iter(cluster.machines().into_iter().filter(|other| other.number != leader.number));
+    let followers = Vec::from_iter(
+        cluster
+            .machines()
+            .into_iter()
+            .filter(|other| other.number != leader.number),
+    );
     let (lost, other, number) = (&followers[0], &followers[1], followers[0].number);
-    let id = MemberId(until(cluster, move |member| async move { find(&member, number).await }).await.id);
+    let id = MemberId(
+        until(
+            cluster,
+            move |member| async move { find(&member, number).await },
+        )
+        .await
+        .id,
+    );
 
     let removal = async {
         lost.is_damaged.set(true);
@@ -200,16 +256,25 @@ pub(super) async fn lose_log_during_removal(cluster: &Rc<Cluster>) -> bool {
     };
     lost.hold(removal).await;
 
-    // The other follower's silence holds up the demotion. The lost one gets no answer while it starts.
+    // The other follower's silence holds up the demotion. The lost one gets no answer while it
+    // starts.
     let (others_links, own_links) = (other.links().concat(), lost.links().concat());
-    tokio::join!(cluster.switch.block(&others_links, 4 * TIMEOUT), cluster.switch.block(&own_links, TIMEOUT));
+    tokio::join!(
+        cluster.switch.block(&others_links, 4 * TIMEOUT),
+        cluster.switch.block(&own_links, TIMEOUT)
+    );
 
-    !lost.disk.paths().iter().any(|path| path.ends_with("unconfirmed"))
+    !lost
+        .disk
+        .paths()
+        .iter()
+        .any(|path| path.ends_with("unconfirmed"))
 }
 
 async fn knows_name(asked: &Machine, machine: usize) -> bool {
     let is_named = move |one: &pb::Member| one.peer_ur_ls == [url(machine)] && !one.name.is_empty();
-    let Some(call) = asked.call(async move |serving| serving.member.members().iter().any(is_named)) else {
+    let Some(call) = asked.call(async move |serving| serving.member.members().iter().any(is_named))
+    else {
         return false;
     };
     matches!(timeout(TIMEOUT, call).await, Ok(Ok(true)))

@@ -1,4 +1,5 @@
-//! What a seed decides before its run starts. Limits are tiny, so that purges and snapshots happen all the time.
+//! What a seed decides before its run starts. Limits are tiny, so that purges and snapshots happen
+//! all the time.
 
 use std::time::Duration;
 
@@ -44,9 +45,13 @@ impl Plan {
     pub(super) fn draw(seed: u64) -> Self {
         let mut random = StdRng::seed_from_u64(seed);
         let kinds = random.random_range(2..=8);
-        let faults = FAULTS.choose_multiple(&mut random, kinds).copied().collect();
+        let faults = FAULTS
+            .choose_multiple(&mut random, kinds)
+            .copied()
+            .collect();
         let mut any = |choices: &[u64]| *choices.choose(&mut random).unwrap();
-        // Faults pile up in a short run. In a long one with as many, the cluster settles and its slow timers fire.
+        // Faults pile up in a short run. In a long one with as many, the cluster settles and its
+        // slow timers fire.
         let tempo = any(&[1, 1, 2, 4, 12]);
         let mut plan = Self {
             seed,
@@ -78,7 +83,8 @@ impl Plan {
             },
         };
 
-        // Without a pre-vote, a member that is cut off disrupts the others. Slower timeouts promise less.
+        // Without a pre-vote, a member that is cut off disrupts the others. Slower timeouts promise
+        // less.
         if plan.tuning.pre_vote && plan.timing == Timing::default() {
             plan.lasting = LASTING.choose(&mut random).copied();
         }
@@ -93,7 +99,18 @@ impl Plan {
 
 /// As with larger `--heartbeat-interval` and `--election-timeout`.
 fn slowed(factor: u32) -> Timing {
-    let Timing { heartbeat, election_min, election_max, request } = Timing::default();
-    let [heartbeat, election_min, election_max] = [heartbeat, election_min, election_max].map(|time| time * factor);
-    Timing { heartbeat, election_min, election_max, request }
+    let Timing {
+        heartbeat,
+        election_min,
+        election_max,
+        request,
+    } = Timing::default();
+    let [heartbeat, election_min, election_max] =
+        [heartbeat, election_min, election_max].map(|time| time * factor);
+    Timing {
+        heartbeat,
+        election_min,
+        election_max,
+        request,
+    }
 }

@@ -1,4 +1,5 @@
-//! Bugs that a run can switch on, one at a time, to show that the simulator finds such bugs. `planted!` marks them.
+//! Bugs that a run can switch on, one at a time, to show that the simulator finds such bugs.
+//! `planted!` marks them.
 
 use std::cell::Cell;
 

@@ -1,6 +1,8 @@
-//! Checks that a connected majority serves while one fault of the network lasts, and all members soon after its end.
+//! Checks that a connected majority serves while one fault of the network lasts, and all members
+//! soon after its end.
 //!
-//! It runs before the other faults, which would widen the timeouts. Each bound is that of a LAN, plus round trips.
+//! It runs before the other faults, which would widen the timeouts. Each bound is that of a LAN,
+//! plus round trips.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -47,17 +49,34 @@ listed! {
     }
 }
 
-pub(super) async fn check(cluster: &Rc<Cluster>, record: &Record, lasting: Lasting) -> Result<(), String> {
-    let trial = Trial { cluster, record, round_trip: 2 * cluster.plan.latency };
+pub(super) async fn check(
+    cluster: &Rc<Cluster>,
+    record: &Record,
+    lasting: Lasting,
+) -> Result<(), String> {
+    let trial = Trial {
+        cluster,
+        record,
+        round_trip: 2 * cluster.plan.latency,
+    };
     let everybody = cluster.machines().len();
-    timeout(RECOVERY_MAX, trial.await_all()).await.map_err(|_| "the new cluster does not serve")?;
+    timeout(RECOVERY_MAX, trial.await_all())
+        .await
+        .map_err(|_| "the new cluster does not serve")?;
     sleep(trial.stretch(OBSERVED)).await;
 
-    let target = cluster.leader().filter(|_| !one_in(4)).unwrap_or_else(|| cluster.any());
+    let target = cluster
+        .leader()
+        .filter(|_| !one_in(4))
+        .unwrap_or_else(|| cluster.any());
     note(format_args!("{lasting:?} of m{}", target.number));
     count(&format!("{lasting:?}"));
     let (switch, links) = (&cluster.switch, target.links());
-    let all_links = cluster.machines().iter().flat_map(|machine| machine.links()[0].clone()).collect::<Vec<_>>();
+    let all_links = cluster
+        .machines()
+        .iter()
+        .flat_map(|machine| machine.links()[0].clone())
+        .collect::<Vec<_>>();
     let length = trial.stretch(FAILOVER_MAX) + OBSERVED + trial.stretch(SERVICE_MAX);
 
     let fault = async {
@@ -66,7 +85,11 @@ pub(super) async fn check(cluster: &Rc<Cluster>, record: &Record, lasting: Lasti
             Lasting::OneDirection => switch.block(&links[below(2) as usize], length).await,
             Lasting::InboundPort => switch.filter(&links[1], length).await,
             Lasting::OutboundPort => switch.filter(&links[0], length).await,
-            Lasting::OneLink => switch.block(&both_ways(&target, &cluster.any()), length).await,
+            Lasting::OneLink => {
+                switch
+                    .block(&both_ways(&target, &cluster.any()), length)
+                    .await
+            }
             Lasting::Silence => switch.silence(&all_links),
             Lasting::LongPartition => {
                 switch.silence(&all_links);
@@ -80,7 +103,9 @@ pub(super) async fn check(cluster: &Rc<Cluster>, record: &Record, lasting: Lasti
             Lasting::Silence | Lasting::LongPartition => Ok(()),
             _ => {
                 sleep(trial.stretch(FAILOVER_MAX)).await;
-                trial.keeps_serving(everybody / 2 + 1, OBSERVED, trial.stretch(SERVICE_MAX)).await
+                trial
+                    .keeps_serving(everybody / 2 + 1, OBSERVED, trial.stretch(SERVICE_MAX))
+                    .await
             }
         }
     };
@@ -88,7 +113,9 @@ pub(super) async fn check(cluster: &Rc<Cluster>, record: &Record, lasting: Lasti
 
     note("the lasting fault has ended");
     sleep(trial.stretch(HEALING_MAX) - SERVICE_MAX).await;
-    trial.keeps_serving(everybody, Duration::ZERO, trial.stretch(SERVICE_MAX)).await
+    trial
+        .keeps_serving(everybody, Duration::ZERO, trial.stretch(SERVICE_MAX))
+        .await
 }
 
 struct Trial<'a> {
@@ -98,7 +125,8 @@ struct Trial<'a> {
 }
 
 impl Trial<'_> {
-    /// A handshake and an election take this many round trips, and so do a write and a read on a follower, at worst.
+    /// A handshake and an election take this many round trips, and so do a write and a read on a
+    /// follower, at worst.
     fn stretch(&self, time: Duration) -> Duration {
         time + 14 * self.round_trip
     }
@@ -115,23 +143,45 @@ impl Trial<'_> {
     async fn move_apart(&self) -> Result<(), String> {
         let everybody = self.cluster.machines().len();
         self.cluster.switch.set_latency(FAR);
-        self.keeps_serving(everybody, SETTLING_MAX, RECOVERY_MAX).await?;
+        self.keeps_serving(everybody, SETTLING_MAX, RECOVERY_MAX)
+            .await?;
 
         let term = self.cluster.term();
-        self.keeps_serving(everybody, SETTLING_MAX, RECOVERY_MAX).await?;
+        self.keeps_serving(everybody, SETTLING_MAX, RECOVERY_MAX)
+            .await?;
         self.cluster.switch.set_latency(self.cluster.plan.latency);
-        self.keeps_serving(everybody, OBSERVED, RECOVERY_MAX).await?;
-        if self.cluster.term() == term { Ok(()) } else { Err(format!("an election after term {term} had settled")) }
+        self.keeps_serving(everybody, OBSERVED, RECOVERY_MAX)
+            .await?;
+        if self.cluster.term() == term {
+            Ok(())
+        } else {
+            Err(format!("an election after term {term} had settled"))
+        }
     }
 
-    async fn keeps_serving(&self, members: usize, length: Duration, limit: Duration) -> Result<(), String> {
+    async fn keeps_serving(
+        &self,
+        members: usize,
+        length: Duration,
+        limit: Duration,
+    ) -> Result<(), String> {
         let (end, machines) = (now() + length, self.cluster.machines());
         loop {
             let next = now() + OBSERVED / 4;
-            let served = join_all(machines.iter().map(|machine| timeout(limit, self.serves(machine)))).await;
-            let serving = served.into_iter().filter(|served| matches!(served, Ok(true))).count();
+            let served = join_all(
+                machines
+                    .iter()
+                    .map(|machine| timeout(limit, self.serves(machine))),
+            )
+            .await;
+            let serving = served
+                .into_iter()
+                .filter(|served| matches!(served, Ok(true)))
+                .count();
             if serving < members {
-                return Err(format!("{serving} members serve within {limit:?}, but {members} should"));
+                return Err(format!(
+                    "{serving} members serve within {limit:?}, but {members} should"
+                ));
             }
             if now() >= end {
                 return Ok(());
@@ -142,8 +192,18 @@ impl Trial<'_> {
 
     async fn serves(&self, machine: &Machine) -> bool {
         let value = Value(self.record.borrow().operations.len() as u64);
-        for request in [Request::Put { key: Key(0), value, lease: None }, Request::List] {
-            if !matches!(send(machine, self.record, CLIENT, &request, RECOVERY_MAX).await, Some(Outcome::Done(_))) {
+        for request in [
+            Request::Put {
+                key: Key(0),
+                value,
+                lease: None,
+            },
+            Request::List,
+        ] {
+            if !matches!(
+                send(machine, self.record, CLIENT, &request, RECOVERY_MAX).await,
+                Some(Outcome::Done(_))
+            ) {
                 return false;
             }
         }

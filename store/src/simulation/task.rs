@@ -46,21 +46,32 @@ impl<T> Future for JoinHandle<T> {
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         match self.get_mut() {
-            Self::Real(task) => task.poll_unpin(context).map_err(|error| JoinError { is_panic: error.is_panic() }),
-            Self::Simulated(output, _) => output.poll_unpin(context).map_err(|_| JoinError { is_panic: false }),
+            Self::Real(task) => task.poll_unpin(context).map_err(|error| JoinError {
+                is_panic: error.is_panic(),
+            }),
+            Self::Simulated(output, _) => output
+                .poll_unpin(context)
+                .map_err(|_| JoinError { is_panic: false }),
         }
     }
 }
 
 pub(crate) fn spawn<F: Future<Output: Send> + Send + 'static>(future: F) -> JoinHandle<F::Output> {
-    if is_running() { spawn_local(future) } else { JoinHandle::Real(tokio::spawn(future)) }
+    if is_running() {
+        spawn_local(future)
+    } else {
+        JoinHandle::Real(tokio::spawn(future))
+    }
 }
 
 pub(super) fn spawn_local<F: Future + 'static>(future: F) -> JoinHandle<F::Output> {
     spawn_in(&current(), future)
 }
 
-pub(super) fn spawn_in<F: Future + 'static>(process: &Rc<Process>, future: F) -> JoinHandle<F::Output> {
+pub(super) fn spawn_in<F: Future + 'static>(
+    process: &Rc<Process>,
+    future: F,
+) -> JoinHandle<F::Output> {
     let (sender, output) = oneshot::channel();
     let (future, abort) = abortable(future.map(|output| drop(sender.send(output))));
     process.spawn(future.map(drop).boxed_local());
@@ -70,7 +81,12 @@ pub(super) fn spawn_in<F: Future + 'static>(process: &Rc<Process>, future: F) ->
 /// Waits for a thread, which takes long now and then.
 async fn scheduled() {
     let micros = std::time::Duration::from_micros;
-    sleep(if one_in(200) { millis(1, 30) } else { between(micros(5), micros(100)) }).await;
+    sleep(if one_in(200) {
+        millis(1, 30)
+    } else {
+        between(micros(5), micros(100))
+    })
+    .await;
 }
 
 /// As with a thread, the work goes on if its caller is dropped.
@@ -105,14 +121,18 @@ pub(crate) fn start_worker(
         let mut cause = Cause::Work;
         loop {
             let before = disk().busy_until();
-            let Some(next) = weak.upgrade().map(|step| step.lock()(cause)) else { return };
+            let Some(next) = weak.upgrade().map(|step| step.lock()(cause)) else {
+                return;
+            };
             await_disk(before).await;
             cause = Cause::Work;
             match next {
                 Next::Step => continue,
                 Next::Wait(None) => signal.simulated.notified().await,
                 Next::Wait(Some(longest)) => {
-                    cause = timeout(longest, signal.simulated.notified()).await.map_or(Cause::Timeout, |()| cause);
+                    cause = timeout(longest, signal.simulated.notified())
+                        .await
+                        .map_or(Cause::Timeout, |()| cause);
                 }
                 Next::Exit => return,
             }

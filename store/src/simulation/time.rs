@@ -1,4 +1,5 @@
-//! The part of `tokio::time` that the store uses: simulated in a simulation, and tokio's in other tests.
+//! The part of `tokio::time` that the store uses: simulated in a simulation, and tokio's in other
+//! tests.
 
 use std::ops::{Add, Sub};
 use std::pin::Pin;
@@ -18,7 +19,11 @@ pub(crate) struct Instant(std::time::Instant);
 
 impl Instant {
     pub(crate) fn now() -> Self {
-        Self(if is_running() { *EPOCH + current().clock() } else { std::time::Instant::now() })
+        Self(if is_running() {
+            *EPOCH + current().clock()
+        } else {
+            std::time::Instant::now()
+        })
     }
 
     pub(crate) fn elapsed(&self) -> Duration {
@@ -84,7 +89,10 @@ impl Future for Alarm {
             return Poll::Ready(());
         }
         let (time, waker) = (now() + left, context.waker());
-        let is_set = self.timer.as_ref().is_some_and(|((set, _), woken)| *set == time && woken.will_wake(waker));
+        let is_set = self
+            .timer
+            .as_ref()
+            .is_some_and(|((set, _), woken)| *set == time && woken.will_wake(waker));
         if !is_set {
             let timer = executor::wake_at(time, waker.clone());
             if let Some((earlier, _)) = self.timer.replace((timer, waker.clone())) {
@@ -105,7 +113,10 @@ impl Drop for Alarm {
 
 pub(crate) fn sleep_until(deadline: Instant) -> Sleep {
     if is_running() {
-        Either::Right(Alarm { deadline, timer: None })
+        Either::Right(Alarm {
+            deadline,
+            timer: None,
+        })
     } else {
         Either::Left(tokio::time::sleep_until(deadline.0.into()))
     }
@@ -150,9 +161,15 @@ impl<F: Future> Future for Timeout<F> {
 }
 
 pub(crate) fn timeout<F: Future>(duration: Duration, future: F) -> Timeout<F> {
-    Timeout { future, sleep: sleep(duration) }
+    Timeout {
+        future,
+        sleep: sleep(duration),
+    }
 }
 
 pub(crate) fn timeout_at<F: Future>(deadline: Instant, future: F) -> Timeout<F> {
-    Timeout { future, sleep: sleep_until(deadline) }
+    Timeout {
+        future,
+        sleep: sleep_until(deadline),
+    }
 }

@@ -1,7 +1,7 @@
 //! What happened in a run: faults and the members' logs in one order, and how often each occurred.
 //!
-//! An error in a member's log fails the run, unless its disk has caused it. That covers panics, aborts, and the
-//! corruption check, which compares the members' hashes all the time.
+//! An error in a member's log fails the run, unless its disk has caused it. That covers panics,
+//! aborts, and the corruption check, which compares the members' hashes all the time.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -48,24 +48,42 @@ impl<S: Subscriber> Layer<S> for Recorder {
 }
 
 fn dispatch() -> Dispatch {
-    let targets = Targets::new().with_target("kontiki", Level::INFO).with_target(crate::io::FATAL, Level::INFO);
-    tracing_subscriber::registry().with(targets).with(Recorder).into()
+    let targets = Targets::new()
+        .with_target("kontiki", Level::INFO)
+        .with_target(crate::io::FATAL, Level::INFO);
+    tracing_subscriber::registry()
+        .with(targets)
+        .with(Recorder)
+        .into()
 }
 
 pub(super) fn record<T>(run: impl FnOnce() -> T) -> (T, Timeline) {
-    // With a single subscriber, `tracing` disables a log line for good if another test's thread reaches it first.
+    // With a single subscriber, `tracing` disables a log line for good if another test's thread
+    // reaches it first.
     static BOTH: LazyLock<[Dispatch; 2]> = LazyLock::new(|| [dispatch(), dispatch()]);
     static PANICS: Once = Once::new();
     PANICS.call_once(|| {
-        // A member may panic because its disk has failed. The executor decides whether that fails the run.
+        // A member may panic because its disk has failed. The executor decides whether that fails
+        // the run.
         let elsewhere = std::panic::take_hook();
-        std::panic::set_hook(Box::new(move |panic| if is_in_member() { note(panic) } else { elsewhere(panic) }));
+        std::panic::set_hook(Box::new(move |panic| {
+            if is_in_member() {
+                note(panic)
+            } else {
+                elsewhere(panic)
+            }
+        }));
     });
-    (tracing::dispatcher::with_default(&BOTH[0], run), TIMELINE.take())
+    (
+        tracing::dispatcher::with_default(&BOTH[0], run),
+        TIMELINE.take(),
+    )
 }
 
 pub(super) fn note(what: impl Display) {
-    let name = Some(current().name.clone()).filter(|name| !name.is_empty()).unwrap_or_else(|| "**".to_owned());
+    let name = Some(current().name.clone())
+        .filter(|name| !name.is_empty())
+        .unwrap_or_else(|| "**".to_owned());
     let line = format!("{:10.6} {name:3} {what}", now().as_secs_f64());
     TIMELINE.with_borrow_mut(|timeline| timeline.lines.push(line));
 }
@@ -76,7 +94,8 @@ pub(super) fn count(what: &str) {
 
 pub(super) fn fail(reason: String) {
     note(&reason);
-    TIMELINE.with_borrow_mut(|timeline| timeline.failure = timeline.failure.take().or(Some(reason)));
+    TIMELINE
+        .with_borrow_mut(|timeline| timeline.failure = timeline.failure.take().or(Some(reason)));
 }
 
 pub(super) fn has_failed() -> bool {

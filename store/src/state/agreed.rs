@@ -1,6 +1,8 @@
-//! Cluster-wide settings that are replicated besides the keys: alarms, the cluster version, a downgrade in progress.
+//! Cluster-wide settings that are replicated besides the keys: alarms, the cluster version, a
+//! downgrade in progress.
 //!
-//! Stored as a few records in [`Family::Meta`], written in the same batch as the entry that changed them.
+//! Stored as a few records in [`Family::Meta`], written in the same batch as the entry that changed
+//! them.
 
 use kontiki_api::etcdserverpb as pb;
 use prost::Message;
@@ -29,18 +31,28 @@ impl Agreed {
     pub(crate) fn load(engine: &Engine) -> Result<Self, OpenError> {
         let mut alarms = Alarms::default();
         engine.scan(Family::Meta, ALARM_KEY, &mut |key, value| {
-            let Some(id) = key.strip_prefix(ALARM_KEY) else { return Ok(Step::Stop) };
-            let (alarm, cause) =
-                decode_alarm(id, value).ok_or_else(|| OpenError::Damaged("unknown format of an alarm".to_owned()))?;
+            let Some(id) = key.strip_prefix(ALARM_KEY) else {
+                return Ok(Step::Stop);
+            };
+            let (alarm, cause) = decode_alarm(id, value)
+                .ok_or_else(|| OpenError::Damaged("unknown format of an alarm".to_owned()))?;
             alarms.raise(alarm, cause);
             Ok::<_, OpenError>(Step::Next)
         })?;
         let version = |key: &[u8]| -> Result<Option<Version>, OpenError> {
-            let Some(bytes) = engine.get(Family::Meta, key)? else { return Ok(None) };
+            let Some(bytes) = engine.get(Family::Meta, key)? else {
+                return Ok(None);
+            };
             let version = std::str::from_utf8(&bytes).ok().and_then(Version::parse);
-            version.map(Some).ok_or_else(|| OpenError::Damaged("unknown format of a version".to_owned()))
+            version
+                .map(Some)
+                .ok_or_else(|| OpenError::Damaged("unknown format of a version".to_owned()))
         };
-        Ok(Self { alarms, cluster_version: version(VERSION_KEY)?, downgrade: version(DOWNGRADE_KEY)? })
+        Ok(Self {
+            alarms,
+            cluster_version: version(VERSION_KEY)?,
+            downgrade: version(DOWNGRADE_KEY)?,
+        })
     }
 
     /// As reported by `Status`.
@@ -48,7 +60,10 @@ impl Agreed {
     pub fn downgrade_info(&self) -> pb::DowngradeInfo {
         pb::DowngradeInfo {
             enabled: self.downgrade.is_some(),
-            target_version: self.downgrade.map(|target| target.to_string()).unwrap_or_default(),
+            target_version: self
+                .downgrade
+                .map(|target| target.to_string())
+                .unwrap_or_default(),
         }
     }
 }
@@ -91,11 +106,17 @@ pub(crate) fn put_downgrade(batch: &mut Batch, target: Option<Version>) {
 /// The bytes to include in a hash of the whole state; identical on every member.
 pub(crate) fn canonical(agreed: &Agreed) -> Vec<u8> {
     let mut bytes = Vec::new();
-    for alarm in agreed.alarms.matching(pb::AlarmType::None as i32, MemberId(0)) {
+    for alarm in agreed
+        .alarms
+        .matching(pb::AlarmType::None as i32, MemberId(0))
+    {
         bytes.extend_from_slice(&alarm.to_message().encode_to_vec());
     }
     bytes.extend_from_slice(&agreed.downgrade_info().encode_to_vec());
-    let version = agreed.cluster_version.map(|version| version.to_string()).unwrap_or_default();
+    let version = agreed
+        .cluster_version
+        .map(|version| version.to_string())
+        .unwrap_or_default();
     bytes.extend_from_slice(version.as_bytes());
     bytes
 }

@@ -1,7 +1,7 @@
 //! Applies commands: a pure function of state and command.
 //!
-//! All checks precede the first write, so a failed command leaves nothing behind and needs no undo. All changes of a
-//! command share one revision, which is only used up if a key changes.
+//! All checks precede the first write, so a failed command leaves nothing behind and needs no undo.
+//! All changes of a command share one revision, which is only used up if a key changes.
 
 use std::sync::Arc;
 
@@ -85,14 +85,27 @@ impl Records for StagedRecords<'_> {
 const KEPT: &str = "invariant: versions visible to the writer are not compacted concurrently";
 
 impl<'a> Writer<'a> {
-    pub(crate) fn new(core: &'a Core, engine: &'a Engine, stage: &'a mut Stage, previous_wanted: bool) -> Self {
-        Self { core, engine, stage, previous_wanted, changes: Vec::new() }
+    pub(crate) fn new(
+        core: &'a Core,
+        engine: &'a Engine,
+        stage: &'a mut Stage,
+        previous_wanted: bool,
+    ) -> Self {
+        Self {
+            core,
+            engine,
+            stage,
+            previous_wanted,
+            changes: Vec::new(),
+        }
     }
 
     /// Applies the command if its caller is permitted to, and assigns its revision.
     pub(crate) fn apply(mut self, context: &Context, command: &Command) -> Reply {
         if self.stage.auth.is_enabled() {
-            self.stage.auth.permit(&context.caller, command, &self.core.leases.read())?;
+            self.stage
+                .auth
+                .permit(&context.caller, command, &self.core.leases.read())?;
         }
         if let Some(error) = self.core.alarm_flags.refusal(command) {
             return Err(error);
@@ -100,7 +113,9 @@ impl<'a> Writer<'a> {
 
         let before = self.stage.counts.operations();
         let reply = match command {
-            Command::Put(request) => self.check_put(request).map(|()| Response::Put(self.put(request))),
+            Command::Put(request) => self
+                .check_put(request)
+                .map(|()| Response::Put(self.put(request))),
             Command::DeleteRange(request) => Ok(Response::DeleteRange(self.delete_range(request))),
             Command::Txn(request) => self.txn(request).map(Response::Txn),
             Command::Compact(request) => self.compact(request).map(Response::Compact),
@@ -125,7 +140,9 @@ impl<'a> Writer<'a> {
         if !self.changes.is_empty() {
             assert!(reply.is_ok(), "a failed command must not change anything");
             self.stage.revision += 1;
-            self.stage.blocks.push(Block::new(self.stage.revision, self.changes));
+            self.stage
+                .blocks
+                .push(Block::new(self.stage.revision, self.changes));
         }
         reply
     }
@@ -136,12 +153,22 @@ impl<'a> Writer<'a> {
     }
 
     fn header(&self) -> Option<pb::ResponseHeader> {
-        Some(pb::ResponseHeader { revision: self.revision(), ..pb::ResponseHeader::default() })
+        Some(pb::ResponseHeader {
+            revision: self.revision(),
+            ..pb::ResponseHeader::default()
+        })
     }
 
     fn with_view<T>(&self, read: impl FnOnce(View) -> Result<T, Gone>) -> T {
-        let records = StagedRecords { engine: self.engine, staged: &self.stage.records };
-        read(View { index: &self.core.index, records: &records }).expect(KEPT)
+        let records = StagedRecords {
+            engine: self.engine,
+            staged: &self.stage.records,
+        };
+        read(View {
+            index: &self.core.index,
+            records: &records,
+        })
+        .expect(KEPT)
     }
 
     fn check_put(&self, request: &pb::PutRequest) -> Result<(), StoreError> {
@@ -158,7 +185,14 @@ impl<'a> Writer<'a> {
 
     fn check_key(&self, request: &pb::PutRequest) -> Result<(), StoreError> {
         let needs_key = request.ignore_value || request.ignore_lease;
-        match needs_key && !self.core.index.read().get(&request.key).is_some_and(|entry| entry.is_live()) {
+        match needs_key
+            && !self
+                .core
+                .index
+                .read()
+                .get(&request.key)
+                .is_some_and(|entry| entry.is_live())
+        {
             true => Err(StoreError::KeyNotFound),
             false => Ok(()),
         }
@@ -177,11 +211,14 @@ impl<'a> Writer<'a> {
         let (current, cached) = {
             let index = self.core.index.read();
             let live = index.get(&request.key).filter(|entry| entry.is_live());
-            live.map_or((None, None), |entry| (Some(entry.newest()), entry.cached().cloned()))
+            live.map_or((None, None), |entry| {
+                (Some(entry.newest()), entry.cached().cloned())
+            })
         };
 
         // Reading the previous record may need the disk, so it is done only if somebody wants it.
-        let load = request.prev_kv || request.ignore_value || self.previous_wanted || cached.is_some();
+        let load =
+            request.prev_kv || request.ignore_value || self.previous_wanted || cached.is_some();
         let previous = current.filter(|_| load).map(|version| match cached {
             Some(record) => record::decode_own(record),
             None => self.record_at(version.stamp),
@@ -191,7 +228,11 @@ impl<'a> Writer<'a> {
             Some(previous) if request.ignore_value => previous.value.clone(),
             _ => request.value.clone(),
         };
-        let lease = if request.ignore_lease { current.map_or(0, |version| version.lease) } else { request.lease };
+        let lease = if request.ignore_lease {
+            current.map_or(0, |version| version.lease)
+        } else {
+            request.lease
+        };
         let main = self.stage.revision + 1;
         let kv = KeyValue {
             key: request.key.clone(),
@@ -208,7 +249,10 @@ impl<'a> Writer<'a> {
         let before = current.map_or(0, |version| version.lease);
         self.move_lease(&kv.key, before, lease);
         self.record(Kind::Put, &kv, current.is_some(), previous.clone());
-        pb::PutResponse { header: self.header(), prev_kv: previous.filter(|_| request.prev_kv) }
+        pb::PutResponse {
+            header: self.header(),
+            prev_kv: previous.filter(|_| request.prev_kv),
+        }
     }
 
     fn delete_range(&mut self, request: &pb::DeleteRangeRequest) -> pb::DeleteRangeResponse {
@@ -221,15 +265,27 @@ impl<'a> Writer<'a> {
             self.delete(kv, bare);
         }
         let prev_kvs = if request.prev_kv { kvs } else { Vec::new() };
-        pb::DeleteRangeResponse { header: self.header(), deleted, prev_kvs }
+        pb::DeleteRangeResponse {
+            header: self.header(),
+            deleted,
+            prev_kvs,
+        }
     }
 
     /// Deletes a live key; `bare` means that `current` lacks its value.
     fn delete(&mut self, current: &KeyValue, bare: bool) {
-        let tombstone =
-            KeyValue { key: current.key.clone(), mod_revision: self.stage.revision + 1, ..KeyValue::default() };
+        let tombstone = KeyValue {
+            key: current.key.clone(),
+            mod_revision: self.stage.revision + 1,
+            ..KeyValue::default()
+        };
         self.move_lease(&current.key, current.lease, 0);
-        self.record(Kind::Delete, &tombstone, true, (!bare).then(|| current.clone()));
+        self.record(
+            Kind::Delete,
+            &tombstone,
+            true,
+            (!bare).then(|| current.clone()),
+        );
     }
 
     fn txn(&mut self, request: &pb::TxnRequest) -> Result<pb::TxnResponse, StoreError> {
@@ -243,10 +299,16 @@ impl<'a> Writer<'a> {
     /// Checks each operation on the path, descending into nested transactions.
     fn check_txn(&self, request: &pb::TxnRequest, path: &Path) -> Result<(), StoreError> {
         let mut nested = path.nested.iter();
-        for op in compare::branch(request, path.succeeded).iter().filter_map(|op| op.request.as_ref()) {
+        for op in compare::branch(request, path.succeeded)
+            .iter()
+            .filter_map(|op| op.request.as_ref())
+        {
             match op {
                 Request::RequestTxn(body) => {
-                    self.check_txn(body, nested.next().expect("one path per nested transaction"))?;
+                    self.check_txn(
+                        body,
+                        nested.next().expect("one path per nested transaction"),
+                    )?;
                 }
                 Request::RequestPut(body) => self.check_put(body)?,
                 Request::RequestRange(body) => self.check_range(body)?,
@@ -263,7 +325,9 @@ impl<'a> Writer<'a> {
             let response = op.request.as_ref().map(|request| match request {
                 Request::RequestRange(body) => InnerResponse::ResponseRange(self.range(body)),
                 Request::RequestPut(body) => InnerResponse::ResponsePut(self.put(body)),
-                Request::RequestDeleteRange(body) => InnerResponse::ResponseDeleteRange(self.delete_range(body)),
+                Request::RequestDeleteRange(body) => {
+                    InnerResponse::ResponseDeleteRange(self.delete_range(body))
+                }
                 Request::RequestTxn(body) => {
                     let path = nested.next().expect("one path per nested transaction");
                     InnerResponse::ResponseTxn(self.run_txn(body, path))
@@ -273,17 +337,33 @@ impl<'a> Writer<'a> {
         }
 
         // As in etcd, the header of a nested transaction is present but empty.
-        pb::TxnResponse { header: Some(pb::ResponseHeader::default()), succeeded: path.succeeded, responses }
+        pb::TxnResponse {
+            header: Some(pb::ResponseHeader::default()),
+            succeeded: path.succeeded,
+            responses,
+        }
     }
 
     fn range(&mut self, request: &pb::RangeRequest) -> pb::RangeResponse {
         self.stage.counts.ranges += 1;
-        let at = if request.revision > 0 { At::Revision(request.revision) } else { At::Newest };
+        let at = if request.revision > 0 {
+            At::Revision(request.revision)
+        } else {
+            At::Newest
+        };
         let ranged = self.with_view(|view| range::range(view, at, request));
-        pb::RangeResponse { header: self.header(), kvs: ranged.kvs, more: ranged.more, count: ranged.count }
+        pb::RangeResponse {
+            header: self.header(),
+            kvs: ranged.kvs,
+            more: ranged.more,
+            count: ranged.count,
+        }
     }
 
-    fn compact(&mut self, request: &pb::CompactionRequest) -> Result<pb::CompactionResponse, StoreError> {
+    fn compact(
+        &mut self,
+        request: &pb::CompactionRequest,
+    ) -> Result<pb::CompactionResponse, StoreError> {
         if request.revision <= self.stage.floor {
             return Err(StoreError::Compacted);
         }
@@ -291,10 +371,15 @@ impl<'a> Writer<'a> {
             return Err(StoreError::FutureRevision);
         }
         self.stage.floor = request.revision;
-        Ok(pb::CompactionResponse { header: self.header() })
+        Ok(pb::CompactionResponse {
+            header: self.header(),
+        })
     }
 
-    fn lease_grant(&mut self, request: &pb::LeaseGrantRequest) -> Result<pb::LeaseGrantResponse, StoreError> {
+    fn lease_grant(
+        &mut self,
+        request: &pb::LeaseGrantRequest,
+    ) -> Result<pb::LeaseGrantResponse, StoreError> {
         let id = LeaseId(request.id);
         if self.core.leases.read().contains(id) {
             return Err(StoreError::LeaseExists);
@@ -302,27 +387,53 @@ impl<'a> Writer<'a> {
         self.core.leases.write().grant(id, request.ttl);
         let (key, value) = (request.id.to_be_bytes(), request.ttl.to_be_bytes());
         self.stage.batch.put(Family::Leases, &key, &value);
-        self.stage.lease_changes.push(LeaseChange::Granted { id, ttl_s: request.ttl });
-        Ok(pb::LeaseGrantResponse { header: self.header(), id: request.id, ttl: request.ttl, error: String::new() })
+        self.stage.lease_changes.push(LeaseChange::Granted {
+            id,
+            ttl_s: request.ttl,
+        });
+        Ok(pb::LeaseGrantResponse {
+            header: self.header(),
+            id: request.id,
+            ttl: request.ttl,
+            error: String::new(),
+        })
     }
 
-    fn lease_revoke(&mut self, request: &pb::LeaseRevokeRequest) -> Result<pb::LeaseRevokeResponse, StoreError> {
+    fn lease_revoke(
+        &mut self,
+        request: &pb::LeaseRevokeRequest,
+    ) -> Result<pb::LeaseRevokeResponse, StoreError> {
         let id = LeaseId(request.id);
-        let (_, keys) = self.core.leases.read().keys(id).ok_or(StoreError::LeaseNotFound)?;
+        let (_, keys) = self
+            .core
+            .leases
+            .read()
+            .keys(id)
+            .ok_or(StoreError::LeaseNotFound)?;
         self.stage.counts.deletes += keys.len() as u64;
         for key in keys {
             let interval = Interval::single(key);
             let bare = !self.previous_wanted;
-            let current = self.with_view(|view| range::all(view, At::Newest, &interval, bare)).pop();
+            let current = self
+                .with_view(|view| range::all(view, At::Newest, &interval, bare))
+                .pop();
             self.delete(&current.expect("an attached key is live"), bare);
         }
         self.core.leases.write().remove(id);
-        self.stage.batch.delete(Family::Leases, &request.id.to_be_bytes());
+        self.stage
+            .batch
+            .delete(Family::Leases, &request.id.to_be_bytes());
         self.stage.lease_changes.push(LeaseChange::Revoked { id });
-        Ok(pb::LeaseRevokeResponse { header: self.header() })
+        Ok(pb::LeaseRevokeResponse {
+            header: self.header(),
+        })
     }
 
-    fn change_auth(&mut self, index: LogIndex, command: &AuthCommand) -> Result<AuthAnswer, AuthError> {
+    fn change_auth(
+        &mut self,
+        index: LogIndex,
+        command: &AuthCommand,
+    ) -> Result<AuthAnswer, AuthError> {
         let current = &self.stage.auth;
         // Logging in is frequent and does not modify the state, so avoid cloning it.
         if let AuthCommand::AssignToken(request) = command {
@@ -343,8 +454,15 @@ impl<'a> Writer<'a> {
     }
 
     fn record_at(&self, stamp: Stamp) -> KeyValue {
-        let records = StagedRecords { engine: self.engine, staged: &self.stage.records };
-        let record = records.load(&[stamp]).expect(KEPT).pop().expect("one record per stamp");
+        let records = StagedRecords {
+            engine: self.engine,
+            staged: &self.stage.records,
+        };
+        let record = records
+            .load(&[stamp])
+            .expect(KEPT)
+            .pop()
+            .expect("one record per stamp");
         record::decode_own(record)
     }
 
@@ -364,12 +482,21 @@ impl<'a> Writer<'a> {
     /// Stages a change for the database, the index and the watchers.
     fn record(&mut self, kind: Kind, kv: &KeyValue, replaces: bool, previous: Option<KeyValue>) {
         let sub = u32::try_from(self.changes.len()).expect("fewer than 2^32 changes in a revision");
-        let stamp = Stamp { main: self.stage.revision + 1, sub };
+        let stamp = Stamp {
+            main: self.stage.revision + 1,
+            sub,
+        };
         let record = record::encode(kind, kv);
-        self.stage.batch.put(Family::Records, &stamp.to_bytes(), &record);
-        // Continue with the record's copy: the request's bytes are slices that would keep a larger buffer alive.
+        self.stage
+            .batch
+            .put(Family::Records, &stamp.to_bytes(), &record);
+        // Continue with the record's copy: the request's bytes are slices that would keep a larger
+        // buffer alive.
         let kv = record::decode_own(record.clone());
-        self.core.index.write().record(stamp, kind, &kv, record.clone());
+        self.core
+            .index
+            .write()
+            .record(stamp, kind, &kv, record.clone());
         self.stage.records.push((stamp, record));
         self.changes.push(Change::new(kind, kv, replaces, previous));
     }

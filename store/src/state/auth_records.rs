@@ -1,5 +1,5 @@
-//! Stores users and roles in the database: one record each, encoded as in etcd, and one for the enabled flag and the
-//! revision.
+//! Stores users and roles in the database: one record each, encoded as in etcd, and one for the
+//! enabled flag and the revision.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use kontiki_api::authpb;
@@ -26,7 +26,8 @@ pub(crate) struct AuthRecords {
 
 impl AuthRecords {
     pub(crate) fn read(engine: &Engine) -> Result<Self, OpenError> {
-        let damaged = |error: prost::DecodeError| OpenError::Damaged(format!("user or role: {error}"));
+        let damaged =
+            |error: prost::DecodeError| OpenError::Damaged(format!("user or role: {error}"));
         let mut records = Self::default();
         engine.scan(Family::Auth, b"", &mut |key, mut value| {
             match key {
@@ -34,8 +35,12 @@ impl AuthRecords {
                     records.enabled = value.get_u8() != 0;
                     records.revision = value.get_u64();
                 }
-                [USER, ..] => records.users.push(authpb::User::decode(value).map_err(damaged)?),
-                [ROLE, ..] => records.roles.push(authpb::Role::decode(value).map_err(damaged)?),
+                [USER, ..] => records
+                    .users
+                    .push(authpb::User::decode(value).map_err(damaged)?),
+                [ROLE, ..] => records
+                    .roles
+                    .push(authpb::Role::decode(value).map_err(damaged)?),
                 _ => return Err(OpenError::Damaged("unknown auth record".to_owned())),
             }
             Ok(Step::Next)
@@ -50,18 +55,35 @@ impl AuthRecords {
             return Ok(());
         }
         for user in &self.users {
-            batch.put(Family::Auth, &key(USER, &text(&user.name)?), &user.encode_to_vec());
+            batch.put(
+                Family::Auth,
+                &key(USER, &text(&user.name)?),
+                &user.encode_to_vec(),
+            );
         }
         for role in &self.roles {
-            batch.put(Family::Auth, &key(ROLE, &text(&role.name)?), &role.encode_to_vec());
+            batch.put(
+                Family::Auth,
+                &key(ROLE, &text(&role.name)?),
+                &role.encode_to_vec(),
+            );
         }
-        batch.put(Family::Auth, META, &encode_meta(self.enabled, self.revision.max(1)));
+        batch.put(
+            Family::Auth,
+            META,
+            &encode_meta(self.enabled, self.revision.max(1)),
+        );
         Ok(())
     }
 }
 
 pub(super) fn load(engine: &Engine) -> Result<AuthState, OpenError> {
-    let AuthRecords { enabled, revision, roles, users } = AuthRecords::read(engine)?;
+    let AuthRecords {
+        enabled,
+        revision,
+        roles,
+        users,
+    } = AuthRecords::read(engine)?;
     let mut state = AuthState::default();
     for user in users {
         state.restore_user(text(&user.name)?, decode_user(user)?);
@@ -80,12 +102,21 @@ pub(super) fn put_changed(batch: &mut Batch, state: &AuthState, effects: &Effect
         None => batch.delete(Family::Auth, key),
     };
     for name in &effects.users {
-        store(&key(USER, name), state.user(name).map(|user| encode_user(name, user)));
+        store(
+            &key(USER, name),
+            state.user(name).map(|user| encode_user(name, user)),
+        );
     }
     for name in &effects.roles {
-        store(&key(ROLE, name), state.role(name).map(|role| encode_role(name, role)));
+        store(
+            &key(ROLE, name),
+            state.role(name).map(|role| encode_role(name, role)),
+        );
     }
-    store(META, Some(encode_meta(state.is_enabled(), state.revision())));
+    store(
+        META,
+        Some(encode_meta(state.is_enabled(), state.revision())),
+    );
 }
 
 fn key(kind: u8, name: &str) -> Vec<u8> {
@@ -102,12 +133,18 @@ fn encode_meta(enabled: bool, revision: u64) -> Vec<u8> {
 }
 
 fn encode_user(name: &str, user: &User) -> Vec<u8> {
-    let User { hash, roles, no_password } = user;
+    let User {
+        hash,
+        roles,
+        no_password,
+    } = user;
     let user = authpb::User {
         name: Bytes::copy_from_slice(name.as_bytes()),
         password: Bytes::copy_from_slice(hash.as_bytes()),
         roles: roles.iter().cloned().collect(),
-        options: Some(authpb::UserAddOptions { no_password: *no_password }),
+        options: Some(authpb::UserAddOptions {
+            no_password: *no_password,
+        }),
     };
     user.encode_to_vec()
 }
@@ -127,7 +164,8 @@ fn encode_role(name: &str, role: &Role) -> Vec<u8> {
 }
 
 fn text(bytes: &[u8]) -> Result<String, OpenError> {
-    String::from_utf8(bytes.to_vec()).map_err(|error| OpenError::Damaged(format!("user or role: {error}")))
+    String::from_utf8(bytes.to_vec())
+        .map_err(|error| OpenError::Damaged(format!("user or role: {error}")))
 }
 
 fn decode_user(user: authpb::User) -> Result<User, OpenError> {
@@ -143,5 +181,7 @@ fn decode_role(role: authpb::Role) -> Role {
         let access = permission.perm_type();
         ((permission.key, permission.range_end), access)
     });
-    Role { permissions: permissions.collect() }
+    Role {
+        permissions: permissions.collect(),
+    }
 }

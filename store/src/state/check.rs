@@ -1,5 +1,5 @@
-//! Validates requests without looking at the state, before they are proposed, so that the log holds only valid
-//! commands.
+//! Validates requests without looking at the state, before they are proposed, so that the log holds
+//! only valid commands.
 
 use std::ops::Bound;
 
@@ -18,7 +18,11 @@ pub fn range(request: &pb::RangeRequest) -> Result<(), StoreError> {
     }
     let known_order = pb::range_request::SortOrder::try_from(request.sort_order).is_ok();
     let known_target = pb::range_request::SortTarget::try_from(request.sort_target).is_ok();
-    if known_order && known_target { Ok(()) } else { Err(StoreError::InvalidSortOption) }
+    if known_order && known_target {
+        Ok(())
+    } else {
+        Err(StoreError::InvalidSortOption)
+    }
 }
 
 /// # Errors
@@ -39,11 +43,16 @@ pub fn put(request: &pb::PutRequest) -> Result<(), StoreError> {
 /// # Errors
 /// `EmptyKey`.
 pub fn delete_range(request: &pb::DeleteRangeRequest) -> Result<(), StoreError> {
-    if request.key.is_empty() { Err(StoreError::EmptyKey) } else { Ok(()) }
+    if request.key.is_empty() {
+        Err(StoreError::EmptyKey)
+    } else {
+        Ok(())
+    }
 }
 
 /// # Errors
-/// `TooManyOps`, `EmptyKey`, `KeyNotFound` (an operation without a request), `DuplicateKey` and those of the operations.
+/// `TooManyOps`, `EmptyKey`, `KeyNotFound` (an operation without a request), `DuplicateKey` and
+/// those of the operations.
 pub fn txn(request: &pb::TxnRequest, max_ops: usize) -> Result<(), StoreError> {
     txn_shape(request, max_ops)?;
     duplicates(&request.success)?;
@@ -51,11 +60,15 @@ pub fn txn(request: &pb::TxnRequest, max_ops: usize) -> Result<(), StoreError> {
     Ok(())
 }
 
-/// Whether a transaction consists only of top-level ranges and can bypass the log. Like etcd, it treats any nested
-/// transaction as a write.
+/// Whether a transaction consists only of top-level ranges and can bypass the log. Like etcd, it
+/// treats any nested transaction as a write.
 #[must_use]
 pub fn is_read_only(request: &pb::TxnRequest) -> bool {
-    request.success.iter().chain(&request.failure).all(|op| matches!(op.request, Some(Request::RequestRange(_))))
+    request
+        .success
+        .iter()
+        .chain(&request.failure)
+        .all(|op| matches!(op.request, Some(Request::RequestRange(_))))
 }
 
 /// Whether all operations are serializable ranges, which any member can serve from its local state.
@@ -69,7 +82,11 @@ pub fn is_serializable(request: &pb::TxnRequest) -> bool {
 }
 
 fn txn_shape(request: &pb::TxnRequest, max_ops: usize) -> Result<(), StoreError> {
-    let ops = request.compare.len().max(request.success.len()).max(request.failure.len());
+    let ops = request
+        .compare
+        .len()
+        .max(request.success.len())
+        .max(request.failure.len());
     if ops > max_ops {
         return Err(StoreError::TooManyOps);
     }
@@ -100,10 +117,16 @@ impl Changes {
     /// Whether a put of one overlaps a put or delete of the other.
     fn conflicts(&self, other: &Changes) -> bool {
         let puts_meet = {
-            let (few, many) = if self.puts.len() <= other.puts.len() { (self, other) } else { (other, self) };
+            let (few, many) = if self.puts.len() <= other.puts.len() {
+                (self, other)
+            } else {
+                (other, self)
+            };
             few.puts.iter().any(|key| many.puts.contains(key))
         };
-        puts_meet || deletes_put(&self.deletes, &other.puts) || deletes_put(&other.deletes, &self.puts)
+        puts_meet
+            || deletes_put(&self.deletes, &other.puts)
+            || deletes_put(&other.deletes, &self.puts)
     }
 
     fn absorb(&mut self, other: Changes) {
@@ -114,14 +137,17 @@ impl Changes {
 
 fn deletes_put(deletes: &[Interval], puts: &std::collections::BTreeSet<Bytes>) -> bool {
     deletes.iter().any(|interval| match interval.bounds() {
-        Some((start, end)) => puts.range::<[u8], _>((Bound::Included(start), end)).next().is_some(),
+        Some((start, end)) => puts
+            .range::<[u8], _>((Bound::Included(start), end))
+            .next()
+            .is_some(),
         None => false,
     })
 }
 
-/// Collects the changes of a branch; fails with `DuplicateKey` if some path through it changes a key twice, at least
-/// once by a put. The branches of a nested transaction are mutually exclusive, so they are not compared with each
-/// other.
+/// Collects the changes of a branch; fails with `DuplicateKey` if some path through it changes a
+/// key twice, at least once by a put. The branches of a nested transaction are mutually exclusive,
+/// so they are not compared with each other.
 fn duplicates(ops: &[pb::RequestOp]) -> Result<Changes, StoreError> {
     let mut all = Changes::default();
     for op in ops {
@@ -130,7 +156,9 @@ fn duplicates(ops: &[pb::RequestOp]) -> Result<Changes, StoreError> {
             Some(Request::RequestPut(body)) => {
                 own.puts.insert(body.key.clone());
             }
-            Some(Request::RequestDeleteRange(body)) => own.deletes.push(Interval::of(&body.key, &body.range_end)),
+            Some(Request::RequestDeleteRange(body)) => {
+                own.deletes.push(Interval::of(&body.key, &body.range_end))
+            }
             Some(Request::RequestTxn(body)) => {
                 own = duplicates(&body.success)?;
                 own.absorb(duplicates(&body.failure)?);

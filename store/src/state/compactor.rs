@@ -1,8 +1,9 @@
 //! Physical compaction: deletes records below the compaction floor, which no read can see any more.
 //!
-//! It runs in the background, locking the index for a few leaves at a time. It can be interrupted at any point: after a
-//! crash, the pass starts again from the beginning. Members compact at their own pace, outside of apply. That is safe
-//! because records are deleted only after the floor that allows it was committed, and writes are flushed in order.
+//! It runs in the background, locking the index for a few leaves at a time. It can be interrupted
+//! at any point: after a crash, the pass starts again from the beginning. Members compact at their
+//! own pace, outside of apply. That is safe because records are deleted only after the floor that
+//! allows it was committed, and writes are flushed in order.
 
 use std::io;
 use std::sync::Arc;
@@ -41,7 +42,13 @@ struct Pass {
 
 impl Pass {
     fn at(floor: i64, next: Option<Box<[u8]>>) -> Self {
-        Self { floor, next, removed: 0, rested_at: 0, clock: SystemClock::default() }
+        Self {
+            floor,
+            next,
+            removed: 0,
+            rested_at: 0,
+            clock: SystemClock::default(),
+        }
     }
 }
 
@@ -127,10 +134,17 @@ impl Compactor {
         let took = pass.clock.now();
         let metrics = &self.core.metrics.compaction;
         metrics.total_ms.observe(milliseconds(took));
-        metrics.last_unix_s.set(i64::try_from(unix_seconds()).unwrap_or(i64::MAX));
+        metrics
+            .last_unix_s
+            .set(i64::try_from(unix_seconds()).unwrap_or(i64::MAX));
         self.pruned.send_replace(pass.floor);
         let (compact_revision, removed, took_ms) = (pass.floor, pass.removed, took.as_millis());
-        tracing::info!(compact_revision, removed, took_ms, "finished scheduled compaction");
+        tracing::info!(
+            compact_revision,
+            removed,
+            took_ms,
+            "finished scheduled compaction"
+        );
     }
 
     /// Runs `replace`, which replaces the contents, between two slices, and starts over.

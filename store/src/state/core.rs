@@ -26,8 +26,8 @@ use crate::watch::source::Source;
 
 /// Locks are taken in field order and held briefly.
 ///
-/// Readers see changes of keys only after [`Index::publish`]; leases, members and `agreed` change as entries are
-/// applied.
+/// Readers see changes of keys only after [`Index::publish`]; leases, members and `agreed` change
+/// as entries are applied.
 pub(crate) struct Core {
     pub(crate) index: RwLock<Index>,
     /// Replaced under the index's lock when a checkpoint is installed.
@@ -95,9 +95,13 @@ impl Core {
         self.engine.read().clone()
     }
 
-    /// The revision to read must be chosen before `records` is obtained: an older engine may lack it.
+    /// The revision to read must be chosen before `records` is obtained: an older engine may lack
+    /// it.
     pub(crate) fn view<'a>(&'a self, records: &'a dyn Records) -> View<'a> {
-        View { index: &self.index, records }
+        View {
+            index: &self.index,
+            records,
+        }
     }
 
     pub(crate) fn applied_index(&self) -> LogIndex {
@@ -127,12 +131,17 @@ impl Core {
         }
         if !changes.is_empty() {
             let mut tokens = self.tokens.lock();
-            changes.iter().for_each(|change| tokens.change(change, self.clock.now()));
+            changes
+                .iter()
+                .for_each(|change| tokens.change(change, self.clock.now()));
         }
     }
 
     /// Runs `f` with the token table and the current time.
-    pub(crate) fn with_tokens<T>(&self, f: impl FnOnce(&mut TokenTable, std::time::Duration) -> T) -> T {
+    pub(crate) fn with_tokens<T>(
+        &self,
+        f: impl FnOnce(&mut TokenTable, std::time::Duration) -> T,
+    ) -> T {
         f(&mut self.tokens.lock(), self.clock.now())
     }
 
@@ -167,7 +176,8 @@ impl Core {
 
     /// Makes everything committed durable and returns the position that is now durable.
     pub(crate) fn flush(&self) -> io::Result<Applied> {
-        // Updated only after the write that it covers, so a flush that starts now includes that write.
+        // Updated only after the write that it covers, so a flush that starts now includes that
+        // write.
         let applied = self.applied.lock().clone();
         let engine = self.engine();
         engine.flush().map_err(|error| engine.exit_if_full(error))?;

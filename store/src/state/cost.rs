@@ -33,25 +33,46 @@ impl Reader {
     fn is_heavy(&self, charge: impl FnOnce(&mut Estimate) -> Result<(), Heavy>) -> bool {
         let (index, mut budget) = (self.core.index.read(), Budget::READ);
         let current = At::Revision(index.revision());
-        let mut estimate =
-            Estimate { index: &index, current, previous_wanted: false, lease_keys: &|_| 0, budget: &mut budget };
+        let mut estimate = Estimate {
+            index: &index,
+            current,
+            previous_wanted: false,
+            lease_keys: &|_| 0,
+            budget: &mut budget,
+        };
         charge(&mut estimate).is_err()
     }
 }
 
 impl State {
     /// Charges applying `command` next.
-    pub(crate) fn charge(&self, context: &Context, command: &Command, budget: &mut Budget) -> Result<(), Heavy> {
+    pub(crate) fn charge(
+        &self,
+        context: &Context,
+        command: &Command,
+        budget: &mut Budget,
+    ) -> Result<(), Heavy> {
         if self.engine.may_stall() {
             return Err(Heavy);
         }
         let (index, leases) = (self.core.index.read(), self.core.leases.read());
         let auth = &self.stage.auth;
         let checks_leases = auth.is_enabled() && auth.require_root(&context.caller).is_err();
-        let lease_keys = |lease: i64| if checks_leases { leases.key_count(LeaseId(lease)) } else { 0 };
+        let lease_keys = |lease: i64| {
+            if checks_leases {
+                leases.key_count(LeaseId(lease))
+            } else {
+                0
+            }
+        };
         let previous_wanted = self.hub.previous_wanted();
-        let mut estimate =
-            Estimate { index: &index, current: At::Newest, previous_wanted, lease_keys: &lease_keys, budget };
+        let mut estimate = Estimate {
+            index: &index,
+            current: At::Newest,
+            previous_wanted,
+            lease_keys: &lease_keys,
+            budget,
+        };
         match command {
             Command::Put(request) => estimate.put(request),
             Command::DeleteRange(request) => estimate.delete_range(request),

@@ -1,8 +1,9 @@
 //! Hashes the logical contents of the store, for comparing members.
 //!
-//! Physical compaction runs at a different pace on each member, so the hash covers only records that must exist
-//! everywhere: those above the floor, and for each key the version that is visible at the floor. Tombstones that
-//! compaction keeps for watches are skipped, because a member may already have removed them.
+//! Physical compaction runs at a different pace on each member, so the hash covers only records
+//! that must exist everywhere: those above the floor, and for each key the version that is visible
+//! at the floor. Tombstones that compaction keeps for watches are skipped, because a member may
+//! already have removed them.
 
 use std::io;
 
@@ -14,8 +15,8 @@ use crate::mvcc::index::Index;
 use crate::mvcc::record;
 use crate::mvcc::record::{Kind, Stamp};
 
-/// The hash as of `revision`. Valid only if the index's floor is still `floor` afterwards. `rest` is called at regular
-/// intervals.
+/// The hash as of `revision`. Valid only if the index's floor is still `floor` afterwards. `rest`
+/// is called at regular intervals.
 ///
 /// # Errors
 /// When a record is unreadable or damaged.

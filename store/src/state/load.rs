@@ -15,13 +15,18 @@ use crate::lease::table::LeaseTable;
 use crate::mvcc::index::Index;
 use crate::mvcc::record::{self, Kind, Stamp};
 
-/// Records per batch, and batches in flight, between the thread that decodes and the one that indexes.
+/// Records per batch, and batches in flight, between the thread that decodes and the one that
+/// indexes.
 const BATCH_RECORDS: usize = 1_000;
 const BATCHES_WAITING: usize = 4;
 
 impl Contents {
     pub(crate) fn load(engine: &Engine, cache_bytes_max: usize) -> Result<Self, OpenError> {
-        let Watermark { revision, floor, applied } = Watermark::read(engine)?;
+        let Watermark {
+            revision,
+            floor,
+            applied,
+        } = Watermark::read(engine)?;
         let mut leases = LeaseTable::default();
         engine.scan(Family::Leases, b"", &mut |key, value| {
             leases.grant(LeaseId(decode_i64(key)?), decode_i64(value)?);
@@ -33,7 +38,15 @@ impl Contents {
         load_records(engine, revision, &mut index, &mut leases)?;
         let pruned = watermark::read_pruned(engine)?;
         let auth = Arc::new(auth_records::load(engine)?);
-        Ok(Self { index, leases, members, auth, agreed, applied, pruned })
+        Ok(Self {
+            index,
+            leases,
+            members,
+            auth,
+            agreed,
+            applied,
+            pruned,
+        })
     }
 }
 
@@ -45,9 +58,14 @@ struct Head {
     record_bytes: usize,
 }
 
-/// One forward scan over the records. A second thread reads and decodes them while this one builds the index, which
-/// takes about as long.
-fn load_records(engine: &Engine, revision: i64, index: &mut Index, leases: &mut LeaseTable) -> Result<(), OpenError> {
+/// One forward scan over the records. A second thread reads and decodes them while this one builds
+/// the index, which takes about as long.
+fn load_records(
+    engine: &Engine,
+    revision: i64,
+    index: &mut Index,
+    leases: &mut LeaseTable,
+) -> Result<(), OpenError> {
     thread::scope(|scope| {
         let (sender, batches) = mpsc::sync_channel::<Vec<Head>>(BATCHES_WAITING);
         let read = move || {
@@ -59,16 +77,24 @@ fn load_records(engine: &Engine, revision: i64, index: &mut Index, leases: &mut 
                 }
                 let full = std::mem::replace(&mut batch, Vec::with_capacity(BATCH_RECORDS));
                 // Sending fails only if the indexing thread has panicked.
-                Ok::<_, OpenError>(if sender.send(full).is_ok() { Step::Next } else { Step::Stop })
+                Ok::<_, OpenError>(if sender.send(full).is_ok() {
+                    Step::Next
+                } else {
+                    Step::Stop
+                })
             })?;
             let _ = sender.send(batch);
             Ok(())
         };
-        let reader = thread::Builder::new().name("load".into()).spawn_scoped(scope, read)?;
+        let reader = thread::Builder::new()
+            .name("load".into())
+            .spawn_scoped(scope, read)?;
         for head in batches.into_iter().flatten() {
             restore(index, leases, &head);
         }
-        reader.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+        reader
+            .join()
+            .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     })
 }
 
@@ -76,25 +102,44 @@ fn decode_head(revision: i64, key: &[u8], value: &[u8]) -> Result<Head, OpenErro
     let damaged = |error: record::RecordError| OpenError::Damaged(error.to_string());
     let stamp = Stamp::from_bytes(key).map_err(damaged)?;
     if stamp.main > revision {
-        return Err(OpenError::Damaged(format!("record of revision {} above the watermark {revision}", stamp.main)));
+        return Err(OpenError::Damaged(format!(
+            "record of revision {} above the watermark {revision}",
+            stamp.main
+        )));
     }
     let (kind, kv) = record::decode_head(value).map_err(damaged)?;
-    Ok(Head { stamp, kind, kv, record_bytes: value.len() })
+    Ok(Head {
+        stamp,
+        kind,
+        kv,
+        record_bytes: value.len(),
+    })
 }
 
 fn restore(index: &mut Index, leases: &mut LeaseTable, head: &Head) {
-    let Head { stamp, kind, kv, record_bytes } = head;
+    let Head {
+        stamp,
+        kind,
+        kv,
+        record_bytes,
+    } = head;
     let previous = index.restore(*stamp, *kind, kv, *record_bytes).version;
     if let Some(previous) = previous.filter(|previous| previous.live && previous.lease != 0) {
         leases.detach(LeaseId(previous.lease), &kv.key);
     }
-    if *kind == Kind::Put && kv.lease != 0 && leases.contains(LeaseId(kv.lease)) && !planted!(LeaseKeysNotLoaded) {
+    if *kind == Kind::Put
+        && kv.lease != 0
+        && leases.contains(LeaseId(kv.lease))
+        && !planted!(LeaseKeysNotLoaded)
+    {
         leases.attach(LeaseId(kv.lease), &kv.key);
     }
 }
 
 /// Eight bytes, big-endian.
 pub(crate) fn decode_i64(bytes: &[u8]) -> Result<i64, OpenError> {
-    let bytes = bytes.try_into().map_err(|_| OpenError::Damaged("a number is not 8 bytes long".to_owned()))?;
+    let bytes = bytes
+        .try_into()
+        .map_err(|_| OpenError::Damaged("a number is not 8 bytes long".to_owned()))?;
     Ok(i64::from_be_bytes(bytes))
 }

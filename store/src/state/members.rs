@@ -1,6 +1,7 @@
 //! The member table as part of the replicated state.
 //!
-//! Members are stored under their 8-byte id, removed ones as an empty record under `removed` and the id.
+//! Members are stored under their 8-byte id, removed ones as an empty record under `removed` and
+//! the id.
 
 use kontiki_api::etcdserverpb as pb;
 use parking_lot::RwLockReadGuard;
@@ -25,13 +26,18 @@ pub(crate) fn load(engine: &Engine) -> Result<MemberTable, OpenError> {
     engine.scan(Family::Members, b"", &mut |key, value| {
         match key.strip_prefix(REMOVED) {
             Some(id) if key.len() > ID => {
-                let id =
-                    id.try_into().map_err(|_| OpenError::Damaged("malformed id of a removed member".to_owned()))?;
+                let id = id.try_into().map_err(|_| {
+                    OpenError::Damaged("malformed id of a removed member".to_owned())
+                })?;
                 table.restore_removed(MemberId(u64::from_be_bytes(id)));
             }
             _ => {
                 let member = pb::Member::decode(value);
-                table.restore(member.map_err(|error| OpenError::Damaged(format!("malformed member: {error}")))?);
+                table.restore(
+                    member.map_err(|error| {
+                        OpenError::Damaged(format!("malformed member: {error}"))
+                    })?,
+                );
             }
         }
         Ok::<_, OpenError>(Step::Next)
@@ -40,7 +46,8 @@ pub(crate) fn load(engine: &Engine) -> Result<MemberTable, OpenError> {
 }
 
 impl State {
-    /// Adds the members in Raft's configuration, since the initial members are not added by commands.
+    /// Adds the members in Raft's configuration, since the initial members are not added by
+    /// commands.
     pub fn adopt_members<'a>(&mut self, members: impl Iterator<Item = (MemberId, &'a [String])>) {
         let (core, engine) = (self.core.clone(), self.engine.clone());
         let mut writer = Writer::new(&core, &engine, &mut self.stage, false);
@@ -64,7 +71,10 @@ impl Writer<'_> {
     }
 
     pub(super) fn add_member(&mut self, add: &AddMember) -> Reply {
-        self.core.members.write().add(&add.member, add.max_learners)?;
+        self.core
+            .members
+            .write()
+            .add(&add.member, add.max_learners)?;
         self.store_member(MemberId(add.member.id));
         Ok(Response::MemberChanged)
     }
@@ -84,7 +94,9 @@ impl Writer<'_> {
 
     pub(super) fn remove_member(&mut self, id: MemberId) -> Reply {
         self.core.members.write().remove(id)?;
-        self.stage.batch.delete(Family::Members, &id.0.to_be_bytes());
+        self.stage
+            .batch
+            .delete(Family::Members, &id.0.to_be_bytes());
         self.stage.batch.put(Family::Members, &removed_key(id), &[]);
         self.stage.members_changed = true;
         Ok(Response::MemberChanged)
@@ -93,7 +105,9 @@ impl Writer<'_> {
     fn store_member(&mut self, id: MemberId) {
         let bytes = self.core.members.read().get(id).map(Message::encode_to_vec);
         let bytes = bytes.expect("the changed member is in the table");
-        self.stage.batch.put(Family::Members, &id.0.to_be_bytes(), &bytes);
+        self.stage
+            .batch
+            .put(Family::Members, &id.0.to_be_bytes(), &bytes);
         self.stage.members_changed = true;
     }
 }

@@ -1,4 +1,5 @@
-//! Reads of committed state. They never block the writer for longer than a short slice of index access.
+//! Reads of committed state. They never block the writer for longer than a short slice of index
+//! access.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,7 +27,8 @@ use crate::mvcc::range::{self, Gone};
 use crate::watch::WatchHub;
 use crate::watch::hub::Hub;
 
-/// The logical size of the stored records. There is never free space inside the database, so both values are equal.
+/// The logical size of the stored records. There is never free space inside the database, so both
+/// values are equal.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Size {
     pub total: u64,
@@ -55,7 +57,11 @@ struct ReadPoint {
 
 impl Reader {
     pub(crate) fn new(core: Arc<Core>, hub: Arc<Hub>, compactor: Arc<Compactor>) -> Self {
-        Self { core, hub, compactor }
+        Self {
+            core,
+            hub,
+            compactor,
+        }
     }
 
     #[must_use]
@@ -94,7 +100,10 @@ impl Reader {
     /// # Errors
     /// As [`Reader::range`].
     pub fn txn(&self, request: &pb::TxnRequest) -> Result<pb::TxnResponse, StoreError> {
-        assert!(check::is_read_only(request), "transactions with writes must go through the log");
+        assert!(
+            check::is_read_only(request),
+            "transactions with writes must go through the log"
+        );
         self.read(|point| {
             let view = self.core.view(&*self.core);
             let path = compare::path(view, At::Revision(point.revision), request)?;
@@ -112,7 +121,11 @@ impl Reader {
                 let response = Some(Response::ResponseRange(self.range_at(body, at, point)?));
                 responses.push(pb::ResponseOp { response });
             }
-            Ok(pb::TxnResponse { header: header(point.revision), succeeded: path.succeeded, responses })
+            Ok(pb::TxnResponse {
+                header: header(point.revision),
+                succeeded: path.succeeded,
+                responses,
+            })
         })
         .inspect(|answer| self.count_ranges(answer.responses.len() as u64))
     }
@@ -136,9 +149,19 @@ impl Reader {
     ) -> Result<pb::HashKvResponse, StoreError> {
         let rest = std::cell::RefCell::new(rest);
         self.read(|point| {
-            let at = if revision.0 == 0 { point.revision } else { checked(revision.0, point)? };
+            let at = if revision.0 == 0 {
+                point.revision
+            } else {
+                checked(revision.0, point)?
+            };
             let engine = self.core.engine();
-            let hash = hash::digest(&self.core.index, &engine, at, point.floor, &mut **rest.borrow_mut());
+            let hash = hash::digest(
+                &self.core.index,
+                &engine,
+                at,
+                point.floor,
+                &mut **rest.borrow_mut(),
+            );
             let hash = hash.unwrap_or_else(|error| engine.abort_unreadable(&error));
             // If the floor has moved, the hash covers other records.
             if self.core.index.read().floor() != point.floor {
@@ -159,11 +182,17 @@ impl Reader {
         let index = self.core.index.read();
         let everything = Interval::of(&Bytes::from_static(&[0]), &Bytes::from_static(&[0]));
         let published = index.count(&everything, At::Revision(index.revision()));
-        published.or_else(|| index.count(&everything, At::Newest)).unwrap_or(0)
+        published
+            .or_else(|| index.count(&everything, At::Newest))
+            .unwrap_or(0)
     }
 
     fn count_ranges(&self, ranges: u64) {
-        self.core.metrics.add(&Counts { ranges, txns: u64::from(ranges > 1), ..Counts::default() });
+        self.core.metrics.add(&Counts {
+            ranges,
+            txns: u64::from(ranges > 1),
+            ..Counts::default()
+        });
     }
 
     /// A hash of all replicated state: keys, leases, members and cluster-wide settings.
@@ -199,7 +228,10 @@ impl Reader {
     #[must_use]
     pub fn size(&self) -> Size {
         let total = limits::EMPTY_STORE_BYTES + self.core.index.read().record_bytes();
-        Size { total, in_use: total }
+        Size {
+            total,
+            in_use: total,
+        }
     }
 
     /// All leases with their granted TTL in seconds, by id.
@@ -207,7 +239,13 @@ impl Reader {
     pub fn leases(&self) -> Vec<(LeaseId, i64)> {
         in_slices(|found: &mut Vec<(LeaseId, i64)>| {
             let last = found.last().map(|(id, _)| *id);
-            found.extend(self.core.leases.read().list_after(last).take(limits::INDEX_SLICE_KEYS));
+            found.extend(
+                self.core
+                    .leases
+                    .read()
+                    .list_after(last)
+                    .take(limits::INDEX_SLICE_KEYS),
+            );
         })
     }
 
@@ -217,12 +255,20 @@ impl Reader {
         let ttl_s = self.core.leases.read().ttl_s(lease)?;
         let keys = in_slices(|found: &mut Vec<Bytes>| {
             let last = found.last().cloned();
-            found.extend(self.core.leases.read().keys_after(lease, last).take(limits::INDEX_SLICE_KEYS).cloned());
+            found.extend(
+                self.core
+                    .leases
+                    .read()
+                    .keys_after(lease, last)
+                    .take(limits::INDEX_SLICE_KEYS)
+                    .cloned(),
+            );
         });
         Some((ttl_s, keys))
     }
 
-    /// The changes of the lease table after `version`, and the version to pass next time. 0 requests the whole table.
+    /// The changes of the lease table after `version`, and the version to pass next time. 0
+    /// requests the whole table.
     #[must_use]
     pub fn lease_changes(&self, version: u64) -> (LeaseChanges, u64) {
         // The version is read first, so a concurrent change is reported twice rather than lost.
@@ -261,16 +307,19 @@ impl Reader {
         self.core.auth()
     }
 
-    /// The user of a simple token that is known to this member and was used within `ttl`. Extends the token's life.
+    /// The user of a simple token that is known to this member and was used within `ttl`. Extends
+    /// the token's life.
     #[must_use]
     pub fn token_user(&self, token: &str, ttl: Duration) -> Option<Arc<str>> {
-        self.core.with_tokens(|tokens, now| tokens.user_of(token, now, ttl))
+        self.core
+            .with_tokens(|tokens, now| tokens.user_of(token, now, ttl))
     }
 
     /// Expires tokens as if `later` had passed.
     #[cfg(test)]
     pub(crate) fn expire_tokens_in(&self, later: Duration, ttl: Duration) {
-        self.core.with_tokens(|tokens, now| tokens.expire(now + later, ttl));
+        self.core
+            .with_tokens(|tokens, now| tokens.expire(now + later, ttl));
     }
 
     /// Checks that `caller` may renew or revoke a lease, or attach keys to it.
@@ -278,14 +327,20 @@ impl Reader {
     /// # Errors
     /// As [`AuthState::may_use_lease`].
     pub fn may_use_lease(&self, caller: &Caller, lease: LeaseId) -> Result<(), AuthError> {
-        self.auth().may_write_keys(caller, || self.lease_keys(lease).unwrap_or_default().1)
+        self.auth()
+            .may_write_keys(caller, || self.lease_keys(lease).unwrap_or_default().1)
     }
 
     /// Checks that `caller` may run a read-only transaction.
     ///
     /// # Errors
     /// As [`AuthState::may_txn`].
-    pub fn may_txn(&self, auth: &AuthState, caller: &Caller, request: &pb::TxnRequest) -> Result<(), AuthError> {
+    pub fn may_txn(
+        &self,
+        auth: &AuthState,
+        caller: &Caller,
+        request: &pb::TxnRequest,
+    ) -> Result<(), AuthError> {
         auth.may_txn(caller, request, &self.core.leases.read())
     }
 
@@ -299,29 +354,47 @@ impl Reader {
         self.hub.is_idle()
     }
 
-    /// Waits until physical compaction has reached `revision` (for requests with `physical = true`).
+    /// Waits until physical compaction has reached `revision` (for requests with
+    /// `physical = true`).
     pub async fn compacted_physically(&self, revision: Revision) {
         // Fails only when the state is dropped, and the request with it.
-        let _ = self.compactor.pruned().wait_for(|pruned| *pruned >= revision.0).await;
+        let _ = self
+            .compactor
+            .pruned()
+            .wait_for(|pruned| *pruned >= revision.0)
+            .await;
     }
 
-    fn range_at(&self, request: &pb::RangeRequest, at: i64, point: ReadPoint) -> Result<pb::RangeResponse, Failure> {
+    fn range_at(
+        &self,
+        request: &pb::RangeRequest,
+        at: i64,
+        point: ReadPoint,
+    ) -> Result<pb::RangeResponse, Failure> {
         let ranged = range::range(self.core.view(&*self.core), At::Revision(at), request)?;
         if self.core.index.read().floor() > at {
             return Err(Failure::Overtaken);
         }
         let header = header(point.revision);
-        Ok(pb::RangeResponse { header, kvs: ranged.kvs, more: ranged.more, count: ranged.count })
+        Ok(pb::RangeResponse {
+            header,
+            kvs: ranged.kvs,
+            more: ranged.more,
+            count: ranged.count,
+        })
     }
 
-    /// Runs a read at the current revision, and retries it at a newer one if compaction overtakes it. If the request
-    /// names a compacted revision, the retry fails with `Compacted`.
+    /// Runs a read at the current revision, and retries it at a newer one if compaction overtakes
+    /// it. If the request names a compacted revision, the retry fails with `Compacted`.
     fn read<T>(&self, read: impl Fn(ReadPoint) -> Result<T, Failure>) -> Result<T, StoreError> {
         let _reading = self.core.metrics.reading();
         for _ in 0..limits::READ_RETRIES {
             let point = {
                 let index = self.core.index.read();
-                ReadPoint { revision: index.revision(), floor: index.floor() }
+                ReadPoint {
+                    revision: index.revision(),
+                    floor: index.floor(),
+                }
             };
             match read(point) {
                 Ok(answer) => return Ok(answer),
@@ -351,8 +424,8 @@ impl From<Gone> for Failure {
     }
 }
 
-/// Collects from the lease table, whose lock is released between two calls of `extend`. The result has everything that
-/// was there throughout.
+/// Collects from the lease table, whose lock is released between two calls of `extend`. The result
+/// has everything that was there throughout.
 fn in_slices<T>(mut extend: impl FnMut(&mut Vec<T>)) -> Vec<T> {
     let mut found = Vec::new();
     loop {
@@ -377,5 +450,8 @@ fn checked(revision: i64, point: ReadPoint) -> Result<i64, StoreError> {
 }
 
 fn header(revision: i64) -> Option<pb::ResponseHeader> {
-    Some(pb::ResponseHeader { revision, ..pb::ResponseHeader::default() })
+    Some(pb::ResponseHeader {
+        revision,
+        ..pb::ResponseHeader::default()
+    })
 }

@@ -35,7 +35,10 @@ pub(crate) fn options() -> StateOptions {
 
 /// No value cache, so that values are read from the database.
 pub(crate) fn uncached() -> StateOptions {
-    StateOptions { value_cache_bytes: 0, ..options() }
+    StateOptions {
+        value_cache_bytes: 0,
+        ..options()
+    }
 }
 
 impl Harness {
@@ -46,7 +49,11 @@ impl Harness {
     pub(crate) fn with(options: StateOptions) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let state = State::open(&dir.path().join("state"), options).unwrap();
-        Self { state, dir, index: 0 }
+        Self {
+            state,
+            dir,
+            index: 0,
+        }
     }
 
     pub(crate) fn path(&self, name: &str) -> PathBuf {
@@ -64,7 +71,10 @@ impl Harness {
     pub(crate) fn commit(&mut self) {
         self.index += 1;
         let consensus = Bytes::from(format!("mark {}", self.index));
-        self.state.commit(Applied { index: LogIndex(self.index), consensus });
+        self.state.commit(Applied {
+            index: LogIndex(self.index),
+            consensus,
+        });
     }
 
     pub(crate) fn run(&mut self, command: &Command) -> Reply {
@@ -80,7 +90,10 @@ impl Harness {
     }
 
     pub(crate) fn put_leased(&mut self, key: &str, lease: i64) -> Reply {
-        self.run(&Command::Put(pb::PutRequest { lease, ..put(key, "leased") }))
+        self.run(&Command::Put(pb::PutRequest {
+            lease,
+            ..put(key, "leased")
+        }))
     }
 
     /// Deletes and returns the number of deleted keys.
@@ -99,7 +112,11 @@ impl Harness {
     }
 
     pub(crate) fn compact(&mut self, revision: i64) -> Result<(), StoreError> {
-        self.run(&Command::Compact(pb::CompactionRequest { revision, physical: false })).map(|_| ())
+        self.run(&Command::Compact(pb::CompactionRequest {
+            revision,
+            physical: false,
+        }))
+        .map(|_| ())
     }
 
     pub(crate) fn compact_physically(&self) {
@@ -126,8 +143,8 @@ impl Harness {
         Self { state, dir, index }
     }
 
-    /// The state after a crash at this moment, opened from a copy of the files. The copy is retried, because RocksDB
-    /// may replace files while they are copied.
+    /// The state after a crash at this moment, opened from a copy of the files. The copy is
+    /// retried, because RocksDB may replace files while they are copied.
     pub(crate) fn crashed(&self) -> Self {
         let mut failure = None;
         for _ in 0..100 {
@@ -165,39 +182,64 @@ fn bytes(text: &str) -> Bytes {
 }
 
 pub(crate) fn put(key: &str, value: &str) -> pb::PutRequest {
-    pb::PutRequest { key: bytes(key), value: bytes(value), ..pb::PutRequest::default() }
+    pb::PutRequest {
+        key: bytes(key),
+        value: bytes(value),
+        ..pb::PutRequest::default()
+    }
 }
 
 pub(crate) fn delete(key: &str, end: &str) -> pb::DeleteRangeRequest {
-    pb::DeleteRangeRequest { key: bytes(key), range_end: bytes(end), ..pb::DeleteRangeRequest::default() }
+    pb::DeleteRangeRequest {
+        key: bytes(key),
+        range_end: bytes(end),
+        ..pb::DeleteRangeRequest::default()
+    }
 }
 
 pub(crate) fn range(key: &str, end: &str) -> pb::RangeRequest {
-    pb::RangeRequest { key: bytes(key), range_end: bytes(end), ..pb::RangeRequest::default() }
+    pb::RangeRequest {
+        key: bytes(key),
+        range_end: bytes(end),
+        ..pb::RangeRequest::default()
+    }
 }
 
 pub(crate) fn put_op(key: &str, value: &str) -> pb::RequestOp {
-    pb::RequestOp { request: Some(Request::RequestPut(put(key, value))) }
+    pb::RequestOp {
+        request: Some(Request::RequestPut(put(key, value))),
+    }
 }
 
 pub(crate) fn delete_op(key: &str, end: &str) -> pb::RequestOp {
-    pb::RequestOp { request: Some(Request::RequestDeleteRange(delete(key, end))) }
+    pb::RequestOp {
+        request: Some(Request::RequestDeleteRange(delete(key, end))),
+    }
 }
 
 pub(crate) fn range_op(request: pb::RangeRequest) -> pb::RequestOp {
-    pb::RequestOp { request: Some(Request::RequestRange(request)) }
+    pb::RequestOp {
+        request: Some(Request::RequestRange(request)),
+    }
 }
 
 pub(crate) fn txn_op(txn: pb::TxnRequest) -> pb::RequestOp {
-    pb::RequestOp { request: Some(Request::RequestTxn(txn)) }
+    pb::RequestOp {
+        request: Some(Request::RequestTxn(txn)),
+    }
 }
 
 pub(crate) fn txn(success: Vec<pb::RequestOp>) -> pb::TxnRequest {
-    pb::TxnRequest { success, ..pb::TxnRequest::default() }
+    pb::TxnRequest {
+        success,
+        ..pb::TxnRequest::default()
+    }
 }
 
 /// Formats each pair as `key=value`.
 pub(crate) fn pairs(kvs: &[KeyValue]) -> Vec<String> {
     let text = |bytes: &Bytes| String::from_utf8(bytes.to_vec()).unwrap();
-    kvs.iter().map(|kv| format!("{}={}", text(&kv.key), text(&kv.value))).collect()
+    kvs.iter()
+        .map(|kv| format!("{}={}", text(&kv.key), text(&kv.value)))
+        .collect()
 }

@@ -1,4 +1,5 @@
-//! The persisted progress of the state: records that tie its data to the Raft log and to compaction.
+//! The persisted progress of the state: records that tie its data to the Raft log and to
+//! compaction.
 
 use std::path::Path;
 
@@ -15,7 +16,8 @@ const FORMAT: u8 = 1;
 /// Format, revision, floor and log index.
 const FIXED_BYTES: usize = 25;
 
-/// Written in the same batch as the changes it covers, so data and watermark never disagree after a crash.
+/// Written in the same batch as the changes it covers, so data and watermark never disagree after a
+/// crash.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Watermark {
     pub(crate) revision: i64,
@@ -27,11 +29,19 @@ pub(crate) struct Watermark {
 impl Watermark {
     /// A new store: revision 1, nothing compacted, nothing applied.
     fn initial() -> Self {
-        Self { revision: 1, floor: -1, applied: Applied::default() }
+        Self {
+            revision: 1,
+            floor: -1,
+            applied: Applied::default(),
+        }
     }
 
     pub(crate) fn put(&self, batch: &mut Batch) {
-        let Self { revision, floor, applied: Applied { index, consensus } } = self;
+        let Self {
+            revision,
+            floor,
+            applied: Applied { index, consensus },
+        } = self;
         let mut bytes = BytesMut::with_capacity(FIXED_BYTES + consensus.len());
         bytes.put_u8(FORMAT);
         bytes.put_i64(*revision);
@@ -42,13 +52,25 @@ impl Watermark {
     }
 
     pub(crate) fn read(engine: &Engine) -> Result<Self, OpenError> {
-        let Some(mut bytes) = engine.get(Family::Meta, WATERMARK_KEY)? else { return Ok(Self::initial()) };
+        let Some(mut bytes) = engine.get(Family::Meta, WATERMARK_KEY)? else {
+            return Ok(Self::initial());
+        };
         if bytes.len() < FIXED_BYTES || bytes.get_u8() != FORMAT {
-            return Err(OpenError::Damaged("unknown format of the watermark".to_owned()));
+            return Err(OpenError::Damaged(
+                "unknown format of the watermark".to_owned(),
+            ));
         }
-        let (revision, floor, index) = (bytes.get_i64(), bytes.get_i64(), LogIndex(bytes.get_u64()));
+        let (revision, floor, index) =
+            (bytes.get_i64(), bytes.get_i64(), LogIndex(bytes.get_u64()));
         // Copied, because a slice would keep the whole record alive.
-        Ok(Self { revision, floor, applied: Applied { index, consensus: Bytes::copy_from_slice(&bytes) } })
+        Ok(Self {
+            revision,
+            floor,
+            applied: Applied {
+                index,
+                consensus: Bytes::copy_from_slice(&bytes),
+            },
+        })
     }
 }
 
@@ -65,5 +87,7 @@ pub(crate) fn put_pruned(batch: &mut Batch, floor: i64) {
 
 /// The floor up to which physical compaction has finished; -1 before the first.
 pub(crate) fn read_pruned(engine: &Engine) -> Result<i64, OpenError> {
-    engine.get(Family::Meta, PRUNED_KEY)?.map_or(Ok(-1), |bytes| decode_i64(&bytes))
+    engine
+        .get(Family::Meta, PRUNED_KEY)?
+        .map_or(Ok(-1), |bytes| decode_i64(&bytes))
 }

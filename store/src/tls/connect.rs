@@ -23,7 +23,8 @@ use super::{Certificates, TlsError, files, origin, suites};
 use crate::io::network::{Listener, Network, Stream, Tcp, accept_peer, host_port};
 use crate::url::Address;
 
-/// The configuration for outgoing connections; `None` if there is nothing to verify servers against.
+/// The configuration for outgoing connections; `None` if there is nothing to verify servers
+/// against.
 pub(super) fn config(settings: &TlsSettings) -> Result<Option<ClientConfig>, TlsError> {
     let provider = suites::provider(settings)?;
     let builder = ClientConfig::builder_with_provider(provider.clone())
@@ -33,21 +34,30 @@ pub(super) fn config(settings: &TlsSettings) -> Result<Option<ClientConfig>, Tls
         Some(ca) => {
             let algorithms = provider.signature_verification_algorithms;
             let trust = ServerVerifier::new(ca, settings, provider)?;
-            builder.dangerous().with_custom_certificate_verifier(verifier(trust, algorithms))
+            builder
+                .dangerous()
+                .with_custom_certificate_verifier(verifier(trust, algorithms))
         }
         // Every member has a self-signed certificate, so there is nothing to verify.
-        None if settings.auto_tls => {
-            builder.dangerous().with_custom_certificate_verifier(unverified_tls::verifier(provider))
-        }
+        None if settings.auto_tls => builder
+            .dangerous()
+            .with_custom_certificate_verifier(unverified_tls::verifier(provider)),
         None => return Ok(None),
     };
     let own = match (&settings.client_cert_file, &settings.client_key_file) {
         (Some(cert), Some(key)) => Some((cert, key)),
         _ => settings.cert_file.as_ref().zip(settings.key_file.as_ref()),
     };
-    let Some((cert, key)) = own else { return Ok(Some(builder.with_no_client_auth())) };
-    let files::Pair { chain, key: private } = files::pair(cert, key)?;
-    let config = builder.with_client_auth_cert(chain, private).map_err(|error| TlsError::file(cert, error))?;
+    let Some((cert, key)) = own else {
+        return Ok(Some(builder.with_no_client_auth()));
+    };
+    let files::Pair {
+        chain,
+        key: private,
+    } = files::pair(cert, key)?;
+    let config = builder
+        .with_client_auth_cert(chain, private)
+        .map_err(|error| TlsError::file(cert, error))?;
     Ok(Some(config))
 }
 
@@ -70,20 +80,32 @@ impl Network for SecureTcp {
             return Tcp.connect(url).await;
         }
         let address = host_port(url);
-        let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
+        let host = address
+            .rsplit_once(':')
+            .map_or(address, |(host, _)| host)
+            .trim_matches(['[', ']']);
         let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
         let config = self.certificates.client().ok_or_else(|| {
-            io::Error::other("connecting to an https member requires --peer-trusted-ca-file or --peer-auto-tls")
+            io::Error::other(
+                "connecting to an https member requires --peer-trusted-ca-file or --peer-auto-tls",
+            )
         })?;
         let stream = TcpStream::connect(address).await?;
         stream.set_nodelay(true)?;
-        Ok(Box::new(TlsConnector::from(config).connect(name, stream).await?))
+        Ok(Box::new(
+            TlsConnector::from(config).connect(name, stream).await?,
+        ))
     }
 
     async fn listen(&self, address: &Address) -> io::Result<Box<dyn Listener>> {
-        let Address::Tcp(address) = address else { return Tcp.listen(address).await };
+        let Address::Tcp(address) = address else {
+            return Tcp.listen(address).await;
+        };
         let listener = TcpListener::bind(address).await?;
-        Ok(Box::new(SecureListener { listener, certificates: self.certificates.clone() }))
+        Ok(Box::new(SecureListener {
+            listener,
+            certificates: self.certificates.clone(),
+        }))
     }
 
     fn is_certified(&self, url: &str) -> bool {
@@ -98,18 +120,24 @@ struct SecureListener {
 
 #[async_trait]
 impl Listener for SecureListener {
-    /// Defers the handshake to the first read or write, so that a slow caller does not block the accept loop.
+    /// Defers the handshake to the first read or write, so that a slow caller does not block the
+    /// accept loop.
     async fn accept(&self) -> io::Result<(Box<dyn Stream>, String)> {
         let (stream, from) = accept_peer(&self.listener).await?;
         let certificates = self.certificates.clone();
         let handshake = async move {
-            let stream = TlsAcceptor::from(certificates.server()).accept(stream).await?;
+            let stream = TlsAcceptor::from(certificates.server())
+                .accept(stream)
+                .await?;
             if !certificates.settings.skip_client_san_verification {
                 check_origin(&stream, from.ip()).await?;
             }
             Ok(stream)
         };
-        Ok((Box::new(Handshaking::Under(Box::pin(handshake))), from.to_string()))
+        Ok((
+            Box::new(Handshaking::Under(Box::pin(handshake))),
+            from.to_string(),
+        ))
     }
 
     fn address(&self) -> io::Result<Address> {
@@ -123,7 +151,11 @@ impl Listener for SecureListener {
 
 /// Checks that a member's certificate matches the address it connects from.
 async fn check_origin(stream: &server::TlsStream<TcpStream>, from: IpAddr) -> io::Result<()> {
-    let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
+    let certificate = stream
+        .get_ref()
+        .1
+        .peer_certificates()
+        .and_then(<[_]>::first);
     match certificate.and_then(Owner::of) {
         Some(owner) => origin::check(&owner, from.to_canonical(), &origin::Resolver).await,
         None => Ok(()),
@@ -139,7 +171,10 @@ enum Handshaking {
 }
 
 impl Handshaking {
-    fn poll_done(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<Pin<&mut server::TlsStream<TcpStream>>>> {
+    fn poll_done(
+        &mut self,
+        cx: &mut Context<'_>,
+    ) -> Poll<io::Result<Pin<&mut server::TlsStream<TcpStream>>>> {
         if let Self::Under(handshake) = self {
             match ready!(handshake.as_mut().poll(cx)) {
                 Ok(stream) => *self = Self::Done(Box::new(stream)),
@@ -159,13 +194,21 @@ impl Handshaking {
 }
 
 impl AsyncRead for Handshaking {
-    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
         ready!(self.poll_done(cx))?.poll_read(cx, buffer)
     }
 }
 
 impl AsyncWrite for Handshaking {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
         ready!(self.poll_done(cx))?.poll_write(cx, bytes)
     }
 
@@ -216,8 +259,12 @@ mod tests {
     }
 
     async fn call(from: &TlsSettings, to: &TlsSettings) -> io::Result<u8> {
-        let network = |settings: &TlsSettings| SecureTcp::shared(Certificates::load(settings.clone()).unwrap());
-        let listener = network(to).listen(&Address::Tcp(([127, 0, 0, 1], 0).into())).await?;
+        let network = |settings: &TlsSettings| {
+            SecureTcp::shared(Certificates::load(settings.clone()).unwrap())
+        };
+        let listener = network(to)
+            .listen(&Address::Tcp(([127, 0, 0, 1], 0).into()))
+            .await?;
         let url = format!("https://{}", listener.address()?);
         assert!(listener.is_certified() && network(from).is_certified(&url));
         let answering = async {
@@ -236,12 +283,20 @@ mod tests {
     #[tokio::test]
     async fn allowed_names_apply_to_both_ends() {
         let dir = tempfile::tempdir().unwrap();
-        let [member, other] = &issue(dir.path(), &["member", "other"])[..] else { panic!("two certificates") };
-        let strict = TlsSettings { allowed_cn: vec!["member".to_owned()], ..member.clone() };
+        let [member, other] = &issue(dir.path(), &["member", "other"])[..] else {
+            panic!("two certificates")
+        };
+        let strict = TlsSettings {
+            allowed_cn: vec!["member".to_owned()],
+            ..member.clone()
+        };
         assert_eq!(call(&strict, member).await.unwrap(), 7);
         assert_eq!(call(member, other).await.unwrap(), 7);
         assert!(call(other, &strict).await.is_err());
         let refused = call(&strict, other).await.unwrap_err().to_string();
-        assert!(refused.contains("client certificate authentication failed"), "{refused}");
+        assert!(
+            refused.contains("client certificate authentication failed"),
+            "{refused}"
+        );
     }
 }

@@ -18,7 +18,11 @@ pub(super) struct Pair {
 
 pub(super) fn pair(cert: &Path, key: &Path) -> Result<Pair, TlsError> {
     let chain = certificates(cert)?;
-    Ok(Pair { chain, key: PrivateKeyDer::from_pem_slice(&read(key)?).map_err(|error| TlsError::file(key, error))? })
+    Ok(Pair {
+        chain,
+        key: PrivateKeyDer::from_pem_slice(&read(key)?)
+            .map_err(|error| TlsError::file(key, error))?,
+    })
 }
 
 pub(super) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
@@ -33,13 +37,17 @@ pub(super) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, 
 pub(super) fn roots(path: &Path) -> Result<Arc<RootCertStore>, TlsError> {
     let mut roots = RootCertStore::empty();
     for certificate in certificates(path)? {
-        roots.add(certificate).map_err(|error| TlsError::file(path, error))?;
+        roots
+            .add(certificate)
+            .map_err(|error| TlsError::file(path, error))?;
     }
     Ok(Arc::new(roots))
 }
 
 /// Accepts PEM and, like etcd, DER.
-pub(super) fn revocations(path: &Path) -> Result<Vec<CertificateRevocationListDer<'static>>, TlsError> {
+pub(super) fn revocations(
+    path: &Path,
+) -> Result<Vec<CertificateRevocationListDer<'static>>, TlsError> {
     let bytes = read(path)?;
     if !bytes.starts_with(b"-----BEGIN") {
         return Ok(vec![CertificateRevocationListDer::from(bytes)]);
@@ -50,7 +58,9 @@ pub(super) fn revocations(path: &Path) -> Result<Vec<CertificateRevocationListDe
 
 /// After a byte order mark, the parser would skip the first section without a word.
 fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
-    std::fs::read(path).map(text::unmarked).map_err(|error| TlsError::file(path, error))
+    std::fs::read(path)
+        .map(text::unmarked)
+        .map_err(|error| TlsError::file(path, error))
 }
 
 #[cfg(test)]

@@ -18,9 +18,18 @@ impl Owner {
     /// `None` if the bytes are not a certificate.
     pub(super) fn of(certificate: &CertificateDer<'_>) -> Option<Self> {
         let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
-        let common_name = parsed.subject().iter_common_name().next().and_then(|name| name.as_str().ok());
-        let mut owner = Self { common_name: common_name.unwrap_or_default().to_owned(), ..Self::default() };
-        let Ok(Some(alternatives)) = parsed.subject_alternative_name() else { return Some(owner) };
+        let common_name = parsed
+            .subject()
+            .iter_common_name()
+            .next()
+            .and_then(|name| name.as_str().ok());
+        let mut owner = Self {
+            common_name: common_name.unwrap_or_default().to_owned(),
+            ..Self::default()
+        };
+        let Ok(Some(alternatives)) = parsed.subject_alternative_name() else {
+            return Some(owner);
+        };
         for name in &alternatives.value.general_names {
             match name {
                 GeneralName::DNSName(name) => owner.dns_names.push((*name).to_owned()),
@@ -31,15 +40,20 @@ impl Owner {
         Some(owner)
     }
 
-    /// Whether the certificate covers `host`, a name or an address. A leading `*.` matches one label.
+    /// Whether the certificate covers `host`, a name or an address. A leading `*.` matches one
+    /// label.
     pub(super) fn is_for(&self, host: &str) -> bool {
         if let Ok(address) = host.parse::<IpAddr>() {
             return self.addresses.contains(&address);
         }
-        self.dns_names.iter().any(|name| match name.strip_prefix("*.") {
-            Some(parent) => host.split_once('.').is_some_and(|(_, rest)| rest.eq_ignore_ascii_case(parent)),
-            None => name.eq_ignore_ascii_case(host),
-        })
+        self.dns_names
+            .iter()
+            .any(|name| match name.strip_prefix("*.") {
+                Some(parent) => host
+                    .split_once('.')
+                    .is_some_and(|(_, rest)| rest.eq_ignore_ascii_case(parent)),
+                None => name.eq_ignore_ascii_case(host),
+            })
     }
 }
 

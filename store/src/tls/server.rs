@@ -20,9 +20,14 @@ const HANDSHAKE: u8 = 0x16;
 
 pub(super) fn config(settings: &TlsSettings) -> Result<ServerConfig, TlsError> {
     let (Some(cert), Some(key)) = (&settings.cert_file, &settings.key_file) else {
-        return Err(TlsError::new("TLS requires a certificate and a key: --cert-file, --key-file"));
+        return Err(TlsError::new(
+            "TLS requires a certificate and a key: --cert-file, --key-file",
+        ));
     };
-    let files::Pair { chain, key: private } = files::pair(cert, key)?;
+    let files::Pair {
+        chain,
+        key: private,
+    } = files::pair(cert, key)?;
     let builder = ServerConfig::builder_with_provider(suites::provider(settings)?)
         .with_protocol_versions(&suites::versions(settings))
         .map_err(|error| TlsError::new(error.to_string()))?;
@@ -30,7 +35,9 @@ pub(super) fn config(settings: &TlsSettings) -> Result<ServerConfig, TlsError> {
         Some(verifier) => builder.with_client_cert_verifier(verifier),
         None => builder.with_no_client_auth(),
     };
-    let mut config = builder.with_single_cert(chain, private).map_err(|error| TlsError::file(cert, error))?;
+    let mut config = builder
+        .with_single_cert(chain, private)
+        .map_err(|error| TlsError::file(cert, error))?;
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     Ok(config)
 }
@@ -60,13 +67,21 @@ impl Acceptor {
     /// Accepts plaintext without inspecting the connection.
     #[must_use]
     pub fn plaintext() -> Self {
-        Self { plaintext: true, tls: None }
+        Self {
+            plaintext: true,
+            tls: None,
+        }
     }
 
     /// # Errors
     /// A failed or slow handshake, or a kind of connection that is not served.
     pub async fn accept(&self, stream: Box<dyn Stream>) -> io::Result<Accepted> {
-        let Some(certificates) = &self.tls else { return Ok(Accepted { stream, secure: None }) };
+        let Some(certificates) = &self.tls else {
+            return Ok(Accepted {
+                stream,
+                secure: None,
+            });
+        };
         let refused = |reason: &str| io::Error::new(io::ErrorKind::InvalidData, reason.to_owned());
         let accepting = async {
             let stream = Peeked::first(stream).await?;
@@ -74,20 +89,36 @@ impl Acceptor {
                 return handshake(certificates, stream).await;
             }
             match self.plaintext {
-                true => Ok(Accepted { stream: Box::new(stream), secure: None }),
+                true => Ok(Accepted {
+                    stream: Box::new(stream),
+                    secure: None,
+                }),
                 false => Err(refused("first record does not look like a TLS handshake")),
             }
         };
-        tokio::time::timeout(TLS_HANDSHAKE_TIMEOUT, accepting).await.map_err(|_| refused("TLS handshake timeout"))?
+        tokio::time::timeout(TLS_HANDSHAKE_TIMEOUT, accepting)
+            .await
+            .map_err(|_| refused("TLS handshake timeout"))?
     }
 }
 
 async fn handshake(certificates: &Certificates, stream: Peeked) -> io::Result<Accepted> {
-    let stream = TlsAcceptor::from(certificates.server()).accept(stream).await?;
-    let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
-    let common_name = certificate.and_then(Owner::of).map(|owner| owner.common_name);
+    let stream = TlsAcceptor::from(certificates.server())
+        .accept(stream)
+        .await?;
+    let certificate = stream
+        .get_ref()
+        .1
+        .peer_certificates()
+        .and_then(<[_]>::first);
+    let common_name = certificate
+        .and_then(Owner::of)
+        .map(|owner| owner.common_name);
     let common_name = common_name.filter(|_| certificates.settings.client_cert_auth);
-    Ok(Accepted { stream: Box::new(stream), secure: Some(OverTls { common_name }) })
+    Ok(Accepted {
+        stream: Box::new(stream),
+        secure: Some(OverTls { common_name }),
+    })
 }
 
 /// A stream whose first byte has been read.
@@ -102,12 +133,20 @@ impl Peeked {
     async fn first(mut stream: Box<dyn Stream>) -> io::Result<Self> {
         let mut byte = [0];
         let read = stream.read(&mut byte).await?;
-        Ok(Self { byte: (read == 1).then_some(byte[0]), is_given: read == 0, stream })
+        Ok(Self {
+            byte: (read == 1).then_some(byte[0]),
+            is_given: read == 0,
+            stream,
+        })
     }
 }
 
 impl AsyncRead for Peeked {
-    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
         if let (Some(byte), false) = (self.byte, self.is_given) {
             if buffer.remaining() > 0 {
                 buffer.put_slice(&[byte]);
@@ -120,7 +159,11 @@ impl AsyncRead for Peeked {
 }
 
 impl AsyncWrite for Peeked {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.stream).poll_write(cx, bytes)
     }
 

@@ -1,7 +1,9 @@
-//! Accepts certificates that are themselves in the CA file, such as a self-signed certificate used as its own CA.
+//! Accepts certificates that are themselves in the CA file, such as a self-signed certificate used
+//! as its own CA.
 //!
-//! Go, and so etcd, trusts them; webpki refuses every CA certificate at the end of a chain. They are therefore checked
-//! here first: dates, purpose and revocation. The handshake proves possession of the key, as for any certificate.
+//! Go, and so etcd, trusts them; webpki refuses every CA certificate at the end of a chain. They
+//! are therefore checked here first: dates, purpose and revocation. The handshake proves possession
+//! of the key, as for any certificate.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -36,7 +38,10 @@ pub(super) struct TrustedCertificates {
 impl TrustedCertificates {
     pub(super) fn new(ca: &Path, crl: Option<&Path>) -> Result<Self, TlsError> {
         let revocations = crl.map(files::revocations).transpose()?.unwrap_or_default();
-        Ok(Self { certificates: files::certificates(ca)?, revocations })
+        Ok(Self {
+            certificates: files::certificates(ca)?,
+            revocations,
+        })
     }
 
     /// Whether `certificate` is in the CA file. An error if it is, but is not valid.
@@ -62,7 +67,8 @@ impl TrustedCertificates {
         }
         let is_revoked = self.revocations.iter().any(|list| {
             CertificateRevocationList::from_der(list).is_ok_and(|(_, list)| {
-                list.iter_revoked_certificates().any(|revoked| revoked.user_certificate == parsed.serial)
+                list.iter_revoked_certificates()
+                    .any(|revoked| revoked.user_certificate == parsed.serial)
             })
         });
         if is_revoked {
@@ -71,12 +77,20 @@ impl TrustedCertificates {
         let is_for_it = match parsed.extended_key_usage() {
             Ok(None) => true,
             Ok(Some(usage)) => {
-                let named = if purpose == Purpose::Client { usage.value.client_auth } else { usage.value.server_auth };
+                let named = if purpose == Purpose::Client {
+                    usage.value.client_auth
+                } else {
+                    usage.value.server_auth
+                };
                 usage.value.any || named
             }
             Err(_) => return refuse(CertificateError::BadEncoding),
         };
-        if is_for_it { Ok(true) } else { refuse(CertificateError::InvalidPurpose) }
+        if is_for_it {
+            Ok(true)
+        } else {
+            refuse(CertificateError::InvalidPurpose)
+        }
     }
 }
 
@@ -89,10 +103,19 @@ pub(super) struct ServerVerifier {
 }
 
 impl ServerVerifier {
-    pub(super) fn new(ca: &Path, settings: &TlsSettings, provider: Arc<CryptoProvider>) -> Result<Self, TlsError> {
-        let chain = WebPkiServerVerifier::builder_with_provider(files::roots(ca)?, provider).build();
+    pub(super) fn new(
+        ca: &Path,
+        settings: &TlsSettings,
+        provider: Arc<CryptoProvider>,
+    ) -> Result<Self, TlsError> {
+        let chain =
+            WebPkiServerVerifier::builder_with_provider(files::roots(ca)?, provider).build();
         let chain = chain.map_err(|error| TlsError::file(ca, error))?;
-        Ok(Self { trusted: TrustedCertificates::new(ca, None)?, chain, allowed: Allowed::new(settings) })
+        Ok(Self {
+            trusted: TrustedCertificates::new(ca, None)?,
+            chain,
+            allowed: Allowed::new(settings),
+        })
     }
 }
 
@@ -106,7 +129,10 @@ impl Trust for ServerVerifier {
     ) -> Result<(), Error> {
         self.allowed.check(end_entity)?;
         if !self.trusted.accepts(end_entity, Purpose::Server, now)? {
-            return self.chain.verify_server_cert(end_entity, intermediates, name, &[], now).map(drop);
+            return self
+                .chain
+                .verify_server_cert(end_entity, intermediates, name, &[], now)
+                .map(drop);
         }
         match Owner::of(end_entity).is_some_and(|owner| owner.is_for(&name.to_str())) {
             true => Ok(()),
@@ -129,20 +155,36 @@ mod tests {
         let mut params = CertificateParams::new(["h".to_owned()]).unwrap();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.extended_key_usages = usages.to_vec();
-        (params.not_before, params.not_after) = ((SystemTime::now() - DAY).into(), (SystemTime::now() + DAY).into());
+        (params.not_before, params.not_after) = (
+            (SystemTime::now() - DAY).into(),
+            (SystemTime::now() + DAY).into(),
+        );
         params.self_signed(&KeyPair::generate().unwrap()).unwrap()
     }
 
     #[test]
     fn a_certificate_in_the_ca_file_is_accepted_if_valid() {
-        let (any, server) = (authority(&[]), authority(&[ExtendedKeyUsagePurpose::ServerAuth]));
+        let (any, server) = (
+            authority(&[]),
+            authority(&[ExtendedKeyUsagePurpose::ServerAuth]),
+        );
         let certificates = vec![any.der().clone(), server.der().clone()];
-        let trusted = TrustedCertificates { certificates, revocations: Vec::new() };
-        let day = |day: i64| {
-            let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap().as_secs();
-            UnixTime::since_unix_epoch(Duration::from_secs(now.checked_add_signed(day * 86_400).unwrap()))
+        let trusted = TrustedCertificates {
+            certificates,
+            revocations: Vec::new(),
         };
-        let check = |certificate: &rcgen::Certificate, purpose, now| trusted.accepts(certificate.der(), purpose, now);
+        let day = |day: i64| {
+            let now = SystemTime::now()
+                .duration_since(SystemTime::UNIX_EPOCH)
+                .unwrap()
+                .as_secs();
+            UnixTime::since_unix_epoch(Duration::from_secs(
+                now.checked_add_signed(day * 86_400).unwrap(),
+            ))
+        };
+        let check = |certificate: &rcgen::Certificate, purpose, now| {
+            trusted.accepts(certificate.der(), purpose, now)
+        };
         assert_eq!(check(&any, Purpose::Client, day(0)), Ok(true));
         assert_eq!(check(&server, Purpose::Server, day(0)), Ok(true));
         assert_eq!(check(&authority(&[]), Purpose::Client, day(0)), Ok(false));
@@ -151,7 +193,10 @@ mod tests {
             (&any, day(2), CertificateError::Expired),
             (&server, day(0), CertificateError::InvalidPurpose),
         ] {
-            assert_eq!(check(certificate, Purpose::Client, now), Err(Error::InvalidCertificate(reason)));
+            assert_eq!(
+                check(certificate, Purpose::Client, now),
+                Err(Error::InvalidCertificate(reason))
+            );
         }
     }
 }

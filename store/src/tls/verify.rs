@@ -1,7 +1,7 @@
 //! Verifies client certificates: the chain, and the allowed common names and host names.
 //!
-//! Chain, dates and revocation are checked by webpki. The names are checked during the handshake too, so that refused
-//! callers get a TLS alert.
+//! Chain, dates and revocation are checked by webpki. The names are checked during the handshake
+//! too, so that refused callers get a TLS alert.
 
 use std::sync::Arc;
 
@@ -17,7 +17,9 @@ use super::trusted::{Purpose, TrustedCertificates};
 use super::{TlsError, files, suites};
 
 /// The verifier for client certificates; `None` if clients need none.
-pub(super) fn client_verifier(settings: &TlsSettings) -> Result<Option<Arc<dyn ClientCertVerifier>>, TlsError> {
+pub(super) fn client_verifier(
+    settings: &TlsSettings,
+) -> Result<Option<Arc<dyn ClientCertVerifier>>, TlsError> {
     let Some(ca) = &settings.trusted_ca_file else {
         if settings.client_cert_auth {
             return Err(TlsError::new(
@@ -36,7 +38,11 @@ pub(super) fn client_verifier(settings: &TlsSettings) -> Result<Option<Arc<dyn C
     }
     let chain = builder.build().map_err(|error| TlsError::file(ca, error))?;
     let trusted = TrustedCertificates::new(ca, settings.crl_file.as_deref())?;
-    Ok(Some(Arc::new(ClientVerifier { chain, trusted, allowed: Allowed::new(settings) })))
+    Ok(Some(Arc::new(ClientVerifier {
+        chain,
+        trusted,
+        allowed: Allowed::new(settings),
+    })))
 }
 
 #[derive(Debug)]
@@ -56,19 +62,25 @@ pub(super) struct Allowed {
 
 impl Allowed {
     pub(super) fn new(settings: &TlsSettings) -> Self {
-        Self { common_names: settings.allowed_cn.clone(), host_names: settings.allowed_hostname.clone() }
+        Self {
+            common_names: settings.allowed_cn.clone(),
+            host_names: settings.allowed_hostname.clone(),
+        }
     }
 
     pub(super) fn check(&self, certificate: &CertificateDer<'_>) -> Result<(), Error> {
         if self.common_names.is_empty() && self.host_names.is_empty() {
             return Ok(());
         }
-        let owner = Owner::of(certificate).ok_or(Error::InvalidCertificate(CertificateError::BadEncoding))?;
-        let is_allowed =
-            self.common_names.contains(&owner.common_name) || self.host_names.iter().any(|host| owner.is_for(host));
+        let owner = Owner::of(certificate)
+            .ok_or(Error::InvalidCertificate(CertificateError::BadEncoding))?;
+        let is_allowed = self.common_names.contains(&owner.common_name)
+            || self.host_names.iter().any(|host| owner.is_for(host));
         match is_allowed {
             true => Ok(()),
-            false => Err(Error::General("client certificate authentication failed".to_owned())),
+            false => Err(Error::General(
+                "client certificate authentication failed".to_owned(),
+            )),
         }
     }
 }
@@ -86,7 +98,9 @@ impl ClientCertVerifier for ClientVerifier {
     ) -> Result<ClientCertVerified, Error> {
         let verified = match self.trusted.accepts(end_entity, Purpose::Client, now)? {
             true => ClientCertVerified::assertion(),
-            false => self.chain.verify_client_cert(end_entity, intermediates, now)?,
+            false => self
+                .chain
+                .verify_client_cert(end_entity, intermediates, now)?,
         };
         self.allowed.check(end_entity)?;
         Ok(verified)
@@ -98,7 +112,8 @@ impl ClientCertVerifier for ClientVerifier {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.chain.verify_tls12_signature(message, certificate, signed)
+        self.chain
+            .verify_tls12_signature(message, certificate, signed)
     }
 
     fn verify_tls13_signature(
@@ -107,7 +122,8 @@ impl ClientCertVerifier for ClientVerifier {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.chain.verify_tls13_signature(message, certificate, signed)
+        self.chain
+            .verify_tls13_signature(message, certificate, signed)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

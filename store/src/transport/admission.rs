@@ -1,12 +1,14 @@
-//! Authenticates callers of the peer port: only members of this cluster are admitted. Knowing their ids is not enough.
+//! Authenticates callers of the peer port: only members of this cluster are admitted. Knowing their
+//! ids is not enough.
 //!
-//! With mutual TLS, the certificate decides. Otherwise a caller must own the key of the member it claims to be
-//! (`keys`). An unknown key is verified by calling back: the process at the member's peer URL must present the same
-//! key. The source address does not matter, because it may be translated or shared with other processes and pods. A
-//! joiner, which does not know its id yet, must be found at any member's peer URL, and gets the member list.
+//! With mutual TLS, the certificate decides. Otherwise a caller must own the key of the member it
+//! claims to be (`keys`). An unknown key is verified by calling back: the process at the member's
+//! peer URL must present the same key. The source address does not matter, because it may be
+//! translated or shared with other processes and pods. A joiner, which does not know its id yet,
+//! must be found at any member's peer URL, and gets the member list.
 //!
-//! This does not protect against a man in the middle, or against a process that takes a member's address before its
-//! first start.
+//! This does not protect against a man in the middle, or against a process that takes a member's
+//! address before its first start.
 
 use std::sync::{Arc, OnceLock};
 
@@ -22,8 +24,8 @@ use crate::cluster::versions::Versions;
 use crate::io::time::timeout;
 use crate::limits::{PEER_HANDSHAKES_MAX, PEER_KEY_LOOKUP_TIMEOUT, PEER_KEY_LOOKUPS_MAX};
 
-/// Admission to the peer port. Presents this member's key from the start, but admits callers only once
-/// [`Admission::open`].
+/// Admission to the peer port. Presents this member's key from the start, but admits callers only
+/// once [`Admission::open`].
 pub struct Admission {
     dialer: Dialer,
     endpoint: OnceLock<Endpoint>,
@@ -49,8 +51,8 @@ impl Admission {
         })
     }
 
-    /// Reserves a slot for a connection that is not admitted yet; `None` if there are too many, which would use up the
-    /// file descriptors that members need.
+    /// Reserves a slot for a connection that is not admitted yet; `None` if there are too many,
+    /// which would use up the file descriptors that members need.
     pub(super) fn begin_handshake(&self) -> Option<OwnedSemaphorePermit> {
         self.handshakes.clone().try_acquire_owned().ok()
     }
@@ -60,7 +62,10 @@ impl Admission {
     /// # Panics
     /// When called twice.
     pub fn open(&self, me: Identity, service: Arc<dyn Service>) {
-        assert!(self.endpoint.set(Endpoint { me, service }).is_ok(), "a member starts once");
+        assert!(
+            self.endpoint.set(Endpoint { me, service }).is_ok(),
+            "a member starts once"
+        );
     }
 
     pub(super) fn endpoint(&self) -> Option<&Endpoint> {
@@ -76,13 +81,22 @@ impl Admission {
     }
 
     /// Admits or rejects `caller`. `is_certified` means that TLS has verified its certificate.
-    pub(super) async fn admit(&self, caller: &Caller, is_certified: bool) -> Result<&Endpoint, Refusal> {
+    pub(super) async fn admit(
+        &self,
+        caller: &Caller,
+        is_certified: bool,
+    ) -> Result<&Endpoint, Refusal> {
         let endpoint = self.endpoint().ok_or(Refusal::Starting)?;
         let Endpoint { me, service } = endpoint;
         let Identity { cluster, member } = caller.identity;
         if caller.is_joiner() {
-            let is_verified = is_certified || self.is_key_at(&caller.key, service.peer_urls(None)).await;
-            return if is_verified { Ok(endpoint) } else { Err(Refusal::Unverified) };
+            let is_verified =
+                is_certified || self.is_key_at(&caller.key, service.peer_urls(None)).await;
+            return if is_verified {
+                Ok(endpoint)
+            } else {
+                Err(Refusal::Unverified)
+            };
         }
         if cluster != me.cluster {
             return Err(Refusal::OtherCluster);
@@ -102,7 +116,11 @@ impl Admission {
         match self.keys().check(member, &caller.key) {
             KeyStatus::Known => Ok(endpoint),
             KeyStatus::Mismatch => Err(Refusal::OtherKey),
-            KeyStatus::New if self.is_key_at(&caller.key, service.peer_urls(Some(member))).await => {
+            KeyStatus::New
+                if self
+                    .is_key_at(&caller.key, service.peer_urls(Some(member)))
+                    .await =>
+            {
                 self.keys().learn(member, caller.key);
                 Ok(endpoint)
             }
@@ -115,7 +133,8 @@ impl Admission {
         let lookup = async {
             let _permit = self.key_lookups.acquire().await.ok()?;
             let urls = urls.await;
-            let mut keys: FuturesUnordered<_> = urls.iter().map(|url| self.dialer.key_at(url)).collect();
+            let mut keys: FuturesUnordered<_> =
+                urls.iter().map(|url| self.dialer.key_at(url)).collect();
             while let Some(found) = keys.next().await {
                 if found.is_ok_and(|found| found == *key) {
                     return Some(());

@@ -1,8 +1,8 @@
 //! Calls to other members. Each member and lane has its own connection, opened on demand.
 //!
-//! TCP keeps a connection that has gone silent for a quarter of an hour, and backs off for minutes during a partition.
-//! [`Client::probe`] replaces such a connection, but only once a new one works: a member that is just stalled answers
-//! on the old one first, and keeps its calls.
+//! TCP keeps a connection that has gone silent for a quarter of an hour, and backs off for minutes
+//! during a partition. [`Client::probe`] replaces such a connection, but only once a new one works:
+//! a member that is just stalled answers on the old one first, and keeps its calls.
 
 use std::collections::{BTreeSet, HashMap};
 use std::io;
@@ -25,7 +25,9 @@ use crate::cluster::versions::Versions;
 use crate::ids::MemberId;
 use crate::io::task::spawn;
 use crate::io::time::{self, Instant, timeout_at};
-use crate::limits::{PEER_CONNECT_STAGGER, PEER_CONNECT_TIMEOUT, PEER_RECONNECT_PAUSE, SNAPSHOT_CALL_TIMEOUT};
+use crate::limits::{
+    PEER_CONNECT_STAGGER, PEER_CONNECT_TIMEOUT, PEER_RECONNECT_PAUSE, SNAPSHOT_CALL_TIMEOUT,
+};
 use crate::metrics::{PeerMetrics, PeerTraffic};
 
 /// Reasons for which other members have rejected this one for good.
@@ -74,12 +76,19 @@ impl Clients {
     #[must_use]
     pub fn connected(&self) -> BTreeSet<MemberId> {
         let peers = self.peers.lock();
-        peers.values().filter(|client| client.open_connection().is_some()).map(|client| client.member).collect()
+        peers
+            .values()
+            .filter(|client| client.open_connection().is_some())
+            .map(|client| client.member)
+            .collect()
     }
 
     #[cfg(test)]
     pub(crate) fn reaches(&self, member: MemberId, lane: Lane) -> bool {
-        self.peers.lock().get(&(member, lane)).is_some_and(|client| client.open_connection().is_some())
+        self.peers
+            .lock()
+            .get(&(member, lane))
+            .is_some_and(|client| client.open_connection().is_some())
     }
 
     #[must_use]
@@ -93,7 +102,8 @@ impl Clients {
         &self.rejection.removed
     }
 
-    /// Whether a member has rejected this one's key: its data directory is not the one it joined with.
+    /// Whether a member has rejected this one's key: its data directory is not the one it joined
+    /// with.
     #[must_use]
     pub fn has_other_key(&self) -> bool {
         self.rejection.has_other_key.load(Ordering::Relaxed)
@@ -144,10 +154,20 @@ impl Clients {
 
     /// Calls `member` at the URLs that it has announced from now on. Returns whether they are news.
     pub(crate) fn follow_move(&self, member: MemberId, urls: &[String]) -> bool {
-        if self.announced.lock().insert(member, urls.to_vec()).is_some_and(|known| known == urls) {
+        if self
+            .announced
+            .lock()
+            .insert(member, urls.to_vec())
+            .is_some_and(|known| known == urls)
+        {
             return false;
         }
-        for (_, client) in self.peers.lock().iter().filter(|((id, _), _)| *id == member) {
+        for (_, client) in self
+            .peers
+            .lock()
+            .iter()
+            .filter(|((id, _), _)| *id == member)
+        {
             if client.urls.lock().as_slice() != urls {
                 client.urls.lock().splice(..0, urls.iter().cloned());
                 // Nothing at the old address closes it.
@@ -164,11 +184,15 @@ impl Clients {
     /// Whether nothing listens at `address` any more: the process has died, it is not just slow.
     pub async fn is_gone(&self, address: &Address) -> bool {
         for url in &address.peer_urls {
-            let connected = time::timeout(PEER_CONNECT_STAGGER, self.dialer.network().connect(url)).await;
+            let connected =
+                time::timeout(PEER_CONNECT_STAGGER, self.dialer.network().connect(url)).await;
             match connected {
                 // `NotFound` is a deleted unix socket.
                 Ok(Err(error))
-                    if matches!(error.kind(), io::ErrorKind::ConnectionRefused | io::ErrorKind::NotFound) => {}
+                    if matches!(
+                        error.kind(),
+                        io::ErrorKind::ConnectionRefused | io::ErrorKind::NotFound
+                    ) => {}
                 _ => return false,
             }
         }
@@ -210,18 +234,30 @@ impl Client {
     ///
     /// # Errors
     /// See [`PeerError`]. A timeout is `Lost` once the call has been sent.
-    pub async fn call(self: &Arc<Self>, kind: Kind, body: Bytes, timeout: Duration) -> Result<Bytes, PeerError> {
+    pub async fn call(
+        self: &Arc<Self>,
+        kind: Kind,
+        body: Bytes,
+        timeout: Duration,
+    ) -> Result<Bytes, PeerError> {
         let deadline = Instant::now() + timeout;
         let connected = timeout_at(deadline, self.connect()).await;
-        let connection = connected.map_err(|_| PeerError::NotSent("connecting timed out".to_owned()))??;
-        let call = connection.call(kind, body).inspect_err(|_| self.traffic.sent_failures.inc())?;
+        let connection =
+            connected.map_err(|_| PeerError::NotSent("connecting timed out".to_owned()))??;
+        let call = connection
+            .call(kind, body)
+            .inspect_err(|_| self.traffic.sent_failures.inc())?;
         match timeout_at(deadline, call).await {
             Ok(answer) => answer,
-            Err(_) => Err(PeerError::Lost(format!("no response within {} ms", timeout.as_millis()))),
+            Err(_) => Err(PeerError::Lost(format!(
+                "no response within {} ms",
+                timeout.as_millis()
+            ))),
         }
     }
 
-    /// Connects before the first call, without the pause after a failure: the member may have started since.
+    /// Connects before the first call, without the pause after a failure: the member may have
+    /// started since.
     ///
     /// # Errors
     /// When the member cannot be reached.
@@ -244,8 +280,8 @@ impl Client {
         self.open_connection().is_some()
     }
 
-    /// Makes a `Version` call without a timeout; returns the response and its round trip. Fails when the connection
-    /// has been replaced, after `time_limit` without any response.
+    /// Makes a `Version` call without a timeout; returns the response and its round trip. Fails
+    /// when the connection has been replaced, after `time_limit` without any response.
     pub(crate) async fn probe(
         self: &Arc<Self>,
         body: Bytes,
@@ -275,7 +311,8 @@ impl Client {
         }
     }
 
-    /// Returns a new connection once `old` has stayed silent for `time_limit`, and throughout the new one's handshake.
+    /// Returns a new connection once `old` has stayed silent for `time_limit`, and throughout the
+    /// new one's handshake.
     async fn open_if_silent(&self, old: &Connection, time_limit: Duration) -> Connection {
         // Later calls queue behind the probe, so they do not delay it.
         let time_limit = time_limit + old.backlog().min(SNAPSHOT_CALL_TIMEOUT);
@@ -305,10 +342,13 @@ impl Client {
         if let Some(live) = self.open_connection() {
             return Ok(live);
         }
-        // In its own task: a heartbeat times out after some milliseconds, which must not abort the attempt.
+        // In its own task: a heartbeat times out after some milliseconds, which must not abort the
+        // attempt.
         let this = self.clone();
         let connecting = spawn(async move { this.reconnect().await });
-        connecting.await.unwrap_or_else(|error| Err(PeerError::NotSent(error.to_string())))
+        connecting
+            .await
+            .unwrap_or_else(|error| Err(PeerError::NotSent(error.to_string())))
     }
 
     fn open_connection(&self) -> Option<Arc<Connection>> {
@@ -349,7 +389,8 @@ impl Client {
         }
     }
 
-    /// Dials all URLs, and again at intervals while an attempt is unanswered. The first to succeed wins.
+    /// Dials all URLs, and again at intervals while an attempt is unanswered. The first to succeed
+    /// wins.
     async fn open(&self) -> io::Result<Connection> {
         let deadline = Instant::now() + PEER_CONNECT_TIMEOUT;
         let mut attempts = FuturesUnordered::new();
@@ -373,7 +414,10 @@ impl Client {
     }
 
     async fn dial(&self, url: String) -> io::Result<Connection> {
-        let connected = self.dialer.connect(&url, (self.me, self.member, self.lane)).await;
+        let connected = self
+            .dialer
+            .connect(&url, (self.me, self.member, self.lane))
+            .await;
         let (stream, versions) = connected.inspect_err(|error| match Refusal::of(error) {
             Some(Refusal::Removed) => self.rejection.removed.cancel(),
             Some(Refusal::OtherKey) => self.rejection.has_other_key.store(true, Ordering::Relaxed),
@@ -411,10 +455,14 @@ pub(crate) async fn call_url_with(
     };
     let deadline = Instant::now() + timeout;
     let not_sent = |error: &dyn std::fmt::Display| PeerError::NotSent(error.to_string());
-    let connection = timeout_at(deadline, connect).await.map_err(|error| not_sent(&error))?;
+    let connection = timeout_at(deadline, connect)
+        .await
+        .map_err(|error| not_sent(&error))?;
     let connection = connection.map_err(|error| not_sent(&error))?;
     let call = connection.call(kind, body)?;
-    timeout_at(deadline, call).await.map_err(|_| PeerError::Lost("no response in time".to_owned()))?
+    timeout_at(deadline, call)
+        .await
+        .map_err(|_| PeerError::Lost("no response in time".to_owned()))?
 }
 
 /// A connection that sends calls in the order in which they are made.

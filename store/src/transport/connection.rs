@@ -1,6 +1,8 @@
-//! The calling end of a connection: sends numbered calls and matches the responses, which arrive in any order.
+//! The calling end of a connection: sends numbered calls and matches the responses, which arrive in
+//! any order.
 //!
-//! A call's number is the count of bytes sent up to its end, so a response also tells how much has been delivered.
+//! A call's number is the count of bytes sent up to its end, so a response also tells how much has
+//! been delivered.
 
 use std::collections::HashMap;
 use std::future::Future;
@@ -67,11 +69,26 @@ impl Connection {
         let received = traffic.received_bytes.clone();
         let (reader, abortion) = AbortHandle::new_pair();
         spawn(async move {
-            let receiving = Abortable::new(receive(FrameReader::new(read), &from_reader, &received), abortion);
-            close(&from_reader, &receiving.await.unwrap_or_else(|_| "it went silent".to_owned()));
+            let receiving = Abortable::new(
+                receive(FrameReader::new(read), &from_reader, &received),
+                abortion,
+            );
+            close(
+                &from_reader,
+                &receiving
+                    .await
+                    .unwrap_or_else(|_| "it went silent".to_owned()),
+            );
             writer.abort();
         });
-        Self { out, waiting, queued_bytes: AtomicU64::new(0), reader, sent: traffic.sent_bytes, versions }
+        Self {
+            out,
+            waiting,
+            queued_bytes: AtomicU64::new(0),
+            reader,
+            sent: traffic.sent_bytes,
+            versions,
+        }
     }
 
     /// Fails all calls and closes the socket, without waiting for the other end.
@@ -87,7 +104,10 @@ impl Connection {
     /// How long the slowest link would take for the bytes that are not known to be delivered.
     pub(super) fn backlog(&self) -> Duration {
         let delivered = self.waiting.lock().delivered;
-        let undelivered = self.queued_bytes.load(Ordering::Relaxed).saturating_sub(delivered);
+        let undelivered = self
+            .queued_bytes
+            .load(Ordering::Relaxed)
+            .saturating_sub(delivered);
         Duration::from_millis(undelivered * 1000 / PEER_BYTES_PER_SECOND_MIN)
     }
 
@@ -97,8 +117,15 @@ impl Connection {
 
     /// Queues a call without waiting; calls are sent in this order.
     pub(super) fn call(&self, kind: Kind, body: Bytes) -> Result<Call, PeerError> {
-        let mut frame = Frame { tag: kind.number(), number: 0, body };
-        let number = self.queued_bytes.fetch_add(frame.wire_bytes(), Ordering::Relaxed) + frame.wire_bytes();
+        let mut frame = Frame {
+            tag: kind.number(),
+            number: 0,
+            body,
+        };
+        let number = self
+            .queued_bytes
+            .fetch_add(frame.wire_bytes(), Ordering::Relaxed)
+            + frame.wire_bytes();
         frame.number = number;
 
         let (sender, answer) = oneshot::channel();
@@ -109,12 +136,20 @@ impl Connection {
             }
             waiting.calls.insert(number, sender);
         }
-        let call = Call { number, answer, waiting: self.waiting.clone() };
+        let call = Call {
+            number,
+            answer,
+            waiting: self.waiting.clone(),
+        };
         self.sent.inc_by(frame.wire_bytes());
         // On failure, dropping `call` removes it from `waiting`.
         self.out.try_send(frame).map_err(|error| match error {
-            mpsc::error::TrySendError::Full(_) => PeerError::NotSent("too many calls in flight".to_owned()),
-            mpsc::error::TrySendError::Closed(_) => PeerError::NotSent("the connection is closed".to_owned()),
+            mpsc::error::TrySendError::Full(_) => {
+                PeerError::NotSent("too many calls in flight".to_owned())
+            }
+            mpsc::error::TrySendError::Closed(_) => {
+                PeerError::NotSent("the connection is closed".to_owned())
+            }
         })?;
         Ok(call)
     }
@@ -170,7 +205,9 @@ impl Future for Call {
             Ok(Err(reason)) => Err(PeerError::Refused(reason)),
             Err(_) => {
                 let reason = self.waiting.lock().closed.clone();
-                Err(PeerError::Lost(reason.unwrap_or_else(|| "closed".to_owned())))
+                Err(PeerError::Lost(
+                    reason.unwrap_or_else(|| "closed".to_owned()),
+                ))
             }
         })
     }

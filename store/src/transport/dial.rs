@@ -23,12 +23,19 @@ pub struct Dialer {
 impl Dialer {
     #[must_use]
     pub fn new(network: Arc<dyn Network>, keys: Arc<Keyring>) -> Self {
-        Self { network, keys, versions: Arc::new(Mutex::new(Versions::CURRENT)) }
+        Self {
+            network,
+            keys,
+            versions: Arc::new(Mutex::new(Versions::CURRENT)),
+        }
     }
 
     #[must_use]
     pub fn with_versions(self, versions: Versions) -> Self {
-        Self { versions: Arc::new(Mutex::new(versions)), ..self }
+        Self {
+            versions: Arc::new(Mutex::new(versions)),
+            ..self
+        }
     }
 
     /// What this member announces to others.
@@ -52,8 +59,9 @@ impl Dialer {
         &self.keys
     }
 
-    /// Connects to `to` at `url` as `me`. Without certificates, `to` must present the key it had before, because only
-    /// members may receive log entries and snapshots. Also returns what `to` has announced.
+    /// Connects to `to` at `url` as `me`. Without certificates, `to` must present the key it had
+    /// before, because only members may receive log entries and snapshots. Also returns what `to`
+    /// has announced.
     pub(super) async fn connect(
         &self,
         url: &str,
@@ -63,7 +71,8 @@ impl Dialer {
         let greeting = greet(&mut stream, self.versions()).await?;
         let is_by_key = to != ANY_MEMBER && !self.network.is_certified(url);
         if is_by_key && self.keys.check(to, &greeting.key) == KeyStatus::Mismatch {
-            // If it is that member after the loss of its data, this is how it learns of its cluster.
+            // If it is that member after the loss of its data, this is how it learns of its
+            // cluster.
             let _ = handshake::introduce(&mut stream, &greeting, &self.keys, (me, to, lane)).await;
             let reason = format!("the process at {url} does not have the key of member {to}");
             return Err(io::Error::new(io::ErrorKind::PermissionDenied, reason));
@@ -78,6 +87,10 @@ impl Dialer {
 
     /// The key that the process at `url` presents.
     pub(super) async fn key_at(&self, url: &str) -> io::Result<PublicKey> {
-        Ok(greet(&mut self.network.connect(url).await?, self.versions()).await?.key)
+        Ok(
+            greet(&mut self.network.connect(url).await?, self.versions())
+                .await?
+                .key,
+        )
     }
 }

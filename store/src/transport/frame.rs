@@ -1,4 +1,5 @@
-//! Framing: `length u32 | tag u8 | number u64 | body`, little endian. `length` does not include itself.
+//! Framing: `length u32 | tag u8 | number u64 | body`, little endian. `length` does not include
+//! itself.
 
 use std::io;
 
@@ -11,8 +12,8 @@ use crate::limits::PEER_FRAME_BYTES_MAX;
 const HEADER: usize = 13;
 /// Larger bodies are written directly; smaller frames are copied into one write.
 const GATHER_MAX: usize = 32 << 10;
-/// Size of the read buffer. Every frame taken from it keeps all of it alive, so a new one is allocated only when less
-/// than [`READ_LEAST`] is left.
+/// Size of the read buffer. Every frame taken from it keeps all of it alive, so a new one is
+/// allocated only when less than [`READ_LEAST`] is left.
 const READ_CHUNK: usize = 64 << 10;
 const READ_LEAST: usize = 4 << 10;
 
@@ -39,7 +40,10 @@ pub(crate) struct FrameReader<R> {
 
 impl<R: AsyncRead + Unpin> FrameReader<R> {
     pub(crate) fn new(stream: R) -> Self {
-        Self { stream, buffer: BytesMut::new() }
+        Self {
+            stream,
+            buffer: BytesMut::new(),
+        }
     }
 
     /// The next frame, or `None` at the end of the stream. Cancel safe.
@@ -67,7 +71,10 @@ fn take(buffer: &mut BytesMut) -> io::Result<Option<Frame>> {
     }
     let length = u32::from_le_bytes(buffer[..4].try_into().expect("four bytes")) as usize;
     if !(HEADER - 4..=PEER_FRAME_BYTES_MAX).contains(&length) {
-        return Err(io::Error::new(io::ErrorKind::InvalidData, format!("invalid frame length {length}")));
+        return Err(io::Error::new(
+            io::ErrorKind::InvalidData,
+            format!("invalid frame length {length}"),
+        ));
     }
     if buffer.len() < 4 + length {
         buffer.reserve(4 + length - buffer.len());
@@ -75,7 +82,11 @@ fn take(buffer: &mut BytesMut) -> io::Result<Option<Frame>> {
     }
     let mut frame = buffer.split_to(4 + length).freeze();
     frame.advance(4);
-    Ok(Some(Frame { tag: frame.get_u8(), number: frame.get_u64_le(), body: frame }))
+    Ok(Some(Frame {
+        tag: frame.get_u8(),
+        number: frame.get_u64_le(),
+        body: frame,
+    }))
 }
 
 /// Writes queued frames until the queue closes, coalescing those that are waiting.
@@ -108,7 +119,8 @@ pub(super) async fn write_frames<W: AsyncWrite + Unpin>(
         }
         stream.write_all(&out).await?;
         out.clear();
-        // TLS keeps what the socket has no room for until the next write, which may wait for the answer to this one.
+        // TLS keeps what the socket has no room for until the next write, which may wait for the
+        // answer to this one.
         stream.flush().await?;
     }
     stream.shutdown().await
@@ -126,13 +138,23 @@ mod tests {
         let writer = tokio::spawn(write_frames(near, frames));
         for (number, size) in sizes.into_iter().enumerate() {
             let body = Bytes::from(vec![number as u8; size]);
-            queue.send(Frame { tag: 7, number: number as u64, body }).await.unwrap();
+            queue
+                .send(Frame {
+                    tag: 7,
+                    number: number as u64,
+                    body,
+                })
+                .await
+                .unwrap();
         }
         drop(queue);
         let mut reader = FrameReader::new(far);
         for (number, size) in sizes.into_iter().enumerate() {
             let frame = reader.next().await.unwrap().unwrap();
-            assert_eq!((frame.tag, frame.number, frame.body.len()), (7, number as u64, size));
+            assert_eq!(
+                (frame.tag, frame.number, frame.body.len()),
+                (7, number as u64, size)
+            );
             assert!(frame.body.iter().all(|byte| *byte == number as u8));
         }
         assert_eq!(reader.next().await.unwrap(), None);
@@ -144,15 +166,29 @@ mod tests {
         let (near, far) = tokio::io::duplex(1000);
         let (queue, frames) = mpsc::channel(1);
         tokio::spawn(write_frames(tokio::io::BufWriter::new(near), frames));
-        queue.send(Frame { tag: 7, number: 1, body: Bytes::new() }).await.unwrap();
+        queue
+            .send(Frame {
+                tag: 7,
+                number: 1,
+                body: Bytes::new(),
+            })
+            .await
+            .unwrap();
         let mut reader = FrameReader::new(far);
-        assert!(tokio::time::timeout(std::time::Duration::from_secs(60), reader.next()).await.is_ok());
+        assert!(
+            tokio::time::timeout(std::time::Duration::from_secs(60), reader.next())
+                .await
+                .is_ok()
+        );
     }
 
     #[tokio::test]
     async fn an_oversized_frame_is_rejected() {
         let bytes = u32::MAX.to_le_bytes().to_vec();
         let mut reader = FrameReader::new(std::io::Cursor::new([bytes, vec![0; 20]].concat()));
-        assert_eq!(reader.next().await.unwrap_err().kind(), io::ErrorKind::InvalidData);
+        assert_eq!(
+            reader.next().await.unwrap_err().kind(),
+            io::ErrorKind::InvalidData
+        );
     }
 }

@@ -1,5 +1,5 @@
-//! Handshake of a connection: both ends prove their keys, and the caller states its identity, its addressee and the
-//! lane.
+//! Handshake of a connection: both ends prove their keys, and the caller states its identity, its
+//! addressee and the lane.
 //!
 //! ```text
 //! caller:   magic 8 | version u16 | nonce 32
@@ -8,13 +8,14 @@
 //! receiver: verdict u8
 //! ```
 //!
-//! Each signature covers both nonces, which prevents replay; the caller's also covers the receiver's key, which
-//! prevents relaying. The receiver reveals no ids. `admission` and `dial` check whether a key belongs to a member. A
-//! caller that only wants the receiver's key disconnects after the second message. Joiners send 0 for their ids, and 0
-//! as `to` addresses any member.
+//! Each signature covers both nonces, which prevents replay; the caller's also covers the
+//! receiver's key, which prevents relaying. The receiver reveals no ids. `admission` and `dial`
+//! check whether a key belongs to a member. A caller that only wants the receiver's key disconnects
+//! after the second message. Joiners send 0 for their ids, and 0 as `to` addresses any member.
 //!
-//! The version above is that of the handshake. Each end announces its [`Versions`] inside its nonce, like the downgrade
-//! sentinel of TLS 1.3: the signatures cover them, and a member that does not negotiate sees an ordinary nonce.
+//! The version above is that of the handshake. Each end announces its [`Versions`] inside its
+//! nonce, like the downgrade sentinel of TLS 1.3: the signatures cover them, and a member that does
+//! not negotiate sees an ordinary nonce.
 //!
 //! ```text
 //! nonce:    "versions" | protocol_min u16 | protocol_max u16 | format u16 | format_max u16 | random 16
@@ -48,7 +49,9 @@ pub(super) enum Refusal {
     OtherMember,
     #[error("this member has been removed from the cluster")]
     Removed,
-    #[error("the peer knows this member by another key: was the data directory lost, or copied from another member?")]
+    #[error(
+        "the peer knows this member by another key: was the data directory lost, or copied from another member?"
+    )]
     OtherKey,
     #[error("the peer cannot verify this member's key at any of its peer URLs")]
     Unverified,
@@ -89,28 +92,51 @@ impl Greeting {
     }
 
     fn claimed(&self, claim: &[u8]) -> Vec<u8> {
-        [b"kontiki peer calls", self.nonces.as_flattened(), &self.key, claim].concat()
+        [
+            b"kontiki peer calls",
+            self.nonces.as_flattened(),
+            &self.key,
+            claim,
+        ]
+        .concat()
     }
 }
 
 fn announce(own: Versions) -> io::Result<[u8; KEY]> {
-    let Versions { protocol_min, protocol_max, format, format_max } = own;
+    let Versions {
+        protocol_min,
+        protocol_max,
+        format,
+        format_max,
+    } = own;
     let mut nonce: [u8; KEY] = random()?;
     let mut start = &mut nonce[..];
     start.put_slice(SENTINEL);
-    [protocol_min, protocol_max, format, format_max].into_iter().for_each(|version| start.put_u16_le(version));
+    [protocol_min, protocol_max, format, format_max]
+        .into_iter()
+        .for_each(|version| start.put_u16_le(version));
     Ok(nonce)
 }
 
 fn announced(nonce: &[u8; KEY]) -> Versions {
-    let Some(mut rest) = nonce.strip_prefix(SENTINEL) else { return Versions::UNANNOUNCED };
-    let [protocol_min, protocol_max, format, format_max] = std::array::from_fn(|_| rest.get_u16_le());
-    Versions { protocol_min, protocol_max, format, format_max }
+    let Some(mut rest) = nonce.strip_prefix(SENTINEL) else {
+        return Versions::UNANNOUNCED;
+    };
+    let [protocol_min, protocol_max, format, format_max] =
+        std::array::from_fn(|_| rest.get_u16_le());
+    Versions {
+        protocol_min,
+        protocol_max,
+        format,
+        format_max,
+    }
 }
 
 /// Fails unless this member can work with `peer`.
 pub(super) fn negotiate(own: Versions, peer: Versions) -> io::Result<()> {
-    let protocol = own.negotiate(peer).map_err(|reason| io::Error::new(io::ErrorKind::Unsupported, reason))?;
+    let protocol = own
+        .negotiate(peer)
+        .map_err(|reason| io::Error::new(io::ErrorKind::Unsupported, reason))?;
     tracing::debug!(protocol, ?peer, "negotiated the peer protocol");
     Ok(())
 }
@@ -119,7 +145,10 @@ pub(super) fn negotiate(own: Versions, peer: Versions) -> io::Result<()> {
 ///
 /// # Errors
 /// When the receiver does not speak this protocol.
-pub(super) async fn greet<S: AsyncRead + AsyncWrite + Unpin>(stream: &mut S, own: Versions) -> io::Result<Greeting> {
+pub(super) async fn greet<S: AsyncRead + AsyncWrite + Unpin>(
+    stream: &mut S,
+    own: Versions,
+) -> io::Result<Greeting> {
     let nonce = announce(own)?;
     let mut hello = MAGIC.to_vec();
     hello.put_u16_le(VERSION);
@@ -129,10 +158,15 @@ pub(super) async fn greet<S: AsyncRead + AsyncWrite + Unpin>(stream: &mut S, own
     stream.read_exact(&mut key).await?;
     stream.read_exact(&mut answer).await?;
     stream.read_exact(&mut signature).await?;
-    let greeting = Greeting { key, nonces: [nonce, answer] };
+    let greeting = Greeting {
+        key,
+        nonces: [nonce, answer],
+    };
     match is_signed(&key, &greeting.shown(), &signature) {
         true => Ok(greeting),
-        false => Err(invalid("the process there does not speak the peer protocol")),
+        false => Err(invalid(
+            "the process there does not speak the peer protocol",
+        )),
     }
 }
 
@@ -159,9 +193,14 @@ pub(super) async fn introduce<S: AsyncRead + AsyncWrite + Unpin>(
     if verdict == ADMITTED {
         return Ok(());
     }
-    match REFUSALS.into_iter().find(|refusal| *refusal as u8 == verdict) {
+    match REFUSALS
+        .into_iter()
+        .find(|refusal| *refusal as u8 == verdict)
+    {
         Some(refusal) => Err(io::Error::new(io::ErrorKind::PermissionDenied, refusal)),
-        None => Err(invalid(&format!("unknown verdict {verdict}: does the peer run another version?"))),
+        None => Err(invalid(&format!(
+            "unknown verdict {verdict}: does the peer run another version?"
+        ))),
     }
 }
 
@@ -193,8 +232,8 @@ pub(super) async fn opening<S: AsyncRead + Unpin>(stream: &mut S) -> io::Result<
 /// Runs the receiver's side for a caller that sent `opening`, up to the verdict.
 ///
 /// # Errors
-/// `UnexpectedEof` when the caller only wanted the key; `InvalidData` when the handshake is invalid;
-/// `Unsupported` when its release is too old or too new.
+/// `UnexpectedEof` when the caller only wanted the key; `InvalidData` when the handshake is
+/// invalid; `Unsupported` when its release is too old or too new.
 pub(super) async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
     stream: &mut S,
     opening: [u8; OPENING],
@@ -202,24 +241,36 @@ pub(super) async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
     own: Versions,
 ) -> io::Result<Caller> {
     if opening != *MAGIC {
-        return Err(invalid("not the peer protocol: is this meant for the client port?"));
+        return Err(invalid(
+            "not the peer protocol: is this meant for the client port?",
+        ));
     }
     let version = stream.read_u16_le().await?;
     if version != VERSION {
-        return Err(invalid(&format!("unsupported protocol version {version}: this member speaks version {VERSION}")));
+        return Err(invalid(&format!(
+            "unsupported protocol version {version}: this member speaks version {VERSION}"
+        )));
     }
     let mut nonce = [0; KEY];
     stream.read_exact(&mut nonce).await?;
-    let greeting = Greeting { key: keys.public(), nonces: [nonce, announce(own)?] };
+    let greeting = Greeting {
+        key: keys.public(),
+        nonces: [nonce, announce(own)?],
+    };
     let signature = keys.sign(&greeting.shown());
-    stream.write_all(&[&greeting.key[..], &greeting.nonces[1], &signature].concat()).await?;
+    stream
+        .write_all(&[&greeting.key[..], &greeting.nonces[1], &signature].concat())
+        .await?;
 
     let mut claim = [0; CLAIM + KEY];
     let mut signature = [0; SIGNATURE];
     stream.read_exact(&mut claim).await?;
     stream.read_exact(&mut signature).await?;
     let mut rest = &claim[..];
-    let identity = Identity { cluster: ClusterId(rest.get_u64_le()), member: MemberId(rest.get_u64_le()) };
+    let identity = Identity {
+        cluster: ClusterId(rest.get_u64_le()),
+        member: MemberId(rest.get_u64_le()),
+    };
     let to = MemberId(rest.get_u64_le());
     let lane = match rest.get_u8() {
         0 => Lane::Control,
@@ -231,15 +282,25 @@ pub(super) async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
         return Err(invalid("invalid signature"));
     }
     negotiate(own, announced(&nonce))?;
-    Ok(Caller { identity, to, lane, key })
+    Ok(Caller {
+        identity,
+        to,
+        lane,
+        key,
+    })
 }
 
 /// Sends the verdict.
 ///
 /// # Errors
 /// When the caller has disconnected.
-pub(super) async fn answer<S: AsyncWrite + Unpin>(stream: &mut S, verdict: Result<(), Refusal>) -> io::Result<()> {
-    stream.write_u8(verdict.map_or_else(|refusal| refusal as u8, |()| ADMITTED)).await
+pub(super) async fn answer<S: AsyncWrite + Unpin>(
+    stream: &mut S,
+    verdict: Result<(), Refusal>,
+) -> io::Result<()> {
+    stream
+        .write_u8(verdict.map_or_else(|refusal| refusal as u8, |()| ADMITTED))
+        .await
 }
 
 fn invalid(reason: &str) -> io::Error {
@@ -250,7 +311,10 @@ fn invalid(reason: &str) -> io::Error {
 mod tests {
     use super::*;
 
-    const A: Identity = Identity { cluster: ClusterId(1), member: MemberId(0xa) };
+    const A: Identity = Identity {
+        cluster: ClusterId(1),
+        member: MemberId(0xa),
+    };
     const B: MemberId = MemberId(0xb);
 
     /// Runs a handshake; returns the claim that the receiver got and the caller's result.
@@ -259,7 +323,9 @@ mod tests {
         let (mut caller, mut receiver) = tokio::io::duplex(1000);
         let receiving = async {
             let opening = opening(&mut receiver).await.unwrap();
-            let claim = accept(&mut receiver, opening, &far, Versions::CURRENT).await.unwrap();
+            let claim = accept(&mut receiver, opening, &far, Versions::CURRENT)
+                .await
+                .unwrap();
             answer(&mut receiver, verdict).await.unwrap();
             claim
         };
@@ -269,7 +335,15 @@ mod tests {
             introduce(&mut caller, &greeting, &near, (A, B, Lane::Append)).await
         };
         let (claim, result) = tokio::join!(receiving, calling);
-        assert_eq!(claim, Caller { identity: A, to: B, lane: Lane::Append, key: near.public() });
+        assert_eq!(
+            claim,
+            Caller {
+                identity: A,
+                to: B,
+                lane: Lane::Append,
+                key: near.public()
+            }
+        );
         (claim, result)
     }
 
@@ -277,13 +351,21 @@ mod tests {
     async fn a_caller_is_admitted_or_gets_the_reason() {
         handshake(Ok(())).await.1.unwrap();
         for refusal in REFUSALS {
-            assert_eq!(Refusal::of(&handshake(Err(refusal)).await.1.unwrap_err()), Some(refusal));
+            assert_eq!(
+                Refusal::of(&handshake(Err(refusal)).await.1.unwrap_err()),
+                Some(refusal)
+            );
         }
     }
 
     #[test]
     fn versions_travel_in_the_nonce() {
-        let versions = Versions { protocol_min: 2, protocol_max: 3, format: 4, format_max: 5 };
+        let versions = Versions {
+            protocol_min: 2,
+            protocol_max: 3,
+            format: 4,
+            format_max: 5,
+        };
         let nonce = announce(versions).unwrap();
         assert_eq!(nonce[..16], *b"versions\x02\0\x03\0\x04\0\x05\0");
         assert_eq!(announced(&nonce), versions);
@@ -297,21 +379,48 @@ mod tests {
             let (near, far) = (Keyring::ephemeral().unwrap(), Keyring::ephemeral().unwrap());
             let (mut caller, mut receiver) = tokio::io::duplex(1000);
             let calling = async {
-                caller.write_all(&[&b"kontikiP\x02\0"[..], &[7; 32]].concat()).await.unwrap();
+                caller
+                    .write_all(&[&b"kontikiP\x02\0"[..], &[7; 32]].concat())
+                    .await
+                    .unwrap();
                 let mut greeting = [0; 128];
                 caller.read_exact(&mut greeting).await.unwrap();
                 let ids = [1u64, 0xa, 0xb].map(u64::to_le_bytes);
                 let claim = [ids.as_flattened(), &[1], &near.public()].concat();
-                let signed =
-                    [&b"kontiki peer calls"[..], &[7; 32], &greeting[32..64], &greeting[..32], &claim].concat();
-                caller.write_all(&[&claim[..], &near.sign(&signed)].concat()).await.unwrap();
+                let signed = [
+                    &b"kontiki peer calls"[..],
+                    &[7; 32],
+                    &greeting[32..64],
+                    &greeting[..32],
+                    &claim,
+                ]
+                .concat();
+                caller
+                    .write_all(&[&claim[..], &near.sign(&signed)].concat())
+                    .await
+                    .unwrap();
             };
             let receiving = async {
                 let opening = opening(&mut receiver).await.unwrap();
-                accept(&mut receiver, opening, &far, Versions { format, format_max: 3, ..Versions::CURRENT }).await
+                accept(
+                    &mut receiver,
+                    opening,
+                    &far,
+                    Versions {
+                        format,
+                        format_max: 3,
+                        ..Versions::CURRENT
+                    },
+                )
+                .await
             };
             let ((), accepted) = tokio::join!(calling, receiving);
-            assert_eq!(accepted.map(|caller| caller.identity).map_err(|error| error.kind()), expected);
+            assert_eq!(
+                accepted
+                    .map(|caller| caller.identity)
+                    .map_err(|error| error.kind()),
+                expected
+            );
         }
     }
 
@@ -343,7 +452,9 @@ mod tests {
         };
         let receiving = async {
             let opening = opening(&mut caller).await.unwrap();
-            accept(&mut caller, opening, &far, Versions::CURRENT).await.unwrap()
+            accept(&mut caller, opening, &far, Versions::CURRENT)
+                .await
+                .unwrap()
         };
         let (recorded, (), claim) = tokio::join!(recorded, calling, receiving);
         assert_eq!(claim.identity, A);
@@ -351,7 +462,9 @@ mod tests {
         let (mut caller, mut receiver) = tokio::io::duplex(1000);
         caller.write_all(&recorded).await.unwrap();
         let opening = opening(&mut receiver).await.unwrap();
-        let refused = accept(&mut receiver, opening, &far, Versions::CURRENT).await.unwrap_err();
+        let refused = accept(&mut receiver, opening, &far, Versions::CURRENT)
+            .await
+            .unwrap_err();
         assert_eq!(refused.to_string(), "invalid signature");
     }
 }

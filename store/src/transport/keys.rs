@@ -1,9 +1,10 @@
-//! Key pinning, which authenticates members without certificates. Each member's private key stays in its data
-//! directory.
+//! Key pinning, which authenticates members without certificates. Each member's private key stays
+//! in its data directory.
 //!
-//! A member's public key is learned from the process at its peer URL (`admission`) and can change until the member has
-//! published its name. Then it is pinned and saved, like a host key in `known_hosts`: another process at that address
-//! is rejected, while the member itself may call from any address.
+//! A member's public key is learned from the process at its peer URL (`admission`) and can change
+//! until the member has published its name. Then it is pinned and saved, like a host key in
+//! `known_hosts`: another process at that address is rejected, while the member itself may call
+//! from any address.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -53,13 +54,18 @@ impl Keyring {
     /// Loads the keys from `dir`; generates this member's at its first start. Blocks on the disk.
     ///
     /// # Errors
-    /// When the disk fails or this member's key is corrupt. A new one would be rejected by its peers.
+    /// When the disk fails or this member's key is corrupt. A new one would be rejected by its
+    /// peers.
     pub fn open(dir: &Path) -> io::Result<Self> {
         disk().create_dir(dir)?;
         let path = dir.join(OWN);
         let seed = match disk().read_text(&path) {
-            Ok(text) => parse(text.trim())
-                .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, format!("{} is corrupt", path.display())))?,
+            Ok(text) => parse(text.trim()).ok_or_else(|| {
+                io::Error::new(
+                    io::ErrorKind::InvalidData,
+                    format!("{} is corrupt", path.display()),
+                )
+            })?,
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 let seed = random()?;
                 disk().replace(&dir.join(OWN), format!("{}\n", hex(&seed)).as_bytes())?;
@@ -71,7 +77,11 @@ impl Keyring {
             Err(error) if error.kind() == io::ErrorKind::NotFound => BTreeMap::new(),
             read => read?.lines().filter_map(known).collect(),
         };
-        Ok(Self { own: pair(&seed)?, dir: Some(dir.to_owned()), known: Mutex::new(known) })
+        Ok(Self {
+            own: pair(&seed)?,
+            dir: Some(dir.to_owned()),
+            known: Mutex::new(known),
+        })
     }
 
     /// A key pair in memory only.
@@ -79,11 +89,19 @@ impl Keyring {
     /// # Errors
     /// When the system's random number generator fails.
     pub fn ephemeral() -> io::Result<Self> {
-        Ok(Self { own: pair(&random()?)?, dir: None, known: Mutex::default() })
+        Ok(Self {
+            own: pair(&random()?)?,
+            dir: None,
+            known: Mutex::default(),
+        })
     }
 
     pub(super) fn public(&self) -> PublicKey {
-        self.own.public_key().as_ref().try_into().expect("an Ed25519 public key has 32 bytes")
+        self.own
+            .public_key()
+            .as_ref()
+            .try_into()
+            .expect("an Ed25519 public key has 32 bytes")
     }
 
     pub(super) fn sign(&self, message: &[u8]) -> [u8; SIGNATURE] {
@@ -91,7 +109,11 @@ impl Keyring {
         if crate::simulation::is_running() {
             return crate::simulation::signature(&self.public(), message);
         }
-        self.own.sign(message).as_ref().try_into().expect("an Ed25519 signature has 64 bytes")
+        self.own
+            .sign(message)
+            .as_ref()
+            .try_into()
+            .expect("an Ed25519 signature has 64 bytes")
     }
 
     pub(super) fn check(&self, member: MemberId, key: &PublicKey) -> KeyStatus {
@@ -102,10 +124,14 @@ impl Keyring {
         }
     }
 
-    /// Records `key`, which the process at the address of `member` presented, unless another one is pinned.
+    /// Records `key`, which the process at the address of `member` presented, unless another one is
+    /// pinned.
     pub(super) fn learn(&self, member: MemberId, key: PublicKey) {
         let mut known = self.known.lock();
-        let known = known.entry(member).or_insert(Known { key, is_pinned: false });
+        let known = known.entry(member).or_insert(Known {
+            key,
+            is_pinned: false,
+        });
         if !known.is_pinned {
             known.key = key;
         }
@@ -120,14 +146,21 @@ impl Keyring {
             let mut known = self.known.lock();
             let before = known.clone();
             known.retain(|id, known| !known.is_pinned || members.contains(id));
-            known.iter_mut().filter(|(id, _)| members.contains(id)).for_each(|(_, known)| known.is_pinned = true);
+            known
+                .iter_mut()
+                .filter(|(id, _)| members.contains(id))
+                .for_each(|(_, known)| known.is_pinned = true);
             if *known == before {
                 return Ok(());
             }
             let pinned = known.iter().filter(|(_, known)| known.is_pinned);
-            pinned.map(|(id, known)| format!("{id} {}\n", hex(&known.key))).collect::<String>()
+            pinned
+                .map(|(id, known)| format!("{id} {}\n", hex(&known.key)))
+                .collect::<String>()
         };
-        self.dir.as_ref().map_or(Ok(()), |dir| disk().replace(&dir.join(KNOWN), text.as_bytes()))
+        self.dir.as_ref().map_or(Ok(()), |dir| {
+            disk().replace(&dir.join(KNOWN), text.as_bytes())
+        })
     }
 }
 
@@ -136,7 +169,9 @@ pub(super) fn is_signed(key: &PublicKey, message: &[u8], signature: &[u8; SIGNAT
     if crate::simulation::is_running() {
         return *signature == crate::simulation::signature(key, message);
     }
-    UnparsedPublicKey::new(&ED25519, key).verify(message, signature).is_ok()
+    UnparsedPublicKey::new(&ED25519, key)
+        .verify(message, signature)
+        .is_ok()
 }
 
 /// Random bytes for a seed or a nonce.
@@ -170,7 +205,13 @@ fn parse(text: &str) -> Option<[u8; KEY]> {
 /// Parses a line. Corrupt lines are skipped, because the key can be learned again.
 fn known(line: &str) -> Option<(MemberId, Known)> {
     let (id, key) = line.split_once(' ')?;
-    Some((MemberId(u64::from_str_radix(id, 16).ok()?), Known { key: parse(key)?, is_pinned: true }))
+    Some((
+        MemberId(u64::from_str_radix(id, 16).ok()?),
+        Known {
+            key: parse(key)?,
+            is_pinned: true,
+        },
+    ))
 }
 
 #[cfg(test)]
@@ -189,18 +230,30 @@ mod tests {
         let keys = Keyring::open(dir.path()).unwrap();
         keys.learn(A, [1; KEY]);
         keys.learn(A, [2; KEY]);
-        assert_eq!((keys.check(A, &[2; KEY]), keys.check(A, &[1; KEY])), (KeyStatus::Known, KeyStatus::New));
+        assert_eq!(
+            (keys.check(A, &[2; KEY]), keys.check(A, &[1; KEY])),
+            (KeyStatus::Known, KeyStatus::New)
+        );
         keys.pin(&[A]).unwrap();
         keys.learn(A, [3; KEY]);
         keys.learn(B, [4; KEY]);
         let again = Keyring::open(dir.path()).unwrap();
         for keys in [&keys, &again] {
-            assert_eq!((keys.check(A, &[2; KEY]), keys.check(A, &[3; KEY])), (KeyStatus::Known, KeyStatus::Mismatch));
+            assert_eq!(
+                (keys.check(A, &[2; KEY]), keys.check(A, &[3; KEY])),
+                (KeyStatus::Known, KeyStatus::Mismatch)
+            );
         }
-        assert_eq!((keys.check(B, &[4; KEY]), again.check(B, &[4; KEY])), (KeyStatus::Known, KeyStatus::New));
+        assert_eq!(
+            (keys.check(B, &[4; KEY]), again.check(B, &[4; KEY])),
+            (KeyStatus::Known, KeyStatus::New)
+        );
         assert_eq!(again.public(), keys.public());
         again.pin(&[]).unwrap();
-        assert_eq!(Keyring::open(dir.path()).unwrap().check(A, &[3; KEY]), KeyStatus::New);
+        assert_eq!(
+            Keyring::open(dir.path()).unwrap().check(A, &[3; KEY]),
+            KeyStatus::New
+        );
     }
 
     #[test]
@@ -208,10 +261,16 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         Keyring::open(dir.path()).unwrap();
         let path = dir.path().join(OWN);
-        assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
+        assert_eq!(
+            fs::metadata(&path).unwrap().permissions().mode() & 0o777,
+            0o600
+        );
         fs::write(&path, "12").unwrap();
         let damaged = Keyring::open(dir.path()).map(drop).unwrap_err();
-        assert!(damaged.to_string().ends_with("peer-key is corrupt"), "{damaged}");
+        assert!(
+            damaged.to_string().ends_with("peer-key is corrupt"),
+            "{damaged}"
+        );
     }
 
     #[test]
@@ -220,7 +279,8 @@ mod tests {
         let signature = keys.sign(b"message");
         assert!(is_signed(&keys.public(), b"message", &signature));
         assert!(
-            !is_signed(&keys.public(), b"massage", &signature) && !is_signed(&others.public(), b"message", &signature)
+            !is_signed(&keys.public(), b"massage", &signature)
+                && !is_signed(&others.public(), b"message", &signature)
         );
     }
 }

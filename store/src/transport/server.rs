@@ -20,11 +20,17 @@ use super::{Answer, JOINER, Kind, Service, handshake, status_pages};
 use crate::io::network::{Listener, Stream};
 use crate::io::task::spawn;
 use crate::io::time::{sleep, timeout};
-use crate::limits::{PEER_ACCEPT_PAUSE, PEER_CALLS_RUNNING, PEER_CALLS_WAITING, PEER_HANDSHAKE_TIMEOUT};
+use crate::limits::{
+    PEER_ACCEPT_PAUSE, PEER_CALLS_RUNNING, PEER_CALLS_WAITING, PEER_HANDSHAKE_TIMEOUT,
+};
 use crate::metrics::PeerTraffic;
 
 /// Accepts connections until `stop`.
-pub async fn serve(listener: Box<dyn Listener>, admission: Arc<Admission>, stop: CancellationToken) {
+pub async fn serve(
+    listener: Box<dyn Listener>,
+    admission: Arc<Admission>,
+    stop: CancellationToken,
+) {
     let is_certified = listener.is_certified();
     loop {
         let accepted = tokio::select! {
@@ -35,7 +41,10 @@ pub async fn serve(listener: Box<dyn Listener>, admission: Arc<Admission>, stop:
         match accepted {
             Ok((stream, from)) => {
                 let Some(slot) = admission.begin_handshake() else {
-                    tracing::debug!(from, "peer connection closed: too many handshakes in progress");
+                    tracing::debug!(
+                        from,
+                        "peer connection closed: too many handshakes in progress"
+                    );
                     continue;
                 };
                 let (admission, stop) = (admission.clone(), stop.clone());
@@ -72,16 +81,25 @@ async fn receive(
         let opening = handshake::opening(&mut stream).await?;
         match status_pages::is_http(&opening) {
             true => Ok(Protocol::Http(opening)),
-            false => handshake::accept(&mut stream, opening, admission.keys(), admission.versions())
-                .await
-                .map(Protocol::Peer),
+            false => {
+                handshake::accept(&mut stream, opening, admission.keys(), admission.versions())
+                    .await
+                    .map(Protocol::Peer)
+            }
         }
     };
     let caller = match timeout(PEER_HANDSHAKE_TIMEOUT, introduction).await {
         Ok(Ok(Protocol::Peer(caller))) => caller,
         Ok(Ok(Protocol::Http(opening))) => {
             if let Some(endpoint) = admission.endpoint() {
-                status_pages::serve(opening, stream, from, endpoint.service.clone(), is_certified).await;
+                status_pages::serve(
+                    opening,
+                    stream,
+                    from,
+                    endpoint.service.clone(),
+                    is_certified,
+                )
+                .await;
             }
             return;
         }
@@ -91,7 +109,11 @@ async fn receive(
         Err(_) => return tracing::warn!(from, "peer connection rejected: handshake timed out"),
     };
     let admitted = admission.admit(&caller, is_certified).await;
-    let answered = handshake::answer(&mut stream, admitted.as_ref().map(drop).map_err(|refusal| *refusal)).await;
+    let answered = handshake::answer(
+        &mut stream,
+        admitted.as_ref().map(drop).map_err(|refusal| *refusal),
+    )
+    .await;
     let (member, lane) = (caller.identity.member, caller.lane);
     let service = match admitted {
         Ok(endpoint) => endpoint.service.clone(),
@@ -139,15 +161,25 @@ impl Deferred {
 
 fn frame(number: u64, answer: Answer) -> Frame {
     match answer {
-        Ok(body) => Frame { tag: DONE, number, body },
-        Err(reason) => Frame { tag: REFUSED, number, body: reason.into_bytes().into() },
+        Ok(body) => Frame {
+            tag: DONE,
+            number,
+            body,
+        },
+        Err(reason) => Frame {
+            tag: REFUSED,
+            number,
+            body: reason.into_bytes().into(),
+        },
     }
 }
 
 fn send(out: &mpsc::Sender<Frame>, sent: &IntCounter, answer: Frame) -> io::Result<()> {
     sent.inc_by(answer.wire_bytes());
-    // The queue has room for all concurrent calls, so it is full only if the caller has stopped reading.
-    out.try_send(answer).map_err(|_| io::Error::other("the member does not read its responses"))
+    // The queue has room for all concurrent calls, so it is full only if the caller has stopped
+    // reading.
+    out.try_send(answer)
+        .map_err(|_| io::Error::other("the member does not read its responses"))
 }
 
 /// A call in progress.

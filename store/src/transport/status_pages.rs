@@ -1,7 +1,8 @@
-//! etcd's `/members` and `/version` pages and Kontiki's `/status`, served over HTTP on the peer port.
+//! etcd's `/members` and `/version` pages and Kontiki's `/status`, served over HTTP on the peer
+//! port.
 //!
-//! The first bytes of a connection tell HTTP from the peer protocol. `/version` is public; the others require a
-//! member's certificate. [`Service`] provides the contents.
+//! The first bytes of a connection tell HTTP from the peer protocol. `/version` is public; the
+//! others require a member's certificate. [`Service`] provides the contents.
 
 use std::convert::Infallible;
 use std::io::Cursor;
@@ -21,7 +22,8 @@ use crate::io::network::Stream;
 use crate::io::time::timeout;
 use crate::limits::PEER_PAGES_TIME;
 
-/// Whether the first bytes are those of an HTTP/1 GET, or of HTTP/2, which clients may negotiate over TLS.
+/// Whether the first bytes are those of an HTTP/1 GET, or of HTTP/2, which clients may negotiate
+/// over TLS.
 pub(super) fn is_http(opening: &[u8; OPENING]) -> bool {
     opening.starts_with(b"GET ") || opening == b"PRI * HT"
 }
@@ -48,21 +50,35 @@ pub(super) async fn serve(
     }
 }
 
-fn answer(request: &Request<Incoming>, service: &dyn Service, is_certified: bool) -> Response<String> {
+fn answer(
+    request: &Request<Incoming>,
+    service: &dyn Service,
+    is_certified: bool,
+) -> Response<String> {
     if *request.method() != Method::GET {
         let mut refusal = text(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed\n");
-        refusal.headers_mut().insert(ALLOW, HeaderValue::from_static("GET"));
+        refusal
+            .headers_mut()
+            .insert(ALLOW, HeaderValue::from_static("GET"));
         return refusal;
     }
     if !is_certified && matches!(request.uri().path(), "/members" | "/status") {
-        return text(StatusCode::FORBIDDEN, "the member list requires mutual TLS\n");
+        return text(
+            StatusCode::FORBIDDEN,
+            "the member list requires mutual TLS\n",
+        );
     }
-    service.page(request.uri().path()).unwrap_or_else(|| text(StatusCode::NOT_FOUND, "404 page not found\n"))
+    service
+        .page(request.uri().path())
+        .unwrap_or_else(|| text(StatusCode::NOT_FOUND, "404 page not found\n"))
 }
 
 fn text(status: StatusCode, body: &str) -> Response<String> {
     let mut response = Response::new(body.to_owned());
     *response.status_mut() = status;
-    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
+    response.headers_mut().insert(
+        CONTENT_TYPE,
+        HeaderValue::from_static("text/plain; charset=utf-8"),
+    );
     response
 }

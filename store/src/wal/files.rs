@@ -1,10 +1,12 @@
-//! Manages the log's directory: file names, spare files, and a thread that prepares and removes files.
+//! Manages the log's directory: file names, spare files, and a thread that prepares and removes
+//! files.
 //!
-//! Creating or removing a segment takes milliseconds (allocation, directory sync), so it is done in the background: the
-//! log's thread normally just renames a spare that is ready. A spare has been filled completely, with zeros or old
-//! frames, because a synced write to merely allocated space also updates file system metadata, which makes it a third
-//! slower. Segments are removed strictly oldest first, each removal durable before the next, so the remaining ones are
-//! always consecutive.
+//! Creating or removing a segment takes milliseconds (allocation, directory sync), so it is done in
+//! the background: the log's thread normally just renames a spare that is ready. A spare has been
+//! filled completely, with zeros or old frames, because a synced write to merely allocated space
+//! also updates file system metadata, which makes it a third slower. Segments are removed strictly
+//! oldest first, each removal durable before the next, so the remaining ones are always
+//! consecutive.
 
 use std::collections::VecDeque;
 use std::io;
@@ -19,8 +21,8 @@ use crate::io::worker::{Cause, Next, Signal, Worker};
 
 /// The first segment is smaller, because startup waits until it is filled.
 const FIRST_SEGMENT_BYTES: u64 = 8 << 20;
-/// Fill in small writes: the page cache would keep a large one as a single unit, and write back all of it for each
-/// small change.
+/// Fill in small writes: the page cache would keep a large one as a single unit, and write back all
+/// of it for each small change.
 const FILL_BYTES: usize = 4 << 10;
 const FILL_SYNC_BYTES: u64 = 1 << 20;
 /// Spare files to keep; further ones are removed.
@@ -32,7 +34,9 @@ const UNFINISHED: &str = ".tmp";
 /// Whether the log has written the file of this name.
 #[must_use]
 pub fn is_log_file(name: &str) -> bool {
-    let number = [SEGMENT, SPARE, UNFINISHED].iter().find_map(|suffix| name.strip_suffix(suffix));
+    let number = [SEGMENT, SPARE, UNFINISHED]
+        .iter()
+        .find_map(|suffix| name.strip_suffix(suffix));
     number.is_some_and(|number| u64::from_str_radix(number, 16).is_ok())
 }
 
@@ -49,7 +53,10 @@ pub(super) struct Listing {
 
 /// Lists the directory and removes files whose creation was interrupted.
 pub(super) fn list(disk: &dyn Disk, dir: &Path) -> io::Result<Listing> {
-    let mut listing = Listing { segments: Vec::new(), spares: Vec::new() };
+    let mut listing = Listing {
+        segments: Vec::new(),
+        spares: Vec::new(),
+    };
     for name in disk.list(dir)? {
         if let Some(number) = name.strip_suffix(SEGMENT) {
             match u64::from_str_radix(number, 16) {
@@ -109,10 +116,15 @@ impl Files {
         });
         let (signal, worked) = (Arc::<Signal>::default(), pool.clone());
         let worker = Worker::start("wal-files", signal.clone(), move |cause| worked.step(cause))?;
-        Ok(Self { pool, signal, _worker: worker })
+        Ok(Self {
+            pool,
+            signal,
+            _worker: worker,
+        })
     }
 
-    /// A file of at least `size` bytes under a temporary name, which [`Files::publish`] changes to the final one.
+    /// A file of at least `size` bytes under a temporary name, which [`Files::publish`] changes to
+    /// the final one.
     pub(super) fn take(&self, size: u64) -> io::Result<(PathBuf, Arc<dyn File>, u64)> {
         let pool = &self.pool;
         if size <= pool.segment_bytes {
@@ -142,8 +154,14 @@ impl Files {
 
     /// Durably renames a file to its segment's name. Its header must already be durable.
     pub(super) fn publish(&self, taken: &Path, sequence: u64) -> io::Result<()> {
-        self.pool.disk.rename(taken, &segment_path(&self.pool.dir, sequence))?;
-        if planted!(SegmentNameNotSynced) { Ok(()) } else { self.pool.disk.sync_dir(&self.pool.dir) }
+        self.pool
+            .disk
+            .rename(taken, &segment_path(&self.pool.dir, sequence))?;
+        if planted!(SegmentNameNotSynced) {
+            Ok(())
+        } else {
+            self.pool.disk.sync_dir(&self.pool.dir)
+        }
     }
 
     /// Starts preparing a spare unless one is ready.
@@ -156,7 +174,10 @@ impl Files {
 
     /// Recycles or removes the oldest segment.
     pub(super) fn retire(&self, sequence: u64, file: Arc<dyn File>) {
-        self.send(Chore::Retire { path: segment_path(&self.pool.dir, sequence), file });
+        self.send(Chore::Retire {
+            path: segment_path(&self.pool.dir, sequence),
+            file,
+        });
     }
 
     fn send(&self, chore: Chore) {
@@ -165,7 +186,8 @@ impl Files {
     }
 }
 
-/// Fills a new file with zeros. Syncs regularly, because the log's own syncs may have to wait for these writes.
+/// Fills a new file with zeros. Syncs regularly, because the log's own syncs may have to wait for
+/// these writes.
 fn fill(file: &dyn File, size: u64) -> io::Result<()> {
     let zeros = [0; FILL_BYTES];
     let mut offset = 0;
@@ -183,7 +205,11 @@ fn fill(file: &dyn File, size: u64) -> io::Result<()> {
 impl Pool {
     fn step(&self, cause: Cause) -> Next {
         let Some(chore) = self.chores.lock().pop_front() else {
-            return if cause == Cause::Stop { Next::Exit } else { Next::Wait(None) };
+            return if cause == Cause::Stop {
+                Next::Exit
+            } else {
+                Next::Wait(None)
+            };
         };
         if let Err(error) = self.run(chore) {
             // Not fatal: the log creates its next segment itself, or keeps an old one longer.
@@ -200,7 +226,9 @@ impl Pool {
                 made
             }
             Chore::Retire { path, file } => {
-                let retired = self.remove_overdue().and_then(|()| self.retire(&path, file));
+                let retired = self
+                    .remove_overdue()
+                    .and_then(|()| self.retire(&path, file));
                 if planted!(SegmentLeftBehind) {
                     return retired;
                 }

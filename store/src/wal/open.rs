@@ -1,7 +1,8 @@
 //! Opens a log: syncs the segments, replays them, cuts a torn tail, and starts the writer.
 //!
-//! Segments are synced before they are read: after a crash of the process, the page cache may hold frames that never
-//! reached the disk, and entries that recovery reports must survive the next power failure.
+//! Segments are synced before they are read: after a crash of the process, the page cache may hold
+//! frames that never reached the disk, and entries that recovery reports must survive the next
+//! power failure.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -32,13 +33,17 @@ pub fn owner(disk: &dyn Disk, dir: &Path) -> io::Result<Option<Owner>> {
     }
     // Read-only, because another process may be using the log; that is detected when it is opened.
     let names = disk.list(dir)?;
-    let mut sequences =
-        Vec::from_iter(names.iter().filter_map(|name| u64::from_str_radix(name.strip_suffix(SEGMENT)?, 16).ok()));
+    let mut sequences = Vec::from_iter(
+        names
+            .iter()
+            .filter_map(|name| u64::from_str_radix(name.strip_suffix(SEGMENT)?, 16).ok()),
+    );
     sequences.sort_unstable();
     let mut header = None;
     for sequence in sequences.into_iter().rev() {
         let mut bytes = vec![0; SEGMENT_HEADER];
-        disk.open(&segment_path(dir, sequence))?.read_at(&mut bytes, 0)?;
+        disk.open(&segment_path(dir, sequence))?
+            .read_at(&mut bytes, 0)?;
         // Found here, before the state is opened and thereby rewritten.
         check_version(&bytes, sequence).map_err(io::Error::other)?;
         header = SegmentHeader::decode(&bytes);
@@ -64,7 +69,12 @@ pub(super) fn open(
         // The last process may have died between naming a segment and syncing that name.
         disk.sync_dir(&options.dir)?;
     }
-    let files = Files::start(disk.clone(), options.dir.clone(), options.segment_bytes, listing.spares)?;
+    let files = Files::start(
+        disk.clone(),
+        options.dir.clone(),
+        options.segment_bytes,
+        listing.spares,
+    )?;
     let segments = load_headers(&*disk, &options, &listing.segments)?;
     let (purged, vote) = match segments.first() {
         Some(first) => (first.header.purged, first.header.vote.clone()),
@@ -74,10 +84,15 @@ pub(super) fn open(
     let mut closed = VecDeque::new();
     let mut active = None;
     for (index, segment) in segments.iter().enumerate() {
-        let synced_end = segments.get(index + 1).map(|next| next.header.previous_end.byte);
+        let synced_end = segments
+            .get(index + 1)
+            .map(|next| next.header.previous_end.byte);
         let (found, last_index) = replay(segment, synced_end, &mut tail)?;
         match synced_end {
-            Some(_) => closed.push_back(Closed { sequence: segment.header.sequence, last_index }),
+            Some(_) => closed.push_back(Closed {
+                sequence: segment.header.sequence,
+                last_index,
+            }),
             None => {
                 if options.fsync {
                     rewrite_tail(segment, &found)?;
@@ -95,8 +110,10 @@ pub(super) fn open(
         }
     }
     tail.confirm_commit();
-    let live: BTreeMap<u32, Arc<dyn File>> =
-        segments.iter().map(|segment| (segment.header.sequence as u32, segment.file.clone())).collect();
+    let live: BTreeMap<u32, Arc<dyn File>> = segments
+        .iter()
+        .map(|segment| (segment.header.sequence as u32, segment.file.clone()))
+        .collect();
     let shared = Arc::new(Shared {
         tail: Mutex::new(tail),
         queue: Mutex::default(),
@@ -104,12 +121,26 @@ pub(super) fn open(
         segments: Mutex::new(live),
         metrics,
     });
-    let writer = Writer::start(shared.clone(), options, files, active, closed, random.next_u64())?;
-    Ok(Wal { shared, _writer: writer })
+    let writer = Writer::start(
+        shared.clone(),
+        options,
+        files,
+        active,
+        closed,
+        random.next_u64(),
+    )?;
+    Ok(Wal {
+        shared,
+        _writer: writer,
+    })
 }
 
 /// Reads the headers of all segments, which must be consecutive.
-fn load_headers(disk: &dyn Disk, options: &WalOptions, sequences: &[u64]) -> Result<Vec<Loaded>, OpenError> {
+fn load_headers(
+    disk: &dyn Disk,
+    options: &WalOptions,
+    sequences: &[u64],
+) -> Result<Vec<Loaded>, OpenError> {
     let mut loaded: Vec<Loaded> = Vec::new();
     for sequence in sequences {
         if let Some(before) = loaded.last() {
@@ -130,21 +161,30 @@ fn load_headers(disk: &dyn Disk, options: &WalOptions, sequences: &[u64]) -> Res
     Ok(loaded)
 }
 
-fn replay(segment: &Loaded, synced_end: Option<u64>, tail: &mut Tail) -> Result<(Scan, Option<u64>), OpenError> {
+fn replay(
+    segment: &Loaded,
+    synced_end: Option<u64>,
+    tail: &mut Tail,
+) -> Result<(Scan, Option<u64>), OpenError> {
     let mut bytes = vec![0; segment.file.size()? as usize];
     segment.file.read_at(&mut bytes, 0)?;
     let mut last_index = None;
-    let found = scan(&Bytes::from(bytes), &segment.header, synced_end, |record, position| {
-        if let Record::Entry(entry) = &record {
-            last_index = last_index.max(Some(entry.id.index));
-        }
-        tail.replay(record, position)
-    })?;
+    let found = scan(
+        &Bytes::from(bytes),
+        &segment.header,
+        synced_end,
+        |record, position| {
+            if let Record::Entry(entry) = &record {
+                last_index = last_index.max(Some(entry.id.index));
+            }
+            tail.replay(record, position)
+        },
+    )?;
     Ok((found, last_index))
 }
 
-/// Writes the frames again whose sync may have failed. Linux then keeps their pages readable but marks them as clean, so
-/// that no later sync would write them.
+/// Writes the frames again whose sync may have failed. Linux then keeps their pages readable but
+/// marks them as clean, so that no later sync would write them.
 fn rewrite_tail(segment: &Loaded, found: &Scan) -> io::Result<()> {
     let mut frames = vec![0; (found.end - found.synced) as usize];
     segment.file.read_at(&mut frames, found.synced)?;

@@ -1,8 +1,9 @@
-//! The in-memory view of the log: which entries exist, where they are stored, and the newest of them in a cache.
+//! The in-memory view of the log: which entries exist, where they are stored, and the newest of
+//! them in a cache.
 //!
-//! Entries are readable as soon as they are appended, before they reach the disk, so the cache never evicts an entry
-//! without a position. Ids are stored as runs of entries from one leader, so looking one up is a binary search over a
-//! few runs.
+//! Entries are readable as soon as they are appended, before they reach the disk, so the cache
+//! never evicts an entry without a position. Ids are stored as runs of entries from one leader, so
+//! looking one up is a binary search over a few runs.
 
 use std::collections::VecDeque;
 
@@ -13,7 +14,11 @@ use crate::wal_format::{Entry, EntryId, Position, Record};
 
 /// Cache overhead per entry.
 const ENTRY_OVERHEAD: usize = 64;
-const UNWRITTEN: Position = Position { segment: 0, offset: 0, length: 0 };
+const UNWRITTEN: Position = Position {
+    segment: 0,
+    offset: 0,
+    length: 0,
+};
 
 /// Consecutive entries of one leader, starting at `first`.
 #[derive(Clone, Copy, Debug)]
@@ -109,9 +114,16 @@ impl Tail {
         if index < self.first || index >= self.next() {
             return None;
         }
-        let run = self.runs.partition_point(|run| run.first <= index).checked_sub(1)?;
+        let run = self
+            .runs
+            .partition_point(|run| run.first <= index)
+            .checked_sub(1)?;
         let Run { term, leader, .. } = self.runs[run];
-        Some(EntryId { term, leader, index })
+        Some(EntryId {
+            term,
+            leader,
+            index,
+        })
     }
 
     /// Appends an entry.
@@ -119,7 +131,12 @@ impl Tail {
     /// # Panics
     /// When the entry is not the next one; Raft never does that.
     pub(crate) fn append(&mut self, entry: Entry) {
-        assert!(self.extend(entry.id), "entry {} appended after {:?}", entry.id.index, self.last());
+        assert!(
+            self.extend(entry.id),
+            "entry {} appended after {:?}",
+            entry.id.index,
+            self.last()
+        );
         self.cache_bytes += entry.payload.len() + ENTRY_OVERHEAD;
         self.cache.push_back(entry);
     }
@@ -134,21 +151,30 @@ impl Tail {
         while self.runs.back().is_some_and(|run| run.first >= from) {
             self.runs.pop_back();
         }
-        while self.cache.back().is_some_and(|entry| entry.id.index >= from) {
+        while self
+            .cache
+            .back()
+            .is_some_and(|entry| entry.id.index >= from)
+        {
             let entry = self.cache.pop_back().expect("checked above");
             self.cache_bytes -= entry.payload.len() + ENTRY_OVERHEAD;
         }
     }
 
-    /// Removes the entries up to and including `id`. The log continues after it even if it was shorter.
+    /// Removes the entries up to and including `id`. The log continues after it even if it was
+    /// shorter.
     pub(crate) fn purge(&mut self, id: EntryId) {
         if self.purged.is_some_and(|purged| purged.index >= id.index) {
             return;
         }
         self.purged = Some(id);
-        // During recovery, an old purge may refer to entries whose segments a later purge has removed.
-        let Some(gone) = (id.index + 1).checked_sub(self.first) else { return };
-        self.positions.drain(..(gone as usize).min(self.positions.len()));
+        // During recovery, an old purge may refer to entries whose segments a later purge has
+        // removed.
+        let Some(gone) = (id.index + 1).checked_sub(self.first) else {
+            return;
+        };
+        self.positions
+            .drain(..(gone as usize).min(self.positions.len()));
         self.first = id.index + 1;
         if self.positions.is_empty() {
             self.runs.clear();
@@ -159,14 +185,19 @@ impl Tail {
         if let Some(run) = self.runs.front_mut() {
             run.first = run.first.max(self.first);
         }
-        while self.cache.front().is_some_and(|entry| entry.id.index < self.first) {
+        while self
+            .cache
+            .front()
+            .is_some_and(|entry| entry.id.index < self.first)
+        {
             self.drop_oldest();
         }
     }
 
     /// Records where an entry was written, which allows the cache to evict it.
     pub(crate) fn written(&mut self, id: EntryId, position: Position) {
-        // The entry may have been truncated meanwhile, or replaced by another leader's, whose own write follows.
+        // The entry may have been truncated meanwhile, or replaced by another leader's, whose own
+        // write follows.
         if self.id_at(id.index) == Some(id) {
             let place = (id.index - self.first) as usize;
             self.positions[place] = position;
@@ -176,7 +207,9 @@ impl Tail {
     /// Evicts the oldest written entries while the cache is over budget.
     pub(crate) fn evict(&mut self) {
         while self.cache_bytes > self.cache_bytes_max {
-            let Some(entry) = self.cache.front() else { return };
+            let Some(entry) = self.cache.front() else {
+                return;
+            };
             if self.positions[(entry.id.index - self.first) as usize] == UNWRITTEN {
                 return;
             }
@@ -184,7 +217,8 @@ impl Tail {
         }
     }
 
-    /// The existing entries of `start..end`, at least one if there is any; ends early once `bytes_max` is exceeded.
+    /// The existing entries of `start..end`, at least one if there is any; ends early once
+    /// `bytes_max` is exceeded.
     #[must_use]
     pub(crate) fn slice(&self, start: u64, end: u64, bytes_max: usize) -> Slice {
         let start = start.max(self.first);
@@ -199,7 +233,10 @@ impl Tail {
             if index < cached_from {
                 let position = self.positions[(index - self.first) as usize];
                 bytes += position.length as usize;
-                slice.stored.push((self.id_at(index).expect("the entry is in the log"), position));
+                slice.stored.push((
+                    self.id_at(index).expect("the entry is in the log"),
+                    position,
+                ));
             } else {
                 let entry = &self.cache[(index - cached_from) as usize];
                 bytes += entry.payload.len() + ENTRY_OVERHEAD;
@@ -212,7 +249,9 @@ impl Tail {
     /// The last entry in the segments before `segment`.
     #[must_use]
     pub(crate) fn last_before_segment(&self, segment: u32) -> Option<u64> {
-        let before = self.positions.partition_point(|position| *position != UNWRITTEN && position.segment < segment);
+        let before = self
+            .positions
+            .partition_point(|position| *position != UNWRITTEN && position.segment < segment);
         before.checked_sub(1).map(|last| self.first + last as u64)
     }
 
@@ -244,8 +283,8 @@ impl Tail {
         Ok(())
     }
 
-    /// Accepts the last commit record if the log holds exactly that entry, and therefore all before it. If a crash lost
-    /// the entry, one of an older leader may be in its place.
+    /// Accepts the last commit record if the log holds exactly that entry, and therefore all before
+    /// it. If a crash lost the entry, one of an older leader may be in its place.
     pub(crate) fn confirm_commit(&mut self) {
         if let Some(id) = self.unconfirmed.take()
             && self.id_at(id.index) == Some(id)
@@ -256,22 +295,34 @@ impl Tail {
 
     /// Adds `id` at the end; returns false if it is not the next one.
     fn extend(&mut self, id: EntryId) -> bool {
-        // `first` is no bound: recovery begins with the oldest segment left, and a truncation may reach before it.
+        // `first` is no bound: recovery begins with the oldest segment left, and a truncation may
+        // reach before it.
         if self.positions.is_empty() && self.purged.is_none_or(|purged| id.index > purged.index) {
             self.first = id.index;
         }
         if id.index != self.next() {
             return false;
         }
-        if self.runs.back().is_none_or(|run| (run.term, run.leader) != (id.term, id.leader)) {
-            self.runs.push_back(Run { first: id.index, term: id.term, leader: id.leader });
+        if self
+            .runs
+            .back()
+            .is_none_or(|run| (run.term, run.leader) != (id.term, id.leader))
+        {
+            self.runs.push_back(Run {
+                first: id.index,
+                term: id.term,
+                leader: id.leader,
+            });
         }
         self.positions.push_back(UNWRITTEN);
         true
     }
 
     fn drop_oldest(&mut self) {
-        let entry = self.cache.pop_front().expect("the caller checked that there is one");
+        let entry = self
+            .cache
+            .pop_front()
+            .expect("the caller checked that there is one");
         self.cache_bytes -= entry.payload.len() + ENTRY_OVERHEAD;
     }
 }
@@ -281,53 +332,112 @@ mod tests {
     use super::*;
 
     fn id(term: u64, index: u64) -> EntryId {
-        EntryId { term, leader: 1, index }
+        EntryId {
+            term,
+            leader: 1,
+            index,
+        }
     }
 
     #[test]
     fn recovery_accepts_a_purge_of_already_deleted_segments() {
         let mut recovered = Tail::new(None, Bytes::new(), 200);
-        let entry = |index| Record::Entry(Entry { id: id(1, index), kind: 1, payload: Bytes::new() });
-        let at = |offset| Position { segment: 3, offset, length: 1 };
+        let entry = |index| {
+            Record::Entry(Entry {
+                id: id(1, index),
+                kind: 1,
+                payload: Bytes::new(),
+            })
+        };
+        let at = |offset| Position {
+            segment: 3,
+            offset,
+            length: 1,
+        };
         // The second purge has already removed the segments with the entries before 50.
-        for record in [entry(50), entry(51), Record::Purge(id(1, 20)), entry(52), Record::Purge(id(1, 50)), entry(53)] {
+        for record in [
+            entry(50),
+            entry(51),
+            Record::Purge(id(1, 20)),
+            entry(52),
+            Record::Purge(id(1, 50)),
+            entry(53),
+        ] {
             recovered.replay(record, at(7)).unwrap();
         }
-        assert_eq!((recovered.purged(), recovered.last(), recovered.next()), (Some(id(1, 50)), Some(id(1, 53)), 54));
-        let stored: Vec<u64> = recovered.slice(0, 100, usize::MAX).stored.iter().map(|(id, _)| id.index).collect();
+        assert_eq!(
+            (recovered.purged(), recovered.last(), recovered.next()),
+            (Some(id(1, 50)), Some(id(1, 53)), 54)
+        );
+        let stored: Vec<u64> = recovered
+            .slice(0, 100, usize::MAX)
+            .stored
+            .iter()
+            .map(|(id, _)| id.index)
+            .collect();
         assert_eq!(stored, [51, 52, 53]);
     }
 
     #[test]
     fn recovery_accepts_a_truncation_that_reaches_into_a_deleted_segment() {
-        let entry = |term, index| Record::Entry(Entry { id: id(term, index), kind: 1, payload: Bytes::new() });
+        let entry = |term, index| {
+            Record::Entry(Entry {
+                id: id(term, index),
+                kind: 1,
+                payload: Bytes::new(),
+            })
+        };
         for cuts in [&[50][..], &[51, 50]] {
             let mut recovered = Tail::new(Some(id(1, 40)), Bytes::new(), 200);
             recovered.replay(entry(1, 51), place(1)).unwrap();
-            cuts.iter().for_each(|from| recovered.replay(Record::Truncate { from: *from }, place(2)).unwrap());
-            assert!(recovered.replay(entry(2, 40), place(3)).is_err(), "it is purged");
+            cuts.iter().for_each(|from| {
+                recovered
+                    .replay(Record::Truncate { from: *from }, place(2))
+                    .unwrap()
+            });
+            assert!(
+                recovered.replay(entry(2, 40), place(3)).is_err(),
+                "it is purged"
+            );
             for record in [entry(2, 50), entry(2, 51), Record::Purge(id(2, 50))] {
                 recovered.replay(record, place(4)).unwrap();
             }
-            assert_eq!((recovered.purged(), recovered.last()), (Some(id(2, 50)), Some(id(2, 51))));
+            assert_eq!(
+                (recovered.purged(), recovered.last()),
+                (Some(id(2, 50)), Some(id(2, 51)))
+            );
         }
     }
 
     fn tail(entries: &[EntryId]) -> Tail {
         let mut tail = Tail::new(None, Bytes::new(), 200);
         for id in entries {
-            tail.append(Entry { id: *id, kind: 1, payload: Bytes::from(vec![0; 36]) });
+            tail.append(Entry {
+                id: *id,
+                kind: 1,
+                payload: Bytes::from(vec![0; 36]),
+            });
         }
         tail
     }
 
     fn place(index: u64) -> Position {
-        Position { segment: 1, offset: index as u32 * 100, length: 100 }
+        Position {
+            segment: 1,
+            offset: index as u32 * 100,
+            length: 100,
+        }
     }
 
     #[test]
     fn recovery_accepts_a_commit_only_for_entries_in_the_log() {
-        let entry = |term, index| Record::Entry(Entry { id: id(term, index), kind: 1, payload: Bytes::new() });
+        let entry = |term, index| {
+            Record::Entry(Entry {
+                id: id(term, index),
+                kind: 1,
+                payload: Bytes::new(),
+            })
+        };
         let committed = |records: Vec<Record>| {
             let mut recovered = Tail::new(None, Bytes::new(), 200);
             for record in records {
@@ -336,14 +446,25 @@ mod tests {
             recovered.confirm_commit();
             recovered.committed()
         };
-        let known = || vec![entry(1, 0), entry(1, 1), Record::Commit(id(1, 0)), entry(1, 2)];
+        let known = || {
+            vec![
+                entry(1, 0),
+                entry(1, 1),
+                Record::Commit(id(1, 0)),
+                entry(1, 2),
+            ]
+        };
         assert_eq!(committed(known()), Some(id(1, 0)));
-        // The leader of term 2 had replaced entry 2 and committed its own, which never reached the disk.
+        // The leader of term 2 had replaced entry 2 and committed its own, which never reached the
+        // disk.
         let replaced = [known(), vec![Record::Commit(id(2, 2))]].concat();
         assert_eq!(committed(replaced.clone()), Some(id(1, 0)));
         let followed = [replaced, vec![Record::Truncate { from: 2 }, entry(2, 2)]].concat();
         assert_eq!(committed(followed.clone()), Some(id(2, 2)));
-        assert_eq!(committed([followed, vec![Record::Commit(id(2, 9))]].concat()), Some(id(2, 2)));
+        assert_eq!(
+            committed([followed, vec![Record::Commit(id(2, 9))]].concat()),
+            Some(id(2, 2))
+        );
     }
 
     #[test]
@@ -351,7 +472,11 @@ mod tests {
         let mut tail = tail(&[id(1, 0), id(1, 1), id(2, 2), id(2, 3), id(3, 4)]);
         tail.truncate(3);
         assert_eq!(tail.last(), Some(id(2, 2)));
-        tail.append(Entry { id: id(4, 3), kind: 1, payload: Bytes::new() });
+        tail.append(Entry {
+            id: id(4, 3),
+            kind: 1,
+            payload: Bytes::new(),
+        });
         tail.purge(id(1, 0));
         assert_eq!(
             (0..5).map(|index| tail.id_at(index)).collect::<Vec<_>>(),
@@ -364,7 +489,11 @@ mod tests {
         let mut tail = tail(&[id(1, 0), id(1, 1)]);
         tail.purge(id(3, 9));
         assert_eq!((tail.last(), tail.next()), (Some(id(3, 9)), 10));
-        tail.append(Entry { id: id(3, 10), kind: 1, payload: Bytes::new() });
+        tail.append(Entry {
+            id: id(3, 10),
+            kind: 1,
+            payload: Bytes::new(),
+        });
         assert_eq!(tail.last(), Some(id(3, 10)));
     }
 
@@ -372,7 +501,11 @@ mod tests {
     fn only_written_entries_are_evicted() {
         let mut tail = tail(&[id(1, 0), id(1, 1), id(1, 2)]);
         tail.evict();
-        assert_eq!(tail.slice(0, 3, usize::MAX).cached.len(), 3, "nothing is written yet");
+        assert_eq!(
+            tail.slice(0, 3, usize::MAX).cached.len(),
+            3,
+            "nothing is written yet"
+        );
         tail.written(id(1, 0), place(0));
         tail.evict();
         let slice = tail.slice(0, 3, usize::MAX);
@@ -392,7 +525,14 @@ mod tests {
         let mut tail = tail(&[id(1, 5), id(1, 6), id(1, 7), id(1, 8)]);
         assert_eq!(tail.last_before_segment(9), None, "nothing is written yet");
         for (index, segment) in [(5, 2), (6, 2), (7, 4)] {
-            tail.written(id(1, index), Position { segment, offset: 0, length: 1 });
+            tail.written(
+                id(1, index),
+                Position {
+                    segment,
+                    offset: 0,
+                    length: 1,
+                },
+            );
         }
         let found = [2, 3, 4, 5].map(|segment| tail.last_before_segment(segment));
         assert_eq!(found, [None, Some(6), Some(6), Some(7)]);
@@ -402,7 +542,11 @@ mod tests {
     fn the_write_of_a_replaced_entry_is_ignored() {
         let mut tail = tail(&[id(1, 0), id(1, 1)]);
         tail.truncate(1);
-        tail.append(Entry { id: id(2, 1), kind: 1, payload: Bytes::new() });
+        tail.append(Entry {
+            id: id(2, 1),
+            kind: 1,
+            payload: Bytes::new(),
+        });
         tail.written(id(1, 1), place(1));
         tail.cache_bytes_max = 0;
         tail.written(id(1, 0), place(0));

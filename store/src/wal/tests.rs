@@ -13,10 +13,19 @@ use crate::wal_format::recovery::Damage;
 use crate::wal_format::segment::{Owner, SEGMENT_HEADER};
 use crate::wal_format::{Entry, EntryId};
 
-const OWNER: Owner = Owner { cluster: 0xc1, member: 0xa1 };
+const OWNER: Owner = Owner {
+    cluster: 0xc1,
+    member: 0xa1,
+};
 
 fn options(segment_bytes: u64) -> WalOptions {
-    WalOptions { dir: PathBuf::from("/log"), owner: OWNER, segment_bytes, cache_bytes: 1 << 20, fsync: true }
+    WalOptions {
+        dir: PathBuf::from("/log"),
+        owner: OWNER,
+        segment_bytes,
+        cache_bytes: 1 << 20,
+        fsync: true,
+    }
 }
 
 fn open_with(disk: &SimulatedDisk, options: WalOptions) -> Result<Wal, OpenError> {
@@ -30,18 +39,27 @@ fn open(disk: &SimulatedDisk) -> Wal {
 }
 
 fn id(index: u64) -> EntryId {
-    EntryId { term: 1, leader: 7, index }
+    EntryId {
+        term: 1,
+        leader: 7,
+        index,
+    }
 }
 
 fn entry(index: u64, size: usize) -> Entry {
-    Entry { id: id(index), kind: 1, payload: Bytes::from(vec![index as u8; size]) }
+    Entry {
+        id: id(index),
+        kind: 1,
+        payload: Bytes::from(vec![index as u8; size]),
+    }
 }
 
 /// Runs `change` and waits until the log reports it as durable.
 fn durably(change: impl FnOnce(super::Done)) {
     let (done, wait) = mpsc::channel();
     change(Box::new(move || done.send(()).expect("the test waits")));
-    wait.recv_timeout(std::time::Duration::from_secs(10)).expect("durable in time");
+    wait.recv_timeout(std::time::Duration::from_secs(10))
+        .expect("durable in time");
 }
 
 fn append(wal: &Wal, index: u64, size: usize) {
@@ -49,7 +67,9 @@ fn append(wal: &Wal, index: u64, size: usize) {
 }
 
 fn contents(wal: &Wal) -> Vec<Entry> {
-    wal.reader().read(0, u64::MAX, usize::MAX).expect("readable")
+    wal.reader()
+        .read(0, u64::MAX, usize::MAX)
+        .expect("readable")
 }
 
 fn indices(wal: &Wal) -> Vec<u64> {
@@ -67,7 +87,10 @@ fn durable_entries_survive_a_power_failure() {
     let left = disk.crash(0);
     drop(wal);
     let wal = open(&left);
-    assert_eq!(contents(&wal), (0..20).map(|index| entry(index, 100)).collect::<Vec<_>>());
+    assert_eq!(
+        contents(&wal),
+        (0..20).map(|index| entry(index, 100)).collect::<Vec<_>>()
+    );
     assert_eq!(wal.reader().vote(), Bytes::from_static(b"vote"));
 }
 
@@ -86,14 +109,29 @@ fn a_torn_last_frame_is_recovered_whole_or_not_at_all() {
         let recovered = open(&left);
         // The padding at the end is zero whether it was written or not.
         let whole = indices(&recovered).len() == 4;
-        assert_eq!(indices(&recovered), if whole { vec![0, 1, 2, 3] } else { vec![0, 1, 2] }, "{kept} bytes kept");
-        assert!(whole == (kept >= length - 7) || kept >= length - 7, "{kept} of {length} bytes are not a frame");
+        assert_eq!(
+            indices(&recovered),
+            if whole {
+                vec![0, 1, 2, 3]
+            } else {
+                vec![0, 1, 2]
+            },
+            "{kept} bytes kept"
+        );
+        assert!(
+            whole == (kept >= length - 7) || kept >= length - 7,
+            "{kept} of {length} bytes are not a frame"
+        );
         // A frame written in its place is durable again.
         let next = indices(&recovered).len() as u64;
         append(&recovered, next, 10);
         let again = left.crash(0);
         drop(recovered);
-        assert_eq!(indices(&open(&again)), (0..=next).collect::<Vec<_>>(), "{kept} bytes kept");
+        assert_eq!(
+            indices(&open(&again)),
+            (0..=next).collect::<Vec<_>>(),
+            "{kept} bytes kept"
+        );
     }
 }
 
@@ -106,12 +144,18 @@ fn a_disk_that_lies_about_syncs_leaves_a_valid_prefix_or_an_error() {
     for index in 1..10 {
         append(&wal, index, 50);
     }
-    // Unsynced writes are lost. If the last one survives, its synced end proves the loss of the others.
+    // Unsynced writes are lost. If the last one survives, its synced end proves the loss of the
+    // others.
     let left = disk.crash(0);
     assert_eq!(indices(&open(&left)), [0]);
     let left = disk.crash(usize::MAX);
-    let lost = open_with(&left, options(64 << 10)).err().expect("acknowledged data is gone");
-    assert!(matches!(lost, OpenError::Damage(Damage::Lost { .. })), "{lost}");
+    let lost = open_with(&left, options(64 << 10))
+        .err()
+        .expect("acknowledged data is gone");
+    assert!(
+        matches!(lost, OpenError::Damage(Damage::Lost { .. })),
+        "{lost}"
+    );
 }
 
 #[test]
@@ -124,24 +168,33 @@ fn the_commit_index_is_written_with_the_next_frame_or_when_idle() {
     append(&wal, 2, 50);
     assert_eq!(open(&disk.crash(0)).reader().committed(), Some(id(0)));
     wal.commit(id(2));
-    // No frame follows, so the commit index is written by itself and not synced: it survives a crash of the process
-    // only.
+    // No frame follows, so the commit index is written by itself and not synced: it survives a
+    // crash of the process only.
     let deadline = std::time::Instant::now() + std::time::Duration::from_secs(10);
     let length = loop {
-        assert!(std::time::Instant::now() < deadline, "an idle log writes its commit index");
+        assert!(
+            std::time::Instant::now() < deadline,
+            "an idle log writes its commit index"
+        );
         if let Some(length) = disk.last_unsynced() {
             break length;
         }
         std::thread::yield_now();
     };
-    assert_eq!(open(&disk.crash(usize::MAX)).reader().committed(), Some(id(2)));
+    assert_eq!(
+        open(&disk.crash(usize::MAX)).reader().committed(),
+        Some(id(2))
+    );
     for kept in 0..length {
         let torn = open(&disk.crash(kept));
         assert_eq!(indices(&torn), [0, 1, 2], "{kept} bytes kept");
-        assert!(torn.reader().committed() >= Some(id(0)), "{kept} bytes kept");
+        assert!(
+            torn.reader().committed() >= Some(id(0)),
+            "{kept} bytes kept"
+        );
     }
-    // A power failure during the next sync may keep the next frame and lose the commit index before it. Neither was
-    // acknowledged.
+    // A power failure during the next sync may keep the next frame and lose the commit index before
+    // it. Neither was acknowledged.
     disk.lie();
     append(&wal, 3, 50);
     assert_eq!(indices(&open(&disk.crash(usize::MAX))), [0, 1, 2]);
@@ -171,17 +224,33 @@ fn damage_to_synced_frames_is_reported() {
     }
     drop(wal);
     disk.flip(Path::new("/log/0000000000000001.wal"), SEGMENT_HEADER + 150);
-    let lost = open_with(&disk, options(64 << 10)).err().expect("acknowledged data is gone");
-    assert!(matches!(lost, OpenError::Damage(Damage::Lost { segment: 1, .. })), "{lost}");
+    let lost = open_with(&disk, options(64 << 10))
+        .err()
+        .expect("acknowledged data is gone");
+    assert!(
+        matches!(lost, OpenError::Damage(Damage::Lost { segment: 1, .. })),
+        "{lost}"
+    );
 }
 
 #[test]
 fn the_log_of_another_member_is_rejected() {
     let disk = SimulatedDisk::default();
     drop(open(&disk));
-    let other = WalOptions { owner: Owner { cluster: 0xc1, member: 0xa2 }, ..options(64 << 10) };
-    let refused = open_with(&disk, other).err().expect("it belongs to another member");
-    assert_eq!(refused.to_string(), "it belongs to member a1 of cluster c1, but this is member a2 of cluster c1");
+    let other = WalOptions {
+        owner: Owner {
+            cluster: 0xc1,
+            member: 0xa2,
+        },
+        ..options(64 << 10)
+    };
+    let refused = open_with(&disk, other)
+        .err()
+        .expect("it belongs to another member");
+    assert_eq!(
+        refused.to_string(),
+        "it belongs to member a1 of cluster c1, but this is member a2 of cluster c1"
+    );
 }
 
 #[test]
@@ -192,18 +261,32 @@ fn truncated_and_replaced_entries_survive_a_crash() {
         append(&wal, index, 20);
     }
     wal.truncate(3);
-    let replaced = Entry { id: EntryId { term: 2, leader: 8, index: 3 }, kind: 0, payload: Bytes::new() };
+    let replaced = Entry {
+        id: EntryId {
+            term: 2,
+            leader: 8,
+            index: 3,
+        },
+        kind: 0,
+        payload: Bytes::new(),
+    };
     durably(|done| wal.append(vec![replaced.clone()], done));
     let left = disk.crash(0);
     drop(wal);
     let wal = open(&left);
-    assert_eq!(contents(&wal), [entry(0, 20), entry(1, 20), entry(2, 20), replaced]);
+    assert_eq!(
+        contents(&wal),
+        [entry(0, 20), entry(1, 20), entry(2, 20), replaced]
+    );
 }
 
 #[test]
 fn purged_segments_are_reused() {
     let disk = SimulatedDisk::default();
-    let small = WalOptions { cache_bytes: 0, ..options(8 << 10) };
+    let small = WalOptions {
+        cache_bytes: 0,
+        ..options(8 << 10)
+    };
     let wal = open_with(&disk, small.clone()).expect("a valid log");
     durably(|done| wal.save_vote(Bytes::from_static(b"kept"), done));
     for index in 0..100 {
@@ -211,8 +294,16 @@ fn purged_segments_are_reused() {
     }
     // Larger than a segment.
     append(&wal, 100, 20_000);
-    assert_eq!(indices(&wal), (0..=100).collect::<Vec<_>>(), "read back from the files");
-    let beyond = wal.reader().last_beyond(48 << 10).expect("sizes are readable").expect("it is larger");
+    assert_eq!(
+        indices(&wal),
+        (0..=100).collect::<Vec<_>>(),
+        "read back from the files"
+    );
+    let beyond = wal
+        .reader()
+        .last_beyond(48 << 10)
+        .expect("sizes are readable")
+        .expect("it is larger");
     assert!((50..100).contains(&beyond), "{beyond}");
     wal.purge(id(90));
     append(&wal, 101, 500);
@@ -222,7 +313,11 @@ fn purged_segments_are_reused() {
     let wal = open_with(&disk, small).expect("a valid log");
     assert_eq!(indices(&wal), (91..=101).collect::<Vec<_>>());
     assert_eq!(wal.reader().bounds(), (Some(id(90)), Some(id(101))));
-    assert_eq!(wal.reader().vote(), Bytes::from_static(b"kept"), "segment headers repeat the vote");
+    assert_eq!(
+        wal.reader().vote(),
+        Bytes::from_static(b"kept"),
+        "segment headers repeat the vote"
+    );
 }
 
 #[test]
@@ -241,7 +336,8 @@ fn a_failed_removal_leaves_no_gap_between_segments() {
         wal.purge(id(6));
         drop(wal);
         assert_eq!(disk.errors(), 1);
-        let reopened = open_with(&disk.crash(0), small.clone()).unwrap_or_else(|error| panic!("{skipped}: {error}"));
+        let reopened = open_with(&disk.crash(0), small.clone())
+            .unwrap_or_else(|error| panic!("{skipped}: {error}"));
         assert_eq!(indices(&reopened), [7]);
     }
 }
@@ -261,7 +357,10 @@ fn a_segment_whose_name_was_not_synced_is_durable_once_it_has_been_recovered() {
 #[test]
 fn a_continuously_purged_log_opens_after_a_crash_at_any_point() {
     let disk = SimulatedDisk::default();
-    let small = WalOptions { cache_bytes: 0, ..options(8 << 10) };
+    let small = WalOptions {
+        cache_bytes: 0,
+        ..options(8 << 10)
+    };
     let wal = open_with(&disk, small.clone()).expect("a valid log");
     for index in 0..200_u64 {
         append(&wal, index, 500);
@@ -271,7 +370,10 @@ fn a_continuously_purged_log_opens_after_a_crash_at_any_point() {
         if index % 7 == 3 {
             let left = open_with(&disk.crash(0), small.clone()).expect("a valid log");
             let first = contents(&left)[0].id.index;
-            assert!(first + 36 > index, "{first} should have been purged at {index}");
+            assert!(
+                first + 36 > index,
+                "{first} should have been purged at {index}"
+            );
             assert_eq!(indices(&left), (first..=index).collect::<Vec<_>>());
         }
     }
@@ -284,14 +386,20 @@ fn completions_of_a_group_are_reported_newest_first() {
     let (done, wait) = mpsc::channel();
     for index in 0..50 {
         let done = done.clone();
-        wal.append(vec![entry(index, 10)], Box::new(move || done.send(index).expect("the test waits")));
+        wal.append(
+            vec![entry(index, 10)],
+            Box::new(move || done.send(index).expect("the test waits")),
+        );
     }
     drop(wal);
     let mut order: Vec<u64> = wait.try_iter().collect();
     let groups = order.chunk_by(|a, b| a > b).count();
     assert!(groups <= 50);
     for group in order.chunk_by(|a, b| a > b) {
-        assert!(group.windows(2).all(|pair| pair[0] == pair[1] + 1), "{group:?}");
+        assert!(
+            group.windows(2).all(|pair| pair[0] == pair[1] + 1),
+            "{group:?}"
+        );
     }
     order.sort_unstable();
     assert_eq!(order, (0..50).collect::<Vec<_>>());

@@ -1,4 +1,5 @@
-//! The log's thread: builds a frame from the queue, writes and syncs it, reports completion, and rotates full segments.
+//! The log's thread: builds a frame from the queue, writes and syncs it, reports completion, and
+//! rotates full segments.
 
 use std::collections::VecDeque;
 use std::io;
@@ -79,7 +80,13 @@ impl Writer {
     ) -> io::Result<Worker> {
         let (written, marked) = {
             let tail = shared.tail.lock();
-            (Carried { vote: tail.vote(), purged: tail.purged() }, tail.committed())
+            (
+                Carried {
+                    vote: tail.vote(),
+                    purged: tail.purged(),
+                },
+                tail.committed(),
+            )
         };
 
         let mut nonces = nonce_seed;
@@ -97,7 +104,10 @@ impl Writer {
                 create(files.take_first()?, &files, &options, &header)?
             }
         };
-        shared.segments.lock().insert(active.sequence as u32, active.file.clone());
+        shared
+            .segments
+            .lock()
+            .insert(active.sequence as u32, active.file.clone());
         let signal = shared.signal.clone();
 
         let mut writer = Self {
@@ -137,8 +147,8 @@ impl Writer {
             return Next::Step;
         }
 
-        // Entries are committed only after their frame was written, so if no other frame follows for a while, the
-        // commit index is written in a frame of its own.
+        // Entries are committed only after their frame was written, so if no other frame follows
+        // for a while, the commit index is written in a frame of its own.
         match cause {
             Cause::Work => {}
             Cause::Timeout => {
@@ -153,7 +163,8 @@ impl Writer {
         Next::Wait((!self.is_marked()).then_some(self.pause))
     }
 
-    /// Newest first: Raft tracks only the highest completed index, so each later, older report is a cheap no-op.
+    /// Newest first: Raft tracks only the highest completed index, so each later, older report is a
+    /// cheap no-op.
     fn report(&mut self) {
         while let Some(done) = self.done.pop() {
             done();
@@ -237,22 +248,35 @@ impl Writer {
     }
 
     fn write_frame(&mut self, sync: bool) {
-        let Active { file, sequence, nonce, end, .. } = &self.active;
+        let Active {
+            file,
+            sequence,
+            nonce,
+            end,
+            ..
+        } = &self.active;
         // Without syncs nothing is durable, so recovery must never report lost data.
         let durable = match self.options.fsync {
-            true => Offset { segment: *sequence, byte: self.synced },
+            true => Offset {
+                segment: *sequence,
+                byte: self.synced,
+            },
             false => Offset::default(),
         };
         let frame = self.builder.finish(*nonce, *end, durable);
 
         let metrics = &self.shared.metrics;
         let mut watch = Stopwatch::start();
-        file.write_at(frame, *end).unwrap_or_else(|error| die(&self.options, "write", &error));
+        file.write_at(frame, *end)
+            .unwrap_or_else(|error| die(&self.options, "write", &error));
         metrics.write.observe(watch.lap().as_secs_f64());
-        metrics.written_bytes.add(i64::try_from(frame.len()).unwrap_or(i64::MAX));
+        metrics
+            .written_bytes
+            .add(i64::try_from(frame.len()).unwrap_or(i64::MAX));
 
         if sync {
-            file.sync().unwrap_or_else(|error| die(&self.options, "sync", &error));
+            file.sync()
+                .unwrap_or_else(|error| die(&self.options, "sync", &error));
             metrics.fsync.observe(watch.elapsed().as_secs_f64());
         }
 
@@ -276,14 +300,20 @@ impl Writer {
     fn rotate(&mut self, length: u64) {
         if self.options.fsync && self.synced < self.active.end {
             // The next header declares this segment fully synced.
-            self.active.file.sync().unwrap_or_else(|error| die(&self.options, "sync", &error));
+            self.active
+                .file
+                .sync()
+                .unwrap_or_else(|error| die(&self.options, "sync", &error));
         }
 
         let header = SegmentHeader {
             owner: self.options.owner,
             sequence: self.active.sequence + 1,
             nonce: next_nonce(&mut self.nonces),
-            previous_end: Offset { segment: self.active.sequence, byte: self.active.end },
+            previous_end: Offset {
+                segment: self.active.sequence,
+                byte: self.active.end,
+            },
             purged: self.written.purged,
             vote: self.written.vote.clone(),
         };
@@ -293,18 +323,35 @@ impl Writer {
             .and_then(|taken| create(taken, &self.files, &self.options, &header))
             .unwrap_or_else(|error| die(&self.options, "new segment", &error));
 
-        self.shared.segments.lock().insert(next.sequence as u32, next.file.clone());
+        self.shared
+            .segments
+            .lock()
+            .insert(next.sequence as u32, next.file.clone());
         self.synced = next.end;
         let full = std::mem::replace(&mut self.active, next);
-        self.closed.push_back(Closed { sequence: full.sequence, last_index: full.last_index });
+        self.closed.push_back(Closed {
+            sequence: full.sequence,
+            last_index: full.last_index,
+        });
     }
 
     /// Retires segments whose entries are all purged. The purge record is already durable.
     fn retire(&mut self) {
-        let Some(purged) = self.written.purged else { return };
-        while self.closed.front().is_some_and(|closed| closed.last_index.is_none_or(|last| last <= purged.index)) {
+        let Some(purged) = self.written.purged else {
+            return;
+        };
+        while self
+            .closed
+            .front()
+            .is_some_and(|closed| closed.last_index.is_none_or(|last| last <= purged.index))
+        {
             let closed = self.closed.pop_front().expect("checked above");
-            let file = self.shared.segments.lock().remove(&(closed.sequence as u32)).expect("a closed segment is live");
+            let file = self
+                .shared
+                .segments
+                .lock()
+                .remove(&(closed.sequence as u32))
+                .expect("a closed segment is live");
             self.files.retire(closed.sequence, file);
         }
     }
@@ -334,12 +381,14 @@ fn create(
 
 /// Nonces must be unique per use of a file, not unpredictable.
 fn next_nonce(state: &mut u64) -> u64 {
-    *state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+    *state = state
+        .wrapping_mul(6_364_136_223_846_793_005)
+        .wrapping_add(1_442_695_040_888_963_407);
     *state ^ (*state >> 29)
 }
 
-/// After a failed write or sync the kernel may have dropped the data and cleared the error. Continuing could
-/// acknowledge a write that is not on disk.
+/// After a failed write or sync the kernel may have dropped the data and cleared the error.
+/// Continuing could acknowledge a write that is not on disk.
 fn die(options: &WalOptions, what: &str, error: &io::Error) -> ! {
     exit_if_full(error, &options.dir, "the log");
     let dir = options.dir.display();

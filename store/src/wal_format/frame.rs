@@ -8,10 +8,11 @@
 //! commit = term u64 | leader u64 | index u64
 //! ```
 //!
-//! Little-endian. `durable` is the synced end of the log when the frame was written, by which recovery distinguishes a
-//! torn tail from lost data. The frame's checksum is seeded with the segment's nonce and the frame's offset, so neither
-//! stale bytes of a recycled file nor a misplaced write can pass for a frame. Each record has its own checksum as well,
-//! so a single entry can be read back without its frame.
+//! Little-endian. `durable` is the synced end of the log when the frame was written, by which
+//! recovery distinguishes a torn tail from lost data. The frame's checksum is seeded with the
+//! segment's nonce and the frame's offset, so neither stale bytes of a recycled file nor a
+//! misplaced write can pass for a frame. Each record has its own checksum as well, so a single
+//! entry can be read back without its frame.
 
 use bytes::Bytes;
 
@@ -38,7 +39,10 @@ pub struct FrameBuilder {
 
 impl Default for FrameBuilder {
     fn default() -> Self {
-        Self { buffer: vec![0; FRAME_HEADER], records: 0 }
+        Self {
+            buffer: vec![0; FRAME_HEADER],
+            records: 0,
+        }
     }
 }
 
@@ -69,7 +73,8 @@ impl FrameBuilder {
             Record::Purge(_) => (PURGE, 0),
             Record::Commit(_) => (COMMIT, 0),
         };
-        self.buffer.extend_from_slice(&[0, 0, 0, 0, 0, 0, 0, 0, kind, payload_kind, 0, 0]);
+        self.buffer
+            .extend_from_slice(&[0, 0, 0, 0, 0, 0, 0, 0, kind, payload_kind, 0, 0]);
         match record {
             Record::Entry(entry) => {
                 put_id(&mut self.buffer, entry.id);
@@ -88,7 +93,8 @@ impl FrameBuilder {
         (start, length)
     }
 
-    /// Completes the frame for `offset` of the segment with this nonce. `durable` is the synced end of the log.
+    /// Completes the frame for `offset` of the segment with this nonce. `durable` is the synced end
+    /// of the log.
     pub fn finish(&mut self, nonce: u64, offset: u64, durable: Offset) -> &[u8] {
         self.buffer.resize(self.length(), 0);
         let length = u32::try_from(self.buffer.len()).expect("a frame is far below 4 GiB");
@@ -130,20 +136,25 @@ impl Frame {
         }
         Some(Self {
             length,
-            durable: Offset { segment: get_u64(header, 16), byte: get_u64(header, 24) },
+            durable: Offset {
+                segment: get_u64(header, 16),
+                byte: get_u64(header, 24),
+            },
             records: get_u32(header, 12),
             body: bytes.slice(offset + FRAME_HEADER..offset + length),
         })
     }
 
-    /// The records with their offsets within the frame and their lengths; `None` for one that cannot be decoded.
+    /// The records with their offsets within the frame and their lengths; `None` for one that
+    /// cannot be decoded.
     pub fn records(&self) -> impl Iterator<Item = Option<(Record, usize, usize)>> + '_ {
         let mut at = 0;
         (0..self.records).map(move |_| {
             let start = at;
             let header = self.body.get(start..start + RECORD_HEADER)?;
             let length = RECORD_HEADER + get_u32(header, 4) as usize;
-            let record = decode_record(&self.body.slice(start..self.body.len().min(start + length)))?;
+            let record =
+                decode_record(&self.body.slice(start..self.body.len().min(start + length)))?;
             at = start + length;
             Some((record, FRAME_HEADER + start, length))
         })
@@ -154,16 +165,22 @@ impl Frame {
 #[must_use]
 pub fn decode_record(bytes: &Bytes) -> Option<Record> {
     let header = bytes.get(..RECORD_HEADER)?;
-    if get_u32(header, 4) as usize != bytes.len() - RECORD_HEADER || crc32c::crc32c(&bytes[4..]) != get_u32(header, 0) {
+    if get_u32(header, 4) as usize != bytes.len() - RECORD_HEADER
+        || crc32c::crc32c(&bytes[4..]) != get_u32(header, 0)
+    {
         return None;
     }
     let body = bytes.slice(RECORD_HEADER..);
     match header[8] {
-        ENTRY if body.len() >= 24 => {
-            Some(Record::Entry(Entry { id: get_id(&body), kind: header[9], payload: body.slice(24..) }))
-        }
+        ENTRY if body.len() >= 24 => Some(Record::Entry(Entry {
+            id: get_id(&body),
+            kind: header[9],
+            payload: body.slice(24..),
+        })),
         VOTE => Some(Record::Vote(body)),
-        TRUNCATE if body.len() == 8 => Some(Record::Truncate { from: get_u64(&body, 0) }),
+        TRUNCATE if body.len() == 8 => Some(Record::Truncate {
+            from: get_u64(&body, 0),
+        }),
         PURGE if body.len() == 24 => Some(Record::Purge(get_id(&body))),
         COMMIT if body.len() == 24 => Some(Record::Commit(get_id(&body))),
         _ => None,
@@ -174,7 +191,9 @@ pub fn decode_record(bytes: &Bytes) -> Option<Record> {
 pub fn candidates(bytes: &Bytes, nonce: u64, from: usize) -> impl Iterator<Item = usize> + '_ {
     let word = magic(nonce).to_le_bytes();
     let start = from.next_multiple_of(ALIGNMENT);
-    (start..bytes.len().saturating_sub(FRAME_HEADER)).step_by(ALIGNMENT).filter(move |at| bytes[*at..*at + 4] == word)
+    (start..bytes.len().saturating_sub(FRAME_HEADER))
+        .step_by(ALIGNMENT)
+        .filter(move |at| bytes[*at..*at + 4] == word)
 }
 
 fn magic(nonce: u64) -> u32 {
@@ -186,14 +205,22 @@ pub(crate) fn seed(nonce: u64, offset: u64) -> u32 {
 }
 
 fn put_id(buffer: &mut Vec<u8>, id: EntryId) {
-    let EntryId { term, leader, index } = id;
+    let EntryId {
+        term,
+        leader,
+        index,
+    } = id;
     buffer.extend_from_slice(&term.to_le_bytes());
     buffer.extend_from_slice(&leader.to_le_bytes());
     buffer.extend_from_slice(&index.to_le_bytes());
 }
 
 fn get_id(bytes: &[u8]) -> EntryId {
-    EntryId { term: get_u64(bytes, 0), leader: get_u64(bytes, 8), index: get_u64(bytes, 16) }
+    EntryId {
+        term: get_u64(bytes, 0),
+        leader: get_u64(bytes, 8),
+        index: get_u64(bytes, 16),
+    }
 }
 
 pub(super) fn get_u32(bytes: &[u8], at: usize) -> u32 {
@@ -210,7 +237,11 @@ mod tests {
 
     fn entry(index: u64, payload: &'static str) -> Record {
         Record::Entry(Entry {
-            id: EntryId { term: 3, leader: 9, index },
+            id: EntryId {
+                term: 3,
+                leader: 9,
+                index,
+            },
             kind: 1,
             payload: Bytes::from_static(payload.as_bytes()),
         })
@@ -222,7 +253,14 @@ mod tests {
             builder.push(record);
         }
         let mut bytes = vec![0; offset];
-        bytes.extend_from_slice(builder.finish(77, offset as u64, Offset { segment: 2, byte: 8 }));
+        bytes.extend_from_slice(builder.finish(
+            77,
+            offset as u64,
+            Offset {
+                segment: 2,
+                byte: 8,
+            },
+        ));
         bytes.into()
     }
 
@@ -232,18 +270,38 @@ mod tests {
             entry(1, "one"),
             Record::Vote(Bytes::from_static(b"vote")),
             Record::Truncate { from: 4 },
-            Record::Purge(EntryId { term: 1, leader: 2, index: 3 }),
-            Record::Commit(EntryId { term: 4, leader: 5, index: 6 }),
+            Record::Purge(EntryId {
+                term: 1,
+                leader: 2,
+                index: 3,
+            }),
+            Record::Commit(EntryId {
+                term: 4,
+                leader: 5,
+                index: 6,
+            }),
             entry(2, ""),
         ];
         let bytes = frame_at(64, &records);
         let frame = Frame::parse(&bytes, 77, 64).expect("a valid frame");
-        assert_eq!(frame.durable, Offset { segment: 2, byte: 8 });
+        assert_eq!(
+            frame.durable,
+            Offset {
+                segment: 2,
+                byte: 8
+            }
+        );
         assert_eq!(64 + frame.length, bytes.len());
-        let back: Vec<_> = frame.records().map(|record| record.expect("decodes").0).collect();
+        let back: Vec<_> = frame
+            .records()
+            .map(|record| record.expect("decodes").0)
+            .collect();
         assert_eq!(back, records);
         let (_, offset, length) = frame.records().next().expect("one").expect("decodes");
-        assert_eq!(decode_record(&bytes.slice(64 + offset..64 + offset + length)), Some(entry(1, "one")));
+        assert_eq!(
+            decode_record(&bytes.slice(64 + offset..64 + offset + length)),
+            Some(entry(1, "one"))
+        );
     }
 
     #[test]

@@ -1,9 +1,9 @@
 //! Finds the valid end of a log after a crash, and distinguishes a torn tail from lost data.
 //!
-//! Frames are written one at a time, and each records up to where the log was synced before it. A bad frame beyond that
-//! point was never acknowledged, so the log is cut there. But if a later frame or segment header shows that the bad
-//! frame had been synced, acknowledged data is lost. The member must not start then: it would vote and count towards
-//! quorums as if it still had the data.
+//! Frames are written one at a time, and each records up to where the log was synced before it. A
+//! bad frame beyond that point was never acknowledged, so the log is cut there. But if a later
+//! frame or segment header shows that the bad frame had been synced, acknowledged data is lost. The
+//! member must not start then: it would vote and count towards quorums as if it still had the data.
 
 use bytes::Bytes;
 
@@ -26,16 +26,33 @@ pub enum Damage {
     #[error(
         "it belongs to member {found_member:x} of cluster {found_cluster:x}, but this is member {member:x} of cluster {cluster:x}"
     )]
-    Foreign { found_cluster: u64, found_member: u64, cluster: u64, member: u64 },
+    Foreign {
+        found_cluster: u64,
+        found_member: u64,
+        cluster: u64,
+        member: u64,
+    },
     #[error(
         "segment {segment} is unreadable at byte {byte}, but the log was synced up to segment {durable_segment} byte \
          {durable_byte}: acknowledged data is lost. Remove this member and add it again with an empty directory"
     )]
-    Lost { segment: u64, byte: u64, durable_segment: u64, durable_byte: u64 },
-    #[error("segment {segment}, byte {byte}: a valid frame holds an unknown record: written by a newer version?")]
+    Lost {
+        segment: u64,
+        byte: u64,
+        durable_segment: u64,
+        durable_byte: u64,
+    },
+    #[error(
+        "segment {segment}, byte {byte}: a valid frame holds an unknown record: written by a newer version?"
+    )]
     Record { segment: u64, byte: u64 },
     #[error("segment {segment}, byte {byte}: entry {found} follows entry {last}")]
-    Gap { segment: u64, byte: u64, found: u64, last: u64 },
+    Gap {
+        segment: u64,
+        byte: u64,
+        found: u64,
+        last: u64,
+    },
 }
 
 /// The result of a scan.
@@ -45,8 +62,8 @@ pub struct Scan {
     pub end: u64,
     /// Up to here, a later frame or header shows that a sync has succeeded.
     pub synced: u64,
-    /// Unacknowledged frames after `end`. Their headers must be erased, or the frames would become valid again once the
-    /// gap before them is filled.
+    /// Unacknowledged frames after `end`. Their headers must be erased, or the frames would become
+    /// valid again once the gap before them is filled.
     pub stale: Vec<u64>,
 }
 
@@ -55,7 +72,12 @@ pub struct Scan {
 /// # Errors
 /// [`Damage::Newer`].
 pub fn check_version(header: &[u8], sequence: u64) -> Result<(), Damage> {
-    SegmentHeader::newer_version(header).map_or(Ok(()), |version| Err(Damage::Newer { segment: sequence, version }))
+    SegmentHeader::newer_version(header).map_or(Ok(()), |version| {
+        Err(Damage::Newer {
+            segment: sequence,
+            version,
+        })
+    })
 }
 
 /// Decodes a segment header and checks that it belongs to `owner` and to segment `sequence`.
@@ -79,8 +101,8 @@ pub fn check_header(bytes: &[u8], owner: Owner, sequence: u64) -> Result<Segment
     Ok(header)
 }
 
-/// Passes every record of a segment to `replay`, in order. `synced_end` is the end of this segment according to the
-/// next segment's header; `None` for the last segment.
+/// Passes every record of a segment to `replay`, in order. `synced_end` is the end of this segment
+/// according to the next segment's header; `None` for the last segment.
 ///
 /// # Errors
 /// When acknowledged data is lost, or `replay` fails.
@@ -93,9 +115,14 @@ pub fn scan(
     let segment = header.sequence;
     let (mut end, mut synced) = (SEGMENT_HEADER, SEGMENT_HEADER as u64);
     while synced_end.is_none_or(|synced_end| (end as u64) < synced_end) {
-        let Some(frame) = Frame::parse(bytes, header.nonce, end) else { break };
+        let Some(frame) = Frame::parse(bytes, header.nonce, end) else {
+            break;
+        };
         for found in frame.records() {
-            let (record, offset, length) = found.ok_or(Damage::Record { segment, byte: end as u64 })?;
+            let (record, offset, length) = found.ok_or(Damage::Record {
+                segment,
+                byte: end as u64,
+            })?;
             replay(record, position(segment, end + offset, length))?;
         }
         if frame.durable.segment == segment {
@@ -103,7 +130,10 @@ pub fn scan(
         }
         end += frame.length;
     }
-    let end_offset = Offset { segment, byte: end as u64 };
+    let end_offset = Offset {
+        segment,
+        byte: end as u64,
+    };
     let lost = |durable: Offset| Damage::Lost {
         segment,
         byte: end_offset.byte,
@@ -112,19 +142,32 @@ pub fn scan(
     };
     if let Some(synced_end) = synced_end {
         return match end_offset.byte == synced_end {
-            true => Ok(Scan { end: synced_end, synced: synced_end, stale: Vec::new() }),
-            false => Err(lost(Offset { segment, byte: synced_end })),
+            true => Ok(Scan {
+                end: synced_end,
+                synced: synced_end,
+                stale: Vec::new(),
+            }),
+            false => Err(lost(Offset {
+                segment,
+                byte: synced_end,
+            })),
         };
     }
     let mut stale = Vec::new();
     for at in candidates(bytes, header.nonce, end) {
-        let Some(frame) = Frame::parse(bytes, header.nonce, at) else { continue };
+        let Some(frame) = Frame::parse(bytes, header.nonce, at) else {
+            continue;
+        };
         if frame.durable > end_offset {
             return Err(lost(frame.durable));
         }
         stale.push(at as u64);
     }
-    Ok(Scan { end: end_offset.byte, synced, stale })
+    Ok(Scan {
+        end: end_offset.byte,
+        synced,
+        stale,
+    })
 }
 
 /// The position of a record. Segments are numbered from 1 and at most 4 GiB long.
@@ -147,7 +190,10 @@ mod tests {
 
     fn header() -> SegmentHeader {
         SegmentHeader {
-            owner: Owner { cluster: 1, member: 2 },
+            owner: Owner {
+                cluster: 1,
+                member: 2,
+            },
             sequence: 1,
             nonce: NONCE,
             previous_end: Offset::default(),
@@ -156,15 +202,24 @@ mod tests {
         }
     }
 
-    /// A segment with one entry per frame, and the frames' offsets. `durable` returns the synced end for each frame.
+    /// A segment with one entry per frame, and the frames' offsets. `durable` returns the synced
+    /// end for each frame.
     fn segment(entries: u64, durable: impl Fn(u64) -> Offset) -> (Vec<u8>, Vec<u64>) {
         let mut bytes = header().encode();
         let mut offsets = Vec::new();
         let mut builder = FrameBuilder::default();
         for index in 1..=entries {
             builder.clear();
-            let id = EntryId { term: 1, leader: 2, index };
-            builder.push(&Record::Entry(Entry { id, kind: 1, payload: Bytes::from(vec![index as u8; 40]) }));
+            let id = EntryId {
+                term: 1,
+                leader: 2,
+                index,
+            };
+            builder.push(&Record::Entry(Entry {
+                id,
+                kind: 1,
+                payload: Bytes::from(vec![index as u8; 40]),
+            }));
             let at = bytes.len() as u64;
             offsets.push(at);
             bytes.extend_from_slice(builder.finish(NONCE, at, durable(at)));
@@ -174,7 +229,10 @@ mod tests {
     }
 
     fn synced(at: u64) -> Offset {
-        Offset { segment: 1, byte: at }
+        Offset {
+            segment: 1,
+            byte: at,
+        }
     }
 
     fn entries(bytes: Vec<u8>) -> Result<(usize, Scan), Damage> {
@@ -190,14 +248,29 @@ mod tests {
     fn a_torn_last_frame_is_cut() {
         let (mut bytes, offsets) = segment(3, synced);
         bytes[offsets[2] as usize + 40] ^= 1;
-        assert_eq!(entries(bytes), Ok((2, Scan { end: offsets[2], synced: offsets[1], stale: vec![] })));
+        assert_eq!(
+            entries(bytes),
+            Ok((
+                2,
+                Scan {
+                    end: offsets[2],
+                    synced: offsets[1],
+                    stale: vec![]
+                }
+            ))
+        );
     }
 
     #[test]
     fn a_damaged_synced_frame_is_reported_as_lost_data() {
         let (mut bytes, offsets) = segment(3, synced);
         bytes[offsets[1] as usize + 40] ^= 1;
-        let lost = Damage::Lost { segment: 1, byte: offsets[1], durable_segment: 1, durable_byte: offsets[2] };
+        let lost = Damage::Lost {
+            segment: 1,
+            byte: offsets[1],
+            durable_segment: 1,
+            durable_byte: offsets[2],
+        };
         assert_eq!(entries(bytes), Err(lost));
     }
 
@@ -205,7 +278,17 @@ mod tests {
     fn unacknowledged_frames_after_a_gap_are_erased() {
         let (mut bytes, offsets) = segment(3, |_| Offset::default());
         bytes[offsets[0] as usize + 40] ^= 1;
-        assert_eq!(entries(bytes), Ok((0, Scan { end: offsets[0], synced: offsets[0], stale: offsets[1..].to_vec() })));
+        assert_eq!(
+            entries(bytes),
+            Ok((
+                0,
+                Scan {
+                    end: offsets[0],
+                    synced: offsets[0],
+                    stale: offsets[1..].to_vec()
+                }
+            ))
+        );
     }
 
     #[test]
@@ -215,10 +298,19 @@ mod tests {
         let bytes = Bytes::from(bytes);
         assert_eq!(
             scan(&bytes, &header(), Some(full), |_, _| Ok(())),
-            Ok(Scan { end: full, synced: full, stale: vec![] })
+            Ok(Scan {
+                end: full,
+                synced: full,
+                stale: vec![]
+            })
         );
         let cut = bytes.slice(..offsets[1] as usize);
-        let lost = Damage::Lost { segment: 1, byte: offsets[1], durable_segment: 1, durable_byte: full };
+        let lost = Damage::Lost {
+            segment: 1,
+            byte: offsets[1],
+            durable_segment: 1,
+            durable_byte: full,
+        };
         assert_eq!(scan(&cut, &header(), Some(full), |_, _| Ok(())), Err(lost));
     }
 }

@@ -1,5 +1,5 @@
-//! The segment header: the log's owner, the segment's position, and whatever must survive the deletion of older
-//! segments.
+//! The segment header: the log's owner, the segment's position, and whatever must survive the
+//! deletion of older segments.
 
 use bytes::Bytes;
 
@@ -39,12 +39,26 @@ impl SegmentHeader {
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         assert!(self.vote.len() <= VOTE_MAX, "a vote is a few dozen bytes");
-        let Self { owner, sequence, nonce, previous_end, purged, vote } = self;
+        let Self {
+            owner,
+            sequence,
+            nonce,
+            previous_end,
+            purged,
+            vote,
+        } = self;
         let id = purged.unwrap_or_default();
         let mut bytes = Vec::with_capacity(SEGMENT_HEADER);
         bytes.extend_from_slice(MAGIC);
         bytes.extend_from_slice(&[0; 8]);
-        for number in [owner.cluster, owner.member, *sequence, *nonce, previous_end.segment, previous_end.byte] {
+        for number in [
+            owner.cluster,
+            owner.member,
+            *sequence,
+            *nonce,
+            previous_end.segment,
+            previous_end.byte,
+        ] {
             bytes.extend_from_slice(&number.to_le_bytes());
         }
         for number in [id.term, id.leader, id.index] {
@@ -60,11 +74,16 @@ impl SegmentHeader {
         bytes
     }
 
-    /// The version of the layout, if it is newer than this one. Nothing else can be read then, not even the checksum.
+    /// The version of the layout, if it is newer than this one. Nothing else can be read then, not
+    /// even the checksum.
     #[must_use]
     pub fn newer_version(bytes: &[u8]) -> Option<u8> {
         let (known, name) = MAGIC.split_last()?;
-        bytes.strip_prefix(name)?.first().copied().filter(|version| version > known)
+        bytes
+            .strip_prefix(name)?
+            .first()
+            .copied()
+            .filter(|version| version > known)
     }
 
     /// `None` if the header is missing or damaged.
@@ -75,13 +94,23 @@ impl SegmentHeader {
             return None;
         }
         let word = |place: usize| get_u64(bytes, 16 + 8 * place);
-        let purged = EntryId { term: word(6), leader: word(7), index: word(8) };
+        let purged = EntryId {
+            term: word(6),
+            leader: word(7),
+            index: word(8),
+        };
         let vote_length = get_u32(bytes, 92) as usize;
         Some(Self {
-            owner: Owner { cluster: word(0), member: word(1) },
+            owner: Owner {
+                cluster: word(0),
+                member: word(1),
+            },
             sequence: word(2),
             nonce: word(3),
-            previous_end: Offset { segment: word(4), byte: word(5) },
+            previous_end: Offset {
+                segment: word(4),
+                byte: word(5),
+            },
             purged: (get_u32(bytes, 88) == 1).then_some(purged),
             vote: Bytes::copy_from_slice(bytes.get(VOTE_AT..VOTE_AT + vote_length)?),
         })
@@ -95,11 +124,21 @@ mod tests {
     #[test]
     fn headers_round_trip_and_damage_is_detected() {
         let header = SegmentHeader {
-            owner: Owner { cluster: 1, member: 2 },
+            owner: Owner {
+                cluster: 1,
+                member: 2,
+            },
             sequence: 3,
             nonce: 4,
-            previous_end: Offset { segment: 2, byte: 4096 },
-            purged: Some(EntryId { term: 5, leader: 6, index: 7 }),
+            previous_end: Offset {
+                segment: 2,
+                byte: 4096,
+            },
+            purged: Some(EntryId {
+                term: 5,
+                leader: 6,
+                index: 7,
+            }),
             vote: Bytes::from_static(b"vote"),
         };
         let mut bytes = header.encode();

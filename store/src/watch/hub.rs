@@ -1,8 +1,9 @@
-//! Connects apply to the watchers: the ring of recent revisions, and the groups of watchers to wake.
+//! Connects apply to the watchers: the ring of recent revisions, and the groups of watchers to
+//! wake.
 //!
-//! Watchers of the same range form a group. Publishing a revision finds the matching groups, records the revision in
-//! each, and queues their watchers on their streams. It copies no events and never waits. A watcher that has read
-//! everything is in no queue; that is what "synced" means.
+//! Watchers of the same range form a group. Publishing a revision finds the matching groups,
+//! records the revision in each, and queues their watchers on their streams. It copies no events
+//! and never waits. A watcher that has read everything is in no queue; that is what "synced" means.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
@@ -57,8 +58,8 @@ pub(crate) struct Slot {
     pub(crate) watch_id: i64,
     /// Whether the watcher is in its stream's queue, because it may have events to read.
     pub(crate) queued: AtomicBool,
-    /// The watcher has seen everything before this revision, even if its cursor is older. Set when the contents are
-    /// replaced.
+    /// The watcher has seen everything before this revision, even if its cursor is older. Set when
+    /// the contents are replaced.
     pub(crate) synced_before: AtomicI64,
     pub(crate) signal: Arc<Signal>,
 }
@@ -86,7 +87,11 @@ pub(crate) enum Lookup {
     /// There are none up to and including this revision.
     Synced(i64),
     /// The next matching revisions, in order; `more` if others follow, up to `newest`.
-    Blocks { blocks: Blocks, more: bool, newest: i64 },
+    Blocks {
+        blocks: Blocks,
+        more: bool,
+        newest: i64,
+    },
     /// The revisions `from` to `newest` are no longer in memory and must be read from disk.
     Behind { from: i64, newest: i64 },
 }
@@ -113,7 +118,12 @@ impl Slot {
 }
 
 impl Hub {
-    pub(crate) fn new(source: Arc<dyn Source>, revision: i64, ring_bytes_max: usize, replay_keys_max: usize) -> Self {
+    pub(crate) fn new(
+        source: Arc<dyn Source>,
+        revision: i64,
+        ring_bytes_max: usize,
+        replay_keys_max: usize,
+    ) -> Self {
         let inner = Inner {
             ring: Ring::new(revision, ring_bytes_max),
             groups: HashMap::new(),
@@ -137,13 +147,15 @@ impl Hub {
         self.previous_wanted.load(Ordering::Relaxed) > 0
     }
 
-    /// The newest published revision. All watchers with events up to it are in their streams' queues.
+    /// The newest published revision. All watchers with events up to it are in their streams'
+    /// queues.
     pub(crate) fn revision(&self) -> i64 {
         self.inner.lock().ring.revision()
     }
 
-    /// The newest revision. If a watcher is not queued and this value has not changed since it last looked, it has
-    /// missed nothing, because publishing updates the value before it queues watchers.
+    /// The newest revision. If a watcher is not queued and this value has not changed since it last
+    /// looked, it has missed nothing, because publishing updates the value before it queues
+    /// watchers.
     pub(crate) fn newest(&self) -> i64 {
         self.newest.load(Ordering::SeqCst)
     }
@@ -154,7 +166,8 @@ impl Hub {
         }
         let mut wakes = Vec::new();
         let mut inner = self.inner.lock();
-        self.newest.store(blocks.last().expect("not empty").revision, Ordering::SeqCst);
+        self.newest
+            .store(blocks.last().expect("not empty").revision, Ordering::SeqCst);
         for block in blocks {
             for id in inner.matching(&block) {
                 let group = inner.groups.get_mut(&id).expect("a matched group exists");
@@ -171,7 +184,11 @@ impl Hub {
         self.replay_cache.forget();
         let mut inner = self.inner.lock();
         self.newest.store(revision, Ordering::SeqCst);
-        let synced_before = 1 + if planted!(WatchSkipsSnapshot) { revision } else { inner.ring.revision() };
+        let synced_before = 1 + if planted!(WatchSkipsSnapshot) {
+            revision
+        } else {
+            inner.ring.revision()
+        };
         inner.ring.reset(revision);
         for group in inner.groups.values_mut() {
             group.matched.clear();
@@ -185,8 +202,8 @@ impl Hub {
         }
     }
 
-    /// Adds a watcher that starts at `start` (0: the next revision); returns the current revision and the effective
-    /// start.
+    /// Adds a watcher that starts at `start` (0: the next revision); returns the current revision
+    /// and the effective start.
     pub(crate) fn register(
         &self,
         interval: &Interval,
@@ -196,18 +213,33 @@ impl Hub {
     ) -> (Registration, i64, i64) {
         let mut inner = self.inner.lock();
         let revision = inner.ring.revision();
-        let start =
-            if start == 0 || (start > revision && planted!(FutureWatchGetsOldEvents)) { revision + 1 } else { start };
+        let start = if start == 0 || (start > revision && planted!(FutureWatchGetsOldEvents)) {
+            revision + 1
+        } else {
+            start
+        };
         let group = inner.group(interval, start);
         inner.next_id += 1;
         let id = inner.next_id;
-        let watchers = &mut inner.groups.get_mut(&group).expect("found or created above").watchers;
+        let watchers = &mut inner
+            .groups
+            .get_mut(&group)
+            .expect("found or created above")
+            .watchers;
         watchers.insert(id, slot);
         self.source.metrics().watch.watchers.inc();
         if prev_kv {
             self.previous_wanted.fetch_add(1, Ordering::Relaxed);
         }
-        (Registration { group, slot: id, prev_kv }, revision, start)
+        (
+            Registration {
+                group,
+                slot: id,
+                prev_kv,
+            },
+            revision,
+            start,
+        )
     }
 
     pub(crate) fn unregister(&self, registration: Registration) {
@@ -216,7 +248,10 @@ impl Hub {
         if registration.prev_kv {
             self.previous_wanted.fetch_sub(1, Ordering::Relaxed);
         }
-        let group = inner.groups.get_mut(&registration.group).expect("a registered watcher has a group");
+        let group = inner
+            .groups
+            .get_mut(&registration.group)
+            .expect("a registered watcher has a group");
         group.watchers.remove(&registration.slot);
         if group.watchers.is_empty() {
             inner.remove_group(registration.group);
@@ -227,7 +262,8 @@ impl Hub {
     #[cfg(test)]
     pub(crate) fn is_idle(&self) -> bool {
         let inner = self.inner.lock();
-        let unused = inner.groups.is_empty() && inner.by_interval.is_empty() && inner.by_key.is_empty();
+        let unused =
+            inner.groups.is_empty() && inner.by_interval.is_empty() && inner.by_key.is_empty();
         unused && inner.by_range.is_empty() && !self.previous_wanted()
     }
 
@@ -237,24 +273,40 @@ impl Hub {
         let newest = inner.ring.revision();
         let group = &inner.groups[&registration.group];
         if next < group.complete_from {
-            return if next > newest { Lookup::Synced(newest) } else { Lookup::Behind { from: next, newest } };
+            return if next > newest {
+                Lookup::Synced(newest)
+            } else {
+                Lookup::Behind { from: next, newest }
+            };
         }
         let first = group.first_matched(next);
-        let Some(&from) = group.matched.get(first) else { return Lookup::Synced(newest) };
+        let Some(&from) = group.matched.get(first) else {
+            return Lookup::Synced(newest);
+        };
         if from < inner.ring.first() {
             return Lookup::Behind { from, newest };
         }
         let mut blocks = Blocks::new();
         let mut bytes = 0;
         for revision in group.matched.range(first..) {
-            if blocks.len() == limits::WATCH_RESPONSE_REVISIONS || bytes >= limits::WATCH_RESPONSE_BYTES {
-                return Lookup::Blocks { blocks, more: true, newest };
+            if blocks.len() == limits::WATCH_RESPONSE_REVISIONS
+                || bytes >= limits::WATCH_RESPONSE_BYTES
+            {
+                return Lookup::Blocks {
+                    blocks,
+                    more: true,
+                    newest,
+                };
             }
             let block = inner.ring.get(*revision).expect("the ring has no gaps");
             bytes += block.bytes();
             blocks.push(block.clone());
         }
-        Lookup::Blocks { blocks, more: false, newest }
+        Lookup::Blocks {
+            blocks,
+            more: false,
+            newest,
+        }
     }
 }
 
@@ -266,7 +318,12 @@ impl Inner {
             return groups;
         }
         if block.is_large() && self.groups.len() < block.changes.len() {
-            return self.groups.iter().filter(|(_, group)| block.touches(&group.interval)).map(|(id, _)| *id).collect();
+            return self
+                .groups
+                .iter()
+                .filter(|(_, group)| block.touches(&group.interval))
+                .map(|(id, _)| *id)
+                .collect();
         }
         for change in &block.changes {
             groups.extend(self.by_key.get(change.key()));
@@ -285,11 +342,22 @@ impl Inner {
         self.next_id += 1;
         let id = GroupId(self.next_id);
         let next = self.ring.revision() + 1;
-        let is_recent = start >= self.ring.first() && next - start <= limits::WATCH_BACKFILL_REVISIONS;
+        let is_recent =
+            start >= self.ring.first() && next - start <= limits::WATCH_BACKFILL_REVISIONS;
         let complete_from = if is_recent { start.min(next) } else { next };
-        let matches = |revision: &i64| self.ring.get(*revision).expect("the ring has no gaps").touches(interval);
+        let matches = |revision: &i64| {
+            self.ring
+                .get(*revision)
+                .expect("the ring has no gaps")
+                .touches(interval)
+        };
         let matched = (complete_from..next).filter(matches).collect();
-        let group = Group { interval: interval.clone(), watchers: BTreeMap::new(), matched, complete_from };
+        let group = Group {
+            interval: interval.clone(),
+            watchers: BTreeMap::new(),
+            matched,
+            complete_from,
+        };
         self.groups.insert(id, group);
         self.by_interval.insert(interval.clone(), id);
         match interval.as_single() {
@@ -314,10 +382,13 @@ impl Inner {
 }
 
 impl Group {
-    /// The position of the first matching revision from `next` on. Fast path: most watchers lack only the newest one.
+    /// The position of the first matching revision from `next` on. Fast path: most watchers lack
+    /// only the newest one.
     fn first_matched(&self, next: i64) -> usize {
         match self.matched.len().checked_sub(2) {
-            Some(near) if self.matched[near] < next => near + 1 + usize::from(self.matched[near + 1] < next),
+            Some(near) if self.matched[near] < next => {
+                near + 1 + usize::from(self.matched[near + 1] < next)
+            }
             _ => self.matched.partition_point(|revision| *revision < next),
         }
     }
@@ -325,9 +396,14 @@ impl Group {
     fn note(&mut self, revision: i64, wakes: &mut Vec<Arc<Signal>>) {
         self.matched.push_back(revision);
         if self.matched.len() > limits::WATCH_GROUP_REVISIONS {
-            let forgotten = self.matched.pop_front().expect("the queue exceeds its limit");
+            let forgotten = self
+                .matched
+                .pop_front()
+                .expect("the queue exceeds its limit");
             self.complete_from = forgotten + 1;
         }
-        self.watchers.values().for_each(|slot| slot.enqueue_quietly(wakes));
+        self.watchers
+            .values()
+            .for_each(|slot| slot.enqueue_quietly(wakes));
     }
 }

@@ -1,8 +1,8 @@
-//! An interval tree that finds the watched ranges containing a key, so that the cost of an event depends on the
-//! matching watchers only.
+//! An interval tree that finds the watched ranges containing a key, so that the cost of an event
+//! depends on the matching watchers only.
 //!
-//! It is a treap ordered by start, in which each node stores the greatest end in its subtree. Priorities are hashes of
-//! the ranges, so the shape depends only on the contents.
+//! It is a treap ordered by start, in which each node stores the greatest end in its subtree.
+//! Priorities are hashes of the ranges, so the shape depends only on the contents.
 
 use std::cmp::Ordering;
 use std::collections::hash_map::DefaultHasher;
@@ -56,7 +56,14 @@ impl<T> Intervals<T> {
         let mut hasher = DefaultHasher::new();
         interval.hash(&mut hasher);
         let end_max = end_of(&interval);
-        let node = Node { interval, value, priority: hasher.finish(), end_max, left: None, right: None };
+        let node = Node {
+            interval,
+            value,
+            priority: hasher.finish(),
+            end_max,
+            left: None,
+            right: None,
+        };
         let root = self.root.take();
         self.root = Some(inserted(root, Box::new(node)));
     }
@@ -77,13 +84,18 @@ fn end_of(interval: &Interval) -> End {
     match interval.bounds().map(|(_, end)| end) {
         Some(Bound::Unbounded) => End::Unbounded,
         Some(Bound::Excluded(end)) => End::Before(Bytes::copy_from_slice(end)),
-        Some(Bound::Included(_)) | None => unreachable!("single keys and empty ranges are never inserted"),
+        Some(Bound::Included(_)) | None => {
+            unreachable!("single keys and empty ranges are never inserted")
+        }
     }
 }
 
 impl<T> Node<T> {
     fn update(&mut self) {
-        let children = [&self.left, &self.right].into_iter().flatten().map(|child| &child.end_max);
+        let children = [&self.left, &self.right]
+            .into_iter()
+            .flatten()
+            .map(|child| &child.end_max);
         let own = end_of(&self.interval);
         self.end_max = children.fold(own, |max, end| if *end > max { end.clone() } else { max });
     }
@@ -95,14 +107,22 @@ fn inserted<T>(link: Link<T>, node: Box<Node<T>>) -> Box<Node<T>> {
         Ordering::Less => {
             let left = inserted(root.left.take(), node);
             root.left = Some(left);
-            if root.left.as_ref().is_some_and(|left| left.priority > root.priority) {
+            if root
+                .left
+                .as_ref()
+                .is_some_and(|left| left.priority > root.priority)
+            {
                 return rotated_right(root);
             }
         }
         Ordering::Greater => {
             let right = inserted(root.right.take(), node);
             root.right = Some(right);
-            if root.right.as_ref().is_some_and(|right| right.priority > root.priority) {
+            if root
+                .right
+                .as_ref()
+                .is_some_and(|right| right.priority > root.priority)
+            {
                 return rotated_left(root);
             }
         }

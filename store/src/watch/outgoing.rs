@@ -1,7 +1,8 @@
 //! Encodes watch responses, sharing the encoded events between watchers.
 //!
-//! Watchers of the same range on one stream are served one after the other, and their responses differ only in the
-//! first few bytes. The events are encoded for the first of them and copied for the others.
+//! Watchers of the same range on one stream are served one after the other, and their responses
+//! differ only in the first few bytes. The events are encoded for the first of them and copied for
+//! the others.
 
 use std::sync::Arc;
 
@@ -20,7 +21,8 @@ use super::watcher::{Filter, Watcher};
 #[derive(Clone, Debug)]
 pub enum Outgoing {
     Whole(Box<pb::WatchResponse>),
-    /// A response with events that other watchers receive too, encoded as fields of a `WatchResponse`.
+    /// A response with events that other watchers receive too, encoded as fields of a
+    /// `WatchResponse`.
     Shared {
         revision: i64,
         watch_id: i64,
@@ -38,13 +40,20 @@ impl HeaderCache {
     /// `header` identifies the member; its revision is ignored.
     #[must_use]
     pub fn new(header: pb::ResponseHeader) -> Self {
-        Self { header, encoded: Vec::new() }
+        Self {
+            header,
+            encoded: Vec::new(),
+        }
     }
 
     fn encoded(&mut self, revision: i64) -> &[u8] {
         if self.header.revision != revision || self.encoded.is_empty() {
             self.header.revision = revision;
-            self.encoded = pb::WatchResponse { header: Some(self.header), ..Default::default() }.encode_to_vec();
+            self.encoded = pb::WatchResponse {
+                header: Some(self.header),
+                ..Default::default()
+            }
+            .encode_to_vec();
         }
         &self.encoded
     }
@@ -66,10 +75,17 @@ impl Outgoing {
     /// When the message exceeds 4 GiB.
     pub fn put_frame(self, header: &mut HeaderCache, to: &mut BytesMut) {
         let (revision, watch_id, events) = match self {
-            Self::Shared { revision, watch_id, events } => (revision, watch_id, events),
+            Self::Shared {
+                revision,
+                watch_id,
+                events,
+            } => (revision, watch_id, events),
             Self::Whole(mut response) => {
                 let revision = response.header.map_or(0, |header| header.revision);
-                response.header = Some(pb::ResponseHeader { revision, ..header.header });
+                response.header = Some(pb::ResponseHeader {
+                    revision,
+                    ..header.header
+                });
                 put_prefix(response.encoded_len(), to);
                 return response.encode(to).expect("the buffer grows as needed");
             }
@@ -87,8 +103,8 @@ impl Outgoing {
         to.extend_from_slice(&events);
     }
 
-    /// The approximate size of this message, and of those of other watchers with the same events; 0 if the events are
-    /// not shared.
+    /// The approximate size of this message, and of those of other watchers with the same events; 0
+    /// if the events are not shared.
     #[must_use]
     pub fn shared_bytes(&self) -> usize {
         match self {
@@ -105,9 +121,15 @@ impl Outgoing {
     pub fn decoded(self) -> pb::WatchResponse {
         match self {
             Self::Whole(response) => *response,
-            Self::Shared { revision, watch_id, events } => {
+            Self::Shared {
+                revision,
+                watch_id,
+                events,
+            } => {
                 let mut response = response::events(revision, watch_id, Vec::new());
-                response.merge(events).expect("encoded events can be decoded");
+                response
+                    .merge(events)
+                    .expect("encoded events can be decoded");
                 response
             }
         }
@@ -132,8 +154,8 @@ pub(super) struct SharedEvents {
     block: Arc<Block>,
     group: GroupId,
     filter: Filter,
-    /// The block is the complete update for watchers whose next revision is `from`, while `newest` is the newest
-    /// revision.
+    /// The block is the complete update for watchers whose next revision is `from`, while `newest`
+    /// is the newest revision.
     from: i64,
     pub(super) newest: i64,
     pub(super) count: usize,
@@ -141,15 +163,37 @@ pub(super) struct SharedEvents {
 }
 
 impl SharedEvents {
-    pub(super) fn new(block: Arc<Block>, watcher: &Watcher, newest: i64, events: Vec<Event>) -> Self {
+    pub(super) fn new(
+        block: Arc<Block>,
+        watcher: &Watcher,
+        newest: i64,
+        events: Vec<Event>,
+    ) -> Self {
         let (group, filter, count) = (watcher.registration.group, watcher.filter, events.len());
-        let events = pb::WatchResponse { events, ..Default::default() }.encode_to_vec().into();
-        Self { from: watcher.next, newest, block, group, filter, count, events }
+        let events = pb::WatchResponse {
+            events,
+            ..Default::default()
+        }
+        .encode_to_vec()
+        .into();
+        Self {
+            from: watcher.next,
+            newest,
+            block,
+            group,
+            filter,
+            count,
+            events,
+        }
     }
 
     /// The same events, valid for another position.
     pub(super) fn at(self, from: i64, newest: i64) -> Self {
-        Self { from, newest, ..self }
+        Self {
+            from,
+            newest,
+            ..self
+        }
     }
 
     pub(super) fn revision(&self) -> i64 {
@@ -163,7 +207,10 @@ impl SharedEvents {
 
     /// Whether `watcher` is at the same position as the previous one and can reuse its events.
     pub(super) fn is_for(&self, watcher: &Watcher) -> bool {
-        self.from == watcher.next && self.has_same_events(watcher) && !watcher.replaying.get() && watcher.shares()
+        self.from == watcher.next
+            && self.has_same_events(watcher)
+            && !watcher.replaying.get()
+            && watcher.shares()
     }
 
     fn has_same_events(&self, watcher: &Watcher) -> bool {

@@ -48,8 +48,8 @@ impl Slice {
     }
 }
 
-/// Recently read chunks, kept while any watcher is replaying. After a failure, watchers reconnect together and have
-/// missed the same revisions.
+/// Recently read chunks, kept while any watcher is replaying. After a failure, watchers reconnect
+/// together and have missed the same revisions.
 #[derive(Default)]
 pub(crate) struct ReplayCache(Mutex<Cached>);
 
@@ -85,7 +85,11 @@ impl ReplayCache {
     fn find_or(&self, from: i64, read: impl FnOnce() -> Chunk) -> Arc<Chunk> {
         let generation = {
             let mut cached = self.0.lock();
-            if let Some(place) = cached.chunks.iter().position(|chunk| (chunk.from..chunk.next).contains(&from)) {
+            if let Some(place) = cached
+                .chunks
+                .iter()
+                .position(|chunk| (chunk.from..chunk.next).contains(&from))
+            {
                 let found = cached.chunks.remove(place).expect("the position is valid");
                 cached.chunks.push_back(found.clone());
                 return found;
@@ -107,17 +111,24 @@ impl ReplayCache {
 /// The requested history has been compacted, up to this floor.
 pub(crate) struct Compacted(pub(crate) i64);
 
-/// Reads the revisions from `from` to `newest`, ending early, between two revisions, once the slice is large enough. If
-/// the range holds few keys, the index tells which records to read. Otherwise all records are read, and the chunk is
-/// shared with other watchers.
-pub(crate) fn slice(hub: &Hub, interval: &Interval, (from, newest): (i64, i64)) -> Result<Slice, Compacted> {
+/// Reads the revisions from `from` to `newest`, ending early, between two revisions, once the slice
+/// is large enough. If the range holds few keys, the index tells which records to read. Otherwise
+/// all records are read, and the chunk is shared with other watchers.
+pub(crate) fn slice(
+    hub: &Hub,
+    interval: &Interval,
+    (from, newest): (i64, i64),
+) -> Result<Slice, Compacted> {
     let source = &*hub.source;
     let _reading = source.metrics().reading();
     let chunk = match indexed(source, interval, (from, newest), hub.replay_keys_max) {
         Some(own) => Arc::new(own),
-        None => hub.replay_cache.find_or(from, || scanned(source, (from, newest))),
+        None => hub
+            .replay_cache
+            .find_or(from, || scanned(source, (from, newest))),
     };
-    // Compaction may have removed records during the read, but none from `from` on if the floor is not above it.
+    // Compaction may have removed records during the read, but none from `from` on if the floor is
+    // not above it.
     let floor = source.index().read().floor();
     if from < floor && !planted!(ReplayIgnoresCompaction) {
         return Err(Compacted(floor));
@@ -142,8 +153,15 @@ impl Revisions {
     }
 
     fn between(self, from: i64, next: i64) -> Chunk {
-        let blocks = self.0.into_iter().map(|(revision, changes)| Arc::new(Block::new(revision, changes)));
-        Chunk { from, next, blocks: blocks.collect() }
+        let blocks = self
+            .0
+            .into_iter()
+            .map(|(revision, changes)| Arc::new(Block::new(revision, changes)));
+        Chunk {
+            from,
+            next,
+            blocks: blocks.collect(),
+        }
     }
 }
 
@@ -151,10 +169,20 @@ fn is_full(records: usize, bytes: usize) -> bool {
     records >= limits::WATCH_REPLAY_RECORDS || bytes >= limits::WATCH_RESPONSE_BYTES
 }
 
-/// Reads only the range's own records. `None` if it holds too many keys, or if a record was compacted meanwhile.
-fn indexed(source: &dyn Source, interval: &Interval, (from, newest): (i64, i64), keys_max: usize) -> Option<Chunk> {
-    let mut changes =
-        source.index().read().changes(interval, (from, newest), keys_max, limits::WATCH_REPLAY_RECORDS)?;
+/// Reads only the range's own records. `None` if it holds too many keys, or if a record was
+/// compacted meanwhile.
+fn indexed(
+    source: &dyn Source,
+    interval: &Interval,
+    (from, newest): (i64, i64),
+    keys_max: usize,
+) -> Option<Chunk> {
+    let mut changes = source.index().read().changes(
+        interval,
+        (from, newest),
+        keys_max,
+        limits::WATCH_REPLAY_RECORDS,
+    )?;
     let mut bytes = 0;
     let rest = changes.iter().enumerate().position(|(index, past)| {
         // A revision must not be split.
@@ -188,7 +216,8 @@ fn scanned(source: &dyn Source, (from, newest): (i64, i64)) -> Chunk {
         }
         last = stamp.main;
         records += 1;
-        let (kind, kv) = record::decode(Bytes::copy_from_slice(value)).map_err(std::io::Error::other)?;
+        let (kind, kv) =
+            record::decode(Bytes::copy_from_slice(value)).map_err(std::io::Error::other)?;
         bytes += value.len();
         revisions.push(stamp.main, kind, kv);
         Ok::<_, std::io::Error>(Step::Next)
@@ -199,11 +228,21 @@ fn scanned(source: &dyn Source, (from, newest): (i64, i64)) -> Chunk {
     revisions.between(from, next)
 }
 
-/// The value of `key` before its change at `revision`; `None` if there was none or it has been compacted.
+/// The value of `key` before its change at `revision`; `None` if there was none or it has been
+/// compacted.
 pub(crate) fn previous(source: &dyn Source, key: &Bytes, revision: i64) -> Option<KeyValue> {
     let before = revision - i64::from(!planted!(PreviousIsCurrent));
     if before < source.index().read().floor() {
         return None;
     }
-    range::get(View { index: source.index(), records: source }, At::Revision(before), key).ok().flatten()
+    range::get(
+        View {
+            index: source.index(),
+            records: source,
+        },
+        At::Revision(before),
+        key,
+    )
+    .ok()
+    .flatten()
 }

@@ -11,12 +11,22 @@ use super::ring::event_bytes;
 pub(crate) const NO_WATCH_ID: i64 = -1;
 
 fn response(revision: i64, watch_id: i64) -> pb::WatchResponse {
-    let header = Some(pb::ResponseHeader { revision, ..pb::ResponseHeader::default() });
-    pb::WatchResponse { header, watch_id, ..pb::WatchResponse::default() }
+    let header = Some(pb::ResponseHeader {
+        revision,
+        ..pb::ResponseHeader::default()
+    });
+    pb::WatchResponse {
+        header,
+        watch_id,
+        ..pb::WatchResponse::default()
+    }
 }
 
 pub(crate) fn created(revision: i64, watch_id: i64) -> pb::WatchResponse {
-    pb::WatchResponse { created: true, ..response(revision, watch_id) }
+    pb::WatchResponse {
+        created: true,
+        ..response(revision, watch_id)
+    }
 }
 
 /// Like etcd, rejects a request with a response that is both created and cancelled.
@@ -30,12 +40,19 @@ pub(crate) fn refused(revision: i64, reason: &str) -> pb::WatchResponse {
 }
 
 pub(crate) fn cancelled(revision: i64, watch_id: i64) -> pb::WatchResponse {
-    pb::WatchResponse { canceled: true, ..response(revision, watch_id) }
+    pb::WatchResponse {
+        canceled: true,
+        ..response(revision, watch_id)
+    }
 }
 
 /// As in etcd, the header's revision is 0 and there is no reason; clients check `compact_revision`.
 pub(crate) fn compacted(watch_id: i64, floor: i64) -> pb::WatchResponse {
-    pb::WatchResponse { canceled: true, compact_revision: floor, ..response(0, watch_id) }
+    pb::WatchResponse {
+        canceled: true,
+        compact_revision: floor,
+        ..response(0, watch_id)
+    }
 }
 
 pub(crate) fn progress(revision: i64, watch_id: i64) -> pb::WatchResponse {
@@ -43,11 +60,14 @@ pub(crate) fn progress(revision: i64, watch_id: i64) -> pb::WatchResponse {
 }
 
 pub(crate) fn events(revision: i64, watch_id: i64, events: Vec<Event>) -> pb::WatchResponse {
-    pb::WatchResponse { events, ..response(revision, watch_id) }
+    pb::WatchResponse {
+        events,
+        ..response(revision, watch_id)
+    }
 }
 
-/// Splits events into fragments of at most `bytes_max`; a larger event gets a fragment of its own. All but the last
-/// fragment are marked.
+/// Splits events into fragments of at most `bytes_max`; a larger event gets a fragment of its own.
+/// All but the last fragment are marked.
 pub(crate) fn fragments(
     revision: i64,
     watch_id: i64,

@@ -27,7 +27,14 @@ impl Change {
             Kind::Delete => EventType::Delete,
         };
         let previous_on_disk = replaces && previous.is_none();
-        Self { event: Event { r#type: kind.into(), kv: Some(kv), prev_kv: previous }, previous_on_disk }
+        Self {
+            event: Event {
+                r#type: kind.into(),
+                kv: Some(kv),
+                prev_kv: previous,
+            },
+            previous_on_disk,
+        }
     }
 
     #[must_use]
@@ -49,7 +56,11 @@ impl Change {
 #[must_use]
 pub fn event_bytes(event: &Event) -> usize {
     let kvs = [&event.kv, &event.prev_kv];
-    64 + kvs.into_iter().flatten().map(|kv| 64 + kv.key.len() + kv.value.len()).sum::<usize>()
+    64 + kvs
+        .into_iter()
+        .flatten()
+        .map(|kv| 64 + kv.key.len() + kv.value.len())
+        .sum::<usize>()
 }
 
 /// The changes of one revision, in order.
@@ -71,7 +82,12 @@ impl Block {
             by_key.extend(0..changes.len());
             by_key.sort_unstable_by_key(|position| changes[*position].key());
         }
-        Self { revision, changes, bytes, by_key }
+        Self {
+            revision,
+            changes,
+            bytes,
+            by_key,
+        }
     }
 
     /// Whether visiting all changes would hold up the store's thread.
@@ -82,11 +98,18 @@ impl Block {
     /// Whether a key in `interval` has changed.
     pub(crate) fn touches(&self, interval: &Interval) -> bool {
         if !self.is_large() {
-            return self.changes.iter().any(|change| interval.contains(change.key()));
+            return self
+                .changes
+                .iter()
+                .any(|change| interval.contains(change.key()));
         }
         let key = |position: &usize| self.changes[*position].key();
-        let first = self.by_key.partition_point(|position| key(position) < &interval.start()[..]);
-        self.by_key.get(first).is_some_and(|position| interval.contains(key(position)))
+        let first = self
+            .by_key
+            .partition_point(|position| key(position) < &interval.start()[..]);
+        self.by_key
+            .get(first)
+            .is_some_and(|position| interval.contains(key(position)))
     }
 
     #[must_use]
@@ -116,7 +139,12 @@ pub struct Ring {
 impl Ring {
     #[must_use]
     pub fn new(revision: i64, bytes_max: usize) -> Self {
-        Self { blocks: VecDeque::new(), next: revision + 1, bytes: 0, bytes_max }
+        Self {
+            blocks: VecDeque::new(),
+            next: revision + 1,
+            bytes: 0,
+            bytes_max,
+        }
     }
 
     /// The newest revision, even if the ring is empty.
@@ -128,16 +156,22 @@ impl Ring {
     /// The oldest revision in the ring; the next one if it is empty.
     #[must_use]
     pub fn first(&self) -> i64 {
-        self.blocks.front().map_or(self.next, |block| block.revision)
+        self.blocks
+            .front()
+            .map_or(self.next, |block| block.revision)
     }
 
     #[must_use]
     pub fn get(&self, revision: i64) -> Option<&Arc<Block>> {
-        self.blocks.get(usize::try_from(revision - self.first()).ok()?)
+        self.blocks
+            .get(usize::try_from(revision - self.first()).ok()?)
     }
 
     pub fn push(&mut self, block: Block) {
-        assert_eq!(block.revision, self.next, "every revision is published once, in order");
+        assert_eq!(
+            block.revision, self.next,
+            "every revision is published once, in order"
+        );
         self.next += 1;
         self.bytes += block.bytes;
         self.blocks.push_back(Arc::new(block));

@@ -1,8 +1,8 @@
 //! A client's watch stream: its watchers, and the order of their responses.
 //!
-//! Remaining fragments of a response come first, then replies to requests, then events, one watcher at a time. Only
-//! replies and a list of watchers with pending events are queued; the events themselves are fetched when the client is
-//! ready to receive them.
+//! Remaining fragments of a response come first, then replies to requests, then events, one watcher
+//! at a time. Only replies and a list of watchers with pending events are queued; the events
+//! themselves are fetched when the client is ready to receive them.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::mem;
@@ -42,7 +42,10 @@ pub struct WatchStreamOptions {
 
 impl Default for WatchStreamOptions {
     fn default() -> Self {
-        Self { progress_interval: Duration::from_secs(600), fragment_bytes: limits::WATCH_FRAGMENT_BYTES }
+        Self {
+            progress_interval: Duration::from_secs(600),
+            fragment_bytes: limits::WATCH_FRAGMENT_BYTES,
+        }
     }
 }
 
@@ -124,14 +127,17 @@ impl WatchHub {
 }
 
 impl WatchStream {
-    /// Adds a watcher. Each call, even a rejected one, is followed by exactly one created response, in the order of the
-    /// calls.
+    /// Adds a watcher. Each call, even a rejected one, is followed by exactly one created response,
+    /// in the order of the calls.
     pub fn create(&mut self, request: pb::WatchCreateRequest) {
         let floor = self.hub.source.index().read().floor();
         match self.accept(&request) {
-            Err(reason) => self.replies.push_back(response::refused(self.hub.revision(), reason)),
+            Err(reason) => self
+                .replies
+                .push_back(response::refused(self.hub.revision(), reason)),
             Ok((watch_id, _)) if (1..floor).contains(&request.start_revision) => {
-                self.replies.push_back(response::created(self.hub.revision(), watch_id));
+                self.replies
+                    .push_back(response::created(self.hub.revision(), watch_id));
                 self.replies.push_back(response::compacted(watch_id, floor));
             }
             Ok((watch_id, interval)) => self.add(watch_id, interval, &request),
@@ -140,11 +146,12 @@ impl WatchStream {
 
     /// Rejects a create request that the caller did not pass to [`WatchStream::create`].
     pub fn refuse(&mut self, reason: &str) {
-        self.replies.push_back(response::refused(self.hub.revision(), reason));
+        self.replies
+            .push_back(response::refused(self.hub.revision(), reason));
     }
 
-    /// The number of replies waiting to be sent. Above [`crate::limits::WATCH_REPLIES_WAITING`], the caller should stop
-    /// reading requests.
+    /// The number of replies waiting to be sent. Above [`crate::limits::WATCH_REPLIES_WAITING`],
+    /// the caller should stop reading requests.
     #[must_use]
     pub fn replies_waiting(&self) -> usize {
         self.replies.len() + self.progress_requests
@@ -154,18 +161,24 @@ impl WatchStream {
     pub fn cancel(&mut self, watch_id: i64) {
         if let Some(watcher) = self.watchers.remove(&watch_id) {
             self.hub.unregister(watcher.registration);
-            self.replies.push_back(response::cancelled(self.hub.revision(), watch_id));
+            self.replies
+                .push_back(response::cancelled(self.hub.revision(), watch_id));
         }
     }
 
-    /// Requests a progress response with watch id -1. Ignored while any watcher lags behind or starts at a future
-    /// revision.
+    /// Requests a progress response with watch id -1. Ignored while any watcher lags behind or
+    /// starts at a future revision.
     pub fn progress(&mut self) {
         let revision = self.hub.revision();
         if planted!(ProgressAheadOfEvents) {
-            return self.replies.push_back(response::progress(revision, response::NO_WATCH_ID));
+            return self
+                .replies
+                .push_back(response::progress(revision, response::NO_WATCH_ID));
         }
-        let synced = self.watchers.values().all(|watcher| !watcher.replaying.get() && watcher.start <= revision);
+        let synced = self
+            .watchers
+            .values()
+            .all(|watcher| !watcher.replaying.get() && watcher.start <= revision);
         if synced && !self.watchers.is_empty() {
             self.progress_requests += 1;
         }
@@ -176,10 +189,12 @@ impl WatchStream {
         self.next_within(None).await.expect(UNLIMITED)
     }
 
-    /// [`WatchStream::next`], unless building the response would exceed `budget`; it is then still next.
+    /// [`WatchStream::next`], unless building the response would exceed `budget`; it is then still
+    /// next.
     pub(crate) async fn next_within(&mut self, budget: Option<Budget>) -> Result<Outgoing, Heavy> {
         loop {
-            // Checked first, so that busy watchers cannot starve the progress notifications of idle ones.
+            // Checked first, so that busy watchers cannot starve the progress notifications of idle
+            // ones.
             if let Some(ticks) = &mut self.ticks
                 && ticks.tick().now_or_never().is_some()
             {
@@ -207,15 +222,24 @@ impl WatchStream {
         }
     }
 
-    /// A response, if one is available without waiting. May return `None` while watchers are still queued.
+    /// A response, if one is available without waiting. May return `None` while watchers are still
+    /// queued.
     pub fn ready(&mut self) -> Option<Outgoing> {
         self.ready_within(None).expect(UNLIMITED)
     }
 
-    /// [`WatchStream::ready`], unless building the response would exceed `budget`; it is then still next.
-    pub(crate) fn ready_within(&mut self, budget: Option<Budget>) -> Result<Option<Outgoing>, Heavy> {
+    /// [`WatchStream::ready`], unless building the response would exceed `budget`; it is then still
+    /// next.
+    pub(crate) fn ready_within(
+        &mut self,
+        budget: Option<Budget>,
+    ) -> Result<Option<Outgoing>, Heavy> {
         if !self.fragments.is_empty() {
-            return if budget.is_some() { Err(Heavy) } else { Ok(self.fragments.pop_front().map(Into::into)) };
+            return if budget.is_some() {
+                Err(Heavy)
+            } else {
+                Ok(self.fragments.pop_front().map(Into::into))
+            };
         }
 
         // Most calls find nothing, and need not read the clock.
@@ -241,7 +265,11 @@ impl WatchStream {
         if self.fragments.is_empty()
             && let Some(since) = self.since.take()
         {
-            self.hub.source.metrics().watch.note_sent(since.elapsed(), &self.sending);
+            self.hub
+                .source
+                .metrics()
+                .watch
+                .note_sent(since.elapsed(), &self.sending);
             self.sending.clear();
         }
     }
@@ -253,7 +281,10 @@ impl WatchStream {
     }
 
     /// The next response, or its first fragment.
-    fn next_response(&mut self, budget: Option<Budget>) -> Result<Option<(Outgoing, Carries)>, Heavy> {
+    fn next_response(
+        &mut self,
+        budget: Option<Budget>,
+    ) -> Result<Option<(Outgoing, Carries)>, Heavy> {
         if let Some(reply) = self.replies.pop_front() {
             let carries = match (reply.created || reply.canceled) && reply.compact_revision == 0 {
                 true => Carries::Reply,
@@ -263,24 +294,39 @@ impl WatchStream {
         }
 
         for _ in 0..limits::WATCH_SERVED_AT_ONCE {
-            let Some(watch_id) = self.next_queued() else { break };
+            let Some(watch_id) = self.next_queued() else {
+                break;
+            };
             // The watcher may have been cancelled since it was queued.
-            let Some(watcher) = self.watchers.get_mut(&watch_id) else { continue };
+            let Some(watcher) = self.watchers.get_mut(&watch_id) else {
+                continue;
+            };
             watcher.slot.queued.store(false, Ordering::SeqCst);
 
             let (outgoing, count) = match serve(&self.hub, watcher, &mut self.shared, budget) {
                 Served::Shared(revision) => {
                     let shared = self.shared.as_ref().expect("set by `serve`");
-                    (Outgoing::Shared { revision, watch_id, events: shared.events.clone() }, shared.count)
+                    (
+                        Outgoing::Shared {
+                            revision,
+                            watch_id,
+                            events: shared.events.clone(),
+                        },
+                        shared.count,
+                    )
                 }
                 Served::Events(events, revision) => {
                     let (count, fragment) = (events.len(), watcher.fragment);
-                    (self.respond(watch_id, revision, events, fragment).into(), count)
+                    (
+                        self.respond(watch_id, revision, events, fragment).into(),
+                        count,
+                    )
                 }
                 Served::Compacted(floor) => (self.end_compacted(watch_id, floor).into(), 0),
                 Served::Nothing => continue,
                 Served::Heavy => {
-                    // If apply has queued the watcher again meanwhile, it is served twice, the second time in vain.
+                    // If apply has queued the watcher again meanwhile, it is served twice, the
+                    // second time in vain.
                     watcher.slot.queued.store(true, Ordering::SeqCst);
                     self.batch.push_front(watch_id);
                     return Err(Heavy);
@@ -289,7 +335,11 @@ impl WatchStream {
             return Ok(Some((outgoing, Carries::Events(count))));
         }
 
-        let progress = if self.progress_requests > 0 { self.manual_progress() } else { None };
+        let progress = if self.progress_requests > 0 {
+            self.manual_progress()
+        } else {
+            None
+        };
         Ok(progress.map(|response| (response.into(), Carries::Events(0))))
     }
 
@@ -305,12 +355,19 @@ impl WatchStream {
         self.batch.is_empty() && self.signal.queue.lock().is_empty()
     }
 
-    fn accept(&mut self, request: &pb::WatchCreateRequest) -> Result<(i64, Interval), &'static str> {
+    fn accept(
+        &mut self,
+        request: &pb::WatchCreateRequest,
+    ) -> Result<(i64, Interval), &'static str> {
         if request.start_revision < 0 {
             return Err("etcdserver: mvcc: required revision has been compacted");
         }
 
-        let key = if request.key.is_empty() { Bytes::from_static(&[0]) } else { request.key.clone() };
+        let key = if request.key.is_empty() {
+            Bytes::from_static(&[0])
+        } else {
+            request.key.clone()
+        };
         // Copied, because slices of the request would keep its buffer alive as long as the watcher.
         let own = |bytes: &Bytes| Bytes::copy_from_slice(bytes);
         let interval = Interval::of(&own(&key), &own(&request.range_end));
@@ -341,9 +398,14 @@ impl WatchStream {
             signal: self.signal.clone(),
         });
 
-        let (registration, revision, start) =
-            self.hub.register(&interval, request.start_revision, request.prev_kv, slot.clone());
-        self.replies.push_back(response::created(revision, watch_id));
+        let (registration, revision, start) = self.hub.register(
+            &interval,
+            request.start_revision,
+            request.prev_kv,
+            slot.clone(),
+        );
+        self.replies
+            .push_back(response::created(revision, watch_id));
 
         if start <= revision {
             slot.enqueue();
@@ -367,16 +429,26 @@ impl WatchStream {
         self.watchers.insert(watch_id, Box::new(watcher));
     }
 
-    fn respond(&mut self, watch_id: i64, revision: i64, events: Vec<Event>, fragment: bool) -> pb::WatchResponse {
+    fn respond(
+        &mut self,
+        watch_id: i64,
+        revision: i64,
+        events: Vec<Event>,
+        fragment: bool,
+    ) -> pb::WatchResponse {
         if !fragment {
             return response::events(revision, watch_id, events);
         }
-        self.fragments = response::fragments(revision, watch_id, events, self.options.fragment_bytes);
+        self.fragments =
+            response::fragments(revision, watch_id, events, self.options.fragment_bytes);
         self.fragments.pop_front().expect("at least one fragment")
     }
 
     fn end_compacted(&mut self, watch_id: i64, floor: i64) -> pb::WatchResponse {
-        let watcher = self.watchers.remove(&watch_id).expect("the watcher is being served");
+        let watcher = self
+            .watchers
+            .remove(&watch_id)
+            .expect("the watcher is being served");
         self.hub.unregister(watcher.registration);
         response::compacted(watch_id, floor)
     }
@@ -388,7 +460,12 @@ impl WatchStream {
         if !self.all_served() {
             return None;
         }
-        if self.watchers.is_empty() || self.watchers.values().any(|watcher| watcher.start > revision) {
+        if self.watchers.is_empty()
+            || self
+                .watchers
+                .values()
+                .any(|watcher| watcher.start > revision)
+        {
             self.progress_requests = 0;
             return None;
         }
@@ -404,27 +481,47 @@ impl WatchStream {
             let served = mem::take(&mut watcher.served_since_tick);
             let synced = !watcher.slot.queued.load(Ordering::Acquire) && watcher.start <= revision;
             if watcher.progress_notify && !served && synced {
-                self.replies.push_back(response::progress(revision, *watch_id));
+                self.replies
+                    .push_back(response::progress(revision, *watch_id));
             }
         }
-        self.hub.source.metrics().watch.progress_s.observe(watch.elapsed().as_secs_f64());
+        self.hub
+            .source
+            .metrics()
+            .watch
+            .progress_s
+            .observe(watch.elapsed().as_secs_f64());
     }
 }
 
 /// Reads the next events of a watcher, up to one response.
-fn serve(hub: &Hub, watcher: &mut Watcher, shared: &mut Option<SharedEvents>, budget: Option<Budget>) -> Served {
-    watcher.next = watcher.next.max(watcher.slot.synced_before.load(Ordering::Acquire));
-    // Fast path: consecutive watchers are usually at the same position and get the same events, unless a new revision
-    // was published meanwhile.
+fn serve(
+    hub: &Hub,
+    watcher: &mut Watcher,
+    shared: &mut Option<SharedEvents>,
+    budget: Option<Budget>,
+) -> Served {
+    watcher.next = watcher
+        .next
+        .max(watcher.slot.synced_before.load(Ordering::Acquire));
+    // Fast path: consecutive watchers are usually at the same position and get the same events,
+    // unless a new revision was published meanwhile.
     if let Some(shared) = shared
         && shared.is_for(watcher)
         && hub.newest() == shared.newest
     {
-        let is_heavy = budget.is_some_and(|mut budget| budget.spend(0, shared.events.len()).is_err());
-        return if is_heavy { Served::Heavy } else { share(watcher, shared) };
+        let is_heavy =
+            budget.is_some_and(|mut budget| budget.spend(0, shared.events.len()).is_err());
+        return if is_heavy {
+            Served::Heavy
+        } else {
+            share(watcher, shared)
+        };
     }
     match hub.lookup(watcher.registration, watcher.next) {
-        Lookup::Blocks { blocks, .. } if budget.is_some_and(|budget| watcher.charge(&blocks, budget).is_err()) => {
+        Lookup::Blocks { blocks, .. }
+            if budget.is_some_and(|budget| watcher.charge(&blocks, budget).is_err()) =>
+        {
             Served::Heavy
         }
         Lookup::Behind { .. } if budget.is_some() => Served::Heavy,
@@ -433,13 +530,18 @@ fn serve(hub: &Hub, watcher: &mut Watcher, shared: &mut Option<SharedEvents>, bu
             watcher.replaying.set(false);
             Served::Nothing
         }
-        Lookup::Blocks { blocks, more, newest } => {
+        Lookup::Blocks {
+            blocks,
+            more,
+            newest,
+        } => {
             let catches_up = watcher.replaying.get();
             watcher.replaying.set(catches_up && more);
             if more {
                 watcher.slot.enqueue();
             }
-            if let ([block], false, false, true) = (&blocks[..], catches_up, more, watcher.shares()) {
+            if let ([block], false, false, true) = (&blocks[..], catches_up, more, watcher.shares())
+            {
                 let events = match shared.take() {
                     Some(known) if known.is_of(block, watcher) => known.at(watcher.next, newest),
                     _ => {
@@ -451,7 +553,8 @@ fn serve(hub: &Hub, watcher: &mut Watcher, shared: &mut Option<SharedEvents>, bu
             }
             let last = blocks.last().expect("at least one block").revision;
             watcher.next = last + 1;
-            // As in etcd, history is reported with the current revision in the header, new events with their own.
+            // As in etcd, history is reported with the current revision in the header, new events
+            // with their own.
             let events = watcher.events(&*hub.source, &blocks);
             deliver(watcher, events, if catches_up { newest } else { last })
         }

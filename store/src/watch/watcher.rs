@@ -42,7 +42,11 @@ pub(crate) struct Replaying {
 impl Replaying {
     pub(crate) fn new(replaying: bool, hub: &Hub) -> Self {
         let slow = hub.source.metrics().watch.slow_watchers.clone();
-        let mut this = Self { replaying: false, slow, replay_cache: hub.replay_cache.clone() };
+        let mut this = Self {
+            replaying: false,
+            slow,
+            replay_cache: hub.replay_cache.clone(),
+        };
         this.set(replaying);
         this
     }
@@ -83,7 +87,11 @@ pub(crate) struct Filter {
 impl Filter {
     pub(crate) fn of(request: &pb::WatchCreateRequest) -> Self {
         let has = |filter: FilterType| request.filters.contains(&i32::from(filter));
-        Self { puts: !has(FilterType::Noput), deletes: !has(FilterType::Nodelete), prev_kv: request.prev_kv }
+        Self {
+            puts: !has(FilterType::Noput),
+            deletes: !has(FilterType::Nodelete),
+            prev_kv: request.prev_kv,
+        }
     }
 
     fn wants(&self, event: &Event) -> bool {
@@ -104,7 +112,8 @@ impl Watcher {
     pub(crate) fn charge(&self, blocks: &[Arc<Block>], mut budget: Budget) -> Result<(), Heavy> {
         blocks.iter().try_for_each(|block| {
             budget.spend(block.changes.len(), block.bytes())?;
-            let reads_disk = self.filter.prev_kv && block.changes.iter().any(|change| change.previous_on_disk);
+            let reads_disk =
+                self.filter.prev_kv && block.changes.iter().any(|change| change.previous_on_disk);
             if reads_disk { Err(Heavy) } else { Ok(()) }
         })
     }
@@ -113,18 +122,28 @@ impl Watcher {
     pub(crate) fn events(&self, source: &dyn Source, blocks: &[Arc<Block>]) -> Vec<Event> {
         let changes = blocks.iter().flat_map(|block| block.changes.iter());
         changes
-            .filter(|change| self.interval.contains(change.key()) && self.filter.wants(&change.event))
+            .filter(|change| {
+                self.interval.contains(change.key()) && self.filter.wants(&change.event)
+            })
             .map(|change| self.event(source, change))
             .collect()
     }
 
     fn event(&self, source: &dyn Source, change: &Change) -> Event {
-        let Event { r#type, kv, prev_kv } = &change.event;
+        let Event {
+            r#type,
+            kv,
+            prev_kv,
+        } = &change.event;
         let prev_kv = match (self.filter.prev_kv, change.previous_on_disk) {
             (false, _) => None,
             (true, false) => prev_kv.clone(),
             (true, true) => replay::previous(source, &change.kv().key, change.kv().mod_revision),
         };
-        Event { r#type: *r#type, kv: kv.clone(), prev_kv }
+        Event {
+            r#type: *r#type,
+            kv: kv.clone(),
+            prev_kv,
+        }
     }
 }

@@ -5,7 +5,14 @@ fn parse(data: &[u8]) -> bool {
 }
 
 fn seeds() -> Vec<Vec<u8>> {
-    ["*/5 1-3,7 ? jan-mar/2 SUN", "@every 1h30.5m", "@hourly", "TZ=UTC 0 0 29 2 *"].map(Into::into).into()
+    [
+        "*/5 1-3,7 ? jan-mar/2 SUN",
+        "@every 1h30.5m",
+        "@hourly",
+        "TZ=UTC 0 0 29 2 *",
+    ]
+    .map(Into::into)
+    .into()
 }
 
 kontiki_fuzz::fuzz!((parse, seeds));

@@ -1,7 +1,8 @@
 //! Renders an answer as lines that are equal whenever two servers behave alike.
 //!
-//! An object is shown as its difference to what the client already knew: the body it sent, or the last answer about the same
-//! object. So each deviation appears once, and defaults are easy to see. Times, UIDs and other random values are masked.
+//! An object is shown as its difference to what the client already knew: the body it sent, or the
+//! last answer about the same object. So each deviation appears once, and defaults are easy to see.
+//! Times, UIDs and other random values are masked.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -55,7 +56,15 @@ fn events(text: &mut String, body: &str) {
 
 fn status(text: &mut String, body: &Value) {
     let message = mask(body["message"].as_str().unwrap_or_default());
-    write!(text, " {}", body["reason"].as_str().or(body["status"].as_str()).unwrap_or_default()).unwrap();
+    write!(
+        text,
+        " {}",
+        body["reason"]
+            .as_str()
+            .or(body["status"].as_str())
+            .unwrap_or_default()
+    )
+    .unwrap();
     if !message.is_empty() {
         write!(text, "\nmessage: {message}").unwrap();
     }
@@ -65,9 +74,19 @@ fn status(text: &mut String, body: &Value) {
         details.insert("uid".to_owned(), "<uid>".into());
     }
     if !details.is_empty() {
-        write!(text, "\ndetails: {}", mask(&sorted(Value::Object(details)).to_string())).unwrap();
+        write!(
+            text,
+            "\ndetails: {}",
+            mask(&sorted(Value::Object(details)).to_string())
+        )
+        .unwrap();
     }
-    for cause in causes.as_ref().and_then(Value::as_array).into_iter().flatten() {
+    for cause in causes
+        .as_ref()
+        .and_then(Value::as_array)
+        .into_iter()
+        .flatten()
+    {
         let field = |name: &str| mask(cause[name].as_str().unwrap_or("-"));
         write!(text, "\ncause: {} {}", field("reason"), field("field")).unwrap();
         // Usually the message repeats the causes'.
@@ -83,16 +102,32 @@ fn table(text: &mut String, body: &Value) {
         write!(text, "\ncolumn: {}", sorted(column.clone())).unwrap();
     }
     for row in body["rows"].as_array().into_iter().flatten() {
-        let cells: Vec<String> = row["cells"].as_array().into_iter().flatten().map(cell).collect();
-        write!(text, "\nrow: {} | {}", cells.join(" | "), row["object"]["kind"].as_str().unwrap_or("no object"))
-            .unwrap();
+        let cells: Vec<String> = row["cells"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .map(cell)
+            .collect();
+        write!(
+            text,
+            "\nrow: {} | {}",
+            cells.join(" | "),
+            row["object"]["kind"].as_str().unwrap_or("no object")
+        )
+        .unwrap();
     }
     pages(text, body);
 }
 
 fn cell(value: &Value) -> String {
-    let text = value.as_str().map_or_else(|| value.to_string(), ToOwned::to_owned);
-    if is_age(&text) { "<age>".to_owned() } else { mask(&text) }
+    let text = value
+        .as_str()
+        .map_or_else(|| value.to_string(), ToOwned::to_owned);
+    if is_age(&text) {
+        "<age>".to_owned()
+    } else {
+        mask(&text)
+    }
 }
 
 /// Whether a cell is an age, such as `5s` or `6y352d`, which depends on the time of the test.
@@ -104,23 +139,43 @@ pub fn is_age(cell: &str) -> bool {
 }
 
 fn list(text: &mut String, body: &Value) {
-    write!(text, " {} {}", body["apiVersion"].as_str().unwrap_or("-"), body["kind"].as_str().unwrap_or("-")).unwrap();
+    write!(
+        text,
+        " {} {}",
+        body["apiVersion"].as_str().unwrap_or("-"),
+        body["kind"].as_str().unwrap_or("-")
+    )
+    .unwrap();
     for item in body["items"].as_array().into_iter().flatten() {
         // Items of typed lists have no kind.
-        let kind = item["kind"].as_str().map(|kind| format!("{kind} ")).unwrap_or_default();
-        write!(text, "\nitem: {kind}{}", mask(item["metadata"]["name"].as_str().unwrap_or("-"))).unwrap();
+        let kind = item["kind"]
+            .as_str()
+            .map(|kind| format!("{kind} "))
+            .unwrap_or_default();
+        write!(
+            text,
+            "\nitem: {kind}{}",
+            mask(item["metadata"]["name"].as_str().unwrap_or("-"))
+        )
+        .unwrap();
     }
     pages(text, body);
 }
 
 fn pages(text: &mut String, body: &Value) {
-    if body["metadata"]["continue"].as_str().is_some_and(|token| !token.is_empty()) {
+    if body["metadata"]["continue"]
+        .as_str()
+        .is_some_and(|token| !token.is_empty())
+    {
         text.push_str("\ncontinues");
     }
     if let Some(count) = body["metadata"].get("remainingItemCount") {
         write!(text, ", {count} remain").unwrap();
     }
-    if body["metadata"]["resourceVersion"].as_str().is_none_or(str::is_empty) {
+    if body["metadata"]["resourceVersion"]
+        .as_str()
+        .is_none_or(str::is_empty)
+    {
         text.push_str("\nno resourceVersion");
     }
 }
@@ -145,11 +200,21 @@ fn object(text: &mut String, body: &Value, known: Option<&Value>, shows_managers
 }
 
 fn managers(text: &mut String, body: &Value) {
-    for entry in body["metadata"]["managedFields"].as_array().into_iter().flatten() {
+    for entry in body["metadata"]["managedFields"]
+        .as_array()
+        .into_iter()
+        .flatten()
+    {
         let field = |name: &str| entry[name].as_str().unwrap_or("-").to_owned();
-        let (manager, operation, version) = (field("manager"), field("operation"), field("apiVersion"));
+        let (manager, operation, version) =
+            (field("manager"), field("operation"), field("apiVersion"));
         let fields = sorted(entry["fieldsV1"].clone());
-        write!(text, "\nmanaged by {manager} {operation} {version} {}: {fields}", field("subresource")).unwrap();
+        write!(
+            text,
+            "\nmanaged by {manager} {operation} {version} {}: {fields}",
+            field("subresource")
+        )
+        .unwrap();
     }
 }
 
@@ -161,7 +226,13 @@ fn lines(value: &Value) -> BTreeMap<String, String> {
 }
 
 fn flatten(value: &Value, path: String, all: &mut BTreeMap<String, String>) {
-    let below = |key: &str| if path.is_empty() { key.to_owned() } else { format!("{path}.{key}") };
+    let below = |key: &str| {
+        if path.is_empty() {
+            key.to_owned()
+        } else {
+            format!("{path}.{key}")
+        }
+    };
     match value {
         Value::Object(fields) if !fields.is_empty() => {
             for (key, field) in fields.iter().filter(|(key, _)| !is_volatile(&path, key)) {
@@ -171,8 +242,17 @@ fn flatten(value: &Value, path: String, all: &mut BTreeMap<String, String>) {
         Value::Array(items) if items.iter().any(Value::is_object) => {
             for (n, item) in items.iter().enumerate() {
                 // Lists of discovery are clearer by name.
-                let key = item["name"].as_str().filter(|_| path == "resources" || path == "groups");
-                flatten(item, format!("{path}[{}]", key.map_or_else(|| n.to_string(), ToOwned::to_owned)), all);
+                let key = item["name"]
+                    .as_str()
+                    .filter(|_| path == "resources" || path == "groups");
+                flatten(
+                    item,
+                    format!(
+                        "{path}[{}]",
+                        key.map_or_else(|| n.to_string(), ToOwned::to_owned)
+                    ),
+                    all,
+                );
             }
         }
         _ => drop(all.insert(path.clone(), scalar(&path, value))),
@@ -181,7 +261,11 @@ fn flatten(value: &Value, path: String, all: &mut BTreeMap<String, String>) {
 
 /// Every stored object has these, with values that depend on time and chance.
 fn is_volatile(path: &str, key: &str) -> bool {
-    path == "metadata" && matches!(key, "uid" | "resourceVersion" | "creationTimestamp" | "managedFields")
+    path == "metadata"
+        && matches!(
+            key,
+            "uid" | "resourceVersion" | "creationTimestamp" | "managedFields"
+        )
 }
 
 fn scalar(path: &str, value: &Value) -> String {
@@ -196,7 +280,10 @@ fn scalar(path: &str, value: &Value) -> String {
 fn sorted(value: Value) -> Value {
     match value {
         Value::Object(fields) => {
-            let fields: BTreeMap<String, Value> = fields.into_iter().map(|(key, field)| (key, sorted(field))).collect();
+            let fields: BTreeMap<String, Value> = fields
+                .into_iter()
+                .map(|(key, field)| (key, sorted(field)))
+                .collect();
             Value::Object(Map::from_iter(fields))
         }
         Value::Array(items) => Value::Array(items.into_iter().map(sorted).collect()),
@@ -220,21 +307,30 @@ fn mask(text: &str) -> String {
     masked += &masked_word(&word);
     match masked.split_once("current: ") {
         Some((before, after)) => {
-            format!("{before}current: <version>{}", after.trim_start_matches(|c: char| c.is_ascii_digit()))
+            format!(
+                "{before}current: <version>{}",
+                after.trim_start_matches(|c: char| c.is_ascii_digit())
+            )
         }
         None => masked,
     }
 }
 
 fn masked_word(word: &str) -> String {
-    let shape: String = word.chars().map(|c| if c.is_ascii_digit() { '0' } else { c }).collect();
+    let shape: String = word
+        .chars()
+        .map(|c| if c.is_ascii_digit() { '0' } else { c })
+        .collect();
     let parts: Vec<&str> = word.split('-').collect();
     let is_uid = parts.iter().map(|part| part.len()).eq([8, 4, 4, 4, 12])
         && word.chars().all(|c| c == '-' || c.is_ascii_hexdigit())
         && !word.starts_with("1111");
     if is_uid {
         "<uid>".to_owned()
-    } else if shape.starts_with("0000-00-00T00:00:00") && !word.starts_with("2020") && !word.starts_with("0001") {
+    } else if shape.starts_with("0000-00-00T00:00:00")
+        && !word.starts_with("2020")
+        && !word.starts_with("0001")
+    {
         "<time>".to_owned()
     } else if word.starts_with("eyJ") && word.len() > 100 {
         "<token>".to_owned()

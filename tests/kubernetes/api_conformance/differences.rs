@@ -17,18 +17,29 @@ pub struct Difference {
 }
 
 pub fn between(transcript: &Transcript, answers: &[String]) -> Vec<Difference> {
-    assert_eq!(answers.len(), transcript.cases.len(), "answers to {}", transcript.name);
+    assert_eq!(
+        answers.len(),
+        transcript.cases.len(),
+        "answers to {}",
+        transcript.name
+    );
     let recorded = transcript.cases.iter().zip(answers);
     let comparable = |answer: &str| match transcript.name.as_str() {
         "apiregistration.k8s.io_v1_apiservices" => comparable(&without_availability(answer)),
         "custom_resources" | "discovery" => comparable(&discovery::comparable(answer)),
         _ => comparable(answer),
     };
-    let pairs = recorded.filter(|(case, answer)| comparable(&case.answer) != comparable(answer.trim_end()));
+    let pairs =
+        recorded.filter(|(case, answer)| comparable(&case.answer) != comparable(answer.trim_end()));
     pairs
         .map(|(case, answer)| Difference {
             case: format!("{}: {}", transcript.name, case.title),
-            request: format!("{} {} {}", case.method, case.path, transcript.body(case).unwrap_or_default()),
+            request: format!(
+                "{} {} {}",
+                case.method,
+                case.path,
+                transcript.body(case).unwrap_or_default()
+            ),
             upstream: case.answer.clone(),
             ours: answer.clone(),
         })
@@ -38,7 +49,8 @@ pub fn between(transcript: &Transcript, answers: &[String]) -> Vec<Difference> {
 /// Leaves out where Kontiki differs on purpose:
 /// - It describes columns in its own words.
 /// - It warns of kinds that it only stores.
-/// - It explains forbidden changes of pods by field, and shows invalid objects as JSON of the API, not as Go structs.
+/// - It explains forbidden changes of pods by field, and shows invalid objects as JSON of the API,
+///   not as Go structs.
 /// - It has its own parser of expressions, and its own storage.
 fn comparable(answer: &str) -> String {
     let mut lines = Vec::new();
@@ -54,7 +66,10 @@ fn comparable(answer: &str) -> String {
             lines.push(column.to_string());
         } else if let Some(row) = line.strip_prefix("row: ") {
             // Some recorded rows have the ages of that day.
-            let cells: Vec<&str> = row.split(" | ").map(|cell| if is_age(cell) { "<age>" } else { cell }).collect();
+            let cells: Vec<&str> = row
+                .split(" | ")
+                .map(|cell| if is_age(cell) { "<age>" } else { cell })
+                .collect();
             lines.push(cells.join(" | "));
         } else if line.contains("pod updates may not change fields other than") {
             is_diff = true;
@@ -64,27 +79,42 @@ fn comparable(answer: &str) -> String {
             if line.contains(" has no effect yet: ") {
                 // The reason of an error follows the last warning.
                 let reason = line.rsplit('"').next().unwrap_or_default();
-                lines.last_mut().expect("the code comes first").push_str(reason);
+                lines
+                    .last_mut()
+                    .expect("the code comes first")
+                    .push_str(reason);
             } else if !is_diff {
                 lines.push(comparable_line(line));
             }
         }
     }
     // Managers are ordered by the second in which they wrote.
-    let managers = lines.iter().position(|line| line.starts_with("managed by ")).unwrap_or(lines.len());
+    let managers = lines
+        .iter()
+        .position(|line| line.starts_with("managed by "))
+        .unwrap_or(lines.len());
     lines[managers..].sort_unstable();
     lines.join("\n")
 }
 
-/// Both servers check in the background whether an APIService is available, so any answer may be the first to tell.
+/// Both servers check in the background whether an APIService is available, so any answer may be
+/// the first to tell.
 fn without_availability(answer: &str) -> String {
-    let tells = |line: &str| line.starts_with("status") || line.starts_with("managed by kube-apiserver ");
-    answer.lines().filter(|line| !tells(line)).collect::<Vec<_>>().join("\n")
+    let tells =
+        |line: &str| line.starts_with("status") || line.starts_with("managed by kube-apiserver ");
+    answer
+        .lines()
+        .filter(|line| !tells(line))
+        .collect::<Vec<_>>()
+        .join("\n")
 }
 
 fn comparable_line(line: &str) -> String {
     let line = line.replace(" in scheme \"pkg/runtime/scheme.go:111\"", "");
-    let line = match line.split_once("StorageError: ").zip(line.split_once("AdditionalErrorMsg: ")) {
+    let line = match line
+        .split_once("StorageError: ")
+        .zip(line.split_once("AdditionalErrorMsg: "))
+    {
         Some(((before, _), (_, after))) => format!("{before}{after}"),
         None => line,
     };
@@ -93,7 +123,9 @@ fn comparable_line(line: &str) -> String {
     let mut parts = line.split("value: ");
     let mut shown = parts.next().unwrap_or_default().to_owned();
     for part in parts {
-        let is_object = ["{", "[{", "null"].iter().any(|start| part.starts_with(start));
+        let is_object = ["{", "[{", "null"]
+            .iter()
+            .any(|start| part.starts_with(start));
         shown += "value: ";
         shown += if is_object { after_object(part) } else { part };
     }
@@ -118,8 +150,14 @@ impl fmt::Display for Difference {
         if upstream == ours {
             writeln!(f, "! the same lines in another order")?;
         }
-        self.upstream.lines().filter(|line| !ours.contains(line)).try_for_each(|line| writeln!(f, "- {line}"))?;
-        self.ours.lines().filter(|line| !upstream.contains(line)).try_for_each(|line| writeln!(f, "+ {line}"))?;
+        self.upstream
+            .lines()
+            .filter(|line| !ours.contains(line))
+            .try_for_each(|line| writeln!(f, "- {line}"))?;
+        self.ours
+            .lines()
+            .filter(|line| !upstream.contains(line))
+            .try_for_each(|line| writeln!(f, "+ {line}"))?;
         writeln!(f)
     }
 }
@@ -143,18 +181,32 @@ impl Known {
                 None => drop(reasons.insert(line.to_owned(), reason.to_owned())),
             }
         }
-        Self { path: path.to_owned(), reasons }
+        Self {
+            path: path.to_owned(),
+            reasons,
+        }
     }
 
     /// `filter` is the part of file names that was asked for.
     pub fn check(&self, found: &[Difference], filter: Option<&str>) {
-        let new: Vec<&Difference> =
-            found.iter().filter(|difference| !self.reasons.contains_key(&difference.case)).collect();
-        let cases: BTreeSet<&str> = found.iter().map(|difference| difference.case.as_str()).collect();
-        let is_asked =
-            |case: &str| case.split(": ").next().is_some_and(|file| file.contains(filter.unwrap_or_default()));
-        let gone: Vec<&String> =
-            self.reasons.keys().filter(|case| is_asked(case) && !cases.contains(case.as_str())).collect();
+        let new: Vec<&Difference> = found
+            .iter()
+            .filter(|difference| !self.reasons.contains_key(&difference.case))
+            .collect();
+        let cases: BTreeSet<&str> = found
+            .iter()
+            .map(|difference| difference.case.as_str())
+            .collect();
+        let is_asked = |case: &str| {
+            case.split(": ")
+                .next()
+                .is_some_and(|file| file.contains(filter.unwrap_or_default()))
+        };
+        let gone: Vec<&String> = self
+            .reasons
+            .keys()
+            .filter(|case| is_asked(case) && !cases.contains(case.as_str()))
+            .collect();
         let shown: String = new.iter().take(20).map(ToString::to_string).collect();
         assert!(
             new.is_empty() && gone.is_empty(),
@@ -169,7 +221,10 @@ impl Known {
     pub fn rewrite(&self, found: &[Difference]) {
         let mut by_reason: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
         for Difference { case, .. } in found {
-            by_reason.entry(self.reasons.get(case).map_or(NO_REASON, String::as_str)).or_default().push(case);
+            by_reason
+                .entry(self.reasons.get(case).map_or(NO_REASON, String::as_str))
+                .or_default()
+                .push(case);
         }
         let mut text = String::new();
         for (reason, cases) in by_reason {

@@ -1,5 +1,6 @@
-//! A device plugin on the kubelet's gRPC API. Each of its devices is the node's `/dev/kmsg`, which containers cannot
-//! otherwise open. The message definitions are its own, so that they check the agent's.
+//! A device plugin on the kubelet's gRPC API. Each of its devices is the node's `/dev/kmsg`, which
+//! containers cannot otherwise open. The message definitions are its own, so that they check the
+//! agent's.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -33,7 +34,10 @@ struct Texts(
 );
 
 #[derive(Clone, PartialEq, Message)]
-struct Options(#[prost(bool, tag = "1")] bool, #[prost(bool, tag = "2")] bool);
+struct Options(
+    #[prost(bool, tag = "1")] bool,
+    #[prost(bool, tag = "2")] bool,
+);
 
 #[derive(Clone, PartialEq, Message)]
 struct Ids(#[prost(string, repeated, tag = "1")] Vec<String>);
@@ -73,22 +77,47 @@ struct State {
 }
 
 impl Plugin {
-    /// Registers with the agent whose sockets are in `dir`. Containers get the file `library` as `/opt/library`.
+    /// Registers with the agent whose sockets are in `dir`. Containers get the file `library` as
+    /// `/opt/library`.
     pub fn start(dir: &Path, library: &Path, devices: &[(&'static str, &'static str)]) -> Self {
-        let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
-        let (devices, library) = (watch::Sender::new(devices.to_vec()), library.display().to_string());
-        let state = Arc::new(State { devices, prepared: Mutex::default(), library });
+        let runtime = tokio::runtime::Builder::new_multi_thread()
+            .worker_threads(1)
+            .enable_all()
+            .build()
+            .unwrap();
+        let (devices, library) = (
+            watch::Sender::new(devices.to_vec()),
+            library.display().to_string(),
+        );
+        let state = Arc::new(State {
+            devices,
+            prepared: Mutex::default(),
+            library,
+        });
         runtime.block_on(async {
             let _ = std::fs::remove_file(dir.join("widget.sock"));
-            tokio::spawn(serve(UnixListener::bind(dir.join("widget.sock")).unwrap(), state.clone()));
-            let agent = Endpoint::from_shared(format!("unix://{}/kubelet.sock", dir.display())).unwrap();
+            tokio::spawn(serve(
+                UnixListener::bind(dir.join("widget.sock")).unwrap(),
+                state.clone(),
+            ));
+            let agent =
+                Endpoint::from_shared(format!("unix://{}/kubelet.sock", dir.display())).unwrap();
             let mut client = tonic::client::Grpc::new(agent.connect().await.unwrap());
             client.ready().await.unwrap();
             let request = tonic::Request::new(texts("v1beta1", "widget.sock", RESOURCE));
-            let (method, codec) = ("/v1beta1.Registration/Register", tonic_prost::ProstCodec::<Texts, ()>::default());
-            client.unary(request, method.parse().unwrap(), codec).await.unwrap();
+            let (method, codec) = (
+                "/v1beta1.Registration/Register",
+                tonic_prost::ProstCodec::<Texts, ()>::default(),
+            );
+            client
+                .unary(request, method.parse().unwrap(), codec)
+                .await
+                .unwrap();
         });
-        Self { state, _runtime: runtime }
+        Self {
+            state,
+            _runtime: runtime,
+        }
     }
 
     pub fn list(&self, devices: &[(&'static str, &'static str)]) {
@@ -104,20 +133,39 @@ async fn serve(listener: UnixListener, state: Arc<State>) {
     while let Ok((connection, _)) = listener.accept().await {
         let state = state.clone();
         let service = service_fn(move |request| respond(state.clone(), request));
-        tokio::spawn(http2::Builder::new(TokioExecutor::new()).serve_connection(TokioIo::new(connection), service));
+        tokio::spawn(
+            http2::Builder::new(TokioExecutor::new())
+                .serve_connection(TokioIo::new(connection), service),
+        );
     }
 }
 
 type Body = StreamBody<BoxStream<'static, Result<Frame<Bytes>, Infallible>>>;
 
-async fn respond(state: Arc<State>, request: Request<Incoming>) -> Result<Response<Body>, hyper::Error> {
-    let method = request.uri().path().strip_prefix("/v1beta1.DevicePlugin/").unwrap().to_owned();
+async fn respond(
+    state: Arc<State>,
+    request: Request<Incoming>,
+) -> Result<Response<Body>, hyper::Error> {
+    let method = request
+        .uri()
+        .path()
+        .strip_prefix("/v1beta1.DevicePlugin/")
+        .unwrap()
+        .to_owned();
     let body = request.into_body().collect().await?.to_bytes();
     let messages = if method == "ListAndWatch" {
         let list = |devices: Vec<(&'static str, &'static str)>| {
-            List(devices.iter().map(|(id, health)| texts(id, health, "").encode_to_vec()).collect()).encode_to_vec()
+            List(
+                devices
+                    .iter()
+                    .map(|(id, health)| texts(id, health, "").encode_to_vec())
+                    .collect(),
+            )
+            .encode_to_vec()
         };
-        WatchStream::new(state.devices.subscribe()).map(list).boxed()
+        WatchStream::new(state.devices.subscribe())
+            .map(list)
+            .boxed()
     } else {
         stream::iter([state.call(&method, &body[5..])]).boxed()
     };
@@ -126,20 +174,35 @@ async fn respond(state: Arc<State>, request: Request<Incoming>) -> Result<Respon
         Ok(Frame::data([&[0][..], &length, &message].concat().into()))
     };
     let status = HeaderMap::from_iter([("grpc-status".parse().unwrap(), 0.into())]);
-    let frames = messages.map(frame).chain(stream::iter([Ok(Frame::trailers(status))])).boxed();
-    Ok(Response::builder().header("content-type", "application/grpc").body(StreamBody::new(frames)).unwrap())
+    let frames = messages
+        .map(frame)
+        .chain(stream::iter([Ok(Frame::trailers(status))]))
+        .boxed();
+    Ok(Response::builder()
+        .header("content-type", "application/grpc")
+        .body(StreamBody::new(frames))
+        .unwrap())
 }
 
 impl State {
     fn call(&self, method: &str, request: &[u8]) -> Vec<u8> {
-        let ids = || Ids::decode(&*List::decode(request).unwrap().0[0]).unwrap().0;
+        let ids = || {
+            Ids::decode(&*List::decode(request).unwrap().0[0])
+                .unwrap()
+                .0
+        };
         match method {
             "GetDevicePluginOptions" => Options(true, true).encode_to_vec(),
             // The agent would take the first.
-            "GetPreferredAllocation" => List(vec![Ids(Vec::from_iter(ids().pop())).encode_to_vec()]).encode_to_vec(),
+            "GetPreferredAllocation" => {
+                List(vec![Ids(Vec::from_iter(ids().pop())).encode_to_vec()]).encode_to_vec()
+            }
             "Allocate" => List(vec![self.allocate(&ids()).encode_to_vec()]).encode_to_vec(),
             "PreStartContainer" => {
-                self.prepared.lock().unwrap().extend(Ids::decode(request).unwrap().0);
+                self.prepared
+                    .lock()
+                    .unwrap()
+                    .extend(Ids::decode(request).unwrap().0);
                 Vec::new()
             }
             other => panic!("unexpected method {other}"),
@@ -148,7 +211,10 @@ impl State {
 
     fn allocate(&self, ids: &[String]) -> Allocated {
         if ids == ["cdi"] {
-            return Allocated { cdi_devices: vec![texts("example.com/widget=0", "", "")], ..Allocated::default() };
+            return Allocated {
+                cdi_devices: vec![texts("example.com/widget=0", "", "")],
+                ..Allocated::default()
+            };
         }
         Allocated {
             envs: [("WIDGETS".to_owned(), ids.join(","))].into(),

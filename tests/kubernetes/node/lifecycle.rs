@@ -1,6 +1,8 @@
-//! How pods start, are probed and stop, and what becomes of them in an upgrade of the agent and in a reboot.
+//! How pods start, are probed and stop, and what becomes of them in an upgrade of the agent and in
+//! a reboot.
 //!
-//! All pods are applied at once. Each one appends what happens to it to its notes, a file on the node.
+//! All pods are applied at once. Each one appends what happens to it to its notes, a file on the
+//! node.
 
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
@@ -25,9 +27,21 @@ const WEB_SERVER: &str = "nc -ll -p 80 -e sh -c \
 fn pods_live_through_probes_hooks_an_upgrade_and_a_reboot() {
     let dir = tempfile::tempdir().unwrap();
     let mut network = Network::enter().unwrap();
-    let node = Node { machine: boot(&mut network, dir.path()), dir: dir.path().to_owned() };
+    let node = Node {
+        machine: boot(&mut network, dir.path()),
+        dir: dir.path().to_owned(),
+    };
     node.machine.spawn("store", STORE);
-    node.apply_at_once([rejected_pods(), starting_pods(), stopping_pods(), ending_pods(), lasting_pods()].concat());
+    node.apply_at_once(
+        [
+            rejected_pods(),
+            starting_pods(),
+            stopping_pods(),
+            ending_pods(),
+            lasting_pods(),
+        ]
+        .concat(),
+    );
     rejected_pods_take_nothing_from_others(&node);
     pods_end_with_their_messages_or_at_their_deadline(&node);
     a_readiness_gate_holds_a_pod_back(&node);
@@ -51,12 +65,14 @@ impl Node {
             pod["spec"]["volumes"] = json!([{"name": "notes", "hostPath": {"path": self.dir}}]);
         }
         self.machine.signal("agent", "STOP");
-        self.machine.apply(&json!({"apiVersion": "v1", "kind": "List", "items": pods}).to_string());
+        self.machine
+            .apply(&json!({"apiVersion": "v1", "kind": "List", "items": pods}).to_string());
         self.machine.signal("agent", "CONT");
     }
 
     fn status(&self, pod: &str, template: &str) -> String {
-        self.machine.kubectl(&format!("get pod {pod} -o 'jsonpath={template}'"))
+        self.machine
+            .kubectl(&format!("get pod {pod} -o 'jsonpath={template}'"))
     }
 
     #[track_caller]
@@ -65,7 +81,11 @@ impl Node {
     }
 
     fn notes(&self, pod: &str) -> Vec<String> {
-        std::fs::read_to_string(self.dir.join(pod)).unwrap_or_default().lines().map(str::to_owned).collect()
+        std::fs::read_to_string(self.dir.join(pod))
+            .unwrap_or_default()
+            .lines()
+            .map(str::to_owned)
+            .collect()
     }
 
     #[track_caller]
@@ -87,7 +107,8 @@ fn wait_until(what: &str) -> String {
 
 /// A shell script, with further fields of a container.
 fn container(name: &str, script: &str, fields: Value) -> Value {
-    let pod_name = json!({"name": "POD", "valueFrom": {"fieldRef": {"fieldPath": "metadata.name"}}});
+    let pod_name =
+        json!({"name": "POD", "valueFrom": {"fieldRef": {"fieldPath": "metadata.name"}}});
     let container = json!({
         "name": name, "image": "busybox:1", "command": ["sh", "-c", script],
         "env": [pod_name, {"name": "NOTES", "value": "/notes/$(POD)"}],
@@ -105,7 +126,9 @@ fn pod_with(name: &str, fields: Value) -> Value {
 }
 
 fn extended(mut object: Value, fields: Value) -> Value {
-    let Value::Object(fields) = fields else { panic!("{fields} is not an object") };
+    let Value::Object(fields) = fields else {
+        panic!("{fields} is not an object")
+    };
     object.as_object_mut().unwrap().extend(fields);
     object
 }
@@ -124,39 +147,71 @@ fn exec(script: &str) -> Value {
 
 /// A probe that is patient with a busy machine.
 fn probe(handler: Value) -> Value {
-    extended(json!({"periodSeconds": 1, "timeoutSeconds": 30, "failureThreshold": 100}), handler)
+    extended(
+        json!({"periodSeconds": 1, "timeoutSeconds": 30, "failureThreshold": 100}),
+        handler,
+    )
 }
 
 fn sidecar(name: &str, script: &str, fields: Value) -> Value {
-    let sidecar = json!({"restartPolicy": "Always", "startupProbe": probe(exec("test -e /tmp/up"))});
+    let sidecar =
+        json!({"restartPolicy": "Always", "startupProbe": probe(exec("test -e /tmp/up"))});
     container(name, script, extended(sidecar, fields))
 }
 
 fn rejected_pods() -> Vec<Value> {
-    let greedy = container("c", "true", json!({"resources": {"requests": {"cpu": "1000"}}}));
+    let greedy = container(
+        "c",
+        "true",
+        json!({"resources": {"requests": {"cpu": "1000"}}}),
+    );
     vec![
         pod_with("greedy", json!({"containers": [greedy]})),
         pod_with("elsewhere", json!({"nodeSelector": {"disk": "tape"}})),
-        pod_with("unsafe", json!({"securityContext": {"sysctls": [{"name": "kernel.msgmax", "value": "1"}]}})),
+        pod_with(
+            "unsafe",
+            json!({"securityContext": {"sysctls": [{"name": "kernel.msgmax", "value": "1"}]}}),
+        ),
     ]
 }
 
 const REJECTIONS: &str = "OutOfcpu NodeAffinity SysctlForbidden";
 
 fn rejected_pods_take_nothing_from_others(node: &Node) {
-    node.await_status("greedy elsewhere unsafe", "{.items[*].status.reason}", REJECTIONS);
-    assert_eq!(node.status("", r#"{.items[?(@.status.reason=="OutOfcpu")].metadata.name}"#), "greedy");
+    node.await_status(
+        "greedy elsewhere unsafe",
+        "{.items[*].status.reason}",
+        REJECTIONS,
+    );
+    assert_eq!(
+        node.status(
+            "",
+            r#"{.items[?(@.status.reason=="OutOfcpu")].metadata.name}"#
+        ),
+        "greedy"
+    );
 }
 
 fn ending_pods() -> Vec<Value> {
     let fallback = json!({"terminationMessagePolicy": "FallbackToLogsOnError"});
     let containers = [
-        container("own", "echo log; printf file > /dev/termination-log; exit 1", fallback.clone()),
+        container(
+            "own",
+            "echo log; printf file > /dev/termination-log; exit 1",
+            fallback.clone(),
+        ),
         container("log", "echo log; exit 1", fallback),
-        container("wordy", "printf %05000d 0 > /tmp/last", json!({"terminationMessagePath": "/tmp/last"})),
+        container(
+            "wordy",
+            "printf %05000d 0 > /tmp/last",
+            json!({"terminationMessagePath": "/tmp/last"}),
+        ),
         container("mute", "echo log; exit 1", json!({})),
     ];
-    vec![pod_with("messages", json!({"containers": containers})), pod_with("late", json!({"activeDeadlineSeconds": 2}))]
+    vec![
+        pod_with("messages", json!({"containers": containers})),
+        pod_with("late", json!({"activeDeadlineSeconds": 2})),
+    ]
 }
 
 fn pods_end_with_their_messages_or_at_their_deadline(node: &Node) {
@@ -167,36 +222,65 @@ fn pods_end_with_their_messages_or_at_their_deadline(node: &Node) {
         "{range .status.containerStatuses[*]}{.name}={.state.terminated.message},{end}",
         &expected,
     );
-    node.await_status("late", "{.status.phase} {.status.reason} {..running}", "Failed DeadlineExceeded ");
+    node.await_status(
+        "late",
+        "{.status.phase} {.status.reason} {..running}",
+        "Failed DeadlineExceeded ",
+    );
 }
 
 fn starting_pods() -> Vec<Value> {
     // Only the first instance stops listening.
-    let script = format!("{WEB_SERVER} & mkdir /dev/shm/first && {} && kill $!; sleep 1000", wait_until("outage"));
+    let script = format!(
+        "{WEB_SERVER} & mkdir /dev/shm/first && {} && kill $!; sleep 1000",
+        wait_until("outage")
+    );
     let tcp = probe(json!({"tcpSocket": {"port": "web"}}));
     let liveness = extended(tcp.clone(), json!({"failureThreshold": 1}));
-    let probes =
-        json!({"ports": [{"name": "web", "containerPort": 80}], "startupProbe": tcp, "livenessProbe": liveness});
+    let probes = json!({"ports": [{"name": "web", "containerPort": 80}], "startupProbe": tcp, "livenessProbe": liveness});
     let grpc = |name: &str, port: u16| {
-        container(name, "exec sleep 1000", json!({"readinessProbe": probe(json!({"grpc": {"port": port}}))}))
+        container(
+            name,
+            "exec sleep 1000",
+            json!({"readinessProbe": probe(json!({"grpc": {"port": port}}))}),
+        )
     };
     let hook = exec(&format!("{}; echo hook ends >> $NOTES", wait_until("warm")));
     let hooked = [
-        container("first", &service("first", "TERM"), json!({"lifecycle": {"postStart": hook}})),
+        container(
+            "first",
+            &service("first", "TERM"),
+            json!({"lifecycle": {"postStart": hook}}),
+        ),
         container("second", &service("second", "TERM"), json!({})),
     ];
     vec![
-        pod_with("gated", json!({"readinessGates": [{"conditionType": "example.com/open"}]})),
-        pod_with("tcp", json!({"restartPolicy": "Always", "containers": [container("c", &script, probes)]})),
-        pod_with("grpc", json!({"hostNetwork": true, "containers": [grpc("closed", 1), grpc("open", 3379)]})),
+        pod_with(
+            "gated",
+            json!({"readinessGates": [{"conditionType": "example.com/open"}]}),
+        ),
+        pod_with(
+            "tcp",
+            json!({"restartPolicy": "Always", "containers": [container("c", &script, probes)]}),
+        ),
+        pod_with(
+            "grpc",
+            json!({"hostNetwork": true, "containers": [grpc("closed", 1), grpc("open", 3379)]}),
+        ),
         pod_with("post-start", json!({"containers": hooked})),
     ]
 }
 
 fn a_readiness_gate_holds_a_pod_back(node: &Node) {
-    node.await_status("gated", r#"{.status.conditions[?(@.type=="Ready")].reason}"#, "ReadinessGatesNotReady");
+    node.await_status(
+        "gated",
+        r#"{.status.conditions[?(@.type=="Ready")].reason}"#,
+        "ReadinessGatesNotReady",
+    );
     let open = json!({"status": {"conditions": [{"type": "example.com/open", "status": "True"}]}});
-    node.machine.kubectl(&format!("patch pod gated --subresource status --patch '{open}'"));
+    node.machine.kubectl(&format!(
+        "patch pod gated --subresource status --patch '{open}'"
+    ));
     node.await_status("gated", READY, "True");
 }
 
@@ -213,48 +297,97 @@ const SIDECARS_START: &str = "a crashes, a starts, b starts, main starts";
 fn containers_start_in_order(node: &Node) {
     node.await_notes("sidecars", SIDECARS_START);
     node.await_notes("post-start", "first starts");
-    node.await_status("post-start", "{..waiting.reason}", "ContainerCreating ContainerCreating");
+    node.await_status(
+        "post-start",
+        "{..waiting.reason}",
+        "ContainerCreating ContainerCreating",
+    );
     node.announce("warm");
     node.await_notes("post-start", "first starts, hook ends, second starts");
 }
 
 fn stopping_pods() -> Vec<Value> {
     let pre_stop = |hook: Value| json!({"lifecycle": {"preStop": hook}});
-    let noted = || pre_stop(exec(&format!("echo hook >> $NOTES; {}", wait_until("drained"))));
-    let crashing = format!("mkdir /dev/shm/first && echo a crashes >> $NOTES && exit 1; {}", service("a", "TERM"));
-    let sidecars = [sidecar("a", &crashing, noted()), sidecar("b", &service("b", "TERM"), noted())];
+    let noted = || {
+        pre_stop(exec(&format!(
+            "echo hook >> $NOTES; {}",
+            wait_until("drained")
+        )))
+    };
+    let crashing = format!(
+        "mkdir /dev/shm/first && echo a crashes >> $NOTES && exit 1; {}",
+        service("a", "TERM")
+    );
+    let sidecars = [
+        sidecar("a", &crashing, noted()),
+        sidecar("b", &service("b", "TERM"), noted()),
+    ];
     let mut http = pre_stop(json!({"httpGet": {"port": 80, "path": "/drain"}}));
     http["readinessProbe"] = probe(json!({"tcpSocket": {"port": 80}}));
     let main = |name: &str, script: &str, fields: Value| {
         let spec = json!({"os": {"name": "linux"}, "terminationGracePeriodSeconds": 600});
-        pod_with(name, extended(spec, json!({"containers": [container("main", script, fields)]})))
+        pod_with(
+            name,
+            extended(
+                spec,
+                json!({"containers": [container("main", script, fields)]}),
+            ),
+        )
     };
     let mut with_sidecars = main("sidecars", &service("main", "TERM"), noted());
     with_sidecars["spec"]["initContainers"] = json!(sidecars);
     vec![
         with_sidecars,
-        main("http", &format!("{WEB_SERVER} & {}", service("main", "TERM")), http),
-        main("sleep", &service("main", "TERM"), pre_stop(json!({"sleep": {"seconds": 2}}))),
-        main("signal", &service("main", "XCPU"), json!({"lifecycle": {"stopSignal": "SIGXCPU"}})),
+        main(
+            "http",
+            &format!("{WEB_SERVER} & {}", service("main", "TERM")),
+            http,
+        ),
+        main(
+            "sleep",
+            &service("main", "TERM"),
+            pre_stop(json!({"sleep": {"seconds": 2}})),
+        ),
+        main(
+            "signal",
+            &service("main", "XCPU"),
+            json!({"lifecycle": {"stopSignal": "SIGXCPU"}}),
+        ),
     ]
 }
 
 fn containers_stop_in_order_after_their_hooks(node: &Node) {
     node.await_status("http", READY, "True");
     node.await_status("signal", "{.status..stopSignal}", "SIGXCPU");
-    ["http", "sleep", "signal"].iter().for_each(|pod| node.await_notes(pod, "main starts"));
+    ["http", "sleep", "signal"]
+        .iter()
+        .for_each(|pod| node.await_notes(pod, "main starts"));
     let deleted_at = SystemTime::now();
-    node.machine.kubectl("delete pod sleep sidecars http signal --wait=false");
+    node.machine
+        .kubectl("delete pod sleep sidecars http signal --wait=false");
     node.await_notes("sidecars", &format!("{SIDECARS_START}, hook, hook, hook"));
-    node.machine.kubectl("delete pod sidecars --grace-period 300 --wait=false");
+    node.machine
+        .kubectl("delete pod sidecars --grace-period 300 --wait=false");
     node.machine.kubectl("label pod sidecars changed=yes");
     node.announce("drained");
-    node.await_notes("sidecars", &format!("{SIDECARS_START}, hook, hook, hook, main stops, b stops, a stops"));
+    node.await_notes(
+        "sidecars",
+        &format!("{SIDECARS_START}, hook, hook, hook, main stops, b stops, a stops"),
+    );
     node.await_notes("http", "main starts, GET /drain, main stops");
     node.await_notes("signal", "main starts, main stops");
     node.await_notes("sleep", "main starts, main stops");
-    let stopped_at = node.dir.join("sleep").metadata().unwrap().modified().unwrap();
-    assert!(stopped_at >= deleted_at + Duration::from_secs(2), "the sleep hook was cut short");
+    let stopped_at = node
+        .dir
+        .join("sleep")
+        .metadata()
+        .unwrap()
+        .modified()
+        .unwrap();
+    assert!(
+        stopped_at >= deleted_at + Duration::from_secs(2),
+        "the sleep hook was cut short"
+    );
 }
 
 fn lasting_pods() -> Vec<Value> {
@@ -270,28 +403,55 @@ fn lasting_pods() -> Vec<Value> {
         "containers": [container("main", &service("main", "TERM"), json!({}))],
     });
     vec![
-        pod_with("probed", json!({"containers": [container("c", "exec sleep 1000", probes)]})),
-        pod_with("interrupted", json!({"containers": [container("c", "exec sleep 1000", endless_hook)]})),
+        pod_with(
+            "probed",
+            json!({"containers": [container("c", "exec sleep 1000", probes)]}),
+        ),
+        pod_with(
+            "interrupted",
+            json!({"containers": [container("c", "exec sleep 1000", endless_hook)]}),
+        ),
         pod_with("prepared", prepared),
-        pod_with("done", json!({"initContainers": [init], "containers": [container("c", "true", json!({}))]})),
+        pod_with(
+            "done",
+            json!({"initContainers": [init], "containers": [container("c", "true", json!({}))]}),
+        ),
     ]
 }
 
 const PREPARED_START: &str = "init, side starts, main starts";
 
 fn an_upgrade_of_the_agent_changes_nothing(node: &Node) {
-    node.await_status("probed prepared", &READY.replace("{.", "{.items[*]."), "True True");
+    node.await_status(
+        "probed prepared",
+        &READY.replace("{.", "{.items[*]."),
+        "True True",
+    );
     node.await_notes("interrupted", "hook");
-    let statuses = || node.status("probed prepared tcp done greedy elsewhere unsafe", "{.items[*].status}");
+    let statuses = || {
+        node.status(
+            "probed prepared tcp done greedy elsewhere unsafe",
+            "{.items[*].status}",
+        )
+    };
     let before = statuses();
     std::fs::copy(KONTIKI, node.dir.join("kontiki")).unwrap();
     node.machine.stop("agent");
     let probed = node.notes("probed").len();
-    node.machine.spawn_agent(&format!("{}/{AGENT}", node.dir.display()));
+    node.machine
+        .spawn_agent(&format!("{}/{AGENT}", node.dir.display()));
     node.await_status("interrupted", READY, "True");
-    wait_for("two more probes", TIMEOUT, || (node.notes("probed").len() >= probed + 2).then_some(()));
+    wait_for("two more probes", TIMEOUT, || {
+        (node.notes("probed").len() >= probed + 2).then_some(())
+    });
     assert_eq!(statuses(), before);
-    assert_eq!(node.notes("probed").iter().filter(|note| *note == "startup").count(), 1);
+    assert_eq!(
+        node.notes("probed")
+            .iter()
+            .filter(|note| *note == "startup")
+            .count(),
+        1
+    );
     assert_eq!(node.notes("interrupted"), ["hook"]);
     assert_eq!(node.notes("prepared").join(", "), PREPARED_START);
 }
@@ -300,8 +460,19 @@ fn init_containers_run_again_after_a_reboot(node: &Node) {
     node.machine.lose_pods();
     node.machine.spawn_agent(AGENT);
     node.await_notes("prepared", &format!("{PREPARED_START}, {PREPARED_START}"));
-    node.await_status("prepared", &format!("{READY} {{..restartCount}}"), "True 1 1 1");
-    node.await_status("probed", "{.status.phase} {..terminated.reason}", "Failed ContainerStatusUnknown");
-    assert_eq!(node.status("done", "{.status.phase} {..terminated.reason}"), "Succeeded Completed Completed");
+    node.await_status(
+        "prepared",
+        &format!("{READY} {{..restartCount}}"),
+        "True 1 1 1",
+    );
+    node.await_status(
+        "probed",
+        "{.status.phase} {..terminated.reason}",
+        "Failed ContainerStatusUnknown",
+    );
+    assert_eq!(
+        node.status("done", "{.status.phase} {..terminated.reason}"),
+        "Succeeded Completed Completed"
+    );
     assert_eq!(node.notes("done"), ["init"]);
 }

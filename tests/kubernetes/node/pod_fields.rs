@@ -19,7 +19,11 @@ fn pods_get_the_files_users_and_names_that_they_ask_for() {
     node.succeed(SYSTEMD_RESOLVED);
     let node = start_cluster(node, dir.path(), "");
     let working = [files(), variables(), confined(), names(), own_resolver()];
-    let pods = working.iter().map(|(pod, _)| pod.clone()).chain([own_users(), hoarder()]).chain(refused());
+    let pods = working
+        .iter()
+        .map(|(pod, _)| pod.clone())
+        .chain([own_users(), hoarder()])
+        .chain(refused());
     apply_all(&node, settings("old").into_iter().chain(pods));
     for (pod, log) in working {
         await_log(&node, pod["metadata"]["name"].as_str().unwrap(), log);
@@ -30,7 +34,10 @@ fn pods_get_the_files_users_and_names_that_they_ask_for() {
     certificates_are_projected(&node);
     usage_is_reported(&node);
     let ending = || node.kubectl("get pod hoarder -o jsonpath={.status.reason},{.status.message}");
-    await_eq(ending, "Evicted,Usage of EmptyDir volume \"v\" exceeds the limit \"1Mi\". ");
+    await_eq(
+        ending,
+        "Evicted,Usage of EmptyDir volume \"v\" exceeds the limit \"1Mi\". ",
+    );
     a_lack_of_disk_and_pids_evicts_pods(&node);
 }
 
@@ -46,19 +53,30 @@ fn certificates_are_projected(node: &Machine) {
     let spec = json!({"volumes": [{"name": "v", "projected": {"sources": sources}}]});
     let script = "cd /v; cmp roots chain && stat -Lc %u,%a key && head -1 key && cat roots";
     let mounts = json!({"volumeMounts": [{"name": "v", "mountPath": "/v"}]});
-    apply_all(node, [bundle, pod_with("certified", script, &spec, &mounts)]);
+    apply_all(
+        node,
+        [bundle, pod_with("certified", script, &spec, &mounts)],
+    );
     let requests = "get podcertificaterequests --field-selector spec.podName=certified -o name";
     await_eq(|| node.kubectl(&format!("{requests} | wc -l")), "1\n");
     let later = "2100-01-01T00:00:00Z";
-    let issued =
-        json!({"type": "Issued", "status": "True", "reason": "Test", "message": "", "lastTransitionTime": later});
+    let issued = json!({"type": "Issued", "status": "True", "reason": "Test", "message": "", "lastTransitionTime": later});
     let patch = json!({"status": {"conditions": [issued], "certificateChain": authority, "beginRefreshAt": later}});
-    node.kubectl(&format!("patch {} --subresource status --type merge -p '{patch}'", node.kubectl(requests).trim()));
-    await_log(node, "certified", &format!("7,600\n-----BEGIN PRIVATE KEY-----\n{authority}"));
+    node.kubectl(&format!(
+        "patch {} --subresource status --type merge -p '{patch}'",
+        node.kubectl(requests).trim()
+    ));
+    await_log(
+        node,
+        "certified",
+        &format!("7,600\n-----BEGIN PRIVATE KEY-----\n{authority}"),
+    );
 }
 
 fn apply_all(node: &Machine, objects: impl IntoIterator<Item = Value>) {
-    node.apply(&json!({"apiVersion": "v1", "kind": "List", "items": Vec::from_iter(objects)}).to_string());
+    node.apply(
+        &json!({"apiVersion": "v1", "kind": "List", "items": Vec::from_iter(objects)}).to_string(),
+    );
 }
 
 fn settings(word: &str) -> [Value; 2] {
@@ -73,7 +91,11 @@ fn settings(word: &str) -> [Value; 2] {
 fn pod_with(name: &str, script: &str, spec: &Value, container: &Value) -> Value {
     let mut pod = pod(name, &format!("{script}; exec sleep 1000"));
     for (pointer, fields) in [("/spec", spec), ("/spec/containers/0", container)] {
-        pod.pointer_mut(pointer).unwrap().as_object_mut().unwrap().extend(fields.as_object().unwrap().clone());
+        pod.pointer_mut(pointer)
+            .unwrap()
+            .as_object_mut()
+            .unwrap()
+            .extend(fields.as_object().unwrap().clone());
     }
     pod
 }
@@ -90,7 +112,8 @@ fn files() -> (Value, &'static str) {
         {"name": "own", "downwardAPI": {"items": fields}},
         {"name": "disk", "emptyDir": {}},
     ]});
-    let whole = ["map", "secret", "own", "disk"].map(|name| json!({"name": name, "mountPath": format!("/{name}")}));
+    let whole = ["map", "secret", "own", "disk"]
+        .map(|name| json!({"name": name, "mountPath": format!("/{name}")}));
     let parts = [
         json!({"name": "disk", "mountPath": "/part", "subPathExpr": "logs/$(POD)"}),
         json!({"name": "map", "mountPath": "/fixed", "subPath": "word"}),
@@ -112,7 +135,15 @@ fn variables() -> (Value, &'static str) {
         "env": [{"name": "CPU", "valueFrom": {"resourceFieldRef": {"resource": "requests.cpu", "divisor": "1m"}}}],
         "resources": {"requests": {"cpu": "25m"}},
     });
-    (pod_with("variables", "echo $word, $secret_word, $CPU", &json!({}), &container), "old map, old secret, 25\n")
+    (
+        pod_with(
+            "variables",
+            "echo $word, $secret_word, $CPU",
+            &json!({}),
+            &container,
+        ),
+        "old map, old secret, 25\n",
+    )
 }
 
 fn confined() -> (Value, &'static str) {
@@ -137,14 +168,25 @@ fn names() -> (Value, &'static str) {
         "hostAliases": [{"ip": "192.0.2.9", "hostnames": ["one", "two"]}],
     });
     let log = "a.b.default.svc.cluster.local\n192.0.2.9\tone\ttwo\nnameserver 192.0.2.53\n";
-    (pod_with("names", "hostname; tail -1 /etc/hosts; cat /etc/resolv.conf", &spec, &json!({})), log)
+    (
+        pod_with(
+            "names",
+            "hostname; tail -1 /etc/hosts; cat /etc/resolv.conf",
+            &spec,
+            &json!({}),
+        ),
+        log,
+    )
 }
 
 fn own_resolver() -> (Value, &'static str) {
     let resolver = json!({"nameservers": ["192.0.2.7"], "searches": ["example.org"], "options": [{"name": "ndots", "value": "2"}]});
     let spec = json!({"dnsPolicy": "None", "dnsConfig": resolver});
     let log = "search example.org\nnameserver 192.0.2.7\noptions ndots:2\n";
-    (pod_with("own-resolver", "cat /etc/resolv.conf", &spec, &json!({})), log)
+    (
+        pod_with("own-resolver", "cat /etc/resolv.conf", &spec, &json!({})),
+        log,
+    )
 }
 
 fn own_users() -> Value {
@@ -154,13 +196,23 @@ fn own_users() -> Value {
     });
     let script = "read inside outside count < /proc/self/uid_map; [ $outside -gt 0 ] && echo $inside $count; \
         touch /v/x; stat -c %u:%g /v/x";
-    pod_with("own-users", script, &spec, &json!({"volumeMounts": [{"name": "v", "mountPath": "/v"}]}))
+    pod_with(
+        "own-users",
+        script,
+        &spec,
+        &json!({"volumeMounts": [{"name": "v", "mountPath": "/v"}]}),
+    )
 }
 
 fn hoarder() -> Value {
     let spec = json!({"volumes": [{"name": "v", "emptyDir": {"sizeLimit": "1Mi"}}]});
     let container = json!({"volumeMounts": [{"name": "v", "mountPath": "/v"}]});
-    pod_with("hoarder", "head -c 2000000 /dev/urandom > /v/x", &spec, &container)
+    pod_with(
+        "hoarder",
+        "head -c 2000000 /dev/urandom > /v/x",
+        &spec,
+        &container,
+    )
 }
 
 fn refused() -> [Value; 3] {
@@ -170,14 +222,30 @@ fn refused() -> [Value; 3] {
     });
     let file = json!({"volumes": [{"name": "v", "hostPath": {"path": "/etc/passwd", "type": "Directory"}}]});
     [
-        pod_with("no-value", "true", &json!({"volumes": [{"name": "v"}]}), &empty_variable),
-        pod_with("root", "true", &json!({"securityContext": {"runAsNonRoot": true}}), &json!({})),
-        pod_with("wrong-type", "true", &file, &json!({"volumeMounts": [{"name": "v", "mountPath": "/v"}]})),
+        pod_with(
+            "no-value",
+            "true",
+            &json!({"volumes": [{"name": "v"}]}),
+            &empty_variable,
+        ),
+        pod_with(
+            "root",
+            "true",
+            &json!({"securityContext": {"runAsNonRoot": true}}),
+            &json!({}),
+        ),
+        pod_with(
+            "wrong-type",
+            "true",
+            &file,
+            &json!({"volumeMounts": [{"name": "v", "mountPath": "/v"}]}),
+        ),
     ]
 }
 
 fn user_namespaces_work_if_the_node_says_so(node: &Machine) {
-    let features = node.kubectl("get node node -o 'jsonpath={.status.runtimeHandlers[0].features}'");
+    let features =
+        node.kubectl("get node node -o 'jsonpath={.status.runtimeHandlers[0].features}'");
     let features: Value = serde_json::from_str(&features).unwrap();
     assert_eq!(features["recursiveReadOnlyMounts"], true);
     if features["userNamespaces"].as_bool().unwrap() {
@@ -190,17 +258,27 @@ fn user_namespaces_work_if_the_node_says_so(node: &Machine) {
 fn refused_pods_say_why(node: &Machine) {
     let waiting = "jsonpath={range .items[*]}{..waiting.reason} {..waiting.message}{\"\\n\"}{end}";
     await_eq(
-        || node.kubectl(&format!("get pod no-value root wrong-type -o '{waiting}' | sed 's/ (pod.*//'")),
+        || {
+            node.kubectl(&format!(
+                "get pod no-value root wrong-type -o '{waiting}' | sed 's/ (pod.*//'"
+            ))
+        },
         "CreateContainerConfigError missing value for EMPTY\n\
          CreateContainerConfigError container has runAsNonRoot and image will run as root\n\
          ContainerCreating \n",
     );
-    await_event(node, "hostPath type check failed: /etc/passwd is not a directory");
+    await_event(
+        node,
+        "hostPath type check failed: /etc/passwd is not a directory",
+    );
 }
 
 #[track_caller]
 fn await_event(node: &Machine, text: &str) {
-    await_eq(|| node.kubectl(&format!("get events | grep -o '{text}' | uniq")), &format!("{text}\n"));
+    await_eq(
+        || node.kubectl(&format!("get events | grep -o '{text}' | uniq")),
+        &format!("{text}\n"),
+    );
 }
 
 fn volumes_follow_their_objects(node: &Machine) {
@@ -213,8 +291,11 @@ fn volumes_follow_their_objects(node: &Machine) {
 }
 
 fn usage_is_reported(node: &Machine) {
-    let top =
-        |what: &str| node.kubectl(&format!("top {what} --no-headers 2>&1 | sed -E 's/[0-9]+/N/g; s/ +/ /g; s/ $//'"));
+    let top = |what: &str| {
+        node.kubectl(&format!(
+            "top {what} --no-headers 2>&1 | sed -E 's/[0-9]+/N/g; s/ +/ /g; s/ $//'"
+        ))
+    };
     await_eq(|| top("pod files"), "files Nm NMi\n");
     await_eq(|| top("node"), "node Nm N% NMi N%\n");
     let get = |path: &str| node.kubectl(&format!("get --raw /api/v1/nodes/node/proxy{path}"));
@@ -224,22 +305,47 @@ fn usage_is_reported(node: &Machine) {
         "pod_memory_working_set_bytes{namespace=\"default\",pod=\"files\"} ",
         "container_cpu_usage_seconds_total{container=\"c\",namespace=\"default\",pod=\"files\"} ",
     ] {
-        let value = metrics.lines().find_map(|line| line.strip_prefix(series)?.split(' ').next()?.parse::<f64>().ok());
+        let value = metrics.lines().find_map(|line| {
+            line.strip_prefix(series)?
+                .split(' ')
+                .next()?
+                .parse::<f64>()
+                .ok()
+        });
         assert!(value > Some(0.0), "{series} in {metrics}");
     }
     let summary: Value = serde_json::from_str(&get("/stats/summary")).unwrap();
-    let files = summary["pods"].as_array().unwrap().iter().find(|pod| pod["podRef"]["name"] == "files").unwrap();
+    let files = summary["pods"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .find(|pod| pod["podRef"]["name"] == "files")
+        .unwrap();
     let working_set = |of: &Value| of["memory"]["workingSetBytes"].as_u64().unwrap();
-    assert!((1..64 << 20).contains(&working_set(&files["containers"][0])), "{files}");
-    assert!(working_set(&summary["node"]) > working_set(files), "{summary}");
+    assert!(
+        (1..64 << 20).contains(&working_set(&files["containers"][0])),
+        "{files}"
+    );
+    assert!(
+        working_set(&summary["node"]) > working_set(files),
+        "{summary}"
+    );
 }
 
 fn a_lack_of_disk_and_pids_evicts_pods(node: &Machine) {
     node.stop("agent");
-    node.spawn_agent_with_thresholds(AGENT, "--eviction-hard 'nodefs.available<1Ei,pid.available<1G'");
-    let conditions = || node.kubectl(r#"get node node -o 'jsonpath={.status.conditions[?(@.status=="True")].type}'"#);
+    node.spawn_agent_with_thresholds(
+        AGENT,
+        "--eviction-hard 'nodefs.available<1Ei,pid.available<1G'",
+    );
+    let conditions = || {
+        node.kubectl(
+            r#"get node node -o 'jsonpath={.status.conditions[?(@.status=="True")].type}'"#,
+        )
+    };
     await_eq(conditions, "DiskPressure PIDPressure Ready");
-    let reasons =
-        || node.kubectl("get pods -o jsonpath={.items[*].status.message} | grep -o 'low on resource: [a-z-]*' | uniq");
+    let reasons = || {
+        node.kubectl("get pods -o jsonpath={.items[*].status.message} | grep -o 'low on resource: [a-z-]*' | uniq")
+    };
     await_eq(reasons, "low on resource: ephemeral-storage\n");
 }

@@ -68,9 +68,14 @@ pub fn fill_store(lab: &mut Lab, at: usize) {
     let file = lab.share.join("large");
     std::fs::write(&file, "x".repeat(LARGE_OBJECT_BYTES)).unwrap();
     lab.machines[at].apply("---\n{apiVersion: v1, kind: Namespace, metadata: {name: large}}");
-    let create =
-        |n| format!("KUBECONFIG={KUBECONFIG} kubectl -n large create configmap n{n} --from-file {}", file.display());
-    let refused = (0..LARGE_OBJECTS_MAX).find(|n| !lab.machines[at].run(&create(*n)).status.success());
+    let create = |n| {
+        format!(
+            "KUBECONFIG={KUBECONFIG} kubectl -n large create configmap n{n} --from-file {}",
+            file.display()
+        )
+    };
+    let refused =
+        (0..LARGE_OBJECTS_MAX).find(|n| !lab.machines[at].run(&create(*n)).status.success());
     assert!(refused.is_some(), "the store has no quota");
 
     // What the servers can free by themselves may be enough to end the alarm, but not the warning.
@@ -80,23 +85,44 @@ pub fn fill_store(lab: &mut Lab, at: usize) {
     lab.await_server(at);
 
     advice.says("delete objects");
-    Advice::of_command(&lab.machines[at], "kubectl -n large delete configmaps --all --wait=false");
+    Advice::of_command(
+        &lab.machines[at],
+        "kubectl -n large delete configmaps --all --wait=false",
+    );
     if advice.0.contains("etcdctl alarm disarm") {
-        Advice::of_command(&lab.machines[at], &format!(". {DATA_DIR}/server/etcdctl.env && etcdctl alarm disarm"));
+        Advice::of_command(
+            &lab.machines[at],
+            &format!(". {DATA_DIR}/server/etcdctl.env && etcdctl alarm disarm"),
+        );
     }
 }
 
 /// As for a machine that was off for a year. A server issues its own certificates at each start.
 pub fn expire_certificate(lab: &mut Lab, at: usize) {
     let machine = &lab.machines[at];
-    machine.succeed(&format!("kontiki kubeconfig --node {} --ttl 1s --out expiring", NAMES[at]));
-    let is_expired = || (!machine.run("kubectl --kubeconfig expiring get --raw /api").status.success()).then_some(());
+    machine.succeed(&format!(
+        "kontiki kubeconfig --node {} --ttl 1s --out expiring",
+        NAMES[at]
+    ));
+    let is_expired = || {
+        (!machine
+            .run("kubectl --kubeconfig expiring get --raw /api")
+            .status
+            .success())
+        .then_some(())
+    };
     wait_for("the certificate to expire", TIMEOUT, is_expired);
 
     // With the others off too, nobody has marked its Node as not ready.
-    let off = if lab.coin() { Vec::from_iter(0..NAMES.len()) } else { vec![at] };
+    let off = if lab.coin() {
+        Vec::from_iter(0..NAMES.len())
+    } else {
+        vec![at]
+    };
     off.iter().for_each(|each| lab.lose_power(*each));
-    lab.machines[at].succeed(&format!("cp expiring {DATA_DIR}/node-agent/agent.kubeconfig"));
+    lab.machines[at].succeed(&format!(
+        "cp expiring {DATA_DIR}/node-agent/agent.kubeconfig"
+    ));
     off.iter().for_each(|each| lab.boot(*each));
 }
 
@@ -116,7 +142,10 @@ pub fn lose_store(lab: &mut Lab, at: usize) {
 
     let (advice, [other, _]) = (lab.boot_in_vain(at), others(at));
     lab.writers[other].await_write();
-    advice.follow(&lab.machines[other], &format!("kontiki member remove {}", NAMES[at]));
+    advice.follow(
+        &lab.machines[other],
+        &format!("kontiki member remove {}", NAMES[at]),
+    );
     lab.join_again(at, other, &advice);
 }
 
@@ -136,7 +165,8 @@ pub fn reinstall(lab: &mut Lab, at: usize) {
     lab.units[at] = Advice::of_status(server, "two servers").join_command(server);
 
     if is_started {
-        lab.boot_in_vain(at).follow(&lab.machines[at], "kontiki reset");
+        lab.boot_in_vain(at)
+            .follow(&lab.machines[at], "kontiki reset");
     }
     lab.boot(at);
     lab.await_server(at);

@@ -39,10 +39,15 @@ impl Advice {
     /// For a remedy that is no command, such as to mount a disk.
     #[track_caller]
     pub fn says(&self, words: &str) {
-        assert!(self.0.contains(words), "nothing says {words:?}:\n{}", self.0);
+        assert!(
+            self.0.contains(words),
+            "nothing says {words:?}:\n{}",
+            self.0
+        );
     }
 
-    /// Runs `command`, provided that it was printed. If it is refused with another command, runs that first.
+    /// Runs `command`, provided that it was printed. If it is refused with another command, runs
+    /// that first.
     #[track_caller]
     pub fn follow(&self, machine: &Machine, command: &str) -> Self {
         self.says(command);
@@ -53,8 +58,14 @@ impl Advice {
         if has_succeeded {
             return Self(printed);
         }
-        let first = printed.rsplit('`').skip(1).step_by(2).find(|quoted| quoted.starts_with("kontiki member remove"));
-        let Some(first) = first else { panic!("the remedy `{command}` fails:\n{printed}") };
+        let first = printed
+            .rsplit('`')
+            .skip(1)
+            .step_by(2)
+            .find(|quoted| quoted.starts_with("kontiki member remove"));
+        let Some(first) = first else {
+            panic!("the remedy `{command}` fails:\n{printed}")
+        };
         Self::of_command(machine, &format!("{first} --yes && {line}"))
     }
 
@@ -62,13 +73,20 @@ impl Advice {
     #[track_caller]
     pub fn join_command(&self, server: &Machine) -> String {
         let printed = self.follow(server, "kontiki token create --role server").0;
-        let line = printed.lines().map(str::trim).find(|line| line.starts_with("kontiki up --join"));
-        line.unwrap_or_else(|| panic!("no command in:\n{printed}")).to_owned()
+        let line = printed
+            .lines()
+            .map(str::trim)
+            .find(|line| line.starts_with("kontiki up --join"));
+        line.unwrap_or_else(|| panic!("no command in:\n{printed}"))
+            .to_owned()
     }
 }
 
 fn run(machine: &Machine, line: &str) -> (bool, String) {
     println!("        {}$ {line}", machine.address);
     let output = machine.run(&format!("export KUBECONFIG={KUBECONFIG}; {line}"));
-    (output.status.success(), text(&output.stdout) + &text(&output.stderr))
+    (
+        output.status.success(),
+        text(&output.stdout) + &text(&output.stderr),
+    )
 }

@@ -82,7 +82,9 @@ pub fn others(at: usize) -> [usize; 2] {
 impl Lab {
     pub fn start(network: &mut Network, dir: &Path, program: &Path, random: StdRng) -> Self {
         let machines = NAMES.map(|name| Machine::boot(network, dir, name));
-        let write = |at: usize| Writer::start_at(WRITE_PACE, NAMES[at], vec![machines[at].path(KUBECONFIG)]);
+        let write = |at: usize| {
+            Writer::start_at(WRITE_PACE, NAMES[at], vec![machines[at].path(KUBECONFIG)])
+        };
         let mut lab = Self {
             writers: [0, 1, 2].map(write),
             machines,
@@ -92,12 +94,17 @@ impl Lab {
             first_current_backup: 0,
             random,
             flags: format!("{FLAGS} --image busybox={}", busybox_image(dir).display()),
-            databases: NAMES.map(|_| Database { may_restart: true, ..Database::default() }),
+            databases: NAMES.map(|_| Database {
+                may_restart: true,
+                ..Database::default()
+            }),
         };
 
         for at in 0..NAMES.len() {
             lab.machines[at].install(program);
-            lab.machines[at].succeed(&format!("mkdir disk {DATA_DIR} && mount -t tmpfs -o size=500m disk disk"));
+            lab.machines[at].succeed(&format!(
+                "mkdir disk {DATA_DIR} && mount -t tmpfs -o size=500m disk disk"
+            ));
             lab.mount(at);
             lab.add_foreign_files(at);
         }
@@ -108,7 +115,9 @@ impl Lab {
             lab.join(at, join.clone());
         }
         lab.machines[0].kubectl("create secret generic password --from-literal word=horse");
-        lab.machines[0].apply(&String::from_iter(NAMES.map(|name| DATABASE.replace("NAME", name))));
+        lab.machines[0].apply(&String::from_iter(
+            NAMES.map(|name| DATABASE.replace("NAME", name)),
+        ));
         lab.check();
         lab
     }
@@ -119,7 +128,9 @@ impl Lab {
 
     fn add_foreign_files(&self, at: usize) {
         let folders = "server/backups node-agent/volumes";
-        self.machines[at].succeed(&format!("cd {DATA_DIR} && mkdir -p {folders} && touch {FOREIGN_FILES}"));
+        self.machines[at].succeed(&format!(
+            "cd {DATA_DIR} && mkdir -p {folders} && touch {FOREIGN_FILES}"
+        ));
     }
 
     pub fn boot(&self, at: usize) {
@@ -133,7 +144,11 @@ impl Lab {
         let before = machine.logged("up").len();
         self.boot(at);
 
-        wait_for(&format!("{} to refuse to start", NAMES[at]), TIMEOUT, || (!machine.runs("up")).then_some(()));
+        wait_for(
+            &format!("{} to refuse to start", NAMES[at]),
+            TIMEOUT,
+            || (!machine.runs("up")).then_some(()),
+        );
         Advice(machine.logged("up").split_off(before))
     }
 
@@ -154,10 +169,18 @@ impl Lab {
     pub fn await_server(&self, at: usize) {
         let machine = &self.machines[at];
         let ask = format!("KUBECONFIG={KUBECONFIG} kubectl --request-timeout 5s get --raw /readyz");
-        wait_for(&format!("the server of {} to be ready", NAMES[at]), TIMEOUT, || {
-            assert!(machine.runs("up"), "`kontiki up` has ended on {}", NAMES[at]);
-            machine.run(&ask).status.success().then_some(())
-        });
+        wait_for(
+            &format!("the server of {} to be ready", NAMES[at]),
+            TIMEOUT,
+            || {
+                assert!(
+                    machine.runs("up"),
+                    "`kontiki up` has ended on {}",
+                    NAMES[at]
+                );
+                machine.run(&ask).status.success().then_some(())
+            },
+        );
     }
 
     pub fn lose_power(&mut self, at: usize) {
@@ -168,7 +191,9 @@ impl Lab {
     /// Leaves a machine with the same name and address, and nothing else.
     pub fn reinstall(&mut self, at: usize) {
         self.lose_power(at);
-        self.machines[at].succeed(&format!("rm -rf {DATA_DIR}/* {DATA_DIR}.mounted /var/lib/kubelet /var/log/*"));
+        self.machines[at].succeed(&format!(
+            "rm -rf {DATA_DIR}/* {DATA_DIR}.mounted /var/lib/kubelet /var/log/*"
+        ));
         self.add_foreign_files(at);
         self.units[at] = "kontiki up".to_owned();
     }
@@ -176,10 +201,19 @@ impl Lab {
     /// What the runbook says about a local claim whose machine has lost its files.
     pub fn replace_claim(&mut self, at: usize) {
         let (name, machine) = (NAMES[at], &self.machines[at]);
-        Advice::of_command(machine, &format!("kubectl delete --wait=false pvc data-{name}-0"));
-        Advice::of_command(machine, &format!("kubectl delete --wait=false --ignore-not-found pod {name}-0"));
+        Advice::of_command(
+            machine,
+            &format!("kubectl delete --wait=false pvc data-{name}-0"),
+        );
+        Advice::of_command(
+            machine,
+            &format!("kubectl delete --wait=false --ignore-not-found pod {name}-0"),
+        );
 
-        self.databases[at] = Database { starts: String::new(), may_restart: true };
+        self.databases[at] = Database {
+            starts: String::new(),
+            may_restart: true,
+        };
         self.first_current_backup = self.backups.len();
     }
 
@@ -187,8 +221,15 @@ impl Lab {
     pub fn perhaps_interrupt(&mut self, at: usize, line: &str) {
         let (is_tried, time_ms) = (self.coin(), self.random.random_range(50..1500));
         if is_tried {
-            println!("        {}$ {line}, killed after {time_ms} ms", self.machines[at].address);
-            self.machines[at].run(&format!("timeout -s KILL {}.{:03} {line}", time_ms / 1000, time_ms % 1000));
+            println!(
+                "        {}$ {line}, killed after {time_ms} ms",
+                self.machines[at].address
+            );
+            self.machines[at].run(&format!(
+                "timeout -s KILL {}.{:03} {line}",
+                time_ms / 1000,
+                time_ms % 1000
+            ));
         }
     }
 
@@ -202,7 +243,10 @@ impl Lab {
 
     #[track_caller]
     pub fn assert_has_all_writes(&self, servers: &[Machine]) {
-        assert_stored(&Vec::from_iter(self.writers.iter().flat_map(Writer::acknowledged)), servers);
+        assert_stored(
+            &Vec::from_iter(self.writers.iter().flat_map(Writer::acknowledged)),
+            servers,
+        );
     }
 
     /// The cluster becomes healthy, and has lost nothing that no command has given up.
@@ -213,35 +257,69 @@ impl Lab {
         }
 
         let before = self.write_counts();
-        let have_all_written =
-            || self.write_counts().iter().zip(before).all(|(now, before)| *now > before).then_some(());
-        wait_for("each server to acknowledge a write", TIMEOUT, have_all_written);
+        let have_all_written = || {
+            self.write_counts()
+                .iter()
+                .zip(before)
+                .all(|(now, before)| *now > before)
+                .then_some(())
+        };
+        wait_for(
+            "each server to acknowledge a write",
+            TIMEOUT,
+            have_all_written,
+        );
         self.assert_has_all_writes(&self.machines);
 
         for machine in &self.machines {
-            assert_eq!(machine.kubectl("get secret password -o 'go-template={{base64decode .data.word}}'"), "horse");
+            assert_eq!(
+                machine.kubectl("get secret password -o 'go-template={{base64decode .data.word}}'"),
+                "horse"
+            );
             machine.succeed(&format!("cd {DATA_DIR} && ls {FOREIGN_FILES}"));
         }
-        assert!(self.backups.iter().all(|backup| Path::new(&backup.file).exists()), "a backup is gone");
+        assert!(
+            self.backups
+                .iter()
+                .all(|backup| Path::new(&backup.file).exists()),
+            "a backup is gone"
+        );
     }
 
     fn await_health(&self, at: usize) {
         let machine = &self.machines[at];
         let is_healthy = || {
-            assert!(machine.runs("up"), "`kontiki up` has ended on {}", NAMES[at]);
+            assert!(
+                machine.runs("up"),
+                "`kontiki up` has ended on {}",
+                NAMES[at]
+            );
             let (code, report) = machine.status();
-            (code == Some(0) && report["votersUp"] == 3 && report["nodes"][2].is_object()).then_some(())
+            (code == Some(0) && report["votersUp"] == 3 && report["nodes"][2].is_object())
+                .then_some(())
         };
         let is_reached = poll(TIMEOUT, is_healthy).is_some();
-        assert!(is_reached, "{} is not healthy:\n{}", NAMES[at], text(&machine.run("kontiki status 2>&1").stdout));
+        assert!(
+            is_reached,
+            "{} is not healthy:\n{}",
+            NAMES[at],
+            text(&machine.run("kontiki status 2>&1").stdout)
+        );
     }
 
     fn check_database(&mut self, at: usize) {
         let (name, machine) = (NAMES[at], &self.machines[at]);
-        let kubectl =
-            |words: &str| machine.run(&format!("KUBECONFIG={KUBECONFIG} kubectl --request-timeout 10s {words}"));
-        let read =
-            || Some(text(&kubectl(&format!("exec {name}-0 -- cat /data/starts")).stdout)).filter(|it| !it.is_empty());
+        let kubectl = |words: &str| {
+            machine.run(&format!(
+                "KUBECONFIG={KUBECONFIG} kubectl --request-timeout 10s {words}"
+            ))
+        };
+        let read = || {
+            Some(text(
+                &kubectl(&format!("exec {name}-0 -- cat /data/starts")).stdout,
+            ))
+            .filter(|it| !it.is_empty())
+        };
         let Some(starts) = poll(TIMEOUT, read) else {
             panic!(
                 "the database of {name} does not run:\n{}",
@@ -249,9 +327,18 @@ impl Lab {
             );
         };
 
-        let Database { starts: before, may_restart } = std::mem::take(&mut self.databases[at]);
-        assert!(starts.starts_with(&before), "the database of {name} has lost its volume");
-        assert!(may_restart || starts == before, "the database of {name} was restarted");
+        let Database {
+            starts: before,
+            may_restart,
+        } = std::mem::take(&mut self.databases[at]);
+        assert!(
+            starts.starts_with(&before),
+            "the database of {name} has lost its volume"
+        );
+        assert!(
+            may_restart || starts == before,
+            "the database of {name} was restarted"
+        );
         self.databases[at].starts = starts;
     }
 }

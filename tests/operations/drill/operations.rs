@@ -19,31 +19,48 @@ pub fn upgrade(lab: &mut Lab, program: &Path) {
 }
 
 pub fn back_up(lab: &mut Lab, at: usize) {
-    let file = lab.share.join(format!("{}.backup", lab.backups.len())).display().to_string();
-    let (save, writes) = (format!("kontiki backup save {file} --yes"), lab.write_counts());
+    let file = lab
+        .share
+        .join(format!("{}.backup", lab.backups.len()))
+        .display()
+        .to_string();
+    let (save, writes) = (
+        format!("kontiki backup save {file} --yes"),
+        lab.write_counts(),
+    );
     lab.perhaps_interrupt(at, &save);
     Advice::of_command(&lab.machines[at], &save);
 
     // On a machine whose server runs, these must change nothing.
     let [other, _] = others(at);
-    for command in [format!("kontiki backup restore {file} --yes"), "kontiki recover --yes".to_owned()] {
+    for command in [
+        format!("kontiki backup restore {file} --yes"),
+        "kontiki recover --yes".to_owned(),
+    ] {
         Advice::of_refusal(&lab.machines[other], &command).says("stop it first");
     }
     lab.backups.push(Backup { file, writes });
 }
 
-/// From a backup of any age, on a machine in any state, and perhaps against the warning that the others still run.
+/// From a backup of any age, on a machine in any state, and perhaps against the warning that the
+/// others still run.
 pub fn restore(lab: &mut Lab, at: usize) {
     if lab.first_current_backup == lab.backups.len() {
         back_up(lab, at);
     }
-    let chosen = lab.random.random_range(lab.first_current_backup..lab.backups.len());
-    let (line, writes) =
-        (format!("kontiki backup restore {} --yes", lab.backups[chosen].file), lab.backups[chosen].writes);
+    let chosen = lab
+        .random
+        .random_range(lab.first_current_backup..lab.backups.len());
+    let (line, writes) = (
+        format!("kontiki backup restore {} --yes", lab.backups[chosen].file),
+        lab.backups[chosen].writes,
+    );
     let (is_reinstalled, is_started, others_run) = (lab.coin(), lab.coin(), lab.coin());
 
     if !others_run {
-        others(at).into_iter().for_each(|other| lab.machines[other].stop("up"));
+        others(at)
+            .into_iter()
+            .for_each(|other| lab.machines[other].stop("up"));
     }
     lab.machines[at].stop("up");
     if is_reinstalled {
@@ -75,7 +92,9 @@ pub fn restore(lab: &mut Lab, at: usize) {
 pub fn recover(lab: &mut Lab, at: usize) {
     let writes = lab.write_counts();
     lab.assert_has_all_writes(slice::from_ref(&lab.machines[at]));
-    others(at).into_iter().for_each(|other| lab.lose_power(other));
+    others(at)
+        .into_iter()
+        .for_each(|other| lab.lose_power(other));
 
     let advice = Advice::of_status(&lab.machines[at], "no quorum");
     lab.machines[at].stop("up");
@@ -90,7 +109,8 @@ pub fn recover(lab: &mut Lab, at: usize) {
     gather(lab, at, &advice, writes);
 }
 
-/// Joins the other servers to the one at `at`. What they have acknowledged beyond `writes` is given up.
+/// Joins the other servers to the one at `at`. What they have acknowledged beyond `writes` is given
+/// up.
 fn gather(lab: &mut Lab, at: usize, advice: &Advice, writes: [usize; 3]) {
     for other in others(at) {
         advice.follow(&lab.machines[other], "kontiki reset --server");
@@ -102,7 +122,10 @@ fn gather(lab: &mut Lab, at: usize, advice: &Advice, writes: [usize; 3]) {
 }
 
 pub fn remove(lab: &mut Lab, at: usize) {
-    let (line, [other, _]) = (format!("kontiki member remove {} --yes", NAMES[at]), others(at));
+    let (line, [other, _]) = (
+        format!("kontiki member remove {} --yes", NAMES[at]),
+        others(at),
+    );
     lab.perhaps_interrupt(other, &line);
     // It fails if the first attempt got far enough.
     lab.machines[other].run(&line);
@@ -118,7 +141,10 @@ pub fn reset(lab: &mut Lab, at: usize) {
     Advice::of_command(&lab.machines[at], "kontiki reset --yes");
 
     let server = &lab.machines[other];
-    lab.join(at, Advice::of_status(server, "two servers").join_command(server));
+    lab.join(
+        at,
+        Advice::of_status(server, "two servers").join_command(server),
+    );
     lab.replace_claim(at);
 }
 
@@ -126,5 +152,8 @@ pub fn rotate(lab: &mut Lab, at: usize) {
     // So that a later restore meets machines with other keys.
     back_up(lab, at);
     lab.perhaps_interrupt(at, "kontiki rotate --yes");
-    Advice::of_command(&lab.machines[others(at)[0]], "timeout 300 kontiki rotate --yes");
+    Advice::of_command(
+        &lab.machines[others(at)[0]],
+        "timeout 300 kontiki rotate --yes",
+    );
 }

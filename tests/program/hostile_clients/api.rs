@@ -23,35 +23,68 @@ pub struct Server {
 
 impl Server {
     pub async fn start(command: Command) -> Self {
-        let dev = tokio::task::spawn_blocking(|| Dev::start_by(command, 1, 0, &[])).await.unwrap();
+        let dev = tokio::task::spawn_blocking(|| Dev::start_by(command, 1, 0, &[]))
+            .await
+            .unwrap();
         let kubeconfig = Kubeconfig::read_from(dev.kubeconfig()).unwrap();
-        let config = kube::Config::from_custom_kubeconfig(kubeconfig, &KubeConfigOptions::default()).await.unwrap();
+        let config =
+            kube::Config::from_custom_kubeconfig(kubeconfig, &KubeConfigOptions::default())
+                .await
+                .unwrap();
         Self { dev, config }
     }
 
     pub fn admin(&self) -> Client {
-        Client { client: kube::Client::try_from(self.config.clone()).unwrap(), token: None }
+        Client {
+            client: kube::Client::try_from(self.config.clone()).unwrap(),
+            token: None,
+        }
     }
 
     pub fn anonymous(&self) -> Client {
         let mut config = self.config.clone();
         config.auth_info = AuthInfo::default();
-        Client { client: kube::Client::try_from(config).unwrap(), token: None }
+        Client {
+            client: kube::Client::try_from(config).unwrap(),
+            token: None,
+        }
     }
 
     /// A client with a new service account.
     pub async fn account(&self, name: &str) -> Client {
         let admin = self.admin();
         let account = json!({"metadata": {"name": name}}).to_string();
-        admin.send("POST", "/api/v1/namespaces/default/serviceaccounts", "application/json", account).await;
+        admin
+            .send(
+                "POST",
+                "/api/v1/namespaces/default/serviceaccounts",
+                "application/json",
+                account,
+            )
+            .await;
         let path = format!("/api/v1/namespaces/default/serviceaccounts/{name}/token");
-        let answer = admin.send("POST", &path, "application/json", json!({"spec": {}}).to_string()).await;
-        let token = answer.json()["status"]["token"].as_str().unwrap().to_owned();
-        Client { token: Some(token), ..self.anonymous() }
+        let answer = admin
+            .send(
+                "POST",
+                &path,
+                "application/json",
+                json!({"spec": {}}).to_string(),
+            )
+            .await;
+        let token = answer.json()["status"]["token"]
+            .as_str()
+            .unwrap()
+            .to_owned();
+        Client {
+            token: Some(token),
+            ..self.anonymous()
+        }
     }
 
     /// A client whose requests have endless bodies.
-    pub fn unfinished_client(&self) -> legacy::Client<impl Connect + Clone + Send + Sync + 'static, UnfinishedBody> {
+    pub fn unfinished_client(
+        &self,
+    ) -> legacy::Client<impl Connect + Clone + Send + Sync + 'static, UnfinishedBody> {
         let mut config = self.config.clone();
         config.auth_info = AuthInfo::default();
         let connector = config.rustls_https_connector().unwrap();
@@ -67,7 +100,8 @@ impl Server {
     }
 }
 
-pub type UnfinishedBody = StreamBody<futures::stream::Pending<Result<http_body::Frame<Bytes>, std::io::Error>>>;
+pub type UnfinishedBody =
+    StreamBody<futures::stream::Pending<Result<http_body::Frame<Bytes>, std::io::Error>>>;
 
 pub struct Client {
     client: kube::Client,
@@ -85,10 +119,23 @@ impl Answer {
     where
         B: http_body::Body<Data = Bytes, Error: std::fmt::Debug>,
     {
-        let retry_after = response.headers().get("retry-after").map(|value| value.to_str().unwrap().to_owned());
+        let retry_after = response
+            .headers()
+            .get("retry-after")
+            .map(|value| value.to_str().unwrap().to_owned());
         let code = response.status();
-        let body = response.into_body().collect().await.unwrap().to_bytes().to_vec();
-        Self { code, retry_after, body }
+        let body = response
+            .into_body()
+            .collect()
+            .await
+            .unwrap()
+            .to_bytes()
+            .to_vec();
+        Self {
+            code,
+            retry_after,
+            body,
+        }
     }
 
     pub fn json(&self) -> Value {
@@ -98,16 +145,38 @@ impl Answer {
 }
 
 impl Client {
-    pub async fn send(&self, method: &str, path: &str, media_type: &str, body: impl Into<Vec<u8>>) -> Answer {
-        self.try_send(method, path, media_type, body.into()).await.unwrap()
+    pub async fn send(
+        &self,
+        method: &str,
+        path: &str,
+        media_type: &str,
+        body: impl Into<Vec<u8>>,
+    ) -> Answer {
+        self.try_send(method, path, media_type, body.into())
+            .await
+            .unwrap()
     }
 
-    async fn try_send(&self, method: &str, path: &str, media_type: &str, body: Vec<u8>) -> Result<Answer, kube::Error> {
-        let mut request = Request::builder().method(method).uri(path).header("content-type", media_type);
+    async fn try_send(
+        &self,
+        method: &str,
+        path: &str,
+        media_type: &str,
+        body: Vec<u8>,
+    ) -> Result<Answer, kube::Error> {
+        let mut request = Request::builder()
+            .method(method)
+            .uri(path)
+            .header("content-type", media_type);
         if let Some(token) = &self.token {
             request = request.header("authorization", format!("Bearer {token}"));
         }
-        Ok(Answer::read(self.client.send(request.body(Body::from(body)).unwrap()).await?).await)
+        Ok(Answer::read(
+            self.client
+                .send(request.body(Body::from(body)).unwrap())
+                .await?,
+        )
+        .await)
     }
 
     /// Fails the test if a simple GET takes longer than [`PROMPT`].
@@ -115,7 +184,8 @@ impl Client {
         let since = Instant::now();
         let asked = async {
             loop {
-                // May be refused among a thousand new connections, until those are idle and can be evicted.
+                // May be refused among a thousand new connections, until those are idle and can be
+                // evicted.
                 if let Ok(answer) = self.try_send("GET", path, "", Vec::new()).await {
                     break answer;
                 }
@@ -123,7 +193,12 @@ impl Client {
         };
         let answer = tokio::time::timeout(PROMPT, asked).await;
         let answer = answer.unwrap_or_else(|_| panic!("{path}: no response within {PROMPT:?}"));
-        assert_eq!(answer.code, StatusCode::OK, "{path}: {}", crate::support::text(&answer.body));
+        assert_eq!(
+            answer.code,
+            StatusCode::OK,
+            "{path}: {}",
+            crate::support::text(&answer.body)
+        );
         println!("{path} took {:?}", since.elapsed());
     }
 }

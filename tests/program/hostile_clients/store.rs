@@ -41,13 +41,36 @@ struct Store {
 impl Store {
     fn start(dir: &Path, mut command: Command) -> Self {
         let ports = free_ports(2);
-        let (client, peer) = (format!("http://127.0.0.1:{}", ports[0]), format!("http://127.0.0.1:{}", ports[1]));
-        command.args(["store", "--name", "m0", "--listen-client-urls", &client, "--advertise-client-urls", &client]);
-        command.args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer]);
-        command.args(["--initial-cluster", &format!("m0={peer}")]).arg("--data-dir").arg(dir.join("data"));
+        let (client, peer) = (
+            format!("http://127.0.0.1:{}", ports[0]),
+            format!("http://127.0.0.1:{}", ports[1]),
+        );
+        command.args([
+            "store",
+            "--name",
+            "m0",
+            "--listen-client-urls",
+            &client,
+            "--advertise-client-urls",
+            &client,
+        ]);
+        command.args([
+            "--listen-peer-urls",
+            &peer,
+            "--initial-advertise-peer-urls",
+            &peer,
+        ]);
+        command
+            .args(["--initial-cluster", &format!("m0={peer}")])
+            .arg("--data-dir")
+            .arg(dir.join("data"));
         let process = Process::spawn("m0", &mut command, &dir.join("log"));
         let address = |port: u16| format!("127.0.0.1:{port}");
-        Self { address: address(ports[0]), peer_address: address(ports[1]), process }
+        Self {
+            address: address(ports[0]),
+            peer_address: address(ports[1]),
+            process,
+        }
     }
 
     fn pid(&self) -> i32 {
@@ -55,7 +78,9 @@ impl Store {
     }
 
     fn channel(&self) -> Channel {
-        Endpoint::from_shared(format!("http://{}", self.address)).unwrap().connect_lazy()
+        Endpoint::from_shared(format!("http://{}", self.address))
+            .unwrap()
+            .connect_lazy()
     }
 
     fn client(&self) -> KvClient<Channel> {
@@ -67,8 +92,14 @@ impl Store {
 async fn put(mut client: KvClient<Channel>, n: u32) {
     let deadline = Instant::now() + 6 * PROMPT;
     loop {
-        let put = pb::PutRequest { key: format!("k{n}").into(), value: vec![0; 1 << 20].into(), ..Default::default() };
-        let answer = tokio::time::timeout(PROMPT, client.put(put)).await.expect("no response to a put");
+        let put = pb::PutRequest {
+            key: format!("k{n}").into(),
+            value: vec![0; 1 << 20].into(),
+            ..Default::default()
+        };
+        let answer = tokio::time::timeout(PROMPT, client.put(put))
+            .await
+            .expect("no response to a put");
         match answer {
             Ok(_) => return,
             // The store may still be starting.
@@ -88,7 +119,9 @@ impl Raw {
     async fn connect(address: &str, window: u32) -> Self {
         let stream = TcpStream::connect(address).await.unwrap();
         let mut builder = h2::client::Builder::new();
-        builder.initial_window_size(window).initial_max_send_streams(1000);
+        builder
+            .initial_window_size(window)
+            .initial_max_send_streams(1000);
         let (requests, connection) = builder.handshake(stream).await.unwrap();
         tokio::spawn(async move {
             // The server may close it, as a defence.
@@ -98,11 +131,20 @@ impl Raw {
     }
 
     /// Starts a request with a part of its body. `None` if the connection is closed.
-    async fn start(&mut self, path: &str, kind: &str, body: Bytes, is_all: bool) -> Option<Started> {
-        let request =
-            Request::post(format!("http://localhost{path}")).header("content-type", kind).header("te", "trailers");
+    async fn start(
+        &mut self,
+        path: &str,
+        kind: &str,
+        body: Bytes,
+        is_all: bool,
+    ) -> Option<Started> {
+        let request = Request::post(format!("http://localhost{path}"))
+            .header("content-type", kind)
+            .header("te", "trailers");
         let mut requests = self.requests.clone().ready().await.ok()?;
-        let (answer, mut sending) = requests.send_request(request.body(()).unwrap(), false).ok()?;
+        let (answer, mut sending) = requests
+            .send_request(request.body(()).unwrap(), false)
+            .ok()?;
         sending.send_data(body, is_all).ok()?;
         Some((answer, sending))
     }
@@ -126,11 +168,20 @@ async fn unfinished_requests_do_not_exhaust_a_stores_memory() {
     let dir = tempfile::tempdir().unwrap();
     let store = Store::start(dir.path(), Command::new(KONTIKI));
     put(store.client(), 0).await;
-    let message = pb::PutRequest { key: "k".into(), value: vec![7; 3 << 19].into(), ..Default::default() };
+    let message = pb::PutRequest {
+        key: "k".into(),
+        value: vec![7; 3 << 19].into(),
+        ..Default::default()
+    };
     let put_unfinished = framed(&prost::Message::encode_to_vec(&message), false);
     let json: Bytes = format!("{{\"key\": \"{}", "a".repeat(3 << 20)).into();
     for (path, kind, body, count) in [
-        ("/etcdserverpb.KV/Put", "application/grpc", put_unfinished, 1000),
+        (
+            "/etcdserverpb.KV/Put",
+            "application/grpc",
+            put_unfinished,
+            1000,
+        ),
         ("/v3/kv/put", "application/json", json, 500),
     ] {
         reset_peak(store.pid());
@@ -153,7 +204,10 @@ async fn unfinished_requests_do_not_exhaust_a_stores_memory() {
         }
         // Other large writes may be rejected until the attacker is disconnected.
         put(store.client(), 1).await;
-        println!("{path}: {} MB more", peak_bytes(store.pid()).saturating_sub(before) >> 20);
+        println!(
+            "{path}: {} MB more",
+            peak_bytes(store.pid()).saturating_sub(before) >> 20
+        );
     }
 }
 
@@ -164,7 +218,11 @@ async fn unread_responses_do_not_exhaust_a_stores_memory() {
     for n in 0..30 {
         put(store.client(), n).await;
     }
-    let everything = pb::RangeRequest { key: "\0".into(), range_end: "\0".into(), ..Default::default() };
+    let everything = pb::RangeRequest {
+        key: "\0".into(),
+        range_end: "\0".into(),
+        ..Default::default()
+    };
     let everything = framed(&prost::Message::encode_to_vec(&everything), true);
     let before = peak_bytes(store.pid());
     let mut clients = Vec::new();
@@ -172,11 +230,22 @@ async fn unread_responses_do_not_exhaust_a_stores_memory() {
         let mut client = Raw::connect(&store.address, 0).await;
         let mut started = Vec::new();
         for _ in 0..5 {
-            started.extend(client.start("/etcdserverpb.KV/Range", "application/grpc", everything.clone(), true).await);
+            started.extend(
+                client
+                    .start(
+                        "/etcdserverpb.KV/Range",
+                        "application/grpc",
+                        everything.clone(),
+                        true,
+                    )
+                    .await,
+            );
         }
         let (answers, bodies): (Vec<_>, Vec<_>) = started.into_iter().unzip();
         // Wait until each has started or was rejected.
-        let begun = tokio::time::timeout(Duration::from_secs(60), join_all(answers)).await.unwrap();
+        let begun = tokio::time::timeout(Duration::from_secs(60), join_all(answers))
+            .await
+            .unwrap();
         clients.push((client, begun, bodies));
     }
     put(store.client(), 1).await;
@@ -186,8 +255,17 @@ async fn unread_responses_do_not_exhaust_a_stores_memory() {
     // A client that reads is served, at the latest once the others are disconnected.
     let deadline = Instant::now() + Duration::from_secs(60);
     loop {
-        let all = pb::RangeRequest { key: "\0".into(), range_end: "\0".into(), ..Default::default() };
-        match store.client().max_decoding_message_size(1 << 30).range(all).await {
+        let all = pb::RangeRequest {
+            key: "\0".into(),
+            range_end: "\0".into(),
+            ..Default::default()
+        };
+        match store
+            .client()
+            .max_decoding_message_size(1 << 30)
+            .range(all)
+            .await
+        {
             Ok(answer) => return assert_eq!(answer.into_inner().count, 30),
             Err(status) => assert!(Instant::now() < deadline, "{status}"),
         }
@@ -202,17 +280,28 @@ async fn many_watchers_of_one_client_do_not_slow_others() {
     put(store.client(), 0).await;
     let before = peak_bytes(store.pid());
     let requests = futures::stream::iter((0..WATCHERS).map(|n| {
-        let create = pb::WatchCreateRequest { key: format!("w{n}").into(), ..Default::default() };
-        pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }
+        let create = pb::WatchCreateRequest {
+            key: format!("w{n}").into(),
+            ..Default::default()
+        };
+        pb::WatchRequest {
+            request_union: Some(RequestUnion::CreateRequest(create)),
+        }
     }));
     let requests = futures::StreamExt::chain(requests, futures::stream::pending());
-    let mut responses = WatchClient::new(store.channel()).watch(requests).await.unwrap().into_inner();
+    let mut responses = WatchClient::new(store.channel())
+        .watch(requests)
+        .await
+        .unwrap()
+        .into_inner();
     let created = async {
         for _ in 0..WATCHERS {
             assert!(responses.message().await.unwrap().unwrap().created);
         }
     };
-    tokio::time::timeout(Duration::from_secs(120), created).await.expect("not all watchers were created in time");
+    tokio::time::timeout(Duration::from_secs(120), created)
+        .await
+        .expect("not all watchers were created in time");
     for n in 0..10 {
         put(store.client(), n).await;
     }
@@ -228,14 +317,26 @@ async fn rapid_resets_do_not_slow_others() {
     let store = Store::start(dir.path(), Command::new(KONTIKI));
     put(store.client(), 0).await;
     let before = peak_bytes(store.pid());
-    let range = pb::RangeRequest { key: "k0".into(), ..Default::default() };
+    let range = pb::RangeRequest {
+        key: "k0".into(),
+        ..Default::default()
+    };
     let range = framed(&prost::Message::encode_to_vec(&range), true);
     let flood = async {
         for _ in 0..20 {
             let mut client = Raw::connect(&store.address, 0).await;
             for _ in 0..1000 {
                 // Dropping the request resets it. The server may close the connection.
-                if client.start("/etcdserverpb.KV/Range", "application/grpc", range.clone(), true).await.is_none() {
+                if client
+                    .start(
+                        "/etcdserverpb.KV/Range",
+                        "application/grpc",
+                        range.clone(),
+                        true,
+                    )
+                    .await
+                    .is_none()
+                {
                     break;
                 }
             }

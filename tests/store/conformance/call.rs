@@ -67,7 +67,13 @@ macro_rules! text {
 impl Server {
     pub fn new(name: &'static str, url: &str) -> Self {
         let endpoint = Endpoint::from_shared(url.to_owned()).unwrap();
-        Self { name, channel: endpoint.timeout(super::TIMEOUT).tcp_nodelay(true).connect_lazy() }
+        Self {
+            name,
+            channel: endpoint
+                .timeout(super::TIMEOUT)
+                .tcp_nodelay(true)
+                .connect_lazy(),
+        }
     }
 
     pub fn channel(&self) -> Channel {
@@ -76,9 +82,16 @@ impl Server {
 
     pub async fn await_ready(&self) {
         let deadline = tokio::time::Instant::now() + super::TIMEOUT;
-        let call = pb::RangeRequest { key: "ready".into(), ..Default::default() };
+        let call = pb::RangeRequest {
+            key: "ready".into(),
+            ..Default::default()
+        };
         while let Err(status) = KvClient::new(self.channel()).range(call.clone()).await {
-            assert!(tokio::time::Instant::now() < deadline, "{} is not ready: {status}", self.name);
+            assert!(
+                tokio::time::Instant::now() < deadline,
+                "{} is not ready: {status}",
+                self.name
+            );
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     }
@@ -94,32 +107,57 @@ impl Server {
             }
             Call::RangeStream(request) => text!(self.range_stream(request).await),
             Call::Put(request) => text!(KvClient::new(self.channel()).put(request).await),
-            Call::DeleteRange(request) => text!(KvClient::new(self.channel()).delete_range(request).await),
+            Call::DeleteRange(request) => {
+                text!(KvClient::new(self.channel()).delete_range(request).await)
+            }
             Call::Txn(request) => self.txn(request).await,
             Call::Compact(request) => text!(KvClient::new(self.channel()).compact(request).await),
-            Call::LeaseGrant(request) => text!(LeaseClient::new(self.channel()).lease_grant(request).await),
-            Call::LeaseRevoke(request) => text!(LeaseClient::new(self.channel()).lease_revoke(request).await),
+            Call::LeaseGrant(request) => {
+                text!(LeaseClient::new(self.channel()).lease_grant(request).await)
+            }
+            Call::LeaseRevoke(request) => {
+                text!(LeaseClient::new(self.channel()).lease_revoke(request).await)
+            }
             Call::LeaseTimeToLive(request) => self.time_to_live(request).await,
             Call::LeaseLeases => self.leases().await,
             Call::LeaseKeepAlive(request) => self.keep_alive(request).await,
             Call::HashKv(request) => self.hash_kv(request).await,
             Call::Alarms => self.alarms().await,
-            Call::MoveLeader(request) => text!(MaintenanceClient::new(self.channel()).move_leader(request).await),
+            Call::MoveLeader(request) => text!(
+                MaintenanceClient::new(self.channel())
+                    .move_leader(request)
+                    .await
+            ),
             other => self.auth(other).await,
         }
     }
 
     pub async fn version(&self) -> String {
-        MaintenanceClient::new(self.channel()).status(pb::StatusRequest {}).await.unwrap().into_inner().version
+        MaintenanceClient::new(self.channel())
+            .status(pb::StatusRequest {})
+            .await
+            .unwrap()
+            .into_inner()
+            .version
     }
 
     /// Merges the parts of a streamed range. Only the last one has a header and counts.
-    async fn range_stream(&self, request: pb::RangeRequest) -> Result<Response<pb::RangeResponse>, Status> {
-        let mut parts = KvClient::new(self.channel()).range_stream(request).await?.into_inner();
+    async fn range_stream(
+        &self,
+        request: pb::RangeRequest,
+    ) -> Result<Response<pb::RangeResponse>, Status> {
+        let mut parts = KvClient::new(self.channel())
+            .range_stream(request)
+            .await?
+            .into_inner();
         let mut whole = pb::RangeResponse::default();
         while let Some(part) = parts.message().await? {
             let part = part.range_response.unwrap_or_default();
-            assert_eq!(whole.header, None, "{}: unexpected part after the last one", self.name);
+            assert_eq!(
+                whole.header, None,
+                "{}: unexpected part after the last one",
+                self.name
+            );
             let kvs = [std::mem::take(&mut whole.kvs), part.kvs.clone()].concat();
             whole = pb::RangeResponse { kvs, ..part };
         }
@@ -159,7 +197,9 @@ impl Server {
 
     /// Sorts the leases by ID. etcd orders them by remaining time, which depends on the clock.
     async fn leases(&self) -> String {
-        let answer = LeaseClient::new(self.channel()).lease_leases(pb::LeaseLeasesRequest {}).await;
+        let answer = LeaseClient::new(self.channel())
+            .lease_leases(pb::LeaseLeasesRequest {})
+            .await;
         let answer = answer.map(|response| {
             let mut body = response.into_inner();
             body.leases.sort_by_key(|lease| lease.id);
@@ -170,7 +210,9 @@ impl Server {
 
     /// Sorts the keys, which etcd returns in random order, and ignores the exact remaining time.
     async fn time_to_live(&self, request: pb::LeaseTimeToLiveRequest) -> String {
-        let answer = LeaseClient::new(self.channel()).lease_time_to_live(request).await;
+        let answer = LeaseClient::new(self.channel())
+            .lease_time_to_live(request)
+            .await;
         let answer = answer.map(|response| {
             let mut body = response.into_inner();
             body.keys.sort();
@@ -182,22 +224,37 @@ impl Server {
 
     async fn keep_alive(&self, request: pb::LeaseKeepAliveRequest) -> String {
         let requests = tokio_stream::once(request);
-        match LeaseClient::new(self.channel()).lease_keep_alive(requests).await {
-            Ok(stream) => text!(stream.into_inner().message().await.map(|answer| Response::new(answer.unwrap()))),
+        match LeaseClient::new(self.channel())
+            .lease_keep_alive(requests)
+            .await
+        {
+            Ok(stream) => text!(
+                stream
+                    .into_inner()
+                    .message()
+                    .await
+                    .map(|answer| Response::new(answer.unwrap()))
+            ),
             Err(status) => refusal(&status),
         }
     }
 
     /// Without the header, which 3.4 omits if there is no alarm.
     async fn alarms(&self) -> String {
-        match MaintenanceClient::new(self.channel()).alarm(pb::AlarmRequest::default()).await {
+        match MaintenanceClient::new(self.channel())
+            .alarm(pb::AlarmRequest::default())
+            .await
+        {
             Ok(answer) => format!("{:?}", answer.into_inner().alarms),
             Err(status) => refusal(&status),
         }
     }
 
     async fn hash_kv(&self, request: pb::HashKvRequest) -> String {
-        match MaintenanceClient::new(self.channel()).hash_kv(request).await {
+        match MaintenanceClient::new(self.channel())
+            .hash_kv(request)
+            .await
+        {
             Ok(answer) => {
                 let mut answer = answer.into_inner();
                 strip(&mut answer.header);
@@ -219,10 +276,16 @@ fn clear_leases(request: &pb::RangeRequest, answer: &mut pb::RangeResponse) {
 fn clear_nested_leases(request: &pb::TxnRequest, answer: &mut pb::TxnResponse) {
     use pb::request_op::Request;
     use pb::response_op::Response;
-    let requests = if answer.succeeded { &request.success } else { &request.failure };
+    let requests = if answer.succeeded {
+        &request.success
+    } else {
+        &request.failure
+    };
     for (asked, answered) in requests.iter().zip(&mut answer.responses) {
         match (&asked.request, &mut answered.response) {
-            (Some(Request::RequestRange(asked)), Some(Response::ResponseRange(answer))) => clear_leases(asked, answer),
+            (Some(Request::RequestRange(asked)), Some(Response::ResponseRange(answer))) => {
+                clear_leases(asked, answer)
+            }
             (Some(Request::RequestTxn(asked)), Some(Response::ResponseTxn(answer))) => {
                 clear_nested_leases(asked, answer);
             }
@@ -234,7 +297,10 @@ fn clear_nested_leases(request: &pb::TxnRequest, answer: &mut pb::TxnResponse) {
 /// Keeps only the revision.
 pub fn strip(header: &mut Option<pb::ResponseHeader>) {
     if let Some(header) = header {
-        *header = pb::ResponseHeader { revision: header.revision, ..Default::default() };
+        *header = pb::ResponseHeader {
+            revision: header.revision,
+            ..Default::default()
+        };
     }
 }
 

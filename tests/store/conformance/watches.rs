@@ -45,7 +45,12 @@ pub async fn run(server: &Server, case: &Case) -> Vec<String> {
         match step {
             Step::Send(request) => {
                 let sender = sender.as_ref().expect("the stream is open");
-                sender.send(pb::WatchRequest { request_union: Some(request.clone()) }).await.unwrap();
+                sender
+                    .send(pb::WatchRequest {
+                        request_union: Some(request.clone()),
+                    })
+                    .await
+                    .unwrap();
             }
             Step::HalfClose => sender = None,
             Step::Call(call) => responses.push(server.answer(call).await),
@@ -56,14 +61,20 @@ pub async fn run(server: &Server, case: &Case) -> Vec<String> {
                     }
                     let next = stream.as_mut().unwrap().message();
                     let next = tokio::time::timeout(super::TIMEOUT, next).await;
-                    let next = next.unwrap_or_else(|_| panic!("{}: no response from {}", case.name, server.name));
+                    let next = next.unwrap_or_else(|_| {
+                        panic!("{}: no response from {}", case.name, server.name)
+                    });
                     responses.push(response(next.unwrap()));
                 }
             }
         }
     }
     let further = tokio::time::timeout(QUIET, stream.as_mut().unwrap().message()).await;
-    responses.extend(further.ok().map(|further| format!("unexpected: {}", response(further.unwrap()))));
+    responses.extend(
+        further
+            .ok()
+            .map(|further| format!("unexpected: {}", response(further.unwrap()))),
+    );
     responses
 }
 
@@ -78,7 +89,11 @@ fn response(response: Option<pb::WatchResponse>) -> String {
 }
 
 fn create(key: &'static str, end: &'static str) -> pb::WatchCreateRequest {
-    pb::WatchCreateRequest { key: key.into(), range_end: end.into(), ..Default::default() }
+    pb::WatchCreateRequest {
+        key: key.into(),
+        range_end: end.into(),
+        ..Default::default()
+    }
 }
 
 fn watch(request: pb::WatchCreateRequest) -> Step {
@@ -86,7 +101,9 @@ fn watch(request: pb::WatchCreateRequest) -> Step {
 }
 
 fn cancel(watch_id: i64) -> Step {
-    Step::Send(RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id }))
+    Step::Send(RequestUnion::CancelRequest(pb::WatchCancelRequest {
+        watch_id,
+    }))
 }
 
 fn progress() -> Step {
@@ -104,8 +121,14 @@ fn remove(key: &'static str, end: &'static str) -> Step {
 /// Each case uses separate keys. Revisions continue from one case to the next.
 /// Requests that 3.4 handles differently.
 pub fn cases_of_3_7() -> Vec<Case> {
-    let negative = pb::WatchCreateRequest { start_revision: -1, ..create("n", "") };
-    vec![Case { name: "a negative start revision", requests: vec![watch(negative), Step::Receive(1)] }]
+    let negative = pb::WatchCreateRequest {
+        start_revision: -1,
+        ..create("n", "")
+    };
+    vec![Case {
+        name: "a negative start revision",
+        requests: vec![watch(negative), Step::Receive(1)],
+    }]
 }
 
 pub fn cases() -> Vec<Case> {
@@ -140,12 +163,21 @@ pub fn cases() -> Vec<Case> {
         Case {
             name: "watch IDs are assigned or requested",
             requests: vec![
-                watch(pb::WatchCreateRequest { watch_id: 1, ..create("i", "") }),
+                watch(pb::WatchCreateRequest {
+                    watch_id: 1,
+                    ..create("i", "")
+                }),
                 Step::Receive(1),
                 watch(create("i", "")),
                 watch(create("i", "")),
-                watch(pb::WatchCreateRequest { watch_id: 1, ..create("i", "") }),
-                watch(pb::WatchCreateRequest { watch_id: 7, ..create("i", "") }),
+                watch(pb::WatchCreateRequest {
+                    watch_id: 1,
+                    ..create("i", "")
+                }),
+                watch(pb::WatchCreateRequest {
+                    watch_id: 7,
+                    ..create("i", "")
+                }),
                 Step::Receive(4),
                 cancel(7),
                 Step::Receive(1),
@@ -157,14 +189,26 @@ pub fn cases() -> Vec<Case> {
         },
         Case {
             name: "rejected at creation",
-            requests: vec![watch(create("z", "y")), watch(create("z", "z")), Step::Receive(2)],
+            requests: vec![
+                watch(create("z", "y")),
+                watch(create("z", "z")),
+                Step::Receive(2),
+            ],
         },
         Case {
             name: "filters and previous values",
             requests: vec![
-                watch(pb::WatchCreateRequest { filters: vec![0], prev_kv: true, ..create("f", "") }),
+                watch(pb::WatchCreateRequest {
+                    filters: vec![0],
+                    prev_kv: true,
+                    ..create("f", "")
+                }),
                 Step::Receive(1),
-                watch(pb::WatchCreateRequest { filters: vec![1], prev_kv: true, ..create("f/other", "") }),
+                watch(pb::WatchCreateRequest {
+                    filters: vec![1],
+                    prev_kv: true,
+                    ..create("f/other", "")
+                }),
                 Step::Receive(1),
                 write("f", "1"),
                 write("f", "2"),
@@ -186,7 +230,11 @@ pub fn cases() -> Vec<Case> {
                 remove("h/", "h0"),
                 write("h/1", "3"),
                 write("elsewhere", "2"),
-                watch(pb::WatchCreateRequest { start_revision: 1, prev_kv: true, ..create("h/", "h0") }),
+                watch(pb::WatchCreateRequest {
+                    start_revision: 1,
+                    prev_kv: true,
+                    ..create("h/", "h0")
+                }),
                 Step::Receive(2),
                 write("h/3", "1"),
                 Step::Receive(1),
@@ -208,7 +256,10 @@ pub fn cases() -> Vec<Case> {
             name: "a start revision in the future",
             requests: vec![
                 Step::Call(Call::Range(range("u", ""))),
-                watch(pb::WatchCreateRequest { start_revision: 1_000_000, ..create("u", "") }),
+                watch(pb::WatchCreateRequest {
+                    start_revision: 1_000_000,
+                    ..create("u", "")
+                }),
                 Step::Receive(1),
                 write("u", "early"),
             ],
@@ -217,8 +268,14 @@ pub fn cases() -> Vec<Case> {
             name: "a compacted start revision",
             requests: vec![
                 write("c", "1"),
-                Step::Call(Call::Compact(pb::CompactionRequest { revision: 20, physical: true })),
-                watch(pb::WatchCreateRequest { start_revision: 3, ..create("c", "") }),
+                Step::Call(Call::Compact(pb::CompactionRequest {
+                    revision: 20,
+                    physical: true,
+                })),
+                watch(pb::WatchCreateRequest {
+                    start_revision: 3,
+                    ..create("c", "")
+                }),
                 Step::Receive(2),
             ],
         },

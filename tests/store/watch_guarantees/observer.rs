@@ -52,23 +52,41 @@ pub struct Observer {
 }
 
 impl Observer {
-    pub fn start(name: &str, pace: Pace, channels: Vec<Channel>, member: usize, prefix: &'static str) -> Self {
+    pub fn start(
+        name: &str,
+        pace: Pace,
+        channels: Vec<Channel>,
+        member: usize,
+        prefix: &'static str,
+    ) -> Self {
         let position = Arc::new(AtomicI64::new(1));
         let (created_sender, created) = watch::channel(false);
         let (end, end_receiver) = watch::channel(i64::MAX);
         let observing = Observing {
-            seen: Seen { name: name.to_owned(), ..Seen::default() },
+            seen: Seen {
+                name: name.to_owned(),
+                ..Seen::default()
+            },
             pace,
             position: position.clone(),
             created: created_sender,
             end: end_receiver,
             prefix,
         };
-        Self { position, created, end, task: tokio::spawn(observing.run(channels, member)) }
+        Self {
+            position,
+            created,
+            end,
+            task: tokio::spawn(observing.run(channels, member)),
+        }
     }
 
     pub async fn created(&self) {
-        self.created.clone().wait_for(|created| *created).await.unwrap();
+        self.created
+            .clone()
+            .wait_for(|created| *created)
+            .await
+            .unwrap();
     }
 
     /// The revision up to which all changes have been delivered.
@@ -81,7 +99,8 @@ impl Observer {
         self.end.send_replace(revision);
         let seen = tokio::time::timeout(Duration::from_secs(60), self.task).await;
         let position = self.position.load(Ordering::SeqCst);
-        seen.unwrap_or_else(|_| panic!("the watcher is stuck at {position} of {revision}")).unwrap()
+        seen.unwrap_or_else(|_| panic!("the watcher is stuck at {position} of {revision}"))
+            .unwrap()
     }
 }
 
@@ -124,9 +143,15 @@ impl Observing {
             prev_kv: true,
             ..Default::default()
         };
-        sender.send(request(RequestUnion::CreateRequest(create))).await.unwrap();
+        sender
+            .send(request(RequestUnion::CreateRequest(create)))
+            .await
+            .unwrap();
         let requests = tokio_stream::wrappers::ReceiverStream::new(requests);
-        let opening = WatchClient::new(channel).max_decoding_message_size(256 << 20).watch(requests).await;
+        let opening = WatchClient::new(channel)
+            .max_decoding_message_size(256 << 20)
+            .watch(requests)
+            .await;
         let mut stream = opening?.into_inner();
         let mut end = self.end.clone();
         let mut responses = 0;
@@ -144,7 +169,9 @@ impl Observing {
                 }
                 _ = end.changed() => continue,
             };
-            let Some(response) = response else { return Ok(false) };
+            let Some(response) = response else {
+                return Ok(false);
+            };
             responses += 1;
             self.take(response);
             if self.pace == Pace::Slow {
@@ -173,13 +200,20 @@ impl Observing {
             let is_delete = event.r#type() == EventType::Delete;
             let kv = event.kv.unwrap();
             if !is_delete && kv.create_revision != kv.mod_revision {
-                assert!(event.prev_kv.is_some(), "{name}: no previous value at {}", kv.mod_revision);
+                assert!(
+                    event.prev_kv.is_some(),
+                    "{name}: no previous value at {}",
+                    kv.mod_revision
+                );
             }
-            of_response.entry(kv.mod_revision).or_default().push(Change {
-                key: text(&kv.key),
-                value: (!is_delete).then(|| text(&kv.value)),
-                previous: event.prev_kv.map(|kv| text(&kv.value)),
-            });
+            of_response
+                .entry(kv.mod_revision)
+                .or_default()
+                .push(Change {
+                    key: text(&kv.key),
+                    value: (!is_delete).then(|| text(&kv.value)),
+                    previous: event.prev_kv.map(|kv| text(&kv.value)),
+                });
         }
         for (revision, changes) in of_response {
             assert!(
@@ -187,7 +221,10 @@ impl Observing {
                 "{name}: revision {revision} after it was complete"
             );
             let before = self.seen.revisions.insert(revision, changes);
-            assert!(before.is_none(), "{name}: revision {revision} was split across responses");
+            assert!(
+                before.is_none(),
+                "{name}: revision {revision} was split across responses"
+            );
             self.advance(revision);
         }
     }
@@ -198,7 +235,9 @@ impl Observing {
 }
 
 fn request(union: RequestUnion) -> pb::WatchRequest {
-    pb::WatchRequest { request_union: Some(union) }
+    pb::WatchRequest {
+        request_union: Some(union),
+    }
 }
 
 /// The range end for all keys with a prefix.

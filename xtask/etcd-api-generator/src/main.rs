@@ -1,7 +1,9 @@
-//! Generates `common/etcd-api/src/generated` from `common/etcd-api/proto`. With `--check`, only compares them.
+//! Generates `common/etcd-api/src/generated` from `common/etcd-api/proto`. With `--check`, only
+//! compares them.
 //!
-//! The code is committed, so that building Kontiki needs no Protocol Buffers compiler. After a change to `common/etcd-api/proto`, run
-//! `cargo run -p kontiki-api-generator` in the root of the repository.
+//! The code is committed, so that building Kontiki needs no Protocol Buffers compiler. After a
+//! change to `common/etcd-api/proto`, run `cargo run -p kontiki-api-generator` in the root of the
+//! repository.
 
 #![allow(clippy::disallowed_methods, reason = "a generator does I/O")]
 
@@ -15,7 +17,8 @@ use prost::Message;
 
 fn main() -> Result<()> {
     let committed = Path::new("common/etcd-api/src/generated");
-    let fresh = generate(Path::new("common/etcd-api/proto")).context("cannot compile common/etcd-api/proto")?;
+    let fresh = generate(Path::new("common/etcd-api/proto"))
+        .context("cannot compile common/etcd-api/proto")?;
     match env::args().nth(1).as_deref() {
         Some("--check") => {
             ensure!(
@@ -27,7 +30,9 @@ fn main() -> Result<()> {
         None => {
             fs::remove_dir_all(committed)?;
             fs::create_dir(committed)?;
-            fresh.iter().try_for_each(|(name, content)| fs::write(committed.join(name), content))?;
+            fresh
+                .iter()
+                .try_for_each(|(name, content)| fs::write(committed.join(name), content))?;
         }
     }
     Ok(())
@@ -38,7 +43,9 @@ fn generate(proto: &Path) -> Result<BTreeMap<OsString, Vec<u8>>> {
     let descriptors = protox::compile(["v3election.proto", "v3lock.proto"], [proto])?;
     // The server only needs the types, not their comments.
     let mut bare = descriptors.clone();
-    bare.file.iter_mut().for_each(|file| file.source_code_info = None);
+    bare.file
+        .iter_mut()
+        .for_each(|file| file.source_code_info = None);
     fs::write(out.path().join("descriptors.bin"), bare.encode_to_vec())?;
     let mut prost = tonic_prost_build::Config::new();
     // Keys and values stay slices of the receive buffer.

@@ -1,7 +1,9 @@
-//! Generates the API server's `openapi/built_in.json` from the types of `k8s-openapi`. With `--check`, only compares.
+//! Generates the API server's `openapi/built_in.json` from the types of `k8s-openapi`. With
+//! `--check`, only compares.
 //!
-//! The file is committed, so that the program builds without `schemars`, which slows the build of `k8s-openapi`. After
-//! adding a kind or updating that crate, run `cargo run -p kontiki-openapi-generator` in the root of the repository.
+//! The file is committed, so that the program builds without `schemars`, which slows the build of
+//! `k8s-openapi`. After adding a kind or updating that crate, run
+//! `cargo run -p kontiki-openapi-generator` in the root of the repository.
 
 #![allow(clippy::disallowed_methods, reason = "a generator does I/O")]
 
@@ -20,8 +22,12 @@ fn main() -> Result<()> {
 
     match env::args().nth(1).as_deref() {
         Some("--check") => {
-            let committed = fs::read_to_string(FILE).with_context(|| format!("cannot read {FILE}"))?;
-            ensure!(fresh == committed, "{FILE} is stale: run `cargo run -p kontiki-openapi-generator`");
+            let committed =
+                fs::read_to_string(FILE).with_context(|| format!("cannot read {FILE}"))?;
+            ensure!(
+                fresh == committed,
+                "{FILE} is stale: run `cargo run -p kontiki-openapi-generator`"
+            );
             Ok(())
         }
         Some(other) => bail!("unknown argument {other:?}; expected --check"),
@@ -34,12 +40,20 @@ fn generate() -> String {
     let kinds = kinds::describe(&mut generator);
     let schemas = generator.take_definitions(true);
 
-    format!("{{\n\"kinds\": {},\n\"schemas\": {}\n}}\n", line_per_entry(kinds), line_per_entry(schemas))
+    format!(
+        "{{\n\"kinds\": {},\n\"schemas\": {}\n}}\n",
+        line_per_entry(kinds),
+        line_per_entry(schemas)
+    )
 }
 
 /// Sorted, so that a diff shows which types have changed.
 fn line_per_entry(mut entries: Map<String, Value>) -> String {
     entries.sort_keys();
-    let lines = Vec::from_iter(entries.into_iter().map(|(key, value)| format!("{}: {value}", Value::from(key))));
+    let lines = Vec::from_iter(
+        entries
+            .into_iter()
+            .map(|(key, value)| format!("{}: {value}", Value::from(key))),
+    );
     format!("{{\n{}\n}}", lines.join(",\n"))
 }

@@ -1,6 +1,7 @@
 //! Reads the results of criterion and `kontiki bench`, and reads and writes the history.
 //!
-//! Searches for keys instead of parsing JSON, because xtask has no dependencies and both formats are pinned.
+//! Searches for keys instead of parsing JSON, because xtask has no dependencies and both formats
+//! are pinned.
 
 /// A measured value.
 #[derive(Clone, Debug, PartialEq)]
@@ -14,47 +15,76 @@ impl Figure {
     /// A line of the history. Names contain no quotes.
     pub fn line(&self, time: u64, commit: &str) -> String {
         let Self { name, median, unit } = self;
-        format!(r#"{{"time":{time},"commit":"{commit}","name":"{name}","median":{median},"unit":"{unit}"}}"#)
+        format!(
+            r#"{{"time":{time},"commit":"{commit}","name":"{name}","median":{median},"unit":"{unit}"}}"#
+        )
     }
 
     /// The last one with this name.
     pub fn before(&self, history: &str) -> Option<f64> {
         let mark = format!("\"name\":\"{}\",", self.name);
-        history.lines().rev().find_map(|line| number(after(line, &mark)?, "\"median\":"))
+        history
+            .lines()
+            .rev()
+            .find_map(|line| number(after(line, &mark)?, "\"median\":"))
     }
 }
 
 /// Reads the two files of a benchmark.
 pub fn from_criterion(benchmark: &str, estimates: &str) -> Option<Figure> {
     let name = string(benchmark, "\"full_id\":")?.to_owned();
-    Some(Figure { name, median: number(after(estimates, "\"median\":")?, "\"point_estimate\":")?, unit: "ns" })
+    Some(Figure {
+        name,
+        median: number(after(estimates, "\"median\":")?, "\"point_estimate\":")?,
+        unit: "ns",
+    })
 }
 
-/// Reads Kontiki's throughput and median latency under each load, and its gap after each fault: medians of all rounds.
+/// Reads Kontiki's throughput and median latency under each load, and its gap after each fault:
+/// medians of all rounds.
 pub fn from_kontiki_bench(results: &str) -> Vec<Figure> {
     let mut series: Vec<(String, &'static str, Vec<f64>)> = Vec::new();
-    let mut note = |name: String, value: Option<f64>, unit| match series.iter_mut().find(|known| known.0 == name) {
+    let mut note = |name: String, value: Option<f64>, unit| match series
+        .iter_mut()
+        .find(|known| known.0 == name)
+    {
         Some((_, _, values)) => values.extend(value),
         None => series.extend(value.map(|value| (name, unit, vec![value]))),
     };
     let is_ours = |record: &&str| string(record, "\"server\":") == Some("kontiki");
     for run in results.split("\"load\":").skip(1).filter(is_ours) {
-        let (Some(load), Some(rate)) = (string(run, ""), number(run, "\"per_second\":")) else { continue };
+        let (Some(load), Some(rate)) = (string(run, ""), number(run, "\"per_second\":")) else {
+            continue;
+        };
         note(format!("{load} rate"), Some(rate), "/s");
         note(load.to_owned(), number(run, "\"p50\":"), "µs");
     }
     for trial in results.split("\"fault\":").skip(1).filter(is_ours) {
-        let Some(fault) = string(trial, "") else { continue };
-        note(format!("leader-{fault} gap"), number(trial, "\"gap_us\":"), "µs");
+        let Some(fault) = string(trial, "") else {
+            continue;
+        };
+        note(
+            format!("leader-{fault} gap"),
+            number(trial, "\"gap_us\":"),
+            "µs",
+        );
     }
-    let figure = |(name, unit, values)| Figure { name: format!("kontiki bench/{name}"), median: median(values), unit };
+    let figure = |(name, unit, values)| Figure {
+        name: format!("kontiki bench/{name}"),
+        median: median(values),
+        unit,
+    };
     series.into_iter().map(figure).collect()
 }
 
 fn median(mut values: Vec<f64>) -> f64 {
     values.sort_by(f64::total_cmp);
     let middle = values.len() / 2;
-    if values.len() % 2 == 1 { values[middle] } else { (values[middle - 1] + values[middle]) / 2.0 }
+    if values.len() % 2 == 1 {
+        values[middle]
+    } else {
+        (values[middle - 1] + values[middle]) / 2.0
+    }
 }
 
 /// Everything after `mark`.
@@ -63,11 +93,21 @@ pub fn after<'a>(text: &'a str, mark: &str) -> Option<&'a str> {
 }
 
 fn string<'a>(text: &'a str, mark: &str) -> Option<&'a str> {
-    after(text, mark)?.trim_start().strip_prefix('"')?.split('"').next()
+    after(text, mark)?
+        .trim_start()
+        .strip_prefix('"')?
+        .split('"')
+        .next()
 }
 
 fn number(text: &str, mark: &str) -> Option<f64> {
-    after(text, mark)?.trim_start().split([',', '}', '\n']).next()?.trim().parse().ok()
+    after(text, mark)?
+        .trim_start()
+        .split([',', '}', '\n'])
+        .next()?
+        .trim()
+        .parse()
+        .ok()
 }
 
 #[cfg(test)]
@@ -75,7 +115,11 @@ mod tests {
     use super::*;
 
     fn figure(name: &str, median: f64, unit: &'static str) -> Figure {
-        Figure { name: name.to_owned(), median, unit }
+        Figure {
+            name: name.to_owned(),
+            median,
+            unit,
+        }
     }
 
     #[test]
@@ -83,7 +127,10 @@ mod tests {
         let benchmark = r#"{"group_id":"range/one","function_id":null,"full_id":"range/one","title":"range/one"}"#;
         let estimates = r#"{"mean":{"point_estimate":9.5},"median":{"confidence_interval":{"confidence_level":0.95,
             "lower_bound":1.0,"upper_bound":2.0},"point_estimate":1.25,"standard_error":0.01}}"#;
-        assert_eq!(from_criterion(benchmark, estimates), Some(figure("range/one", 1.25, "ns")));
+        assert_eq!(
+            from_criterion(benchmark, estimates),
+            Some(figure("range/one", 1.25, "ns"))
+        );
         assert_eq!(from_criterion("", estimates), None);
     }
 

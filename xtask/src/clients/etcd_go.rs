@@ -15,7 +15,9 @@ const COMMITS_OF_3_4: [(&str, &str); 2] = [
     ("3.4.13", "v0.5.0-alpha.5.0.20200910180754-dd1b699fc489"),
 ];
 
-const RELEASES: [&str; 8] = ["3.4.0", "3.4.13", "3.5.0", "3.5.36", "3.6.0", "3.6.17", "3.7.0", "3.7.4"];
+const RELEASES: [&str; 8] = [
+    "3.4.0", "3.4.13", "3.5.0", "3.5.36", "3.6.0", "3.6.17", "3.7.0", "3.7.4",
+];
 const SAMPLE: &str = "3.5.0";
 
 /// Returns the variable that names the program of one release.
@@ -25,28 +27,48 @@ pub fn sample() -> Result<(&'static str, PathBuf), Failure> {
 
 /// Returns the variable that lists the programs of all releases, as `PATH` does.
 pub fn all() -> Result<(&'static str, PathBuf), Failure> {
-    let programs = RELEASES.into_iter().map(build).collect::<Result<Vec<_>, _>>()?;
-    let list = std::env::join_paths(programs).map_err(|error| Failure::new(format!("the cache's path: {error}")))?;
+    let programs = RELEASES
+        .into_iter()
+        .map(build)
+        .collect::<Result<Vec<_>, _>>()?;
+    let list = std::env::join_paths(programs)
+        .map_err(|error| Failure::new(format!("the cache's path: {error}")))?;
     Ok(("KONTIKI_ETCD_GO", list.into()))
 }
 
 fn build(release: &str) -> Result<PathBuf, Failure> {
     step(&format!("building with etcd's Go client {release}"));
     let home = cache().join(format!("suites/etcd-go-{release}"));
-    let go = |words: &[&str]| run(Command::new("go").current_dir(&home).env("CGO_ENABLED", "0").args(words));
+    let go = |words: &[&str]| {
+        run(Command::new("go")
+            .current_dir(&home)
+            .env("CGO_ENABLED", "0")
+            .args(words))
+    };
 
     let (requirement, source) = match COMMITS_OF_3_4.iter().find(|(name, _)| *name == release) {
-        Some((_, commit)) => (format!("{MODULE_OF_3_4} {commit}"), MAIN.replace("client/v3", "clientv3")),
+        Some((_, commit)) => (
+            format!("{MODULE_OF_3_4} {commit}"),
+            MAIN.replace("client/v3", "clientv3"),
+        ),
         None => (format!("{MODULE} v{release}"), MAIN.to_owned()),
     };
     create_dir(&home)?;
     write(&home.join("main.go"), &source)?;
     if !home.join("go.mod").is_file() {
-        write(&home.join("go.mod"), &format!("module client\n\nrequire {requirement}\n"))?;
+        write(
+            &home.join("go.mod"),
+            &format!("module client\n\nrequire {requirement}\n"),
+        )?;
     }
 
     // Skipping optimisation shortens the build.
-    let flags = ["-mod=mod", "-trimpath", "-buildvcs=false", "-gcflags=all=-N -l -dwarf=false"];
+    let flags = [
+        "-mod=mod",
+        "-trimpath",
+        "-buildvcs=false",
+        "-gcflags=all=-N -l -dwarf=false",
+    ];
     go(&[&["build", "-o", "client"], &flags[..], &["."]].concat())?;
     if release == SAMPLE {
         go(&[&["vet"], &flags[..], &["."]].concat())?;

@@ -9,22 +9,37 @@ use crate::setup;
 
 /// Each is a class, and a profile in `pom.xml`.
 const PROGRAMS: [&str; 3] = ["Fabric8", "Official", "Jetcd"];
-const COPY_LIBRARIES: &str = "org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy-dependencies";
+const COPY_LIBRARIES: &str =
+    "org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy-dependencies";
 
 /// Returns the variable that names the folder with a class path for each program.
 pub fn build() -> Result<(&'static str, PathBuf), Failure> {
     setup::ensure(setup::JAVA)?;
     step("building the Java clients");
-    let (home, sources) = (cache().join("suites/java"), workspace().join("tests/clients/java"));
+    let (home, sources) = (
+        cache().join("suites/java"),
+        workspace().join("tests/clients/java"),
+    );
     let pom = fs::read_to_string(sources.join("pom.xml"));
-    let pom = pom.map_err(|error| Failure::new(format!("cannot read pom.xml in {}: {error}", sources.display())))?;
+    let pom = pom.map_err(|error| {
+        Failure::new(format!(
+            "cannot read pom.xml in {}: {error}",
+            sources.display()
+        ))
+    })?;
 
     for program in PROGRAMS {
         let folder = home.join(program);
         if !fs::read_to_string(folder.join("pom.xml")).is_ok_and(|installed| installed == pom) {
             let _ = fs::remove_dir_all(&folder);
             let mut maven = Command::new("mvn");
-            maven.current_dir(&sources).args(["--quiet", "--batch-mode", "-P", program, COPY_LIBRARIES]);
+            maven.current_dir(&sources).args([
+                "--quiet",
+                "--batch-mode",
+                "-P",
+                program,
+                COPY_LIBRARIES,
+            ]);
             run(maven.arg(format!("-DoutputDirectory={}", folder.display())))?;
             write(&folder.join("pom.xml"), &pom)?;
         }

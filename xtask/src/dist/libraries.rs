@@ -1,5 +1,5 @@
-//! Which shared libraries a program needs, by the symbol versions that it names. The dynamic loader refuses to start it
-//! with a library that lacks one.
+//! Which shared libraries a program needs, by the symbol versions that it names. The dynamic loader
+//! refuses to start it with a library that lacks one.
 
 use std::path::Path;
 use std::process::Command;
@@ -9,31 +9,61 @@ use crate::process::{Failure, output};
 /// The oldest system on which packages should run.
 const BASELINE: &str = "Ubuntu 22.04";
 /// The newest symbol versions of its glibc and of the libraries of GCC 12.
-const BASELINE_VERSIONS: [(&str, &[u32]); 4] =
-    [("GLIBC", &[2, 35]), ("GLIBCXX", &[3, 4, 30]), ("CXXABI", &[1, 3, 13]), ("GCC", &[12, 0, 0])];
+const BASELINE_VERSIONS: [(&str, &[u32]); 4] = [
+    ("GLIBC", &[2, 35]),
+    ("GLIBCXX", &[3, 4, 30]),
+    ("CXXABI", &[1, 3, 13]),
+    ("GCC", &[12, 0, 0]),
+];
 /// Releases of GCC, each with the last numbers of its newest `GLIBCXX_3.4.` and `CXXABI_1.3.`.
-const LIBSTDCXX: [(&str, u32, u32); 6] =
-    [("11", 29, 13), ("12", 30, 13), ("13", 31, 14), ("13.2", 32, 14), ("14", 33, 15), ("15", 34, 15)];
+const LIBSTDCXX: [(&str, u32, u32); 6] = [
+    ("11", 29, 13),
+    ("12", 30, 13),
+    ("13", 31, 14),
+    ("13.2", 32, 14),
+    ("14", 33, 15),
+    ("15", 34, 15),
+];
 
 /// Names such as `GLIBC_2.34`.
 pub struct SymbolVersions(Vec<String>);
 
 impl SymbolVersions {
     pub fn of(program: &Path) -> Result<Self, Failure> {
-        Ok(Self::parse(&output(Command::new("objdump").env("LC_ALL", "C").arg("--private-headers").arg(program))?))
+        Ok(Self::parse(&output(
+            Command::new("objdump")
+                .env("LC_ALL", "C")
+                .arg("--private-headers")
+                .arg(program),
+        )?))
     }
 
     /// The lines are `HASH FLAGS INDEX NAME`.
     fn parse(headers: &str) -> Self {
-        let references = headers.split_once("Version References:").map_or("", |(_, references)| references);
-        let lines = references.lines().filter(|line| line.trim_start().starts_with("0x"));
-        Self(lines.filter_map(|line| line.split_whitespace().nth(3)).map(str::to_owned).collect())
+        let references = headers
+            .split_once("Version References:")
+            .map_or("", |(_, references)| references);
+        let lines = references
+            .lines()
+            .filter(|line| line.trim_start().starts_with("0x"));
+        Self(
+            lines
+                .filter_map(|line| line.split_whitespace().nth(3))
+                .map(str::to_owned)
+                .collect(),
+        )
     }
 
     /// For `Depends` of a Debian package.
     pub fn depends(&self) -> String {
-        let last = |family| self.newest(family).and_then(|numbers| numbers.get(2).copied()).unwrap_or(0);
-        let gcc = LIBSTDCXX.iter().find(|(_, library, abi)| *library >= last("GLIBCXX") && *abi >= last("CXXABI"));
+        let last = |family| {
+            self.newest(family)
+                .and_then(|numbers| numbers.get(2).copied())
+                .unwrap_or(0)
+        };
+        let gcc = LIBSTDCXX
+            .iter()
+            .find(|(_, library, abi)| *library >= last("GLIBCXX") && *abi >= last("CXXABI"));
         let libstdcxx = match gcc {
             Some((release, ..)) => format!("libstdc++6 (>= {release})"),
             None => format!("libstdc++6 (>> {})", LIBSTDCXX[LIBSTDCXX.len() - 1].0),
@@ -41,17 +71,32 @@ impl SymbolVersions {
         // These two name their symbol versions after their releases.
         let at_least = |package: &str, family| {
             let numbers = self.newest(family).unwrap_or(vec![0]);
-            format!("{package} (>= {})", Vec::from_iter(numbers.iter().take(2).map(u32::to_string)).join("."))
+            format!(
+                "{package} (>= {})",
+                Vec::from_iter(numbers.iter().take(2).map(u32::to_string)).join(".")
+            )
         };
-        [at_least("libc6", "GLIBC"), at_least("libgcc-s1", "GCC"), libstdcxx].join(", ")
+        [
+            at_least("libc6", "GLIBC"),
+            at_least("libgcc-s1", "GCC"),
+            libstdcxx,
+        ]
+        .join(", ")
     }
 
     /// Fails if the program would not start on [`BASELINE`].
     pub fn check_baseline(&self) -> Result<(), Failure> {
         let is_there = |name: &str| {
-            BASELINE_VERSIONS.iter().any(|(family, newest)| numbers(name, family).is_some_and(|it| it[..] <= **newest))
+            BASELINE_VERSIONS
+                .iter()
+                .any(|(family, newest)| numbers(name, family).is_some_and(|it| it[..] <= **newest))
         };
-        let missing = Vec::from_iter(self.0.iter().map(String::as_str).filter(|name| !is_there(name)));
+        let missing = Vec::from_iter(
+            self.0
+                .iter()
+                .map(String::as_str)
+                .filter(|name| !is_there(name)),
+        );
         if missing.is_empty() {
             return Ok(());
         }
@@ -69,7 +114,11 @@ impl SymbolVersions {
 fn numbers(name: &str, family: &str) -> Option<Vec<u32>> {
     // Packed relocations came with this release.
     let name = name.replace("GLIBC_ABI_DT_RELR", "GLIBC_2.36");
-    name.strip_prefix(family)?.strip_prefix('_')?.split('.').map(|number| number.parse().ok()).collect()
+    name.strip_prefix(family)?
+        .strip_prefix('_')?
+        .split('.')
+        .map(|number| number.parse().ok())
+        .collect()
 }
 
 #[cfg(test)]
@@ -77,28 +126,56 @@ mod tests {
     use super::*;
 
     fn needing(names: &str) -> SymbolVersions {
-        let lines = String::from_iter(names.split(' ').map(|name| format!("    0x069691b4 0x00 02 {name}\n")));
-        SymbolVersions::parse(&format!("Version References:\n  required from libc.so.6:\n{lines}"))
+        let lines = String::from_iter(
+            names
+                .split(' ')
+                .map(|name| format!("    0x069691b4 0x00 02 {name}\n")),
+        );
+        SymbolVersions::parse(&format!(
+            "Version References:\n  required from libc.so.6:\n{lines}"
+        ))
     }
 
     #[test]
     fn the_newest_symbol_versions_decide_what_a_package_depends_on() {
-        let versions = needing("GLIBC_2.34 GLIBC_2.4 GCC_4.2.0 GLIBCXX_3.4 GLIBCXX_3.4.30 GLIBCXX_3.4.9 CXXABI_1.3.13");
-        assert_eq!(versions.depends(), "libc6 (>= 2.34), libgcc-s1 (>= 4.2), libstdc++6 (>= 12)");
+        let versions = needing(
+            "GLIBC_2.34 GLIBC_2.4 GCC_4.2.0 GLIBCXX_3.4 GLIBCXX_3.4.30 GLIBCXX_3.4.9 CXXABI_1.3.13",
+        );
+        assert_eq!(
+            versions.depends(),
+            "libc6 (>= 2.34), libgcc-s1 (>= 4.2), libstdc++6 (>= 12)"
+        );
         assert!(versions.check_baseline().is_ok());
         let versions = needing("GLIBC_2.34 GLIBC_ABI_DT_RELR GCC_3.0 GLIBCXX_3.4.30 CXXABI_1.3.15");
-        assert_eq!(versions.depends(), "libc6 (>= 2.36), libgcc-s1 (>= 3.0), libstdc++6 (>= 14)");
+        assert_eq!(
+            versions.depends(),
+            "libc6 (>= 2.36), libgcc-s1 (>= 3.0), libstdc++6 (>= 14)"
+        );
     }
 
     #[test]
     fn versions_that_the_baseline_lacks_are_named() {
-        let failure = needing("GLIBC_2.35 GLIBC_2.36 GLIBCXX_3.4.31 ZLIB_1.2.0").check_baseline().err().unwrap();
-        assert!(failure.to_string().contains("lack GLIBC_2.36, GLIBCXX_3.4.31, ZLIB_1.2.0:"), "{failure}");
+        let failure = needing("GLIBC_2.35 GLIBC_2.36 GLIBCXX_3.4.31 ZLIB_1.2.0")
+            .check_baseline()
+            .err()
+            .unwrap();
+        assert!(
+            failure
+                .to_string()
+                .contains("lack GLIBC_2.36, GLIBCXX_3.4.31, ZLIB_1.2.0:"),
+            "{failure}"
+        );
     }
 
     #[test]
     fn a_real_program_needs_glibc() {
-        let versions = SymbolVersions::of(&std::env::current_exe().unwrap()).ok().unwrap();
-        assert!(versions.newest("GLIBC").is_some_and(|newest| newest >= vec![2, 17]));
+        let versions = SymbolVersions::of(&std::env::current_exe().unwrap())
+            .ok()
+            .unwrap();
+        assert!(
+            versions
+                .newest("GLIBC")
+                .is_some_and(|newest| newest >= vec![2, 17])
+        );
     }
 }

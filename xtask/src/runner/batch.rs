@@ -24,24 +24,53 @@ pub fn run(tests: &[&Test], variables: &Variables, timeout: Duration) -> Vec<Out
     while outcomes.len() < tests.len() {
         let rest = &tests[outcomes.len()..];
         let verdicts = run_process(rest, variables, timeout).unwrap_or_else(|error| {
-            vec![(Verdict::Failed(format!("cannot run {}: {error}", rest[0].program.path.display())), Duration::ZERO)]
+            vec![(
+                Verdict::Failed(format!(
+                    "cannot run {}: {error}",
+                    rest[0].program.path.display()
+                )),
+                Duration::ZERO,
+            )]
         });
         for (test, (verdict, time)) in rest.iter().zip(verdicts) {
-            outcomes.push(Outcome { title: test.title.clone(), verdict, time });
+            outcomes.push(Outcome {
+                title: test.title.clone(),
+                verdict,
+                time,
+            });
         }
     }
     outcomes
 }
 
-fn run_process(tests: &[&Test], variables: &Variables, timeout: Duration) -> io::Result<Vec<(Verdict, Duration)>> {
+fn run_process(
+    tests: &[&Test],
+    variables: &Variables,
+    timeout: Duration,
+) -> io::Result<Vec<(Verdict, Duration)>> {
     let names = Vec::from_iter(tests.iter().map(|test| test.name.as_str()));
     let folder = workspace().join(&tests[0].program.package);
     let (writer, mut reader) = unnamed_file()?;
     let mut command = isolated(&tests[0].program.path);
-    // One at a time and uncaptured, so that the output shows which test is running and what it has printed so far.
-    command.args(["--test-threads=1", "--nocapture", "--color=never", "--exact"]).args(&names);
-    command.current_dir(&folder).stdin(Stdio::null()).stdout(writer.try_clone()?).stderr(writer);
-    command.env("CARGO_MANIFEST_DIR", &folder).env("PATH", path_with_tools()).envs(variables.iter().cloned());
+    // One at a time and uncaptured, so that the output shows which test is running and what it has
+    // printed so far.
+    command
+        .args([
+            "--test-threads=1",
+            "--nocapture",
+            "--color=never",
+            "--exact",
+        ])
+        .args(&names);
+    command
+        .current_dir(&folder)
+        .stdin(Stdio::null())
+        .stdout(writer.try_clone()?)
+        .stderr(writer);
+    command
+        .env("CARGO_MANIFEST_DIR", &folder)
+        .env("PATH", path_with_tools())
+        .envs(variables.iter().cloned());
     // kubectl and Helm run thousands of times, and are done before their garbage matters.
     command.env("GOGC", "800");
     let mut child = command.spawn()?;
@@ -64,30 +93,45 @@ fn run_process(tests: &[&Test], variables: &Variables, timeout: Duration) -> io:
     }
 }
 
-/// The writing and the reading end of a file. A pipe would stay open for as long as any child of a test lives.
+/// The writing and the reading end of a file. A pipe would stay open for as long as any child of a
+/// test lives.
 fn unnamed_file() -> io::Result<(File, File)> {
     static NEXT: AtomicUsize = AtomicUsize::new(0);
-    let name = format!("xtask-output-{}-{}", std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
+    let name = format!(
+        "xtask-output-{}-{}",
+        std::process::id(),
+        NEXT.fetch_add(1, Ordering::Relaxed)
+    );
     let path = std::env::temp_dir().join(name);
-    let ends = (File::options().append(true).create_new(true).open(&path)?, File::open(&path)?);
+    let ends = (
+        File::options().append(true).create_new(true).open(&path)?,
+        File::open(&path)?,
+    );
     fs::remove_file(path).map(|()| ends)
 }
 
-/// Kills a test, and asks its children to clean up and stop. In a process group of their own, Ctrl-C would not reach them.
+/// Kills a test, and asks its children to clean up and stop. In a process group of their own,
+/// Ctrl-C would not reach them.
 fn kill(mut child: Child) -> io::Result<()> {
     let parent = format!("\nPPid:\t{}\n", child.id());
     let mut children = entries(Path::new("/proc")).unwrap_or_default();
-    children.retain(|process| fs::read_to_string(process.join("status")).is_ok_and(|status| status.contains(&parent)));
+    children.retain(|process| {
+        fs::read_to_string(process.join("status")).is_ok_and(|status| status.contains(&parent))
+    });
     child.kill()?;
     child.wait()?;
-    // A test may have stopped a child with SIGSTOP. Those that have ended meanwhile make `kill` fail.
+    // A test may have stopped a child with SIGSTOP. Those that have ended meanwhile make `kill`
+    // fail.
     let mut terminate = Command::new("sh");
     terminate.args(["-c", "kill -TERM \"$@\"; kill -CONT \"$@\"", "sh"]);
-    terminate.args(children.iter().filter_map(|process| process.file_name())).output().map(drop)
+    terminate
+        .args(children.iter().filter_map(|process| process.file_name()))
+        .output()
+        .map(drop)
 }
 
-/// Runs a program in its own network namespace, where this user may create one. Suites that run side by side then never
-/// compete for a port or a Service address.
+/// Runs a program in its own network namespace, where this user may create one. Suites that run
+/// side by side then never compete for a port or a Service address.
 fn isolated(program: &Path) -> Command {
     // The machine's own connections to Services need a route, although they never take it.
     const SETUP: &str = "ip link set lo up && ip link add eth0 up type veth peer name wall && ip link set wall up \
@@ -97,9 +141,16 @@ fn isolated(program: &Path) -> Command {
         command.args(["--net", "sh", "-c", SETUP]).arg(program);
         command
     }
-    static IS_POSSIBLE: LazyLock<bool> =
-        LazyLock::new(|| unshare(Path::new("true")).output().is_ok_and(|output| output.status.success()));
-    if *IS_POSSIBLE { unshare(program) } else { Command::new(program) }
+    static IS_POSSIBLE: LazyLock<bool> = LazyLock::new(|| {
+        unshare(Path::new("true"))
+            .output()
+            .is_ok_and(|output| output.status.success())
+    });
+    if *IS_POSSIBLE {
+        unshare(program)
+    } else {
+        Command::new(program)
+    }
 }
 
 #[cfg(test)]
@@ -113,25 +164,58 @@ mod tests {
     #[test]
     fn a_batch_is_understood_by_the_test_harness() {
         let path = std::env::current_exe().unwrap();
-        let program = Arc::new(Program { package: "xtask".into(), name: "xtask".to_owned(), path, is_test: true });
-        let tests = ["tiers::tests::a_pattern_without_a_test_is_named", "vm::kernel::tests::no_such_test"]
-            .map(|name| Test { program: program.clone(), name: name.to_owned(), title: name.to_owned() });
+        let program = Arc::new(Program {
+            package: "xtask".into(),
+            name: "xtask".to_owned(),
+            path,
+            is_test: true,
+        });
+        let tests = [
+            "tiers::tests::a_pattern_without_a_test_is_named",
+            "vm::kernel::tests::no_such_test",
+        ]
+        .map(|name| Test {
+            program: program.clone(),
+            name: name.to_owned(),
+            title: name.to_owned(),
+        });
         let outcomes = run(&[&tests[0], &tests[1]], &[], TIMEOUT);
         assert_eq!(outcomes[0].verdict, Verdict::Passed);
-        assert!(matches!(&outcomes[1].verdict, Verdict::Failed(why) if why.ends_with("the test did not start")));
+        assert!(
+            matches!(&outcomes[1].verdict, Verdict::Failed(why) if why.ends_with("the test did not start"))
+        );
     }
 
     #[test]
     fn a_test_that_hangs_is_killed() {
         let script = std::env::temp_dir().join(format!("xtask-hangs-{}", std::process::id()));
-        // A shell writes it: a file that this process has open while another test forks could not be executed.
+        // A shell writes it: a file that this process has open while another test forks could not
+        // be executed.
         let create = "printf '#!/bin/sh\\nexec sleep 1000\\n' > \"$0\" && chmod +x \"$0\"";
-        assert!(Command::new("sh").args(["-c", create]).arg(&script).status().unwrap().success());
-        let program =
-            Program { package: "xtask".into(), name: "hangs".to_owned(), path: script.clone(), is_test: true };
-        let test = Test { program: Arc::new(program), name: "a".to_owned(), title: "a".to_owned() };
+        assert!(
+            Command::new("sh")
+                .args(["-c", create])
+                .arg(&script)
+                .status()
+                .unwrap()
+                .success()
+        );
+        let program = Program {
+            package: "xtask".into(),
+            name: "hangs".to_owned(),
+            path: script.clone(),
+            is_test: true,
+        };
+        let test = Test {
+            program: Arc::new(program),
+            name: "a".to_owned(),
+            title: "a".to_owned(),
+        };
         let outcomes = run(&[&test], &[], Duration::from_millis(100));
         fs::remove_file(script).unwrap();
-        assert_eq!(outcomes[0].verdict, Verdict::Failed("timed out after 100ms".to_owned()));
+        assert_eq!(
+            outcomes[0].verdict,
+            Verdict::Failed("timed out after 100ms".to_owned())
+        );
     }
 }

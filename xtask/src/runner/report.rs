@@ -1,4 +1,5 @@
-//! Prints how tests ended: each as it ends, and then the slowest, the skipped, the failed and the counts.
+//! Prints how tests ended: each as it ends, and then the slowest, the skipped, the failed and the
+//! counts.
 
 use std::cmp::Reverse;
 use std::time::{Duration, Instant};
@@ -23,7 +24,10 @@ impl Outcome {
         match &self.verdict {
             Verdict::Passed if self.time < WORTH_A_LINE => {}
             Verdict::Passed => eprintln!("    passed  {line}"),
-            Verdict::Unchanged => eprintln!("    left out {}: it has passed with these inputs", self.title),
+            Verdict::Unchanged => eprintln!(
+                "    left out {}: it has passed with these inputs",
+                self.title
+            ),
             Verdict::Skipped(reason) => eprintln!("    skipped {line}: {reason}"),
             Verdict::Failed(output) => eprintln!("{output}\n    FAILED  {line}"),
         }
@@ -42,14 +46,21 @@ impl Report {
     pub fn run(&mut self, title: &str, check: impl FnOnce() -> Result<Verdict, Failure>) {
         let start = Instant::now();
         let verdict = check().unwrap_or_else(|failure| Verdict::Failed(failure.to_string()));
-        let outcome = Outcome { title: title.to_owned(), verdict, time: start.elapsed() };
+        let outcome = Outcome {
+            title: title.to_owned(),
+            verdict,
+            time: start.elapsed(),
+        };
         outcome.print();
         self.0.push(outcome);
     }
 
     /// Whether all tests with such titles have run and passed.
     pub fn have_passed(&self, is_meant: impl Fn(&str) -> bool) -> bool {
-        self.0.iter().filter(|outcome| is_meant(&outcome.title)).all(|outcome| outcome.verdict == Verdict::Passed)
+        self.0
+            .iter()
+            .filter(|outcome| is_meant(&outcome.title))
+            .all(|outcome| outcome.verdict == Verdict::Passed)
     }
 
     /// Prints the summary, and fails if a test has.
@@ -57,7 +68,11 @@ impl Report {
         let is_ci = std::env::var("CI").is_ok_and(|ci| ci == "true");
         let (summary, failed) = self.summary(is_ci);
         print!("{summary}");
-        if failed == 0 { Ok(()) } else { Err(Failure::new("tests failed")) }
+        if failed == 0 {
+            Ok(())
+        } else {
+            Err(Failure::new("tests failed"))
+        }
     }
 
     /// The text, and the number of failures.
@@ -67,28 +82,47 @@ impl Report {
         for Outcome { title, time, .. } in self.0.iter().take(SLOWEST_SHOWN) {
             text += &format!("    {:5.1} s {title}\n", time.as_secs_f64());
         }
-        // No single kernel runs every test of the node agent. Those that name the virtual machine cannot skip there.
-        let vm = self.0.iter().find(|outcome| outcome.title == crate::tiers::VM_TEST);
-        let vm_has_passed = vm.is_some_and(|vm| matches!(vm.verdict, Verdict::Passed | Verdict::Unchanged));
-        let may_skip = |reason: &str| !is_ci || (vm_has_passed && reason.contains(crate::tiers::VM_TEST));
+        // No single kernel runs every test of the node agent. Those that name the virtual machine
+        // cannot skip there.
+        let vm = self
+            .0
+            .iter()
+            .find(|outcome| outcome.title == crate::tiers::VM_TEST);
+        let vm_has_passed =
+            vm.is_some_and(|vm| matches!(vm.verdict, Verdict::Passed | Verdict::Unchanged));
+        let may_skip =
+            |reason: &str| !is_ci || (vm_has_passed && reason.contains(crate::tiers::VM_TEST));
         let (mut left_out, mut skipped, mut failed) = (Vec::new(), Vec::new(), Vec::new());
         for Outcome { title, verdict, .. } in &self.0 {
             match verdict {
                 Verdict::Passed => {}
                 Verdict::Unchanged => left_out.push(title.as_str()),
-                Verdict::Skipped(reason) if may_skip(reason) => skipped.push(format!("skipped {title}: {reason}\n")),
-                Verdict::Skipped(reason) => failed.push(format!("FAILED {title}: CI allows no skip: {reason}\n")),
+                Verdict::Skipped(reason) if may_skip(reason) => {
+                    skipped.push(format!("skipped {title}: {reason}\n"))
+                }
+                Verdict::Skipped(reason) => {
+                    failed.push(format!("FAILED {title}: CI allows no skip: {reason}\n"))
+                }
                 Verdict::Failed(_) => failed.push(format!("FAILED {title}\n")),
             }
         }
         if !left_out.is_empty() {
             let (titles, records) = (left_out.join(", "), passed::records());
-            text += &format!("Left out, having passed on this machine with the same inputs: {titles}\n");
+            text += &format!(
+                "Left out, having passed on this machine with the same inputs: {titles}\n"
+            );
             text += &format!("To run them, remove {}\n", records.display());
         }
         let passed = self.0.len() - left_out.len() - skipped.len() - failed.len();
-        let counts = format!("{passed} passed, {} failed, {} skipped\n", failed.len(), skipped.len());
-        (text + &skipped.concat() + &failed.concat() + &counts, failed.len())
+        let counts = format!(
+            "{passed} passed, {} failed, {} skipped\n",
+            failed.len(),
+            skipped.len()
+        );
+        (
+            text + &skipped.concat() + &failed.concat() + &counts,
+            failed.len(),
+        )
     }
 }
 
@@ -98,23 +132,50 @@ mod tests {
 
     fn last_line(is_ci: bool, other: (&str, Verdict), reason: &str) -> String {
         let outcomes = [other, ("b", Verdict::Skipped(reason.to_owned()))];
-        let outcomes =
-            outcomes.map(|(title, verdict)| Outcome { title: title.to_owned(), verdict, time: Duration::ZERO });
-        Report(outcomes.into()).summary(is_ci).0.lines().last().unwrap().to_owned()
+        let outcomes = outcomes.map(|(title, verdict)| Outcome {
+            title: title.to_owned(),
+            verdict,
+            time: Duration::ZERO,
+        });
+        Report(outcomes.into())
+            .summary(is_ci)
+            .0
+            .lines()
+            .last()
+            .unwrap()
+            .to_owned()
     }
 
     #[test]
     fn in_ci_a_skip_fails_unless_the_virtual_machine_has_run_the_test() {
         let in_vm = "no SCTP; `cargo xtask vm-test` runs this test";
-        assert_eq!(last_line(false, ("a", Verdict::Passed), "no Go"), "1 passed, 0 failed, 1 skipped");
-        assert_eq!(last_line(true, ("a", Verdict::Passed), in_vm), "1 passed, 1 failed, 0 skipped");
-        assert_eq!(last_line(true, (crate::tiers::VM_TEST, Verdict::Passed), "no Go"), "1 passed, 1 failed, 0 skipped");
-        assert_eq!(last_line(true, (crate::tiers::VM_TEST, Verdict::Passed), in_vm), "1 passed, 0 failed, 1 skipped");
+        assert_eq!(
+            last_line(false, ("a", Verdict::Passed), "no Go"),
+            "1 passed, 0 failed, 1 skipped"
+        );
+        assert_eq!(
+            last_line(true, ("a", Verdict::Passed), in_vm),
+            "1 passed, 1 failed, 0 skipped"
+        );
+        assert_eq!(
+            last_line(true, (crate::tiers::VM_TEST, Verdict::Passed), "no Go"),
+            "1 passed, 1 failed, 0 skipped"
+        );
+        assert_eq!(
+            last_line(true, (crate::tiers::VM_TEST, Verdict::Passed), in_vm),
+            "1 passed, 0 failed, 1 skipped"
+        );
         assert_eq!(
             last_line(true, (crate::tiers::VM_TEST, Verdict::Unchanged), in_vm),
             "0 passed, 0 failed, 1 skipped"
         );
-        let no_vm = (crate::tiers::VM_TEST, Verdict::Skipped("no kernel".to_owned()));
-        assert_eq!(last_line(true, no_vm, in_vm), "0 passed, 2 failed, 0 skipped");
+        let no_vm = (
+            crate::tiers::VM_TEST,
+            Verdict::Skipped("no kernel".to_owned()),
+        );
+        assert_eq!(
+            last_line(true, no_vm, in_vm),
+            "0 passed, 2 failed, 0 skipped"
+        );
     }
 }

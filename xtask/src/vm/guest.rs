@@ -48,7 +48,12 @@ pub struct Guest {
     pub disk: PathBuf,
 }
 
-pub fn make(directory: &Path, kernel: &Kernel, suites: &[&Program], arguments: &[String]) -> Result<Guest, Failure> {
+pub fn make(
+    directory: &Path,
+    kernel: &Kernel,
+    suites: &[&Program],
+    arguments: &[String],
+) -> Result<Guest, Failure> {
     let (early, root) = (directory.join("early"), directory.join("root"));
     let (initramfs, disk) = (directory.join("initramfs"), directory.join("disk"));
     fill_early(&early, kernel)?;
@@ -61,7 +66,12 @@ pub fn make(directory: &Path, kernel: &Kernel, suites: &[&Program], arguments: &
 
 /// Creates a file system with the content of `root`.
 pub fn make_disk(root: &Path, disk: &Path, size: &str) -> Result<(), Failure> {
-    quietly(Command::new("/sbin/mke2fs").args(["-q", "-F", "-t", "ext4", "-d"]).args([root, disk]).arg(size))
+    quietly(
+        Command::new("/sbin/mke2fs")
+            .args(["-q", "-F", "-t", "ext4", "-d"])
+            .args([root, disk])
+            .arg(size),
+    )
 }
 
 fn fill_early(early: &Path, kernel: &Kernel) -> Result<(), Failure> {
@@ -75,14 +85,20 @@ fn fill_early(early: &Path, kernel: &Kernel) -> Result<(), Failure> {
 }
 
 fn fill_system(root: &Path, kernel: &Kernel) -> Result<(), Failure> {
-    for directory in ["dev", "proc", "sys", "run", "tmp", "root", "var/tmp", "usr/bin", "usr/sbin"] {
+    for directory in [
+        "dev", "proc", "sys", "run", "tmp", "root", "var/tmp", "usr/bin", "usr/sbin",
+    ] {
         make_directory(&root.join(directory))?;
     }
     for program in ["bin/busybox", "bin/sh"] {
         install(Path::new(BUSYBOX), &root.join(program))?;
     }
     write(&root.join("sbin/init"), INIT, 0o755)?;
-    write(&root.join("etc/passwd"), "root:x:0:0:root:/root:/bin/sh\n", 0o644)?;
+    write(
+        &root.join("etc/passwd"),
+        "root:x:0:0:root:/root:/bin/sh\n",
+        0o644,
+    )?;
     write(&root.join("etc/group"), "root:x:0:\n", 0o644)?;
     write(&root.join("etc/hosts"), "127.0.0.1 localhost\n", 0o644)?;
     for module in kernel.modules(LATE_MODULES)? {
@@ -90,7 +106,11 @@ fn fill_system(root: &Path, kernel: &Kernel) -> Result<(), Failure> {
     }
     // TLS clients fail without any root certificates.
     let authorities = Path::new("/etc/ssl/certs/ca-certificates.crt");
-    if authorities.is_file() { install(authorities, &below(root, authorities)) } else { Ok(()) }
+    if authorities.is_file() {
+        install(authorities, &below(root, authorities))
+    } else {
+        Ok(())
+    }
 }
 
 fn fill_suites(root: &Path, suites: &[&Program], arguments: &[String]) -> Result<(), Failure> {
@@ -102,7 +122,12 @@ fn fill_suites(root: &Path, suites: &[&Program], arguments: &[String]) -> Result
             false => below(root, &suite.path),
         };
         make_parent(&place)?;
-        quietly(Command::new("strip").arg("--strip-debug").arg("-o").args([&place, &suite.path]))?;
+        quietly(
+            Command::new("strip")
+                .arg("--strip-debug")
+                .arg("-o")
+                .args([&place, &suite.path]),
+        )?;
         libraries.extend(libraries_of(&suite.path)?);
     }
     for library in &libraries {
@@ -115,7 +140,11 @@ fn fill_suites(root: &Path, suites: &[&Program], arguments: &[String]) -> Result
 fn libraries_of(program: &Path) -> Result<Vec<PathBuf>, Failure> {
     let listing = output(Command::new("ldd").arg(program))?;
     // `libc.so.6 => /lib/x86_64-linux-gnu/libc.so.6 (0x…)` or `/lib64/ld-linux-x86-64.so.2 (0x…)`
-    let path = |line: &str| line.split_whitespace().find(|word| word.starts_with('/')).map(PathBuf::from);
+    let path = |line: &str| {
+        line.split_whitespace()
+            .find(|word| word.starts_with('/'))
+            .map(PathBuf::from)
+    };
     Ok(listing.lines().filter_map(path).collect())
 }
 
@@ -128,26 +157,39 @@ fn make_parent(path: &Path) -> Result<(), Failure> {
 }
 
 fn make_directory(path: &Path) -> Result<(), Failure> {
-    fs::create_dir_all(path).map_err(|e| Failure::new(format!("cannot create {}: {e}", path.display())))
+    fs::create_dir_all(path)
+        .map_err(|e| Failure::new(format!("cannot create {}: {e}", path.display())))
 }
 
 /// Copies a file with its mode.
 pub fn install(from: &Path, to: &Path) -> Result<(), Failure> {
     make_parent(to)?;
     let copied = fs::copy(from, to);
-    copied.map(drop).map_err(|e| Failure::new(format!("cannot copy {} to {}: {e}", from.display(), to.display())))
+    copied.map(drop).map_err(|e| {
+        Failure::new(format!(
+            "cannot copy {} to {}: {e}",
+            from.display(),
+            to.display()
+        ))
+    })
 }
 
 pub fn write(path: &Path, text: &str, mode: u32) -> Result<(), Failure> {
     make_parent(path)?;
-    let written = fs::write(path, text).and_then(|()| fs::set_permissions(path, fs::Permissions::from_mode(mode)));
+    let written = fs::write(path, text)
+        .and_then(|()| fs::set_permissions(path, fs::Permissions::from_mode(mode)));
     written.map_err(|e| Failure::new(format!("cannot write {}: {e}", path.display())))
 }
 
 /// Packs a directory as an initramfs.
 fn pack(directory: &Path, archive: &Path) -> Result<(), Failure> {
-    let failure = |what: &dyn std::fmt::Display| Failure::new(format!("cannot pack the initramfs: {what}"));
-    let list = output(Command::new(BUSYBOX).args(["find", "."]).current_dir(directory))?;
+    let failure =
+        |what: &dyn std::fmt::Display| Failure::new(format!("cannot pack the initramfs: {what}"));
+    let list = output(
+        Command::new(BUSYBOX)
+            .args(["find", "."])
+            .current_dir(directory),
+    )?;
     let file = fs::File::create(archive).map_err(|error| failure(&error))?;
     let mut cpio = Command::new(BUSYBOX)
         .args(["cpio", "-o", "-H", "newc"])
@@ -158,8 +200,14 @@ fn pack(directory: &Path, archive: &Path) -> Result<(), Failure> {
         .spawn()
         .map_err(|error| failure(&error))?;
     if let Some(mut names) = cpio.stdin.take() {
-        names.write_all(list.as_bytes()).map_err(|error| failure(&error))?;
+        names
+            .write_all(list.as_bytes())
+            .map_err(|error| failure(&error))?;
     }
     let status = cpio.wait().map_err(|error| failure(&error))?;
-    if status.success() { Ok(()) } else { Err(failure(&status)) }
+    if status.success() {
+        Ok(())
+    } else {
+        Err(failure(&status))
+    }
 }

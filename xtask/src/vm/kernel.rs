@@ -28,7 +28,11 @@ impl Kernel {
         let kernels = cache().join("vm/kernels");
         let mut cached: Vec<PathBuf> = entries(&kernels);
         cached.sort();
-        if let Some(kernel) = cached.iter().rev().find_map(|directory| Self::in_directory(directory).ok()) {
+        if let Some(kernel) = cached
+            .iter()
+            .rev()
+            .find_map(|directory| Self::in_directory(directory).ok())
+        {
             return Ok(kernel);
         }
         step("unpacking Debian 12's kernel (once per machine)");
@@ -38,7 +42,11 @@ impl Kernel {
             .lines()
             .filter_map(|line| line.trim().strip_prefix("Depends: "))
             .find(|package| package.starts_with(SERIES))
-            .ok_or_else(|| Failure::new(format!("this machine's package sources have no {SERIES}*; see --kernel")))?;
+            .ok_or_else(|| {
+                Failure::new(format!(
+                    "this machine's package sources have no {SERIES}*; see --kernel"
+                ))
+            })?;
         let directory = kernels.join(package);
         setup::unpack_package(package, &directory)?;
         Self::in_directory(&directory)
@@ -47,18 +55,29 @@ impl Kernel {
     /// Uses an unpacked kernel package.
     pub fn in_directory(directory: &Path) -> Result<Self, Failure> {
         let missing = |what: &str| Failure::new(format!("{} has no {what}", directory.display()));
-        let name = |path: &PathBuf| path.file_name().map(|name| name.to_string_lossy().into_owned());
+        let name = |path: &PathBuf| {
+            path.file_name()
+                .map(|name| name.to_string_lossy().into_owned())
+        };
         let image = entries(&directory.join("boot"))
             .into_iter()
             .find(|path| name(path).is_some_and(|name| name.starts_with("vmlinuz-")));
         let image = image.ok_or_else(|| missing("boot/vmlinuz-*"))?;
-        let version = name(&image).unwrap_or_default().trim_start_matches("vmlinuz-").to_owned();
+        let version = name(&image)
+            .unwrap_or_default()
+            .trim_start_matches("vmlinuz-")
+            .to_owned();
         let mut modules = BTreeMap::new();
         index(&directory.join("lib/modules").join(&version), &mut modules);
         if modules.is_empty() {
             return Err(missing("modules that fit its kernel"));
         }
-        Ok(Self { version, image, modules, directory: directory.to_owned() })
+        Ok(Self {
+            version,
+            image,
+            modules,
+            directory: directory.to_owned(),
+        })
     }
 
     /// The files of these modules and their dependencies, in load order.
@@ -72,11 +91,15 @@ impl Kernel {
 
     fn add_module(&self, name: &str, ordered: &mut Vec<PathBuf>) -> Result<(), Failure> {
         let name = name.replace('-', "_");
-        let file = self.modules.get(&name).ok_or_else(|| Failure::new(format!("the kernel has no module {name}")))?;
+        let file = self
+            .modules
+            .get(&name)
+            .ok_or_else(|| Failure::new(format!("the kernel has no module {name}")))?;
         if ordered.contains(file) {
             return Ok(());
         }
-        let content = fs::read(file).map_err(|e| Failure::new(format!("cannot read {}: {e}", file.display())))?;
+        let content = fs::read(file)
+            .map_err(|e| Failure::new(format!("cannot read {}: {e}", file.display())))?;
         for dependency in dependencies(&content) {
             self.add_module(&dependency, ordered)?;
         }
@@ -93,24 +116,41 @@ impl Kernel {
 /// Reads the `depends=` entry of a module. `modules.dep` exists only after installation.
 fn dependencies(module: &[u8]) -> Vec<String> {
     const KEY: &[u8] = b"\0depends=";
-    let Some(start) = module.windows(KEY.len()).position(|window| window == KEY) else { return Vec::new() };
-    let value = module[start + KEY.len()..].split(|byte| *byte == 0).next().unwrap_or_default();
+    let Some(start) = module.windows(KEY.len()).position(|window| window == KEY) else {
+        return Vec::new();
+    };
+    let value = module[start + KEY.len()..]
+        .split(|byte| *byte == 0)
+        .next()
+        .unwrap_or_default();
     let value = String::from_utf8_lossy(value).into_owned();
-    value.split(',').filter(|name| !name.is_empty()).map(str::to_owned).collect()
+    value
+        .split(',')
+        .filter(|name| !name.is_empty())
+        .map(str::to_owned)
+        .collect()
 }
 
 fn index(directory: &Path, modules: &mut BTreeMap<String, PathBuf>) {
     for path in entries(directory) {
         if path.is_dir() {
             index(&path, modules);
-        } else if let Some(name) = path.file_name().and_then(|name| name.to_str()?.strip_suffix(".ko")) {
+        } else if let Some(name) = path
+            .file_name()
+            .and_then(|name| name.to_str()?.strip_suffix(".ko"))
+        {
             modules.insert(name.replace('-', "_"), path);
         }
     }
 }
 
 fn entries(directory: &Path) -> Vec<PathBuf> {
-    fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path()).collect()
+    fs::read_dir(directory)
+        .into_iter()
+        .flatten()
+        .flatten()
+        .map(|entry| entry.path())
+        .collect()
 }
 
 #[cfg(test)]
@@ -119,7 +159,10 @@ mod tests {
 
     #[test]
     fn a_module_names_what_it_needs() {
-        assert_eq!(dependencies(b"\x7fELF\0license=GPL\0depends=stp,llc\0name=bridge\0"), ["stp", "llc"]);
+        assert_eq!(
+            dependencies(b"\x7fELF\0license=GPL\0depends=stp,llc\0name=bridge\0"),
+            ["stp", "llc"]
+        );
         assert!(dependencies(b"\x7fELF\0depends=\0name=llc\0").is_empty());
     }
 }

@@ -1,4 +1,5 @@
-//! Runs the virtual machine. Its console goes to the terminal, and the last line reports the result.
+//! Runs the virtual machine. Its console goes to the terminal, and the last line reports the
+//! result.
 
 use std::io::{BufRead as _, BufReader};
 use std::path::Path;
@@ -31,28 +32,53 @@ pub struct Machine<'a> {
 
 /// Boots with KVM if it works, and with emulation otherwise.
 pub fn run(machine: &Machine<'_>) -> Result<(), Failure> {
-    let has_kvm = std::fs::OpenOptions::new().read(true).write(true).open("/dev/kvm").is_ok();
+    let has_kvm = std::fs::OpenOptions::new()
+        .read(true)
+        .write(true)
+        .open("/dev/kvm")
+        .is_ok();
     if has_kvm {
-        let accelerated = ["-accel", "kvm", "-cpu", "host", "-smp", &machine.cpus.to_string()];
+        let accelerated = [
+            "-accel",
+            "kvm",
+            "-cpu",
+            "host",
+            "-smp",
+            &machine.cpus.to_string(),
+        ];
         if let Some(outcome) = boot(machine, &accelerated, Some(KVM_BOOT_TIMEOUT)) {
             return outcome;
         }
         step("KVM does not work here: emulating");
     }
-    // No AVX, which is slow to emulate. With two CPUs, qemu 7.2 sometimes freezes the guest when its kernel patches its
-    // own code, as it does when the first cgroup gets a CPU limit and when the last one loses it.
+    // No AVX, which is slow to emulate. With two CPUs, qemu 7.2 sometimes freezes the guest when
+    // its kernel patches its own code, as it does when the first cgroup gets a CPU limit and when
+    // the last one loses it.
     let emulated = ["-accel", "tcg", "-cpu", "Westmere,+rdrand", "-smp", "1"];
-    boot(machine, &emulated, None).unwrap_or_else(|| Err(Failure::new("the virtual machine reported no result")))
+    boot(machine, &emulated, None)
+        .unwrap_or_else(|| Err(Failure::new("the virtual machine reported no result")))
 }
 
 /// Returns `None` if the machine ended without a result, or had none after `time_limit`.
-fn boot(machine: &Machine<'_>, accelerator: &[&str], time_limit: Option<Duration>) -> Option<Result<(), Failure>> {
+fn boot(
+    machine: &Machine<'_>,
+    accelerator: &[&str],
+    time_limit: Option<Duration>,
+) -> Option<Result<(), Failure>> {
     // Kill the machine if this process dies.
     let mut command = Command::new("setpriv");
     command
         .args(["--pdeathsig", "KILL", "qemu-system-x86_64"])
         .args(accelerator)
-        .args(["-m", "2048", "-nodefaults", "-nic", "none", "-display", "none"])
+        .args([
+            "-m",
+            "2048",
+            "-nodefaults",
+            "-nic",
+            "none",
+            "-display",
+            "none",
+        ])
         .args(["-no-reboot", "-serial", "stdio", "-append"])
         .arg(format!(
             "console=ttyS0 quiet panic=-1 mitigations=off cryptomgr.notests no_timer_check {}",
@@ -60,9 +86,23 @@ fn boot(machine: &Machine<'_>, accelerator: &[&str], time_limit: Option<Duration
         ))
         .arg("-kernel")
         .arg(machine.kernel)
-        .args(machine.initramfs.iter().flat_map(|initramfs| [Path::new("-initrd"), initramfs]))
-        .args(["-device", &format!("{},drive=disk,serial=disk", machine.controller)])
-        .args(["-drive", &format!("file={},format=raw,if=none,id=disk,cache=unsafe", machine.disk.display())])
+        .args(
+            machine
+                .initramfs
+                .iter()
+                .flat_map(|initramfs| [Path::new("-initrd"), initramfs]),
+        )
+        .args([
+            "-device",
+            &format!("{},drive=disk,serial=disk", machine.controller),
+        ])
+        .args([
+            "-drive",
+            &format!(
+                "file={},format=raw,if=none,id=disk,cache=unsafe",
+                machine.disk.display()
+            ),
+        ])
         .stdin(Stdio::null())
         .stdout(Stdio::piped());
     if time_limit.is_some() {
@@ -79,8 +119,16 @@ fn boot(machine: &Machine<'_>, accelerator: &[&str], time_limit: Option<Duration
 struct Running(Child);
 
 impl Running {
-    fn watch(mut self, machine: &Machine<'_>, time_limit: Option<Duration>) -> Option<Result<(), Failure>> {
-        let Machine { label, minutes_max: minutes, .. } = machine;
+    fn watch(
+        mut self,
+        machine: &Machine<'_>,
+        time_limit: Option<Duration>,
+    ) -> Option<Result<(), Failure>> {
+        let Machine {
+            label,
+            minutes_max: minutes,
+            ..
+        } = machine;
         let limit = Duration::from_secs(minutes * 60);
         let deadline = Instant::now() + limit;
         let lines = self.lines();
@@ -109,7 +157,11 @@ impl Running {
     /// Reads the console line by line until the machine powers off.
     fn lines(&mut self) -> Receiver<String> {
         let (sender, lines) = channel();
-        let console = self.0.stdout.take().expect("invariant: the output is a pipe");
+        let console = self
+            .0
+            .stdout
+            .take()
+            .expect("invariant: the output is a pipe");
         thread::spawn(move || {
             for line in BufReader::new(console).split(b'\n').map_while(Result::ok) {
                 let line = String::from_utf8_lossy(&line);

@@ -41,8 +41,15 @@ pub(super) fn page(screen: &Screen<'_>) -> Markup {
 fn attention(screen: &Screen<'_>, shelves: &Shelves, status: &Value) -> Markup {
     let reported = list(status, "/report/problems");
     // A Deployment repeats the failure of its ReplicaSet.
-    let workloads = shelves.workloads().filter(|item| item.kind != "ReplicaSet" || item.owner.is_none());
-    let all = shelves.nodes().items.values().chain(workloads).chain(shelves.pods().items.values());
+    let workloads = shelves
+        .workloads()
+        .filter(|item| item.kind != "ReplicaSet" || item.owner.is_none());
+    let all = shelves
+        .nodes()
+        .items
+        .values()
+        .chain(workloads)
+        .chain(shelves.pods().items.values());
     let bad = Vec::from_iter(all.filter(|item| item.health == Health::Bad));
     html! {
         @if !reported.is_empty() || !bad.is_empty() {
@@ -76,20 +83,41 @@ fn attention(screen: &Screen<'_>, shelves: &Shelves, status: &Value) -> Markup {
 
 fn figures(shelves: &Shelves, status: &Value) -> Markup {
     let count = |items: &mut dyn Iterator<Item = &Item>, is_ready: fn(&Item) -> bool| {
-        let (ready, all) = items.fold((0, 0), |(ready, all), item| (ready + usize::from(is_ready(item)), all + 1));
+        let (ready, all) = items.fold((0, 0), |(ready, all), item| {
+            (ready + usize::from(is_ready(item)), all + 1)
+        });
         format!("{ready} of {all}")
     };
     let known = |is_known: bool, text: String| if is_known { text } else { "–".to_owned() };
     let (report, nodes, pods) = (&status["report"], shelves.nodes(), shelves.pods());
     let running = &mut pods.items.values().filter(|pod| pod.health != Health::Done);
-    let milliseconds = |field: &str| status[field].as_f64().map_or("–".to_owned(), |ms| format!("{ms:.1} ms"));
+    let milliseconds = |field: &str| {
+        status[field]
+            .as_f64()
+            .map_or("–".to_owned(), |ms| format!("{ms:.1} ms"))
+    };
     let tiles = [
-        ("Servers up", known(report.is_object(), format!("{} of {}", report["votersUp"], report["voters"]))),
+        (
+            "Servers up",
+            known(
+                report.is_object(),
+                format!("{} of {}", report["votersUp"], report["voters"]),
+            ),
+        ),
         (
             "Nodes ready",
-            known(nodes.state == Some(Ok(())), count(&mut nodes.items.values(), |node| node.status != "NotReady")),
+            known(
+                nodes.state == Some(Ok(())),
+                count(&mut nodes.items.values(), |node| node.status != "NotReady"),
+            ),
         ),
-        ("Pods ready", known(pods.state == Some(Ok(())), count(running, |pod| pod.health == Health::Good))),
+        (
+            "Pods ready",
+            known(
+                pods.state == Some(Ok(())),
+                count(running, |pod| pod.health == Health::Good),
+            ),
+        ),
         ("Write latency", milliseconds("writeMs")),
         ("Write to watch", milliseconds("watchMs")),
     ];
@@ -100,7 +128,11 @@ fn servers(status: &Value) -> Markup {
     if let Some(why) = status["error"].as_str() {
         return empty(why);
     }
-    let number = |value: &Value| value.as_u64().map_or("–".to_owned(), |number| number.to_string());
+    let number = |value: &Value| {
+        value
+            .as_u64()
+            .map_or("–".to_owned(), |number| number.to_string())
+    };
     let rows = html! { @for member in list(status, "/report/members") { tr {
         th scope="row" { (text(member, "/name")) }
         td { (role(text(member, "/state"))) }
@@ -110,7 +142,13 @@ fn servers(status: &Value) -> Markup {
         td { (text(member, "/release")) }
         td.quiet { (text(member, "/peerUrls/0")) }
     } } };
-    table("Servers", &["Name", "Role", "Term", "Lag", "Database", "Release", "Address"], &rows)
+    table(
+        "Servers",
+        &[
+            "Name", "Role", "Term", "Lag", "Database", "Release", "Address",
+        ],
+        &rows,
+    )
 }
 
 fn role(state: &str) -> Markup {
@@ -133,10 +171,16 @@ fn nodes(screen: &Screen<'_>, shelves: &Shelves, usage: &Value) -> Markup {
         }
         Some(_) => nodes.sort_by_key(|node| node.health),
     }
-    let used: HashMap<&str, _> =
-        list(usage, "/items").iter().map(|one| (text(one, "/metadata/name"), amounts(&one["usage"]))).collect();
+    let used: HashMap<&str, _> = list(usage, "/items")
+        .iter()
+        .map(|one| (text(one, "/metadata/name"), amounts(&one["usage"])))
+        .collect();
     let mut pods: HashMap<&str, Vec<&Item>> = HashMap::new();
-    shelves.pods().items.values().for_each(|pod| pods.entry(&pod.node).or_default().push(pod));
+    shelves
+        .pods()
+        .items
+        .values()
+        .for_each(|pod| pods.entry(&pod.node).or_default().push(pod));
     html! {
         div.cards { @for one in nodes.iter().take(NODES_MAX) {
             (node(one, used.get(&*one.name).copied(), pods.remove(&*one.name).unwrap_or_default()))

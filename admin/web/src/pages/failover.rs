@@ -26,7 +26,10 @@ pub(super) fn page(screen: &Screen<'_>, drill: &Drill) -> Markup {
     });
     let (record, now) = (drill.record.lock(), Instant::now());
     let leader = record.leader.back().and_then(|(_, leader)| leader.as_ref());
-    let longest = gaps(&record, now).map(|(begin, end)| end - begin).max().unwrap_or_default();
+    let longest = gaps(&record, now)
+        .map(|(begin, end)| end - begin)
+        .max()
+        .unwrap_or_default();
     html! {
         h1 { "Failover" }
         p.quiet { "While this page is open, a client writes through the API, and checks that no write is lost." }
@@ -45,8 +48,19 @@ pub(super) fn page(screen: &Screen<'_>, drill: &Drill) -> Markup {
 }
 
 fn process(name: &str, state: State, is_leader: bool) -> Markup {
-    let pause = if state == State::Paused { ("resume", "Resume") } else { ("pause", "Pause") };
-    let restart = ("restart", if state == State::Down { "Start" } else { "Restart" });
+    let pause = if state == State::Paused {
+        ("resume", "Resume")
+    } else {
+        ("pause", "Pause")
+    };
+    let restart = (
+        "restart",
+        if state == State::Down {
+            "Start"
+        } else {
+            "Restart"
+        },
+    );
     html! { article.card id=(name) {
         div.row { h3 { (name) } @match state {
             State::Running if is_leader => (badge(Health::Good, "leader")),
@@ -122,16 +136,23 @@ fn lanes(record: &Record, now: Instant) -> Markup {
 
 /// Tells neighbouring segments apart.
 fn stripe(number: u64) -> &'static str {
-    if number.is_multiple_of(2) { "even" } else { "odd" }
+    if number.is_multiple_of(2) {
+        "even"
+    } else {
+        "odd"
+    }
 }
 
 fn spans<T>(lane: &Lane<T>, now: Instant) -> impl Iterator<Item = (Instant, Instant, &T)> {
     let ends = lane.iter().skip(1).map(|(time, _)| *time).chain([now]);
-    lane.iter().zip(ends).map(|((begin, value), end)| (*begin, end, value))
+    lane.iter()
+        .zip(ends)
+        .map(|((begin, value), end)| (*begin, end, value))
 }
 
 fn faults(record: &Record, now: Instant) -> Markup {
-    let recent = Vec::from_iter(spans(&record.faults, now).filter(|(begin, ..)| now - *begin < WINDOW));
+    let recent =
+        Vec::from_iter(spans(&record.faults, now).filter(|(begin, ..)| now - *begin < WINDOW));
     let rows = html! { @for (begin, next, fault) in recent.iter().rev() {
         @let aftermath = *begin..=(*next).min(*begin + AFTERMATH);
         @let during = gaps(record, now).filter(|(from, to)| to > aftermath.start() && from < aftermath.end());
@@ -148,6 +169,10 @@ fn faults(record: &Record, now: Instant) -> Markup {
     if recent.is_empty() {
         empty("None in the last minute. Kill the leader!")
     } else {
-        table("Faults", &["When", "Fault", "Longest gap in writes", "New leader"], &rows)
+        table(
+            "Faults",
+            &["When", "Fault", "Longest gap in writes", "New leader"],
+            &rows,
+        )
     }
 }

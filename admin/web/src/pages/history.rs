@@ -1,4 +1,5 @@
-//! The changes of the cluster or of one object, newest first, and the page that asks before an undo.
+//! The changes of the cluster or of one object, newest first, and the page that asks before an
+//! undo.
 
 use http::StatusCode;
 use kontiki_admin::api;
@@ -24,12 +25,36 @@ struct Timeline {
 }
 
 fn subject(given: &Parameters) -> Subject {
-    let [resource, namespace, name] = ["resource", "namespace", "name"].map(|field| given.get(field).to_owned());
-    Subject { resource, namespace, name }
+    let [resource, namespace, name] =
+        ["resource", "namespace", "name"].map(|field| given.get(field).to_owned());
+    Subject {
+        resource,
+        namespace,
+        name,
+    }
 }
 
-fn link_to(page: &str, Subject { resource, namespace, name }: &Subject, more: &[(&str, &str)]) -> String {
-    api::with_query(page, &[&[("resource", &**resource), ("namespace", namespace), ("name", name)], more].concat())
+fn link_to(
+    page: &str,
+    Subject {
+        resource,
+        namespace,
+        name,
+    }: &Subject,
+    more: &[(&str, &str)],
+) -> String {
+    api::with_query(
+        page,
+        &[
+            &[
+                ("resource", &**resource),
+                ("namespace", namespace),
+                ("name", name),
+            ],
+            more,
+        ]
+        .concat(),
+    )
 }
 
 pub(crate) fn link(subject: &Subject) -> String {
@@ -37,7 +62,11 @@ pub(crate) fn link(subject: &Subject) -> String {
 }
 
 pub(super) fn page(screen: &Screen<'_>) -> Markup {
-    let (subject, since, by) = (subject(&screen.given), screen.given.get("since"), screen.given.get("by"));
+    let (subject, since, by) = (
+        subject(&screen.given),
+        screen.given.get("since"),
+        screen.given.get("by"),
+    );
     let (mut path, is_single) = (path(&subject, since, CHANGES_MAX), !subject.name.is_empty());
     if by.is_empty() {
         path.push_str("&automatic=false");
@@ -45,12 +74,34 @@ pub(super) fn page(screen: &Screen<'_>) -> Markup {
     let timeline = screen.app.feed(&path.clone(), move |app| {
         let path = path.clone();
         async move {
-            let Changes { changes, is_truncated, revision, is_off } = api::get(&app.client, &path).await?;
-            let entries = changes.iter().rev().map(|change| entry(change, is_single)).collect();
+            let Changes {
+                changes,
+                is_truncated,
+                revision,
+                is_off,
+            } = api::get(&app.client, &path).await?;
+            let entries = changes
+                .iter()
+                .rev()
+                .map(|change| entry(change, is_single))
+                .collect();
             let next = async move {
-                drop(api::get::<Value>(&app.client, &format!("/kontiki/v1/history/next?after={revision}")).await)
+                drop(
+                    api::get::<Value>(
+                        &app.client,
+                        &format!("/kontiki/v1/history/next?after={revision}"),
+                    )
+                    .await,
+                )
             };
-            Ok((Timeline { entries, is_truncated, is_off }, Box::pin(next) as _))
+            Ok((
+                Timeline {
+                    entries,
+                    is_truncated,
+                    is_off,
+                },
+                Box::pin(next) as _,
+            ))
         }
     });
     html! {
@@ -72,7 +123,15 @@ pub(super) fn page(screen: &Screen<'_>) -> Markup {
     }
 }
 
-fn entry(Change { version, time, subject, write }: &Change, is_single: bool) -> Markup {
+fn entry(
+    Change {
+        version,
+        time,
+        subject,
+        write,
+    }: &Change,
+    is_single: bool,
+) -> Markup {
     let health = match write.verb {
         Verb::Created => Health::Good,
         Verb::Updated => Health::Busy,
@@ -101,8 +160,16 @@ fn entry(Change { version, time, subject, write }: &Change, is_single: bool) -> 
 }
 
 pub(crate) fn undo_request(given: &Parameters) -> UndoRequest {
-    let point = given.get("before").parse().map(Point::Before).unwrap_or_default();
-    UndoRequest { subject: subject(given), point, basis: given.get("basis").parse().ok() }
+    let point = given
+        .get("before")
+        .parse()
+        .map(Point::Before)
+        .unwrap_or_default();
+    UndoRequest {
+        subject: subject(given),
+        point,
+        basis: given.get("basis").parse().ok(),
+    }
 }
 
 pub(crate) fn undo_page(request: &UndoRequest, preview: &Result<Undo, Failure>) -> Page {
@@ -110,7 +177,10 @@ pub(crate) fn undo_page(request: &UndoRequest, preview: &Result<Undo, Failure>) 
     let undo = match preview {
         Ok(undo) => undo,
         Err(why) => {
-            let status = why.code.and_then(|code| StatusCode::from_u16(code).ok()).unwrap_or(StatusCode::BAD_GATEWAY);
+            let status = why
+                .code
+                .and_then(|code| StatusCode::from_u16(code).ok())
+                .unwrap_or(StatusCode::BAD_GATEWAY);
             return Page::fixed(
                 status,
                 "History",
@@ -119,8 +189,16 @@ pub(crate) fn undo_page(request: &UndoRequest, preview: &Result<Undo, Failure>) 
             );
         }
     };
-    let before = if let Point::Before(version) = request.point { version.to_string() } else { String::new() };
-    let action = link_to("/undo", &undo.subject, &[("before", &before), ("basis", &undo.basis.to_string())]);
+    let before = if let Point::Before(version) = request.point {
+        version.to_string()
+    } else {
+        String::new()
+    };
+    let action = link_to(
+        "/undo",
+        &undo.subject,
+        &[("before", &before), ("basis", &undo.basis.to_string())],
+    );
     let content = html! { @if undo.changes {
         p {
             @if undo.present.is_null() {
@@ -135,5 +213,10 @@ pub(crate) fn undo_page(request: &UndoRequest, preview: &Result<Undo, Failure>) 
     } @else {
         (empty("It already is as it was then.")) p { (back) }
     } };
-    Page::fixed(StatusCode::OK, "History", &format!("Undo {}", title(&undo.kind, &undo.subject)), &content)
+    Page::fixed(
+        StatusCode::OK,
+        "History",
+        &format!("Undo {}", title(&undo.kind, &undo.subject)),
+        &content,
+    )
 }

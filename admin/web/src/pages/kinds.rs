@@ -33,7 +33,9 @@ pub(super) fn page(screen: &Screen<'_>) -> Markup {
         let mut kinds = Vec::new();
         for root in ["/api", "/apis"] {
             let request = http::Request::get(root).header(http::header::ACCEPT, DISCOVERY);
-            kinds.extend(listable(&api::send(&app.client, request, Vec::new()).await?));
+            kinds.extend(listable(
+                &api::send(&app.client, request, Vec::new()).await?,
+            ));
         }
         kinds.sort_by(|one, other| one.resource.cmp(&other.resource));
         Ok((kinds, after(DISCOVERY_INTERVAL)))
@@ -46,15 +48,24 @@ fn listable(discovery: &Value) -> Vec<Kind> {
     let (mut kinds, mut seen) = (Vec::new(), BTreeSet::new());
     for group in list(discovery, "/items") {
         let name = text(group, "/metadata/name");
-        for (version, one) in list(group, "/versions")
-            .iter()
-            .flat_map(|version| list(version, "/resources").iter().map(move |one| (version, one)))
-        {
+        for (version, one) in list(group, "/versions").iter().flat_map(|version| {
+            list(version, "/resources")
+                .iter()
+                .map(move |one| (version, one))
+        }) {
             let plural = text(one, "/resource");
-            let id = format!("{name}/{}/{plural}", text(version, "/version")).trim_start_matches('/').to_owned();
+            let id = format!("{name}/{}/{plural}", text(version, "/version"))
+                .trim_start_matches('/')
+                .to_owned();
             let resource = format!("{plural}.{name}").trim_end_matches('.').to_owned();
-            if list(one, "/verbs").iter().any(|verb| verb == "list") && seen.insert(resource.clone()) {
-                kinds.push(Kind { id, resource, is_namespaced: one["scope"] == "Namespaced" });
+            if list(one, "/verbs").iter().any(|verb| verb == "list")
+                && seen.insert(resource.clone())
+            {
+                kinds.push(Kind {
+                    id,
+                    resource,
+                    is_namespaced: one["scope"] == "Namespaced",
+                });
             }
         }
     }
@@ -83,12 +94,21 @@ fn chosen(screen: &Screen<'_>, kinds: &[Kind]) -> Markup {
 }
 
 fn page_number(screen: &Screen<'_>) -> usize {
-    screen.given.get("page").parse().unwrap_or(1).clamp(1, ROWS_MAX / ROWS_PER_PAGE)
+    screen
+        .given
+        .get("page")
+        .parse()
+        .unwrap_or(1)
+        .clamp(1, ROWS_MAX / ROWS_PER_PAGE)
 }
 
 /// A page lists those before it too, because a continue token would pin it to an old revision.
 fn limit(screen: &Screen<'_>) -> usize {
-    if screen.given.get("q").is_empty() { page_number(screen) * ROWS_PER_PAGE } else { ROWS_MAX }
+    if screen.given.get("q").is_empty() {
+        page_number(screen) * ROWS_PER_PAGE
+    } else {
+        ROWS_MAX
+    }
 }
 
 fn path(kind: &Kind, namespace: &str) -> String {
@@ -104,26 +124,47 @@ fn path(kind: &Kind, namespace: &str) -> String {
 
 fn rows(screen: &Screen<'_>, kind: &Kind, listed: &Value) -> Markup {
     let columns = list(listed, "/columnDefinitions").iter().enumerate();
-    let columns = Vec::from_iter(columns.filter(|(_, column)| column["priority"].as_i64().unwrap_or(0) == 0));
+    let columns =
+        Vec::from_iter(columns.filter(|(_, column)| column["priority"].as_i64().unwrap_or(0) == 0));
     let heads = kind
         .is_namespaced
         .then_some("Namespace")
         .into_iter()
         .chain(columns.iter().map(|(_, column)| text(column, "/name")));
     let shown = |cell: &Value| {
-        cell.as_str().map_or_else(|| if cell.is_null() { String::new() } else { cell.to_string() }, str::to_owned)
+        cell.as_str().map_or_else(
+            || {
+                if cell.is_null() {
+                    String::new()
+                } else {
+                    cell.to_string()
+                }
+            },
+            str::to_owned,
+        )
     };
     let query = screen.given.get("q").to_lowercase();
-    let matches = |row: &&Value| list(row, "/cells").iter().any(|cell| shown(cell).to_lowercase().contains(&query));
+    let matches = |row: &&Value| {
+        list(row, "/cells")
+            .iter()
+            .any(|cell| shown(cell).to_lowercase().contains(&query))
+    };
     let found = Vec::from_iter(list(listed, "/rows").iter().filter(matches));
     let is_cut = !text(listed, "/metadata/continue").is_empty();
-    let unlisted = listed["metadata"]["remainingItemCount"].as_u64().map_or(is_cut.into(), |count| count as usize);
-    let count = found.len().saturating_add(if query.is_empty() { unlisted } else { 0 });
+    let unlisted = listed["metadata"]["remainingItemCount"]
+        .as_u64()
+        .map_or(is_cut.into(), |count| count as usize);
+    let count = found
+        .len()
+        .saturating_add(if query.is_empty() { unlisted } else { 0 });
     let last = count.min(ROWS_MAX).div_ceil(ROWS_PER_PAGE).max(1);
     let number = page_number(screen).min(last);
     let to_page = |page: &str| {
         let [namespace, query] = ["namespace", "q"].map(|name| (name, screen.given.get(name)));
-        api::with_query("/kinds", &[("kind", &kind.id), namespace, query, ("page", page)])
+        api::with_query(
+            "/kinds",
+            &[("kind", &kind.id), namespace, query, ("page", page)],
+        )
     };
     let body = html! { @for row in found.chunks(ROWS_PER_PAGE).nth(number - 1).unwrap_or_default() {
         @let [namespace, name] = ["/namespace", "/name"].map(|field| text(&row["object"]["metadata"], field).to_owned());

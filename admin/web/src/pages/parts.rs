@@ -39,7 +39,11 @@ pub(super) fn failure(why: &Failure) -> Markup {
 
 /// A bar, filled by `part` of `whole`.
 pub(super) fn bar(health: Health, part: i64, whole: i64) -> Markup {
-    let percent = if whole > 0 { (part as f64 / whole as f64 * 100.0).clamp(0.0, 100.0) } else { 0.0 };
+    let percent = if whole > 0 {
+        (part as f64 / whole as f64 * 100.0).clamp(0.0, 100.0)
+    } else {
+        0.0
+    };
     html! {
         svg class={ "bar " (class(health)) } aria-hidden="true" {
             rect width=(format!("{percent:.1}%")) height="100%" {}
@@ -62,9 +66,13 @@ pub(super) fn link(item: &Item) -> String {
     }
 }
 
-/// A choice among `options`, each a value and its label. The chosen value is offered even if it is not among them.
+/// A choice among `options`, each a value and its label. The chosen value is offered even if it is
+/// not among them.
 pub(super) fn select(name: &str, label: &str, chosen: &str, options: &[(&str, &str)]) -> Markup {
-    let missing = options.iter().all(|(value, _)| *value != chosen).then_some((chosen, chosen));
+    let missing = options
+        .iter()
+        .all(|(value, _)| *value != chosen)
+        .then_some((chosen, chosen));
     html! { select name=(name) aria-label=(label) {
         @for (value, text) in options.iter().chain(&missing) {
             option value=(value) selected[*value == chosen] { (text) }
@@ -104,10 +112,18 @@ pub(super) fn diff(before: &Value, after: &Value) -> Markup {
 }
 
 pub(super) fn cores(millis: i64) -> String {
-    if millis < 1000 { format!("{millis}m") } else { format!("{}", (millis / 100) as f64 / 10.0) }
+    if millis < 1000 {
+        format!("{millis}m")
+    } else {
+        format!("{}", (millis / 100) as f64 / 10.0)
+    }
 }
 
 pub(super) fn memory(bytes: i64) -> String {
     let mebibytes = bytes as f64 / f64::from(1 << 20);
-    if mebibytes < 1024.0 { format!("{mebibytes:.1} MiB") } else { format!("{:.1} GiB", mebibytes / 1024.0) }
+    if mebibytes < 1024.0 {
+        format!("{mebibytes:.1} MiB")
+    } else {
+        format!("{:.1} GiB", mebibytes / 1024.0)
+    }
 }

@@ -20,16 +20,28 @@ use crate::item::{Health, Item, amounts, list, text};
 const JSON: &str = "application/json";
 const EVENTS_MAX: usize = 100;
 const USAGE_INTERVAL: Duration = Duration::from_secs(2);
-/// An explanation reads the whole cluster, and a trace the history. Each is also fetched when the pod's status changes.
+/// An explanation reads the whole cluster, and a trace the history. Each is also fetched when the
+/// pod's status changes.
 const EXPLANATION_INTERVAL: Duration = Duration::from_secs(10);
 const TRACE_INTERVAL: Duration = Duration::from_secs(3);
 
 pub(super) fn page(screen: &Screen<'_>, namespace: &str, name: &str) -> Markup {
     let root = format!("/api/v1/namespaces/{}", encoded(namespace));
-    let pods = screen.app.listed(&format!("{root}/pods"), &format!("metadata.name={name}"), 1, JSON);
+    let pods = screen.app.listed(
+        &format!("{root}/pods"),
+        &format!("metadata.name={name}"),
+        1,
+        JSON,
+    );
     let selector = format!("involvedObject.kind=Pod,involvedObject.name={name}");
-    let listed = screen.app.listed(&format!("{root}/events"), &selector, EVENTS_MAX, JSON);
-    let subject = Subject { resource: "pods".to_owned(), namespace: namespace.to_owned(), name: name.to_owned() };
+    let listed = screen
+        .app
+        .listed(&format!("{root}/events"), &selector, EVENTS_MAX, JSON);
+    let subject = Subject {
+        resource: "pods".to_owned(),
+        namespace: namespace.to_owned(),
+        name: name.to_owned(),
+    };
     html! {
         div #title .row {
             h1 { span.quiet { (namespace) "/" } (name) } a.end href=(history::link(&subject)) { "History" }
@@ -43,7 +55,9 @@ pub(super) fn page(screen: &Screen<'_>, namespace: &str, name: &str) -> Markup {
 }
 
 fn details(screen: &Screen<'_>, pod: &Value) -> Markup {
-    let Ok(object) = serde_json::from_value(pod.clone()) else { return empty("The pod cannot be read.") };
+    let Ok(object) = serde_json::from_value(pod.clone()) else {
+        return empty("The pod cannot be read.");
+    };
     let item = Item::of("Pod", &object);
     let owner = &pod["metadata"]["ownerReferences"][0];
     html! {
@@ -72,29 +86,51 @@ fn details(screen: &Screen<'_>, pod: &Value) -> Markup {
 
 fn why(screen: &Screen<'_>, item: &Item) -> Markup {
     let (namespace, name) = (item.namespace.clone(), item.name.clone());
-    let explanation = screen.app.feed(&format!("why {} {}", item.uid, item.message), move |app| {
-        let (namespace, name) = (namespace.clone(), name.clone());
-        async move {
-            let pod = read_pod(&app.client, &namespace, &name).await?;
-            Ok((explain(&mut read_cluster(&app.client).await?, &pod).to_string(), after(EXPLANATION_INTERVAL)))
-        }
-    });
-    screen.show(explanation, |explanation| html! { pre tabindex="0" { (explanation) } })
+    let explanation = screen
+        .app
+        .feed(&format!("why {} {}", item.uid, item.message), move |app| {
+            let (namespace, name) = (namespace.clone(), name.clone());
+            async move {
+                let pod = read_pod(&app.client, &namespace, &name).await?;
+                Ok((
+                    explain(&mut read_cluster(&app.client).await?, &pod).to_string(),
+                    after(EXPLANATION_INTERVAL),
+                ))
+            }
+        });
+    screen.show(
+        explanation,
+        |explanation| html! { pre tabindex="0" { (explanation) } },
+    )
 }
 
 fn specs(pod: &Value) -> impl Iterator<Item = &Value> {
-    ["/spec/containers", "/spec/initContainers", "/spec/ephemeralContainers"]
-        .into_iter()
-        .flat_map(|place| list(pod, place))
+    [
+        "/spec/containers",
+        "/spec/initContainers",
+        "/spec/ephemeralContainers",
+    ]
+    .into_iter()
+    .flat_map(|place| list(pod, place))
 }
 
 fn containers(screen: &Screen<'_>, item: &Item, pod: &Value) -> Markup {
-    let path =
-        format!("/apis/metrics.k8s.io/v1beta1/namespaces/{}/pods/{}", encoded(&item.namespace), encoded(&item.name));
+    let path = format!(
+        "/apis/metrics.k8s.io/v1beta1/namespaces/{}/pods/{}",
+        encoded(&item.namespace),
+        encoded(&item.name)
+    );
     let is_running = pod["status"]["phase"] == "Running";
-    let usage =
-        is_running.then(|| screen.app.polled(&path, USAGE_INTERVAL)).flatten().and_then(Result::ok).unwrap_or_default();
-    let places = ["/status/containerStatuses", "/status/initContainerStatuses", "/status/ephemeralContainerStatuses"];
+    let usage = is_running
+        .then(|| screen.app.polled(&path, USAGE_INTERVAL))
+        .flatten()
+        .and_then(Result::ok)
+        .unwrap_or_default();
+    let places = [
+        "/status/containerStatuses",
+        "/status/initContainerStatuses",
+        "/status/ephemeralContainerStatuses",
+    ];
     let rows = html! { @for spec in specs(pod) {
         @let is_it = |one: &&Value| one["name"] == spec["name"];
         @let status = places.iter().flat_map(|place| list(pod, place)).find(is_it).unwrap_or(&Value::Null);
@@ -117,24 +153,47 @@ fn containers(screen: &Screen<'_>, item: &Item, pod: &Value) -> Markup {
             td.quiet { (text(spec, "/image")) }
         }
     } };
-    table("Containers", &["Name", "State", "Restarts", "CPU", "Memory", "Image"], &rows)
+    table(
+        "Containers",
+        &["Name", "State", "Restarts", "CPU", "Memory", "Image"],
+        &rows,
+    )
 }
 
 fn state(status: &Value) -> Markup {
     let state = &status["state"];
     match state["terminated"]["exitCode"].as_i64() {
         Some(0) => badge(Health::Done, "Completed"),
-        Some(code) => badge(Health::Bad, &format!("{}, exit code {code}", text(state, "/terminated/reason"))),
-        None if state["running"].is_object() && status["ready"] == true => badge(Health::Good, "Running"),
+        Some(code) => badge(
+            Health::Bad,
+            &format!("{}, exit code {code}", text(state, "/terminated/reason")),
+        ),
+        None if state["running"].is_object() && status["ready"] == true => {
+            badge(Health::Good, "Running")
+        }
         None if state["running"].is_object() => badge(Health::Busy, "Not ready"),
-        None => badge(Health::Busy, state["waiting"]["reason"].as_str().unwrap_or("Waiting")),
+        None => badge(
+            Health::Busy,
+            state["waiting"]["reason"].as_str().unwrap_or("Waiting"),
+        ),
     }
 }
 
 fn log(screen: &Screen<'_>, item: &Item, pod: &Value) -> Markup {
     let names = Vec::from_iter(specs(pod).map(|spec| text(spec, "/name")));
-    let chosen = names.iter().find(|name| **name == screen.given.get("container")).or(names.first()).unwrap_or(&"");
-    let source = api::with_query("/log", &[("namespace", &item.namespace), ("pod", &item.name), ("container", chosen)]);
+    let chosen = names
+        .iter()
+        .find(|name| **name == screen.given.get("container"))
+        .or(names.first())
+        .unwrap_or(&"");
+    let source = api::with_query(
+        "/log",
+        &[
+            ("namespace", &item.namespace),
+            ("pod", &item.name),
+            ("container", chosen),
+        ],
+    );
     html! {
         div.row {
             h2 { "Log" }
@@ -149,20 +208,36 @@ fn log(screen: &Screen<'_>, item: &Item, pod: &Value) -> Markup {
 
 fn start(screen: &Screen<'_>, item: &Item) -> Markup {
     let (namespace, name) = (item.namespace.clone(), item.name.clone());
-    let stages = screen.app.feed(&format!("trace {} {}", item.uid, item.status), move |app| {
-        let (namespace, name) = (namespace.clone(), name.clone());
-        async move {
-            let stages = trace::stages(&app.client, &read_pod(&app.client, &namespace, &name).await?).await?;
-            let is_complete = stages.iter().any(|(stage, _)| stage.ends_with(trace::FIRST_LINE));
-            Ok((stages, after(if is_complete { 100 * TRACE_INTERVAL } else { TRACE_INTERVAL })))
-        }
-    });
+    let stages = screen
+        .app
+        .feed(&format!("trace {} {}", item.uid, item.status), move |app| {
+            let (namespace, name) = (namespace.clone(), name.clone());
+            async move {
+                let stages = trace::stages(
+                    &app.client,
+                    &read_pod(&app.client, &namespace, &name).await?,
+                )
+                .await?;
+                let is_complete = stages
+                    .iter()
+                    .any(|(stage, _)| stage.ends_with(trace::FIRST_LINE));
+                Ok((
+                    stages,
+                    after(if is_complete {
+                        100 * TRACE_INTERVAL
+                    } else {
+                        TRACE_INTERVAL
+                    }),
+                ))
+            }
+        });
     screen.show(stages, |stages| waterfall(stages))
 }
 
 fn waterfall(stages: &[Stage]) -> Markup {
     let ms = |index: usize| stages[index].1.duration_since(stages[0].1).as_millis_f64();
-    let percent = |index: usize| (ms(index) / ms(stages.len() - 1).max(0.001) * 100.0).clamp(0.0, 99.6);
+    let percent =
+        |index: usize| (ms(index) / ms(stages.len() - 1).max(0.001) * 100.0).clamp(0.0, 99.6);
     html! { div.card.waterfall { @for (index, (stage, _)) in stages.iter().enumerate() {
         @let begin = percent(index.saturating_sub(1));
         span { (stage) }
@@ -176,9 +251,13 @@ fn waterfall(stages: &[Stage]) -> Markup {
 
 fn events(screen: &Screen<'_>, listed: &Value) -> Markup {
     let time = |event: &Value| {
-        ["/lastTimestamp", "/eventTime", "/metadata/creationTimestamp"]
-            .iter()
-            .find_map(|field| text(event, field).parse::<Timestamp>().ok())
+        [
+            "/lastTimestamp",
+            "/eventTime",
+            "/metadata/creationTimestamp",
+        ]
+        .iter()
+        .find_map(|field| text(event, field).parse::<Timestamp>().ok())
     };
     let mut events = Vec::from_iter(list(listed, "/items"));
     events.sort_by_key(|event| time(event));

@@ -26,13 +26,32 @@ struct Forest<'a> {
 }
 
 pub(super) fn page(screen: &Screen<'_>) -> Markup {
-    let (shelves, namespace, query) = (screen.app.shelves(), screen.given.get("namespace"), screen.given.get("q"));
+    let (shelves, namespace, query) = (
+        screen.app.shelves(),
+        screen.given.get("namespace"),
+        screen.given.get("q"),
+    );
     let all = || shelves.workloads().chain(shelves.pods().items.values());
-    let owners: HashMap<&str, u8> = shelves.workloads().map(|item| (&*item.uid, level(item))).collect();
+    let owners: HashMap<&str, u8> = shelves
+        .workloads()
+        .map(|item| (&*item.uid, level(item)))
+        .collect();
     let words = query.split_whitespace().map(str::to_lowercase).collect();
-    let (mut forest, mut roots) = (Forest { screen, children: HashMap::new(), words, children_max: 0 }, Vec::new());
+    let (mut forest, mut roots) = (
+        Forest {
+            screen,
+            children: HashMap::new(),
+            words,
+            children_max: 0,
+        },
+        Vec::new(),
+    );
     for item in all().filter(|item| namespace.is_empty() || item.namespace == namespace) {
-        match item.owner.as_deref().filter(|owner| owners.get(owner).is_some_and(|above| *above < level(item))) {
+        match item
+            .owner
+            .as_deref()
+            .filter(|owner| owners.get(owner).is_some_and(|above| *above < level(item)))
+        {
             Some(owner) => forest.children.entry(owner).or_default().push(item),
             None => roots.push(item),
         }
@@ -41,12 +60,20 @@ pub(super) fn page(screen: &Screen<'_>) -> Markup {
     roots.sort_by_cached_key(|root| (!forest.has_trouble(root), &root.namespace, &root.name));
     let last = roots.len().div_ceil(TREES_PER_PAGE).max(1);
     let number = screen.given.get("page").parse().unwrap_or(1).clamp(1, last);
-    let shown = roots.chunks(TREES_PER_PAGE).nth(number - 1).unwrap_or_default();
+    let shown = roots
+        .chunks(TREES_PER_PAGE)
+        .nth(number - 1)
+        .unwrap_or_default();
     forest.children_max = (CHILDREN_MAX / shown.len().max(1)).max(CHILDREN_MIN);
 
     let namespaces = BTreeSet::from_iter(all().map(|item| (&*item.namespace, &*item.namespace)));
     let namespaces = Vec::from_iter([("", "All namespaces")].into_iter().chain(namespaces));
-    let to_page = |page: &str| api::with_query("/workloads", &[("namespace", namespace), ("q", query), ("page", page)]);
+    let to_page = |page: &str| {
+        api::with_query(
+            "/workloads",
+            &[("namespace", namespace), ("q", query), ("page", page)],
+        )
+    };
     html! {
         h1 { "Workloads" }
         form #filter role="search" {
@@ -85,8 +112,19 @@ impl Forest<'_> {
     }
 
     fn matches(&self, item: &Item) -> bool {
-        let fields = [item.kind, &item.namespace, &item.name, &item.images, &item.node, &item.status];
-        self.words.iter().all(|word| fields.iter().any(|field| field.to_lowercase().contains(word)))
+        let fields = [
+            item.kind,
+            &item.namespace,
+            &item.name,
+            &item.images,
+            &item.node,
+            &item.status,
+        ];
+        self.words.iter().all(|word| {
+            fields
+                .iter()
+                .any(|field| field.to_lowercase().contains(word))
+        })
     }
 
     fn has_match(&self, item: &Item) -> bool {
@@ -98,8 +136,11 @@ impl Forest<'_> {
     }
 
     fn root(&self, root: &Item) -> Markup {
-        let subject =
-            Subject { resource: root.kind.to_lowercase(), namespace: root.namespace.clone(), name: root.name.clone() };
+        let subject = Subject {
+            resource: root.kind.to_lowercase(),
+            namespace: root.namespace.clone(),
+            name: root.name.clone(),
+        };
         html! {
             div.row {
                 span.kind { (root.kind) }
@@ -122,9 +163,13 @@ impl Forest<'_> {
 
     /// Below a match, everything is shown.
     fn branches(&self, owner: &Item, is_matched: bool) -> Markup {
-        let is_retired = |child: &Item| child.kind == "ReplicaSet" && child.wanted == 0 && self.below(child).is_empty();
+        let is_retired = |child: &Item| {
+            child.kind == "ReplicaSet" && child.wanted == 0 && self.below(child).is_empty()
+        };
         let mut children = Vec::from_iter(
-            self.below(owner).iter().filter(|child| !is_retired(child) && (is_matched || self.has_match(child))),
+            self.below(owner)
+                .iter()
+                .filter(|child| !is_retired(child) && (is_matched || self.has_match(child))),
         );
         children.sort_by_key(|child| (child.health != Health::Bad, Reverse(child.created)));
         html! { @if !children.is_empty() { ul {

@@ -1,4 +1,5 @@
-//! What simulated nodes do with their pods: report new ones as running and ready, and remove terminating ones.
+//! What simulated nodes do with their pods: report new ones as running and ready, and remove
+//! terminating ones.
 
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
@@ -70,8 +71,13 @@ struct Status<'a> {
 }
 
 impl Agents {
-    /// They work as long as the nodes exist. One watch serves all, unless each is to have its own like a real agent.
-    pub(crate) async fn start(turn: &Turn<'_>, nodes: &mut Nodes, watch_per_node: bool) -> Result<Rc<Self>> {
+    /// They work as long as the nodes exist. One watch serves all, unless each is to have its own
+    /// like a real agent.
+    pub(crate) async fn start(
+        turn: &Turn<'_>,
+        nodes: &mut Nodes,
+        watch_per_node: bool,
+    ) -> Result<Rc<Self>> {
         let agents = Rc::new(Self {
             shared: nodes.shared.clone(),
             namespace: turn.name.clone(),
@@ -83,25 +89,40 @@ impl Agents {
         let watches = if watch_per_node {
             watch_as_agents(turn, &nodes.names).await?
         } else {
-            vec![Changes::open(turn.client, &turn.path("pods"), "fieldSelector=spec.nodeName!%3D".to_owned()).await?]
+            vec![
+                Changes::open(
+                    turn.client,
+                    &turn.path("pods"),
+                    "fieldSelector=spec.nodeName!%3D".to_owned(),
+                )
+                .await?,
+            ]
         };
         for changes in watches {
-            nodes.tasks.spawn_local(nodes.shared.clone().essential(agents.clone().follow(changes)));
+            nodes.tasks.spawn_local(
+                nodes
+                    .shared
+                    .clone()
+                    .essential(agents.clone().follow(changes)),
+            );
         }
         Ok(agents)
     }
 
     /// Waits until the watches show `count` running pods of this version, and no other pod.
     pub(crate) async fn until_running(&self, count: u32, version: u8) -> Result<()> {
-        let is_done =
-            || self.running.borrow().get(&version) == Some(&count) && self.pods.borrow().len() == count as usize;
+        let is_done = || {
+            self.running.borrow().get(&version) == Some(&count)
+                && self.pods.borrow().len() == count as usize
+        };
         self.shared.until("the pods to run", is_done).await
     }
 
     async fn follow(self: Rc<Self>, mut changes: Changes) -> Result<()> {
         let mut writes = JoinSet::new();
         loop {
-            let Event::<Pod<'_>> { kind, object: pod } = serde_json::from_slice(changes.next().await?)?;
+            let Event::<Pod<'_>> { kind, object: pod } =
+                serde_json::from_slice(changes.next().await?)?;
             // A DaemonSet's pod may tolerate every taint. It must never look as if it ran.
             if pod.metadata.namespace == self.namespace {
                 self.act(&pod, kind == "DELETED", &mut writes);
@@ -119,22 +140,38 @@ impl Agents {
             _ => Some(State::Starting),
         };
         let old = match new {
-            Some(state) => self.pods.borrow_mut().insert(metadata.name.to_owned(), state),
+            Some(state) => self
+                .pods
+                .borrow_mut()
+                .insert(metadata.name.to_owned(), state),
             None => self.pods.borrow_mut().remove(metadata.name),
         };
         if old == new {
             return;
         }
-        let version = metadata.labels.version.and_then(|version| version.parse().ok()).unwrap_or_default();
+        let version = metadata
+            .labels
+            .version
+            .and_then(|version| version.parse().ok())
+            .unwrap_or_default();
         let mut running = self.running.borrow_mut();
         let count = running.entry(version).or_default();
-        *count = *count + u32::from(new == Some(State::Running)) - u32::from(old == Some(State::Running));
+        *count = *count + u32::from(new == Some(State::Running))
+            - u32::from(old == Some(State::Running));
         self.shared.progress.notify_one();
-        let path = format!("/api/v1/namespaces/{}/pods/{}", self.namespace, metadata.name);
+        let path = format!(
+            "/api/v1/namespaces/{}/pods/{}",
+            self.namespace, metadata.name
+        );
         if new == Some(State::Starting) {
             let address = Ipv4Addr::from_bits(self.addresses.replace(self.addresses.get() + 1));
             let status = self.status.join(&address.to_string());
-            writes.spawn_local(write(self.shared.clone(), Verb::StrategicPatch, path + "/status", status));
+            writes.spawn_local(write(
+                self.shared.clone(),
+                Verb::StrategicPatch,
+                path + "/status",
+                status,
+            ));
         } else if new == Some(State::Stopping) {
             writes.spawn_local(write(self.shared.clone(), Verb::Delete, path, AT_ONCE));
         }
@@ -160,8 +197,13 @@ const ADDRESS: &str = "$ADDRESS";
 /// The patch that an agent sends once the container has started.
 fn running_status() -> String {
     let now = format!("{:.0}", Timestamp::now());
-    let conditions = ["PodReadyToStartContainers", "Initialized", "Ready", "ContainersReady"]
-        .map(|kind| json!({"type": kind, "status": "True", "lastTransitionTime": now}));
+    let conditions = [
+        "PodReadyToStartContainers",
+        "Initialized",
+        "Ready",
+        "ContainersReady",
+    ]
+    .map(|kind| json!({"type": kind, "status": "True", "lastTransitionTime": now}));
     let digest = "5f".repeat(32);
     let container = json!({
         "name": "main", "image": "bench", "imageID": format!("bench@sha256:{digest}"),

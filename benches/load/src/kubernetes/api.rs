@@ -41,7 +41,14 @@ pub(crate) async fn run(load: Load, turn: &Turn<'_>, requests: Option<u32>) -> R
     match load {
         Load::Idle => idle(turn).await,
         Load::Latency => latency(turn).await,
-        Load::Create => create(turn, &format!("create pods, {CLIENTS} clients"), count(3000)).await,
+        Load::Create => {
+            create(
+                turn,
+                &format!("create pods, {CLIENTS} clients"),
+                count(3000),
+            )
+            .await
+        }
         Load::Patch => patch(turn, count(3000)).await,
         Load::Get => get(turn, count(20_000)).await,
         Load::FanOut => fan_out(turn).await,
@@ -53,7 +60,10 @@ pub(crate) async fn run(load: Load, turn: &Turn<'_>, requests: Option<u32>) -> R
 
 async fn idle(turn: &Turn<'_>) -> Result<()> {
     if turn.cluster.servers.is_empty() {
-        eprintln!("{}: idle is not measured, because the processes are unknown: see --pids", turn.cluster.name());
+        eprintln!(
+            "{}: idle is not measured, because the processes are unknown: see --pids",
+            turn.cluster.name()
+        );
         return Ok(());
     }
     // The first interval still has the work of starting up.
@@ -66,34 +76,59 @@ async fn idle(turn: &Turn<'_>) -> Result<()> {
 
 async fn latency(turn: &Turn<'_>) -> Result<()> {
     let (count, pods) = (turn.shrink.of(1000), Numbered::unscheduled_pods(turn));
-    turn.one_by_one("create a pod", count, async |number| pods.create(number).await).await?;
-    turn.one_by_one("get a pod", count, async |number| turn.client.get(&pods.path_of(number)).await).await
+    turn.one_by_one("create a pod", count, async |number| {
+        pods.create(number).await
+    })
+    .await?;
+    turn.one_by_one("get a pod", count, async |number| {
+        turn.client.get(&pods.path_of(number)).await
+    })
+    .await
 }
 
 pub(crate) async fn create(turn: &Turn<'_>, what: &str, count: u32) -> Result<()> {
     let pods = Numbered::unscheduled_pods(turn);
-    turn.throughput(what, count, async |number| pods.create(number).await).await
+    turn.throughput(what, count, async |number| pods.create(number).await)
+        .await
 }
 
 async fn patch(turn: &Turn<'_>, count: u32) -> Result<()> {
     let paths = existing_pods(turn, count).await?;
-    turn.throughput(&format!("patch pods, {CLIENTS} clients"), count, async |number| {
-        let patch = format!(r#"{{"metadata":{{"labels":{{"change":"{number}"}}}}}}"#);
-        turn.client.send(Verb::MergePatch, &paths[number as usize % paths.len()], patch).await.map(drop)
-    })
+    turn.throughput(
+        &format!("patch pods, {CLIENTS} clients"),
+        count,
+        async |number| {
+            let patch = format!(r#"{{"metadata":{{"labels":{{"change":"{number}"}}}}}}"#);
+            turn.client
+                .send(
+                    Verb::MergePatch,
+                    &paths[number as usize % paths.len()],
+                    patch,
+                )
+                .await
+                .map(drop)
+        },
+    )
     .await
 }
 
 async fn get(turn: &Turn<'_>, count: u32) -> Result<()> {
     let paths = existing_pods(turn, count).await?;
     let get = async |number: u32| turn.client.get(&paths[number as usize % paths.len()]).await;
-    turn.throughput(&format!("get pods, {CLIENTS} clients"), count, get).await
+    turn.throughput(&format!("get pods, {CLIENTS} clients"), count, get)
+        .await
 }
 
 /// Creates pods for `requests` requests, and returns their paths.
 async fn existing_pods(turn: &Turn<'_>, requests: u32) -> Result<Vec<String>> {
-    let (count, pods) = (EXISTING_PODS.min(requests), Numbered::unscheduled_pods(turn));
-    concurrently("creating pods", count, async |number| pods.create(number).await).await?;
+    let (count, pods) = (
+        EXISTING_PODS.min(requests),
+        Numbered::unscheduled_pods(turn),
+    );
+    concurrently("creating pods", count, async |number| {
+        pods.create(number).await
+    })
+    .await?;
     Ok((0..count).map(|number| pods.path_of(number)).collect())
 }
 
@@ -102,26 +137,46 @@ async fn fan_out(turn: &Turn<'_>) -> Result<()> {
     maps.create(0).await?;
     let mut watches = Vec::new();
     for _ in 0..turn.shrink.of(1000) {
-        let mut watch = turn.client.watch(&maps.path, "fieldSelector=metadata.name%3Dsettings-0").await?;
+        let mut watch = turn
+            .client
+            .watch(&maps.path, "fieldSelector=metadata.name%3Dsettings-0")
+            .await?;
         watch.event().await?;
         watches.push(watch);
     }
-    turn.one_by_one(&format!("one change to {} watchers", watches.len()), turn.shrink.of(100), async |number| {
-        let patch = json!({"data": {"change": number.to_string()}});
-        turn.client.send(Verb::MergePatch, &maps.path_of(0), patch.to_string()).await?;
-        for watch in &mut watches {
-            watch.event().await?;
-        }
-        Ok(())
-    })
+    turn.one_by_one(
+        &format!("one change to {} watchers", watches.len()),
+        turn.shrink.of(100),
+        async |number| {
+            let patch = json!({"data": {"change": number.to_string()}});
+            turn.client
+                .send(Verb::MergePatch, &maps.path_of(0), patch.to_string())
+                .await?;
+            for watch in &mut watches {
+                watch.event().await?;
+            }
+            Ok(())
+        },
+    )
     .await
 }
 
 async fn bind(turn: &Turn<'_>) -> Result<()> {
     let (nodes, count) = (turn.shrink.of(100), turn.shrink.of(10_000));
-    let simulation = Nodes::ready(turn, Fleet { nodes, pods: count, heartbeat: None }).await?;
+    let simulation = Nodes::ready(
+        turn,
+        Fleet {
+            nodes,
+            pods: count,
+            heartbeat: None,
+        },
+    )
+    .await?;
     let pods = Numbered::new(turn, "pods", "pod", |name| simulated_pod(turn, name));
-    let mut bound = turn.client.watch(&pods.path, "fieldSelector=spec.nodeName!%3D").await?;
+    let mut bound = turn
+        .client
+        .watch(&pods.path, "fieldSelector=spec.nodeName!%3D")
+        .await?;
     let all_bound = async {
         let mut seen = 0;
         while seen < count {
@@ -130,8 +185,17 @@ async fn bind(turn: &Turn<'_>) -> Result<()> {
         Ok(())
     };
     let before = turn.reading()?;
-    tokio::try_join!(concurrently("creating pods", count, async |number| pods.create(number).await), all_bound)?;
-    turn.report_time(format!("create and bind {count} pods on {nodes} nodes"), count, &before)?;
+    tokio::try_join!(
+        concurrently("creating pods", count, async |number| pods
+            .create(number)
+            .await),
+        all_bound
+    )?;
+    turn.report_time(
+        format!("create and bind {count} pods on {nodes} nodes"),
+        count,
+        &before,
+    )?;
     turn.report_memory("memory of servers with these pods")?;
     list(turn, count, 20).await?;
     simulation.shared.check()
@@ -141,11 +205,17 @@ async fn bind(turn: &Turn<'_>) -> Result<()> {
 pub(crate) async fn list(turn: &Turn<'_>, count: u32, times: u32) -> Result<()> {
     turn.settle().await?;
     let path = turn.path("pods");
-    turn.one_by_one(&format!("list {count} pods"), turn.shrink.of(times), async |_| turn.client.get(&path).await).await
+    turn.one_by_one(
+        &format!("list {count} pods"),
+        turn.shrink.of(times),
+        async |_| turn.client.get(&path).await,
+    )
+    .await
 }
 
 async fn definitions(turn: &Turn<'_>) -> Result<()> {
-    let schema = json!({"openAPIV3Schema": {"type": "object", "properties": {"size": {"type": "integer"}}}});
+    let schema =
+        json!({"openAPIV3Schema": {"type": "object", "properties": {"size": {"type": "integer"}}}});
     let group = format!("{}.example.com", turn.name);
     let definition = |number| {
         json!({
@@ -158,19 +228,40 @@ async fn definitions(turn: &Turn<'_>) -> Result<()> {
         })
     };
     let is_established = |definition: &Value| {
-        let mut conditions = definition["status"]["conditions"].as_array().into_iter().flatten();
-        conditions.any(|condition| condition["type"] == "Established" && condition["status"] == "True")
+        let mut conditions = definition["status"]["conditions"]
+            .as_array()
+            .into_iter()
+            .flatten();
+        conditions
+            .any(|condition| condition["type"] == "Established" && condition["status"] == "True")
     };
-    let (count, mut watch) = (turn.shrink.of(500), turn.client.watch(DEFINITIONS, &turn.selector()).await?);
+    let (count, mut watch) = (
+        turn.shrink.of(500),
+        turn.client.watch(DEFINITIONS, &turn.selector()).await?,
+    );
     let before = turn.reading()?;
     let create = async |number| turn.client.create(DEFINITIONS, &definition(number)).await;
-    tokio::try_join!(concurrently("creating definitions", count, create), watch.until(count, is_established))?;
-    turn.report_time(format!("establish {count} custom resource definitions"), count, &before)
+    tokio::try_join!(
+        concurrently("creating definitions", count, create),
+        watch.until(count, is_established)
+    )?;
+    turn.report_time(
+        format!("establish {count} custom resource definitions"),
+        count,
+        &before,
+    )
 }
 
 async fn fill(turn: &Turn<'_>) -> Result<()> {
-    let (count, maps, before) = (turn.shrink.of(100_000), Numbered::config_maps(turn), turn.reading()?);
-    concurrently("creating ConfigMaps", count, async |number| maps.create(number).await).await?;
+    let (count, maps, before) = (
+        turn.shrink.of(100_000),
+        Numbered::config_maps(turn),
+        turn.reading()?,
+    );
+    concurrently("creating ConfigMaps", count, async |number| {
+        maps.create(number).await
+    })
+    .await?;
     turn.report_time(format!("create {count} ConfigMaps"), count, &before)?;
     turn.report_memory("memory of servers with these ConfigMaps")
 }
@@ -184,10 +275,20 @@ pub(crate) struct Numbered<'a> {
 }
 
 impl<'a> Numbered<'a> {
-    pub(crate) fn new(turn: &'a Turn<'a>, resource: &str, stem: &'a str, object: impl Fn(&str) -> Value) -> Self {
+    pub(crate) fn new(
+        turn: &'a Turn<'a>,
+        resource: &str,
+        stem: &'a str,
+        object: impl Fn(&str) -> Value,
+    ) -> Self {
         let text = object(&format!("{stem}-$NUMBER")).to_string();
         let (head, tail) = text.split_once("$NUMBER").expect("the object has its name");
-        Self { turn, path: turn.path(resource), stem, around_number: (head.to_owned(), tail.to_owned()) }
+        Self {
+            turn,
+            path: turn.path(resource),
+            stem,
+            around_number: (head.to_owned(), tail.to_owned()),
+        }
     }
 
     fn unscheduled_pods(turn: &'a Turn<'a>) -> Self {
@@ -195,14 +296,19 @@ impl<'a> Numbered<'a> {
     }
 
     fn config_maps(turn: &'a Turn<'a>) -> Self {
-        let config_map = |name: &str| json!({"metadata": {"name": name}, "data": {"value": "x".repeat(256)}});
+        let config_map =
+            |name: &str| json!({"metadata": {"name": name}, "data": {"value": "x".repeat(256)}});
         Self::new(turn, "configmaps", "settings", config_map)
     }
 
     pub(crate) async fn create(&self, number: u32) -> Result<()> {
         let (head, tail) = &self.around_number;
         let body = [head, number.to_string().as_str(), tail].concat();
-        self.turn.client.send(Verb::Create, &self.path, body).await.map(drop)
+        self.turn
+            .client
+            .send(Verb::Create, &self.path, body)
+            .await
+            .map(drop)
     }
 
     fn path_of(&self, number: u32) -> String {
@@ -232,6 +338,7 @@ pub(crate) fn unscheduled_pod(name: &str) -> Value {
 pub(crate) fn simulated_pod(turn: &Turn<'_>, name: &str) -> Value {
     let mut pod = pod(name);
     pod["spec"]["nodeSelector"] = json!({LABEL: turn.owner});
-    pod["spec"]["tolerations"] = json!([{"key": LABEL, "value": turn.owner, "effect": "NoSchedule"}]);
+    pod["spec"]["tolerations"] =
+        json!([{"key": LABEL, "value": turn.owner, "effect": "NoSchedule"}]);
     pod
 }

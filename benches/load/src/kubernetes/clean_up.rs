@@ -1,7 +1,7 @@
 //! Removes what the benchmark has created in a cluster.
 //!
-//! It keeps no list, because a process that was killed has none either: everything carries [`LABEL`], or is in a
-//! namespace that does.
+//! It keeps no list, because a process that was killed has none either: everything carries
+//! [`LABEL`], or is in a namespace that does.
 
 use std::time::{Duration, Instant};
 
@@ -15,12 +15,14 @@ use super::client::{Client, Verb, WAIT_TIMEOUT, is_not_found};
 use super::nodes::{LEASES, NODES};
 use super::turn::concurrently;
 
-/// Its value tells one invocation's objects from another's. It is also the key of the simulated nodes' taint.
+/// Its value tells one invocation's objects from another's. It is also the key of the simulated
+/// nodes' taint.
 pub(crate) const LABEL: &str = "kontiki/bench";
 /// The name of every object with [`LABEL`] contains this. Both must hold for it to be removed.
 pub(crate) const PREFIX: &str = "kontiki-bench-";
 /// No agent is there to confirm that a simulated pod has stopped.
-pub(crate) const AT_ONCE: &str = r#"{"kind":"DeleteOptions","apiVersion":"v1","gracePeriodSeconds":0}"#;
+pub(crate) const AT_ONCE: &str =
+    r#"{"kind":"DeleteOptions","apiVersion":"v1","gracePeriodSeconds":0}"#;
 const NAMESPACES: &str = "/api/v1/namespaces";
 const PAGE: u32 = 2000;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -53,7 +55,9 @@ struct Metadata {
 
 /// Removes the objects of `owner`, or of all invocations, and returns when they are gone.
 pub(crate) async fn run(client: &Client, owner: Option<&str>) -> Result<()> {
-    let selector = owner.map_or(format!("labelSelector={LABEL}"), |owner| format!("labelSelector={LABEL}%3D{owner}"));
+    let selector = owner.map_or(format!("labelSelector={LABEL}"), |owner| {
+        format!("labelSelector={LABEL}%3D{owner}")
+    });
     let (mut fewest, mut progress_at, mut failures) = (usize::MAX, Instant::now(), 0);
     loop {
         match pass(client, &selector).await {
@@ -62,7 +66,10 @@ pub(crate) async fn run(client: &Client, owner: Option<&str>) -> Result<()> {
                 if deleted > 0 || found < fewest {
                     (fewest, progress_at, failures) = (found, Instant::now(), 0);
                 }
-                ensure!(progress_at.elapsed() < WAIT_TIMEOUT, "{found} objects are not going away");
+                ensure!(
+                    progress_at.elapsed() < WAIT_TIMEOUT,
+                    "{found} objects are not going away"
+                );
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
             Err(error) if failures == RETRIES_MAX => return Err(error),
@@ -79,10 +86,19 @@ pub(crate) async fn run(client: &Client, owner: Option<&str>) -> Result<()> {
 async fn pass(client: &Client, selector: &str) -> Result<Count> {
     let mut pages = Vec::new();
     // Namespaces go early, so that no pod is replaced. So do nodes, before they are missed.
-    for path in [WEBHOOKS, BINDINGS, POLICIES, NAMESPACES, NODES, LEASES, DEFINITIONS] {
+    for path in [
+        WEBHOOKS,
+        BINDINGS,
+        POLICIES,
+        NAMESPACES,
+        NODES,
+        LEASES,
+        DEFINITIONS,
+    ] {
         pages.push(delete_page(client, path, Some(selector)).await);
     }
-    // The namespace's controller would delete one pod at a time, and wait for the agents of bound ones.
+    // The namespace's controller would delete one pod at a time, and wait for the agents of bound
+    // ones.
     for Metadata { name, .. } in list(client, NAMESPACES, Some(selector)).await? {
         for path in [
             format!("/apis/apps/v1/namespaces/{name}/deployments"),
@@ -95,30 +111,52 @@ async fn pass(client: &Client, selector: &str) -> Result<Count> {
         }
     }
     let pages = pages.into_iter().collect::<Result<Vec<Count>>>()?;
-    Ok(Count { found: pages.iter().map(|page| page.found).sum(), deleted: pages.iter().map(|page| page.deleted).sum() })
+    Ok(Count {
+        found: pages.iter().map(|page| page.found).sum(),
+        deleted: pages.iter().map(|page| page.deleted).sum(),
+    })
 }
 
 async fn delete_page(client: &Client, path: &str, selector: Option<&str>) -> Result<Count> {
     let mut objects = list(client, path, selector).await?;
     let found = objects.len();
-    objects.retain(|object| object.deletion_timestamp.is_none() || object.deletion_grace_period_seconds > Some(0));
-    concurrently("cleaning up", objects.len() as u32, async |number| {
-        match client.send(Verb::Delete, &format!("{path}/{}", objects[number as usize].name), AT_ONCE).await {
+    objects.retain(|object| {
+        object.deletion_timestamp.is_none() || object.deletion_grace_period_seconds > Some(0)
+    });
+    concurrently(
+        "cleaning up",
+        objects.len() as u32,
+        async |number| match client
+            .send(
+                Verb::Delete,
+                &format!("{path}/{}", objects[number as usize].name),
+                AT_ONCE,
+            )
+            .await
+        {
             Err(error) if !is_not_found(&error) => Err(error),
             _ => Ok(()),
-        }
-    })
+        },
+    )
     .await?;
-    Ok(Count { found, deleted: objects.len() })
+    Ok(Count {
+        found,
+        deleted: objects.len(),
+    })
 }
 
 async fn list(client: &Client, path: &str, selector: Option<&str>) -> Result<Vec<Metadata>> {
     let path = format!("{path}?limit={PAGE}&{}", selector.unwrap_or_default());
-    let items = match client.exchange::<List>(Verb::ListMetadata, &path, Bytes::new()).await {
+    let items = match client
+        .exchange::<List>(Verb::ListMetadata, &path, Bytes::new())
+        .await
+    {
         // An older cluster has no admission policies.
         Err(error) if is_not_found(&error) => None,
         list => list?.items,
     };
     let objects = items.into_iter().flatten().map(|item| item.metadata);
-    Ok(objects.filter(|object| selector.is_none() || object.name.contains(PREFIX)).collect())
+    Ok(objects
+        .filter(|object| selector.is_none() || object.name.contains(PREFIX))
+        .collect())
 }

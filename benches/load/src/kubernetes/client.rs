@@ -1,7 +1,8 @@
 //! A Kubernetes client that costs little, because it may share its CPUs with the servers.
 //!
-//! It speaks HTTP/1.1 and JSON to every cluster, with one connection per request in flight. It leaves responses unparsed
-//! and, unlike `kube::Client`, never repeats a request that a server has refused.
+//! It speaks HTTP/1.1 and JSON to every cluster, with one connection per request in flight. It
+//! leaves responses unparsed and, unlike `kube::Client`, never repeats a request that a server has
+//! refused.
 
 use std::time::Duration;
 
@@ -59,7 +60,8 @@ impl Client {
         tcp.set_nodelay(true);
         tcp.set_connect_timeout(Some(CONNECT_TIMEOUT));
         let tls = config.rustls_https_connector_with_connector(tcp)?;
-        let pool = hyper_util::client::legacy::Client::builder(TokioExecutor::new()).build::<_, Full<Bytes>>(tls);
+        let pool = hyper_util::client::legacy::Client::builder(TokioExecutor::new())
+            .build::<_, Full<Bytes>>(tls);
         let service = ServiceBuilder::new()
             .layer(config.base_uri_layer())
             .option_layer(config.auth_layer()?)
@@ -70,7 +72,12 @@ impl Client {
     }
 
     /// Sends a request and reads the whole response, without keeping it.
-    pub(crate) async fn send(&self, verb: Verb, path: &str, body: impl Into<Bytes>) -> Result<http::HeaderMap> {
+    pub(crate) async fn send(
+        &self,
+        verb: Verb,
+        path: &str,
+        body: impl Into<Bytes>,
+    ) -> Result<http::HeaderMap> {
         let exchange = async {
             let (head, mut body) = self.open(verb, path, body.into()).await?.into_parts();
             while body.frame().await.transpose()?.is_some() {}
@@ -84,16 +91,28 @@ impl Client {
     }
 
     pub(crate) async fn create(&self, path: &str, object: &Value) -> Result<()> {
-        self.send(Verb::Create, path, object.to_string()).await.map(drop)
+        self.send(Verb::Create, path, object.to_string())
+            .await
+            .map(drop)
     }
 
     pub(crate) async fn read<T: DeserializeOwned>(&self, path: &str) -> Result<T> {
         self.exchange(Verb::Get, path, Bytes::new()).await
     }
 
-    pub(crate) async fn exchange<T: DeserializeOwned>(&self, verb: Verb, path: &str, body: Bytes) -> Result<T> {
+    pub(crate) async fn exchange<T: DeserializeOwned>(
+        &self,
+        verb: Verb,
+        path: &str,
+        body: Bytes,
+    ) -> Result<T> {
         let exchange = async {
-            let body = self.open(verb, path, body).await?.into_body().collect().await?;
+            let body = self
+                .open(verb, path, body)
+                .await?
+                .into_body()
+                .collect()
+                .await?;
             Ok(serde_json::from_slice(&body.to_bytes())?)
         };
         in_time(verb, path, exchange).await
@@ -103,7 +122,11 @@ impl Client {
     pub(crate) async fn watch(&self, path: &str, query: &str) -> Result<Watch> {
         let path = format!("{path}?watch=1&{query}");
         let response = in_time(Verb::Get, &path, self.open(Verb::Get, &path, Bytes::new())).await?;
-        Ok(Watch { body: response.into_body(), unread: Bytes::new(), line: Vec::new() })
+        Ok(Watch {
+            body: response.into_body(),
+            unread: Bytes::new(),
+            line: Vec::new(),
+        })
     }
 
     async fn open(&self, verb: Verb, path: &str, body: Bytes) -> Result<Response<Incoming>> {
@@ -114,23 +137,38 @@ impl Client {
             .header(header, HeaderValue::from_static(media_type))
             .header(USER_AGENT, HeaderValue::from_static("kontiki-bench"))
             .body(Full::new(body))?;
-        let response = self.0.clone().oneshot(request).await.map_err(anyhow::Error::from_boxed)?;
+        let response = self
+            .0
+            .clone()
+            .oneshot(request)
+            .await
+            .map_err(anyhow::Error::from_boxed)?;
         let status = response.status();
         if status.is_success() {
             return Ok(response);
         }
         let body = response.into_body().collect().await?.to_bytes();
-        let message = match serde_json::from_slice::<Value>(&body).unwrap_or_default()["message"].as_str() {
-            Some(message) => message.to_owned(),
-            None => String::from_utf8_lossy(&body).into_owned(),
-        };
-        Err(Refusal { status, message: message.trim().replace(char::is_control, " ") }.into())
+        let message =
+            match serde_json::from_slice::<Value>(&body).unwrap_or_default()["message"].as_str() {
+                Some(message) => message.to_owned(),
+                None => String::from_utf8_lossy(&body).into_owned(),
+            };
+        Err(Refusal {
+            status,
+            message: message.trim().replace(char::is_control, " "),
+        }
+        .into())
     }
 }
 
-async fn in_time<T>(verb: Verb, path: &str, exchange: impl Future<Output = Result<T>>) -> Result<T> {
-    let result =
-        tokio::time::timeout(WAIT_TIMEOUT, exchange).await.unwrap_or_else(|_| Err(anyhow!("no response in time")));
+async fn in_time<T>(
+    verb: Verb,
+    path: &str,
+    exchange: impl Future<Output = Result<T>>,
+) -> Result<T> {
+    let result = tokio::time::timeout(WAIT_TIMEOUT, exchange)
+        .await
+        .unwrap_or_else(|_| Err(anyhow!("no response in time")));
     result.with_context(|| format!("{} {path}", verb.as_http().0))
 }
 
@@ -145,14 +183,20 @@ impl Verb {
             ),
             Self::Create => (Method::POST, CONTENT_TYPE, JSON),
             Self::MergePatch => (Method::PATCH, CONTENT_TYPE, "application/merge-patch+json"),
-            Self::StrategicPatch => (Method::PATCH, CONTENT_TYPE, "application/strategic-merge-patch+json"),
+            Self::StrategicPatch => (
+                Method::PATCH,
+                CONTENT_TYPE,
+                "application/strategic-merge-patch+json",
+            ),
             Self::Delete => (Method::DELETE, CONTENT_TYPE, JSON),
         }
     }
 }
 
 pub(crate) fn is_not_found(error: &anyhow::Error) -> bool {
-    error.downcast_ref::<Refusal>().is_some_and(|refusal| refusal.status == StatusCode::NOT_FOUND)
+    error
+        .downcast_ref::<Refusal>()
+        .is_some_and(|refusal| refusal.status == StatusCode::NOT_FOUND)
 }
 
 impl std::fmt::Display for Refusal {
@@ -176,13 +220,19 @@ impl Watch {
         self.line.clear();
         while !self.line.ends_with(b"\n") {
             if self.unread.is_empty() {
-                let Some(frame) = self.body.frame().await else { return Ok(None) };
+                let Some(frame) = self.body.frame().await else {
+                    return Ok(None);
+                };
                 self.unread = frame?.into_data().unwrap_or_default();
             }
             std::io::BufRead::read_until(&mut (&mut self.unread).reader(), b'\n', &mut self.line)?;
         }
         let is_error = self.line.starts_with(br#"{"type":"ERROR""#);
-        ensure!(!is_error, "a watch failed: {}", String::from_utf8_lossy(&self.line).trim());
+        ensure!(
+            !is_error,
+            "a watch failed: {}",
+            String::from_utf8_lossy(&self.line).trim()
+        );
         Ok(Some(&self.line))
     }
 
@@ -193,12 +243,18 @@ impl Watch {
 
     /// The next event, which must come soon.
     pub(crate) async fn event(&mut self) -> Result<&[u8]> {
-        let event = tokio::time::timeout(WAIT_TIMEOUT, self.next()).await.context("no watch event in time")?;
+        let event = tokio::time::timeout(WAIT_TIMEOUT, self.next())
+            .await
+            .context("no watch event in time")?;
         event?.context("the server ended a watch")
     }
 
     /// Waits until `count` different objects have met the condition.
-    pub(crate) async fn until(&mut self, count: u32, condition: impl Fn(&Value) -> bool) -> Result<()> {
+    pub(crate) async fn until(
+        &mut self,
+        count: u32,
+        condition: impl Fn(&Value) -> bool,
+    ) -> Result<()> {
         let mut seen = std::collections::HashSet::new();
         while seen.len() < count as usize {
             let Event::<Value> { object, .. } = serde_json::from_slice(self.event().await?)?;

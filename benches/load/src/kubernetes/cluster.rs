@@ -46,39 +46,66 @@ impl Cluster {
     /// `flags` are for `kontiki dev`. All requests go to the first server.
     pub(crate) async fn start(flags: &[String]) -> Result<Self> {
         let mut command = Command::new(std::env::current_exe()?);
-        command.args(["dev", "--client-port=0", "--api-port=0", "--output=json"]).args(flags);
-        let mut dev =
-            Dev(command.stdin(Stdio::null()).stdout(Stdio::piped()).spawn().context("cannot run kontiki dev")?);
+        command
+            .args(["dev", "--client-port=0", "--api-port=0", "--output=json"])
+            .args(flags);
+        let mut dev = Dev(command
+            .stdin(Stdio::null())
+            .stdout(Stdio::piped())
+            .spawn()
+            .context("cannot run kontiki dev")?);
         let mut line = String::new();
         BufReader::new(dev.0.stdout.take().expect("the output is piped")).read_line(&mut line)?;
         ensure!(!line.is_empty(), "the cluster did not start");
-        let Ready { kubeconfig, servers, agents } = serde_json::from_str(&line)?;
+        let Ready {
+            kubeconfig,
+            servers,
+            agents,
+        } = serde_json::from_str(&line)?;
         let mut config = read(&kubeconfig).await?;
         config.cluster_url = servers[0].api_url.parse()?;
-        let pids = |processes: &[Process]| Vec::from_iter(processes.iter().map(|process| process.pid));
+        let pids =
+            |processes: &[Process]| Vec::from_iter(processes.iter().map(|process| process.pid));
         let mut cluster = Self::connect("kontiki", &config, &pids(&servers)).await?;
         cluster.description.command = Some(format!("kontiki dev {}", flags.join(" ")));
-        Ok(Self { agents: pids(&agents), dev: Some(dev), ..cluster })
+        Ok(Self {
+            agents: pids(&agents),
+            dev: Some(dev),
+            ..cluster
+        })
     }
 
     /// The cluster of the file's current context.
     pub(crate) async fn at(name: &str, kubeconfig: &Path, pids: &[u32]) -> Result<Self> {
         for pid in pids {
-            Usage::by(&[*pid]).with_context(|| format!("process {pid} does not exist, or is another user's"))?;
+            Usage::by(&[*pid])
+                .with_context(|| format!("process {pid} does not exist, or is another user's"))?;
         }
         Self::connect(name, &read(kubeconfig).await?, pids).await
     }
 
     async fn connect(name: &str, config: &kube::Config, pids: &[u32]) -> Result<Self> {
         let (client, url) = (Client::new(config)?, config.cluster_url.to_string());
-        let version: Value = client.read("/version").await.with_context(|| format!("cannot reach {url}"))?;
+        let version: Value = client
+            .read("/version")
+            .await
+            .with_context(|| format!("cannot reach {url}"))?;
         let description = Description {
             name: name.to_owned(),
-            version: version["gitVersion"].as_str().unwrap_or("unknown").replace(char::is_control, " "),
+            version: version["gitVersion"]
+                .as_str()
+                .unwrap_or("unknown")
+                .replace(char::is_control, " "),
             endpoints: vec![url],
             ..Description::default()
         };
-        Ok(Self { description, client, servers: pids.to_vec(), agents: Vec::new(), dev: None })
+        Ok(Self {
+            description,
+            client,
+            servers: pids.to_vec(),
+            agents: Vec::new(),
+            dev: None,
+        })
     }
 
     pub(crate) fn name(&self) -> &str {
@@ -98,7 +125,9 @@ impl Cluster {
 async fn read(kubeconfig: &Path) -> Result<kube::Config> {
     let context = || format!("cannot use the kubeconfig {}", kubeconfig.display());
     let file = Kubeconfig::read_from(kubeconfig).with_context(context)?;
-    kontiki_kubeconfig::direct(file, &KubeConfigOptions::default()).await.with_context(context)
+    kontiki_kubeconfig::direct(file, &KubeConfigOptions::default())
+        .await
+        .with_context(context)
 }
 
 impl Drop for Dev {

@@ -1,7 +1,7 @@
 //! Runs the steps of a benchmark on one cluster, or on two in the order A B, B A, A B …
 //!
-//! A turn is cleaned up before the next begins, outside any measured time. So is the last one, after an error or a
-//! signal too.
+//! A turn is cleaned up before the next begins, outside any measured time. So is the last one,
+//! after an error or a signal too.
 
 use std::panic::AssertUnwindSafe;
 
@@ -34,7 +34,10 @@ pub(crate) fn run(benchmark: &Benchmark) -> Result<()> {
         common,
         owner: format!("{:08x}", rand::random::<u32>()),
         clusters: Vec::new(),
-        results: Results { optimised: IS_OPTIMISED, ..Results::default() },
+        results: Results {
+            optimised: IS_OPTIMISED,
+            ..Results::default()
+        },
         used: None,
     };
     LocalSet::new().block_on(&crate::runtime()?, async {
@@ -43,13 +46,17 @@ pub(crate) fn run(benchmark: &Benchmark) -> Result<()> {
             return signals.interrupt(driver.clean_up_all()).await;
         }
         label_build(common.output);
-        // Printing panics once the terminal or pipe is closed, and the cluster has to be cleaned up then too.
+        // Printing panics once the terminal or pipe is closed, and the cluster has to be cleaned up
+        // then too.
         let measuring = AssertUnwindSafe(signals.interrupt(driver.measure(&steps))).catch_unwind();
-        let measured = measuring.await.unwrap_or_else(|_| Err(anyhow!("the benchmark has panicked")));
+        let measured = measuring
+            .await
+            .unwrap_or_else(|_| Err(anyhow!("the benchmark has panicked")));
         // Report partial results when a load fails.
         let printed = driver.print_json();
         let cleaned = signals.interrupt(driver.leave()).await;
-        let cleaned = cleaned.context("objects are left in the cluster; remove them with --clean-up");
+        let cleaned =
+            cleaned.context("objects are left in the cluster; remove them with --clean-up");
         if let (Err(_), Err(error)) = (&measured, &cleaned) {
             eprintln!("kontiki: {error:#}");
         }
@@ -69,13 +76,22 @@ impl Driver<'_> {
         self.connect(steps).await?;
         for (number, step) in steps.iter().enumerate() {
             // Beside another cluster ours is not replaced, because the other cannot be.
-            if number > 0 && step.wants_new_cluster() && self.is_alone() && self.clusters[0].is_own() {
+            if number > 0
+                && step.wants_new_cluster()
+                && self.is_alone()
+                && self.clusters[0].is_own()
+            {
                 self.used = None;
                 self.clusters.clear();
-                self.clusters.push(Cluster::start(&step.flags(true)?).await?);
+                self.clusters
+                    .push(Cluster::start(&step.flags(true)?).await?);
             }
             let first = self.results.runs.len();
-            for round in 0..if self.is_alone() { 1 } else { self.common.pairs } {
+            for round in 0..if self.is_alone() {
+                1
+            } else {
+                self.common.pairs
+            } {
                 for place in 0..self.clusters.len() {
                     let which = (place + round as usize) % self.clusters.len();
                     self.turn(*step, which, round).await?;
@@ -87,7 +103,13 @@ impl Driver<'_> {
     }
 
     async fn connect(&mut self, steps: &[Step<'_>]) -> Result<()> {
-        let Common { kubeconfig, pids, vs, vs_pids, .. } = self.common;
+        let Common {
+            kubeconfig,
+            pids,
+            vs,
+            vs_pids,
+            ..
+        } = self.common;
         let second = match vs {
             Some(vs) => Some(Cluster::at("B", vs, vs_pids).await?),
             None => None,
@@ -97,7 +119,11 @@ impl Driver<'_> {
             None => Cluster::start(&steps[0].flags(vs.is_none())?).await?,
         });
         self.clusters.extend(second);
-        self.results.servers = self.clusters.iter().map(|cluster| cluster.description.clone()).collect();
+        self.results.servers = self
+            .clusters
+            .iter()
+            .map(|cluster| cluster.description.clone())
+            .collect();
         if self.is_printing() && (kubeconfig.is_some() || vs.is_some()) {
             table::print_servers(&self.results.servers);
         }
@@ -106,7 +132,9 @@ impl Driver<'_> {
             eprintln!(
                 "{url} gets namespaces and other objects with the label {LABEL}={owner}, removed after each load:"
             );
-            steps.iter().for_each(|step| eprintln!("  {}", step.announcement()));
+            steps
+                .iter()
+                .for_each(|step| eprintln!("  {}", step.announcement()));
             if self.common.shrink > 1 {
                 eprintln!("  --shrink reduces these numbers");
             }
@@ -133,7 +161,12 @@ impl Driver<'_> {
             is_printing: self.is_printing() && self.is_alone(),
             is_alone: self.is_alone(),
         };
-        turn.run.0.replace(Run { load, server, round, ..Run::default() });
+        turn.run.0.replace(Run {
+            load,
+            server,
+            round,
+            ..Run::default()
+        });
         let done = step.run(&turn).await;
         if let Step::Scale(scale::Load::Growth, ..) = step {
             self.report_growth(&turn);
@@ -146,12 +179,17 @@ impl Driver<'_> {
         done.context(context)
     }
 
-    /// Compares the time per pod with that of the first size, on the same cluster and in the same round.
+    /// Compares the time per pod with that of the first size, on the same cluster and in the same
+    /// round.
     fn report_growth(&self, turn: &Turn<'_>) {
         let run = turn.run.0.borrow().clone();
-        let is_like = |other: &&Run| (&other.load, &other.server, other.round) == (&run.load, &run.server, run.round);
+        let is_like = |other: &&Run| {
+            (&other.load, &other.server, other.round) == (&run.load, &run.server, run.round)
+        };
         if let Some(first) = self.results.runs.iter().find(is_like) {
-            let figures = ["each", "CPU each"].into_iter().filter_map(|measure| results::growth(&run, first, measure));
+            let figures = ["each", "CPU each"]
+                .into_iter()
+                .filter_map(|measure| results::growth(&run, first, measure));
             turn.report("time per pod against the first size", figures);
         }
     }
@@ -166,10 +204,18 @@ impl Driver<'_> {
                 println!("\n{}", comparison.load);
                 table::print_comparison(comparison);
             }
-            let is_compared = |line: &&Line| comparisons.iter().any(|comparison| comparison.load == line.what);
+            let is_compared = |line: &&Line| {
+                comparisons
+                    .iter()
+                    .any(|comparison| comparison.load == line.what)
+            };
             for run in runs {
                 for line in run.results.iter().filter(|line| !is_compared(line)) {
-                    Line { what: format!("  {}: {}", run.server, line.what), ..line.clone() }.print();
+                    Line {
+                        what: format!("  {}: {}", run.server, line.what),
+                        ..line.clone()
+                    }
+                    .print();
                 }
                 run.print_faults();
             }

@@ -1,6 +1,7 @@
 //! Simulated nodes: they register, send heartbeats, and notice when they are declared dead.
 //!
-//! A taint keeps other pods off them. They have no address, so that no real node opens a route or a tunnel to them.
+//! A taint keeps other pods off them. They have no address, so that no real node opens a route or a
+//! tunnel to them.
 
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
@@ -75,28 +76,51 @@ impl Nodes {
         turn.run.0.borrow_mut().nodes_declared_dead = Some(0);
         let (tasks, times) = (RefCell::new(JoinSet::new()), RefCell::new(Vec::new()));
         let changes = Changes::open(turn.client, NODES, turn.selector()).await?;
-        tasks.borrow_mut().spawn_local(shared.clone().essential(observe(shared.clone(), changes)));
-        let fixed = fleet.heartbeat.or((!turn.cluster.is_kontiki()).then(|| Pace::SLOWEST.interval()));
-        let names = Vec::from_iter((0..fleet.nodes).map(|number| format!("{}-{number}", turn.name)));
+        tasks
+            .borrow_mut()
+            .spawn_local(shared.clone().essential(observe(shared.clone(), changes)));
+        let fixed = fleet
+            .heartbeat
+            .or((!turn.cluster.is_kontiki()).then(|| Pace::SLOWEST.interval()));
+        let names =
+            Vec::from_iter((0..fleet.nodes).map(|number| format!("{}-{number}", turn.name)));
         let template = node(turn, fleet).to_string();
         concurrently("registering nodes", fleet.nodes, async |number| {
             let name = &names[number as usize];
             let body = template.replace(NAME, name).into();
             let node: Node = turn.client.exchange(Verb::Create, NODES, body).await?;
-            let mut heart = Heart { name: name.clone(), fixed, pacer: Pacer::default() };
+            let mut heart = Heart {
+                name: name.clone(),
+                fixed,
+                pacer: Pacer::default(),
+            };
             let wait = heart.start(turn, &node.metadata.uid).await?;
             times.borrow_mut().push(Instant::now());
-            tasks.borrow_mut().spawn_local(heart.beat(shared.clone(), wait));
+            tasks
+                .borrow_mut()
+                .spawn_local(heart.beat(shared.clone(), wait));
             Ok(())
         })
         .await?;
-        Ok((Self { shared, names, tasks: tasks.into_inner() }, times.into_inner()))
+        Ok((
+            Self {
+                shared,
+                names,
+                tasks: tasks.into_inner(),
+            },
+            times.into_inner(),
+        ))
     }
 
     /// Returns when the scheduler may use all nodes.
     pub(crate) async fn ready(turn: &Turn<'_>, fleet: Fleet) -> Result<Self> {
         let (nodes, _) = Self::register(turn, fleet).await?;
-        nodes.shared.until("the nodes to be ready", || nodes.shared.schedulable.get() == fleet.nodes).await?;
+        nodes
+            .shared
+            .until("the nodes to be ready", || {
+                nodes.shared.schedulable.get() == fleet.nodes
+            })
+            .await?;
         Ok(nodes)
     }
 }
@@ -108,7 +132,10 @@ impl Shared {
             if condition() {
                 return Ok(());
             }
-            if tokio::time::timeout(WAIT_TIMEOUT, self.progress.notified()).await.is_err() {
+            if tokio::time::timeout(WAIT_TIMEOUT, self.progress.notified())
+                .await
+                .is_err()
+            {
                 bail!("waited in vain for {what}");
             }
         }
@@ -137,8 +164,7 @@ fn node(turn: &Turn<'_>, fleet: Fleet) -> Value {
     metadata["labels"]["node.kubernetes.io/exclude-from-external-load-balancers"] = "".into();
     // A rollout needs room for more.
     let pods = (2 * u64::from(fleet.pods.div_ceil(fleet.nodes))).max(110);
-    let resources =
-        json!({"cpu": pods.div_ceil(14).to_string(), "memory": format!("{}Mi", pods * 300), "pods": pods.to_string()});
+    let resources = json!({"cpu": pods.div_ceil(14).to_string(), "memory": format!("{}Mi", pods * 300), "pods": pods.to_string()});
     json!({
         "apiVersion": "v1", "kind": "Node", "metadata": metadata,
         "spec": {"taints": [{"key": LABEL, "value": turn.owner, "effect": "NoSchedule"}]},
@@ -177,7 +203,10 @@ impl Heart {
         lease["metadata"]["labels"] = json!({LABEL: turn.owner});
         lease["metadata"]["ownerReferences"] =
             json!([{"apiVersion": "v1", "kind": "Node", "name": self.name, "uid": node_uid}]);
-        let answer = turn.client.send(Verb::Create, LEASES, lease.to_string()).await?;
+        let answer = turn
+            .client
+            .send(Verb::Create, LEASES, lease.to_string())
+            .await?;
         // Real nodes do not start within the same second.
         Ok(self.wait(&answer).mul_f64(rand::random_range(0.5..1.0)))
     }
@@ -187,7 +216,11 @@ impl Heart {
         loop {
             tokio::time::sleep(wait).await;
             let _permit = shared.heartbeats.acquire().await;
-            wait = match shared.client.send(Verb::MergePatch, &path, self.renewal()).await {
+            wait = match shared
+                .client
+                .send(Verb::MergePatch, &path, self.renewal())
+                .await
+            {
                 Ok(answer) => {
                     shared.renewals.update(|renewals| renewals + 1);
                     self.wait(&answer)
@@ -204,16 +237,24 @@ impl Heart {
         let (name, pace, now) = (&self.name, self.pacer.pace(), Timestamp::now());
         let (annotations, duration) = match self.fixed {
             Some(interval) => (String::new(), (interval * 4).max(Pace::FASTEST.duration())),
-            None => (format!(r#""annotations":{{"{RENEW_SECONDS}":"{pace}"}}"#), pace.duration()),
+            None => (
+                format!(r#""annotations":{{"{RENEW_SECONDS}":"{pace}"}}"#),
+                pace.duration(),
+            ),
         };
         let duration_s = duration.as_secs();
-        let spec = format!(r#""holderIdentity":"{name}","leaseDurationSeconds":{duration_s},"renewTime":"{now:.6}""#);
+        let spec = format!(
+            r#""holderIdentity":"{name}","leaseDurationSeconds":{duration_s},"renewTime":"{now:.6}""#
+        );
         format!(r#"{{"metadata":{{{annotations}}},"spec":{{{spec}}}}}"#)
     }
 
     fn wait(&mut self, answer: &http::HeaderMap) -> Duration {
-        let announced = answer.get(PACE_HEADER).and_then(|value| value.to_str().ok());
-        self.fixed.unwrap_or_else(|| self.pacer.answered(announced, rand::random()))
+        let announced = answer
+            .get(PACE_HEADER)
+            .and_then(|value| value.to_str().ok());
+        self.fixed
+            .unwrap_or_else(|| self.pacer.answered(announced, rand::random()))
     }
 }
 
@@ -260,34 +301,71 @@ struct Seen {
     was_dead: bool,
 }
 
-/// Counts the nodes that are schedulable or declared dead. The latter report that they are ready, as an agent would.
+/// Counts the nodes that are schedulable or declared dead. The latter report that they are ready,
+/// as an agent would.
 async fn observe(shared: Rc<Shared>, mut changes: Changes) -> Result<()> {
     let (mut nodes, mut reports) = (HashMap::<String, Seen>::new(), JoinSet::new());
     loop {
         let Event::<Node> { kind, object } = serde_json::from_slice(changes.next().await?)?;
-        let Node { metadata: Metadata { name, resource_version, .. }, spec, status } = object;
-        anyhow::ensure!(kind != "DELETED", "somebody has deleted the simulated node {name}");
+        let Node {
+            metadata:
+                Metadata {
+                    name,
+                    resource_version,
+                    ..
+                },
+            spec,
+            status,
+        } = object;
+        anyhow::ensure!(
+            kind != "DELETED",
+            "somebody has deleted the simulated node {name}"
+        );
         changes.version = resource_version;
-        let is_dead = !status.conditions.iter().any(|ready| ready.kind == "Ready" && ready.status == "True");
+        let is_dead = !status
+            .conditions
+            .iter()
+            .any(|ready| ready.kind == "Ready" && ready.status == "True");
         let is_schedulable = !is_dead && spec.taints.len() == 1;
         let seen = nodes.entry(name.clone()).or_default();
         if is_dead && !seen.was_dead {
-            *shared.run.0.borrow_mut().nodes_declared_dead.get_or_insert(0) += 1;
+            *shared
+                .run
+                .0
+                .borrow_mut()
+                .nodes_declared_dead
+                .get_or_insert(0) += 1;
         }
         if is_dead && !seen.is_dead {
             let patch = json!({"status": {"conditions": healthy()}}).to_string();
-            reports.spawn_local(write(shared.clone(), Verb::StrategicPatch, format!("{NODES}/{name}/status"), patch));
+            reports.spawn_local(write(
+                shared.clone(),
+                Verb::StrategicPatch,
+                format!("{NODES}/{name}/status"),
+                patch,
+            ));
         }
         if is_schedulable != seen.is_schedulable {
-            shared.schedulable.update(|count| if is_schedulable { count + 1 } else { count - 1 });
+            shared
+                .schedulable
+                .update(|count| if is_schedulable { count + 1 } else { count - 1 });
             shared.progress.notify_one();
         }
-        *seen = Seen { is_schedulable, is_dead, was_dead: seen.was_dead || is_dead };
+        *seen = Seen {
+            is_schedulable,
+            is_dead,
+            was_dead: seen.was_dead || is_dead,
+        };
     }
 }
 
 /// Repeats a write until it succeeds or its object is gone, and counts the failures.
-pub(crate) async fn write(shared: Rc<Shared>, verb: Verb, path: String, body: impl Into<bytes::Bytes>) {
+pub(crate) async fn write(
+    shared: Rc<Shared>,
+    verb: Verb,
+    path: String,
+    body: impl Into<bytes::Bytes>,
+) {
     let body = body.into();
     let _permit = shared.writers.acquire().await;
     while let Err(error) = shared.client.send(verb, &path, body.clone()).await {
@@ -312,11 +390,23 @@ pub(crate) struct Changes {
 impl Changes {
     pub(crate) async fn open(client: &Client, path: &str, query: String) -> Result<Self> {
         let watch = client.watch(path, &query).await?;
-        Ok(Self { client: client.clone(), path: path.to_owned(), query, watch, version: String::new() })
+        Ok(Self {
+            client: client.clone(),
+            path: path.to_owned(),
+            query,
+            watch,
+            version: String::new(),
+        })
     }
 
     pub(crate) async fn next(&mut self) -> Result<&[u8]> {
-        while self.watch.next().await.with_context(|| format!("watch {}", self.path))?.is_none() {
+        while self
+            .watch
+            .next()
+            .await
+            .with_context(|| format!("watch {}", self.path))?
+            .is_none()
+        {
             tokio::time::sleep(RETRY_INTERVAL).await;
             let query = format!("{}&resourceVersion={}", self.query, self.version);
             self.watch = self.client.watch(&self.path, &query).await?;

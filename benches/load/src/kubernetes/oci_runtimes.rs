@@ -1,4 +1,5 @@
-//! For comparison: how long runc and crun take to start the same image, unpacked, without a network or volumes.
+//! For comparison: how long runc and crun take to start the same image, unpacked, without a network
+//! or volumes.
 
 use std::fs;
 use std::path::Path;
@@ -26,20 +27,46 @@ pub(crate) fn run(turn: &Turn<'_>, image: &Path, count: u32) -> Result<()> {
 /// The export has one format, whichever the image has. Whiteouts make no difference to the time.
 fn unpack(image: &Path, bundle: &Path) -> Result<()> {
     let kontiki = std::env::current_exe()?;
-    succeed(bundle, Command::new(&kontiki).args(["image", "import", "--data-dir=store", "--name=bench"]).arg(image))?;
-    succeed(bundle, Command::new(&kontiki).args(["image", "export", "--data-dir=store", "bench", "image.tar"]))?;
+    succeed(
+        bundle,
+        Command::new(&kontiki)
+            .args(["image", "import", "--data-dir=store", "--name=bench"])
+            .arg(image),
+    )?;
+    succeed(
+        bundle,
+        Command::new(&kontiki).args(["image", "export", "--data-dir=store", "bench", "image.tar"]),
+    )?;
     succeed(bundle, Command::new("tar").args(["-xf", "image.tar"]))?;
     fs::create_dir(bundle.join("rootfs"))?;
     let manifest: Value = serde_json::from_slice(&fs::read(bundle.join("manifest.json"))?)?;
-    let mut layers = manifest[0]["Layers"].as_array().into_iter().flatten().filter_map(Value::as_str);
-    layers.try_for_each(|layer| succeed(bundle, Command::new("tar").args(["-xf", layer, "-C", "rootfs"])))
+    let mut layers = manifest[0]["Layers"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .filter_map(Value::as_str);
+    layers.try_for_each(|layer| {
+        succeed(
+            bundle,
+            Command::new("tar").args(["-xf", layer, "-C", "rootfs"]),
+        )
+    })
 }
 
 fn measure(program: &str, bundle: &Path, count: u32) -> Result<Vec<Duration>> {
     let run = |arguments: &[&str]| {
-        succeed(bundle, Command::new(program).arg("--root").arg(bundle.join(program)).args(arguments))
+        succeed(
+            bundle,
+            Command::new(program)
+                .arg("--root")
+                .arg(bundle.join(program))
+                .args(arguments),
+        )
     };
-    let (path, name) = (bundle.join("config.json"), format!("kontiki-bench-{}", std::process::id()));
+    let (path, name) = (
+        bundle.join("config.json"),
+        format!("kontiki-bench-{}", std::process::id()),
+    );
     // That of the previous runtime.
     let _ = fs::remove_file(&path);
     run(&["spec"])?;
@@ -57,8 +84,17 @@ fn measure(program: &str, bundle: &Path, count: u32) -> Result<Vec<Duration>> {
 }
 
 fn succeed(dir: &Path, command: &mut Command) -> Result<()> {
-    let status = command.current_dir(dir).stdin(Stdio::null()).stdout(Stdio::null()).status();
+    let status = command
+        .current_dir(dir)
+        .stdin(Stdio::null())
+        .stdout(Stdio::null())
+        .status();
     let program = command.get_program().display();
-    ensure!(status.with_context(|| format!("cannot run {program}"))?.success(), "{program} failed");
+    ensure!(
+        status
+            .with_context(|| format!("cannot run {program}"))?
+            .success(),
+        "{program} failed"
+    );
     Ok(())
 }

@@ -1,4 +1,5 @@
-//! `kontiki bench pods`: how fast pods start on real nodes with their image present, and how much memory an agent needs.
+//! `kontiki bench pods`: how fast pods start on real nodes with their image present, and how much
+//! memory an agent needs.
 
 use std::path::PathBuf;
 use std::time::Instant;
@@ -37,8 +38,13 @@ pub(crate) async fn run(load: Load, turn: &Turn<'_>, options: &Options) -> Resul
     if !turn.cluster.is_own() {
         // This one may have to pull the image.
         let mut running = turn.client.watch(&turn.path("pods"), RUNNING).await?;
-        turn.client.create(&turn.path("pods"), &pod(turn, options, "first")).await?;
-        running.event().await.with_context(|| format!("no pod with the image {} runs", options.image_name))?;
+        turn.client
+            .create(&turn.path("pods"), &pod(turn, options, "first"))
+            .await?;
+        running
+            .event()
+            .await
+            .with_context(|| format!("no pod with the image {} runs", options.image_name))?;
     }
     match load {
         Load::Singles => singles(turn, options, count).await,
@@ -67,17 +73,29 @@ async fn singles(turn: &Turn<'_>, options: &Options, count: u32) -> Result<()> {
         turn.report("PSS of an idle agent", proportional_memory(*agent)?);
     }
     let mut running = turn.client.watch(&pods, RUNNING).await?;
-    let mut events = turn.client.watch(&turn.path("events"), "fieldSelector=reason%3DStarted").await?;
+    let mut events = turn
+        .client
+        .watch(&turn.path("events"), "fieldSelector=reason%3DStarted")
+        .await?;
     let mut whole = Vec::new();
     for number in 0..count {
         let (name, start) = (format!("single-{number}"), Instant::now());
-        turn.client.create(&pods, &pod(turn, options, &name)).await?;
-        running.until(1, |pod| pod["metadata"]["name"] == name).await?;
+        turn.client
+            .create(&pods, &pod(turn, options, &name))
+            .await?;
+        running
+            .until(1, |pod| pod["metadata"]["name"] == name)
+            .await?;
         whole.push(start.elapsed());
-        events.until(1, |event| event["involvedObject"]["name"] == name).await?;
+        events
+            .until(1, |event| event["involvedObject"]["name"] == name)
+            .await?;
     }
     if let Some(agent) = agent {
-        turn.report(format!("PSS of an agent with {count} pods"), proportional_memory(*agent)?);
+        turn.report(
+            format!("PSS of an agent with {count} pods"),
+            proportional_memory(*agent)?,
+        );
         report_timelines(turn).await?;
     }
     turn.report("from creating a pod to seeing it run", latency_of(&whole));
@@ -86,27 +104,53 @@ async fn singles(turn: &Turn<'_>, options: &Options, count: u32) -> Result<()> {
 
 async fn report_timelines(turn: &Turn<'_>) -> Result<()> {
     let mut times = Vec::new();
-    for pod in turn.client.read::<Value>(&turn.path("pods")).await?["items"].as_array().into_iter().flatten() {
-        let [node, uid] =
-            [&pod["spec"]["nodeName"], &pod["metadata"]["uid"]].map(|text| text.as_str().unwrap_or_default());
-        let stages: Vec<(String, String)> =
-            turn.client.read(&format!("/api/v1/nodes/{node}/proxy/pods/{uid}/timeline")).await?;
+    for pod in turn.client.read::<Value>(&turn.path("pods")).await?["items"]
+        .as_array()
+        .into_iter()
+        .flatten()
+    {
+        let [node, uid] = [&pod["spec"]["nodeName"], &pod["metadata"]["uid"]]
+            .map(|text| text.as_str().unwrap_or_default());
+        let stages: Vec<(String, String)> = turn
+            .client
+            .read(&format!("/api/v1/nodes/{node}/proxy/pods/{uid}/timeline"))
+            .await?;
         let at = |stage: &str| -> Result<Timestamp> {
-            Ok(stages.iter().find(|(name, _)| name == stage).with_context(|| format!("no stage {stage}"))?.1.parse()?)
+            Ok(stages
+                .iter()
+                .find(|(name, _)| name == stage)
+                .with_context(|| format!("no stage {stage}"))?
+                .1
+                .parse()?)
         };
-        times.push(at("main: running")?.duration_since(at("scheduled")?).unsigned_abs());
+        times.push(
+            at("main: running")?
+                .duration_since(at("scheduled")?)
+                .unsigned_abs(),
+        );
     }
-    turn.report("from binding a pod to its running process", latency_of(&times));
+    turn.report(
+        "from binding a pod to its running process",
+        latency_of(&times),
+    );
     Ok(())
 }
 
 async fn burst(turn: &Turn<'_>, options: &Options, count: u32) -> Result<()> {
     let pods = turn.path("pods");
     let (mut running, before) = (turn.client.watch(&pods, RUNNING).await?, turn.reading()?);
-    let create = async |number| turn.client.create(&pods, &pod(turn, options, &format!("burst-{number}"))).await;
+    let create = async |number| {
+        turn.client
+            .create(&pods, &pod(turn, options, &format!("burst-{number}")))
+            .await
+    };
     let all_run = running.until(count, |pod| pod["metadata"]["name"] != "first");
     tokio::try_join!(concurrently("creating pods", count, create), all_run)?;
-    let place = if turn.cluster.agents.len() == 2 { " on two nodes" } else { "" };
+    let place = if turn.cluster.agents.len() == 2 {
+        " on two nodes"
+    } else {
+        ""
+    };
     turn.report_time(format!("start {count} pods{place}"), count, &before)
 }
 
@@ -114,9 +158,19 @@ async fn burst(turn: &Turn<'_>, options: &Options, count: u32) -> Result<()> {
 fn proportional_memory(pid: u32) -> Result<[Figure; 2]> {
     let totals = std::fs::read_to_string(format!("/proc/{pid}/smaps_rollup"))?;
     let megabytes = |key: &str| {
-        let kib: f64 = totals.split_whitespace().skip_while(|word| *word != key).nth(1)?.parse().ok()?;
+        let kib: f64 = totals
+            .split_whitespace()
+            .skip_while(|word| *word != key)
+            .nth(1)?
+            .parse()
+            .ok()?;
         Some(kib * 1024.0 / 1e6)
     };
-    let (all, heap) = megabytes("Pss:").zip(megabytes("Pss_Anon:")).context("the kernel reports no PSS")?;
-    Ok([Figure::cost("all", all, "MB"), Figure::cost("anonymous", heap, "MB")])
+    let (all, heap) = megabytes("Pss:")
+        .zip(megabytes("Pss_Anon:"))
+        .context("the kernel reports no PSS")?;
+    Ok([
+        Figure::cost("all", all, "MB"),
+        Figure::cost("anonymous", heap, "MB"),
+    ])
 }

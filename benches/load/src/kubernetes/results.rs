@@ -26,7 +26,8 @@ pub(crate) struct Run {
     pub errors: u64,
     /// The first error.
     pub error: Option<String>,
-    /// Simulated nodes that were found dead although they sent heartbeats; `None` if the load has no nodes.
+    /// Simulated nodes that were found dead although they sent heartbeats; `None` if the load has
+    /// no nodes.
     pub nodes_declared_dead: Option<u32>,
 }
 
@@ -49,26 +50,52 @@ pub(crate) struct Figure {
 impl Figure {
     /// Less is better.
     pub(crate) fn cost(measure: &'static str, value: f64, unit: &'static str) -> Self {
-        Self { measure, unit, value, higher_is_better: false }
+        Self {
+            measure,
+            unit,
+            value,
+            higher_is_better: false,
+        }
     }
 
     /// More is better.
     pub(crate) fn rate(measure: &'static str, per_second: f64) -> Self {
-        Self { measure, unit: "/s", value: per_second, higher_is_better: true }
+        Self {
+            measure,
+            unit: "/s",
+            value: per_second,
+            higher_is_better: true,
+        }
     }
 }
 
 impl Line {
     pub(crate) fn print(&self) {
-        let text = |figure: &Figure| format!("{} {} {}", figure.measure, table::number(figure.value), figure.unit);
-        println!("{:<46} {}", self.what, Vec::from_iter(self.figures.iter().map(text)).join(", "));
+        let text = |figure: &Figure| {
+            format!(
+                "{} {} {}",
+                figure.measure,
+                table::number(figure.value),
+                figure.unit
+            )
+        };
+        println!(
+            "{:<46} {}",
+            self.what,
+            Vec::from_iter(self.figures.iter().map(text)).join(", ")
+        );
     }
 }
 
 impl Run {
     fn value(&self, what: &str, measure: &str) -> Option<f64> {
         let line = self.results.iter().find(|line| line.what == what)?;
-        Some(line.figures.iter().find(|figure| figure.measure == measure)?.value)
+        Some(
+            line.figures
+                .iter()
+                .find(|figure| figure.measure == measure)?
+                .value,
+        )
     }
 
     /// Prints what went wrong, and for simulated nodes also that nothing did.
@@ -86,25 +113,45 @@ impl Run {
 /// Compares the runs of one load, line by line. A figure that only one cluster has is left out.
 pub(crate) fn compare(runs: &[Run], [first, second]: [&str; 2]) -> Vec<Comparison> {
     let values = |server: &str, line: &Line, figure: &Figure| -> Option<Vec<f64>> {
-        runs.iter().filter(|run| run.server == server).map(|run| run.value(&line.what, figure.measure)).collect()
+        runs.iter()
+            .filter(|run| run.server == server)
+            .map(|run| run.value(&line.what, figure.measure))
+            .collect()
     };
     let row = |line: &Line, figure: &Figure| {
         let (own, other) = (values(first, line, figure)?, values(second, line, figure)?);
-        Row::of(figure.measure, figure.unit, figure.higher_is_better, &own, &other)
+        Row::of(
+            figure.measure,
+            figure.unit,
+            figure.higher_is_better,
+            &own,
+            &other,
+        )
     };
     let comparison = |line: &Line| Comparison {
         load: line.what.clone(),
         first: first.to_owned(),
         second: second.to_owned(),
-        rows: line.figures.iter().filter_map(|figure| row(line, figure)).collect(),
+        rows: line
+            .figures
+            .iter()
+            .filter_map(|figure| row(line, figure))
+            .collect(),
     };
     let lines = runs.iter().take(1).flat_map(|run| &run.results);
-    lines.map(comparison).filter(|comparison| !comparison.rows.is_empty()).collect()
+    lines
+        .map(comparison)
+        .filter(|comparison| !comparison.rows.is_empty())
+        .collect()
 }
 
 /// The figure `measure` of a run, as a multiple of the same in a run of a smaller size.
 pub(crate) fn growth(run: &Run, smaller: &Run, measure: &'static str) -> Option<Figure> {
-    let value = |run: &Run| run.results.iter().find_map(|line| run.value(&line.what, measure));
+    let value = |run: &Run| {
+        run.results
+            .iter()
+            .find_map(|line| run.value(&line.what, measure))
+    };
     Some(Figure::cost(measure, value(run)? / value(smaller)?, "×"))
 }
 
@@ -114,18 +161,36 @@ mod tests {
     use crate::compare::Verdict;
 
     fn run(server: &str, figures: &[Figure]) -> Run {
-        let results = vec![Line { what: "create".to_owned(), figures: figures.to_vec() }];
-        Run { server: server.to_owned(), results, ..Run::default() }
+        let results = vec![Line {
+            what: "create".to_owned(),
+            figures: figures.to_vec(),
+        }];
+        Run {
+            server: server.to_owned(),
+            results,
+            ..Run::default()
+        }
     }
 
     #[test]
     fn figures_that_both_clusters_have_are_compared_in_their_own_direction() {
-        let fast = [Figure::rate("rate", 400.0), Figure::cost("p50", 2.0, "ms"), Figure::cost("CPU", 1.0, "µs")];
+        let fast = [
+            Figure::rate("rate", 400.0),
+            Figure::cost("p50", 2.0, "ms"),
+            Figure::cost("CPU", 1.0, "µs"),
+        ];
         let slow = [Figure::rate("rate", 100.0), Figure::cost("p50", 8.0, "ms")];
-        let runs = ["a", "b", "b", "a", "a", "b"].map(|name| run(name, if name == "a" { &fast } else { &slow }));
+        let runs = ["a", "b", "b", "a", "a", "b"]
+            .map(|name| run(name, if name == "a" { &fast } else { &slow }));
         let rows = compare(&runs, ["a", "b"]).remove(0).rows;
         let rows = Vec::from_iter(rows.iter().map(|row| (row.measure, row.ratio, row.verdict)));
-        assert_eq!(rows, [("rate", 4.0, Verdict::Better), ("p50", 0.25, Verdict::Better)]);
+        assert_eq!(
+            rows,
+            [
+                ("rate", 4.0, Verdict::Better),
+                ("p50", 0.25, Verdict::Better)
+            ]
+        );
         assert_eq!(growth(&runs[1], &runs[0], "p50").unwrap().value, 4.0);
     }
 }

@@ -1,4 +1,5 @@
-//! `kontiki bench scale`: the whole control plane with many simulated nodes, and what each node, pod and watcher costs.
+//! `kontiki bench scale`: the whole control plane with many simulated nodes, and what each node,
+//! pod and watcher costs.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -23,7 +24,8 @@ const STEADY_MS: u32 = 10_000;
 pub(crate) enum Load {
     /// Start Deployments of 50 pods with Services at the first size, and roll them to a new version
     Deployments,
-    /// Start and roll Deployments, then create 3,000 pods, with a webhook, a ValidatingAdmissionPolicy and a quota
+    /// Start and roll Deployments, then create 3,000 pods, with a webhook, a
+    /// ValidatingAdmissionPolicy and a quota
     Admission,
     /// Register the nodes of the last size, and measure what their heartbeats cost
     Nodes,
@@ -42,10 +44,12 @@ pub(crate) struct Options {
     /// Numbers of pods, one for each size [default: ten for each node].
     #[arg(long, value_delimiter = ',', value_parser = clap::value_parser!(u32).range(1..))]
     pods: Vec<u32>,
-    /// Give each node a watch and a connection of its own, as real agents have, instead of one for all.
+    /// Give each node a watch and a connection of its own, as real agents have, instead of one for
+    /// all.
     #[arg(long)]
     watch_per_node: bool,
-    /// Interval of heartbeats [default: that of the cluster's own agents: what Kontiki announces, or the kubelet's 10s].
+    /// Interval of heartbeats [default: that of the cluster's own agents: what Kontiki announces,
+    /// or the kubelet's 10s].
     #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     heartbeat: Option<Duration>,
     /// Address of this machine at which the servers reach the benchmark's webhook.
@@ -57,11 +61,21 @@ impl Options {
     /// The sizes at which a load runs.
     pub(crate) fn fleets(&self, load: Load, shrink: Shrink) -> Result<Vec<Fleet>> {
         let (nodes, pods) = (self.nodes.len(), self.pods.len());
-        ensure!(pods == 0 || pods == nodes, "--nodes has {nodes} sizes and --pods has {pods}: give as many of each");
-        ensure!(self.heartbeat != Some(Duration::ZERO), "--heartbeat must be more than 0");
+        ensure!(
+            pods == 0 || pods == nodes,
+            "--nodes has {nodes} sizes and --pods has {pods}: give as many of each"
+        );
+        ensure!(
+            self.heartbeat != Some(Duration::ZERO),
+            "--heartbeat must be more than 0"
+        );
         let fleet = |size: usize| Fleet {
             nodes: shrink.of(self.nodes[size]),
-            pods: shrink.of(self.pods.get(size).copied().unwrap_or(self.nodes[size].saturating_mul(10))),
+            pods: shrink.of(self
+                .pods
+                .get(size)
+                .copied()
+                .unwrap_or(self.nodes[size].saturating_mul(10))),
             heartbeat: self.heartbeat,
         };
         Ok(match load {
@@ -72,7 +86,12 @@ impl Options {
     }
 }
 
-pub(crate) async fn run(load: Load, turn: &Turn<'_>, fleet: Fleet, options: &Options) -> Result<()> {
+pub(crate) async fn run(
+    load: Load,
+    turn: &Turn<'_>,
+    fleet: Fleet,
+    options: &Options,
+) -> Result<()> {
     match load {
         Load::Deployments => deployments(turn, fleet, options, "").await,
         Load::Admission => {
@@ -86,44 +105,84 @@ pub(crate) async fn run(load: Load, turn: &Turn<'_>, fleet: Fleet, options: &Opt
 }
 
 /// `variant` ends each line's name, and is empty without admission.
-async fn deployments(turn: &Turn<'_>, fleet: Fleet, options: &Options, variant: &str) -> Result<()> {
-    let Fleet { nodes: node_count, pods, .. } = fleet;
+async fn deployments(
+    turn: &Turn<'_>,
+    fleet: Fleet,
+    options: &Options,
+    variant: &str,
+) -> Result<()> {
+    let Fleet {
+        nodes: node_count,
+        pods,
+        ..
+    } = fleet;
     let mut nodes = Nodes::ready(turn, fleet).await?;
     let agents = Agents::start(turn, &mut nodes, options.watch_per_node).await?;
     turn.settle().await?;
     let before = turn.reading()?;
     deploy(turn, pods).await?;
     agents.until_running(pods, 1).await?;
-    turn.report_time(format!("run {pods} pods on {node_count} nodes{variant}"), pods, &before)?;
+    turn.report_time(
+        format!("run {pods} pods on {node_count} nodes{variant}"),
+        pods,
+        &before,
+    )?;
 
     turn.settle().await?;
     let before = turn.reading()?;
     let template = json!({"metadata": {"labels": {"version": "2"}}, "spec": {"containers": [{"name": "main", "image": "bench:2"}]}});
     let patch = json!({"spec": {"template": template}}).to_string();
-    concurrently("updating Deployments", pods.div_ceil(REPLICAS), async |number| {
-        let path = format!("{}/app-{number}", deployments_path(turn));
-        turn.client.send(Verb::StrategicPatch, &path, patch.clone()).await.map(drop)
-    })
+    concurrently(
+        "updating Deployments",
+        pods.div_ceil(REPLICAS),
+        async |number| {
+            let path = format!("{}/app-{number}", deployments_path(turn));
+            turn.client
+                .send(Verb::StrategicPatch, &path, patch.clone())
+                .await
+                .map(drop)
+        },
+    )
     .await?;
     agents.until_running(pods, 2).await?;
-    turn.report_time(format!("roll them to a new version{variant}"), pods, &before)?;
+    turn.report_time(
+        format!("roll them to a new version{variant}"),
+        pods,
+        &before,
+    )?;
     turn.report_memory(format!("memory of servers after that{variant}"))?;
     if !variant.is_empty() {
-        api::create(turn, &format!("create pods, {CLIENTS} clients{variant}"), turn.shrink.of(3000)).await?;
+        api::create(
+            turn,
+            &format!("create pods, {CLIENTS} clients{variant}"),
+            turn.shrink.of(3000),
+        )
+        .await?;
     }
     nodes.shared.check()
 }
 
 async fn growth(turn: &Turn<'_>, fleet: Fleet, options: &Options) -> Result<()> {
-    let Fleet { nodes: node_count, pods, .. } = fleet;
+    let Fleet {
+        nodes: node_count,
+        pods,
+        ..
+    } = fleet;
     let mut nodes = Nodes::ready(turn, fleet).await?;
     let agents = Agents::start(turn, &mut nodes, options.watch_per_node).await?;
     turn.settle().await?;
     let before = turn.reading()?;
     deploy(turn, pods).await?;
     agents.until_running(pods, 1).await?;
-    turn.report_time(format!("run {pods} pods on {node_count} nodes"), pods, &before)?;
-    turn.report(format!("cost of one of {pods} pods"), turn.reading()?.memory_each(&before, pods));
+    turn.report_time(
+        format!("run {pods} pods on {node_count} nodes"),
+        pods,
+        &before,
+    )?;
+    turn.report(
+        format!("cost of one of {pods} pods"),
+        turn.reading()?.memory_each(&before, pods),
+    );
     turn.report_memory(format!("memory of servers with {pods} pods"))?;
     api::list(turn, pods, 5).await?;
     nodes.shared.check()
@@ -165,9 +224,13 @@ async fn nodes(turn: &Turn<'_>, fleet: Fleet) -> Result<()> {
     turn.report_time(format!("register {count} nodes"), count, &empty)?;
     times.insert(0, start);
     let part = count.div_ceil(5) as usize;
-    let rate = |from: usize| part as f64 / times[from + part].duration_since(times[from]).as_secs_f64();
+    let rate =
+        |from: usize| part as f64 / times[from + part].duration_since(times[from]).as_secs_f64();
     let (first, last) = (rate(0), rate(count as usize - part));
-    turn.report("register the first and last fifth", [Figure::rate("first", first), Figure::rate("last", last)]);
+    turn.report(
+        "register the first and last fifth",
+        [Figure::rate("first", first), Figure::rate("last", last)],
+    );
 
     // The nodes first have to learn the pace for their number, and to spread over its interval.
     tokio::time::sleep(turn.shrink.millis(STEADY_MS)).await;
@@ -175,23 +238,37 @@ async fn nodes(turn: &Turn<'_>, fleet: Fleet) -> Result<()> {
     tokio::time::sleep(turn.shrink.millis(STEADY_MS)).await;
     let after = turn.reading()?;
     let renewals = (nodes.shared.renewals.get() - renewals) as f64 / after.seconds_since(&before);
-    let figures = [Figure::cost("heartbeats", renewals, "/s")].into_iter().chain(after.steady_use(&before));
+    let figures = [Figure::cost("heartbeats", renewals, "/s")]
+        .into_iter()
+        .chain(after.steady_use(&before));
     turn.report(format!("keep {count} idle nodes"), figures);
-    let cpu = after.cores_since(&before).map(|cores| Figure::cost("CPU each", cores * 1e6 / f64::from(count), "µs/s"));
-    turn.report(format!("cost of one of {count} nodes"), cpu.into_iter().chain(after.memory_each(&empty, count)));
+    let cpu = after
+        .cores_since(&before)
+        .map(|cores| Figure::cost("CPU each", cores * 1e6 / f64::from(count), "µs/s"));
+    turn.report(
+        format!("cost of one of {count} nodes"),
+        cpu.into_iter().chain(after.memory_each(&empty, count)),
+    );
     nodes.shared.check()
 }
 
-/// The watches are those of agents, and the pods concern none of them: that is what most changes are to most agents.
+/// The watches are those of agents, and the pods concern none of them: that is what most changes
+/// are to most agents.
 async fn watchers(turn: &Turn<'_>, fleet: Fleet) -> Result<()> {
     let (count, pods) = (fleet.nodes, turn.shrink.of(2000));
     let unwatched = Numbered::new(turn, "pods", "unwatched", unscheduled_pod);
-    turn.throughput("create pods without watchers", pods, async |number| unwatched.create(number).await).await?;
+    turn.throughput("create pods without watchers", pods, async |number| {
+        unwatched.create(number).await
+    })
+    .await?;
     turn.settle().await?;
     let before = turn.reading()?;
     let names = Vec::from_iter((0..count).map(|number| format!("{}-{number}", turn.name)));
     let _watches = watch_as_agents(turn, &names).await?;
     turn.report_time(format!("open {count} watches"), count, &before)?;
-    turn.report(format!("cost of one of {count} watchers"), turn.reading()?.memory_each(&before, count));
+    turn.report(
+        format!("cost of one of {count} watchers"),
+        turn.reading()?.memory_each(&before, count),
+    );
     api::create(turn, &format!("create pods beside {count} watchers"), pods).await
 }

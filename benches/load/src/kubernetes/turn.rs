@@ -1,4 +1,5 @@
-//! One cluster's turn at one load: the namespace that it works in, and the instruments that it measures with.
+//! One cluster's turn at one load: the namespace that it works in, and the instruments that it
+//! measures with.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -27,7 +28,8 @@ const SETTLE_INTERVALS_MAX: u32 = 20;
 pub(crate) struct Turn<'a> {
     pub cluster: &'a Cluster,
     pub client: &'a Client,
-    /// Of the namespace, and the start of the names of all objects outside it. No two turns have the same.
+    /// Of the namespace, and the start of the names of all objects outside it. No two turns have
+    /// the same.
     pub name: String,
     /// The value of [`LABEL`], the same in all turns.
     pub owner: &'a str,
@@ -74,11 +76,18 @@ impl Record {
 impl Turn<'_> {
     /// Creates the namespace, and waits until it admits pods.
     pub(crate) async fn open(&self) -> Result<()> {
-        self.client.create("/api/v1/namespaces", &json!({"metadata": self.metadata(&self.name)})).await?;
+        self.client
+            .create(
+                "/api/v1/namespaces",
+                &json!({"metadata": self.metadata(&self.name)}),
+            )
+            .await?;
         let account = self.path("serviceaccounts/default");
-        poll("the namespace's service account", async || match self.client.get(&account).await {
-            Err(error) if is_not_found(&error) => Ok(false),
-            result => result.map(|()| true),
+        poll("the namespace's service account", async || {
+            match self.client.get(&account).await {
+                Err(error) if is_not_found(&error) => Ok(false),
+                result => result.map(|()| true),
+            }
         })
         .await
     }
@@ -98,8 +107,15 @@ impl Turn<'_> {
         format!("/api/v1/namespaces/{}/{resource}", self.name)
     }
 
-    pub(crate) fn report(&self, what: impl Into<String>, figures: impl IntoIterator<Item = Figure>) {
-        let line = Line { what: what.into(), figures: figures.into_iter().collect() };
+    pub(crate) fn report(
+        &self,
+        what: impl Into<String>,
+        figures: impl IntoIterator<Item = Figure>,
+    ) {
+        let line = Line {
+            what: what.into(),
+            figures: figures.into_iter().collect(),
+        };
         if line.figures.is_empty() {
             return;
         }
@@ -134,7 +150,8 @@ impl Turn<'_> {
         Ok(())
     }
 
-    /// Runs an operation `count` times with [`CLIENTS`] clients. Failures are counted, and are no part of the figures.
+    /// Runs an operation `count` times with [`CLIENTS`] clients. Failures are counted, and are no
+    /// part of the figures.
     pub(crate) async fn throughput(
         &self,
         what: &str,
@@ -146,7 +163,9 @@ impl Turn<'_> {
         concurrently(what, count, async |number| {
             let start = Instant::now();
             match operation(number).await {
-                Ok(()) => latencies.borrow_mut().saturating_record(micros(start.elapsed())),
+                Ok(()) => latencies
+                    .borrow_mut()
+                    .saturating_record(micros(start.elapsed())),
                 Err(error) => self.run.count_error(&error),
             }
             Ok(())
@@ -154,16 +173,30 @@ impl Turn<'_> {
         .await?;
         let (after, latencies) = (self.reading()?, latencies.into_inner());
         if latencies.is_empty() {
-            anyhow::bail!("no request succeeded: {}", self.run.0.borrow().error.as_deref().unwrap_or_default());
+            anyhow::bail!(
+                "no request succeeded: {}",
+                self.run.0.borrow().error.as_deref().unwrap_or_default()
+            );
         }
         let done = latencies.len() as f64;
         let rate = Figure::rate("rate", done / after.seconds_since(&before));
-        self.report(what, [rate].into_iter().chain(latency(&latencies)).chain(after.cpu_each(&before, done)));
+        self.report(
+            what,
+            [rate]
+                .into_iter()
+                .chain(latency(&latencies))
+                .chain(after.cpu_each(&before, done)),
+        );
         Ok(())
     }
 
     /// Reports the time since `before`, in which `count` things were done.
-    pub(crate) fn report_time(&self, what: impl Into<String>, count: u32, before: &Reading) -> Result<()> {
+    pub(crate) fn report_time(
+        &self,
+        what: impl Into<String>,
+        count: u32,
+        before: &Reading,
+    ) -> Result<()> {
         let (after, count) = (self.reading()?, f64::from(count));
         let seconds = after.seconds_since(before);
         let figures = [
@@ -171,17 +204,27 @@ impl Turn<'_> {
             Figure::rate("rate", count / seconds),
             Figure::cost("each", seconds * 1e3 / count, "ms"),
         ];
-        self.report(what, figures.into_iter().chain(after.cpu_each(before, count)));
+        self.report(
+            what,
+            figures.into_iter().chain(after.cpu_each(before, count)),
+        );
         Ok(())
     }
 
     pub(crate) fn report_memory(&self, what: impl Into<String>) -> Result<()> {
         let reading = self.reading()?;
-        let largest = reading.usage.iter().map(|usage| usage.resident_bytes()).max();
-        let all = reading.resident_bytes().map(|bytes| Figure::cost("all", bytes / 1e6, "MB"));
+        let largest = reading
+            .usage
+            .iter()
+            .map(|usage| usage.resident_bytes())
+            .max();
+        let all = reading
+            .resident_bytes()
+            .map(|bytes| Figure::cost("all", bytes / 1e6, "MB"));
         self.report(
             what,
-            all.into_iter().chain(largest.map(|bytes| Figure::cost("largest", bytes as f64 / 1e6, "MB"))),
+            all.into_iter()
+                .chain(largest.map(|bytes| Figure::cost("largest", bytes as f64 / 1e6, "MB"))),
         );
         Ok(())
     }
@@ -190,8 +233,12 @@ impl Turn<'_> {
 /// All figures are sums over the processes, and `None` if those are unknown.
 impl Reading {
     fn of(cluster: &Cluster) -> Result<Self> {
-        let usage = |pid: &u32| Usage::by(&[*pid]).with_context(|| format!("process {pid} has exited"));
-        Ok(Self { usage: cluster.servers.iter().map(usage).collect::<Result<_>>()?, at: Instant::now() })
+        let usage =
+            |pid: &u32| Usage::by(&[*pid]).with_context(|| format!("process {pid} has exited"));
+        Ok(Self {
+            usage: cluster.servers.iter().map(usage).collect::<Result<_>>()?,
+            at: Instant::now(),
+        })
     }
 
     fn sum(&self, of: fn(Usage) -> f64) -> Option<f64> {
@@ -215,19 +262,30 @@ impl Reading {
     }
 
     pub(crate) fn cpu_each(&self, before: &Self, count: f64) -> Option<Figure> {
-        Some(Figure::cost("CPU each", self.rise(before, Usage::cpu_us)? / count, "µs"))
+        Some(Figure::cost(
+            "CPU each",
+            self.rise(before, Usage::cpu_us)? / count,
+            "µs",
+        ))
     }
 
     pub(crate) fn memory_each(&self, before: &Self, count: u32) -> Option<Figure> {
         let bytes = self.rise(before, |usage| usage.resident_bytes() as f64)?;
-        Some(Figure::cost("memory each", bytes / 1e3 / f64::from(count), "kB"))
+        Some(Figure::cost(
+            "memory each",
+            bytes / 1e3 / f64::from(count),
+            "kB",
+        ))
     }
 
     /// The use of CPU and disk since `before`.
     pub(crate) fn steady_use(&self, before: &Self) -> Vec<Figure> {
-        let cpu = self.cores_since(before).map(|cores| Figure::cost("CPU", cores * 100.0, "% of a core"));
+        let cpu = self
+            .cores_since(before)
+            .map(|cores| Figure::cost("CPU", cores * 100.0, "% of a core"));
         let bytes = self.rise(before, |usage| usage.written_bytes() as f64);
-        let written = bytes.map(|bytes| Figure::cost("written", bytes / 1e3 / self.seconds_since(before), "kB/s"));
+        let written = bytes
+            .map(|bytes| Figure::cost("written", bytes / 1e3 / self.seconds_since(before), "kB/s"));
         cpu.into_iter().chain(written).collect()
     }
 }
@@ -237,7 +295,10 @@ pub(crate) async fn settle(cluster: &Cluster, shrink: Shrink) -> Result<()> {
     for _ in 0..shrink.of(SETTLE_INTERVALS_MAX) {
         let before = Reading::of(cluster)?;
         tokio::time::sleep(shrink.millis(SETTLE_INTERVAL_MS)).await;
-        if Reading::of(cluster)?.cores_since(&before).is_none_or(|cores| cores < SETTLED_CORES) {
+        if Reading::of(cluster)?
+            .cores_since(&before)
+            .is_none_or(|cores| cores < SETTLED_CORES)
+        {
             break;
         }
     }
@@ -246,24 +307,37 @@ pub(crate) async fn settle(cluster: &Cluster, shrink: Shrink) -> Result<()> {
 
 pub(crate) fn latency_of(times: &[Duration]) -> [Figure; 2] {
     let mut latencies = histogram();
-    times.iter().for_each(|time| latencies.saturating_record(micros(*time)));
+    times
+        .iter()
+        .for_each(|time| latencies.saturating_record(micros(*time)));
     latency(&latencies)
 }
 
 fn latency(latencies: &Histogram<u64>) -> [Figure; 2] {
     let Latency { p50, p99, .. } = Latency::of(latencies);
-    [Figure::cost("p50", p50 as f64 / 1e3, "ms"), Figure::cost("p99", p99 as f64 / 1e3, "ms")]
+    [
+        Figure::cost("p50", p50 as f64 / 1e3, "ms"),
+        Figure::cost("p99", p99 as f64 / 1e3, "ms"),
+    ]
 }
 
 /// Runs an operation `count` times, [`CLIENTS`] at a time, until the first failure.
-pub(crate) async fn concurrently(what: &str, count: u32, operation: impl AsyncFn(u32) -> Result<()>) -> Result<()> {
+pub(crate) async fn concurrently(
+    what: &str,
+    count: u32,
+    operation: impl AsyncFn(u32) -> Result<()>,
+) -> Result<()> {
     let progress = Progress::new();
     let numbers = futures::stream::iter(0..count).inspect(|number| {
         if number % 100 == 0 {
             progress.show(&format!("{what}: {number} of {count}"));
         }
     });
-    let done = numbers.map(|number| operation(number)).buffer_unordered(CLIENTS).try_collect().await;
+    let done = numbers
+        .map(|number| operation(number))
+        .buffer_unordered(CLIENTS)
+        .try_collect()
+        .await;
     progress.end();
     done
 }

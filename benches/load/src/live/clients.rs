@@ -1,7 +1,8 @@
 //! A writer, a reader and a watcher for each member, which all record into one history.
 //!
-//! Requests start at a constant rate and never wait for each other, so a gap is the cluster's and not a timeout of
-//! ours. Writers and readers stay with their member. A watcher moves on when its member falls silent.
+//! Requests start at a constant rate and never wait for each other, so a gap is the cluster's and
+//! not a timeout of ours. Writers and readers stay with their member. A watcher moves on when its
+//! member falls silent.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -10,7 +11,9 @@ use anyhow::{Context as _, Result, anyhow};
 use http::Uri;
 use kontiki_api::etcdserverpb as pb;
 use kontiki_api::etcdserverpb::maintenance_client::MaintenanceClient;
-use kontiki_history::{Client, Delivery, History, Key, Operation, Outcome, Request, Revision, Value, Watch};
+use kontiki_history::{
+    Client, Delivery, History, Key, Operation, Outcome, Request, Revision, Value, Watch,
+};
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, sleep, timeout};
@@ -72,17 +75,39 @@ struct Counts {
 impl Clients {
     pub(super) async fn start(members: Members, access: Access, url: Option<Uri>) -> Result<Self> {
         if let Some(url) = &url {
-            application::poll(url).await.with_context(|| format!("--url {url} fails before any fault"))?;
+            application::poll(url)
+                .await
+                .with_context(|| format!("--url {url} fails before any fault"))?;
         }
         let directory = format!("bench/failover/{:08x}", rand::random::<u32>());
-        let connect = members.endpoints.iter().map(|(_, endpoint)| connection::connect(&access, endpoint));
+        let connect = members
+            .endpoints
+            .iter()
+            .map(|(_, endpoint)| connection::connect(&access, endpoint));
         let connections = futures::future::try_join_all(connect).await?;
-        let revision = Client::new(connections[0].clone()).within(&directory).revision().await;
-        let revision = revision.map_err(|status| anyhow!("cannot read {directory}/: {}", status.message()))?;
+        let revision = Client::new(connections[0].clone())
+            .within(&directory)
+            .revision()
+            .await;
+        let revision =
+            revision.map_err(|status| anyhow!("cannot read {directory}/: {}", status.message()))?;
 
-        let history = History { revision, ..History::default() };
-        let record = Mutex::new(Record { history, polls: url.as_ref().map(|_| Vec::new()), ..Record::default() });
-        let shared = Arc::new(Shared { start: Instant::now(), members, access, directory, record });
+        let history = History {
+            revision,
+            ..History::default()
+        };
+        let record = Mutex::new(Record {
+            history,
+            polls: url.as_ref().map(|_| Vec::new()),
+            ..Record::default()
+        });
+        let shared = Arc::new(Shared {
+            start: Instant::now(),
+            members,
+            access,
+            directory,
+            record,
+        });
         let (mut senders, mut observers) = (JoinSet::new(), JoinSet::new());
         for (member, connection) in connections.into_iter().enumerate() {
             senders.spawn(shared.clone().send_requests(member, connection.clone()));
@@ -92,7 +117,11 @@ impl Clients {
         if let Some(url) = url {
             senders.spawn(shared.clone().poll_application(url));
         }
-        Ok(Self { shared, senders, observers })
+        Ok(Self {
+            shared,
+            senders,
+            observers,
+        })
     }
 
     pub(super) fn now(&self) -> Duration {
@@ -100,23 +129,43 @@ impl Clients {
     }
 
     pub(super) fn leader(&self) -> Option<String> {
-        self.shared.record.lock().elections.last().map(|election| election.leader.clone())
+        self.shared
+            .record
+            .lock()
+            .elections
+            .last()
+            .map(|election| election.leader.clone())
     }
 
     pub(super) fn introduction(&self) -> String {
-        let Shared { members, directory, .. } = &*self.shared;
-        let through = Vec::from_iter(members.endpoints.iter().map(|(id, _)| members.name(*id))).join(", ");
+        let Shared {
+            members, directory, ..
+        } = &*self.shared;
+        let through =
+            Vec::from_iter(members.endpoints.iter().map(|(id, _)| members.name(*id))).join(", ");
         let (reached, all) = (members.endpoints.len(), members.names.len());
-        format!("writing, reading and watching {directory}/ through {reached} of {all} members: {through}")
+        format!(
+            "writing, reading and watching {directory}/ through {reached} of {all} members: {through}"
+        )
     }
 
     pub(super) fn live_line(&self) -> String {
         let leader = self.leader().unwrap_or_else(|| "unknown".to_owned());
         let mut record = self.shared.record.lock();
-        let Counts { writes, reads, events, errors, slowest, polls, failed_polls } =
-            std::mem::take(&mut record.since_last_line);
+        let Counts {
+            writes,
+            reads,
+            events,
+            errors,
+            slowest,
+            polls,
+            failed_polls,
+        } = std::mem::take(&mut record.since_last_line);
 
-        let application = record.polls.as_ref().map(|_| format!("  application {}/{polls}", polls - failed_polls));
+        let application = record
+            .polls
+            .as_ref()
+            .map(|_| format!("  application {}/{polls}", polls - failed_polls));
         format!(
             "{:4.0} s  writes {writes:3}  reads {reads:3}  events {events:4}  errors {errors:3}  slowest {:4} ms{}  \
              leader {leader}",
@@ -129,7 +178,10 @@ impl Clients {
     /// Ends the requests, and gives the watchers time to catch up.
     pub(super) async fn settle(&mut self) -> Result<()> {
         self.shared.record.lock().ended = Some(self.now());
-        let _ = timeout(SETTLE_TIMEOUT, async { while self.senders.join_next().await.is_some() {} }).await;
+        let _ = timeout(SETTLE_TIMEOUT, async {
+            while self.senders.join_next().await.is_some() {}
+        })
+        .await;
 
         let caught_up = async {
             while !self.shared.have_watchers_caught_up() {
@@ -144,19 +196,53 @@ impl Clients {
         self.senders.shutdown().await;
         self.observers.shutdown().await;
 
-        let Shared { members, access, directory, .. } = &*self.shared;
-        let endpoints = members.endpoints.iter().map(|(_, endpoint)| endpoint.clone()).collect();
-        let removing =
-            async { clean_up::remove(&connection::connect_to_any(access, endpoints).await?, directory).await };
-        let removed = timeout(2 * SETTLE_TIMEOUT, removing).await.context("the cluster does not answer").flatten();
+        let Shared {
+            members,
+            access,
+            directory,
+            ..
+        } = &*self.shared;
+        let endpoints = members
+            .endpoints
+            .iter()
+            .map(|(_, endpoint)| endpoint.clone())
+            .collect();
+        let removing = async {
+            clean_up::remove(
+                &connection::connect_to_any(access, endpoints).await?,
+                directory,
+            )
+            .await
+        };
+        let removed = timeout(2 * SETTLE_TIMEOUT, removing)
+            .await
+            .context("the cluster does not answer")
+            .flatten();
         removed.with_context(|| format!("cannot remove the keys below {directory}/"))
     }
 
     pub(super) fn stop(self) -> Observations {
-        let Record { history, elections, polls, ended, .. } = std::mem::take(&mut *self.shared.record.lock());
+        let Record {
+            history,
+            elections,
+            polls,
+            ended,
+            ..
+        } = std::mem::take(&mut *self.shared.record.lock());
         let members = &self.shared.members;
-        let members = members.endpoints.iter().map(|(id, _)| members.name(*id)).collect();
-        Observations { members, ended: ended.unwrap_or(self.now()), history, elections, polls, steps: Vec::new() }
+        let members = members
+            .endpoints
+            .iter()
+            .map(|(id, _)| members.name(*id))
+            .collect();
+        Observations {
+            members,
+            ended: ended.unwrap_or(self.now()),
+            history,
+            elections,
+            polls,
+            steps: Vec::new(),
+        }
     }
 }
 
@@ -188,10 +274,17 @@ impl Shared {
         let members = self.members.endpoints.len() as u64;
         let round = |round: u64| {
             let key = Key((round % u64::from(KEYS)) as u16);
-            let put = Request::Put { key, value: Value(round * members + member as u64), lease: None };
+            let put = Request::Put {
+                key,
+                value: Value(round * members + member as u64),
+                lease: None,
+            };
             let (shared, client) = (self.clone(), client.clone());
             async move {
-                tokio::join!(shared.send(&client, member, put), shared.send(&client, member, Request::Get { key }));
+                tokio::join!(
+                    shared.send(&client, member, put),
+                    shared.send(&client, member, Request::Get { key })
+                );
             }
         };
         self.at_intervals(INTERVAL, round).await;
@@ -199,17 +292,31 @@ impl Shared {
 
     async fn send(&self, client: &Client<Connection>, member: usize, request: Request) {
         // Recorded before the answer, because the run may end first.
-        let (sending, invoked, unknown) = (client.send(&request), self.now(), Outcome::Unknown("no response".into()));
+        let (sending, invoked, unknown) = (
+            client.send(&request),
+            self.now(),
+            Outcome::Unknown("no response".into()),
+        );
         let index = {
             let operations = &mut self.record.lock().history.operations;
             let outcome = unknown.clone();
-            operations.push(Operation { client: member, member, invoked, completed: invoked, request, outcome });
+            operations.push(Operation {
+                client: member,
+                member,
+                invoked,
+                completed: invoked,
+                request,
+                outcome,
+            });
             operations.len() - 1
         };
         let outcome = timeout(REQUEST_TIMEOUT, sending).await.unwrap_or(unknown);
 
         let record = &mut *self.record.lock();
-        let (operation, counts) = (&mut record.history.operations[index], &mut record.since_last_line);
+        let (operation, counts) = (
+            &mut record.history.operations[index],
+            &mut record.since_last_line,
+        );
         (operation.completed, operation.outcome) = (self.now(), outcome);
         match (&operation.request, &operation.outcome) {
             (_, Outcome::Refused(_) | Outcome::Unknown(_)) => return counts.errors += 1,
@@ -224,12 +331,18 @@ impl Shared {
             let (shared, url) = (self.clone(), url.clone());
             async move {
                 let sent = shared.now();
-                let error = application::poll(&url).await.err().map(|error| format!("{error:#}"));
+                let error = application::poll(&url)
+                    .await
+                    .err()
+                    .map(|error| format!("{error:#}"));
 
                 let mut record = shared.record.lock();
                 record.since_last_line.polls += 1;
                 record.since_last_line.failed_polls += u32::from(error.is_some());
-                record.polls.get_or_insert_default().push(Poll { sent, error });
+                record
+                    .polls
+                    .get_or_insert_default()
+                    .push(Poll { sent, error });
             }
         };
         self.at_intervals(POLL_INTERVAL, poll).await;
@@ -238,8 +351,14 @@ impl Shared {
     async fn follow_leader(self: Arc<Self>, connection: Connection) {
         let mut maintenance = MaintenanceClient::new(connection);
         loop {
-            if let Ok(Ok(status)) = timeout(SILENCE_MAX, maintenance.status(pb::StatusRequest {})).await {
-                let pb::StatusResponse { leader, raft_term: term, .. } = status.into_inner();
+            if let Ok(Ok(status)) =
+                timeout(SILENCE_MAX, maintenance.status(pb::StatusRequest {})).await
+            {
+                let pb::StatusResponse {
+                    leader,
+                    raft_term: term,
+                    ..
+                } = status.into_inner();
                 let elections = &mut self.record.lock().elections;
                 if leader != 0 && elections.last().is_none_or(|last| last.term < term) {
                     elections.push(Election {
@@ -258,14 +377,25 @@ impl Shared {
         for member in (0..endpoints.len()).cycle().skip(watcher) {
             let from = resume_from(&self.record.lock().history, watcher).unwrap_or(first);
             let open = async {
-                let connection = connection::connect(&self.access, &endpoints[member].1).await.ok()?;
-                Client::new(connection).within(&self.directory).watch(from).await.ok()
+                let connection = connection::connect(&self.access, &endpoints[member].1)
+                    .await
+                    .ok()?;
+                Client::new(connection)
+                    .within(&self.directory)
+                    .watch(from)
+                    .await
+                    .ok()
             };
 
             if let Ok(Some(mut watching)) = timeout(SILENCE_MAX, open).await {
                 let index = {
                     let watches = &mut self.record.lock().history.watches;
-                    watches.push(Watch { client: watcher, member, from, deliveries: Vec::new() });
+                    watches.push(Watch {
+                        client: watcher,
+                        member,
+                        from,
+                        deliveries: Vec::new(),
+                    });
                     watches.len() - 1
                 };
                 while let Ok(Some(delivery)) = timeout(SILENCE_MAX, watching.next()).await {
@@ -273,7 +403,9 @@ impl Shared {
                     if let Delivery::Events(events) = &delivery {
                         record.since_last_line.events += events.len();
                     }
-                    record.history.watches[index].deliveries.push((self.now(), delivery));
+                    record.history.watches[index]
+                        .deliveries
+                        .push((self.now(), delivery));
                 }
             }
             sleep(INTERVAL).await;
@@ -283,10 +415,15 @@ impl Shared {
     fn have_watchers_caught_up(&self) -> bool {
         let history = &self.record.lock().history;
         let newest = super::findings::newest_change(history);
-        (0..self.members.endpoints.len()).all(|watcher| resume_from(history, watcher).is_some_and(|next| next > newest))
+        (0..self.members.endpoints.len())
+            .all(|watcher| resume_from(history, watcher).is_some_and(|next| next > newest))
     }
 }
 
 fn resume_from(history: &History, watcher: usize) -> Option<Revision> {
-    history.watches.iter().rfind(|watch| watch.client == watcher).map(Watch::resume_from)
+    history
+        .watches
+        .iter()
+        .rfind(|watch| watch.client == watcher)
+        .map(Watch::resume_from)
 }

@@ -4,14 +4,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::time::Duration;
 
-use kontiki_history::{Delivery, Event, History, KeyValue, Operation, Outcome, Request, Response, Revision, Violation};
+use kontiki_history::{
+    Delivery, Event, History, KeyValue, Operation, Outcome, Request, Response, Revision, Violation,
+};
 use serde::Serialize;
 
 use crate::timeline::{Band, Chart, Leadership};
 
 /// Shorter gaps are not listed, though one may be the longest.
 const GAP_LISTED_MIN: Duration = Duration::from_millis(200);
-/// Failures of the application that are closer belong to one gap: while one pod of many is dead, most polls succeed.
+/// Failures of the application that are closer belong to one gap: while one pod of many is dead,
+/// most polls succeed.
 const FAILURES_APART: Duration = Duration::from_secs(2);
 
 pub(super) struct Observations {
@@ -47,7 +50,8 @@ pub(super) struct Step {
     pub error: Option<String>,
 }
 
-/// A time without an acknowledged write, an answered read or an event, or with failures of the application.
+/// A time without an acknowledged write, an answered read or an event, or with failures of the
+/// application.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 struct Gap {
     of: &'static str,
@@ -94,7 +98,11 @@ pub(super) struct Findings {
 
 impl Findings {
     pub(super) fn of(seen: Observations, gap_max: Option<Duration>) -> Self {
-        let (mut gaps, losses, is_covered) = (gaps(&seen), losses(&seen.history), is_covered(&seen.history));
+        let (mut gaps, losses, is_covered) = (
+            gaps(&seen),
+            losses(&seen.history),
+            is_covered(&seen.history),
+        );
         let mut longest_gap_s = BTreeMap::new();
         for gap in gaps.iter().filter(|gap| gap.member.is_none()) {
             let longest: &mut f64 = longest_gap_s.entry(gap.of).or_default();
@@ -105,14 +113,26 @@ impl Findings {
 
         let history = seen.history.without_foreign_revisions();
         let violation = kontiki_history::check(&history).err();
-        let errors = Vec::from_iter(history.operations.iter().filter(|operation| !is_done(operation)));
-        let poll_error = seen.polls.iter().flatten().find_map(|poll| poll.error.clone());
+        let errors = Vec::from_iter(
+            history
+                .operations
+                .iter()
+                .filter(|operation| !is_done(operation)),
+        );
+        let poll_error = seen
+            .polls
+            .iter()
+            .flatten()
+            .find_map(|poll| poll.error.clone());
         let mut findings = Self {
             members: seen.members,
             seconds: seen.ended.as_secs_f64(),
             requests: history.operations.len(),
             errors: errors.len(),
-            first_error: errors.first().map(|operation| operation.outcome.to_string()).or(poll_error),
+            first_error: errors
+                .first()
+                .map(|operation| operation.outcome.to_string())
+                .or(poll_error),
             commands: seen.steps,
             leaders: seen.elections,
             gaps,
@@ -139,16 +159,27 @@ impl Findings {
         if self.losses != Losses::default() {
             failures.push("writes or events were lost or repeated".to_owned());
         }
-        if !self.history.operations.iter().any(|operation| is_write(operation) && is_done(operation)) {
+        if !self
+            .history
+            .operations
+            .iter()
+            .any(|operation| is_write(operation) && is_done(operation))
+        {
             failures.push("no write succeeded".to_owned());
         }
 
         for Step { name, error, .. } in &self.commands {
-            failures.extend(error.iter().map(|error| format!("the command of --{name} failed: {error}")));
+            failures.extend(
+                error
+                    .iter()
+                    .map(|error| format!("the command of --{name} failed: {error}")),
+            );
         }
         for (of, length_s) in &self.longest_gap_s {
             if gap_max.is_some_and(|max| *length_s > max.as_secs_f64()) {
-                failures.push(format!("a gap of {length_s:.3} s in {of} exceeds --max-gap"));
+                failures.push(format!(
+                    "a gap of {length_s:.3} s in {of} exceeds --max-gap"
+                ));
             }
         }
         failures
@@ -156,32 +187,83 @@ impl Findings {
 
     pub(super) fn text(&self) -> String {
         let mut lines: Vec<(f64, String)> = Vec::new();
-        lines.extend(self.commands.iter().map(|step| (step.at_s, step.name.to_owned())));
-        let elected =
-            |election: &Election| (election.at_s, format!("{} leads in term {}", election.leader, election.term));
+        lines.extend(
+            self.commands
+                .iter()
+                .map(|step| (step.at_s, step.name.to_owned())),
+        );
+        let elected = |election: &Election| {
+            (
+                election.at_s,
+                format!("{} leads in term {}", election.leader, election.term),
+            )
+        };
         lines.extend(self.leaders.iter().map(elected));
-        for Gap { of, member, from_s, length_s, is_open } in &self.gaps {
-            let through = member.as_ref().map(|member| format!(" through {member}")).unwrap_or_default();
+        for Gap {
+            of,
+            member,
+            from_s,
+            length_s,
+            is_open,
+        } in &self.gaps
+        {
+            let through = member
+                .as_ref()
+                .map(|member| format!(" through {member}"))
+                .unwrap_or_default();
             let end = if *is_open { ", until the end" } else { "" };
-            lines.push((*from_s, format!("gap of {length_s:.3} s in {of}{through}{end}")));
+            lines.push((
+                *from_s,
+                format!("gap of {length_s:.3} s in {of}{through}{end}"),
+            ));
         }
         lines.sort_by(|one, other| one.0.total_cmp(&other.0));
 
-        let mut text = String::from_iter(lines.iter().map(|(at_s, what)| format!("{at_s:8.3} s  {what}\n")));
-        let longest = Vec::from_iter(self.longest_gap_s.iter().map(|(of, length_s)| format!("{of} {length_s:.3} s")));
-        let Losses { lost_writes, repeated_writes, lost_events, repeated_events } = self.losses;
+        let mut text = String::from_iter(
+            lines
+                .iter()
+                .map(|(at_s, what)| format!("{at_s:8.3} s  {what}\n")),
+        );
+        let longest = Vec::from_iter(
+            self.longest_gap_s
+                .iter()
+                .map(|(of, length_s)| format!("{of} {length_s:.3} s")),
+        );
+        let Losses {
+            lost_writes,
+            repeated_writes,
+            lost_events,
+            repeated_events,
+        } = self.losses;
         let _ = writeln!(text, "\nlongest gap: {}", longest.join(", "));
-        let _ = writeln!(text, "changes of leader: {}", self.leaders.len().saturating_sub(1));
-        let _ = writeln!(text, "requests: {}, of which {} failed", self.requests, self.errors);
+        let _ = writeln!(
+            text,
+            "changes of leader: {}",
+            self.leaders.len().saturating_sub(1)
+        );
+        let _ = writeln!(
+            text,
+            "requests: {}, of which {} failed",
+            self.requests, self.errors
+        );
         if let Some(error) = &self.first_error {
             let _ = writeln!(text, "first error: {}", error.escape_debug());
         }
-        let _ = writeln!(text, "writes: {lost_writes} lost, {repeated_writes} repeated");
-        let _ = writeln!(text, "events: {lost_events} lost, {repeated_events} repeated");
+        let _ = writeln!(
+            text,
+            "writes: {lost_writes} lost, {repeated_writes} repeated"
+        );
+        let _ = writeln!(
+            text,
+            "events: {lost_events} lost, {repeated_events} repeated"
+        );
 
         let _ = writeln!(text, "verdict: {}", self.verdict);
         if let Some(violation) = &self.violation {
-            let _ = writeln!(text, "  {violation}\n  Revisions count only this run's writes.");
+            let _ = writeln!(
+                text,
+                "  {violation}\n  Revisions count only this run's writes."
+            );
             for index in &violation.operations {
                 let _ = writeln!(text, "  #{index} {}", self.history.operations[*index]);
             }
@@ -195,22 +277,49 @@ impl Findings {
         let mut faults = Vec::new();
         for gap in &self.gaps {
             let lane = gap.member.as_ref().and_then(lane).unwrap_or_else(|| {
-                lanes.iter().position(|lane| lane == gap.of).unwrap_or_else(|| {
-                    lanes.push(gap.of.to_owned());
-                    lanes.len() - 1
-                })
+                lanes
+                    .iter()
+                    .position(|lane| lane == gap.of)
+                    .unwrap_or_else(|| {
+                        lanes.push(gap.of.to_owned());
+                        lanes.len() - 1
+                    })
             });
-            let [from, until] = [gap.from_s, gap.from_s + gap.length_s].map(Duration::from_secs_f64);
-            faults.push(Band { lane, label: format!("gap of {:.2} s", gap.length_s), from, until });
+            let [from, until] =
+                [gap.from_s, gap.from_s + gap.length_s].map(Duration::from_secs_f64);
+            faults.push(Band {
+                lane,
+                label: format!("gap of {:.2} s", gap.length_s),
+                from,
+                until,
+            });
         }
 
-        let ends = self.leaders.iter().skip(1).map(|next| next.at_s).chain([self.seconds]);
-        let leaders = self.leaders.iter().zip(ends).filter_map(|(election, until_s)| {
-            let [from, until] = [election.at_s, until_s.max(election.at_s)].map(Duration::from_secs_f64);
-            Some(Leadership { member: lane(&election.leader)?, from, until })
-        });
+        let ends = self
+            .leaders
+            .iter()
+            .skip(1)
+            .map(|next| next.at_s)
+            .chain([self.seconds]);
+        let leaders = self
+            .leaders
+            .iter()
+            .zip(ends)
+            .filter_map(|(election, until_s)| {
+                let [from, until] =
+                    [election.at_s, until_s.max(election.at_s)].map(Duration::from_secs_f64);
+                Some(Leadership {
+                    member: lane(&election.leader)?,
+                    from,
+                    until,
+                })
+            });
         Chart {
-            title: if self.failures.is_empty() { "passed" } else { "failed" },
+            title: if self.failures.is_empty() {
+                "passed"
+            } else {
+                "failed"
+            },
             summary: self.failures.join("; "),
             verdict: self.text(),
             has_passed: self.failures.is_empty(),
@@ -234,26 +343,51 @@ fn is_write(operation: &Operation) -> bool {
 /// Every pause, however short.
 fn gaps(seen: &Observations) -> Vec<Gap> {
     let answered = |is_chosen: &dyn Fn(&Operation) -> bool| {
-        let chosen = seen.history.operations.iter().filter(|operation| is_done(operation) && is_chosen(operation));
+        let chosen = seen
+            .history
+            .operations
+            .iter()
+            .filter(|operation| is_done(operation) && is_chosen(operation));
         Vec::from_iter(chosen.map(|operation| operation.completed))
     };
-    let deliveries = seen.history.watches.iter().flat_map(|watch| &watch.deliveries);
-    let events = deliveries.filter(|(_, delivery)| matches!(delivery, Delivery::Events(_))).map(|(at, _)| *at);
+    let deliveries = seen
+        .history
+        .watches
+        .iter()
+        .flat_map(|watch| &watch.deliveries);
+    let events = deliveries
+        .filter(|(_, delivery)| matches!(delivery, Delivery::Events(_)))
+        .map(|(at, _)| *at);
 
     let mut gaps = pauses("writes", answered(&is_write), seen.ended);
-    gaps.extend(pauses("reads", answered(&|operation| !is_write(operation)), seen.ended));
+    gaps.extend(pauses(
+        "reads",
+        answered(&|operation| !is_write(operation)),
+        seen.ended,
+    ));
     gaps.extend(pauses("events", events.collect(), seen.ended));
-    for (member, name) in seen.members.iter().enumerate().filter(|_| seen.members.len() > 1) {
+    for (member, name) in seen
+        .members
+        .iter()
+        .enumerate()
+        .filter(|_| seen.members.len() > 1)
+    {
         let writes = answered(&|operation| is_write(operation) && operation.member == member);
         gaps.extend(
-            pauses("writes", writes, seen.ended).into_iter().map(|gap| Gap { member: Some(name.clone()), ..gap }),
+            pauses("writes", writes, seen.ended)
+                .into_iter()
+                .map(|gap| Gap {
+                    member: Some(name.clone()),
+                    ..gap
+                }),
         );
     }
     gaps.extend(seen.polls.iter().flat_map(|polls| outages(polls)));
     gaps
 }
 
-/// The intervals between `times`, from the first to the end of the run. Before the first lies only latency.
+/// The intervals between `times`, from the first to the end of the run. Before the first lies only
+/// latency.
 fn pauses(of: &'static str, mut times: Vec<Duration>, ended: Duration) -> Vec<Gap> {
     times.retain(|time| *time < ended);
     times.sort_unstable();
@@ -264,7 +398,13 @@ fn pauses(of: &'static str, mut times: Vec<Duration>, ended: Duration) -> Vec<Ga
 
     let gap = |pair: &[Duration]| {
         let (from_s, length_s) = (pair[0].as_secs_f64(), (pair[1] - pair[0]).as_secs_f64());
-        Gap { of, member: None, from_s, length_s, is_open: pair[1] == ended }
+        Gap {
+            of,
+            member: None,
+            from_s,
+            length_s,
+            is_open: pair[1] == ended,
+        }
     };
     times.windows(2).map(gap).collect()
 }
@@ -273,16 +413,35 @@ fn pauses(of: &'static str, mut times: Vec<Duration>, ended: Duration) -> Vec<Ga
 fn outages(polls: &[Poll]) -> Vec<Gap> {
     let mut sent = Vec::from_iter(polls.iter().map(|poll| (poll.sent, poll.error.is_some())));
     sent.sort_unstable();
-    let failed = Vec::from_iter(sent.iter().filter(|(_, has_failed)| *has_failed).map(|(at, _)| *at));
+    let failed = Vec::from_iter(
+        sent.iter()
+            .filter(|(_, has_failed)| *has_failed)
+            .map(|(at, _)| *at),
+    );
 
     let gap = |from: Duration, last: Duration| {
         let next = sent.iter().map(|(at, _)| *at).find(|at| *at > last);
-        let (from_s, length_s) = (from.as_secs_f64(), (next.unwrap_or(last) - from).as_secs_f64());
-        Gap { of: "the application", member: None, from_s, length_s, is_open: next.is_none() }
+        let (from_s, length_s) = (
+            from.as_secs_f64(),
+            (next.unwrap_or(last) - from).as_secs_f64(),
+        );
+        Gap {
+            of: "the application",
+            member: None,
+            from_s,
+            length_s,
+            is_open: next.is_none(),
+        }
     };
-    let none = Gap { length_s: 0.0, ..gap(Duration::ZERO, Duration::ZERO) };
+    let none = Gap {
+        length_s: 0.0,
+        ..gap(Duration::ZERO, Duration::ZERO)
+    };
     let series = failed.chunk_by(|one, next| *next - *one < FAILURES_APART);
-    series.map(|series| gap(series[0], series[series.len() - 1])).chain([none]).collect()
+    series
+        .map(|series| gap(series[0], series[series.len() - 1]))
+        .chain([none])
+        .collect()
 }
 
 fn puts(deliveries: &[(Duration, Delivery)]) -> impl Iterator<Item = &KeyValue> {
@@ -298,30 +457,48 @@ fn puts(deliveries: &[(Duration, Delivery)]) -> impl Iterator<Item = &KeyValue> 
 
 /// The newest revision at which a request has changed a key, or has found one changed.
 pub(super) fn newest_change(history: &History) -> Revision {
-    let changes = history.operations.iter().filter_map(|operation| match &operation.outcome {
-        Outcome::Done(Response::Written { revision }) => Some(*revision),
-        Outcome::Done(Response::Read { found, .. }) => found.iter().map(|kv| kv.mod_revision).max(),
-        _ => None,
-    });
+    let changes = history
+        .operations
+        .iter()
+        .filter_map(|operation| match &operation.outcome {
+            Outcome::Done(Response::Written { revision }) => Some(*revision),
+            Outcome::Done(Response::Read { found, .. }) => {
+                found.iter().map(|kv| kv.mod_revision).max()
+            }
+            _ => None,
+        });
     changes.fold(history.revision, Revision::max)
 }
 
 /// The revisions that a watch has got through.
 fn span(watch: &kontiki_history::Watch) -> std::ops::Range<Revision> {
-    watch.from..puts(&watch.deliveries).map(|kv| kv.mod_revision + 1).fold(watch.from, Revision::max)
+    watch.from
+        ..puts(&watch.deliveries)
+            .map(|kv| kv.mod_revision + 1)
+            .fold(watch.from, Revision::max)
 }
 
 /// Whether the watches together have passed every revision that a request has seen.
 fn is_covered(history: &History) -> bool {
     let mut spans = Vec::from_iter(history.watches.iter().map(span));
     spans.sort_unstable_by_key(|span| span.start);
-    let reach =
-        |next: Revision, span: &std::ops::Range<Revision>| if span.start <= next { next.max(span.end) } else { next };
+    let reach = |next: Revision, span: &std::ops::Range<Revision>| {
+        if span.start <= next {
+            next.max(span.end)
+        } else {
+            next
+        }
+    };
     spans.iter().fold(history.revision + 1, reach) > newest_change(history)
 }
 
 fn losses(history: &History) -> Losses {
-    let delivered = || history.watches.iter().flat_map(|watch| puts(&watch.deliveries));
+    let delivered = || {
+        history
+            .watches
+            .iter()
+            .flat_map(|watch| puts(&watch.deliveries))
+    };
     let applied: BTreeSet<_> = delivered().map(|kv| (kv.value, kv.mod_revision)).collect();
     let values: BTreeSet<_> = applied.iter().map(|(value, _)| *value).collect();
     let revisions: BTreeSet<Revision> = applied.iter().map(|(_, revision)| *revision).collect();
@@ -334,11 +511,19 @@ fn losses(history: &History) -> Losses {
         _ => false,
     };
     let lost_writes = history.operations.iter().filter(is_lost).count();
-    let mut losses = Losses { lost_writes, repeated_writes: applied.len() - values.len(), ..Losses::default() };
+    let mut losses = Losses {
+        lost_writes,
+        repeated_writes: applied.len() - values.len(),
+        ..Losses::default()
+    };
 
     for (watch, span) in history.watches.iter().zip(spans) {
         let all = Vec::from_iter(puts(&watch.deliveries).map(|kv| kv.mod_revision));
-        let due: BTreeSet<Revision> = all.iter().copied().filter(|revision| span.contains(revision)).collect();
+        let due: BTreeSet<Revision> = all
+            .iter()
+            .copied()
+            .filter(|revision| span.contains(revision))
+            .collect();
         losses.repeated_events += all.len() - due.len();
         losses.lost_events += revisions.range(span).count() - due.len();
     }
@@ -355,19 +540,36 @@ mod tests {
         Duration::from_millis(millis)
     }
 
-    /// Value `n` is acknowledged at revision `10 n`, at these times. Each watch delivers (value, revision).
+    /// Value `n` is acknowledged at revision `10 n`, at these times. Each watch delivers (value,
+    /// revision).
     fn observed(acknowledged_ms: &[u64], watches: &[&[(u64, Revision)]]) -> Observations {
-        let operations = acknowledged_ms.iter().zip(1..).map(|(at, number)| Operation {
-            client: 0,
-            member: 0,
-            invoked: ms(at - 1),
-            completed: ms(*at),
-            request: Request::Put { key: Key(0), value: Value(number), lease: None },
-            outcome: Outcome::Done(Response::Written { revision: 10 * number as Revision }),
-        });
+        let operations = acknowledged_ms
+            .iter()
+            .zip(1..)
+            .map(|(at, number)| Operation {
+                client: 0,
+                member: 0,
+                invoked: ms(at - 1),
+                completed: ms(*at),
+                request: Request::Put {
+                    key: Key(0),
+                    value: Value(number),
+                    lease: None,
+                },
+                outcome: Outcome::Done(Response::Written {
+                    revision: 10 * number as Revision,
+                }),
+            });
         let event = |&(value, mod_revision): &(u64, Revision)| {
             let (value, version) = (Value(value), value as i64);
-            let kv = KeyValue { key: Key(0), value, create_revision: 10, mod_revision, version, lease: None };
+            let kv = KeyValue {
+                key: Key(0),
+                value,
+                create_revision: 10,
+                mod_revision,
+                version,
+                lease: None,
+            };
             (ms(5000), Delivery::Events(vec![Event::Put(kv)]))
         };
         let watches = watches.iter().enumerate().map(|(client, events)| Watch {
@@ -376,10 +578,21 @@ mod tests {
             from: 2,
             deliveries: events.iter().map(event).collect(),
         });
-        let history =
-            History { revision: 1, operations: operations.collect(), watches: watches.collect(), replicas: vec![] };
+        let history = History {
+            revision: 1,
+            operations: operations.collect(),
+            watches: watches.collect(),
+            replicas: vec![],
+        };
         let (members, ended) = (vec!["m1".to_owned()], ms(1000));
-        Observations { members, ended, history, elections: vec![], polls: None, steps: vec![] }
+        Observations {
+            members,
+            ended,
+            history,
+            elections: vec![],
+            polls: None,
+            steps: vec![],
+        }
     }
 
     const ALL: &[(u64, Revision)] = &[(1, 10), (2, 20), (3, 30)];
@@ -387,23 +600,50 @@ mod tests {
     #[test]
     fn a_gap_fails_the_run_only_beyond_the_limit() {
         let findings = Findings::of(observed(&[100, 200, 950], &[ALL]), None);
-        assert_eq!((findings.verdict, findings.longest_gap_s["writes"]), ("linearizable", 0.75));
+        assert_eq!(
+            (findings.verdict, findings.longest_gap_s["writes"]),
+            ("linearizable", 0.75)
+        );
         assert_eq!(findings.failures, [""; 0]);
 
         let findings = Findings::of(observed(&[100, 200, 950], &[ALL]), Some(ms(700)));
-        assert!(findings.failures.iter().any(|failure| failure.contains("0.750 s in writes")));
+        assert!(
+            findings
+                .failures
+                .iter()
+                .any(|failure| failure.contains("0.750 s in writes"))
+        );
     }
 
     #[test]
     fn lost_and_repeated_writes_and_events_are_counted() {
         let judged = |watches: &[&[(u64, Revision)]]| {
-            let Findings { losses, verdict, .. } = Findings::of(observed(&[100, 200, 300], watches), None);
-            ([losses.lost_writes, losses.repeated_writes, losses.lost_events, losses.repeated_events], verdict)
+            let Findings {
+                losses, verdict, ..
+            } = Findings::of(observed(&[100, 200, 300], watches), None);
+            (
+                [
+                    losses.lost_writes,
+                    losses.repeated_writes,
+                    losses.lost_events,
+                    losses.repeated_events,
+                ],
+                verdict,
+            )
         };
         assert_eq!(judged(&[&[(1, 10), (3, 30)]]), ([1, 0, 0, 0], "violated"));
-        assert_eq!(judged(&[&[(1, 10), (2, 20), (2, 25), (3, 30)]]), ([0, 1, 0, 0], "violated"));
-        assert_eq!(judged(&[ALL, &[(1, 10), (3, 30)]]), ([0, 0, 1, 0], "violated"));
-        assert_eq!(judged(&[&[(1, 10), (1, 10), (2, 20), (3, 30)]]), ([0, 0, 0, 1], "violated"));
+        assert_eq!(
+            judged(&[&[(1, 10), (2, 20), (2, 25), (3, 30)]]),
+            ([0, 1, 0, 0], "violated")
+        );
+        assert_eq!(
+            judged(&[ALL, &[(1, 10), (3, 30)]]),
+            ([0, 0, 1, 0], "violated")
+        );
+        assert_eq!(
+            judged(&[&[(1, 10), (1, 10), (2, 20), (3, 30)]]),
+            ([0, 0, 0, 1], "violated")
+        );
         assert_eq!(judged(&[&[(1, 10)]]), ([0; 4], "unknown"));
     }
 
@@ -411,7 +651,10 @@ mod tests {
     fn failures_among_successes_are_one_gap_of_the_application() {
         let polls = (0..100).map(|number| {
             let has_failed = (10..50).contains(&number) && number % 3 == 1;
-            Poll { sent: ms(100 * number), error: has_failed.then(|| "refused".to_owned()) }
+            Poll {
+                sent: ms(100 * number),
+                error: has_failed.then(|| "refused".to_owned()),
+            }
         });
         let gap = outages(&Vec::from_iter(polls)).remove(0);
         assert_eq!((gap.from_s, gap.length_s, gap.is_open), (1.0, 4.0, false));

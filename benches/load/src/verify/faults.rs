@@ -43,8 +43,15 @@ impl Fault {
         if matches!(self, Self::Kill | Self::Pause) {
             return Ok(());
         }
-        ensure!(geteuid().is_root(), "{self} needs root for namespaces and mounts");
-        let tools = if self == Self::Stall { disk::ensure_possible() } else { netns::ensure_blocking_possible() };
+        ensure!(
+            geteuid().is_root(),
+            "{self} needs root for namespaces and mounts"
+        );
+        let tools = if self == Self::Stall {
+            disk::ensure_possible()
+        } else {
+            netns::ensure_blocking_possible()
+        };
         tools.with_context(|| self.to_string())
     }
 
@@ -61,7 +68,11 @@ impl Fault {
 
 impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.to_possible_value().expect("no fault is hidden").get_name())
+        f.write_str(
+            self.to_possible_value()
+                .expect("no fault is hidden")
+                .get_name(),
+        )
     }
 }
 
@@ -84,7 +95,11 @@ pub(super) async fn play(
 ) -> Result<()> {
     tokio::time::sleep(episode.calm).await;
     let (leader, members) = (server.leader().await?, server.members());
-    let faults: Vec<_> = episode.faults.iter().map(|(fault, rank)| (*fault, (leader + rank) % members)).collect();
+    let faults: Vec<_> = episode
+        .faults
+        .iter()
+        .map(|(fault, rank)| (*fault, (leader + rank) % members))
+        .collect();
     let from = clients.now();
     let mut stalls = JoinSet::new();
     for &(fault, member) in &faults {
@@ -98,7 +113,9 @@ pub(super) async fn play(
         }
     }
     let probe = async {
-        let [(Fault::Partition, member)] = faults[..] else { return Ok(()) };
+        let [(Fault::Partition, member)] = faults[..] else {
+            return Ok(());
+        };
         clients.probe(member).await
     };
     let (probed, ()) = tokio::join!(probe, tokio::time::sleep(episode.length));
@@ -107,13 +124,23 @@ pub(super) async fn play(
             Fault::Kill => drop(server.respawn(member).await?),
             Fault::Pause => server.signal(member, Signal::CONT)?,
             Fault::Stall => stalls.join_next().await.expect("each stall has a task")??,
-            Fault::Partition | Fault::Inbound | Fault::Outbound => server.link(member)?.block(PEER_PORT, &[])?,
+            Fault::Partition | Fault::Inbound | Fault::Outbound => {
+                server.link(member)?.block(PEER_PORT, &[])?
+            }
         }
-        injected.push(Injected { fault, member, from, until: clients.now() });
+        injected.push(Injected {
+            fault,
+            member,
+            from,
+            until: clients.now(),
+        });
     }
     probed?;
     for member in 0..members {
-        server.await_ready(member).await.with_context(|| format!("member {member} does not serve after the faults"))?;
+        server
+            .await_ready(member)
+            .await
+            .with_context(|| format!("member {member} does not serve after the faults"))?;
     }
     Ok(())
 }

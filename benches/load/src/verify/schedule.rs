@@ -17,26 +17,39 @@ pub(super) struct Episode {
     pub faults: Vec<(Fault, usize)>,
 }
 
-/// At least one episode. The kinds take turns, so that a short run has them all. The first episode has a single fault.
+/// At least one episode. The kinds take turns, so that a short run has them all. The first episode
+/// has a single fault.
 pub(super) fn draw(kinds: &[Fault], members: usize, duration: Duration, seed: u64) -> Vec<Episode> {
     let mut random = StdRng::seed_from_u64(seed);
     let mut kinds = kinds.to_vec();
     kinds.shuffle(&mut random);
     let (mut episodes, mut total) = (Vec::new(), Duration::ZERO);
     for &kind in kinds.iter().cycle() {
-        let victim = if random.random_ratio(2, 3) { 0 } else { random.random_range(1..members) };
+        let victim = if random.random_ratio(2, 3) {
+            0
+        } else {
+            random.random_range(1..members)
+        };
         let mut faults = vec![(kind, victim)];
         if !episodes.is_empty() && random.random_ratio(1, 3) {
             if kind == Fault::Kill {
                 faults = (0..members).map(|member| (kind, member)).collect();
             } else {
-                faults.extend(kinds.choose(&mut random).map(|second| (*second, (victim + 1) % members)));
+                faults.extend(
+                    kinds
+                        .choose(&mut random)
+                        .map(|second| (*second, (victim + 1) % members)),
+                );
             }
         }
         // From less than an election timeout to more than a lease's TTL.
         let length = Duration::from_millis(random.random_range(300..4500));
         let calm = Duration::from_millis(random.random_range(500..1500));
-        episodes.push(Episode { calm, length, faults });
+        episodes.push(Episode {
+            calm,
+            length,
+            faults,
+        });
         total += calm + length;
         if total >= duration {
             break;
@@ -57,8 +70,16 @@ mod tests {
         for seed in 0..20 {
             assert_eq!(minute(seed), minute(seed));
             assert_ne!(minute(seed), minute(seed + 1));
-            let faults: Vec<Fault> = minute(seed).iter().map(|episode| episode.faults[0].0).collect();
-            assert!(Fault::value_variants().iter().all(|fault| faults.contains(fault)), "{faults:?}");
+            let faults: Vec<Fault> = minute(seed)
+                .iter()
+                .map(|episode| episode.faults[0].0)
+                .collect();
+            assert!(
+                Fault::value_variants()
+                    .iter()
+                    .all(|fault| faults.contains(fault)),
+                "{faults:?}"
+            );
         }
     }
 }

@@ -9,12 +9,23 @@ use super::*;
 use crate::ResponseBody;
 use crate::limits::PIECE_SIZE;
 
-const LIMITS: Limits = Limits { open_max: 2, per_source_max: 2, spare: 0, buffered_max: 1 << 20 };
+const LIMITS: Limits = Limits {
+    open_max: 2,
+    per_source_max: 2,
+    spare: 0,
+    buffered_max: 1 << 20,
+};
 const SECOND: Duration = Duration::from_secs(1);
-const TIMEOUTS: Timeouts = Timeouts { first_request: SECOND, idle: Some(SECOND), unread: Some(SECOND) };
+const TIMEOUTS: Timeouts = Timeouts {
+    first_request: SECOND,
+    idle: Some(SECOND),
+    unread: Some(SECOND),
+};
 
 async fn ends(place: &Arc<Place>, within: Duration) -> bool {
-    tokio::time::timeout(within, place.clone().must_close(TIMEOUTS)).await.is_ok()
+    tokio::time::timeout(within, place.clone().must_close(TIMEOUTS))
+        .await
+        .is_ok()
 }
 
 #[tokio::test]
@@ -33,17 +44,25 @@ async fn a_new_connection_replaces_an_idle_one() {
     let gate = Gate::new(LIMITS);
     let (idle, busy) = (gate.enter(None).unwrap(), gate.enter(None).unwrap());
     let _request = busy.request();
-    let forever = Timeouts { first_request: 100 * SECOND, ..TIMEOUTS };
+    let forever = Timeouts {
+        first_request: 100 * SECOND,
+        ..TIMEOUTS
+    };
     let mut evicted = std::pin::pin!(idle.clone().must_close(forever));
     let reconnect = async {
         loop {
             assert!(gate.enter(None).is_none(), "both sockets are still open");
-            if tokio::time::timeout(SECOND / 100, &mut evicted).await.is_ok() {
+            if tokio::time::timeout(SECOND / 100, &mut evicted)
+                .await
+                .is_ok()
+            {
                 return;
             }
         }
     };
-    tokio::time::timeout(20 * SECOND, reconnect).await.expect("the idle connection is evicted");
+    tokio::time::timeout(20 * SECOND, reconnect)
+        .await
+        .expect("the idle connection is evicted");
     drop(idle);
     assert!(gate.enter(None).unwrap().may_work());
 }
@@ -55,7 +74,10 @@ impl Body for Whole {
     type Data = Bytes;
     type Error = std::convert::Infallible;
 
-    fn poll_frame(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        _: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
         Poll::Ready(self.0.take().map(|bytes| Ok(Frame::data(bytes))))
     }
 
@@ -66,7 +88,11 @@ impl Body for Whole {
 
 fn response(place: &Arc<Place>, size: usize) -> Result<ResponseBody<Whole>, NoMemory> {
     let mut context = Context::from_waker(Waker::noop());
-    ResponseBody::new(Whole(Some(vec![7; size].into())), place.request(), &mut context)
+    ResponseBody::new(
+        Whole(Some(vec![7; size].into())),
+        place.request(),
+        &mut context,
+    )
 }
 
 fn read(response: &mut ResponseBody<Whole>) -> Option<Bytes> {
@@ -85,7 +111,9 @@ async fn large_responses_are_split_and_arrive_unchanged() {
         assert_eq!(response.size_hint().exact(), Some(size as u64));
         let mut got = 0;
         while !response.is_end_stream() {
-            let Some(piece) = read(&mut response) else { break };
+            let Some(piece) = read(&mut response) else {
+                break;
+            };
             assert!(piece.len() <= PIECE_SIZE && piece.iter().all(|byte| *byte == 7));
             got += piece.len();
         }

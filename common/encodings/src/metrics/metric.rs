@@ -1,4 +1,5 @@
-//! Counters, gauges and histograms that a module declares as statics, and that a scrape writes to a [`Page`].
+//! Counters, gauges and histograms that a module declares as statics, and that a scrape writes to a
+//! [`Page`].
 //!
 //! A sample finds its series by a hash of the label values, so only the first one allocates.
 
@@ -45,13 +46,31 @@ pub const fn exponential<const COUNT: usize>(first: f64, factor: f64) -> [f64; C
 
 impl<const N: usize> Metric<N> {
     #[must_use]
-    pub const fn counter(name: &'static str, help: &'static str, labels: [&'static str; N]) -> Self {
-        Self { name, help, kind: Kind::Counter, labels, bounds: &[], series: Mutex::new(BTreeMap::new()) }
+    pub const fn counter(
+        name: &'static str,
+        help: &'static str,
+        labels: [&'static str; N],
+    ) -> Self {
+        Self {
+            name,
+            help,
+            kind: Kind::Counter,
+            labels,
+            bounds: &[],
+            series: Mutex::new(BTreeMap::new()),
+        }
     }
 
     #[must_use]
     pub const fn gauge(name: &'static str, help: &'static str, labels: [&'static str; N]) -> Self {
-        Self { name, help, kind: Kind::Gauge, labels, bounds: &[], series: Mutex::new(BTreeMap::new()) }
+        Self {
+            name,
+            help,
+            kind: Kind::Gauge,
+            labels,
+            bounds: &[],
+            series: Mutex::new(BTreeMap::new()),
+        }
     }
 
     #[must_use]
@@ -61,10 +80,18 @@ impl<const N: usize> Metric<N> {
         labels: [&'static str; N],
         bounds: &'static [f64],
     ) -> Self {
-        Self { name, help, kind: Kind::Histogram, labels, bounds, series: Mutex::new(BTreeMap::new()) }
+        Self {
+            name,
+            help,
+            kind: Kind::Histogram,
+            labels,
+            bounds,
+            series: Mutex::new(BTreeMap::new()),
+        }
     }
 
-    /// Changes a counter or a gauge. Adding 0 makes a series appear, so that a rate sees its first increase.
+    /// Changes a counter or a gauge. Adding 0 makes a series appear, so that a rate sees its first
+    /// increase.
     pub fn add(&self, values: [&str; N], amount: f64) {
         self.update(values, |series| series.total += amount);
     }
@@ -95,8 +122,17 @@ impl<const N: usize> Metric<N> {
         let all = self.lock();
         let mut sorted = Vec::from_iter(all.values());
         sorted.sort_by_key(|series| &series.values);
-        for Series { values, total, buckets } in sorted {
-            let labels = Vec::from_iter(self.labels.into_iter().zip(values.iter().map(String::as_str)));
+        for Series {
+            values,
+            total,
+            buckets,
+        } in sorted
+        {
+            let labels = Vec::from_iter(
+                self.labels
+                    .into_iter()
+                    .zip(values.iter().map(String::as_str)),
+            );
             match self.kind {
                 Kind::Counter | Kind::Gauge => page.add(&labels, *total),
                 Kind::Histogram => {
@@ -119,7 +155,11 @@ impl<const N: usize> Metric<N> {
         if all.len() >= SERIES_MAX && !all.contains_key(&hash) {
             return;
         }
-        let new = || Series { values: values.map(str::to_owned), total: 0.0, buckets: vec![0; self.bounds.len() + 1] };
+        let new = || Series {
+            values: values.map(str::to_owned),
+            total: 0.0,
+            buckets: vec![0; self.bounds.len() + 1],
+        };
         change(all.entry(hash).or_insert_with(new));
     }
 
@@ -135,22 +175,40 @@ mod tests {
     fn samples<const N: usize>(metric: &Metric<N>) -> Vec<String> {
         let mut page = Page::default();
         metric.write(&mut page);
-        page.into_text().lines().filter(|line| !line.starts_with('#')).map(str::to_owned).collect()
+        page.into_text()
+            .lines()
+            .filter(|line| !line.starts_with('#'))
+            .map(str::to_owned)
+            .collect()
     }
 
     #[test]
     fn a_bucket_includes_its_bound_and_those_below() {
         static WAIT: Metric<0> = Metric::histogram("h", "H", [], &exponential::<2>(1.0, 4.0));
-        [1.0, 3.0, 5.0].into_iter().for_each(|sample| WAIT.observe([], sample));
-        let expected = [r#"h_bucket{le="1"} 1"#, r#"h_bucket{le="4"} 2"#, r#"h_bucket{le="+Inf"} 3"#];
-        assert_eq!(samples(&WAIT), [&expected[..], &["h_sum 9", "h_count 3"]].concat());
+        [1.0, 3.0, 5.0]
+            .into_iter()
+            .for_each(|sample| WAIT.observe([], sample));
+        let expected = [
+            r#"h_bucket{le="1"} 1"#,
+            r#"h_bucket{le="4"} 2"#,
+            r#"h_bucket{le="+Inf"} 3"#,
+        ];
+        assert_eq!(
+            samples(&WAIT),
+            [&expected[..], &["h_sum 9", "h_count 3"]].concat()
+        );
     }
 
     #[test]
     fn the_number_of_series_is_limited_and_known_ones_go_on() {
         let metric = Metric::counter("c", "C", ["name"]);
-        (0..SERIES_MAX * 2).chain([0]).for_each(|number| metric.add([&number.to_string()], 1.0));
+        (0..SERIES_MAX * 2)
+            .chain([0])
+            .for_each(|number| metric.add([&number.to_string()], 1.0));
         let samples = samples(&metric);
-        assert_eq!((samples.len(), samples[0].as_str()), (SERIES_MAX, r#"c{name="0"} 2"#));
+        assert_eq!(
+            (samples.len(), samples[0].as_str()),
+            (SERIES_MAX, r#"c{name="0"} 2"#)
+        );
     }
 }

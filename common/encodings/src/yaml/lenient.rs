@@ -1,6 +1,7 @@
 //! Syntax that Go's parser accepts and ours refuses: `[cat, -]`, `"it\'s"`, and `"a"# comment`.
 //!
-//! Only a parser knows whether such text is syntax or part of a string, so it is rewritten where the parser has failed.
+//! Only a parser knows whether such text is syntax or part of a string, so it is rewritten where
+//! the parser has failed.
 
 use serde_saphyr::granit_parser::{ErrorKind, ScanError};
 
@@ -10,7 +11,9 @@ pub(super) fn rewritten(text: &str, error: &ScanError) -> Option<String> {
     let (before, rest) = text.split_at(offset);
     match error.kind() {
         ErrorKind::CommentNotSeparated if rest.starts_with('#') => Some(format!("{before} {rest}")),
-        ErrorKind::PlainScalarStartsWithDashFlowIndicator => Some(format!("{before}'-'{}", rest.strip_prefix('-')?)),
+        ErrorKind::PlainScalarStartsWithDashFlowIndicator => {
+            Some(format!("{before}'-'{}", rest.strip_prefix('-')?))
+        }
         ErrorKind::UnknownQuotedScalarEscape => {
             let backslash = escaped_apostrophe(rest.strip_prefix('"')?)? + 1;
             Some([before, &rest[..backslash], &rest[backslash + 1..]].concat())

@@ -27,7 +27,10 @@ impl Scalar {
             None if is_plain => plain(&text),
             Some("binary") => {
                 let text = String::from_utf8_lossy(&bytes::decode(&text)?).into_owned();
-                return Ok(Self { text, meaning: Meaning::Text });
+                return Ok(Self {
+                    text,
+                    meaning: Meaning::Text,
+                });
             }
             Some(tag @ ("null" | "bool" | "int" | "float")) => match (tag, plain(&text)) {
                 ("null", meaning @ Meaning::Null)
@@ -57,12 +60,19 @@ impl Scalar {
 fn plain(text: &str) -> Meaning {
     match text {
         "" | "~" | "null" | "Null" | "NULL" => Meaning::Null,
-        "y" | "Y" | "yes" | "Yes" | "YES" | "true" | "True" | "TRUE" | "on" | "On" | "ON" => Meaning::Bool(true),
-        "n" | "N" | "no" | "No" | "NO" | "false" | "False" | "FALSE" | "off" | "Off" | "OFF" => Meaning::Bool(false),
+        "y" | "Y" | "yes" | "Yes" | "YES" | "true" | "True" | "TRUE" | "on" | "On" | "ON" => {
+            Meaning::Bool(true)
+        }
+        "n" | "N" | "no" | "No" | "NO" | "false" | "False" | "FALSE" | "off" | "Off" | "OFF" => {
+            Meaning::Bool(false)
+        }
         ".nan" | ".NaN" | ".NAN" => Meaning::Float(f64::NAN),
         ".inf" | ".Inf" | ".INF" | "+.inf" | "+.Inf" | "+.INF" => Meaning::Float(f64::INFINITY),
         "-.inf" | "-.Inf" | "-.INF" => Meaning::Float(f64::NEG_INFINITY),
-        _ if text.starts_with(|first: char| first.is_ascii_digit() || matches!(first, '+' | '-' | '.')) => {
+        _ if text.starts_with(|first: char| {
+            first.is_ascii_digit() || matches!(first, '+' | '-' | '.')
+        }) =>
+        {
             number(text).unwrap_or(Meaning::Text)
         }
         _ => Meaning::Text,
@@ -72,14 +82,20 @@ fn plain(text: &str) -> Meaning {
 fn number(text: &str) -> Option<Meaning> {
     // After a leading dot, Go takes underscores only between digits.
     let is_between_digits = |(at, _): (usize, &str)| {
-        text[..at].ends_with(|c: char| c.is_ascii_digit()) && text[at + 1..].starts_with(|c: char| c.is_ascii_digit())
+        text[..at].ends_with(|c: char| c.is_ascii_digit())
+            && text[at + 1..].starts_with(|c: char| c.is_ascii_digit())
     };
     if text.starts_with('.') && !text.match_indices('_').all(is_between_digits) {
         return None;
     }
     let text = text.replace('_', "");
     // What is too large for a float is text, such as the commit `12e4567`.
-    integer(&text).or_else(|| text.parse().ok().filter(|float: &f64| float.is_finite()).map(Meaning::Float))
+    integer(&text).or_else(|| {
+        text.parse()
+            .ok()
+            .filter(|float: &f64| float.is_finite())
+            .map(Meaning::Float)
+    })
 }
 
 fn integer(text: &str) -> Option<Meaning> {
@@ -91,7 +107,9 @@ fn integer(text: &str) -> Option<Meaning> {
         [b'0', ..] => (8, unsigned),
         _ => (10, unsigned),
     };
-    let magnitude = u64::from_str_radix(digits, radix).ok().filter(|_| !digits.starts_with('+'))?;
+    let magnitude = u64::from_str_radix(digits, radix)
+        .ok()
+        .filter(|_| !digits.starts_with('+'))?;
     let sign = if text.starts_with('-') { -1 } else { 1 };
     match i64::try_from(sign * i128::from(magnitude)) {
         Ok(signed) => Some(Meaning::Signed(signed)),
@@ -102,10 +120,15 @@ fn integer(text: &str) -> Option<Meaning> {
 /// Go's `%g`.
 fn float_key(value: f32) -> String {
     let scientific = format!("{value:e}");
-    let parts = scientific.split_once('e').and_then(|(digits, power)| Some((digits, power.parse::<i32>().ok()?)));
+    let parts = scientific
+        .split_once('e')
+        .and_then(|(digits, power)| Some((digits, power.parse::<i32>().ok()?)));
     match parts {
         Some((_, -4..6)) => value.to_string(),
         Some((digits, power)) => format!("{digits}e{power:+03}"),
-        None => scientific.to_lowercase().replace("inf", ".inf").replace("nan", ".nan"),
+        None => scientific
+            .to_lowercase()
+            .replace("inf", ".inf")
+            .replace("nan", ".nan"),
     }
 }

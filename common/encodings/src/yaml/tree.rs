@@ -1,6 +1,7 @@
 //! Builds a document from the parser's events: resolves aliases and merge keys, within the limits.
 //!
-//! An alias shares its anchor's node, but counts with its full size, because the reader of the tree will expand it.
+//! An alias shares its anchor's node, but counts with its full size, because the reader of the tree
+//! will expand it.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -9,7 +10,9 @@ use std::rc::Rc;
 use serde_saphyr::granit_parser::{Event, Options, Parser, ScalarStyle, ScanError, StrInput, Tag};
 
 use super::scalar::{Meaning, Scalar};
-use super::{ALIASED_VALUES_MAX, DEPTH_MAX, Error, REPARSED_SIZE_MAX, TEXT_SIZE_MAX, VALUES_MAX, lenient};
+use super::{
+    ALIASED_VALUES_MAX, DEPTH_MAX, Error, REPARSED_SIZE_MAX, TEXT_SIZE_MAX, VALUES_MAX, lenient,
+};
 
 /// An error quotes no more of a key.
 const QUOTED_KEY_SIZE_MAX: usize = 256;
@@ -59,7 +62,8 @@ pub(super) fn parse(text: &str) -> Result<Rc<Node>, Error> {
     leniently(text, |builder| builder.document())
 }
 
-/// All documents that are not empty. The limits on size apply to each, that on aliases to all together.
+/// All documents that are not empty. The limits on size apply to each, that on aliases to all
+/// together.
 pub(super) fn parse_all(text: &str) -> Result<Vec<Rc<Node>>, Error> {
     leniently(text, |builder| builder.documents())
 }
@@ -82,13 +86,21 @@ fn leniently<T>(text: &str, build: fn(&mut Builder<'_>) -> Result<T, Error>) -> 
 
 impl Node {
     pub(super) fn is_null(&self) -> bool {
-        matches!(self.content, Content::Scalar(Scalar { meaning: Meaning::Null, .. }))
+        matches!(
+            self.content,
+            Content::Scalar(Scalar {
+                meaning: Meaning::Null,
+                ..
+            })
+        )
     }
 
     pub(super) fn find_duplicates(&self, found: &mut Vec<Error>, count_max: usize) {
         match &self.content {
             Content::Scalar(_) => {}
-            Content::List(items) => items.iter().for_each(|item| item.find_duplicates(found, count_max)),
+            Content::List(items) => items
+                .iter()
+                .for_each(|item| item.find_duplicates(found, count_max)),
             Content::Map(entries) => {
                 let mut keys = BTreeSet::new();
                 for Entry { key, value, .. } in entries {
@@ -114,18 +126,35 @@ impl<'text> Builder<'text> {
         options.emit_comments = false;
         options.block_scalar_eof_without_line_feed = true;
         let events = Parser::new_from_str_with_options(text, options);
-        Self { events, line: 1, anchors: BTreeMap::new(), size: Size::default(), aliased_values: 0, syntax_error: None }
+        Self {
+            events,
+            line: 1,
+            anchors: BTreeMap::new(),
+            size: Size::default(),
+            aliased_values: 0,
+            syntax_error: None,
+        }
     }
 
     fn document(&mut self) -> Result<Rc<Node>, Error> {
-        let null = Scalar { text: String::new(), meaning: Meaning::Null };
-        let mut document = Rc::new(Node { content: Content::Scalar(null), line: 1, height: 0 });
+        let null = Scalar {
+            text: String::new(),
+            meaning: Meaning::Null,
+        };
+        let mut document = Rc::new(Node {
+            content: Content::Scalar(null),
+            line: 1,
+            height: 0,
+        });
         while let Some(node) = self.next_node(0)? {
             if node.is_null() {
                 continue;
             }
             if !document.is_null() {
-                return Err(Error::new(node.line, "a second document starts here, but only one is allowed"));
+                return Err(Error::new(
+                    node.line,
+                    "a second document starts here, but only one is allowed",
+                ));
             }
             document = node;
         }
@@ -142,21 +171,33 @@ impl<'text> Builder<'text> {
         Ok(documents)
     }
 
-    /// `None` at the end of the enclosing list, map or stream. `depth` counts the enclosing lists and maps.
+    /// `None` at the end of the enclosing list, map or stream. `depth` counts the enclosing lists
+    /// and maps.
     fn next_node(&mut self, depth: usize) -> Result<Option<Rc<Node>>, Error> {
-        let Some(event) = self.next_event()? else { return Ok(None) };
+        let Some(event) = self.next_event()? else {
+            return Ok(None);
+        };
         let (line, before) = (self.line, self.size);
         let anchor = event.anchor_id();
         let (content, height) = match event {
             Event::Alias(anchor) => return self.alias(anchor, depth).map(Some),
-            Event::Scalar(text, style, _, tag) => (self.scalar(text.into_owned(), style, tag.as_deref())?, 0),
+            Event::Scalar(text, style, _, tag) => {
+                (self.scalar(text.into_owned(), style, tag.as_deref())?, 0)
+            }
             Event::SequenceStart(..) => self.list(depth + 1)?,
             Event::MappingStart(..) => self.map(depth + 1)?,
             _ => return Ok(None),
         };
-        let node = Rc::new(Node { content, line, height });
+        let node = Rc::new(Node {
+            content,
+            line,
+            height,
+        });
         if let Some(anchor) = anchor {
-            let size = Size { values: self.size.values - before.values, text: self.size.text - before.text };
+            let size = Size {
+                values: self.size.values - before.values,
+                text: self.size.text - before.text,
+            };
             self.anchors.insert(anchor, (node.clone(), size));
         }
         Ok(Some(node))
@@ -170,7 +211,10 @@ impl<'text> Builder<'text> {
                 Error::new(error.marker().line(), error.info())
             })?;
             self.line = span.start.line();
-            if !matches!(event, Event::StreamStart | Event::DocumentStart(..) | Event::DocumentEnd) {
+            if !matches!(
+                event,
+                Event::StreamStart | Event::DocumentStart(..) | Event::DocumentEnd
+            ) {
                 return Ok(Some(event));
             }
         }
@@ -179,15 +223,33 @@ impl<'text> Builder<'text> {
 
     fn alias(&mut self, anchor: usize, depth: usize) -> Result<Rc<Node>, Error> {
         // The parser refuses unknown anchors, so this one is still open.
-        let (node, size) = self.anchors.get(&anchor).cloned().ok_or_else(|| self.error("an anchor contains itself"))?;
+        let (node, size) = self
+            .anchors
+            .get(&anchor)
+            .cloned()
+            .ok_or_else(|| self.error("an anchor contains itself"))?;
         self.aliased_values += size.values;
         self.count(size, depth + node.height)?;
         Ok(node)
     }
 
-    fn scalar(&mut self, text: String, style: ScalarStyle, tag: Option<&Tag>) -> Result<Content, Error> {
-        self.count(Size { values: 1, text: text.len() }, 0)?;
-        let tag = tag.map(|tag| tag.suffix_in_namespace("tag:yaml.org,2002:").unwrap_or_default());
+    fn scalar(
+        &mut self,
+        text: String,
+        style: ScalarStyle,
+        tag: Option<&Tag>,
+    ) -> Result<Content, Error> {
+        self.count(
+            Size {
+                values: 1,
+                text: text.len(),
+            },
+            0,
+        )?;
+        let tag = tag.map(|tag| {
+            tag.suffix_in_namespace("tag:yaml.org,2002:")
+                .unwrap_or_default()
+        });
         let scalar = Scalar::resolve(text, style == ScalarStyle::Plain, tag.as_deref());
         scalar.map(Content::Scalar).map_err(|why| self.error(why))
     }
@@ -207,29 +269,49 @@ impl<'text> Builder<'text> {
         let mut entries = Vec::new();
         loop {
             // A quoted `<<` is an ordinary key.
-            let is_merge =
-                matches!(self.events.peek(), Some(Ok((Event::Scalar(key, ScalarStyle::Plain, ..), _))) if key == "<<");
-            let Some(key) = self.next_node(depth)? else { break };
-            let value = self.next_node(depth)?.ok_or_else(|| self.error("a key has no value"))?;
+            let is_merge = matches!(self.events.peek(), Some(Ok((Event::Scalar(key, ScalarStyle::Plain, ..), _))) if key == "<<");
+            let Some(key) = self.next_node(depth)? else {
+                break;
+            };
+            let value = self
+                .next_node(depth)?
+                .ok_or_else(|| self.error("a key has no value"))?;
             if is_merge {
                 merge(&mut entries, &value)?;
             } else {
-                entries.push(Entry { key: key_text(&key)?, line: key.line, value, is_merged: false });
+                entries.push(Entry {
+                    key: key_text(&key)?,
+                    line: key.line,
+                    value,
+                    is_merged: false,
+                });
             }
         }
         if entries.iter().any(|entry| entry.is_merged) {
             entries = without_overridden(entries);
         }
-        let height = entries.iter().map(|entry| entry.value.height).max().unwrap_or(0) + 1;
+        let height = entries
+            .iter()
+            .map(|entry| entry.value.height)
+            .max()
+            .unwrap_or(0)
+            + 1;
         Ok((Content::Map(entries), height))
     }
 
     fn count(&mut self, more: Size, depth: usize) -> Result<(), Error> {
-        self.size = Size { values: self.size.values + more.values, text: self.size.text + more.text };
+        self.size = Size {
+            values: self.size.values + more.values,
+            text: self.size.text + more.text,
+        };
         let limits = [
             (depth, DEPTH_MAX, "levels of nesting"),
             (self.size.values, VALUES_MAX, "values"),
-            (self.aliased_values, ALIASED_VALUES_MAX, "values from aliases"),
+            (
+                self.aliased_values,
+                ALIASED_VALUES_MAX,
+                "values from aliases",
+            ),
             (self.size.text, TEXT_SIZE_MAX, "bytes of text"),
         ];
         match limits.iter().find(|(count, max, _)| count > max) {
@@ -244,23 +326,38 @@ impl<'text> Builder<'text> {
 }
 
 fn key_text(key: &Node) -> Result<String, Error> {
-    let text = if let Content::Scalar(scalar) = &key.content { scalar.key() } else { None };
+    let text = if let Content::Scalar(scalar) = &key.content {
+        scalar.key()
+    } else {
+        None
+    };
     text.ok_or_else(|| Error::new(key.line, "a key must be a string, a number or a boolean"))
 }
 
 /// Appends the entries of a map, or of a list of maps, of which the first has priority.
 fn merge(entries: &mut Vec<Entry>, value: &Rc<Node>) -> Result<(), Error> {
-    let sources = if let Content::List(items) = &value.content { &items[..] } else { std::slice::from_ref(value) };
+    let sources = if let Content::List(items) = &value.content {
+        &items[..]
+    } else {
+        std::slice::from_ref(value)
+    };
     for source in sources.iter().rev() {
         let Content::Map(merged) = &source.content else {
-            return Err(Error::new(source.line, "the value of << must be a map or a list of maps"));
+            return Err(Error::new(
+                source.line,
+                "the value of << must be a map or a list of maps",
+            ));
         };
-        entries.extend(merged.iter().map(|entry| Entry { is_merged: true, ..entry.clone() }));
+        entries.extend(merged.iter().map(|entry| Entry {
+            is_merged: true,
+            ..entry.clone()
+        }));
     }
     Ok(())
 }
 
-/// In Go the later entry wins, even a merged one over the map's own. Only duplicates among its own entries stay.
+/// In Go the later entry wins, even a merged one over the map's own. Only duplicates among its own
+/// entries stay.
 fn without_overridden(entries: Vec<Entry>) -> Vec<Entry> {
     let mut winner_is_merged = BTreeMap::new();
     let mut kept = Vec::new();

@@ -21,7 +21,8 @@ struct Entries<'a> {
 
 impl Node {
     pub(super) fn give_to<'de, S: DeserializeSeed<'de>>(&self, seed: S) -> Result<S::Value, Error> {
-        seed.deserialize(self).map_err(|error| error.or_in_line(self.line))
+        seed.deserialize(self)
+            .map_err(|error| error.or_in_line(self.line))
     }
 }
 
@@ -37,12 +38,18 @@ impl<'de> Deserializer<'de> for &Node {
     }
 
     fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
-        if self.is_null() { visitor.visit_none() } else { visitor.visit_some(self) }
+        if self.is_null() {
+            visitor.visit_none()
+        } else {
+            visitor.visit_some(self)
+        }
     }
 
     fn deserialize_str<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
         match &self.content {
-            Content::Scalar(scalar) => visitor.visit_str(if self.is_null() { "" } else { &scalar.text }),
+            Content::Scalar(scalar) => {
+                visitor.visit_str(if self.is_null() { "" } else { &scalar.text })
+            }
             Content::List(_) | Content::Map(_) => self.deserialize_any(visitor),
         }
     }
@@ -52,7 +59,11 @@ impl<'de> Deserializer<'de> for &Node {
     }
 
     fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
-        if self.is_null() { visitor.visit_seq(Items([].iter())) } else { self.deserialize_any(visitor) }
+        if self.is_null() {
+            visitor.visit_seq(Items([].iter()))
+        } else {
+            self.deserialize_any(visitor)
+        }
     }
 
     fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
@@ -74,7 +85,11 @@ impl<'de> Deserializer<'de> for &Node {
         }
     }
 
-    fn deserialize_newtype_struct<V: Visitor<'de>>(self, _name: &'static str, visitor: V) -> Result<V::Value, Error> {
+    fn deserialize_newtype_struct<V: Visitor<'de>>(
+        self,
+        _name: &'static str,
+        visitor: V,
+    ) -> Result<V::Value, Error> {
         visitor.visit_newtype_struct(self)
     }
 
@@ -85,7 +100,9 @@ impl<'de> Deserializer<'de> for &Node {
         visitor: V,
     ) -> Result<V::Value, Error> {
         match &self.content {
-            Content::Scalar(scalar) => visitor.visit_enum(StrDeserializer::<Error>::new(&scalar.text)),
+            Content::Scalar(scalar) => {
+                visitor.visit_enum(StrDeserializer::<Error>::new(&scalar.text))
+            }
             Content::Map(entries) if entries.len() == 1 => {
                 visitor.visit_enum(MapAccessDeserializer::new(Entries::new(entries, &[])))
             }
@@ -118,30 +135,46 @@ fn visit_scalar<'de, V: Visitor<'de>>(scalar: &Scalar, visitor: V) -> Result<V::
 impl<'de> SeqAccess<'de> for Items<'_> {
     type Error = Error;
 
-    fn next_element_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>, Error> {
+    fn next_element_seed<S: DeserializeSeed<'de>>(
+        &mut self,
+        seed: S,
+    ) -> Result<Option<S::Value>, Error> {
         self.0.next().map(|item| item.give_to(seed)).transpose()
     }
 }
 
 impl<'a> Entries<'a> {
     fn new(entries: &'a [Entry], fields: &'static [&'static str]) -> Self {
-        Self { rest: entries.iter(), fields, value: None }
+        Self {
+            rest: entries.iter(),
+            fields,
+            value: None,
+        }
     }
 }
 
 impl<'de> MapAccess<'de> for Entries<'_> {
     type Error = Error;
 
-    fn next_key_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>, Error> {
+    fn next_key_seed<S: DeserializeSeed<'de>>(
+        &mut self,
+        seed: S,
+    ) -> Result<Option<S::Value>, Error> {
         let fields = self.fields;
-        let is_absent = |entry: &Entry| entry.value.is_null() && fields.iter().any(|field| *field == entry.key);
-        let Some(entry) = self.rest.find(|entry| !is_absent(entry)) else { return Ok(None) };
+        let is_absent =
+            |entry: &Entry| entry.value.is_null() && fields.iter().any(|field| *field == entry.key);
+        let Some(entry) = self.rest.find(|entry| !is_absent(entry)) else {
+            return Ok(None);
+        };
         self.value = Some(&entry.value);
         let key = seed.deserialize(StrDeserializer::<Error>::new(&entry.key));
         key.map(Some).map_err(|error| error.or_in_line(entry.line))
     }
 
     fn next_value_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<S::Value, Error> {
-        self.value.take().expect("serde asks for a key before its value").give_to(seed)
+        self.value
+            .take()
+            .expect("serde asks for a key before its value")
+            .give_to(seed)
     }
 }

@@ -1,4 +1,5 @@
-//! Follows each key through the revisions: a value stays until the next change, and versions count the puts.
+//! Follows each key through the revisions: a value stays until the next change, and versions count
+//! the puts.
 
 use super::evidence::{Absence, Change, Evidence, Facts, Put};
 use super::gaps::Gaps;
@@ -14,15 +15,26 @@ pub(super) struct Span {
     pub from: Revision,
     /// The last revision at which the key certainly had the value.
     pub until: Revision,
-    /// If the key was absent before its next known put: the last revision that can have removed it, and the evidence.
+    /// If the key was absent before its next known put: the last revision that can have removed it,
+    /// and the evidence.
     pub removed: Option<(Revision, Absence)>,
 }
 
 /// Returns the spans of all keys, by key and then by revision.
-pub(super) fn check(history: &History, evidence: &Evidence, gaps: &Gaps) -> Result<Vec<Span>, Violation> {
+pub(super) fn check(
+    history: &History,
+    evidence: &Evidence,
+    gaps: &Gaps,
+) -> Result<Vec<Span>, Violation> {
     let mut spans = Vec::new();
     for (key, facts) in &evidence.keys {
-        let walk = Walk { history, evidence, gaps, key: *key, facts };
+        let walk = Walk {
+            history,
+            evidence,
+            gaps,
+            key: *key,
+            facts,
+        };
         for (revision, put) in &facts.puts {
             spans.push(walk.span(*revision, put)?);
         }
@@ -65,14 +77,33 @@ impl Walk<'_> {
                     absence.source
                 );
                 let guarantee = absence.guarantee(self.history, writer);
-                return Err(violation(self.history, guarantee, &[absence.source, writer, witness], explanation));
+                return Err(violation(
+                    self.history,
+                    guarantee,
+                    &[absence.source, writer, witness],
+                    explanation,
+                ));
             };
             end = absent;
             removed = Some((latest, absence));
         }
-        let until = self.gaps.between(seen_until, end).first().map_or(end, |gap| *gap) - 1;
-        let lease = put.operation.and_then(|index| self.history.operations[index].request.puts()?.2);
-        Ok(Span { key, operation: put.operation, lease, from, until, removed })
+        let until = self
+            .gaps
+            .between(seen_until, end)
+            .first()
+            .map_or(end, |gap| *gap)
+            - 1;
+        let lease = put
+            .operation
+            .and_then(|index| self.history.operations[index].request.puts()?.2);
+        Ok(Span {
+            key,
+            operation: put.operation,
+            lease,
+            from,
+            until,
+            removed,
+        })
     }
 
     /// The put of revision `from` was seen after `writer` had replaced or deleted it.
@@ -82,9 +113,14 @@ impl Walk<'_> {
             "{key} is unchanged from r{from} to r{seen_until} for {witness}, but changed at r{changed} for {writer}"
         );
         // A swap that wrongly succeeds has not compared, which says nothing about what is stored.
-        let swapped = matches!(witness, Source::Operation(index) if self.evidence.made[index].is_some());
+        let swapped =
+            matches!(witness, Source::Operation(index) if self.evidence.made[index].is_some());
         let lost = writer.is_acknowledged(self.history) && !swapped;
-        let guarantee = witness.guarantee(if lost { Guarantee::Durability } else { Guarantee::Linearizability });
+        let guarantee = witness.guarantee(if lost {
+            Guarantee::Durability
+        } else {
+            Guarantee::Linearizability
+        });
         violation(self.history, guarantee, &[witness, writer], explanation)
     }
 
@@ -96,13 +132,15 @@ impl Walk<'_> {
     fn check_deletions(&self) -> Result<(), Violation> {
         let mut previous = (self.history.revision, None);
         for (&revision, absence) in self.facts.absent.range(self.history.revision + 1..) {
-            let (since, witness) = std::mem::replace(&mut previous, (revision, Some(absence.source)));
+            let (since, witness) =
+                std::mem::replace(&mut previous, (revision, Some(absence.source)));
             let may_exist = self.facts.puts.range(since..revision).next().is_some()
                 || !self.gaps.between(since, revision).is_empty();
             if self.is_deleted_at(revision) && !may_exist {
                 let (key, source) = (self.key, absence.source);
-                let explanation =
-                    format!("{key} is deleted at r{revision} for {source}, but was absent since r{since}");
+                let explanation = format!(
+                    "{key} is deleted at r{revision} for {source}, but was absent since r{since}"
+                );
                 let sources = [source, witness.unwrap_or(source)];
                 let guarantee = source.guarantee(Guarantee::Linearizability);
                 return Err(violation(self.history, guarantee, &sources, explanation));
@@ -123,7 +161,9 @@ impl Walk<'_> {
             };
             let least = version + self.facts.puts.range(since..kv.mod_revision).count() as i64;
             let most = least + self.gaps.between(since, kv.mod_revision).len() as i64;
-            let complaint = if let Some((absent, _)) = self.facts.absent.range(since..=kv.mod_revision).next() {
+            let complaint = if let Some((absent, _)) =
+                self.facts.absent.range(since..=kv.mod_revision).next()
+            {
                 format!("the key was absent at r{absent}")
             } else if kv.version < least {
                 format!("its version is at least {least}")
@@ -134,7 +174,12 @@ impl Walk<'_> {
             };
             let sources = [source, earlier.map_or(source, |(_, source)| source)];
             let explanation = format!("{source} has {kv}, but {complaint}");
-            return Err(violation(self.history, Guarantee::Revisions, &sources, explanation));
+            return Err(violation(
+                self.history,
+                Guarantee::Revisions,
+                &sources,
+                explanation,
+            ));
         }
         Ok(())
     }
@@ -147,6 +192,10 @@ impl Absence {
             return Guarantee::Revisions;
         }
         let lost = writer.is_acknowledged(history);
-        self.source.guarantee(if lost { Guarantee::Durability } else { Guarantee::Linearizability })
+        self.source.guarantee(if lost {
+            Guarantee::Durability
+        } else {
+            Guarantee::Linearizability
+        })
     }
 }

@@ -1,7 +1,7 @@
 //! Requires that the order of revisions agrees with real time.
 //!
-//! Once any client has seen a revision, every later request must see at least that one, and every later write must
-//! make a higher one. Events count too: a member delivers only what is committed.
+//! Once any client has seen a revision, every later request must see at least that one, and every
+//! later write must make a higher one. Events count too: a member delivers only what is committed.
 
 use std::time::Duration;
 
@@ -24,13 +24,27 @@ impl RealTime {
         let mut sightings = Vec::new();
         for (index, operation) in history.operations.iter().enumerate() {
             let (at, source) = (operation.completed, Source::Operation(index));
-            sightings.extend(operation.outcome.revision().map(|revision| Sighting { at, revision, source }));
+            sightings.extend(operation.outcome.revision().map(|revision| Sighting {
+                at,
+                revision,
+                source,
+            }));
         }
         for watch in &history.watches {
             for &(at, ref delivery) in &watch.deliveries {
-                let Delivery::Events(events) = delivery else { continue };
-                let source = Source::Watch { client: watch.client, member: watch.member, at };
-                sightings.extend(events.last().map(|event| Sighting { at, revision: event.revision(), source }));
+                let Delivery::Events(events) = delivery else {
+                    continue;
+                };
+                let source = Source::Watch {
+                    client: watch.client,
+                    member: watch.member,
+                    at,
+                };
+                sightings.extend(events.last().map(|event| Sighting {
+                    at,
+                    revision: event.revision(),
+                    source,
+                }));
             }
         }
         sightings.sort_by_key(|sighting| sighting.at);
@@ -40,37 +54,55 @@ impl RealTime {
 
     /// The first sighting of this revision or a higher one.
     pub(super) fn first_sighting(&self, revision: Revision) -> Option<Sighting> {
-        self.0.get(self.0.partition_point(|sighting| sighting.revision < revision)).copied()
+        self.0
+            .get(
+                self.0
+                    .partition_point(|sighting| sighting.revision < revision),
+            )
+            .copied()
     }
 
     /// The time by which the revision had certainly been made.
     pub(super) fn deadline(&self, revision: Revision) -> Duration {
-        self.first_sighting(revision).map_or(Duration::MAX, |sighting| sighting.at)
+        self.first_sighting(revision)
+            .map_or(Duration::MAX, |sighting| sighting.at)
     }
 
     pub(super) fn check(&self, history: &History, evidence: &Evidence) -> Result<(), Violation> {
         for (index, operation) in history.operations.iter().enumerate() {
             let source = Source::Operation(index);
             // The newest revision that the request came after.
-            let (after, guarantee, did) = match (evidence.made[index], operation.outcome.revision()) {
+            let (after, guarantee, did) = match (evidence.made[index], operation.outcome.revision())
+            {
                 (Some(made), _) => (made - 1, Guarantee::Revisions, "made"),
                 (None, Some(read)) => (read, Guarantee::Linearizability, "was answered at"),
                 (None, None) => continue,
             };
             let revision = evidence.made[index].unwrap_or(after);
             if after < history.revision {
-                let explanation = format!("{source} {did} r{revision}, but the run began at r{}", history.revision);
+                let explanation = format!(
+                    "{source} {did} r{revision}, but the run began at r{}",
+                    history.revision
+                );
                 return Err(violation(history, guarantee, &[source], explanation));
             }
             // Equal times say nothing about the order.
-            if let Some(newer) = self.first_sighting(after + 1).filter(|newer| newer.at < operation.invoked) {
+            if let Some(newer) = self
+                .first_sighting(after + 1)
+                .filter(|newer| newer.at < operation.invoked)
+            {
                 let explanation = format!(
                     "{source} {did} r{revision}, but {} had seen r{} {:.1?} before it was sent",
                     newer.source,
                     newer.revision,
                     operation.invoked - newer.at
                 );
-                return Err(violation(history, guarantee, &[source, newer.source], explanation));
+                return Err(violation(
+                    history,
+                    guarantee,
+                    &[source, newer.source],
+                    explanation,
+                ));
             }
         }
         Ok(())

@@ -1,4 +1,5 @@
-//! A key that vanishes without an acknowledged delete needs a cause: its lease, or a delete of unknown outcome.
+//! A key that vanishes without an acknowledged delete needs a cause: its lease, or a delete of
+//! unknown outcome.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::RangeInclusive;
@@ -31,24 +32,39 @@ pub(super) fn check(
     // Keys of different leases vanish together in a range.
     let in_deleted_range: BTreeSet<Key> = range_deletes.keys().copied().collect();
     let leased_puts = unseen(history, evidence, |request| match request {
-        Request::Put { key, lease: Some(_), .. } => Some(*key..=*key),
+        Request::Put {
+            key,
+            lease: Some(_),
+            ..
+        } => Some(*key..=*key),
         _ => None,
     });
     let mut ended = BTreeMap::<Revision, (LeaseId, Source)>::new();
     for span in spans {
-        let (Some((revision, absence)), Some(put)) = (span.removed, span.operation) else { continue };
+        let (Some((revision, absence)), Some(put)) = (span.removed, span.operation) else {
+            continue;
+        };
         let alone = match evidence.change(revision) {
             Some((_, Source::Operation(_))) => continue,
             Some((Change::Delete(keys), _)) => keys.len() == 1,
             Some((Change::Put(_), _)) | None => true,
         };
-        let (key, writer, deadline) = (span.key, Source::Operation(put), real_time.deadline(revision));
-        let in_time = |sent: &VecDeque<Duration>| sent.front().is_some_and(|sent| *sent <= deadline);
+        let (key, writer, deadline) = (
+            span.key,
+            Source::Operation(put),
+            real_time.deadline(revision),
+        );
+        let in_time =
+            |sent: &VecDeque<Duration>| sent.front().is_some_and(|sent| *sent <= deadline);
         // An unseen put may have attached the key to any lease.
-        if !gaps.between(span.until, revision - 1).is_empty() && leased_puts.get(&key).is_some_and(in_time) {
+        if !gaps.between(span.until, revision - 1).is_empty()
+            && leased_puts.get(&key).is_some_and(in_time)
+        {
             continue;
         }
-        let objection = span.lease.and_then(|lease| leases.objection(lease, revision, deadline));
+        let objection = span
+            .lease
+            .and_then(|lease| leases.objection(lease, revision, deadline));
         if let (Some(lease), None) = (span.lease, &objection) {
             if !alone
                 && !in_deleted_range.contains(&key)
@@ -56,7 +72,12 @@ pub(super) fn check(
                 && other != lease
             {
                 let explanation = format!("leases {other} and {lease} both ended at r{revision}");
-                return Err(violation(history, Guarantee::Lease, &[absence.source, writer, other_writer], explanation));
+                return Err(violation(
+                    history,
+                    Guarantee::Lease,
+                    &[absence.source, writer, other_writer],
+                    explanation,
+                ));
             }
             continue;
         }
@@ -66,22 +87,37 @@ pub(super) fn check(
             sent.pop_front();
             continue;
         }
-        let gone = format!("{key} of {writer} is gone by r{revision} for {}", absence.source);
+        let gone = format!(
+            "{key} of {writer} is gone by r{revision} for {}",
+            absence.source
+        );
         let mut sources = vec![absence.source, writer];
         let (guarantee, reason) = match objection {
             Some((reason, operation)) => {
                 sources.push(Source::Operation(operation));
                 (Guarantee::Lease, reason)
             }
-            None => (absence.guarantee(history, writer), "it has no lease and nobody deleted it".to_owned()),
+            None => (
+                absence.guarantee(history, writer),
+                "it has no lease and nobody deleted it".to_owned(),
+            ),
         };
-        let found = violation(history, guarantee, &sources, format!("{gone}, but {reason}"));
-        return Err(Violation { at: found.at.min(deadline), ..found });
+        let found = violation(
+            history,
+            guarantee,
+            &sources,
+            format!("{gone}, but {reason}"),
+        );
+        return Err(Violation {
+            at: found.at.min(deadline),
+            ..found
+        });
     }
     Ok(())
 }
 
-/// When the requests that `select` picks were sent, if nobody knows whether they took effect. Times ascend.
+/// When the requests that `select` picks were sent, if nobody knows whether they took effect. Times
+/// ascend.
 fn unseen(
     history: &History,
     evidence: &Evidence,
@@ -89,7 +125,8 @@ fn unseen(
 ) -> BTreeMap<Key, VecDeque<Duration>> {
     let mut sent = BTreeMap::<Key, VecDeque<Duration>>::new();
     for (operation, made) in history.operations.iter().zip(&evidence.made) {
-        let keys = select(&operation.request).filter(|_| operation.outcome.is_unknown() && made.is_none());
+        let keys =
+            select(&operation.request).filter(|_| operation.outcome.is_unknown() && made.is_none());
         for (key, _) in keys.into_iter().flat_map(|keys| evidence.keys.range(keys)) {
             sent.entry(*key).or_default().push_back(operation.invoked);
         }

@@ -8,8 +8,14 @@ use crate::{Guarantee, History, Outcome, Violation};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Source {
     Operation(usize),
-    Watch { client: usize, member: usize, at: Duration },
-    Replica { member: usize },
+    Watch {
+        client: usize,
+        member: usize,
+        at: Duration,
+    },
+    Replica {
+        member: usize,
+    },
 }
 
 impl Source {
@@ -31,14 +37,21 @@ impl fmt::Display for Source {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Operation(index) => write!(f, "#{index}"),
-            Self::Watch { client, member, .. } => write!(f, "the watch of client {client} on member {member}"),
+            Self::Watch { client, member, .. } => {
+                write!(f, "the watch of client {client} on member {member}")
+            }
             Self::Replica { member } => write!(f, "the replica of member {member}"),
         }
     }
 }
 
 /// A violation that became visible with the last of `sources`.
-pub(super) fn violation(history: &History, guarantee: Guarantee, sources: &[Source], explanation: String) -> Violation {
+pub(super) fn violation(
+    history: &History,
+    guarantee: Guarantee,
+    sources: &[Source],
+    explanation: String,
+) -> Violation {
     let mut operations = Vec::new();
     let mut at = None;
     for source in sources {
@@ -53,6 +66,17 @@ pub(super) fn violation(history: &History, guarantee: Guarantee, sources: &[Sour
     }
     operations.sort_unstable();
     operations.dedup();
-    let end = || history.operations.iter().map(|operation| operation.completed).max();
-    Violation { guarantee, explanation, operations, at: at.or_else(end).unwrap_or_default() }
+    let end = || {
+        history
+            .operations
+            .iter()
+            .map(|operation| operation.completed)
+            .max()
+    };
+    Violation {
+        guarantee,
+        explanation,
+        operations,
+        at: at.or_else(end).unwrap_or_default(),
+    }
 }

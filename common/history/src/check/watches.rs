@@ -13,11 +13,24 @@ pub(super) fn check(history: &History) -> Result<(), Violation> {
         let mut position = Position::new(history, watch);
         for (at, delivery) in &watch.deliveries {
             let requested = compactions.partition_point(|(invoked, _)| invoked <= at);
-            let compactable = compactions[..requested].last().map_or(0, |(_, revision)| *revision);
-            position.advance(watch, delivery, compactable).map_err(|complaint| {
-                let source = Source::Watch { client: watch.client, member: watch.member, at: *at };
-                violation(history, Guarantee::Watch, &[source], format!("{source} from r{} {complaint}", watch.from))
-            })?;
+            let compactable = compactions[..requested]
+                .last()
+                .map_or(0, |(_, revision)| *revision);
+            position
+                .advance(watch, delivery, compactable)
+                .map_err(|complaint| {
+                    let source = Source::Watch {
+                        client: watch.client,
+                        member: watch.member,
+                        at: *at,
+                    };
+                    violation(
+                        history,
+                        Guarantee::Watch,
+                        &[source],
+                        format!("{source} from r{} {complaint}", watch.from),
+                    )
+                })?;
         }
     }
     Ok(())
@@ -25,9 +38,13 @@ pub(super) fn check(history: &History) -> Result<(), Violation> {
 
 /// The highest revision that may have been compacted, from each time on.
 fn compactions(history: &History) -> Vec<(Duration, Revision)> {
-    let requests = history.operations.iter().filter_map(|operation| match (&operation.request, &operation.outcome) {
-        (Request::Compact { revision }, Outcome::Done(_) | Outcome::Unknown(_)) => Some((operation.invoked, *revision)),
-        _ => None,
+    let requests = history.operations.iter().filter_map(|operation| {
+        match (&operation.request, &operation.outcome) {
+            (Request::Compact { revision }, Outcome::Done(_) | Outcome::Unknown(_)) => {
+                Some((operation.invoked, *revision))
+            }
+            _ => None,
+        }
     });
     let mut compactions: Vec<_> = requests.collect();
     compactions.sort_unstable();
@@ -47,10 +64,18 @@ struct Position {
 
 impl Position {
     fn new(history: &History, watch: &Watch) -> Self {
-        Self { next: (watch.from > 0).then(|| watch.from.max(history.revision + 1)), compacted: false }
+        Self {
+            next: (watch.from > 0).then(|| watch.from.max(history.revision + 1)),
+            compacted: false,
+        }
     }
 
-    fn advance(&mut self, watch: &Watch, delivery: &Delivery, compactable: Revision) -> Result<(), String> {
+    fn advance(
+        &mut self,
+        watch: &Watch,
+        delivery: &Delivery,
+        compactable: Revision,
+    ) -> Result<(), String> {
         if self.compacted {
             return Err("continued after it was cancelled by a compaction".to_owned());
         }
@@ -59,21 +84,29 @@ impl Position {
                 by_revision(events).try_for_each(|events| self.deliver(events[0].revision()))
             }
             Delivery::Previous(ref all) => {
-                match all.iter().find(|one| one.found.is_none() && one.revision > compactable) {
-                    Some(one) => Err(format!("lacks the value of {} before r{}", one.key, one.revision)),
+                match all
+                    .iter()
+                    .find(|one| one.found.is_none() && one.revision > compactable)
+                {
+                    Some(one) => Err(format!(
+                        "lacks the value of {} before r{}",
+                        one.key, one.revision
+                    )),
                     None => Ok(()),
                 }
             }
             Delivery::Progress(revision) => match self.next {
-                Some(next) if revision >= next => Err(format!("reported progress to r{revision} before r{next}")),
+                Some(next) if revision >= next => {
+                    Err(format!("reported progress to r{revision} before r{next}"))
+                }
                 _ => Ok(()),
             },
-            Delivery::Compacted(revision) if revision > compactable => {
-                Err(format!("was cancelled by a compaction at r{revision}, which nobody had requested"))
-            }
-            Delivery::Compacted(revision) if revision <= watch.from => {
-                Err(format!("was cancelled by a compaction at r{revision}, which removes nothing that it needs"))
-            }
+            Delivery::Compacted(revision) if revision > compactable => Err(format!(
+                "was cancelled by a compaction at r{revision}, which nobody had requested"
+            )),
+            Delivery::Compacted(revision) if revision <= watch.from => Err(format!(
+                "was cancelled by a compaction at r{revision}, which removes nothing that it needs"
+            )),
             Delivery::Compacted(_) => {
                 self.compacted = true;
                 Ok(())
@@ -83,7 +116,9 @@ impl Position {
 
     fn deliver(&mut self, revision: Revision) -> Result<(), String> {
         match self.next.replace(revision.saturating_add(1)) {
-            Some(next) if revision != next => Err(format!("delivered r{revision} when r{next} was due")),
+            Some(next) if revision != next => {
+                Err(format!("delivered r{revision} when r{next} was due"))
+            }
             _ => Ok(()),
         }
     }

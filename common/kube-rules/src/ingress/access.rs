@@ -1,4 +1,5 @@
-//! Who may reach the backends of an Ingress: source ranges, basic authentication, and how they combine.
+//! Who may reach the backends of an Ingress: source ranges, basic authentication, and how they
+//! combine.
 
 use std::net::IpAddr;
 
@@ -9,8 +10,13 @@ use super::{ExternalAuth, Ingress, Settings};
 use crate::names::dns1123_subdomain;
 use crate::network::{Family, Network};
 
-const ALLOW_LISTS: &[&str] =
-    &["allowlist-source-range", "whitelist-source-range", "allow-list", "whitelist", "inbound-cidrs"];
+const ALLOW_LISTS: &[&str] = &[
+    "allowlist-source-range",
+    "whitelist-source-range",
+    "allow-list",
+    "whitelist",
+    "inbound-cidrs",
+];
 const DENY_LISTS: &[&str] = &["denylist-source-range", "deny-list", "blacklist"];
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -20,7 +26,8 @@ pub struct Access {
     denied: Vec<Network>,
     pub basic: Option<BasicAuth>,
     pub external: Option<ExternalAuth>,
-    /// `satisfy: any`: one of the allow-list, the password and the authentication service admits a client.
+    /// `satisfy: any`: one of the allow-list, the password and the authentication service admits a
+    /// client.
     pub is_any_enough: bool,
     /// Why nobody gets in.
     pub closed: Option<String>,
@@ -52,28 +59,41 @@ impl Access {
 
     pub(super) fn read(reader: &mut Reader<'_>, ingress: &Ingress) -> Self {
         if reader.peek("whitelist-source-range").is_some() {
-            let what = format!("is the old name of {NGINX}/allowlist-source-range; it is still enforced");
+            let what =
+                format!("is the old name of {NGINX}/allowlist-source-range; it is still enforced");
             reader.warn("whitelist-source-range", &what);
         }
         Self {
             allow_lists: read_ranges(reader, ALLOW_LISTS),
             denied: read_ranges(reader, DENY_LISTS).concat(),
-            basic: BasicAuth::read(reader, ingress.metadata.namespace.as_deref().unwrap_or_default()),
+            basic: BasicAuth::read(
+                reader,
+                ingress.metadata.namespace.as_deref().unwrap_or_default(),
+            ),
             external: ExternalAuth::read(reader, ingress),
-            is_any_enough: reader.guard("satisfy", |text| one_of(text, &[("all", false), ("any", true)])) == Some(true),
+            is_any_enough: reader.guard("satisfy", |text| {
+                one_of(text, &[("all", false), ("any", true)])
+            }) == Some(true),
             closed: None,
         }
     }
 
     #[must_use]
     pub fn is_restricted(&self) -> bool {
-        self.closed.is_some() || self.authenticates() || !self.allow_lists.is_empty() || !self.denied.is_empty()
+        self.closed.is_some()
+            || self.authenticates()
+            || !self.allow_lists.is_empty()
+            || !self.denied.is_empty()
     }
 
     /// Whether the Ingress is served, and its source ranges have nothing against the client.
     #[must_use]
     pub fn admits(&self, client: IpAddr) -> bool {
-        let is_in = |ranges: &Vec<Network>| ranges.iter().any(|range| range.contains(client.to_canonical()));
+        let is_in = |ranges: &Vec<Network>| {
+            ranges
+                .iter()
+                .any(|range| range.contains(client.to_canonical()))
+        };
         self.closed.is_none() && self.allow_lists.iter().all(is_in) && !is_in(&self.denied)
     }
 
@@ -81,10 +101,18 @@ impl Access {
     pub fn verdict(&self, client: IpAddr) -> Verdict {
         let is_in_range = self.admits(client);
         if self.closed.is_some() || !self.authenticates() {
-            if is_in_range { Verdict::Admitted } else { Verdict::Refused }
+            if is_in_range {
+                Verdict::Admitted
+            } else {
+                Verdict::Refused
+            }
         } else if self.is_any_enough {
             // To be missing from a deny-list is no credential.
-            if is_in_range && !self.allow_lists.is_empty() { Verdict::Admitted } else { Verdict::MustAuthenticate }
+            if is_in_range && !self.allow_lists.is_empty() {
+                Verdict::Admitted
+            } else {
+                Verdict::MustAuthenticate
+            }
         } else if is_in_range {
             Verdict::MustAuthenticate
         } else {
@@ -107,7 +135,9 @@ impl BasicAuth {
         }
         reader.guard("auth-type", |text| one_of(text, &[("basic", ())]))?;
         let secret = reader.guard("auth-secret", |text| secret_name(text, namespace))?;
-        let is_map = reader.guard("auth-secret-type", |text| one_of(text, &[("auth-file", false), ("auth-map", true)]));
+        let is_map = reader.guard("auth-secret-type", |text| {
+            one_of(text, &[("auth-file", false), ("auth-map", true)])
+        });
         let challenge = reader.guard("auth-realm", challenge);
         Some(Self {
             secret: (namespace.to_owned(), secret),
@@ -130,23 +160,32 @@ fn secret_name(text: &str, own_namespace: &str) -> Parsed<String> {
 
 fn challenge(realm: &str) -> Parsed<HeaderValue> {
     let quoted = realm.replace('\\', r"\\").replace('"', "\\\"");
-    HeaderValue::try_from(format!("Basic realm=\"{quoted}\"")).map_err(|_| "has a control character".to_owned())
+    HeaderValue::try_from(format!("Basic realm=\"{quoted}\""))
+        .map_err(|_| "has a control character".to_owned())
 }
 
 fn read_ranges(reader: &mut Reader<'_>, names: &[&str]) -> Vec<Vec<Network>> {
     let range = |(index, text): (usize, &str)| {
-        source_range(text).ok_or_else(|| format!("has no address or network as its item {}", index + 1))
+        source_range(text)
+            .ok_or_else(|| format!("has no address or network as its item {}", index + 1))
     };
-    let lists = reader.take_any(names).into_iter().filter_map(|(key, text)| {
-        let ranges: Parsed<Vec<Network>> = list(text).enumerate().map(range).collect();
-        ranges.map_err(|why| reader.close(key, &why)).ok()
-    });
+    let lists = reader
+        .take_any(names)
+        .into_iter()
+        .filter_map(|(key, text)| {
+            let ranges: Parsed<Vec<Network>> = list(text).enumerate().map(range).collect();
+            ranges.map_err(|why| reader.close(key, &why)).ok()
+        });
     lists.collect()
 }
 
 /// A network, or a single address.
 #[must_use]
 pub fn source_range(text: &str) -> Option<Network> {
-    let single = || text.parse().ok().and_then(|address| Network::new(address, Family::of(address).bits()));
+    let single = || {
+        text.parse()
+            .ok()
+            .and_then(|address| Network::new(address, Family::of(address).bits()))
+    };
     Network::parse(text).or_else(single)
 }

@@ -1,13 +1,16 @@
-//! Reads the annotations that were written for other Ingress controllers, and keeps track of those that nobody read.
+//! Reads the annotations that were written for other Ingress controllers, and keeps track of those
+//! that nobody read.
 //!
-//! Each feature takes its annotations from a [`Reader`]. An Ingress with a remaining one that may restrict access is
-//! closed, because serving it would expose what its author has protected. The others have no effect, and get a warning.
+//! Each feature takes its annotations from a [`Reader`]. An Ingress with a remaining one that may
+//! restrict access is closed, because serving it would expose what its author has protected. The
+//! others have no effect, and get a warning.
 
 use std::collections::{BTreeMap, HashSet};
 
 use super::{Ingress, annotation};
 
-/// Annotation of an Ingress: the annotations, separated by commas, without which it is safe to serve.
+/// Annotation of an Ingress: the annotations, separated by commas, without which it is safe to
+/// serve.
 const IGNORED_ANNOTATION: &str = "kontiki/ignored-annotations";
 
 pub(super) const NGINX: &str = "nginx.ingress.kubernetes.io";
@@ -39,7 +42,14 @@ const GUARDS: &[&str] = &[
     "security-groups",
 ];
 /// Starts of nginx's directives with which a snippet restricts nothing.
-const HARMLESS_DIRECTIVES: &[&str] = &["add_header", "client_", "gzip", "more_", "proxy_", "server_tokens"];
+const HARMLESS_DIRECTIVES: &[&str] = &[
+    "add_header",
+    "client_",
+    "gzip",
+    "more_",
+    "proxy_",
+    "server_tokens",
+];
 
 /// The error completes a sentence whose subject is the annotation.
 pub(super) type Parsed<T> = Result<T, String>;
@@ -55,11 +65,24 @@ impl<'a> Reader<'a> {
     pub(super) fn new(ingress: &'a Ingress) -> Self {
         let ignored = annotation(&ingress.metadata, IGNORED_ANNOTATION).unwrap_or_default();
         let ignored: HashSet<&str> = list(ignored).collect();
-        let all = ingress.metadata.annotations.iter().flatten().map(|(key, value)| (key.as_str(), value.trim()));
-        let is_known = |key: &str| key.split_once('/').is_some_and(|(prefix, _)| CONTROLLERS.contains(&prefix));
+        let all = ingress
+            .metadata
+            .annotations
+            .iter()
+            .flatten()
+            .map(|(key, value)| (key.as_str(), value.trim()));
+        let is_known = |key: &str| {
+            key.split_once('/')
+                .is_some_and(|(prefix, _)| CONTROLLERS.contains(&prefix))
+        };
         // Charts leave annotations empty to turn them off.
-        let unread = all.filter(|(key, value)| is_known(key) && !value.is_empty() && !ignored.contains(key));
-        Self { unread: unread.collect(), warnings: Vec::new(), closed: None }
+        let unread =
+            all.filter(|(key, value)| is_known(key) && !value.is_empty() && !ignored.contains(key));
+        Self {
+            unread: unread.collect(),
+            warnings: Vec::new(),
+            closed: None,
+        }
     }
 
     /// Leaves the annotation unread.
@@ -73,12 +96,20 @@ impl<'a> Reader<'a> {
 
     /// The keys and values of the annotations that any controller has under one of these names.
     pub(super) fn take_any(&mut self, names: &[&str]) -> Vec<(&'a str, &'a str)> {
-        self.unread.extract_if(.., |key, _| names.contains(&name(key))).collect()
+        self.unread
+            .extract_if(.., |key, _| names.contains(&name(key)))
+            .collect()
     }
 
     /// An invalid value gets a warning.
-    pub(super) fn option<T>(&mut self, name: &str, parse: impl FnOnce(&str) -> Parsed<T>) -> Option<T> {
-        parse(self.take(name)?).map_err(|why| self.warn(name, &format!("has no effect: it {why}"))).ok()
+    pub(super) fn option<T>(
+        &mut self,
+        name: &str,
+        parse: impl FnOnce(&str) -> Parsed<T>,
+    ) -> Option<T> {
+        parse(self.take(name)?)
+            .map_err(|why| self.warn(name, &format!("has no effect: it {why}")))
+            .ok()
     }
 
     pub(super) fn flag(&mut self, name: &str) -> bool {
@@ -86,12 +117,19 @@ impl<'a> Reader<'a> {
     }
 
     /// An invalid value closes the Ingress.
-    pub(super) fn guard<T>(&mut self, name: &str, parse: impl FnOnce(&str) -> Parsed<T>) -> Option<T> {
-        parse(self.take(name)?).map_err(|why| self.close(name, &why)).ok()
+    pub(super) fn guard<T>(
+        &mut self,
+        name: &str,
+        parse: impl FnOnce(&str) -> Parsed<T>,
+    ) -> Option<T> {
+        parse(self.take(name)?)
+            .map_err(|why| self.close(name, &why))
+            .ok()
     }
 
     pub(super) fn warn(&mut self, name: &str, what: &str) {
-        self.warnings.push(format!("the annotation {} {what}", key(name)));
+        self.warnings
+            .push(format!("the annotation {} {what}", key(name)));
     }
 
     pub(super) fn close(&mut self, name: &str, why: &str) {
@@ -105,7 +143,9 @@ impl<'a> Reader<'a> {
     pub(super) fn finish(mut self) -> (Option<String>, Vec<String>) {
         for (key, value) in std::mem::take(&mut self.unread) {
             let is_snippet = name(key).contains("snippet") || name(key) == "config-backend";
-            if (GUARDS.contains(&name(key)) && value != "none") || (is_snippet && !is_harmless(value)) {
+            if (GUARDS.contains(&name(key)) && value != "none")
+                || (is_snippet && !is_harmless(value))
+            {
                 self.close(key, "may restrict access, and is not supported");
             } else {
                 self.warn(key, "has no effect");
@@ -116,7 +156,11 @@ impl<'a> Reader<'a> {
 }
 
 fn key(name: &str) -> String {
-    if name.contains('/') { name.to_owned() } else { format!("{NGINX}/{name}") }
+    if name.contains('/') {
+        name.to_owned()
+    } else {
+        format!("{NGINX}/{name}")
+    }
 }
 
 fn name(key: &str) -> &str {
@@ -125,7 +169,9 @@ fn name(key: &str) -> &str {
 
 /// The items between commas.
 pub(super) fn list(text: &str) -> impl Iterator<Item = &str> {
-    text.split(',').map(str::trim).filter(|item| !item.is_empty())
+    text.split(',')
+        .map(str::trim)
+        .filter(|item| !item.is_empty())
 }
 
 pub(super) fn boolean(text: &str) -> Parsed<bool> {
@@ -138,21 +184,36 @@ pub(super) fn boolean(text: &str) -> Parsed<bool> {
 
 /// Ignores case.
 pub(super) fn one_of<T: Copy>(text: &str, choices: &[(&str, T)]) -> Parsed<T> {
-    let found = choices.iter().find(|(name, _)| name.eq_ignore_ascii_case(text));
+    let found = choices
+        .iter()
+        .find(|(name, _)| name.eq_ignore_ascii_case(text));
     let names = || Vec::from_iter(choices.iter().map(|(name, _)| *name)).join(", ");
-    found.map(|(_, value)| *value).ok_or_else(|| format!("is none of the supported values ({})", names()))
+    found
+        .map(|(_, value)| *value)
+        .ok_or_else(|| format!("is none of the supported values ({})", names()))
 }
 
 /// A snippet as one line, without its lines of comments.
 pub(super) fn uncommented(snippet: &str) -> String {
-    snippet.lines().filter(|line| !line.trim_start().starts_with('#')).flat_map(|line| [line, " "]).collect()
+    snippet
+        .lines()
+        .filter(|line| !line.trim_start().starts_with('#'))
+        .flat_map(|line| [line, " "])
+        .collect()
 }
 
 fn is_harmless(snippet: &str) -> bool {
     // Headers often have semicolons in their quoted values.
     let unquoted = String::from_iter(uncommented(snippet).split('"').step_by(2));
-    let mut directives = unquoted.split([';', '{', '}']).map(str::trim).filter(|directive| !directive.is_empty());
-    directives.all(|directive| HARMLESS_DIRECTIVES.iter().any(|start| directive.starts_with(start)))
+    let mut directives = unquoted
+        .split([';', '{', '}'])
+        .map(str::trim)
+        .filter(|directive| !directive.is_empty());
+    directives.all(|directive| {
+        HARMLESS_DIRECTIVES
+            .iter()
+            .any(|start| directive.starts_with(start))
+    })
 }
 
 #[cfg(test)]

@@ -8,7 +8,13 @@ use super::{Ingress, Template};
 use crate::network::limits::INGRESS_AUTH_HEADERS_MAX;
 
 /// These delimit a message or concern its connection, which requests of other Ingresses share.
-const RESERVED_HEADERS: &[&str] = &["connection", "content-length", "te", "transfer-encoding", "upgrade"];
+const RESERVED_HEADERS: &[&str] = &[
+    "connection",
+    "content-length",
+    "te",
+    "transfer-encoding",
+    "upgrade",
+];
 const METHODS: &[&str] = &["GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS"];
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -42,14 +48,17 @@ impl ExternalAuth {
         let (service, path) = reader.guard("auth-url", url)?;
         match &service {
             AuthService::SameHost if serves_any_host(ingress) => {
-                let why =
-                    "takes its host from the client, so every rule needs a host, and there can be no defaultBackend";
+                let why = "takes its host from the client, so every rule needs a host, and there can be no defaultBackend";
                 reader.close("auth-url", why);
             }
-            AuthService::At { authority, is_encrypted: false } if !is_service_name(authority.host()) => {
+            AuthService::At {
+                authority,
+                is_encrypted: false,
+            } if !is_service_name(authority.host()) => {
                 let host = authority.host();
-                let what =
-                    format!("sends clients' credentials in clear text to {host}, which names no Service; use https");
+                let what = format!(
+                    "sends clients' credentials in clear text to {host}, which names no Service; use https"
+                );
                 reader.warn("auth-url", &what);
             }
             AuthService::SameHost | AuthService::At { .. } => {}
@@ -60,7 +69,9 @@ impl ExternalAuth {
             path,
             method: reader.guard("auth-method", method).unwrap_or(Method::GET),
             request_headers: reader.guard("auth-snippet", snippet).unwrap_or_default(),
-            response_headers: reader.guard("auth-response-headers", header_names).unwrap_or_default(),
+            response_headers: reader
+                .guard("auth-response-headers", header_names)
+                .unwrap_or_default(),
             sign_in: reader.option("auth-signin", |url| sign_in(url, parameter)),
             always_sets_cookie: reader.flag("auth-always-set-cookie"),
         })
@@ -75,19 +86,31 @@ fn url(text: &str) -> Parsed<(AuthService, Template)> {
     if ["$host", "$http_host", "$best_http_host", "$server_name"].contains(&authority) {
         return Ok((AuthService::SameHost, path));
     }
-    let is_encrypted = one_of(scheme, &[("http", false), ("https", true)]).map_err(|_| not_a_url())?;
+    let is_encrypted =
+        one_of(scheme, &[("http", false), ("https", true)]).map_err(|_| not_a_url())?;
     let is_plain = |parsed: &Authority| {
         let has_valid_port = parsed.host() == authority || parsed.port_u16().is_some();
         !authority.contains(['$', '@']) && !parsed.host().is_empty() && has_valid_port
     };
-    let authority = authority.parse().ok().filter(is_plain).ok_or("has neither a fixed host and port nor $host")?;
-    Ok((AuthService::At { authority, is_encrypted }, path))
+    let authority = authority
+        .parse()
+        .ok()
+        .filter(is_plain)
+        .ok_or("has neither a fixed host and port nor $host")?;
+    Ok((
+        AuthService::At {
+            authority,
+            is_encrypted,
+        },
+        path,
+    ))
 }
 
 fn serves_any_host(ingress: &Ingress) -> bool {
     ingress.spec.iter().any(|spec| {
         let mut rules = spec.rules.iter().flatten();
-        spec.default_backend.is_some() || rules.any(|rule| rule.host.as_deref().unwrap_or_default().is_empty())
+        spec.default_backend.is_some()
+            || rules.any(|rule| rule.host.as_deref().unwrap_or_default().is_empty())
     })
 }
 
@@ -97,7 +120,10 @@ fn is_service_name(host: &str) -> bool {
 }
 
 fn method(text: &str) -> Parsed<Method> {
-    let name = one_of(text, &Vec::from_iter(METHODS.iter().map(|name| (*name, *name))))?;
+    let name = one_of(
+        text,
+        &Vec::from_iter(METHODS.iter().map(|name| (*name, *name))),
+    )?;
     Ok(name.parse().expect("invariant: these are methods"))
 }
 
@@ -106,7 +132,10 @@ fn header_names(text: &str) -> Parsed<Vec<HeaderName>> {
 }
 
 fn header_name(text: &str) -> Parsed<HeaderName> {
-    let name = text.parse().ok().filter(|name: &HeaderName| !RESERVED_HEADERS.contains(&name.as_str()));
+    let name = text
+        .parse()
+        .ok()
+        .filter(|name: &HeaderName| !RESERVED_HEADERS.contains(&name.as_str()));
     name.ok_or_else(|| format!("cannot set the header {text:?}"))
 }
 
@@ -119,28 +148,45 @@ fn at_most<T>(headers: Vec<T>) -> Parsed<Vec<T>> {
 
 fn snippet(text: &str) -> Parsed<Vec<(HeaderName, Template)>> {
     let code = uncommented(text);
-    let headers = code.split(';').map(str::trim).filter(|directive| !directive.is_empty()).map(|directive| {
-        let unsupported = || "has other directives than proxy_set_header with a simple value".to_owned();
-        let arguments = directive.strip_prefix("proxy_set_header").ok_or_else(unsupported)?;
-        let (name, value) = arguments.trim().split_once(char::is_whitespace).ok_or_else(unsupported)?;
-        let value = value.trim();
-        let unquoted = ['"', '\''].iter().find_map(|quote| value.strip_prefix(*quote)?.strip_suffix(*quote));
-        let value = unquoted.unwrap_or(value);
-        if value.contains(['"', '\'', '\\']) {
-            return Err(unsupported());
-        }
-        Ok((header_name(name)?, Template::parse(value)?))
-    });
+    let headers = code
+        .split(';')
+        .map(str::trim)
+        .filter(|directive| !directive.is_empty())
+        .map(|directive| {
+            let unsupported =
+                || "has other directives than proxy_set_header with a simple value".to_owned();
+            let arguments = directive
+                .strip_prefix("proxy_set_header")
+                .ok_or_else(unsupported)?;
+            let (name, value) = arguments
+                .trim()
+                .split_once(char::is_whitespace)
+                .ok_or_else(unsupported)?;
+            let value = value.trim();
+            let unquoted = ['"', '\'']
+                .iter()
+                .find_map(|quote| value.strip_prefix(*quote)?.strip_suffix(*quote));
+            let value = unquoted.unwrap_or(value);
+            if value.contains(['"', '\'', '\\']) {
+                return Err(unsupported());
+            }
+            Ok((header_name(name)?, Template::parse(value)?))
+        });
     at_most(headers.collect::<Parsed<_>>()?)
 }
 
 /// Tells the page where to send the client back to, unless its URL does so already.
 fn sign_in(url: &str, parameter: &str) -> Parsed<Template> {
     let query = url.split_once('?').map(|(_, query)| query);
-    let is_parameter = |pair: &str| pair.split_once('=').is_some_and(|(name, _)| name == parameter);
+    let is_parameter = |pair: &str| {
+        pair.split_once('=')
+            .is_some_and(|(name, _)| name == parameter)
+    };
     if query.is_some_and(|query| query.split('&').any(is_parameter)) {
         return Template::url(url);
     }
     let separator = if query.is_some() { '&' } else { '?' };
-    Template::url(&format!("{url}{separator}{parameter}=$scheme://$http_host$escaped_request_uri"))
+    Template::url(&format!(
+        "{url}{separator}{parameter}=$scheme://$http_host$escaped_request_uri"
+    ))
 }

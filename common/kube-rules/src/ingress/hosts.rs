@@ -1,7 +1,8 @@
 //! Which namespace owns a host name.
 //!
-//! The API server refuses an Ingress that claims a host of another namespace. Agents apply the same ownership to what
-//! is stored, since an Ingress may be older than that rule, or than the IngressClass that hands it to them.
+//! The API server refuses an Ingress that claims a host of another namespace. Agents apply the same
+//! ownership to what is stored, since an Ingress may be older than that rule, or than the
+//! IngressClass that hands it to them.
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -10,16 +11,29 @@ use k8s_openapi::api::networking::v1::Ingress;
 /// The hosts that an Ingress names in its rules and certificates.
 pub fn hosts(ingress: &Ingress) -> impl Iterator<Item = &str> {
     let spec = ingress.spec.iter();
-    let of_rules = spec.clone().flat_map(|spec| spec.rules.iter().flatten()).filter_map(|rule| rule.host.as_ref());
-    let of_tls = spec.flat_map(|spec| spec.tls.iter().flatten()).flat_map(|tls| tls.hosts.iter().flatten());
-    of_rules.chain(of_tls).map(String::as_str).filter(|host| !host.is_empty())
+    let of_rules = spec
+        .clone()
+        .flat_map(|spec| spec.rules.iter().flatten())
+        .filter_map(|rule| rule.host.as_ref());
+    let of_tls = spec
+        .flat_map(|spec| spec.tls.iter().flatten())
+        .flat_map(|tls| tls.hosts.iter().flatten());
+    of_rules
+        .chain(of_tls)
+        .map(String::as_str)
+        .filter(|host| !host.is_empty())
 }
 
 /// The oldest first.
 pub fn by_age<'a>(ingresses: impl IntoIterator<Item = &'a Ingress>) -> Vec<&'a Ingress> {
     let mut ingresses: Vec<&Ingress> = ingresses.into_iter().collect();
-    ingresses
-        .sort_by_key(|Ingress { metadata, .. }| (&metadata.creation_timestamp, &metadata.namespace, &metadata.name));
+    ingresses.sort_by_key(|Ingress { metadata, .. }| {
+        (
+            &metadata.creation_timestamp,
+            &metadata.namespace,
+            &metadata.name,
+        )
+    });
     ingresses
 }
 
@@ -39,8 +53,14 @@ impl HostOwners {
         ingresses: impl IntoIterator<Item = &'a Ingress>,
         shared: impl IntoIterator<Item = &'b str>,
     ) -> Self {
-        let shared = shared.into_iter().flat_map(|list| list.split(',')).map(|host| host.trim().to_ascii_lowercase());
-        let mut all = Self { shared: shared.collect(), ..Self::default() };
+        let shared = shared
+            .into_iter()
+            .flat_map(|list| list.split(','))
+            .map(|host| host.trim().to_ascii_lowercase());
+        let mut all = Self {
+            shared: shared.collect(),
+            ..Self::default()
+        };
         for ingress in by_age(ingresses) {
             let namespace = ingress.metadata.namespace.as_deref().unwrap_or_default();
             for host in hosts(ingress) {
@@ -48,16 +68,23 @@ impl HostOwners {
                     continue;
                 }
                 all.owners.insert(host.to_owned(), namespace.to_owned());
-                all.covered.entry(wildcard(host)).or_default().insert(namespace.to_owned());
+                all.covered
+                    .entry(wildcard(host))
+                    .or_default()
+                    .insert(namespace.to_owned());
             }
         }
         all
     }
 
-    /// The namespace that has the host, or else the wildcard for it. `None` if it is free or shared.
+    /// The namespace that has the host, or else the wildcard for it. `None` if it is free or
+    /// shared.
     #[must_use]
     pub fn owner(&self, host: &str) -> Option<&str> {
-        let owner = self.owners.get(host).or_else(|| self.owners.get(&wildcard(host)));
+        let owner = self
+            .owners
+            .get(host)
+            .or_else(|| self.owners.get(&wildcard(host)));
         owner.filter(|_| !self.is_shared(host)).map(String::as_str)
     }
 
@@ -67,22 +94,32 @@ impl HostOwners {
         self.owner(host).is_none_or(|owner| owner == namespace)
     }
 
-    /// Whether the namespace may start to name the host. A new wildcard must not cover hosts of others, who could
-    /// otherwise not create their Ingresses again.
+    /// Whether the namespace may start to name the host. A new wildcard must not cover hosts of
+    /// others, who could otherwise not create their Ingresses again.
     #[must_use]
     pub fn may_claim(&self, namespace: &str, host: &str) -> bool {
-        let covers_others = || self.covered.get(host).is_some_and(|all| all.iter().any(|owner| owner != namespace));
+        let covers_others = || {
+            self.covered
+                .get(host)
+                .is_some_and(|all| all.iter().any(|owner| owner != namespace))
+        };
         self.may_serve(namespace, host) && (self.owners.contains_key(host) || !covers_others())
     }
 
     fn is_shared(&self, host: &str) -> bool {
-        !self.shared.is_empty() && ["*", host, &wildcard(host)].iter().any(|pattern| self.shared.contains(*pattern))
+        !self.shared.is_empty()
+            && ["*", host, &wildcard(host)]
+                .iter()
+                .any(|pattern| self.shared.contains(*pattern))
     }
 }
 
 /// The wildcard that covers a host. That of a wildcard is itself.
 fn wildcard(host: &str) -> String {
-    format!("*.{}", host.split_once('.').map_or("", |(_, parent)| parent))
+    format!(
+        "*.{}",
+        host.split_once('.').map_or("", |(_, parent)| parent)
+    )
 }
 
 #[cfg(test)]
@@ -93,12 +130,17 @@ mod tests {
 
     fn ingress(namespace: &str, day: u8, host: &str) -> Ingress {
         let metadata = json!({"namespace": namespace, "creationTimestamp": format!("2026-01-0{day}T00:00:00Z")});
-        serde_json::from_value(json!({"metadata": metadata, "spec": {"rules": [{"host": host}]}})).unwrap()
+        serde_json::from_value(json!({"metadata": metadata, "spec": {"rules": [{"host": host}]}}))
+            .unwrap()
     }
 
     #[test]
     fn a_host_belongs_to_the_namespace_that_had_it_first_unless_it_is_shared() {
-        let all = [ingress("late", 3, "a.org"), ingress("shop", 2, "a.org"), ingress("shop", 1, "*.shop.org")];
+        let all = [
+            ingress("late", 3, "a.org"),
+            ingress("shop", 2, "a.org"),
+            ingress("shop", 1, "*.shop.org"),
+        ];
         for (shared, namespace, host, may_claim) in [
             ("", "shop", "a.org", true),
             ("", "late", "a.org", false),
@@ -116,7 +158,11 @@ mod tests {
             ("*", "late", "a.org", true),
         ] {
             let owners = HostOwners::new(&all, [shared]);
-            assert_eq!(owners.may_claim(namespace, host), may_claim, "{namespace}, {host} with {shared:?}");
+            assert_eq!(
+                owners.may_claim(namespace, host),
+                may_claim,
+                "{namespace}, {host} with {shared:?}"
+            );
         }
     }
 }

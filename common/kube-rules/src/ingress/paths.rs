@@ -5,7 +5,9 @@ use regex::bytes::{Regex, RegexBuilder};
 
 use super::annotations::{Parsed, Reader};
 use super::{Ingress, Settings, Template};
-use crate::network::limits::{INGRESS_PATTERN_LENGTH_MAX, INGRESS_PATTERN_SIZE_MAX, INGRESS_PATTERNS_MAX};
+use crate::network::limits::{
+    INGRESS_PATTERN_LENGTH_MAX, INGRESS_PATTERN_SIZE_MAX, INGRESS_PATTERNS_MAX,
+};
 
 #[derive(Debug, Clone, Default)]
 pub struct Paths {
@@ -28,8 +30,13 @@ pub struct Rewrite {
 impl Paths {
     pub(super) fn read(reader: &mut Reader<'_>) -> Self {
         let target = reader.peek("rewrite-target").map(str::to_owned);
-        // Without its rewrite, clients could reach other paths of the backend than the author has published.
-        Self { uses_regex: reader.flag("use-regex"), target, rewrite: reader.guard("rewrite-target", Rewrite::parse) }
+        // Without its rewrite, clients could reach other paths of the backend than the author has
+        // published.
+        Self {
+            uses_regex: reader.flag("use-regex"),
+            target,
+            rewrite: reader.guard("rewrite-target", Rewrite::parse),
+        }
     }
 
     /// Whether this path of the Ingress is a regular expression.
@@ -54,26 +61,41 @@ impl Rewrite {
     fn parse(target: &str) -> Parsed<Self> {
         let shortened = target.strip_suffix('?');
         let target = shortened.unwrap_or(target);
-        let (path, query) = target.split_once('?').map_or((target, None), |(path, query)| (path, Some(query)));
+        let (path, query) = target
+            .split_once('?')
+            .map_or((target, None), |(path, query)| (path, Some(query)));
         Ok(Self {
             path: Template::url(path)?,
             query: query.map(Template::url).transpose()?,
             keeps_query: shortened.is_none(),
-            is_redirect: ["http://", "https://", "$scheme"].iter().any(|start| target.starts_with(start)),
+            is_redirect: ["http://", "https://", "$scheme"]
+                .iter()
+                .any(|start| target.starts_with(start)),
         })
     }
 }
 
 /// All paths with their hosts, in the order of the Ingress.
 pub fn paths(ingress: &Ingress) -> impl Iterator<Item = (Option<&str>, &HTTPIngressPath)> {
-    let rules = ingress.spec.iter().flat_map(|spec| spec.rules.iter().flatten());
-    rules.flat_map(|rule| rule.http.iter().flat_map(|http| &http.paths).map(|path| (rule.host.as_deref(), path)))
+    let rules = ingress
+        .spec
+        .iter()
+        .flat_map(|spec| spec.rules.iter().flatten());
+    rules.flat_map(|rule| {
+        rule.http
+            .iter()
+            .flat_map(|http| &http.paths)
+            .map(|path| (rule.host.as_deref(), path))
+    })
 }
 
 /// Only paths of the type `ImplementationSpecific` may be missing.
 #[must_use]
 pub fn path_text(path: &HTTPIngressPath) -> &str {
-    path.path.as_deref().filter(|text| !text.is_empty()).unwrap_or("/")
+    path.path
+        .as_deref()
+        .filter(|text| !text.is_empty())
+        .unwrap_or("/")
 }
 
 /// Whether ingress-nginx would read any of the paths as a regular expression.
@@ -89,17 +111,31 @@ pub fn has_regex_paths(ingress: &Ingress) -> bool {
 /// It is invalid, needs backtracking, or is past a limit.
 pub fn path_pattern(path: &str, index: usize) -> Result<Regex, String> {
     if index >= INGRESS_PATTERNS_MAX {
-        return Err(format!("only the first {INGRESS_PATTERNS_MAX} paths may be regular expressions"));
+        return Err(format!(
+            "only the first {INGRESS_PATTERNS_MAX} paths may be regular expressions"
+        ));
     }
     if path.len() > INGRESS_PATTERN_LENGTH_MAX {
         return Err("it is too long".to_owned());
     }
     let mut builder = RegexBuilder::new(&format!("^{path}"));
     // A `%0A` in a request must not end the match of a protected path.
-    builder.unicode(false).case_insensitive(true).dot_matches_new_line(true);
-    builder.size_limit(INGRESS_PATTERN_SIZE_MAX).dfa_size_limit(INGRESS_PATTERN_SIZE_MAX);
+    builder
+        .unicode(false)
+        .case_insensitive(true)
+        .dot_matches_new_line(true);
+    builder
+        .size_limit(INGRESS_PATTERN_SIZE_MAX)
+        .dfa_size_limit(INGRESS_PATTERN_SIZE_MAX);
     // The last line has the reason, the others draw the pattern.
-    builder.build().map_err(|error| error.to_string().lines().last().unwrap_or_default().replace("error: ", ""))
+    builder.build().map_err(|error| {
+        error
+            .to_string()
+            .lines()
+            .last()
+            .unwrap_or_default()
+            .replace("error: ", "")
+    })
 }
 
 /// One for the first path that cannot be compiled.
@@ -131,7 +167,13 @@ mod tests {
             rule.http.as_mut().unwrap().paths[0].path = Some(path.to_owned());
             let found = annotation_warnings(&ingress).pop();
             assert_eq!(found.is_some(), expected.is_some(), "{path}: {found:?}");
-            assert!(found.iter().zip(expected).all(|(found, part)| found.contains(part)), "{found:?}");
+            assert!(
+                found
+                    .iter()
+                    .zip(expected)
+                    .all(|(found, part)| found.contains(part)),
+                "{found:?}"
+            );
         }
         assert!(path_pattern("/", INGRESS_PATTERNS_MAX).is_err());
     }

@@ -1,6 +1,8 @@
-//! All that the annotations of an Ingress ask of the proxy. Their names and meanings are those of ingress-nginx.
+//! All that the annotations of an Ingress ask of the proxy. Their names and meanings are those of
+//! ingress-nginx.
 //!
-//! Admission and the agents read them with the same code, so a warning says exactly what the agents will do.
+//! Admission and the agents read them with the same code, so a warning says exactly what the agents
+//! will do.
 
 use std::time::Duration;
 
@@ -19,7 +21,8 @@ pub struct Settings {
     pub affinity: Option<AffinityCookie>,
     pub cors: Option<Cors>,
     pub body_size_max: Option<u64>,
-    /// In ingress-nginx, a canary is protected by the annotations of the Ingress with the same path.
+    /// In ingress-nginx, a canary is protected by the annotations of the Ingress with the same
+    /// path.
     pub is_canary: bool,
     warnings: Vec<String>,
 }
@@ -79,7 +82,9 @@ impl Settings {
             upstream: Upstream::read(&mut reader),
             affinity: AffinityCookie::read(&mut reader),
             cors: Cors::read(&mut reader),
-            body_size_max: reader.option("proxy-body-size", size).filter(|size| *size > 0),
+            body_size_max: reader
+                .option("proxy-body-size", size)
+                .filter(|size| *size > 0),
             is_canary: reader.peek("canary").map(boolean) == Some(Ok(true)),
             warnings: Vec::new(),
         };
@@ -93,14 +98,25 @@ impl Settings {
 pub fn annotation_warnings(ingress: &Ingress) -> Vec<String> {
     let settings = Settings::of(ingress);
     let of_paths = paths::warning(ingress, &settings.paths);
-    settings.access.closed.into_iter().chain(of_paths).chain(settings.warnings).collect()
+    settings
+        .access
+        .closed
+        .into_iter()
+        .chain(of_paths)
+        .chain(settings.warnings)
+        .collect()
 }
 
 impl Redirects {
     fn read(reader: &mut Reader<'_>) -> Self {
         let mut elsewhere = |name: &str, default: StatusCode| {
             let url = reader.option(name, Template::url)?;
-            Some((reader.option(&format!("{name}-code"), redirect_status).unwrap_or(default), url))
+            Some((
+                reader
+                    .option(&format!("{name}-code"), redirect_status)
+                    .unwrap_or(default),
+                url,
+            ))
         };
         let elsewhere = elsewhere("temporal-redirect", StatusCode::FOUND)
             .or_else(|| elsewhere("permanent-redirect", StatusCode::MOVED_PERMANENTLY));
@@ -121,19 +137,32 @@ impl Redirects {
 
 impl Upstream {
     fn read(reader: &mut Reader<'_>) -> Self {
-        let protocols =
-            [("HTTP", (false, false)), ("HTTPS", (false, true)), ("GRPC", (true, false)), ("GRPCS", (true, true))];
-        let (is_grpc, is_encrypted) =
-            reader.option("backend-protocol", |text| one_of(text, &protocols)).unwrap_or_default();
+        let protocols = [
+            ("HTTP", (false, false)),
+            ("HTTPS", (false, true)),
+            ("GRPC", (true, false)),
+            ("GRPCS", (true, true)),
+        ];
+        let (is_grpc, is_encrypted) = reader
+            .option("backend-protocol", |text| one_of(text, &protocols))
+            .unwrap_or_default();
         let host = |text: &str| {
-            text.parse().ok().filter(|_| !text.contains(['$', '@'])).ok_or_else(|| "is no host name".to_owned())
+            text.parse()
+                .ok()
+                .filter(|_| !text.contains(['$', '@']))
+                .ok_or_else(|| "is no host name".to_owned())
         };
         let timeouts = Timeouts {
             connect: reader.option("proxy-connect-timeout", seconds),
             read: reader.option("proxy-read-timeout", seconds),
             send: reader.option("proxy-send-timeout", seconds),
         };
-        Self { is_grpc, is_encrypted, host: reader.option("upstream-vhost", host), timeouts }
+        Self {
+            is_grpc,
+            is_encrypted,
+            host: reader.option("upstream-vhost", host),
+            timeouts,
+        }
     }
 }
 
@@ -149,7 +178,9 @@ impl AffinityCookie {
         let expires = reader.option("session-cookie-expires", seconds);
         let same_sites = ["None", "Lax", "Strict"].map(|value| (value, value));
         Some(Self {
-            name: reader.option("session-cookie-name", name).unwrap_or_else(|| "INGRESSCOOKIE".to_owned()),
+            name: reader
+                .option("session-cookie-name", name)
+                .unwrap_or_else(|| "INGRESSCOOKIE".to_owned()),
             path: reader.option("session-cookie-path", cookie_attribute),
             domain: reader.option("session-cookie-domain", cookie_attribute),
             max_age: reader.option("session-cookie-max-age", seconds).or(expires),
@@ -160,7 +191,10 @@ impl AffinityCookie {
 }
 
 fn cookie_attribute(text: &str) -> Parsed<String> {
-    if text.bytes().all(|byte| byte.is_ascii_graphic() && byte != b';') {
+    if text
+        .bytes()
+        .all(|byte| byte.is_ascii_graphic() && byte != b';')
+    {
         Ok(text.to_owned())
     } else {
         Err("has a character that a cookie cannot have".to_owned())
@@ -168,19 +202,33 @@ fn cookie_attribute(text: &str) -> Parsed<String> {
 }
 
 fn redirect_status(text: &str) -> Parsed<StatusCode> {
-    text.parse().ok().filter(StatusCode::is_redirection).ok_or_else(|| "is not the status of a redirect".to_owned())
+    text.parse()
+        .ok()
+        .filter(StatusCode::is_redirection)
+        .ok_or_else(|| "is not the status of a redirect".to_owned())
 }
 
 fn seconds(text: &str) -> Parsed<Duration> {
-    let count = text.strip_suffix('s').unwrap_or(text).parse::<u32>().ok().filter(|count| *count > 0);
-    count.map(|count| Duration::from_secs(count.into())).ok_or_else(|| "is no positive number of seconds".to_owned())
+    let count = text
+        .strip_suffix('s')
+        .unwrap_or(text)
+        .parse::<u32>()
+        .ok()
+        .filter(|count| *count > 0);
+    count
+        .map(|count| Duration::from_secs(count.into()))
+        .ok_or_else(|| "is no positive number of seconds".to_owned())
 }
 
 fn size(text: &str) -> Parsed<u64> {
     let text = text.to_ascii_lowercase();
     let units = [("k", 1 << 10), ("m", 1 << 20), ("g", 1 << 30), ("", 1)];
-    let size =
-        units.iter().find_map(|(unit, factor)| text.strip_suffix(unit)?.parse::<u64>().ok()?.checked_mul(*factor));
+    let size = units.iter().find_map(|(unit, factor)| {
+        text.strip_suffix(unit)?
+            .parse::<u64>()
+            .ok()?
+            .checked_mul(*factor)
+    });
     size.ok_or_else(|| "is no size like 512k, 8m or 1g".to_owned())
 }
 
@@ -191,12 +239,24 @@ mod tests {
 
     #[test]
     fn sizes_are_those_of_nginx() {
-        for (text, expected) in
-            [("100", Some(100)), ("2k", Some(2048)), ("8M", Some(8 << 20)), ("1g", Some(1 << 30)), ("0", None)]
-        {
+        for (text, expected) in [
+            ("100", Some(100)),
+            ("2k", Some(2048)),
+            ("8M", Some(8 << 20)),
+            ("1g", Some(1 << 30)),
+            ("0", None),
+        ] {
             let settings = Settings::of(&ingress(&[("proxy-body-size", text)]));
-            assert_eq!((settings.body_size_max, settings.warnings), (expected, Vec::new()), "{text}");
+            assert_eq!(
+                (settings.body_size_max, settings.warnings),
+                (expected, Vec::new()),
+                "{text}"
+            );
         }
-        assert!(["8mb", "-1", "1.5m", "m", "99999999999999g"].iter().all(|text| size(text).is_err()));
+        assert!(
+            ["8mb", "-1", "1.5m", "m", "99999999999999g"]
+                .iter()
+                .all(|text| size(text).is_err())
+        );
     }
 }

@@ -43,7 +43,9 @@ impl Template {
         if text.contains(char::is_control) {
             return Err("has a control character".to_owned());
         }
-        if text.len() > INGRESS_TEMPLATE_SIZE_MAX || text.matches('$').count() > INGRESS_VARIABLES_MAX {
+        if text.len() > INGRESS_TEMPLATE_SIZE_MAX
+            || text.matches('$').count() > INGRESS_VARIABLES_MAX
+        {
             return Err(format!(
                 "has more than {INGRESS_TEMPLATE_SIZE_MAX} bytes or {INGRESS_VARIABLES_MAX} variables"
             ));
@@ -52,27 +54,42 @@ impl Template {
         let start = pieces.next().unwrap_or_default().to_owned();
         let rest = pieces.map(|piece| {
             let (name, text) = split_name(piece);
-            let variable = Variable::named(name).ok_or_else(|| format!("has the unsupported variable ${name}"))?;
+            let variable = Variable::named(name)
+                .ok_or_else(|| format!("has the unsupported variable ${name}"))?;
             Ok((variable, text.to_owned()))
         });
-        Ok(Self { start, rest: rest.collect::<Parsed<_>>()? })
+        Ok(Self {
+            start,
+            rest: rest.collect::<Parsed<_>>()?,
+        })
     }
 
     #[must_use]
     pub fn expand(&self, value: impl Fn(Variable) -> String) -> String {
-        self.rest.iter().fold(self.start.clone(), |all, (variable, text)| all + &value(*variable) + text)
+        self.rest
+            .iter()
+            .fold(self.start.clone(), |all, (variable, text)| {
+                all + &value(*variable) + text
+            })
     }
 }
 
 /// Splits what follows a `$`. A capture has one digit, so `$1a` is `$1` and `a`.
 fn split_name(piece: &str) -> (&str, &str) {
-    if let Some(braced) = piece.strip_prefix('{').and_then(|rest| rest.split_once('}')) {
+    if let Some(braced) = piece
+        .strip_prefix('{')
+        .and_then(|rest| rest.split_once('}'))
+    {
         return braced;
     }
     if piece.starts_with(|first: char| first.is_ascii_digit()) {
         return piece.split_at(1);
     }
-    piece.split_at(piece.find(|next: char| !next.is_ascii_alphanumeric() && next != '_').unwrap_or(piece.len()))
+    piece.split_at(
+        piece
+            .find(|next: char| !next.is_ascii_alphanumeric() && next != '_')
+            .unwrap_or(piece.len()),
+    )
 }
 
 impl Variable {
@@ -101,14 +118,21 @@ mod tests {
     fn variables_end_where_they_do_in_nginx() {
         for (text, expected) in [
             ("/a", Ok("/a")),
-            ("$scheme://$http_host$request_uri", Ok("<Scheme>://<HttpHost><RequestUri>")),
+            (
+                "$scheme://$http_host$request_uri",
+                Ok("<Scheme>://<HttpHost><RequestUri>"),
+            ),
             ("/$12/${host}name", Ok("/<Capture(1)>2/<Host>name")),
             ("/$hostname", Err("has the unsupported variable $hostname")),
             ("/a$", Err("has the unsupported variable $")),
             ("/a\r\nb", Err("has a control character")),
-            (&"$uri".repeat(17), Err("has more than 4096 bytes or 16 variables")),
+            (
+                &"$uri".repeat(17),
+                Err("has more than 4096 bytes or 16 variables"),
+            ),
         ] {
-            let found = Template::url(text).map(|template| template.expand(|variable| format!("<{variable:?}>")));
+            let found = Template::url(text)
+                .map(|template| template.expand(|variable| format!("<{variable:?}>")));
             assert_eq!(found.as_deref().map_err(String::as_str), expected);
         }
     }

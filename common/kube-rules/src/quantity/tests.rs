@@ -33,7 +33,11 @@ fn quantities_have_one_canonical_form() {
         ("1e400", "9223372036854775807"),
     ];
     for (text, expected) in table {
-        assert_eq!(Quantity::parse(text).unwrap().to_string(), expected, "{text}");
+        assert_eq!(
+            Quantity::parse(text).unwrap().to_string(),
+            expected,
+            "{text}"
+        );
     }
 }
 
@@ -48,8 +52,14 @@ fn quantities_are_stored_as_upstream_does() {
         ("1E3", "1E3"),
         ("Gi", "0"),
         ("-", "0"),
-        ("0.10000000000000000000000000000000000000000001", "100000001n"),
-        ("0.33333333333333333333333333333333333333333333Ki", "341333333334n"),
+        (
+            "0.10000000000000000000000000000000000000000001",
+            "100000001n",
+        ),
+        (
+            "0.33333333333333333333333333333333333333333333Ki",
+            "341333333334n",
+        ),
         ("1e-400", "1e-9"),
         ("1e400", "10e399"),
         ("-25000P", "-25E"),
@@ -57,19 +67,28 @@ fn quantities_are_stored_as_upstream_does() {
     ] {
         assert_eq!(canonical(&json!(text)).as_deref(), Ok(expected), "{text}");
     }
-    assert_eq!(canonical(&json!("1e999999999")).unwrap(), i64::MAX.to_string(), "unlike upstream");
+    assert_eq!(
+        canonical(&json!("1e999999999")).unwrap(),
+        i64::MAX.to_string(),
+        "unlike upstream"
+    );
 }
 
 #[test]
 fn resource_lists_are_rounded_up_to_thousandths() {
     let mut list = json!({"a": "0.0001", "b": "-1500u", "c": 0.5, "d": "lots"});
     canonicalise_list(Some(&mut list));
-    assert_eq!(list, json!({"a": "1m", "b": "-2m", "c": "500m", "d": "lots"}));
+    assert_eq!(
+        list,
+        json!({"a": "1m", "b": "-2m", "c": "500m", "d": "lots"})
+    );
 }
 
 #[test]
 fn malformed_quantities_are_rejected() {
-    for text in ["", "Ei", "--1", "1 Gi", "1gb", "1.2.3", "one", "1e", "1KiB", "0x10"] {
+    for text in [
+        "", "Ei", "--1", "1 Gi", "1gb", "1.2.3", "one", "1e", "1KiB", "0x10",
+    ] {
         assert_eq!(Quantity::parse(text), Err(MalformedQuantity), "{text}");
     }
 }
@@ -77,7 +96,10 @@ fn malformed_quantities_are_rejected() {
 #[test]
 fn amounts_round_up() {
     let cpu = |text| Quantity::parse(text).unwrap().millis();
-    assert_eq!((cpu("1"), cpu("250m"), cpu("0.1u"), cpu("1.0005")), (1000, 250, 1, 1001));
+    assert_eq!(
+        (cpu("1"), cpu("250m"), cpu("0.1u"), cpu("1.0005")),
+        (1000, 250, 1, 1001)
+    );
     assert_eq!(Quantity::parse("1Gi").unwrap().units(), 1 << 30);
     assert_eq!(Quantity::parse("1500m").unwrap().units(), 2);
 }

@@ -1,5 +1,6 @@
-//! CertificateApproval and CertificateSigning: only those who may `approve` or `sign` for a signer decide on its requests.
-//! ClusterTrustBundleAttest: only those who may `attest` for a signer publish its trust anchors.
+//! CertificateApproval and CertificateSigning: only those who may `approve` or `sign` for a signer
+//! decide on its requests. ClusterTrustBundleAttest: only those who may `attest` for a signer
+//! publish its trust anchors.
 
 use kontiki_kinds::admission::{Attributes, Operation, Plugin, View};
 use kontiki_kinds::catalog::json_fields::{items, text};
@@ -22,7 +23,12 @@ impl Plugin for CertificateApproval {
         "CertificateApproval"
     }
 
-    fn validate(&self, write: &Attributes<'_>, _object: &Value, view: &dyn View) -> Result<(), ApiError> {
+    fn validate(
+        &self,
+        write: &Attributes<'_>,
+        _object: &Value,
+        view: &dyn View,
+    ) -> Result<(), ApiError> {
         match updated(write, "approval") {
             Some(old) => require(write, old, "approve", view),
             None => Ok(()),
@@ -38,7 +44,12 @@ impl Plugin for CertificateSigning {
         "CertificateSigning"
     }
 
-    fn validate(&self, write: &Attributes<'_>, object: &Value, view: &dyn View) -> Result<(), ApiError> {
+    fn validate(
+        &self,
+        write: &Attributes<'_>,
+        object: &Value,
+        view: &dyn View,
+    ) -> Result<(), ApiError> {
         let is_same = |old: &Value| {
             text(old, "/status/certificate") == text(object, "/status/certificate")
                 && items(old, "/status/conditions") == items(object, "/status/conditions")
@@ -61,42 +72,74 @@ impl Plugin for ClusterTrustBundleAttest {
         "ClusterTrustBundleAttest"
     }
 
-    fn validate(&self, write: &Attributes<'_>, object: &Value, view: &dyn View) -> Result<(), ApiError> {
+    fn validate(
+        &self,
+        write: &Attributes<'_>,
+        object: &Value,
+        view: &dyn View,
+    ) -> Result<(), ApiError> {
         let signer = text(object, "/spec/signerName");
-        if !write.is(GROUP, "clustertrustbundles") || write.operation == Operation::Delete || signer.is_empty() {
+        if !write.is(GROUP, "clustertrustbundles")
+            || write.operation == Operation::Delete
+            || signer.is_empty()
+        {
             return Ok(());
         }
-        // The garbage collector may still change owners and finalizers. Labels count, because pods select bundles by them.
+        // The garbage collector may still change owners and finalizers. Labels count, because pods
+        // select bundles by them.
         let parts = ["/spec", "/metadata/labels", "/metadata/annotations"];
-        let is_same = write.old.is_some_and(|old| parts.iter().all(|part| old.pointer(part) == object.pointer(part)));
+        let is_same = write.old.is_some_and(|old| {
+            parts
+                .iter()
+                .all(|part| old.pointer(part) == object.pointer(part))
+        });
         if is_same || is_allowed(write, "attest", signer, view) {
             return Ok(());
         }
-        Err(write.forbidden(&format!("user not permitted to attest for signerName {signer:?}")))
+        Err(write.forbidden(&format!(
+            "user not permitted to attest for signerName {signer:?}"
+        )))
     }
 }
 
 /// The request that is updated through this subresource.
 fn updated<'a>(write: &Attributes<'a>, subresource: &str) -> Option<&'a Value> {
-    let Attributes { kind, operation, .. } = *write;
-    let is_request =
-        kind.group == GROUP && ["certificatesigningrequests", POD_REQUESTS].contains(&kind.resource.as_str());
-    write.old.filter(|_| is_request && operation == Operation::Update && write.subresource == subresource)
+    let Attributes {
+        kind, operation, ..
+    } = *write;
+    let is_request = kind.group == GROUP
+        && ["certificatesigningrequests", POD_REQUESTS].contains(&kind.resource.as_str());
+    write.old.filter(|_| {
+        is_request && operation == Operation::Update && write.subresource == subresource
+    })
 }
 
-fn require(write: &Attributes<'_>, request: &Value, verb: &str, view: &dyn View) -> Result<(), ApiError> {
+fn require(
+    write: &Attributes<'_>,
+    request: &Value,
+    verb: &str,
+    view: &dyn View,
+) -> Result<(), ApiError> {
     let signer = text(request, "/spec/signerName");
     if is_allowed(write, verb, signer, view) {
         return Ok(());
     }
-    Err(write.forbidden(&format!("user not permitted to {verb} requests with signerName {signer:?}")))
+    Err(write.forbidden(&format!(
+        "user not permitted to {verb} requests with signerName {signer:?}"
+    )))
 }
 
 /// Whether the user has a right on the signer, or on all signers of its domain.
 fn is_allowed(write: &Attributes<'_>, verb: &str, signer: &str, view: &dyn View) -> bool {
     let policy = roles_in(view);
     let may = |name: &str| {
-        let request = ResourceRequest { verb, group: GROUP, resource: "signers", name, ..ResourceRequest::default() };
+        let request = ResourceRequest {
+            verb,
+            group: GROUP,
+            resource: "signers",
+            name,
+            ..ResourceRequest::default()
+        };
         let request = authorization::Attributes::Resource(request);
         authorize(write.user, &request, &*policy, &NoPods) == Decision::Allowed
     };
@@ -116,7 +159,13 @@ mod tests {
     struct Signers;
 
     impl View for Signers {
-        fn get(&self, _group: &str, _resource: &str, _namespace: Option<&str>, _name: &str) -> Option<Value> {
+        fn get(
+            &self,
+            _group: &str,
+            _resource: &str,
+            _namespace: Option<&str>,
+            _name: &str,
+        ) -> Option<Value> {
             None
         }
 
@@ -132,14 +181,23 @@ mod tests {
                 json!({"metadata": {"name": name}, "roleRef": role, "subjects": [{"kind": "User", "name": name}]})
             };
             match resource {
-                "clusterroles" => vec![role("ann", "approve", "a.io/*"), role("bob", "sign", "a.io/x")],
+                "clusterroles" => vec![
+                    role("ann", "approve", "a.io/*"),
+                    role("bob", "sign", "a.io/x"),
+                ],
                 "clusterrolebindings" => vec![bound("ann"), bound("bob")],
                 _ => Vec::new(),
             }
         }
     }
 
-    fn update(plugin: &dyn Plugin, user: &str, subresource: &str, signer: &str, status: &Value) -> Option<String> {
+    fn update(
+        plugin: &dyn Plugin,
+        user: &str,
+        subresource: &str,
+        signer: &str,
+        status: &Value,
+    ) -> Option<String> {
         let user = User::new(user, Vec::new());
         let old = json!({"spec": {"signerName": signer}});
         let write = Attributes {
@@ -156,15 +214,22 @@ mod tests {
             audit: &Default::default(),
         };
         let new = json!({"spec": {"signerName": signer}, "status": status});
-        plugin.validate(&write, &new, &Signers).err().map(|error| error.message)
+        plugin
+            .validate(&write, &new, &Signers)
+            .err()
+            .map(|error| error.message)
     }
 
     #[test]
     fn only_approvers_of_the_signer_approve() {
-        let approve = |user, signer| update(&CertificateApproval, user, "approval", signer, &json!({}));
+        let approve =
+            |user, signer| update(&CertificateApproval, user, "approval", signer, &json!({}));
         assert_eq!(approve("ann", "a.io/x"), None);
         let refused = approve("ann", "b.io/x").unwrap();
-        assert!(refused.ends_with("user not permitted to approve requests with signerName \"b.io/x\""), "{refused}");
+        assert!(
+            refused.ends_with("user not permitted to approve requests with signerName \"b.io/x\""),
+            "{refused}"
+        );
         assert!(approve("bob", "a.io/x").is_some());
     }
 

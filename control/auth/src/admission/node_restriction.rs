@@ -1,7 +1,7 @@
 //! NodeRestriction: limits the objects that a node agent may write to its own.
 //!
-//! Every write passes the stored object and its replacement after defaulting, so the kind of request makes no
-//! difference. Other users always pass.
+//! Every write passes the stored object and its replacement after defaulting, so the kind of
+//! request makes no difference. Other users always pass.
 
 use std::collections::BTreeSet;
 
@@ -19,8 +19,11 @@ use crate::authentication::user::{node_name, of_node};
 use crate::authorization::node::{LEASES, first_reference};
 
 const FOREIGN_LEASE: &str = "can only access node lease with the same name as the requesting node";
-const CLAIM_STATUSES: [&str; 3] =
-    ["resourceClaimStatuses", "extendedResourceClaimStatus", "nodeAllocatableResourceClaimStatuses"];
+const CLAIM_STATUSES: [&str; 3] = [
+    "resourceClaimStatuses",
+    "extendedResourceClaimStatus",
+    "nodeAllocatableResourceClaimStatuses",
+];
 
 /// The plugin for writes; token requests call [`check_token`].
 #[derive(Debug)]
@@ -31,18 +34,40 @@ impl Plugin for NodeRestriction {
         "NodeRestriction"
     }
 
-    fn validate(&self, write: &Attributes<'_>, object: &Value, view: &dyn View) -> Result<(), ApiError> {
-        let Attributes { user, kind, operation, .. } = *write;
+    fn validate(
+        &self,
+        write: &Attributes<'_>,
+        object: &Value,
+        view: &dyn View,
+    ) -> Result<(), ApiError> {
+        let Attributes {
+            user,
+            kind,
+            operation,
+            ..
+        } = *write;
         let Some(old) = write.old else {
-            if let Some(node) = node_name(user).filter(|_| write.is("certificates.k8s.io", "podcertificaterequests")) {
-                let get = |resource: &str, namespace: Option<&str>, name: &str| view.get("", resource, namespace, name);
-                return pod_certificate_error(node, object, get).map_or(Ok(()), |why| Err(write.forbidden(&why)));
+            if let Some(node) = node_name(user)
+                .filter(|_| write.is("certificates.k8s.io", "podcertificaterequests"))
+            {
+                let get = |resource: &str, namespace: Option<&str>, name: &str| {
+                    view.get("", resource, namespace, name)
+                };
+                return pod_certificate_error(node, object, get)
+                    .map_or(Ok(()), |why| Err(write.forbidden(&why)));
             }
-            let uid = |node: &str| view.get("", "nodes", None, node).map(|node| meta(&node, "uid").to_owned());
+            let uid = |node: &str| {
+                view.get("", "nodes", None, node)
+                    .map(|node| meta(&node, "uid").to_owned())
+            };
             return check_new(user, kind, object, uid);
         };
         check_existing(user, kind, old, operation)?;
-        if operation == Operation::Update { check_change(user, kind, old, object) } else { Ok(()) }
+        if operation == Operation::Update {
+            check_change(user, kind, old, object)
+        } else {
+            Ok(())
+        }
     }
 }
 
@@ -50,8 +75,15 @@ impl Plugin for NodeRestriction {
 ///
 /// # Errors
 /// 403 for an agent if the object belongs to another node.
-pub(crate) fn check_existing(user: &User, kind: &Kind, old: &Value, operation: Operation) -> Result<(), ApiError> {
-    let Some(node) = node_name(user) else { return Ok(()) };
+pub(crate) fn check_existing(
+    user: &User,
+    kind: &Kind,
+    old: &Value,
+    operation: Operation,
+) -> Result<(), ApiError> {
+    let Some(node) = node_name(user) else {
+        return Ok(());
+    };
     let is_own = match (kind.group.as_str(), kind.resource.as_str()) {
         ("", "pods") => text(old, "/spec/nodeName") == node,
         ("", "nodes") => meta(old, "name") == node,
@@ -60,46 +92,92 @@ pub(crate) fn check_existing(user: &User, kind: &Kind, old: &Value, operation: O
     };
     let why = || match (kind.resource.as_str(), operation) {
         ("pods", Operation::Update) => {
-            format!("node \"{node}\" can only update pod status for pods with spec.nodeName set to itself")
+            format!(
+                "node \"{node}\" can only update pod status for pods with spec.nodeName set to itself"
+            )
         }
         ("pods", Operation::Delete) => {
             format!("node \"{node}\" can only delete pods with spec.nodeName set to itself")
         }
         ("leases", _) => FOREIGN_LEASE.to_owned(),
-        _ => format!("node \"{node}\" is not allowed to modify {} \"{}\"", &kind.singular, meta(old, "name")),
+        _ => format!(
+            "node \"{node}\" is not allowed to modify {} \"{}\"",
+            &kind.singular,
+            meta(old, "name")
+        ),
     };
-    if is_own { Ok(()) } else { Err(forbidden(kind, old, &why())) }
+    if is_own {
+        Ok(())
+    } else {
+        Err(forbidden(kind, old, &why()))
+    }
 }
 
 /// Checks an update, after [`check_existing`].
 ///
 /// # Errors
-/// 403 for an agent that changes the taints, owners or restricted labels of its node, the labels or claims of a pod,
-/// or more of a PersistentVolumeClaim than its expansion does.
-pub(crate) fn check_change(user: &User, kind: &Kind, old: &Value, new: &Value) -> Result<(), ApiError> {
-    let Some(node) = node_name(user) else { return Ok(()) };
+/// 403 for an agent that changes the taints, owners or restricted labels of its node, the labels or
+/// claims of a pod, or more of a PersistentVolumeClaim than its expansion does.
+pub(crate) fn check_change(
+    user: &User,
+    kind: &Kind,
+    old: &Value,
+    new: &Value,
+) -> Result<(), ApiError> {
+    let Some(node) = node_name(user) else {
+        return Ok(());
+    };
     match (kind.group.as_str(), kind.resource.as_str()) {
-        ("", "pods") if !changed_labels(old, new).is_empty() => {
-            Err(forbidden(kind, old, &format!("node \"{node}\" cannot update labels through pod status")))
-        }
+        ("", "pods") if !changed_labels(old, new).is_empty() => Err(forbidden(
+            kind,
+            old,
+            &format!("node \"{node}\" cannot update labels through pod status"),
+        )),
         // With them, a node could read the claims of other pods.
-        ("", "pods") if CLAIM_STATUSES.iter().any(|field| old["status"][field] != new["status"][field]) => {
-            Err(forbidden(kind, old, &format!("node \"{node}\" cannot update resource claim statuses")))
+        ("", "pods")
+            if CLAIM_STATUSES
+                .iter()
+                .any(|field| old["status"][field] != new["status"][field]) =>
+        {
+            Err(forbidden(
+                kind,
+                old,
+                &format!("node \"{node}\" cannot update resource claim statuses"),
+            ))
         }
         ("", "persistentvolumeclaims") if without_expansion(old) != without_expansion(new) => {
-            let why = "is not allowed to update fields other than status.quantity and status.conditions";
+            let why =
+                "is not allowed to update fields other than status.quantity and status.conditions";
             Err(forbidden(kind, old, &format!("node \"{node}\" {why}")))
         }
-        // The garbage collector would delete the Node, which could then register without its taints (CVE-2025-5187).
-        ("", "nodes") if items(old, "/metadata/ownerReferences") != items(new, "/metadata/ownerReferences") => {
-            Err(forbidden(kind, old, &format!("node \"{node}\" is not allowed to modify ownerReferences")))
+        // The garbage collector would delete the Node, which could then register without its taints
+        // (CVE-2025-5187).
+        ("", "nodes")
+            if items(old, "/metadata/ownerReferences")
+                != items(new, "/metadata/ownerReferences") =>
+        {
+            Err(forbidden(
+                kind,
+                old,
+                &format!("node \"{node}\" is not allowed to modify ownerReferences"),
+            ))
         }
         ("", "nodes") if items(old, "/spec/taints") != items(new, "/spec/taints") => {
-            Err(forbidden(kind, old, &format!("node \"{node}\" is not allowed to modify taints")))
+            Err(forbidden(
+                kind,
+                old,
+                &format!("node \"{node}\" is not allowed to modify taints"),
+            ))
         }
-        ("", "nodes") if pod_ranges(old) != pod_ranges(new) => Err(forbidden(kind, old, &chooses_pod_range(node))),
+        ("", "nodes") if pod_ranges(old) != pod_ranges(new) => {
+            Err(forbidden(kind, old, &chooses_pod_range(node)))
+        }
         ("", "nodes") => match forbidden_labels(old, new) {
-            Some(labels) => Err(forbidden(kind, old, &format!("is not allowed to modify labels: {labels}"))),
+            Some(labels) => Err(forbidden(
+                kind,
+                old,
+                &format!("is not allowed to modify labels: {labels}"),
+            )),
             None => Ok(()),
         },
         _ => Ok(()),
@@ -109,8 +187,7 @@ pub(crate) fn check_change(user: &User, kind: &Kind, old: &Value, new: &Value) -
 /// What a node must leave alone in a claim.
 fn without_expansion(claim: &Value) -> Value {
     let mut claim = claim.clone();
-    let status =
-        json!({"capacity": null, "conditions": null, "allocatedResources": null, "allocatedResourceStatuses": null});
+    let status = json!({"capacity": null, "conditions": null, "allocatedResources": null, "allocatedResourceStatuses": null});
 
     json_patch::merge(
         &mut claim,
@@ -122,39 +199,53 @@ fn without_expansion(claim: &Value) -> Value {
 /// Checks a new object. `node_uid` looks up the uid of a Node by name.
 ///
 /// # Errors
-/// 403 for an agent, unless it is its own Node or lease, or a mirror pod without references to other objects.
+/// 403 for an agent, unless it is its own Node or lease, or a mirror pod without references to
+/// other objects.
 pub(crate) fn check_new(
     user: &User,
     kind: &Kind,
     new: &Value,
     node_uid: impl Fn(&str) -> Option<String>,
 ) -> Result<(), ApiError> {
-    let Some(node) = node_name(user) else { return Ok(()) };
+    let Some(node) = node_name(user) else {
+        return Ok(());
+    };
     match (kind.group.as_str(), kind.resource.as_str()) {
         ("", "pods") => match mirror_pod_error(node, new, node_uid(node).as_deref()) {
             Some(why) => Err(forbidden(kind, new, &why)),
             None => Ok(()),
         },
         ("", "nodes") | ("storage.k8s.io", "csinodes") if meta(new, "name") != node => {
-            let why = format!("node \"{node}\" is not allowed to modify node \"{}\"", meta(new, "name"));
+            let why = format!(
+                "node \"{node}\" is not allowed to modify node \"{}\"",
+                meta(new, "name")
+            );
             Err(forbidden(kind, new, &why))
         }
         ("", "nodes") if pod_ranges(new) != pod_ranges(&Value::Null) => {
             Err(forbidden(kind, new, &chooses_pod_range(node)))
         }
-        // An owner would take the Node away later, with any taints that an administrator has added since.
-        ("", "nodes") if !items(new, "/metadata/ownerReferences").is_empty() => {
-            Err(forbidden(kind, new, &format!("node \"{node}\" is not allowed to set ownerReferences")))
-        }
+        // An owner would take the Node away later, with any taints that an administrator has added
+        // since.
+        ("", "nodes") if !items(new, "/metadata/ownerReferences").is_empty() => Err(forbidden(
+            kind,
+            new,
+            &format!("node \"{node}\" is not allowed to set ownerReferences"),
+        )),
         ("", "nodes") => match forbidden_labels(&Value::Null, new) {
             Some(labels) => {
-                let why = format!("node \"{node}\" is not allowed to set the following labels: {labels}");
+                let why =
+                    format!("node \"{node}\" is not allowed to set the following labels: {labels}");
                 Err(forbidden(kind, new, &why))
             }
             None => Ok(()),
         },
-        ("coordination.k8s.io", "leases") if !is_own_lease(node, new) => Err(forbidden(kind, new, FOREIGN_LEASE)),
-        ("certificates.k8s.io", "certificatesigningrequests") if !is_own_certificate(node, &new["spec"]) => {
+        ("coordination.k8s.io", "leases") if !is_own_lease(node, new) => {
+            Err(forbidden(kind, new, FOREIGN_LEASE))
+        }
+        ("certificates.k8s.io", "certificatesigningrequests")
+            if !is_own_certificate(node, &new["spec"]) =>
+        {
             let why = format!("can only create a node CSR with CN={}", of_node(node));
             Err(forbidden(kind, new, &why))
         }
@@ -162,7 +253,8 @@ pub(crate) fn check_new(
     }
 }
 
-/// The addresses of the node's pods. With those of another node, an agent would receive its traffic.
+/// The addresses of the node's pods. With those of another node, an agent would receive its
+/// traffic.
 fn pod_ranges(node: &Value) -> (&str, &[Value]) {
     (text(node, "/spec/podCIDR"), items(node, "/spec/podCIDRs"))
 }
@@ -173,8 +265,11 @@ fn chooses_pod_range(node: &str) -> String {
 
 /// Whether a request for a node's certificate names this node.
 fn is_own_certificate(node: &str, spec: &Value) -> bool {
-    let is_for_node = ["kubernetes.io/kube-apiserver-client-kubelet", "kubernetes.io/kubelet-serving"]
-        .contains(&text(spec, "/signerName"));
+    let is_for_node = [
+        "kubernetes.io/kube-apiserver-client-kubelet",
+        "kubernetes.io/kubelet-serving",
+    ]
+    .contains(&text(spec, "/signerName"));
     !is_for_node || subject(spec).is_ok_and(|subject| subject.common_name == of_node(node))
 }
 
@@ -190,26 +285,42 @@ fn pod_certificate_error(
         (meta(&object, "uid") == text(spec, &format!("/{field}UID"))).then_some(object)
     };
     if spec["nodeName"] != node || named("nodes", None, "node").is_none() {
-        return Some(format!("spec.nodeName and spec.nodeUID must be those of node \"{node}\""));
+        return Some(format!(
+            "spec.nodeName and spec.nodeUID must be those of node \"{node}\""
+        ));
     }
     let is_own = |pod: &Value| pod["spec"]["nodeName"] == node && !is_mirror(pod);
     let Some(pod) = named("pods", namespace, "pod").filter(is_own) else {
-        return Some(format!("spec.podName and spec.podUID must be those of a pod that is bound to node \"{node}\""));
+        return Some(format!(
+            "spec.podName and spec.podUID must be those of a pod that is bound to node \"{node}\""
+        ));
     };
     let account = named("serviceaccounts", namespace, "serviceAccount");
     if account.is_none() || spec["serviceAccountName"] != pod["spec"]["serviceAccountName"] {
-        return Some("spec.serviceAccountName and spec.serviceAccountUID must be those of the pod".to_owned());
+        return Some(
+            "spec.serviceAccountName and spec.serviceAccountUID must be those of the pod"
+                .to_owned(),
+        );
     }
-    let mut sources = items(&pod, "/spec/volumes").iter().flat_map(|volume| items(volume, "/projected/sources"));
-    let is_mounted = sources.any(|source| source["podCertificate"]["signerName"] == spec["signerName"]);
-    (!is_mounted).then(|| format!("the pod mounts no podCertificate of the signer {}", spec["signerName"]))
+    let mut sources = items(&pod, "/spec/volumes")
+        .iter()
+        .flat_map(|volume| items(volume, "/projected/sources"));
+    let is_mounted =
+        sources.any(|source| source["podCertificate"]["signerName"] == spec["signerName"]);
+    (!is_mounted).then(|| {
+        format!(
+            "the pod mounts no podCertificate of the signer {}",
+            spec["signerName"]
+        )
+    })
 }
 
-/// Checks a TokenRequest for the account `name`. `pod` is the stored object of `spec.boundObjectRef`.
+/// Checks a TokenRequest for the account `name`. `pod` is the stored object of
+/// `spec.boundObjectRef`.
 ///
 /// # Errors
-/// 403 for an agent, unless a pod on its node uses the account and mounts a token for that audience, or one of the
-/// pod's CSI drivers asks for it.
+/// 403 for an agent, unless a pod on its node uses the account and mounts a token for that
+/// audience, or one of the pod's CSI drivers asks for it.
 pub fn check_token(
     user: &User,
     name: &str,
@@ -217,7 +328,9 @@ pub fn check_token(
     pod: Option<&Value>,
     driver_audiences: &[String],
 ) -> Result<(), ApiError> {
-    let Some(node) = node_name(user) else { return Ok(()) };
+    let Some(node) = node_name(user) else {
+        return Ok(());
+    };
     match token_error(node, name, request, pod, driver_audiences) {
         Some(why) => Err(ApiError::forbidden("", "serviceaccounts", name, &why)),
         None => Ok(()),
@@ -244,7 +357,9 @@ fn token_error(
         return Some(uid_mismatch(uid));
     }
     if text(pod, "/spec/nodeName") != node {
-        return Some("node requested token bound to a pod scheduled on a different node".to_owned());
+        return Some(
+            "node requested token bound to a pod scheduled on a different node".to_owned(),
+        );
     }
     if text(pod, "/spec/serviceAccountName") != account {
         return Some(account_mismatch(account));
@@ -265,7 +380,9 @@ fn token_error(
 
 /// Whether the pod mounts a token for this audience; empty means the API server.
 fn mounts_token(pod: &Value, audience: &str) -> bool {
-    let sources = items(pod, "/spec/volumes").iter().flat_map(|volume| items(volume, "/projected/sources"));
+    let sources = items(pod, "/spec/volumes")
+        .iter()
+        .flat_map(|volume| items(volume, "/projected/sources"));
     let mut tokens = sources.filter_map(|source| source.get("serviceAccountToken"));
     tokens.any(|token| text(token, "/audience") == audience)
 }
@@ -273,9 +390,15 @@ fn mounts_token(pod: &Value, audience: &str) -> bool {
 /// Why an agent may not create this pod, if so.
 fn mirror_pod_error(node: &str, pod: &Value, node_uid: Option<&str>) -> Option<String> {
     if !is_mirror(pod) {
-        return Some(format!("pod does not have {MIRROR:?} annotation, node {node:?} can only create mirror pods"));
+        return Some(format!(
+            "pod does not have {MIRROR:?} annotation, node {node:?} can only create mirror pods"
+        ));
     }
-    let only = |what: &str| Some(format!("node {node:?} can only create pods with {what} set to itself"));
+    let only = |what: &str| {
+        Some(format!(
+            "node {node:?} can only create pods with {what} set to itself"
+        ))
+    };
     if text(pod, "/spec/nodeName") != node {
         return only("spec.nodeName");
     }
@@ -284,20 +407,28 @@ fn mirror_pod_error(node: &str, pod: &Value, node_uid: Option<&str>) -> Option<S
         [] => return only("an owner reference"),
         _ => return only("a single owner reference"),
     };
-    if text(owner, "/apiVersion") != "v1" || text(owner, "/kind") != "Node" || text(owner, "/name") != node {
+    if text(owner, "/apiVersion") != "v1"
+        || text(owner, "/kind") != "Node"
+        || text(owner, "/name") != node
+    {
         return only("an owner reference");
     }
     if owner["controller"] != true {
         return only("a controller owner reference");
     }
     if owner["blockOwnerDeletion"] == true {
-        return Some(format!("node {node:?} must not set blockOwnerDeletion on an owner reference"));
+        return Some(format!(
+            "node {node:?} must not set blockOwnerDeletion on an owner reference"
+        ));
     }
     let (expected, got) = (text(owner, "/uid"), node_uid.unwrap_or_default());
     if expected != got || got.is_empty() {
-        return Some(format!("node {node} UID mismatch: expected {expected} got {got}"));
+        return Some(format!(
+            "node {node} UID mismatch: expected {expected} got {got}"
+        ));
     }
-    first_reference(pod).map(|what| format!("node {node:?} can not create pods that reference {what}"))
+    first_reference(pod)
+        .map(|what| format!("node {node:?} can not create pods that reference {what}"))
 }
 
 fn is_own_lease(node: &str, lease: &Value) -> bool {
@@ -306,16 +437,26 @@ fn is_own_lease(node: &str, lease: &Value) -> bool {
 
 /// The changed labels that an agent must not change.
 fn forbidden_labels(old: &Value, new: &Value) -> Option<String> {
-    let labels: Vec<&str> = changed_labels(old, new).into_iter().filter(|key| !is_agent_label(key)).collect();
+    let labels: Vec<&str> = changed_labels(old, new)
+        .into_iter()
+        .filter(|key| !is_agent_label(key))
+        .collect();
     (!labels.is_empty()).then(|| labels.join(", "))
 }
 
 /// Keys of added, removed and changed labels.
 fn changed_labels<'a>(old: &'a Value, new: &'a Value) -> BTreeSet<&'a str> {
     let (old, new) = (labels(old), labels(new));
-    let value = |labels: Option<&'a Map<String, Value>>, key: &str| labels.and_then(|l| l.get(key)).cloned();
-    let keys = old.iter().chain(&new).flat_map(|labels| labels.keys()).map(String::as_str);
-    keys.filter(|key| value(old, key) != value(new, key)).collect()
+    let value = |labels: Option<&'a Map<String, Value>>, key: &str| {
+        labels.and_then(|l| l.get(key)).cloned()
+    };
+    let keys = old
+        .iter()
+        .chain(&new)
+        .flat_map(|labels| labels.keys())
+        .map(String::as_str);
+    keys.filter(|key| value(old, key) != value(new, key))
+        .collect()
 }
 
 fn labels(object: &Value) -> Option<&Map<String, Value>> {

@@ -23,8 +23,8 @@ pub struct Authenticator {
     signing_key: Arc<SigningKey>,
 }
 
-/// The identity in a request's credentials. Signature and expiry are verified; [`Credentials::user`] then checks that a
-/// token's account and bound object still exist.
+/// The identity in a request's credentials. Signature and expiry are verified;
+/// [`Credentials::user`] then checks that a token's account and bound object still exist.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Credentials {
     pub name: String,
@@ -34,35 +34,68 @@ pub struct Credentials {
 }
 
 impl Credentials {
-    /// CN is the user name, each O a group. 401 for a certificate that could not be parsed, or names no user.
+    /// CN is the user name, each O a group. 401 for a certificate that could not be parsed, or
+    /// names no user.
     pub fn of_certificate(certificate: Option<&Certificate>) -> Result<Self, ApiError> {
         let named = certificate.filter(|certificate| !certificate.user.is_empty());
         let Certificate { user, groups, .. } = named.ok_or_else(ApiError::unauthorized)?;
-        let groups = groups.iter().cloned().chain([AUTHENTICATED.to_owned()]).collect();
-        Ok(Self { name: user.clone(), groups, token: None })
+        let groups = groups
+            .iter()
+            .cloned()
+            .chain([AUTHENTICATED.to_owned()])
+            .collect();
+        Ok(Self {
+            name: user.clone(),
+            groups,
+            token: None,
+        })
     }
 
-    /// The user; `None` if the token's account or bound object was deleted or replaced. `find` looks up an object by
-    /// resource, namespace (empty for cluster scope) and name.
-    pub fn user<V: Borrow<Value>>(&self, now_s: u64, find: impl Fn(&str, &str, &str) -> Option<V>) -> Option<User> {
+    /// The user; `None` if the token's account or bound object was deleted or replaced. `find`
+    /// looks up an object by resource, namespace (empty for cluster scope) and name.
+    pub fn user<V: Borrow<Value>>(
+        &self,
+        now_s: u64,
+        find: impl Fn(&str, &str, &str) -> Option<V>,
+    ) -> Option<User> {
         let mut user = User::new(&self.name, self.groups.clone());
-        let Some(claims) = &self.token else { return Some(user) };
+        let Some(claims) = &self.token else {
+            return Some(user);
+        };
         user.uid.clone_from(&claims.service_account_uid);
         let mut add = |key: &str, value: &str| {
             if !value.is_empty() {
-                user.extra.insert(format!("authentication.kubernetes.io/{key}"), vec![value.to_owned()]);
+                user.extra.insert(
+                    format!("authentication.kubernetes.io/{key}"),
+                    vec![value.to_owned()],
+                );
             }
         };
         add("credential-id", &format!("JTI={}", claims.id));
         add("node-uid", &claims.node_uid);
-        for RequiredObject { resource, namespace, name, uid } in claims.objects() {
+        for RequiredObject {
+            resource,
+            namespace,
+            name,
+            uid,
+        } in claims.objects()
+        {
             // Another server's clock set the end of the pod's grace period.
-            let skew_s = if resource == "pods" { limits::TOKEN_CLOCK_SKEW_S } else { 0 };
-            let is_valid = |object: &Value| meta(object, "uid") == uid && !is_deleted(object, now_s, skew_s);
+            let skew_s = if resource == "pods" {
+                limits::TOKEN_CLOCK_SKEW_S
+            } else {
+                0
+            };
+            let is_valid =
+                |object: &Value| meta(object, "uid") == uid && !is_deleted(object, now_s, skew_s);
             let found = find(resource, namespace, name)?;
             let object = Some(found.borrow()).filter(|object| is_valid(object))?;
             let extra: &[(&str, &str)] = match resource {
-                "pods" => &[("pod-name", name), ("pod-uid", uid), ("node-name", text(object, "/spec/nodeName"))],
+                "pods" => &[
+                    ("pod-name", name),
+                    ("pod-uid", uid),
+                    ("node-name", text(object, "/spec/nodeName")),
+                ],
                 "nodes" => &[("node-name", name)],
                 _ => &[],
             };
@@ -78,8 +111,9 @@ impl Authenticator {
         Self { signing_key }
     }
 
-    /// Uses the client certificate, which TLS has verified against the cluster CA, or else the bearer token, or else
-    /// returns `system:anonymous`. 401 for an invalid or expired token. `now_s` is Unix time.
+    /// Uses the client certificate, which TLS has verified against the cluster CA, or else the
+    /// bearer token, or else returns `system:anonymous`. 401 for an invalid or expired token.
+    /// `now_s` is Unix time.
     pub fn authenticate(
         &self,
         headers: &HeaderMap,
@@ -90,13 +124,24 @@ impl Authenticator {
             (Some(leaf), _) => Credentials::of_certificate(Certificate::from_der(leaf).as_ref()),
             (None, Some(token)) => {
                 let credentials = self.read_token(token, now_s)?;
-                let audiences = credentials.token.iter().flat_map(|claims| &claims.audiences);
-                let is_for_us = audiences.into_iter().any(|audience| audience == token::ISSUER);
-                if is_for_us { Ok(credentials) } else { Err(ApiError::unauthorized()) }
+                let audiences = credentials
+                    .token
+                    .iter()
+                    .flat_map(|claims| &claims.audiences);
+                let is_for_us = audiences
+                    .into_iter()
+                    .any(|audience| audience == token::ISSUER);
+                if is_for_us {
+                    Ok(credentials)
+                } else {
+                    Err(ApiError::unauthorized())
+                }
             }
-            (None, None) => {
-                Ok(Credentials { name: ANONYMOUS.to_owned(), groups: vec![UNAUTHENTICATED.to_owned()], token: None })
-            }
+            (None, None) => Ok(Credentials {
+                name: ANONYMOUS.to_owned(),
+                groups: vec![UNAUTHENTICATED.to_owned()],
+                token: None,
+            }),
         }
     }
 
@@ -104,22 +149,34 @@ impl Authenticator {
     pub fn read_token(&self, token: &str, now_s: u64) -> Result<Credentials, ApiError> {
         let claims = self.signing_key.verify(token, now_s)?;
         let User { name, groups, .. } = service_account(&claims.namespace, &claims.service_account);
-        Ok(Credentials { name, groups, token: Some(claims) })
+        Ok(Credentials {
+            name,
+            groups,
+            token: Some(claims),
+        })
     }
 }
 
 /// Whether `deletionTimestamp` (for a pod: the end of its grace period) has passed.
 fn is_deleted(object: &Value, now_s: u64, skew_s: u64) -> bool {
-    let Ok(deleted) = meta(object, "deletionTimestamp").parse::<Timestamp>() else { return false };
+    let Ok(deleted) = meta(object, "deletionTimestamp").parse::<Timestamp>() else {
+        return false;
+    };
     u64::try_from(deleted.as_second()).unwrap_or(0) + skew_s <= now_s
 }
 
-/// The token in `Authorization: Bearer …`. As upstream, other schemes are ignored. 401 if the header is not text.
+/// The token in `Authorization: Bearer …`. As upstream, other schemes are ignored. 401 if the
+/// header is not text.
 pub fn bearer_token(headers: &HeaderMap) -> Result<Option<&str>, ApiError> {
-    let Some(header) = headers.get(AUTHORIZATION) else { return Ok(None) };
+    let Some(header) = headers.get(AUTHORIZATION) else {
+        return Ok(None);
+    };
     let text = header.to_str().map_err(|_| ApiError::unauthorized())?;
 
-    let bearer = text.trim().split_once(' ').filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"));
+    let bearer = text
+        .trim()
+        .split_once(' ')
+        .filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"));
     Ok(bearer.map(|(_, token)| token.trim()))
 }
 
@@ -142,18 +199,29 @@ mod tests {
         let mut params = CertificateParams::default();
         params.distinguished_name = DistinguishedName::new();
         params.distinguished_name.push(DnType::CommonName, name);
-        params.distinguished_name.push(DnType::OrganizationName, group);
-        params.self_signed(&KeyPair::generate().unwrap()).unwrap().der().clone()
+        params
+            .distinguished_name
+            .push(DnType::OrganizationName, group);
+        params
+            .self_signed(&KeyPair::generate().unwrap())
+            .unwrap()
+            .der()
+            .clone()
     }
 
     fn headers(pairs: &[(&'static str, &str)]) -> HeaderMap {
-        pairs.iter().map(|(name, value)| (name.parse().unwrap(), HeaderValue::from_str(value).unwrap())).collect()
+        pairs
+            .iter()
+            .map(|(name, value)| (name.parse().unwrap(), HeaderValue::from_str(value).unwrap()))
+            .collect()
     }
 
     #[test]
     fn certificate_subjects_become_users_and_groups() {
         let admin = certificate("kubernetes-admin", MASTERS);
-        let user = authenticator().authenticate(&HeaderMap::new(), &[admin], 0).unwrap();
+        let user = authenticator()
+            .authenticate(&HeaderMap::new(), &[admin], 0)
+            .unwrap();
         assert_eq!(user.name, "kubernetes-admin");
         assert_eq!(user.groups, [MASTERS, AUTHENTICATED]);
     }
@@ -168,28 +236,66 @@ mod tests {
             expiration_s: 600,
             ..TokenRequest::default()
         };
-        let (token, _) = authenticator.signing_key.mint(&request, 1000, "id").unwrap();
+        let (token, _) = authenticator
+            .signing_key
+            .mint(&request, 1000, "id")
+            .unwrap();
         let bearer = headers(&[("authorization", &format!("Bearer {token}"))]);
         let user = authenticator.authenticate(&bearer, &[], 1001).unwrap();
         assert_eq!(user.name, "system:serviceaccount:default:robot");
-        assert_eq!(user.groups, ["system:serviceaccounts", "system:serviceaccounts:default", AUTHENTICATED]);
-        assert_eq!(authenticator.authenticate(&bearer, &[], 1601).unwrap_err().code, 401, "expired");
-        let elsewhere = TokenRequest { audiences: vec!["vault".to_owned()], ..request };
-        let (token, _) = authenticator.signing_key.mint(&elsewhere, 1000, "id").unwrap();
+        assert_eq!(
+            user.groups,
+            [
+                "system:serviceaccounts",
+                "system:serviceaccounts:default",
+                AUTHENTICATED
+            ]
+        );
+        assert_eq!(
+            authenticator
+                .authenticate(&bearer, &[], 1601)
+                .unwrap_err()
+                .code,
+            401,
+            "expired"
+        );
+        let elsewhere = TokenRequest {
+            audiences: vec!["vault".to_owned()],
+            ..request
+        };
+        let (token, _) = authenticator
+            .signing_key
+            .mint(&elsewhere, 1000, "id")
+            .unwrap();
         let bearer = headers(&[("authorization", &format!("Bearer {token}"))]);
-        assert_eq!(authenticator.authenticate(&bearer, &[], 1001).unwrap_err().code, 401, "for another audience");
+        assert_eq!(
+            authenticator
+                .authenticate(&bearer, &[], 1001)
+                .unwrap_err()
+                .code,
+            401,
+            "for another audience"
+        );
     }
 
     #[test]
     fn missing_credentials_are_anonymous_and_invalid_ones_rejected() {
         let authenticator = authenticator();
-        assert_eq!(authenticator.authenticate(&HeaderMap::new(), &[], 0).unwrap().name, ANONYMOUS);
+        assert_eq!(
+            authenticator
+                .authenticate(&HeaderMap::new(), &[], 0)
+                .unwrap()
+                .name,
+            ANONYMOUS
+        );
         for header in ["Basic YTpi", "Bearer", "Bearer "] {
-            let ignored = authenticator.authenticate(&headers(&[("authorization", header)]), &[], 0);
+            let ignored =
+                authenticator.authenticate(&headers(&[("authorization", header)]), &[], 0);
             assert_eq!(ignored.unwrap().name, ANONYMOUS, "{header}");
         }
         for header in ["Bearer nonsense", "Bearer a.b.c"] {
-            let refused = authenticator.authenticate(&headers(&[("authorization", header)]), &[], 0);
+            let refused =
+                authenticator.authenticate(&headers(&[("authorization", header)]), &[], 0);
             assert_eq!(refused.unwrap_err().code, 401, "{header}");
         }
     }
@@ -202,19 +308,36 @@ mod tests {
             service_account_uid: "sa-1".to_owned(),
             audiences: Vec::new(),
             expires_s: u64::MAX,
-            bound: Some(BoundObject { kind: "pod".to_owned(), name: "p".to_owned(), uid: "pod-1".to_owned() }),
+            bound: Some(BoundObject {
+                kind: "pod".to_owned(),
+                name: "p".to_owned(),
+                uid: "pod-1".to_owned(),
+            }),
             id: "7".to_owned(),
             node_uid: "node-1".to_owned(),
         };
-        let credentials = Credentials { name: "robot".to_owned(), groups: Vec::new(), token: Some(claims) };
+        let credentials = Credentials {
+            name: "robot".to_owned(),
+            groups: Vec::new(),
+            token: Some(claims),
+        };
         // 2026-01-01T00:10:00Z
         let user = credentials.user(1_767_226_200, |resource, namespace, name| {
             let key = format!("{resource}:{namespace}:{name}");
-            objects.iter().find(|(k, _)| *k == key).map(|(_, metadata)| json!({"metadata": metadata}))
+            objects
+                .iter()
+                .find(|(k, _)| *k == key)
+                .map(|(_, metadata)| json!({"metadata": metadata}))
         });
-        let extra = |user: &User, key| user.extra[&format!("authentication.kubernetes.io/{key}")].concat();
-        user.inspect(|user| assert_eq!([extra(user, "credential-id"), extra(user, "node-uid")], ["JTI=7", "node-1"]))
-            .is_some()
+        let extra =
+            |user: &User, key| user.extra[&format!("authentication.kubernetes.io/{key}")].concat();
+        user.inspect(|user| {
+            assert_eq!(
+                [extra(user, "credential-id"), extra(user, "node-uid")],
+                ["JTI=7", "node-1"]
+            )
+        })
+        .is_some()
     }
 
     #[test]
@@ -223,14 +346,27 @@ mod tests {
         let pod = |uid: &str| ("pods:team:p", json!({"uid": uid}));
         assert!(is_good(&[account("sa-1"), pod("pod-1")]));
         assert!(!is_good(&[pod("pod-1")]), "the account is gone");
-        assert!(!is_good(&[account("sa-2"), pod("pod-1")]), "a new account of the same name");
+        assert!(
+            !is_good(&[account("sa-2"), pod("pod-1")]),
+            "a new account of the same name"
+        );
         assert!(!is_good(&[account("sa-1")]), "the pod is gone");
-        assert!(!is_good(&[account("sa-1"), pod("pod-2")]), "a new pod of the same name");
-        let deleted = |key, uid: &str, time: &str| (key, json!({"uid": uid, "deletionTimestamp": time}));
+        assert!(
+            !is_good(&[account("sa-1"), pod("pod-2")]),
+            "a new pod of the same name"
+        );
+        let deleted =
+            |key, uid: &str, time: &str| (key, json!({"uid": uid, "deletionTimestamp": time}));
         let gone = deleted("serviceaccounts:team:robot", "sa-1", "2026-01-01T00:10:00Z");
-        assert!(!is_good(&[gone, pod("pod-1")]), "finalizers do not prolong tokens");
+        assert!(
+            !is_good(&[gone, pod("pod-1")]),
+            "finalizers do not prolong tokens"
+        );
         let stopping = deleted("pods:team:p", "pod-1", "2026-01-01T00:10:30Z");
-        assert!(is_good(&[account("sa-1"), stopping]), "valid during the grace period");
+        assert!(
+            is_good(&[account("sa-1"), stopping]),
+            "valid during the grace period"
+        );
         let stopped = deleted("pods:team:p", "pod-1", "2026-01-01T00:09:00Z");
         assert!(!is_good(&[account("sa-1"), stopped]));
     }

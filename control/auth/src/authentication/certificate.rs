@@ -1,7 +1,7 @@
 //! What decides whether a client certificate is still valid, once TLS has verified it.
 //!
-//! A certificate is known by a hash of its key. A hash of the whole would not do: whoever holds an ECDSA signature can
-//! make a second valid one.
+//! A certificate is known by a hash of its key. A hash of the whole would not do: whoever holds an
+//! ECDSA signature can make a second valid one.
 
 use rcgen::CustomExtension;
 use rustls_pki_types::CertificateDer;
@@ -11,18 +11,23 @@ use x509_parser::prelude::{FromDer as _, X509Certificate};
 
 use super::user;
 
-/// The extension that holds a [`Mark`]. The arc is the one below which anyone may derive an OID from a UUID; Go cannot
-/// parse those below 2.25. A CertificateSigningRequest chooses its subject and names, but cannot ask for an extension.
-const MARK_OID: [u64; 14] = [1, 2, 840, 113_556, 1, 8000, 2554, 41_207, 9318, 52_644, 18_731, 38_902, 7_310_457, 1];
+/// The extension that holds a [`Mark`]. The arc is the one below which anyone may derive an OID
+/// from a UUID; Go cannot parse those below 2.25. A CertificateSigningRequest chooses its subject
+/// and names, but cannot ask for an extension.
+const MARK_OID: [u64; 14] = [
+    1, 2, 840, 113_556, 1, 8000, 2554, 41_207, 9318, 52_644, 18_731, 38_902, 7_310_457, 1,
+];
 
-/// The key in a node's `extra` that has the epoch of its certificate, unless that is 0. Its requests for certificates
-/// record it, so one that is signed after the Node's deletion yields a revoked certificate.
+/// The key in a node's `extra` that has the epoch of its certificate, unless that is 0. Its
+/// requests for certificates record it, so one that is signed after the Node's deletion yields a
+/// revoked certificate.
 pub const EPOCH_EXTRA: &str = "kontiki/epoch";
 
 /// What the lifetime of a certificate is tied to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mark {
-    /// A node's: the epoch of its name when it was issued. Each deletion of the Node starts a later epoch.
+    /// A node's: the epoch of its name when it was issued. Each deletion of the Node starts a later
+    /// epoch.
     Epoch(u64),
     /// That of a server's `admin.kubeconfig`: the ID of its member.
     Member(u64),
@@ -34,7 +39,10 @@ impl Mark {
             Self::Epoch(epoch) => format!("epoch={epoch}"),
             Self::Member(id) => format!("member={id}"),
         };
-        CustomExtension::from_oid_content(&MARK_OID, yasna::construct_der(|writer| writer.write_utf8string(&text)))
+        CustomExtension::from_oid_content(
+            &MARK_OID,
+            yasna::construct_der(|writer| writer.write_utf8string(&text)),
+        )
     }
 
     fn from_der(der: &[u8]) -> Option<Self> {
@@ -65,12 +73,22 @@ impl Certificate {
     pub fn from_der(der: &[u8]) -> Option<Self> {
         let (_, certificate) = X509Certificate::from_der(der).ok()?;
         let subject = certificate.subject();
-        let groups = subject.iter_organization().filter_map(|group| group.as_str().ok());
+        let groups = subject
+            .iter_organization()
+            .filter_map(|group| group.as_str().ok());
         let is_mark = |arcs: &mut dyn Iterator<Item = u64>| arcs.eq(MARK_OID);
         let mut extensions = certificate.extensions().iter();
-        let mark = extensions.find(|extension| extension.oid.iter().is_some_and(|mut arcs| is_mark(&mut arcs)));
+        let mark = extensions.find(|extension| {
+            extension
+                .oid
+                .iter()
+                .is_some_and(|mut arcs| is_mark(&mut arcs))
+        });
         Some(Self {
-            id: Sha256::digest(certificate.public_key().raw)[..8].iter().map(|byte| format!("{byte:02x}")).collect(),
+            id: Sha256::digest(certificate.public_key().raw)[..8]
+                .iter()
+                .map(|byte| format!("{byte:02x}"))
+                .collect(),
             user: subject.iter_common_name().next()?.as_str().ok()?.to_owned(),
             groups: groups.map(str::to_owned).collect(),
             expires_s: u64::try_from(certificate.validity().not_after.timestamp()).unwrap_or(0),
@@ -86,7 +104,9 @@ impl Certificate {
 
     /// See [`EPOCH_EXTRA`].
     pub fn epoch_extra(&self) -> Option<(String, Vec<String>)> {
-        let Some(Mark::Epoch(epoch @ 1..)) = self.mark else { return None };
+        let Some(Mark::Epoch(epoch @ 1..)) = self.mark else {
+            return None;
+        };
         Some((EPOCH_EXTRA.to_owned(), vec![epoch.to_string()]))
     }
 

@@ -6,9 +6,10 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use kontiki_encodings::jwt;
 use ring::signature::{
-    ECDSA_P256_SHA256_FIXED, ECDSA_P384_SHA384_FIXED, RSA_PKCS1_2048_8192_SHA256, RSA_PKCS1_2048_8192_SHA384,
-    RSA_PKCS1_2048_8192_SHA512, RSA_PSS_2048_8192_SHA256, RSA_PSS_2048_8192_SHA384, RSA_PSS_2048_8192_SHA512,
-    RsaParameters, RsaPublicKeyComponents, UnparsedPublicKey,
+    ECDSA_P256_SHA256_FIXED, ECDSA_P384_SHA384_FIXED, RSA_PKCS1_2048_8192_SHA256,
+    RSA_PKCS1_2048_8192_SHA384, RSA_PKCS1_2048_8192_SHA512, RSA_PSS_2048_8192_SHA256,
+    RSA_PSS_2048_8192_SHA384, RSA_PSS_2048_8192_SHA512, RsaParameters, RsaPublicKeyComponents,
+    UnparsedPublicKey,
 };
 use serde_json::Value;
 
@@ -34,7 +35,9 @@ enum Material {
 
 impl fmt::Debug for Keys {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_set().entries(self.0.iter().map(|key| &key.id)).finish()
+        f.debug_set()
+            .entries(self.0.iter().map(|key| &key.id))
+            .finish()
     }
 }
 
@@ -51,8 +54,14 @@ impl Keys {
     #[must_use]
     pub fn verify(&self, token: &str) -> Option<Value> {
         jwt::verify(token, |proof| {
-            let mut candidates = self.0.iter().filter(|key| proof.key_id.is_none_or(|id| key.id == id));
-            let verifies = |key: &Key| key.material.verifies(proof.algorithm, proof.message, proof.signature);
+            let mut candidates = self
+                .0
+                .iter()
+                .filter(|key| proof.key_id.is_none_or(|id| key.id == id));
+            let verifies = |key: &Key| {
+                key.material
+                    .verifies(proof.algorithm, proof.message, proof.signature)
+            };
             self.1.is_genuine(token, || candidates.any(verifies))
         })
     }
@@ -61,19 +70,27 @@ impl Keys {
 /// The issuer that a token claims to have. Nothing is verified.
 #[must_use]
 pub fn claimed_issuer(token: &str) -> Option<String> {
-    jwt::unverified_claims(token)?["iss"].as_str().map(str::to_owned)
+    jwt::unverified_claims(token)?["iss"]
+        .as_str()
+        .map(str::to_owned)
 }
 
 fn key(key: &Value) -> Option<Key> {
     let number = |name: &str| URL_SAFE_NO_PAD.decode(key[name].as_str()?).ok();
     let point = || Some([vec![4], number("x")?, number("y")?].concat());
     let material = match (key["kty"].as_str()?, key["crv"].as_str()) {
-        ("RSA", _) => Material::Rsa { modulus: number("n")?, exponent: number("e")? },
+        ("RSA", _) => Material::Rsa {
+            modulus: number("n")?,
+            exponent: number("e")?,
+        },
         ("EC", Some("P-256")) => Material::P256(point()?),
         ("EC", Some("P-384")) => Material::P384(point()?),
         _ => return None,
     };
-    Some(Key { id: key["kid"].as_str().unwrap_or_default().to_owned(), material })
+    Some(Key {
+        id: key["kid"].as_str().unwrap_or_default().to_owned(),
+        material,
+    })
 }
 
 impl Material {
@@ -86,9 +103,11 @@ impl Material {
                 UnparsedPublicKey::new(&ECDSA_P384_SHA384_FIXED, point).verify(message, signature)
             }
             (Self::Rsa { modulus, exponent }, _) => match rsa(algorithm) {
-                Some(parameters) => {
-                    RsaPublicKeyComponents { n: modulus, e: exponent }.verify(parameters, message, signature)
+                Some(parameters) => RsaPublicKeyComponents {
+                    n: modulus,
+                    e: exponent,
                 }
+                .verify(parameters, message, signature),
                 None => return false,
             },
             _ => return false,
@@ -118,18 +137,29 @@ mod tests {
 
     #[test]
     fn tokens_are_verified_by_the_key_that_signed_them() {
-        let key = || SigningKey::from_pem(&rcgen::KeyPair::generate().unwrap().serialize_pem()).unwrap();
+        let key =
+            || SigningKey::from_pem(&rcgen::KeyPair::generate().unwrap().serialize_pem()).unwrap();
         let (ours, theirs) = (key(), key());
         let (token, _) = ours.mint(&TokenRequest::default(), 1_000, "id").unwrap();
         assert_eq!(claimed_issuer(&token).as_deref(), Some(ISSUER));
-        assert_eq!(Keys::new(&ours.key_set()).verify(&token).unwrap()["iss"], ISSUER);
+        assert_eq!(
+            Keys::new(&ours.key_set()).verify(&token).unwrap()["iss"],
+            ISSUER
+        );
         assert!(Keys::new(&theirs.key_set()).verify(&token).is_none());
         let (signed, signature) = token.rsplit_once('.').unwrap();
         let payload = URL_SAFE_NO_PAD.encode(json!({"iss": ISSUER}).to_string());
         let header = signed.split('.').next().unwrap();
         let none = URL_SAFE_NO_PAD.encode(json!({"alg": "none"}).to_string());
-        for forged in [format!("{header}.{payload}.{signature}"), format!("{none}.{payload}."), String::new()] {
-            assert!(Keys::new(&ours.key_set()).verify(&forged).is_none(), "{forged}");
+        for forged in [
+            format!("{header}.{payload}.{signature}"),
+            format!("{none}.{payload}."),
+            String::new(),
+        ] {
+            assert!(
+                Keys::new(&ours.key_set()).verify(&forged).is_none(),
+                "{forged}"
+            );
         }
     }
 

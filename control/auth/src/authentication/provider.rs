@@ -74,21 +74,39 @@ struct Mapping {
 /// # Errors
 /// What is wrong with it.
 pub fn read(text: &str) -> Result<Vec<Provider>, String> {
-    let Configuration { api_version, kind, jwt } =
-        yaml::from_slice(text.as_bytes()).map_err(|error| error.to_string())?;
-    let versions = ["apiserver.config.k8s.io/v1", "apiserver.config.k8s.io/v1beta1"];
+    let Configuration {
+        api_version,
+        kind,
+        jwt,
+    } = yaml::from_slice(text.as_bytes()).map_err(|error| error.to_string())?;
+    let versions = [
+        "apiserver.config.k8s.io/v1",
+        "apiserver.config.k8s.io/v1beta1",
+    ];
     if kind != "AuthenticationConfiguration" || !versions.contains(&api_version.as_str()) {
         return Err(format!(
             "{api_version} {kind} is not an AuthenticationConfiguration of apiserver.config.k8s.io/v1"
         ));
     }
     let mut seen = BTreeMap::new();
-    for (index, Provider { issuer, claim_mappings, .. }) in jwt.iter().enumerate() {
+    for (
+        index,
+        Provider {
+            issuer,
+            claim_mappings,
+            ..
+        },
+    ) in jwt.iter().enumerate()
+    {
         let wrong = |field: &str, why: &str| Err(format!("jwt[{index}].{field}: {why}"));
         if !issuer.url.starts_with("https://") {
             return wrong("issuer.url", "must start with https://");
         }
-        if issuer.discovery_url.as_ref().is_some_and(|url| !url.starts_with("https://")) {
+        if issuer
+            .discovery_url
+            .as_ref()
+            .is_some_and(|url| !url.starts_with("https://"))
+        {
             return wrong("issuer.discoveryURL", "must start with https://");
         }
         if issuer.url == ISSUER {
@@ -96,7 +114,10 @@ pub fn read(text: &str) -> Result<Vec<Provider>, String> {
         }
         let authority = &issuer.certificate_authority;
         if !authority.is_empty() && CertificateDer::from_pem_slice(authority.as_bytes()).is_err() {
-            return wrong("issuer.certificateAuthority", "must be certificates as PEM, not a path");
+            return wrong(
+                "issuer.certificateAuthority",
+                "must be certificates as PEM, not a path",
+            );
         }
         if let Some(other) = seen.insert(&issuer.url, index) {
             return wrong("issuer.url", &format!("is also that of jwt[{other}]"));
@@ -107,7 +128,12 @@ pub fn read(text: &str) -> Result<Vec<Provider>, String> {
         match issuer.audience_match_policy.as_deref() {
             Some("MatchAny") => {}
             None | Some("") if issuer.audiences.len() == 1 => {}
-            _ => return wrong("issuer.audienceMatchPolicy", "must be MatchAny for several audiences"),
+            _ => {
+                return wrong(
+                    "issuer.audienceMatchPolicy",
+                    "must be MatchAny for several audiences",
+                );
+            }
         }
         if claim_mappings.username.claim.is_empty() {
             return wrong("claimMappings.username.claim", "must not be empty");
@@ -123,7 +149,10 @@ impl Provider {
     /// Why the token is refused.
     pub fn user(&self, claims: &Value, now_s: u64) -> Result<User, String> {
         let seconds = |claim: &str| claims[claim].as_f64().unwrap_or_default();
-        #[expect(clippy::cast_precision_loss, reason = "a double has whole seconds for millions of years")]
+        #[expect(
+            clippy::cast_precision_loss,
+            reason = "a double has whole seconds for millions of years"
+        )]
         let (now, skew) = (now_s as f64, limits::TOKEN_CLOCK_SKEW_S as f64);
         if claims["iss"] != *self.issuer.url {
             return Err("the issuer is another one".to_owned());
@@ -131,24 +160,38 @@ impl Provider {
         if seconds("exp") <= now || seconds("nbf") > now + skew {
             return Err("the token is expired or not valid yet".to_owned());
         }
-        if !texts(&claims["aud"]).any(|audience| self.issuer.audiences.iter().any(|ours| ours == audience)) {
+        if !texts(&claims["aud"])
+            .any(|audience| self.issuer.audiences.iter().any(|ours| ours == audience))
+        {
             return Err("the token is for another audience".to_owned());
         }
-        for RequiredClaim { claim, required_value } in &self.claim_validation_rules {
+        for RequiredClaim {
+            claim,
+            required_value,
+        } in &self.claim_validation_rules
+        {
             if claims[claim.as_str()] != **required_value {
                 return Err(format!("the claim {claim} is not {required_value:?}"));
             }
         }
         let Mappings { username, groups } = &self.claim_mappings;
-        let name = claims[username.claim.as_str()].as_str().filter(|name| !name.is_empty());
+        let name = claims[username.claim.as_str()]
+            .as_str()
+            .filter(|name| !name.is_empty());
         let name = name.ok_or_else(|| format!("the token has no claim {}", username.claim))?;
-        if username.claim == "email" && claims.get("email_verified").is_some_and(|verified| verified != true) {
+        if username.claim == "email"
+            && claims
+                .get("email_verified")
+                .is_some_and(|verified| verified != true)
+        {
             return Err("the email address is not verified".to_owned());
         }
         let prefixed = |mapping: &Mapping, value: &str| format!("{}{value}", mapping.prefix);
         let mut all: Vec<String> = groups
             .iter()
-            .flat_map(|mapping| texts(&claims[mapping.claim.as_str()]).map(move |group| prefixed(mapping, group)))
+            .flat_map(|mapping| {
+                texts(&claims[mapping.claim.as_str()]).map(move |group| prefixed(mapping, group))
+            })
             .collect();
         all.push(AUTHENTICATED.to_owned());
         Ok(User::new(prefixed(username, name), all))
@@ -158,7 +201,8 @@ impl Provider {
 /// A claim may be a text or a list.
 fn texts(claim: &Value) -> impl Iterator<Item = &str> {
     let list = claim.as_array().into_iter().flatten();
-    list.chain(claim.is_string().then_some(claim)).filter_map(Value::as_str)
+    list.chain(claim.is_string().then_some(claim))
+        .filter_map(Value::as_str)
 }
 
 #[cfg(test)]
@@ -220,21 +264,33 @@ mod tests {
             let error = read(&CONFIGURATION.replace(from, to)).unwrap_err();
             error.lines().next().unwrap_or_default().to_owned()
         };
-        assert_eq!(error("https", "http"), "jwt[0].issuer.url: must start with https://");
+        assert_eq!(
+            error("https", "http"),
+            "jwt[0].issuer.url: must start with https://"
+        );
         assert_eq!(
             error("https://id.example.com", ISSUER),
             "jwt[0].issuer.url: is that of the cluster's own ServiceAccounts"
         );
         assert_eq!(
-            error("audiences:", "certificateAuthority: /etc/ca.crt, audiences:"),
+            error(
+                "audiences:",
+                "certificateAuthority: /etc/ca.crt, audiences:"
+            ),
             "jwt[0].issuer.certificateAuthority: must be certificates as PEM, not a path"
         );
-        assert_eq!(error("[kubernetes]", "[]"), "jwt[0].issuer.audiences: must not be empty");
+        assert_eq!(
+            error("[kubernetes]", "[]"),
+            "jwt[0].issuer.audiences: must not be empty"
+        );
         assert_eq!(
             error("[kubernetes]", "[a, b]"),
             "jwt[0].issuer.audienceMatchPolicy: must be MatchAny for several audiences"
         );
         assert!(error("claim: roles", "expression: claims.roles").contains("unknown field"));
-        assert!(error("io/v1", "io/v2").starts_with("apiserver.config.k8s.io/v2 AuthenticationConfiguration is not"));
+        assert!(
+            error("io/v1", "io/v2")
+                .starts_with("apiserver.config.k8s.io/v2 AuthenticationConfiguration is not")
+        );
     }
 }

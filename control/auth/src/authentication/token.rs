@@ -1,6 +1,7 @@
 //! ServiceAccount tokens: JWTs signed with ES256, carrying the claims of Kubernetes' bound tokens.
 //!
-//! Uses `ring` directly, because a general JWT library accepts algorithms that would have to be disabled again.
+//! Uses `ring` directly, because a general JWT library accepts algorithms that would have to be
+//! disabled again.
 
 use std::fmt;
 
@@ -11,7 +12,8 @@ use kontiki_schema::status::ApiError;
 use parking_lot::RwLock;
 use ring::rand::SystemRandom;
 use ring::signature::{
-    ECDSA_P256_SHA256_FIXED, ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair as _, UnparsedPublicKey,
+    ECDSA_P256_SHA256_FIXED, ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair as _,
+    UnparsedPublicKey,
 };
 use rustls_pki_types::PrivatePkcs8KeyDer;
 use rustls_pki_types::pem::PemObject as _;
@@ -39,8 +41,8 @@ pub fn openid_configuration() -> Value {
 
 /// DER prefix of an uncompressed P-256 point in a SubjectPublicKeyInfo.
 const SPKI_PREFIX: [u8; 26] = [
-    0x30, 0x59, 0x30, 0x13, 0x06, 0x07, 0x2a, 0x86, 0x48, 0xce, 0x3d, 0x02, 0x01, 0x06, 0x08, 0x2a, 0x86, 0x48, 0xce,
-    0x3d, 0x03, 0x01, 0x07, 0x03, 0x42, 0x00,
+    0x30, 0x59, 0x30, 0x13, 0x06, 0x07, 0x2a, 0x86, 0x48, 0xce, 0x3d, 0x02, 0x01, 0x06, 0x08, 0x2a,
+    0x86, 0x48, 0xce, 0x3d, 0x03, 0x01, 0x07, 0x03, 0x42, 0x00,
 ];
 
 /// The key is not an ECDSA P-256 key in PKCS #8.
@@ -48,7 +50,8 @@ const SPKI_PREFIX: [u8; 26] = [
 #[error("the ServiceAccount signing key is not a P-256 key in PKCS #8 PEM")]
 pub struct KeyError;
 
-/// The key pair that signs and verifies ServiceAccount tokens. Around a rotation, further ones only verify.
+/// The key pair that signs and verifies ServiceAccount tokens. Around a rotation, further ones only
+/// verify.
 pub struct SigningKey {
     /// Never empty.
     pairs: RwLock<Vec<Pair>>,
@@ -63,7 +66,9 @@ struct Pair {
 
 impl fmt::Debug for SigningKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("SigningKey").field("id", &self.pairs.read()[0].id).finish_non_exhaustive()
+        f.debug_struct("SigningKey")
+            .field("id", &self.pairs.read()[0].id)
+            .finish_non_exhaustive()
     }
 }
 
@@ -119,15 +124,28 @@ impl Claims {
     pub fn objects(&self) -> impl Iterator<Item = RequiredObject<'_>> {
         let namespace = self.namespace.as_str();
         let (name, uid) = (&self.service_account, &self.service_account_uid);
-        let account = RequiredObject { resource: "serviceaccounts", namespace, name, uid };
-        let bound = self.bound.iter().map(move |BoundObject { kind, name, uid }| {
-            let (resource, namespace) = match kind.as_str() {
-                "pod" => ("pods", namespace),
-                "secret" => ("secrets", namespace),
-                _ => ("nodes", ""),
-            };
-            RequiredObject { resource, namespace, name, uid }
-        });
+        let account = RequiredObject {
+            resource: "serviceaccounts",
+            namespace,
+            name,
+            uid,
+        };
+        let bound = self
+            .bound
+            .iter()
+            .map(move |BoundObject { kind, name, uid }| {
+                let (resource, namespace) = match kind.as_str() {
+                    "pod" => ("pods", namespace),
+                    "secret" => ("secrets", namespace),
+                    _ => ("nodes", ""),
+                };
+                RequiredObject {
+                    resource,
+                    namespace,
+                    name,
+                    uid,
+                }
+            });
         std::iter::once(account).chain(bound)
     }
 }
@@ -148,20 +166,30 @@ struct Payload {
 impl Pair {
     fn all_in(pem: &str) -> Result<Vec<Self>, KeyError> {
         let keys = PrivatePkcs8KeyDer::pem_slice_iter(pem.as_bytes());
-        let pairs: Option<Vec<Self>> = keys.map(|der| Self::new(der.ok()?.secret_pkcs8_der())).collect();
+        let pairs: Option<Vec<Self>> = keys
+            .map(|der| Self::new(der.ok()?.secret_pkcs8_der()))
+            .collect();
         pairs.filter(|pairs| !pairs.is_empty()).ok_or(KeyError)
     }
 
     fn new(der: &[u8]) -> Option<Self> {
-        let key = EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, der, &SystemRandom::new()).ok()?;
+        let key =
+            EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, der, &SystemRandom::new())
+                .ok()?;
         let mut spki = Sha256::new_with_prefix(SPKI_PREFIX);
         spki.update(key.public_key().as_ref());
-        Some(Self { key, id: URL_SAFE_NO_PAD.encode(spki.finalize()), verified: Verified::default() })
+        Some(Self {
+            key,
+            id: URL_SAFE_NO_PAD.encode(spki.finalize()),
+            verified: Verified::default(),
+        })
     }
 
     fn web_key(&self) -> Value {
         // 0x04, followed by two 32-byte coordinates.
-        let [x, y] = [1, 33].map(|start| URL_SAFE_NO_PAD.encode(&self.key.public_key().as_ref()[start..start + 32]));
+        let [x, y] = [1, 33].map(|start| {
+            URL_SAFE_NO_PAD.encode(&self.key.public_key().as_ref()[start..start + 32])
+        });
         json!({"use": "sig", "kty": "EC", "kid": self.id, "crv": "P-256", "alg": "ES256", "x": x, "y": y})
     }
 
@@ -169,7 +197,9 @@ impl Pair {
         let key = UnparsedPublicKey::new(&ECDSA_P256_SHA256_FIXED, self.key.public_key().as_ref());
         jwt::verify(token, |proof| {
             proof.algorithm == "ES256"
-                && self.verified.is_genuine(token, || key.verify(proof.message, proof.signature).is_ok())
+                && self
+                    .verified
+                    .is_genuine(token, || key.verify(proof.message, proof.signature).is_ok())
         })
     }
 }
@@ -177,7 +207,10 @@ impl Pair {
 impl SigningKey {
     /// Reads PKCS #8 PEM. The first key signs.
     pub fn from_pem(pem: &str) -> Result<Self, KeyError> {
-        Ok(Self { pairs: RwLock::new(Pair::all_in(pem)?), random: SystemRandom::new() })
+        Ok(Self {
+            pairs: RwLock::new(Pair::all_in(pem)?),
+            random: SystemRandom::new(),
+        })
     }
 
     pub fn replace(&self, pem: &str) -> Result<(), KeyError> {
@@ -192,9 +225,21 @@ impl SigningKey {
     }
 
     /// Returns a signed JWT and its expiry as Unix time. `id` becomes the `jti`, a fresh UUID.
-    pub fn mint(&self, request: &TokenRequest, now_s: u64, id: &str) -> Result<(String, u64), ApiError> {
-        let TokenRequest { namespace, service_account, service_account_uid, audiences, expiration_s, bound, node } =
-            request;
+    pub fn mint(
+        &self,
+        request: &TokenRequest,
+        now_s: u64,
+        id: &str,
+    ) -> Result<(String, u64), ApiError> {
+        let TokenRequest {
+            namespace,
+            service_account,
+            service_account_uid,
+            audiences,
+            expiration_s,
+            bound,
+            node,
+        } = request;
         let mut kubernetes = json!({
             "namespace": namespace,
             "serviceaccount": {"name": service_account, "uid": service_account_uid},
@@ -204,7 +249,11 @@ impl SigningKey {
         }
         let expires_s = now_s.saturating_add((*expiration_s).min(limits::TOKEN_EXPIRATION_S_MAX));
         let payload = Payload {
-            aud: if audiences.is_empty() { vec![ISSUER.to_owned()] } else { audiences.clone() },
+            aud: if audiences.is_empty() {
+                vec![ISSUER.to_owned()]
+            } else {
+                audiences.clone()
+            },
             exp: expires_s,
             iat: now_s,
             iss: ISSUER.to_owned(),
@@ -213,25 +262,34 @@ impl SigningKey {
             nbf: now_s,
             sub: format!("system:serviceaccount:{namespace}:{service_account}"),
         };
-        let token = self.sign(&payload).ok_or_else(|| ApiError::internal("cannot sign a token"))?;
+        let token = self
+            .sign(&payload)
+            .ok_or_else(|| ApiError::internal("cannot sign a token"))?;
         Ok((token, expires_s))
     }
 
     fn sign(&self, payload: &Payload) -> Option<String> {
         let Pair { key, id, .. } = &self.pairs.read()[0];
         let header = json!({"alg": "ES256", "kid": id, "typ": "JWT"});
-        jwt::sign(&header, payload, |message| key.sign(&self.random, message).ok())
+        jwt::sign(&header, payload, |message| {
+            key.sign(&self.random, message).ok()
+        })
     }
 
-    /// The same claims under the signing key, for a token of a key that only verifies. `None` for any other.
+    /// The same claims under the signing key, for a token of a key that only verifies. `None` for
+    /// any other.
     pub fn reissue(&self, token: &str) -> Option<String> {
-        let payload = self.pairs.read()[1..].iter().find_map(|pair| pair.verified_payload(token))?;
+        let payload = self.pairs.read()[1..]
+            .iter()
+            .find_map(|pair| pair.verified_payload(token))?;
         self.sign(&payload)
     }
 
     /// Verifies signature, issuer and validity at `now_s`. 401 otherwise.
     pub fn verify(&self, token: &str, now_s: u64) -> Result<Claims, ApiError> {
-        let payload = self.verified_payload(token).ok_or_else(ApiError::unauthorized)?;
+        let payload = self
+            .verified_payload(token)
+            .ok_or_else(ApiError::unauthorized)?;
         let is_current = payload.nbf <= now_s + limits::TOKEN_CLOCK_SKEW_S && now_s < payload.exp;
         if payload.iss != ISSUER || !is_current {
             return Err(ApiError::unauthorized());
@@ -240,7 +298,11 @@ impl SigningKey {
         let about = &payload.kubernetes;
         let bound = ["pod", "secret", "node"].iter().find_map(|kind| {
             let object = about.get(kind)?;
-            Some(BoundObject { kind: (*kind).to_owned(), name: text(&object["name"]), uid: text(&object["uid"]) })
+            Some(BoundObject {
+                kind: (*kind).to_owned(),
+                name: text(&object["name"]),
+                uid: text(&object["uid"]),
+            })
         });
         let claims = Claims {
             namespace: text(&about["namespace"]),
@@ -253,11 +315,18 @@ impl SigningKey {
             node_uid: text(&about["node"]["uid"]),
         };
         let is_whole = !claims.namespace.is_empty() && !claims.service_account.is_empty();
-        if is_whole { Ok(claims) } else { Err(ApiError::unauthorized()) }
+        if is_whole {
+            Ok(claims)
+        } else {
+            Err(ApiError::unauthorized())
+        }
     }
 
     fn verified_payload(&self, token: &str) -> Option<Payload> {
-        self.pairs.read().iter().find_map(|pair| pair.verified_payload(token))
+        self.pairs
+            .read()
+            .iter()
+            .find_map(|pair| pair.verified_payload(token))
     }
 }
 
@@ -276,8 +345,16 @@ mod tests {
             service_account_uid: "sa-uid".to_owned(),
             audiences: Vec::new(),
             expiration_s: 3600,
-            bound: Some(BoundObject { kind: "pod".to_owned(), name: "p".to_owned(), uid: "p-uid".to_owned() }),
-            node: Some(BoundObject { kind: "node".to_owned(), name: "n".to_owned(), uid: "n-uid".to_owned() }),
+            bound: Some(BoundObject {
+                kind: "pod".to_owned(),
+                name: "p".to_owned(),
+                uid: "p-uid".to_owned(),
+            }),
+            node: Some(BoundObject {
+                kind: "node".to_owned(),
+                name: "n".to_owned(),
+                uid: "n-uid".to_owned(),
+            }),
         }
     }
 
@@ -287,18 +364,33 @@ mod tests {
         let (token, expires_s) = key.mint(&request(), 1_000, "id-1").unwrap();
         assert_eq!(expires_s, 4_600);
         let claims = key.verify(&token, 4_599).unwrap();
-        assert_eq!((claims.namespace.as_str(), claims.service_account.as_str()), ("team", "robot"));
-        assert_eq!((claims.service_account_uid.as_str(), claims.bound), ("sa-uid", request().bound));
+        assert_eq!(
+            (claims.namespace.as_str(), claims.service_account.as_str()),
+            ("team", "robot")
+        );
+        assert_eq!(
+            (claims.service_account_uid.as_str(), claims.bound),
+            ("sa-uid", request().bound)
+        );
         assert_eq!(claims.audiences, [ISSUER]);
-        assert_eq!((claims.id.as_str(), claims.node_uid.as_str()), ("id-1", "n-uid"));
+        assert_eq!(
+            (claims.id.as_str(), claims.node_uid.as_str()),
+            ("id-1", "n-uid")
+        );
         assert_eq!(key.verify(&token, 4_600).unwrap_err().code, 401);
-        assert_eq!(key.verify(&token, 500).unwrap_err().code, 401, "not yet valid");
+        assert_eq!(
+            key.verify(&token, 500).unwrap_err().code,
+            401,
+            "not yet valid"
+        );
     }
 
     #[test]
     fn the_payload_has_the_claims_of_kubernetes() {
         let (token, _) = key().mint(&request(), 1_000, "id-1").unwrap();
-        let payload = URL_SAFE_NO_PAD.decode(token.split('.').nth(1).unwrap()).unwrap();
+        let payload = URL_SAFE_NO_PAD
+            .decode(token.split('.').nth(1).unwrap())
+            .unwrap();
         let payload: Value = serde_json::from_slice(&payload).unwrap();
         let expected = json!({"aud": [ISSUER], "exp": 4600, "iat": 1000, "iss": ISSUER, "jti": "id-1", "nbf": 1000,
             "sub": "system:serviceaccount:team:robot", "kubernetes.io": {"namespace": "team",
@@ -314,8 +406,16 @@ mod tests {
         let (token, _) = ours.mint(&request(), 1_000, "id").unwrap();
         let (signed, signature) = token.rsplit_once('.').unwrap();
         let header = signed.split_once('.').unwrap().0;
-        let (other, _) =
-            ours.mint(&TokenRequest { service_account: "root".to_owned(), ..request() }, 1_000, "id").unwrap();
+        let (other, _) = ours
+            .mint(
+                &TokenRequest {
+                    service_account: "root".to_owned(),
+                    ..request()
+                },
+                1_000,
+                "id",
+            )
+            .unwrap();
         let other_payload = other.split('.').nth(1).unwrap();
         let none = URL_SAFE_NO_PAD.encode(r#"{"alg":"none"}"#);
         for forged in [
@@ -324,7 +424,11 @@ mod tests {
             format!("{none}.{other_payload}."),
             signed.to_owned(),
         ] {
-            assert_eq!(ours.verify(&forged, 1_001).unwrap_err().code, 401, "{forged}");
+            assert_eq!(
+                ours.verify(&forged, 1_001).unwrap_err().code,
+                401,
+                "{forged}"
+            );
         }
     }
 }

@@ -18,7 +18,8 @@ pub struct Subject<'a> {
     pub node: Option<(&'a str, &'a str)>,
 }
 
-/// Answers a TokenRequest. `bound_uid` is the stored uid of the object in `spec.boundObjectRef`; `id` is a fresh UUID.
+/// Answers a TokenRequest. `bound_uid` is the stored uid of the object in `spec.boundObjectRef`;
+/// `id` is a fresh UUID.
 ///
 /// # Errors
 /// 422 for too short an expiry, 400 or 409 for an invalid reference.
@@ -32,15 +33,29 @@ pub fn respond(
 ) -> Result<Value, ApiError> {
     let spec = &body["spec"];
     let wanted = &spec["expirationSeconds"];
-    if wanted.as_i64().is_some_and(|s| u64::try_from(s).unwrap_or(0) < limits::TOKEN_EXPIRATION_S_MIN) {
+    if wanted
+        .as_i64()
+        .is_some_and(|s| u64::try_from(s).unwrap_or(0) < limits::TOKEN_EXPIRATION_S_MIN)
+    {
         let detail = "may not specify a duration less than 10 minutes";
         let error = FieldError::invalid("spec.expirationSeconds", wanted, detail);
-        return Err(ApiError::invalid("authentication.k8s.io", "TokenRequest", "", &[error]));
+        return Err(ApiError::invalid(
+            "authentication.k8s.io",
+            "TokenRequest",
+            "",
+            &[error],
+        ));
     }
-    let expiration_s = wanted.as_u64().unwrap_or(limits::TOKEN_EXPIRATION_S_DEFAULT);
+    let expiration_s = wanted
+        .as_u64()
+        .unwrap_or(limits::TOKEN_EXPIRATION_S_DEFAULT);
     let bound = bound_object(&spec["boundObjectRef"], bound_uid)?;
     let audiences: Vec<String> = match spec["audiences"].as_array() {
-        Some(list) if !list.is_empty() => list.iter().filter_map(Value::as_str).map(str::to_owned).collect(),
+        Some(list) if !list.is_empty() => list
+            .iter()
+            .filter_map(Value::as_str)
+            .map(str::to_owned)
+            .collect(),
         _ => vec![ISSUER.to_owned()],
     };
     let request = TokenRequest {
@@ -58,8 +73,11 @@ pub fn respond(
     };
     let (token, expires_s) = key.mint(&request, now_s, id)?;
     let rfc3339 = |unix_s: u64| {
-        let time = i64::try_from(unix_s).ok().and_then(|s| Timestamp::from_second(s).ok());
-        time.map(kontiki_kinds::time::format).ok_or_else(|| ApiError::internal("the clock is past the year 9999"))
+        let time = i64::try_from(unix_s)
+            .ok()
+            .and_then(|s| Timestamp::from_second(s).ok());
+        time.map(kontiki_kinds::time::format)
+            .ok_or_else(|| ApiError::internal("the clock is past the year 9999"))
     };
     let mut spec = json!({"audiences": audiences, "expirationSeconds": expires_s - now_s});
     spec["boundObjectRef"] = body["spec"]["boundObjectRef"].clone();
@@ -77,13 +95,21 @@ pub fn respond(
 /// # Errors
 /// 400 if it does not.
 pub fn check_account(name: &str, reference: &Value, bound: Option<&Value>) -> Result<(), ApiError> {
-    let Some(pod) = bound.filter(|_| reference["kind"] == "Pod") else { return Ok(()) };
-    if pod["spec"]["serviceAccountName"] == name { Ok(()) } else { Err(ApiError::bad_request(account_mismatch(name))) }
+    let Some(pod) = bound.filter(|_| reference["kind"] == "Pod") else {
+        return Ok(());
+    };
+    if pod["spec"]["serviceAccountName"] == name {
+        Ok(())
+    } else {
+        Err(ApiError::bad_request(account_mismatch(name)))
+    }
 }
 
 #[must_use]
 pub(crate) fn account_mismatch(name: &str) -> String {
-    format!("cannot bind token for serviceaccount \"{name}\" to pod running with different serviceaccount name.")
+    format!(
+        "cannot bind token for serviceaccount \"{name}\" to pod running with different serviceaccount name."
+    )
 }
 
 #[must_use]
@@ -96,10 +122,16 @@ pub(crate) fn uid_mismatch(uid: &str) -> String {
 
 /// `uid` is the stored object's.
 fn bound_object(reference: &Value, uid: Option<&str>) -> Result<Option<BoundObject>, ApiError> {
-    let Some(kind) = reference["kind"].as_str() else { return Ok(None) };
+    let Some(kind) = reference["kind"].as_str() else {
+        return Ok(None);
+    };
     let Some(uid) = uid.filter(|_| ["Pod", "Secret", "Node"].contains(&kind)) else {
         let api_version = reference["apiVersion"].as_str().unwrap_or_default();
-        let Gvk { group, version, kind } = Gvk::from_api_version(api_version, kind);
+        let Gvk {
+            group,
+            version,
+            kind,
+        } = Gvk::from_api_version(api_version, kind);
         let why = format!("cannot bind token to object of type {group}/{version}, Kind={kind}");
         return Err(ApiError::bad_request(why));
     };
@@ -108,7 +140,11 @@ fn bound_object(reference: &Value, uid: Option<&str>) -> Result<Option<BoundObje
         Some(wanted) if !wanted.is_empty() && wanted != uid => {
             Err(ApiError::conflict("", kind, name, &uid_mismatch(wanted)))
         }
-        _ => Ok(Some(BoundObject { kind: kind.to_lowercase(), name: name.to_owned(), uid: uid.to_owned() })),
+        _ => Ok(Some(BoundObject {
+            kind: kind.to_lowercase(),
+            name: name.to_owned(),
+            uid: uid.to_owned(),
+        })),
     }
 }
 
@@ -116,11 +152,24 @@ fn bound_object(reference: &Value, uid: Option<&str>) -> Result<Option<BoundObje
 mod tests {
     use super::*;
 
-    const ROBOT: Subject<'static> = Subject { namespace: "team", name: "robot", uid: "u", node: None };
+    const ROBOT: Subject<'static> = Subject {
+        namespace: "team",
+        name: "robot",
+        uid: "u",
+        node: None,
+    };
 
     fn answer(spec: &Value, bound_uid: Option<&str>) -> Result<Value, ApiError> {
-        let key = SigningKey::from_pem(&rcgen::KeyPair::generate().unwrap().serialize_pem()).unwrap();
-        respond(&key, &json!({"spec": spec}), ROBOT, bound_uid, 1_767_225_600, "id")
+        let key =
+            SigningKey::from_pem(&rcgen::KeyPair::generate().unwrap().serialize_pem()).unwrap();
+        respond(
+            &key,
+            &json!({"spec": spec}),
+            ROBOT,
+            bound_uid,
+            1_767_225_600,
+            "id",
+        )
     }
 
     #[test]
@@ -128,8 +177,18 @@ mod tests {
         let answer = answer(&json!({}), None).unwrap();
         assert_eq!(answer["spec"]["expirationSeconds"], json!(3600));
         assert_eq!(answer["spec"]["audiences"], json!([ISSUER]));
-        assert_eq!(answer["status"]["expirationTimestamp"], json!("2026-01-01T01:00:00Z"));
-        assert_eq!(answer["status"]["token"].as_str().unwrap().split('.').count(), 3);
+        assert_eq!(
+            answer["status"]["expirationTimestamp"],
+            json!("2026-01-01T01:00:00Z")
+        );
+        assert_eq!(
+            answer["status"]["token"]
+                .as_str()
+                .unwrap()
+                .split('.')
+                .count(),
+            3
+        );
     }
 
     #[test]
@@ -137,15 +196,31 @@ mod tests {
         let reference = json!({"kind": "Pod", "name": "p"});
         let pod = json!({"spec": {"serviceAccountName": "robot"}});
         assert!(check_account("robot", &reference, Some(&pod)).is_ok());
-        assert_eq!(check_account("root", &reference, Some(&pod)).unwrap_err().code, 400);
+        assert_eq!(
+            check_account("root", &reference, Some(&pod))
+                .unwrap_err()
+                .code,
+            400
+        );
         assert!(check_account("root", &json!({"kind": "Secret"}), Some(&json!({}))).is_ok());
     }
 
     #[test]
     fn short_expiries_and_invalid_references_are_rejected() {
-        assert_eq!(answer(&json!({"expirationSeconds": 599}), None).unwrap_err().code, 422);
-        assert_eq!(answer(&json!({"expirationSeconds": -1}), None).unwrap_err().code, 422);
-        let service = json!({"boundObjectRef": {"apiVersion": "v1", "kind": "Service", "name": "s"}});
+        assert_eq!(
+            answer(&json!({"expirationSeconds": 599}), None)
+                .unwrap_err()
+                .code,
+            422
+        );
+        assert_eq!(
+            answer(&json!({"expirationSeconds": -1}), None)
+                .unwrap_err()
+                .code,
+            422
+        );
+        let service =
+            json!({"boundObjectRef": {"apiVersion": "v1", "kind": "Service", "name": "s"}});
         let refused = answer(&service, Some("x")).unwrap_err();
         assert_eq!(
             (refused.code, refused.message.as_str()),

@@ -16,8 +16,14 @@ pub fn status(spec: &Value, credentials: &Credentials, user: Option<User>) -> Va
     };
     // Tokens of other providers are for the API server.
     let claims = credentials.token.as_ref();
-    let own = claims.map_or_else(|| vec![ISSUER.to_owned()], |claims| claims.audiences.clone());
-    let audiences: Vec<&str> = audiences(spec).into_iter().filter(|a| own.iter().any(|own| own == a)).collect();
+    let own = claims.map_or_else(
+        || vec![ISSUER.to_owned()],
+        |claims| claims.audiences.clone(),
+    );
+    let audiences: Vec<&str> = audiences(spec)
+        .into_iter()
+        .filter(|a| own.iter().any(|own| own == a))
+        .collect();
     if audiences.is_empty() {
         return error("the token is not valid for the requested audiences");
     }
@@ -27,8 +33,15 @@ pub fn status(spec: &Value, credentials: &Credentials, user: Option<User>) -> Va
 /// The audiences that a TokenReview asks about; by default the API server's.
 #[must_use]
 pub fn audiences(spec: &Value) -> Vec<&str> {
-    let requested: Vec<&str> = items(spec, "/audiences").iter().filter_map(Value::as_str).collect();
-    if requested.is_empty() { vec![ISSUER] } else { requested }
+    let requested: Vec<&str> = items(spec, "/audiences")
+        .iter()
+        .filter_map(Value::as_str)
+        .collect();
+    if requested.is_empty() {
+        vec![ISSUER]
+    } else {
+        requested
+    }
 }
 
 #[cfg(test)]
@@ -49,20 +62,39 @@ mod tests {
             id: String::new(),
             node_uid: String::new(),
         };
-        let credentials = Credentials { name: "robot".to_owned(), groups: Vec::new(), token: Some(claims) };
+        let credentials = Credentials {
+            name: "robot".to_owned(),
+            groups: Vec::new(),
+            token: Some(claims),
+        };
         let status = |spec: Value, objects_exist: bool| {
             super::status(
                 &spec,
                 &credentials,
-                objects_exist.then(|| User { uid: "sa-1".to_owned(), ..user("robot", &[]) }),
+                objects_exist.then(|| User {
+                    uid: "sa-1".to_owned(),
+                    ..user("robot", &[])
+                }),
             )
         };
         let good = status(json!({}), true);
-        assert_eq!((&good["authenticated"], &good["audiences"]), (&json!(true), &json!([ISSUER])));
+        assert_eq!(
+            (&good["authenticated"], &good["audiences"]),
+            (&json!(true), &json!([ISSUER]))
+        );
         assert_eq!(good["user"], json!({"username": "robot", "uid": "sa-1"}));
-        assert_eq!(status(json!({"audiences": ["vault", "bank"]}), true)["audiences"], json!(["vault"]));
-        for refused in [status(json!({"audiences": ["bank"]}), true), status(json!({}), false)] {
-            assert!(refused["error"].is_string() && refused["authenticated"].is_null(), "{refused}");
+        assert_eq!(
+            status(json!({"audiences": ["vault", "bank"]}), true)["audiences"],
+            json!(["vault"])
+        );
+        for refused in [
+            status(json!({"audiences": ["bank"]}), true),
+            status(json!({}), false),
+        ] {
+            assert!(
+                refused["error"].is_string() && refused["authenticated"].is_null(),
+                "{refused}"
+            );
         }
     }
 }

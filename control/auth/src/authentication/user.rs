@@ -1,4 +1,5 @@
-//! Well-known users and groups, and the user names of service accounts, nodes and control-plane components.
+//! Well-known users and groups, and the user names of service accounts, nodes and control-plane
+//! components.
 
 use kontiki_kinds::catalog::User;
 
@@ -33,7 +34,10 @@ pub fn is_in(user: &User, group: &str) -> bool {
 /// The node whose agent this user is: `system:node:NAME` in group `system:nodes`.
 #[must_use]
 pub fn node_name(user: &User) -> Option<&str> {
-    let name = user.name.strip_prefix(NODE_PREFIX).filter(|name| !name.is_empty())?;
+    let name = user
+        .name
+        .strip_prefix(NODE_PREFIX)
+        .filter(|name| !name.is_empty())?;
     is_in(user, NODES).then_some(name)
 }
 
@@ -45,7 +49,11 @@ pub fn of_node(node_name: &str) -> String {
 
 #[must_use]
 pub fn service_account(namespace: &str, name: &str) -> User {
-    let groups = vec![SERVICE_ACCOUNTS.to_owned(), format!("{SERVICE_ACCOUNTS}:{namespace}"), AUTHENTICATED.to_owned()];
+    let groups = vec![
+        SERVICE_ACCOUNTS.to_owned(),
+        format!("{SERVICE_ACCOUNTS}:{namespace}"),
+        AUTHENTICATED.to_owned(),
+    ];
     User::new(format!("system:serviceaccount:{namespace}:{name}"), groups)
 }
 

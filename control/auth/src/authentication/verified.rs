@@ -1,5 +1,6 @@
-//! Remembers which tokens a key has signed. A client sends the same one with each request, and verifying its signature
-//! costs more than a whole `get`. Expiry and the bound objects are still checked each time.
+//! Remembers which tokens a key has signed. A client sends the same one with each request, and
+//! verifying its signature costs more than a whole `get`. Expiry and the bound objects are still
+//! checked each time.
 
 use std::collections::HashSet;
 

@@ -1,4 +1,5 @@
-//! The protocol of the authentication webhook, which is asked about tokens that nothing else accepts.
+//! The protocol of the authentication webhook, which is asked about tokens that nothing else
+//! accepts.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -58,31 +59,58 @@ impl TokenWebhook {
     }
 }
 
-/// Reads the answer to a review. `None` if the token is not valid for any of the `requested` audiences.
+/// Reads the answer to a review. `None` if the token is not valid for any of the `requested`
+/// audiences.
 ///
 /// # Errors
 /// If the answer is malformed, or says that the token could not be checked.
 pub fn verdict(answer: Value, requested: &[&str]) -> Result<Option<Accepted>, String> {
-    let answer = Answer::deserialize(answer).map_err(|error| format!("the answer is no TokenReview: {error}"))?;
-    let Status { authenticated, user, audiences, error } = answer.status.unwrap_or_default();
+    let answer = Answer::deserialize(answer)
+        .map_err(|error| format!("the answer is no TokenReview: {error}"))?;
+    let Status {
+        authenticated,
+        user,
+        audiences,
+        error,
+    } = answer.status.unwrap_or_default();
     if authenticated != Some(true) {
-        return error.filter(|error| !error.is_empty()).map_or(Ok(None), Err);
+        return error
+            .filter(|error| !error.is_empty())
+            .map_or(Ok(None), Err);
     }
     // A webhook that knows nothing of audiences vouches for the API server's only.
-    let valid = audiences.filter(|valid| !valid.is_empty()).unwrap_or_else(|| vec![ISSUER.to_owned()]);
+    let valid = audiences
+        .filter(|valid| !valid.is_empty())
+        .unwrap_or_else(|| vec![ISSUER.to_owned()]);
     let requested = requested.iter().map(|audience| (*audience).to_owned());
-    let audiences: Vec<String> = requested.filter(|audience| valid.contains(audience)).collect();
+    let audiences: Vec<String> = requested
+        .filter(|audience| valid.contains(audience))
+        .collect();
     if audiences.is_empty() {
         return Ok(None);
     }
-    let UserInfo { username, uid, groups, extra } = user.unwrap_or_default();
+    let UserInfo {
+        username,
+        uid,
+        groups,
+        extra,
+    } = user.unwrap_or_default();
     let mut user = User {
-        name: username.filter(|name| !name.is_empty()).ok_or("the answer has no status.user.username")?,
+        name: username
+            .filter(|name| !name.is_empty())
+            .ok_or("the answer has no status.user.username")?,
         uid: uid.unwrap_or_default(),
         groups: groups.unwrap_or_default(),
-        extra: extra.into_iter().flatten().map(|(key, values)| (key, values.unwrap_or_default())).collect(),
+        extra: extra
+            .into_iter()
+            .flatten()
+            .map(|(key, values)| (key, values.unwrap_or_default()))
+            .collect(),
     };
-    if user.name != ANONYMOUS && !user::is_in(&user, AUTHENTICATED) && !user::is_in(&user, UNAUTHENTICATED) {
+    if user.name != ANONYMOUS
+        && !user::is_in(&user, AUTHENTICATED)
+        && !user::is_in(&user, UNAUTHENTICATED)
+    {
         user.groups.push(AUTHENTICATED.to_owned());
     }
     Ok(Some(Accepted { user, audiences }))
@@ -98,23 +126,37 @@ mod tests {
             (json!(null), vec![ISSUER], Some(vec![ISSUER])),
             (json!([]), vec!["vault"], None),
             (json!(["vault"]), vec![ISSUER], None),
-            (json!(["vault", "bank"]), vec![ISSUER, "vault"], Some(vec!["vault"])),
+            (
+                json!(["vault", "bank"]),
+                vec![ISSUER, "vault"],
+                Some(vec!["vault"]),
+            ),
         ] {
-            let status = json!({"authenticated": true, "user": {"username": "ann"}, "audiences": confirmed});
+            let status =
+                json!({"authenticated": true, "user": {"username": "ann"}, "audiences": confirmed});
             let accepted = verdict(json!({"status": status}), &requested).unwrap();
-            assert_eq!(json!(accepted.map(|accepted| accepted.audiences)), json!(expected), "{status}");
+            assert_eq!(
+                json!(accepted.map(|accepted| accepted.audiences)),
+                json!(expected),
+                "{status}"
+            );
         }
     }
 
     #[test]
     fn only_a_well_formed_yes_names_a_user() {
         let user = |status: Value| {
-            verdict(json!({"status": status}), &[ISSUER]).map(|verdict| json!(verdict.map(|it| it.user.info())))
+            verdict(json!({"status": status}), &[ISSUER])
+                .map(|verdict| json!(verdict.map(|it| it.user.info())))
         };
-        let mut ann = json!({"username": "ann", "uid": "7", "groups": ["dev"], "extra": {"team": ["a"]}});
+        let mut ann =
+            json!({"username": "ann", "uid": "7", "groups": ["dev"], "extra": {"team": ["a"]}});
         let accepted = user(json!({"authenticated": true, "user": ann}));
         assert_eq!(user(json!({"user": ann})), Ok(Value::Null));
-        assert_eq!(user(json!({"authenticated": false, "error": "down"})), Err("down".to_owned()));
+        assert_eq!(
+            user(json!({"authenticated": false, "error": "down"})),
+            Err("down".to_owned())
+        );
         assert!(user(json!({"authenticated": "true", "user": ann})).is_err());
         assert!(user(json!({"authenticated": true, "user": {"groups": ["dev"]}})).is_err());
         ann["groups"] = json!(["dev", AUTHENTICATED]);

@@ -24,7 +24,8 @@ pub enum Attributes<'a> {
 /// A request for objects.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ResourceRequest<'a> {
-    /// `get`, `list`, `watch`, `create`, `update`, `patch`, `delete`, `deletecollection`, `impersonate`.
+    /// `get`, `list`, `watch`, `create`, `update`, `patch`, `delete`, `deletecollection`,
+    /// `impersonate`.
     pub verb: &'a str,
     pub group: &'a str,
     /// For audit events and webhooks. Roles apply to all versions.
@@ -65,8 +66,8 @@ impl ResourceRequest<'_> {
 pub enum Decision {
     Allowed,
     Denied(String),
-    /// Denied, because no known pod on the node refers to the object. A pod bound a moment ago may be missing from the
-    /// view: the caller lets it catch up and retries.
+    /// Denied, because no known pod on the node refers to the object. A pod bound a moment ago may
+    /// be missing from the view: the caller lets it catch up and retries.
     Unrelated(String),
 }
 
@@ -75,15 +76,24 @@ const HEALTH: [&str; 3] = ["/healthz", "/livez", "/readyz"];
 
 /// `policy` has the stored roles. `pods` may lag behind the store: see [`Decision::Unrelated`].
 #[must_use]
-pub fn authorize(user: &User, request: &Attributes<'_>, policy: &dyn Roles, pods: &dyn BoundPods) -> Decision {
+pub fn authorize(
+    user: &User,
+    request: &Attributes<'_>,
+    policy: &dyn Roles,
+    pods: &dyn BoundPods,
+) -> Decision {
     // Hard-coded, so that no change to the rules can lock administrators out.
     if user::is_in(user, MASTERS) {
         return Decision::Allowed;
     }
-    if let Attributes::Path { verb: "get" | "head", path } = request
-        && HEALTH
-            .iter()
-            .any(|health| path.strip_prefix(health).is_some_and(|rest| rest.is_empty() || rest.starts_with('/')))
+    if let Attributes::Path {
+        verb: "get" | "head",
+        path,
+    } = request
+        && HEALTH.iter().any(|health| {
+            path.strip_prefix(health)
+                .is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+        })
     {
         return Decision::Allowed;
     }
@@ -96,7 +106,8 @@ pub fn authorize(user: &User, request: &Attributes<'_>, policy: &dyn Roles, pods
     }
 }
 
-/// The error for a denied request: 401 for anonymous users, who may log in, otherwise 403 with Kubernetes' message.
+/// The error for a denied request: 401 for anonymous users, who may log in, otherwise 403 with
+/// Kubernetes' message.
 #[must_use]
 pub fn denial(user: &User, request: &Attributes<'_>, why: &str) -> ApiError {
     if user.name == ANONYMOUS {
@@ -106,11 +117,18 @@ pub fn denial(user: &User, request: &Attributes<'_>, why: &str) -> ApiError {
     let colon = if why.is_empty() { "" } else { ": " };
     match request {
         Attributes::Path { verb, path } => {
-            let message = format!("forbidden: User \"{who}\" cannot {verb} path \"{path}\"{colon}{why}");
+            let message =
+                format!("forbidden: User \"{who}\" cannot {verb} path \"{path}\"{colon}{why}");
             ApiError::new(403, "Forbidden", message)
         }
         Attributes::Resource(resource) => {
-            let ResourceRequest { verb, group, namespace, name, .. } = resource;
+            let ResourceRequest {
+                verb,
+                group,
+                namespace,
+                name,
+                ..
+            } = resource;
             let what = resource.full_resource();
             let place = match *namespace {
                 "" => "at the cluster scope".to_owned(),
@@ -164,7 +182,12 @@ mod tests {
     use crate::authentication::user::{AUTHENTICATED, UNAUTHENTICATED};
 
     fn refused(user: &User, request: &Attributes<'_>) -> Option<ApiError> {
-        match authorize(user, request, &super::super::rbac::Policy::defaults(), &node::NoPods) {
+        match authorize(
+            user,
+            request,
+            &super::super::rbac::Policy::defaults(),
+            &node::NoPods,
+        ) {
             Decision::Allowed => None,
             Decision::Denied(why) | Decision::Unrelated(why) => Some(denial(user, request, &why)),
         }
@@ -193,14 +216,25 @@ mod tests {
             let code = refused(&anonymous, &path(verb, url)).map_or(200, |error| error.code);
             assert_eq!(code, expected, "{verb} {url}");
         }
-        assert_eq!(refused(&anonymous, &on("get", ":default:pods:p")).unwrap().code, 401);
+        assert_eq!(
+            refused(&anonymous, &on("get", ":default:pods:p"))
+                .unwrap()
+                .code,
+            401
+        );
     }
 
     #[test]
     fn authenticated_users_may_only_use_discovery_and_self_reviews() {
         let bob = user("bob", &[AUTHENTICATED]);
         assert_eq!(refused(&bob, &path("get", "/apis/batch/v1")), None);
-        assert_eq!(refused(&bob, &on("create", "authorization.k8s.io::selfsubjectaccessreviews:")), None);
+        assert_eq!(
+            refused(
+                &bob,
+                &on("create", "authorization.k8s.io::selfsubjectaccessreviews:")
+            ),
+            None
+        );
         let table = [
             (
                 on("create", ":default:pods:"),
@@ -218,7 +252,10 @@ mod tests {
                 on("create", "authorization.k8s.io::subjectaccessreviews:"),
                 "subjectaccessreviews.authorization.k8s.io is forbidden: User \"bob\" cannot create resource \"subjectaccessreviews\" in API group \"authorization.k8s.io\" at the cluster scope",
             ),
-            (path("get", "/metrics"), "forbidden: User \"bob\" cannot get path \"/metrics\""),
+            (
+                path("get", "/metrics"),
+                "forbidden: User \"bob\" cannot get path \"/metrics\"",
+            ),
         ];
         for (request, why) in table {
             let error = refused(&bob, &request).unwrap();

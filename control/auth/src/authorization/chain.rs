@@ -1,7 +1,7 @@
 //! The order of authorizers, and the protocol of authorization webhooks.
 //!
-//! The configuration is the file that kube-apiserver reads. Authorizers are asked in order until one has an opinion. Only
-//! webhooks can deny; the built-in ones allow or pass.
+//! The configuration is the file that kube-apiserver reads. Authorizers are asked in order until
+//! one has an opinion. Only webhooks can deny; the built-in ones allow or pass.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -99,18 +99,38 @@ pub fn built_in() -> Vec<Authorizer> {
 /// # Errors
 /// What is wrong with it.
 pub fn read(text: &str) -> Result<Vec<Authorizer>, String> {
-    let Configuration { api_version, kind, authorizers } =
-        yaml::from_slice(text.as_bytes()).map_err(|error| error.to_string())?;
-    let versions = ["apiserver.config.k8s.io/v1", "apiserver.config.k8s.io/v1beta1"];
+    let Configuration {
+        api_version,
+        kind,
+        authorizers,
+    } = yaml::from_slice(text.as_bytes()).map_err(|error| error.to_string())?;
+    let versions = [
+        "apiserver.config.k8s.io/v1",
+        "apiserver.config.k8s.io/v1beta1",
+    ];
     if kind != "AuthorizationConfiguration" || !versions.contains(&api_version.as_str()) {
-        return Err(format!("{api_version} {kind} is not an AuthorizationConfiguration of {}", versions[0]));
+        return Err(format!(
+            "{api_version} {kind} is not an AuthorizationConfiguration of {}",
+            versions[0]
+        ));
     }
     for required in ["Node", "RBAC"] {
-        if authorizers.iter().filter(|entry| entry.r#type == required).count() != 1 {
-            return Err(format!("authorizers: must have exactly one of type {required}"));
+        if authorizers
+            .iter()
+            .filter(|entry| entry.r#type == required)
+            .count()
+            != 1
+        {
+            return Err(format!(
+                "authorizers: must have exactly one of type {required}"
+            ));
         }
     }
-    let parse = |(index, entry): (usize, Entry)| entry.parse().map_err(|why| format!("authorizers[{index}].{why}"));
+    let parse = |(index, entry): (usize, Entry)| {
+        entry
+            .parse()
+            .map_err(|why| format!("authorizers[{index}].{why}"))
+    };
     authorizers.into_iter().enumerate().map(parse).collect()
 }
 
@@ -121,9 +141,14 @@ impl Entry {
             ("RBAC", None) => Ok(Authorizer::Rbac),
             ("Webhook", Some(webhook)) => {
                 webhook.check()?;
-                Ok(Authorizer::Webhook(Box::new(Webhook { name: self.name, ..webhook })))
+                Ok(Authorizer::Webhook(Box::new(Webhook {
+                    name: self.name,
+                    ..webhook
+                })))
             }
-            ("Node" | "RBAC" | "Webhook", _) => Err("webhook: must be set for type Webhook, and only for that"),
+            ("Node" | "RBAC" | "Webhook", _) => {
+                Err("webhook: must be set for type Webhook, and only for that")
+            }
             _ => Err("type: must be Node, RBAC or Webhook"),
         }
     }
@@ -137,7 +162,11 @@ impl Webhook {
         if self.subject_access_review_version != "v1" {
             return Err("webhook.subjectAccessReviewVersion: must be v1");
         }
-        if self.match_condition_subject_access_review_version.as_ref().is_some_and(|version| version != "v1") {
+        if self
+            .match_condition_subject_access_review_version
+            .as_ref()
+            .is_some_and(|version| version != "v1")
+        {
             return Err("webhook.matchConditionSubjectAccessReviewVersion: must be v1");
         }
         if self.connection_info.r#type != "KubeConfigFile" {
@@ -153,7 +182,10 @@ impl Webhook {
     pub fn matches(&self, review: &Value) -> Result<bool, String> {
         let mut outcome = Ok(true);
         for Condition { expression } in &self.match_conditions {
-            let value = expression.run(&[("request", (&review["spec"]).into())], &mut Budget::default());
+            let value = expression.run(
+                &[("request", (&review["spec"]).into())],
+                &mut Budget::default(),
+            );
             match value.and_then(|value| value.to_json()) {
                 Ok(Value::Bool(true)) => {}
                 Ok(Value::Bool(false)) => return Ok(false),
@@ -171,7 +203,11 @@ impl Webhook {
             Some(Decision::Allowed) => (self.cache_authorized_requests, self.authorized_ttl, 300),
             _ => (self.cache_unauthorized_requests, self.unauthorized_ttl, 30),
         };
-        if is_cached == Some(false) { Duration::ZERO } else { ttl.map_or(Duration::from_secs(default_s), |ttl| ttl.0) }
+        if is_cached == Some(false) {
+            Duration::ZERO
+        } else {
+            ttl.map_or(Duration::from_secs(default_s), |ttl| ttl.0)
+        }
     }
 
     /// The verdict when the webhook cannot be asked.
@@ -185,11 +221,21 @@ impl Webhook {
 /// The SubjectAccessReview for a request.
 #[must_use]
 pub fn review(user: &User, request: &Attributes<'_>) -> Value {
-    let mut spec = json!({"user": user.name, "groups": user.groups, "uid": user.uid, "extra": user.extra});
+    let mut spec =
+        json!({"user": user.name, "groups": user.groups, "uid": user.uid, "extra": user.extra});
     match request {
-        Attributes::Path { verb, path } => spec["nonResourceAttributes"] = json!({"path": path, "verb": verb}),
+        Attributes::Path { verb, path } => {
+            spec["nonResourceAttributes"] = json!({"path": path, "verb": verb})
+        }
         Attributes::Resource(ResourceRequest {
-            verb, group, version, resource, subresource, namespace, name, ..
+            verb,
+            group,
+            version,
+            resource,
+            subresource,
+            namespace,
+            name,
+            ..
         }) => {
             spec["resourceAttributes"] = json!({
                 "namespace": namespace, "verb": verb, "group": group, "version": version,
@@ -204,16 +250,23 @@ pub fn review(user: &User, request: &Attributes<'_>) -> Value {
 #[must_use]
 pub fn verdict(response: &Value) -> Option<Decision> {
     if flag(response, "/status/denied") {
-        return Some(Decision::Denied(text(response, "/status/reason").to_owned()));
+        return Some(Decision::Denied(
+            text(response, "/status/reason").to_owned(),
+        ));
     }
     flag(response, "/status/allowed").then_some(Decision::Allowed)
 }
 
 fn compile<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Program, D::Error> {
     let text = String::deserialize(deserializer)?;
-    let compiled = Program::compile(&text, &[("request", Type::Dyn)], Place::Validation).map_err(D::Error::custom)?;
+    let compiled = Program::compile(&text, &[("request", Type::Dyn)], Place::Validation)
+        .map_err(D::Error::custom)?;
     let is_bool = cel::can_be(&compiled.result, &Type::Bool);
-    if is_bool { Ok(compiled.program) } else { Err(D::Error::custom("expression: must evaluate to bool")) }
+    if is_bool {
+        Ok(compiled.program)
+    } else {
+        Err(D::Error::custom("expression: must evaluate to bool"))
+    }
 }
 
 impl TryFrom<String> for Span {
@@ -221,8 +274,12 @@ impl TryFrom<String> for Span {
 
     /// Takes Go's forms, and others such as `2 min`.
     fn try_from(text: String) -> Result<Self, String> {
-        let parsed = duration::parse(&text).ok().or_else(|| text.parse::<SignedDuration>().ok()?.try_into().ok());
-        parsed.map(Self).ok_or_else(|| format!("{text:?} is not a duration such as 30s"))
+        let parsed = duration::parse(&text)
+            .ok()
+            .or_else(|| text.parse::<SignedDuration>().ok()?.try_into().ok());
+        parsed
+            .map(Self)
+            .ok_or_else(|| format!("{text:?} is not a duration such as 30s"))
     }
 }
 
@@ -252,12 +309,21 @@ authorizers:
 
     #[test]
     fn a_false_condition_outweighs_a_failing_one() {
-        let Authorizer::Webhook(webhook) = read(FILE).unwrap().remove(0) else { panic!("not a webhook") };
-        let matches = |request| webhook.matches(&review(&user("ann", &[]), &request)).unwrap();
+        let Authorizer::Webhook(webhook) = read(FILE).unwrap().remove(0) else {
+            panic!("not a webhook")
+        };
+        let matches = |request| {
+            webhook
+                .matches(&review(&user("ann", &[]), &request))
+                .unwrap()
+        };
         assert!(matches(on("get", ":prod:pods:p")));
         assert!(!matches(on("get", "::nodes:n")));
         assert!(!matches(path("get", "/api")));
-        assert_eq!([Some(&Decision::Allowed), None].map(|verdict| webhook.ttl(verdict).as_secs()), [90, 30]);
+        assert_eq!(
+            [Some(&Decision::Allowed), None].map(|verdict| webhook.ttl(verdict).as_secs()),
+            [90, 30]
+        );
     }
 
     #[test]
@@ -273,7 +339,11 @@ authorizers:
             ("3s", "31s", "authorizers[0].webhook.timeout"),
             ("3s", "soon", "not a duration"),
             ("type: RBAC", "type: ABAC", "type RBAC"),
-            ("has(request.resourceAttributes)", "1 + 1", "must evaluate to bool"),
+            (
+                "has(request.resourceAttributes)",
+                "1 + 1",
+                "must evaluate to bool",
+            ),
         ] {
             let error = read(&FILE.replace(right, wrong)).unwrap_err();
             assert!(error.contains(expected), "{error}");

@@ -1,4 +1,5 @@
-//! The roles and bindings that a new cluster starts with, as objects. Like any others, administrators can change them.
+//! The roles and bindings that a new cluster starts with, as objects. Like any others,
+//! administrators can change them.
 
 use kontiki_kinds::catalog::group_version;
 use serde_json::{Map, Value, json};
@@ -20,33 +21,50 @@ pub struct Default {
 #[must_use]
 pub fn objects() -> Vec<Default> {
     let mut objects: Vec<Default> = Vec::new();
-    for line in TEXT.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
+    for line in TEXT
+        .lines()
+        .filter(|line| !line.is_empty() && !line.starts_with('#'))
+    {
         let words: Vec<&str> = line.trim_start().split(' ').collect();
         match (line.starts_with(' '), words.as_slice()) {
             (true, words) => {
                 let role = &mut objects.last_mut().expect("a rule follows its role").object;
-                role["rules"].as_array_mut().expect("roles have rules").push(rule(words));
+                role["rules"]
+                    .as_array_mut()
+                    .expect("roles have rules")
+                    .push(rule(words));
             }
             (_, ["ClusterRole", name, options @ ..]) => objects.push(cluster_role(name, options)),
             (_, ["Role", path]) => objects.push(role(path)),
             (_, ["ClusterRoleBinding", name, role, subjects @ ..]) => {
                 objects.push(cluster_binding(name, role, subjects));
             }
-            (_, ["RoleBinding", path, role, subjects @ ..]) => objects.push(binding(path, role, subjects)),
+            (_, ["RoleBinding", path, role, subjects @ ..]) => {
+                objects.push(binding(path, role, subjects))
+            }
             _ => panic!("unknown line in default_roles.txt: {line}"),
         }
     }
-    let controllers: Vec<String> = objects.iter().filter_map(|role| controller(&role.object)).collect();
+    let controllers: Vec<String> = objects
+        .iter()
+        .filter_map(|role| controller(&role.object))
+        .collect();
     for controller in controllers {
         let name = format!("{CONTROLLER}{controller}");
-        objects.push(cluster_binding(&name, &name, &[&format!("ServiceAccount:kube-system:{controller}")]));
+        objects.push(cluster_binding(
+            &name,
+            &name,
+            &[&format!("ServiceAccount:kube-system:{controller}")],
+        ));
     }
     objects
 }
 
 /// The controller of a ClusterRole `system:controller:NAME`.
 fn controller(object: &Value) -> Option<String> {
-    let name = object["metadata"]["name"].as_str().filter(|_| object["kind"] == "ClusterRole")?;
+    let name = object["metadata"]["name"]
+        .as_str()
+        .filter(|_| object["kind"] == "ClusterRole")?;
     name.strip_prefix(CONTROLLER).map(str::to_owned)
 }
 
@@ -59,20 +77,33 @@ fn new(resource: &'static str, kind: &str, namespace: Option<&str>, name: &str) 
     if let Some(namespace) = namespace {
         metadata["namespace"] = namespace.into();
     }
-    let object = json!({"apiVersion": group_version(GROUP, "v1"), "kind": kind, "metadata": metadata});
-    Default { resource, namespace: namespace.map(str::to_owned), object }
+    let object =
+        json!({"apiVersion": group_version(GROUP, "v1"), "kind": kind, "metadata": metadata});
+    Default {
+        resource,
+        namespace: namespace.map(str::to_owned),
+        object,
+    }
 }
 
 fn cluster_role(name: &str, options: &[&str]) -> Default {
     let mut role = new("clusterroles", "ClusterRole", None, name);
     role.object["rules"] = json!([]);
-    let label = |target: &str| (format!("{GROUP}/aggregate-to-{target}"), Value::from("true"));
+    let label = |target: &str| {
+        (
+            format!("{GROUP}/aggregate-to-{target}"),
+            Value::from("true"),
+        )
+    };
     let labels = |option: &str| -> Option<Map<String, Value>> {
         let targets = options.iter().find_map(|text| text.strip_prefix(option))?;
         Some(targets.split(',').map(label).collect())
     };
     if let Some(labels) = labels("aggregates-to=") {
-        role.object["metadata"]["labels"].as_object_mut().expect("set by new").extend(labels);
+        role.object["metadata"]["labels"]
+            .as_object_mut()
+            .expect("set by new")
+            .extend(labels);
     }
     if let Some(labels) = labels("from=") {
         role.object["aggregationRule"] = json!({"clusterRoleSelectors": [{"matchLabels": labels}]});
@@ -111,13 +142,25 @@ fn bind(binding: &mut Value, kind: &str, role: &str, subjects: &[&str]) {
         (kind, name) => json!({"apiGroup": GROUP, "kind": kind, "name": name}),
     };
     if !subjects.is_empty() {
-        binding["subjects"] = subjects.iter().filter(|text| !text.is_empty()).map(subject).collect();
+        binding["subjects"] = subjects
+            .iter()
+            .filter(|text| !text.is_empty())
+            .map(subject)
+            .collect();
     }
 }
 
 fn rule(words: &[&str]) -> Value {
     let list = |text: &str| -> Vec<String> {
-        text.split(',').map(|word| if word == "core" { String::new() } else { word.to_owned() }).collect()
+        text.split(',')
+            .map(|word| {
+                if word == "core" {
+                    String::new()
+                } else {
+                    word.to_owned()
+                }
+            })
+            .collect()
     };
     match words {
         [verbs, urls] => json!({"verbs": list(verbs), "nonResourceURLs": list(urls)}),
@@ -137,7 +180,12 @@ mod tests {
 
     #[test]
     fn defaults_are_valid_objects() {
-        for Default { resource, namespace, object } in objects() {
+        for Default {
+            resource,
+            namespace,
+            object,
+        } in objects()
+        {
             let kind = kontiki_kinds::catalog::kind(GROUP, resource);
             let context = kontiki_kinds::catalog::Context {
                 now: "2026-01-01T00:00:00Z".parse().unwrap(),
@@ -152,7 +200,9 @@ mod tests {
     #[test]
     fn every_controller_is_bound_to_its_role() {
         let objects = objects();
-        let binding = objects.iter().find(|each| each.object["metadata"]["name"] == "system:controller:job-controller");
+        let binding = objects
+            .iter()
+            .find(|each| each.object["metadata"]["name"] == "system:controller:job-controller");
         assert!(binding.is_some_and(|role| role.resource == "clusterroles"));
         let bound = objects.iter().filter(|each| each.resource == "clusterrolebindings").any(|each| {
             each.object["subjects"][0]

@@ -1,5 +1,5 @@
-//! RBAC's own admission: nobody grants rights that they do not have, unless a rule allows them to `escalate` a role or to
-//! `bind` it.
+//! RBAC's own admission: nobody grants rights that they do not have, unless a rule allows them to
+//! `escalate` a role or to `bind` it.
 
 use k8s_openapi::api::rbac::v1::PolicyRule;
 use kontiki_kinds::admission::{Attributes, Operation, Plugin, View};
@@ -26,53 +26,122 @@ impl Plugin for RoleEscalation {
     }
 
     fn reads(&self) -> &'static [(&'static str, &'static str)] {
-        &[(GROUP, "clusterroles"), (GROUP, "roles"), (GROUP, "clusterrolebindings"), (GROUP, "rolebindings")]
+        &[
+            (GROUP, "clusterroles"),
+            (GROUP, "roles"),
+            (GROUP, "clusterrolebindings"),
+            (GROUP, "rolebindings"),
+        ]
     }
 
-    fn validate(&self, write: &Attributes<'_>, object: &Value, view: &dyn View) -> Result<(), ApiError> {
-        let Attributes { kind, user, operation, .. } = *write;
-        if kind.group != GROUP || operation == Operation::Delete || user.name == APISERVER || is_in(user, MASTERS) {
+    fn validate(
+        &self,
+        write: &Attributes<'_>,
+        object: &Value,
+        view: &dyn View,
+    ) -> Result<(), ApiError> {
+        let Attributes {
+            kind,
+            user,
+            operation,
+            ..
+        } = *write;
+        if kind.group != GROUP
+            || operation == Operation::Delete
+            || user.name == APISERVER
+            || is_in(user, MASTERS)
+        {
             return Ok(());
         }
         let is_role = kind.resource.ends_with("roles");
         // By its labels, a role adds its rules to others.
-        let granting: &[&str] =
-            if is_role { &["/rules", "/aggregationRule", "/metadata/labels"] } else { &["/subjects"] };
-        if write.old.is_some_and(|old| granting.iter().all(|field| old.pointer(field) == object.pointer(field))) {
+        let granting: &[&str] = if is_role {
+            &["/rules", "/aggregationRule", "/metadata/labels"]
+        } else {
+            &["/subjects"]
+        };
+        if write.old.is_some_and(|old| {
+            granting
+                .iter()
+                .all(|field| old.pointer(field) == object.pointer(field))
+        }) {
             return Ok(());
         }
         let policy = roles_in(view);
         let namespace = write.namespace.unwrap_or_default();
         let (verb, resource, name, wanted) = if is_role {
-            let rules: Vec<PolicyRule> = serde_json::from_value(object["rules"].clone()).unwrap_or_default();
+            let rules: Vec<PolicyRule> =
+                serde_json::from_value(object["rules"].clone()).unwrap_or_default();
             ("escalate", kind.resource.as_str(), write.name, rules)
         } else {
             let (role_kind, name) = (text(object, "/roleRef/kind"), text(object, "/roleRef/name"));
             let in_namespace = write.namespace.filter(|_| role_kind == "Role");
-            let resource = if role_kind == "Role" { "roles" } else { "clusterroles" };
-            ("bind", resource, name, policy.role(&role_key(in_namespace, name)).unwrap_or_default().to_vec())
+            let resource = if role_kind == "Role" {
+                "roles"
+            } else {
+                "clusterroles"
+            };
+            (
+                "bind",
+                resource,
+                name,
+                policy
+                    .role(&role_key(in_namespace, name))
+                    .unwrap_or_default()
+                    .to_vec(),
+            )
         };
-        let exempt = ResourceRequest { verb, group: GROUP, resource, namespace, name, ..ResourceRequest::default() };
-        let roles = [BUILT_IN.rules(user, namespace), policy.rules(user, namespace)].concat();
+        let exempt = ResourceRequest {
+            verb,
+            group: GROUP,
+            resource,
+            namespace,
+            name,
+            ..ResourceRequest::default()
+        };
+        let roles = [
+            BUILT_IN.rules(user, namespace),
+            policy.rules(user, namespace),
+        ]
+        .concat();
         let own = || roles.iter().flat_map(|rules| rules.iter());
         if own().any(|rule| allows(rule, &Request::Resource(exempt))) {
             return Ok(());
         }
         // Whoever creates the role later would decide what this binding grants.
-        if !is_role && view.get(GROUP, resource, write.namespace.filter(|_| resource == "roles"), name).is_none() {
+        if !is_role
+            && view
+                .get(
+                    GROUP,
+                    resource,
+                    write.namespace.filter(|_| resource == "roles"),
+                    name,
+                )
+                .is_none()
+        {
             return Err(ApiError::not_found(GROUP, resource, name));
         }
         if wanted.iter().map(grants).fold(0, usize::saturating_add) > GRANTS_MAX {
-            let why = format!("granting more than {GRANTS_MAX} permissions at once requires the verb {verb:?}");
+            let why = format!(
+                "granting more than {GRANTS_MAX} permissions at once requires the verb {verb:?}"
+            );
             return Err(ApiError::forbidden(GROUP, &kind.resource, write.name, &why));
         }
-        let missing: Vec<String> =
-            wanted.iter().flat_map(single).filter(|rule| !own().any(|own| covers(own, rule))).map(shown).collect();
+        let missing: Vec<String> = wanted
+            .iter()
+            .flat_map(single)
+            .filter(|rule| !own().any(|own| covers(own, rule)))
+            .map(shown)
+            .collect();
         if !missing.is_empty() {
             return Err(refused(write, user, &missing));
         }
         let aggregates = |role: &Value| is_set(role, "/aggregationRule/clusterRoleSelectors");
-        let may_gather = || full_authority().iter().all(|rule| own().any(|own| covers(own, rule)));
+        let may_gather = || {
+            full_authority()
+                .iter()
+                .all(|rule| own().any(|own| covers(own, rule)))
+        };
         if (aggregates(object) || write.old.is_some_and(aggregates)) && !may_gather() {
             let why = "must have cluster-admin privileges to use the aggregationRule";
             return Err(ApiError::forbidden(GROUP, &kind.resource, write.name, why));
@@ -85,8 +154,17 @@ impl Plugin for RoleEscalation {
 fn full_authority() -> [PolicyRule; 2] {
     let any = || vec!["*".to_owned()];
     [
-        PolicyRule { verbs: any(), api_groups: Some(any()), resources: Some(any()), ..PolicyRule::default() },
-        PolicyRule { verbs: any(), non_resource_urls: Some(any()), ..PolicyRule::default() },
+        PolicyRule {
+            verbs: any(),
+            api_groups: Some(any()),
+            resources: Some(any()),
+            ..PolicyRule::default()
+        },
+        PolicyRule {
+            verbs: any(),
+            non_resource_urls: Some(any()),
+            ..PolicyRule::default()
+        },
     ]
 }
 
@@ -103,8 +181,15 @@ fn refused(write: &Attributes<'_>, user: &User, missing: &[String]) -> ApiError 
 /// The size of what [`single`] makes of a rule: the product of its lists.
 fn grants(rule: &PolicyRule) -> usize {
     let count = |list: &Option<Vec<String>>| list.as_ref().map_or(0, Vec::len);
-    let resources = [count(&rule.api_groups), count(&rule.resources), count(&rule.resource_names).max(1)];
-    let targets = resources.into_iter().fold(1, usize::saturating_mul).saturating_add(count(&rule.non_resource_urls));
+    let resources = [
+        count(&rule.api_groups),
+        count(&rule.resources),
+        count(&rule.resource_names).max(1),
+    ];
+    let targets = resources
+        .into_iter()
+        .fold(1, usize::saturating_mul)
+        .saturating_add(count(&rule.non_resource_urls));
     targets.saturating_mul(rule.verbs.len())
 }
 
@@ -115,7 +200,11 @@ fn single(rule: &PolicyRule) -> Vec<PolicyRule> {
         let verbs = vec![verb.clone()];
         for url in rule.non_resource_urls.iter().flatten() {
             let non_resource_urls = Some(vec![url.clone()]);
-            single.push(PolicyRule { verbs: verbs.clone(), non_resource_urls, ..PolicyRule::default() });
+            single.push(PolicyRule {
+                verbs: verbs.clone(),
+                non_resource_urls,
+                ..PolicyRule::default()
+            });
         }
         for group in rule.api_groups.iter().flatten() {
             for resource in rule.resources.iter().flatten() {
@@ -134,23 +223,44 @@ fn single(rule: &PolicyRule) -> Vec<PolicyRule> {
 
 /// Whether a rule grants everything that a [`single`] one does.
 fn covers(own: &PolicyRule, wanted: &PolicyRule) -> bool {
-    let has = |own: &[String], wanted: &str| own.iter().any(|entry| entry == "*" || entry == wanted);
+    let has =
+        |own: &[String], wanted: &str| own.iter().any(|entry| entry == "*" || entry == wanted);
     if !has(&own.verbs, &wanted.verbs[0]) {
         return false;
     }
-    if let Some(url) = wanted.non_resource_urls.as_ref().and_then(|urls| urls.first()) {
-        let is_below = |entry: &String| entry.strip_suffix('*').is_some_and(|prefix| url.starts_with(prefix));
-        return own.non_resource_urls.iter().flatten().any(|entry| entry == url || is_below(entry));
+    if let Some(url) = wanted
+        .non_resource_urls
+        .as_ref()
+        .and_then(|urls| urls.first())
+    {
+        let is_below = |entry: &String| {
+            entry
+                .strip_suffix('*')
+                .is_some_and(|prefix| url.starts_with(prefix))
+        };
+        return own
+            .non_resource_urls
+            .iter()
+            .flatten()
+            .any(|entry| entry == url || is_below(entry));
     }
-    let first = |list: &Option<Vec<String>>| list.as_ref().and_then(|list| list.first()).cloned().unwrap_or_default();
+    let first = |list: &Option<Vec<String>>| {
+        list.as_ref()
+            .and_then(|list| list.first())
+            .cloned()
+            .unwrap_or_default()
+    };
     let (group, resource) = (first(&wanted.api_groups), first(&wanted.resources));
-    let subresource = resource.split_once('/').map(|(_, subresource)| format!("*/{subresource}"));
+    let subresource = resource
+        .split_once('/')
+        .map(|(_, subresource)| format!("*/{subresource}"));
     let resources = own.resources.as_deref().unwrap_or_default();
     let names = own.resource_names.as_deref().unwrap_or_default();
     let wanted_names = wanted.resource_names.as_deref().unwrap_or_default();
     has(own.api_groups.as_deref().unwrap_or_default(), &group)
         && (has(resources, &resource) || subresource.is_some_and(|any| resources.contains(&any)))
-        && (names.is_empty() || (!wanted_names.is_empty() && wanted_names.iter().all(|name| names.contains(name))))
+        && (names.is_empty()
+            || (!wanted_names.is_empty() && wanted_names.iter().all(|name| names.contains(name))))
 }
 
 /// `{APIGroups:["apps"], Resources:["deployments"], Verbs:["get"]}`.
@@ -163,7 +273,8 @@ fn shown(rule: PolicyRule) -> String {
         ("Verbs", Some(rule.verbs)),
     ];
     let parts = parts.into_iter().filter_map(|(name, list)| {
-        list.filter(|list| !list.is_empty()).map(|list| format!("{name}:{}", serde_json::json!(list)))
+        list.filter(|list| !list.is_empty())
+            .map(|list| format!("{name}:{}", serde_json::json!(list)))
     });
     format!("{{{}}}", parts.collect::<Vec<_>>().join(", "))
 }
@@ -180,13 +291,23 @@ pub(super) mod testing {
     pub(crate) struct Defaults;
 
     impl View for Defaults {
-        fn get(&self, _group: &str, resource: &str, _namespace: Option<&str>, name: &str) -> Option<Value> {
-            self.list("", resource, None).into_iter().find(|object| object["metadata"]["name"] == name)
+        fn get(
+            &self,
+            _group: &str,
+            resource: &str,
+            _namespace: Option<&str>,
+            name: &str,
+        ) -> Option<Value> {
+            self.list("", resource, None)
+                .into_iter()
+                .find(|object| object["metadata"]["name"] == name)
         }
 
         fn list(&self, _group: &str, resource: &str, _namespace: Option<&str>) -> Vec<Value> {
             let all = defaults::objects().into_iter();
-            all.filter(|each| each.resource == resource).map(|each| each.object).collect()
+            all.filter(|each| each.resource == resource)
+                .map(|each| each.object)
+                .collect()
         }
     }
 }
@@ -204,10 +325,19 @@ mod tests {
         attempt_update(group, resource, None, object)
     }
 
-    fn attempt_update(group: &str, resource: &str, old: Option<&Value>, object: &Value) -> Option<String> {
+    fn attempt_update(
+        group: &str,
+        resource: &str,
+        old: Option<&Value>,
+        object: &Value,
+    ) -> Option<String> {
         let user = User::new("ann", vec![group.to_owned()]);
         let write = Attributes {
-            operation: if old.is_some() { Operation::Update } else { Operation::Create },
+            operation: if old.is_some() {
+                Operation::Update
+            } else {
+                Operation::Create
+            },
             kind: kind(GROUP, resource),
             subresource: "",
             namespace: Some("team").filter(|_| !resource.starts_with("cluster")),
@@ -219,30 +349,61 @@ mod tests {
             warnings: &Warnings::default(),
             audit: &Default::default(),
         };
-        RoleEscalation.validate(&write, object, &testing::Defaults).err().map(|error| error.message)
+        RoleEscalation
+            .validate(&write, object, &testing::Defaults)
+            .err()
+            .map(|error| error.message)
     }
 
     #[test]
     fn rights_that_one_has_can_be_granted() {
-        let role = |verb: &str| json!({"rules": [{"verbs": [verb], "nonResourceURLs": ["/api/v1"]}]});
-        assert_eq!(attempt("system:authenticated", "clusterroles", &role("get")), None);
+        let role =
+            |verb: &str| json!({"rules": [{"verbs": [verb], "nonResourceURLs": ["/api/v1"]}]});
+        assert_eq!(
+            attempt("system:authenticated", "clusterroles", &role("get")),
+            None
+        );
         let refused = attempt("system:authenticated", "clusterroles", &role("post")).unwrap();
-        assert!(refused.ends_with("{NonResourceURLs:[\"/api/v1\"], Verbs:[\"post\"]}"), "{refused}");
+        assert!(
+            refused.ends_with("{NonResourceURLs:[\"/api/v1\"], Verbs:[\"post\"]}"),
+            "{refused}"
+        );
     }
 
     #[test]
     fn binding_a_role_requires_its_rights() {
-        let binding = |role: &str| json!({"roleRef": {"kind": "ClusterRole", "name": role}, "subjects": []});
-        assert_eq!(attempt("system:authenticated", "rolebindings", &binding("system:discovery")), None);
-        assert!(attempt("system:authenticated", "rolebindings", &binding("system:aggregate-to-view")).is_some());
-        assert_eq!(attempt(MASTERS, "clusterrolebindings", &binding("cluster-admin")), None);
+        let binding =
+            |role: &str| json!({"roleRef": {"kind": "ClusterRole", "name": role}, "subjects": []});
+        assert_eq!(
+            attempt(
+                "system:authenticated",
+                "rolebindings",
+                &binding("system:discovery")
+            ),
+            None
+        );
+        assert!(
+            attempt(
+                "system:authenticated",
+                "rolebindings",
+                &binding("system:aggregate-to-view")
+            )
+            .is_some()
+        );
+        assert_eq!(
+            attempt(MASTERS, "clusterrolebindings", &binding("cluster-admin")),
+            None
+        );
     }
 
     #[test]
     fn only_administrators_aggregate_roles() {
         let aggregated = json!({"aggregationRule": {"clusterRoleSelectors": [{}]}, "rules": []});
         let refused = attempt("system:authenticated", "clusterroles", &aggregated).unwrap();
-        assert!(refused.ends_with("must have cluster-admin privileges to use the aggregationRule"), "{refused}");
+        assert!(
+            refused.ends_with("must have cluster-admin privileges to use the aggregationRule"),
+            "{refused}"
+        );
         assert_eq!(attempt(MASTERS, "clusterroles", &aggregated), None);
     }
 
@@ -261,6 +422,10 @@ mod tests {
         let many = Vec::from_iter((0..100).map(|number| number.to_string()));
         let role = json!({"rules": [{"verbs": many, "apiGroups": many, "resources": many}]});
         let refused = attempt("system:authenticated", "roles", &role).unwrap();
-        assert!(refused.ends_with("more than 100000 permissions at once requires the verb \"escalate\""), "{refused}");
+        assert!(
+            refused
+                .ends_with("more than 100000 permissions at once requires the verb \"escalate\""),
+            "{refused}"
+        );
     }
 }

@@ -20,7 +20,11 @@ impl Impersonation {
     /// The requests for which the caller must be authorized.
     pub fn requests(&self) -> impl Iterator<Item = Attributes<'_>> {
         let parts = self.parts.iter().map(|(resource, namespace, name)| {
-            let group = if *resource == "uids" { "authentication.k8s.io" } else { "" };
+            let group = if *resource == "uids" {
+                "authentication.k8s.io"
+            } else {
+                ""
+            };
             Attributes::Resource(ResourceRequest {
                 verb: "impersonate",
                 group,
@@ -30,7 +34,11 @@ impl Impersonation {
                 ..ResourceRequest::default()
             })
         });
-        let extra = self.user.extra.iter().flat_map(|(key, values)| values.iter().map(move |value| (key, value)));
+        let extra = self
+            .user
+            .extra
+            .iter()
+            .flat_map(|(key, values)| values.iter().map(move |value| (key, value)));
         parts.chain(extra.map(|(subresource, name)| {
             Attributes::Resource(ResourceRequest {
                 verb: "impersonate",
@@ -47,37 +55,66 @@ impl Impersonation {
 /// Parses the `Impersonate-…` headers.
 ///
 /// # Errors
-/// 400 for groups or a uid without a user. Ignoring them would grant more than the client asked for.
+/// 400 for groups or a uid without a user. Ignoring them would grant more than the client asked
+/// for.
 pub fn impersonation(headers: &HeaderMap) -> Result<Option<Impersonation>, ApiError> {
     let values = |name: &str| {
-        headers.get_all(name).iter().filter_map(|value| value.to_str().ok()).map(str::to_owned).collect::<Vec<_>>()
+        headers
+            .get_all(name)
+            .iter()
+            .filter_map(|value| value.to_str().ok())
+            .map(str::to_owned)
+            .collect::<Vec<_>>()
     };
     let (requested_groups, uid) = (values("impersonate-group"), values("impersonate-uid"));
     let Some(name) = values("impersonate-user").into_iter().next() else {
-        let is_partial = headers.keys().any(|header| header.as_str().starts_with("impersonate-"));
-        let error = || ApiError::bad_request("requested groups or uid without impersonating a user");
+        let is_partial = headers
+            .keys()
+            .any(|header| header.as_str().starts_with("impersonate-"));
+        let error =
+            || ApiError::bad_request("requested groups or uid without impersonating a user");
         return if is_partial { Err(error()) } else { Ok(None) };
     };
-    let account = name.strip_prefix("system:serviceaccount:").and_then(|rest| rest.split_once(':'));
+    let account = name
+        .strip_prefix("system:serviceaccount:")
+        .and_then(|rest| rest.split_once(':'));
     let mut parts = vec![match account {
         Some((namespace, account)) => ("serviceaccounts", namespace.to_owned(), account.to_owned()),
         None => ("users", String::new(), name.clone()),
     }];
-    parts.extend(requested_groups.iter().map(|group| ("groups", String::new(), group.clone())));
+    parts.extend(
+        requested_groups
+            .iter()
+            .map(|group| ("groups", String::new(), group.clone())),
+    );
     parts.extend(uid.iter().map(|uid| ("uids", String::new(), uid.clone())));
     let mut groups = match account {
-        Some((namespace, account)) if requested_groups.is_empty() => service_account(namespace, account).groups,
+        Some((namespace, account)) if requested_groups.is_empty() => {
+            service_account(namespace, account).groups
+        }
         _ => requested_groups,
     };
-    let everyone = if name == ANONYMOUS { UNAUTHENTICATED } else { AUTHENTICATED };
+    let everyone = if name == ANONYMOUS {
+        UNAUTHENTICATED
+    } else {
+        AUTHENTICATED
+    };
     if !groups.iter().any(|group| group == everyone) {
         groups.push(everyone.to_owned());
     }
     let extra = headers.keys().filter_map(|header| {
         let key = header.as_str().strip_prefix("impersonate-extra-")?;
-        Some((percent_decode_str(key).decode_utf8_lossy().into_owned(), values(header.as_str())))
+        Some((
+            percent_decode_str(key).decode_utf8_lossy().into_owned(),
+            values(header.as_str()),
+        ))
     });
-    let user = User { name, groups, uid: uid.into_iter().next().unwrap_or_default(), extra: extra.collect() };
+    let user = User {
+        name,
+        groups,
+        uid: uid.into_iter().next().unwrap_or_default(),
+        extra: extra.collect(),
+    };
     Ok(Some(Impersonation { user, parts }))
 }
 
@@ -88,39 +125,64 @@ mod tests {
     use super::*;
 
     fn read(pairs: &[(&'static str, &str)]) -> Result<Option<Impersonation>, ApiError> {
-        let headers = pairs.iter().map(|(name, value)| (name.parse().unwrap(), HeaderValue::from_str(value).unwrap()));
+        let headers = pairs
+            .iter()
+            .map(|(name, value)| (name.parse().unwrap(), HeaderValue::from_str(value).unwrap()));
         impersonation(&headers.collect())
     }
 
     #[test]
     fn user_and_groups_are_authorized_separately() {
-        let wish = read(&[("impersonate-user", "bob"), ("impersonate-group", "dev")]).unwrap().unwrap();
-        assert_eq!(wish.user, User::new("bob", vec!["dev".to_owned(), AUTHENTICATED.to_owned()]));
+        let wish = read(&[("impersonate-user", "bob"), ("impersonate-group", "dev")])
+            .unwrap()
+            .unwrap();
+        assert_eq!(
+            wish.user,
+            User::new("bob", vec!["dev".to_owned(), AUTHENTICATED.to_owned()])
+        );
         let asked = wish.requests().map(|request| match request {
             Attributes::Resource(r) => format!("{} {} {}", r.verb, r.resource, r.name),
             Attributes::Path { .. } => unreachable!(),
         });
-        assert_eq!(asked.collect::<Vec<_>>(), ["impersonate users bob", "impersonate groups dev"]);
+        assert_eq!(
+            asked.collect::<Vec<_>>(),
+            ["impersonate users bob", "impersonate groups dev"]
+        );
     }
 
     #[test]
     fn service_accounts_keep_their_groups() {
-        let wish = read(&[("impersonate-user", "system:serviceaccount:team:robot")]).unwrap().unwrap();
+        let wish = read(&[("impersonate-user", "system:serviceaccount:team:robot")])
+            .unwrap()
+            .unwrap();
         assert_eq!(wish.user, service_account("team", "robot"));
     }
 
     #[test]
     fn groups_require_a_user() {
-        assert_eq!(read(&[("impersonate-group", "system:masters")]).unwrap_err().code, 400);
+        assert_eq!(
+            read(&[("impersonate-group", "system:masters")])
+                .unwrap_err()
+                .code,
+            400
+        );
         assert_eq!(read(&[]).unwrap(), None);
     }
 
     #[test]
     fn extra_values_need_their_own_permission() {
-        let headers = [("impersonate-user", "bob"), ("impersonate-extra-example.com%2fscope", "view")];
+        let headers = [
+            ("impersonate-user", "bob"),
+            ("impersonate-extra-example.com%2fscope", "view"),
+        ];
         let impersonation = read(&headers).unwrap().unwrap();
         assert_eq!(impersonation.user.extra["example.com/scope"], ["view"]);
-        let Some(Attributes::Resource(last)) = impersonation.requests().last() else { panic!("no request") };
-        assert_eq!((last.full_resource().as_str(), last.name), ("userextras/example.com/scope", "view"));
+        let Some(Attributes::Resource(last)) = impersonation.requests().last() else {
+            panic!("no request")
+        };
+        assert_eq!(
+            (last.full_resource().as_str(), last.name),
+            ("userextras/example.com/scope", "view")
+        );
     }
 }

@@ -1,7 +1,8 @@
-//! The node authorizer: limits a node agent to its own node, the pods bound to it, and the objects they refer to.
+//! The node authorizer: limits a node agent to its own node, the pods bound to it, and the objects
+//! they refer to.
 //!
-//! It sees only a request's path and selector. [`crate::admission::node_restriction`] then checks the written objects.
-//! [`BoundPods`] knows which objects the pods refer to.
+//! It sees only a request's path and selector. [`crate::admission::node_restriction`] then checks
+//! the written objects. [`BoundPods`] knows which objects the pods refer to.
 
 mod pods;
 
@@ -18,7 +19,9 @@ pub(crate) const LEASES: &str = "kube-node-lease";
 /// Authorizes a request from the agent of `node`.
 #[must_use]
 pub fn authorize(node: &str, request: &Attributes<'_>, pods: &dyn BoundPods) -> Decision {
-    let Attributes::Resource(resource) = request else { return denied("") };
+    let Attributes::Resource(resource) = request else {
+        return denied("");
+    };
     match (resource.group, resource.resource, resource.subresource) {
         ("", "secrets", "") if lists_gateways(resource) => Decision::Allowed,
         ("", "secrets", "") => authorize_read(node, resource, Referent::Secret, pods),
@@ -30,14 +33,18 @@ pub fn authorize(node: &str, request: &Attributes<'_>, pods: &dyn BoundPods) -> 
         ("", "persistentvolumeclaims", "status") if matches!(resource.verb, "update" | "patch") => {
             related(node, resource, Referent::Claim, pods)
         }
-        ("", "persistentvolumeclaims", _) => denied("can only get individual resources of this type"),
+        ("", "persistentvolumeclaims", _) => {
+            denied("can only get individual resources of this type")
+        }
         ("", "serviceaccounts", "token") if resource.verb == "create" => {
             related(node, resource, Referent::ServiceAccount, pods)
         }
         ("", "serviceaccounts", "") if resource.verb == "get" => {
             related(node, resource, Referent::ServiceAccount, pods)
         }
-        ("", "serviceaccounts", _) => denied("can only create tokens for individual service accounts"),
+        ("", "serviceaccounts", _) => {
+            denied("can only create tokens for individual service accounts")
+        }
         ("", "pods", _) => authorize_pod(node, resource, pods),
         ("", "nodes", _) => authorize_node(node, resource),
         ("coordination.k8s.io", "leases", "") => authorize_lease(node, resource),
@@ -45,9 +52,9 @@ pub fn authorize(node: &str, request: &Attributes<'_>, pods: &dyn BoundPods) -> 
             // NodeRestriction checks the body.
             "create" => Decision::Allowed,
             "list" | "watch" if is_scoped(node, resource) => Decision::Allowed,
-            _ => {
-                denied("can only create podcertificaterequests, and list/watch them with spec.nodeName field selector")
-            }
+            _ => denied(
+                "can only create podcertificaterequests, and list/watch them with spec.nodeName field selector",
+            ),
         },
         // A kubelet removes those of its drivers when it starts.
         ("resource.k8s.io", "resourceslices", "")
@@ -61,7 +68,12 @@ pub fn authorize(node: &str, request: &Attributes<'_>, pods: &dyn BoundPods) -> 
             "get" | "update" | "patch" | "delete" if resource.name == node => Decision::Allowed,
             _ => denied("can only access CSINode with the same name as the requesting node"),
         },
-        _ if BUILT_IN.role(NODE_ROLE).unwrap_or_default().iter().any(|rule| rbac::allows(rule, request)) => {
+        _ if BUILT_IN
+            .role(NODE_ROLE)
+            .unwrap_or_default()
+            .iter()
+            .any(|rule| rbac::allows(rule, request)) =>
+        {
             Decision::Allowed
         }
         _ => denied(""),
@@ -70,12 +82,18 @@ pub fn authorize(node: &str, request: &Attributes<'_>, pods: &dyn BoundPods) -> 
 
 /// Every node serves every Gateway.
 fn lists_gateways(request: &ResourceRequest<'_>) -> bool {
-    let is_pinned = request.fields.is_some_and(|fields| fields.pinned("type") == Some(gateway::SECRET_TYPE));
-    is_pinned && request.namespace == gateway::SECRET_NAMESPACE && matches!(request.verb, "list" | "watch")
+    let is_pinned = request
+        .fields
+        .is_some_and(|fields| fields.pinned("type") == Some(gateway::SECRET_TYPE));
+    is_pinned
+        && request.namespace == gateway::SECRET_NAMESPACE
+        && matches!(request.verb, "list" | "watch")
 }
 
 fn is_scoped(node: &str, request: &ResourceRequest<'_>) -> bool {
-    request.fields.is_some_and(|fields| fields.pinned("spec.nodeName") == Some(node))
+    request
+        .fields
+        .is_some_and(|fields| fields.pinned("spec.nodeName") == Some(node))
 }
 
 fn denied(why: &str) -> Decision {
@@ -83,7 +101,12 @@ fn denied(why: &str) -> Decision {
 }
 
 /// Allows reads of a single object, by name or by a selector that pins the name.
-fn authorize_read(node: &str, request: &ResourceRequest<'_>, referent: Referent, pods: &dyn BoundPods) -> Decision {
+fn authorize_read(
+    node: &str,
+    request: &ResourceRequest<'_>,
+    referent: Referent,
+    pods: &dyn BoundPods,
+) -> Decision {
     match request.verb {
         "get" | "list" | "watch" if request.namespace.is_empty() => {
             denied("can only read namespaced object of this type")
@@ -94,11 +117,18 @@ fn authorize_read(node: &str, request: &ResourceRequest<'_>, referent: Referent,
     }
 }
 
-fn related(node: &str, request: &ResourceRequest<'_>, referent: Referent, pods: &dyn BoundPods) -> Decision {
+fn related(
+    node: &str,
+    request: &ResourceRequest<'_>,
+    referent: Referent,
+    pods: &dyn BoundPods,
+) -> Decision {
     if pods.refers_to(node, referent, request.namespace, request.name) {
         return Decision::Allowed;
     }
-    Decision::Unrelated(format!("no relationship found between node '{node}' and this object"))
+    Decision::Unrelated(format!(
+        "no relationship found between node '{node}' and this object"
+    ))
 }
 
 /// NodeRestriction, which sees the pod, checks writes.
@@ -110,7 +140,9 @@ fn authorize_pod(node: &str, request: &ResourceRequest<'_>, pods: &dyn BoundPods
             (false, _) => related(node, request, Referent::Pod, pods),
         },
         ("", "get") => related(node, request, Referent::Pod, pods),
-        ("", "create" | "delete") | ("status", "update" | "patch") | ("eviction", "create") => Decision::Allowed,
+        ("", "create" | "delete") | ("status", "update" | "patch") | ("eviction", "create") => {
+            Decision::Allowed
+        }
         _ => denied(""),
     }
 }
@@ -122,18 +154,19 @@ fn authorize_node(node: &str, request: &ResourceRequest<'_>) -> Decision {
         // Upstream limits agents to their own node. Ours route packets to the pods of all others.
         ("", "get" | "list" | "watch") => Decision::Allowed,
         ("" | "status", "update" | "patch") if request.name == node => Decision::Allowed,
-        ("" | "status", "update" | "patch") => {
-            denied(&format!("node \"{node}\" is not allowed to modify node \"{}\"", request.name))
-        }
+        ("" | "status", "update" | "patch") => denied(&format!(
+            "node \"{node}\" is not allowed to modify node \"{}\"",
+            request.name
+        )),
         _ => denied(""),
     }
 }
 
 fn authorize_lease(node: &str, request: &ResourceRequest<'_>) -> Decision {
     match request.verb {
-        "get" | "create" | "update" | "patch" | "delete" if request.namespace != LEASES => {
-            denied(&format!("can only access leases in the \"{LEASES}\" system namespace"))
-        }
+        "get" | "create" | "update" | "patch" | "delete" if request.namespace != LEASES => denied(
+            &format!("can only access leases in the \"{LEASES}\" system namespace"),
+        ),
         "create" => Decision::Allowed,
         "get" | "update" | "patch" | "delete" if request.name == node => Decision::Allowed,
         "get" | "update" | "patch" | "delete" => {

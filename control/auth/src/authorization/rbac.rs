@@ -1,7 +1,8 @@
 //! Role-based access control: matches requests against rules, and finds the rules of a user.
 //!
-//! Rules are the API's own `PolicyRule`. Decisions ask [`Roles`], which does not say where roles and bindings come from:
-//! the built-in ones are a [`Policy`], and the API server keeps one for each of its caches of stored ones.
+//! Rules are the API's own `PolicyRule`. Decisions ask [`Roles`], which does not say where roles
+//! and bindings come from: the built-in ones are a [`Policy`], and the API server keeps one for
+//! each of its caches of stored ones.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -18,7 +19,8 @@ use crate::authentication::user::{MASTERS, is_in};
 
 pub type Rules = Arc<[PolicyRule]>;
 
-/// The subject of a binding. A service account is the user `system:serviceaccount:<namespace>:<name>`.
+/// The subject of a binding. A service account is the user
+/// `system:serviceaccount:<namespace>:<name>`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Subject {
     User(String),
@@ -36,7 +38,8 @@ pub struct Binding {
     pub namespace: Option<String>,
 }
 
-/// Roles and their bindings. No question takes longer because of those of other users or namespaces.
+/// Roles and their bindings. No question takes longer because of those of other users or
+/// namespaces.
 pub trait Roles: std::fmt::Debug + Send + Sync {
     /// By [`role_key`].
     fn role(&self, key: &str) -> Option<Rules>;
@@ -46,14 +49,23 @@ pub trait Roles: std::fmt::Debug + Send + Sync {
 
     /// The rules of each of these bindings.
     fn rules(&self, user: &User, namespace: &str) -> Vec<Rules> {
-        self.bindings(user, namespace).iter().filter_map(|binding| self.role(&binding.role)).collect()
+        self.bindings(user, namespace)
+            .iter()
+            .filter_map(|binding| self.role(&binding.role))
+            .collect()
     }
 
     /// The first binding that allows a request.
     fn granting(&self, user: &User, request: &Attributes<'_>) -> Option<Arc<Binding>> {
-        let namespace = if let Attributes::Resource(resource) = request { resource.namespace } else { "" };
+        let namespace = if let Attributes::Resource(resource) = request {
+            resource.namespace
+        } else {
+            ""
+        };
         let grants = |rules: Rules| rules.iter().any(|rule| allows(rule, request));
-        self.bindings(user, namespace).into_iter().find(|binding| self.role(&binding.role).is_some_and(grants))
+        self.bindings(user, namespace)
+            .into_iter()
+            .find(|binding| self.role(&binding.role).is_some_and(grants))
     }
 
     fn allows(&self, user: &User, request: &Attributes<'_>) -> bool {
@@ -66,7 +78,12 @@ pub trait Roles: std::fmt::Debug + Send + Sync {
             return None;
         }
         let granting = self.granting(user, request)?;
-        let Binding { name, subject, role, namespace } = &*granting;
+        let Binding {
+            name,
+            subject,
+            role,
+            namespace,
+        } = &*granting;
         let binding = match namespace {
             Some(namespace) => format!("RoleBinding \"{name}/{namespace}\""),
             None => format!("ClusterRoleBinding {name:?}"),
@@ -77,7 +94,10 @@ pub trait Roles: std::fmt::Debug + Send + Sync {
         };
         let subject = match subject {
             Subject::Group(name) => format!("Group {name:?}"),
-            Subject::User(name) => match name.strip_prefix("system:serviceaccount:").and_then(|a| a.split_once(':')) {
+            Subject::User(name) => match name
+                .strip_prefix("system:serviceaccount:")
+                .and_then(|a| a.split_once(':'))
+            {
                 Some((namespace, name)) => format!("ServiceAccount \"{name}/{namespace}\""),
                 None => format!("User {name:?}"),
             },
@@ -88,11 +108,19 @@ pub trait Roles: std::fmt::Debug + Send + Sync {
 
 /// The roles that admission plugins decide by: the server's, or else all that the view lists.
 pub(crate) fn roles_in(view: &dyn View) -> Arc<dyn Roles> {
-    if let Some(roles) = view.roles().and_then(|roles| roles.downcast_ref::<Arc<dyn Roles>>()) {
+    if let Some(roles) = view
+        .roles()
+        .and_then(|roles| roles.downcast_ref::<Arc<dyn Roles>>())
+    {
         return roles.clone();
     }
     let mut policy = Policy::default();
-    for resource in ["clusterroles", "roles", "clusterrolebindings", "rolebindings"] {
+    for resource in [
+        "clusterroles",
+        "roles",
+        "clusterrolebindings",
+        "rolebindings",
+    ] {
         view.list("rbac.authorization.k8s.io", resource, None)
             .iter()
             .for_each(|object| policy.insert(resource, object));
@@ -120,9 +148,17 @@ impl Policy {
         roles: impl IntoIterator<Item = (String, Vec<PolicyRule>)>,
         bindings: impl IntoIterator<Item = Binding>,
     ) -> Self {
-        let roles = roles.into_iter().map(|(key, rules)| (key, rules.into())).collect();
-        let mut policy = Self { roles, bindings: HashMap::new() };
-        bindings.into_iter().for_each(|binding| policy.bind(binding));
+        let roles = roles
+            .into_iter()
+            .map(|(key, rules)| (key, rules.into()))
+            .collect();
+        let mut policy = Self {
+            roles,
+            bindings: HashMap::new(),
+        };
+        bindings
+            .into_iter()
+            .for_each(|binding| policy.bind(binding));
         policy
     }
 
@@ -130,40 +166,63 @@ impl Policy {
     #[must_use]
     pub fn defaults() -> Self {
         let mut policy = Self::default();
-        defaults::objects().iter().for_each(|each| policy.insert(each.resource, &each.object));
+        defaults::objects()
+            .iter()
+            .for_each(|each| policy.insert(each.resource, &each.object));
         policy
     }
 
-    /// Adds an object of one of RBAC's resources. One written by a later version may not be valid, and then grants nothing.
+    /// Adds an object of one of RBAC's resources. One written by a later version may not be valid,
+    /// and then grants nothing.
     pub fn insert(&mut self, resource: &str, object: &Value) {
         if resource.ends_with("bindings") {
-            bindings_in(resource, object).into_iter().for_each(|binding| self.bind(binding));
+            bindings_in(resource, object)
+                .into_iter()
+                .for_each(|binding| self.bind(binding));
         } else if let Ok(rules) = Vec::<PolicyRule>::deserialize(&object["rules"]) {
-            self.roles.insert(role_key(namespace_of(resource, object), meta(object, "name")), rules.into());
+            self.roles.insert(
+                role_key(namespace_of(resource, object), meta(object, "name")),
+                rules.into(),
+            );
         }
     }
 
     /// Undoes [`Self::insert`].
     pub fn remove(&mut self, resource: &str, object: &Value) {
         if resource.ends_with("bindings") {
-            bindings_in(resource, object).iter().for_each(|binding| self.unbind(binding));
+            bindings_in(resource, object)
+                .iter()
+                .for_each(|binding| self.unbind(binding));
         } else {
-            self.roles.remove(&role_key(namespace_of(resource, object), meta(object, "name")));
+            self.roles.remove(&role_key(
+                namespace_of(resource, object),
+                meta(object, "name"),
+            ));
         }
     }
 
     fn bind(&mut self, binding: Binding) {
-        let subjects = self.bindings.entry(binding.namespace.clone().unwrap_or_default()).or_default();
+        let subjects = self
+            .bindings
+            .entry(binding.namespace.clone().unwrap_or_default())
+            .or_default();
         let (by_name, name) = subjects.of(&binding.subject);
         let bound = by_name.entry(name.to_owned()).or_default();
-        bound.insert(bound.partition_point(|other| other.name <= binding.name), Arc::new(binding));
+        bound.insert(
+            bound.partition_point(|other| other.name <= binding.name),
+            Arc::new(binding),
+        );
     }
 
     fn unbind(&mut self, binding: &Binding) {
         let namespace = binding.namespace.as_deref().unwrap_or_default();
-        let Some(subjects) = self.bindings.get_mut(namespace) else { return };
+        let Some(subjects) = self.bindings.get_mut(namespace) else {
+            return;
+        };
         let (by_name, name) = subjects.of(&binding.subject);
-        let Some(bound) = by_name.get_mut(name) else { return };
+        let Some(bound) = by_name.get_mut(name) else {
+            return;
+        };
         bound.retain(|other| other.name != binding.name);
         if bound.is_empty() {
             by_name.remove(name);
@@ -180,18 +239,29 @@ impl Roles for Policy {
     }
 
     fn bindings(&self, user: &User, namespace: &str) -> Vec<Arc<Binding>> {
-        let scopes = std::iter::once("").chain(Some(namespace).filter(|namespace| !namespace.is_empty()));
+        let scopes =
+            std::iter::once("").chain(Some(namespace).filter(|namespace| !namespace.is_empty()));
         let mut found = Vec::new();
         for Subjects { users, groups } in scopes.filter_map(|scope| self.bindings.get(scope)) {
             let of_groups = user.groups.iter().filter_map(|group| groups.get(group));
-            found.extend(users.get(&user.name).into_iter().chain(of_groups).flatten().cloned());
+            found.extend(
+                users
+                    .get(&user.name)
+                    .into_iter()
+                    .chain(of_groups)
+                    .flatten()
+                    .cloned(),
+            );
         }
         found
     }
 }
 
 impl Subjects {
-    fn of<'a>(&mut self, subject: &'a Subject) -> (&mut HashMap<String, Vec<Arc<Binding>>>, &'a str) {
+    fn of<'a>(
+        &mut self,
+        subject: &'a Subject,
+    ) -> (&mut HashMap<String, Vec<Arc<Binding>>>, &'a str) {
         match subject {
             Subject::User(name) => (&mut self.users, name),
             Subject::Group(name) => (&mut self.groups, name),
@@ -202,7 +272,9 @@ impl Subjects {
 /// One for each subject of a stored binding.
 fn bindings_in(resource: &str, object: &Value) -> Vec<Binding> {
     let subjects = Vec::<rbac::Subject>::deserialize(&object["subjects"]);
-    let (Ok(role), Ok(subjects)) = (RoleRef::deserialize(&object["roleRef"]), subjects) else { return Vec::new() };
+    let (Ok(role), Ok(subjects)) = (RoleRef::deserialize(&object["roleRef"]), subjects) else {
+        return Vec::new();
+    };
     let namespace = namespace_of(resource, object);
     let role = role_key(namespace.filter(|_| role.kind == "Role"), &role.name);
     let bind = |subject: rbac::Subject| {
@@ -210,13 +282,22 @@ fn bindings_in(resource: &str, object: &Value) -> Vec<Binding> {
             "User" => Subject::User(subject.name),
             "Group" => Subject::Group(subject.name),
             "ServiceAccount" => {
-                let own = subject.namespace.as_deref().or(namespace).unwrap_or_default();
+                let own = subject
+                    .namespace
+                    .as_deref()
+                    .or(namespace)
+                    .unwrap_or_default();
                 Subject::User(format!("system:serviceaccount:{own}:{}", subject.name))
             }
             _ => return None,
         };
         let name = meta(object, "name").to_owned();
-        Some(Binding { name, subject, role: role.clone(), namespace: namespace.map(str::to_owned) })
+        Some(Binding {
+            name,
+            subject,
+            role: role.clone(),
+            namespace: namespace.map(str::to_owned),
+        })
     };
     subjects.into_iter().filter_map(bind).collect()
 }
@@ -227,26 +308,40 @@ fn namespace_of<'a>(resource: &str, object: &'a Value) -> Option<&'a str> {
 
 /// Key of a role: `namespace/name`, or `name` of a ClusterRole.
 pub(super) fn role_key(namespace: Option<&str>, name: &str) -> String {
-    namespace.map_or_else(|| name.to_owned(), |namespace| format!("{namespace}/{name}"))
+    namespace.map_or_else(
+        || name.to_owned(),
+        |namespace| format!("{namespace}/{name}"),
+    )
 }
 
 /// Whether a rule allows the request.
 #[must_use]
 pub fn allows(rule: &PolicyRule, request: &Attributes<'_>) -> bool {
-    let has = |list: &[String], wanted: &str| list.iter().any(|entry| entry == "*" || entry == wanted);
+    let has =
+        |list: &[String], wanted: &str| list.iter().any(|entry| entry == "*" || entry == wanted);
     match request {
         Attributes::Resource(resource) => {
             has(&rule.verbs, resource.verb)
-                && has(rule.api_groups.as_deref().unwrap_or_default(), resource.group)
+                && has(
+                    rule.api_groups.as_deref().unwrap_or_default(),
+                    resource.group,
+                )
                 && matches_resource(rule.resources.as_deref().unwrap_or_default(), resource)
-                && matches_object(rule.resource_names.as_deref().unwrap_or_default(), resource.name)
+                && matches_object(
+                    rule.resource_names.as_deref().unwrap_or_default(),
+                    resource.name,
+                )
         }
         Attributes::Path { verb, path } => {
             has(&rule.verbs, verb)
-                && rule.non_resource_urls.iter().flatten().any(|url| match url.strip_suffix('*') {
-                    Some(prefix) => path.starts_with(prefix),
-                    None => url == path,
-                })
+                && rule
+                    .non_resource_urls
+                    .iter()
+                    .flatten()
+                    .any(|url| match url.strip_suffix('*') {
+                        Some(prefix) => path.starts_with(prefix),
+                        None => url == path,
+                    })
         }
     }
 }
@@ -262,7 +357,8 @@ fn matches_resource(list: &[String], request: &ResourceRequest<'_>) -> bool {
     })
 }
 
-/// An empty list matches all objects. A request without a name (create, list) only matches an empty list.
+/// An empty list matches all objects. A request without a name (create, list) only matches an empty
+/// list.
 fn matches_object(list: &[String], name: &str) -> bool {
     list.is_empty() || (!name.is_empty() && list.iter().any(|entry| entry == name))
 }
@@ -273,13 +369,15 @@ mod tests {
     use crate::authorization::testing::{on, path};
 
     fn rule(yaml: &str) -> PolicyRule {
-        serde_json::from_value(kontiki_schema::strict::plain_yaml(yaml.as_bytes()).unwrap()).unwrap()
+        serde_json::from_value(kontiki_schema::strict::plain_yaml(yaml.as_bytes()).unwrap())
+            .unwrap()
     }
 
     #[test]
     fn rules_match_verb_group_resource_and_name() {
         let pods = "{verbs: [get, list], apiGroups: [''], resources: [pods]}";
-        let named = "{verbs: [get, create], apiGroups: [''], resources: [configmaps], resourceNames: [a]}";
+        let named =
+            "{verbs: [get, create], apiGroups: [''], resources: [configmaps], resourceNames: [a]}";
         let scale = "{verbs: [update], apiGroups: ['*'], resources: ['*/scale']}";
         let all = "{verbs: ['*'], apiGroups: ['*'], resources: ['*']}";
         for (text, verb, place, expected) in [
@@ -296,9 +394,16 @@ mod tests {
             (scale, "update", "apps:default:deployments:a", false),
             (all, "escalate", "x.io:default:anything/at-all:a", true),
         ] {
-            assert_eq!(allows(&rule(text), &on(verb, place)), expected, "{text} {verb} {place}");
+            assert_eq!(
+                allows(&rule(text), &on(verb, place)),
+                expected,
+                "{text} {verb} {place}"
+            );
         }
-        assert!(!allows(&rule(all), &path("get", "/metrics")), "`*` does not match paths");
+        assert!(
+            !allows(&rule(all), &path("get", "/metrics")),
+            "`*` does not match paths"
+        );
     }
 
     #[test]
@@ -337,7 +442,21 @@ mod tests {
             let user = User::new(name, vec![group.to_owned()]);
             policy.rules(&user, namespace).len()
         };
-        assert_eq!([count("ann", "", "team"), count("ann", "", "third"), count("ann", "", "")], [1, 0, 0]);
-        assert_eq!([count("bob", "ops", "team"), count("bob", "ops", ""), count("ops", "", "team")], [1, 1, 0]);
+        assert_eq!(
+            [
+                count("ann", "", "team"),
+                count("ann", "", "third"),
+                count("ann", "", "")
+            ],
+            [1, 0, 0]
+        );
+        assert_eq!(
+            [
+                count("bob", "ops", "team"),
+                count("bob", "ops", ""),
+                count("ops", "", "team")
+            ],
+            [1, 1, 0]
+        );
     }
 }

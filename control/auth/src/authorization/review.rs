@@ -1,5 +1,5 @@
-//! Access reviews: parses SubjectAccessReviews and lists a user's rules. The edge answers them with the same authorizer
-//! as requests.
+//! Access reviews: parses SubjectAccessReviews and lists a user's rules. The edge answers them with
+//! the same authorizer as requests.
 
 use k8s_openapi::api::rbac::v1::PolicyRule;
 use kontiki_kinds::catalog::User;
@@ -24,7 +24,10 @@ pub struct AccessReview<'a> {
 impl<'a> AccessReview<'a> {
     #[must_use]
     pub fn new(spec: &'a Value) -> Self {
-        Self { spec, fields: selector(&spec["resourceAttributes"]["fieldSelector"]) }
+        Self {
+            spec,
+            fields: selector(&spec["resourceAttributes"]["fieldSelector"]),
+        }
     }
 
     #[must_use]
@@ -32,7 +35,10 @@ impl<'a> AccessReview<'a> {
         let resource = &self.spec["resourceAttributes"];
         if !resource.is_object() {
             let path = &self.spec["nonResourceAttributes"];
-            return Attributes::Path { verb: text(path, "/verb"), path: text(path, "/path") };
+            return Attributes::Path {
+                verb: text(path, "/verb"),
+                path: text(path, "/path"),
+            };
         }
         Attributes::Resource(ResourceRequest {
             verb: text(resource, "/verb"),
@@ -47,15 +53,35 @@ impl<'a> AccessReview<'a> {
     }
 }
 
-/// The equalities of a review's field selector. Dropping other requirements is safe: they only narrow the selection.
+/// The equalities of a review's field selector. Dropping other requirements is safe: they only
+/// narrow the selection.
 fn selector(selector: &Value) -> FieldSelector {
-    let escaped = |value: &str| value.replace('\\', "\\\\").replace(',', "\\,").replace('=', "\\=");
-    let equality = |requirement: &Value| match (text(requirement, "/operator"), items(requirement, "/values")) {
-        ("In", [value]) => Some(format!("{}={}", text(requirement, "/key"), escaped(value.as_str()?))),
+    let escaped = |value: &str| {
+        value
+            .replace('\\', "\\\\")
+            .replace(',', "\\,")
+            .replace('=', "\\=")
+    };
+    let equality = |requirement: &Value| match (
+        text(requirement, "/operator"),
+        items(requirement, "/values"),
+    ) {
+        ("In", [value]) => Some(format!(
+            "{}={}",
+            text(requirement, "/key"),
+            escaped(value.as_str()?)
+        )),
         _ => None,
     };
-    let terms: Vec<String> = items(selector, "/requirements").iter().filter_map(equality).collect();
-    let written = if terms.is_empty() { text(selector, "/rawSelector").to_owned() } else { terms.join(",") };
+    let terms: Vec<String> = items(selector, "/requirements")
+        .iter()
+        .filter_map(equality)
+        .collect();
+    let written = if terms.is_empty() {
+        text(selector, "/rawSelector").to_owned()
+    } else {
+        terms.join(",")
+    };
     FieldSelector::parse(&written).unwrap_or_default()
 }
 
@@ -71,8 +97,15 @@ pub fn check(spec: &Value, namespace: Option<&str>) -> Result<(), ApiError> {
     }
     match namespace {
         Some(namespace) if resource["namespace"] != namespace => {
-            let (path, asked) = ("spec.resourceAttributes.namespace", text(resource, "/namespace"));
-            Err(invalid(&FieldError::invalid(path, &asked.into(), "must match metadata.namespace")))
+            let (path, asked) = (
+                "spec.resourceAttributes.namespace",
+                text(resource, "/namespace"),
+            );
+            Err(invalid(&FieldError::invalid(
+                path,
+                &asked.into(),
+                "must match metadata.namespace",
+            )))
         }
         _ => Ok(()),
     }
@@ -80,7 +113,8 @@ pub fn check(spec: &Value, namespace: Option<&str>) -> Result<(), ApiError> {
 
 /// Upstream does not name the kind.
 fn invalid(error: &FieldError) -> ApiError {
-    let mut invalid = ApiError::invalid("authorization.k8s.io", "", "", std::slice::from_ref(error));
+    let mut invalid =
+        ApiError::invalid("authorization.k8s.io", "", "", std::slice::from_ref(error));
     if let Some(Value::Object(details)) = &mut invalid.details {
         details.shift_remove("kind");
     }
@@ -92,14 +126,23 @@ fn invalid(error: &FieldError) -> ApiError {
 /// # Errors
 /// 422 without user and group.
 pub fn subject(spec: &Value) -> Result<User, ApiError> {
-    let names = |list: &[Value]| list.iter().filter_map(Value::as_str).map(str::to_owned).collect();
+    let names = |list: &[Value]| {
+        list.iter()
+            .filter_map(Value::as_str)
+            .map(str::to_owned)
+            .collect()
+    };
     let user = User {
         uid: text(spec, "/uid").to_owned(),
         extra: serde_json::from_value(spec["extra"].clone()).unwrap_or_default(),
         ..User::new(text(spec, "/user"), names(items(spec, "/groups")))
     };
     if user.name.is_empty() && user.groups.is_empty() {
-        let error = FieldError::invalid("spec.user", &"".into(), "at least one of user or group must be specified");
+        let error = FieldError::invalid(
+            "spec.user",
+            &"".into(),
+            "at least one of user or group must be specified",
+        );
         return Err(invalid(&error));
     }
     Ok(user)
@@ -108,10 +151,17 @@ pub fn subject(spec: &Value) -> Result<User, ApiError> {
 /// The status of a SelfSubjectRulesReview.
 #[must_use]
 pub fn rules(user: &User, namespace: &str, policy: &dyn Roles) -> Value {
-    let roles = [BUILT_IN.rules(user, namespace), policy.rules(user, namespace)].concat();
-    let (paths, resources): (Vec<&PolicyRule>, Vec<&PolicyRule>) =
-        roles.iter().flat_map(|rules| rules.iter()).partition(|rule| rule.non_resource_urls.is_some());
-    let mut status = json!({"resourceRules": resources, "nonResourceRules": paths, "incomplete": false});
+    let roles = [
+        BUILT_IN.rules(user, namespace),
+        policy.rules(user, namespace),
+    ]
+    .concat();
+    let (paths, resources): (Vec<&PolicyRule>, Vec<&PolicyRule>) = roles
+        .iter()
+        .flat_map(|rules| rules.iter())
+        .partition(|rule| rule.non_resource_urls.is_some());
+    let mut status =
+        json!({"resourceRules": resources, "nonResourceRules": paths, "incomplete": false});
     if user::node_name(user).is_some() && !user::is_in(user, MASTERS) {
         status["incomplete"] = true.into();
         status["evaluationError"] = "node authorizer does not support user rule resolution".into();
@@ -142,28 +192,57 @@ mod tests {
             (Value::Null, false),
         ] {
             let spec = json!({"resourceAttributes": {"verb": "list", "resource": "pods", "fieldSelector": selector}});
-            let decision = authorize(&agent, &AccessReview::new(&spec).attributes(), &Policy::default(), &NoPods);
+            let decision = authorize(
+                &agent,
+                &AccessReview::new(&spec).attributes(),
+                &Policy::default(),
+                &NoPods,
+            );
             assert_eq!(decision == Decision::Allowed, is_allowed, "{selector}");
         }
         let spec = json!({"nonResourceAttributes": {"verb": "get", "path": "/version"}});
-        assert_eq!(AccessReview::new(&spec).attributes(), Attributes::Path { verb: "get", path: "/version" });
+        assert_eq!(
+            AccessReview::new(&spec).attributes(),
+            Attributes::Path {
+                verb: "get",
+                path: "/version"
+            }
+        );
     }
 
     #[test]
     fn subjects_need_a_user_or_a_group() {
-        assert_eq!(subject(&json!({"user": "bob", "groups": ["dev"]})).unwrap(), user("bob", &["dev"]));
+        assert_eq!(
+            subject(&json!({"user": "bob", "groups": ["dev"]})).unwrap(),
+            user("bob", &["dev"])
+        );
         assert_eq!(subject(&json!({})).unwrap_err().code, 422);
     }
 
     #[test]
     fn rules_are_listed_and_marked_incomplete_for_nodes() {
-        let admin = rules(&user("root", &[MASTERS, AUTHENTICATED]), "default", &Policy::defaults());
-        assert_eq!(admin["resourceRules"][0], json!({"verbs": ["*"], "apiGroups": ["*"], "resources": ["*"]}));
+        let admin = rules(
+            &user("root", &[MASTERS, AUTHENTICATED]),
+            "default",
+            &Policy::defaults(),
+        );
+        assert_eq!(
+            admin["resourceRules"][0],
+            json!({"verbs": ["*"], "apiGroups": ["*"], "resources": ["*"]})
+        );
         assert_eq!(admin["incomplete"], false);
-        let bob = rules(&user("bob", &[AUTHENTICATED]), "default", &Policy::defaults());
+        let bob = rules(
+            &user("bob", &[AUTHENTICATED]),
+            "default",
+            &Policy::defaults(),
+        );
         assert_eq!(bob["resourceRules"][0]["verbs"], json!(["create"]));
         assert_eq!(
-            rules(&user("system:node:a", &[NODES, AUTHENTICATED]), "default", &Policy::defaults())["incomplete"],
+            rules(
+                &user("system:node:a", &[NODES, AUTHENTICATED]),
+                "default",
+                &Policy::defaults()
+            )["incomplete"],
             true
         );
     }

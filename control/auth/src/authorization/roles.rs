@@ -1,7 +1,9 @@
-//! The roles of the control plane's own components. They need no stored objects, so that a new cluster can start.
+//! The roles of the control plane's own components. They need no stored objects, so that a new
+//! cluster can start.
 //!
-//! A controller is the service account NAME in `kube-system` with the role `system:controller:NAME`. Its rules are
-//! upstream's, plus `patch` where upstream has `update`, because our controllers write patches with preconditions.
+//! A controller is the service account NAME in `kube-system` with the role
+//! `system:controller:NAME`. Its rules are upstream's, plus `patch` where upstream has `update`,
+//! because our controllers write patches with preconditions.
 
 use std::sync::LazyLock;
 
@@ -29,8 +31,16 @@ const CONTROLLERS: &[(&str, &[Row])] = &[
     (
         "replication-controller",
         &[
-            ("get list watch update patch", CORE, "replicationcontrollers"),
-            ("update patch", CORE, "replicationcontrollers/status replicationcontrollers/finalizers"),
+            (
+                "get list watch update patch",
+                CORE,
+                "replicationcontrollers",
+            ),
+            (
+                "update patch",
+                CORE,
+                "replicationcontrollers/status replicationcontrollers/finalizers",
+            ),
             ("list watch create delete patch", CORE, "pods"),
             EVENTS,
         ],
@@ -39,7 +49,11 @@ const CONTROLLERS: &[(&str, &[Row])] = &[
         "replicaset-controller",
         &[
             ("get list watch update patch", APPS, "replicasets"),
-            ("update patch", APPS, "replicasets/status replicasets/finalizers"),
+            (
+                "update patch",
+                APPS,
+                "replicasets/status replicasets/finalizers",
+            ),
             ("list watch create delete patch", CORE, "pods"),
             EVENTS,
         ],
@@ -48,8 +62,16 @@ const CONTROLLERS: &[(&str, &[Row])] = &[
         "deployment-controller",
         &[
             ("get list watch update patch", APPS, "deployments"),
-            ("update patch", APPS, "deployments/status deployments/finalizers"),
-            ("get list watch create update patch delete", APPS, "replicasets"),
+            (
+                "update patch",
+                APPS,
+                "deployments/status deployments/finalizers",
+            ),
+            (
+                "get list watch create update patch delete",
+                APPS,
+                "replicasets",
+            ),
             ("get list watch update patch", CORE, "pods"),
             EVENTS,
         ],
@@ -58,10 +80,22 @@ const CONTROLLERS: &[(&str, &[Row])] = &[
         "statefulset-controller",
         &[
             ("get list watch", APPS, "statefulsets"),
-            ("update patch", APPS, "statefulsets/status statefulsets/finalizers"),
-            ("get list watch create update patch delete", APPS, "controllerrevisions"),
+            (
+                "update patch",
+                APPS,
+                "statefulsets/status statefulsets/finalizers",
+            ),
+            (
+                "get list watch create update patch delete",
+                APPS,
+                "controllerrevisions",
+            ),
             ("get list watch create update patch delete", CORE, "pods"),
-            ("get list watch create update patch", CORE, "persistentvolumeclaims"),
+            (
+                "get list watch create update patch",
+                CORE,
+                "persistentvolumeclaims",
+            ),
             EVENTS,
         ],
     ),
@@ -69,8 +103,16 @@ const CONTROLLERS: &[(&str, &[Row])] = &[
         "daemon-set-controller",
         &[
             ("get list watch", APPS, "daemonsets"),
-            ("update patch", APPS, "daemonsets/status daemonsets/finalizers"),
-            ("get list watch create update patch delete", APPS, "controllerrevisions"),
+            (
+                "update patch",
+                APPS,
+                "daemonsets/status daemonsets/finalizers",
+            ),
+            (
+                "get list watch create update patch delete",
+                APPS,
+                "controllerrevisions",
+            ),
             ("list watch", CORE, "nodes"),
             ("list watch create delete patch", CORE, "pods"),
             EVENTS,
@@ -90,20 +132,32 @@ const CONTROLLERS: &[(&str, &[Row])] = &[
         &[
             ("get list watch", &["policy"], "poddisruptionbudgets"),
             ("update patch", &["policy"], "poddisruptionbudgets/status"),
-            ("get list watch", APPS, "deployments replicasets statefulsets"),
+            (
+                "get list watch",
+                APPS,
+                "deployments replicasets statefulsets",
+            ),
             ("get list watch", CORE, "pods replicationcontrollers"),
             EVENTS,
         ],
     ),
     (
         "resourcequota-controller",
-        &[("get list watch", CORE, "resourcequotas"), ("update patch", CORE, "resourcequotas/status"), EVENTS],
+        &[
+            ("get list watch", CORE, "resourcequotas"),
+            ("update patch", CORE, "resourcequotas/status"),
+            EVENTS,
+        ],
     ),
     (
         "endpointslice-controller",
         &[
             ("get list watch", CORE, "services pods nodes"),
-            ("get list watch create update patch delete", &["discovery.k8s.io"], "endpointslices"),
+            (
+                "get list watch create update patch delete",
+                &["discovery.k8s.io"],
+                "endpointslices",
+            ),
             EVENTS,
         ],
     ),
@@ -116,12 +170,19 @@ const CONTROLLERS: &[(&str, &[Row])] = &[
             EVENTS,
         ],
     ),
-    ("ttl-after-finished-controller", &[("get list watch delete", BATCH, "jobs"), EVENTS]),
+    (
+        "ttl-after-finished-controller",
+        &[("get list watch delete", BATCH, "jobs"), EVENTS],
+    ),
     (
         "endpoint-controller",
         &[
             ("get list watch", CORE, "services pods"),
-            ("get list watch create update patch delete", CORE, "endpoints"),
+            (
+                "get list watch create update patch delete",
+                CORE,
+                "endpoints",
+            ),
             ("create", CORE, "endpoints/restricted"),
             EVENTS,
         ],
@@ -137,25 +198,53 @@ const CONTROLLERS: &[(&str, &[Row])] = &[
     ),
     (
         "pod-garbage-collector",
-        &[("list watch delete", CORE, "pods"), ("get list watch", CORE, "nodes"), ("patch", CORE, "pods/status")],
+        &[
+            ("list watch delete", CORE, "pods"),
+            ("get list watch", CORE, "nodes"),
+            ("patch", CORE, "pods/status"),
+        ],
     ),
     (
         "horizontal-pod-autoscaler",
         &[
-            ("get list watch", &["autoscaling"], "horizontalpodautoscalers"),
-            ("update patch", &["autoscaling"], "horizontalpodautoscalers/status"),
+            (
+                "get list watch",
+                &["autoscaling"],
+                "horizontalpodautoscalers",
+            ),
+            (
+                "update patch",
+                &["autoscaling"],
+                "horizontalpodautoscalers/status",
+            ),
             ("get update patch", ANY, "*/scale"),
             ("list watch", &["", "metrics.k8s.io"], "pods"),
-            ("get list watch", &["custom.metrics.k8s.io", "external.metrics.k8s.io"], "*"),
+            (
+                "get list watch",
+                &["custom.metrics.k8s.io", "external.metrics.k8s.io"],
+                "*",
+            ),
             EVENTS,
         ],
     ),
     (
         "persistent-volume-binder",
         &[
-            ("get list watch create update patch delete", CORE, "persistentvolumes"),
-            ("get list watch update patch", CORE, "persistentvolumeclaims"),
-            ("update patch", CORE, "persistentvolumes/status persistentvolumeclaims/status"),
+            (
+                "get list watch create update patch delete",
+                CORE,
+                "persistentvolumes",
+            ),
+            (
+                "get list watch update patch",
+                CORE,
+                "persistentvolumeclaims",
+            ),
+            (
+                "update patch",
+                CORE,
+                "persistentvolumes/status persistentvolumeclaims/status",
+            ),
             // To delete the directories of local volumes.
             ("delete", CORE, "nodes/proxy"),
             EVENTS,
@@ -163,7 +252,11 @@ const CONTROLLERS: &[(&str, &[Row])] = &[
     ),
     (
         "attachdetach-controller",
-        &[("get create delete", STORAGE, "volumeattachments"), ("patch", CORE, "nodes/status"), EVENTS],
+        &[
+            ("get create delete", STORAGE, "volumeattachments"),
+            ("patch", CORE, "nodes/status"),
+            EVENTS,
+        ],
     ),
     (
         "ephemeral-volume-controller",
@@ -176,33 +269,76 @@ const CONTROLLERS: &[(&str, &[Row])] = &[
     ),
     (
         "pvc-protection-controller",
-        &[("get list watch update patch", CORE, "persistentvolumeclaims"), ("get list watch", CORE, "pods")],
+        &[
+            (
+                "get list watch update patch",
+                CORE,
+                "persistentvolumeclaims",
+            ),
+            ("get list watch", CORE, "pods"),
+        ],
     ),
-    ("pv-protection-controller", &[("get list watch update patch", CORE, "persistentvolumes")]),
+    (
+        "pv-protection-controller",
+        &[("get list watch update patch", CORE, "persistentvolumes")],
+    ),
     (
         "volumeattributesclass-protection-controller",
-        &[("get list watch update patch", STORAGE, "volumeattributesclasses")],
+        &[(
+            "get list watch update patch",
+            STORAGE,
+            "volumeattributesclasses",
+        )],
     ),
-    ("service-controller", &[("get list watch", CORE, "services"), ("update patch", CORE, "services/status"), EVENTS]),
+    (
+        "service-controller",
+        &[
+            ("get list watch", CORE, "services"),
+            ("update patch", CORE, "services/status"),
+            EVENTS,
+        ],
+    ),
     (
         "ingress-controller",
         &[
-            ("get list watch", &["networking.k8s.io"], "ingresses ingressclasses"),
+            (
+                "get list watch",
+                &["networking.k8s.io"],
+                "ingresses ingressclasses",
+            ),
             ("update patch", &["networking.k8s.io"], "ingresses/status"),
             EVENTS,
         ],
     ),
-    ("service-account-controller", &[("create", CORE, "serviceaccounts"), EVENTS]),
-    ("root-ca-cert-publisher", &[("create update patch", CORE, "configmaps"), EVENTS]),
+    (
+        "service-account-controller",
+        &[("create", CORE, "serviceaccounts"), EVENTS],
+    ),
+    (
+        "root-ca-cert-publisher",
+        &[("create update patch", CORE, "configmaps"), EVENTS],
+    ),
     (
         "clusterrole-aggregation-controller",
-        &[("escalate get list watch update patch", &["rbac.authorization.k8s.io"], "clusterroles")],
+        &[(
+            "escalate get list watch update patch",
+            &["rbac.authorization.k8s.io"],
+            "clusterroles",
+        )],
     ),
     (
         "certificate-controller",
         &[
-            ("get list watch delete", CERTIFICATES, "certificatesigningrequests"),
-            ("update patch", CERTIFICATES, "certificatesigningrequests/approval certificatesigningrequests/status"),
+            (
+                "get list watch delete",
+                CERTIFICATES,
+                "certificatesigningrequests",
+            ),
+            (
+                "update patch",
+                CERTIFICATES,
+                "certificatesigningrequests/approval certificatesigningrequests/status",
+            ),
             ("approve sign", CERTIFICATES, "signers"),
             ("create", &["authorization.k8s.io"], "subjectaccessreviews"),
             EVENTS,
@@ -219,7 +355,11 @@ const CONTROLLERS: &[(&str, &[Row])] = &[
     (
         "namespace-controller",
         &[
-            ("update patch", CORE, "namespaces/finalize namespaces/status"),
+            (
+                "update patch",
+                CORE,
+                "namespaces/finalize namespaces/status",
+            ),
             ("get list watch delete deletecollection", ANY, "*"),
         ],
     ),
@@ -238,13 +378,24 @@ const CONTROLLERS: &[(&str, &[Row])] = &[
     (
         "validatingadmissionpolicy-status-controller",
         &[
-            ("get list watch", &["admissionregistration.k8s.io"], "validatingadmissionpolicies"),
-            ("get update patch", &["admissionregistration.k8s.io"], "validatingadmissionpolicies/status"),
+            (
+                "get list watch",
+                &["admissionregistration.k8s.io"],
+                "validatingadmissionpolicies",
+            ),
+            (
+                "get update patch",
+                &["admissionregistration.k8s.io"],
+                "validatingadmissionpolicies/status",
+            ),
             EVENTS,
         ],
     ),
     ("token-cleaner", &[("delete", CORE, "secrets")]),
-    ("generic-garbage-collector", &[("get list watch patch update delete", ANY, "*"), EVENTS]),
+    (
+        "generic-garbage-collector",
+        &[("get list watch patch update delete", ANY, "*"), EVENTS],
+    ),
 ];
 
 /// Roles of other subjects.
@@ -254,11 +405,19 @@ const ROLES: &[(&str, &[Row])] = &[
     (
         SCHEDULER,
         &[
-            ("get list watch", CORE, "nodes namespaces services replicationcontrollers"),
+            (
+                "get list watch",
+                CORE,
+                "nodes namespaces services replicationcontrollers",
+            ),
             ("get list watch delete", CORE, "pods"),
             ("create", CORE, "pods/binding bindings"),
             ("update patch", CORE, "pods/status"),
-            ("get list watch update patch", CORE, "persistentvolumes persistentvolumeclaims"),
+            (
+                "get list watch update patch",
+                CORE,
+                "persistentvolumes persistentvolumeclaims",
+            ),
             EVENTS,
         ],
     ),
@@ -271,33 +430,56 @@ const ROLES: &[(&str, &[Row])] = &[
             ("get list watch", STORAGE, "csidrivers"),
             ("get list watch", CERTIFICATES, "clustertrustbundles"),
             // A kubelet asks for its certificates. NodeRestriction checks whose.
-            ("create get list watch", CERTIFICATES, "certificatesigningrequests"),
+            (
+                "create get list watch",
+                CERTIFICATES,
+                "certificatesigningrequests",
+            ),
             // The agent also does the work of kube-proxy and of cluster DNS.
             ("get list watch", &["discovery.k8s.io"], "endpointslices"),
             // It also serves Ingresses.
-            ("get list watch", &["networking.k8s.io"], "networkpolicies ingresses ingressclasses"),
+            (
+                "get list watch",
+                &["networking.k8s.io"],
+                "networkpolicies ingresses ingressclasses",
+            ),
             EVENTS,
             // To authenticate clients of the agent's own HTTPS port.
             ("create", &["authentication.k8s.io"], "tokenreviews"),
-            ("create", &["authorization.k8s.io"], "subjectaccessreviews localsubjectaccessreviews"),
+            (
+                "create",
+                &["authorization.k8s.io"],
+                "subjectaccessreviews localsubjectaccessreviews",
+            ),
         ],
     ),
 ];
 
 /// The policy for components.
 pub(crate) static BUILT_IN: LazyLock<Policy> = LazyLock::new(|| {
-    let mut roles: Vec<(String, Vec<PolicyRule>)> =
-        ROLES.iter().map(|(name, rows)| ((*name).to_owned(), rules(rows))).collect();
-    let bind = |subject, role: String| Binding { name: String::new(), subject, role, namespace: None };
+    let mut roles: Vec<(String, Vec<PolicyRule>)> = ROLES
+        .iter()
+        .map(|(name, rows)| ((*name).to_owned(), rules(rows)))
+        .collect();
+    let bind = |subject, role: String| Binding {
+        name: String::new(),
+        subject,
+        role,
+        namespace: None,
+    };
     // They look up the served kinds before the default roles exist.
     let discovery = PolicyRule {
         non_resource_urls: Some(words("/api /api/* /apis /apis/* /openapi/v3/*")),
         verbs: words("get"),
         ..PolicyRule::default()
     };
-    roles.iter_mut().filter(|(name, _)| name != NODE_ROLE).for_each(|(_, rules)| rules.push(discovery.clone()));
-    let mut bindings: Vec<Binding> =
-        [CONTROLLER_MANAGER, SCHEDULER].map(|user| bind(Subject::User(user.to_owned()), user.to_owned())).into();
+    roles
+        .iter_mut()
+        .filter(|(name, _)| name != NODE_ROLE)
+        .for_each(|(_, rules)| rules.push(discovery.clone()));
+    let mut bindings: Vec<Binding> = [CONTROLLER_MANAGER, SCHEDULER]
+        .map(|user| bind(Subject::User(user.to_owned()), user.to_owned()))
+        .into();
     for (controller, rows) in CONTROLLERS {
         let role = format!("system:controller:{controller}");
         roles.push((role.clone(), rules(rows)));
@@ -337,66 +519,235 @@ mod tests {
     fn controllers_have_only_the_rights_of_their_role() {
         for (controller, verb, place, expected) in [
             ("replication-controller", "create", ":a:pods:", true),
-            ("replication-controller", "patch", ":a:replicationcontrollers/status:web", true),
+            (
+                "replication-controller",
+                "patch",
+                ":a:replicationcontrollers/status:web",
+                true,
+            ),
             ("replication-controller", "get", ":a:secrets:s", false),
-            ("replication-controller", "patch", "batch:a:jobs/status:j", false),
+            (
+                "replication-controller",
+                "patch",
+                "batch:a:jobs/status:j",
+                false,
+            ),
             ("job-controller", "patch", "batch:a:jobs/status:j", true),
             ("job-controller", "delete", "batch:a:jobs:j", false),
-            ("statefulset-controller", "create", ":a:persistentvolumeclaims:", true),
-            ("statefulset-controller", "delete", ":a:persistentvolumeclaims:c", false),
-            ("daemon-set-controller", "create", "apps:a:controllerrevisions:", true),
+            (
+                "statefulset-controller",
+                "create",
+                ":a:persistentvolumeclaims:",
+                true,
+            ),
+            (
+                "statefulset-controller",
+                "delete",
+                ":a:persistentvolumeclaims:c",
+                false,
+            ),
+            (
+                "daemon-set-controller",
+                "create",
+                "apps:a:controllerrevisions:",
+                true,
+            ),
             ("daemon-set-controller", "patch", "::nodes:n", false),
             ("cronjob-controller", "create", "batch:a:jobs:", true),
             ("cronjob-controller", "create", ":a:pods:", false),
-            ("disruption-controller", "patch", "policy:a:poddisruptionbudgets/status:b", true),
+            (
+                "disruption-controller",
+                "patch",
+                "policy:a:poddisruptionbudgets/status:b",
+                true,
+            ),
             ("disruption-controller", "delete", ":a:pods:p", false),
-            ("endpointslice-controller", "delete", "discovery.k8s.io:a:endpointslices:s", true),
-            ("endpointslice-controller", "patch", ":a:services:web", false),
-            ("ttl-after-finished-controller", "delete", "batch:a:jobs:j", true),
-            ("ttl-after-finished-controller", "delete", ":a:pods:p", false),
+            (
+                "endpointslice-controller",
+                "delete",
+                "discovery.k8s.io:a:endpointslices:s",
+                true,
+            ),
+            (
+                "endpointslice-controller",
+                "patch",
+                ":a:services:web",
+                false,
+            ),
+            (
+                "ttl-after-finished-controller",
+                "delete",
+                "batch:a:jobs:j",
+                true,
+            ),
+            (
+                "ttl-after-finished-controller",
+                "delete",
+                ":a:pods:p",
+                false,
+            ),
             ("endpoint-controller", "patch", ":a:endpoints:web", true),
             ("endpoint-controller", "delete", ":a:services:web", false),
             ("node-controller", "patch", "::nodes:n", true),
             ("node-controller", "create", ":a:pods:", false),
             ("pod-garbage-collector", "delete", ":a:pods:p", true),
             ("pod-garbage-collector", "patch", "::nodes:n", false),
-            ("horizontal-pod-autoscaler", "patch", "apps:a:deployments/scale:d", true),
-            ("horizontal-pod-autoscaler", "patch", "apps:a:deployments:d", false),
-            ("persistent-volume-binder", "delete", "::nodes/proxy:n", true),
+            (
+                "horizontal-pod-autoscaler",
+                "patch",
+                "apps:a:deployments/scale:d",
+                true,
+            ),
+            (
+                "horizontal-pod-autoscaler",
+                "patch",
+                "apps:a:deployments:d",
+                false,
+            ),
+            (
+                "persistent-volume-binder",
+                "delete",
+                "::nodes/proxy:n",
+                true,
+            ),
             ("persistent-volume-binder", "get", "::nodes/proxy:n", false),
-            ("persistent-volume-binder", "delete", ":a:persistentvolumeclaims:c", false),
-            ("ephemeral-volume-controller", "create", ":a:persistentvolumeclaims:", true),
+            (
+                "persistent-volume-binder",
+                "delete",
+                ":a:persistentvolumeclaims:c",
+                false,
+            ),
+            (
+                "ephemeral-volume-controller",
+                "create",
+                ":a:persistentvolumeclaims:",
+                true,
+            ),
             ("ephemeral-volume-controller", "create", ":a:pods:", false),
-            ("pvc-protection-controller", "patch", ":a:persistentvolumeclaims:c", true),
-            ("pv-protection-controller", "patch", "::persistentvolumes:v", true),
-            ("pv-protection-controller", "delete", "::persistentvolumes:v", false),
-            ("volumeattributesclass-protection-controller", "patch", "storage.k8s.io::volumeattributesclasses:c", true),
-            ("service-controller", "patch", ":a:services/status:web", true),
+            (
+                "pvc-protection-controller",
+                "patch",
+                ":a:persistentvolumeclaims:c",
+                true,
+            ),
+            (
+                "pv-protection-controller",
+                "patch",
+                "::persistentvolumes:v",
+                true,
+            ),
+            (
+                "pv-protection-controller",
+                "delete",
+                "::persistentvolumes:v",
+                false,
+            ),
+            (
+                "volumeattributesclass-protection-controller",
+                "patch",
+                "storage.k8s.io::volumeattributesclasses:c",
+                true,
+            ),
+            (
+                "service-controller",
+                "patch",
+                ":a:services/status:web",
+                true,
+            ),
             ("service-controller", "patch", ":a:services:web", false),
-            ("ingress-controller", "patch", "networking.k8s.io:a:ingresses/status:web", true),
-            ("ingress-controller", "patch", "networking.k8s.io:a:ingresses:web", false),
+            (
+                "ingress-controller",
+                "patch",
+                "networking.k8s.io:a:ingresses/status:web",
+                true,
+            ),
+            (
+                "ingress-controller",
+                "patch",
+                "networking.k8s.io:a:ingresses:web",
+                false,
+            ),
             ("ingress-controller", "get", ":a:secrets:tls", false),
-            ("service-account-controller", "create", ":a:serviceaccounts:", true),
-            ("service-account-controller", "create", ":a:serviceaccounts/token:default", false),
+            (
+                "service-account-controller",
+                "create",
+                ":a:serviceaccounts:",
+                true,
+            ),
+            (
+                "service-account-controller",
+                "create",
+                ":a:serviceaccounts/token:default",
+                false,
+            ),
             ("root-ca-cert-publisher", "create", ":a:configmaps:", true),
             ("root-ca-cert-publisher", "get", ":a:configmaps:c", false),
-            ("namespace-controller", "update", "::namespaces/finalize:a", true),
+            (
+                "namespace-controller",
+                "update",
+                "::namespaces/finalize:a",
+                true,
+            ),
             ("namespace-controller", "create", ":a:pods:", false),
-            ("generic-garbage-collector", "delete", "x.io:a:widgets:w", true),
-            ("generic-garbage-collector", "create", "x.io:a:widgets:", false),
-            ("clusterrole-aggregation-controller", "patch", "rbac.authorization.k8s.io::clusterroles:view", true),
-            ("clusterrole-aggregation-controller", "patch", "rbac.authorization.k8s.io:a:roles:r", false),
-            ("certificate-controller", "patch", "certificates.k8s.io::certificatesigningrequests/approval:r", true),
-            ("certificate-controller", "create", "certificates.k8s.io::certificatesigningrequests:", false),
-            ("serviceaccount-token-controller", "create", ":a:serviceaccounts/token:default", true),
-            ("serviceaccount-token-controller", "get", ":a:secrets:s", false),
+            (
+                "generic-garbage-collector",
+                "delete",
+                "x.io:a:widgets:w",
+                true,
+            ),
+            (
+                "generic-garbage-collector",
+                "create",
+                "x.io:a:widgets:",
+                false,
+            ),
+            (
+                "clusterrole-aggregation-controller",
+                "patch",
+                "rbac.authorization.k8s.io::clusterroles:view",
+                true,
+            ),
+            (
+                "clusterrole-aggregation-controller",
+                "patch",
+                "rbac.authorization.k8s.io:a:roles:r",
+                false,
+            ),
+            (
+                "certificate-controller",
+                "patch",
+                "certificates.k8s.io::certificatesigningrequests/approval:r",
+                true,
+            ),
+            (
+                "certificate-controller",
+                "create",
+                "certificates.k8s.io::certificatesigningrequests:",
+                false,
+            ),
+            (
+                "serviceaccount-token-controller",
+                "create",
+                ":a:serviceaccounts/token:default",
+                true,
+            ),
+            (
+                "serviceaccount-token-controller",
+                "get",
+                ":a:secrets:s",
+                false,
+            ),
             (SCHEDULER, "create", ":a:pods/binding:p", true),
             (SCHEDULER, "get", ":a:secrets:s", false),
             (SCHEDULER, "patch", ":a:persistentvolumeclaims:c", true),
             (CONTROLLER_MANAGER, "watch", "x.io::widgets:", true),
             (CONTROLLER_MANAGER, "patch", ":a:pods:p", false),
         ] {
-            assert_eq!(may(&component(controller), verb, place), expected, "{controller} {verb} {place}");
+            assert_eq!(
+                may(&component(controller), verb, place),
+                expected,
+                "{controller} {verb} {place}"
+            );
         }
     }
 

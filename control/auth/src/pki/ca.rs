@@ -10,8 +10,9 @@ use std::time::{Duration, SystemTime};
 
 use parking_lot::RwLock;
 use rcgen::{
-    BasicConstraints, CertificateParams, CertificateSigningRequestParams, DistinguishedName, DnType,
-    ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose, PublicKeyData, SanType,
+    BasicConstraints, CertificateParams, CertificateSigningRequestParams, DistinguishedName,
+    DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose, PublicKeyData,
+    SanType,
 };
 use serde::{Deserialize, Serialize};
 use x509_parser::extensions::GeneralName;
@@ -32,27 +33,43 @@ pub(super) struct CaKeyPair {
 impl CaKeyPair {
     pub(super) fn create(name: &str) -> Result<Self, PkiError> {
         let key = KeyPair::generate()?;
-        Ok(Self { cert: ca_params(name).self_signed(&key)?.pem(), key: key.serialize_pem() })
+        Ok(Self {
+            cert: ca_params(name).self_signed(&key)?.pem(),
+            key: key.serialize_pem(),
+        })
     }
 
     /// Creates the successor of a CA. Also returns a certificate of the old CA for the new one.
     pub(super) fn succeed(name: &str, old: &Self) -> Result<(Self, String), PkiError> {
         // Verifiers look for an issuer by its name, so each CA has its own.
-        let (mut params, key) = (ca_params(&format!("{name}-{}", &pem::id(&old.cert)[..8])), KeyPair::generate()?);
-        let new = Self { cert: params.self_signed(&key)?.pem(), key: key.serialize_pem() };
+        let (mut params, key) = (
+            ca_params(&format!("{name}-{}", &pem::id(&old.cert)[..8])),
+            KeyPair::generate()?,
+        );
+        let new = Self {
+            cert: params.self_signed(&key)?.pem(),
+            key: key.serialize_pem(),
+        };
         params.use_authority_key_identifier_extension = true;
         Ok((new, params.signed_by(&key, &old.issuer()?)?.pem()))
     }
 
     fn issuer(&self) -> Result<Issuer<'static, KeyPair>, PkiError> {
-        Ok(Issuer::from_ca_cert_pem(&self.cert, KeyPair::from_pem(&self.key)?)?)
+        Ok(Issuer::from_ca_cert_pem(
+            &self.cert,
+            KeyPair::from_pem(&self.key)?,
+        )?)
     }
 }
 
 fn ca_params(name: &str) -> CertificateParams {
     let mut params = params(name, &[], CA_LIFETIME);
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    params.key_usages = vec![KeyUsagePurpose::DigitalSignature, KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+    params.key_usages = vec![
+        KeyUsagePurpose::DigitalSignature,
+        KeyUsagePurpose::KeyCertSign,
+        KeyUsagePurpose::CrlSign,
+    ];
     params
 }
 
@@ -74,7 +91,11 @@ struct Issuing {
 impl Issuing {
     fn new(keys: &CaKeyPair, chain_pem: &str) -> Result<Arc<Self>, PkiError> {
         let pair = pem::issuing(keys).ok_or(PkiError::Unreadable)?;
-        Ok(Arc::new(Self { issuer: pair.issuer()?, cert_pem: pair.cert, chain_pem: chain_pem.to_owned() }))
+        Ok(Arc::new(Self {
+            issuer: pair.issuer()?,
+            cert_pem: pair.cert,
+            chain_pem: chain_pem.to_owned(),
+        }))
     }
 }
 
@@ -89,8 +110,15 @@ pub(super) struct Subject<'a> {
 }
 
 impl CertificateAuthority {
-    pub(super) fn new(keys: &CaKeyPair, chain_pem: &str, lifetime: Duration) -> Result<Self, PkiError> {
-        Ok(Self { current: RwLock::new(Issuing::new(keys, chain_pem)?), lifetime })
+    pub(super) fn new(
+        keys: &CaKeyPair,
+        chain_pem: &str,
+        lifetime: Duration,
+    ) -> Result<Self, PkiError> {
+        Ok(Self {
+            current: RwLock::new(Issuing::new(keys, chain_pem)?),
+            lifetime,
+        })
     }
 
     pub(super) fn replace(&self, keys: &CaKeyPair, chain_pem: &str) -> Result<(), PkiError> {
@@ -103,20 +131,41 @@ impl CertificateAuthority {
         self.certify(subject, &KeyPair::generate()?)
     }
 
-    pub(super) fn certify(&self, subject: &Subject<'_>, key: &KeyPair) -> Result<Identity, PkiError> {
-        Ok(Identity { cert_pem: self.sign(subject, key)?, key_pem: key.serialize_pem() })
+    pub(super) fn certify(
+        &self,
+        subject: &Subject<'_>,
+        key: &KeyPair,
+    ) -> Result<Identity, PkiError> {
+        Ok(Identity {
+            cert_pem: self.sign(subject, key)?,
+            key_pem: key.serialize_pem(),
+        })
     }
 
     /// Signs the public key of a signing request, and ignores the rest of the request.
-    pub(super) fn grant(&self, subject: &Subject<'_>, request_pem: &str) -> Result<String, PkiError> {
+    pub(super) fn grant(
+        &self,
+        subject: &Subject<'_>,
+        request_pem: &str,
+    ) -> Result<String, PkiError> {
         let request = CertificateSigningRequestParams::from_pem(request_pem)?;
         self.sign(subject, &request.public_key)
     }
 
     /// Signs a request with the subject that it names.
-    pub(super) fn fill(&self, order: &CertificateOrder, mark: Option<Mark>) -> Result<String, PkiError> {
+    pub(super) fn fill(
+        &self,
+        order: &CertificateOrder,
+        mark: Option<Mark>,
+    ) -> Result<String, PkiError> {
         let current = self.current.read().clone();
-        requested::sign(order, mark, &current.cert_pem, &current.issuer, SystemTime::now())
+        requested::sign(
+            order,
+            mark,
+            &current.cert_pem,
+            &current.issuer,
+            SystemTime::now(),
+        )
     }
 
     /// Ends the chain with the CA certificate, because joining machines know only its fingerprint.
@@ -129,12 +178,19 @@ impl CertificateAuthority {
 
 fn leaf_params(subject: &Subject<'_>, lifetime: Duration) -> CertificateParams {
     let mut params = params(subject.name, subject.groups, lifetime);
-    // Host names that cannot appear in a certificate are skipped. Such hosts are reached by address.
+    // Host names that cannot appear in a certificate are skipped. Such hosts are reached by
+    // address.
     let dns_names = subject.dns_names.iter();
-    params.subject_alt_names =
-        dns_names.filter_map(|name| name.as_str().try_into().ok().map(SanType::DnsName)).collect();
-    params.subject_alt_names.extend(subject.addresses.iter().copied().map(SanType::IpAddress));
-    params.key_usages = vec![KeyUsagePurpose::DigitalSignature, KeyUsagePurpose::KeyEncipherment];
+    params.subject_alt_names = dns_names
+        .filter_map(|name| name.as_str().try_into().ok().map(SanType::DnsName))
+        .collect();
+    params
+        .subject_alt_names
+        .extend(subject.addresses.iter().copied().map(SanType::IpAddress));
+    params.key_usages = vec![
+        KeyUsagePurpose::DigitalSignature,
+        KeyUsagePurpose::KeyEncipherment,
+    ];
     params.extended_key_usages = subject.usages.to_vec();
     params.use_authority_key_identifier_extension = true;
     params
@@ -171,28 +227,44 @@ pub fn expiry(cert_pem: &str) -> Result<SystemTime, PkiError> {
 /// Whether the first certificate in a PEM text is valid for this address.
 #[must_use]
 pub fn names_address(cert_pem: &str, address: IpAddr) -> bool {
-    let Ok((_, pem)) = parse_x509_pem(cert_pem.as_bytes()) else { return false };
-    let Ok(certificate) = pem.parse_x509() else { return false };
+    let Ok((_, pem)) = parse_x509_pem(cert_pem.as_bytes()) else {
+        return false;
+    };
+    let Ok(certificate) = pem.parse_x509() else {
+        return false;
+    };
     let names = certificate.subject_alternative_name().ok().flatten();
     let octets = kontiki_rules::network::octets(address);
-    names.is_some_and(|names| names.value.general_names.contains(&GeneralName::IPAddress(&octets)))
+    names.is_some_and(|names| {
+        names
+            .value
+            .general_names
+            .contains(&GeneralName::IPAddress(&octets))
+    })
 }
 
 fn validity(cert_pem: &str) -> Result<(SystemTime, SystemTime), PkiError> {
     let (_, pem) = parse_x509_pem(cert_pem.as_bytes()).map_err(|_| PkiError::Unreadable)?;
     let certificate = pem.parse_x509().map_err(|_| PkiError::Unreadable)?;
-    let time = |seconds: i64| SystemTime::UNIX_EPOCH + Duration::from_secs(u64::try_from(seconds).unwrap_or(0));
+    let time = |seconds: i64| {
+        SystemTime::UNIX_EPOCH + Duration::from_secs(u64::try_from(seconds).unwrap_or(0))
+    };
     let validity = certificate.validity();
-    Ok((time(validity.not_before.timestamp()), time(validity.not_after.timestamp())))
+    Ok((
+        time(validity.not_before.timestamp()),
+        time(validity.not_after.timestamp()),
+    ))
 }
 
-/// Certificates are backdated to allow for clock skew, but never by more than their lifetime, on which [`renewal_time`]
-/// is based.
+/// Certificates are backdated to allow for clock skew, but never by more than their lifetime, on
+/// which [`renewal_time`] is based.
 fn params(name: &str, groups: &[&str], lifetime: Duration) -> CertificateParams {
     let mut params = CertificateParams::default();
     params.distinguished_name = DistinguishedName::new();
     for group in groups {
-        params.distinguished_name.push(DnType::OrganizationName, *group);
+        params
+            .distinguished_name
+            .push(DnType::OrganizationName, *group);
     }
     params.distinguished_name.push(DnType::CommonName, name);
     let now = SystemTime::now();

@@ -52,39 +52,67 @@ pub struct ClusterKeys {
     pub(super) ca_cert: String,
     pub(super) ca_key: String,
     pub(super) service_account_key: String,
-    /// For each former CA, its certificate for its successor, and its own. Empty until the first rotation.
+    /// For each former CA, its certificate for its successor, and its own. Empty until the first
+    /// rotation.
     #[serde(default)]
     pub(super) ca_chain: String,
 }
 
 impl ClusterKeys {
     fn named(&self) -> impl Iterator<Item = (&'static str, &String)> {
-        let Self { ca_cert, ca_key, service_account_key, ca_chain } = self;
-        let all = [(CA_CERT, ca_cert), (CA_KEY, ca_key), (SERVICE_ACCOUNT_KEY, service_account_key)];
-        all.into_iter().chain((!ca_chain.is_empty()).then_some((CA_CHAIN, ca_chain)))
+        let Self {
+            ca_cert,
+            ca_key,
+            service_account_key,
+            ca_chain,
+        } = self;
+        let all = [
+            (CA_CERT, ca_cert),
+            (CA_KEY, ca_key),
+            (SERVICE_ACCOUNT_KEY, service_account_key),
+        ];
+        all.into_iter()
+            .chain((!ca_chain.is_empty()).then_some((CA_CHAIN, ca_chain)))
     }
 
     /// The keys and values in the store.
     pub fn entries(&self) -> Vec<(String, Bytes)> {
-        self.named().map(|(name, pem)| (format!("{PREFIX}{name}"), pem.clone().into())).collect()
+        self.named()
+            .map(|(name, pem)| (format!("{PREFIX}{name}"), pem.clone().into()))
+            .collect()
     }
 
     pub(super) fn authority(&self) -> CaKeyPair {
-        CaKeyPair { cert: self.ca_cert.clone(), key: self.ca_key.clone() }
+        CaKeyPair {
+            cert: self.ca_cert.clone(),
+            key: self.ca_key.clone(),
+        }
     }
 
     pub(super) fn create() -> Result<Self, PkiError> {
         let CaKeyPair { cert, key } = CaKeyPair::create(CLUSTER_CA_NAME)?;
         let service_account_key = KeyPair::generate()?.serialize_pem();
-        Ok(Self { ca_cert: cert, ca_key: key, service_account_key, ca_chain: String::new() })
+        Ok(Self {
+            ca_cert: cert,
+            ca_key: key,
+            service_account_key,
+            ca_chain: String::new(),
+        })
     }
 
     /// Reads the keys in a folder. `None` unless they are complete.
     pub(super) fn cached(folder: &Path) -> Result<Option<Self>, PkiError> {
         let read = |name| read(folder, name);
         let keys = (read(CA_CERT)?, read(CA_KEY)?, read(SERVICE_ACCOUNT_KEY)?);
-        let (Some(ca_cert), Some(ca_key), Some(service_account_key)) = keys else { return Ok(None) };
-        Ok(Some(Self { ca_cert, ca_key, service_account_key, ca_chain: read(CA_CHAIN)?.unwrap_or_default() }))
+        let (Some(ca_cert), Some(ca_key), Some(service_account_key)) = keys else {
+            return Ok(None);
+        };
+        Ok(Some(Self {
+            ca_cert,
+            ca_key,
+            service_account_key,
+            ca_chain: read(CA_CHAIN)?.unwrap_or_default(),
+        }))
     }
 
     pub(super) fn cache(&self, folder: &Path) -> Result<(), PkiError> {
@@ -101,20 +129,38 @@ impl ClusterKeys {
 
     /// Reads the keys from the store.
     pub async fn fetch<T: StoreTransport>(mut store: KvClient<T>) -> Result<Self, PkiError> {
-        let read = TxnRequest { success: reads(), ..TxnRequest::default() };
+        let read = TxnRequest {
+            success: reads(),
+            ..TxnRequest::default()
+        };
         stored_keys(store.txn(read).await?.into_inner())
     }
 
     /// Stores these keys unless the store already has some, and returns the stored ones.
-    pub(super) async fn store_if_absent<T: StoreTransport>(self, mut store: KvClient<T>) -> Result<Self, PkiError> {
+    pub(super) async fn store_if_absent<T: StoreTransport>(
+        self,
+        mut store: KvClient<T>,
+    ) -> Result<Self, PkiError> {
         // Read first: a full store refuses every transaction that may write.
-        match stored_keys(store.txn(TxnRequest { success: reads(), ..TxnRequest::default() }).await?.into_inner()) {
+        match stored_keys(
+            store
+                .txn(TxnRequest {
+                    success: reads(),
+                    ..TxnRequest::default()
+                })
+                .await?
+                .into_inner(),
+        ) {
             Err(PkiError::Incomplete(CA_CERT)) => {}
             stored => return stored,
         }
 
         let answer = store.txn(self.create_if_absent()).await?.into_inner();
-        if answer.succeeded { Ok(self) } else { stored_keys(answer) }
+        if answer.succeeded {
+            Ok(self)
+        } else {
+            stored_keys(answer)
+        }
     }
 
     fn create_if_absent(&self) -> TxnRequest {
@@ -127,10 +173,20 @@ impl ClusterKeys {
         };
         let put = |(name, pem): (&str, &String)| {
             let value = Bytes::from(pem.clone());
-            request_op::Request::RequestPut(PutRequest { key: path(name), value, ..PutRequest::default() })
+            request_op::Request::RequestPut(PutRequest {
+                key: path(name),
+                value,
+                ..PutRequest::default()
+            })
         };
-        let op = |request| RequestOp { request: Some(request) };
-        TxnRequest { compare: vec![absent], success: self.named().map(put).map(op).collect(), failure: reads() }
+        let op = |request| RequestOp {
+            request: Some(request),
+        };
+        TxnRequest {
+            compare: vec![absent],
+            success: self.named().map(put).map(op).collect(),
+            failure: reads(),
+        }
     }
 }
 
@@ -139,14 +195,25 @@ pub(super) fn read(folder: &Path, name: &str) -> Result<Option<String>, PkiError
     match fs::read_to_string(folder.join(name)) {
         Ok(text) => Ok(Some(text)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(source) => Err(PkiError::File { path: folder.join(name), source }),
+        Err(source) => Err(PkiError::File {
+            path: folder.join(name),
+            source,
+        }),
     }
 }
 
 fn reads() -> Vec<RequestOp> {
-    let range =
-        |name: &str| request_op::Request::RequestRange(RangeRequest { key: path(name), ..RangeRequest::default() });
-    [CA_CERT, CA_KEY, SERVICE_ACCOUNT_KEY, CA_CHAIN].map(|name| RequestOp { request: Some(range(name)) }).to_vec()
+    let range = |name: &str| {
+        request_op::Request::RequestRange(RangeRequest {
+            key: path(name),
+            ..RangeRequest::default()
+        })
+    };
+    [CA_CERT, CA_KEY, SERVICE_ACCOUNT_KEY, CA_CHAIN]
+        .map(|name| RequestOp {
+            request: Some(range(name)),
+        })
+        .to_vec()
 }
 
 fn path(name: &str) -> Bytes {
@@ -162,6 +229,12 @@ fn stored_keys(answer: TxnResponse) -> Result<ClusterKeys, PkiError> {
         _ => None,
     });
     let mut next = |name| values.next().flatten().ok_or(PkiError::Incomplete(name));
-    let (ca_cert, ca_key, service_account_key) = (next(CA_CERT)?, next(CA_KEY)?, next(SERVICE_ACCOUNT_KEY)?);
-    Ok(ClusterKeys { ca_cert, ca_key, service_account_key, ca_chain: next(CA_CHAIN).unwrap_or_default() })
+    let (ca_cert, ca_key, service_account_key) =
+        (next(CA_CERT)?, next(CA_KEY)?, next(SERVICE_ACCOUNT_KEY)?);
+    Ok(ClusterKeys {
+        ca_cert,
+        ca_key,
+        service_account_key,
+        ca_chain: next(CA_CHAIN).unwrap_or_default(),
+    })
 }

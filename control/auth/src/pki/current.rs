@@ -1,6 +1,7 @@
 //! TLS settings that follow the cluster's CAs.
 //!
-//! They are made anew after each change. That also forgets TLS sessions, which would be resumed without verification.
+//! They are made anew after each change. That also forgets TLS sessions, which would be resumed
+//! without verification.
 
 use std::sync::Arc;
 
@@ -23,7 +24,11 @@ impl<T> CurrentTls<T> {
         make: impl Fn(&ClusterPki) -> Result<T, PkiError> + Send + Sync + 'static,
     ) -> Result<Self, PkiError> {
         let made = Mutex::new((pki.ca_pem(), Arc::new(make(&pki)?)));
-        Ok(Self { pki, make: Box::new(make), made })
+        Ok(Self {
+            pki,
+            make: Box::new(make),
+            made,
+        })
     }
 
     pub fn get(&self) -> Arc<T> {

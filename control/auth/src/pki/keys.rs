@@ -17,7 +17,8 @@ pub(super) const STORE_CA_CERT: &str = "store-ca.crt";
 pub(super) const STORE_CA_KEY: &str = "store-ca.key";
 pub(super) const STORE_CA_NAME: &str = "kontiki-store-ca";
 
-/// Both CAs, the ServiceAccount signing key and the encryption keys. They give full control of the cluster.
+/// Both CAs, the ServiceAccount signing key and the encryption keys. They give full control of the
+/// cluster.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct ServerKeys {
     pub(super) cluster: ClusterKeys,
@@ -39,8 +40,14 @@ impl ServerKeys {
     /// # Errors
     /// When a file cannot be read.
     pub fn read(folder: &Path) -> Result<Option<Self>, PkiError> {
-        let Some((cluster, store)) = ClusterKeys::cached(folder)?.zip(store_keys(folder)?) else { return Ok(None) };
-        Ok(Some(Self { cluster, store, encryption: encryption_keys(folder)? }))
+        let Some((cluster, store)) = ClusterKeys::cached(folder)?.zip(store_keys(folder)?) else {
+            return Ok(None);
+        };
+        Ok(Some(Self {
+            cluster,
+            store,
+            encryption: encryption_keys(folder)?,
+        }))
     }
 
     /// Reads the keys in a folder, and creates the missing ones.
@@ -53,7 +60,11 @@ impl ServerKeys {
         }
         let cluster = ClusterKeys::cached(folder)?.map_or_else(ClusterKeys::create, Ok)?;
         let store = store_keys(folder)?.map_or_else(|| CaKeyPair::create(STORE_CA_NAME), Ok)?;
-        let keys = Self { cluster, store, encryption: encryption_keys(folder)? };
+        let keys = Self {
+            cluster,
+            store,
+            encryption: encryption_keys(folder)?,
+        };
         keys.write(folder)?;
         Ok(keys)
     }
@@ -63,7 +74,12 @@ impl ServerKeys {
     /// # Errors
     /// When the folder cannot be written.
     pub fn write(&self, folder: &Path) -> Result<(), PkiError> {
-        let received = self.encryption.as_deref().map(Keyring::parse).transpose().map_err(PkiError::Encryption)?;
+        let received = self
+            .encryption
+            .as_deref()
+            .map(Keyring::parse)
+            .transpose()
+            .map_err(PkiError::Encryption)?;
         let mut keyring = received.unwrap_or_default();
         // An encryption key is never overwritten: it may be the last one for some backup.
         keyring.add(Keyring::read(folder)?.keys);
@@ -74,7 +90,8 @@ impl ServerKeys {
     }
 }
 
-/// Copies the cluster's keys from the folder where format 1 cached them, unless `folder` has its own.
+/// Copies the cluster's keys from the folder where format 1 cached them, unless `folder` has its
+/// own.
 ///
 /// # Errors
 /// When a folder cannot be read or written.
@@ -86,7 +103,9 @@ pub fn adopt_keys(old: &Path, folder: &Path) -> Result<(), PkiError> {
 }
 
 fn encryption_keys(folder: &Path) -> Result<Option<String>, PkiError> {
-    Ok(Some(Keyring::read(folder)?).filter(|keyring| !keyring.keys.is_empty()).map(|keyring| keyring.text()))
+    Ok(Some(Keyring::read(folder)?)
+        .filter(|keyring| !keyring.keys.is_empty())
+        .map(|keyring| keyring.text()))
 }
 
 pub(super) fn store_keys(folder: &Path) -> Result<Option<CaKeyPair>, PkiError> {
@@ -96,7 +115,10 @@ pub(super) fn store_keys(folder: &Path) -> Result<Option<CaKeyPair>, PkiError> {
 
 /// Creates a folder that only its owner can access, or restricts an existing one.
 pub fn private_folder(folder: &Path) -> Result<(), PkiError> {
-    let failed = |source| PkiError::File { path: folder.to_owned(), source };
+    let failed = |source| PkiError::File {
+        path: folder.to_owned(),
+        source,
+    };
     kontiki_data_dir::durable::create_dir(folder).map_err(failed)?;
     std::fs::set_permissions(folder, std::fs::Permissions::from_mode(0o700)).map_err(failed)
 }

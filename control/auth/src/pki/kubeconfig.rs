@@ -15,24 +15,36 @@ use super::requested::{elements, sequence};
 use super::{API_SERVER_NAME, Identity, PkiError, pem};
 use crate::authentication::user;
 
-/// A kubeconfig with embedded credentials. Each server gets a context (`kontiki`, `kontiki-2`, …), because kubectl uses
-/// one server per cluster. The first is current.
+/// A kubeconfig with embedded credentials. Each server gets a context (`kontiki`, `kontiki-2`, …),
+/// because kubectl uses one server per cluster. The first is current.
 #[must_use]
 pub fn kubeconfig(ca_pem: &str, user: &str, identity: &Identity, servers: &[String]) -> String {
     let key_pem = as_sec1(&identity.key_pem).unwrap_or_else(|| identity.key_pem.clone());
-    yaml::to_string(&value(ca_pem, user, &Identity { key_pem, cert_pem: identity.cert_pem.clone() }, servers))
+    yaml::to_string(&value(
+        ca_pem,
+        user,
+        &Identity {
+            key_pem,
+            cert_pem: identity.cert_pem.clone(),
+        },
+        servers,
+    ))
 }
 
-/// An EC key as `EC PRIVATE KEY` (RFC 5915). The Java client fabric8 takes any key in PKCS #8 for RSA.
+/// An EC key as `EC PRIVATE KEY` (RFC 5915). The Java client fabric8 takes any key in PKCS #8 for
+/// RSA.
 fn as_sec1(key_pem: &str) -> Option<String> {
     /// The index of the optional curve in an `ECPrivateKey`. It is followed by the public key.
     const CURVE: usize = 2;
 
     let pkcs8 = PrivatePkcs8KeyDer::from_pem_slice(key_pem.as_bytes()).ok()?;
-    let [_version, algorithm, key] = <[_; 3]>::try_from(elements(pkcs8.secret_pkcs8_der()).ok()?).ok()?;
+    let [_version, algorithm, key] =
+        <[_; 3]>::try_from(elements(pkcs8.secret_pkcs8_der()).ok()?).ok()?;
     let [_ec_public_key, curve] = <[_; 2]>::try_from(elements(&algorithm).ok()?).ok()?;
     let curve = yasna::parse_der(&curve, |reader| reader.read_oid()).ok()?;
-    let curve = yasna::construct_der(|writer| writer.write_tagged(Tag::context(0), |writer| writer.write_oid(&curve)));
+    let curve = yasna::construct_der(|writer| {
+        writer.write_tagged(Tag::context(0), |writer| writer.write_oid(&curve))
+    });
 
     let mut fields = elements(&yasna::parse_der(&key, |reader| reader.read_bytes()).ok()?).ok()?;
     if *fields.get(CURVE)? != curve {
@@ -43,7 +55,12 @@ fn as_sec1(key_pem: &str) -> Option<String> {
 
 /// A node agent's kubeconfig. It verifies API servers by their common name, so any address works.
 #[must_use]
-pub fn agent_kubeconfig(ca_pem: &str, node_name: &str, identity: &Identity, servers: &[String]) -> String {
+pub fn agent_kubeconfig(
+    ca_pem: &str,
+    node_name: &str,
+    identity: &Identity,
+    servers: &[String],
+) -> String {
     let mut config = value(ca_pem, &user::of_node(node_name), identity, servers);
     for entry in config["clusters"].as_array_mut().into_iter().flatten() {
         entry["cluster"]["tls-server-name"] = API_SERVER_NAME.into();
@@ -52,7 +69,13 @@ pub fn agent_kubeconfig(ca_pem: &str, node_name: &str, identity: &Identity, serv
 }
 
 fn value(ca_pem: &str, user: &str, identity: &Identity, servers: &[String]) -> Value {
-    let context = |at: usize| if at == 0 { "kontiki".to_owned() } else { format!("kontiki-{}", at + 1) };
+    let context = |at: usize| {
+        if at == 0 {
+            "kontiki".to_owned()
+        } else {
+            format!("kontiki-{}", at + 1)
+        }
+    };
     let embedded = |pem: &str| STANDARD.encode(pem);
     let clusters: Vec<Value> = servers
         .iter()
@@ -81,7 +104,10 @@ fn value(ca_pem: &str, user: &str, identity: &Identity, servers: &[String]) -> V
 
 /// Atomically and durably writes a file that only its owner can read.
 pub fn write_private(path: &Path, contents: &str) -> Result<(), PkiError> {
-    durable::write(path, contents.as_bytes()).map_err(|source| PkiError::File { path: path.to_owned(), source })
+    durable::write(path, contents.as_bytes()).map_err(|source| PkiError::File {
+        path: path.to_owned(),
+        source,
+    })
 }
 
 #[cfg(test)]
@@ -94,13 +120,26 @@ mod tests {
     #[test]
     fn a_users_key_is_in_sec1_and_names_its_curve() {
         let key = KeyPair::generate().unwrap();
-        let identity = Identity { cert_pem: String::new(), key_pem: key.serialize_pem() };
+        let identity = Identity {
+            cert_pem: String::new(),
+            key_pem: key.serialize_pem(),
+        };
         let file = kubeconfig("", "ann", &identity, &[]);
 
-        let encoded = file.split("client-key-data: ").nth(1).unwrap().lines().next().unwrap();
-        let written = PrivateSec1KeyDer::from_pem_slice(&STANDARD.decode(encoded).unwrap()).unwrap();
+        let encoded = file
+            .split("client-key-data: ")
+            .nth(1)
+            .unwrap()
+            .lines()
+            .next()
+            .unwrap();
+        let written =
+            PrivateSec1KeyDer::from_pem_slice(&STANDARD.decode(encoded).unwrap()).unwrap();
         let fields = elements(written.secret_sec1_der()).unwrap();
-        assert_eq!(fields[2], b"\xa0\x0a\x06\x08\x2a\x86\x48\xce\x3d\x03\x01\x07", "prime256v1");
+        assert_eq!(
+            fields[2], b"\xa0\x0a\x06\x08\x2a\x86\x48\xce\x3d\x03\x01\x07",
+            "prime256v1"
+        );
         assert!(fields[3].ends_with(key.der_bytes()));
     }
 }

@@ -1,8 +1,9 @@
 //! Verifies that a server is the node that an API server wants to reach.
 //!
-//! An agent's certificate has the node's [name in our domain](super::agent_server_name). A kubelet's has whatever names
-//! its machine has, so it is known by its subject: the CA signs a server certificate for `system:node:NAME` only for
-//! that node. Addresses prove nothing, since a node chooses those in its status.
+//! An agent's certificate has the node's [name in our domain](super::agent_server_name). A
+//! kubelet's has whatever names its machine has, so it is known by its subject: the CA signs a
+//! server certificate for `system:node:NAME` only for that node. Addresses prove nothing, since a
+//! node chooses those in its status.
 
 use kontiki_connections::verifier::Trust;
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
@@ -29,11 +30,21 @@ impl Trust for NodeVerifier {
         now: UnixTime,
     ) -> Result<(), Error> {
         let parsed = ParsedCertificate::try_from(leaf)?;
-        verify_server_cert_signed_by_trust_anchor(&parsed, &self.roots, intermediates, now, self.algorithms.all)?;
+        verify_server_cert_signed_by_trust_anchor(
+            &parsed,
+            &self.roots,
+            intermediates,
+            now,
+            self.algorithms.all,
+        )?;
 
-        let is_subject = |node: &str| Certificate::from_der(leaf).is_some_and(|leaf| leaf.node_name() == Some(node));
+        let is_subject = |node: &str| {
+            Certificate::from_der(leaf).is_some_and(|leaf| leaf.node_name() == Some(node))
+        };
         match verify_server_name(&parsed, name) {
-            Err(error) if !node_of_server_name(&name.to_str()).is_some_and(is_subject) => Err(error),
+            Err(error) if !node_of_server_name(&name.to_str()).is_some_and(is_subject) => {
+                Err(error)
+            }
             _ => Ok(()),
         }
     }

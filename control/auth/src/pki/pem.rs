@@ -1,4 +1,5 @@
-//! Texts with several PEM blocks. During a rotation, a file has the old and the new key or certificate.
+//! Texts with several PEM blocks. During a rotation, a file has the old and the new key or
+//! certificate.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -13,35 +14,55 @@ use super::ca::CaKeyPair;
 /// The blocks of a text, each with its line end.
 pub fn blocks(text: &str) -> Vec<String> {
     const BEGIN: &str = "-----BEGIN ";
-    text.split(BEGIN).skip(1).map(|block| format!("{BEGIN}{}\n", block.trim_end())).collect()
+    text.split(BEGIN)
+        .skip(1)
+        .map(|block| format!("{BEGIN}{}\n", block.trim_end()))
+        .collect()
 }
 
 pub(super) fn block(label: &str, der: &[u8]) -> String {
     let text = STANDARD.encode(der);
     let lines = Vec::from_iter(text.as_bytes().chunks(64).map(String::from_utf8_lossy));
-    format!("-----BEGIN {label}-----\n{}\n-----END {label}-----\n", lines.join("\n"))
+    format!(
+        "-----BEGIN {label}-----\n{}\n-----END {label}-----\n",
+        lines.join("\n")
+    )
 }
 
 /// The fingerprints of all certificates in a text.
 #[must_use]
 pub fn fingerprints(text: &str) -> Vec<Fingerprint> {
-    blocks(text).iter().filter_map(|block| fingerprint_of_pem(block)).collect()
+    blocks(text)
+        .iter()
+        .filter_map(|block| fingerprint_of_pem(block))
+        .collect()
 }
 
 /// The fingerprint of the first certificate, in hexadecimal.
 pub fn id(text: &str) -> String {
-    fingerprint_of_pem(text).iter().flatten().map(|byte| format!("{byte:02x}")).collect()
+    fingerprint_of_pem(text)
+        .iter()
+        .flatten()
+        .map(|byte| format!("{byte:02x}"))
+        .collect()
 }
 
-/// The first key, and its certificate. Matched by key, because a crash can come between the writes of the two files.
+/// The first key, and its certificate. Matched by key, because a crash can come between the writes
+/// of the two files.
 pub(super) fn issuing(keys: &CaKeyPair) -> Option<CaKeyPair> {
     let key = blocks(&keys.key).into_iter().next()?;
     let public = KeyPair::from_pem(&key).ok()?.der_bytes().to_vec();
     let certifies = |block: &String| {
-        let Ok((_, pem)) = parse_x509_pem(block.as_bytes()) else { return false };
-        pem.parse_x509().is_ok_and(|certificate| *certificate.public_key().subject_public_key.data == *public)
+        let Ok((_, pem)) = parse_x509_pem(block.as_bytes()) else {
+            return false;
+        };
+        pem.parse_x509()
+            .is_ok_and(|certificate| *certificate.public_key().subject_public_key.data == *public)
     };
-    Some(CaKeyPair { cert: blocks(&keys.cert).into_iter().find(certifies)?, key })
+    Some(CaKeyPair {
+        cert: blocks(&keys.cert).into_iter().find(certifies)?,
+        key,
+    })
 }
 
 /// SHA-256 of a DER certificate.
@@ -55,5 +76,7 @@ pub fn fingerprint(certificate: &[u8]) -> Fingerprint {
 /// Fingerprint of the first certificate in a PEM text.
 #[must_use]
 pub fn fingerprint_of_pem(pem: &str) -> Option<Fingerprint> {
-    CertificateDer::from_pem_slice(pem.as_bytes()).ok().map(|certificate| fingerprint(&certificate))
+    CertificateDer::from_pem_slice(pem.as_bytes())
+        .ok()
+        .map(|certificate| fingerprint(&certificate))
 }

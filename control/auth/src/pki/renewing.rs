@@ -1,7 +1,7 @@
 //! A TLS certificate that renews itself.
 //!
-//! Signing takes less than 0.1 ms, so the first handshake after the renewal time issues the next certificate. This
-//! needs no background task.
+//! Signing takes less than 0.1 ms, so the first handshake after the renewal time issues the next
+//! certificate. This needs no background task.
 
 #![allow(clippy::disallowed_methods, reason = "reads the clock")]
 
@@ -35,16 +35,22 @@ struct Current {
 
 impl fmt::Debug for RenewingCertificate {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("RenewingCertificate").finish_non_exhaustive()
+        f.debug_struct("RenewingCertificate")
+            .finish_non_exhaustive()
     }
 }
 
 impl RenewingCertificate {
     /// # Errors
     /// When the first certificate cannot be issued.
-    pub fn new(issue: impl Fn() -> Result<Identity, PkiError> + Send + Sync + 'static) -> Result<Arc<Self>, PkiError> {
+    pub fn new(
+        issue: impl Fn() -> Result<Identity, PkiError> + Send + Sync + 'static,
+    ) -> Result<Arc<Self>, PkiError> {
         let current = Mutex::new(Current::new(&issue()?)?);
-        Ok(Arc::new(Self { issue: Box::new(issue), current }))
+        Ok(Arc::new(Self {
+            issue: Box::new(issue),
+            current,
+        }))
     }
 
     fn current(&self) -> Arc<CertifiedKey> {
@@ -61,10 +67,14 @@ impl RenewingCertificate {
 
 impl Current {
     fn new(identity: &Identity) -> Result<Self, PkiError> {
-        let chain = CertificateDer::pem_slice_iter(identity.cert_pem.as_bytes()).collect::<Result<_, _>>()?;
+        let chain = CertificateDer::pem_slice_iter(identity.cert_pem.as_bytes())
+            .collect::<Result<_, _>>()?;
         let key = PrivateKeyDer::from_pem_slice(identity.key_pem.as_bytes())?;
         let key = Arc::new(CertifiedKey::from_der(chain, key, &default_provider())?);
-        Ok(Self { key, renew_at: renewal_time(&identity.cert_pem)? })
+        Ok(Self {
+            key,
+            renew_at: renewal_time(&identity.cert_pem)?,
+        })
     }
 }
 

@@ -1,10 +1,11 @@
-//! Certificates for CertificateSigningRequests, which keep the requested subject and alternative names.
+//! Certificates for CertificateSigningRequests, which keep the requested subject and alternative
+//! names.
 
 use std::time::{Duration, SystemTime};
 
 use rcgen::{
-    CertificateParams, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose, SanType, SigningKey as _,
-    SubjectPublicKeyInfo,
+    CertificateParams, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose, SanType,
+    SigningKey as _, SubjectPublicKeyInfo,
 };
 use x509_parser::certification_request::X509CertificationRequest;
 use x509_parser::extensions::{GeneralName, ParsedExtension};
@@ -28,11 +29,19 @@ pub(super) fn sign(
     issuer: &Issuer<'_, KeyPair>,
     now: SystemTime,
 ) -> Result<String, PkiError> {
-    let (_, block) = x509_parser::pem::parse_x509_pem(&order.request_pem).map_err(|_| unreadable())?;
-    let (_, request) = X509CertificationRequest::from_der(&block.contents).map_err(|_| unreadable())?;
-    request.verify_signature().map_err(|_| rcgen::Error::InvalidCertificationRequestSignature)?;
+    let (_, block) =
+        x509_parser::pem::parse_x509_pem(&order.request_pem).map_err(|_| unreadable())?;
+    let (_, request) =
+        X509CertificationRequest::from_der(&block.contents).map_err(|_| unreadable())?;
+    request
+        .verify_signature()
+        .map_err(|_| rcgen::Error::InvalidCertificationRequestSignature)?;
     let info = &request.certification_request_info;
-    let ends = if order.lifetime < SHORT_LIFETIME { now + order.lifetime } else { now + order.lifetime - BACKDATING };
+    let ends = if order.lifetime < SHORT_LIFETIME {
+        now + order.lifetime
+    } else {
+        now + order.lifetime - BACKDATING
+    };
     let mut params = CertificateParams::default();
     params.not_before = (now - BACKDATING).into();
     params.not_after = ends.min(expiry(ca_pem)?).into();
@@ -43,8 +52,12 @@ pub(super) fn sign(
         match usage {
             Usage::DigitalSignature => params.key_usages.push(KeyUsagePurpose::DigitalSignature),
             Usage::KeyEncipherment => params.key_usages.push(KeyUsagePurpose::KeyEncipherment),
-            Usage::ClientAuth => params.extended_key_usages.push(ExtendedKeyUsagePurpose::ClientAuth),
-            Usage::ServerAuth => params.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth),
+            Usage::ClientAuth => params
+                .extended_key_usages
+                .push(ExtendedKeyUsagePurpose::ClientAuth),
+            Usage::ServerAuth => params
+                .extended_key_usages
+                .push(ExtendedKeyUsagePurpose::ServerAuth),
         }
     }
     for extension in request.requested_extensions().into_iter().flatten() {
@@ -86,24 +99,39 @@ fn alternative_name(name: &GeneralName<'_>) -> Result<Option<SanType>, PkiError>
 const SUBJECT: usize = 5;
 const SIGNATURE_ALGORITHM: usize = 2;
 
-/// Replaces the subject of a certificate and signs it again. `rcgen` keeps one attribute of each type, but a user is in
-/// as many groups as the subject has organizations.
-pub(super) fn with_subject(certificate: &[u8], subject: &[u8], key: &KeyPair) -> Result<Vec<u8>, PkiError> {
+/// Replaces the subject of a certificate and signs it again. `rcgen` keeps one attribute of each
+/// type, but a user is in as many groups as the subject has organizations.
+pub(super) fn with_subject(
+    certificate: &[u8],
+    subject: &[u8],
+    key: &KeyPair,
+) -> Result<Vec<u8>, PkiError> {
     let mut fields = elements(&elements(certificate)?[0])?;
     subject.clone_into(&mut fields[SUBJECT]);
     let content = sequence(&fields);
     let signature = key.sign(&content)?;
-    let signature = yasna::construct_der(|writer| writer.write_bitvec_bytes(&signature, signature.len() * 8));
-    Ok(sequence(&[content, fields[SIGNATURE_ALGORITHM].clone(), signature]))
+    let signature =
+        yasna::construct_der(|writer| writer.write_bitvec_bytes(&signature, signature.len() * 8));
+    Ok(sequence(&[
+        content,
+        fields[SIGNATURE_ALGORITHM].clone(),
+        signature,
+    ]))
 }
 
 pub(super) fn elements(sequence: &[u8]) -> Result<Vec<Vec<u8>>, PkiError> {
-    yasna::parse_der(sequence, |reader| reader.collect_sequence_of(|reader| reader.read_der()))
-        .map_err(|_| PkiError::Unreadable)
+    yasna::parse_der(sequence, |reader| {
+        reader.collect_sequence_of(|reader| reader.read_der())
+    })
+    .map_err(|_| PkiError::Unreadable)
 }
 
 pub(super) fn sequence(elements: &[Vec<u8>]) -> Vec<u8> {
     yasna::construct_der(|writer| {
-        writer.write_sequence(|writer| elements.iter().for_each(|element| writer.next().write_der(element)));
+        writer.write_sequence(|writer| {
+            elements
+                .iter()
+                .for_each(|element| writer.next().write_der(element))
+        });
     })
 }

@@ -40,7 +40,9 @@ type Sign = dyn Fn(&CertificateOrder) -> Result<String, String> + Send + Sync;
 pub struct Signer(Arc<Sign>);
 
 impl Signer {
-    pub fn new(sign: impl Fn(&CertificateOrder) -> Result<String, String> + Send + Sync + 'static) -> Self {
+    pub fn new(
+        sign: impl Fn(&CertificateOrder) -> Result<String, String> + Send + Sync + 'static,
+    ) -> Self {
         Self(Arc::new(sign))
     }
 

@@ -1,8 +1,9 @@
-//! The store's own CA, which signs certificates of its members and clients. A node's certificate therefore gives no
-//! access to the store.
+//! The store's own CA, which signs certificates of its members and clients. A node's certificate
+//! therefore gives no access to the store.
 //!
-//! Its key exists only in the `pki` folder of each server: the first server creates it, others receive it when they
-//! join. The store reloads changed certificate files, so a renewal only writes a file.
+//! Its key exists only in the `pki` folder of each server: the first server creates it, others
+//! receive it when they join. The store reloads changed certificate files, so a renewal only writes
+//! a file.
 
 #![allow(clippy::disallowed_methods, reason = "uses the disk")]
 
@@ -21,7 +22,8 @@ use super::{Identity, PkiError, renewal_time, write_private};
 
 /// Common name of members' certificates, the only one accepted on the peer port.
 pub const MEMBER_NAME: &str = "kontiki-store-member";
-/// With authentication enabled, the store takes the common name as the user; this one is its superuser.
+/// With authentication enabled, the store takes the common name as the user; this one is its
+/// superuser.
 const CLIENT_NAME: &str = "root";
 
 const KEY_HEADER: &str = "-----BEGIN PRIVATE KEY-----";
@@ -33,8 +35,8 @@ pub struct StorePki {
     lifetime: Duration,
 }
 
-/// The store's certificate files. Each `.pem` holds a chain and its key, so that both are replaced at once. `authority`
-/// is the CA certificate.
+/// The store's certificate files. Each `.pem` holds a chain and its key, so that both are replaced
+/// at once. `authority` is the CA certificate.
 #[derive(Clone, Debug)]
 pub struct StoreFiles {
     pub authority: PathBuf,
@@ -60,7 +62,10 @@ impl StorePki {
     /// When the keys are invalid.
     pub fn new(keys: &ServerKeys, folder: &Path, lifetime: Duration) -> Result<Self, PkiError> {
         CertificateAuthority::new(&keys.store, "", lifetime)?;
-        Ok(Self { folder: folder.to_owned(), lifetime })
+        Ok(Self {
+            folder: folder.to_owned(),
+            lifetime,
+        })
     }
 
     #[must_use]
@@ -72,9 +77,22 @@ impl StorePki {
     ///
     /// # Errors
     /// When the file cannot be written.
-    pub fn write_member(&self, names: &[String], addresses: &[IpAddr]) -> Result<SystemTime, PkiError> {
-        let usages = &[ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-        let subject = Subject { name: MEMBER_NAME, dns_names: names, addresses, usages, ..Subject::default() };
+    pub fn write_member(
+        &self,
+        names: &[String],
+        addresses: &[IpAddr],
+    ) -> Result<SystemTime, PkiError> {
+        let usages = &[
+            ExtendedKeyUsagePurpose::ServerAuth,
+            ExtendedKeyUsagePurpose::ClientAuth,
+        ];
+        let subject = Subject {
+            name: MEMBER_NAME,
+            dns_names: names,
+            addresses,
+            usages,
+            ..Subject::default()
+        };
         self.write(&self.files().member, &subject)
     }
 
@@ -84,15 +102,21 @@ impl StorePki {
     /// When the file cannot be written.
     pub fn write_client(&self) -> Result<SystemTime, PkiError> {
         let usages = &[ExtendedKeyUsagePurpose::ClientAuth];
-        let subject = Subject { name: CLIENT_NAME, usages, ..Subject::default() };
+        let subject = Subject {
+            name: CLIENT_NAME,
+            usages,
+            ..Subject::default()
+        };
         self.write(&self.files().client, &subject)
     }
 
-    /// Keeps the key: the store and `etcdctl` read the file twice, for certificate and key, and a renewal may happen in
-    /// between.
+    /// Keeps the key: the store and `etcdctl` read the file twice, for certificate and key, and a
+    /// renewal may happen in between.
     fn write(&self, path: &Path, subject: &Subject<'_>) -> Result<SystemTime, PkiError> {
         let present = std::fs::read_to_string(path).unwrap_or_default();
-        let key = present.find(KEY_HEADER).and_then(|at| KeyPair::from_pem(&present[at..]).ok());
+        let key = present
+            .find(KEY_HEADER)
+            .and_then(|at| KeyPair::from_pem(&present[at..]).ok());
         let key = key.map_or_else(KeyPair::generate, Ok)?;
         // Read each time, because a rotation replaces it.
         let ca = store_keys(&self.folder)?.ok_or(PkiError::Incomplete(STORE_CA_KEY))?;

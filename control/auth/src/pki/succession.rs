@@ -10,13 +10,19 @@ use super::{CLUSTER_CA_NAME, PkiError, pem};
 use crate::limits::FORMER_CAS_MAX;
 
 impl ClusterKeys {
-    /// The old CA also signs the new one. Whoever knows only the old one, such as a running pod, can then verify
-    /// servers for good. That gives no access: servers accept only the CAs in `ca_cert`.
+    /// The old CA also signs the new one. Whoever knows only the old one, such as a running pod,
+    /// can then verify servers for good. That gives no access: servers accept only the CAs in
+    /// `ca_cert`.
     pub fn add_authority(&mut self) -> Result<(), PkiError> {
         let old = pem::issuing(&self.authority()).ok_or(PkiError::Unreadable)?;
         let (new, cross) = CaKeyPair::succeed(CLUSTER_CA_NAME, &old)?;
-        let earlier = pem::blocks(&self.ca_chain).into_iter().take(2 * (FORMER_CAS_MAX - 1));
-        self.ca_chain = [cross, old.cert.clone()].into_iter().chain(earlier).collect();
+        let earlier = pem::blocks(&self.ca_chain)
+            .into_iter()
+            .take(2 * (FORMER_CAS_MAX - 1));
+        self.ca_chain = [cross, old.cert.clone()]
+            .into_iter()
+            .chain(earlier)
+            .collect();
         (self.ca_cert, self.ca_key) = (old.cert + &new.cert, old.key + &new.key);
         Ok(())
     }

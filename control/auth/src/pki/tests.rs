@@ -8,7 +8,9 @@ use std::task::{Context, Poll};
 
 use futures::future::BoxFuture;
 use http_body_util::BodyExt as _;
-use kontiki_api::etcdserverpb::{RangeResponse, ResponseOp, TxnRequest, TxnResponse, request_op, response_op};
+use kontiki_api::etcdserverpb::{
+    RangeResponse, ResponseOp, TxnRequest, TxnResponse, request_op, response_op,
+};
 use kontiki_api::mvccpb::KeyValue;
 use prost::Message as _;
 use rustls::{ClientConnection, ServerConnection};
@@ -19,28 +21,44 @@ use super::*;
 use crate::limits::CERTIFICATE_LIFETIME;
 use crate::pki::signer::{CertificateOrder, Usage};
 
-/// A store that handles only the transactions of [`ClusterPki::open`]: read the keys, or create them if absent.
+/// A store that handles only the transactions of [`ClusterPki::open`]: read the keys, or create
+/// them if absent.
 #[derive(Clone, Default)]
 struct Store(Arc<Mutex<HashMap<Bytes, Bytes>>>);
 
 impl Store {
     fn txn(&self, txn: TxnRequest) -> TxnResponse {
         let mut keys = self.0.lock().unwrap();
-        let succeeded = txn.compare.iter().all(|absent| !keys.contains_key(&absent.key));
+        let succeeded = txn
+            .compare
+            .iter()
+            .all(|absent| !keys.contains_key(&absent.key));
         let ops = if succeeded { txn.success } else { txn.failure };
         let mut responses = Vec::new();
         for op in ops {
             match op.request.unwrap() {
                 request_op::Request::RequestPut(put) => drop(keys.insert(put.key, put.value)),
                 request_op::Request::RequestRange(range) => {
-                    let kv = keys.get(&range.key).map(|value| KeyValue { value: value.clone(), ..KeyValue::default() });
-                    let range = RangeResponse { kvs: Vec::from_iter(kv), ..RangeResponse::default() };
-                    responses.push(ResponseOp { response: Some(response_op::Response::ResponseRange(range)) });
+                    let kv = keys.get(&range.key).map(|value| KeyValue {
+                        value: value.clone(),
+                        ..KeyValue::default()
+                    });
+                    let range = RangeResponse {
+                        kvs: Vec::from_iter(kv),
+                        ..RangeResponse::default()
+                    };
+                    responses.push(ResponseOp {
+                        response: Some(response_op::Response::ResponseRange(range)),
+                    });
                 }
                 other => panic!("unexpected {other:?}"),
             }
         }
-        TxnResponse { succeeded, responses, ..TxnResponse::default() }
+        TxnResponse {
+            succeeded,
+            responses,
+            ..TxnResponse::default()
+        }
     }
 }
 
@@ -57,13 +75,16 @@ impl tower::Service<http::Request<Body>> for Store {
         let store = self.clone();
         Box::pin(async move {
             let body = request.into_body().collect().await.unwrap().to_bytes();
-            let answer = store.txn(TxnRequest::decode(&body[5..]).unwrap()).encode_to_vec();
+            let answer = store
+                .txn(TxnRequest::decode(&body[5..]).unwrap())
+                .encode_to_vec();
             let mut frame = vec![0];
             frame.extend(u32::try_from(answer.len()).unwrap().to_be_bytes());
             frame.extend(answer);
             let mut trailers = http::HeaderMap::new();
             trailers.insert("grpc-status", "0".parse().unwrap());
-            let body = http_body_util::Full::new(Bytes::from(frame)).with_trailers(async { Some(Ok(trailers)) });
+            let body = http_body_util::Full::new(Bytes::from(frame))
+                .with_trailers(async { Some(Ok(trailers)) });
             let response = http::Response::builder().header("content-type", "application/grpc");
             Ok(response.body(Body::new(body)).unwrap())
         })
@@ -71,7 +92,13 @@ impl tower::Service<http::Request<Body>> for Store {
 }
 
 async fn open(store: &Store, folder: &Path) -> ClusterPki {
-    ClusterPki::open(KvClient::new(store.clone()), &folder.join("pki"), CERTIFICATE_LIFETIME).await.unwrap()
+    ClusterPki::open(
+        KvClient::new(store.clone()),
+        &folder.join("pki"),
+        CERTIFICATE_LIFETIME,
+    )
+    .await
+    .unwrap()
 }
 
 fn fixed(identity: &Identity) -> Arc<RenewingCertificate> {
@@ -88,7 +115,11 @@ fn asking(pki: &ClusterPki, identity: &Identity) -> ClientConfig {
 }
 
 /// Runs a handshake in memory and returns the server's side.
-fn handshake(server: ServerConfig, client: ClientConfig, name: &str) -> Result<ServerConnection, rustls::Error> {
+fn handshake(
+    server: ServerConfig,
+    client: ClientConfig,
+    name: &str,
+) -> Result<ServerConnection, rustls::Error> {
     let name = rustls_pki_types::ServerName::try_from(name.to_owned()).unwrap();
     let mut client = ClientConnection::new(Arc::new(client), name)?;
     let mut server = ServerConnection::new(Arc::new(server))?;
@@ -109,14 +140,21 @@ fn handshake(server: ServerConfig, client: ClientConfig, name: &str) -> Result<S
 async fn servers_with_the_same_store_share_a_ca() {
     let store = Store::default();
     let (one, two) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    let (first, second) = (open(&store, one.path()).await, open(&store, two.path()).await);
+    let (first, second) = (
+        open(&store, one.path()).await,
+        open(&store, two.path()).await,
+    );
     assert_eq!(first.ca_pem(), second.ca_pem());
     let admin = first.issue_admin().unwrap();
     let tls = second.api_tls(vec![], vec![]).unwrap();
     let connection = handshake(tls, asking(&first, &admin), "127.0.0.1").unwrap();
     let user = second
         .authenticator()
-        .authenticate(&http::HeaderMap::new(), connection.peer_certificates().unwrap(), 0)
+        .authenticate(
+            &http::HeaderMap::new(),
+            connection.peer_certificates().unwrap(),
+            0,
+        )
         .unwrap();
     assert_eq!(user.name, "kubernetes-admin");
     assert!(user.groups.iter().any(|group| group == MASTERS));
@@ -129,7 +167,10 @@ async fn a_new_store_is_seeded_from_the_cache() {
     let after = open(&Store::default(), folder.path()).await;
     assert_eq!(before.ca_pem(), after.ca_pem());
     for name in ["ca.crt", "ca.key", "sa.key"] {
-        let mode = std::fs::metadata(folder.path().join("pki").join(name)).unwrap().permissions().mode();
+        let mode = std::fs::metadata(folder.path().join("pki").join(name))
+            .unwrap()
+            .permissions()
+            .mode();
         assert_eq!(mode & 0o777, 0o600, "{name}");
     }
 }
@@ -172,7 +213,10 @@ async fn client_certificates_are_optional_but_verified() {
     assert!(connection.peer_certificates().is_none());
 
     let other = tempfile::tempdir().unwrap();
-    let stranger = open(&Store::default(), other.path()).await.issue_admin().unwrap();
+    let stranger = open(&Store::default(), other.path())
+        .await
+        .issue_admin()
+        .unwrap();
     let forged = handshake(tls(), asking(&pki, &stranger), "localhost");
     assert!(forged.is_err(), "signed by another CA");
 }
@@ -184,17 +228,31 @@ async fn agent_certificates_work_for_servers_and_clients() {
     let agent = pki.issue_agent("node-a").unwrap();
     let server = pki.agent_client_tls().unwrap();
     handshake(serving(&pki, &agent), server, &agent_server_name("node-a")).unwrap();
-    let asked = handshake(pki.api_tls(vec![], vec![]).unwrap(), asking(&pki, &agent), "localhost").unwrap();
+    let asked = handshake(
+        pki.api_tls(vec![], vec![]).unwrap(),
+        asking(&pki, &agent),
+        "localhost",
+    )
+    .unwrap();
     let certificates = asked.peer_certificates().unwrap();
-    let user = pki.authenticator().authenticate(&http::HeaderMap::new(), certificates, 0).unwrap();
-    assert_eq!((user.name.as_str(), user.groups[0].as_str()), ("system:node:node-a", NODES));
+    let user = pki
+        .authenticator()
+        .authenticate(&http::HeaderMap::new(), certificates, 0)
+        .unwrap();
+    assert_eq!(
+        (user.name.as_str(), user.groups[0].as_str()),
+        ("system:node:node-a", NODES)
+    );
 }
 
 #[tokio::test]
 async fn kubeconfigs_are_valid_and_private() {
     let folder = tempfile::tempdir().unwrap();
     let pki = open(&Store::default(), folder.path()).await;
-    let servers = ["https://127.0.0.1:6443".to_owned(), "https://127.0.0.1:6444".to_owned()];
+    let servers = [
+        "https://127.0.0.1:6443".to_owned(),
+        "https://127.0.0.1:6444".to_owned(),
+    ];
     let text = pki.admin_kubeconfig(&servers).unwrap();
     let path = folder.path().join("admin.conf");
     write_private(&path, "older").unwrap();
@@ -202,11 +260,24 @@ async fn kubeconfigs_are_valid_and_private() {
     let config = kube::config::Kubeconfig::read_from(&path).unwrap();
     assert_eq!(config.current_context.as_deref(), Some("kontiki"));
     assert_eq!(config.contexts.len(), 2);
-    assert_eq!(config.clusters[1].cluster.as_ref().unwrap().server.as_deref(), Some("https://127.0.0.1:6444"));
+    assert_eq!(
+        config.clusters[1]
+            .cluster
+            .as_ref()
+            .unwrap()
+            .server
+            .as_deref(),
+        Some("https://127.0.0.1:6444")
+    );
     let options = kube::config::KubeConfigOptions::default();
-    let loaded = kube::Config::from_custom_kubeconfig(config, &options).await.unwrap();
+    let loaded = kube::Config::from_custom_kubeconfig(config, &options)
+        .await
+        .unwrap();
     assert_eq!(loaded.cluster_url.to_string(), "https://127.0.0.1:6443/");
-    assert_eq!(std::fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
+    assert_eq!(
+        std::fs::metadata(&path).unwrap().permissions().mode() & 0o777,
+        0o600
+    );
 }
 
 /// Agents choose their node names, and could otherwise impersonate an API server.
@@ -217,9 +288,19 @@ async fn agent_certificates_are_valid_for_their_node_only() {
     let (key_pem, request) = request().unwrap();
     let cert_pem = pki.grant_agent("api.example", &request).unwrap();
     let (agent, admin) = (Identity { cert_pem, key_pem }, pki.issue_admin().unwrap());
-    assert!(handshake(serving(&pki, &agent), asking(&pki, &admin), &agent_server_name("api.example")).is_ok());
+    assert!(
+        handshake(
+            serving(&pki, &agent),
+            asking(&pki, &admin),
+            &agent_server_name("api.example")
+        )
+        .is_ok()
+    );
     for name in ["api.example", "localhost", "127.0.0.1", API_SERVER_NAME] {
-        assert!(handshake(serving(&pki, &agent), asking(&pki, &admin), name).is_err(), "{name}");
+        assert!(
+            handshake(serving(&pki, &agent), asking(&pki, &admin), name).is_err(),
+            "{name}"
+        );
     }
 }
 
@@ -227,21 +308,39 @@ async fn agent_certificates_are_valid_for_their_node_only() {
 async fn the_next_handshake_renews_a_due_certificate() {
     let folder = tempfile::tempdir().unwrap();
     let pki = open(&Store::default(), folder.path()).await;
-    let short = CertificateAuthority::new(&ca::CaKeyPair::create("x").unwrap(), "", Duration::ZERO).unwrap();
-    let due = short.issue(&Subject { name: "a", ..Subject::default() }).unwrap();
+    let short = CertificateAuthority::new(&ca::CaKeyPair::create("x").unwrap(), "", Duration::ZERO)
+        .unwrap();
+    let due = short
+        .issue(&Subject {
+            name: "a",
+            ..Subject::default()
+        })
+        .unwrap();
     let issued = Arc::new(Mutex::new(0));
     let (count, lasting) = (issued.clone(), pki.issue_admin().unwrap());
     let renewing = RenewingCertificate::new(move || {
         let mut count = count.lock().unwrap();
         *count += 1;
-        Ok(if *count == 1 { due.clone() } else { lasting.clone() })
+        Ok(if *count == 1 {
+            due.clone()
+        } else {
+            lasting.clone()
+        })
     });
     let renewing = renewing.unwrap();
     for _ in 0..3 {
-        handshake(pki.api_tls(vec![], vec![]).unwrap(), pki.client_tls(renewing.clone()).unwrap(), "localhost")
-            .unwrap();
+        handshake(
+            pki.api_tls(vec![], vec![]).unwrap(),
+            pki.client_tls(renewing.clone()).unwrap(),
+            "localhost",
+        )
+        .unwrap();
     }
-    assert_eq!(*issued.lock().unwrap(), 2, "one initial certificate and one renewal");
+    assert_eq!(
+        *issued.lock().unwrap(),
+        2,
+        "one initial certificate and one renewal"
+    );
 }
 
 #[test]
@@ -252,15 +351,27 @@ fn server_keys_are_readable_by_their_owner_only() {
     let store = store::StorePki::new(&keys, &folder, CERTIFICATE_LIFETIME).unwrap();
     store.write_member(&["a".to_owned()], &[]).unwrap();
     store.write_client().unwrap();
-    let key =
-        || std::fs::read_to_string(store.files().client).unwrap().split_once("BEGIN PRIVATE").unwrap().1.to_owned();
+    let key = || {
+        std::fs::read_to_string(store.files().client)
+            .unwrap()
+            .split_once("BEGIN PRIVATE")
+            .unwrap()
+            .1
+            .to_owned()
+    };
     let before = key();
     store.write_client().unwrap();
     assert_eq!(key(), before, "renewal keeps the key");
-    assert_eq!(ServerKeys::open(&folder).unwrap().store.cert, keys.store.cert);
+    assert_eq!(
+        ServerKeys::open(&folder).unwrap().store.cert,
+        keys.store.cert
+    );
     let mode = |path: &Path| std::fs::metadata(path).unwrap().permissions().mode() & 0o777;
     assert_eq!((mode(&dir.path().join("a")), mode(&folder)), (0o700, 0o700));
-    let files: Vec<PathBuf> = std::fs::read_dir(&folder).unwrap().map(|entry| entry.unwrap().path()).collect();
+    let files: Vec<PathBuf> = std::fs::read_dir(&folder)
+        .unwrap()
+        .map(|entry| entry.unwrap().path())
+        .collect();
     assert_eq!(files.len(), 7, "{files:?}");
     for file in files {
         assert_eq!(mode(&file), 0o600, "{}", file.display());
@@ -272,26 +383,68 @@ async fn requested_certificates_keep_all_groups_of_the_subject() {
     let folder = tempfile::tempdir().unwrap();
     let pki = open(&Store::default(), folder.path()).await;
     let key = rcgen::KeyPair::generate().unwrap();
-    let mut params = rcgen::CertificateParams::new(["ann.example".to_owned(), "10.0.0.1".to_owned()]).unwrap();
+    let mut params =
+        rcgen::CertificateParams::new(["ann.example".to_owned(), "10.0.0.1".to_owned()]).unwrap();
     params.distinguished_name = rcgen::DistinguishedName::new();
-    params.distinguished_name.push(rcgen::DnType::OrganizationName, "dev");
+    params
+        .distinguished_name
+        .push(rcgen::DnType::OrganizationName, "dev");
     // Another type to rcgen, so that it does not replace the first.
-    params.distinguished_name.push(rcgen::DnType::CustomDnType(vec![2, 5, 4, 10]), "ops");
-    params.distinguished_name.push(rcgen::DnType::CommonName, "ann");
+    params
+        .distinguished_name
+        .push(rcgen::DnType::CustomDnType(vec![2, 5, 4, 10]), "ops");
+    params
+        .distinguished_name
+        .push(rcgen::DnType::CommonName, "ann");
     let order = CertificateOrder {
-        request_pem: params.serialize_request(&key).unwrap().pem().unwrap().into_bytes(),
+        request_pem: params
+            .serialize_request(&key)
+            .unwrap()
+            .pem()
+            .unwrap()
+            .into_bytes(),
         usages: vec![Usage::DigitalSignature, Usage::ClientAuth],
         lifetime: Duration::from_secs(3600),
         epoch: None,
     };
-    let identity = Identity { cert_pem: pki.signer().sign(&order).unwrap(), key_pem: key.serialize_pem() };
-    let connection = handshake(pki.api_tls(vec![], vec![]).unwrap(), asking(&pki, &identity), "127.0.0.1").unwrap();
+    let identity = Identity {
+        cert_pem: pki.signer().sign(&order).unwrap(),
+        key_pem: key.serialize_pem(),
+    };
+    let connection = handshake(
+        pki.api_tls(vec![], vec![]).unwrap(),
+        asking(&pki, &identity),
+        "127.0.0.1",
+    )
+    .unwrap();
     let certificates = connection.peer_certificates().unwrap();
-    let user = pki.authenticator().authenticate(&http::HeaderMap::new(), certificates, 0).unwrap();
-    assert_eq!((user.name.as_str(), &user.groups[..2]), ("ann", &["dev".to_owned(), "ops".to_owned()][..]));
+    let user = pki
+        .authenticator()
+        .authenticate(&http::HeaderMap::new(), certificates, 0)
+        .unwrap();
+    assert_eq!(
+        (user.name.as_str(), &user.groups[..2]),
+        ("ann", &["dev".to_owned(), "ops".to_owned()][..])
+    );
     let (_, certificate) = x509_parser::parse_x509_certificate(&certificates[0]).unwrap();
-    assert_eq!(certificate.subject_alternative_name().unwrap().unwrap().value.general_names.len(), 2);
-    assert_eq!(certificate.validity().time_to_expiration().unwrap().whole_minutes(), 59);
+    assert_eq!(
+        certificate
+            .subject_alternative_name()
+            .unwrap()
+            .unwrap()
+            .value
+            .general_names
+            .len(),
+        2
+    );
+    assert_eq!(
+        certificate
+            .validity()
+            .time_to_expiration()
+            .unwrap()
+            .whole_minutes(),
+        59
+    );
 
     let mut forged = order;
     let end = forged.request_pem.len() - 60;
@@ -306,13 +459,19 @@ fn steps(changes: [fn(&mut ClusterKeys); 3]) -> Vec<ClusterPki> {
         all.push(all[all.len() - 1].clone());
         change(all.last_mut().unwrap());
     }
-    all.into_iter().map(|keys| ClusterPki::from_keys(keys, CERTIFICATE_LIFETIME).unwrap()).collect()
+    all.into_iter()
+        .map(|keys| ClusterPki::from_keys(keys, CERTIFICATE_LIFETIME).unwrap())
+        .collect()
 }
 
 #[test]
 fn a_retired_ca_admits_no_client_but_still_verifies_servers() {
     let add = |keys: &mut ClusterKeys| keys.add_authority().unwrap();
-    let all = steps([add, ClusterKeys::switch_authority, ClusterKeys::retire_authority]);
+    let all = steps([
+        add,
+        ClusterKeys::switch_authority,
+        ClusterKeys::retire_authority,
+    ]);
     let connects = |server: &ClusterPki, truster: &ClusterPki, issuer: &ClusterPki| {
         let client = asking(truster, &issuer.issue_admin().unwrap());
         handshake(server.api_tls(vec![], vec![]).unwrap(), client, "localhost").is_ok()
@@ -327,7 +486,11 @@ fn a_retired_ca_admits_no_client_but_still_verifies_servers() {
 #[test]
 fn a_token_is_valid_from_one_step_of_a_rotation_to_the_next() {
     let add = |keys: &mut ClusterKeys| keys.add_token_key().unwrap();
-    let all = steps([add, ClusterKeys::switch_token_key, ClusterKeys::retire_token_key]);
+    let all = steps([
+        add,
+        ClusterKeys::switch_token_key,
+        ClusterKeys::retire_token_key,
+    ]);
     let keys = Vec::from_iter(all.iter().map(ClusterPki::signing_key));
     let request = crate::authentication::token::TokenRequest {
         namespace: "team".to_owned(),
@@ -336,9 +499,16 @@ fn a_token_is_valid_from_one_step_of_a_rotation_to_the_next() {
         ..Default::default()
     };
     let [old, new] = [1, 2].map(|step| keys[step].mint(&request, 0, "id").unwrap().0);
-    let accepted = |token: &str| Vec::from_iter(keys.iter().map(|key| key.verify(token, 1).is_ok()));
-    assert_eq!([accepted(&old), accepted(&new)], [[true, true, true, false], [false, true, true, true]]);
-    assert_eq!(keys[3].verify(&keys[2].reissue(&old).unwrap(), 1), keys[0].verify(&old, 1));
+    let accepted =
+        |token: &str| Vec::from_iter(keys.iter().map(|key| key.verify(token, 1).is_ok()));
+    assert_eq!(
+        [accepted(&old), accepted(&new)],
+        [[true, true, true, false], [false, true, true, true]]
+    );
+    assert_eq!(
+        keys[3].verify(&keys[2].reissue(&old).unwrap(), 1),
+        keys[0].verify(&old, 1)
+    );
     assert_eq!(keys[2].reissue(&new), None);
     assert_eq!(keys[2].key_set()["keys"].as_array().unwrap().len(), 2);
 }

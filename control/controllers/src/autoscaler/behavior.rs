@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use k8s_openapi::api::autoscaling::v2::{HPAScalingPolicy, HPAScalingRules, HorizontalPodAutoscalerSpec};
+use k8s_openapi::api::autoscaling::v2::{
+    HPAScalingPolicy, HPAScalingRules, HorizontalPodAutoscalerSpec,
+};
 use k8s_openapi::jiff::Timestamp;
 
 use super::report::Report;
@@ -52,7 +54,9 @@ impl History {
         report.set("AbleToScale", true, reason, message);
         let allowed = self.allowed(spec, current, now);
         let least = spec.min_replicas.unwrap_or(1);
-        let (replicas, reason, message) = if stable > current && stable > allowed.most.min(spec.max_replicas) {
+        let (replicas, reason, message) = if stable > current
+            && stable > allowed.most.min(spec.max_replicas)
+        {
             match allowed.most < spec.max_replicas {
                 true => (
                     allowed.most,
@@ -72,28 +76,58 @@ impl History {
                     "ScaleDownLimit",
                     "the desired replica count is decreasing faster than the maximum scale rate",
                 ),
-                false => (least, "TooFewReplicas", "the desired replica count is less than the minimum replica count"),
+                false => (
+                    least,
+                    "TooFewReplicas",
+                    "the desired replica count is less than the minimum replica count",
+                ),
             }
         } else {
-            (stable, "DesiredWithinRange", "the desired count is within the acceptable range")
+            (
+                stable,
+                "DesiredWithinRange",
+                "the desired count is within the acceptable range",
+            )
         };
-        report.set("ScalingLimited", reason != "DesiredWithinRange", reason, message);
+        report.set(
+            "ScalingLimited",
+            reason != "DesiredWithinRange",
+            reason,
+            message,
+        );
         replicas
     }
 
-    /// Ignores short peaks and dips: takes the recent recommendation that is closest to the current count.
-    fn stabilized(&mut self, spec: &HorizontalPodAutoscalerSpec, current: i32, wanted: i32, now: Timestamp) -> i32 {
-        self.recommendations.retain(|(at, _)| *at + REMEMBERED > now);
+    /// Ignores short peaks and dips: takes the recent recommendation that is closest to the current
+    /// count.
+    fn stabilized(
+        &mut self,
+        spec: &HorizontalPodAutoscalerSpec,
+        current: i32,
+        wanted: i32,
+        now: Timestamp,
+    ) -> i32 {
+        self.recommendations
+            .retain(|(at, _)| *at + REMEMBERED > now);
         let (up, down) = rules(spec);
         let window = |rules: Option<&HPAScalingRules>, default: i32| {
-            let seconds = rules.and_then(|rules| rules.stabilization_window_seconds).unwrap_or(default);
+            let seconds = rules
+                .and_then(|rules| rules.stabilization_window_seconds)
+                .unwrap_or(default);
             let window = Duration::from_secs(seconds.unsigned_abs().into());
-            self.recommendations.iter().filter(move |(at, _)| *at + window > now).map(|(_, replicas)| *replicas)
+            self.recommendations
+                .iter()
+                .filter(move |(at, _)| *at + window > now)
+                .map(|(_, replicas)| *replicas)
         };
         let lowest = window(up, 0).fold(wanted, i32::min);
         let highest = window(down, SCALE_DOWN_STABILIZATION_S).fold(wanted, i32::max);
         self.recommendations.push((now, wanted));
-        if spec.behavior.is_some() { current.max(lowest).min(highest) } else { highest }
+        if spec.behavior.is_some() {
+            current.max(lowest).min(highest)
+        } else {
+            highest
+        }
     }
 
     pub(super) fn record_attempt(&mut self, from: i32, to: i32, now: Timestamp) {
@@ -102,24 +136,42 @@ impl History {
 
     /// Notes whether the last change has succeeded.
     pub(super) fn observe(&mut self, current: i32, now: Timestamp) {
-        // What an earlier leader has recommended is unknown, so the first dip does not count at once either.
+        // What an earlier leader has recommended is unknown, so the first dip does not count at
+        // once either.
         if self.recommendations.is_empty() {
             self.recommendations.push((now, current));
         }
         self.changes.retain(|(at, _)| *at + REMEMBERED > now);
         let attempt = self.attempt.take().filter(|(_, _, to)| *to == current);
-        self.changes.extend(attempt.map(|(at, from, to)| (at, to - from)));
+        self.changes
+            .extend(attempt.map(|(at, from, to)| (at, to - from)));
     }
 
     fn allowed(&self, spec: &HorizontalPodAutoscalerSpec, current: i32, now: Timestamp) -> Allowed {
         if spec.behavior.is_none() {
-            return Allowed { least: 0, most: current.saturating_mul(2).max(4) };
+            return Allowed {
+                least: 0,
+                most: current.saturating_mul(2).max(4),
+            };
         }
-        let policy = |type_: &str, value: i32| HPAScalingPolicy { type_: type_.to_owned(), value, period_seconds: 15 };
+        let policy = |type_: &str, value: i32| HPAScalingPolicy {
+            type_: type_.to_owned(),
+            value,
+            period_seconds: 15,
+        };
         let (up, down) = rules(spec);
-        let most = self.bounds(up, &[policy("Pods", 4), policy("Percent", 100)], 1, current, now);
+        let most = self.bounds(
+            up,
+            &[policy("Pods", 4), policy("Percent", 100)],
+            1,
+            current,
+            now,
+        );
         let least = self.bounds(down, &[policy("Percent", 100)], -1, current, now);
-        Allowed { least: least.min(current), most: most.max(current) }
+        Allowed {
+            least: least.min(current),
+            most: most.max(current),
+        }
     }
 
     /// The count that the rules allow in one direction.
@@ -131,11 +183,15 @@ impl History {
         current: i32,
         now: Timestamp,
     ) -> i32 {
-        let select = rules.and_then(|rules| rules.select_policy.as_deref()).unwrap_or("Max");
+        let select = rules
+            .and_then(|rules| rules.select_policy.as_deref())
+            .unwrap_or("Max");
         if select == "Disabled" {
             return current;
         }
-        let policies = rules.and_then(|rules| rules.policies.as_deref()).filter(|policies| !policies.is_empty());
+        let policies = rules
+            .and_then(|rules| rules.policies.as_deref())
+            .filter(|policies| !policies.is_empty());
         let bounds = policies.unwrap_or(defaults).iter().map(|policy| {
             let period = Duration::from_secs(policy.period_seconds.unsigned_abs().into());
             let recent = self.changes.iter().filter(|(at, _)| *at + period > now);
@@ -143,18 +199,29 @@ impl History {
             match policy.type_.as_str() {
                 "Pods" => before.saturating_add(direction * policy.value),
                 _ => {
-                    let exact = f64::from(before) * (1.0 + f64::from(direction * policy.value) / 100.0);
-                    (if direction > 0 { exact.ceil() } else { exact.floor() }) as i32
+                    let exact =
+                        f64::from(before) * (1.0 + f64::from(direction * policy.value) / 100.0);
+                    (if direction > 0 {
+                        exact.ceil()
+                    } else {
+                        exact.floor()
+                    }) as i32
                 }
             }
         });
         // The largest change is the lowest count when scaling down.
-        let bound = if (select == "Max") == (direction > 0) { bounds.max() } else { bounds.min() };
+        let bound = if (select == "Max") == (direction > 0) {
+            bounds.max()
+        } else {
+            bounds.min()
+        };
         bound.unwrap_or(current)
     }
 }
 
-pub(super) fn rules(spec: &HorizontalPodAutoscalerSpec) -> (Option<&HPAScalingRules>, Option<&HPAScalingRules>) {
+pub(super) fn rules(
+    spec: &HorizontalPodAutoscalerSpec,
+) -> (Option<&HPAScalingRules>, Option<&HPAScalingRules>) {
     let behavior = spec.behavior.as_ref();
     (
         behavior.and_then(|behavior| behavior.scale_up.as_ref()),

@@ -1,4 +1,5 @@
-//! The paths and the answers of the three metrics APIs, and of the `scale` subresource. `io::measure` sends the requests.
+//! The paths and the answers of the three metrics APIs, and of the `scale` subresource.
+//! `io::measure` sends the requests.
 
 use k8s_openapi::api::autoscaling::v2::{
     CrossVersionObjectReference, HorizontalPodAutoscaler, MetricIdentifier, MetricSpec,
@@ -17,7 +18,11 @@ use serde_json::{Value, json};
 const RESOURCE_METRICS: &str = "metrics.k8s.io";
 pub(crate) const CUSTOM_METRICS: &str = "custom.metrics.k8s.io";
 const EXTERNAL_METRICS: &str = "external.metrics.k8s.io";
-const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+const RESERVED: &AsciiSet = &NON_ALPHANUMERIC
+    .remove(b'-')
+    .remove(b'.')
+    .remove(b'_')
+    .remove(b'~');
 
 /// A request for a metric.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -28,50 +33,108 @@ pub(crate) struct Query {
 }
 
 /// The workload of an autoscaler, among the kinds that the server offers.
-pub(crate) fn target(autoscaler: &HorizontalPodAutoscaler, kinds: &[Resource]) -> Result<Target, String> {
+pub(crate) fn target(
+    autoscaler: &HorizontalPodAutoscaler,
+    kinds: &[Resource],
+) -> Result<Target, String> {
     let reference = &autoscaler.spec.scale_target_ref;
     let resource = resource_of(reference, kinds)?;
     if !resource.namespaced {
-        return Err(format!("objects of kind {} are not in a namespace", reference.kind));
+        return Err(format!(
+            "objects of kind {} are not in a namespace",
+            reference.kind
+        ));
     }
-    Ok(Target::new(resource.clone(), autoscaler.namespace(), &reference.name))
+    Ok(Target::new(
+        resource.clone(),
+        autoscaler.namespace(),
+        &reference.name,
+    ))
 }
 
 pub(crate) fn scale_path(target: &Target) -> String {
-    format!("{}/{}/scale", target.resource.path(&target.key.namespace), encoded(&target.key.name))
+    format!(
+        "{}/{}/scale",
+        target.resource.path(&target.key.namespace),
+        encoded(&target.key.name)
+    )
 }
 
 /// The version in a reference is ignored, as upstream.
-fn resource_of<'a>(reference: &CrossVersionObjectReference, kinds: &'a [Resource]) -> Result<&'a Resource, String> {
+fn resource_of<'a>(
+    reference: &CrossVersionObjectReference,
+    kinds: &'a [Resource],
+) -> Result<&'a Resource, String> {
     let group = group_of(reference);
-    let find = |group: &str| kinds.iter().find(|kind| kind.group == group && kind.kind == reference.kind);
+    let find = |group: &str| {
+        kinds
+            .iter()
+            .find(|kind| kind.group == group && kind.kind == reference.kind)
+    };
     // Old manifests name Deployments without a group, or in the one that they came from.
     let moved = || find("apps").filter(|_| matches!(group, "" | "extensions"));
-    find(group).or_else(moved).ok_or_else(|| format!("no matches for kind {:?} in group {group:?}", reference.kind))
+    find(group).or_else(moved).ok_or_else(|| {
+        format!(
+            "no matches for kind {:?} in group {group:?}",
+            reference.kind
+        )
+    })
 }
 
 fn group_of(reference: &CrossVersionObjectReference) -> &str {
-    reference.api_version.as_deref().and_then(|both| both.split_once('/')).map_or("", |(group, _)| group)
+    reference
+        .api_version
+        .as_deref()
+        .and_then(|both| both.split_once('/'))
+        .map_or("", |(group, _)| group)
 }
 
 impl Query {
-    pub(crate) fn of(metric: &MetricSpec, scale: &Scale, kinds: &[Resource]) -> Result<Self, String> {
+    pub(crate) fn of(
+        metric: &MetricSpec,
+        scale: &Scale,
+        kinds: &[Resource],
+    ) -> Result<Self, String> {
         let pods = ("labelSelector", scale.selector_text.clone());
         let series = |metric: &MetricIdentifier| label_selector::syntax(&json!(metric.selector));
         let (group, path, parameters) = if let Some(source) = &metric.pods {
             let path = format!("pods/*/{}", encoded(&source.metric.name));
-            (CUSTOM_METRICS, path, vec![pods, ("metricLabelSelector", series(&source.metric))])
+            (
+                CUSTOM_METRICS,
+                path,
+                vec![pods, ("metricLabelSelector", series(&source.metric))],
+            )
         } else if let Some(source) = &metric.object {
-            let path = format!("{}/{}", described(&source.described_object, kinds)?, encoded(&source.metric.name));
-            (CUSTOM_METRICS, path, vec![("metricLabelSelector", series(&source.metric))])
+            let path = format!(
+                "{}/{}",
+                described(&source.described_object, kinds)?,
+                encoded(&source.metric.name)
+            );
+            (
+                CUSTOM_METRICS,
+                path,
+                vec![("metricLabelSelector", series(&source.metric))],
+            )
         } else if let Some(source) = &metric.external {
-            (EXTERNAL_METRICS, encoded(&source.metric.name), vec![("labelSelector", series(&source.metric))])
+            (
+                EXTERNAL_METRICS,
+                encoded(&source.metric.name),
+                vec![("labelSelector", series(&source.metric))],
+            )
         } else {
             (RESOURCE_METRICS, "pods".to_owned(), vec![pods])
         };
         let mut path = format!("namespaces/{}/{path}", scale.target.key.namespace);
-        for (index, (name, value)) in parameters.iter().filter(|(_, value)| !value.is_empty()).enumerate() {
-            path += &format!("{}{name}={}", if index == 0 { '?' } else { '&' }, encoded(value));
+        for (index, (name, value)) in parameters
+            .iter()
+            .filter(|(_, value)| !value.is_empty())
+            .enumerate()
+        {
+            path += &format!(
+                "{}{name}={}",
+                if index == 0 { '?' } else { '&' },
+                encoded(value)
+            );
         }
         Ok(Self { group, path })
     }
@@ -84,7 +147,11 @@ fn described(object: &CrossVersionObjectReference, kinds: &[Resource]) -> Result
         return Ok("metrics".to_owned());
     }
     let Resource { plural, group, .. } = resource_of(object, kinds)?;
-    Ok(format!("{plural}{}{group}/{}", if group.is_empty() { "" } else { "." }, encoded(&object.name)))
+    Ok(format!(
+        "{plural}{}{group}/{}",
+        if group.is_empty() { "" } else { "." },
+        encoded(&object.name)
+    ))
 }
 
 fn encoded(part: &str) -> String {
@@ -93,39 +160,77 @@ fn encoded(part: &str) -> String {
 
 /// The version to use of the custom metrics API, from its `APIGroup`.
 pub(crate) fn custom_version(group: &Value) -> Option<&str> {
-    let offered = [&group["preferredVersion"]].into_iter().chain(items(group, "/versions"));
-    offered.map(|version| text(version, "/version")).find(|version| matches!(*version, "v1beta1" | "v1beta2"))
+    let offered = [&group["preferredVersion"]]
+        .into_iter()
+        .chain(items(group, "/versions"));
+    offered
+        .map(|version| text(version, "/version"))
+        .find(|version| matches!(*version, "v1beta1" | "v1beta2"))
 }
 
-/// Reads the answer to a metric's [`Query`]. What is read is the same in both versions of the custom metrics API.
+/// Reads the answer to a metric's [`Query`]. What is read is the same in both versions of the
+/// custom metrics API.
 pub(crate) fn samples(metric: &MetricSpec, list: &Value) -> Result<Vec<Sample>, String> {
     let all = items(list, "/items");
     if all.is_empty() {
         return Err("no metrics returned".to_owned());
     }
     if let Some(source) = &metric.resource {
-        return Ok(all.iter().filter_map(|pod| usage(pod, &source.name, None)).collect());
+        return Ok(all
+            .iter()
+            .filter_map(|pod| usage(pod, &source.name, None))
+            .collect());
     }
     if let Some(source) = &metric.container_resource {
-        return Ok(all.iter().filter_map(|pod| usage(pod, &source.name, Some(&source.container))).collect());
+        return Ok(all
+            .iter()
+            .filter_map(|pod| usage(pod, &source.name, Some(&source.container)))
+            .collect());
     }
     if metric.object.is_some() && all.len() > 1 {
-        return Err(format!("the server returned {} results when we asked for exactly one", all.len()));
+        return Err(format!(
+            "the server returned {} results when we asked for exactly one",
+            all.len()
+        ));
     }
     let sample = |item: &Value| {
-        let value = Quantity::from_json(&item["value"]).map_err(|error| format!("invalid value: {error}"))?;
-        let pod = if metric.pods.is_some() { text(item, "/describedObject/name") } else { "" };
-        Ok(Sample { pod: pod.to_owned(), millis: value.millis(), since: None })
+        let value = Quantity::from_json(&item["value"])
+            .map_err(|error| format!("invalid value: {error}"))?;
+        let pod = if metric.pods.is_some() {
+            text(item, "/describedObject/name")
+        } else {
+            ""
+        };
+        Ok(Sample {
+            pod: pod.to_owned(),
+            millis: value.millis(),
+            since: None,
+        })
     };
     all.iter().map(sample).collect()
 }
 
 /// What a pod or one of its containers uses. `None` if a part of it is unknown.
 fn usage(pod: &Value, resource: &str, container: Option<&str>) -> Option<Sample> {
-    let counted = items(pod, "/containers").iter().filter(|it| container.is_none_or(|only| it["name"] == only));
-    let amounts = counted.map(|it| Quantity::from_json(&it["usage"][resource]).ok().map(Quantity::millis));
-    let millis = amounts.collect::<Option<Vec<i64>>>()?.into_iter().reduce(i64::saturating_add)?;
+    let counted = items(pod, "/containers")
+        .iter()
+        .filter(|it| container.is_none_or(|only| it["name"] == only));
+    let amounts = counted.map(|it| {
+        Quantity::from_json(&it["usage"][resource])
+            .ok()
+            .map(Quantity::millis)
+    });
+    let millis = amounts
+        .collect::<Option<Vec<i64>>>()?
+        .into_iter()
+        .reduce(i64::saturating_add)?;
     let at: Timestamp = text(pod, "/timestamp").parse().ok()?;
-    let since = at.checked_sub(duration::parse(text(pod, "/window")).ok()?).ok()?;
-    Some(Sample { pod: text(pod, "/metadata/name").to_owned(), millis, since: Some(since) })
+    let since = at
+        .checked_sub(duration::parse(text(pod, "/window")).ok()?)
+        .ok()?;
+    Some(Sample {
+        pod: text(pod, "/metadata/name").to_owned(),
+        millis,
+        since: Some(since),
+    })
 }

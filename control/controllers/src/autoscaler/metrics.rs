@@ -37,26 +37,48 @@ pub(super) struct Proposal {
 impl Workload<'_> {
     /// # Errors
     /// Why the metric cannot be used.
-    pub(super) fn proposal(&self, metric: &MetricSpec, samples: Result<&[Sample], &str>) -> Result<Proposal, String> {
+    pub(super) fn proposal(
+        &self,
+        metric: &MetricSpec,
+        samples: Result<&[Sample], &str>,
+    ) -> Result<Proposal, String> {
         let (field, mut proposal) = if let Some(source) = &metric.resource {
-            ("resource", self.of_resource(&source.name, None, &source.target, samples)?)
+            (
+                "resource",
+                self.of_resource(&source.name, None, &source.target, samples)?,
+            )
         } else if let Some(source) = &metric.container_resource {
-            ("containerResource", self.of_resource(&source.name, Some(&source.container), &source.target, samples)?)
+            (
+                "containerResource",
+                self.of_resource(
+                    &source.name,
+                    Some(&source.container),
+                    &source.target,
+                    samples,
+                )?,
+            )
         } else if let Some(source) = &metric.pods {
-            ("pods", self.of_pods(&source.metric, &source.target, samples)?)
+            (
+                "pods",
+                self.of_pods(&source.metric, &source.target, samples)?,
+            )
         } else if let Some(source) = &metric.object {
             let object = &source.described_object;
             let name = format!("{} metric {}", object.kind, source.metric.name);
             // Upstream goes by the type here, and by the fields for all other metrics.
             let is_average = source.target.type_ == "AverageValue";
-            let mut proposal = self.of_total(name, &source.metric, (&source.target, is_average), samples)?;
+            let mut proposal =
+                self.of_total(name, &source.metric, (&source.target, is_average), samples)?;
             proposal.status["describedObject"] = json!(object);
             ("object", proposal)
         } else if let Some(source) = &metric.external {
             let selector = label_selector::syntax(&json!(source.metric.selector));
             let name = format!("external metric {}({selector})", source.metric.name);
             let is_average = source.target.average_value.is_some();
-            ("external", self.of_total(name, &source.metric, (&source.target, is_average), samples)?)
+            (
+                "external",
+                self.of_total(name, &source.metric, (&source.target, is_average), samples)?,
+            )
         } else {
             return Err(format!("unknown metric source type {:?}", metric.type_));
         };
@@ -72,17 +94,41 @@ impl Workload<'_> {
         samples: Result<&[Sample], &str>,
     ) -> Result<Proposal, String> {
         let (goal, what, name) = match (&target.average_value, target.average_utilization) {
-            (Some(average), _) => (Goal::Average(millis(average)), "usage", format!("{resource} resource")),
+            (Some(average), _) => (
+                Goal::Average(millis(average)),
+                "usage",
+                format!("{resource} resource"),
+            ),
             (None, percent) => {
-                let goal = Goal::Utilization { percent: percent.unwrap_or_default(), resource, container };
-                let of = if container.is_some() { "container resource" } else { "resource" };
-                (goal, "utilization", format!("{resource} {of} utilization (percentage of request)"))
+                let goal = Goal::Utilization {
+                    percent: percent.unwrap_or_default(),
+                    resource,
+                    container,
+                };
+                let of = if container.is_some() {
+                    "container resource"
+                } else {
+                    "resource"
+                };
+                (
+                    goal,
+                    "utilization",
+                    format!("{resource} {of} utilization (percentage of request)"),
+                )
             }
         };
         let failed = |why: String| format!("failed to get {resource} {what}: {why}");
-        let samples = samples.map_err(|why| failed(format!("unable to get metrics for resource {resource}: {why}")))?;
+        let samples = samples.map_err(|why| {
+            failed(format!(
+                "unable to get metrics for resource {resource}: {why}"
+            ))
+        })?;
         let per_pod = PerPod::new(self, goal, samples, resource == "cpu").map_err(failed)?;
-        let format = if resource == "memory" { Format::BinarySi } else { Format::DecimalSi };
+        let format = if resource == "memory" {
+            Format::BinarySi
+        } else {
+            Format::DecimalSi
+        };
         let mut status = json!({"name": resource, "current": {"averageValue": shown(per_pod.average(), format)}});
         if let Some(percent) = per_pod.utilization() {
             status["current"]["averageUtilization"] = percent.into();
@@ -90,7 +136,11 @@ impl Workload<'_> {
         if let Some(container) = container {
             status["container"] = container.into();
         }
-        Ok(Proposal { replicas: per_pod.replicas(self), name, status })
+        Ok(Proposal {
+            replicas: per_pod.replicas(self),
+            name,
+            status,
+        })
     }
 
     fn of_pods(
@@ -99,12 +149,16 @@ impl Workload<'_> {
         target: &MetricTarget,
         samples: Result<&[Sample], &str>,
     ) -> Result<Proposal, String> {
-        let samples = samples.map_err(|why| format!("unable to get metric {}: {why}", metric.name))?;
+        let samples =
+            samples.map_err(|why| format!("unable to get metric {}: {why}", metric.name))?;
         let goal = Goal::Average(target.average_value.as_ref().map_or(0, millis));
         let per_pod = PerPod::new(self, goal, samples, false)?;
-        let status =
-            json!({"metric": metric, "current": {"averageValue": shown(per_pod.average(), Format::DecimalSi)}});
-        Ok(Proposal { replicas: per_pod.replicas(self), name: format!("pods metric {}", metric.name), status })
+        let status = json!({"metric": metric, "current": {"averageValue": shown(per_pod.average(), Format::DecimalSi)}});
+        Ok(Proposal {
+            replicas: per_pod.replicas(self),
+            name: format!("pods metric {}", metric.name),
+            status,
+        })
     }
 
     /// For a metric of the whole workload. An average is over its replicas.
@@ -116,15 +170,33 @@ impl Workload<'_> {
         samples: Result<&[Sample], &str>,
     ) -> Result<Proposal, String> {
         let samples = samples.map_err(|why| format!("unable to get {name}: {why}"))?;
-        let total = samples.iter().map(|sample| sample.millis).fold(0, i64::saturating_add);
-        let goal = if is_average { &target.average_value } else { &target.value };
-        let goal = goal.as_ref().ok_or("neither a value target nor an average value target was set")?;
+        let total = samples
+            .iter()
+            .map(|sample| sample.millis)
+            .fold(0, i64::saturating_add);
+        let goal = if is_average {
+            &target.average_value
+        } else {
+            &target.value
+        };
+        let goal = goal
+            .as_ref()
+            .ok_or("neither a value target nor an average value target was set")?;
         let ratio = total as f64 / millis(goal).max(1) as f64;
-        let Scale { wanted, existing, .. } = *self.scale;
+        let Scale {
+            wanted, existing, ..
+        } = *self.scale;
         let (replicas, current) = if is_average {
             let average = (total as f64 / f64::from(existing.max(1))).ceil() as i64;
-            let replicas = if self.is_tolerated(ratio / f64::from(existing)) { existing } else { rounded_up(ratio) };
-            (replicas, json!({"averageValue": shown(average, Format::DecimalSi)}))
+            let replicas = if self.is_tolerated(ratio / f64::from(existing)) {
+                existing
+            } else {
+                rounded_up(ratio)
+            };
+            (
+                replicas,
+                json!({"averageValue": shown(average, Format::DecimalSi)}),
+            )
         } else {
             let replicas = match wanted {
                 0 => rounded_up(ratio),
@@ -133,16 +205,29 @@ impl Workload<'_> {
             };
             (replicas, json!({"value": shown(total, Format::DecimalSi)}))
         };
-        Ok(Proposal { replicas, name, status: json!({"metric": metric, "current": current}) })
+        Ok(Proposal {
+            replicas,
+            name,
+            status: json!({"metric": metric, "current": current}),
+        })
     }
 
     fn ready_pods(&self) -> Result<usize, String> {
-        self.require_pods().map_err(|why| format!("unable to calculate ready pods: {why}"))?;
-        Ok(self.pods.iter().filter(|pod| pods::phase(pod) == "Running" && pods::is_ready(pod)).count())
+        self.require_pods()
+            .map_err(|why| format!("unable to calculate ready pods: {why}"))?;
+        Ok(self
+            .pods
+            .iter()
+            .filter(|pod| pods::phase(pod) == "Running" && pods::is_ready(pod))
+            .count())
     }
 
     pub(super) fn require_pods(&self) -> Result<(), &'static str> {
-        if self.pods.is_empty() { Err("no pods returned by selector while calculating replica count") } else { Ok(()) }
+        if self.pods.is_empty() {
+            Err("no pods returned by selector while calculating replica count")
+        } else {
+            Ok(())
+        }
     }
 
     /// Whether a ratio of a metric to its target is close enough to 1.
@@ -177,5 +262,9 @@ pub(super) fn millis(quantity: &ApiQuantity) -> i64 {
 }
 
 fn shown(millis: i64, format: Format) -> String {
-    Quantity { nanos: i128::from(millis) * 1_000_000, format }.to_string()
+    Quantity {
+        nanos: i128::from(millis) * 1_000_000,
+        format,
+    }
+    .to_string()
 }

@@ -1,4 +1,5 @@
-//! Metrics that have a value for each pod. Pods that are starting or have no value dampen the scaling.
+//! Metrics that have a value for each pod. Pods that are starting or have no value dampen the
+//! scaling.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,7 +19,11 @@ const INITIAL_READINESS_DELAY: Duration = Duration::from_secs(30);
 #[derive(Clone, Copy)]
 pub(super) enum Goal<'a> {
     /// Of what the pods, or one container of each, request.
-    Utilization { percent: i32, resource: &'a str, container: Option<&'a str> },
+    Utilization {
+        percent: i32,
+        resource: &'a str,
+        container: Option<&'a str>,
+    },
     /// Thousandths for each pod.
     Average(i64),
 }
@@ -47,23 +52,45 @@ impl<'a> PerPod<'a> {
         is_cpu: bool,
     ) -> Result<Self, String> {
         workload.require_pods()?;
-        let samples: BTreeMap<&str, &Sample> = samples.iter().map(|sample| (sample.pod.as_str(), sample)).collect();
-        let mut all = Self { goal, ready: Sum::default(), unready: Sum::default(), missing: Sum::default() };
-        for pod in workload.pods.iter().copied().filter(|pod| !pod.is_terminating() && pods::phase(pod) != "Failed") {
+        let samples: BTreeMap<&str, &Sample> = samples
+            .iter()
+            .map(|sample| (sample.pod.as_str(), sample))
+            .collect();
+        let mut all = Self {
+            goal,
+            ready: Sum::default(),
+            unready: Sum::default(),
+            missing: Sum::default(),
+        };
+        for pod in workload
+            .pods
+            .iter()
+            .copied()
+            .filter(|pod| !pod.is_terminating() && pods::phase(pod) != "Failed")
+        {
             let (sum, used) = match samples.get(pod.name()) {
                 _ if pods::phase(pod) == "Pending" => (&mut all.unready, 0),
                 None => (&mut all.missing, 0),
-                Some(sample) if is_cpu && is_starting(pod, sample, workload.now) => (&mut all.unready, 0),
+                Some(sample) if is_cpu && is_starting(pod, sample, workload.now) => {
+                    (&mut all.unready, 0)
+                }
                 Some(sample) => (&mut all.ready, sample.millis),
             };
             sum.pods += 1;
             sum.used += i128::from(used);
-            if let Goal::Utilization { resource, container, .. } = goal {
+            if let Goal::Utilization {
+                resource,
+                container,
+                ..
+            } = goal
+            {
                 sum.requested += requested(pod, resource, container)?;
             }
         }
         if all.ready.pods == 0 {
-            return Err("did not receive metrics for targeted pods (pods might be unready)".to_owned());
+            return Err(
+                "did not receive metrics for targeted pods (pods might be unready)".to_owned(),
+            );
         }
         if matches!(goal, Goal::Utilization { .. }) && all.ready.requested <= 0 {
             return Err("the pods request nothing".to_owned());
@@ -73,7 +100,8 @@ impl<'a> PerPod<'a> {
 
     /// Of the ready pods, in thousandths.
     pub(super) fn average(&self) -> i64 {
-        i64::try_from(self.ready.used / self.ready.pods).expect("an average is within the range of its values")
+        i64::try_from(self.ready.used / self.ready.pods)
+            .expect("an average is within the range of its values")
     }
 
     /// Percent of what the ready pods request, if that is the goal.
@@ -87,19 +115,39 @@ impl<'a> PerPod<'a> {
         let first = self.ratio(self.ready);
         let counts_unready = self.unready.pods > 0 && first > 1.0;
         if !counts_unready && self.missing.pods == 0 {
-            return if workload.is_tolerated(first) { current } else { rounded_up(first * self.ready.pods as f64) };
+            return if workload.is_tolerated(first) {
+                current
+            } else {
+                rounded_up(first * self.ready.pods as f64)
+            };
         }
         let used = match self.goal {
             _ if first >= 1.0 => 0,
-            Goal::Utilization { percent, .. } => self.missing.requested.saturating_mul(percent.max(100).into()) / 100,
+            Goal::Utilization { percent, .. } => {
+                self.missing
+                    .requested
+                    .saturating_mul(percent.max(100).into())
+                    / 100
+            }
             Goal::Average(target) => self.missing.pods * i128::from(target),
         };
-        let all = self.ready.plus(Sum { used, ..self.missing });
-        let all = if counts_unready { all.plus(self.unready) } else { all };
+        let all = self.ready.plus(Sum {
+            used,
+            ..self.missing
+        });
+        let all = if counts_unready {
+            all.plus(self.unready)
+        } else {
+            all
+        };
         let second = self.ratio(all);
         let replicas = rounded_up(second * all.pods as f64);
         let is_reversed = (first < 1.0) != (second < 1.0) || (second < 1.0) != (replicas < current);
-        if workload.is_tolerated(second) || is_reversed { current } else { replicas }
+        if workload.is_tolerated(second) || is_reversed {
+            current
+        } else {
+            replicas
+        }
     }
 
     /// How much more than wanted the pods use.
@@ -113,7 +161,11 @@ impl<'a> PerPod<'a> {
 
 impl Sum {
     fn plus(self, other: Self) -> Self {
-        Self { pods: self.pods + other.pods, used: self.used + other.used, requested: self.requested + other.requested }
+        Self {
+            pods: self.pods + other.pods,
+            used: self.used + other.used,
+            requested: self.requested + other.requested,
+        }
     }
 
     /// Rounded down, as upstream.
@@ -125,30 +177,64 @@ impl Sum {
 /// What a pod or one of its containers requests. Sidecars count, because their usage does.
 fn requested(pod: &Pod, resource: &str, only: Option<&str>) -> Result<i128, String> {
     let request = |resources: &Option<ResourceRequirements>| {
-        Some(i128::from(millis(resources.as_ref()?.requests.as_ref()?.get(resource)?)))
+        Some(i128::from(millis(
+            resources.as_ref()?.requests.as_ref()?.get(resource)?,
+        )))
     };
     let Some(spec) = &pod.spec else { return Ok(0) };
     if let Some(whole) = request(&spec.resources).filter(|_| only.is_none()) {
         return Ok(whole);
     }
-    let sidecars = spec.init_containers.iter().flatten().filter(|it| it.restart_policy.as_deref() == Some("Always"));
-    let counted = spec.containers.iter().chain(sidecars).filter(|it| only.is_none_or(|only| only == it.name));
+    let sidecars = spec
+        .init_containers
+        .iter()
+        .flatten()
+        .filter(|it| it.restart_policy.as_deref() == Some("Always"));
+    let counted = spec
+        .containers
+        .iter()
+        .chain(sidecars)
+        .filter(|it| only.is_none_or(|only| only == it.name));
     let mut total = None;
     for container in counted {
-        let missing =
-            || format!("missing request for {resource} in container {} of Pod {}", container.name, pod.name());
+        let missing = || {
+            format!(
+                "missing request for {resource} in container {} of Pod {}",
+                container.name,
+                pod.name()
+            )
+        };
         total = Some(total.unwrap_or(0) + request(&container.resources).ok_or_else(missing)?);
     }
-    total.ok_or_else(|| format!("container {} not found in Pod {}", only.unwrap_or_default(), pod.name()))
+    total.ok_or_else(|| {
+        format!(
+            "container {} not found in Pod {}",
+            only.unwrap_or_default(),
+            pod.name()
+        )
+    })
 }
 
 /// Whether a pod's CPU usage may come from its start.
 fn is_starting(pod: &Pod, sample: &Sample, now: Timestamp) -> bool {
-    let started = pod.status.as_ref().and_then(|status| status.start_time.as_ref());
-    let (Some(condition), Some(started)) = (pods::condition(pod, "Ready"), started) else { return true };
-    let Some(changed) = &condition.last_transition_time else { return true };
+    let started = pod
+        .status
+        .as_ref()
+        .and_then(|status| status.start_time.as_ref());
+    let (Some(condition), Some(started)) = (pods::condition(pod, "Ready"), started) else {
+        return true;
+    };
+    let Some(changed) = &condition.last_transition_time else {
+        return true;
+    };
     let is_unready = condition.status == "False";
-    let is_within = |period: Duration, at: Timestamp| started.0.checked_add(period).ok().is_none_or(|end| end > at);
+    let is_within = |period: Duration, at: Timestamp| {
+        started
+            .0
+            .checked_add(period)
+            .ok()
+            .is_none_or(|end| end > at)
+    };
     if is_within(CPU_INITIALIZATION, now) {
         is_unready || sample.since.is_none_or(|since| since < changed.0)
     } else {

@@ -15,11 +15,29 @@ fn key() -> Key {
 }
 
 /// What is measured if the workload has this `scale`, and the metrics APIs give these answers.
-pub(crate) fn measured(autoscaler: &Arc<HorizontalPodAutoscaler>, scale: &Value, answers: &[Value]) -> Watched {
+pub(crate) fn measured(
+    autoscaler: &Arc<HorizontalPodAutoscaler>,
+    scale: &Value,
+    answers: &[Value],
+) -> Watched {
     let scale = measurement::target(autoscaler, &KINDS).map(|target| Scale::read(target, scale));
-    let metrics = autoscaler.spec.metrics.iter().flatten().zip(answers.iter().cycle());
-    let metrics = metrics.map(|(metric, answer)| measurement::samples(metric, answer)).collect();
-    Watched::Measured(autoscaler.key(), Some(Arc::new(Measurement { autoscaler: autoscaler.clone(), scale, metrics })))
+    let metrics = autoscaler
+        .spec
+        .metrics
+        .iter()
+        .flatten()
+        .zip(answers.iter().cycle());
+    let metrics = metrics
+        .map(|(metric, answer)| measurement::samples(metric, answer))
+        .collect();
+    Watched::Measured(
+        autoscaler.key(),
+        Some(Arc::new(Measurement {
+            autoscaler: autoscaler.clone(),
+            scale,
+            metrics,
+        })),
+    )
 }
 
 /// An answer of all metrics APIs at once, with a value for each of the first pods.
@@ -42,7 +60,8 @@ struct Case {
 }
 
 impl Case {
-    /// A workload with running pods that request half a CPU each. Unless `spec` says otherwise, it may shrink at once.
+    /// A workload with running pods that request half a CPU each. Unless `spec` says otherwise, it
+    /// may shrink at once.
     fn new(metrics: &[Value], spec: &Value, replicas: usize) -> Self {
         let mut hpa = json!({"kind": "HorizontalPodAutoscaler", "metadata": {"name": "web", "namespace": "a"}});
         hpa["spec"] = json!({
@@ -64,26 +83,49 @@ impl Case {
             })
         });
         let scale = json!({"spec": {"replicas": replicas}, "status": {"replicas": replicas, "selector": "app=web"}});
-        Self { simulation: Simulation::new(pods.chain([hpa])), controller: Autoscalers::default(), scale }
+        Self {
+            simulation: Simulation::new(pods.chain([hpa])),
+            controller: Autoscalers::default(),
+            scale,
+        }
     }
 
     /// Measures the values of each metric, and decides.
     fn decided(&mut self, values: &[&[&str]]) -> String {
         let Simulation { cluster, now, .. } = &mut self.simulation;
         let answers: Vec<Value> = values.iter().map(|values| answer(values)).collect();
-        cluster.feed(measured(cluster.autoscalers.get(&key()).unwrap(), &self.scale, &answers), *now);
+        cluster.feed(
+            measured(
+                cluster.autoscalers.get(&key()).unwrap(),
+                &self.scale,
+                &answers,
+            ),
+            *now,
+        );
         self.reconciled(None)
     }
 
-    /// The new count, if it changes, and the reasons of the conditions that are not as usual. With a `failure`, it
-    /// precedes this reconcile, and the writes of the plan before were not made.
+    /// The new count, if it changes, and the reasons of the conditions that are not as usual. With
+    /// a `failure`, it precedes this reconcile, and the writes of the plan before were not made.
     fn reconciled(&mut self, failure: Option<Failure>) -> String {
-        let attempt = Attempt { failures: 0, last: failure };
-        let plan = self.controller.reconcile(&self.simulation.cluster, &key(), &attempt, self.simulation.now);
+        let attempt = Attempt {
+            failures: 0,
+            last: failure,
+        };
+        let plan = self.controller.reconcile(
+            &self.simulation.cluster,
+            &key(),
+            &attempt,
+            self.simulation.now,
+        );
         let mut words = Vec::new();
         for action in plan.actions() {
             match action {
-                Action::Patch { subresource: Some("scale"), patch, .. } => {
+                Action::Patch {
+                    subresource: Some("scale"),
+                    patch,
+                    ..
+                } => {
                     words.push(patch["spec"]["replicas"].to_string());
                     self.scale["spec"] = patch["spec"].clone();
                 }
@@ -92,8 +134,11 @@ impl Case {
                     let usual = "SucceededGetScale ReadyForNewScale SucceededRescale ValidMetricFound \
                         DesiredWithinRange NotScaledToZero";
                     let conditions = patch["status"]["conditions"].as_array().unwrap().iter();
-                    let reasons = conditions.map(|condition| condition["reason"].as_str().unwrap().to_owned());
-                    words.extend(reasons.filter(|reason| !usual.split(' ').any(|usual| usual == reason)));
+                    let reasons = conditions
+                        .map(|condition| condition["reason"].as_str().unwrap().to_owned());
+                    words.extend(
+                        reasons.filter(|reason| !usual.split(' ').any(|usual| usual == reason)),
+                    );
                 }
                 _ => {}
             }
@@ -118,11 +163,16 @@ fn container(name: &str) -> Value {
 
 /// A metric of this type with a `Value` or an `AverageValue` of 10.
 fn custom(kind: &str, target: &str) -> Value {
-    let field = if target == "Value" { "value" } else { "averageValue" };
+    let field = if target == "Value" {
+        "value"
+    } else {
+        "averageValue"
+    };
     let metric = json!({"name": "a|b", "selector": {"matchLabels": {"verb": "GET"}}});
     let mut source = json!({"metric": metric, "target": {"type": target, field: "10"}});
     if kind == "Object" {
-        source["describedObject"] = json!({"apiVersion": "networking.k8s.io/v1", "kind": "Ingress", "name": "main"});
+        source["describedObject"] =
+            json!({"apiVersion": "networking.k8s.io/v1", "kind": "Ingress", "name": "main"});
     }
     json!({"type": kind, kind.to_lowercase(): source})
 }
@@ -136,15 +186,31 @@ fn the_count_follows_the_usage() {
         (json!({}), vec!["500m"; 2], "4"),
         (tolerant, vec!["500m"; 2], ""),
         (json!({}), vec!["2500m"; 2], "6 ScaleUpLimit"),
-        (json!({"behavior": null}), vec!["2500m"; 2], "4 ScaleUpLimit"),
+        (
+            json!({"behavior": null}),
+            vec!["2500m"; 2],
+            "4 ScaleUpLimit",
+        ),
         (json!({}), vec!["50m"; 4], "1"),
-        (json!({"minReplicas": 3}), vec!["50m"; 4], "3 TooFewReplicas"),
+        (
+            json!({"minReplicas": 3}),
+            vec!["50m"; 4],
+            "3 TooFewReplicas",
+        ),
         (json!({"minReplicas": 3}), vec!["250m"], "3"),
-        (json!({"maxReplicas": 3}), vec!["900m"; 2], "3 TooManyReplicas"),
+        (
+            json!({"maxReplicas": 3}),
+            vec!["900m"; 2],
+            "3 TooManyReplicas",
+        ),
         (json!({"maxReplicas": 3}), vec!["1m"; 5], "3"),
         (json!({}), vec![], "ScalingDisabled"),
     ] {
-        assert_eq!(Case::new(&[cpu()], &spec, used.len()).decided(&[&used]), expected, "{spec} {used:?}");
+        assert_eq!(
+            Case::new(&[cpu()], &spec, used.len()).decided(&[&used]),
+            expected,
+            "{spec} {used:?}"
+        );
     }
 }
 
@@ -152,37 +218,111 @@ fn the_count_follows_the_usage() {
 fn each_type_of_metric_and_target_proposes_its_count() {
     let pods = || custom("Pods", "AverageValue");
     for (metric, values, expected, current) in [
-        (cpu(), vec!["500m"; 4], "8", json!({"averageValue": "500m", "averageUtilization": 100})),
-        (container("c"), vec!["200m"; 4], "7", json!({"averageValue": "200m", "averageUtilization": 80})),
-        (container("other"), vec!["200m"; 4], "FailedGetContainerResourceMetric", Value::Null),
-        (pods(), vec!["10", "20", "10", "20"], "6", json!({"averageValue": "15"})),
+        (
+            cpu(),
+            vec!["500m"; 4],
+            "8",
+            json!({"averageValue": "500m", "averageUtilization": 100}),
+        ),
+        (
+            container("c"),
+            vec!["200m"; 4],
+            "7",
+            json!({"averageValue": "200m", "averageUtilization": 80}),
+        ),
+        (
+            container("other"),
+            vec!["200m"; 4],
+            "FailedGetContainerResourceMetric",
+            Value::Null,
+        ),
+        (
+            pods(),
+            vec!["10", "20", "10", "20"],
+            "6",
+            json!({"averageValue": "15"}),
+        ),
         // Pods without metrics do not change the direction.
         (pods(), vec!["20"], "", json!({"averageValue": "20"})),
         (pods(), vec!["70"], "7", json!({"averageValue": "70"})),
         (pods(), vec!["0", "0"], "2", json!({"averageValue": "0"})),
-        (cpu(), vec!["50m"], "", json!({"averageValue": "50m", "averageUtilization": 10})),
-        (custom("Object", "Value"), vec!["15"], "6", json!({"value": "15"})),
-        (custom("Object", "AverageValue"), vec!["15"], "2", json!({"averageValue": "3750m"})),
-        (custom("Object", "Value"), vec!["15", "15"], "FailedGetObjectMetric", Value::Null),
-        (custom("External", "Value"), vec!["2", "3"], "2", json!({"value": "5"})),
-        (custom("External", "AverageValue"), vec!["21", "22"], "", json!({"averageValue": "10750m"})),
-        (custom("External", "Value"), vec!["9E"; 2], "8 ScaleUpLimit", json!({"value": "9223372036854775807m"})),
-        (custom("External", "Value"), vec!["NaN"], "FailedGetExternalMetric", Value::Null),
+        (
+            cpu(),
+            vec!["50m"],
+            "",
+            json!({"averageValue": "50m", "averageUtilization": 10}),
+        ),
+        (
+            custom("Object", "Value"),
+            vec!["15"],
+            "6",
+            json!({"value": "15"}),
+        ),
+        (
+            custom("Object", "AverageValue"),
+            vec!["15"],
+            "2",
+            json!({"averageValue": "3750m"}),
+        ),
+        (
+            custom("Object", "Value"),
+            vec!["15", "15"],
+            "FailedGetObjectMetric",
+            Value::Null,
+        ),
+        (
+            custom("External", "Value"),
+            vec!["2", "3"],
+            "2",
+            json!({"value": "5"}),
+        ),
+        (
+            custom("External", "AverageValue"),
+            vec!["21", "22"],
+            "",
+            json!({"averageValue": "10750m"}),
+        ),
+        (
+            custom("External", "Value"),
+            vec!["9E"; 2],
+            "8 ScaleUpLimit",
+            json!({"value": "9223372036854775807m"}),
+        ),
+        (
+            custom("External", "Value"),
+            vec!["NaN"],
+            "FailedGetExternalMetric",
+            Value::Null,
+        ),
     ] {
         let mut case = Case::new(std::slice::from_ref(&metric), &json!({}), 4);
         assert_eq!(case.decided(&[&values]), expected, "{metric} {values:?}");
-        let field = metric.as_object().unwrap().keys().find(|key| *key != "type").unwrap();
-        assert_eq!(case.status()["currentMetrics"][0][field]["current"], current, "{metric} {values:?}");
+        let field = metric
+            .as_object()
+            .unwrap()
+            .keys()
+            .find(|key| *key != "type")
+            .unwrap();
+        assert_eq!(
+            case.status()["currentMetrics"][0][field]["current"],
+            current,
+            "{metric} {values:?}"
+        );
     }
 }
 
 #[test]
 fn pods_that_are_not_ready_dampen_growth() {
-    for (metric, values, expected) in
-        [(custom("Pods", "AverageValue"), vec!["20"; 4], "6"), (custom("External", "Value"), vec!["20"], "6")]
-    {
+    for (metric, values, expected) in [
+        (custom("Pods", "AverageValue"), vec!["20"; 4], "6"),
+        (custom("External", "Value"), vec!["20"], "6"),
+    ] {
         let mut case = Case::new(&[metric], &json!({}), 4);
-        case.simulation.edit(&Resource::POD, &Key::new("a", "web-0"), &json!({"status": {"phase": "Pending"}}));
+        case.simulation.edit(
+            &Resource::POD,
+            &Key::new("a", "web-0"),
+            &json!({"status": {"phase": "Pending"}}),
+        );
         assert_eq!(case.decided(&[&values]), expected);
     }
 }
@@ -207,7 +347,13 @@ fn a_workload_shrinks_only_after_five_quiet_minutes_under_one_leader() {
 
 #[test]
 fn only_a_workload_that_the_autoscaler_has_scaled_to_zero_wakes_up() {
-    let case = |replicas| Case::new(&[custom("External", "Value")], &json!({"minReplicas": 0}), replicas);
+    let case = |replicas| {
+        Case::new(
+            &[custom("External", "Value")],
+            &json!({"minReplicas": 0}),
+            replicas,
+        )
+    };
     assert_eq!(case(0).decided(&[&["30"]]), "ScalingDisabled");
     let mut case = case(1);
     assert_eq!(case.decided(&[&["0"]]), "ScaledToZero");
@@ -224,13 +370,20 @@ fn a_measurement_is_used_once_and_a_refused_scale_is_reported() {
     assert_eq!(case.decided(&[&["500m"; 2]]), "4");
     assert_eq!(case.reconciled(None), "");
     assert_eq!(case.reconciled(Some(Failure::Conflict(String::new()))), "4");
-    let denied = Failure::Rejected { code: 403, reason: String::new(), message: String::new() };
+    let denied = Failure::Rejected {
+        code: 403,
+        reason: String::new(),
+        message: String::new(),
+    };
     assert_eq!(case.reconciled(Some(denied)), "FailedUpdateScale");
 }
 
 #[test]
 fn what_cannot_be_scaled_is_reported() {
-    for target in [json!({"kind": "Shop"}), json!({"apiVersion": "v1", "kind": "Node"})] {
+    for target in [
+        json!({"kind": "Shop"}),
+        json!({"apiVersion": "v1", "kind": "Node"}),
+    ] {
         let mut case = Case::new(&[cpu()], &json!({"scaleTargetRef": target}), 1);
         assert_eq!(case.decided(&[&["1"]]), "FailedGetScale");
     }
@@ -240,20 +393,33 @@ fn what_cannot_be_scaled_is_reported() {
         assert_eq!(case.decided(&[&["1"]]), "InvalidSelector");
     }
     let mut case = Case::new(&[cpu()], &json!({}), 1);
-    let mut rival = HorizontalPodAutoscaler::clone(case.simulation.cluster.autoscalers.get(&key()).unwrap());
+    let mut rival =
+        HorizontalPodAutoscaler::clone(case.simulation.cluster.autoscalers.get(&key()).unwrap());
     rival.metadata.name = Some("rival".to_owned());
-    case.simulation.cluster.feed(measured(&Arc::new(rival), &case.scale, &[]), at(0));
+    case.simulation
+        .cluster
+        .feed(measured(&Arc::new(rival), &case.scale, &[]), at(0));
     assert_eq!(case.decided(&[&["1"]]), "AmbiguousSelector");
 }
 
 #[test]
 fn metrics_are_requested_at_the_paths_of_their_apis() {
-    let scale = Scale::read(Target::new(Resource::DEPLOYMENT, "a", "web"), &json!({"status": {"selector": "app=web"}}));
+    let scale = Scale::read(
+        Target::new(Resource::DEPLOYMENT, "a", "web"),
+        &json!({"status": {"selector": "app=web"}}),
+    );
     let mut namespace = custom("Object", "Value");
     namespace["object"]["describedObject"] = json!({"kind": "Namespace", "name": "other"});
-    let metrics = [cpu(), custom("Pods", "Value"), custom("Object", "Value"), namespace, custom("External", "Value")];
+    let metrics = [
+        cpu(),
+        custom("Pods", "Value"),
+        custom("Object", "Value"),
+        namespace,
+        custom("External", "Value"),
+    ];
     let paths = metrics.map(|metric| {
-        let Query { group, path } = Query::of(&serde_json::from_value(metric).unwrap(), &scale, &KINDS).unwrap();
+        let Query { group, path } =
+            Query::of(&serde_json::from_value(metric).unwrap(), &scale, &KINDS).unwrap();
         format!("{group} {path}")
     });
     expect![[r#"

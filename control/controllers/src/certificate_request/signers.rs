@@ -28,7 +28,8 @@ pub(crate) fn check(
 }
 
 fn client(subject: &Subject, usages: &[String]) -> Result<(), String> {
-    let is_allowed = |usage: &&String| matches!(known(usage), Some(usage) if usage != Usage::ServerAuth);
+    let is_allowed =
+        |usage: &&String| matches!(known(usage), Some(usage) if usage != Usage::ServerAuth);
     if let Some(usage) = usages.iter().find(|usage| !is_allowed(usage)) {
         return Err(format!("invalid usage for client certificate: {usage}"));
     }
@@ -36,7 +37,10 @@ fn client(subject: &Subject, usages: &[String]) -> Result<(), String> {
         return Err("missing required usage for client certificate: client auth".to_owned());
     }
     if API_SERVERS.contains(&subject.common_name.as_str()) {
-        return Err(format!("subject common name {} is reserved for API servers", subject.common_name));
+        return Err(format!(
+            "subject common name {} is reserved for API servers",
+            subject.common_name
+        ));
     }
     Ok(())
 }
@@ -53,23 +57,34 @@ fn kubelet_client(subject: &Subject, usages: &[String]) -> Result<(), String> {
 fn kubelet_serving(subject: &Subject, usages: &[String]) -> Result<(), String> {
     in_nodes(subject)?;
     let names = &subject.alternative_names;
-    if !names.iter().any(|name| matches!(name, AlternativeName::Dns(_) | AlternativeName::Address)) {
+    if !names
+        .iter()
+        .any(|name| matches!(name, AlternativeName::Dns(_) | AlternativeName::Address))
+    {
         return Err("DNS or IP subjectAltName is required".to_owned());
     }
-    for (is_kind, kind) in ALTERNATIVE_NAMES.into_iter().filter(|(_, kind)| ["Email", "URI"].contains(kind)) {
+    for (is_kind, kind) in ALTERNATIVE_NAMES
+        .into_iter()
+        .filter(|(_, kind)| ["Email", "URI"].contains(kind))
+    {
         refuse(subject, is_kind, kind)?;
     }
     exactly(usages, "server auth")?;
     named_as_node(subject)?;
     // By this name, agents recognize API servers at any address.
     if names.contains(&AlternativeName::Dns(API_SERVER_NAME.to_owned())) {
-        return Err(format!("DNS subjectAltName {API_SERVER_NAME} is reserved for API servers"));
+        return Err(format!(
+            "DNS subjectAltName {API_SERVER_NAME} is reserved for API servers"
+        ));
     }
 
     // By these, API servers recognize agents.
     let is_of_agent = |name: &AlternativeName| matches!(name, AlternativeName::Dns(name) if node_of_server_name(&name.to_ascii_lowercase()).is_some());
     if names.iter().any(is_of_agent) {
-        return Err(format!("DNS subjectAltName {} is reserved for node agents", agent_server_name("*")));
+        return Err(format!(
+            "DNS subjectAltName {} is reserved for node agents",
+            agent_server_name("*")
+        ));
     }
     Ok(())
 }
@@ -86,23 +101,37 @@ const ALTERNATIVE_NAMES: [(IsKind, &str); 4] = [
 
 fn refuse(subject: &Subject, is_kind: IsKind, kind: &str) -> Result<(), String> {
     let found = subject.alternative_names.iter().any(is_kind);
-    if found { Err(format!("{kind} subjectAltNames are not allowed")) } else { Ok(()) }
+    if found {
+        Err(format!("{kind} subjectAltNames are not allowed"))
+    } else {
+        Ok(())
+    }
 }
 
 fn in_nodes(subject: &Subject) -> Result<(), String> {
     let is_node = subject.organizations == ["system:nodes"];
-    if is_node { Ok(()) } else { Err("subject organization is not system:nodes".to_owned()) }
+    if is_node {
+        Ok(())
+    } else {
+        Err("subject organization is not system:nodes".to_owned())
+    }
 }
 
 fn named_as_node(subject: &Subject) -> Result<(), String> {
     let is_node = subject.common_name.starts_with("system:node:");
-    if is_node { Ok(()) } else { Err("subject common name does not begin with system:node:".to_owned()) }
+    if is_node {
+        Ok(())
+    } else {
+        Err("subject common name does not begin with system:node:".to_owned())
+    }
 }
 
 /// Requires a digital signature and `purpose`. RSA keys may also encipher keys.
 fn exactly(usages: &[String], purpose: &str) -> Result<(), String> {
     let has = |usage: &str| usages.iter().any(|found| found == usage);
-    let is_allowed = |usage: &String| ["digital signature", "key encipherment", purpose].contains(&usage.as_str());
+    let is_allowed = |usage: &String| {
+        ["digital signature", "key encipherment", purpose].contains(&usage.as_str())
+    };
     if has("digital signature") && has(purpose) && usages.iter().all(is_allowed) {
         return Ok(());
     }
@@ -127,7 +156,13 @@ mod tests {
 
     use super::*;
 
-    fn result(signer: &str, common_name: &str, group: &str, names: &[&str], usages: &str) -> String {
+    fn result(
+        signer: &str,
+        common_name: &str,
+        group: &str,
+        names: &[&str],
+        usages: &str,
+    ) -> String {
         let alternative = |name: &&str| match *name {
             "address" => AlternativeName::Address,
             "email" => AlternativeName::Email,
@@ -139,7 +174,10 @@ mod tests {
             organizations: vec![group.to_owned()],
             alternative_names: names.iter().map(alternative).collect(),
         };
-        let spec = CertificateSigningRequestSpec { signer_name: signer.to_owned(), ..Default::default() };
+        let spec = CertificateSigningRequestSpec {
+            signer_name: signer.to_owned(),
+            ..Default::default()
+        };
         let usages: Vec<String> = usages.split(", ").map(str::to_owned).collect();
         match check(&spec, &subject, &usages) {
             None => "ignored".to_owned(),
@@ -170,7 +208,9 @@ mod tests {
     #[test]
     fn kubelets_get_client_certificates_for_their_node() {
         let usages = "digital signature, client auth";
-        let check = |name, group, names: &[&str], usages| result(KUBELET_CLIENT, name, group, names, usages);
+        let check = |name, group, names: &[&str], usages| {
+            result(KUBELET_CLIENT, name, group, names, usages)
+        };
         let results = [
             check("system:node:a", "system:nodes", &[], usages),
             check("system:node:a", "system:masters", &[], usages),
@@ -190,7 +230,15 @@ mod tests {
     #[test]
     fn kubelets_get_server_certificates_for_their_addresses() {
         let usages = "digital signature, key encipherment, server auth";
-        let check = |names: &[&str]| result(KUBELET_SERVING, "system:node:a", "system:nodes", names, usages);
+        let check = |names: &[&str]| {
+            result(
+                KUBELET_SERVING,
+                "system:node:a",
+                "system:nodes",
+                names,
+                usages,
+            )
+        };
         let results = [
             check(&["a", "address"]),
             check(&[]),

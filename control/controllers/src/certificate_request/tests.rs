@@ -9,9 +9,17 @@ use crate::simulation::Simulation;
 fn pem(common_name: &str, organization: &str) -> Value {
     let mut params = CertificateParams::default();
     params.distinguished_name = DistinguishedName::new();
-    params.distinguished_name.push(DnType::OrganizationName, organization);
-    params.distinguished_name.push(DnType::CommonName, common_name);
-    let request = params.serialize_request(&KeyPair::generate().unwrap()).unwrap().pem().unwrap();
+    params
+        .distinguished_name
+        .push(DnType::OrganizationName, organization);
+    params
+        .distinguished_name
+        .push(DnType::CommonName, common_name);
+    let request = params
+        .serialize_request(&KeyPair::generate().unwrap())
+        .unwrap()
+        .pem()
+        .unwrap();
     json!(k8s_openapi::ByteString(request.into_bytes()))
 }
 
@@ -22,7 +30,9 @@ fn request(spec: &Value, status: &Value) -> Value {
         "usages": ["digital signature", "client auth"],
         "request": pem("system:node:a", "system:nodes"),
     });
-    all.as_object_mut().unwrap().extend(spec.as_object().unwrap().clone());
+    all.as_object_mut()
+        .unwrap()
+        .extend(spec.as_object().unwrap().clone());
     json!({
         "kind": "CertificateSigningRequest", "metadata": {"name": "r", "creationTimestamp": stamp(0)},
         "spec": all, "status": status,
@@ -42,24 +52,52 @@ fn plan(request: Value, attempt: &Attempt, after_s: i64) -> Plan {
 fn shown(plan: &Plan) -> String {
     let action = |action: &Action| match action {
         Action::RequireAllowed { review } => {
-            format!("require {}", review["resourceAttributes"]["subresource"].as_str().unwrap())
+            format!(
+                "require {}",
+                review["resourceAttributes"]["subresource"]
+                    .as_str()
+                    .unwrap()
+            )
         }
-        Action::Patch { subresource, patch, .. } => {
-            let condition = patch["status"]["conditions"].as_array().unwrap().last().unwrap();
+        Action::Patch {
+            subresource, patch, ..
+        } => {
+            let condition = patch["status"]["conditions"]
+                .as_array()
+                .unwrap()
+                .last()
+                .unwrap();
             let text = |field: &str| condition[field].as_str().unwrap().to_owned();
-            format!("{} {} {}: {}", subresource.unwrap(), text("type"), text("reason"), text("message"))
+            format!(
+                "{} {} {}: {}",
+                subresource.unwrap(),
+                text("type"),
+                text("reason"),
+                text("message")
+            )
         }
-        Action::Certify { order, .. } => format!("certify {:?} for {:?}", order.usages, order.lifetime),
+        Action::Certify { order, .. } => {
+            format!("certify {:?} for {:?}", order.usages, order.lifetime)
+        }
         Action::Delete { .. } => "delete".to_owned(),
         other => panic!("unexpected {other:?}"),
     };
-    let wake = plan.wake_at.map(|at| format!("wake in {} h", (at.as_second() - now().as_second()) / 3600));
-    plan.actions().map(action).chain(wake).collect::<Vec<_>>().join("\n")
+    let wake = plan
+        .wake_at
+        .map(|at| format!("wake in {} h", (at.as_second() - now().as_second()) / 3600));
+    plan.actions()
+        .map(action)
+        .chain(wake)
+        .collect::<Vec<_>>()
+        .join("\n")
 }
 
 #[test]
 fn kubelets_are_approved_if_a_role_allows_it() {
-    let refused = Attempt { failures: 1, last: Some(Failure::NotAllowed(String::new())) };
+    let refused = Attempt {
+        failures: 1,
+        last: Some(Failure::NotAllowed(String::new())),
+    };
     expect![[r#"
         require selfnodeclient
         approval Approved AutoApproved: Auto approving self kubelet client certificate after SubjectAccessReview.
@@ -79,7 +117,11 @@ fn other_requests_wait_for_an_approver() {
         json!({"signerName": "example.com/own"}),
         json!({"request": pem("ann", "dev")}),
     ] {
-        assert_eq!(shown(&plan(request(&spec, &json!({})), &Attempt::default(), 0)), "wake in 24 h", "{spec}");
+        assert_eq!(
+            shown(&plan(request(&spec, &json!({})), &Attempt::default(), 0)),
+            "wake in 24 h",
+            "{spec}"
+        );
     }
 }
 
@@ -99,7 +141,10 @@ fn approved_requests_are_signed_or_fail() {
         status Failed SignerValidationFailure: subject organization is not system:nodes
         wake in 24 h"#]]
     .assert_eq(&signed(json!({"request": pem("system:node:a", "dev")})));
-    assert_eq!(signed(json!({"signerName": "example.com/own"})), "wake in 24 h");
+    assert_eq!(
+        signed(json!({"signerName": "example.com/own"})),
+        "wake in 24 h"
+    );
 }
 
 #[test]
@@ -108,13 +153,23 @@ fn old_requests_are_deleted() {
     for (status, hours) in [
         (json!({}), 24),
         (json!({"conditions": [condition("Approved")]}), 24),
-        (json!({"conditions": [condition("Approved")], "certificate": certificate}), 1),
+        (
+            json!({"conditions": [condition("Approved")], "certificate": certificate}),
+            1,
+        ),
         (json!({"conditions": [condition("Denied")]}), 1),
-        (json!({"conditions": [condition("Approved"), condition("Failed")]}), 1),
+        (
+            json!({"conditions": [condition("Approved"), condition("Failed")]}),
+            1,
+        ),
     ] {
         let spec = json!({"signerName": "example.com/own"});
         let after = |seconds| shown(&plan(request(&spec, &status), &Attempt::default(), seconds));
-        assert_eq!(after(hours * 3600 - 1), format!("wake in {hours} h"), "{status}");
+        assert_eq!(
+            after(hours * 3600 - 1),
+            format!("wake in {hours} h"),
+            "{status}"
+        );
         assert_eq!(after(hours * 3600), "delete", "{status}");
     }
 }
@@ -122,7 +177,10 @@ fn old_requests_are_deleted() {
 #[test]
 fn a_request_is_approved_and_signed_despite_faults() {
     let mut simulation = Simulation::new([request(&json!({}), &json!({}))]);
-    assert_eq!(simulation.settle(&CertificateRequests, &Key::cluster("r")), ["certify CertificateSigningRequest r"]);
+    assert_eq!(
+        simulation.settle(&CertificateRequests, &Key::cluster("r")),
+        ["certify CertificateSigningRequest r"]
+    );
 }
 
 #[test]
@@ -130,13 +188,17 @@ fn a_token_does_not_take_the_name_of_a_ready_node() {
     let is_approved = |username: &str, ready: &str| {
         let status = json!({"conditions": [{"type": "Ready", "status": ready}]});
         let node = json!({"kind": "Node", "metadata": {"name": "a"}, "status": status});
-        let cluster = Cluster::default().with([request(&json!({"username": username}), &json!({})), node]);
-        let plan = CertificateRequests.reconcile(&cluster, &Key::cluster("r"), &Attempt::default(), now());
+        let cluster =
+            Cluster::default().with([request(&json!({"username": username}), &json!({})), node]);
+        let plan =
+            CertificateRequests.reconcile(&cluster, &Key::cluster("r"), &Attempt::default(), now());
         shown(&plan).contains("Approved")
     };
 
     assert!(!is_approved("system:bootstrap:abcdef", "True"));
-    assert!(is_approved("system:bootstrap:abcdef", "Unknown") && is_approved("system:node:a", "True"));
+    assert!(
+        is_approved("system:bootstrap:abcdef", "Unknown") && is_approved("system:node:a", "True")
+    );
 
     let stale = request(&json!({"username": "system:bootstrap:abcdef"}), &json!({}));
     assert_eq!(plan(stale, &Attempt::default(), 301).actions().count(), 0);
@@ -145,12 +207,26 @@ fn a_token_does_not_take_the_name_of_a_ready_node() {
 #[test]
 fn a_node_renews_within_its_epoch() {
     let epoch = |spec: Value| {
-        let plan = plan(request(&spec, &json!({"conditions": [condition("Approved")]})), &Attempt::default(), 0);
-        let Some(Action::Certify { order, .. }) = plan.actions().next() else { panic!("not signed: {plan:?}") };
+        let plan = plan(
+            request(&spec, &json!({"conditions": [condition("Approved")]})),
+            &Attempt::default(),
+            0,
+        );
+        let Some(Action::Certify { order, .. }) = plan.actions().next() else {
+            panic!("not signed: {plan:?}")
+        };
         order.epoch.clone().unwrap()
     };
 
     assert_eq!(epoch(json!({})), Epoch::Inherited(0));
-    assert_eq!(epoch(json!({"extra": {EPOCH_EXTRA: ["7"]}})), Epoch::Inherited(7));
-    assert_eq!(epoch(json!({"username": "system:bootstrap:abcdef"})), Epoch::Current { node: "a".to_owned() });
+    assert_eq!(
+        epoch(json!({"extra": {EPOCH_EXTRA: ["7"]}})),
+        Epoch::Inherited(7)
+    );
+    assert_eq!(
+        epoch(json!({"username": "system:bootstrap:abcdef"})),
+        Epoch::Current {
+            node: "a".to_owned()
+        }
+    );
 }

@@ -56,7 +56,8 @@ impl Cluster {
         let kind = object["kind"].as_str().unwrap().to_owned();
         let name = object["metadata"]["name"].as_str().unwrap().to_owned();
         let meta = object["metadata"].as_object_mut().unwrap();
-        meta.entry("uid").or_insert_with(|| json!(format!("uid-{name}")));
+        meta.entry("uid")
+            .or_insert_with(|| json!(format!("uid-{name}")));
         meta.entry("resourceVersion").or_insert_with(|| json!("1"));
         macro_rules! dispatch {
             ($($variant:ident, $field:ident, $type:ty, $resource:expr;)*) => {

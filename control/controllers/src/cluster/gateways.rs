@@ -16,5 +16,9 @@ pub(crate) const ROUTES: [&str; 2] = ["HTTPRoute", GRPC_ROUTE];
 
 /// Whether the controller of Gateways needs the objects of a kind.
 pub(crate) fn reads(resource: &Resource) -> bool {
-    resource.group == GROUP && [CLASS, GATEWAY, GRANT].iter().chain(&ROUTES).any(|kind| resource.kind == *kind)
+    resource.group == GROUP
+        && [CLASS, GATEWAY, GRANT]
+            .iter()
+            .chain(&ROUTES)
+            .any(|kind| resource.kind == *kind)
 }

@@ -1,21 +1,23 @@
 //! Tells a node that is silent from a control plane that is deaf.
 //!
-//! A lost quorum, a hanging disk, a pulled cable and a starved process all look like silent nodes. They have one thing in
-//! common: the other nodes go silent too. So the heartbeats of the others are the probe, and while more than half of them
-//! are overdue, we count ourselves as deaf. Nodes that were found dead earlier have no vote.
+//! A lost quorum, a hanging disk, a pulled cable and a starved process all look like silent nodes.
+//! They have one thing in common: the other nodes go silent too. So the heartbeats of the others
+//! are the probe, and while more than half of them are overdue, we count ourselves as deaf. Nodes
+//! that were found dead earlier have no vote.
 //!
-//! The short grace period applies to a node that we have heard since our start and since we were last deaf. All others
-//! get [`limits::NODE_RETURN_GRACE`], because they may still be looking for a server. Hiccups shorter than the
-//! grace period do not start that time again, or an overloaded server would never find a node dead.
+//! The short grace period applies to a node that we have heard since our start and since we were
+//! last deaf. All others get [`limits::NODE_RETURN_GRACE`], because they may still be looking for a
+//! server. Hiccups shorter than the grace period do not start that time again, or an overloaded
+//! server would never find a node dead.
 //!
-//! A quick election is no outage. A node whose Lease was renewed since the last one keeps its standing under the new
-//! leader, and its silence counts from that leader's start.
+//! A quick election is no outage. A node whose Lease was renewed since the last one keeps its
+//! standing under the new leader, and its silence counts from that leader's start.
 //!
-//! An overloaded control plane hears most nodes just in time, and so is never deaf. But their heartbeats lag. The worse
-//! that is, the longer a silent node keeps its pods.
+//! An overloaded control plane hears most nodes just in time, and so is never deaf. But their
+//! heartbeats lag. The worse that is, the longer a silent node keeps its pods.
 //!
-//! A node of a large cluster states a slower [pace](kontiki_rules::heartbeat) in its Lease, and is waited for that long.
-//! So is a kubelet, for the duration in its Lease.
+//! A node of a large cluster states a slower [pace](kontiki_rules::heartbeat) in its Lease, and is
+//! waited for that long. So is a kubelet, for the duration in its Lease.
 //!
 //! All times are of our clock, because those of the agents may be wrong.
 
@@ -34,7 +36,8 @@ use super::lag::Lag;
 use super::nodes::{is_failure, ready_status, taints_of};
 use crate::limits;
 
-/// The median lag is computed again once this part of the nodes has renewed, so a renewal costs the same at any size.
+/// The median lag is computed again once this part of the nodes has renewed, so a renewal costs the
+/// same at any size.
 const LAG_SAMPLE_PART: usize = 16;
 
 #[derive(Clone, Debug)]
@@ -61,7 +64,8 @@ pub(crate) struct Heartbeats {
     ready: usize,
     /// When any node was last heard.
     heard_at: Timestamp,
-    /// The recent lag of at least half of the nodes, if it is enough to matter; and the renewals that it lacks.
+    /// The recent lag of at least half of the nodes, if it is enough to matter; and the renewals
+    /// that it lacks.
     lag: Duration,
     renewals_since_lag: usize,
 }
@@ -84,8 +88,8 @@ struct Heartbeat {
     /// The Node exists, and is not known to have failed.
     is_expected: bool,
     is_ready: bool,
-    /// The latest end of a Lease with a slower pace. A later renewal does not take it back: that one may have been
-    /// delayed, and the node may be counting on an earlier one.
+    /// The latest end of a Lease with a slower pace. A later renewal does not take it back: that
+    /// one may have been delayed, and the node may be counting on an earlier one.
     excused_until: Timestamp,
     /// Its Lease is not that of an agent.
     is_kubelet: bool,
@@ -111,7 +115,10 @@ impl Heartbeat {
         if self.excused_until <= self.seen_at {
             return least;
         }
-        self.excused_until.duration_since(self.seen_at).unsigned_abs().max(least)
+        self.excused_until
+            .duration_since(self.seen_at)
+            .unsigned_abs()
+            .max(least)
     }
 }
 
@@ -141,23 +148,41 @@ impl Heartbeats {
     }
 
     pub(crate) fn record_lease(&mut self, lease: &Lease, now: Timestamp) {
-        let renewed = lease.spec.as_ref().and_then(|spec| spec.renew_time.as_ref()).map(|time| time.0);
-        let is_inherited =
-            !self.is_listed && self.steady_revision.is_some_and(|steady| lease.resource_version_number() > steady);
+        let renewed = lease
+            .spec
+            .as_ref()
+            .and_then(|spec| spec.renew_time.as_ref())
+            .map(|time| time.0);
+        let is_inherited = !self.is_listed
+            && self
+                .steady_revision
+                .is_some_and(|steady| lease.resource_version_number() > steady);
         let grace = self.grace;
 
         let is_new = self.update(lease.name(), now, |heartbeat| {
             // Any change counts, because the agent's clock may be set back.
-            let Some(sent) = renewed.filter(|_| renewed != heartbeat.lease) else { return false };
-            heartbeat.interval = now.duration_since(heartbeat.renewed_at).try_into().unwrap_or_default();
+            let Some(sent) = renewed.filter(|_| renewed != heartbeat.lease) else {
+                return false;
+            };
+            heartbeat.interval = now
+                .duration_since(heartbeat.renewed_at)
+                .try_into()
+                .unwrap_or_default();
             (heartbeat.lease, heartbeat.renewed_at) = (renewed, now);
             heartbeat.lag.record(sent, now);
             if is_inherited {
-                // The longest interval, because its agent may have to leave the server that has died.
-                (heartbeat.standing, heartbeat.is_inherited, heartbeat.interval) = (Standing::Steady, true, grace);
+                // The longest interval, because its agent may have to leave the server that has
+                // died.
+                (
+                    heartbeat.standing,
+                    heartbeat.is_inherited,
+                    heartbeat.interval,
+                ) = (Standing::Steady, true, grace);
             }
 
-            heartbeat.is_kubelet = [ENDS_PODS, RENEW_SECONDS].iter().all(|name| lease.annotation(name).is_none());
+            heartbeat.is_kubelet = [ENDS_PODS, RENEW_SECONDS]
+                .iter()
+                .all(|name| lease.annotation(name).is_none());
             if heartbeat.is_kubelet {
                 heartbeat.excused_until = now + stated_duration(lease).unwrap_or_default();
             } else if let Some(duration) = stretched_duration(lease) {
@@ -175,10 +200,14 @@ impl Heartbeats {
     }
 
     pub(crate) fn record_node(&mut self, node: &Node, now: Timestamp) {
-        let reported = node_condition(node, "Ready").and_then(|ready| Some(ready.last_heartbeat_time.as_ref()?.0));
-        let has_failed = taints_of(node).iter().any(|taint| is_failure(taint) || taint.key == OUT_OF_SERVICE);
+        let reported = node_condition(node, "Ready")
+            .and_then(|ready| Some(ready.last_heartbeat_time.as_ref()?.0));
+        let has_failed = taints_of(node)
+            .iter()
+            .any(|taint| is_failure(taint) || taint.key == OUT_OF_SERVICE);
         let is_new = self.update(node.name(), now, |heartbeat| {
-            (heartbeat.is_expected, heartbeat.is_ready) = (!has_failed, ready_status(node) == "True");
+            (heartbeat.is_expected, heartbeat.is_ready) =
+                (!has_failed, ready_status(node) == "True");
             reported.is_some() && std::mem::replace(&mut heartbeat.status, reported) != reported
         });
         if is_new {
@@ -194,7 +223,12 @@ impl Heartbeats {
     }
 
     /// Changes what is known of a node, and keeps the counts. Returns what `change` does.
-    fn update(&mut self, node: &str, now: Timestamp, change: impl FnOnce(&mut Heartbeat) -> bool) -> bool {
+    fn update(
+        &mut self,
+        node: &str,
+        now: Timestamp,
+        change: impl FnOnce(&mut Heartbeat) -> bool,
+    ) -> bool {
         self.check_at.get_or_insert(now + self.grace / 4);
         let heartbeat = self.nodes.entry(node.to_owned()).or_insert(Heartbeat {
             lease: None,
@@ -218,12 +252,21 @@ impl Heartbeats {
     }
 
     fn hear(&mut self, node: &str, now: Timestamp) {
-        // The first heartbeats after an outage may be retransmissions, whose sender is still stuck in a later attempt.
-        let is_steady = self.deaf_at.is_none_or(|deaf_at| now >= deaf_at + self.grace);
-        let Some(heartbeat) = self.nodes.get_mut(node) else { return };
+        // The first heartbeats after an outage may be retransmissions, whose sender is still stuck
+        // in a later attempt.
+        let is_steady = self
+            .deaf_at
+            .is_none_or(|deaf_at| now >= deaf_at + self.grace);
+        let Some(heartbeat) = self.nodes.get_mut(node) else {
+            return;
+        };
         (heartbeat.seen_at, self.heard_at) = (now, now);
         if self.is_listed {
-            heartbeat.standing = if is_steady { Standing::Steady } else { Standing::Heard };
+            heartbeat.standing = if is_steady {
+                Standing::Steady
+            } else {
+                Standing::Heard
+            };
             heartbeat.is_inherited = false;
         }
     }
@@ -235,14 +278,18 @@ impl Heartbeats {
 
     /// Checks whether we still hear. Call it before recording anything that has arrived at `now`.
     pub(crate) fn advance(&mut self, now: Timestamp) {
-        let Some(due) = self.check_at.filter(|due| *due <= now) else { return };
+        let Some(due) = self.check_at.filter(|due| *due <= now) else {
+            return;
+        };
         let period = self.grace / 4;
         let is_stalled = now > due + period;
         if now >= due + self.grace {
             self.stalled_at = Some(now);
         }
         if is_stalled {
-            self.nodes.values_mut().for_each(|heartbeat| heartbeat.standing = Standing::Unheard);
+            self.nodes
+                .values_mut()
+                .for_each(|heartbeat| heartbeat.standing = Standing::Unheard);
         }
         let hearing_until = self.hearing_until();
         if is_stalled || hearing_until.is_some_and(|until| until <= now) {
@@ -250,35 +297,51 @@ impl Heartbeats {
             if now >= *self.deaf_since.get_or_insert(due) + self.grace {
                 self.outage_at = Some(now);
             }
-            self.nodes.values_mut().for_each(|heartbeat| heartbeat.standing = heartbeat.standing.min(Standing::Heard));
+            self.nodes
+                .values_mut()
+                .for_each(|heartbeat| heartbeat.standing = heartbeat.standing.min(Standing::Heard));
         } else {
             self.deaf_since = None;
         }
         self.measure_lag(now);
-        // A check visits every node, so heartbeats that are only just in time must not cause one each.
-        let next =
-            hearing_until.filter(|until| *until > now).map_or(now + period, |until| until.max(now + period / 10));
+        // A check visits every node, so heartbeats that are only just in time must not cause one
+        // each.
+        let next = hearing_until
+            .filter(|until| *until > now)
+            .map_or(now + period, |until| until.max(now + period / 10));
         self.check_at = (!self.nodes.is_empty()).then_some(next);
     }
 
     /// When more than half of the nodes will be overdue, unless we hear them again.
     fn hearing_until(&self) -> Option<Timestamp> {
-        // Well before the grace period ends, or the first node of an outage would fail while the others still look fine.
-        let time_limit =
-            |heartbeat: &Heartbeat, grace: Duration| (heartbeat.interval * 5 / 4).clamp(grace / 2, grace * 7 / 8);
+        // Well before the grace period ends, or the first node of an outage would fail while the
+        // others still look fine.
+        let time_limit = |heartbeat: &Heartbeat, grace: Duration| {
+            (heartbeat.interval * 5 / 4).clamp(grace / 2, grace * 7 / 8)
+        };
         let due = |heartbeat: &Heartbeat| {
             let grace = heartbeat.grace(self.grace);
             let due = heartbeat.seen_at + time_limit(heartbeat, grace);
-            // Slow nodes would show an outage too late for the fast ones among them. But they are many, so one of them
-            // is heard at any time. Kubelets may be few.
-            if grace > self.grace && !heartbeat.is_kubelet { due.min(self.heard_at + self.grace / 2) } else { due }
+            // Slow nodes would show an outage too late for the fast ones among them. But they are
+            // many, so one of them is heard at any time. Kubelets may be few.
+            if grace > self.grace && !heartbeat.is_kubelet {
+                due.min(self.heard_at + self.grace / 2)
+            } else {
+                due
+            }
         };
-        let mut due: Vec<Timestamp> = self.nodes.values().filter(|heartbeat| heartbeat.has_vote()).map(due).collect();
+        let mut due: Vec<Timestamp> = self
+            .nodes
+            .values()
+            .filter(|heartbeat| heartbeat.has_vote())
+            .map(due)
+            .collect();
         let middle = due.len() / 2;
         (!due.is_empty()).then(|| *due.select_nth_unstable(middle).1)
     }
 
-    /// When the node's own Lease has expired at the latest, which may be later than the stored one says.
+    /// When the node's own Lease has expired at the latest, which may be later than the stored one
+    /// says.
     pub(crate) fn lease_end(&self, lease: &Lease) -> Option<Timestamp> {
         let heartbeat = self.nodes.get(lease.name())?;
         let mut duration = stated_duration(lease)?;
@@ -297,37 +360,53 @@ impl Heartbeats {
 
     /// Whether what the node has reported is current.
     pub(crate) fn is_steady(&self, node: &str) -> bool {
-        self.nodes.get(node).is_some_and(|heartbeat| heartbeat.standing == Standing::Steady)
+        self.nodes
+            .get(node)
+            .is_some_and(|heartbeat| heartbeat.standing == Standing::Steady)
     }
 
     /// When the node stops being ready. A time after `now` means: ask again then.
     ///
-    /// This is reversible, so it does not wait for the end of an outage. The only node of a cluster has no others to
-    /// compare with, and keeps the short grace period.
+    /// This is reversible, so it does not wait for the end of an outage. The only node of a cluster
+    /// has no others to compare with, and keeps the short grace period.
     pub(crate) fn silent_at(&self, node: &str, now: Timestamp) -> Option<Timestamp> {
         let heartbeat = self.nodes.get(node)?;
         let is_alone = self.voters == usize::from(heartbeat.has_vote());
-        let is_prompt = heartbeat.standing == Standing::Steady || (heartbeat.standing == Standing::Heard && is_alone);
+        let is_prompt = heartbeat.standing == Standing::Steady
+            || (heartbeat.standing == Standing::Heard && is_alone);
         Some(self.deadline(heartbeat, is_prompt, self.stalled_at, now))
     }
 
     /// When the node's silence starts to cost pods. A time after `now` means: ask again then.
     pub(crate) fn lost_at(&self, node: &str, now: Timestamp) -> Option<Timestamp> {
         let heartbeat = self.nodes.get(node)?;
-        let deadline = self.deadline(heartbeat, heartbeat.standing == Standing::Steady, self.outage_at, now);
-        let deadline = self.deaf_at.map_or(deadline, |deaf_at| deadline.max(deaf_at + self.grace));
+        let deadline = self.deadline(
+            heartbeat,
+            heartbeat.standing == Standing::Steady,
+            self.outage_at,
+            now,
+        );
+        let deadline = self
+            .deaf_at
+            .map_or(deadline, |deaf_at| deadline.max(deaf_at + self.grace));
         if deadline > now {
             return Some(deadline);
         }
 
-        // A majority of kubelets shows an outage only after an agent's deadline. So one of them has to be heard first.
+        // A majority of kubelets shows an outage only after an agent's deadline. So one of them has
+        // to be heard first.
         let is_witnessed = self.heard_at >= heartbeat.seen_at + self.grace / 2;
         if !is_witnessed && now < heartbeat.seen_at + limits::NODE_RETURN_GRACE {
             return Some(now + self.grace / 4);
         }
 
-        let time_limit = (self.grace + self.lag * limits::HEARTBEAT_LAG_FACTOR).min(limits::NODE_RETURN_GRACE);
-        Some(deadline.max(heartbeat.seen_at + time_limit).min(now + self.grace))
+        let time_limit =
+            (self.grace + self.lag * limits::HEARTBEAT_LAG_FACTOR).min(limits::NODE_RETURN_GRACE);
+        Some(
+            deadline
+                .max(heartbeat.seen_at + time_limit)
+                .min(now + self.grace),
+        )
     }
 
     fn measure_lag(&mut self, now: Timestamp) {
@@ -335,18 +414,27 @@ impl Heartbeats {
         let mut lags: Vec<Duration> = voters.map(|heartbeat| heartbeat.lag.peak(now)).collect();
         let middle = lags.len() / 2;
         let median = (!lags.is_empty()).then(|| *lags.select_nth_unstable(middle).1);
-        self.lag = median.filter(|lag| *lag >= self.grace / 8).unwrap_or_default();
+        self.lag = median
+            .filter(|lag| *lag >= self.grace / 8)
+            .unwrap_or_default();
         self.renewals_since_lag = 0;
     }
 
-    fn deadline(&self, heartbeat: &Heartbeat, is_prompt: bool, outage: Option<Timestamp>, now: Timestamp) -> Timestamp {
+    fn deadline(
+        &self,
+        heartbeat: &Heartbeat,
+        is_prompt: bool,
+        outage: Option<Timestamp>,
+        now: Timestamp,
+    ) -> Timestamp {
         if heartbeat.excused_until > now {
             return heartbeat.excused_until;
         }
         let deadline = if is_prompt {
             heartbeat.seen_at + self.grace
         } else {
-            heartbeat.seen_at.max(outage.unwrap_or(Timestamp::MIN)) + self.grace.max(limits::NODE_RETURN_GRACE)
+            heartbeat.seen_at.max(outage.unwrap_or(Timestamp::MIN))
+                + self.grace.max(limits::NODE_RETURN_GRACE)
         };
         // The caller has been busy, and heartbeats may be waiting for it.
         if self.check_at.is_some_and(|due| due < now) {
@@ -357,13 +445,21 @@ impl Heartbeats {
     }
 }
 
-/// For how long a renewal excuses its node, if it states a slower pace. An older agent leaves the annotation of a newer
-/// one in place, but states its own duration.
+/// For how long a renewal excuses its node, if it states a slower pace. An older agent leaves the
+/// annotation of a newer one in place, but states its own duration.
 fn stretched_duration(lease: &Lease) -> Option<Duration> {
-    let pace = Pace::parse(lease.annotation(RENEW_SECONDS)?).filter(|pace| *pace != Pace::FASTEST)?;
+    let pace =
+        Pace::parse(lease.annotation(RENEW_SECONDS)?).filter(|pace| *pace != Pace::FASTEST)?;
     (stated_duration(lease)? >= pace.duration()).then(|| pace.duration())
 }
 
 fn stated_duration(lease: &Lease) -> Option<Duration> {
-    Some(Duration::from_secs(lease.spec.as_ref()?.lease_duration_seconds?.try_into().ok()?))
+    Some(Duration::from_secs(
+        lease
+            .spec
+            .as_ref()?
+            .lease_duration_seconds?
+            .try_into()
+            .ok()?,
+    ))
 }

@@ -1,11 +1,13 @@
 //! What the objects of each cache are filed under.
 //!
-//! A query by an index that is not listed here finds nothing. The tests in `extremes/growth.rs` fail if a controller walks over
-//! unrelated objects instead.
+//! A query by an index that is not listed here finds nothing. The tests in `extremes/growth.rs`
+//! fail if a controller walks over unrelated objects instead.
 
 use k8s_openapi::api::apps::v1::{DaemonSet, Deployment, ReplicaSet};
 use k8s_openapi::api::batch::v1::Job;
-use k8s_openapi::api::core::v1::{Node, PersistentVolumeClaim, Pod, ReplicationController, Service};
+use k8s_openapi::api::core::v1::{
+    Node, PersistentVolumeClaim, Pod, ReplicationController, Service,
+};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::api::storage::v1::VolumeAttachment;
@@ -43,7 +45,11 @@ pub(crate) fn service(service: &Service) -> Vec<Index> {
 }
 
 pub(super) fn endpoint_slice(slice: &EndpointSlice) -> Vec<Index> {
-    Vec::from_iter(slice.label(SERVICE_NAME).map(|service| Index::label(slice.namespace(), SERVICE_NAME, service)))
+    Vec::from_iter(
+        slice
+            .label(SERVICE_NAME)
+            .map(|service| Index::label(slice.namespace(), SERVICE_NAME, service)),
+    )
 }
 
 pub(super) fn replication_controller(owner: &ReplicationController) -> Vec<Index> {
@@ -51,7 +57,11 @@ pub(super) fn replication_controller(owner: &ReplicationController) -> Vec<Index
 }
 
 pub(super) fn replica_set(set: &ReplicaSet) -> Vec<Index> {
-    selector(set, Some(&set.spec.selector)).into_iter().chain(Index::labels(set)).chain([Index::owner(set)]).collect()
+    selector(set, Some(&set.spec.selector))
+        .into_iter()
+        .chain(Index::labels(set))
+        .chain([Index::owner(set)])
+        .collect()
 }
 
 pub(super) fn deployment(deployment: &Deployment) -> Vec<Index> {
@@ -63,19 +73,32 @@ pub(super) fn daemon_set(set: &DaemonSet) -> Vec<Index> {
 }
 
 pub(super) fn job(job: &Job) -> Vec<Index> {
-    jobs::selector(job).map(|selector| Index::selector(job, &selector)).into_iter().chain([Index::owner(job)]).collect()
+    jobs::selector(job)
+        .map(|selector| Index::selector(job, &selector))
+        .into_iter()
+        .chain([Index::owner(job)])
+        .collect()
 }
 
 pub(super) fn budget(budget: &PodDisruptionBudget) -> Vec<Index> {
-    Vec::from_iter(selector(budget, budget.spec.as_ref().and_then(|spec| spec.selector.as_ref())))
+    Vec::from_iter(selector(
+        budget,
+        budget.spec.as_ref().and_then(|spec| spec.selector.as_ref()),
+    ))
 }
 
 pub(super) fn claim(claim: &PersistentVolumeClaim) -> Vec<Index> {
-    vec![volumes::volume_name(claim).map_or(Index::Unbound, |name| Index::Volume(Key::cluster(name)))]
+    vec![
+        volumes::volume_name(claim)
+            .map_or(Index::Unbound, |name| Index::Volume(Key::cluster(name))),
+    ]
 }
 
 fn selector(object: &impl Object, selector: Option<&SelectorObject>) -> Option<Index> {
-    Some(Index::selector(object, &LabelSelector::of_object(selector?)?))
+    Some(Index::selector(
+        object,
+        &LabelSelector::of_object(selector?)?,
+    ))
 }
 
 /// Indexes attachments by their volume and node.
@@ -88,11 +111,21 @@ pub(super) fn attachment(attachment: &VolumeAttachment) -> Vec<Index> {
 }
 
 pub(crate) fn volume_of(attachment: &VolumeAttachment) -> Option<Key> {
-    attachment.spec.source.persistent_volume_name.as_ref().map(Key::cluster)
+    attachment
+        .spec
+        .source
+        .persistent_volume_name
+        .as_ref()
+        .map(Key::cluster)
 }
 
 /// `None` selects no pods.
 pub(crate) fn controller_selector(owner: &ReplicationController) -> Option<LabelSelector> {
-    let labels = owner.spec.as_ref()?.selector.as_ref().filter(|labels| !labels.is_empty())?;
+    let labels = owner
+        .spec
+        .as_ref()?
+        .selector
+        .as_ref()
+        .filter(|labels| !labels.is_empty())?;
     LabelSelector::of_object(json!({"matchLabels": labels}))
 }

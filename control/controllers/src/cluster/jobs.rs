@@ -16,7 +16,10 @@ pub(crate) const NO_JOB: &str = "";
 
 /// The key under which the pod's finalizer is removed, if it has one.
 pub(crate) fn tracker(pod: &Pod) -> Option<Key> {
-    pod.has_finalizer(FINALIZER).then(|| pod.controlled_by(&KIND).unwrap_or_else(|| Key::new(pod.namespace(), NO_JOB)))
+    pod.has_finalizer(FINALIZER).then(|| {
+        pod.controlled_by(&KIND)
+            .unwrap_or_else(|| Key::new(pod.namespace(), NO_JOB))
+    })
 }
 
 pub(crate) fn spec(job: &Job) -> &JobSpec {
@@ -25,7 +28,11 @@ pub(crate) fn spec(job: &Job) -> &JobSpec {
 }
 
 pub(crate) fn condition<'a>(status: &'a JobStatus, kind: &str) -> Option<&'a JobCondition> {
-    status.conditions.iter().flatten().find(|c| c.type_ == kind && c.status == "True")
+    status
+        .conditions
+        .iter()
+        .flatten()
+        .find(|c| c.type_ == kind && c.status == "True")
 }
 
 pub(crate) fn finished(status: &JobStatus) -> Option<&JobCondition> {

@@ -1,7 +1,7 @@
 //! Measures how long a node's heartbeats take to pass the API server, the store and our watch.
 //!
-//! A renewal carries the time at which it was sent. The clocks differ by an unknown offset, so the quickest renewal
-//! serves as zero.
+//! A renewal carries the time at which it was sent. The clocks differ by an unknown offset, so the
+//! quickest renewal serves as zero.
 
 use std::time::Duration;
 
@@ -9,7 +9,8 @@ use k8s_openapi::jiff::{SignedDuration, Timestamp};
 
 use crate::limits::{HEARTBEAT_LAG_MAX, HEARTBEAT_LAG_MEMORY};
 
-/// By how much zero may move with each renewal, so that it follows a clock that drifts or is set back a little.
+/// By how much zero may move with each renewal, so that it follows a clock that drifts or is set
+/// back a little.
 const DRIFT: SignedDuration = SignedDuration::from_millis(20);
 
 #[derive(Clone, Debug, Default)]
@@ -36,6 +37,8 @@ impl Lag {
     }
 
     pub(super) fn peak(&self, now: Timestamp) -> Duration {
-        self.peak.filter(|(_, at)| now < *at + HEARTBEAT_LAG_MEMORY).map_or(Duration::ZERO, |(lag, _)| lag)
+        self.peak
+            .filter(|(_, at)| now < *at + HEARTBEAT_LAG_MEMORY)
+            .map_or(Duration::ZERO, |(lag, _)| lag)
     }
 }

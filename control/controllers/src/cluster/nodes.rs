@@ -8,7 +8,8 @@ pub(crate) fn has_failure_taint(node: &Node) -> bool {
     taints_of(node).iter().any(is_failure)
 }
 
-/// Whether the taint evicts pods because their node has failed, not because somebody wants them gone.
+/// Whether the taint evicts pods because their node has failed, not because somebody wants them
+/// gone.
 pub(crate) fn is_failure(taint: &Taint) -> bool {
     taint.effect == "NoExecute" && matches!(taint.key.as_str(), NOT_READY | UNREACHABLE)
 }
@@ -19,5 +20,8 @@ pub(crate) fn ready_status(node: &Node) -> &str {
 }
 
 pub(crate) fn taints_of(node: &Node) -> &[Taint] {
-    node.spec.as_ref().and_then(|spec| spec.taints.as_deref()).unwrap_or_default()
+    node.spec
+        .as_ref()
+        .and_then(|spec| spec.taints.as_deref())
+        .unwrap_or_default()
 }

@@ -4,12 +4,17 @@ use k8s_openapi::api::core::v1::{Pod, Service};
 
 pub(crate) fn is_ours(service: &Service) -> bool {
     let spec = service.spec.as_ref();
-    spec.is_some_and(|spec| spec.type_.as_deref() == Some("LoadBalancer") && spec.load_balancer_class.is_none())
+    spec.is_some_and(|spec| {
+        spec.type_.as_deref() == Some("LoadBalancer") && spec.load_balancer_class.is_none()
+    })
 }
 
 /// Whether the Service may have ports on the addresses of nodes.
 pub(crate) fn is_external(service: &Service) -> bool {
-    let mut ports = service.spec.iter().flat_map(|spec| spec.ports.iter().flatten());
+    let mut ports = service
+        .spec
+        .iter()
+        .flat_map(|spec| spec.ports.iter().flatten());
     is_ours(service)
         || service.spec.iter().any(|spec| spec.external_ips.is_some())
         || ports.any(|port| port.node_port.is_some())
@@ -20,7 +25,12 @@ pub(crate) fn has_host_ports(pod: &Pod) -> bool {
 }
 
 pub(crate) fn host_ports(pod: &Pod) -> impl Iterator<Item = (i32, &str)> {
-    let containers = pod.spec.iter().flat_map(|spec| spec.init_containers.iter().flatten().chain(&spec.containers));
+    let containers = pod.spec.iter().flat_map(|spec| {
+        spec.init_containers
+            .iter()
+            .flatten()
+            .chain(&spec.containers)
+    });
     let ports = containers.flat_map(|container| container.ports.iter().flatten());
     ports.filter_map(|port| Some((port.host_port?, protocol(&port.protocol))))
 }

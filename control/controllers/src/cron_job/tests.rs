@@ -12,7 +12,10 @@ fn cron_job(spec: &Value) -> Value {
         "metadata": {"name": "tick", "namespace": "a", "creationTimestamp": stamp(-30)},
         "spec": {"schedule": "* * * * *", "jobTemplate": template},
     });
-    cron_job["spec"].as_object_mut().unwrap().extend(spec.as_object().unwrap().clone());
+    cron_job["spec"]
+        .as_object_mut()
+        .unwrap()
+        .extend(spec.as_object().unwrap().clone());
     cron_job
 }
 
@@ -21,8 +24,13 @@ fn key() -> Key {
 }
 
 fn finish(simulation: &mut Simulation, condition: &str) {
-    let running: Vec<Key> =
-        simulation.cluster.jobs.iter().filter(|job| outcome(job).is_none()).map(|job| job.key()).collect();
+    let running: Vec<Key> = simulation
+        .cluster
+        .jobs
+        .iter()
+        .filter(|job| outcome(job).is_none())
+        .map(|job| job.key())
+        .collect();
     let time = simulation.now.to_string();
     let conditions = json!([{"type": condition, "status": "True"}]);
     let status = json!({"startTime": time, "completionTime": time, "conditions": conditions});
@@ -35,13 +43,28 @@ fn finish(simulation: &mut Simulation, condition: &str) {
 fn a_due_job_is_started_once() {
     let mut simulation = Simulation::new([cron_job(&json!({"timeZone": "Europe/Berlin"}))]);
     // 12:00 UTC on 1 January 2026 in minutes.
-    assert_eq!(simulation.settle(&CronJobs, &key()), ["create Job tick-29454480"]);
+    assert_eq!(
+        simulation.settle(&CronJobs, &key()),
+        ["create Job tick-29454480"]
+    );
     let job = simulation.cluster.jobs.iter().next().unwrap();
-    assert_eq!(job.annotation(SCHEDULED_AT), Some("2026-01-01T13:00:00+01:00"));
+    assert_eq!(
+        job.annotation(SCHEDULED_AT),
+        Some("2026-01-01T13:00:00+01:00")
+    );
     let status = simulation.get(&KIND, &key()).unwrap()["status"].clone();
-    assert_eq!((&status["lastScheduleTime"], &status["active"][0]["name"]), (&json!(stamp(0)), &json!(job.name())));
+    assert_eq!(
+        (&status["lastScheduleTime"], &status["active"][0]["name"]),
+        (&json!(stamp(0)), &json!(job.name()))
+    );
     let plan = CronJobs.reconcile(&simulation.cluster, &key(), &Attempt::default(), now());
-    assert_eq!(plan, Plan { batches: Vec::new(), wake_at: Some(at(60)) });
+    assert_eq!(
+        plan,
+        Plan {
+            batches: Vec::new(),
+            wake_at: Some(at(60))
+        }
+    );
 }
 
 #[test]
@@ -49,7 +72,10 @@ fn after_a_week_only_the_latest_job_is_started() {
     let mut simulation = Simulation::new([cron_job(&json!({"schedule": "0,30 12 * * *"}))]);
     simulation.now = at((7 * 24 + 6) * 3600);
     let minute = 29_454_480 + 7 * 24 * 60 + 30;
-    assert_eq!(simulation.settle(&CronJobs, &key()), [format!("create Job tick-{minute}")]);
+    assert_eq!(
+        simulation.settle(&CronJobs, &key()),
+        [format!("create Job tick-{minute}")]
+    );
 }
 
 #[test]
@@ -64,7 +90,10 @@ fn the_concurrency_policy_decides_about_a_running_job() {
     for (policy, expected) in [
         ("Allow", vec!["create Job tick-29454481"]),
         ("Forbid", vec![]),
-        ("Replace", vec!["delete Job tick-29454480", "create Job tick-29454481"]),
+        (
+            "Replace",
+            vec!["delete Job tick-29454480", "create Job tick-29454481"],
+        ),
     ] {
         let mut simulation = Simulation::new([cron_job(&json!({"concurrencyPolicy": policy}))]);
         simulation.settle(&CronJobs, &key());
@@ -75,7 +104,11 @@ fn the_concurrency_policy_decides_about_a_running_job() {
 
 #[test]
 fn suspended_and_late_jobs_do_not_start() {
-    for spec in [json!({"suspend": true}), json!({"startingDeadlineSeconds": 20}), json!({"schedule": "never"})] {
+    for spec in [
+        json!({"suspend": true}),
+        json!({"startingDeadlineSeconds": 20}),
+        json!({"schedule": "never"}),
+    ] {
         let mut simulation = Simulation::new([cron_job(&spec)]);
         simulation.now = at(50);
         assert!(simulation.settle(&CronJobs, &key()).is_empty(), "{spec}");
@@ -88,10 +121,25 @@ fn finished_jobs_are_kept_up_to_the_history_limits() {
     for minute in 0..6 {
         simulation.now = at(minute * 60);
         simulation.settle(&CronJobs, &key());
-        finish(&mut simulation, if minute % 2 == 0 { "Complete" } else { "Failed" });
+        finish(
+            &mut simulation,
+            if minute % 2 == 0 {
+                "Complete"
+            } else {
+                "Failed"
+            },
+        );
     }
     simulation.settle(&CronJobs, &key());
-    let kept: Vec<&str> = simulation.cluster.jobs.iter().map(|job| &job.name()["tick-294544".len()..]).collect();
+    let kept: Vec<&str> = simulation
+        .cluster
+        .jobs
+        .iter()
+        .map(|job| &job.name()["tick-294544".len()..])
+        .collect();
     assert_eq!(kept, ["82", "84", "85"]);
-    assert_eq!(simulation.get(&KIND, &key()).unwrap()["status"]["lastSuccessfulTime"], stamp(240));
+    assert_eq!(
+        simulation.get(&KIND, &key()).unwrap()["status"]["lastSuccessfulTime"],
+        stamp(240)
+    );
 }

@@ -1,4 +1,5 @@
-//! Rolling updates of a DaemonSet: delete old pods first, or with `maxSurge`, start new ones next to them.
+//! Rolling updates of a DaemonSet: delete old pods first, or with `maxSurge`, start new ones next
+//! to them.
 
 use std::sync::Arc;
 
@@ -23,17 +24,25 @@ fn desired(view: &View<'_>) -> i64 {
 /// How many nodes may run an old and a new pod at once.
 #[must_use]
 pub(crate) fn surge(view: &View<'_>) -> usize {
-    let surge = rolling(view).flatten().and_then(|rolling| rolling.max_surge.as_ref());
+    let surge = rolling(view)
+        .flatten()
+        .and_then(|rolling| rolling.max_surge.as_ref());
     usize::try_from(pods::part_of(surge, desired(view), true)).unwrap_or(0)
 }
 
 /// The next pods to replace. All nodes have their pod already, if only an old one.
 pub(crate) fn next(view: &View<'_>) -> Changes {
-    let Some(rolling) = rolling(view) else { return Changes::default() };
+    let Some(rolling) = rolling(view) else {
+        return Changes::default();
+    };
     match surge(view) {
         0 => {
             let limit = rolling.and_then(|rolling| rolling.max_unavailable.as_ref());
-            let limit = if limit.is_some() { pods::part_of(limit, desired(view), true) } else { 1 };
+            let limit = if limit.is_some() {
+                pods::part_of(limit, desired(view), true)
+            } else {
+                1
+            };
             delete_first(view, usize::try_from(limit.max(1)).unwrap_or(1))
         }
         surge => create_first(view, surge),
@@ -41,8 +50,14 @@ pub(crate) fn next(view: &View<'_>) -> Changes {
 }
 
 /// The old and the new pod of a node that still run.
-fn pair<'a>(view: &'a View<'_>, pods: &'a [Arc<Pod>]) -> (Option<&'a Arc<Pod>>, Option<&'a Arc<Pod>>) {
-    let find = |updated| pods.iter().find(|pod| !pod.is_terminating() && view.is_updated(pod) == updated);
+fn pair<'a>(
+    view: &'a View<'_>,
+    pods: &'a [Arc<Pod>],
+) -> (Option<&'a Arc<Pod>>, Option<&'a Arc<Pod>>) {
+    let find = |updated| {
+        pods.iter()
+            .find(|pod| !pod.is_terminating() && view.is_updated(pod) == updated)
+    };
     (find(false), find(true))
 }
 
@@ -62,7 +77,10 @@ fn delete_first(view: &View<'_>, limit: usize) -> Changes {
     }
     candidates.truncate(limit.saturating_sub(unavailable));
     down.extend(candidates);
-    Changes { delete: down, ..Changes::default() }
+    Changes {
+        delete: down,
+        ..Changes::default()
+    }
 }
 
 fn create_first(view: &View<'_>, limit: usize) -> Changes {
@@ -72,11 +90,15 @@ fn create_first(view: &View<'_>, limit: usize) -> Changes {
     for (node, fit) in &view.nodes {
         match pair(view, view.pods_on(node.name())) {
             (Some(old), None) if !fit.starts => {
-                changes.delete.extend((!view.is_available(old)).then(|| Arc::clone(old)));
+                changes
+                    .delete
+                    .extend((!view.is_available(old)).then(|| Arc::clone(old)));
             }
             (Some(old), None) if view.is_available(old) => candidates.push(node.name().to_owned()),
             (Some(_), None) => down.push(node.name().to_owned()),
-            (Some(old), Some(new)) if view.is_available(new) => changes.delete.push(Arc::clone(old)),
+            (Some(old), Some(new)) if view.is_available(new) => {
+                changes.delete.push(Arc::clone(old))
+            }
             (Some(_), Some(_)) => surging += 1,
             (None, _) => {}
         }

@@ -13,7 +13,10 @@ fn set(spec: &Value) -> Value {
             "template": {"metadata": {"labels": {"app": "agent"}}, "spec": {"containers": [{"name": "c", "image": "one"}]}},
         },
     });
-    set["spec"].as_object_mut().unwrap().extend(spec.as_object().unwrap().clone());
+    set["spec"]
+        .as_object_mut()
+        .unwrap()
+        .extend(spec.as_object().unwrap().clone());
     set
 }
 
@@ -29,21 +32,36 @@ fn key() -> Key {
 fn settle(simulation: &mut Simulation) -> Vec<String> {
     let mut lines = Vec::new();
     for _ in 0..50 {
-        let plan = DaemonSets.reconcile(&simulation.cluster, &key(), &Attempt::default(), simulation.now);
+        let plan = DaemonSets.reconcile(
+            &simulation.cluster,
+            &key(),
+            &Attempt::default(),
+            simulation.now,
+        );
         if plan.actions().next().is_none() {
             return lines;
         }
         for action in plan.actions() {
             let pod = match action {
-                Action::Create { resource, object, .. } if resource.kind == "Pod" => {
+                Action::Create {
+                    resource, object, ..
+                } if resource.kind == "Pod" => {
                     Some(("create", serde_json::from_value(object.clone()).unwrap()))
                 }
-                Action::Delete { target, .. } if target.resource.kind == "Pod" => {
-                    Some(("delete", simulation.cluster.pods.get(&target.key).unwrap().as_ref().clone()))
-                }
+                Action::Delete { target, .. } if target.resource.kind == "Pod" => Some((
+                    "delete",
+                    simulation
+                        .cluster
+                        .pods
+                        .get(&target.key)
+                        .unwrap()
+                        .as_ref()
+                        .clone(),
+                )),
                 _ => None,
             };
-            lines.extend(pod.map(|(verb, pod)| format!("{verb} {}", nodes::node_of(&pod).unwrap())));
+            lines
+                .extend(pod.map(|(verb, pod)| format!("{verb} {}", nodes::node_of(&pod).unwrap())));
             simulation.apply(action);
         }
     }
@@ -52,9 +70,17 @@ fn settle(simulation: &mut Simulation) -> Vec<String> {
 
 fn roll_out(strategy: &Value) -> Vec<String> {
     let nodes = ["n1", "n2", "n3"].map(|name| node(name, &json!([])));
-    let mut simulation = Simulation::new(nodes.into_iter().chain([set(&json!({"updateStrategy": strategy}))]));
-    assert_eq!(settle(&mut simulation), ["create n1", "create n2", "create n3"]);
-    let template = json!({"spec": {"template": {"spec": {"containers": [{"name": "c", "image": "two"}]}}}});
+    let mut simulation = Simulation::new(
+        nodes
+            .into_iter()
+            .chain([set(&json!({"updateStrategy": strategy}))]),
+    );
+    assert_eq!(
+        settle(&mut simulation),
+        ["create n1", "create n2", "create n3"]
+    );
+    let template =
+        json!({"spec": {"template": {"spec": {"containers": [{"name": "c", "image": "two"}]}}}});
     simulation.edit(&KIND, &key(), &template);
     settle(&mut simulation)
 }
@@ -63,34 +89,69 @@ fn roll_out(strategy: &Value) -> Vec<String> {
 fn pods_run_on_nodes_that_they_tolerate() {
     let taint = |key: &str, effect: &str| json!([{"key": key, "effect": effect}]);
     let nodes = [
-        node("cordoned", &taint("node.kubernetes.io/unschedulable", "NoSchedule")),
+        node(
+            "cordoned",
+            &taint("node.kubernetes.io/unschedulable", "NoSchedule"),
+        ),
         node("dedicated", &taint("team", "NoSchedule")),
         node("evicting", &taint("team", "NoExecute")),
         node("plain", &json!([])),
-        node("unreachable", &taint("node.kubernetes.io/unreachable", "NoExecute")),
+        node(
+            "unreachable",
+            &taint("node.kubernetes.io/unreachable", "NoExecute"),
+        ),
     ];
     let mut simulation = Simulation::new(nodes.into_iter().chain([set(&json!({}))]));
-    assert_eq!(settle(&mut simulation), ["create cordoned", "create plain", "create unreachable"]);
+    assert_eq!(
+        settle(&mut simulation),
+        ["create cordoned", "create plain", "create unreachable"]
+    );
     // A new taint only removes running pods if it says so.
     for (name, effect) in [("cordoned", "NoSchedule"), ("plain", "NoExecute")] {
-        simulation.edit(&Resource::NODE, &Key::cluster(name), &json!({"spec": {"taints": taint("team", effect)}}));
+        simulation.edit(
+            &Resource::NODE,
+            &Key::cluster(name),
+            &json!({"spec": {"taints": taint("team", effect)}}),
+        );
     }
     assert_eq!(settle(&mut simulation), ["delete plain"]);
     let status = simulation.get(&KIND, &key()).unwrap()["status"].clone();
-    assert_eq!((&status["desiredNumberScheduled"], &status["numberMisscheduled"]), (&json!(1), &json!(1)));
+    assert_eq!(
+        (
+            &status["desiredNumberScheduled"],
+            &status["numberMisscheduled"]
+        ),
+        (&json!(1), &json!(1))
+    );
 }
 
 #[test]
 fn a_rolling_update_replaces_one_pod_after_the_other() {
-    let strategy = json!({"type": "RollingUpdate", "rollingUpdate": {"maxUnavailable": 1, "maxSurge": 0}});
-    let expected = ["delete n1", "create n1", "delete n2", "create n2", "delete n3", "create n3"];
+    let strategy =
+        json!({"type": "RollingUpdate", "rollingUpdate": {"maxUnavailable": 1, "maxSurge": 0}});
+    let expected = [
+        "delete n1",
+        "create n1",
+        "delete n2",
+        "create n2",
+        "delete n3",
+        "create n3",
+    ];
     assert_eq!(roll_out(&strategy), expected);
 }
 
 #[test]
 fn with_surge_the_new_pod_starts_first() {
-    let strategy = json!({"type": "RollingUpdate", "rollingUpdate": {"maxUnavailable": 0, "maxSurge": "50%"}});
-    let expected = ["create n1", "create n2", "delete n1", "delete n2", "create n3", "delete n3"];
+    let strategy =
+        json!({"type": "RollingUpdate", "rollingUpdate": {"maxUnavailable": 0, "maxSurge": "50%"}});
+    let expected = [
+        "create n1",
+        "create n2",
+        "delete n1",
+        "delete n2",
+        "create n3",
+        "delete n3",
+    ];
     assert_eq!(roll_out(&strategy), expected);
 }
 
@@ -104,7 +165,11 @@ fn failed_pods_are_replaced_after_a_while() {
     let mut simulation = Simulation::new([node("n1", &json!([])), set(&json!({}))]);
     settle(&mut simulation);
     let pod = simulation.cluster.pods.iter().next().unwrap().key();
-    simulation.edit(&Resource::POD, &pod, &json!({"status": {"phase": "Failed"}}));
+    simulation.edit(
+        &Resource::POD,
+        &pod,
+        &json!({"status": {"phase": "Failed"}}),
+    );
     assert!(settle(&mut simulation).is_empty());
     simulation.now += limits::FAILED_DAEMON_POD_KEPT;
     assert_eq!(settle(&mut simulation), ["delete n1", "create n1"]);
@@ -112,10 +177,19 @@ fn failed_pods_are_replaced_after_a_while() {
 
 #[test]
 fn omitting_the_empty_values_of_the_template_replaces_no_pod() {
-    let template = |container: Value| json!({"spec": {"template": {"spec": {"containers": [container]}}}});
+    let template =
+        |container: Value| json!({"spec": {"template": {"spec": {"containers": [container]}}}});
     let mut simulation = Simulation::new([node("n1", &json!([])), set(&json!({}))]);
-    simulation.edit(&KIND, &key(), &template(json!({"name": "c", "image": "one", "env": [], "tty": false})));
+    simulation.edit(
+        &KIND,
+        &key(),
+        &template(json!({"name": "c", "image": "one", "env": [], "tty": false})),
+    );
     assert_eq!(settle(&mut simulation), ["create n1"]);
-    simulation.edit(&KIND, &key(), &template(json!({"name": "c", "image": "one"})));
+    simulation.edit(
+        &KIND,
+        &key(),
+        &template(json!({"name": "c", "image": "one"})),
+    );
     assert_eq!(settle(&mut simulation), [""; 0]);
 }

@@ -43,12 +43,17 @@ impl Revisions {
     pub(crate) fn of(deployment: &Deployment, mut sets: Vec<Arc<ReplicaSet>>) -> Self {
         sets.sort_by_key(|set| (set.created_at(), set.name().to_owned()));
         let template = without_hash(&deployment.spec.template);
-        let templates = || sets.iter().map(|set| set.spec.template.as_ref().map(without_hash));
+        let templates = || {
+            sets.iter()
+                .map(|set| set.spec.template.as_ref().map(without_hash))
+        };
         // The exact comparison is cheap, and nearly always finds the set.
-        let at = templates().position(|own| own.as_ref() == Some(&template)).or_else(|| {
-            let template = json!(template);
-            templates().position(|own| pods::is_same_template(&json!(own), &template))
-        });
+        let at = templates()
+            .position(|own| own.as_ref() == Some(&template))
+            .or_else(|| {
+                let template = json!(template);
+                templates().position(|own| pods::is_same_template(&json!(own), &template))
+            });
         let new = at.map(|at| sets.remove(at));
         Self { new, old: sets }
     }
@@ -60,8 +65,16 @@ impl Revisions {
     /// The revision that the new ReplicaSet has or gets. It moves to the end after a rollback.
     #[must_use]
     pub(crate) fn number(&self) -> i64 {
-        let latest = self.old.iter().map(|set| revision(set.as_ref())).max().unwrap_or(0);
-        self.new.as_ref().map_or(0, |set| revision(set.as_ref())).max(latest + 1)
+        let latest = self
+            .old
+            .iter()
+            .map(|set| revision(set.as_ref()))
+            .max()
+            .unwrap_or(0);
+        self.new
+            .as_ref()
+            .map_or(0, |set| revision(set.as_ref()))
+            .max(latest + 1)
     }
 }
 
@@ -82,7 +95,11 @@ pub(crate) fn scaled_for(set: &ReplicaSet) -> (Option<i64>, Option<i64>) {
 
 fn without_hash(template: &PodTemplateSpec) -> PodTemplateSpec {
     let mut template = template.clone();
-    if let Some(labels) = template.metadata.as_mut().and_then(|metadata| metadata.labels.as_mut()) {
+    if let Some(labels) = template
+        .metadata
+        .as_mut()
+        .and_then(|metadata| metadata.labels.as_mut())
+    {
         labels.remove(HASH_LABEL);
     }
     template
@@ -90,10 +107,16 @@ fn without_hash(template: &PodTemplateSpec) -> PodTemplateSpec {
 
 /// Annotations that the new ReplicaSet should have.
 #[must_use]
-pub(crate) fn annotations(deployment: &Deployment, revision: i64, goal: &Goal) -> BTreeMap<String, String> {
+pub(crate) fn annotations(
+    deployment: &Deployment,
+    revision: i64,
+    goal: &Goal,
+) -> BTreeMap<String, String> {
     let own = deployment.metadata.annotations.iter().flatten();
-    let mut annotations: BTreeMap<String, String> =
-        own.filter(|(name, _)| !NOT_COPIED.contains(&name.as_str())).map(|(k, v)| (k.clone(), v.clone())).collect();
+    let mut annotations: BTreeMap<String, String> = own
+        .filter(|(name, _)| !NOT_COPIED.contains(&name.as_str()))
+        .map(|(k, v)| (k.clone(), v.clone()))
+        .collect();
     annotations.insert(REVISION.to_owned(), revision.to_string());
     annotations.extend(scale_annotations(goal));
     annotations
@@ -101,12 +124,19 @@ pub(crate) fn annotations(deployment: &Deployment, revision: i64, goal: &Goal) -
 
 #[must_use]
 pub(crate) fn scale_annotations(goal: &Goal) -> BTreeMap<String, String> {
-    [(DESIRED, goal.replicas), (MAX, goal.allowed())].map(|(name, value)| (name.to_owned(), value.to_string())).into()
+    [(DESIRED, goal.replicas), (MAX, goal.allowed())]
+        .map(|(name, value)| (name.to_owned(), value.to_string()))
+        .into()
 }
 
 /// The ReplicaSet for the current template.
 #[must_use]
-pub(crate) fn new_set(deployment: &Deployment, hash: &str, size: i64, annotations: &BTreeMap<String, String>) -> Value {
+pub(crate) fn new_set(
+    deployment: &Deployment,
+    hash: &str,
+    size: i64,
+    annotations: &BTreeMap<String, String>,
+) -> Value {
     let spec = json!(deployment.spec);
     let mut template = spec["template"].clone();
     template["metadata"]["labels"][HASH_LABEL] = hash.into();

@@ -26,7 +26,8 @@ pub(crate) struct Goal {
     pub is_paused: bool,
 }
 
-/// Next sizes of the old sets, oldest first, and of the new set, which may not exist yet (its size is then 0).
+/// Next sizes of the old sets, oldest first, and of the new set, which may not exist yet (its size
+/// is then 0).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Sizes {
     pub old: Vec<i64>,
@@ -44,34 +45,53 @@ impl Goal {
 /// Plans the next step. `has_new` tells whether the new set exists.
 #[must_use]
 pub(crate) fn next(goal: &Goal, old: &[Set], new: &Set, has_new: bool) -> Sizes {
-    let is_scaling = old.iter().chain([new]).any(|set| set.size > 0 && set.desired.is_some_and(|d| d != goal.replicas));
+    let is_scaling = old
+        .iter()
+        .chain([new])
+        .any(|set| set.size > 0 && set.desired.is_some_and(|d| d != goal.replicas));
     if goal.is_paused || is_scaling {
         return scaled(goal, old, new, has_new);
     }
-    if goal.is_recreate { recreated(goal, old) } else { rolled(goal, old, new) }
+    if goal.is_recreate {
+        recreated(goal, old)
+    } else {
+        rolled(goal, old, new)
+    }
 }
 
 /// Removes all old pods before it creates new ones.
 fn recreated(goal: &Goal, old: &[Set]) -> Sizes {
     let is_clear = old.iter().all(|set| set.size == 0 && set.pods == 0);
-    Sizes { old: vec![0; old.len()], new: if is_clear { goal.replicas } else { 0 } }
+    Sizes {
+        old: vec![0; old.len()],
+        new: if is_clear { goal.replicas } else { 0 },
+    }
 }
 
 /// Replaces old pods by new ones, within the surge and the unavailability that are allowed.
 fn rolled(goal: &Goal, old: &[Set], new: &Set) -> Sizes {
     let total: i64 = old.iter().map(|set| set.size).sum::<i64>() + new.size;
     let room = (goal.allowed() - total).max(0);
-    let next_new =
-        if new.size >= goal.replicas { goal.replicas } else { new.size + room.min(goal.replicas - new.size) };
+    let next_new = if new.size >= goal.replicas {
+        goal.replicas
+    } else {
+        new.size + room.min(goal.replicas - new.size)
+    };
     let mut sizes: Vec<i64> = old.iter().map(|set| set.size).collect();
     // One direction at a time, as upstream: growing may change what can be removed.
     if next_new != new.size {
-        return Sizes { old: sizes, new: next_new };
+        return Sizes {
+            old: sizes,
+            new: next_new,
+        };
     }
     let min_available = goal.replicas - goal.max_unavailable;
     let mut removable = total - min_available - (new.size - new.available);
     if removable <= 0 {
-        return Sizes { old: sizes, new: next_new };
+        return Sizes {
+            old: sizes,
+            new: next_new,
+        };
     }
     // Pods that are not available can go at once.
     for (size, set) in sizes.iter_mut().zip(old) {
@@ -80,23 +100,39 @@ fn rolled(goal: &Goal, old: &[Set], new: &Set) -> Sizes {
         removable -= cleaned;
     }
     // The status of a set that has just shrunk still counts the pods that are about to go.
-    let available: i64 = old.iter().chain([new]).map(|set| set.available.min(set.size)).sum();
+    let available: i64 = old
+        .iter()
+        .chain([new])
+        .map(|set| set.available.min(set.size))
+        .sum();
     let mut surplus = available - min_available;
     for size in &mut sizes {
         let removed = surplus.clamp(0, *size);
         *size -= removed;
         surplus -= removed;
     }
-    Sizes { old: sizes, new: next_new }
+    Sizes {
+        old: sizes,
+        new: next_new,
+    }
 }
 
-/// Follows a change of `spec.replicas` without advancing the rollout: all sets grow or shrink in proportion.
+/// Follows a change of `spec.replicas` without advancing the rollout: all sets grow or shrink in
+/// proportion.
 fn scaled(goal: &Goal, old: &[Set], new: &Set, has_new: bool) -> Sizes {
-    let mut sizes = Sizes { old: old.iter().map(|set| set.size).collect(), new: new.size };
+    let mut sizes = Sizes {
+        old: old.iter().map(|set| set.size).collect(),
+        new: new.size,
+    };
     let active: Vec<usize> = (0..old.len()).filter(|at| old[*at].size > 0).collect();
     match (active.as_slice(), has_new && new.size > 0) {
         ([], false) if has_new => sizes.new = goal.replicas,
-        ([], false) => sizes.old.iter_mut().rev().take(1).for_each(|latest| *latest = goal.replicas),
+        ([], false) => sizes
+            .old
+            .iter_mut()
+            .rev()
+            .take(1)
+            .for_each(|latest| *latest = goal.replicas),
         ([], true) => sizes.new = goal.replicas,
         ([only], false) => sizes.old[*only] = goal.replicas,
         _ if new.size == goal.replicas && new.available == goal.replicas => sizes.old.fill(0),
@@ -112,15 +148,32 @@ fn distribute(goal: &Goal, old: &[Set], new: &Set, sizes: &mut Sizes) {
     let mut order: Vec<usize> = (0..all.len()).filter(|at| all[*at].size > 0).collect();
     let missing = allowed - all.iter().map(|set| set.size).sum::<i64>();
     // The largest first. Of equals, the newest grows first, and the oldest shrinks first.
-    order.sort_by_key(|at| (Reverse(all[*at].size), if missing > 0 { Reverse(*at) } else { Reverse(all.len() - at) }));
+    order.sort_by_key(|at| {
+        (
+            Reverse(all[*at].size),
+            if missing > 0 {
+                Reverse(*at)
+            } else {
+                Reverse(all.len() - at)
+            },
+        )
+    });
     let mut left = missing;
     let mut next: Vec<i64> = all.iter().map(|set| set.size).collect();
     for at in &order {
         let set = all[*at];
         // Relative to the total when this set was last scaled.
-        let base = set.allowed.filter(|allowed| *allowed > 0).unwrap_or(allowed).max(1);
+        let base = set
+            .allowed
+            .filter(|allowed| *allowed > 0)
+            .unwrap_or(allowed)
+            .max(1);
         let ideal = (set.size * allowed + base / 2) / base - set.size;
-        let share = if missing > 0 { ideal.clamp(0, left) } else { ideal.clamp(left, 0) };
+        let share = if missing > 0 {
+            ideal.clamp(0, left)
+        } else {
+            ideal.clamp(left, 0)
+        };
         next[*at] += share;
         left -= share;
     }
@@ -135,10 +188,22 @@ fn distribute(goal: &Goal, old: &[Set], new: &Set, sizes: &mut Sizes) {
 mod tests {
     use super::*;
 
-    const GOAL: Goal = Goal { replicas: 4, max_surge: 1, max_unavailable: 1, is_recreate: false, is_paused: false };
+    const GOAL: Goal = Goal {
+        replicas: 4,
+        max_surge: 1,
+        max_unavailable: 1,
+        is_recreate: false,
+        is_paused: false,
+    };
 
     fn set(size: i64, available: i64) -> Set {
-        Set { size, available, pods: size, desired: Some(4), allowed: Some(5) }
+        Set {
+            size,
+            available,
+            pods: size,
+            desired: Some(4),
+            allowed: Some(5),
+        }
     }
 
     #[test]
@@ -146,13 +211,19 @@ mod tests {
         assert_eq!(next(&GOAL, &[set(3, 4)], &set(2, 1), true).old, [2]);
     }
 
-    /// Runs a rollout in which every pod becomes available at once. A line per step: old sizes → new size.
+    /// Runs a rollout in which every pod becomes available at once. A line per step: old sizes →
+    /// new size.
     fn steps(goal: &Goal, old: &[i64]) -> String {
         let mut old: Vec<Set> = old.iter().map(|size| set(*size, *size)).collect();
         let (mut new, mut lines) = (set(0, 0), Vec::new());
         for _ in 0..20 {
             let sizes = next(goal, &old, &new, true);
-            let is_settled = sizes.new == new.size && sizes.old.iter().zip(&old).all(|(size, set)| *size == set.size);
+            let is_settled = sizes.new == new.size
+                && sizes
+                    .old
+                    .iter()
+                    .zip(&old)
+                    .all(|(size, set)| *size == set.size);
             if is_settled {
                 break;
             }
@@ -160,7 +231,10 @@ mod tests {
             old = sizes.old.iter().map(|size| set(*size, *size)).collect();
             new = set(sizes.new, sizes.new);
             let available: i64 = old.iter().chain([&new]).map(|set| set.available).sum();
-            assert!(goal.is_recreate || available >= goal.replicas - goal.max_unavailable, "{lines:?}");
+            assert!(
+                goal.is_recreate || available >= goal.replicas - goal.max_unavailable,
+                "{lines:?}"
+            );
         }
         lines.join("\n")
     }
@@ -178,36 +252,103 @@ mod tests {
 
     #[test]
     fn recreate_waits_until_old_pods_are_gone() {
-        let goal = Goal { is_recreate: true, ..GOAL };
-        assert_eq!(next(&goal, &[set(4, 4)], &set(0, 0), false), Sizes { old: vec![0], new: 0 });
-        let terminating = Set { pods: 1, ..set(0, 0) };
+        let goal = Goal {
+            is_recreate: true,
+            ..GOAL
+        };
+        assert_eq!(
+            next(&goal, &[set(4, 4)], &set(0, 0), false),
+            Sizes {
+                old: vec![0],
+                new: 0
+            }
+        );
+        let terminating = Set {
+            pods: 1,
+            ..set(0, 0)
+        };
         assert_eq!(next(&goal, &[terminating], &set(0, 0), false).new, 0);
         assert_eq!(next(&goal, &[set(0, 0)], &set(0, 0), false).new, 4);
     }
 
     #[test]
     fn new_pods_that_never_become_available_stop_the_rollout() {
-        assert_eq!(next(&GOAL, &[set(3, 3)], &set(2, 0), true), Sizes { old: vec![3], new: 2 });
+        assert_eq!(
+            next(&GOAL, &[set(3, 3)], &set(2, 0), true),
+            Sizes {
+                old: vec![3],
+                new: 2
+            }
+        );
     }
 
     #[test]
     fn unavailable_old_pods_are_removed_first() {
-        assert_eq!(next(&GOAL, &[set(2, 0), set(2, 2)], &set(1, 1), true).old, [0, 2]);
+        assert_eq!(
+            next(&GOAL, &[set(2, 0), set(2, 2)], &set(1, 1), true).old,
+            [0, 2]
+        );
     }
 
     #[test]
     fn a_change_of_replicas_scales_all_sets_in_proportion() {
-        let goal = Goal { replicas: 8, max_surge: 2, ..GOAL };
-        assert_eq!(next(&goal, &[set(3, 3)], &set(2, 2), true), Sizes { old: vec![6], new: 4 });
-        assert_eq!(next(&goal, &[], &set(4, 4), true), Sizes { old: vec![], new: 8 });
-        let down = Goal { replicas: 0, ..GOAL };
-        assert_eq!(next(&down, &[set(3, 3)], &set(2, 2), true), Sizes { old: vec![0], new: 0 });
+        let goal = Goal {
+            replicas: 8,
+            max_surge: 2,
+            ..GOAL
+        };
+        assert_eq!(
+            next(&goal, &[set(3, 3)], &set(2, 2), true),
+            Sizes {
+                old: vec![6],
+                new: 4
+            }
+        );
+        assert_eq!(
+            next(&goal, &[], &set(4, 4), true),
+            Sizes {
+                old: vec![],
+                new: 8
+            }
+        );
+        let down = Goal {
+            replicas: 0,
+            ..GOAL
+        };
+        assert_eq!(
+            next(&down, &[set(3, 3)], &set(2, 2), true),
+            Sizes {
+                old: vec![0],
+                new: 0
+            }
+        );
     }
 
     #[test]
     fn a_paused_deployment_scales_but_does_not_roll() {
-        let paused = Goal { is_paused: true, ..GOAL };
-        assert_eq!(next(&paused, &[set(4, 4)], &set(0, 0), false), Sizes { old: vec![4], new: 0 });
-        assert_eq!(next(&Goal { replicas: 6, ..paused }, &[set(4, 4)], &set(0, 0), false).old, [6]);
+        let paused = Goal {
+            is_paused: true,
+            ..GOAL
+        };
+        assert_eq!(
+            next(&paused, &[set(4, 4)], &set(0, 0), false),
+            Sizes {
+                old: vec![4],
+                new: 0
+            }
+        );
+        assert_eq!(
+            next(
+                &Goal {
+                    replicas: 6,
+                    ..paused
+                },
+                &[set(4, 4)],
+                &set(0, 0),
+                false
+            )
+            .old,
+            [6]
+        );
     }
 }

@@ -23,11 +23,21 @@ pub(crate) fn status(
     now: Timestamp,
 ) -> (Value, Option<Timestamp>) {
     let sum = |of: &dyn Fn(&ReplicaSetStatus) -> i32| -> i64 {
-        sets.all().filter_map(|set| set.status.as_ref()).map(|status| i64::from(of(status))).sum()
+        sets.all()
+            .filter_map(|set| set.status.as_ref())
+            .map(|status| i64::from(of(status)))
+            .sum()
     };
     let available = sum(&|status| status.available_replicas.unwrap_or(0));
-    let wanted: i64 = sets.all().map(|set| i64::from(set.spec.replicas.unwrap_or(1))).sum();
-    let updated = sets.new.as_ref().and_then(|set| set.status.as_ref()).map_or(0, |status| status.replicas);
+    let wanted: i64 = sets
+        .all()
+        .map(|set| i64::from(set.spec.replicas.unwrap_or(1)))
+        .sum();
+    let updated = sets
+        .new
+        .as_ref()
+        .and_then(|set| set.status.as_ref())
+        .map_or(0, |status| status.replicas);
     let mut status = json!({
         "observedGeneration": deployment.metadata.generation,
         "replicas": sum(&|status| status.replicas),
@@ -40,7 +50,12 @@ pub(crate) fn status(
     });
     let mut conditions = Conditions::of(deployment, now);
     if available >= goal.replicas - goal.max_unavailable {
-        conditions.set("Available", "True", "MinimumReplicasAvailable", "Deployment has minimum availability.");
+        conditions.set(
+            "Available",
+            "True",
+            "MinimumReplicasAvailable",
+            "Deployment has minimum availability.",
+        );
     } else {
         let why = "Deployment does not have minimum availability.";
         conditions.set("Available", "False", "MinimumReplicasUnavailable", why);
@@ -63,7 +78,10 @@ fn progress(
     attempt: &Attempt,
     conditions: &mut Conditions,
 ) -> Option<Timestamp> {
-    let deadline_s = deployment.spec.progress_deadline_seconds.filter(|seconds| *seconds != i32::MAX);
+    let deadline_s = deployment
+        .spec
+        .progress_deadline_seconds
+        .filter(|seconds| *seconds != i32::MAX);
     let Some(deadline_s) = deadline_s else {
         conditions.remove("Progressing");
         return None;
@@ -71,19 +89,31 @@ fn progress(
     let reason = conditions.reason("Progressing");
     if goal.is_paused {
         if reason != "ProgressDeadlineExceeded" {
-            conditions.set("Progressing", "Unknown", "DeploymentPaused", "Deployment is paused");
+            conditions.set(
+                "Progressing",
+                "Unknown",
+                "DeploymentPaused",
+                "Deployment is paused",
+            );
         }
         return None;
     }
     if reason == "DeploymentPaused" {
-        conditions.set("Progressing", "Unknown", "DeploymentResumed", "Deployment is resumed");
+        conditions.set(
+            "Progressing",
+            "Unknown",
+            "DeploymentResumed",
+            "Deployment is resumed",
+        );
     }
     let what = match &sets.new {
         Some(set) => format!("ReplicaSet {:?}", set.name()),
         None => format!("Deployment {:?}", deployment.name()),
     };
     let count = |field: &str| status[field].as_i64().unwrap_or(0);
-    let is_complete = ["updatedReplicas", "replicas", "availableReplicas"].iter().all(|f| count(f) == goal.replicas);
+    let is_complete = ["updatedReplicas", "replicas", "availableReplicas"]
+        .iter()
+        .all(|f| count(f) == goal.replicas);
     if is_complete {
         conditions.set(
             "Progressing",
@@ -94,7 +124,10 @@ fn progress(
         return None;
     }
     // A finished rollout stays finished while pods come and go.
-    if reason == "NewReplicaSetAvailable" && count("updatedReplicas") == count("replicas") && sets.new.is_some() {
+    if reason == "NewReplicaSetAvailable"
+        && count("updatedReplicas") == count("replicas")
+        && sets.new.is_some()
+    {
         return None;
     }
     if let (None, Some(Failure::Rejected { message, .. })) = (&sets.new, &attempt.last) {
@@ -107,17 +140,33 @@ fn progress(
         count("updatedReplicas") > old(before.updated_replicas)
             || count("readyReplicas") > old(before.ready_replicas)
             || count("availableReplicas") > old(before.available_replicas)
-            || count("replicas") - count("updatedReplicas") < old(before.replicas) - old(before.updated_replicas)
+            || count("replicas") - count("updatedReplicas")
+                < old(before.replicas) - old(before.updated_replicas)
     });
-    if has_progressed || matches!(reason.as_str(), "" | "NewReplicaSetAvailable" | "ReplicaSetCreateError") {
-        conditions.refresh("Progressing", "True", "ReplicaSetUpdated", &format!("{what} is progressing."));
+    if has_progressed
+        || matches!(
+            reason.as_str(),
+            "" | "NewReplicaSetAvailable" | "ReplicaSetCreateError"
+        )
+    {
+        conditions.refresh(
+            "Progressing",
+            "True",
+            "ReplicaSetUpdated",
+            &format!("{what} is progressing."),
+        );
     }
     let limit = Duration::from_secs(u64::try_from(deadline_s).unwrap_or(0));
     let deadline = conditions.updated_at("Progressing")? + limit;
     if deadline > conditions.now {
         return Some(deadline);
     }
-    conditions.set("Progressing", "False", "ProgressDeadlineExceeded", &format!("{what} has timed out progressing."));
+    conditions.set(
+        "Progressing",
+        "False",
+        "ProgressDeadlineExceeded",
+        &format!("{what} has timed out progressing."),
+    );
     None
 }
 
@@ -125,10 +174,18 @@ fn progress(
 fn replica_failure(sets: &Revisions) -> Option<(String, String)> {
     let failure = |set: &ReplicaSet| {
         let conditions = set.status.as_ref()?.conditions.as_ref()?;
-        let failure = conditions.iter().find(|condition| condition.type_.as_deref() == Some("ReplicaFailure"))?;
-        Some((failure.reason.clone().unwrap_or_default(), failure.message.clone().unwrap_or_default()))
+        let failure = conditions
+            .iter()
+            .find(|condition| condition.type_.as_deref() == Some("ReplicaFailure"))?;
+        Some((
+            failure.reason.clone().unwrap_or_default(),
+            failure.message.clone().unwrap_or_default(),
+        ))
     };
-    sets.new.iter().chain(&sets.old).find_map(|set| failure(set))
+    sets.new
+        .iter()
+        .chain(&sets.old)
+        .find_map(|set| failure(set))
 }
 
 struct Conditions {
@@ -138,8 +195,16 @@ struct Conditions {
 
 impl Conditions {
     fn of(deployment: &Deployment, now: Timestamp) -> Self {
-        let stored = json!(deployment.status.as_ref().and_then(|status| status.conditions.as_ref()));
-        Self { list: stored.as_array().cloned().unwrap_or_default(), now }
+        let stored = json!(
+            deployment
+                .status
+                .as_ref()
+                .and_then(|status| status.conditions.as_ref())
+        );
+        Self {
+            list: stored.as_array().cloned().unwrap_or_default(),
+            now,
+        }
     }
 
     fn find(&self, kind: &str) -> Option<&Value> {
@@ -147,7 +212,10 @@ impl Conditions {
     }
 
     fn reason(&self, kind: &str) -> String {
-        self.find(kind).and_then(|found| found["reason"].as_str()).unwrap_or_default().to_owned()
+        self.find(kind)
+            .and_then(|found| found["reason"].as_str())
+            .unwrap_or_default()
+            .to_owned()
     }
 
     fn updated_at(&self, kind: &str) -> Option<Timestamp> {
@@ -164,12 +232,19 @@ impl Conditions {
 
     fn refresh(&mut self, kind: &str, status: &str, reason: &str, message: &str) {
         let now = json!(object::time(self.now));
-        let since = self.find(kind).filter(|found| found["status"] == status).map(|f| f["lastTransitionTime"].clone());
+        let since = self
+            .find(kind)
+            .filter(|found| found["status"] == status)
+            .map(|f| f["lastTransitionTime"].clone());
         let condition = json!({
             "type": kind, "status": status, "reason": reason, "message": message,
             "lastUpdateTime": now, "lastTransitionTime": since.unwrap_or_else(|| now.clone()),
         });
-        match self.list.iter_mut().find(|condition| condition["type"] == kind) {
+        match self
+            .list
+            .iter_mut()
+            .find(|condition| condition["type"] == kind)
+        {
             Some(found) => *found = condition,
             None => self.list.push(condition),
         }

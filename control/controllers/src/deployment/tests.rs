@@ -17,11 +17,13 @@ fn deployment(replicas: i64, image: &str) -> Value {
     })
 }
 
-/// Runs the controller to its fixpoint, with ReplicaSets whose pods are available at once. Returns one line per action.
+/// Runs the controller to its fixpoint, with ReplicaSets whose pods are available at once. Returns
+/// one line per action.
 fn settle(cluster: &mut Cluster, first_version: i64) -> Vec<String> {
     let mut lines = Vec::new();
     for version in first_version..first_version + 60 {
-        let plan = Deployments.reconcile(cluster, &Key::new("a", "web"), &Attempt::default(), now());
+        let plan =
+            Deployments.reconcile(cluster, &Key::new("a", "web"), &Attempt::default(), now());
         if plan.actions().next().is_none() {
             return lines;
         }
@@ -34,15 +36,29 @@ fn settle(cluster: &mut Cluster, first_version: i64) -> Vec<String> {
 
 fn apply(cluster: &mut Cluster, action: &Action, version: i64) -> Option<String> {
     let (mut object, line) = match action {
-        Action::Create { object, .. } => (object.clone(), Some(format!("create {}", object["spec"]["replicas"]))),
-        Action::Patch { target, patch, subresource } => {
-            let set = cluster.replica_sets.get(&target.key).map(|set| json!(set.as_ref()));
-            let mut object = set.unwrap_or_else(|| json!(cluster.deployments.get(&target.key).unwrap().as_ref()));
+        Action::Create { object, .. } => (
+            object.clone(),
+            Some(format!("create {}", object["spec"]["replicas"])),
+        ),
+        Action::Patch {
+            target,
+            patch,
+            subresource,
+        } => {
+            let set = cluster
+                .replica_sets
+                .get(&target.key)
+                .map(|set| json!(set.as_ref()));
+            let mut object = set
+                .unwrap_or_else(|| json!(cluster.deployments.get(&target.key).unwrap().as_ref()));
             object["kind"] = target.resource.kind.as_ref().into();
             json_merge(&mut object, patch);
             let is_scaling = subresource.is_none() && patch["spec"].get("replicas").is_some();
             let image = object["spec"]["template"]["spec"]["containers"][0]["image"].clone();
-            (object, is_scaling.then(|| format!("scale {image} to {}", patch["spec"]["replicas"])))
+            (
+                object,
+                is_scaling.then(|| format!("scale {image} to {}", patch["spec"]["replicas"])),
+            )
         }
         Action::Event(_) => return None,
         other => panic!("unexpected {other:?}"),
@@ -50,7 +66,8 @@ fn apply(cluster: &mut Cluster, action: &Action, version: i64) -> Option<String>
     object["metadata"]["resourceVersion"] = version.to_string().into();
     if object["kind"] == "ReplicaSet" {
         let size = object["spec"]["replicas"].clone();
-        object["status"] = json!({"replicas": size, "readyReplicas": size, "availableReplicas": size});
+        object["status"] =
+            json!({"replicas": size, "readyReplicas": size, "availableReplicas": size});
     }
     cluster.put(object, now());
     line
@@ -74,10 +91,22 @@ fn a_new_template_is_rolled_out() {
     let mut cluster = Cluster::default().with([deployment(4, "one")]);
     assert_eq!(settle(&mut cluster, 2), ["create 4"]);
     let set = cluster.replica_sets.iter().next().unwrap().clone();
-    assert_eq!((set.annotation("team"), revisions::revision(set.as_ref())), (Some("blue"), 1));
-    assert_eq!(set.label(revisions::HASH_LABEL).unwrap(), set.name().strip_prefix("web-").unwrap());
+    assert_eq!(
+        (set.annotation("team"), revisions::revision(set.as_ref())),
+        (Some("blue"), 1)
+    );
+    assert_eq!(
+        set.label(revisions::HASH_LABEL).unwrap(),
+        set.name().strip_prefix("web-").unwrap()
+    );
 
-    let mut stored = json!(cluster.deployments.get(&Key::new("a", "web")).unwrap().as_ref());
+    let mut stored = json!(
+        cluster
+            .deployments
+            .get(&Key::new("a", "web"))
+            .unwrap()
+            .as_ref()
+    );
     stored["kind"] = "Deployment".into();
     stored["spec"]["template"]["spec"]["containers"][0]["image"] = "two".into();
     stored["metadata"]["resourceVersion"] = "100".into();
@@ -107,7 +136,11 @@ fn a_rollout_without_progress_times_out() {
     let stuck = Cluster::default().with([stuck]);
     let plan = Deployments.reconcile(&stuck, &Key::new("a", "web"), &Attempt::default(), now());
     let status = plan.actions().find_map(|action| match action {
-        Action::Patch { subresource: Some("status"), patch, .. } => Some(patch["status"]["conditions"].clone()),
+        Action::Patch {
+            subresource: Some("status"),
+            patch,
+            ..
+        } => Some(patch["status"]["conditions"].clone()),
         _ => None,
     });
     assert_eq!(status.unwrap()[0]["reason"], "ProgressDeadlineExceeded");
@@ -116,11 +149,15 @@ fn a_rollout_without_progress_times_out() {
 #[test]
 fn a_replica_set_without_the_empty_values_of_the_template_is_still_the_new_one() {
     let mut stored = deployment(1, "one");
-    stored["spec"]["template"]["spec"]["containers"][0] = json!({"name": "c", "image": "one", "env": [], "tty": false});
+    stored["spec"]["template"]["spec"]["containers"][0] =
+        json!({"name": "c", "image": "one", "env": [], "tty": false});
     let mut cluster = Cluster::default().with([stored]);
     assert_eq!(settle(&mut cluster, 2), ["create 1"]);
     let mut set = json!(cluster.replica_sets.iter().next().unwrap().as_ref());
-    kontiki_kinds::verbs::drop_absent(kontiki_kinds::catalog::kind("apps", "replicasets"), &mut set);
+    kontiki_kinds::verbs::drop_absent(
+        kontiki_kinds::catalog::kind("apps", "replicasets"),
+        &mut set,
+    );
     set["metadata"]["resourceVersion"] = "100".into();
     cluster.put(set, now());
     assert_eq!(settle(&mut cluster, 101), [""; 0]);
@@ -163,11 +200,19 @@ fn a_rollout_goes_on_after_a_scaling_that_changes_no_size() {
 fn an_orphan_is_adopted_instead_of_replaced_and_keeps_its_other_owners() {
     let (_, mut set) = with_set();
     set["metadata"]["name"] = "orphan".into();
-    set["metadata"]["ownerReferences"] = json!([{"apiVersion": "v1", "kind": "Secret", "name": "s", "uid": "uid-s"}]);
+    set["metadata"]["ownerReferences"] =
+        json!([{"apiVersion": "v1", "kind": "Secret", "name": "s", "uid": "uid-s"}]);
     let mut cluster = Cluster::default().with([deployment(4, "one"), set]);
     assert_eq!(settle(&mut cluster, 101), [""; 0]);
-    let owners = cluster.replica_sets.get(&Key::new("a", "orphan")).unwrap().owners();
-    assert_eq!(Vec::from_iter(owners.iter().map(|owner| &owner.name)), ["s", "web"]);
+    let owners = cluster
+        .replica_sets
+        .get(&Key::new("a", "orphan"))
+        .unwrap()
+        .owners();
+    assert_eq!(
+        Vec::from_iter(owners.iter().map(|owner| &owner.name)),
+        ["s", "web"]
+    );
 }
 
 #[test]
@@ -177,6 +222,7 @@ fn a_set_whose_labels_no_longer_match_is_released() {
     set["metadata"]["labels"]["app"] = "other".into();
     cluster.put(set, now());
     let plan = Deployments.reconcile(&cluster, &Key::new("a", "web"), &Attempt::default(), now());
-    plan.actions().for_each(|action| drop(apply(&mut cluster, action, 101)));
+    plan.actions()
+        .for_each(|action| drop(apply(&mut cluster, action, 101)));
     assert_eq!(cluster.replica_sets.get(&key).unwrap().owners(), []);
 }

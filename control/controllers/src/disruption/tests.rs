@@ -13,8 +13,7 @@ fn objects(spec: &Value) -> Vec<Value> {
         json!({"kind": "PodDisruptionBudget", "metadata": {"name": "db", "namespace": "a", "generation": 1}, "spec": spec}),
         json!({"kind": "StatefulSet", "metadata": {"name": "db", "namespace": "a"}, "spec": set}),
     ];
-    let owner =
-        json!({"apiVersion": "apps/v1", "kind": "StatefulSet", "name": "db", "uid": "uid-db", "controller": true});
+    let owner = json!({"apiVersion": "apps/v1", "kind": "StatefulSet", "name": "db", "uid": "uid-db", "controller": true});
     objects.extend((0..4).map(|number| {
         let metadata = json!({
             "name": format!("db-{number}"), "namespace": "a", "labels": {"app": "db"}, "ownerReferences": [owner],
@@ -33,7 +32,11 @@ fn status(simulation: &mut Simulation) -> String {
     let status = simulation.get(&KIND, &key).unwrap()["status"].clone();
     let number = |field: &str| status[field].as_i64().unwrap_or_default();
     let (healthy, desired) = (number("currentHealthy"), number("desiredHealthy"));
-    format!("{healthy}/{desired}/{} {}", number("expectedPods"), number("disruptionsAllowed"))
+    format!(
+        "{healthy}/{desired}/{} {}",
+        number("expectedPods"),
+        number("disruptionsAllowed")
+    )
 }
 
 #[test]
@@ -44,7 +47,11 @@ fn the_status_counts_healthy_pods_and_those_that_the_owner_wants() {
         (json!({"maxUnavailable": 1}), "4/4/5 0"),
         (json!({"maxUnavailable": "40%"}), "4/3/5 1"),
     ] {
-        assert_eq!(status(&mut Simulation::new(objects(&spec))), expected, "{spec}");
+        assert_eq!(
+            status(&mut Simulation::new(objects(&spec))),
+            expected,
+            "{spec}"
+        );
     }
 }
 

@@ -15,25 +15,46 @@ const SKIP: &str = "endpointslice.kubernetes.io/skip-mirror";
 /// Marks the Endpoints that client-go once used for leader election.
 const LEADER_LOCK: &str = "control-plane.alpha.kubernetes.io/leader";
 
-/// Empty if the Service has a selector. Like upstream, takes a limited number of addresses from each subset, because
-/// every slice repeats the ports.
+/// Empty if the Service has a selector. Like upstream, takes a limited number of addresses from
+/// each subset, because every slice repeats the ports.
 pub(super) fn endpoints(cluster: &Cluster, service: &Service) -> BTreeMap<Group, Pending> {
     let mut groups: BTreeMap<Group, Pending> = BTreeMap::new();
     let source = cluster.endpoints.get(&service.key());
-    let source = source.filter(|source| selector(service).is_none() && source.label(SKIP) != Some("true"));
+    let source =
+        source.filter(|source| selector(service).is_none() && source.label(SKIP) != Some("true"));
     let source = source.filter(|source| source.annotation(LEADER_LOCK).is_none());
-    for subset in source.iter().flat_map(|source| source.subsets.iter().flatten()) {
+    for subset in source
+        .iter()
+        .flat_map(|source| source.subsets.iter().flatten())
+    {
         let ports: Vec<_> = subset.ports.iter().flatten().map(port).collect();
-        let ready = subset.addresses.iter().flatten().map(|address| (address, true));
-        let unready = subset.not_ready_addresses.iter().flatten().map(|address| (address, false));
+        let ready = subset
+            .addresses
+            .iter()
+            .flatten()
+            .map(|address| (address, true));
+        let unready = subset
+            .not_ready_addresses
+            .iter()
+            .flatten()
+            .map(|address| (address, false));
         // Grouped first, so that the ports are not copied for each address.
         let mut by_family = BTreeMap::<String, Vec<Endpoint>>::new();
         for (address, is_ready) in ready.chain(unready).take(limits::ENDPOINTS_MAX) {
-            let Some(family) = family(&address.ip) else { continue };
-            by_family.entry(family).or_default().push(endpoint(address, is_ready));
+            let Some(family) = family(&address.ip) else {
+                continue;
+            };
+            by_family
+                .entry(family)
+                .or_default()
+                .push(endpoint(address, is_ready));
         }
         for (family, endpoints) in by_family {
-            groups.entry((family, ports.clone())).or_default().endpoints.extend(endpoints);
+            groups
+                .entry((family, ports.clone()))
+                .or_default()
+                .endpoints
+                .extend(endpoints);
         }
     }
     groups
@@ -48,7 +69,22 @@ fn port(port: &EndpointPort) -> (Option<String>, i32, String) {
 }
 
 fn endpoint(address: &EndpointAddress, is_ready: bool) -> Endpoint {
-    let EndpointAddress { ip, hostname, node_name, target_ref } = address.clone();
-    let conditions = Some(EndpointConditions { ready: Some(is_ready), ..EndpointConditions::default() });
-    Endpoint { addresses: vec![ip], conditions, hostname, node_name, target_ref, ..Endpoint::default() }
+    let EndpointAddress {
+        ip,
+        hostname,
+        node_name,
+        target_ref,
+    } = address.clone();
+    let conditions = Some(EndpointConditions {
+        ready: Some(is_ready),
+        ..EndpointConditions::default()
+    });
+    Endpoint {
+        addresses: vec![ip],
+        conditions,
+        hostname,
+        node_name,
+        target_ref,
+        ..Endpoint::default()
+    }
 }

@@ -9,7 +9,10 @@ fn service(spec: &Value) -> Value {
         "metadata": {"name": "web", "namespace": "a", "labels": {"team": "blue"}},
         "spec": {"clusterIP": "10.96.0.9", "selector": {"app": "web"}, "ports": [{"port": 80, "targetPort": "http"}]},
     });
-    service["spec"].as_object_mut().unwrap().extend(spec.as_object().unwrap().clone());
+    service["spec"]
+        .as_object_mut()
+        .unwrap()
+        .extend(spec.as_object().unwrap().clone());
     service
 }
 
@@ -39,7 +42,12 @@ fn slices(simulation: &Simulation) -> Vec<(usize, Vec<i32>)> {
     let slices = simulation.cluster.endpoint_slices.iter();
     let mut sizes: Vec<_> = slices
         .map(|slice| {
-            let ports = slice.ports.iter().flatten().filter_map(|port| port.port).collect();
+            let ports = slice
+                .ports
+                .iter()
+                .flatten()
+                .filter_map(|port| port.port)
+                .collect();
             (slice.endpoints.iter().flatten().count(), ports)
         })
         .collect();
@@ -54,9 +62,21 @@ fn conditions(simulation: &Simulation) -> Value {
 
 #[test]
 fn a_slice_holds_a_limited_number_of_endpoints() {
-    let mut simulation = settled((0..250).map(|number| pod(number, true)).chain([service(&json!({}))]));
-    assert_eq!(slices(&simulation), [(50, vec![8080]), (100, vec![8080]), (100, vec![8080])]);
-    let gone = simulation.cluster.pods.get(&Key::new("a", "p7")).unwrap().clone();
+    let mut simulation = settled(
+        (0..250)
+            .map(|number| pod(number, true))
+            .chain([service(&json!({}))]),
+    );
+    assert_eq!(
+        slices(&simulation),
+        [(50, vec![8080]), (100, vec![8080]), (100, vec![8080])]
+    );
+    let gone = simulation
+        .cluster
+        .pods
+        .get(&Key::new("a", "p7"))
+        .unwrap()
+        .clone();
     simulation.apply(&pods::delete_action(&gone, None));
     assert_eq!(simulation.settle(&Slices, &Key::new("a", "web")).len(), 1);
 }
@@ -80,28 +100,55 @@ fn conditions_show_whether_a_pod_serves() {
 
 #[test]
 fn a_headless_service_needs_no_ports_and_publishes_host_names() {
-    let simulation = settled([pod(1, true), service(&json!({"clusterIP": "None", "ports": []}))]);
+    let simulation = settled([
+        pod(1, true),
+        service(&json!({"clusterIP": "None", "ports": []})),
+    ]);
     let slice = simulation.cluster.endpoint_slices.iter().next().unwrap();
-    assert_eq!(slice.endpoints.as_ref().unwrap()[0].hostname.as_deref(), Some("h"));
-    assert_eq!((slice.label(HEADLESS), slice.label("team")), (Some(""), Some("blue")));
+    assert_eq!(
+        slice.endpoints.as_ref().unwrap()[0].hostname.as_deref(),
+        Some("h")
+    );
+    assert_eq!(
+        (slice.label(HEADLESS), slice.label("team")),
+        (Some(""), Some("blue"))
+    );
     assert_eq!(slice.controller().unwrap().kind, "Service");
 }
 
 #[test]
 fn the_last_slice_becomes_empty_and_a_service_without_selector_has_none() {
     let mut simulation = settled([pod(1, true), service(&json!({}))]);
-    let gone = simulation.cluster.pods.get(&Key::new("a", "p1")).unwrap().clone();
+    let gone = simulation
+        .cluster
+        .pods
+        .get(&Key::new("a", "p1"))
+        .unwrap()
+        .clone();
     simulation.apply(&pods::delete_action(&gone, None));
     simulation.settle(&Slices, &Key::new("a", "web"));
     assert_eq!(slices(&simulation), [(0, vec![])]);
-    assert!(slices(&settled([pod(1, true), service(&json!({"selector": null}))])).is_empty());
+    assert!(
+        slices(&settled([
+            pod(1, true),
+            service(&json!({"selector": null}))
+        ]))
+        .is_empty()
+    );
 }
 
 #[test]
 fn the_empty_slice_gets_the_first_endpoint_in_one_write() {
-    let mut simulation = settled([pod(1, true), service(&json!({"selector": {"app": "other"}}))]);
+    let mut simulation = settled([
+        pod(1, true),
+        service(&json!({"selector": {"app": "other"}})),
+    ]);
     let key = Key::new("a", "web");
-    simulation.edit(&Resource::SERVICE, &key, &json!({"spec": {"selector": {"app": "web"}}}));
+    simulation.edit(
+        &Resource::SERVICE,
+        &key,
+        &json!({"spec": {"selector": {"app": "web"}}}),
+    );
     assert_eq!(simulation.settle(&Slices, &key).len(), 1);
     assert_eq!(slices(&simulation), [(1, vec![8080])]);
 }
@@ -112,23 +159,39 @@ fn endpoints_are_mirrored_while_the_service_has_no_selector() {
     let endpoints = json!({"kind": "Endpoints", "metadata": {"name": "web", "namespace": "a"}, "subsets": subsets});
     let mut simulation = Simulation::new([service(&json!({})), pod(1, true), endpoints]);
     let key = Key::new("a", "web");
-    for (selector, expected) in
-        [(json!(null), "10.9.9.9"), (json!({"app": "web"}), "10.0.0.2"), (json!(null), "10.9.9.9")]
-    {
-        simulation.edit(&Resource::SERVICE, &key, &json!({"spec": {"selector": selector}}));
+    for (selector, expected) in [
+        (json!(null), "10.9.9.9"),
+        (json!({"app": "web"}), "10.0.0.2"),
+        (json!(null), "10.9.9.9"),
+    ] {
+        simulation.edit(
+            &Resource::SERVICE,
+            &key,
+            &json!({"spec": {"selector": selector}}),
+        );
         simulation.settle(&Slices, &key);
-        let listed =
-            simulation.cluster.endpoint_slices.in_namespace("a").flat_map(|slice| slice.endpoints.iter().flatten());
-        assert_eq!(Vec::from_iter(listed.flat_map(|endpoint| &endpoint.addresses)), [expected]);
+        let listed = simulation
+            .cluster
+            .endpoint_slices
+            .in_namespace("a")
+            .flat_map(|slice| slice.endpoints.iter().flatten());
+        assert_eq!(
+            Vec::from_iter(listed.flat_map(|endpoint| &endpoint.addresses)),
+            [expected]
+        );
     }
 }
 
 #[test]
 fn a_limited_number_of_addresses_is_mirrored() {
-    let addresses = Value::from_iter((0..1001).map(|n| json!({"ip": format!("10.9.{}.{}", n / 256, n % 256)})));
+    let addresses =
+        Value::from_iter((0..1001).map(|n| json!({"ip": format!("10.9.{}.{}", n / 256, n % 256)})));
     let subsets = json!([{"addresses": addresses, "ports": [{"port": 5432}]}]);
     let endpoints = json!({"kind": "Endpoints", "metadata": {"name": "web", "namespace": "a"}, "subsets": subsets});
-    assert_eq!(slices(&settled([service(&json!({"selector": null})), endpoints])), vec![(100, vec![5432]); 10]);
+    assert_eq!(
+        slices(&settled([service(&json!({"selector": null})), endpoints])),
+        vec![(100, vec![5432]); 10]
+    );
 }
 
 #[test]
@@ -138,6 +201,17 @@ fn slices_follow_their_pods_while_a_finalizer_holds_the_service() {
     assert_eq!(slices(&settled([held.clone(), pod(0, true)])), []);
 
     let before = settled([service(&json!({})), pod(0, true)]);
-    let slice = json!(before.cluster.endpoint_slices.iter().next().unwrap().as_ref());
-    assert_eq!(slices(&settled([held, slice, pod(0, true), pod(1, true)])), [(2, vec![8080])]);
+    let slice = json!(
+        before
+            .cluster
+            .endpoint_slices
+            .iter()
+            .next()
+            .unwrap()
+            .as_ref()
+    );
+    assert_eq!(
+        slices(&settled([held, slice, pod(0, true), pod(1, true)])),
+        [(2, vec![8080])]
+    );
 }

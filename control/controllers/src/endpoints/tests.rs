@@ -29,15 +29,25 @@ fn planned(objects: impl IntoIterator<Item = Value>) -> Plan {
 /// Ready addresses, other addresses and port of each subset.
 fn created(objects: impl IntoIterator<Item = Value>) -> Vec<String> {
     let plan = planned(objects);
-    let Some(Action::Create { object, .. }) = plan.actions().next() else { panic!("endpoints are created: {plan:?}") };
+    let Some(Action::Create { object, .. }) = plan.actions().next() else {
+        panic!("endpoints are created: {plan:?}")
+    };
     let ips = |subset: &Value, field: &str| {
         let addresses = subset[field].as_array().into_iter().flatten();
-        addresses.map(|a| a["ip"].as_str().unwrap().to_owned()).collect::<Vec<_>>().join(",")
+        addresses
+            .map(|a| a["ip"].as_str().unwrap().to_owned())
+            .collect::<Vec<_>>()
+            .join(",")
     };
     let subsets = object["subsets"].as_array().unwrap();
-    let lines = subsets
-        .iter()
-        .map(|s| format!("{} | {} | {}", ips(s, "addresses"), ips(s, "notReadyAddresses"), s["ports"][0]["port"]));
+    let lines = subsets.iter().map(|s| {
+        format!(
+            "{} | {} | {}",
+            ips(s, "addresses"),
+            ips(s, "notReadyAddresses"),
+            s["ports"][0]["port"]
+        )
+    });
     lines.collect()
 }
 
@@ -57,27 +67,48 @@ fn ready_and_unready_pods_are_listed_separately() {
 
 #[test]
 fn a_service_without_a_selector_is_ignored() {
-    assert_eq!(planned([service(json!({"ports": [{"port": 443}]}))]), Plan::nothing());
+    assert_eq!(
+        planned([service(json!({"ports": [{"port": 443}]}))]),
+        Plan::nothing()
+    );
 }
 
 #[test]
 fn unchanged_endpoints_are_not_written() {
     let objects = [service(selecting()), pod("p", "10.0.0.2", true)];
     let plan = planned(objects.clone());
-    let Some(Action::Create { object, .. }) = plan.actions().next() else { panic!("endpoints are created") };
-    assert_eq!(planned(objects.clone().into_iter().chain([object.clone()])), Plan::nothing());
-    let moved = [service(selecting()), pod("p", "10.0.0.7", true), object.clone()];
-    assert!(matches!(planned(moved).actions().next(), Some(Action::Patch { .. })));
+    let Some(Action::Create { object, .. }) = plan.actions().next() else {
+        panic!("endpoints are created")
+    };
+    assert_eq!(
+        planned(objects.clone().into_iter().chain([object.clone()])),
+        Plan::nothing()
+    );
+    let moved = [
+        service(selecting()),
+        pod("p", "10.0.0.7", true),
+        object.clone(),
+    ];
+    assert!(matches!(
+        planned(moved).actions().next(),
+        Some(Action::Patch { .. })
+    ));
 }
 
 #[test]
 fn only_endpoints_of_a_deleted_service_are_deleted() {
     let plan = planned([service(selecting()), pod("p", "10.0.0.2", true)]);
-    let Some(Action::Create { object, .. }) = plan.actions().next() else { panic!("endpoints are created") };
+    let Some(Action::Create { object, .. }) = plan.actions().next() else {
+        panic!("endpoints are created")
+    };
     let left: Vec<Action> = planned([object.clone()]).actions().cloned().collect();
-    assert!(matches!(left.as_slice(), [Action::RequireAbsent { .. }, Action::Delete { .. }]));
+    assert!(matches!(
+        left.as_slice(),
+        [Action::RequireAbsent { .. }, Action::Delete { .. }]
+    ));
 
-    let subsets = json!([{"addresses": [{"ip": "10.1.1.1", "targetRef": {"kind": "Pod", "name": "p"}}]}]);
+    let subsets =
+        json!([{"addresses": [{"ip": "10.1.1.1", "targetRef": {"kind": "Pod", "name": "p"}}]}]);
     let by_hand = json!({"kind": "Endpoints", "metadata": {"name": "web", "namespace": "a"}, "subsets": subsets});
     assert_eq!(planned([by_hand]), Plan::nothing());
 }
@@ -85,8 +116,13 @@ fn only_endpoints_of_a_deleted_service_are_deleted() {
 #[test]
 fn endpoints_without_addresses_go_with_their_service() {
     let plan = planned([service(selecting())]);
-    let Some(Action::Create { object, .. }) = plan.actions().next() else { panic!("endpoints are created") };
-    assert!(matches!(planned([object.clone()]).actions().last(), Some(Action::Delete { .. })));
+    let Some(Action::Create { object, .. }) = plan.actions().next() else {
+        panic!("endpoints are created")
+    };
+    assert!(matches!(
+        planned([object.clone()]).actions().last(),
+        Some(Action::Delete { .. })
+    ));
 }
 
 #[test]
@@ -96,8 +132,13 @@ fn endpoints_follow_the_labels_of_their_service() {
     headless["spec"]["clusterIP"] = "None".into();
     headless["metadata"]["labels"] = json!({"new": "2"});
     let plan = planned([headless, old]);
-    let Some(Action::Patch { patch, .. }) = plan.actions().next() else { panic!("labels are patched: {plan:?}") };
-    assert_eq!(patch["metadata"]["labels"], json!({"old": null, "new": "2", HEADLESS: "", MANAGED_BY: NAME}));
+    let Some(Action::Patch { patch, .. }) = plan.actions().next() else {
+        panic!("labels are patched: {plan:?}")
+    };
+    assert_eq!(
+        patch["metadata"]["labels"],
+        json!({"old": null, "new": "2", HEADLESS: "", MANAGED_BY: NAME})
+    );
 }
 
 #[test]
@@ -107,5 +148,10 @@ fn endpoints_follow_their_pods_while_a_finalizer_holds_the_service() {
     assert_eq!(planned([held.clone()]), Plan::nothing());
 
     let old = json!({"kind": "Endpoints", "metadata": {"name": "web", "namespace": "a"}});
-    assert!(matches!(planned([held, old, pod("p", "10.0.0.2", true)]).actions().next(), Some(Action::Patch { .. })));
+    assert!(matches!(
+        planned([held, old, pod("p", "10.0.0.2", true)])
+            .actions()
+            .next(),
+        Some(Action::Patch { .. })
+    ));
 }

@@ -1,7 +1,9 @@
-//! The work that a change causes does not grow with unrelated objects, in any controller or the scheduler.
+//! The work that a change causes does not grow with unrelated objects, in any controller or the
+//! scheduler.
 //!
-//! An application is the example of every kind, and what the controllers make of it. Its neighbours are copies with other
-//! names and labels, in the same namespace. Work is counted as keys that are queued, and objects that queries visit.
+//! An application is the example of every kind, and what the controllers make of it. Its neighbours
+//! are copies with other names and labels, in the same namespace. Work is counted as keys that are
+//! queued, and objects that queries visit.
 
 use std::sync::Arc;
 
@@ -20,13 +22,18 @@ fn world(neighbours: usize) -> World {
     let examples = world.stored.clone();
     for neighbour in 0..neighbours {
         for (target, object) in examples.iter().filter(|(target, _)| target.key.name == OWN) {
-            let copy = object.to_string().replace(OWN, &format!("other{neighbour}"));
+            let copy = object
+                .to_string()
+                .replace(OWN, &format!("other{neighbour}"));
             world.put(&target.resource, serde_json::from_str(&copy).unwrap());
         }
     }
     let metadata = json!({"name": "web-outside", "namespace": "default", "uid": "outside"});
     let spec = json!({"type": "LoadBalancer", "selector": {"app": OWN}, "ports": [{"port": 80}]});
-    world.put(&Resource::SERVICE, json!({"metadata": metadata, "spec": spec}));
+    world.put(
+        &Resource::SERVICE,
+        json!({"metadata": metadata, "spec": spec}),
+    );
     world.reconcile(world.cluster.all_objects());
     world
 }
@@ -34,8 +41,10 @@ fn world(neighbours: usize) -> World {
 /// The creation, an update and the deletion of each object of the application.
 fn changes(cluster: &Cluster) -> Vec<(&'static str, Changed)> {
     fn of<K>(object: &Arc<K>) -> [Change<K>; 3] {
-        let change =
-            |old: bool, new: bool| Change { old: old.then(|| object.clone()), new: new.then(|| object.clone()) };
+        let change = |old: bool, new: bool| Change {
+            old: old.then(|| object.clone()),
+            new: new.then(|| object.clone()),
+        };
         [change(false, true), change(true, true), change(true, false)]
     }
     let mut all = Vec::new();
@@ -47,7 +56,12 @@ fn changes(cluster: &Cluster) -> Vec<(&'static str, Changed)> {
         };
     }
     with_kinds!(collect);
-    for change in cluster.graph.iter().filter(|vertex| vertex.key.name.contains(OWN)).flat_map(of) {
+    for change in cluster
+        .graph
+        .iter()
+        .filter(|vertex| vertex.key.name.contains(OWN))
+        .flat_map(of)
+    {
         all.push(("object", Changed::Vertex(change)));
     }
     all
@@ -80,11 +94,17 @@ fn work(world: &World) -> BTreeMap<(&'static str, &'static str), usize> {
 fn only_work_that_concerns_all_objects_of_a_kind_grows_with_them() {
     let (few, many) = (work(&world(1)), work(&world(3)));
     let mut growing: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
-    for ((controller, cause), _) in many.iter().filter(|(what, work)| few.get(*what) < Some(*work)) {
+    for ((controller, cause), _) in many
+        .iter()
+        .filter(|(what, work)| few.get(*what) < Some(*work))
+    {
         growing.entry(controller).or_default().push(cause);
     }
-    let lines = growing.iter().map(|(controller, causes)| format!("{controller}: {}\n", causes.join(", ")));
-    // Volumes grow with the claims that are still pending, and the autoscaler because its selector names no value.
+    let lines = growing
+        .iter()
+        .map(|(controller, causes)| format!("{controller}: {}\n", causes.join(", ")));
+    // Volumes grow with the claims that are still pending, and the autoscaler because its selector
+    // names no value.
     expect![[r#"
         attachdetach-controller: CSIDriver
         clusterrole-aggregation-controller: ClusterRole, reconcile
@@ -104,8 +124,17 @@ fn only_work_that_concerns_all_objects_of_a_kind_grows_with_them() {
 fn the_scheduler_reads_only_the_services_of_a_pod() {
     let cluster = world(3).cluster;
     let mut view = ClusterView::default();
-    cluster.services.iter().for_each(|service| drop(view.owners.services.feed(WatchEvent::Apply(service.clone()))));
-    let pod = serde_json::from_value(json!({"metadata": {"namespace": "default", "labels": {"app": OWN}}})).unwrap();
+    cluster.services.iter().for_each(|service| {
+        drop(
+            view.owners
+                .services
+                .feed(WatchEvent::Apply(service.clone())),
+        )
+    });
+    let pod = serde_json::from_value(
+        json!({"metadata": {"namespace": "default", "labels": {"app": OWN}}}),
+    )
+    .unwrap();
     VISITS.set(0);
     assert!(view.owners.selector(&pod).is_some());
     assert_eq!(VISITS.get(), 2);

@@ -30,10 +30,20 @@ fn terminating(mut object: Value, finalizer: &str) -> Value {
 }
 
 fn decided(cluster: &Cluster, name: &str) -> Vec<String> {
-    let plan = GarbageCollector.reconcile(cluster, &Key::cluster(format!("uid-{name}")), &Attempt::default(), now());
+    let plan = GarbageCollector.reconcile(
+        cluster,
+        &Key::cluster(format!("uid-{name}")),
+        &Attempt::default(),
+        now(),
+    );
     plan.actions()
         .map(|action| match action {
-            Action::Delete { target, propagation, resource_version, .. } => {
+            Action::Delete {
+                target,
+                propagation,
+                resource_version,
+                ..
+            } => {
                 assert_eq!(resource_version.as_deref(), Some("1"));
                 format!("delete {} {:?}", target.key.name, propagation.unwrap())
             }
@@ -52,7 +62,9 @@ fn decided(cluster: &Cluster, name: &str) -> Vec<String> {
                 };
                 match (names("ownerReferences"), names("finalizers")) {
                     (Some(owners), None) => format!("{} owned by [{owners}]", target.key.name),
-                    (None, Some(finalizers)) => format!("{} finalized by [{finalizers}]", target.key.name),
+                    (None, Some(finalizers)) => {
+                        format!("{} finalized by [{finalizers}]", target.key.name)
+                    }
                     other => panic!("unexpected {other:?}"),
                 }
             }
@@ -73,7 +85,10 @@ fn an_object_with_a_living_owner_is_kept() {
 #[test]
 fn the_api_confirms_the_absence_of_an_unknown_owner() {
     let pod = object("Pod", "p", &[owner("Job", "j", true)]);
-    let expected = ["require no /apis/batch/v1/namespaces/a/jobs/j uid-j", "delete p Background"];
+    let expected = [
+        "require no /apis/batch/v1/namespaces/a/jobs/j uid-j",
+        "delete p Background",
+    ];
     assert_eq!(decided(&Cluster::default().with([pod]), "p"), expected);
 }
 
@@ -84,7 +99,9 @@ fn dependents_of_a_deleted_owner_are_deleted() {
     assert!(decided(&cluster, "p").is_empty());
     let changed = cluster.record_removal(&Resource::JOB, &Key::new("a", "j"), "uid-j", now());
     let mut keys = Vec::new();
-    changed.iter().for_each(|c| GarbageCollector.affected(&cluster, c, &mut keys));
+    changed
+        .iter()
+        .for_each(|c| GarbageCollector.affected(&cluster, c, &mut keys));
     assert_eq!(keys, [Key::cluster("uid-p")]);
     assert_eq!(decided(&cluster, "p"), ["delete p Background"]);
 }
@@ -94,20 +111,39 @@ fn a_new_object_with_the_name_of_the_owner_is_not_the_owner() {
     let mut recreated = object("Job", "j", &[]);
     recreated["metadata"]["uid"] = "uid-recreated".into();
     let pod = object("Pod", "p", &[owner("Job", "j", true)]);
-    assert_eq!(decided(&Cluster::default().with([recreated, pod]), "p").last().unwrap(), "delete p Background");
+    assert_eq!(
+        decided(&Cluster::default().with([recreated, pod]), "p")
+            .last()
+            .unwrap(),
+        "delete p Background"
+    );
 }
 
 #[test]
 fn one_living_owner_suffices_and_absent_ones_are_removed() {
     let rc = object("ReplicationController", "rc", &[]);
-    let pod = object("Pod", "p", &[owner("ReplicationController", "rc", true), owner("Job", "j", false)]);
-    let expected = ["require no /apis/batch/v1/namespaces/a/jobs/j uid-j", "p owned by [rc]"];
+    let pod = object(
+        "Pod",
+        "p",
+        &[
+            owner("ReplicationController", "rc", true),
+            owner("Job", "j", false),
+        ],
+    );
+    let expected = [
+        "require no /apis/batch/v1/namespaces/a/jobs/j uid-j",
+        "p owned by [rc]",
+    ];
     assert_eq!(decided(&Cluster::default().with([rc, pod]), "p"), expected);
 }
 
 #[test]
 fn an_owner_of_an_unknown_kind_is_assumed_to_exist() {
-    let pod = object("Pod", "p", &[owner("Sprocket", "s", true), owner("Job", "j", true)]);
+    let pod = object(
+        "Pod",
+        "p",
+        &[owner("Sprocket", "s", true), owner("Job", "j", true)],
+    );
     assert!(decided(&Cluster::default().with([pod]), "p").is_empty());
 }
 
@@ -116,7 +152,10 @@ fn a_cluster_scoped_object_can_own_a_namespaced_one() {
     let lease = object("Lease", "n", &[owner("Node", "node", true)]);
     let cluster = Cluster::default().with([object("Node", "node", &[]), lease.clone()]);
     assert!(decided(&cluster, "n").is_empty());
-    assert_eq!(decided(&Cluster::default().with([lease]), "n")[0], "require no /api/v1/nodes/node uid-node");
+    assert_eq!(
+        decided(&Cluster::default().with([lease]), "n")[0],
+        "require no /api/v1/nodes/node uid-node"
+    );
 }
 
 #[test]
@@ -132,20 +171,45 @@ fn an_owner_in_another_namespace_is_invalid() {
 
 #[test]
 fn a_foreground_deletion_waits_for_blocking_dependents() {
-    let rc = terminating(object("ReplicationController", "rc", &[]), "foregroundDeletion");
+    let rc = terminating(
+        object("ReplicationController", "rc", &[]),
+        "foregroundDeletion",
+    );
     let blocking = object("Pod", "p", &[owner("ReplicationController", "rc", true)]);
     let not_blocking = object("Pod", "q", &[owner("ReplicationController", "rc", false)]);
     let cluster = Cluster::default().with([rc.clone(), blocking, not_blocking.clone()]);
     assert_eq!(decided(&cluster, "rc"), ["delete p Background"]);
-    assert!(decided(&cluster, "p").is_empty(), "deleted when the owner is reconciled");
-    assert_eq!(decided(&Cluster::default().with([rc, not_blocking]), "rc"), ["rc finalized by []"]);
+    assert!(
+        decided(&cluster, "p").is_empty(),
+        "deleted when the owner is reconciled"
+    );
+    assert_eq!(
+        decided(&Cluster::default().with([rc, not_blocking]), "rc"),
+        ["rc finalized by []"]
+    );
 }
 
 #[test]
 fn a_dependent_with_another_owner_is_kept() {
-    let rc = terminating(object("ReplicationController", "rc", &[]), "foregroundDeletion");
-    let shared = object("Pod", "p", &[owner("ReplicationController", "rc", true), owner("Job", "j", true)]);
-    assert_eq!(decided(&Cluster::default().with([rc, object("Job", "j", &[]), shared]), "rc"), ["p owned by [j]"]);
+    let rc = terminating(
+        object("ReplicationController", "rc", &[]),
+        "foregroundDeletion",
+    );
+    let shared = object(
+        "Pod",
+        "p",
+        &[
+            owner("ReplicationController", "rc", true),
+            owner("Job", "j", true),
+        ],
+    );
+    assert_eq!(
+        decided(
+            &Cluster::default().with([rc, object("Job", "j", &[]), shared]),
+            "rc"
+        ),
+        ["p owned by [j]"]
+    );
 }
 
 #[test]
@@ -153,31 +217,59 @@ fn orphaning_removes_the_references_before_the_finalizer() {
     let rc = terminating(object("ReplicationController", "rc", &[]), "orphan");
     let pod = object("Pod", "p", &[owner("ReplicationController", "rc", true)]);
     let cluster = Cluster::default().with([rc, pod]);
-    assert_eq!(decided(&cluster, "rc"), ["p owned by []", "rc finalized by []"]);
+    assert_eq!(
+        decided(&cluster, "rc"),
+        ["p owned by []", "rc finalized by []"]
+    );
     assert!(decided(&cluster, "p").is_empty());
 }
 
 #[test]
 fn an_owner_counts_as_deleted_when_a_list_lacks_it_but_not_when_its_kind_vanishes() {
-    let kinds = || Watched::Kinds(vec![Served { resource: Resource::SECRET, watchable: true, deletable: true }]);
+    let kinds = || {
+        Watched::Kinds(vec![Served {
+            resource: Resource::SECRET,
+            watchable: true,
+            deletable: true,
+        }])
+    };
     let secrets = |event| Watched::Other(Resource::SECRET, event);
     let after = |events: Vec<Watched>| {
-        let mut cluster = Cluster::default().with([object("Pod", "p", &[owner("Secret", "s", false)])]);
-        let secret = serde_json::from_value(json!({"name": "s", "namespace": "a", "uid": "uid-s"})).unwrap();
-        for event in [kinds(), secrets(WatchEvent::Apply(secret))].into_iter().chain(events) {
+        let mut cluster =
+            Cluster::default().with([object("Pod", "p", &[owner("Secret", "s", false)])]);
+        let secret =
+            serde_json::from_value(json!({"name": "s", "namespace": "a", "uid": "uid-s"})).unwrap();
+        for event in [kinds(), secrets(WatchEvent::Apply(secret))]
+            .into_iter()
+            .chain(events)
+        {
             cluster.feed(event, now());
         }
         decided(&cluster, "p")
     };
-    assert_eq!(after(vec![secrets(WatchEvent::Init), secrets(WatchEvent::InitDone)]), ["delete p Background"]);
+    assert_eq!(
+        after(vec![
+            secrets(WatchEvent::Init),
+            secrets(WatchEvent::InitDone)
+        ]),
+        ["delete p Background"]
+    );
     assert_eq!(after(vec![Watched::Kinds(Vec::new())]), [""; 0]);
 }
 
 #[test]
 fn foreground_deletion_of_a_cycle_ends() {
     let pod = |name, of| terminating(object("Pod", name, &[owner("Pod", of, true)]), FOREGROUND);
-    let steps = |objects: &[Value], name| decided(&Cluster::default().with(objects.to_vec()), name).len();
+    let steps =
+        |objects: &[Value], name| decided(&Cluster::default().with(objects.to_vec()), name).len();
     assert_eq!(steps(&[pod("a", "a")], "a"), 1);
-    assert_eq!(steps(&[pod("a", "c"), pod("b", "a"), pod("c", "b")], "a"), 1);
-    assert_eq!(steps(&[pod("a", "elsewhere"), pod("b", "a"), pod("c", "b")], "a"), 0, "a chain is waited for");
+    assert_eq!(
+        steps(&[pod("a", "c"), pod("b", "a"), pod("c", "b")], "a"),
+        1
+    );
+    assert_eq!(
+        steps(&[pod("a", "elsewhere"), pod("b", "a"), pod("c", "b")], "a"),
+        0,
+        "a chain is waited for"
+    );
 }

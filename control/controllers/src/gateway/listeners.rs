@@ -20,7 +20,9 @@ pub(crate) struct Listener<'a> {
 }
 
 pub(crate) fn listeners(gateway: &Custom) -> impl Iterator<Item = Listener<'_>> {
-    items(&gateway.spec, "/listeners").iter().map(move |spec| Listener { gateway, spec })
+    items(&gateway.spec, "/listeners")
+        .iter()
+        .map(move |spec| Listener { gateway, spec })
 }
 
 impl<'a> Listener<'a> {
@@ -33,14 +35,30 @@ impl<'a> Listener<'a> {
     }
 
     pub(crate) fn accepted(self) -> Verdict {
-        let conflicts =
-            |other: Self| other.spec["port"] == self.spec["port"] && other.spec["protocol"] != self.spec["protocol"];
+        let conflicts = |other: Self| {
+            other.spec["port"] == self.spec["port"]
+                && other.spec["protocol"] != self.spec["protocol"]
+        };
         if !self.speaks_http() {
-            Err(("UnsupportedProtocol", "only HTTP and HTTPS are supported".to_owned()))
-        } else if listeners(self.gateway).filter(|other| other.speaks_http()).any(conflicts) {
-            Err(("ProtocolConflict", "a listener with another protocol has the same port".to_owned()))
-        } else if items(self.spec, "/tls/certificateRefs").len() > 1 || self.spec["tls"]["options"].is_object() {
-            Err(("UnsupportedValue", "tls supports one certificate and no options".to_owned()))
+            Err((
+                "UnsupportedProtocol",
+                "only HTTP and HTTPS are supported".to_owned(),
+            ))
+        } else if listeners(self.gateway)
+            .filter(|other| other.speaks_http())
+            .any(conflicts)
+        {
+            Err((
+                "ProtocolConflict",
+                "a listener with another protocol has the same port".to_owned(),
+            ))
+        } else if items(self.spec, "/tls/certificateRefs").len() > 1
+            || self.spec["tls"]["options"].is_object()
+        {
+            Err((
+                "UnsupportedValue",
+                "tls supports one certificate and no options".to_owned(),
+            ))
         } else {
             Ok(())
         }
@@ -49,15 +67,25 @@ impl<'a> Listener<'a> {
     /// The supported kinds of routes among those that it asks for.
     pub(crate) fn kinds(self) -> Vec<&'static str> {
         let wanted = items(self.spec, "/allowedRoutes/kinds");
-        let is_wanted =
-            |kind: &&str| wanted.is_empty() || wanted.iter().any(|of| of["kind"] == *kind && of["group"] == GROUP);
-        ROUTES.into_iter().filter(|kind| self.speaks_http() && is_wanted(kind)).collect()
+        let is_wanted = |kind: &&str| {
+            wanted.is_empty()
+                || wanted
+                    .iter()
+                    .any(|of| of["kind"] == *kind && of["group"] == GROUP)
+        };
+        ROUTES
+            .into_iter()
+            .filter(|kind| self.speaks_http() && is_wanted(kind))
+            .collect()
     }
 
     pub(crate) fn kinds_verdict(self) -> Verdict {
         match items(self.spec, "/allowedRoutes/kinds").len() <= self.kinds().len() {
             true => Ok(()),
-            false => Err(("InvalidRouteKinds", "only HTTPRoute and GRPCRoute are supported".to_owned())),
+            false => Err((
+                "InvalidRouteKinds",
+                "only HTTPRoute and GRPCRoute are supported".to_owned(),
+            )),
         }
     }
 
@@ -68,7 +96,9 @@ impl<'a> Listener<'a> {
             "Same" => route.namespace() == self.gateway.namespace(),
             "Selector" if namespaces["selector"].is_object() => {
                 let namespace = cluster.namespaces.get(&Key::cluster(route.namespace()));
-                namespace.is_some_and(|of| label_selector::matches(&namespaces["selector"], &json!(of.metadata.labels)))
+                namespace.is_some_and(|of| {
+                    label_selector::matches(&namespaces["selector"], &json!(of.metadata.labels))
+                })
             }
             _ => false,
         };
@@ -76,7 +106,10 @@ impl<'a> Listener<'a> {
     }
 
     /// Chain and key as PEM; `None` for HTTP.
-    pub(crate) fn certificate(self, cluster: &Cluster) -> Result<Option<(String, String)>, Problem> {
+    pub(crate) fn certificate(
+        self,
+        cluster: &Cluster,
+    ) -> Result<Option<(String, String)>, Problem> {
         if self.spec["protocol"] != "HTTPS" {
             return Ok(None);
         }
@@ -87,11 +120,23 @@ impl<'a> Listener<'a> {
         }
         let name = referent(self.gateway, reference);
         permit(cluster, (GATEWAY, self.gateway), ("Secret", &name))?;
-        let secret = cluster.tls_secrets.get(&name).and_then(|secret| secret.data.as_ref());
-        let data = secret.ok_or_else(|| invalid(format!("there is no Secret {name} of type kubernetes.io/tls")))?;
-        let field = |field| data.get(field).map(|pem| String::from_utf8_lossy(&pem.0).into_owned()).unwrap_or_default();
+        let secret = cluster
+            .tls_secrets
+            .get(&name)
+            .and_then(|secret| secret.data.as_ref());
+        let data = secret.ok_or_else(|| {
+            invalid(format!(
+                "there is no Secret {name} of type kubernetes.io/tls"
+            ))
+        })?;
+        let field = |field| {
+            data.get(field)
+                .map(|pem| String::from_utf8_lossy(&pem.0).into_owned())
+                .unwrap_or_default()
+        };
         let (chain, key) = (field("tls.crt"), field("tls.key"));
-        check_certificate(&chain, &key).map_err(|error| invalid(format!("Secret {name}: {error}")))?;
+        check_certificate(&chain, &key)
+            .map_err(|error| invalid(format!("Secret {name}: {error}")))?;
         Ok(Some((chain, key)))
     }
 }

@@ -36,61 +36,101 @@ pub(crate) fn gateway(
     let accepted = accepted(gateway);
     let name = service_name(gateway);
     let existing = cluster.services.get(&name);
-    let is_foreign =
-        existing.is_some_and(|service| service.controller().is_none_or(|owner| owner.uid != gateway.uid()));
+    let is_foreign = existing.is_some_and(|service| {
+        service
+            .controller()
+            .is_none_or(|owner| owner.uid != gateway.uid())
+    });
     if accepted.is_err() || is_foreign {
         ports.clear();
     }
     let existing = json!(existing);
-    let points = items(&existing, "/status/loadBalancer/ingress").iter().filter(|_| !ports.is_empty());
+    let points = items(&existing, "/status/loadBalancer/ingress")
+        .iter()
+        .filter(|_| !ports.is_empty());
     let addresses = Vec::from_iter(
-        points.filter_map(|point| Some(json!({"type": "IPAddress", "value": point.get("ip")?}))).take(ADDRESSES_MAX),
+        points
+            .filter_map(|point| Some(json!({"type": "IPAddress", "value": point.get("ip")?})))
+            .take(ADDRESSES_MAX),
     );
     let programmed = if is_foreign {
         Err(("NoResources", format!("the Service {name} exists already")))
     } else if ports.is_empty() {
         Err(("Invalid", "no listener can be served".to_owned()))
     } else if addresses.is_empty() {
-        Err(("AddressNotAssigned", format!("the Service {name} has no address yet; its events say why")))
+        Err((
+            "AddressNotAssigned",
+            format!("the Service {name} has no address yet; its events say why"),
+        ))
     } else {
         Ok(())
     };
     let service = (!ports.is_empty()).then(|| service(resource, gateway, &ports));
-    let service = service.and_then(|wanted| write(Resource::SERVICE, name.clone(), &existing, wanted));
-    let served = json!(Gateway { service: (name.namespace, name.name), ports }).to_string();
-    let secret = json!({"type": SECRET_TYPE, "data": {SECRET_KEY: ByteString(served.into_bytes())}});
+    let service =
+        service.and_then(|wanted| write(Resource::SERVICE, name.clone(), &existing, wanted));
+    let served = json!(Gateway {
+        service: (name.namespace, name.name),
+        ports
+    })
+    .to_string();
+    let secret =
+        json!({"type": SECRET_TYPE, "data": {SECRET_KEY: ByteString(served.into_bytes())}});
     let secret = write(
         Resource::SECRET,
         secret_name(gateway),
         &json!(cluster.gateway_secrets.get(&secret_name(gateway))),
         secret,
     );
-    let (about, failure) =
-        (object::reference(resource, gateway), Some(("FailedSync", "Cannot serve the Gateway: ".into())));
-    let outcome_events = Some(OutcomeEvents { about, component: "gateway-controller", success: None, failure });
-    plan.then(service.into_iter().chain(secret).map(|action| Step { action, outcome_events: outcome_events.clone() }));
-    let mut conditions = report.conditions(&gateway.status, &[("Accepted", &accepted), ("Programmed", &programmed)]);
+    let (about, failure) = (
+        object::reference(resource, gateway),
+        Some(("FailedSync", "Cannot serve the Gateway: ".into())),
+    );
+    let outcome_events = Some(OutcomeEvents {
+        about,
+        component: "gateway-controller",
+        success: None,
+        failure,
+    });
+    plan.then(service.into_iter().chain(secret).map(|action| Step {
+        action,
+        outcome_events: outcome_events.clone(),
+    }));
+    let mut conditions = report.conditions(
+        &gateway.status,
+        &[("Accepted", &accepted), ("Programmed", &programmed)],
+    );
     if accepted.is_ok() && listeners(gateway).any(|listener| listener.accepted().is_err()) {
         conditions[0]["reason"] = "ListenersNotValid".into();
     }
     json!({"addresses": addresses, "conditions": conditions, "listeners": listener_statuses})
 }
 
-/// Deletes the Secret of a Gateway that is gone, and also the Service of one that has changed its class.
+/// Deletes the Secret of a Gateway that is gone, and also the Service of one that has changed its
+/// class.
 pub(crate) fn withdraw(cluster: &Cluster, key: &Key) -> Plan {
     let mut plan = Plan::nothing();
     let gateway = all(cluster, GATEWAY).find(|gateway| secret_name(gateway) == *key);
-    if cache(cluster, GATEWAY).is_none() || gateway.is_some_and(|gateway| is_ours(cluster, gateway)) {
+    if cache(cluster, GATEWAY).is_none() || gateway.is_some_and(|gateway| is_ours(cluster, gateway))
+    {
         return plan;
     }
     let service = gateway.and_then(|gateway| {
         cluster
             .services
             .get(&service_name(gateway))
-            .filter(|service| service.controller().is_some_and(|of| of.uid == gateway.uid()))
+            .filter(|service| {
+                service
+                    .controller()
+                    .is_some_and(|of| of.uid == gateway.uid())
+            })
     });
     plan.then(service.map(|service| delete(&Resource::SERVICE, &**service)));
-    plan.then(cluster.gateway_secrets.get(key).map(|secret| delete(&Resource::SECRET, &**secret)));
+    plan.then(
+        cluster
+            .gateway_secrets
+            .get(key)
+            .map(|secret| delete(&Resource::SECRET, &**secret)),
+    );
     plan
 }
 
@@ -101,9 +141,15 @@ fn ports(cluster: &Cluster, gateway: &Custom, report: Report) -> (Ports, Vec<Val
         let (accepted, certificate) = (listener.accepted(), listener.certificate(cluster));
         let (attached, rules) = routes::of_listener(cluster, listener);
         let resolved = certificate.clone().and(listener.kinds_verdict());
-        let programmed = accepted.clone().and(certificate).map_err(|(_, message): Problem| ("Invalid", message));
+        let programmed = accepted
+            .clone()
+            .and(certificate)
+            .map_err(|(_, message): Problem| ("Invalid", message));
         let programmed = programmed.map(|certificate| {
-            let port = listener.spec["port"].as_u64().and_then(|port| port.try_into().ok()).unwrap_or_default();
+            let port = listener.spec["port"]
+                .as_u64()
+                .and_then(|port| port.try_into().ok())
+                .unwrap_or_default();
             ports.entry(port).or_default().push(Listener {
                 hostname: listener.hostname().to_owned(),
                 certificate,
@@ -111,28 +157,55 @@ fn ports(cluster: &Cluster, gateway: &Custom, report: Report) -> (Ports, Vec<Val
             });
         });
         let name = &listener.spec["name"];
-        let old = items(&gateway.status, "/listeners").iter().find(|old| old["name"] == *name).unwrap_or(&Value::Null);
-        let conditions = report
-            .conditions(old, &[("Accepted", &accepted), ("ResolvedRefs", &resolved), ("Programmed", &programmed)]);
-        let kinds = Vec::from_iter(listener.kinds().iter().map(|kind| json!({"group": GROUP, "kind": kind})));
+        let old = items(&gateway.status, "/listeners")
+            .iter()
+            .find(|old| old["name"] == *name)
+            .unwrap_or(&Value::Null);
+        let conditions = report.conditions(
+            old,
+            &[
+                ("Accepted", &accepted),
+                ("ResolvedRefs", &resolved),
+                ("Programmed", &programmed),
+            ],
+        );
+        let kinds = Vec::from_iter(
+            listener
+                .kinds()
+                .iter()
+                .map(|kind| json!({"group": GROUP, "kind": kind})),
+        );
         statuses
             .push(json!({"name": name, "supportedKinds": kinds, "attachedRoutes": attached, "conditions": conditions}));
     }
-    ports
-        .values_mut()
-        .for_each(|listeners| listeners.sort_by_key(|listener| Reverse(routes::specificity(&listener.hostname))));
+    ports.values_mut().for_each(|listeners| {
+        listeners.sort_by_key(|listener| Reverse(routes::specificity(&listener.hostname)))
+    });
     (ports, statuses)
 }
 
 fn accepted(gateway: &Custom) -> Verdict {
     let (spec, addresses) = (&gateway.spec, items(&gateway.spec, "/addresses"));
-    let (reason, message) = if addresses.len() > 1 || addresses.iter().any(|address| address["type"] != "IPAddress") {
-        ("UnsupportedAddress", "spec.addresses supports one IPAddress")
+    let (reason, message) = if addresses.len() > 1
+        || addresses
+            .iter()
+            .any(|address| address["type"] != "IPAddress")
+    {
+        (
+            "UnsupportedAddress",
+            "spec.addresses supports one IPAddress",
+        )
     } else if spec["infrastructure"]["parametersRef"].is_object() {
         ("InvalidParameters", "this controller has no parameters")
     } else if spec["tls"].is_object() {
-        ("Invalid", "spec.tls is not supported: neither clients nor backends are authenticated")
-    } else if spec["allowedListeners"]["namespaces"]["from"].as_str().is_some_and(|from| from != "None") {
+        (
+            "Invalid",
+            "spec.tls is not supported: neither clients nor backends are authenticated",
+        )
+    } else if spec["allowedListeners"]["namespaces"]["from"]
+        .as_str()
+        .is_some_and(|from| from != "None")
+    {
         ("Invalid", "spec.allowedListeners is not supported")
     } else if listeners(gateway).all(|listener| listener.accepted().is_err()) {
         ("ListenersNotValid", "no listener is accepted")
@@ -143,8 +216,12 @@ fn accepted(gateway: &Custom) -> Verdict {
 }
 
 fn service_name(gateway: &Custom) -> Key {
-    let name = Some(format!("{}-gateway", gateway.name())).filter(|name| names::dns1035_label(name).is_none());
-    Key::new(gateway.namespace(), name.unwrap_or_else(|| secret_name(gateway).name))
+    let name = Some(format!("{}-gateway", gateway.name()))
+        .filter(|name| names::dns1035_label(name).is_none());
+    Key::new(
+        gateway.namespace(),
+        name.unwrap_or_else(|| secret_name(gateway).name),
+    )
 }
 
 fn secret_name(gateway: &Custom) -> Key {
@@ -152,11 +229,14 @@ fn secret_name(gateway: &Custom) -> Key {
 }
 
 fn service(resource: &Resource, gateway: &Custom, ports: &Ports) -> Value {
-    let port =
-        |port: &u16| json!({"name": format!("port-{port}"), "port": port, "protocol": "TCP", "targetPort": port});
-    let mut metadata = json!({"ownerReferences": [object::controller_reference(resource, gateway)]});
+    let port = |port: &u16| json!({"name": format!("port-{port}"), "port": port, "protocol": "TCP", "targetPort": port});
+    let mut metadata =
+        json!({"ownerReferences": [object::controller_reference(resource, gateway)]});
     for field in ["labels", "annotations"] {
-        if let Some(map) = gateway.spec["infrastructure"][field].as_object().filter(|map| !map.is_empty()) {
+        if let Some(map) = gateway.spec["infrastructure"][field]
+            .as_object()
+            .filter(|map| !map.is_empty())
+        {
             metadata[field] = map.clone().into();
         }
     }
@@ -170,9 +250,14 @@ fn service(resource: &Resource, gateway: &Custom, ports: &Ports) -> Value {
 /// Creates the object or merges `wanted` into it, unless that changes nothing.
 fn write(resource: Resource, key: Key, existing: &Value, mut wanted: Value) -> Option<Action> {
     if existing.is_null() {
-        let mut object = json!({"apiVersion": "v1", "kind": resource.kind, "metadata": {"name": key.name}});
+        let mut object =
+            json!({"apiVersion": "v1", "kind": resource.kind, "metadata": {"name": key.name}});
         json_patch::merge(&mut object, &wanted);
-        return Some(Action::Create { resource, namespace: key.namespace, object });
+        return Some(Action::Create {
+            resource,
+            namespace: key.namespace,
+            object,
+        });
     }
     let mut merged = existing.clone();
     json_patch::merge(&mut merged, &wanted);
@@ -186,5 +271,12 @@ fn write(resource: Resource, key: Key, existing: &Value, mut wanted: Value) -> O
 
 fn delete(resource: &Resource, object: &impl Object) -> Step {
     let (target, uid) = (object::target(resource, object), object.uid().to_owned());
-    Action::Delete { target, uid, resource_version: None, grace_period_s: None, propagation: None }.into()
+    Action::Delete {
+        target,
+        uid,
+        resource_version: None,
+        grace_period_s: None,
+        propagation: None,
+    }
+    .into()
 }

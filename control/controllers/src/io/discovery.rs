@@ -10,7 +10,8 @@ fn is_events(plural: &str) -> bool {
     plural == "events"
 }
 
-/// All kinds, each in its most stable version. The preferred version of a group need not have all of them.
+/// All kinds, each in its most stable version. The preferred version of a group need not have all
+/// of them.
 pub(crate) async fn discover(client: &Client) -> kube::Result<Vec<Served>> {
     let discovery = Discovery::new(client.clone()).run_aggregated().await?;
     let mut all = Vec::new();
@@ -34,8 +35,14 @@ pub(crate) async fn discover(client: &Client) -> kube::Result<Vec<Served>> {
 /// All kinds in all their versions.
 pub(crate) async fn all_versions(client: &Client) -> kube::Result<Vec<Resource>> {
     let discovery = Discovery::new(client.clone()).run_aggregated().await?;
-    let kinds = discovery.groups().flat_map(|group| group.versions().flat_map(|name| group.versioned_resources(name)));
-    Ok(kinds.map(|(kind, capabilities)| resource(&kind, &capabilities)).collect())
+    let kinds = discovery.groups().flat_map(|group| {
+        group
+            .versions()
+            .flat_map(|name| group.versioned_resources(name))
+    });
+    Ok(kinds
+        .map(|(kind, capabilities)| resource(&kind, &capabilities))
+        .collect())
 }
 
 fn resource(kind: &ApiResource, capabilities: &ApiCapabilities) -> Resource {

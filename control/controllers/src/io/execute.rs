@@ -1,4 +1,5 @@
-//! Executes plans: the steps of a batch concurrently, and one batch after the other until one fails.
+//! Executes plans: the steps of a batch concurrently, and one batch after the other until one
+//! fails.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -29,7 +30,11 @@ use crate::{limits, policy_status};
 #[derive(Clone, Debug)]
 pub(crate) enum Written {
     Object(Resource, Box<Untyped>),
-    Removed { resource: Resource, key: Key, uid: String },
+    Removed {
+        resource: Resource,
+        key: Key,
+        uid: String,
+    },
 }
 
 #[derive(Clone, Debug, Default)]
@@ -43,14 +48,20 @@ pub(crate) struct Executor {
     client: Client,
     events: EventRecorder,
     signer: Option<Signer>,
-    /// By namespace. Many plans together would overflow the API server's queue, get 429, and back off.
+    /// By namespace. Many plans together would overflow the API server's queue, get 429, and back
+    /// off.
     writes: Semaphores<String>,
 }
 
 impl Executor {
     #[must_use]
     pub(crate) fn new(client: Client, events: EventRecorder, signer: Option<Signer>) -> Self {
-        Self { client, events, signer, writes: Semaphores::default() }
+        Self {
+            client,
+            events,
+            signer,
+            writes: Semaphores::default(),
+        }
     }
 
     pub(crate) async fn run(&self, plan: Plan) -> Outcome {
@@ -60,12 +71,17 @@ impl Executor {
             for step in batch {
                 steps.push(self.step(step));
             }
-            let results: Vec<_> = futures::stream::iter(steps).buffered(limits::REQUESTS_AT_ONCE_MAX).collect().await;
+            let results: Vec<_> = futures::stream::iter(steps)
+                .buffered(limits::REQUESTS_AT_ONCE_MAX)
+                .collect()
+                .await;
             for result in results {
                 match result {
                     Ok(written) => outcome.written.extend(written),
                     // A real error is more useful to report than a stale cache.
-                    Err(failure) if outcome.failure.as_ref().is_none_or(Failure::is_stale_cache) => {
+                    Err(failure)
+                        if outcome.failure.as_ref().is_none_or(Failure::is_stale_cache) =>
+                    {
                         outcome.failure = Some(failure);
                     }
                     Err(_) => {}
@@ -79,10 +95,17 @@ impl Executor {
     }
 
     async fn step(&self, step: Step) -> Result<Option<Written>, Failure> {
-        let Step { action, outcome_events } = step;
+        let Step {
+            action,
+            outcome_events,
+        } = step;
         let name = target_name(&action);
         let permit = match written_namespace(&action) {
-            Some(namespace) => Some(self.writes.acquire(namespace.to_owned(), 1, limits::REQUESTS_AT_ONCE_MAX).await),
+            Some(namespace) => Some(
+                self.writes
+                    .acquire(namespace.to_owned(), 1, limits::REQUESTS_AT_ONCE_MAX)
+                    .await,
+            ),
             None => None,
         };
         let result = self.execute(action).await;
@@ -93,59 +116,136 @@ impl Executor {
         result
     }
 
-    fn record_outcome(&self, outcome_events: OutcomeEvents, name: &str, result: &Result<Option<Written>, Failure>) {
-        let OutcomeEvents { about, component, success, failure } = outcome_events;
+    fn record_outcome(
+        &self,
+        outcome_events: OutcomeEvents,
+        name: &str,
+        result: &Result<Option<Written>, Failure>,
+    ) {
+        let OutcomeEvents {
+            about,
+            component,
+            success,
+            failure,
+        } = outcome_events;
         let (event, warning) = match result {
-            Ok(_) => (success.map(|(reason, text)| (reason, format!("{text}{name}"))), false),
+            Ok(_) => (
+                success.map(|(reason, text)| (reason, format!("{text}{name}"))),
+                false,
+            ),
             Err(failure) if failure.is_stale_cache() => (None, false),
-            Err(error) => (failure.map(|(reason, text)| (reason, format!("{text}{error}"))), true),
+            Err(error) => (
+                failure.map(|(reason, text)| (reason, format!("{text}{error}"))),
+                true,
+            ),
         };
         if let Some((reason, message)) = event {
-            self.events.record(EventRecord { about, component, warning, reason, message });
+            self.events.record(EventRecord {
+                about,
+                component,
+                warning,
+                reason,
+                message,
+            });
         }
     }
 
     async fn execute(&self, action: Action) -> Result<Option<Written>, Failure> {
         match action {
-            Action::Create { resource, namespace, object } => {
-                let response = self.write(Method::POST, &resource.path(&namespace), Some(&object), JSON).await?;
+            Action::Create {
+                resource,
+                namespace,
+                object,
+            } => {
+                let response = self
+                    .write(
+                        Method::POST,
+                        &resource.path(&namespace),
+                        Some(&object),
+                        JSON,
+                    )
+                    .await?;
                 Ok(Some(Written::Object(resource, Box::new(response))))
             }
-            Action::Patch { target, subresource, patch } => {
+            Action::Patch {
+                target,
+                subresource,
+                patch,
+            } => {
                 let slash = if subresource.is_some() { "/" } else { "" };
-                let path = format!("{}{slash}{}", target.path(), subresource.unwrap_or_default());
-                let response = self.write(Method::PATCH, &path, Some(&patch), MERGE_PATCH).await?;
+                let path = format!(
+                    "{}{slash}{}",
+                    target.path(),
+                    subresource.unwrap_or_default()
+                );
+                let response = self
+                    .write(Method::PATCH, &path, Some(&patch), MERGE_PATCH)
+                    .await?;
                 Ok(Some(written(target, response)))
             }
-            Action::Delete { target, uid, resource_version, grace_period_s, propagation } => {
-                let options = delete_options(&uid, resource_version.as_deref(), grace_period_s, propagation);
+            Action::Delete {
+                target,
+                uid,
+                resource_version,
+                grace_period_s,
+                propagation,
+            } => {
+                let options = delete_options(
+                    &uid,
+                    resource_version.as_deref(),
+                    grace_period_s,
+                    propagation,
+                );
                 self.delete(target, uid, options).await.map(Some)
             }
             Action::Finalize { name, object } => match self.finalize(name, &object).await {
                 Err(Failure::NotFound(_)) => Ok(None),
                 written => written.map(Some),
             },
-            Action::RequireAbsent { target, uid } => self.require_absent(&target, &uid).await.map(|()| None),
-            Action::RequireEmpty { resource, namespace } => {
-                self.require_empty(&resource, &namespace).await.map(|()| None)
+            Action::RequireAbsent { target, uid } => {
+                self.require_absent(&target, &uid).await.map(|()| None)
             }
+            Action::RequireEmpty {
+                resource,
+                namespace,
+            } => self
+                .require_empty(&resource, &namespace)
+                .await
+                .map(|()| None),
             Action::RequireAllowed { review } => self.require_allowed(review).await.map(|()| None),
-            Action::Certify { target, order, patch } => {
+            Action::Certify {
+                target,
+                order,
+                patch,
+            } => {
                 let patch = self.certify(&order, patch)?;
                 let path = format!("{}/status", target.path());
-                let response = self.write(Method::PATCH, &path, Some(&patch), MERGE_PATCH).await?;
+                let response = self
+                    .write(Method::PATCH, &path, Some(&patch), MERGE_PATCH)
+                    .await?;
                 Ok(Some(written(target, response)))
             }
-            Action::AddToken { account, target, uid, mut patch } => {
-                patch["data"]["token"] = STANDARD.encode(self.token(&account, &target, &uid).await?).into();
-                let response = self.write(Method::PATCH, &target.path(), Some(&patch), MERGE_PATCH).await?;
+            Action::AddToken {
+                account,
+                target,
+                uid,
+                mut patch,
+            } => {
+                patch["data"]["token"] = STANDARD
+                    .encode(self.token(&account, &target, &uid).await?)
+                    .into();
+                let response = self
+                    .write(Method::PATCH, &target.path(), Some(&patch), MERGE_PATCH)
+                    .await?;
                 Ok(Some(written(target, response)))
             }
             Action::RequireUnused { claim } => self.require_unused(&claim).await.map(|()| None),
             Action::RemoveDirectory { node, name } => {
                 let agent = Target::new(Resource::NODE, "", node).path();
                 let path = format!("{agent}/proxy/volumes/{name}");
-                self.request(Method::DELETE, &path, None, JSON).await.map(|_| None)
+                self.request(Method::DELETE, &path, None, JSON)
+                    .await
+                    .map(|_| None)
             }
             Action::CheckTypes { policy } => self.check_types(&policy).await.map(Some),
             Action::Event(record) => {
@@ -158,51 +258,99 @@ impl Executor {
     /// The request replaces the metadata too, so that is not taken from the cache.
     async fn finalize(&self, name: String, planned: &Value) -> Result<Written, Failure> {
         let target = Target::new(Resource::NAMESPACE, "", name);
-        let mut object = self.request(Method::GET, &target.path(), None, JSON).await?;
+        let mut object = self
+            .request(Method::GET, &target.path(), None, JSON)
+            .await?;
         object["metadata"]["uid"] = planned["metadata"]["uid"].clone();
         object["spec"] = planned["spec"].clone();
-        let response = self.write(Method::PUT, &format!("{}/finalize", target.path()), Some(&object), JSON).await?;
+        let response = self
+            .write(
+                Method::PUT,
+                &format!("{}/finalize", target.path()),
+                Some(&object),
+                JSON,
+            )
+            .await?;
         Ok(written(target, response))
     }
 
     async fn check_types(&self, policy: &ValidatingAdmissionPolicy) -> Result<Written, Failure> {
-        let status = policy_status::applied_status(policy, &type_check::warnings(&self.client, policy).await?);
+        let status = policy_status::applied_status(
+            policy,
+            &type_check::warnings(&self.client, policy).await?,
+        );
         let target = Target::new(Resource::VALIDATING_ADMISSION_POLICY, "", policy.name());
-        let path = format!("{}/status?fieldManager={}&force=true", target.path(), policy_status::FIELD_MANAGER);
-        let response = self.write(Method::PATCH, &path, Some(&status), "application/apply-patch+yaml").await?;
+        let path = format!(
+            "{}/status?fieldManager={}&force=true",
+            target.path(),
+            policy_status::FIELD_MANAGER
+        );
+        let response = self
+            .write(
+                Method::PATCH,
+                &path,
+                Some(&status),
+                "application/apply-patch+yaml",
+            )
+            .await?;
         Ok(written(target, response))
     }
 
     fn certify(&self, order: &CertificateOrder, mut patch: Value) -> Result<Value, Failure> {
-        let signer = self.signer.as_ref().expect("controllers that certify run with a signer");
-        let refused = |message| Failure::Rejected { code: 422, reason: "Invalid".into(), message };
-        patch["status"]["certificate"] = STANDARD.encode(signer.sign(order).map_err(refused)?).into();
+        let signer = self
+            .signer
+            .as_ref()
+            .expect("controllers that certify run with a signer");
+        let refused = |message| Failure::Rejected {
+            code: 422,
+            reason: "Invalid".into(),
+            message,
+        };
+        patch["status"]["certificate"] =
+            STANDARD.encode(signer.sign(order).map_err(refused)?).into();
         Ok(patch)
     }
 
     /// A token that is valid as long as a Secret exists.
     async fn token(&self, account: &Key, secret: &Target, uid: &str) -> Result<String, Failure> {
-        let path = format!("{}/{}/token", Resource::SERVICE_ACCOUNT.path(&account.namespace), account.name);
-        let bound = json!({"apiVersion": "v1", "kind": "Secret", "name": secret.key.name, "uid": uid});
+        let path = format!(
+            "{}/{}/token",
+            Resource::SERVICE_ACCOUNT.path(&account.namespace),
+            account.name
+        );
+        let bound =
+            json!({"apiVersion": "v1", "kind": "Secret", "name": secret.key.name, "uid": uid});
         let spec = json!({"expirationSeconds": TOKEN_EXPIRATION_S_MAX, "boundObjectRef": bound});
-        let request = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": spec});
-        let answer = self.request(Method::POST, &path, Some(&request), JSON).await?;
-        Ok(answer["status"]["token"].as_str().unwrap_or_default().to_owned())
+        let request =
+            json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": spec});
+        let answer = self
+            .request(Method::POST, &path, Some(&request), JSON)
+            .await?;
+        Ok(answer["status"]["token"]
+            .as_str()
+            .unwrap_or_default()
+            .to_owned())
     }
 
     async fn require_allowed(&self, review: Value) -> Result<(), Failure> {
         let path = "/apis/authorization.k8s.io/v1/subjectaccessreviews";
         let review = json!({"apiVersion": "authorization.k8s.io/v1", "kind": "SubjectAccessReview", "spec": review});
-        let answer = self.request(Method::POST, path, Some(&review), JSON).await?;
+        let answer = self
+            .request(Method::POST, path, Some(&review), JSON)
+            .await?;
         if answer["status"]["allowed"] == true {
             return Ok(());
         }
-        Err(Failure::NotAllowed(review["spec"]["resourceAttributes"].to_string()))
+        Err(Failure::NotAllowed(
+            review["spec"]["resourceAttributes"].to_string(),
+        ))
     }
 
     async fn require_absent(&self, target: &Target, uid: &str) -> Result<(), Failure> {
         match self.request(Method::GET, &target.path(), None, JSON).await {
-            Ok(found) if uid.is_empty() || found["metadata"]["uid"] == uid => Err(Failure::StillExists(target.path())),
+            Ok(found) if uid.is_empty() || found["metadata"]["uid"] == uid => {
+                Err(Failure::StillExists(target.path()))
+            }
             Ok(_) | Err(Failure::NotFound(_)) => Ok(()),
             Err(failure) => Err(failure),
         }
@@ -217,34 +365,71 @@ impl Executor {
             Err(Failure::NotFound(_) | Failure::Rejected { code: 405, .. }) => return Ok(()),
             other => other?,
         };
-        let items = list["items"].as_array().map(Vec::as_slice).unwrap_or_default();
+        let items = list["items"]
+            .as_array()
+            .map(Vec::as_slice)
+            .unwrap_or_default();
         let mut deletions = Vec::new();
-        for metadata in items.iter().map(|item| &item["metadata"]).filter(|m| m["deletionTimestamp"].is_null()) {
-            let target = Target::new(resource.clone(), namespace, metadata["name"].as_str().unwrap_or_default());
+        for metadata in items
+            .iter()
+            .map(|item| &item["metadata"])
+            .filter(|m| m["deletionTimestamp"].is_null())
+        {
+            let target = Target::new(
+                resource.clone(),
+                namespace,
+                metadata["name"].as_str().unwrap_or_default(),
+            );
             let uid = metadata["uid"].as_str().unwrap_or_default().to_owned();
             let options = delete_options(&uid, None, None, Some(Propagation::Background));
             deletions.push(self.delete(target, uid, options));
         }
-        let results: Vec<_> = futures::stream::iter(deletions).buffered(limits::REQUESTS_AT_ONCE_MAX).collect().await;
+        let results: Vec<_> = futures::stream::iter(deletions)
+            .buffered(limits::REQUESTS_AT_ONCE_MAX)
+            .collect()
+            .await;
         results.into_iter().collect::<Result<Vec<_>, _>>()?;
         if items.is_empty() {
             Ok(())
         } else {
-            Err(Failure::StillExists(format!("{} {}", items.len(), resource.plural)))
+            Err(Failure::StillExists(format!(
+                "{} {}",
+                items.len(),
+                resource.plural
+            )))
         }
     }
 
     async fn require_unused(&self, claim: &PersistentVolumeClaim) -> Result<(), Failure> {
-        let list = self.request(Method::GET, &Resource::POD.path(claim.namespace()), None, JSON).await?;
-        let pods = list["items"].as_array().into_iter().flatten().filter_map(|pod| Pod::deserialize(pod).ok());
+        let list = self
+            .request(
+                Method::GET,
+                &Resource::POD.path(claim.namespace()),
+                None,
+                JSON,
+            )
+            .await?;
+        let pods = list["items"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .filter_map(|pod| Pod::deserialize(pod).ok());
         match pods.into_iter().find(|pod| volumes::is_using(pod, claim)) {
             Some(pod) => Err(Failure::StillExists(format!("pod {}", pod.key()))),
             None => Ok(()),
         }
     }
 
-    async fn delete(&self, target: Target, uid: String, options: Value) -> Result<Written, Failure> {
-        match self.write(Method::DELETE, &target.path(), Some(&options), JSON).await {
+    async fn delete(
+        &self,
+        target: Target,
+        uid: String,
+        options: Value,
+    ) -> Result<Written, Failure> {
+        match self
+            .write(Method::DELETE, &target.path(), Some(&options), JSON)
+            .await
+        {
             Ok(response) if response.kind == "Status" => Ok(removed(target, uid)),
             Ok(response) => Ok(written(target, response)),
             Err(Failure::NotFound(_)) => Ok(removed(target, uid)),
@@ -285,7 +470,10 @@ fn written_namespace(action: &Action) -> Option<&str> {
 
 fn target_name(action: &Action) -> String {
     match action {
-        Action::Create { object, .. } => object["metadata"]["name"].as_str().unwrap_or_default().to_owned(),
+        Action::Create { object, .. } => object["metadata"]["name"]
+            .as_str()
+            .unwrap_or_default()
+            .to_owned(),
         Action::Patch { target, .. }
         | Action::Delete { target, .. }
         | Action::RequireAbsent { target, .. }
@@ -307,7 +495,8 @@ fn delete_options(
     grace_period_s: Option<u32>,
     propagation: Option<Propagation>,
 ) -> Value {
-    let mut options = json!({"apiVersion": "v1", "kind": "DeleteOptions", "preconditions": {"uid": uid}});
+    let mut options =
+        json!({"apiVersion": "v1", "kind": "DeleteOptions", "preconditions": {"uid": uid}});
     if let Some(version) = resource_version {
         options["preconditions"]["resourceVersion"] = version.into();
     }
@@ -325,17 +514,28 @@ fn delete_options(
 }
 
 fn removed(target: Target, uid: String) -> Written {
-    Written::Removed { resource: target.resource, key: target.key, uid }
+    Written::Removed {
+        resource: target.resource,
+        key: target.key,
+        uid,
+    }
 }
 
-/// The response to a write may show the final state of an object: once nothing delays its deletion, it is gone.
+/// The response to a write may show the final state of an object: once nothing delays its deletion,
+/// it is gone.
 fn written(target: Target, response: Untyped) -> Written {
     let metadata = &response.metadata;
     // Those of a namespace.
-    let has_finalizers = |fields: Value| fields["spec"]["finalizers"].as_array().is_some_and(|f| !f.is_empty());
+    let has_finalizers = |fields: Value| {
+        fields["spec"]["finalizers"]
+            .as_array()
+            .is_some_and(|f| !f.is_empty())
+    };
     let is_held = || {
         metadata.finalizers.as_ref().is_some_and(|f| !f.is_empty())
-            || metadata.deletion_grace_period_seconds.is_some_and(|s| s > 0)
+            || metadata
+                .deletion_grace_period_seconds
+                .is_some_and(|s| s > 0)
             || response.fields().is_ok_and(has_finalizers)
     };
     if metadata.is_terminating() && !is_held() {
@@ -370,9 +570,17 @@ mod tests {
             std::future::pending::<Result<http::Response<Body>, Infallible>>()
         });
         let client = Client::new(api, "default");
-        let executor = Executor::new(client.clone(), EventRecorder::new(client, &events::queue().0), None);
+        let executor = Executor::new(
+            client.clone(),
+            EventRecorder::new(client, &events::queue().0),
+            None,
+        );
         let run = |namespace: &str| {
-            let create = Action::Create { resource: Resource::POD, namespace: namespace.into(), object: json!({}) };
+            let create = Action::Create {
+                resource: Resource::POD,
+                namespace: namespace.into(),
+                object: json!({}),
+            };
             let mut plan = Plan::nothing();
             plan.then(vec![Step::from(create); limits::REQUESTS_AT_ONCE_MAX]);
             executor.run(plan)
@@ -381,6 +589,9 @@ mod tests {
             _ = futures::future::join_all(["busy", "busy", "busy", "last"].map(run)) => unreachable!("nothing is answered"),
             () = reached.notified() => {}
         }
-        assert!((1..=limits::REQUESTS_AT_ONCE_MAX).contains(&sent.load(Ordering::Relaxed)), "{sent:?}");
+        assert!(
+            (1..=limits::REQUESTS_AT_ONCE_MAX).contains(&sent.load(Ordering::Relaxed)),
+            "{sent:?}"
+        );
     }
 }

@@ -1,8 +1,9 @@
-//! Reads the scale and the metrics of every HorizontalPodAutoscaler, periodically and whenever its spec changes.
+//! Reads the scale and the metrics of every HorizontalPodAutoscaler, periodically and whenever its
+//! spec changes.
 //!
-//! The answers may come from aggregated servers, which may hang. So each autoscaler has a task of its own, whose requests
-//! wait only for those to the same API group. They hold neither a share of the controllers' plans nor a seat of the API
-//! server.
+//! The answers may come from aggregated servers, which may hang. So each autoscaler has a task of
+//! its own, whose requests wait only for those to the same API group. They hold neither a share of
+//! the controllers' plans nor a seat of the API server.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -52,7 +53,12 @@ pub(crate) async fn follow(
     mut events: mpsc::Receiver<WatchEvent<HorizontalPodAutoscaler>>,
     controllers: mpsc::Sender<Watched>,
 ) {
-    let meter = Arc::new(Meter { client, kinds, controllers, shares: Semaphores::default() });
+    let meter = Arc::new(Meter {
+        client,
+        kinds,
+        controllers,
+        shares: Semaphores::default(),
+    });
     let (mut all, mut unlisted) = (BTreeMap::<Key, Followed>::new(), BTreeSet::new());
     while let Some(event) = events.recv().await {
         match event {
@@ -60,7 +66,10 @@ pub(crate) async fn follow(
             WatchEvent::Apply(autoscaler) | WatchEvent::InitApply(autoscaler) => {
                 let key = autoscaler.key();
                 unlisted.remove(&key);
-                if let Some(followed) = all.get(&key).filter(|it| is_same(&it.latest.borrow(), &autoscaler)) {
+                if let Some(followed) = all
+                    .get(&key)
+                    .filter(|it| is_same(&it.latest.borrow(), &autoscaler))
+                {
                     followed.latest.send_replace(autoscaler);
                     continue;
                 }
@@ -69,7 +78,9 @@ pub(crate) async fn follow(
                 let task = AbortOnDropHandle::new(tokio::spawn(meter.clone().repeat(receiver)));
                 all.insert(key, Followed { latest, task });
             }
-            WatchEvent::Delete(autoscaler) => meter.forget(all.remove_entry(&autoscaler.key())).await,
+            WatchEvent::Delete(autoscaler) => {
+                meter.forget(all.remove_entry(&autoscaler.key())).await
+            }
             WatchEvent::InitDone => {
                 for key in std::mem::take(&mut unlisted) {
                     meter.forget(all.remove_entry(&key)).await;
@@ -81,7 +92,9 @@ pub(crate) async fn follow(
 
 impl Meter {
     async fn forget(&self, followed: Option<(Key, Followed)>) {
-        let Some((key, Followed { task, .. })) = followed else { return };
+        let Some((key, Followed { task, .. })) = followed else {
+            return;
+        };
         // A measurement that arrived later would stay for ever.
         task.abort();
         let _ = task.await;
@@ -91,14 +104,28 @@ impl Meter {
     async fn repeat(self: Arc<Self>, latest: watch::Receiver<Arc<HorizontalPodAutoscaler>>) {
         let mut served = self.kinds.clone();
         loop {
-            let Ok(kinds) = served.wait_for(|kinds| !kinds.is_empty()).await.map(|kinds| kinds.clone()) else { return };
+            let Ok(kinds) = served
+                .wait_for(|kinds| !kinds.is_empty())
+                .await
+                .map(|kinds| kinds.clone())
+            else {
+                return;
+            };
             let autoscaler = latest.borrow().clone();
             let next = tokio::time::Instant::now() + limits::AUTOSCALING_PERIOD;
             match contained_async(self.measure(autoscaler.clone(), &kinds)).await {
                 Some(measurement) => {
-                    let _ = self.controllers.send(Watched::Measured(autoscaler.key(), Some(measurement.into()))).await;
+                    let _ = self
+                        .controllers
+                        .send(Watched::Measured(
+                            autoscaler.key(),
+                            Some(measurement.into()),
+                        ))
+                        .await;
                 }
-                None => tracing::error!(key = %autoscaler.key(), "measuring an autoscaler panicked"),
+                None => {
+                    tracing::error!(key = %autoscaler.key(), "measuring an autoscaler panicked")
+                }
             }
             // A chart installs a definition and its autoscaler together.
             let is_unknown = measurement::target(&autoscaler, &kinds).is_err();
@@ -109,14 +136,26 @@ impl Meter {
         }
     }
 
-    async fn measure(&self, autoscaler: Arc<HorizontalPodAutoscaler>, kinds: &[Resource]) -> Measurement {
+    async fn measure(
+        &self,
+        autoscaler: Arc<HorizontalPodAutoscaler>,
+        kinds: &[Resource],
+    ) -> Measurement {
         let first = match measurement::target(&autoscaler, kinds) {
             Ok(target) => self.scale(target).await,
             Err(why) => Err(why),
         };
         let scale = match first {
-            Ok(scale) if scale.pods().is_some() && forced(&autoscaler, scale.wanted).is_none() => scale,
-            scale => return Measurement { autoscaler, scale, metrics: Vec::new() },
+            Ok(scale) if scale.pods().is_some() && forced(&autoscaler, scale.wanted).is_none() => {
+                scale
+            }
+            scale => {
+                return Measurement {
+                    autoscaler,
+                    scale,
+                    metrics: Vec::new(),
+                };
+            }
         };
         let specs = autoscaler.spec.metrics.as_deref().unwrap_or_default();
         let mut reads = Vec::new();
@@ -124,40 +163,83 @@ impl Meter {
             reads.push(self.samples(metric, &scale, kinds));
         }
         let mut metrics = join_all(reads).await;
-        metrics.resize(specs.len(), Err(format!("only {} metrics are read", limits::METRICS_PER_AUTOSCALER_MAX)));
+        metrics.resize(
+            specs.len(),
+            Err(format!(
+                "only {} metrics are read",
+                limits::METRICS_PER_AUTOSCALER_MAX
+            )),
+        );
         // Somebody may have scaled the workload while a slow adapter answered.
-        Measurement { autoscaler, scale: self.scale(scale.target).await, metrics }
+        Measurement {
+            autoscaler,
+            scale: self.scale(scale.target).await,
+            metrics,
+        }
     }
 
     async fn scale(&self, target: Target) -> Result<Scale, String> {
-        let answer = self.get(&target.resource.group, &target.key.namespace, &measurement::scale_path(&target)).await?;
+        let answer = self
+            .get(
+                &target.resource.group,
+                &target.key.namespace,
+                &measurement::scale_path(&target),
+            )
+            .await?;
         Ok(Scale::read(target, &answer))
     }
 
-    async fn samples(&self, metric: &MetricSpec, scale: &Scale, kinds: &[Resource]) -> Result<Vec<Sample>, String> {
+    async fn samples(
+        &self,
+        metric: &MetricSpec,
+        scale: &Scale,
+        kinds: &[Resource],
+    ) -> Result<Vec<Sample>, String> {
         let Query { group, path } = Query::of(metric, scale, kinds)?;
         let namespace = &scale.target.key.namespace;
         let failed = |why: String| format!("unable to fetch metrics from {group}: {why}");
         let mut version = "v1beta1".to_owned();
         if group == CUSTOM_METRICS {
-            let offered = self.get("discovery", namespace, &format!("/apis/{group}")).await.map_err(failed)?;
+            let offered = self
+                .get("discovery", namespace, &format!("/apis/{group}"))
+                .await
+                .map_err(failed)?;
             let known = measurement::custom_version(&offered);
-            version = known.ok_or_else(|| failed("no known available metric versions found".to_owned()))?.to_owned();
+            version = known
+                .ok_or_else(|| failed("no known available metric versions found".to_owned()))?
+                .to_owned();
         }
-        let list = self.get(group, namespace, &format!("/apis/{group}/{version}/{path}")).await.map_err(failed)?;
+        let list = self
+            .get(group, namespace, &format!("/apis/{group}/{version}/{path}"))
+            .await
+            .map_err(failed)?;
         measurement::samples(metric, &list).map_err(failed)
     }
 
     async fn get(&self, group: &str, namespace: &str, path: &str) -> Result<Value, String> {
-        let request = Request::get(path).header(ACCEPT, JSON).body(Vec::new()).map_err(|error| error.to_string())?;
+        let request = Request::get(path)
+            .header(ACCEPT, JSON)
+            .body(Vec::new())
+            .map_err(|error| error.to_string())?;
         let answer = async {
-            let _own =
-                self.shares.acquire(format!("{group}/{namespace}"), 1, limits::MEASUREMENTS_PER_NAMESPACE_MAX).await;
-            let _all = self.shares.acquire(group.to_owned(), 1, limits::MEASUREMENTS_PER_GROUP_MAX).await;
+            let _own = self
+                .shares
+                .acquire(
+                    format!("{group}/{namespace}"),
+                    1,
+                    limits::MEASUREMENTS_PER_NAMESPACE_MAX,
+                )
+                .await;
+            let _all = self
+                .shares
+                .acquire(group.to_owned(), 1, limits::MEASUREMENTS_PER_GROUP_MAX)
+                .await;
             json_request::send(&self.client, request, limits::MEASUREMENT_SIZE_MAX).await
         };
         let answer = tokio::time::timeout(limits::MEASUREMENT_TIMEOUT, answer).await;
-        answer.map_err(|_| "no answer in time")?.map_err(|error| error.message)
+        answer
+            .map_err(|_| "no answer in time")?
+            .map_err(|error| error.message)
     }
 }
 
@@ -169,12 +251,16 @@ mod tests {
     use super::*;
 
     fn autoscaler(namespace: &str, name: &str, metric: &str) -> Arc<HorizontalPodAutoscaler> {
-        let external = json!({"metric": {"name": metric}, "target": {"type": "Value", "value": "1"}});
+        let external =
+            json!({"metric": {"name": metric}, "target": {"type": "Value", "value": "1"}});
         let spec = json!({
             "scaleTargetRef": {"apiVersion": "apps/v1", "kind": "Deployment", "name": name},
             "maxReplicas": 5, "metrics": [{"type": "External", "external": external}],
         });
-        serde_json::from_value(json!({"metadata": {"namespace": namespace, "name": name}, "spec": spec})).unwrap()
+        serde_json::from_value(
+            json!({"metadata": {"namespace": namespace, "name": name}, "spec": spec}),
+        )
+        .unwrap()
     }
 
     #[tokio::test]
@@ -184,19 +270,38 @@ mod tests {
             (!path.ends_with("/hangs")).then(|| (200, both.to_string()))
         });
         let (_kinds, kinds) = watch::channel(Arc::new(vec![Resource::DEPLOYMENT]));
-        let ((events, received), (controllers, mut measured)) = (mpsc::channel(1024), mpsc::channel(1024));
-        let _task = AbortOnDropHandle::new(tokio::spawn(follow(client, kinds, received, controllers)));
+        let ((events, received), (controllers, mut measured)) =
+            (mpsc::channel(1024), mpsc::channel(1024));
+        let _task =
+            AbortOnDropHandle::new(tokio::spawn(follow(client, kinds, received, controllers)));
         for number in 0..2 * limits::MEASUREMENTS_PER_GROUP_MAX {
-            events.send(WatchEvent::Apply(autoscaler("a", &number.to_string(), "hangs"))).await.unwrap();
+            events
+                .send(WatchEvent::Apply(autoscaler(
+                    "a",
+                    &number.to_string(),
+                    "hangs",
+                )))
+                .await
+                .unwrap();
         }
-        events.send(WatchEvent::Apply(autoscaler("b", "web", "queue"))).await.unwrap();
+        events
+            .send(WatchEvent::Apply(autoscaler("b", "web", "queue")))
+            .await
+            .unwrap();
         let mut next = async || match measured.recv().await {
             Some(Watched::Measured(key, it)) => (key.namespace, it.map(|it| it.metrics[0].clone())),
             other => panic!("{other:?}"),
         };
-        let seven = Some(Ok(vec![Sample { pod: String::new(), millis: 7000, since: None }]));
+        let seven = Some(Ok(vec![Sample {
+            pod: String::new(),
+            millis: 7000,
+            since: None,
+        }]));
         assert_eq!(next().await, ("b".to_owned(), seven));
-        events.send(WatchEvent::Delete(autoscaler("b", "web", "queue"))).await.unwrap();
+        events
+            .send(WatchEvent::Delete(autoscaler("b", "web", "queue")))
+            .await
+            .unwrap();
         assert_eq!(next().await, ("b".to_owned(), None));
     }
 }

@@ -26,16 +26,27 @@ pub(super) async fn warnings(
     let spec = Arc::new(policy.spec.clone().unwrap_or_default());
     let served = discovery::all_versions(client).await.map_err(failure)?;
     let chosen = Arc::clone(&spec);
-    let (matched, params) =
-        compute(move || (kinds::matched(&chosen, &served), kinds::of_params(&chosen, &served))).await;
+    let (matched, params) = compute(move || {
+        (
+            kinds::matched(&chosen, &served),
+            kinds::of_params(&chosen, &served),
+        )
+    })
+    .await;
     let mut found = fetch_schemas(client, matched.iter().chain(&params).cloned().collect()).await?;
-    let params = found.iter().find(|(gvk, _)| Some(gvk) == params.as_ref()).map(|(_, schema)| schema.clone());
+    let params = found
+        .iter()
+        .find(|(gvk, _)| Some(gvk) == params.as_ref())
+        .map(|(_, schema)| schema.clone());
     found.retain(|(gvk, _)| matched.contains(gvk));
     Ok(compute(move || check::warnings(&spec, &found, params.as_ref())).await)
 }
 
 /// The schemas of those kinds that have one, sorted.
-async fn fetch_schemas(client: &Client, kinds: BTreeSet<Gvk>) -> Result<Vec<(Gvk, Schema)>, Failure> {
+async fn fetch_schemas(
+    client: &Client,
+    kinds: BTreeSet<Gvk>,
+) -> Result<Vec<(Gvk, Schema)>, Failure> {
     let (kinds, mut found) = (Vec::from_iter(kinds), Vec::new());
     for kinds in kinds.chunk_by(|a, b| a.group == b.group && a.version == b.version) {
         let text = match fetch_document(client, &kinds[0]).await {
@@ -46,8 +57,12 @@ async fn fetch_schemas(client: &Client, kinds: BTreeSet<Gvk>) -> Result<Vec<(Gvk
         let kinds = kinds.to_vec();
         let read = compute(move || {
             let document = serde_json::from_str(&text).unwrap_or_default();
-            let with_schema = |gvk: Gvk| schemas::of_kind(&document, &gvk).map(|schema| (gvk, schema));
-            kinds.into_iter().filter_map(with_schema).collect::<Vec<_>>()
+            let with_schema =
+                |gvk: Gvk| schemas::of_kind(&document, &gvk).map(|schema| (gvk, schema));
+            kinds
+                .into_iter()
+                .filter_map(with_schema)
+                .collect::<Vec<_>>()
         });
         found.extend(read.await);
     }
@@ -59,13 +74,20 @@ async fn fetch_document(client: &Client, gvk: &Gvk) -> Result<String, Failure> {
         "" => format!("/openapi/v3/api/{}", gvk.version),
         group => format!("/openapi/v3/apis/{group}/{}", gvk.version),
     };
-    let request = Request::get(&path).header(http::header::ACCEPT, JSON).body(Vec::new());
+    let request = Request::get(&path)
+        .header(http::header::ACCEPT, JSON)
+        .body(Vec::new());
     let request = request.map_err(|_| Failure::NotFound(path.clone()))?;
     let answer = tokio::time::timeout(limits::OPENAPI_TIMEOUT, client.request_text(request)).await;
-    answer.map_err(|_| Failure::NoResponse(path))?.map_err(failure)
+    answer
+        .map_err(|_| Failure::NoResponse(path))?
+        .map_err(failure)
 }
 
-/// Runs `work` where it cannot delay the controllers. A panic reaches the driver, which contains it.
+/// Runs `work` where it cannot delay the controllers. A panic reaches the driver, which contains
+/// it.
 async fn compute<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
-    tokio::task::spawn_blocking(work).await.expect("a type check does not panic")
+    tokio::task::spawn_blocking(work)
+        .await
+        .expect("a type check does not panic")
 }

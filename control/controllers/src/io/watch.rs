@@ -29,7 +29,8 @@ use crate::limits;
 pub(crate) struct Subscribers {
     /// Receives all events.
     pub controllers: mpsc::Sender<Watched>,
-    /// Receives events of pods, nodes, namespaces, what pods belong to, and what volumes are made of.
+    /// Receives events of pods, nodes, namespaces, what pods belong to, and what volumes are made
+    /// of.
     pub scheduler: mpsc::Sender<Watched>,
     /// For [`super::measure`].
     pub autoscalers: mpsc::Sender<WatchEvent<HorizontalPodAutoscaler>>,
@@ -69,7 +70,11 @@ impl Subscribers {
 pub(crate) fn start(client: &Client, subscribers: &Subscribers, tasks: &mut JoinSet<()>) {
     let mut watch = |resource: &Resource, config: watcher::Config, read: Read| {
         let api = Api::<Untyped>::all_with(client.clone(), resource);
-        tasks.spawn(pump(watcher::watcher(api, config), read, subscribers.clone()));
+        tasks.spawn(pump(
+            watcher::watcher(api, config),
+            read,
+            subscribers.clone(),
+        ));
     };
     macro_rules! watch_all {
         ($($variant:ident, $field:ident, $type:ty, $resource:expr;)*) => {
@@ -78,44 +83,83 @@ pub(crate) fn start(client: &Client, subscribers: &Subscribers, tasks: &mut Join
     }
     with_kinds!(watch_all);
     let root_ca = watcher::Config::default().fields(&format!("metadata.name={ROOT_CA}"));
-    watch(&Resource::CONFIG_MAP, root_ca, |event| Ok(Watched::RootCa(read(event)?)));
+    watch(&Resource::CONFIG_MAP, root_ca, |event| {
+        Ok(Watched::RootCa(read(event)?))
+    });
     let secrets: [(String, Read); 4] = [
-        (TOKEN_SECRET.to_owned(), |event| Ok(Watched::TokenSecret(read(event)?))),
-        ("kubernetes.io/tls".to_owned(), |event| Ok(Watched::TlsSecret(read(event)?))),
-        (format!("{},metadata.namespace={}", join_token::SECRET_TYPE, join_token::NAMESPACE), |event| {
-            Ok(Watched::JoinToken(read(event)?))
+        (TOKEN_SECRET.to_owned(), |event| {
+            Ok(Watched::TokenSecret(read(event)?))
         }),
-        (format!("{SECRET_TYPE},metadata.namespace={SECRET_NAMESPACE}"), |event| {
-            Ok(Watched::GatewaySecret(read(event)?))
+        ("kubernetes.io/tls".to_owned(), |event| {
+            Ok(Watched::TlsSecret(read(event)?))
         }),
+        (
+            format!(
+                "{},metadata.namespace={}",
+                join_token::SECRET_TYPE,
+                join_token::NAMESPACE
+            ),
+            |event| Ok(Watched::JoinToken(read(event)?)),
+        ),
+        (
+            format!("{SECRET_TYPE},metadata.namespace={SECRET_NAMESPACE}"),
+            |event| Ok(Watched::GatewaySecret(read(event)?)),
+        ),
     ];
     for (selector, read) in secrets {
-        watch(&Resource::SECRET, watcher::Config::default().fields(&format!("type={selector}")), read);
+        watch(
+            &Resource::SECRET,
+            watcher::Config::default().fields(&format!("type={selector}")),
+            read,
+        );
     }
 }
 
-/// Watches the metadata of a kind that discovery has found, and its whole objects if a controller reads them.
+/// Watches the metadata of a kind that discovery has found, and its whole objects if a controller
+/// reads them.
 pub(crate) async fn watch_discovered(client: Client, resource: Resource, subscribers: Subscribers) {
     let whole = async {
         if crate::cluster::gateways::reads(&resource) {
             let api = Api::<Untyped>::all_with(client.clone(), &resource);
-            let read = |event| Ok(Watched::Custom(resource.clone(), map(event, Untyped::into_custom)?));
-            Box::pin(pump(watcher::watcher(api, watcher::Config::default()), read, subscribers.clone())).await;
+            let read = |event| {
+                Ok(Watched::Custom(
+                    resource.clone(),
+                    map(event, Untyped::into_custom)?,
+                ))
+            };
+            Box::pin(pump(
+                watcher::watcher(api, watcher::Config::default()),
+                read,
+                subscribers.clone(),
+            ))
+            .await;
         }
     };
     let api = Api::<PartialObjectMeta<Untyped>>::all_with(client.clone(), &resource);
     let metadata = |object: PartialObjectMeta<Untyped>| Ok(object.metadata);
     let read = |event| Ok(Watched::Other(resource.clone(), map(event, metadata)?));
-    tokio::join!(whole, pump(watcher::watcher(api, watcher::Config::default()), read, subscribers.clone()));
+    tokio::join!(
+        whole,
+        pump(
+            watcher::watcher(api, watcher::Config::default()),
+            read,
+            subscribers.clone()
+        )
+    );
 }
 
 type Read = fn(Event<Untyped>) -> serde_json::Result<Watched>;
 
-fn read<K: kube::Resource + DeserializeOwned>(event: Event<Untyped>) -> serde_json::Result<WatchEvent<K>> {
+fn read<K: kube::Resource + DeserializeOwned>(
+    event: Event<Untyped>,
+) -> serde_json::Result<WatchEvent<K>> {
     map(event, Untyped::read)
 }
 
-fn map<T, K>(event: Event<T>, convert: impl Fn(T) -> serde_json::Result<K>) -> serde_json::Result<WatchEvent<K>> {
+fn map<T, K>(
+    event: Event<T>,
+    convert: impl Fn(T) -> serde_json::Result<K>,
+) -> serde_json::Result<WatchEvent<K>> {
     let convert = |object| convert(object).map(Arc::new);
     Ok(match event {
         Event::Apply(object) => WatchEvent::Apply(convert(object)?),
@@ -158,7 +202,10 @@ pub(super) struct WatchBackoff(Backoff);
 
 impl Default for WatchBackoff {
     fn default() -> Self {
-        Self(Backoff::new(limits::WATCH_RETRY_FIRST, limits::WATCH_RETRY_MAX))
+        Self(Backoff::new(
+            limits::WATCH_RETRY_FIRST,
+            limits::WATCH_RETRY_MAX,
+        ))
     }
 }
 

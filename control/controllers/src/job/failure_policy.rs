@@ -19,13 +19,20 @@ pub(super) enum Consequence {
 
 /// Applies the first rule that matches a failed pod.
 pub(super) fn consequence(spec: &JobSpec, pod: &Pod) -> Consequence {
-    let rules = spec.pod_failure_policy.iter().flat_map(|policy| &policy.rules);
+    let rules = spec
+        .pod_failure_policy
+        .iter()
+        .flat_map(|policy| &policy.rules);
     for (index, rule) in rules.enumerate() {
-        let Some(cause) = exit_code(rule, pod).or_else(|| condition(rule, pod)) else { continue };
+        let Some(cause) = exit_code(rule, pod).or_else(|| condition(rule, pod)) else {
+            continue;
+        };
         return match rule.action.as_str() {
             "Ignore" => Consequence::Ignore,
             "FailIndex" => Consequence::FailIndex,
-            "FailJob" => Consequence::FailJob { message: format!("{cause} matching FailJob rule at index {index}") },
+            "FailJob" => Consequence::FailJob {
+                message: format!("{cause} matching FailJob rule at index {index}"),
+            },
             _ => Consequence::Count,
         };
     }
@@ -35,20 +42,33 @@ pub(super) fn consequence(spec: &JobSpec, pod: &Pod) -> Consequence {
 /// Describes the container whose exit code matches. Containers that have succeeded never do.
 fn exit_code(rule: &PodFailurePolicyRule, pod: &Pod) -> Option<String> {
     let (wanted, status) = (rule.on_exit_codes.as_ref()?, pod.status.as_ref()?);
-    let mut containers = status.container_statuses.iter().chain(&status.init_container_statuses).flatten();
+    let mut containers = status
+        .container_statuses
+        .iter()
+        .chain(&status.init_container_statuses)
+        .flatten();
     containers.find_map(|ContainerStatus { name, state, .. }| {
         let code = state.as_ref()?.terminated.as_ref()?.exit_code;
         let matches = code != 0
-            && wanted.container_name.as_ref().is_none_or(|only| only == name)
+            && wanted
+                .container_name
+                .as_ref()
+                .is_none_or(|only| only == name)
             && wanted.values.contains(&code) == (wanted.operator == "In");
-        matches.then(|| format!("Container {name} for pod {} failed with exit code {code}", pod.key()))
+        matches.then(|| {
+            format!(
+                "Container {name} for pod {} failed with exit code {code}",
+                pod.key()
+            )
+        })
     })
 }
 
 /// Describes the condition that matches.
 fn condition(rule: &PodFailurePolicyRule, pod: &Pod) -> Option<String> {
     rule.on_pod_conditions.iter().flatten().find_map(|wanted| {
-        let matches = pods::condition(pod, &wanted.type_)?.status == wanted.status.as_deref().unwrap_or("True");
+        let matches = pods::condition(pod, &wanted.type_)?.status
+            == wanted.status.as_deref().unwrap_or("True");
         matches.then(|| format!("Pod {} has condition {}", pod.key(), wanted.type_))
     })
 }

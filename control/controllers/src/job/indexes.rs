@@ -9,7 +9,8 @@ use kontiki_informers::object::Object;
 /// Annotation and label with the completion index of a pod.
 pub(super) const ANNOTATION: &str = "batch.kubernetes.io/job-completion-index";
 
-/// The first and last index of each run. A user can name billions of indexes in a few bytes, so they are never listed.
+/// The first and last index of each run. A user can name billions of indexes in a few bytes, so
+/// they are never listed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Indexes(BTreeMap<i64, i64>);
 
@@ -33,7 +34,12 @@ impl Indexes {
     }
 
     fn insert_run(&mut self, mut first: i64, mut last: i64) {
-        while let Some((&start, &end)) = self.0.range(..=last + 1).next_back().filter(|(_, end)| **end + 1 >= first) {
+        while let Some((&start, &end)) = self
+            .0
+            .range(..=last + 1)
+            .next_back()
+            .filter(|(_, end)| **end + 1 >= first)
+        {
             self.0.remove(&start);
             (first, last) = (first.min(start), last.max(end));
         }
@@ -41,7 +47,10 @@ impl Indexes {
     }
 
     pub(super) fn contains(&self, index: i64) -> bool {
-        self.0.range(..=index).next_back().is_some_and(|(_, last)| *last >= index)
+        self.0
+            .range(..=index)
+            .next_back()
+            .is_some_and(|(_, last)| *last >= index)
     }
 
     pub(super) fn len(&self) -> i64 {
@@ -50,14 +59,19 @@ impl Indexes {
 
     pub(super) fn union(&self, other: &Self) -> Self {
         let mut both = self.clone();
-        other.0.iter().for_each(|(first, last)| both.insert_run(*first, *last));
+        other
+            .0
+            .iter()
+            .for_each(|(first, last)| both.insert_run(*first, *last));
         both
     }
 
     /// The indexes below `end` that are not in the set, in order.
     pub(super) fn missing(&self, end: i64) -> impl Iterator<Item = i64> {
         let starts = std::iter::once(0).chain(self.0.values().map(|last| last + 1));
-        starts.zip(self.0.keys().copied().chain([end])).flat_map(move |(from, to)| from..to.min(end))
+        starts
+            .zip(self.0.keys().copied().chain([end]))
+            .flat_map(move |(from, to)| from..to.min(end))
     }
 }
 
@@ -78,7 +92,10 @@ impl fmt::Display for Indexes {
 
 /// The completion index of a pod.
 pub(super) fn of(pod: &Pod) -> Option<i64> {
-    pod.annotation(ANNOTATION)?.parse::<u32>().ok().map(i64::from)
+    pod.annotation(ANNOTATION)?
+        .parse::<u32>()
+        .ok()
+        .map(i64::from)
 }
 
 #[cfg(test)]

@@ -15,25 +15,52 @@ use crate::pods;
 /// The Jobs that would adopt an orphan.
 pub(super) fn adopters<'a>(cluster: &'a Cluster, pod: &'a Pod) -> impl Iterator<Item = Key> {
     let jobs = cluster.jobs.selecting(pod);
-    jobs.filter(|job| selector(job).is_some_and(|selector| selector.matches(|key| pod.label(key)))).map(|job| job.key())
+    jobs.filter(|job| selector(job).is_some_and(|selector| selector.matches(|key| pod.label(key))))
+        .map(|job| job.key())
 }
 
-/// The writes that adopt and release. A released pod loses its finalizer afterwards, like every orphan.
+/// The writes that adopt and release. A released pod loses its finalizer afterwards, like every
+/// orphan.
 pub(super) fn claim(cluster: &Cluster, job: &Job) -> Vec<Step> {
-    let Some(selector) = selector(job) else { return Vec::new() };
+    let Some(selector) = selector(job) else {
+        return Vec::new();
+    };
     let write = |pod: &Pod| match (pod.controller(), selector.matches(|key| pod.label(key))) {
-        (Some(owner), false) if owner.uid == job.uid() => Some(pods::release(pod, job.uid()).into()),
+        (Some(owner), false) if owner.uid == job.uid() => {
+            Some(pods::release(pod, job.uid()).into())
+        }
         // A finished orphan may have been counted already.
         (None, true) if pods::is_active(pod) => Some(adopt(pod, job)),
         _ => None,
     };
-    cluster.pods.claimable(job, Some(&selector)).into_iter().filter_map(|pod| write(pod)).collect()
+    cluster
+        .pods
+        .claimable(job, Some(&selector))
+        .into_iter()
+        .filter_map(|pod| write(pod))
+        .collect()
 }
 
 fn adopt(pod: &Pod, job: &Job) -> Step {
     let us = object::controller_reference(&KIND, job);
-    let owners = Vec::from_iter(pod.owners().iter().filter(|owner| owner.uid != us.uid).chain([&us]));
-    let others = pod.metadata.finalizers.iter().flatten().map(String::as_str).filter(|name| *name != FINALIZER);
+    let owners = Vec::from_iter(
+        pod.owners()
+            .iter()
+            .filter(|owner| owner.uid != us.uid)
+            .chain([&us]),
+    );
+    let others = pod
+        .metadata
+        .finalizers
+        .iter()
+        .flatten()
+        .map(String::as_str)
+        .filter(|name| *name != FINALIZER);
     let finalizers = Vec::from_iter(others.chain([FINALIZER]));
-    pods::patch(pod, None, json!({"metadata": {"ownerReferences": owners, "finalizers": finalizers}})).into()
+    pods::patch(
+        pod,
+        None,
+        json!({"metadata": {"ownerReferences": owners, "finalizers": finalizers}}),
+    )
+    .into()
 }

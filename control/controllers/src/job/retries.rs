@@ -1,7 +1,7 @@
 //! `spec.backoffLimitPerIndex`: counts the failures of each index separately.
 //!
-//! Each pod carries the number of earlier failures of its index in annotations. The latest failed pod keeps its finalizer
-//! until its successor exists, so deleting pods does not reset the count.
+//! Each pod carries the number of earlier failures of its index in annotations. The latest failed
+//! pod keeps its finalizer until its successor exists, so deleting pods does not reset the count.
 
 use std::collections::BTreeMap;
 
@@ -24,8 +24,15 @@ pub(super) struct Failures {
 
 impl Failures {
     fn before(pod: &Pod) -> Self {
-        let read = |name| pod.annotation(name).and_then(|count| count.parse().ok()).unwrap_or(0);
-        Self { counted: read(COUNTED), ignored: read(IGNORED) }
+        let read = |name| {
+            pod.annotation(name)
+                .and_then(|count| count.parse().ok())
+                .unwrap_or(0)
+        };
+        Self {
+            counted: read(COUNTED),
+            ignored: read(IGNORED),
+        }
     }
 
     /// The failures of the pod's index, including its own.
@@ -34,8 +41,14 @@ impl Failures {
         let is_surplus = pod.is_terminating() && !pod.has_finalizer(FINALIZER);
         match view.failure(pod).filter(|_| !is_surplus) {
             None => before,
-            Some(Consequence::Ignore) => Self { ignored: before.ignored.saturating_add(1), ..before },
-            Some(_) => Self { counted: before.counted.saturating_add(1), ..before },
+            Some(Consequence::Ignore) => Self {
+                ignored: before.ignored.saturating_add(1),
+                ..before
+            },
+            Some(_) => Self {
+                counted: before.counted.saturating_add(1),
+                ..before
+            },
         }
     }
 
@@ -56,8 +69,14 @@ impl Failures {
 pub(super) fn latest<'a>(view: &'a View<'_>) -> BTreeMap<i64, &'a Pod> {
     let mut latest = BTreeMap::new();
     let order = |pod: &Pod| (Failures::before(pod).total(), pod.has_finalizer(FINALIZER));
-    for pod in view.pods.iter().filter(|_| view.spec.backoff_limit_per_index.is_some()) {
-        let Some(index) = indexes::of(pod) else { continue };
+    for pod in view
+        .pods
+        .iter()
+        .filter(|_| view.spec.backoff_limit_per_index.is_some())
+    {
+        let Some(index) = indexes::of(pod) else {
+            continue;
+        };
         let known = latest.entry(index).or_insert(pod.as_ref());
         if order(pod) > order(known) {
             *known = pod;
@@ -69,6 +88,7 @@ pub(super) fn latest<'a>(view: &'a View<'_>) -> BTreeMap<i64, &'a Pod> {
 /// Whether this pod's failure is the end of its index.
 pub(super) fn fails_index(view: &View<'_>, pod: &Pod) -> bool {
     view.spec.backoff_limit_per_index.is_some_and(|limit| {
-        view.failure(pod) == Some(Consequence::FailIndex) || Failures::up_to(view, pod).counted > limit.unsigned_abs()
+        view.failure(pod) == Some(Consequence::FailIndex)
+            || Failures::up_to(view, pod).counted > limit.unsigned_abs()
     })
 }

@@ -45,7 +45,12 @@ fn planned(objects: impl IntoIterator<Item = Value>) -> Plan {
 
 fn planned_at(objects: impl IntoIterator<Item = Value>, now: Timestamp) -> Plan {
     let cluster = Cluster::default().with(objects);
-    Jobs::new(&ControllersConfig::default()).reconcile(&cluster, &Key::new("a", "sum"), &Attempt::default(), now)
+    Jobs::new(&ControllersConfig::default()).reconcile(
+        &cluster,
+        &Key::new("a", "sum"),
+        &Attempt::default(),
+        now,
+    )
 }
 
 /// One line for each action.
@@ -57,19 +62,34 @@ fn describe(action: &Action) -> String {
     match action {
         Action::Create { object, .. } => {
             assert_eq!(object["metadata"]["finalizers"], json!([FINALIZER]));
-            let index = &object["metadata"]["annotations"]["batch.kubernetes.io/job-completion-index"];
+            let index =
+                &object["metadata"]["annotations"]["batch.kubernetes.io/job-completion-index"];
             format!("create {}", index.as_str().unwrap_or("a pod"))
         }
         Action::Delete { target, .. } => format!("delete {}", target.key.name),
-        Action::Patch { target, subresource: None, .. } => format!("free {}", target.key.name),
+        Action::Patch {
+            target,
+            subresource: None,
+            ..
+        } => format!("free {}", target.key.name),
         Action::Patch { patch, .. } => {
             let status = &patch["status"];
             let number = |field: &str| status[field].as_i64().unwrap_or(0);
-            let listed = |field: &str| status["uncountedTerminatedPods"][field].as_array().map_or(0, Vec::len);
+            let listed = |field: &str| {
+                status["uncountedTerminatedPods"][field]
+                    .as_array()
+                    .map_or(0, Vec::len)
+            };
             let conditions = status["conditions"].as_array().cloned().unwrap_or_default();
             let kinds: Vec<String> = conditions
                 .iter()
-                .map(|c| format!(" {}={}", c["type"].as_str().unwrap(), c["reason"].as_str().unwrap_or_default()))
+                .map(|c| {
+                    format!(
+                        " {}={}",
+                        c["type"].as_str().unwrap(),
+                        c["reason"].as_str().unwrap_or_default()
+                    )
+                })
                 .collect();
             format!(
                 "status active {} succeeded {}+{} failed {}+{}{}",
@@ -94,9 +114,16 @@ fn a_new_job_creates_its_pods() {
     let plan = planned([new]);
     assert_eq!(
         summary(&plan),
-        ["status active 0 succeeded 0+0 failed 0+0", "create a pod", "create a pod", "create a pod"]
+        [
+            "status active 0 succeeded 0+0 failed 0+0",
+            "create a pod",
+            "create a pod",
+            "create a pod"
+        ]
     );
-    let Some(Action::Patch { patch, .. }) = plan.actions().next() else { panic!("the status comes first") };
+    let Some(Action::Patch { patch, .. }) = plan.actions().next() else {
+        panic!("the status comes first")
+    };
     assert_eq!(patch["status"]["startTime"], stamp(0));
 }
 
@@ -104,13 +131,24 @@ fn a_new_job_creates_its_pods() {
 fn a_succeeded_pod_is_counted_once_and_completes_the_job() {
     let plan = planned([job(json!({})), pod("p", "Succeeded")]);
     let met = "SuccessCriteriaMet=CompletionsReached";
-    assert_eq!(summary(&plan), [format!("status active 0 succeeded 0+1 failed 0+0 {met}"), "free p".into()]);
+    assert_eq!(
+        summary(&plan),
+        [
+            format!("status active 0 succeeded 0+1 failed 0+0 {met}"),
+            "free p".into()
+        ]
+    );
 
-    let Some(Action::Patch { patch, .. }) = plan.actions().next() else { panic!("the status comes first") };
+    let Some(Action::Patch { patch, .. }) = plan.actions().next() else {
+        panic!("the status comes first")
+    };
     let mut listed = job(json!({}));
     listed["status"] = patch["status"].clone();
     // The finalizer is still there, so the pod is not counted yet.
-    assert_eq!(summary(&planned([listed.clone(), pod("p", "Succeeded")])), ["free p"]);
+    assert_eq!(
+        summary(&planned([listed.clone(), pod("p", "Succeeded")])),
+        ["free p"]
+    );
 
     let plan = planned([listed, counted(pod("p", "Succeeded"))]);
     assert_eq!(
@@ -125,7 +163,10 @@ fn a_succeeded_pod_is_counted_once_and_completes_the_job() {
 #[test]
 fn a_failed_pod_is_replaced_after_an_exponential_backoff() {
     let plan = planned([job(json!({})), pod("p", "Failed")]);
-    assert_eq!(summary(&plan), ["status active 0 succeeded 0+0 failed 0+1", "free p"]);
+    assert_eq!(
+        summary(&plan),
+        ["status active 0 succeeded 0+0 failed 0+1", "free p"]
+    );
     assert_eq!(plan.wake_at, Some(at(5)), "ten seconds after the pod ended");
     let two = [job(json!({})), pod("p", "Failed"), pod("q", "Failed")];
     assert_eq!(planned(two.clone()).wake_at, Some(at(15)));
@@ -136,20 +177,35 @@ fn a_failed_pod_is_replaced_after_an_exponential_backoff() {
 #[test]
 fn exceeding_the_backoff_limit_stops_the_pods_and_fails_the_job() {
     let spec = json!({"parallelism": 2, "completions": 2, "backoffLimit": 0});
-    let plan = planned([job(spec.clone()), pod("bad", "Failed"), pod("good", "Running")]);
+    let plan = planned([
+        job(spec.clone()),
+        pod("bad", "Failed"),
+        pod("good", "Running"),
+    ]);
     let target = "FailureTarget=BackoffLimitExceeded";
     assert_eq!(
         summary(&plan),
-        [&format!("status active 1 succeeded 0+0 failed 0+1 {target}"), "free bad", "delete good"]
+        [
+            &format!("status active 1 succeeded 0+0 failed 0+1 {target}"),
+            "free bad",
+            "delete good"
+        ]
     );
 
-    let Some(Action::Patch { patch, .. }) = plan.actions().next() else { panic!("the status comes first") };
+    let Some(Action::Patch { patch, .. }) = plan.actions().next() else {
+        panic!("the status comes first")
+    };
     let mut failing = job(spec);
     failing["status"] = patch["status"].clone();
     failing["status"]["failed"] = 2.into();
     failing["status"]["uncountedTerminatedPods"] = json!({});
-    let plan = planned([failing, counted(pod("bad", "Failed")), counted(pod("good", "Failed"))]);
-    let end = format!("status active 0 succeeded 0+0 failed 2+0 {target} Failed=BackoffLimitExceeded");
+    let plan = planned([
+        failing,
+        counted(pod("bad", "Failed")),
+        counted(pod("good", "Failed")),
+    ]);
+    let end =
+        format!("status active 0 succeeded 0+0 failed 2+0 {target} Failed=BackoffLimitExceeded");
     assert_eq!(summary(&plan), [end.as_str(), "event BackoffLimitExceeded"]);
 }
 
@@ -159,17 +215,39 @@ fn container_restarts_count_as_failures() {
     let mut running = pod("p", "Running");
     running["status"]["containerStatuses"] =
         json!([{"name": "c", "image": "i", "imageID": "", "ready": true, "restartCount": 2}]);
-    let plan = planned([job(json!({"backoffLimit": 2, "template": template})), running]);
-    assert!(summary(&plan)[0].contains("FailureTarget=BackoffLimitExceeded"), "{:?}", summary(&plan));
+    let plan = planned([
+        job(json!({"backoffLimit": 2, "template": template})),
+        running,
+    ]);
+    assert!(
+        summary(&plan)[0].contains("FailureTarget=BackoffLimitExceeded"),
+        "{:?}",
+        summary(&plan)
+    );
 }
 
 #[test]
 fn a_job_is_stopped_at_its_deadline() {
-    let objects = [job(json!({"activeDeadlineSeconds": 120})), pod("p", "Running")];
+    let objects = [
+        job(json!({"activeDeadlineSeconds": 120})),
+        pod("p", "Running"),
+    ];
     let plan = planned(objects.clone());
-    assert_eq!((summary(&plan), plan.wake_at), (vec!["status active 1 succeeded 0+0 failed 0+0".into()], Some(at(20))));
+    assert_eq!(
+        (summary(&plan), plan.wake_at),
+        (
+            vec!["status active 1 succeeded 0+0 failed 0+0".into()],
+            Some(at(20))
+        )
+    );
     let plan = planned_at(objects, at(20));
-    assert_eq!(summary(&plan), ["status active 1 succeeded 0+0 failed 0+0 FailureTarget=DeadlineExceeded", "delete p"]);
+    assert_eq!(
+        summary(&plan),
+        [
+            "status active 1 succeeded 0+0 failed 0+0 FailureTarget=DeadlineExceeded",
+            "delete p"
+        ]
+    );
 }
 
 #[test]
@@ -180,7 +258,9 @@ fn an_expired_deadline_does_not_wake_a_job_that_waits_for_its_pods() {
     for _ in 0..2 {
         let plan = planned_at([expired.clone(), terminating.clone()], at(21));
         assert_eq!(plan.wake_at, None, "{:?}", summary(&plan));
-        let Some(Action::Patch { patch, .. }) = plan.actions().next() else { continue };
+        let Some(Action::Patch { patch, .. }) = plan.actions().next() else {
+            continue;
+        };
         expired["status"] = patch["status"].clone();
     }
 }
@@ -189,13 +269,17 @@ fn an_expired_deadline_does_not_wake_a_job_that_waits_for_its_pods() {
 fn pods_of_a_suspended_job_are_deleted_without_being_counted() {
     let plan = planned([job(json!({"suspend": true})), pod("p", "Running")]);
     let status = "status active 1 succeeded 0+0 failed 0+0 Suspended=JobSuspended";
-    assert_eq!(summary(&plan), [status, "event Suspended", "free p", "delete p"]);
+    assert_eq!(
+        summary(&plan),
+        [status, "event Suspended", "free p", "delete p"]
+    );
 
     let mut resumed = job(json!({"suspend": false}));
     resumed["status"] = json!({"conditions": [{"type": "Suspended", "status": "True"}]});
     let plan = planned([resumed]);
     assert!(
-        summary(&plan).contains(&"event Resumed".to_owned()) && summary(&plan).contains(&"create a pod".to_owned())
+        summary(&plan).contains(&"event Resumed".to_owned())
+            && summary(&plan).contains(&"create a pod".to_owned())
     );
 }
 
@@ -206,14 +290,27 @@ fn no_more_pods_run_than_completions_are_missing() {
     let plan = planned([almost.clone(), pod("p", "Running")]);
     assert!(!summary(&plan).iter().any(|t| t.starts_with("create")));
     let plan = planned([almost, pod("p", "Running"), pod("q", "Running")]);
-    assert_eq!(summary(&plan).iter().filter(|t| t.starts_with("delete")).count(), 1);
+    assert_eq!(
+        summary(&plan)
+            .iter()
+            .filter(|t| t.starts_with("delete"))
+            .count(),
+        1
+    );
 }
 
 #[test]
 fn a_work_queue_completes_after_a_success_when_no_pod_is_left() {
     let spec = json!({"parallelism": 2, "completions": null});
-    let plan = planned([job(spec.clone()), pod("p", "Succeeded"), pod("q", "Running")]);
-    assert_eq!(summary(&plan), ["status active 1 succeeded 0+1 failed 0+0", "free p"]);
+    let plan = planned([
+        job(spec.clone()),
+        pod("p", "Succeeded"),
+        pod("q", "Running"),
+    ]);
+    assert_eq!(
+        summary(&plan),
+        ["status active 1 succeeded 0+1 failed 0+0", "free p"]
+    );
     let plan = planned([job(spec), pod("p", "Succeeded"), pod("q", "Succeeded")]);
     assert!(summary(&plan)[0].ends_with("SuccessCriteriaMet=CompletionsReached"));
 }
@@ -226,8 +323,20 @@ fn an_indexed_job_runs_one_pod_for_each_index() {
         pod
     };
     let spec = json!({"completionMode": "Indexed", "parallelism": 3, "completions": 4});
-    let plan = planned([job(spec.clone()), indexed("p", "0", "Succeeded"), indexed("q", "2", "Running")]);
-    assert_eq!(summary(&plan), ["status active 1 succeeded 1+0 failed 0+0", "free p", "create 1", "create 3"]);
+    let plan = planned([
+        job(spec.clone()),
+        indexed("p", "0", "Succeeded"),
+        indexed("q", "2", "Running"),
+    ]);
+    assert_eq!(
+        summary(&plan),
+        [
+            "status active 1 succeeded 1+0 failed 0+0",
+            "free p",
+            "create 1",
+            "create 3"
+        ]
+    );
     let created: Vec<&Value> = plan
         .actions()
         .filter_map(|a| match a {
@@ -237,12 +346,27 @@ fn an_indexed_job_runs_one_pod_for_each_index() {
         .collect();
     assert_eq!(created[0]["spec"]["hostname"], "sum-1");
     let env = &created[0]["spec"]["containers"][0]["env"][0];
-    assert_eq!((&env["name"], &env["value"]), (&json!("JOB_COMPLETION_INDEX"), &json!("1")));
-    assert!(created[0]["metadata"]["name"].as_str().unwrap().starts_with("sum-1-"));
+    assert_eq!(
+        (&env["name"], &env["value"]),
+        (&json!("JOB_COMPLETION_INDEX"), &json!("1"))
+    );
+    assert!(
+        created[0]["metadata"]["name"]
+            .as_str()
+            .unwrap()
+            .starts_with("sum-1-")
+    );
 
-    let plan =
-        planned([job(spec), indexed("p", "1", "Running"), indexed("q", "1", "Running"), indexed("r", "9", "Running")]);
-    let deleted: Vec<String> = summary(&plan).into_iter().filter(|t| t.starts_with("delete")).collect();
+    let plan = planned([
+        job(spec),
+        indexed("p", "1", "Running"),
+        indexed("q", "1", "Running"),
+        indexed("r", "9", "Running"),
+    ]);
+    let deleted: Vec<String> = summary(&plan)
+        .into_iter()
+        .filter(|t| t.starts_with("delete"))
+        .collect();
     assert_eq!(deleted, ["delete q", "delete r"]);
 }
 
@@ -250,14 +374,21 @@ fn an_indexed_job_runs_one_pod_for_each_index() {
 fn a_finished_job_is_deleted_after_its_ttl() {
     let mut done = job(json!({"ttlSecondsAfterFinished": 60}));
     done["status"] = json!({"conditions": [{"type": "Complete", "status": "True", "lastTransitionTime": stamp(-20)}]});
-    assert_eq!(summary(&planned([done.clone(), counted(pod("p", "Succeeded"))])), [""; 0]);
+    assert_eq!(
+        summary(&planned([done.clone(), counted(pod("p", "Succeeded"))])),
+        [""; 0]
+    );
     let reconciled = |job: &Value, now| {
         let cluster = Cluster::default().with([job.clone()]);
-        let plan = FinishedJobs.reconcile(&cluster, &Key::new("a", "sum"), &Attempt::default(), now);
+        let plan =
+            FinishedJobs.reconcile(&cluster, &Key::new("a", "sum"), &Attempt::default(), now);
         (summary(&plan), plan.wake_at)
     };
     assert_eq!(reconciled(&done, now()), (Vec::new(), Some(at(40))));
-    assert_eq!(reconciled(&done, at(40)), (vec!["delete sum".to_owned()], None));
+    assert_eq!(
+        reconciled(&done, at(40)),
+        (vec!["delete sum".to_owned()], None)
+    );
     done["status"] = json!({});
     assert_eq!(reconciled(&done, at(40)), (Vec::new(), None));
 }
@@ -277,7 +408,8 @@ fn a_recreated_job_does_not_take_over_the_pods_of_its_predecessor() {
     let plan = planned([recreated, pod("p", "Succeeded")]);
     let summary = summary(&plan);
     assert!(
-        summary.contains(&"create a pod".to_owned()) && summary.contains(&"require no uid-sum".to_owned()),
+        summary.contains(&"create a pod".to_owned())
+            && summary.contains(&"require no uid-sum".to_owned()),
         "{summary:?}"
     );
     assert!(!summary[0].contains("SuccessCriteriaMet"));
@@ -293,43 +425,83 @@ fn the_longest_deadline_never_expires() {
 fn an_orphaned_pod_loses_its_finalizer() {
     let mut orphan = pod("p", "Running");
     orphan["metadata"]["ownerReferences"].take();
-    let (cluster, jobs) = (Cluster::default().with([orphan]), Jobs::new(&ControllersConfig::default()));
+    let (cluster, jobs) = (
+        Cluster::default().with([orphan]),
+        Jobs::new(&ControllersConfig::default()),
+    );
     let mut keys = Vec::new();
-    cluster.all_objects().iter().for_each(|changed| jobs.affected(&cluster, changed, &mut keys));
-    assert_eq!(summary(&jobs.reconcile(&cluster, &keys[0], &Attempt::default(), now())), ["free p"]);
+    cluster
+        .all_objects()
+        .iter()
+        .for_each(|changed| jobs.affected(&cluster, changed, &mut keys));
+    assert_eq!(
+        summary(&jobs.reconcile(&cluster, &keys[0], &Attempt::default(), now())),
+        ["free p"]
+    );
 }
 
 /// Ends the running pods, each with its index as the exit code. Index 3 keeps running.
 fn end_pods(simulation: &mut Simulation) {
-    for running in Vec::from_iter(simulation.cluster.pods.iter().filter(|pod| pods::is_active(pod)).cloned()) {
-        let Some(index) = indexes::of(&running).filter(|index| *index != 3) else { continue };
+    for running in Vec::from_iter(
+        simulation
+            .cluster
+            .pods
+            .iter()
+            .filter(|pod| pods::is_active(pod))
+            .cloned(),
+    ) {
+        let Some(index) = indexes::of(&running).filter(|index| *index != 3) else {
+            continue;
+        };
         let mut status = pod("", if index == 0 { "Succeeded" } else { "Failed" })["status"].take();
-        status["containerStatuses"][0]["state"]["terminated"] = json!({"exitCode": index, "finishedAt": stamp(-999)});
+        status["containerStatuses"][0]["state"]["terminated"] =
+            json!({"exitCode": index, "finishedAt": stamp(-999)});
         simulation.edit(&Resource::POD, &running.key(), &json!({"status": status}));
     }
 }
 
 #[test]
 fn policies_decide_how_an_indexed_job_ends() {
-    let on_two =
-        |action: &str| json!({"rules": [{"action": action, "onExitCodes": {"operator": "In", "values": [2]}}]});
-    let success =
-        |rule: Value| json!({"completions": 4, "backoffLimitPerIndex": 0, "successPolicy": {"rules": [rule]}});
+    let on_two = |action: &str| json!({"rules": [{"action": action, "onExitCodes": {"operator": "In", "values": [2]}}]});
+    let success = |rule: Value| json!({"completions": 4, "backoffLimitPerIndex": 0, "successPolicy": {"rules": [rule]}});
     for (spec, expected) in [
-        (json!({"backoffLimitPerIndex": 2}), json!(["FailedIndexes", "1,2", 6])),
+        (
+            json!({"backoffLimitPerIndex": 2}),
+            json!(["FailedIndexes", "1,2", 6]),
+        ),
         (
             json!({"backoffLimitPerIndex": 2, "podFailurePolicy": on_two("FailIndex")}),
             json!(["FailedIndexes", "1,2", 4]),
         ),
-        (json!({"backoffLimitPerIndex": 0, "maxFailedIndexes": 1}), json!(["MaxFailedIndexesExceeded", "1,2", 2])),
-        (json!({"podFailurePolicy": on_two("FailJob")}), json!(["PodFailurePolicy", null, 2])),
-        (success(json!({"succeededIndexes": "0"})), json!(["SuccessPolicy", "1,2", 2])),
-        (success(json!({"succeededIndexes": "0,3", "succeededCount": 1})), json!(["SuccessPolicy", "1,2", 2])),
-        (success(json!({"succeededIndexes": "0,3"})), json!([null, "1,2", 2])),
-        (success(json!({"succeededCount": 2})), json!([null, "1,2", 2])),
+        (
+            json!({"backoffLimitPerIndex": 0, "maxFailedIndexes": 1}),
+            json!(["MaxFailedIndexesExceeded", "1,2", 2]),
+        ),
+        (
+            json!({"podFailurePolicy": on_two("FailJob")}),
+            json!(["PodFailurePolicy", null, 2]),
+        ),
+        (
+            success(json!({"succeededIndexes": "0"})),
+            json!(["SuccessPolicy", "1,2", 2]),
+        ),
+        (
+            success(json!({"succeededIndexes": "0,3", "succeededCount": 1})),
+            json!(["SuccessPolicy", "1,2", 2]),
+        ),
+        (
+            success(json!({"succeededIndexes": "0,3"})),
+            json!([null, "1,2", 2]),
+        ),
+        (
+            success(json!({"succeededCount": 2})),
+            json!([null, "1,2", 2]),
+        ),
     ] {
         let key = Key::new("a", "sum");
-        let indexed = job(json!({"completionMode": "Indexed", "completions": 3, "parallelism": 4, "backoffLimit": 99}));
+        let indexed = job(
+            json!({"completionMode": "Indexed", "completions": 3, "parallelism": 4, "backoffLimit": 99}),
+        );
         let mut simulation = Simulation::new([indexed]);
         simulation.edit(&KIND, &key, &json!({"spec": spec}));
         for _ in 0..5 {
@@ -338,7 +510,11 @@ fn policies_decide_how_an_indexed_job_ends() {
         }
         let status = &simulation.get(&KIND, &key).unwrap()["status"];
         assert_eq!(
-            json!([status["conditions"][1]["reason"], status["failedIndexes"], status["failed"]]),
+            json!([
+                status["conditions"][1]["reason"],
+                status["failedIndexes"],
+                status["failed"]
+            ]),
             expected,
             "{spec}"
         );
@@ -352,16 +528,27 @@ fn an_ignored_failure_is_replaced_without_being_counted() {
     let mut evicted = pod("p", "Failed");
     evicted["status"]["conditions"] = json!([{"type": "DisruptionTarget", "status": "True"}]);
     let plan = planned_at([job, evicted], at(10));
-    assert_eq!(summary(&plan), ["status active 0 succeeded 0+0 failed 0+0", "free p", "create a pod"]);
+    assert_eq!(
+        summary(&plan),
+        [
+            "status active 0 succeeded 0+0 failed 0+0",
+            "free p",
+            "create a pod"
+        ]
+    );
 }
 
 #[test]
 fn one_index_backs_off_while_the_others_start() {
-    let job = job(json!({"completionMode": "Indexed", "completions": 2, "backoffLimitPerIndex": 1}));
+    let job =
+        job(json!({"completionMode": "Indexed", "completions": 2, "backoffLimitPerIndex": 1}));
     let mut failed = pod("p", "Failed");
     failed["metadata"]["annotations"] = json!({indexes::ANNOTATION: "0"});
     let plan = planned([job, failed]);
-    assert_eq!(summary(&plan), ["status active 0 succeeded 0+0 failed 0+0", "create 1"]);
+    assert_eq!(
+        summary(&plan),
+        ["status active 0 succeeded 0+0 failed 0+0", "create 1"]
+    );
     assert_eq!(plan.wake_at, Some(at(5)));
 }
 
@@ -376,9 +563,14 @@ fn orphans_are_adopted_and_relabelled_pods_released() {
         Action::Patch { patch, .. } => patch["metadata"].clone(),
         other => panic!("unexpected {other:?}"),
     };
-    let [adopted, released] = Vec::from_iter(plan.actions().map(metadata)).try_into().unwrap();
+    let [adopted, released] = Vec::from_iter(plan.actions().map(metadata))
+        .try_into()
+        .unwrap();
     assert_eq!(
-        (&adopted["ownerReferences"][0]["uid"], &adopted["finalizers"]),
+        (
+            &adopted["ownerReferences"][0]["uid"],
+            &adopted["finalizers"]
+        ),
         (&json!("uid-sum"), &json!([FINALIZER]))
     );
     assert_eq!(released["ownerReferences"], json!([]));
@@ -386,7 +578,12 @@ fn orphans_are_adopted_and_relabelled_pods_released() {
 
 /// The Job as it is after the plan's write of the status.
 fn written(mut job: Value, plan: &Plan) -> Value {
-    let Some(Action::Patch { patch, subresource: Some("status"), .. }) = plan.actions().next() else {
+    let Some(Action::Patch {
+        patch,
+        subresource: Some("status"),
+        ..
+    }) = plan.actions().next()
+    else {
         panic!("the status comes first: {plan:?}")
     };
     job["status"] = patch["status"].clone();
@@ -397,14 +594,23 @@ fn written(mut job: Value, plan: &Plan) -> Value {
 #[test]
 fn a_replacement_does_not_get_the_name_of_the_lost_pod() {
     let created = |plan: Plan| {
-        let Some(Action::Create { object, .. }) = plan.actions().last() else { panic!("no pod: {plan:?}") };
+        let Some(Action::Create { object, .. }) = plan.actions().last() else {
+            panic!("no pod: {plan:?}")
+        };
         object["metadata"]["name"].as_str().unwrap().to_owned()
     };
     for mode in ["NonIndexed", "Indexed"] {
         for cause in ["evicted", "failed", "suspended"] {
             let mut job = job(json!({"completionMode": mode}));
             let first = created(planned([job.clone()]));
-            let mut lost = pod(&first, if cause == "failed" { "Failed" } else { "Running" });
+            let mut lost = pod(
+                &first,
+                if cause == "failed" {
+                    "Failed"
+                } else {
+                    "Running"
+                },
+            );
             lost["metadata"]["annotations"] = json!({indexes::ANNOTATION: "0"});
             lost["metadata"]["deletionTimestamp"] = json!((cause == "evicted").then(|| stamp(-1)));
             job["spec"]["suspend"] = json!(cause == "suspended");
@@ -415,7 +621,11 @@ fn a_replacement_does_not_get_the_name_of_the_lost_pod() {
 
             // A leader that still sees the pod chooses the same name.
             lost["status"] = pod(&first, "Failed")["status"].take();
-            assert_eq!(created(planned_at([job, counted(lost)], at(600))), replacement, "{mode}, {cause}");
+            assert_eq!(
+                created(planned_at([job, counted(lost)], at(600))),
+                replacement,
+                "{mode}, {cause}"
+            );
         }
     }
 }
@@ -425,7 +635,16 @@ fn more_lost_pods_than_a_job_remembers_are_written_once() {
     let lost = (0..300).map(|number| pod(&format!("sum-{number:05}"), "Failed"));
     let job = job(json!({"parallelism": 300, "completions": 300, "backoffLimit": 1000}));
     let job = written(job.clone(), &planned(lost.clone().chain([job])));
-    let names = job["metadata"]["annotations"][retired::ANNOTATION].as_str().unwrap();
-    assert_eq!(names.split(',').count(), crate::limits::RETIRED_POD_NAMES_MAX);
-    assert!(summary(&planned(lost.chain([job]))).iter().all(|action| !action.starts_with("status")));
+    let names = job["metadata"]["annotations"][retired::ANNOTATION]
+        .as_str()
+        .unwrap();
+    assert_eq!(
+        names.split(',').count(),
+        crate::limits::RETIRED_POD_NAMES_MAX
+    );
+    assert!(
+        summary(&planned(lost.chain([job])))
+            .iter()
+            .all(|action| !action.starts_with("status"))
+    );
 }

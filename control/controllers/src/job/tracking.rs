@@ -27,7 +27,9 @@ pub(super) struct Tally {
 impl Tally {
     /// Whether the index still needs a pod.
     pub(super) fn is_open(&self, view: &View<'_>, index: i64) -> bool {
-        index < view.completions() && !self.succeeded_indexes.contains(index) && !self.failed_indexes.contains(index)
+        index < view.completions()
+            && !self.succeeded_indexes.contains(index)
+            && !self.failed_indexes.contains(index)
     }
 }
 
@@ -37,7 +39,10 @@ pub(super) fn count(view: &View<'_>, status: &mut JobStatus) -> Tally {
     let kept: BTreeSet<&str> = view.tracked().map(|p| p.uid()).collect();
     let mut succeeded = status.succeeded.unwrap_or(0);
     let mut failed = status.failed.unwrap_or(0);
-    for (uids, counter) in [(&mut uncounted.succeeded, &mut succeeded), (&mut uncounted.failed, &mut failed)] {
+    for (uids, counter) in [
+        (&mut uncounted.succeeded, &mut succeeded),
+        (&mut uncounted.failed, &mut failed),
+    ] {
         let uids = uids.get_or_insert_with(Vec::new);
         let before = uids.len();
         uids.retain(|uid| kept.contains(uid.as_str()));
@@ -69,7 +74,9 @@ fn count_indexes(view: &View<'_>, status: &mut JobStatus) -> Tally {
         ..Tally::default()
     };
     for pod in view.tracked() {
-        let Some(index) = indexes::of(pod).filter(|index| tally.is_open(view, *index)) else { continue };
+        let Some(index) = indexes::of(pod).filter(|index| tally.is_open(view, *index)) else {
+            continue;
+        };
         if pods::phase(pod) == "Succeeded" {
             tally.succeeded_indexes.insert(index);
         } else if retries::fails_index(view, pod) {
@@ -77,29 +84,47 @@ fn count_indexes(view: &View<'_>, status: &mut JobStatus) -> Tally {
         }
     }
     if verdict::recorded(status).is_none() && !view.job.is_terminating() {
-        let open = retries::latest(view).into_iter().filter(|(index, _)| tally.is_open(view, *index));
+        let open = retries::latest(view)
+            .into_iter()
+            .filter(|(index, _)| tally.is_open(view, *index));
         tally.held = open.map(|(_, pod)| pod.uid().to_owned()).collect();
     }
-    status.completed_indexes = Some(tally.succeeded_indexes.to_string()).filter(|text| !text.is_empty());
-    status.failed_indexes = view.spec.backoff_limit_per_index.map(|_| tally.failed_indexes.to_string());
+    status.completed_indexes =
+        Some(tally.succeeded_indexes.to_string()).filter(|text| !text.is_empty());
+    status.failed_indexes = view
+        .spec
+        .backoff_limit_per_index
+        .map(|_| tally.failed_indexes.to_string());
     tally
 }
 
 fn track_finished(view: &View<'_>, uncounted: &mut UncountedTerminatedPods, tally: &Tally) {
     let succeeded = uncounted.succeeded.get_or_insert_with(Vec::new);
     let failed = uncounted.failed.get_or_insert_with(Vec::new);
-    for pod in view.tracked().filter(|pod| needs_counting(view, pod) && !tally.held.contains(pod.uid())) {
+    for pod in view
+        .tracked()
+        .filter(|pod| needs_counting(view, pod) && !tally.held.contains(pod.uid()))
+    {
         if succeeded.len() + failed.len() >= limits::PODS_PER_SYNC_MAX {
             break;
         }
-        if succeeded.iter().chain(failed.iter()).all(|uid| uid != pod.uid()) {
-            let list = if pods::phase(pod) == "Succeeded" { &mut *succeeded } else { &mut *failed };
+        if succeeded
+            .iter()
+            .chain(failed.iter())
+            .all(|uid| uid != pod.uid())
+        {
+            let list = if pods::phase(pod) == "Succeeded" {
+                &mut *succeeded
+            } else {
+                &mut *failed
+            };
             list.push(pod.uid().to_owned());
         }
     }
 }
 
-/// Whether the pod has finished and adds to a counter. Succeeded indexes and ignored failures do not.
+/// Whether the pod has finished and adds to a counter. Succeeded indexes and ignored failures do
+/// not.
 pub(super) fn needs_counting(view: &View<'_>, pod: &Pod) -> bool {
     match view.failure(pod) {
         Some(consequence) => consequence != Consequence::Ignore,
@@ -111,15 +136,27 @@ pub(super) fn needs_counting(view: &View<'_>, pod: &Pod) -> bool {
 pub(super) fn release(view: &View<'_>, status: &JobStatus, tally: &Tally) -> Vec<Step> {
     let uncounted = status.uncounted_terminated_pods.as_ref();
     let is_uncounted = |uid: &str| {
-        uncounted
-            .is_some_and(|u| u.succeeded.iter().flatten().chain(u.failed.iter().flatten()).any(|listed| listed == uid))
+        uncounted.is_some_and(|u| {
+            u.succeeded
+                .iter()
+                .flatten()
+                .chain(u.failed.iter().flatten())
+                .any(|listed| listed == uid)
+        })
     };
-    let is_free = |pod: &Pod| pods::is_finished(pod) && !needs_counting(view, pod) && !tally.held.contains(pod.uid());
-    let done = view.tracked().filter(|pod| is_uncounted(pod.uid()) || is_free(pod));
-    done.map(|pod| pods::remove_finalizer(pod, FINALIZER).into()).collect()
+    let is_free = |pod: &Pod| {
+        pods::is_finished(pod) && !needs_counting(view, pod) && !tally.held.contains(pod.uid())
+    };
+    let done = view
+        .tracked()
+        .filter(|pod| is_uncounted(pod.uid()) || is_free(pod));
+    done.map(|pod| pods::remove_finalizer(pod, FINALIZER).into())
+        .collect()
 }
 
 /// Removes the finalizer from all pods of a finished Job.
 pub(super) fn release_all(view: &View<'_>) -> Vec<Step> {
-    view.tracked().map(|pod| pods::remove_finalizer(pod, FINALIZER).into()).collect()
+    view.tracked()
+        .map(|pod| pods::remove_finalizer(pod, FINALIZER).into())
+        .collect()
 }

@@ -27,10 +27,19 @@ impl Controller for FinishedJobs {
 
     fn reconcile(&self, cluster: &Cluster, key: &Key, _attempt: &Attempt, now: Timestamp) -> Plan {
         let mut plan = Plan::nothing();
-        let Some(job) = cluster.jobs.get(key).filter(|job| !job.is_terminating()) else { return plan };
-        let Some(ttl) = spec(job).ttl_seconds_after_finished else { return plan };
-        let Some(condition) = job.status.as_ref().and_then(finished) else { return plan };
-        let finished_at = condition.last_transition_time.as_ref().map_or(now, |time| time.0);
+        let Some(job) = cluster.jobs.get(key).filter(|job| !job.is_terminating()) else {
+            return plan;
+        };
+        let Some(ttl) = spec(job).ttl_seconds_after_finished else {
+            return plan;
+        };
+        let Some(condition) = job.status.as_ref().and_then(finished) else {
+            return plan;
+        };
+        let finished_at = condition
+            .last_transition_time
+            .as_ref()
+            .map_or(now, |time| time.0);
         let due = object::seconds_after(finished_at, ttl.into());
         if due > now {
             plan.wake(due);

@@ -22,7 +22,10 @@ use crate::pods::names::Suffixes;
 /// Stops the remaining pods of a finished Job, which count as failed.
 pub(super) fn stop(view: &View<'_>) -> Plan {
     let mut plan = Plan::nothing();
-    plan.then(view.active().map(|pod| pods::delete(pod, outcome_events(view.job))));
+    plan.then(
+        view.active()
+            .map(|pod| pods::delete(pod, outcome_events(view.job))),
+    );
     plan
 }
 
@@ -37,7 +40,11 @@ fn delete_uncounted(view: &View<'_>, unwanted: &[Arc<Pod>]) -> Plan {
     let mut plan = Plan::nothing();
     let tracked = unwanted.iter().filter(|p| p.has_finalizer(FINALIZER));
     plan.then(tracked.map(|pod| pods::remove_finalizer(pod, FINALIZER).into()));
-    plan.then(unwanted.iter().map(|pod| pods::delete(pod, outcome_events(view.job))));
+    plan.then(
+        unwanted
+            .iter()
+            .map(|pod| pods::delete(pod, outcome_events(view.job))),
+    );
     plan
 }
 
@@ -59,14 +66,19 @@ pub(super) fn run(view: &View<'_>, status: &JobStatus, tally: &Tally, backoff: &
         active.truncate(pods::per_sync(running - wanted));
         return delete_uncounted(view, &active);
     }
-    let waiting = if view.only_replaces_failed() { i64::try_from(view.terminating().count()).unwrap_or(0) } else { 0 };
+    let waiting = if view.only_replaces_failed() {
+        i64::try_from(view.terminating().count()).unwrap_or(0)
+    } else {
+        0
+    };
     let missing = pods::per_sync(wanted - running - waiting);
     if missing == 0 || !pods::can_create(view.cluster, view.job.namespace()) {
         return Plan::nothing();
     }
     let missing = missing.min(pods::copies_per_sync(&view.spec.template));
     let mut plan = Plan::nothing();
-    let shared_backoff = retry_at(view, backoff).filter(|_| view.spec.backoff_limit_per_index.is_none());
+    let shared_backoff =
+        retry_at(view, backoff).filter(|_| view.spec.backoff_limit_per_index.is_none());
     if let Some(at) = shared_backoff.filter(|at| *at > view.now) {
         plan.wake(at);
         return plan;
@@ -76,14 +88,19 @@ pub(super) fn run(view: &View<'_>, status: &JobStatus, tally: &Tally, backoff: &
     } else {
         create(view, missing)
     };
-    debug_assert!(status.start_time.is_some(), "a job has a start time before it creates pods");
+    debug_assert!(
+        status.start_time.is_some(),
+        "a job has a start time before it creates pods"
+    );
     plan.batches.extend(pods::slow_start(steps));
     plan
 }
 
 fn wanted(view: &View<'_>, tally: &Tally, running: i64) -> i64 {
     match view.spec.completions {
-        Some(completions) => (i64::from(completions) - tally.succeeded).clamp(0, view.parallelism().max(0)),
+        Some(completions) => {
+            (i64::from(completions) - tally.succeeded).clamp(0, view.parallelism().max(0))
+        }
         // After the first success of a work queue, the other pods may finish, but none is added.
         None if tally.succeeded > 0 => running.min(view.parallelism()),
         None => view.parallelism(),
@@ -91,7 +108,11 @@ fn wanted(view: &View<'_>, tally: &Tally, running: i64) -> i64 {
 }
 
 /// Separates pods whose index is done, out of range or a duplicate.
-fn split_duplicates(view: &View<'_>, active: Vec<Arc<Pod>>, tally: &Tally) -> (Vec<Arc<Pod>>, Vec<Arc<Pod>>) {
+fn split_duplicates(
+    view: &View<'_>,
+    active: Vec<Arc<Pod>>,
+    tally: &Tally,
+) -> (Vec<Arc<Pod>>, Vec<Arc<Pod>>) {
     let mut seen = Indexes::default();
     active.into_iter().partition(|pod| match indexes::of(pod) {
         Some(index) if tally.is_open(view, index) && !seen.contains(index) => {
@@ -104,8 +125,12 @@ fn split_duplicates(view: &View<'_>, active: Vec<Arc<Pod>>, tally: &Tally) -> (V
 
 /// The backoff doubles with each failure since the last success.
 fn retry_at(view: &View<'_>, backoff: &Backoff) -> Option<Timestamp> {
-    let last_success =
-        view.pods.iter().filter(|p| pods::phase(p) == "Succeeded").map(|p| finished_at(p, view.now)).max();
+    let last_success = view
+        .pods
+        .iter()
+        .filter(|p| pods::phase(p) == "Succeeded")
+        .map(|p| finished_at(p, view.now))
+        .max();
     let failures: Vec<Timestamp> = view
         .pods
         .iter()
@@ -119,17 +144,39 @@ fn retry_at(view: &View<'_>, backoff: &Backoff) -> Option<Timestamp> {
 
 /// The delay before a failed pod is replaced.
 fn delay_after(backoff: &Backoff, failures: u32) -> Duration {
-    failures.checked_sub(1).map_or(Duration::ZERO, |doublings| backoff.delay(doublings))
+    failures
+        .checked_sub(1)
+        .map_or(Duration::ZERO, |doublings| backoff.delay(doublings))
 }
 
 fn finished_at(pod: &Pod, now: Timestamp) -> Timestamp {
     let status = pod.status.as_ref();
-    let ends = status.iter().flat_map(|s| s.container_statuses.iter().flatten());
-    let last = ends.filter_map(|c| Some(c.state.as_ref()?.terminated.as_ref()?.finished_at.as_ref()?.0)).max();
+    let ends = status
+        .iter()
+        .flat_map(|s| s.container_statuses.iter().flatten());
+    let last = ends
+        .filter_map(|c| {
+            Some(
+                c.state
+                    .as_ref()?
+                    .terminated
+                    .as_ref()?
+                    .finished_at
+                    .as_ref()?
+                    .0,
+            )
+        })
+        .max();
     let deleted = pod.metadata.deletion_timestamp.as_ref().map(|t| t.0);
     last.or(deleted)
-        .or_else(|| pods::condition(pod, "Ready")?.last_transition_time.as_ref().map(|t| t.0))
-        // A pod that its node has rejected has neither. With the current time, its backoff would never end.
+        .or_else(|| {
+            pods::condition(pod, "Ready")?
+                .last_transition_time
+                .as_ref()
+                .map(|t| t.0)
+        })
+        // A pod that its node has rejected has neither. With the current time, its backoff would
+        // never end.
         .or(pod.metadata.creation_timestamp.as_ref().map(|t| t.0))
         .unwrap_or(now)
         .min(now)
@@ -141,37 +188,68 @@ fn new_pod(view: &View<'_>, name: &str) -> Pod {
     let mut pod = pods::from_template(&view.spec.template, job.namespace(), name, owner);
     let labels = pod.metadata.labels.get_or_insert_default();
     for key in ["batch.kubernetes.io/controller-uid", "controller-uid"] {
-        labels.entry(key.into()).or_insert_with(|| job.uid().to_owned());
+        labels
+            .entry(key.into())
+            .or_insert_with(|| job.uid().to_owned());
     }
     for key in ["batch.kubernetes.io/job-name", "job-name"] {
-        labels.entry(key.into()).or_insert_with(|| job.name().to_owned());
+        labels
+            .entry(key.into())
+            .or_insert_with(|| job.name().to_owned());
     }
-    pod.metadata.finalizers.get_or_insert_default().push(FINALIZER.into());
+    pod.metadata
+        .finalizers
+        .get_or_insert_default()
+        .push(FINALIZER.into());
     pod
 }
 
 fn create(view: &View<'_>, count: usize) -> Vec<Step> {
     let names = fresh_names(view, view.job.name(), count);
-    names.iter().map(|name| pods::create(&new_pod(view, name), outcome_events(view.job))).collect()
+    names
+        .iter()
+        .map(|name| pods::create(&new_pod(view, name), outcome_events(view.job)))
+        .collect()
 }
 
 fn fresh_names(view: &View<'_>, prefix: &str, count: usize) -> Vec<String> {
     let namespace = view.job.namespace();
     let suffixes = Suffixes::new(prefix, view.job.uid());
-    let seen = view.cluster.pods.named(namespace, suffixes.prefix()).map(|p| p.name());
-    let is_taken = |name: &str| pods::is_taken(view.cluster, namespace, name) || retired::contains(view.job, name);
+    let seen = view
+        .cluster
+        .pods
+        .named(namespace, suffixes.prefix())
+        .map(|p| p.name());
+    let is_taken = |name: &str| {
+        pods::is_taken(view.cluster, namespace, name) || retired::contains(view.job, name)
+    };
     suffixes.fresh(seen, count, is_taken)
 }
 
-/// Creates pods for the lowest open indexes. Those that are backing off set the plan's wake-up instead.
-fn create_indexed(view: &View<'_>, tally: &Tally, count: usize, backoff: &Backoff, plan: &mut Plan) -> Vec<Step> {
+/// Creates pods for the lowest open indexes. Those that are backing off set the plan's wake-up
+/// instead.
+fn create_indexed(
+    view: &View<'_>,
+    tally: &Tally,
+    count: usize,
+    backoff: &Backoff,
+    plan: &mut Plan,
+) -> Vec<Step> {
     let mut taken = tally.succeeded_indexes.union(&tally.failed_indexes);
     let ending = view.terminating().filter(|_| view.only_replaces_failed());
-    view.active().chain(ending).filter_map(|p| indexes::of(p)).for_each(|index| taken.insert(index));
+    view.active()
+        .chain(ending)
+        .filter_map(|p| indexes::of(p))
+        .for_each(|index| taken.insert(index));
     let latest = retries::latest(view);
     let create = |index: i64| {
-        let failures = latest.get(&index).map(|pod| Failures::up_to(view, pod)).unwrap_or_default();
-        let due = latest.get(&index).map(|pod| finished_at(pod, view.now) + delay_after(backoff, failures.total()));
+        let failures = latest
+            .get(&index)
+            .map(|pod| Failures::up_to(view, pod))
+            .unwrap_or_default();
+        let due = latest
+            .get(&index)
+            .map(|pod| finished_at(pod, view.now) + delay_after(backoff, failures.total()));
         if let Some(at) = due.filter(|at| *at > view.now) {
             plan.wake(at);
             return None;
@@ -182,23 +260,40 @@ fn create_indexed(view: &View<'_>, tally: &Tally, count: usize, backoff: &Backof
         }
         Some(pods::create(&pod, outcome_events(view.job)))
     };
-    taken.missing(view.completions()).filter_map(create).take(count).collect()
+    taken
+        .missing(view.completions())
+        .filter_map(create)
+        .take(count)
+        .collect()
 }
 
 fn new_indexed_pod(view: &View<'_>, index: i64) -> Pod {
     let job = view.job;
     let names = fresh_names(view, &format!("{}-{index}", job.name()), 1);
     let mut pod = new_pod(view, names.first().expect("27⁵ names are never all taken"));
-    pod.metadata.annotations.get_or_insert_default().insert(ANNOTATION.into(), index.to_string());
-    pod.metadata.labels.get_or_insert_default().insert(ANNOTATION.into(), index.to_string());
+    pod.metadata
+        .annotations
+        .get_or_insert_default()
+        .insert(ANNOTATION.into(), index.to_string());
+    pod.metadata
+        .labels
+        .get_or_insert_default()
+        .insert(ANNOTATION.into(), index.to_string());
     if let Some(spec) = &mut pod.spec {
         spec.hostname = Some(format!("{}-{index}", job.name()));
-        let containers = spec.containers.iter_mut().chain(spec.init_containers.iter_mut().flatten());
+        let containers = spec
+            .containers
+            .iter_mut()
+            .chain(spec.init_containers.iter_mut().flatten());
         for container in containers {
             let env = container.env.get_or_insert_default();
             if !env.iter().any(|e| e.name == "JOB_COMPLETION_INDEX") {
                 let value = Some(index.to_string());
-                env.push(EnvVar { name: "JOB_COMPLETION_INDEX".into(), value, value_from: None });
+                env.push(EnvVar {
+                    name: "JOB_COMPLETION_INDEX".into(),
+                    value,
+                    value_from: None,
+                });
             }
         }
     }

@@ -19,43 +19,88 @@ use crate::endpoint_slices;
 
 /// Assigns addresses to all Services, so that concurrent reconciles agree, and returns that of one.
 ///
-/// Services keep what they have. Then requests are granted, and then the rest is handed out, each time oldest first.
-pub(crate) fn address(pool: &[Network], cluster: &Cluster, service: &Service) -> Result<IpAddr, &'static str> {
-    let mut waiting: Vec<&Service> = cluster.services.by(&Index::Balanced).map(AsRef::as_ref).collect();
+/// Services keep what they have. Then requests are granted, and then the rest is handed out, each
+/// time oldest first.
+pub(crate) fn address(
+    pool: &[Network],
+    cluster: &Cluster,
+    service: &Service,
+) -> Result<IpAddr, &'static str> {
+    let mut waiting: Vec<&Service> = cluster
+        .services
+        .by(&Index::Balanced)
+        .map(AsRef::as_ref)
+        .collect();
     waiting.sort_by_key(|other| age(other));
     let mut owners: BTreeMap<IpAddr, &str> = BTreeMap::new();
-    let current =
-        |service: &Service| ingress(service).pop_first().filter(|has| requested(service).is_none_or(|ip| ip == has));
-    for claim in [current, |service: &Service| requested(service).map(str::to_owned)] {
+    let current = |service: &Service| {
+        ingress(service)
+            .pop_first()
+            .filter(|has| requested(service).is_none_or(|ip| ip == has))
+    };
+    for claim in [current, |service: &Service| {
+        requested(service).map(str::to_owned)
+    }] {
         waiting.retain(|other| {
             let address = claim(other).and_then(|text| text.parse().ok());
-            let address = address.filter(|address| pool.iter().any(|network| network.contains(*address)));
-            address.is_none_or(|address| *owners.entry(address).or_insert(Service::uid(other)) != other.uid())
+            let address =
+                address.filter(|address| pool.iter().any(|network| network.contains(*address)));
+            address.is_none_or(|address| {
+                *owners.entry(address).or_insert(Service::uid(other)) != other.uid()
+            })
         });
     }
     if let Some((address, _)) = owners.iter().find(|(_, owner)| **owner == service.uid()) {
         return Ok(*address);
     }
-    // Times have whole seconds. A newcomer must not come before a Service whose address is still being written.
+    // Times have whole seconds. A newcomer must not come before a Service whose address is still
+    // being written.
     waiting.sort_by_key(|other| (age(other).0, other.resource_version_number()));
-    let position =
-        waiting.iter().filter(|other| requested(other).is_none()).position(|other| other.uid() == service.uid());
+    let position = waiting
+        .iter()
+        .filter(|other| requested(other).is_none())
+        .position(|other| other.uid() == service.uid());
     let position = position.ok_or("spec.loadBalancerIP is in use, or not in the pool")?;
-    let all = pool.iter().flat_map(|network| (0..network.size()).map(|offset| network.nth(offset)));
-    all.filter(|address| !owners.contains_key(address)).nth(position).ok_or("all addresses of the pool are in use")
+    let all = pool
+        .iter()
+        .flat_map(|network| (0..network.size()).map(|offset| network.nth(offset)));
+    all.filter(|address| !owners.contains_key(address))
+        .nth(position)
+        .ok_or("all addresses of the pool are in use")
 }
 
-/// The nodes that can take the traffic of a Service. Each Service has its own order, which spreads the load.
-pub(crate) fn announcers<'a>(cluster: &'a Cluster, service: &Service, address: IpAddr) -> Vec<&'a str> {
-    let is_on_link =
-        |node: &Node| node.annotation(LINK).and_then(Network::parse).is_none_or(|link| link.contains(address));
-    let mut names: Vec<&str> =
-        nodes(cluster).filter(|node| !is_kubelet(node) && is_on_link(node)).map(|node| node.name()).collect();
-    if service.spec.iter().any(|spec| spec.external_traffic_policy.as_deref() == Some("Local")) {
+/// The nodes that can take the traffic of a Service. Each Service has its own order, which spreads
+/// the load.
+pub(crate) fn announcers<'a>(
+    cluster: &'a Cluster,
+    service: &Service,
+    address: IpAddr,
+) -> Vec<&'a str> {
+    let is_on_link = |node: &Node| {
+        node.annotation(LINK)
+            .and_then(Network::parse)
+            .is_none_or(|link| link.contains(address))
+    };
+    let mut names: Vec<&str> = nodes(cluster)
+        .filter(|node| !is_kubelet(node) && is_on_link(node))
+        .map(|node| node.name())
+        .collect();
+    if service
+        .spec
+        .iter()
+        .any(|spec| spec.external_traffic_policy.as_deref() == Some("Local"))
+    {
         let slices = endpoint_slices::of_service(cluster, service);
         let endpoints = slices.flat_map(|slice| slice.endpoints.iter().flatten());
-        let ready = endpoints.filter(|endpoint| endpoint.conditions.iter().all(|state| state.ready != Some(false)));
-        let with_pods: BTreeSet<&str> = ready.filter_map(|endpoint| endpoint.node_name.as_deref()).collect();
+        let ready = endpoints.filter(|endpoint| {
+            endpoint
+                .conditions
+                .iter()
+                .all(|state| state.ready != Some(false))
+        });
+        let with_pods: BTreeSet<&str> = ready
+            .filter_map(|endpoint| endpoint.node_name.as_deref())
+            .collect();
         names.retain(|name| with_pods.contains(name));
     }
     names.sort_by_cached_key(|name| Sha256::digest([service.uid(), name].concat()));
@@ -63,5 +108,8 @@ pub(crate) fn announcers<'a>(cluster: &'a Cluster, service: &Service, address: I
 }
 
 pub(crate) fn service_of(slice: &EndpointSlice) -> Option<Key> {
-    Some(Key::new(slice.namespace(), slice.label("kubernetes.io/service-name")?))
+    Some(Key::new(
+        slice.namespace(),
+        slice.label("kubernetes.io/service-name")?,
+    ))
 }

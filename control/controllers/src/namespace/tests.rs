@@ -14,8 +14,7 @@ fn terminating() -> Value {
 }
 
 fn object(kind: &str, name: &str, is_terminating: bool) -> Value {
-    let mut object =
-        json!({"kind": kind, "metadata": {"name": name, "namespace": "a"}, "spec": {"containers": [], "template": {}}});
+    let mut object = json!({"kind": kind, "metadata": {"name": name, "namespace": "a"}, "spec": {"containers": [], "template": {}}});
     if is_terminating {
         object["metadata"]["deletionTimestamp"] = NOW.into();
         object["metadata"]["finalizers"] = json!(["example.com/hold"]);
@@ -30,7 +29,9 @@ fn decided(objects: impl IntoIterator<Item = Value>) -> Vec<String> {
     let lines = plan.actions().map(|action| match action {
         Action::Delete { target, .. } => format!("delete {}", target.key.name),
         Action::RequireEmpty { resource, .. } => format!("require no {}", resource.plural),
-        Action::Finalize { object, .. } => format!("finalize with {}", object["spec"]["finalizers"]),
+        Action::Finalize { object, .. } => {
+            format!("finalize with {}", object["spec"]["finalizers"])
+        }
         Action::Patch { patch, .. } => {
             let conditions = patch["status"]["conditions"].as_array().unwrap();
             assert_eq!(conditions.len(), 5, "those that do not hold are listed too");
@@ -55,7 +56,10 @@ fn an_active_namespace_is_ignored() {
 #[test]
 fn pods_are_deleted_before_other_objects() {
     let job = object("Job", "j", false);
-    assert_eq!(decided([terminating(), object("Pod", "p", false), job.clone()]), ["delete p"]);
+    assert_eq!(
+        decided([terminating(), object("Pod", "p", false), job.clone()]),
+        ["delete p"]
+    );
     assert_eq!(decided([terminating(), job]), ["delete j"]);
 }
 
@@ -63,14 +67,25 @@ fn pods_are_deleted_before_other_objects() {
 fn remaining_objects_are_reported_and_not_deleted_twice() {
     let message = "Some resources are remaining: pods. has 1 resource instances; Some content in the namespace has finalizers \
         remaining: example.com/hold in 1 resource instances";
-    assert_eq!(decided([terminating(), object("Pod", "p", true), object("Job", "j", false)]), [message]);
+    assert_eq!(
+        decided([
+            terminating(),
+            object("Pod", "p", true),
+            object("Job", "j", false)
+        ]),
+        [message]
+    );
 }
 
 #[test]
 fn an_empty_namespace_is_finalized_once_the_api_confirms_it() {
     let mut held_by_others = terminating();
     held_by_others["spec"]["finalizers"] = json!(["kubernetes", "example.com/more"]);
-    let expected = ["require no pods", "require no events", "finalize with [\"example.com/more\"]"];
+    let expected = [
+        "require no pods",
+        "require no events",
+        "finalize with [\"example.com/more\"]",
+    ];
     assert_eq!(decided([held_by_others]), expected);
 }
 
@@ -79,20 +94,32 @@ fn a_deleted_object_triggers_its_terminating_namespace() {
     let mut cluster = Cluster::default().with([terminating(), object("Pod", "p", false)]);
     let changed = cluster.record_removal(&Resource::POD, &Key::new("a", "p"), "uid-p", now());
     let mut keys = Vec::new();
-    changed.iter().for_each(|c| Namespaces.affected(&cluster, c, &mut keys));
+    changed
+        .iter()
+        .for_each(|c| Namespaces.affected(&cluster, c, &mut keys));
     assert_eq!(keys, [Key::cluster("a")]);
 }
 
 #[test]
 fn an_object_that_begins_to_terminate_updates_the_conditions() {
     let cluster = Cluster::default().with([terminating(), object("Pod", "p", false)]);
-    let old = cluster.graph.iter().find(|vertex| vertex.key.name == "p").unwrap();
+    let old = cluster
+        .graph
+        .iter()
+        .find(|vertex| vertex.key.name == "p")
+        .unwrap();
     for is_terminating in [false, true] {
-        let new = Vertex { terminating: is_terminating, ..Vertex::clone(old) };
+        let new = Vertex {
+            terminating: is_terminating,
+            ..Vertex::clone(old)
+        };
         let mut keys = Vec::new();
         Namespaces.affected(
             &cluster,
-            &Changed::Vertex(Change { old: Some(old.clone()), new: Some(new.into()) }),
+            &Changed::Vertex(Change {
+                old: Some(old.clone()),
+                new: Some(new.into()),
+            }),
             &mut keys,
         );
         assert_eq!(keys.len(), usize::from(is_terminating));

@@ -1,8 +1,8 @@
 //! Evicts pods from nodes with NoExecute taints.
 //!
-//! A pod of a failed node is first marked as not ready, and deleted when its toleration expires, or when
-//! [`super::replicas`] has found a place for its replacement. A pod whose volume is on the node is never deleted for the
-//! node's failure: it could only wait for the same node.
+//! A pod of a failed node is first marked as not ready, and deleted when its toleration expires, or
+//! when [`super::replicas`] has found a place for its replacement. A pod whose volume is on the
+//! node is never deleted for the node's failure: it could only wait for the same node.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,7 +36,9 @@ pub(crate) struct Evictions {
 impl Evictions {
     #[must_use]
     pub(crate) fn new(config: &ControllersConfig) -> Self {
-        Self { force_remove_after: config.force_remove_after }
+        Self {
+            force_remove_after: config.force_remove_after,
+        }
     }
 }
 
@@ -47,13 +49,27 @@ impl Controller for Evictions {
 
     fn affected(&self, cluster: &Cluster, changed: &Changed, keys: &mut Vec<Key>) {
         match changed {
-            Changed::Pod(change) => {
-                keys.extend(change.new.iter().filter(|pod| is_at_risk(cluster, pod)).map(|pod| pod.key()))
-            }
+            Changed::Pod(change) => keys.extend(
+                change
+                    .new
+                    .iter()
+                    .filter(|pod| is_at_risk(cluster, pod))
+                    .map(|pod| pod.key()),
+            ),
             Changed::Node(change) => {
-                let old = change.old.as_deref().map(|node| (ready_status(node), taints_of(node)));
-                if old != change.new.as_deref().map(|node| (ready_status(node), taints_of(node))) {
-                    let here = cluster.pods.by(&Index::Node(change.object().name().to_owned()));
+                let old = change
+                    .old
+                    .as_deref()
+                    .map(|node| (ready_status(node), taints_of(node)));
+                if old
+                    != change
+                        .new
+                        .as_deref()
+                        .map(|node| (ready_status(node), taints_of(node)))
+                {
+                    let here = cluster
+                        .pods
+                        .by(&Index::Node(change.object().name().to_owned()));
                     keys.extend(here.map(|p| p.key()));
                 }
             }
@@ -62,13 +78,20 @@ impl Controller for Evictions {
     }
 
     fn reconcile(&self, cluster: &Cluster, key: &Key, _attempt: &Attempt, now: Timestamp) -> Plan {
-        let Some(pod) = cluster.pods.get(key) else { return Plan::nothing() };
+        let Some(pod) = cluster.pods.get(key) else {
+            return Plan::nothing();
+        };
         let node = pods::node_name(pod).and_then(|name| cluster.nodes.get(&Key::cluster(name)));
-        let Some(node) = node else { return Plan::nothing() };
+        let Some(node) = node else {
+            return Plan::nothing();
+        };
         if pod.is_terminating() {
             return match removal_at(cluster, pod, node, self.force_remove_after, now) {
                 Some(at) if at <= now => Plan::one(pods::force_delete(pod)),
-                wake_at => Plan { wake_at, ..Plan::nothing() },
+                wake_at => Plan {
+                    wake_at,
+                    ..Plan::nothing()
+                },
             };
         }
         if pods::is_finished(pod) {
@@ -84,12 +107,27 @@ impl Controller for Evictions {
         if unready_at.is_some_and(|at| at <= now) {
             return mark_not_ready(pod, now);
         }
-        let taints = taints_of(node).iter().filter(|taint| taint.effect == "NoExecute");
-        match taints.filter_map(|taint| eviction_at(cluster, pod, node, taint, now)).min() {
+        let taints = taints_of(node)
+            .iter()
+            .filter(|taint| taint.effect == "NoExecute");
+        match taints
+            .filter_map(|taint| eviction_at(cluster, pod, node, taint, now))
+            .min()
+        {
             Some(at) if at <= now => evict(cluster, pod, node, now),
             // The node has returned in the last moment.
-            None if is_marked(pod) => Plan::one(pods::set_condition(pod, DISRUPTION_TARGET, "False", "", "", now)),
-            evict_at => Plan { wake_at: evict_at.into_iter().chain(unready_at).min(), ..Plan::nothing() },
+            None if is_marked(pod) => Plan::one(pods::set_condition(
+                pod,
+                DISRUPTION_TARGET,
+                "False",
+                "",
+                "",
+                now,
+            )),
+            evict_at => Plan {
+                wake_at: evict_at.into_iter().chain(unready_at).min(),
+                ..Plan::nothing()
+            },
         }
     }
 }
@@ -97,13 +135,27 @@ impl Controller for Evictions {
 /// Whether a reconcile could find anything to do. For a pod on a healthy node it cannot.
 fn is_at_risk(cluster: &Cluster, pod: &Pod) -> bool {
     let node = pods::node_name(pod).and_then(|name| cluster.nodes.get(&Key::cluster(name)));
-    node.is_some_and(|node| ready_status(node) != "True" || !taints_of(node).is_empty() || is_marked(pod))
+    node.is_some_and(|node| {
+        ready_status(node) != "True" || !taints_of(node).is_empty() || is_marked(pod)
+    })
 }
 
 /// When the taint evicts the pod, if ever.
-fn eviction_at(cluster: &Cluster, pod: &Pod, node: &Node, taint: &Taint, now: Timestamp) -> Option<Timestamp> {
+fn eviction_at(
+    cluster: &Cluster,
+    pod: &Pod,
+    node: &Node,
+    taint: &Taint,
+    now: Timestamp,
+) -> Option<Timestamp> {
     let since = taint.time_added.as_ref().map_or(now, |time| time.0);
-    let after = |seconds| if seconds > 0 { object::seconds_after(since, seconds) } else { now };
+    let after = |seconds| {
+        if seconds > 0 {
+            object::seconds_after(since, seconds)
+        } else {
+            now
+        }
+    };
     if !is_failure(taint) {
         return taints::toleration_s(pod, taint).map(after);
     }
@@ -130,19 +182,29 @@ pub(super) fn has_default_toleration(pod: &Pod, taint: &Taint) -> bool {
 /// Whether the pod has a volume that no other node can mount.
 fn is_tied_to(cluster: &Cluster, pod: &Pod, node: &Node) -> bool {
     let is_only_here = |volume: &Arc<PersistentVolume>| {
-        let Some(spec) = &volume.spec else { return false };
-        let mut others = cluster.nodes.iter().filter(|other| other.name() != node.name());
+        let Some(spec) = &volume.spec else {
+            return false;
+        };
+        let mut others = cluster
+            .nodes
+            .iter()
+            .filter(|other| other.name() != node.name());
         spec.local.is_some()
-            || (spec.node_affinity.is_some() && !others.any(|other| volumes::is_reachable(volume, other)))
+            || (spec.node_affinity.is_some()
+                && !others.any(|other| volumes::is_reachable(volume, other)))
     };
     // A replacement gets new ephemeral volumes.
     let lasting = volumes::claims_of(pod).filter(|(volume, _)| volume.ephemeral.is_none());
-    lasting.filter_map(|(_, claim)| crate::cluster::bound_to(cluster, &claim)).any(is_only_here)
+    lasting
+        .filter_map(|(_, claim)| crate::cluster::bound_to(cluster, &claim))
+        .any(is_only_here)
 }
 
 fn mark_not_ready(pod: &Pod, now: Timestamp) -> Plan {
     let (reason, message) = ("NodeNotReady", "Node is not ready");
-    let mut plan = Plan::one(pods::set_condition(pod, "Ready", "False", reason, message, now));
+    let mut plan = Plan::one(pods::set_condition(
+        pod, "Ready", "False", reason, message, now,
+    ));
     plan.then([event(pod, true, reason, message.into())]);
     plan
 }
@@ -154,17 +216,25 @@ pub(super) fn mark(pod: &Pod, now: Timestamp) -> Step {
 }
 
 pub(super) fn is_marked(pod: &Pod) -> bool {
-    pods::condition(pod, DISRUPTION_TARGET).is_some_and(|c| c.status == "True" && c.reason.as_deref() == Some(BY_TAINT))
+    pods::condition(pod, DISRUPTION_TARGET)
+        .is_some_and(|c| c.status == "True" && c.reason.as_deref() == Some(BY_TAINT))
 }
 
 fn evict(cluster: &Cluster, pod: &Pod, node: &Node, now: Timestamp) -> Plan {
-    let mut plan =
-        Plan::one(event(pod, false, "TaintManagerEviction", format!("Marking for deletion Pod {}", pod.key())));
+    let mut plan = Plan::one(event(
+        pod,
+        false,
+        "TaintManagerEviction",
+        format!("Marking for deletion Pod {}", pod.key()),
+    ));
     if pods::condition(pod, DISRUPTION_TARGET).is_none_or(|c| c.status != "True") {
         plan.then([mark(pod, now)]);
     }
     plan.then([pods::delete_action(pod, None).into()]);
-    let is_silent = ready_status(node) == "Unknown" && taints_of(node).iter().all(|taint| taint.key != OUT_OF_SERVICE);
+    let is_silent = ready_status(node) == "Unknown"
+        && taints_of(node)
+            .iter()
+            .all(|taint| taint.key != OUT_OF_SERVICE);
     if is_silent && fencing::is_exclusive(pod) && fenced_at(cluster, pod, node).is_none() {
         let message = format!(
             "The pod may still run on {}. It is replaced when the node returns, is deleted or gets the taint \
@@ -177,6 +247,17 @@ fn evict(cluster: &Cluster, pod: &Pod, node: &Node, now: Timestamp) -> Plan {
 }
 
 fn event(pod: &Pod, warning: bool, reason: &'static str, message: String) -> Step {
-    let component = if reason == "TaintManagerEviction" { "taint-eviction-controller" } else { COMPONENT };
-    EventRecord { about: object::reference(&Resource::POD, pod), component, warning, reason, message }.into()
+    let component = if reason == "TaintManagerEviction" {
+        "taint-eviction-controller"
+    } else {
+        COMPONENT
+    };
+    EventRecord {
+        about: object::reference(&Resource::POD, pod),
+        component,
+        warning,
+        reason,
+        message,
+    }
+    .into()
 }

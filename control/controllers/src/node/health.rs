@@ -32,8 +32,10 @@ impl Controller for NodeHealth {
     }
 
     fn reconcile(&self, cluster: &Cluster, key: &Key, _attempt: &Attempt, now: Timestamp) -> Plan {
-        let (Some(node), Some(silent_at)) = (cluster.nodes.get(key), cluster.heartbeats.silent_at(&key.name, now))
-        else {
+        let (Some(node), Some(silent_at)) = (
+            cluster.nodes.get(key),
+            cluster.heartbeats.silent_at(&key.name, now),
+        ) else {
             return Plan::nothing();
         };
         let mut plan = Plan::nothing();
@@ -48,17 +50,23 @@ impl Controller for NodeHealth {
         if let Some(at) = failed_at.filter(|at| *at > now) {
             plan.wake(at);
         }
-        let (is_due, is_tainted) = (failed_at.is_some_and(|at| at <= now), taints_of(node).iter().any(is_failure));
+        let (is_due, is_tainted) = (
+            failed_at.is_some_and(|at| at <= now),
+            taints_of(node).iter().any(is_failure),
+        );
         // If no node is ready, the pods could not run anywhere else.
         let has_failed = is_due && cluster.heartbeats.is_any_ready();
         if is_due && !has_failed && !is_tainted {
             plan.wake(now + limits::STRANDED_REPLICA_RETRY);
         }
-        // The taint stays through an outage: it records since when the node has been gone, and that it has no vote.
+        // The taint stays through an outage: it records since when the node has been gone, and that
+        // it has no vote.
         let taints = wanted_taints(node, has_failed || is_tainted, now);
         if taints_of(node) != taints.as_slice() {
-            let patch =
-                object::guarded(node.as_ref(), json!({"spec": {"taints": (!taints.is_empty()).then_some(taints)}}));
+            let patch = object::guarded(
+                node.as_ref(),
+                json!({"spec": {"taints": (!taints.is_empty()).then_some(taints)}}),
+            );
             plan.then([Action::Patch {
                 target: object::target(&Resource::NODE, node.as_ref()),
                 subresource: None,
@@ -71,12 +79,19 @@ impl Controller for NodeHealth {
 }
 
 fn mark_unknown(node: &Node, now: Timestamp) -> Vec<Step> {
-    let mut conditions = node.status.as_ref().and_then(|s| s.conditions.clone()).unwrap_or_default();
+    let mut conditions = node
+        .status
+        .as_ref()
+        .and_then(|s| s.conditions.clone())
+        .unwrap_or_default();
     for kind in ["MemoryPressure", "DiskPressure", "PIDPressure", "Ready"] {
         let known = conditions.iter().position(|c| c.type_ == kind);
         let (reason, message) = match known {
             Some(_) => ("NodeStatusUnknown", "Kubelet stopped posting node status."),
-            None => ("NodeStatusNeverUpdated", "Kubelet never posted node status."),
+            None => (
+                "NodeStatusNeverUpdated",
+                "Kubelet never posted node status.",
+            ),
         };
         let unknown = NodeCondition {
             type_: kind.into(),
@@ -96,8 +111,20 @@ fn mark_unknown(node: &Node, now: Timestamp) -> Vec<Step> {
     let about = object::reference(&Resource::NODE, node);
     let message = format!("Node {} status is now: NodeNotReady", node.name());
     vec![
-        Action::Patch { target: object::target(&Resource::NODE, node), subresource: Some("status"), patch }.into(),
-        EventRecord { about, component: COMPONENT, warning: false, reason: "NodeNotReady", message }.into(),
+        Action::Patch {
+            target: object::target(&Resource::NODE, node),
+            subresource: Some("status"),
+            patch,
+        }
+        .into(),
+        EventRecord {
+            about,
+            component: COMPONENT,
+            warning: false,
+            reason: "NodeNotReady",
+            message,
+        }
+        .into(),
     ]
 }
 
@@ -116,17 +143,45 @@ fn wanted_taints(node: &Node, evicts: bool, now: Timestamp) -> Vec<Taint> {
             "NoSchedule",
             node.spec.as_ref().and_then(|s| s.unschedulable) == Some(true),
         ),
-        ("node.kubernetes.io/memory-pressure", "NoSchedule", condition("MemoryPressure") == "True"),
-        ("node.kubernetes.io/disk-pressure", "NoSchedule", condition("DiskPressure") == "True"),
-        ("node.kubernetes.io/pid-pressure", "NoSchedule", condition("PIDPressure") == "True"),
-        ("node.kubernetes.io/network-unavailable", "NoSchedule", condition("NetworkUnavailable") == "True"),
+        (
+            "node.kubernetes.io/memory-pressure",
+            "NoSchedule",
+            condition("MemoryPressure") == "True",
+        ),
+        (
+            "node.kubernetes.io/disk-pressure",
+            "NoSchedule",
+            condition("DiskPressure") == "True",
+        ),
+        (
+            "node.kubernetes.io/pid-pressure",
+            "NoSchedule",
+            condition("PIDPressure") == "True",
+        ),
+        (
+            "node.kubernetes.io/network-unavailable",
+            "NoSchedule",
+            condition("NetworkUnavailable") == "True",
+        ),
     ];
-    let rule = |taint: &Taint| ours.iter().find(|(key, effect, _)| *key == taint.key && *effect == taint.effect);
-    let mut taints: Vec<Taint> = old.iter().filter(|t| rule(t).is_none_or(|(_, _, holds)| *holds)).cloned().collect();
+    let rule = |taint: &Taint| {
+        ours.iter()
+            .find(|(key, effect, _)| *key == taint.key && *effect == taint.effect)
+    };
+    let mut taints: Vec<Taint> = old
+        .iter()
+        .filter(|t| rule(t).is_none_or(|(_, _, holds)| *holds))
+        .cloned()
+        .collect();
     for (key, effect, _) in ours.iter().filter(|(_, _, holds)| *holds) {
         if !taints.iter().any(|t| t.key == *key && t.effect == *effect) {
             let time_added = Some(object::time(now));
-            taints.push(Taint { key: (*key).into(), effect: (*effect).into(), value: None, time_added });
+            taints.push(Taint {
+                key: (*key).into(),
+                effect: (*effect).into(),
+                value: None,
+                time_added,
+            });
         }
     }
     taints

@@ -1,8 +1,9 @@
 //! Removes deleted pods that no agent will confirm as stopped.
 //!
-//! Upstream leaves this to an administrator, because the container may still be running on a partitioned node. For most
-//! pods it is safe here, because an agent that reconnects stops all pods that the API no longer has. Pods of a
-//! StatefulSet must never run twice, so they are removed only after their node has [fenced](kontiki_rules::fencing) them.
+//! Upstream leaves this to an administrator, because the container may still be running on a
+//! partitioned node. For most pods it is safe here, because an agent that reconnects stops all pods
+//! that the API no longer has. Pods of a StatefulSet must never run twice, so they are removed only
+//! after their node has [fenced](kontiki_rules::fencing) them.
 
 use std::time::Duration;
 
@@ -21,7 +22,8 @@ use crate::cluster::nodes::{ready_status, taints_of};
 use crate::cluster::{Cluster, NODE_LEASES};
 use crate::limits;
 
-/// When to remove a terminating pod, if ever. `wait` applies to those that may run twice; `None` keeps all.
+/// When to remove a terminating pod, if ever. `wait` applies to those that may run twice; `None`
+/// keeps all.
 pub(super) fn removal_at(
     cluster: &Cluster,
     pod: &Pod,
@@ -29,16 +31,26 @@ pub(super) fn removal_at(
     wait: Option<Duration>,
     now: Timestamp,
 ) -> Option<Timestamp> {
-    if ready_status(node) != "True" && taints_of(node).iter().any(|taint| taint.key == OUT_OF_SERVICE) {
+    if ready_status(node) != "True"
+        && taints_of(node)
+            .iter()
+            .any(|taint| taint.key == OUT_OF_SERVICE)
+    {
         return Some(now);
     }
     let wait = wait.filter(|_| ready_status(node) == "Unknown")?;
-    let taint = taints_of(node).iter().find(|taint| taint.key == UNREACHABLE && taint.effect == "NoExecute")?;
+    let taint = taints_of(node)
+        .iter()
+        .find(|taint| taint.key == UNREACHABLE && taint.effect == "NoExecute")?;
     let due = if pod.owners().iter().any(|owner| owner.kind == "StatefulSet") {
         fenced_at(cluster, pod, node)?
     } else {
         let since = taint.time_added.as_ref().map_or(now, |time| time.0);
-        let deleted = pod.metadata.deletion_timestamp.as_ref().map_or(now, |time| time.0);
+        let deleted = pod
+            .metadata
+            .deletion_timestamp
+            .as_ref()
+            .map_or(now, |time| time.0);
         deleted.max(since).checked_add(wait).ok()?
     };
     Some(due.max(failed_at(cluster, node, now)?))
@@ -47,7 +59,10 @@ pub(super) fn removal_at(
 /// When an unreachable node has stopped a pod of a StatefulSet; `None` if it never does.
 pub(super) fn fenced_at(cluster: &Cluster, pod: &Pod, node: &Node) -> Option<Timestamp> {
     // A kubelet that has replaced an agent leaves its annotations on the Lease.
-    let lease = cluster.leases.get(&Key::new(NODE_LEASES, node.name())).filter(|_| !is_kubelet(node))?;
+    let lease = cluster
+        .leases
+        .get(&Key::new(NODE_LEASES, node.name()))
+        .filter(|_| !is_kubelet(node))?;
     let delay = match lease.annotation(ENDS_PODS)? {
         fencing::ON_REQUEST => fencing::delay(pod)?,
         fencing::ALL if fencing::is_exclusive(pod) => Duration::ZERO,
@@ -60,16 +75,26 @@ pub(super) fn fenced_at(cluster: &Cluster, pod: &Pod, node: &Node) -> Option<Tim
 /// Nodes do not fence such pods, so an unknown volume counts as local.
 fn may_have_local_volume(cluster: &Cluster, pod: &Pod) -> bool {
     volumes::claims_of(pod).any(|(_, claim)| {
-        let spec = crate::cluster::bound_to(cluster, &claim).and_then(|volume| volume.spec.as_ref());
+        let spec =
+            crate::cluster::bound_to(cluster, &claim).and_then(|volume| volume.spec.as_ref());
         spec.is_none_or(|spec| spec.local.is_some())
     })
 }
 
-/// Writes a cluster-wide short toleration into a new pod of a StatefulSet. Its node has to know it, to fence the pod.
+/// Writes a cluster-wide short toleration into a new pod of a StatefulSet. Its node has to know it,
+/// to fence the pod.
 pub(crate) fn ask_for_fencing(spec: &mut PodSpec, toleration_s: Option<i64>) {
-    let Some(seconds) = toleration_s.filter(|seconds| *seconds < DEFAULT_TOLERATION_S) else { return };
-    let (tolerations, taint) = (spec.tolerations.get_or_insert_default(), no_execute(UNREACHABLE));
-    if !tolerations.iter().any(|toleration| tolerates(toleration, &taint)) {
+    let Some(seconds) = toleration_s.filter(|seconds| *seconds < DEFAULT_TOLERATION_S) else {
+        return;
+    };
+    let (tolerations, taint) = (
+        spec.tolerations.get_or_insert_default(),
+        no_execute(UNREACHABLE),
+    );
+    if !tolerations
+        .iter()
+        .any(|toleration| tolerates(toleration, &taint))
+    {
         tolerations.push(Toleration {
             key: Some(taint.key),
             operator: Some("Exists".to_owned()),

@@ -1,8 +1,9 @@
 //! Moves replicas off a failed node at once, if another node can take them.
 //!
-//! The scheduler's own decision says whether one can. It is simulated on a copy of its view, for all failed nodes under
-//! one key, so that no room is promised twice. Preemption is left out: no other pod is destroyed on a suspicion. The
-//! chosen pods are only marked here. [`super::eviction`] deletes each by itself, so that one refusal holds up no other.
+//! The scheduler's own decision says whether one can. It is simulated on a copy of its view, for
+//! all failed nodes under one key, so that no room is promised twice. Preemption is left out: no
+//! other pod is destroyed on a suspicion. The chosen pods are only marked here. [`super::eviction`]
+//! deletes each by itself, so that one refusal holds up no other.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -45,7 +46,9 @@ struct Replica<'a> {
 impl StrandedReplicas {
     #[must_use]
     pub(crate) fn new(config: &ControllersConfig) -> Self {
-        Self { profiles: config.scheduler_profiles.clone() }
+        Self {
+            profiles: config.scheduler_profiles.clone(),
+        }
     }
 
     /// The scheduler's view once it has placed the pods that wait for a node.
@@ -61,13 +64,22 @@ impl StrandedReplicas {
         view.storage.volumes = cluster.volumes.clone();
         view.storage.classes = cluster.storage_classes.clone();
         view.storage.csi_nodes = cluster.csi_nodes.clone();
-        cluster.nodes.iter().for_each(|node| view.set_node(Arc::clone(node)));
+        cluster
+            .nodes
+            .iter()
+            .for_each(|node| view.set_node(Arc::clone(node)));
         for pod in cluster.pods.iter() {
             view.update(pod, false);
         }
-        let is_gated = |pod: &Pod| pod.spec.iter().any(|spec| spec.scheduling_gates.iter().flatten().next().is_some());
-        let waiting =
-            cluster.pods.iter().filter(|p| pods::node_name(p).is_none() && pods::is_active(p) && !is_gated(p));
+        let is_gated = |pod: &Pod| {
+            pod.spec
+                .iter()
+                .any(|spec| spec.scheduling_gates.iter().flatten().next().is_some())
+        };
+        let waiting = cluster
+            .pods
+            .iter()
+            .filter(|p| pods::node_name(p).is_none() && pods::is_active(p) && !is_gated(p));
         for pod in waiting.take(limits::PODS_PER_SYNC_MAX) {
             if let Decision::Bind { node } = schedule(&view, pod, &mut |_| 0) {
                 view.place(pod, &node);
@@ -85,11 +97,18 @@ impl Controller for StrandedReplicas {
     fn affected(&self, cluster: &Cluster, changed: &Changed, keys: &mut Vec<Key>) {
         let is_affected = match changed {
             Changed::Node(change) => {
-                let old = change.old.as_deref().map(|node| (ready_status(node), taints_of(node)));
-                old != change.new.as_deref().map(|node| (ready_status(node), taints_of(node)))
+                let old = change
+                    .old
+                    .as_deref()
+                    .map(|node| (ready_status(node), taints_of(node)));
+                old != change
+                    .new
+                    .as_deref()
+                    .map(|node| (ready_status(node), taints_of(node)))
             }
             Changed::Pod(change) => {
-                let node = pods::node_name(change.object()).and_then(|name| cluster.nodes.get(&Key::cluster(name)));
+                let node = pods::node_name(change.object())
+                    .and_then(|name| cluster.nodes.get(&Key::cluster(name)));
                 node.is_some_and(|node| taints_of(node).iter().any(is_failure))
             }
             _ => false,
@@ -103,7 +122,9 @@ impl Controller for StrandedReplicas {
     fn reconcile(&self, cluster: &Cluster, _key: &Key, _attempt: &Attempt, now: Timestamp) -> Plan {
         let (mut plan, mut replicas) = (Plan::nothing(), Vec::new());
         for node in cluster.nodes.by(&Index::Failed) {
-            let Some(taint) = taints_of(node).iter().find(|taint| is_failure(taint)) else { continue };
+            let Some(taint) = taints_of(node).iter().find(|taint| is_failure(taint)) else {
+                continue;
+            };
             match failed_at(cluster, node, now) {
                 Some(at) if at > now => plan.wake(at),
                 Some(_) => {
@@ -113,8 +134,9 @@ impl Controller for StrandedReplicas {
                 None => {}
             }
         }
-        let (leaving, mut stranded): (Vec<_>, Vec<_>) =
-            replicas.into_iter().partition(|replica| replica.pod.is_terminating() || is_marked(replica.pod));
+        let (leaving, mut stranded): (Vec<_>, Vec<_>) = replicas
+            .into_iter()
+            .partition(|replica| replica.pod.is_terminating() || is_marked(replica.pod));
         // The others are about to be marked as not ready, which would conflict.
         stranded.retain(|replica| !pods::is_ready(replica.pod));
         if stranded.is_empty() {
@@ -124,8 +146,15 @@ impl Controller for StrandedReplicas {
         for replica in unreplaced(cluster, leaving) {
             replica.simulate(&mut view);
         }
-        stranded.sort_by_key(|replica| std::cmp::Reverse(replica.pod.spec.as_ref().and_then(|spec| spec.priority)));
-        plan.then(stranded.iter().filter(|replica| replica.simulate(&mut view)).map(|replica| mark(replica.pod, now)));
+        stranded.sort_by_key(|replica| {
+            std::cmp::Reverse(replica.pod.spec.as_ref().and_then(|spec| spec.priority))
+        });
+        plan.then(
+            stranded
+                .iter()
+                .filter(|replica| replica.simulate(&mut view))
+                .map(|replica| mark(replica.pod, now)),
+        );
         // Almost any change may make room.
         plan.wake(now + limits::STRANDED_REPLICA_RETRY);
         plan
@@ -137,8 +166,12 @@ fn unreplaced<'a>(cluster: &Cluster, mut leaving: Vec<Replica<'a>>) -> Vec<Repli
     let mut missing: HashMap<&str, i64> = HashMap::new();
     leaving.retain(|replica| {
         let missing = missing.entry(replica.owner_uid).or_insert_with(|| {
-            let siblings = cluster.pods.by(&Index::Controller(replica.owner_uid.to_owned()));
-            let staying = siblings.filter(|pod| pods::is_active(pod) && !is_marked(pod)).count();
+            let siblings = cluster
+                .pods
+                .by(&Index::Controller(replica.owner_uid.to_owned()));
+            let staying = siblings
+                .filter(|pod| pods::is_active(pod) && !is_marked(pod))
+                .count();
             replica.wanted - i64::try_from(staying).unwrap_or(i64::MAX)
         });
         *missing -= 1;
@@ -153,8 +186,15 @@ impl<'a> Replica<'a> {
         let replica = Self::owned_by::<ReplicaSet>(cluster, pod);
         let replica = replica.or_else(|| Self::owned_by::<ReplicationController>(cluster, pod))?;
         // Only the template shows whether 300 s are the default or a choice.
-        let has_chosen = replica.template.tolerations.iter().flatten().any(|toleration| tolerates(toleration, taint));
-        let is_plain = has_default_toleration(pod, taint) && !has_chosen && volumes::claims_of(pod).next().is_none();
+        let has_chosen = replica
+            .template
+            .tolerations
+            .iter()
+            .flatten()
+            .any(|toleration| tolerates(toleration, taint));
+        let is_plain = has_default_toleration(pod, taint)
+            && !has_chosen
+            && volumes::claims_of(pod).next().is_none();
         (is_plain && !pods::is_finished(pod)).then_some(replica)
     }
 
@@ -162,14 +202,24 @@ impl<'a> Replica<'a> {
         let owner = O::all(cluster).get(&pod.controlled_by(&O::KIND)?)?;
         let template = owner.template()?.spec.as_ref()?;
         let is_replacing = pod.controller()?.uid == owner.uid() && !owner.is_terminating();
-        is_replacing.then(|| Self { pod, owner_uid: owner.uid(), template, wanted: owner.replicas() })
+        is_replacing.then(|| Self {
+            pod,
+            owner_uid: owner.uid(),
+            template,
+            wanted: owner.replicas(),
+        })
     }
 
-    /// Moves the pod in the view to where its replacement would go. Returns whether there is such a node.
+    /// Moves the pod in the view to where its replacement would go. Returns whether there is such a
+    /// node.
     fn simulate(&self, view: &mut ClusterView) -> bool {
         let mut replacement = Pod::clone(self.pod);
         (replacement.status, replacement.metadata.deletion_timestamp) = (None, None);
-        replacement.spec.get_or_insert_default().node_name.clone_from(&self.template.node_name);
+        replacement
+            .spec
+            .get_or_insert_default()
+            .node_name
+            .clone_from(&self.template.node_name);
         view.displace(&self.pod.key());
         match schedule(view, &replacement, &mut |_| 0) {
             Decision::Bind { node } if pods::node_name(self.pod) != Some(node.as_str()) => {

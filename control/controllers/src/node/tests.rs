@@ -20,7 +20,11 @@ use crate::plan::{Attempt, Plan};
 
 fn config() -> ControllersConfig {
     let (node_grace, force_remove_after) = (Duration::from_secs(4), Some(Duration::from_secs(5)));
-    ControllersConfig { node_grace, force_remove_after, ..Default::default() }
+    ControllersConfig {
+        node_grace,
+        force_remove_after,
+        ..Default::default()
+    }
 }
 
 /// A cluster whose controllers have started at second 0.
@@ -33,18 +37,29 @@ struct Timeline {
 
 impl Timeline {
     fn new(objects: impl IntoIterator<Item = Value>) -> Self {
-        Self { cluster: Cluster::new(&config()).with(objects), second: 0, version: 1 }
+        Self {
+            cluster: Cluster::new(&config()).with(objects),
+            second: 0,
+            version: 1,
+        }
     }
 
     /// Ready nodes with these names.
     fn of(nodes: &[&str]) -> Self {
-        Self::new(nodes.iter().flat_map(|name| [node(name, "True", Value::Null), lease(name, 0)]))
+        Self::new(
+            nodes
+                .iter()
+                .flat_map(|name| [node(name, "True", Value::Null), lease(name, 0)]),
+        )
     }
 
     /// At second 5, `failed` has been silent since second 1 and is tainted, while `alive` reports.
     fn with_failed_node(objects: impl IntoIterator<Item = Value>) -> Self {
         let mut timeline = Self::of(&["alive", "failed"]);
-        timeline.until(1, &["alive", "failed"]).until(5, &["alive"]).put(node("failed", "Unknown", unreachable(5)));
+        timeline
+            .until(1, &["alive", "failed"])
+            .until(5, &["alive"])
+            .put(node("failed", "Unknown", unreachable(5)));
         for object in objects {
             timeline.put(object);
         }
@@ -85,7 +100,12 @@ impl Timeline {
 
     /// The first of the next 400 seconds at which `p` is deleted, if `alive` keeps reporting.
     fn deleted_at(mut self) -> Option<i64> {
-        let is_deleted = |timeline: &Self| timeline.eviction().iter().any(|line| line.starts_with("delete"));
+        let is_deleted = |timeline: &Self| {
+            timeline
+                .eviction()
+                .iter()
+                .any(|line| line.starts_with("delete"))
+        };
         (self.second..self.second + 400).find(|second| is_deleted(self.until(*second, &["alive"])))
     }
 }
@@ -119,8 +139,7 @@ fn unreachable(seconds: i64) -> Value {
 
 /// The pod `p` on the node `failed`, with a merge patch.
 fn pod(change: Value) -> Value {
-    let toleration =
-        |key: &str| json!({"key": key, "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 300});
+    let toleration = |key: &str| json!({"key": key, "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 300});
     let mut pod = json!({
         "kind": "Pod",
         "metadata": {"name": "p", "namespace": "a"},
@@ -143,18 +162,33 @@ fn summary(plan: &Plan) -> Vec<String> {
     let lines = plan.actions().map(|action| match action {
         Action::Event(event) => format!("event {}", event.reason),
         Action::Delete { grace_period_s, .. } => format!("delete {grace_period_s:?}"),
-        Action::Patch { patch, subresource: Some("status"), .. } => {
+        Action::Patch {
+            patch,
+            subresource: Some("status"),
+            ..
+        } => {
             let conditions = patch["status"]["conditions"].as_array().unwrap().iter();
             let text = |c: &Value, field: &str| c[field].as_str().unwrap_or_default().to_owned();
             conditions
-                .map(|c| format!("{}={}({})", text(c, "type"), text(c, "status"), text(c, "reason")))
+                .map(|c| {
+                    format!(
+                        "{}={}({})",
+                        text(c, "type"),
+                        text(c, "status"),
+                        text(c, "reason")
+                    )
+                })
                 .collect::<Vec<_>>()
                 .join(" ")
         }
         Action::Patch { patch, .. } => {
             let taints = patch["spec"]["taints"].as_array().into_iter().flatten();
             let lines = taints.map(|t| {
-                format!("{}:{}", t["key"].as_str().unwrap().rsplit('/').next().unwrap(), t["effect"].as_str().unwrap())
+                format!(
+                    "{}:{}",
+                    t["key"].as_str().unwrap().rsplit('/').next().unwrap(),
+                    t["effect"].as_str().unwrap()
+                )
             });
             format!("taints [{}]", lines.collect::<Vec<_>>().join(" "))
         }
@@ -165,20 +199,34 @@ fn summary(plan: &Plan) -> Vec<String> {
 
 #[test]
 fn tolerations_match_by_key_operator_value_and_effect() {
-    let taint =
-        |effect: &str| Taint { key: "k".into(), value: Some("v".into()), effect: effect.into(), time_added: None };
+    let taint = |effect: &str| Taint {
+        key: "k".into(),
+        value: Some("v".into()),
+        effect: effect.into(),
+        time_added: None,
+    };
     let table = [
         (json!({"key": "k", "operator": "Exists"}), true),
         (json!({"operator": "Exists"}), true),
         (json!({"key": "k", "operator": "Equal", "value": "v"}), true),
-        (json!({"key": "k", "value": "v", "effect": "NoExecute"}), true),
+        (
+            json!({"key": "k", "value": "v", "effect": "NoExecute"}),
+            true,
+        ),
         (json!({"key": "k", "value": "w"}), false),
-        (json!({"key": "k", "value": "v", "effect": "NoSchedule"}), false),
+        (
+            json!({"key": "k", "value": "v", "effect": "NoSchedule"}),
+            false,
+        ),
         (json!({"key": "other", "operator": "Exists"}), false),
         (json!({}), false),
     ];
     for (toleration, expected) in table {
         let parsed: Toleration = serde_json::from_value(toleration.clone()).unwrap();
-        assert_eq!(tolerates(&parsed, &taint("NoExecute")), expected, "{toleration}");
+        assert_eq!(
+            tolerates(&parsed, &taint("NoExecute")),
+            expected,
+            "{toleration}"
+        );
     }
 }

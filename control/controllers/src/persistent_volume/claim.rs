@@ -20,9 +20,11 @@ pub(crate) fn sync(cluster: &Cluster, claim: &PersistentVolumeClaim) -> Plan {
     let is_completed = claim.annotation(volumes::BIND_COMPLETED).is_some();
     match volumes::volume_name(claim) {
         Some(name) if is_completed => bound(cluster, claim, name),
-        None if is_completed => {
-            lost(claim, "ClaimLost", "Bound claim has lost reference to PersistentVolume. Data on the volume is lost!")
-        }
+        None if is_completed => lost(
+            claim,
+            "ClaimLost",
+            "Bound claim has lost reference to PersistentVolume. Data on the volume is lost!",
+        ),
         Some(name) => requested(cluster, claim, name),
         None => unbound(cluster, claim),
     }
@@ -34,8 +36,13 @@ fn unbound(cluster: &Cluster, claim: &PersistentVolumeClaim) -> Plan {
     let waits = class.is_some_and(|class| volumes::waits_for_consumer(class));
     let reserved = volumes::reserved(claim, cluster.volumes.by(&Index::Claim(claim.key())));
     // If the claim waits for its first consumer, the scheduler chooses the volume.
-    let found =
-        reserved.or_else(|| if waits { None } else { volumes::best_match(claim, cluster.volumes.by(&Index::Unbound)) });
+    let found = reserved.or_else(|| {
+        if waits {
+            None
+        } else {
+            volumes::best_match(claim, cluster.volumes.by(&Index::Unbound))
+        }
+    });
     if let Some(volume) = found {
         return bind(volume, claim);
     }
@@ -45,7 +52,11 @@ fn unbound(cluster: &Cluster, claim: &PersistentVolumeClaim) -> Plan {
     if volumes::wanted_class(claim).is_none()
         && let Some(class) = volumes::default_class(&cluster.storage_classes)
     {
-        return Plan::one(patch(claim, None, json!({"spec": {"storageClassName": class.name()}})));
+        return Plan::one(patch(
+            claim,
+            None,
+            json!({"spec": {"storageClassName": class.name()}}),
+        ));
     }
     // No pod can help a claim that has an obstacle, so it is reported at once.
     let obstacle = class.and_then(|class| volumes::local_obstacle(claim, class));
@@ -53,10 +64,19 @@ fn unbound(cluster: &Cluster, claim: &PersistentVolumeClaim) -> Plan {
         return pending(claim, Some(waiting(cluster, claim)));
     }
     if volumes::wanted_class(claim).is_some_and(|class| !class.is_empty()) {
-        return status(claim, "Pending", None).map_or_else(|| provision::plan(cluster, claim, class), Plan::one);
+        return status(claim, "Pending", None)
+            .map_or_else(|| provision::plan(cluster, claim, class), Plan::one);
     }
     let message = "no persistent volumes available for this claim and no storage class is set";
-    pending(claim, Some(claim_event(claim, false, "FailedBinding", message.to_owned())))
+    pending(
+        claim,
+        Some(claim_event(
+            claim,
+            false,
+            "FailedBinding",
+            message.to_owned(),
+        )),
+    )
 }
 
 /// What an unbound claim waits for: a pod, or the scheduling of one.
@@ -65,27 +85,44 @@ fn waiting(cluster: &Cluster, claim: &PersistentVolumeClaim) -> EventRecord {
     let unscheduled = pods.filter(|pod| !pods::is_finished(pod) && pods::node_name(pod).is_none());
     let names: Vec<&str> = unscheduled.map(|pod| pod.name()).collect();
     let (reason, message) = match names.as_slice() {
-        [] => ("WaitForFirstConsumer", "waiting for first consumer to be created before binding".to_owned()),
-        [name] => ("WaitForPodScheduled", format!("waiting for pod {name} to be scheduled")),
-        names => ("WaitForPodScheduled", format!("waiting for pods {} to be scheduled", names.join(","))),
+        [] => (
+            "WaitForFirstConsumer",
+            "waiting for first consumer to be created before binding".to_owned(),
+        ),
+        [name] => (
+            "WaitForPodScheduled",
+            format!("waiting for pod {name} to be scheduled"),
+        ),
+        names => (
+            "WaitForPodScheduled",
+            format!("waiting for pods {} to be scheduled", names.join(",")),
+        ),
     };
     claim_event(claim, false, reason, message)
 }
 
 /// A claim that names its volume.
 fn requested(cluster: &Cluster, claim: &PersistentVolumeClaim, name: &str) -> Plan {
-    let Some(volume) = cluster.volumes.get(&Key::cluster(name)) else { return pending(claim, None) };
+    let Some(volume) = cluster.volumes.get(&Key::cluster(name)) else {
+        return pending(claim, None);
+    };
     if volumes::is_for(volume, claim) {
         return bind(volume, claim);
     }
     if volumes::claimant(volume).is_some() {
         let message = format!("volume {name:?} already bound to a different claim.");
-        return pending(claim, Some(claim_event(claim, true, "FailedBinding", message)));
+        return pending(
+            claim,
+            Some(claim_event(claim, true, "FailedBinding", message)),
+        );
     }
     match volumes::mismatch(volume, claim) {
         Some(why) => {
             let message = format!("Cannot bind to requested volume {name:?}: {why}");
-            pending(claim, Some(claim_event(claim, true, "VolumeMismatch", message)))
+            pending(
+                claim,
+                Some(claim_event(claim, true, "VolumeMismatch", message)),
+            )
         }
         None => bind(volume, claim),
     }
@@ -95,8 +132,15 @@ fn requested(cluster: &Cluster, claim: &PersistentVolumeClaim, name: &str) -> Pl
 fn bound(cluster: &Cluster, claim: &PersistentVolumeClaim, name: &str) -> Plan {
     let Some(volume) = cluster.volumes.get(&Key::cluster(name)) else {
         // The volume may only be missing in the cache.
-        let absent = Action::RequireAbsent { target: Target::new(VOLUME, "", name), uid: String::new() };
-        let lost = lost(claim, "ClaimLost", "Bound claim has lost its PersistentVolume. Data on the volume is lost!");
+        let absent = Action::RequireAbsent {
+            target: Target::new(VOLUME, "", name),
+            uid: String::new(),
+        };
+        let lost = lost(
+            claim,
+            "ClaimLost",
+            "Bound claim has lost its PersistentVolume. Data on the volume is lost!",
+        );
         let mut plan = Plan::nothing();
         if !lost.batches.is_empty() {
             plan.then([absent.into()]);
@@ -107,7 +151,11 @@ fn bound(cluster: &Cluster, claim: &PersistentVolumeClaim, name: &str) -> Plan {
     if volumes::claimant(volume).is_none() || volumes::is_for(volume, claim) {
         return bind(volume, claim);
     }
-    lost(claim, "ClaimMisbound", "Two claims are bound to the same volume, this one is bound incorrectly")
+    lost(
+        claim,
+        "ClaimMisbound",
+        "Two claims are bound to the same volume, this one is bound incorrectly",
+    )
 }
 
 /// The next writes that bind both to each other.
@@ -130,15 +178,29 @@ fn bind(volume: &Arc<PersistentVolume>, claim: &PersistentVolumeClaim) -> Plan {
     plan
 }
 
-fn patch(claim: &PersistentVolumeClaim, subresource: Option<&'static str>, change: Value) -> Action {
-    Action::Patch { target: object::target(&CLAIM, claim), subresource, patch: object::guarded(claim, change) }
+fn patch(
+    claim: &PersistentVolumeClaim,
+    subresource: Option<&'static str>,
+    change: Value,
+) -> Action {
+    Action::Patch {
+        target: object::target(&CLAIM, claim),
+        subresource,
+        patch: object::guarded(claim, change),
+    }
 }
 
-/// Sets the phase, and what the claim has got: the access modes, capacity and attributes class of its volume.
-fn status(claim: &PersistentVolumeClaim, phase: &str, volume: Option<&PersistentVolume>) -> Option<Step> {
+/// Sets the phase, and what the claim has got: the access modes, capacity and attributes class of
+/// its volume.
+fn status(
+    claim: &PersistentVolumeClaim,
+    phase: &str,
+    volume: Option<&PersistentVolume>,
+) -> Option<Step> {
     let old = json!(claim.status);
     let spec = volume.and_then(|volume| volume.spec.as_ref());
-    let mut wanted = json!({"phase": phase, "accessModes": spec.and_then(|spec| spec.access_modes.as_ref())});
+    let mut wanted =
+        json!({"phase": phase, "accessModes": spec.and_then(|spec| spec.access_modes.as_ref())});
     // Those of a bound claim may differ while its volume is being expanded or modified.
     if volume.is_none() || old["phase"] != phase {
         wanted["capacity"] = json!(spec.and_then(|spec| spec.capacity.as_ref()));

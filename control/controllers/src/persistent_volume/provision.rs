@@ -1,7 +1,7 @@
 //! Has a volume made for a claim: by the built-in provisioner, or by one that runs in the cluster.
 //!
-//! The built-in one only creates the PersistentVolume. The node's agent makes the directory when a pod first uses it,
-//! and never again.
+//! The built-in one only creates the PersistentVolume. The node's agent makes the directory when a
+//! pod first uses it, and never again.
 
 use std::sync::Arc;
 
@@ -19,11 +19,17 @@ use crate::cluster::Cluster;
 use crate::plan::{OutcomeEvents, Plan, Step};
 
 /// Tell provisioners which claims are theirs.
-const PROVISIONER: [&str; 2] =
-    ["volume.kubernetes.io/storage-provisioner", "volume.beta.kubernetes.io/storage-provisioner"];
+const PROVISIONER: [&str; 2] = [
+    "volume.kubernetes.io/storage-provisioner",
+    "volume.beta.kubernetes.io/storage-provisioner",
+];
 const HOSTNAME: &str = "kubernetes.io/hostname";
 
-pub(crate) fn plan(cluster: &Cluster, claim: &PersistentVolumeClaim, class: Option<&Arc<StorageClass>>) -> Plan {
+pub(crate) fn plan(
+    cluster: &Cluster,
+    claim: &PersistentVolumeClaim,
+    class: Option<&Arc<StorageClass>>,
+) -> Plan {
     let failed = |why: String| Plan::one(claim_event(claim, true, "ProvisioningFailed", why));
     let Some(class) = class else {
         let name = volumes::wanted_class(claim).unwrap_or_default();
@@ -32,7 +38,10 @@ pub(crate) fn plan(cluster: &Cluster, claim: &PersistentVolumeClaim, class: Opti
     match class.provisioner.as_str() {
         volumes::LOCAL_PROVISIONER => match local(cluster, claim, class) {
             Ok(plan) => plan,
-            Err(why) => failed(format!("Failed to provision volume with StorageClass {:?}: {why}", class.name())),
+            Err(why) => failed(format!(
+                "Failed to provision volume with StorageClass {:?}: {why}",
+                class.name()
+            )),
         },
         provisioner if provisioner.starts_with("kubernetes.io/") => {
             failed(format!("no volume plugin matched name: {provisioner}"))
@@ -55,18 +64,32 @@ fn external(claim: &PersistentVolumeClaim, provisioner: &str) -> Plan {
 }
 
 fn note(claim: &PersistentVolumeClaim, provisioner: &str) -> Option<Step> {
-    let is_noted = PROVISIONER.iter().all(|name| claim.annotation(name) == Some(provisioner));
-    let annotations: Value = PROVISIONER.iter().map(|name| ((*name).to_owned(), Value::from(provisioner))).collect();
+    let is_noted = PROVISIONER
+        .iter()
+        .all(|name| claim.annotation(name) == Some(provisioner));
+    let annotations: Value = PROVISIONER
+        .iter()
+        .map(|name| ((*name).to_owned(), Value::from(provisioner)))
+        .collect();
     (!is_noted).then(|| annotate(claim, &annotations))
 }
 
 fn annotate(claim: &PersistentVolumeClaim, annotations: &Value) -> Step {
     let patch = object::guarded(claim, json!({"metadata": {"annotations": annotations}}));
-    Action::Patch { target: object::target(&CLAIM, claim), subresource: None, patch }.into()
+    Action::Patch {
+        target: object::target(&CLAIM, claim),
+        subresource: None,
+        patch,
+    }
+    .into()
 }
 
 /// Creates a volume on the selected node. The error says what the provisioner cannot do.
-fn local(cluster: &Cluster, claim: &PersistentVolumeClaim, class: &StorageClass) -> Result<Plan, String> {
+fn local(
+    cluster: &Cluster,
+    claim: &PersistentVolumeClaim,
+    class: &StorageClass,
+) -> Result<Plan, String> {
     if let Some(why) = volumes::local_obstacle(claim, class) {
         return Err(format!("a local volume {why}"));
     }
@@ -80,24 +103,44 @@ fn local(cluster: &Cluster, claim: &PersistentVolumeClaim, class: &StorageClass)
         return Ok(plan);
     };
     let directory = node.annotation(volumes::VOLUME_DIRECTORY);
-    let directory = directory.ok_or_else(|| format!("node {selected:?} has no directory for volumes"))?;
+    let directory =
+        directory.ok_or_else(|| format!("node {selected:?} has no directory for volumes"))?;
     let mut plan = Plan::nothing();
-    plan.then([create(claim, class, node, directory)].into_iter().chain(note(claim, volumes::LOCAL_PROVISIONER)));
-    if let Some(mode) = volumes::access_modes(claim).iter().find(|mode| mode.ends_with("Many")) {
-        let message = format!("{mode}: the volume is a directory on node {selected}, so all its pods run there");
+    plan.then(
+        [create(claim, class, node, directory)]
+            .into_iter()
+            .chain(note(claim, volumes::LOCAL_PROVISIONER)),
+    );
+    if let Some(mode) = volumes::access_modes(claim)
+        .iter()
+        .find(|mode| mode.ends_with("Many"))
+    {
+        let message = format!(
+            "{mode}: the volume is a directory on node {selected}, so all its pods run there"
+        );
         plan.then([claim_event(claim, false, "SharedOnOneNode", message).into()]);
     }
     Ok(plan)
 }
 
 /// Creates the volume, reserved for the claim.
-fn create(claim: &PersistentVolumeClaim, class: &StorageClass, node: &Node, directory: &str) -> Step {
+fn create(
+    claim: &PersistentVolumeClaim,
+    class: &StorageClass,
+    node: &Node,
+    directory: &str,
+) -> Step {
     let spec = claim.spec.clone().unwrap_or_default();
     let name = format!("pvc-{}", claim.uid());
     let policy = class.reclaim_policy.as_deref().unwrap_or("Delete");
-    let finalizers: &[&str] = if policy == "Delete" { &[DELETION_FINALIZER] } else { &[] };
+    let finalizers: &[&str] = if policy == "Delete" {
+        &[DELETION_FINALIZER]
+    } else {
+        &[]
+    };
     let host = node.label(HOSTNAME).unwrap_or(node.name());
-    let on_node = json!({"matchExpressions": [{"key": HOSTNAME, "operator": "In", "values": [host]}]});
+    let on_node =
+        json!({"matchExpressions": [{"key": HOSTNAME, "operator": "In", "values": [host]}]});
     let object = json!({
         "apiVersion": "v1",
         "kind": "PersistentVolume",
@@ -121,13 +164,23 @@ fn create(claim: &PersistentVolumeClaim, class: &StorageClass, node: &Node, dire
             "volumeMode": "Filesystem",
         },
     });
-    let failure = format!("Error creating provisioned PV object for claim {}: ", claim.key());
+    let failure = format!(
+        "Error creating provisioned PV object for claim {}: ",
+        claim.key()
+    );
     let outcome_events = OutcomeEvents {
         about: object::reference(&CLAIM, claim),
         component: COMPONENT,
         success: Some(("ProvisioningSucceeded", "Successfully provisioned volume ")),
         failure: Some(("ProvisioningFailed", failure.into())),
     };
-    let action = Action::Create { resource: VOLUME, namespace: String::new(), object };
-    Step { action, outcome_events: Some(outcome_events) }
+    let action = Action::Create {
+        resource: VOLUME,
+        namespace: String::new(),
+        object,
+    };
+    Step {
+        action,
+        outcome_events: Some(outcome_events),
+    }
 }

@@ -21,16 +21,31 @@ pub(crate) fn sync(cluster: &Cluster, volume: &PersistentVolume, attempt: &Attem
     // The reclaim policy may have changed.
     let is_kept = is_local(volume) && policy(volume) == "Delete";
     // The API adds no finalizers to a deleted object.
-    if is_kept != volume.has_finalizer(DELETION_FINALIZER) && !(is_kept && volume.is_terminating()) {
+    if is_kept != volume.has_finalizer(DELETION_FINALIZER) && !(is_kept && volume.is_terminating())
+    {
         return Plan::one(set_finalizer(volume, is_kept));
     }
-    let claim_uid = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref()?.uid.as_deref()).unwrap_or_default();
+    let claim_uid = volume
+        .spec
+        .as_ref()
+        .and_then(|spec| spec.claim_ref.as_ref()?.uid.as_deref())
+        .unwrap_or_default();
     let Some(key) = volumes::claimant(volume).filter(|_| !claim_uid.is_empty()) else {
         return set_phase(volume, "Available", "").map_or_else(Plan::nothing, Plan::one);
     };
-    let Some(claim) = cluster.claims.get(&key).filter(|claim| claim.uid() == claim_uid) else {
+    let Some(claim) = cluster
+        .claims
+        .get(&key)
+        .filter(|claim| claim.uid() == claim_uid)
+    else {
         // The claim may only be missing in the cache.
-        let absent = Action::RequireAbsent { target: Target { resource: CLAIM, key }, uid: claim_uid.to_owned() };
+        let absent = Action::RequireAbsent {
+            target: Target {
+                resource: CLAIM,
+                key,
+            },
+            uid: claim_uid.to_owned(),
+        };
         return release(cluster, volume, attempt, Some(absent));
     };
     match volumes::volume_name(claim) {
@@ -39,7 +54,10 @@ pub(crate) fn sync(cluster: &Cluster, volume: &PersistentVolume, attempt: &Attem
             step.map_or_else(Plan::nothing, Plan::one)
         }
         // The claim got another volume, so nobody needs this one.
-        Some(_) if volume.annotation(volumes::PROVISIONED_BY).is_some() && policy(volume) == "Delete" => {
+        Some(_)
+            if volume.annotation(volumes::PROVISIONED_BY).is_some()
+                && policy(volume) == "Delete" =>
+        {
             release(cluster, volume, attempt, None)
         }
         Some(_) => Plan::one(unbind(volume)),
@@ -53,19 +71,37 @@ pub(super) fn is_unused(volume: &PersistentVolume) -> bool {
     is_local(volume) && volume.annotation(VOLUME_USED).is_none()
 }
 
-/// Records that the volume may have data. Its node cannot: it would lose the record together with the data.
+/// Records that the volume may have data. Its node cannot: it would lose the record together with
+/// the data.
 fn note_use(cluster: &Cluster, volume: &PersistentVolume, claim: Key) -> Option<Step> {
-    let is_news = is_unused(volume) && cluster.pods.by(&Index::Claim(claim)).any(|pod| has_run(pod));
-    is_news.then(|| patch(volume, None, json!({"metadata": {"annotations": {VOLUME_USED: "true"}}})))
+    let is_news = is_unused(volume)
+        && cluster
+            .pods
+            .by(&Index::Claim(claim))
+            .any(|pod| has_run(pod));
+    is_news.then(|| {
+        patch(
+            volume,
+            None,
+            json!({"metadata": {"annotations": {VOLUME_USED: "true"}}}),
+        )
+    })
 }
 
 fn policy(volume: &PersistentVolume) -> &str {
-    let policy = volume.spec.as_ref().and_then(|spec| spec.persistent_volume_reclaim_policy.as_deref());
+    let policy = volume
+        .spec
+        .as_ref()
+        .and_then(|spec| spec.persistent_volume_reclaim_policy.as_deref());
     policy.unwrap_or("Retain")
 }
 
 fn phase(volume: &PersistentVolume) -> &str {
-    volume.status.as_ref().and_then(|status| status.phase.as_deref()).unwrap_or_default()
+    volume
+        .status
+        .as_ref()
+        .and_then(|status| status.phase.as_deref())
+        .unwrap_or_default()
 }
 
 fn is_local(volume: &PersistentVolume) -> bool {
@@ -74,7 +110,12 @@ fn is_local(volume: &PersistentVolume) -> bool {
 
 fn patch(volume: &PersistentVolume, subresource: Option<&'static str>, change: Value) -> Step {
     let target = object::target(&VOLUME, volume);
-    Action::Patch { target, subresource, patch: object::guarded(volume, change) }.into()
+    Action::Patch {
+        target,
+        subresource,
+        patch: object::guarded(volume, change),
+    }
+    .into()
 }
 
 fn set_phase(volume: &PersistentVolume, wanted: &str, message: &str) -> Option<Step> {
@@ -83,9 +124,20 @@ fn set_phase(volume: &PersistentVolume, wanted: &str, message: &str) -> Option<S
 }
 
 fn set_finalizer(volume: &PersistentVolume, is_kept: bool) -> Step {
-    let others = volume.metadata.finalizers.iter().flatten().map(String::as_str);
-    let finalizers = others.filter(|name| *name != DELETION_FINALIZER).chain(is_kept.then_some(DELETION_FINALIZER));
-    patch(volume, None, json!({"metadata": {"finalizers": finalizers.collect::<Vec<_>>()}}))
+    let others = volume
+        .metadata
+        .finalizers
+        .iter()
+        .flatten()
+        .map(String::as_str);
+    let finalizers = others
+        .filter(|name| *name != DELETION_FINALIZER)
+        .chain(is_kept.then_some(DELETION_FINALIZER));
+    patch(
+        volume,
+        None,
+        json!({"metadata": {"finalizers": finalizers.collect::<Vec<_>>()}}),
+    )
 }
 
 /// Makes the volume available again. If a user reserved it for the claim, it stays reserved.
@@ -112,7 +164,12 @@ fn report_mode(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Plan
 }
 
 /// Marks the volume as released, if `condition` holds, and then follows its reclaim policy.
-fn release(cluster: &Cluster, volume: &PersistentVolume, attempt: &Attempt, condition: Option<Action>) -> Plan {
+fn release(
+    cluster: &Cluster,
+    volume: &PersistentVolume,
+    attempt: &Attempt,
+    condition: Option<Action>,
+) -> Plan {
     if !matches!(phase(volume), "Released" | "Failed") {
         let mut plan = Plan::nothing();
         plan.then(condition.map(Step::from));
@@ -121,12 +178,17 @@ fn release(cluster: &Cluster, volume: &PersistentVolume, attempt: &Attempt, cond
     }
     let provisioner = volume.annotation(volumes::PROVISIONED_BY);
     match (policy(volume), provisioner) {
-        ("Recycle", _) => fail(volume, "VolumeFailedRecycle", "No recycler plugin found for the volume!".to_owned()),
+        ("Recycle", _) => fail(
+            volume,
+            "VolumeFailedRecycle",
+            "No recycler plugin found for the volume!".to_owned(),
+        ),
         ("Delete", Some(volumes::LOCAL_PROVISIONER)) => delete(cluster, volume, attempt),
         ("Delete", None) if volume.spec.as_ref().is_none_or(|spec| spec.csi.is_none()) => {
             let name = volume.name();
-            let why =
-                format!("error getting deleter volume plugin for volume {name:?}: no deletable volume plugin matched");
+            let why = format!(
+                "error getting deleter volume plugin for volume {name:?}: no deletable volume plugin matched"
+            );
             fail(volume, "VolumeFailedDelete", why)
         }
         // The provisioner in the cluster deletes its own volumes.
@@ -152,18 +214,32 @@ fn delete(cluster: &Cluster, volume: &PersistentVolume, attempt: &Attempt) -> Pl
             return plan;
         }
     }
-    let path = volume.spec.as_ref().and_then(|spec| spec.local.as_ref()).map_or("", |local| &local.path);
+    let path = volume
+        .spec
+        .as_ref()
+        .and_then(|spec| spec.local.as_ref())
+        .map_or("", |local| &local.path);
     let directory = path.rsplit('/').next().unwrap_or_default();
     // Without the node, there is no data either.
-    if let Some(node) = cluster.nodes.iter().find(|node| volumes::is_reachable(volume, node)) {
-        let action = Action::RemoveDirectory { node: node.name().to_owned(), name: directory.to_owned() };
+    if let Some(node) = cluster
+        .nodes
+        .iter()
+        .find(|node| volumes::is_reachable(volume, node))
+    {
+        let action = Action::RemoveDirectory {
+            node: node.name().to_owned(),
+            name: directory.to_owned(),
+        };
         let outcome_events = OutcomeEvents {
             about: object::reference(&VOLUME, volume),
             component: super::COMPONENT,
             success: None,
             failure: Some(("VolumeFailedDelete", "".into())),
         };
-        plan.then([Step { action, outcome_events: Some(outcome_events) }]);
+        plan.then([Step {
+            action,
+            outcome_events: Some(outcome_events),
+        }]);
     }
     if volume.has_finalizer(DELETION_FINALIZER) {
         plan.then([set_finalizer(volume, false)]);
@@ -172,7 +248,14 @@ fn delete(cluster: &Cluster, volume: &PersistentVolume, attempt: &Attempt) -> Pl
         let target = object::target(&VOLUME, volume);
         let uid = volume.uid().to_owned();
         let (resource_version, grace_period_s, propagation) = (None, None, None);
-        plan.then([Action::Delete { target, uid, resource_version, grace_period_s, propagation }.into()]);
+        plan.then([Action::Delete {
+            target,
+            uid,
+            resource_version,
+            grace_period_s,
+            propagation,
+        }
+        .into()]);
     }
     plan
 }

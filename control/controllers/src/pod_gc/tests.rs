@@ -17,40 +17,69 @@ fn summary(plan: &Plan) -> Vec<String> {
         Action::RequireAbsent { target, .. } => format!("require no {}", target.path()),
         Action::Patch { patch, .. } if patch["status"]["phase"] == "Failed" => "fail".into(),
         Action::Patch { .. } => "mark".into(),
-        Action::Delete { target, grace_period_s: Some(0), .. } => format!("remove {}", target.key.name),
+        Action::Delete {
+            target,
+            grace_period_s: Some(0),
+            ..
+        } => format!("remove {}", target.key.name),
         other => panic!("unexpected {other:?}"),
     });
     lines.collect()
 }
 
 fn planned(cluster: &Cluster, seconds: i64) -> Plan {
-    PodGarbageCollector::default().reconcile(cluster, &Key::new("a", "p"), &Attempt::default(), at(seconds))
+    PodGarbageCollector::default().reconcile(
+        cluster,
+        &Key::new("a", "p"),
+        &Attempt::default(),
+        at(seconds),
+    )
 }
 
 #[test]
 fn pods_of_a_deleted_node_are_deleted_after_a_grace_period() {
     let cluster = Cluster::default().with([pod("p", Some("gone"), json!({}))]);
-    assert_eq!(summary(&planned(&cluster, 0)), ["require no /api/v1/nodes/gone", "mark"]);
+    assert_eq!(
+        summary(&planned(&cluster, 0)),
+        ["require no /api/v1/nodes/gone", "mark"]
+    );
     let mark = json!({"type": "DisruptionTarget", "status": "True", "reason": "DeletionByPodGC", "lastTransitionTime": stamp(0)});
     let cluster = Cluster::default().with([pod("p", Some("gone"), json!({"conditions": [mark]}))]);
     assert_eq!(planned(&cluster, 39).wake_at, Some(at(40)));
-    assert_eq!(summary(&planned(&cluster, 40)), ["require no /api/v1/nodes/gone", "fail", "remove p"]);
+    assert_eq!(
+        summary(&planned(&cluster, 40)),
+        ["require no /api/v1/nodes/gone", "fail", "remove p"]
+    );
 }
 
 #[test]
 fn pods_of_an_existing_node_and_pending_pods_are_kept() {
     let node = json!({"kind": "Node", "metadata": {"name": "n"}});
-    assert_eq!(planned(&Cluster::default().with([node, pod("p", Some("n"), json!({}))]), 999), Plan::nothing());
-    assert_eq!(planned(&Cluster::default().with([pod("p", None, json!({}))]), 999), Plan::nothing());
+    assert_eq!(
+        planned(
+            &Cluster::default().with([node, pod("p", Some("n"), json!({}))]),
+            999
+        ),
+        Plan::nothing()
+    );
+    assert_eq!(
+        planned(&Cluster::default().with([pod("p", None, json!({}))]), 999),
+        Plan::nothing()
+    );
 }
 
 #[test]
 fn the_oldest_terminated_pods_are_deleted_first() {
-    let mut finished: Vec<Value> =
-        ["x", "y", "z"].iter().map(|name| pod(name, Some("n"), json!({"phase": "Succeeded"}))).collect();
+    let mut finished: Vec<Value> = ["x", "y", "z"]
+        .iter()
+        .map(|name| pod(name, Some("n"), json!({"phase": "Succeeded"})))
+        .collect();
     finished[1]["metadata"]["creationTimestamp"] = stamp(-100).into();
-    let cluster =
-        Cluster::default().with(finished.into_iter().chain([pod("running", Some("n"), json!({"phase": "Running"}))]));
+    let cluster = Cluster::default().with(finished.into_iter().chain([pod(
+        "running",
+        Some("n"),
+        json!({"phase": "Running"}),
+    )]));
     let plan = PodGarbageCollector { terminated_max: 2 }.reconcile(
         &cluster,
         &Key::cluster(FINISHED),

@@ -19,7 +19,8 @@ pub(crate) struct Claims {
     pub writes: Vec<Step>,
 }
 
-/// Pods that match the selector and that `is_member` accepts belong to the owner, unless they have another one.
+/// Pods that match the selector and that `is_member` accepts belong to the owner, unless they have
+/// another one.
 pub(crate) fn claim(
     cluster: &Cluster,
     kind: &Resource,
@@ -30,9 +31,12 @@ pub(crate) fn claim(
     let us = object::controller_reference(kind, owner);
     let mut claims = Claims::default();
     for pod in cluster.pods.claimable(owner, Some(selector)) {
-        let is_selected = !selector.is_empty() && selector.matches(|key| pod.label(key)) && is_member(pod);
+        let is_selected =
+            !selector.is_empty() && selector.matches(|key| pod.label(key)) && is_member(pod);
         match pod.controller() {
-            Some(current) if current.uid == owner.uid() && is_selected => claims.owned.push(Arc::clone(pod)),
+            Some(current) if current.uid == owner.uid() && is_selected => {
+                claims.owned.push(Arc::clone(pod))
+            }
             Some(current) if current.uid == owner.uid() && !owner.is_terminating() => {
                 claims.writes.push(pods::release(pod, owner.uid()).into());
             }

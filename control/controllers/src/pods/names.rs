@@ -1,11 +1,13 @@
 //! Deterministic names for created pods: the owner's name and five characters.
 //!
-//! The suffix encodes a counter by an affine permutation of 27⁵ values, keyed by the owner's uid. Names continue after
-//! the highest counter among the cached pods, so two leaders with the same or a stale cache choose the same names, and
-//! the API rejects the duplicates. With random suffixes, they would create twice as many pods as wanted.
+//! The suffix encodes a counter by an affine permutation of 27⁵ values, keyed by the owner's uid.
+//! Names continue after the highest counter among the cached pods, so two leaders with the same or
+//! a stale cache choose the same names, and the API rejects the duplicates. With random suffixes,
+//! they would create twice as many pods as wanted.
 //!
-//! Replicas and daemons also avoid the names of pods that have just been removed, for which clients may still wait. A new
-//! leader does not know those, and may create a surplus pod that it then deletes. Jobs store such names instead.
+//! Replicas and daemons also avoid the names of pods that have just been removed, for which clients
+//! may still wait. A new leader does not know those, and may create a surplus pod that it then
+//! deletes. Jobs store such names instead.
 
 use k8s_openapi::api::core::v1::PodTemplateSpec;
 use sha2::{Digest, Sha256};
@@ -20,17 +22,27 @@ const LABEL_LENGTH_MAX: usize = 63;
 /// Characters of a template's hash.
 const HASH_LENGTH: usize = 10;
 
-/// A short hash of a pod template. `collisions` yields another one when the name made from it is taken.
+/// A short hash of a pod template. `collisions` yields another one when the name made from it is
+/// taken.
 #[must_use]
 pub(crate) fn template_hash(template: &PodTemplateSpec, collisions: i32) -> String {
     let text = serde_json::to_vec(template).expect("a template can be written as JSON");
-    let digest = Sha256::new().chain_update(text).chain_update(collisions.to_be_bytes()).finalize();
-    digest.iter().take(HASH_LENGTH).map(|byte| char::from(ALPHABET[usize::from(*byte) % ALPHABET.len()])).collect()
+    let digest = Sha256::new()
+        .chain_update(text)
+        .chain_update(collisions.to_be_bytes())
+        .finalize();
+    digest
+        .iter()
+        .take(HASH_LENGTH)
+        .map(|byte| char::from(ALPHABET[usize::from(*byte) % ALPHABET.len()]))
+        .collect()
 }
 
 /// The five characters at the end of a generated name.
 pub(crate) fn suffix(name: &str) -> Option<&str> {
-    name.rsplit('-').next().filter(|suffix| suffix.len() == LENGTH)
+    name.rsplit('-')
+        .next()
+        .filter(|suffix| suffix.len() == LENGTH)
 }
 
 /// Name generator for the pods of one owner.
@@ -45,8 +57,18 @@ impl Suffixes {
     /// `prefix` excludes the dash.
     #[must_use]
     pub(crate) fn new(prefix: &str, owner_uid: &str) -> Self {
-        let digest = Sha256::new().chain_update(owner_uid).chain_update([0]).chain_update(prefix).finalize();
-        let word = |at: usize| u64::from_be_bytes(digest[at..at + 8].try_into().expect("the slice has eight bytes"));
+        let digest = Sha256::new()
+            .chain_update(owner_uid)
+            .chain_update([0])
+            .chain_update(prefix)
+            .finalize();
+        let word = |at: usize| {
+            u64::from_be_bytes(
+                digest[at..at + 8]
+                    .try_into()
+                    .expect("the slice has eight bytes"),
+            )
+        };
         // 27⁵ is a power of three, so multipliers that are not divisible by three are invertible.
         let multiplier = (word(0) % (VALUES / 3)) * 3 + 1;
         let end = prefix.floor_char_boundary(LABEL_LENGTH_MAX - LENGTH - 1);
@@ -96,8 +118,15 @@ impl Suffixes {
         count: usize,
         taken: impl Fn(&str) -> bool,
     ) -> Vec<String> {
-        let next = seen.filter_map(|name| self.number(name)).max().map_or(0, |n| n + 1);
-        (next..next + VALUES).map(|n| self.name(n)).filter(|name| !taken(name)).take(count).collect()
+        let next = seen
+            .filter_map(|name| self.number(name))
+            .max()
+            .map_or(0, |n| n + 1);
+        (next..next + VALUES)
+            .map(|n| self.name(n))
+            .filter(|name| !taken(name))
+            .take(count)
+            .collect()
     }
 }
 

@@ -2,7 +2,9 @@
 
 use std::sync::{Arc, LazyLock};
 
-use k8s_openapi::api::admissionregistration::v1::{ExpressionWarning, ValidatingAdmissionPolicySpec};
+use k8s_openapi::api::admissionregistration::v1::{
+    ExpressionWarning, ValidatingAdmissionPolicySpec,
+};
 use kontiki_schema::Gvk;
 use kontiki_schema::cel::{CompileError, Place, Program, Type};
 use kontiki_schema::status::truncated;
@@ -11,26 +13,46 @@ use serde_json::{Map, Value, json};
 
 use crate::limits;
 
-const TOO_LARGE: &str = "this and all later expressions were not checked: the policy or its warnings are too large\n";
+const TOO_LARGE: &str =
+    "this and all later expressions were not checked: the policy or its warnings are too large\n";
 
-/// One warning for each expression that does not compile for some of the `kinds`. Without a schema, `params` is `dyn`.
+/// One warning for each expression that does not compile for some of the `kinds`. Without a schema,
+/// `params` is `dyn`.
 pub(crate) fn warnings(
     spec: &ValidatingAdmissionPolicySpec,
     kinds: &[(Gvk, Schema)],
     params: Option<&Schema>,
 ) -> Vec<ExpressionWarning> {
     let mut work = Work::default();
-    let scopes: Vec<_> = kinds.iter().map(|(gvk, object)| (gvk, scope(spec, object, params, &mut work))).collect();
+    let scopes: Vec<_> = kinds
+        .iter()
+        .map(|(gvk, object)| (gvk, scope(spec, object, params, &mut work)))
+        .collect();
     let (mut warnings, mut size) = (Vec::new(), 0);
     for (field_ref, expression) in expressions(spec) {
         if work.is_spent() || size > limits::TYPE_WARNINGS_SIZE_MAX {
-            warnings.push(ExpressionWarning { field_ref, warning: TOO_LARGE.to_owned() });
+            warnings.push(ExpressionWarning {
+                field_ref,
+                warning: TOO_LARGE.to_owned(),
+            });
             break;
         }
-        let failures = scopes.iter().filter_map(|(Gvk { group, version, kind }, scope)| {
-            let error = work.compile(expression, scope).err()?.to_string();
-            Some(format!("{group}/{version}, Kind={kind}: {}\n", truncated(&error, limits::TYPE_WARNING_SIZE_MAX)))
-        });
+        let failures = scopes.iter().filter_map(
+            |(
+                Gvk {
+                    group,
+                    version,
+                    kind,
+                },
+                scope,
+            )| {
+                let error = work.compile(expression, scope).err()?.to_string();
+                Some(format!(
+                    "{group}/{version}, Kind={kind}: {}\n",
+                    truncated(&error, limits::TYPE_WARNING_SIZE_MAX)
+                ))
+            },
+        );
         let warning = failures.collect::<Vec<_>>().join("\n");
         if !warning.is_empty() {
             size += warning.len();
@@ -42,12 +64,19 @@ pub(crate) fn warnings(
 
 /// The expressions that upstream checks, with their paths.
 fn expressions(spec: &ValidatingAdmissionPolicySpec) -> impl Iterator<Item = (String, &str)> {
-    spec.validations.iter().flatten().enumerate().flat_map(|(index, validation)| {
-        let message = validation.message_expression.as_deref().unwrap_or_default();
-        let both = [("expression", validation.expression.as_str()), ("messageExpression", message)];
-        let present = both.into_iter().filter(|(_, text)| !text.is_empty());
-        present.map(move |(field, text)| (format!("spec.validations[{index}].{field}"), text))
-    })
+    spec.validations
+        .iter()
+        .flatten()
+        .enumerate()
+        .flat_map(|(index, validation)| {
+            let message = validation.message_expression.as_deref().unwrap_or_default();
+            let both = [
+                ("expression", validation.expression.as_str()),
+                ("messageExpression", message),
+            ];
+            let present = both.into_iter().filter(|(_, text)| !text.is_empty());
+            present.map(move |(field, text)| (format!("spec.validations[{index}].{field}"), text))
+        })
 }
 
 type Scope<'s> = Vec<(&'static str, Type<'s>)>;
@@ -61,7 +90,11 @@ impl Work {
         self.0 > limits::TYPE_CHECKED_SIZE_MAX
     }
 
-    fn compile<'s>(&mut self, expression: &str, scope: &Scope<'s>) -> Result<Type<'s>, CompileError> {
+    fn compile<'s>(
+        &mut self,
+        expression: &str,
+        scope: &Scope<'s>,
+    ) -> Result<Type<'s>, CompileError> {
         self.0 += expression.len();
         Program::compile(expression, scope, Place::Validation).map(|compiled| compiled.result)
     }
@@ -92,7 +125,9 @@ fn scope<'s>(
             break;
         }
         // As upstream, a mistake in a variable is not reported.
-        let type_ = work.compile(&variable.expression, &scope).map_or(Type::Dyn, |type_| of_variable(&type_));
+        let type_ = work
+            .compile(&variable.expression, &scope)
+            .map_or(Type::Dyn, |type_| of_variable(&type_));
         variables.push((variable.name.clone(), type_));
         work.0 += variables.len();
         scope[0].1 = Type::Variables(variables.as_slice().into());
@@ -105,15 +140,23 @@ fn of_variable<'s>(type_: &Type<'s>) -> Type<'s> {
     match type_ {
         Type::List(item) => Type::List(Arc::new(of_variable(item))),
         Type::Map(entry) => Type::Map(Arc::new((of_variable(&entry.0), of_variable(&entry.1)))),
-        Type::Object(_) | Type::Variables(_) | Type::Optional(_) | Type::Kubernetes(_) | Type::Type => Type::Dyn,
+        Type::Object(_)
+        | Type::Variables(_)
+        | Type::Optional(_)
+        | Type::Kubernetes(_)
+        | Type::Type => Type::Dyn,
         scalar => scalar.clone(),
     }
 }
 
 /// An object with the fields `strings`, and `others` that have their own schema.
 fn object(strings: &str, others: &[(&str, &Value)]) -> Value {
-    let strings = strings.split_whitespace().map(|name| (name.to_owned(), json!({"type": "string"})));
-    let others = others.iter().map(|(name, schema)| ((*name).to_owned(), Value::clone(schema)));
+    let strings = strings
+        .split_whitespace()
+        .map(|name| (name.to_owned(), json!({"type": "string"})));
+    let others = others
+        .iter()
+        .map(|(name, schema)| ((*name).to_owned(), Value::clone(schema)));
     json!({"type": "object", "properties": strings.chain(others).collect::<Map<_, _>>()})
 }
 
@@ -127,18 +170,30 @@ fn map(value: &Value) -> Value {
 
 /// The part of an AdmissionRequest that upstream declares.
 static REQUEST: LazyLock<Schema> = LazyLock::new(|| {
-    let (kind, resource) = (object("group version kind", &[]), object("group version resource", &[]));
+    let (kind, resource) = (
+        object("group version kind", &[]),
+        object("group version resource", &[]),
+    );
     let strings = list(&json!({"type": "string"}));
     let others = [
         ("kind", &kind),
         ("requestKind", &kind),
         ("resource", &resource),
         ("requestResource", &resource),
-        ("userInfo", &object("username uid", &[("groups", &strings), ("extra", &map(&strings))])),
+        (
+            "userInfo",
+            &object(
+                "username uid",
+                &[("groups", &strings), ("extra", &map(&strings))],
+            ),
+        ),
         ("dryRun", &json!({"type": "boolean"})),
         ("options", &json!({"x-kubernetes-int-or-string": true})),
     ];
-    let request = object("subResource requestSubResource name namespace operation", &others);
+    let request = object(
+        "subResource requestSubResource name namespace operation",
+        &others,
+    );
     Schema::parse(&request).expect("it has no references")
 });
 
@@ -155,11 +210,20 @@ static NAMESPACE: LazyLock<Schema> = LazyLock::new(|| {
         ("generation", &integer),
         ("finalizers", &list(&string)),
     ];
-    let condition = object("type status reason message", &[("lastTransitionTime", &time)]);
+    let condition = object(
+        "type status reason message",
+        &[("lastTransitionTime", &time)],
+    );
     let parts = [
-        ("metadata", &object("name generateName namespace UID resourceVersion", &metadata)),
+        (
+            "metadata",
+            &object("name generateName namespace UID resourceVersion", &metadata),
+        ),
         ("spec", &object("", &[("finalizers", &list(&string))])),
-        ("status", &object("phase", &[("conditions", &list(&condition))])),
+        (
+            "status",
+            &object("phase", &[("conditions", &list(&condition))]),
+        ),
     ];
     Schema::parse(&object("", &parts)).expect("it has no references")
 });

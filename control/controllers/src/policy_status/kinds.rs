@@ -1,6 +1,8 @@
 //! Chooses the kinds against which a policy is checked.
 
-use k8s_openapi::api::admissionregistration::v1::{NamedRuleWithOperations, ValidatingAdmissionPolicySpec};
+use k8s_openapi::api::admissionregistration::v1::{
+    NamedRuleWithOperations, ValidatingAdmissionPolicySpec,
+};
 use kontiki_informers::resource::Resource;
 use kontiki_schema::Gvk;
 
@@ -12,7 +14,10 @@ fn gvk(resource: &Resource) -> Gvk {
 
 /// The served kinds that the rules name, sorted. Wildcards and subresources name none.
 pub(crate) fn matched(spec: &ValidatingAdmissionPolicySpec, served: &[Resource]) -> Vec<Gvk> {
-    let rules = spec.match_constraints.iter().flat_map(|constraints| constraints.resource_rules.iter().flatten());
+    let rules = spec
+        .match_constraints
+        .iter()
+        .flat_map(|constraints| constraints.resource_rules.iter().flatten());
     // The product of a rule's three lists can be far larger than the list of served kinds.
     let is_named = |resource: &&Resource| rules.clone().any(|rule| names(rule, resource));
     let mut kinds: Vec<Gvk> = served.iter().filter(is_named).map(gvk).collect();
@@ -22,7 +27,8 @@ pub(crate) fn matched(spec: &ValidatingAdmissionPolicySpec, served: &[Resource])
 }
 
 fn names(rule: &NamedRuleWithOperations, resource: &Resource) -> bool {
-    let has = |list: &Option<Vec<String>>, name: &str| list.iter().flatten().any(|listed| listed == name);
+    let has =
+        |list: &Option<Vec<String>>, name: &str| list.iter().flatten().any(|listed| listed == name);
     has(&rule.api_groups, &resource.group)
         && has(&rule.api_versions, &resource.version)
         && has(&rule.resources, &resource.plural)

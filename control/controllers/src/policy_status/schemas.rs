@@ -1,5 +1,5 @@
-//! Reads the types of a kind's fields from an OpenAPI v3 document, which built-in kinds, custom resources and
-//! aggregated APIs all have.
+//! Reads the types of a kind's fields from an OpenAPI v3 document, which built-in kinds, custom
+//! resources and aggregated APIs all have.
 
 use kontiki_schema::Gvk;
 use kontiki_schema::structural::Schema;
@@ -11,10 +11,17 @@ use crate::limits;
 pub(crate) fn of_kind(document: &Value, gvk: &Gvk) -> Option<Schema> {
     let schemas = document["components"]["schemas"].as_object()?;
     let wanted = json!({"group": gvk.group, "version": gvk.version, "kind": gvk.kind});
-    let is_wanted =
-        |schema: &&Value| schema["x-kubernetes-group-version-kind"].as_array().is_some_and(|all| all.contains(&wanted));
+    let is_wanted = |schema: &&Value| {
+        schema["x-kubernetes-group-version-kind"]
+            .as_array()
+            .is_some_and(|all| all.contains(&wanted))
+    };
     let root = schemas.values().find(is_wanted)?;
-    let mut resolver = Resolver { schemas, enclosing: Vec::new(), nodes_left: limits::TYPE_CHECKED_FIELDS_MAX };
+    let mut resolver = Resolver {
+        schemas,
+        enclosing: Vec::new(),
+        nodes_left: limits::TYPE_CHECKED_FIELDS_MAX,
+    };
     Schema::parse(&resolver.resolve(root)).ok()
 }
 
@@ -33,16 +40,27 @@ fn dynamic() -> Value {
 impl<'a> Resolver<'a> {
     /// Keeps only what determines types.
     fn resolve(&mut self, schema: &'a Value) -> Value {
-        let is_recursive = self.enclosing.iter().any(|outer| std::ptr::eq(*outer, schema));
-        if is_recursive || self.nodes_left == 0 || self.enclosing.len() >= limits::TYPE_CHECKED_DEPTH_MAX {
+        let is_recursive = self
+            .enclosing
+            .iter()
+            .any(|outer| std::ptr::eq(*outer, schema));
+        if is_recursive
+            || self.nodes_left == 0
+            || self.enclosing.len() >= limits::TYPE_CHECKED_DEPTH_MAX
+        {
             return dynamic();
         }
         self.nodes_left -= 1;
         self.enclosing.push(schema);
         // A reference with a description is wrapped in `allOf`.
-        let resolved = match schema["$ref"].as_str().or(schema["allOf"][0]["$ref"].as_str()) {
+        let resolved = match schema["$ref"]
+            .as_str()
+            .or(schema["allOf"][0]["$ref"].as_str())
+        {
             Some(reference) => {
-                let target = self.schemas.get(reference.trim_start_matches("#/components/schemas/"));
+                let target = self
+                    .schemas
+                    .get(reference.trim_start_matches("#/components/schemas/"));
                 target.map_or_else(dynamic, |target| self.resolve(target))
             }
             None => self.resolve_parts(schema),
@@ -52,7 +70,8 @@ impl<'a> Resolver<'a> {
     }
 
     fn resolve_parts(&mut self, schema: &'a Value) -> Value {
-        let is_int_or_string = schema["format"] == "int-or-string" || schema["x-kubernetes-int-or-string"] == true;
+        let is_int_or_string =
+            schema["format"] == "int-or-string" || schema["x-kubernetes-int-or-string"] == true;
         // A quantity is a string or a number.
         if is_int_or_string || (schema["type"].is_null() && schema["oneOf"].is_array()) {
             return dynamic();
@@ -67,7 +86,9 @@ impl<'a> Resolver<'a> {
             if properties.len() > self.nodes_left {
                 return dynamic();
             }
-            let properties = properties.iter().map(|(name, property)| (name.clone(), self.resolve(property)));
+            let properties = properties
+                .iter()
+                .map(|(name, property)| (name.clone(), self.resolve(property)));
             resolved["properties"] = Value::Object(properties.collect());
         }
         resolved

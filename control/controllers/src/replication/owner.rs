@@ -41,7 +41,11 @@ impl Owner for ReplicationController {
     }
 
     fn changed(changed: &Changed) -> Option<&Change<Self>> {
-        if let Changed::ReplicationController(change) = changed { Some(change) } else { None }
+        if let Changed::ReplicationController(change) = changed {
+            Some(change)
+        } else {
+            None
+        }
     }
 
     fn selector(&self) -> Option<LabelSelector> {
@@ -49,7 +53,12 @@ impl Owner for ReplicationController {
     }
 
     fn replicas(&self) -> i64 {
-        i64::from(self.spec.as_ref().and_then(|spec| spec.replicas).unwrap_or(1))
+        i64::from(
+            self.spec
+                .as_ref()
+                .and_then(|spec| spec.replicas)
+                .unwrap_or(1),
+        )
     }
 
     fn template(&self) -> Option<&PodTemplateSpec> {
@@ -57,7 +66,10 @@ impl Owner for ReplicationController {
     }
 
     fn min_ready_s(&self) -> i32 {
-        self.spec.as_ref().and_then(|spec| spec.min_ready_seconds).unwrap_or(0)
+        self.spec
+            .as_ref()
+            .and_then(|spec| spec.min_ready_seconds)
+            .unwrap_or(0)
     }
 
     fn status(&self) -> Value {
@@ -74,7 +86,11 @@ impl Owner for ReplicaSet {
     }
 
     fn changed(changed: &Changed) -> Option<&Change<Self>> {
-        if let Changed::ReplicaSet(change) = changed { Some(change) } else { None }
+        if let Changed::ReplicaSet(change) = changed {
+            Some(change)
+        } else {
+            None
+        }
     }
 
     fn selector(&self) -> Option<LabelSelector> {

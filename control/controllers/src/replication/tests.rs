@@ -29,12 +29,18 @@ fn pod(name: &str, owner: Option<&str>, status: Value) -> Value {
 }
 
 fn ready_since(seconds: i64) -> Value {
-    let condition = json!({"type": "Ready", "status": "True", "lastTransitionTime": stamp(seconds)});
+    let condition =
+        json!({"type": "Ready", "status": "True", "lastTransitionTime": stamp(seconds)});
     json!({"phase": "Running", "conditions": [condition]})
 }
 
 fn planned(cluster: &Cluster, attempt: &Attempt) -> Plan {
-    Replication::<ReplicationController>::default().reconcile(cluster, &Key::new("a", "web"), attempt, now())
+    Replication::<ReplicationController>::default().reconcile(
+        cluster,
+        &Key::new("a", "web"),
+        attempt,
+        now(),
+    )
 }
 
 /// One line for each action, without the names of new pods.
@@ -43,19 +49,39 @@ fn summary(plan: &Plan) -> Vec<String> {
         .map(|action| match action {
             Action::Create { object, .. } => {
                 assert_eq!(object["metadata"]["ownerReferences"][0]["controller"], true);
-                assert_eq!(object["metadata"]["ownerReferences"][0]["blockOwnerDeletion"], true);
-                assert!(object["metadata"]["name"].as_str().unwrap().starts_with("web-"));
+                assert_eq!(
+                    object["metadata"]["ownerReferences"][0]["blockOwnerDeletion"],
+                    true
+                );
+                assert!(
+                    object["metadata"]["name"]
+                        .as_str()
+                        .unwrap()
+                        .starts_with("web-")
+                );
                 "create".to_owned()
             }
             Action::Delete { target, uid, .. } => format!("delete {} {uid}", target.key.name),
-            Action::Patch { target, subresource: None, patch } => {
-                let owners = patch["metadata"]["ownerReferences"].as_array().unwrap().len();
+            Action::Patch {
+                target,
+                subresource: None,
+                patch,
+            } => {
+                let owners = patch["metadata"]["ownerReferences"]
+                    .as_array()
+                    .unwrap()
+                    .len();
                 format!("patch {} to {owners} owners", target.key.name)
             }
             Action::Patch { patch, .. } => {
                 let status = &patch["status"];
                 let number = |field: &str| status[field].as_i64().unwrap_or(0);
-                format!("status {}/{}/{}", number("replicas"), number("readyReplicas"), number("availableReplicas"))
+                format!(
+                    "status {}/{}/{}",
+                    number("replicas"),
+                    number("readyReplicas"),
+                    number("availableReplicas")
+                )
             }
             other => panic!("unexpected {other:?}"),
         })
@@ -69,7 +95,12 @@ fn pods_are_created_in_growing_batches() {
     let creations: Vec<usize> = plan
         .batches
         .iter()
-        .map(|batch| batch.iter().filter(|s| matches!(s.action, Action::Create { .. })).count())
+        .map(|batch| {
+            batch
+                .iter()
+                .filter(|s| matches!(s.action, Action::Create { .. }))
+                .count()
+        })
         .filter(|n| *n > 0)
         .collect();
     assert_eq!(creations, [1, 2, 3]);
@@ -78,7 +109,10 @@ fn pods_are_created_in_growing_batches() {
 #[test]
 fn the_same_cache_yields_the_same_pod_names() {
     let cluster = Cluster::default().with([controller(2)]);
-    assert_eq!(planned(&cluster, &Attempt::default()), planned(&cluster, &Attempt::default()));
+    assert_eq!(
+        planned(&cluster, &Attempt::default()),
+        planned(&cluster, &Attempt::default())
+    );
 }
 
 #[test]
@@ -87,7 +121,10 @@ fn finished_and_terminating_pods_are_replaced() {
     terminating["metadata"]["deletionTimestamp"] = stamp(30).into();
     let failed = pod("failed", Some("uid-web"), json!({"phase": "Failed"}));
     let cluster = Cluster::default().with([controller(2), terminating, failed]);
-    assert_eq!(summary(&planned(&cluster, &Attempt::default())), ["status 0/0/0", "create", "create"]);
+    assert_eq!(
+        summary(&planned(&cluster, &Attempt::default())),
+        ["status 0/0/0", "create", "create"]
+    );
 }
 
 #[test]
@@ -98,7 +135,14 @@ fn matching_orphans_are_adopted_and_pods_that_no_longer_match_released() {
     let foreign = pod("foreign", Some("uid-another"), ready_since(-60));
     let cluster = Cluster::default().with([controller(1), mismatched, orphan, foreign]);
     let plan = summary(&planned(&cluster, &Attempt::default()));
-    assert_eq!(plan, ["patch mismatched to 0 owners", "patch orphan to 1 owners", "status 1/1/1"]);
+    assert_eq!(
+        plan,
+        [
+            "patch mismatched to 0 owners",
+            "patch orphan to 1 owners",
+            "status 1/1/1"
+        ]
+    );
 }
 
 #[test]
@@ -117,12 +161,18 @@ fn surplus_pods_are_deleted_in_upstreams_order() {
     ];
     let order = ["unassigned", "pending", "running", "cheap", "young", "old"];
     for count in 0..=6 {
-        let cluster = Cluster::default().with([controller(6 - count)].into_iter().chain(all.clone()));
+        let cluster =
+            Cluster::default().with([controller(6 - count)].into_iter().chain(all.clone()));
         let plan = planned(&cluster, &Attempt::default());
-        let deleted: Vec<String> =
-            summary(&plan).into_iter().filter_map(|t| Some(t.strip_prefix("delete ")?.to_owned())).collect();
-        let expected: Vec<String> =
-            order.iter().take(usize::try_from(count).unwrap()).map(|n| format!("{n} uid-{n}")).collect();
+        let deleted: Vec<String> = summary(&plan)
+            .into_iter()
+            .filter_map(|t| Some(t.strip_prefix("delete ")?.to_owned()))
+            .collect();
+        let expected: Vec<String> = order
+            .iter()
+            .take(usize::try_from(count).unwrap())
+            .map(|n| format!("{n} uid-{n}"))
+            .collect();
         assert_eq!(deleted, expected);
     }
 }
@@ -139,18 +189,29 @@ fn a_pod_is_available_after_min_ready_seconds() {
 
 #[test]
 fn a_rejected_request_sets_a_condition_until_the_next_success() {
-    let refused = Failure::Rejected { code: 403, reason: "Forbidden".into(), message: "quota".into() };
-    let attempt = Attempt { failures: 1, last: Some(refused) };
+    let refused = Failure::Rejected {
+        code: 403,
+        reason: "Forbidden".into(),
+        message: "quota".into(),
+    };
+    let attempt = Attempt {
+        failures: 1,
+        last: Some(refused),
+    };
     let cluster = Cluster::default().with([controller(1)]);
     let plan = planned(&cluster, &attempt);
-    let Some(Action::Patch { patch, .. }) = plan.actions().next() else { panic!("the status comes first") };
+    let Some(Action::Patch { patch, .. }) = plan.actions().next() else {
+        panic!("the status comes first")
+    };
     assert_eq!(patch["status"]["conditions"][0]["type"], "ReplicaFailure");
     assert_eq!(patch["status"]["conditions"][0]["message"], "quota");
 
     let mut failing = controller(0);
     failing["status"] = json!({"replicas": 0, "observedGeneration": 1, "conditions": patch["status"]["conditions"]});
     let plan = planned(&Cluster::default().with([failing]), &Attempt::default());
-    let Some(Action::Patch { patch, .. }) = plan.actions().next() else { panic!("the status is updated") };
+    let Some(Action::Patch { patch, .. }) = plan.actions().next() else {
+        panic!("the status is updated")
+    };
     assert_eq!(patch["status"]["conditions"], Value::Null);
 }
 
@@ -167,26 +228,41 @@ fn a_terminating_controller_changes_no_pods() {
     let mut terminating = controller(3);
     terminating["metadata"]["deletionTimestamp"] = stamp(0).into();
     let cluster = Cluster::default().with([terminating, pod("orphan", None, ready_since(-60))]);
-    assert_eq!(summary(&planned(&cluster, &Attempt::default())), ["status 0/0/0"]);
+    assert_eq!(
+        summary(&planned(&cluster, &Attempt::default())),
+        ["status 0/0/0"]
+    );
 }
 
 #[test]
 fn nothing_is_created_in_a_terminating_namespace() {
-    let terminating = json!({"kind": "Namespace", "metadata": {"name": "a", "deletionTimestamp": stamp(0)}});
+    let terminating =
+        json!({"kind": "Namespace", "metadata": {"name": "a", "deletionTimestamp": stamp(0)}});
     let cluster = Cluster::default().with([controller(3), terminating]);
-    assert_eq!(summary(&planned(&cluster, &Attempt::default())), ["status 0/0/0"]);
+    assert_eq!(
+        summary(&planned(&cluster, &Attempt::default())),
+        ["status 0/0/0"]
+    );
 }
 
 #[test]
 fn a_replacement_does_not_get_the_name_of_the_removed_pod() {
     let created = |cluster: &Cluster| {
         let plan = planned(cluster, &Attempt::default());
-        let Some(Action::Create { object, .. }) = plan.actions().last() else { panic!("no pod is created: {plan:?}") };
+        let Some(Action::Create { object, .. }) = plan.actions().last() else {
+            panic!("no pod is created: {plan:?}")
+        };
         object["metadata"]["name"].as_str().unwrap().to_owned()
     };
     let first = created(&Cluster::default().with([controller(1)]));
-    let mut cluster = Cluster::default().with([controller(1), pod(&first, Some("uid-web"), json!({}))]);
+    let mut cluster =
+        Cluster::default().with([controller(1), pod(&first, Some("uid-web"), json!({}))]);
     let kind = kontiki_informers::resource::Resource::POD;
-    cluster.record_removal(&kind, &Key::new("a", &first), &format!("uid-{first}"), now());
+    cluster.record_removal(
+        &kind,
+        &Key::new("a", &first),
+        &format!("uid-{first}"),
+        now(),
+    );
     assert_ne!(created(&cluster), first);
 }

@@ -1,4 +1,5 @@
-//! Several controllers take turns on one application, each with the faults of [`Simulation::settle`].
+//! Several controllers take turns on one application, each with the faults of
+//! [`Simulation::settle`].
 
 use super::*;
 use crate::cluster::fixture::at;
@@ -27,13 +28,15 @@ fn settle_all(simulation: &mut Simulation) {
 
 #[test]
 fn an_application_is_created_updated_and_collected_despite_crashes_and_stale_leaders() {
-    let (key, metadata, labels) =
-        (Key::new("a", "web"), json!({"name": "web", "namespace": "a"}), json!({"app": "web"}));
-    let template =
-        |image| json!({"metadata": {"labels": labels}, "spec": {"containers": [{"name": "c", "image": image}]}});
-    let strategy = json!({"type": "RollingUpdate", "rollingUpdate": {"maxSurge": 1, "maxUnavailable": 0}});
-    let deployment =
-        json!({"replicas": 3, "selector": {"matchLabels": labels}, "template": template("1"), "strategy": strategy});
+    let (key, metadata, labels) = (
+        Key::new("a", "web"),
+        json!({"name": "web", "namespace": "a"}),
+        json!({"app": "web"}),
+    );
+    let template = |image| json!({"metadata": {"labels": labels}, "spec": {"containers": [{"name": "c", "image": image}]}});
+    let strategy =
+        json!({"type": "RollingUpdate", "rollingUpdate": {"maxSurge": 1, "maxUnavailable": 0}});
+    let deployment = json!({"replicas": 3, "selector": {"matchLabels": labels}, "template": template("1"), "strategy": strategy});
     let service = json!({"type": "LoadBalancer", "selector": labels, "ports": [{"port": 80, "targetPort": 80}]});
     let node = json!({"conditions": [{"type": "Ready", "status": "True"}], "addresses": [{"type": "InternalIP", "address": "192.0.2.1"}]});
     let mut simulation = Simulation::new([
@@ -44,24 +47,46 @@ fn an_application_is_created_updated_and_collected_despite_crashes_and_stale_lea
     ]);
     let images = |simulation: &Simulation| {
         String::from_iter(
-            simulation.cluster.pods.iter().filter_map(|pod| pod.spec.as_ref()?.containers[0].image.clone()),
+            simulation
+                .cluster
+                .pods
+                .iter()
+                .filter_map(|pod| pod.spec.as_ref()?.containers[0].image.clone()),
         )
     };
     settle_all(&mut simulation);
     assert_eq!(images(&simulation), "111");
-    assert_eq!((simulation.cluster.service_accounts.len(), simulation.cluster.endpoints.len()), (1, 1));
-    simulation.edit(&Resource::DEPLOYMENT, &key, &json!({"spec": {"template": template("2")}}));
+    assert_eq!(
+        (
+            simulation.cluster.service_accounts.len(),
+            simulation.cluster.endpoints.len()
+        ),
+        (1, 1)
+    );
+    simulation.edit(
+        &Resource::DEPLOYMENT,
+        &key,
+        &json!({"spec": {"template": template("2")}}),
+    );
     settle_all(&mut simulation);
     assert_eq!(images(&simulation), "222");
     simulation.now = at(60);
     simulation.cluster.idle_until(simulation.now);
-    simulation.cluster.record_removal(&Resource::DEPLOYMENT, &key, "uid-web", simulation.now);
+    simulation
+        .cluster
+        .record_removal(&Resource::DEPLOYMENT, &key, "uid-web", simulation.now);
     settle_all(&mut simulation);
     assert_eq!(images(&simulation), "");
     let node = simulation.get(&Resource::NODE, &Key::cluster("n")).unwrap();
-    assert_eq!(node["status"]["conditions"][0]["status"], "Unknown", "the node is dead");
+    assert_eq!(
+        node["status"]["conditions"][0]["status"], "Unknown",
+        "the node is dead"
+    );
     let balancer = &simulation.get(&Resource::SERVICE, &key).unwrap()["status"]["loadBalancer"];
-    assert_eq!(balancer["ingress"][0]["ip"], "192.0.2.1", "without a ready node, the Service keeps its port");
+    assert_eq!(
+        balancer["ingress"][0]["ip"], "192.0.2.1",
+        "without a ready node, the Service keeps its port"
+    );
 }
 
 #[test]
@@ -79,10 +104,22 @@ fn a_namespace_is_cleaned_up_and_emptied() {
     ]);
     settle_all(&mut simulation);
     assert_eq!(simulation.cluster.jobs.len(), 0);
-    assert!(simulation.get(&Resource::SECRET, &Key::new("a", "token")).unwrap()["data"]["token"].is_string());
+    assert!(
+        simulation
+            .get(&Resource::SECRET, &Key::new("a", "token"))
+            .unwrap()["data"]["token"]
+            .is_string()
+    );
     let key = Key::cluster("a");
-    simulation.edit(&Resource::NAMESPACE, &key, &json!({"metadata": {"deletionTimestamp": at(0).to_string()}}));
+    simulation.edit(
+        &Resource::NAMESPACE,
+        &key,
+        &json!({"metadata": {"deletionTimestamp": at(0).to_string()}}),
+    );
     settle_all(&mut simulation);
     assert_eq!(simulation.census(), [0; 7]);
-    assert_eq!(simulation.get(&Resource::NAMESPACE, &key).unwrap()["spec"]["finalizers"], json!([]));
+    assert_eq!(
+        simulation.get(&Resource::NAMESPACE, &key).unwrap()["spec"]["finalizers"],
+        json!([])
+    );
 }

@@ -1,7 +1,7 @@
 //! The PersistentVolumeClaims of a StatefulSet's pods, and who owns them.
 //!
-//! A claim outlives its pod. The retention policy is enforced with owner references, so that the garbage collector
-//! deletes the claim with the set, or with a pod that is scaled away.
+//! A claim outlives its pod. The retention policy is enforced with owner references, so that the
+//! garbage collector deletes the claim with the set, or with a pod that is scaled away.
 
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
@@ -24,15 +24,21 @@ pub(crate) fn name(set: &StatefulSet, template: &str, ordinal: i64) -> String {
 /// The names that the set of a claim may have. Those of sets and templates can both contain dashes.
 pub(crate) fn possible_sets(claim: &str) -> impl Iterator<Item = &str> {
     let prefix = identity::split(claim).map_or("", |(prefix, _)| prefix);
-    prefix.match_indices('-').map(move |(at, _)| &prefix[at + 1..])
+    prefix
+        .match_indices('-')
+        .map(move |(at, _)| &prefix[at + 1..])
 }
 
 /// Whether a claim of this name belongs to a pod of the set.
 #[must_use]
 pub(crate) fn is_of(claim: &str, set: &StatefulSet) -> bool {
     let templates = set.spec.volume_claim_templates.iter().flatten();
-    let Some((prefix, _)) = identity::split(claim) else { return false };
-    templates.into_iter().any(|template| prefix == format!("{}-{}", template.name(), set.name()))
+    let Some((prefix, _)) = identity::split(claim) else {
+        return false;
+    };
+    templates
+        .into_iter()
+        .any(|template| prefix == format!("{}-{}", template.name(), set.name()))
 }
 
 /// Creates the claims that the pod lacks.
@@ -41,15 +47,28 @@ pub(crate) fn missing(view: &View<'_>, ordinal: i64) -> Vec<Step> {
     let set = view.set;
     let templates = set.spec.volume_claim_templates.iter().flatten();
     let claims = templates.map(|template| (template, name(set, template.name(), ordinal)));
-    let is_missing = |name: &str| view.cluster.claims.get(&Key::new(set.namespace(), name)).is_none();
-    // Each gets the labels of the selector. The pod is pending until later reconciles have created the rest.
-    let missing = claims.filter(|(_, name)| is_missing(name)).take(pods::copies_per_sync(&set.spec.selector));
-    missing.map(|(template, name)| create(set, template, name, ordinal)).collect()
+    let is_missing = |name: &str| {
+        view.cluster
+            .claims
+            .get(&Key::new(set.namespace(), name))
+            .is_none()
+    };
+    // Each gets the labels of the selector. The pod is pending until later reconciles have created
+    // the rest.
+    let missing = claims
+        .filter(|(_, name)| is_missing(name))
+        .take(pods::copies_per_sync(&set.spec.selector));
+    missing
+        .map(|(template, name)| create(set, template, name, ordinal))
+        .collect()
 }
 
 fn create(set: &StatefulSet, template: &PersistentVolumeClaim, name: String, ordinal: i64) -> Step {
     let pod = format!("{}-{ordinal}", set.name());
-    let failure = format!("create Claim {name} for Pod {pod} in StatefulSet {} failed error: ", set.name());
+    let failure = format!(
+        "create Claim {name} for Pod {pod} in StatefulSet {} failed error: ",
+        set.name()
+    );
     let mut labels = template.metadata.labels.clone().unwrap_or_default();
     labels.extend(set.spec.selector.match_labels.clone().unwrap_or_default());
     let owners = retained_by(set, true).then(|| object::controller_reference(&KIND, set));
@@ -65,20 +84,32 @@ fn create(set: &StatefulSet, template: &PersistentVolumeClaim, name: String, ord
         },
         "spec": template.spec,
     });
-    let action =
-        Action::Create { resource: Resource::PERSISTENT_VOLUME_CLAIM, namespace: set.namespace().to_owned(), object };
+    let action = Action::Create {
+        resource: Resource::PERSISTENT_VOLUME_CLAIM,
+        namespace: set.namespace().to_owned(),
+        object,
+    };
     let outcome_events = OutcomeEvents {
         about: object::reference(&KIND, set),
         component: COMPONENT,
         success: None,
         failure: Some(("FailedCreate", failure.into())),
     };
-    Step { action, outcome_events: Some(outcome_events) }
+    Step {
+        action,
+        outcome_events: Some(outcome_events),
+    }
 }
 
 fn is_deleted(set: &StatefulSet, when_scaled: bool) -> bool {
     let policy = set.spec.persistent_volume_claim_retention_policy.as_ref();
-    let policy = policy.and_then(|p| if when_scaled { p.when_scaled.as_deref() } else { p.when_deleted.as_deref() });
+    let policy = policy.and_then(|p| {
+        if when_scaled {
+            p.when_scaled.as_deref()
+        } else {
+            p.when_deleted.as_deref()
+        }
+    });
     policy == Some("Delete")
 }
 
@@ -95,8 +126,15 @@ pub(crate) fn retain(view: &View<'_>, pod: &Pod, ordinal: i64, is_wanted: bool) 
     let mut steps = Vec::new();
     for template in set.spec.volume_claim_templates.iter().flatten() {
         let key = Key::new(set.namespace(), name(set, template.name(), ordinal));
-        let Some(claim) = view.cluster.claims.get(&key) else { continue };
-        let mut owners: Vec<OwnerReference> = claim.owners().iter().filter(|o| !is_ours(o)).cloned().collect();
+        let Some(claim) = view.cluster.claims.get(&key) else {
+            continue;
+        };
+        let mut owners: Vec<OwnerReference> = claim
+            .owners()
+            .iter()
+            .filter(|o| !is_ours(o))
+            .cloned()
+            .collect();
         if owners.iter().any(|owner| owner.controller == Some(true)) {
             // Somebody else manages this claim.
         } else if retained_by(set, is_wanted) {
@@ -106,8 +144,18 @@ pub(crate) fn retain(view: &View<'_>, pod: &Pod, ordinal: i64, is_wanted: bool) 
         }
         if owners != claim.owners() {
             let target = object::target(&Resource::PERSISTENT_VOLUME_CLAIM, claim.as_ref());
-            let patch = object::guarded(claim.as_ref(), json!({"metadata": {"ownerReferences": owners}}));
-            steps.push(Action::Patch { target, subresource: None, patch }.into());
+            let patch = object::guarded(
+                claim.as_ref(),
+                json!({"metadata": {"ownerReferences": owners}}),
+            );
+            steps.push(
+                Action::Patch {
+                    target,
+                    subresource: None,
+                    patch,
+                }
+                .into(),
+            );
         }
     }
     steps
@@ -120,8 +168,16 @@ pub(crate) fn are_stale(view: &View<'_>, ordinal: i64) -> bool {
     let pod = format!("{}-{ordinal}", set.name());
     let templates = set.spec.volume_claim_templates.iter().flatten();
     let mut claims = templates.filter_map(|template| {
-        view.cluster.claims.get(&Key::new(set.namespace(), name(set, template.name(), ordinal)))
+        view.cluster.claims.get(&Key::new(
+            set.namespace(),
+            name(set, template.name(), ordinal),
+        ))
     });
     is_deleted(set, true)
-        && claims.any(|claim| claim.owners().iter().any(|owner| owner.kind == "Pod" && owner.name == pod))
+        && claims.any(|claim| {
+            claim
+                .owners()
+                .iter()
+                .any(|owner| owner.kind == "Pod" && owner.name == pod)
+        })
 }

@@ -14,19 +14,29 @@ use crate::{node, pods, revisions};
 #[must_use]
 pub(crate) fn split(pod: &str) -> Option<(&str, i64)> {
     let (set, ordinal) = pod.rsplit_once('-')?;
-    Some((set, ordinal.parse().ok().filter(|number: &i64| *number >= 0)?))
+    Some((
+        set,
+        ordinal.parse().ok().filter(|number: &i64| *number >= 0)?,
+    ))
 }
 
 /// The pod's ordinal; `None` if it is not named after this set.
 #[must_use]
 pub(crate) fn ordinal(set: &StatefulSet, pod: &Pod) -> Option<i64> {
-    split(pod.name()).filter(|(name, _)| *name == set.name()).map(|(_, ordinal)| ordinal)
+    split(pod.name())
+        .filter(|(name, _)| *name == set.name())
+        .map(|(_, ordinal)| ordinal)
 }
 
 /// The first ordinal.
 #[must_use]
 pub(crate) fn start(set: &StatefulSet) -> i64 {
-    set.spec.ordinals.as_ref().and_then(|ordinals| ordinals.start).unwrap_or(0).into()
+    set.spec
+        .ordinals
+        .as_ref()
+        .and_then(|ordinals| ordinals.start)
+        .unwrap_or(0)
+        .into()
 }
 
 /// The pod with this ordinal. During a rollout, those below the partition keep the old revision.
@@ -35,7 +45,8 @@ pub(crate) fn pod(view: &View<'_>, ordinal: i64) -> Option<Pod> {
     let set = view.set;
     let strategy = set.spec.update_strategy.as_ref();
     let rolling = strategy.and_then(|strategy| strategy.rolling_update.as_ref());
-    let is_old = rolling.is_some_and(|rolling| ordinal < start(set) + i64::from(rolling.partition.unwrap_or(0)));
+    let is_old = rolling
+        .is_some_and(|rolling| ordinal < start(set) + i64::from(rolling.partition.unwrap_or(0)));
     let revision: &ControllerRevision = if is_old { &view.current } else { &view.update };
     let template = revisions::template(revision)?;
     let name = format!("{}-{ordinal}", set.name());
@@ -48,16 +59,27 @@ pub(crate) fn pod(view: &View<'_>, ordinal: i64) -> Option<Pod> {
     let spec = pod.spec.get_or_insert_default();
     node::ask_for_fencing(spec, view.cluster.unreachable_toleration_s);
     spec.hostname = Some(name);
-    spec.subdomain = set.spec.service_name.clone().filter(|service| !service.is_empty());
+    spec.subdomain = set
+        .spec
+        .service_name
+        .clone()
+        .filter(|service| !service.is_empty());
     let volumes = spec.volumes.get_or_insert_default();
     let templates = set.spec.volume_claim_templates.iter().flatten();
     let mut claimed: HashSet<&str> = templates.clone().map(|template| template.name()).collect();
     volumes.retain(|volume| !claimed.contains(volume.name.as_str()));
     for template in templates.filter(|template| claimed.remove(template.name())) {
         let claim_name = claims::name(set, template.name(), ordinal);
-        let source = PersistentVolumeClaimVolumeSource { claim_name, read_only: None };
+        let source = PersistentVolumeClaimVolumeSource {
+            claim_name,
+            read_only: None,
+        };
         let name = template.name().to_owned();
-        volumes.push(Volume { name, persistent_volume_claim: Some(source), ..Volume::default() });
+        volumes.push(Volume {
+            name,
+            persistent_volume_claim: Some(source),
+            ..Volume::default()
+        });
     }
     Some(pod)
 }

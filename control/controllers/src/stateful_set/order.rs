@@ -1,7 +1,7 @@
 //! What a StatefulSet does next: fill gaps, scale down, then replace pods of old revisions.
 //!
-//! With `OrderedReady`, each step waits until all pods before it are available. With `Parallel`, only the replacement
-//! of old pods is limited.
+//! With `OrderedReady`, each step waits until all pods before it are available. With `Parallel`,
+//! only the replacement of old pods is limited.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -26,11 +26,19 @@ pub(crate) fn next(view: &View<'_>) -> Vec<Vec<Step>> {
     let is_ordered = set.spec.pod_management_policy.as_deref() != Some("Parallel");
     let start = identity::start(set);
     let end = start + i64::from(set.spec.replicas.unwrap_or(1));
-    let mut numbered: Vec<(i64, &Arc<Pod>)> =
-        view.pods.iter().filter_map(|pod| Some((identity::ordinal(set, pod)?, pod))).collect();
+    let mut numbered: Vec<(i64, &Arc<Pod>)> = view
+        .pods
+        .iter()
+        .filter_map(|pod| Some((identity::ordinal(set, pod)?, pod)))
+        .collect();
     numbered.sort_by_key(|(ordinal, _)| *ordinal);
     let slots = slots(&numbered, start..end);
-    let surplus: Vec<_> = numbered.iter().rev().filter(|(number, _)| !(start..end).contains(number)).copied().collect();
+    let surplus: Vec<_> = numbered
+        .iter()
+        .rev()
+        .filter(|(number, _)| !(start..end).contains(number))
+        .copied()
+        .collect();
 
     let mut batches = Vec::new();
     let mut size = 0;
@@ -42,10 +50,19 @@ pub(crate) fn next(view: &View<'_>) -> Vec<Vec<Step>> {
             return batches;
         }
     }
-    batches.push(surplus.iter().flat_map(|(ordinal, pod)| claims::retain(view, pod, *ordinal, false)).collect());
+    batches.push(
+        surplus
+            .iter()
+            .flat_map(|(ordinal, pod)| claims::retain(view, pod, *ordinal, false))
+            .collect(),
+    );
     if is_ordered {
         if let Some((_, last)) = surplus.first() {
-            let first_unavailable = surplus.iter().rev().find(|(_, pod)| !is_up(view, pod)).map(|(_, pod)| pod.name());
+            let first_unavailable = surplus
+                .iter()
+                .rev()
+                .find(|(_, pod)| !is_up(view, pod))
+                .map(|(_, pod)| pod.name());
             let is_blocked = !view.is_available(last) && first_unavailable != Some(last.name());
             if !last.is_terminating() && !is_blocked {
                 batches.extend(delete(view, last));
@@ -56,21 +73,38 @@ pub(crate) fn next(view: &View<'_>) -> Vec<Vec<Step>> {
         let deletions = surplus.iter().filter(|(_, pod)| !pod.is_terminating());
         batches.extend(deletions.flat_map(|(_, pod)| delete(view, pod)));
     }
-    batches.extend(outdated(view, &slots, is_ordered).into_iter().flat_map(|pod| delete(view, pod)));
+    batches.extend(
+        outdated(view, &slots, is_ordered)
+            .into_iter()
+            .flat_map(|pod| delete(view, pod)),
+    );
     batches
 }
 
 /// All wanted pods that exist, and the first missing ones. The spec may ask for billions.
 fn slots<'a>(numbered: &[(i64, &'a Arc<Pod>)], wanted: Range<i64>) -> Vec<Slot<'a>> {
-    let existing = numbered.iter().rev().filter(|(ordinal, _)| wanted.contains(ordinal));
-    let mut slots: BTreeMap<i64, _> = existing.map(|(ordinal, pod)| (*ordinal, Some(*pod))).collect();
-    let missing = Vec::from_iter(wanted.filter(|ordinal| !slots.contains_key(ordinal)).take(limits::PODS_PER_SYNC_MAX));
+    let existing = numbered
+        .iter()
+        .rev()
+        .filter(|(ordinal, _)| wanted.contains(ordinal));
+    let mut slots: BTreeMap<i64, _> = existing
+        .map(|(ordinal, pod)| (*ordinal, Some(*pod)))
+        .collect();
+    let missing = Vec::from_iter(
+        wanted
+            .filter(|ordinal| !slots.contains_key(ordinal))
+            .take(limits::PODS_PER_SYNC_MAX),
+    );
     slots.extend(missing.into_iter().map(|ordinal| (ordinal, None)));
     slots.into_iter().collect()
 }
 
 fn created_size(step: &Step) -> usize {
-    if let Action::Create { object, .. } = &step.action { object.to_string().len() } else { 0 }
+    if let Action::Create { object, .. } = &step.action {
+        object.to_string().len()
+    } else {
+        0
+    }
 }
 
 fn is_up(view: &View<'_>, pod: &Pod) -> bool {
@@ -91,9 +125,20 @@ fn fill(view: &View<'_>, (ordinal, pod): Slot<'_>) -> (Vec<Vec<Step>>, bool) {
     };
     if pods::is_finished(pod) {
         // A StatefulSet restarts its pods whatever their exit code.
-        return (if pod.is_terminating() { Vec::new() } else { delete(view, pod) }, false);
+        return (
+            if pod.is_terminating() {
+                Vec::new()
+            } else {
+                delete(view, pod)
+            },
+            false,
+        );
     }
-    let mut steps = if pods::phase(pod) == "Pending" { claims::missing(view, ordinal) } else { Vec::new() };
+    let mut steps = if pods::phase(pod) == "Pending" {
+        claims::missing(view, ordinal)
+    } else {
+        Vec::new()
+    };
     if !is_up(view, pod) {
         return (vec![steps], false);
     }
@@ -111,12 +156,22 @@ fn outdated<'a>(view: &View<'_>, slots: &[Slot<'a>], is_ordered: bool) -> Vec<&'
     let total = i64::from(view.set.spec.replicas.unwrap_or(1));
     let limit = rolling.and_then(|rolling| rolling.max_unavailable.as_ref());
     let limit = pods::part_of(limit, total, false).max(1);
-    let first = identity::start(view.set) + i64::from(rolling.and_then(|rolling| rolling.partition).unwrap_or(0));
-    let up = slots.iter().filter(|(_, pod)| pod.is_some_and(|pod| is_up(view, pod))).count();
+    let first = identity::start(view.set)
+        + i64::from(rolling.and_then(|rolling| rolling.partition).unwrap_or(0));
+    let up = slots
+        .iter()
+        .filter(|(_, pod)| pod.is_some_and(|pod| is_up(view, pod)))
+        .count();
     let unavailable = usize::try_from(total).unwrap_or(0).saturating_sub(up);
-    let budget = usize::try_from(limit).unwrap_or(usize::MAX).saturating_sub(unavailable);
+    let budget = usize::try_from(limit)
+        .unwrap_or(usize::MAX)
+        .saturating_sub(unavailable);
     let old = || {
-        let pods = slots.iter().rev().take_while(|(ordinal, _)| *ordinal >= first).filter_map(|(_, pod)| *pod);
+        let pods = slots
+            .iter()
+            .rev()
+            .take_while(|(ordinal, _)| *ordinal >= first)
+            .filter_map(|(_, pod)| *pod);
         pods.filter(|pod| !pod.is_terminating() && !view.is_updated(pod))
     };
     if is_ordered {
@@ -124,7 +179,8 @@ fn outdated<'a>(view: &View<'_>, slots: &[Slot<'a>], is_ordered: bool) -> Vec<&'
     }
     // Replacing pods that are down anyway costs nothing.
     let down = old().filter(|pod| !view.is_available(pod));
-    down.chain(old().filter(|pod| view.is_available(pod)).take(budget)).collect()
+    down.chain(old().filter(|pod| view.is_available(pod)).take(budget))
+        .collect()
 }
 
 fn create(view: &View<'_>, pod: &Pod) -> Vec<Vec<Step>> {
@@ -133,26 +189,45 @@ fn create(view: &View<'_>, pod: &Pod) -> Vec<Vec<Step>> {
 }
 
 fn delete(view: &View<'_>, pod: &Pod) -> Vec<Vec<Step>> {
-    let step = Step { action: pods::delete_action(pod, None), outcome_events: None };
+    let step = Step {
+        action: pods::delete_action(pod, None),
+        outcome_events: None,
+    };
     reported(view, step, "delete", pod.name())
 }
 
 fn failure_events(view: &View<'_>) -> OutcomeEvents {
-    OutcomeEvents { about: object::reference(&KIND, view.set), component: COMPONENT, success: None, failure: None }
+    OutcomeEvents {
+        about: object::reference(&KIND, view.set),
+        component: COMPONENT,
+        success: None,
+        failure: None,
+    }
 }
 
 /// The step, and then the event that reports its success.
 fn reported(view: &View<'_>, mut step: Step, verb: &str, pod: &str) -> Vec<Vec<Step>> {
     let is_creation = matches!(step.action, Action::Create { .. });
     let set = view.set.name();
-    let reason = if is_creation { "FailedCreate" } else { "FailedDelete" };
+    let reason = if is_creation {
+        "FailedCreate"
+    } else {
+        "FailedDelete"
+    };
     let failure = format!("{verb} Pod {pod} in StatefulSet {set} failed error: ");
-    step.outcome_events = Some(OutcomeEvents { failure: Some((reason, failure.into())), ..failure_events(view) });
+    step.outcome_events = Some(OutcomeEvents {
+        failure: Some((reason, failure.into())),
+        ..failure_events(view)
+    });
     let success = EventRecord {
         about: object::reference(&KIND, view.set),
         component: COMPONENT,
         warning: false,
-        reason: if is_creation { "SuccessfulCreate" } else { "SuccessfulDelete" },
+        reason: if is_creation {
+            "SuccessfulCreate"
+        } else {
+            "SuccessfulDelete"
+        },
         message: format!("{verb} Pod {pod} in StatefulSet {set} successful"),
     };
     vec![vec![step], vec![success.into()]]

@@ -15,7 +15,10 @@ fn set(spec: &Value) -> Value {
             "template": {"metadata": {"labels": {"app": "db"}}, "spec": {"containers": [{"name": "c", "image": "one"}]}},
         },
     });
-    set["spec"].as_object_mut().unwrap().extend(spec.as_object().unwrap().clone());
+    set["spec"]
+        .as_object_mut()
+        .unwrap()
+        .extend(spec.as_object().unwrap().clone());
     set
 }
 
@@ -26,34 +29,58 @@ fn key() -> Key {
 /// Lines about pods and claims.
 fn settle(simulation: &mut Simulation) -> String {
     let lines = simulation.settle(&StatefulSets, &key());
-    lines.into_iter().filter(|line| !line.contains("ControllerRevision")).collect::<Vec<_>>().join("\n")
+    lines
+        .into_iter()
+        .filter(|line| !line.contains("ControllerRevision"))
+        .collect::<Vec<_>>()
+        .join("\n")
 }
 
 fn change_image(simulation: &mut Simulation, image: &str) {
     let containers = json!([{"name": "c", "image": image}]);
-    simulation.edit(&KIND, &key(), &json!({"spec": {"template": {"spec": {"containers": containers}}}}));
+    simulation.edit(
+        &KIND,
+        &key(),
+        &json!({"spec": {"template": {"spec": {"containers": containers}}}}),
+    );
 }
 
 #[test]
 fn pods_get_a_stable_identity_and_volumes() {
-    let template = json!({"metadata": {"name": "data"}, "spec": {"accessModes": ["ReadWriteOnce"]}});
-    let mut simulation =
-        Simulation::new([set(&json!({"replicas": 2, "ordinals": {"start": 5}, "volumeClaimTemplates": [template]}))]);
+    let template =
+        json!({"metadata": {"name": "data"}, "spec": {"accessModes": ["ReadWriteOnce"]}});
+    let mut simulation = Simulation::new([set(
+        &json!({"replicas": 2, "ordinals": {"start": 5}, "volumeClaimTemplates": [template]}),
+    )]);
     expect_test::expect![[r#"
         create PersistentVolumeClaim data-db-5
         create Pod db-5
         create PersistentVolumeClaim data-db-6
         create Pod db-6"#]]
     .assert_eq(&settle(&mut simulation));
-    let pod = simulation.get(&Resource::POD, &Key::new("a", "db-5")).unwrap();
+    let pod = simulation
+        .get(&Resource::POD, &Key::new("a", "db-5"))
+        .unwrap();
     let labels = &pod["metadata"]["labels"];
     assert_eq!(labels["statefulset.kubernetes.io/pod-name"], "db-5");
     assert_eq!(labels["apps.kubernetes.io/pod-index"], "5");
-    assert_eq!((&pod["spec"]["hostname"], &pod["spec"]["subdomain"]), (&json!("db-5"), &json!("peers")));
-    assert_eq!(pod["spec"]["volumes"][0]["persistentVolumeClaim"]["claimName"], "data-db-5");
+    assert_eq!(
+        (&pod["spec"]["hostname"], &pod["spec"]["subdomain"]),
+        (&json!("db-5"), &json!("peers"))
+    );
+    assert_eq!(
+        pod["spec"]["volumes"][0]["persistentVolumeClaim"]["claimName"],
+        "data-db-5"
+    );
     let status = simulation.get(&KIND, &key()).unwrap()["status"].clone();
-    assert_eq!(status["currentRevision"], labels["controller-revision-hash"]);
-    assert_eq!((&status["availableReplicas"], &status["updatedReplicas"]), (&json!(2), &json!(2)));
+    assert_eq!(
+        status["currentRevision"],
+        labels["controller-revision-hash"]
+    );
+    assert_eq!(
+        (&status["availableReplicas"], &status["updatedReplicas"]),
+        (&json!(2), &json!(2))
+    );
 }
 
 #[test]
@@ -61,18 +88,35 @@ fn an_ordered_set_waits_for_each_pod_and_a_parallel_one_does_not() {
     for (policy, expected) in [("OrderedReady", 1), ("Parallel", 3)] {
         let mut simulation = Simulation::new([set(&json!({"podManagementPolicy": policy}))]);
         simulation.start = |pod| pod["status"] = json!({"phase": "Pending"});
-        assert_eq!(settle(&mut simulation).lines().count(), expected, "{policy}");
+        assert_eq!(
+            settle(&mut simulation).lines().count(),
+            expected,
+            "{policy}"
+        );
     }
 }
 
 #[test]
 fn a_sync_creates_a_bounded_number_of_pods_whatever_the_replicas() {
-    for (policy, expected) in [("OrderedReady", 1), ("Parallel", crate::limits::PODS_PER_SYNC_MAX)] {
-        let mut simulation = Simulation::new([set(&json!({"podManagementPolicy": policy, "replicas": 0}))]);
+    for (policy, expected) in [
+        ("OrderedReady", 1),
+        ("Parallel", crate::limits::PODS_PER_SYNC_MAX),
+    ] {
+        let mut simulation =
+            Simulation::new([set(&json!({"podManagementPolicy": policy, "replicas": 0}))]);
         settle(&mut simulation);
         simulation.edit(&KIND, &key(), &json!({"spec": {"replicas": i32::MAX}}));
-        let plan = StatefulSets.reconcile(&simulation.cluster, &key(), &Attempt::default(), Timestamp::UNIX_EPOCH);
-        let creations = plan.batches.iter().flatten().filter(|step| matches!(step.action, Action::Create { .. }));
+        let plan = StatefulSets.reconcile(
+            &simulation.cluster,
+            &key(),
+            &Attempt::default(),
+            Timestamp::UNIX_EPOCH,
+        );
+        let creations = plan
+            .batches
+            .iter()
+            .flatten()
+            .filter(|step| matches!(step.action, Action::Create { .. }));
         assert_eq!(creations.count(), expected, "{policy}");
     }
 }
@@ -90,12 +134,20 @@ fn a_rolling_update_replaces_the_highest_pod_first_down_to_the_partition() {
         create Pod db-1"#]]
     .assert_eq(&settle(&mut simulation));
     // A pod below the partition keeps its revision even if it is replaced.
-    let pod = simulation.cluster.pods.get(&Key::new("a", "db-0")).unwrap().clone();
+    let pod = simulation
+        .cluster
+        .pods
+        .get(&Key::new("a", "db-0"))
+        .unwrap()
+        .clone();
     simulation.apply(&pods::delete_action(&pod, None));
     settle(&mut simulation);
     let image = |pod| {
         let pod = simulation.get(&Resource::POD, &Key::new("a", pod)).unwrap();
-        pod["spec"]["containers"][0]["image"].as_str().unwrap().to_owned()
+        pod["spec"]["containers"][0]["image"]
+            .as_str()
+            .unwrap()
+            .to_owned()
     };
     assert_eq!((image("db-0"), image("db-1")), ("one".into(), "two".into()));
 }
@@ -112,7 +164,8 @@ fn on_delete_leaves_old_pods_alone() {
 fn scaling_down_removes_the_highest_pod_first_and_hands_its_claim_to_the_garbage_collector() {
     let template = json!({"metadata": {"name": "data"}, "spec": {}});
     let policy = json!({"whenScaled": "Delete", "whenDeleted": "Retain"});
-    let spec = json!({"volumeClaimTemplates": [template], "persistentVolumeClaimRetentionPolicy": policy});
+    let spec =
+        json!({"volumeClaimTemplates": [template], "persistentVolumeClaimRetentionPolicy": policy});
     let mut simulation = Simulation::new([set(&spec)]);
     settle(&mut simulation);
     simulation.edit(&KIND, &key(), &json!({"spec": {"replicas": 1}}));
@@ -122,7 +175,11 @@ fn scaling_down_removes_the_highest_pod_first_and_hands_its_claim_to_the_garbage
         delete Pod db-2
         delete Pod db-1"#]]
     .assert_eq(&settle(&mut simulation));
-    let claim = simulation.cluster.claims.get(&Key::new("a", "data-db-1")).unwrap();
+    let claim = simulation
+        .cluster
+        .claims
+        .get(&Key::new("a", "data-db-1"))
+        .unwrap();
     assert_eq!(claim.owners()[0].kind, "Pod");
     // The claim is still there, so its successor has to wait.
     simulation.edit(&KIND, &key(), &json!({"spec": {"replicas": 2}}));
@@ -132,16 +189,27 @@ fn scaling_down_removes_the_highest_pod_first_and_hands_its_claim_to_the_garbage
 #[test]
 fn the_set_becomes_the_controller_of_a_claim_that_it_merely_owned() {
     let template = json!({"metadata": {"name": "data"}, "spec": {}});
-    let spec =
-        json!({"volumeClaimTemplates": [template], "persistentVolumeClaimRetentionPolicy": {"whenDeleted": "Delete"}});
+    let spec = json!({"volumeClaimTemplates": [template], "persistentVolumeClaimRetentionPolicy": {"whenDeleted": "Delete"}});
     let mut simulation = Simulation::new([set(&spec)]);
     settle(&mut simulation);
     let claim = Key::new("a", "data-db-0");
     let mut owners = json!(simulation.cluster.claims.get(&claim).unwrap().owners());
     owners[0]["controller"] = false.into();
-    simulation.edit(&Resource::PERSISTENT_VOLUME_CLAIM, &claim, &json!({"metadata": {"ownerReferences": owners}}));
+    simulation.edit(
+        &Resource::PERSISTENT_VOLUME_CLAIM,
+        &claim,
+        &json!({"metadata": {"ownerReferences": owners}}),
+    );
     settle(&mut simulation);
-    assert!(simulation.cluster.claims.get(&claim).unwrap().controller().is_some());
+    assert!(
+        simulation
+            .cluster
+            .claims
+            .get(&claim)
+            .unwrap()
+            .controller()
+            .is_some()
+    );
 }
 
 #[test]
@@ -151,18 +219,38 @@ fn a_template_that_returns_gets_its_old_revision() {
     for image in ["one", "two", "one", "three", "four"] {
         change_image(&mut simulation, image);
         settle(&mut simulation);
-        let history =
-            Revisions::of(&simulation.cluster, simulation.cluster.stateful_sets.get(&key()).unwrap().as_ref());
-        revisions.push(history.0.iter().map(|revision| revision.revision.unwrap()).collect::<Vec<_>>());
+        let history = Revisions::of(
+            &simulation.cluster,
+            simulation
+                .cluster
+                .stateful_sets
+                .get(&key())
+                .unwrap()
+                .as_ref(),
+        );
+        revisions.push(
+            history
+                .0
+                .iter()
+                .map(|revision| revision.revision.unwrap())
+                .collect::<Vec<_>>(),
+        );
     }
-    assert_eq!(revisions, [vec![1], vec![1, 2], vec![2, 3], vec![3, 4], vec![4, 5]]);
+    assert_eq!(
+        revisions,
+        [vec![1], vec![1, 2], vec![2, 3], vec![3, 4], vec![4, 5]]
+    );
 }
 
 #[test]
 fn finished_pods_are_replaced() {
     let mut simulation = Simulation::new([set(&json!({"replicas": 1}))]);
     settle(&mut simulation);
-    simulation.edit(&Resource::POD, &Key::new("a", "db-0"), &json!({"status": {"phase": "Succeeded"}}));
+    simulation.edit(
+        &Resource::POD,
+        &Key::new("a", "db-0"),
+        &json!({"status": {"phase": "Succeeded"}}),
+    );
     simulation.start = ready;
     assert_eq!(settle(&mut simulation), "delete Pod db-0\ncreate Pod db-0");
 }

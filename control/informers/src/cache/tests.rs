@@ -16,11 +16,20 @@ fn pod(name: &str, uid: &str, resource_version: u64) -> Arc<Pod> {
 }
 
 fn cache() -> ObjectCache<Pod> {
-    ObjectCache::new(|pod| pod.spec.iter().flat_map(|s| s.node_name.clone()).map(Index::Node).collect())
+    ObjectCache::new(|pod| {
+        pod.spec
+            .iter()
+            .flat_map(|s| s.node_name.clone())
+            .map(Index::Node)
+            .collect()
+    })
 }
 
 fn names(cache: &ObjectCache<Pod>) -> Vec<String> {
-    cache.iter().map(|p| format!("{}@{}", p.uid(), p.resource_version_number())).collect()
+    cache
+        .iter()
+        .map(|p| format!("{}@{}", p.uid(), p.resource_version_number()))
+        .collect()
 }
 
 fn at(second: i64) -> Timestamp {
@@ -39,7 +48,11 @@ fn a_list_replaces_the_cache() {
     let changes = cache.feed(WatchEvent::InitDone);
     assert!(cache.is_listed());
     assert_eq!(names(&cache), ["2@2", "3@3"]);
-    assert_eq!(changes.len(), 2, "a was deleted and c created, b is unchanged");
+    assert_eq!(
+        changes.len(),
+        2,
+        "a was deleted and c created, b is unchanged"
+    );
 }
 
 #[test]
@@ -56,12 +69,20 @@ fn a_write_is_visible_at_once_and_not_undone_by_older_events() {
 fn a_late_event_does_not_restore_an_object_we_removed() {
     let mut cache = cache();
     cache.feed(WatchEvent::Apply(pod("a", "1", 1)));
-    assert!(cache.record_removal(&Key::new("default", "a"), "1").is_some());
+    assert!(
+        cache
+            .record_removal(&Key::new("default", "a"), "1")
+            .is_some()
+    );
     assert!(cache.feed(WatchEvent::Apply(pod("a", "1", 2))).is_empty());
     assert!(cache.is_empty());
     cache.feed(WatchEvent::Delete(pod("a", "1", 3)));
     cache.feed(WatchEvent::Apply(pod("a", "2", 4)));
-    assert_eq!(names(&cache), ["2@4"], "a recreated object is a different one");
+    assert_eq!(
+        names(&cache),
+        ["2@4"],
+        "a recreated object is a different one"
+    );
 }
 
 #[test]
@@ -111,7 +132,10 @@ fn a_recreated_object_is_reported_as_deleted_and_created() {
     let mut cache = cache();
     cache.feed(WatchEvent::Apply(pod("a", "1", 1)));
     let changes = cache.feed(WatchEvent::Apply(pod("a", "2", 5)));
-    let ends: Vec<(bool, bool)> = changes.iter().map(|c| (c.old.is_some(), c.new.is_some())).collect();
+    let ends: Vec<(bool, bool)> = changes
+        .iter()
+        .map(|c| (c.old.is_some(), c.new.is_some()))
+        .collect();
     assert_eq!(ends, [(true, false), (false, true)]);
     assert_eq!(cache.by(&Index::Node("node-of-1".into())).count(), 0);
 }
@@ -124,21 +148,41 @@ fn labelled(name: &str, resource_version: u64, labels: &serde_json::Value) -> Ar
 }
 
 fn label_indexes(pod: &Pod) -> Vec<Index> {
-    let labels = pod.metadata.labels.iter().flatten().map(|(key, value)| (key.as_str(), value.as_str()));
-    Index::labels(pod).chain([Index::owner(pod), Index::requiring(pod, labels)]).collect()
+    let labels = pod
+        .metadata
+        .labels
+        .iter()
+        .flatten()
+        .map(|(key, value)| (key.as_str(), value.as_str()));
+    Index::labels(pod)
+        .chain([Index::owner(pod), Index::requiring(pod, labels)])
+        .collect()
 }
 
 #[test]
 fn a_label_that_all_objects_share_costs_nothing_in_either_direction() {
     let mut cache = ObjectCache::new(label_indexes);
     for name in (0..20).map(|number| number.to_string()) {
-        cache.feed(WatchEvent::Apply(labelled(&name, 1, &json!({"a": "all", "m": name, "z": "all"}))));
+        cache.feed(WatchEvent::Apply(labelled(
+            &name,
+            1,
+            &json!({"a": "all", "m": name, "z": "all"}),
+        )));
     }
     let seventh = Arc::clone(cache.get(&Key::new("default", "7")).unwrap());
     VISITS.set(0);
-    assert_eq!(cache.selected("default", &LabelSelector::parse("a=all,m=7,z=all").unwrap()), [&seventh]);
-    assert_eq!(cache.labelled("default", seventh.metadata.labels.as_ref().unwrap()), [&seventh]);
-    assert_eq!(Vec::from_iter(cache.selecting(seventh.as_ref())), [&seventh]);
+    assert_eq!(
+        cache.selected("default", &LabelSelector::parse("a=all,m=7,z=all").unwrap()),
+        [&seventh]
+    );
+    assert_eq!(
+        cache.labelled("default", seventh.metadata.labels.as_ref().unwrap()),
+        [&seventh]
+    );
+    assert_eq!(
+        Vec::from_iter(cache.selecting(seventh.as_ref())),
+        [&seventh]
+    );
     assert_eq!(VISITS.get(), 3);
 }
 
@@ -147,11 +191,13 @@ fn an_owner_reference_from_another_namespace_does_not_count() {
     let (mut cache, owner) = (ObjectCache::new(label_indexes), pod("owner", "1", 1));
     for namespace in ["default", "other"] {
         let owners = json!([{"apiVersion": "v1", "kind": "Pod", "name": "owner", "uid": "1", "controller": true}]);
-        let pod =
-            json!({"metadata": {"namespace": namespace, "name": "a", "uid": namespace, "ownerReferences": owners}});
+        let pod = json!({"metadata": {"namespace": namespace, "name": "a", "uid": namespace, "ownerReferences": owners}});
         cache.feed(WatchEvent::Apply(serde_json::from_value(pod).unwrap()));
     }
-    assert_eq!(Vec::from_iter(cache.owned_by(owner.as_ref()).map(|pod| pod.namespace())), ["default"]);
+    assert_eq!(
+        Vec::from_iter(cache.owned_by(owner.as_ref()).map(|pod| pod.namespace())),
+        ["default"]
+    );
 }
 
 proptest! {

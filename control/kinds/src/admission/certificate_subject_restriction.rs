@@ -17,15 +17,27 @@ impl Plugin for CertificateSubjectRestriction {
         "CertificateSubjectRestriction"
     }
 
-    fn validate(&self, write: &Attributes<'_>, object: &Value, _view: &dyn View) -> Result<(), ApiError> {
+    fn validate(
+        &self,
+        write: &Attributes<'_>,
+        object: &Value,
+        _view: &dyn View,
+    ) -> Result<(), ApiError> {
         let applies = write.creates("certificates.k8s.io", "certificatesigningrequests");
         if !applies || text(object, "/spec/signerName") != SIGNER {
             return Ok(());
         }
         let subject = subject(&object["spec"]);
-        let subject = subject.map_err(|error| write.forbidden(&format!("failed to parse CSR: {error}")))?;
-        if subject.organizations.iter().any(|group| group == "system:masters") {
-            return Err(write.forbidden(&format!("use of {SIGNER} signer with system:masters group is not allowed")));
+        let subject =
+            subject.map_err(|error| write.forbidden(&format!("failed to parse CSR: {error}")))?;
+        if subject
+            .organizations
+            .iter()
+            .any(|group| group == "system:masters")
+        {
+            return Err(write.forbidden(&format!(
+                "use of {SIGNER} signer with system:masters group is not allowed"
+            )));
         }
         Ok(())
     }
@@ -40,8 +52,15 @@ mod tests {
     #[test]
     fn the_group_of_administrators_is_refused() {
         let request = |signer: &str| {
-            let request = format!("{{metadata: {{name: r}}, spec: {{signerName: {signer}, request: {REQUEST}}}}}");
-            admitted(&CertificateSubjectRestriction, &Cluster::default(), "certificatesigningrequests", &request)
+            let request = format!(
+                "{{metadata: {{name: r}}, spec: {{signerName: {signer}, request: {REQUEST}}}}}"
+            );
+            admitted(
+                &CertificateSubjectRestriction,
+                &Cluster::default(),
+                "certificatesigningrequests",
+                &request,
+            )
         };
         assert_eq!(
             request("kubernetes.io/kube-apiserver-client"),

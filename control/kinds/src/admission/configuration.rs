@@ -1,7 +1,8 @@
 //! Reads an `AdmissionConfiguration`, the file with the settings of admission plugins.
 //!
-//! Only PodSecurity has settings. Those of other plugins are refused, because most of them restrict what a cluster admits.
-//! The exception is EventRateLimit, which hardening guides put into the same file and which only guards against load.
+//! Only PodSecurity has settings. Those of other plugins are refused, because most of them restrict
+//! what a cluster admits. The exception is EventRateLimit, which hardening guides put into the same
+//! file and which only guards against load.
 
 use kontiki_encodings::yaml;
 use serde::Deserialize;
@@ -41,40 +42,68 @@ impl Configuration {
     /// # Errors
     /// What is wrong, and where.
     pub fn read(text: &str, load: impl Fn(&str) -> Result<String, String>) -> Result<Self, String> {
-        let File { api_version, kind, plugins } = strict(text)?;
+        let File {
+            api_version,
+            kind,
+            plugins,
+        } = strict(text)?;
         let versions = ["apiserver.config.k8s.io/v1", "apiserver.k8s.io/v1alpha1"];
         if kind != "AdmissionConfiguration" || !versions.contains(&api_version.as_str()) {
-            return Err(format!("{api_version:?} {kind:?} is not an AdmissionConfiguration of {}", versions[0]));
+            return Err(format!(
+                "{api_version:?} {kind:?} is not an AdmissionConfiguration of {}",
+                versions[0]
+            ));
         }
         let mut all = Self::default();
         for (index, entry) in plugins.iter().enumerate() {
             let place = format!("plugins[{index}]");
-            if plugins[..index].iter().any(|earlier| earlier.name == entry.name) {
+            if plugins[..index]
+                .iter()
+                .any(|earlier| earlier.name == entry.name)
+            {
                 return Err(format!("{place}.name: {:?} is listed twice", entry.name));
             }
-            all.add(entry, &load).map_err(|why| format!("{place}.{why}"))?;
+            all.add(entry, &load)
+                .map_err(|why| format!("{place}.{why}"))?;
         }
         Ok(all)
     }
 
-    fn add(&mut self, entry: &Entry, load: impl Fn(&str) -> Result<String, String>) -> Result<(), String> {
-        match (entry.name.as_str(), &entry.configuration, entry.path.as_str()) {
+    fn add(
+        &mut self,
+        entry: &Entry,
+        load: impl Fn(&str) -> Result<String, String>,
+    ) -> Result<(), String> {
+        match (
+            entry.name.as_str(),
+            &entry.configuration,
+            entry.path.as_str(),
+        ) {
             ("PodSecurity", None, "") => {}
             ("PodSecurity", Some(inline), path) => {
-                self.pod_security =
-                    pod_security::Settings::read(inline).map_err(|why| format!("configuration: {why}"))?;
+                self.pod_security = pod_security::Settings::read(inline)
+                    .map_err(|why| format!("configuration: {why}"))?;
                 if !path.is_empty() {
-                    self.warnings.push(format!("PodSecurity has a configuration, so its path {path:?} is ignored"));
+                    self.warnings.push(format!(
+                        "PodSecurity has a configuration, so its path {path:?} is ignored"
+                    ));
                 }
             }
             ("PodSecurity", None, path) => {
-                let settings = load(path).and_then(|text| pod_security::Settings::read(&strict(&text)?));
+                let settings =
+                    load(path).and_then(|text| pod_security::Settings::read(&strict(&text)?));
                 self.pod_security = settings.map_err(|why| format!("path: {path:?}: {why}"))?;
             }
             ("EventRateLimit", ..) => {
-                self.warnings.push("Kontiki has no plugin EventRateLimit, so its limits do not apply".to_owned());
+                self.warnings.push(
+                    "Kontiki has no plugin EventRateLimit, so its limits do not apply".to_owned(),
+                );
             }
-            (other, ..) => return Err(format!("name: {other:?} cannot be configured; only PodSecurity can")),
+            (other, ..) => {
+                return Err(format!(
+                    "name: {other:?} cannot be configured; only PodSecurity can"
+                ));
+            }
         }
         Ok(())
     }
@@ -94,13 +123,18 @@ mod tests {
 
     use super::*;
 
-    const HEAD: &str = "apiVersion: pod-security.admission.config.k8s.io/v1, kind: PodSecurityConfiguration";
+    const HEAD: &str =
+        "apiVersion: pod-security.admission.config.k8s.io/v1, kind: PodSecurityConfiguration";
 
     fn read(plugins: &str) -> Result<Configuration, String> {
-        let text =
-            format!("apiVersion: apiserver.config.k8s.io/v1\nkind: AdmissionConfiguration\nplugins: [{plugins}]");
+        let text = format!(
+            "apiVersion: apiserver.config.k8s.io/v1\nkind: AdmissionConfiguration\nplugins: [{plugins}]"
+        );
         Configuration::read(&text, |path| match path {
-            "psa.yaml" => Ok(format!("{{{}, defaults: {{enforce: baseline}}}}", HEAD.replace("/v1", "/v1beta1"))),
+            "psa.yaml" => Ok(format!(
+                "{{{}, defaults: {{enforce: baseline}}}}",
+                HEAD.replace("/v1", "/v1beta1")
+            )),
             _ => Err("no such file".to_owned()),
         })
     }
@@ -111,8 +145,13 @@ mod tests {
 
     #[test]
     fn settings_are_inline_or_in_another_file() {
-        let inline = read(&inline("defaults: {enforce: baseline, warn: '', audit: }, exemptions: ")).unwrap();
-        let apart = read("{name: PodSecurity, path: psa.yaml}, {name: EventRateLimit, path: limits.yaml}").unwrap();
+        let inline = read(&inline(
+            "defaults: {enforce: baseline, warn: '', audit: }, exemptions: ",
+        ))
+        .unwrap();
+        let apart =
+            read("{name: PodSecurity, path: psa.yaml}, {name: EventRateLimit, path: limits.yaml}")
+                .unwrap();
         assert_eq!(inline.pod_security, apart.pod_security);
         assert_ne!(inline.pod_security, pod_security::Settings::default());
         assert!(inline.warnings.is_empty() && apart.warnings[0].contains("EventRateLimit"));

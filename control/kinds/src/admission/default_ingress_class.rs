@@ -22,14 +22,29 @@ impl Plugin for DefaultIngressClass {
         &[(GROUP, "ingressclasses")]
     }
 
-    fn mutate(&self, write: &Attributes<'_>, object: &mut Value, view: &dyn View) -> Result<(), ApiError> {
-        let has_class = object["spec"].get("ingressClassName").is_some_and(Value::is_string)
-            || object["metadata"]["annotations"].get(ingress::CLASS_ANNOTATION).is_some();
+    fn mutate(
+        &self,
+        write: &Attributes<'_>,
+        object: &mut Value,
+        view: &dyn View,
+    ) -> Result<(), ApiError> {
+        let has_class = object["spec"]
+            .get("ingressClassName")
+            .is_some_and(Value::is_string)
+            || object["metadata"]["annotations"]
+                .get(ingress::CLASS_ANNOTATION)
+                .is_some();
         if !write.creates(GROUP, "ingresses") || has_class {
             return Ok(());
         }
-        let is_default = |class: &&Value| class["metadata"]["annotations"][ingress_class::DEFAULT_ANNOTATION] == "true";
-        if let Some(name) = newest(view.list(GROUP, "ingressclasses", None).iter().filter(is_default)) {
+        let is_default = |class: &&Value| {
+            class["metadata"]["annotations"][ingress_class::DEFAULT_ANNOTATION] == "true"
+        };
+        if let Some(name) = newest(
+            view.list(GROUP, "ingressclasses", None)
+                .iter()
+                .filter(is_default),
+        ) {
             object_mut(object, "spec");
             set(object, "/spec", "ingressClassName", name);
         }

@@ -24,15 +24,28 @@ impl Plugin for DefaultStorageClass {
         &[("storage.k8s.io", "storageclasses")]
     }
 
-    fn mutate(&self, write: &Attributes<'_>, object: &mut Value, view: &dyn View) -> Result<(), ApiError> {
+    fn mutate(
+        &self,
+        write: &Attributes<'_>,
+        object: &mut Value,
+        view: &dyn View,
+    ) -> Result<(), ApiError> {
         // An empty name asks for a volume without class.
-        let has_class = object["spec"].get("storageClassName").is_some_and(Value::is_string)
-            || object["metadata"]["annotations"].get(CLASS_ANNOTATION).is_some();
+        let has_class = object["spec"]
+            .get("storageClassName")
+            .is_some_and(Value::is_string)
+            || object["metadata"]["annotations"]
+                .get(CLASS_ANNOTATION)
+                .is_some();
         if !write.creates("", "persistentvolumeclaims") || has_class {
             return Ok(());
         }
         let classes = view.list("storage.k8s.io", "storageclasses", None);
-        if let Some(name) = newest(classes.iter().filter(|class| storage_class::is_default(class))) {
+        if let Some(name) = newest(
+            classes
+                .iter()
+                .filter(|class| storage_class::is_default(class)),
+        ) {
             object_mut(object, "spec");
             set(object, "/spec", "storageClassName", name);
         }
@@ -43,7 +56,12 @@ impl Plugin for DefaultStorageClass {
 /// The name of the newest object; of several, the first in the alphabet.
 pub(super) fn newest<'a>(objects: impl Iterator<Item = &'a Value>) -> Option<&'a str> {
     let mut names: Vec<(Reverse<&str>, &str)> = objects
-        .map(|object| (Reverse(text(object, "/metadata/creationTimestamp")), text(object, "/metadata/name")))
+        .map(|object| {
+            (
+                Reverse(text(object, "/metadata/creationTimestamp")),
+                text(object, "/metadata/name"),
+            )
+        })
         .collect();
     names.sort_unstable();
     names.first().map(|(_, name)| *name)
@@ -62,12 +80,26 @@ mod tests {
                    {{storageclass.kubernetes.io/is-default-class: '{is_default}'}}}}}}"
             )
         };
-        let cluster = Cluster::with("storageclasses", &class("old", "2026-01-01T00:00:00Z", true))
-            .and("storageclasses", &class("new", "2026-01-02T00:00:00Z", true))
-            .and("storageclasses", &class("other", "2026-01-03T00:00:00Z", false));
+        let cluster = Cluster::with(
+            "storageclasses",
+            &class("old", "2026-01-01T00:00:00Z", true),
+        )
+        .and(
+            "storageclasses",
+            &class("new", "2026-01-02T00:00:00Z", true),
+        )
+        .and(
+            "storageclasses",
+            &class("other", "2026-01-03T00:00:00Z", false),
+        );
         let claim = |spec: &str| {
             let claim = format!("{{metadata: {{name: c}}, spec: {{{spec}}}}}");
-            admitted(&DefaultStorageClass, &cluster, "persistentvolumeclaims", &claim)
+            admitted(
+                &DefaultStorageClass,
+                &cluster,
+                "persistentvolumeclaims",
+                &claim,
+            )
         };
         assert!(claim("").contains("storageClassName: new"));
         assert!(claim("storageClassName: ''").contains("storageClassName: \"\""));

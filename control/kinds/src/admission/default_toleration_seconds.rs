@@ -1,7 +1,8 @@
 //! DefaultTolerationSeconds: pods stay on nodes that fail for a while.
 //!
-//! A shorter toleration makes a node fence a pod of a StatefulSet, but only one that has it from its start. A later
-//! change may never reach the node. Such a pod is marked, or it would be replaced while it still runs.
+//! A shorter toleration makes a node fence a pod of a StatefulSet, but only one that has it from
+//! its start. A later change may never reach the node. Such a pod is marked, or it would be
+//! replaced while it still runs.
 
 use kontiki_rules::annotations::UNFENCED;
 use kontiki_rules::fencing;
@@ -21,11 +22,18 @@ impl Plugin for DefaultTolerationSeconds {
         "DefaultTolerationSeconds"
     }
 
-    fn mutate(&self, write: &Attributes<'_>, object: &mut Value, _view: &dyn View) -> Result<(), ApiError> {
+    fn mutate(
+        &self,
+        write: &Attributes<'_>,
+        object: &mut Value,
+        _view: &dyn View,
+    ) -> Result<(), ApiError> {
         if !write.is("", "pods") || write.operation == Operation::Delete {
             return Ok(());
         }
-        let Some(spec) = object_mut(object, "spec") else { return Ok(()) };
+        let Some(spec) = object_mut(object, "spec") else {
+            return Ok(());
+        };
         for key in [NOT_READY, UNREACHABLE] {
             let covers = |toleration: &Value| {
                 matches!(text(toleration, "/effect"), "NoExecute" | "")
@@ -41,7 +49,10 @@ impl Plugin for DefaultTolerationSeconds {
                 }));
             }
         }
-        if write.old.is_some_and(|old| asks_for_fencing_late(old, object)) {
+        if write
+            .old
+            .is_some_and(|old| asks_for_fencing_late(old, object))
+        {
             set_default(&mut object["metadata"], "annotations", json!({}));
             set(object, "/metadata/annotations", UNFENCED, "true");
             write.warnings.add(
@@ -56,13 +67,18 @@ impl Plugin for DefaultTolerationSeconds {
 fn asks_for_fencing_late(old: &Value, new: &Value) -> bool {
     let delay = |pod: &Value| {
         let owners = items(pod, "/metadata/ownerReferences");
-        owners.iter().find(|owner| text(owner, "/kind") == "StatefulSet")?;
-        let annotations = pod["metadata"]["annotations"].get(UNFENCED).map(|value| json!({UNFENCED: value}));
+        owners
+            .iter()
+            .find(|owner| text(owner, "/kind") == "StatefulSet")?;
+        let annotations = pod["metadata"]["annotations"]
+            .get(UNFENCED)
+            .map(|value| json!({UNFENCED: value}));
         let spec = json!({"containers": [], "tolerations": pod["spec"]["tolerations"]});
         let pod = json!({"metadata": {"ownerReferences": owners, "annotations": annotations}, "spec": spec});
         fencing::delay(&serde_json::from_value(pod).ok()?)
     };
-    !text(old, "/spec/nodeName").is_empty() && delay(new).is_some_and(|new| delay(old).is_none_or(|old| new < old))
+    !text(old, "/spec/nodeName").is_empty()
+        && delay(new).is_some_and(|new| delay(old).is_none_or(|old| new < old))
 }
 
 #[cfg(test)]
@@ -91,7 +107,9 @@ mod tests {
                 effect: NoExecute
                 tolerationSeconds: 300
         "#]]
-        .assert_eq(&pod("{key: node.kubernetes.io/not-ready, effect: NoExecute, tolerationSeconds: 5}"));
+        .assert_eq(&pod(
+            "{key: node.kubernetes.io/not-ready, effect: NoExecute, tolerationSeconds: 5}",
+        ));
         assert_eq!(pod("{operator: Exists}").matches("operator").count(), 1);
     }
 
@@ -110,14 +128,36 @@ mod tests {
             (db(60), db(5), true),
             (db(5), db(5), false),
             (db(5), db(60), false),
-            (pod("StatefulSet", "", 300, ""), pod("StatefulSet", "", 5, ""), false),
+            (
+                pod("StatefulSet", "", 300, ""),
+                pod("StatefulSet", "", 5, ""),
+                false,
+            ),
             (pod("Job", "n", 300, ""), pod("Job", "n", 5, ""), false),
             (pod("Job", "n", 5, ""), db(5), true),
-            (pod("StatefulSet", "n", 5, "annotations: {kontiki/unfenced: 'true'},"), db(5), true),
+            (
+                pod(
+                    "StatefulSet",
+                    "n",
+                    5,
+                    "annotations: {kontiki/unfenced: 'true'},",
+                ),
+                db(5),
+                true,
+            ),
         ];
         for (old, new, is_marked) in table {
-            let result = updated(&DefaultTolerationSeconds, &Cluster::default(), "pods", &old, &new);
-            let found = [result.contains("kontiki/unfenced"), result.contains("fenced only as it asked")];
+            let result = updated(
+                &DefaultTolerationSeconds,
+                &Cluster::default(),
+                "pods",
+                &old,
+                &new,
+            );
+            let found = [
+                result.contains("kontiki/unfenced"),
+                result.contains("fenced only as it asked"),
+            ];
             assert_eq!(found, [is_marked; 2], "{old} to {result}");
         }
     }

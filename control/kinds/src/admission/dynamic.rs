@@ -1,7 +1,9 @@
-//! Admission that objects configure: webhooks, ValidatingAdmissionPolicies and MutatingAdmissionPolicies.
+//! Admission that objects configure: webhooks, ValidatingAdmissionPolicies and
+//! MutatingAdmissionPolicies.
 //!
-//! Everything here is pure. [`constraints`] selects what applies to a write, [`expressions`] evaluates CEL, [`review`] is the
-//! protocol of webhooks. The API server keeps the [`prepared`] objects, and sends the requests.
+//! Everything here is pure. [`constraints`] selects what applies to a write, [`expressions`]
+//! evaluates CEL, [`review`] is the protocol of webhooks. The API server keeps the [`prepared`]
+//! objects, and sends the requests.
 
 pub mod constraints;
 pub mod expressions;
@@ -25,7 +27,8 @@ pub fn fails_closed(configuration: &Value) -> bool {
 /// The error for a write that a policy denies. `reason` may be empty.
 #[must_use]
 pub fn denied(write: &Attributes<'_>, message: &str, reason: &str) -> ApiError {
-    let mut error = ApiError::forbidden(&write.kind.group, &write.kind.resource, write.name, message);
+    let mut error =
+        ApiError::forbidden(&write.kind.group, &write.kind.resource, write.name, message);
     (error.code, error.reason) = match reason {
         "Unauthorized" => (401, "Unauthorized"),
         "Forbidden" => (403, "Forbidden"),

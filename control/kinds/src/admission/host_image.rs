@@ -1,6 +1,7 @@
 //! HostImage: a pod that runs on the node's own files gets the `hostPath` volume `/`.
 //!
-//! Nothing mounts the volume. It shows PodSecurity and other policies what the pod can read, and nodes insist on it.
+//! Nothing mounts the volume. It shows PodSecurity and other policies what the pod can read, and
+//! nodes insist on it.
 
 use kontiki_rules::images::HOST_IMAGE;
 use kontiki_schema::status::ApiError;
@@ -17,16 +18,33 @@ impl Plugin for HostImage {
         "HostImage"
     }
 
-    fn mutate(&self, write: &Attributes<'_>, object: &mut Value, _view: &dyn View) -> Result<(), ApiError> {
+    fn mutate(
+        &self,
+        write: &Attributes<'_>,
+        object: &mut Value,
+        _view: &dyn View,
+    ) -> Result<(), ApiError> {
         if !write.creates("", "pods") {
             return Ok(());
         }
-        let Some(spec) = object_mut(object, "spec") else { return Ok(()) };
-        let has = |list, field, value| items(spec, list).iter().any(|item| text(item, field) == value);
-        let is_used = has("/containers", "/image", HOST_IMAGE) || has("/initContainers", "/image", HOST_IMAGE);
+        let Some(spec) = object_mut(object, "spec") else {
+            return Ok(());
+        };
+        let has = |list, field, value| {
+            items(spec, list)
+                .iter()
+                .any(|item| text(item, field) == value)
+        };
+        let is_used = has("/containers", "/image", HOST_IMAGE)
+            || has("/initContainers", "/image", HOST_IMAGE);
         if is_used && !has("/volumes", "/hostPath/path", "/") {
-            let volume = json!({"name": "kontiki-host-image", "hostPath": {"path": "/", "type": ""}});
-            spec["volumes"] = items(spec, "/volumes").iter().cloned().chain([volume]).collect();
+            let volume =
+                json!({"name": "kontiki-host-image", "hostPath": {"path": "/", "type": ""}});
+            spec["volumes"] = items(spec, "/volumes")
+                .iter()
+                .cloned()
+                .chain([volume])
+                .collect();
         }
         Ok(())
     }

@@ -21,7 +21,12 @@ impl Plugin for IngressWarnings {
         &[(NETWORKING, "ingressclasses")]
     }
 
-    fn validate(&self, write: &Attributes<'_>, object: &Value, view: &dyn View) -> Result<(), ApiError> {
+    fn validate(
+        &self,
+        write: &Attributes<'_>,
+        object: &Value,
+        view: &dyn View,
+    ) -> Result<(), ApiError> {
         if write.operation != Operation::Delete
             && write.is(NETWORKING, "ingresses")
             && let Ok(ingress) = Ingress::deserialize(object)
@@ -34,11 +39,22 @@ impl Plugin for IngressWarnings {
 
 fn warnings(ingress: &Ingress, view: &dyn View) -> Vec<String> {
     let classes = view.list(NETWORKING, "ingressclasses", None);
-    let classes = Vec::from_iter(classes.iter().filter_map(|class| IngressClass::deserialize(class).ok()));
+    let classes = Vec::from_iter(
+        classes
+            .iter()
+            .filter_map(|class| IngressClass::deserialize(class).ok()),
+    );
     if !OwnClasses::of(&classes).serve(ingress) {
-        let exists = |name: &&String| classes.iter().any(|class| class.metadata.name.as_ref() == Some(*name));
-        let missing =
-            ingress.spec.as_ref().and_then(|spec| spec.ingress_class_name.as_ref()).filter(|name| !exists(name));
+        let exists = |name: &&String| {
+            classes
+                .iter()
+                .any(|class| class.metadata.name.as_ref() == Some(*name))
+        };
+        let missing = ingress
+            .spec
+            .as_ref()
+            .and_then(|spec| spec.ingress_class_name.as_ref())
+            .filter(|name| !exists(name));
         return Vec::from_iter(missing.map(|name| {
             format!(
                 "spec.ingressClassName has no effect yet: there is no IngressClass {name}; create it with the controller \
@@ -58,16 +74,32 @@ mod tests {
 
     #[test]
     fn only_the_proxys_ingresses_and_missing_classes_get_warnings() {
-        let cluster = Cluster::with("ingressclasses", "{metadata: {name: own}, spec: {controller: kontiki/ingress}}")
-            .and("ingressclasses", "{metadata: {name: other}, spec: {controller: k8s.io/ingress-nginx}}");
-        for (class, expected) in [("own", &["is not served"][..]), ("other", &[]), ("nginx", &["no IngressClass"])] {
+        let cluster = Cluster::with(
+            "ingressclasses",
+            "{metadata: {name: own}, spec: {controller: kontiki/ingress}}",
+        )
+        .and(
+            "ingressclasses",
+            "{metadata: {name: other}, spec: {controller: k8s.io/ingress-nginx}}",
+        );
+        for (class, expected) in [
+            ("own", &["is not served"][..]),
+            ("other", &[]),
+            ("nginx", &["no IngressClass"]),
+        ] {
             let ingress = json!({
                 "metadata": {"annotations": {"nginx.ingress.kubernetes.io/auth-type": "basic"}},
                 "spec": {"ingressClassName": class, "defaultBackend": {"service": {"name": "web"}}},
             });
             let found = warnings(&serde_json::from_value(ingress).unwrap(), &cluster);
             assert_eq!(found.len(), expected.len(), "{found:?}");
-            assert!(found.iter().zip(expected).all(|(found, part)| found.contains(part)), "{found:?}");
+            assert!(
+                found
+                    .iter()
+                    .zip(expected)
+                    .all(|(found, part)| found.contains(part)),
+                "{found:?}"
+            );
         }
     }
 }

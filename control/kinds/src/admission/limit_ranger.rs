@@ -24,7 +24,12 @@ impl Plugin for LimitRanger {
         &[("", "limitranges")]
     }
 
-    fn mutate(&self, write: &Attributes<'_>, object: &mut Value, view: &dyn View) -> Result<(), ApiError> {
+    fn mutate(
+        &self,
+        write: &Attributes<'_>,
+        object: &mut Value,
+        view: &dyn View,
+    ) -> Result<(), ApiError> {
         if write.creates("", "pods") || write.resizes_pod() {
             for range in view.list_shared("", "limitranges", write.namespace) {
                 set_defaults(object, &range);
@@ -33,16 +38,29 @@ impl Plugin for LimitRanger {
         Ok(())
     }
 
-    fn validate(&self, write: &Attributes<'_>, object: &Value, view: &dyn View) -> Result<(), ApiError> {
-        let is_claim = write.is("", "persistentvolumeclaims") && write.operation != Operation::Delete;
+    fn validate(
+        &self,
+        write: &Attributes<'_>,
+        object: &Value,
+        view: &dyn View,
+    ) -> Result<(), ApiError> {
+        let is_claim =
+            write.is("", "persistentvolumeclaims") && write.operation != Operation::Delete;
         if !write.creates("", "pods") && !write.resizes_pod() && !is_claim {
             return Ok(());
         }
-        if write.old.is_some_and(|old| is_set(old, "/metadata/deletionTimestamp")) {
+        if write
+            .old
+            .is_some_and(|old| is_set(old, "/metadata/deletionTimestamp"))
+        {
             return Ok(());
         }
         for range in view.list_shared("", "limitranges", write.namespace) {
-            let errors = if is_claim { claim_errors(object, &range) } else { pod_errors(object, &range) };
+            let errors = if is_claim {
+                claim_errors(object, &range)
+            } else {
+                pod_errors(object, &range)
+            };
             if !errors.is_empty() {
                 return Err(write.forbidden(&aggregate(&errors)));
             }
@@ -53,27 +71,48 @@ impl Plugin for LimitRanger {
 
 fn set_defaults(pod: &mut Value, range: &Value) {
     let (mut requests, mut limits) = (Map::new(), Map::new());
-    for limit in items(range, "/spec/limits").iter().filter(|limit| text(limit, "/type") == "Container") {
+    for limit in items(range, "/spec/limits")
+        .iter()
+        .filter(|limit| text(limit, "/type") == "Container")
+    {
         for (defaults, field) in [(&mut requests, "defaultRequest"), (&mut limits, "default")] {
-            defaults.extend(limit.get(field).and_then(Value::as_object).cloned().unwrap_or_default());
+            defaults.extend(
+                limit
+                    .get(field)
+                    .and_then(Value::as_object)
+                    .cloned()
+                    .unwrap_or_default(),
+            );
         }
     }
     let mut done = Vec::new();
-    let Some(spec) = object_mut(pod, "spec") else { return };
-    for (list, what) in [("containers", "container"), ("initContainers", "init container")] {
+    let Some(spec) = object_mut(pod, "spec") else {
+        return;
+    };
+    for (list, what) in [
+        ("containers", "container"),
+        ("initContainers", "init container"),
+    ] {
         for container in items_mut(spec, list) {
             let name = text(container, "/name").to_owned();
-            let Some(resources) = object_mut(container, "resources") else { continue };
+            let Some(resources) = object_mut(container, "resources") else {
+                continue;
+            };
             for (field, defaults) in [("requests", &requests), ("limits", &limits)] {
                 let set = fill(resources, field, defaults);
                 if !set.is_empty() {
-                    done.push(format!("{} {} for {what} {name}", set.join(", "), field.trim_end_matches('s')));
+                    done.push(format!(
+                        "{} {} for {what} {name}",
+                        set.join(", "),
+                        field.trim_end_matches('s')
+                    ));
                 }
             }
         }
     }
     if !done.is_empty()
-        && let Some(annotations) = object_mut(pod, "metadata").and_then(|metadata| object_mut(metadata, "annotations"))
+        && let Some(annotations) =
+            object_mut(pod, "metadata").and_then(|metadata| object_mut(metadata, "annotations"))
     {
         annotations[ANNOTATION] = format!("LimitRanger plugin set: {}", done.join("; ")).into();
     }
@@ -84,8 +123,14 @@ fn fill(resources: &mut Value, field: &str, defaults: &Map<String, Value>) -> Ve
     if defaults.is_empty() {
         return Vec::new();
     }
-    let Some(Value::Object(list)) = object_mut(resources, field) else { return Vec::new() };
-    let mut missing: Vec<String> = defaults.keys().filter(|name| !list.contains_key(*name)).cloned().collect();
+    let Some(Value::Object(list)) = object_mut(resources, field) else {
+        return Vec::new();
+    };
+    let mut missing: Vec<String> = defaults
+        .keys()
+        .filter(|name| !list.contains_key(*name))
+        .cloned()
+        .collect();
     missing.sort();
     for name in &missing {
         list.insert(name.clone(), defaults[name].clone());
@@ -112,17 +157,37 @@ fn pod_errors(pod: &Value, range: &Value) -> Vec<String> {
         };
         let checks: Vec<Check<'_>> = match kind {
             "Container" => {
-                let containers = items(spec, "/containers").iter().chain(items(spec, "/initContainers"));
-                containers.map(|container| of(&container["resources"])).collect()
+                let containers = items(spec, "/containers")
+                    .iter()
+                    .chain(items(spec, "/initContainers"));
+                containers
+                    .map(|container| of(&container["resources"]))
+                    .collect()
             }
-            "Pod" => vec![Check { kind, requests: of_pod(spec, "requests"), limits: of_pod(spec, "limits") }],
+            "Pod" => vec![Check {
+                kind,
+                requests: of_pod(spec, "requests"),
+                limits: of_pod(spec, "limits"),
+            }],
             _ => Vec::new(),
         };
         for check in checks {
-            errors.extend(amounts(&limit["min"]).iter().filter_map(|(name, min)| check.below(name, *min)));
-            errors.extend(amounts(&limit["max"]).iter().filter_map(|(name, max)| check.above(name, *max)));
+            errors.extend(
+                amounts(&limit["min"])
+                    .iter()
+                    .filter_map(|(name, min)| check.below(name, *min)),
+            );
+            errors.extend(
+                amounts(&limit["max"])
+                    .iter()
+                    .filter_map(|(name, max)| check.above(name, *max)),
+            );
             let ratios = amounts(&limit["maxLimitRequestRatio"]);
-            errors.extend(ratios.iter().filter_map(|(name, ratio)| check.ratio_above(name, *ratio)));
+            errors.extend(
+                ratios
+                    .iter()
+                    .filter_map(|(name, ratio)| check.ratio_above(name, *ratio)),
+            );
         }
     }
     errors
@@ -131,11 +196,26 @@ fn pod_errors(pod: &Value, range: &Value) -> Vec<String> {
 fn claim_errors(claim: &Value, range: &Value) -> Vec<String> {
     let kind = "PersistentVolumeClaim";
     let requests = amounts(&claim["spec"]["resources"]["requests"]);
-    let check = Check { kind, requests, limits: BTreeMap::new() };
+    let check = Check {
+        kind,
+        requests,
+        limits: BTreeMap::new(),
+    };
     let mut errors = Vec::new();
-    for limit in items(range, "/spec/limits").iter().filter(|limit| text(limit, "/type") == kind) {
-        errors.extend(amounts(&limit["min"]).iter().filter_map(|(name, min)| check.below(name, *min)));
-        errors.extend(amounts(&limit["max"]).iter().filter_map(|(name, max)| check.request_above(name, *max)));
+    for limit in items(range, "/spec/limits")
+        .iter()
+        .filter(|limit| text(limit, "/type") == kind)
+    {
+        errors.extend(
+            amounts(&limit["min"])
+                .iter()
+                .filter_map(|(name, min)| check.below(name, *min)),
+        );
+        errors.extend(
+            amounts(&limit["max"])
+                .iter()
+                .filter_map(|(name, max)| check.request_above(name, *max)),
+        );
     }
     errors
 }
@@ -143,21 +223,31 @@ fn claim_errors(claim: &Value, range: &Value) -> Vec<String> {
 impl Check<'_> {
     fn below(&self, name: &str, min: Quantity) -> Option<String> {
         let rule = format!("minimum {name} usage per {} is {min}", self.kind);
-        let Some(request) = self.requests.get(name) else { return Some(format!("{rule}.  No request is specified")) };
+        let Some(request) = self.requests.get(name) else {
+            return Some(format!("{rule}.  No request is specified"));
+        };
         if request.nanos < min.nanos {
             return Some(format!("{rule}, but request is {request}"));
         }
-        let limit = self.limits.get(name).filter(|limit| limit.nanos < min.nanos)?;
+        let limit = self
+            .limits
+            .get(name)
+            .filter(|limit| limit.nanos < min.nanos)?;
         Some(format!("{rule}, but limit is {limit}"))
     }
 
     fn above(&self, name: &str, max: Quantity) -> Option<String> {
         let rule = format!("maximum {name} usage per {} is {max}", self.kind);
-        let Some(limit) = self.limits.get(name) else { return Some(format!("{rule}.  No limit is specified")) };
+        let Some(limit) = self.limits.get(name) else {
+            return Some(format!("{rule}.  No limit is specified"));
+        };
         if limit.nanos > max.nanos {
             return Some(format!("{rule}, but limit is {limit}"));
         }
-        let request = self.requests.get(name).filter(|request| request.nanos > max.nanos)?;
+        let request = self
+            .requests
+            .get(name)
+            .filter(|request| request.nanos > max.nanos)?;
         Some(format!("{rule}, but request is {request}"))
     }
 
@@ -165,20 +255,34 @@ impl Check<'_> {
         let rule = format!("maximum {name} usage per {} is {max}", self.kind);
         match self.requests.get(name) {
             None => Some(format!("{rule}.  No request is specified")),
-            Some(request) => (request.nanos > max.nanos).then(|| format!("{rule}, but request is {request}")),
+            Some(request) => {
+                (request.nanos > max.nanos).then(|| format!("{rule}, but request is {request}"))
+            }
         }
     }
 
     fn ratio_above(&self, name: &str, max: Quantity) -> Option<String> {
-        let rule = format!("{name} max limit to request ratio per {} is {max}", self.kind);
-        let positive = |list: &Amounts| list.get(name).map(|amount| amount.nanos).filter(|nanos| *nanos > 0);
+        let rule = format!(
+            "{name} max limit to request ratio per {} is {max}",
+            self.kind
+        );
+        let positive = |list: &Amounts| {
+            list.get(name)
+                .map(|amount| amount.nanos)
+                .filter(|nanos| *nanos > 0)
+        };
         let Some(request) = positive(&self.requests) else {
-            return Some(format!("{rule}, but no request is specified or request is 0"));
+            return Some(format!(
+                "{rule}, but no request is specified or request is 0"
+            ));
         };
         let Some(limit) = positive(&self.limits) else {
             return Some(format!("{rule}, but no limit is specified or limit is 0"));
         };
-        #[expect(clippy::cast_precision_loss, reason = "only the displayed ratio is inexact")]
+        #[expect(
+            clippy::cast_precision_loss,
+            reason = "only the displayed ratio is inexact"
+        )]
         let ratio = limit as f64 / request as f64;
         let is_above = limit.saturating_mul(1_000_000_000) > request.saturating_mul(max.nanos);
         is_above.then(|| format!("{rule}, but provided ratio is {ratio:.6}"))
@@ -188,8 +292,16 @@ impl Check<'_> {
 /// Joins errors as upstream does.
 fn aggregate(errors: &[String]) -> String {
     let mut seen = HashSet::new();
-    let distinct: Vec<&str> = errors.iter().map(String::as_str).filter(|error| seen.insert(*error)).collect();
-    if let [one] = distinct.as_slice() { (*one).to_owned() } else { format!("[{}]", distinct.join(", ")) }
+    let distinct: Vec<&str> = errors
+        .iter()
+        .map(String::as_str)
+        .filter(|error| seen.insert(*error))
+        .collect();
+    if let [one] = distinct.as_slice() {
+        (*one).to_owned()
+    } else {
+        format!("[{}]", distinct.join(", "))
+    }
 }
 
 #[cfg(test)]
@@ -208,7 +320,9 @@ mod tests {
 
     #[test]
     fn containers_get_default_requests_and_limits() {
-        let cluster = cluster("{type: Container, default: {cpu: 500m}, defaultRequest: {cpu: 100m, memory: 1Mi}}");
+        let cluster = cluster(
+            "{type: Container, default: {cpu: 500m}, defaultRequest: {cpu: 100m, memory: 1Mi}}",
+        );
         let pod = "{metadata: {name: p}, spec: {containers: [{name: a}, {name: b, resources: {requests: {cpu: 1}, limits: {cpu: 1}}}]}}";
         expect![[r#"
             metadata:
@@ -239,9 +353,18 @@ mod tests {
         let pod = "{metadata: {name: p}, spec: {containers: [{name: a, resources: {requests: {cpu: 100m}, limits: {cpu: 2}}}]}}";
         for (limit, expected) in [
             ("{type: Container, max: {cpu: 2}, min: {cpu: 100m}}", ""),
-            ("{type: Container, max: {cpu: 1}}", "maximum cpu usage per Container is 1, but limit is 2"),
-            ("{type: Pod, min: {cpu: 1}}", "minimum cpu usage per Pod is 1, but request is 100m"),
-            ("{type: Pod, max: {memory: 1Gi}}", "maximum memory usage per Pod is 1Gi.  No limit is specified"),
+            (
+                "{type: Container, max: {cpu: 1}}",
+                "maximum cpu usage per Container is 1, but limit is 2",
+            ),
+            (
+                "{type: Pod, min: {cpu: 1}}",
+                "minimum cpu usage per Pod is 1, but request is 100m",
+            ),
+            (
+                "{type: Pod, max: {memory: 1Gi}}",
+                "maximum memory usage per Pod is 1Gi.  No limit is specified",
+            ),
             (
                 "{type: Container, maxLimitRequestRatio: {cpu: 10}}",
                 "cpu max limit to request ratio per Container is 10, but provided ratio is 20.000000",
@@ -260,7 +383,12 @@ mod tests {
         let claim = "{metadata: {name: c}, spec: {resources: {requests: {storage: 5Gi}}}}";
         let limit = "{type: PersistentVolumeClaim, max: {storage: 2Gi}}";
         assert_eq!(
-            admitted(&LimitRanger, &cluster(limit), "persistentvolumeclaims", claim),
+            admitted(
+                &LimitRanger,
+                &cluster(limit),
+                "persistentvolumeclaims",
+                claim
+            ),
             "403 persistentvolumeclaims \"c\" is forbidden: maximum storage usage per PersistentVolumeClaim is 2Gi, but request is 5Gi"
         );
     }

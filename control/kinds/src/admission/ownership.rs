@@ -1,8 +1,10 @@
-//! The owner of an address, a port or a host name keeps it: a write that claims one anew is refused.
+//! The owner of an address, a port or a host name keeps it: a write that claims one anew is
+//! refused.
 //!
-//! The decision depends on all other objects of the kind. So this is no [`Plugin`](super::Plugin): it runs when the
-//! write commits, under the same fence as allocation. Claims that an object already has are never checked again, so one
-//! that was stored with a conflict can still be changed and deleted.
+//! The decision depends on all other objects of the kind. So this is no [`Plugin`](super::Plugin):
+//! it runs when the write commits, under the same fence as allocation. Claims that an object
+//! already has are never checked again, so one that was stored with a conflict can still be changed
+//! and deleted.
 
 mod ingresses;
 mod services;
@@ -16,12 +18,20 @@ use crate::catalog::json_fields::is_set;
 
 const NETWORKING: &str = "networking.k8s.io";
 
-/// Group and name of the other resources that [`check`] reads. Empty if the write cannot claim anything.
+/// Group and name of the other resources that [`check`] reads. Empty if the write cannot claim
+/// anything.
 #[must_use]
 pub fn reads(write: &Attributes<'_>, object: &Value) -> &'static [(&'static str, &'static str)] {
-    let is_changed = |part: &str| write.old.is_none_or(|old| old.pointer(part) != object.pointer(part));
-    let has_addresses = || is_set(object, "/spec/externalIPs") || is_set(object, "/status/loadBalancer/ingress");
-    if write.is(NETWORKING, "ingresses") && (is_changed("/spec") || is_changed("/metadata/annotations")) {
+    let is_changed = |part: &str| {
+        write
+            .old
+            .is_none_or(|old| old.pointer(part) != object.pointer(part))
+    };
+    let has_addresses =
+        || is_set(object, "/spec/externalIPs") || is_set(object, "/status/loadBalancer/ingress");
+    if write.is(NETWORKING, "ingresses")
+        && (is_changed("/spec") || is_changed("/metadata/annotations"))
+    {
         &[(NETWORKING, "ingressclasses")]
     } else if write.is("", "services") && is_changed("/spec") && has_addresses() {
         &[("", "nodes"), ("", "namespaces"), ("", "endpoints")]
@@ -32,7 +42,12 @@ pub fn reads(write: &Attributes<'_>, object: &Value) -> &'static [(&'static str,
 
 /// # Errors
 /// 403 if the object claims what belongs to another namespace, to a machine or to the cluster.
-pub fn check(write: &Attributes<'_>, object: &Value, view: &dyn View, ranges: &Ranges) -> Result<(), ApiError> {
+pub fn check(
+    write: &Attributes<'_>,
+    object: &Value,
+    view: &dyn View,
+    ranges: &Ranges,
+) -> Result<(), ApiError> {
     if reads(write, object).is_empty() {
         return Ok(());
     }

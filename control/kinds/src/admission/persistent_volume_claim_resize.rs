@@ -19,9 +19,16 @@ impl Plugin for PersistentVolumeClaimResize {
         &[("storage.k8s.io", "storageclasses")]
     }
 
-    fn validate(&self, write: &Attributes<'_>, object: &Value, view: &dyn View) -> Result<(), ApiError> {
+    fn validate(
+        &self,
+        write: &Attributes<'_>,
+        object: &Value,
+        view: &dyn View,
+    ) -> Result<(), ApiError> {
         let Some(old) = write.old else { return Ok(()) };
-        if !write.is("", "persistentvolumeclaims") || write.operation != Operation::Update || size(object) <= size(old)
+        if !write.is("", "persistentvolumeclaims")
+            || write.operation != Operation::Update
+            || size(object) <= size(old)
         {
             return Ok(());
         }
@@ -40,7 +47,8 @@ impl Plugin for PersistentVolumeClaimResize {
 }
 
 fn size(claim: &Value) -> i128 {
-    Quantity::from_json(&claim["spec"]["resources"]["requests"]["storage"]).map_or(0, |quantity| quantity.nanos)
+    Quantity::from_json(&claim["spec"]["resources"]["requests"]["storage"])
+        .map_or(0, |quantity| quantity.nanos)
 }
 
 #[cfg(test)]
@@ -56,15 +64,40 @@ mod tests {
                    status: {{phase: {phase}}}}}"
             )
         };
-        let cluster = Cluster::with("storageclasses", "{metadata: {name: fast}, allowVolumeExpansion: true}")
-            .and("storageclasses", "{metadata: {name: fixed}}");
+        let cluster = Cluster::with(
+            "storageclasses",
+            "{metadata: {name: fast}, allowVolumeExpansion: true}",
+        )
+        .and("storageclasses", "{metadata: {name: fixed}}");
         for (old, new, is_allowed) in [
-            (claim("1Gi", "Bound", "fast"), claim("2Gi", "Bound", "fast"), true),
-            (claim("1Gi", "Pending", "fast"), claim("2Gi", "Pending", "fast"), false),
-            (claim("1Gi", "Bound", "fixed"), claim("2Gi", "Bound", "fixed"), false),
-            (claim("2Gi", "Bound", "fixed"), claim("1Gi", "Bound", "fixed"), true),
+            (
+                claim("1Gi", "Bound", "fast"),
+                claim("2Gi", "Bound", "fast"),
+                true,
+            ),
+            (
+                claim("1Gi", "Pending", "fast"),
+                claim("2Gi", "Pending", "fast"),
+                false,
+            ),
+            (
+                claim("1Gi", "Bound", "fixed"),
+                claim("2Gi", "Bound", "fixed"),
+                false,
+            ),
+            (
+                claim("2Gi", "Bound", "fixed"),
+                claim("1Gi", "Bound", "fixed"),
+                true,
+            ),
         ] {
-            let result = updated(&PersistentVolumeClaimResize, &cluster, "persistentvolumeclaims", &old, &new);
+            let result = updated(
+                &PersistentVolumeClaimResize,
+                &cluster,
+                "persistentvolumeclaims",
+                &old,
+                &new,
+            );
             assert_eq!(!result.starts_with("403"), is_allowed, "{new}: {result}");
         }
     }

@@ -20,9 +20,16 @@ impl Plugin for PodResizeValidator {
         &[("", "nodes")]
     }
 
-    fn validate(&self, write: &Attributes<'_>, pod: &Value, view: &dyn View) -> Result<(), ApiError> {
+    fn validate(
+        &self,
+        write: &Attributes<'_>,
+        pod: &Value,
+        view: &dyn View,
+    ) -> Result<(), ApiError> {
         let node_name = text(pod, "/spec/nodeName");
-        let is_unchanged = write.old.is_some_and(|old| same(&old["spec"], &pod["spec"]));
+        let is_unchanged = write
+            .old
+            .is_some_and(|old| same(&old["spec"], &pod["spec"]));
         if !write.resizes_pod() || node_name.is_empty() || is_unchanged {
             return Ok(());
         }
@@ -31,7 +38,9 @@ impl Plugin for PodResizeValidator {
         };
         let os = text(&node, "/metadata/labels/kubernetes.io~1os");
         if !matches!(os, "" | "linux") {
-            let why = format!("pod resize is only supported on linux nodes, node {node_name:?} is {os:?}");
+            let why = format!(
+                "pod resize is only supported on linux nodes, node {node_name:?} is {os:?}"
+            );
             return Err(with_cause(write.forbidden(&why), "UnsupportedPlatform"));
         }
         let mut requested = of_pod(&pod["spec"], "requests");
@@ -40,14 +49,21 @@ impl Plugin for PodResizeValidator {
         let exceeded = |name: &str, unit: fn(Quantity) -> i64| {
             let requested = unit(*requested.get(name)?);
             let allocatable = allocatable.get(name).copied().map_or(0, unit);
-            (requested > allocatable).then(|| format!("{name}, requested: {requested}, allocatable: {allocatable}"))
+            (requested > allocatable)
+                .then(|| format!("{name}, requested: {requested}, allocatable: {allocatable}"))
         };
-        let exceeded = [exceeded("cpu", Quantity::millis), exceeded("memory", Quantity::units)];
+        let exceeded = [
+            exceeded("cpu", Quantity::millis),
+            exceeded("memory", Quantity::units),
+        ];
         let exceeded: Vec<String> = exceeded.into_iter().flatten().collect();
         if exceeded.is_empty() {
             return Ok(());
         }
-        let why = format!("node didn't have enough allocatable resources: {}", exceeded.join("; "));
+        let why = format!(
+            "node didn't have enough allocatable resources: {}",
+            exceeded.join("; ")
+        );
         Err(with_cause(write.forbidden(&why), "NodeCapacity"))
     }
 }
@@ -68,17 +84,28 @@ mod tests {
 
     #[test]
     fn a_node_must_be_able_to_grant_the_resize() {
-        let cluster = Cluster::with("nodes", "{metadata: {name: one}, status: {allocatable: {cpu: 2, memory: 1Gi}}}");
+        let cluster = Cluster::with(
+            "nodes",
+            "{metadata: {name: one}, status: {allocatable: {cpu: 2, memory: 1Gi}}}",
+        );
         let pod = |node: &str, cpu: &str| {
             format!(
                 "{{metadata: {{name: p}}, spec: {{nodeName: {node}, containers: [{{name: a, resources: {{requests: {{cpu: {cpu}}}}}}}]}}}}"
             )
         };
-        let resize = |node: &str, cpu: &str| resized(&PodResizeValidator, &cluster, &pod(node, "1"), &pod(node, cpu));
+        let resize = |node: &str, cpu: &str| {
+            resized(
+                &PodResizeValidator,
+                &cluster,
+                &pod(node, "1"),
+                &pod(node, cpu),
+            )
+        };
         assert!(resize("one", "2").starts_with("metadata:"));
         assert!(resize("''", "3").starts_with("metadata:"));
         assert!(resize("gone", "1").starts_with("metadata:"));
         expect![[r#"403 pods "p" is forbidden: node didn't have enough allocatable resources: cpu, requested: 2001, allocatable: 2000"#]].assert_eq(&resize("one", "2001m"));
-        expect![[r#"403 pods "p" is forbidden: node "gone" not found"#]].assert_eq(&resize("gone", "2"));
+        expect![[r#"403 pods "p" is forbidden: node "gone" not found"#]]
+            .assert_eq(&resize("gone", "2"));
     }
 }

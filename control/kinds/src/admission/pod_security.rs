@@ -1,7 +1,8 @@
-//! PodSecurity: the Pod Security Standards, chosen by labels of the namespace, or else by the cluster's [`Settings`].
+//! PodSecurity: the Pod Security Standards, chosen by labels of the namespace, or else by the
+//! cluster's [`Settings`].
 //!
-//! `enforce` rejects pods, `warn` adds warnings, also for workloads that would create such pods. `audit` annotates audit
-//! events. [`checks`] has the standards themselves.
+//! `enforce` rejects pods, `warn` adds warnings, also for workloads that would create such pods.
+//! `audit` annotates audit events. [`checks`] has the standards themselves.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -23,7 +24,16 @@ const PREFIX: &str = "pod-security.kubernetes.io/";
 const LEVELS: &str = "must be one of privileged, baseline, restricted";
 const VERSIONS: &str = "must be \"latest\" or \"v1.x\"";
 /// Subresources that do not change what a pod may do.
-const HARMLESS: [&str; 8] = ["exec", "attach", "binding", "eviction", "log", "portforward", "proxy", "status"];
+const HARMLESS: [&str; 8] = [
+    "exec",
+    "attach",
+    "binding",
+    "eviction",
+    "log",
+    "portforward",
+    "proxy",
+    "status",
+];
 /// Kinds with a pod template, and where it is.
 const WORKLOADS: [(&str, &str, &str); 8] = [
     ("", "podtemplates", "/template"),
@@ -69,7 +79,12 @@ impl Plugin for PodSecurity {
         &[("", "namespaces")]
     }
 
-    fn validate(&self, write: &Attributes<'_>, object: &Value, view: &dyn View) -> Result<(), ApiError> {
+    fn validate(
+        &self,
+        write: &Attributes<'_>,
+        object: &Value,
+        view: &dyn View,
+    ) -> Result<(), ApiError> {
         if write.operation == Operation::Delete {
             return Ok(());
         }
@@ -79,7 +94,9 @@ impl Plugin for PodSecurity {
             return validate_namespace(write, object, settings, view);
         }
         let is_pod = write.kind.group.is_empty() && write.kind.resource == "pods";
-        let template = WORKLOADS.into_iter().find(|(group, resource, _)| write.is(group, resource));
+        let template = WORKLOADS
+            .into_iter()
+            .find(|(group, resource, _)| write.is(group, resource));
         let pod = match template {
             Some((_, _, pointer)) => object.pointer(pointer),
             None => Some(object).filter(|_| is_pod && !HARMLESS.contains(&write.subresource)),
@@ -92,18 +109,28 @@ impl Plugin for PodSecurity {
         if is_pod && write.old.is_some_and(|old| !is_significant(pod, old)) {
             return Ok(());
         }
-        let namespace =
-            view.get_shared("", "namespaces", None, write.namespace.unwrap_or_default()).unwrap_or_default();
+        let namespace = view
+            .get_shared("", "namespaces", None, write.namespace.unwrap_or_default())
+            .unwrap_or_default();
         let (policy, _) = Policy::of(&namespace, settings.defaults);
         if is_pod {
-            write.audit.set(format!("{PREFIX}enforce-policy"), policy.enforce.to_string());
+            write.audit.set(
+                format!("{PREFIX}enforce-policy"),
+                policy.enforce.to_string(),
+            );
         }
         if let Some(message) = would_violate(policy.audit, pod) {
-            write.audit.set(format!("{PREFIX}audit-violations"), message);
+            write
+                .audit
+                .set(format!("{PREFIX}audit-violations"), message);
         }
         let enforced = checks::evaluate(policy.enforce, pod);
         if is_pod && !enforced.is_empty() {
-            let why = format!("violates PodSecurity \"{}\": {}", policy.enforce, details(&enforced));
+            let why = format!(
+                "violates PodSecurity \"{}\": {}",
+                policy.enforce,
+                details(&enforced)
+            );
             return Err(write.forbidden(&why));
         }
         write.warnings.extend(would_violate(policy.warn, pod));
@@ -118,17 +145,24 @@ fn exemption(write: &Attributes<'_>, pod: &Value, settings: &Settings) -> Option
     } else if settings.usernames.contains(&write.user.name) {
         Some("user")
     } else {
-        settings.exempts_runtime_class_of(pod).then_some("runtimeClass")
+        settings
+            .exempts_runtime_class_of(pod)
+            .then_some("runtimeClass")
     }
 }
 
 fn would_violate(standard: Standard, pod: &Value) -> Option<String> {
     let violations = checks::evaluate(standard, pod);
-    (!violations.is_empty()).then(|| format!("would violate PodSecurity \"{standard}\": {}", details(&violations)))
+    (!violations.is_empty()).then(|| {
+        format!(
+            "would violate PodSecurity \"{standard}\": {}",
+            details(&violations)
+        )
+    })
 }
 
-/// Labels must be valid; those of an existing namespace may have been invalid before. A stricter standard does not affect
-/// running pods, so that violations are only reported.
+/// Labels must be valid; those of an existing namespace may have been invalid before. A stricter
+/// standard does not affect running pods, so that violations are only reported.
 fn validate_namespace(
     write: &Attributes<'_>,
     namespace: &Value,
@@ -136,16 +170,22 @@ fn validate_namespace(
     view: &dyn View,
 ) -> Result<(), ApiError> {
     let (policy, errors) = Policy::of(namespace, settings.defaults);
-    let (old_policy, old_errors) = write.old.map(|old| Policy::of(old, settings.defaults)).unwrap_or_default();
+    let (old_policy, old_errors) = write
+        .old
+        .map(|old| Policy::of(old, settings.defaults))
+        .unwrap_or_default();
     if !errors.is_empty() && errors != old_errors {
         return Err(ApiError::invalid("", "Namespace", write.name, &errors));
     }
     let (new, old) = (policy.enforce, old_policy.enforce);
     let is_laxer = new.minor == old.minor && new.level <= old.level;
-    let is_tightened = write.operation == Operation::Update && new.level != Level::Privileged && !is_laxer;
+    let is_tightened =
+        write.operation == Operation::Update && new.level != Level::Privileged && !is_laxer;
     if settings.exempts_namespace(write.name) {
         if (is_tightened || write.operation == Operation::Create) && policy != settings.defaults {
-            write.warnings.extend(ignored_labels(write.name, namespace, policy));
+            write
+                .warnings
+                .extend(ignored_labels(write.name, namespace, policy));
         }
     } else if is_tightened {
         let mut pods = view.list("", "pods", Some(write.name));
@@ -158,10 +198,20 @@ fn validate_namespace(
 /// The warning for an exempt namespace whose labels ask for a standard.
 fn ignored_labels(name: &str, namespace: &Value, policy: Policy) -> Option<String> {
     let has = |label: String| !namespace["metadata"]["labels"][label].is_null();
-    let is_labelled = |mode: &str| has(format!("{PREFIX}{mode}")) || has(format!("{PREFIX}{mode}-version"));
-    let modes = [("enforce", policy.enforce), ("audit", policy.audit), ("warn", policy.warn)].into_iter();
-    let asked = modes.filter(|(mode, standard)| standard.level != Level::Privileged && is_labelled(mode));
-    let asked = asked.map(|(mode, standard)| format!("{mode}={standard}")).collect::<Vec<_>>().join(", ");
+    let is_labelled =
+        |mode: &str| has(format!("{PREFIX}{mode}")) || has(format!("{PREFIX}{mode}-version"));
+    let modes = [
+        ("enforce", policy.enforce),
+        ("audit", policy.audit),
+        ("warn", policy.warn),
+    ]
+    .into_iter();
+    let asked =
+        modes.filter(|(mode, standard)| standard.level != Level::Privileged && is_labelled(mode));
+    let asked = asked
+        .map(|(mode, standard)| format!("{mode}={standard}"))
+        .collect::<Vec<_>>()
+        .join(", ");
     (!asked.is_empty())
         .then(|| format!("namespace {name:?} is exempt from Pod Security, and the policy ({asked}) will be ignored"))
 }
@@ -171,8 +221,14 @@ fn existing_pods(namespace: &str, standard: Standard, pods: &[Value]) -> Vec<Str
     for pod in pods {
         let violations = checks::evaluate(standard, pod);
         if !violations.is_empty() {
-            let reasons: Vec<&str> = violations.iter().map(|violation| violation.reason.as_str()).collect();
-            by_reason.entry(reasons.join(", ")).or_default().push(text(pod, "/metadata/name"));
+            let reasons: Vec<&str> = violations
+                .iter()
+                .map(|violation| violation.reason.as_str())
+                .collect();
+            by_reason
+                .entry(reasons.join(", "))
+                .or_default()
+                .push(text(pod, "/metadata/name"));
         }
     }
     let describe = |(reasons, pods): (String, Vec<&str>)| {
@@ -197,10 +253,19 @@ fn existing_pods(namespace: &str, standard: Standard, pods: &[Value]) -> Vec<Str
 /// Whether an update runs anything new. Other fields cannot weaken a pod.
 fn is_significant(new: &Value, old: &Value) -> bool {
     let images = |pod: &Value| -> Vec<(String, String)> {
-        let lists = ["/spec/containers", "/spec/initContainers", "/spec/ephemeralContainers"];
+        let lists = [
+            "/spec/containers",
+            "/spec/initContainers",
+            "/spec/ephemeralContainers",
+        ];
         let containers = lists.into_iter().flat_map(|list| items(pod, list));
         containers
-            .map(|container| (text(container, "/name").to_owned(), text(container, "/image").to_owned()))
+            .map(|container| {
+                (
+                    text(container, "/name").to_owned(),
+                    text(container, "/image").to_owned(),
+                )
+            })
             .collect()
     };
     images(new) != images(old)
@@ -216,20 +281,36 @@ fn details(violations: &[checks::Violation]) -> String {
 
 impl Default for Policy {
     fn default() -> Self {
-        let privileged = Standard { level: Level::Privileged, minor: None };
-        Self { enforce: privileged, warn: privileged, audit: privileged }
+        let privileged = Standard {
+            level: Level::Privileged,
+            minor: None,
+        };
+        Self {
+            enforce: privileged,
+            warn: privileged,
+            audit: privileged,
+        }
     }
 }
 
 impl Policy {
-    /// Reads the labels of a namespace. Malformed ones count as the strictest level for `enforce`, and as none for `warn`.
+    /// Reads the labels of a namespace. Malformed ones count as the strictest level for `enforce`,
+    /// and as none for `warn`.
     fn of(namespace: &Value, defaults: Self) -> (Self, Vec<FieldError>) {
         let labels = &namespace["metadata"]["labels"];
-        let label = |name: &str| labels.get(format!("{PREFIX}{name}")).and_then(Value::as_str);
+        let label = |name: &str| {
+            labels
+                .get(format!("{PREFIX}{name}"))
+                .and_then(Value::as_str)
+        };
         let (mut policy, mut errors) = (defaults, Vec::new());
         let mut read = |mode: &str, standard: &mut Standard, fallback: Level| -> bool {
             let mut invalid = |name: &str, value: &str, detail: &str| {
-                errors.push(FieldError::invalid(format!("metadata.labels[{PREFIX}{name}]"), &json!(value), detail));
+                errors.push(FieldError::invalid(
+                    format!("metadata.labels[{PREFIX}{name}]"),
+                    &json!(value),
+                    detail,
+                ));
             };
             let level = label(mode).map(|level| (level, Level::parse(level)));
             match level {
@@ -279,7 +360,8 @@ fn parse_version(text: &str) -> Option<Option<u32>> {
         return Some(None);
     }
     let minor = text.strip_prefix("v1.")?;
-    let is_number = minor.bytes().all(|byte| byte.is_ascii_digit()) && (minor == "0" || !minor.starts_with('0'));
+    let is_number = minor.bytes().all(|byte| byte.is_ascii_digit())
+        && (minor == "0" || !minor.starts_with('0'));
     minor.parse().ok().filter(|_| is_number).map(Some)
 }
 

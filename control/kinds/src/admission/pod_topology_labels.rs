@@ -1,4 +1,5 @@
-//! PodTopologyLabels: gives a pod the zone and region of its node, so that it can read them through the downward API.
+//! PodTopologyLabels: gives a pod the zone and region of its node, so that it can read them through
+//! the downward API.
 
 use kontiki_schema::status::ApiError;
 use serde_json::Value;
@@ -6,7 +7,10 @@ use serde_json::Value;
 use super::{Attributes, Plugin, View};
 use crate::catalog::json_fields::{object_mut, text};
 
-const LABELS: [&str; 2] = ["topology.kubernetes.io/region", "topology.kubernetes.io/zone"];
+const LABELS: [&str; 2] = [
+    "topology.kubernetes.io/region",
+    "topology.kubernetes.io/zone",
+];
 
 #[derive(Debug)]
 pub struct PodTopologyLabels;
@@ -20,7 +24,12 @@ impl Plugin for PodTopologyLabels {
         &[("", "nodes")]
     }
 
-    fn mutate(&self, write: &Attributes<'_>, object: &mut Value, view: &dyn View) -> Result<(), ApiError> {
+    fn mutate(
+        &self,
+        write: &Attributes<'_>,
+        object: &mut Value,
+        view: &dyn View,
+    ) -> Result<(), ApiError> {
         if write.creates("", "pods") {
             copy_labels(object, "/spec/nodeName", view);
         }
@@ -28,7 +37,8 @@ impl Plugin for PodTopologyLabels {
     }
 }
 
-/// Labels a pod or a Binding, which names its node at `pointer`. The pod gets the labels of its Binding.
+/// Labels a pod or a Binding, which names its node at `pointer`. The pod gets the labels of its
+/// Binding.
 pub fn copy_labels(object: &mut Value, pointer: &str, view: &dyn View) {
     let node = text(object, pointer);
     if node.is_empty() {

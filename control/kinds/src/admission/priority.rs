@@ -28,7 +28,12 @@ impl Plugin for Priority {
         &[CLASSES]
     }
 
-    fn mutate(&self, write: &Attributes<'_>, object: &mut Value, view: &dyn View) -> Result<(), ApiError> {
+    fn mutate(
+        &self,
+        write: &Attributes<'_>,
+        object: &mut Value,
+        view: &dyn View,
+    ) -> Result<(), ApiError> {
         if !write.is("", "pods") {
             return Ok(());
         }
@@ -36,7 +41,9 @@ impl Plugin for Priority {
             (Operation::Create, _) => set_priority(write, object, view),
             // Clients may send a pod without the fields that were computed for it.
             (Operation::Update, Some(old)) => {
-                let Some(spec) = object_mut(object, "spec") else { return Ok(()) };
+                let Some(spec) = object_mut(object, "spec") else {
+                    return Ok(());
+                };
                 for field in ["priority", "preemptionPolicy"] {
                     if let Some(value) = old["spec"].get(field) {
                         set_default(spec, field, value.clone());
@@ -48,14 +55,27 @@ impl Plugin for Priority {
         }
     }
 
-    fn validate(&self, write: &Attributes<'_>, object: &Value, view: &dyn View) -> Result<(), ApiError> {
-        if !write.is(CLASSES.0, CLASSES.1) || write.operation == Operation::Delete || !flag(object, "/globalDefault") {
+    fn validate(
+        &self,
+        write: &Attributes<'_>,
+        object: &Value,
+        view: &dyn View,
+    ) -> Result<(), ApiError> {
+        if !write.is(CLASSES.0, CLASSES.1)
+            || write.operation == Operation::Delete
+            || !flag(object, "/globalDefault")
+        {
             return Ok(());
         }
         match default_class(view) {
-            Some(class) if write.operation == Operation::Create || class.name != text(object, "/metadata/name") => {
-                let why =
-                    format!("PriorityClass {} is already marked as default. Only one default can exist", class.name);
+            Some(class)
+                if write.operation == Operation::Create
+                    || class.name != text(object, "/metadata/name") =>
+            {
+                let why = format!(
+                    "PriorityClass {} is already marked as default. Only one default can exist",
+                    class.name
+                );
                 Err(write.forbidden(&why))
             }
             _ => Ok(()),
@@ -66,19 +86,30 @@ impl Plugin for Priority {
 fn set_priority(write: &Attributes<'_>, pod: &mut Value, view: &dyn View) -> Result<(), ApiError> {
     let wanted = text(pod, "/spec/priorityClassName");
     let class = match wanted {
-        "" => default_class(view).unwrap_or(Class { name: String::new(), value: 0, policy: DEFAULT_POLICY.to_owned() }),
-        name => {
-            find(name, view).ok_or_else(|| write.forbidden(&format!("no PriorityClass with name {name} was found")))?
-        }
+        "" => default_class(view).unwrap_or(Class {
+            name: String::new(),
+            value: 0,
+            policy: DEFAULT_POLICY.to_owned(),
+        }),
+        name => find(name, view).ok_or_else(|| {
+            write.forbidden(&format!("no PriorityClass with name {name} was found"))
+        })?,
     };
-    let Class { name, value, policy } = class;
+    let Class {
+        name,
+        value,
+        policy,
+    } = class;
     if let Some(given) = integer(pod, "/spec/priority").filter(|given| *given != value) {
         return Err(write.forbidden(&format!(
             "the integer value of priority ({given}) must not be provided in pod spec; priority admission controller \
              computed {value} from the given PriorityClass name"
         )));
     }
-    if let Some(given) = pod["spec"]["preemptionPolicy"].as_str().filter(|given| *given != policy) {
+    if let Some(given) = pod["spec"]["preemptionPolicy"]
+        .as_str()
+        .filter(|given| *given != policy)
+    {
         return Err(write.forbidden(&format!(
             "the string value of PreemptionPolicy ({given}) must not be provided in pod spec; priority admission controller \
              computed {policy} from the given PriorityClass name"
@@ -97,8 +128,14 @@ fn find(name: &str, view: &dyn View) -> Option<Class> {
     if let Some(class) = view.get_shared(CLASSES.0, CLASSES.1, None, name) {
         return Some(read(&class));
     }
-    let (name, value) = SYSTEM_CLASSES.into_iter().find(|(system, _)| *system == name)?;
-    Some(Class { name: name.to_owned(), value, policy: DEFAULT_POLICY.to_owned() })
+    let (name, value) = SYSTEM_CLASSES
+        .into_iter()
+        .find(|(system, _)| *system == name)?;
+    Some(Class {
+        name: name.to_owned(),
+        value,
+        policy: DEFAULT_POLICY.to_owned(),
+    })
 }
 
 fn default_class(view: &dyn View) -> Option<Class> {
@@ -139,7 +176,12 @@ mod tests {
     #[test]
     fn priorities_come_from_classes() {
         let spec = |spec: &str| {
-            admitted(&Priority, &cluster(), "pods", &format!("{{metadata: {{name: p}}, spec: {{{spec}}}}}"))
+            admitted(
+                &Priority,
+                &cluster(),
+                "pods",
+                &format!("{{metadata: {{name: p}}, spec: {{{spec}}}}}"),
+            )
         };
         expect![[r#"
             metadata:

@@ -1,7 +1,7 @@
 //! ResourceQuota: limits what the objects of a namespace use together.
 //!
-//! The API server runs [`check`] last, on [`Totals`] that stay up to date until the write commits. A controller shows the
-//! usage in the status.
+//! The API server runs [`check`] last, on [`Totals`] that stay up to date until the write commits.
+//! A controller shows the usage in the status.
 
 use std::sync::Arc;
 
@@ -30,7 +30,12 @@ impl Plugin for ResourceQuota {
         "ResourceQuota"
     }
 
-    fn validate(&self, write: &Attributes<'_>, object: &Value, view: &dyn View) -> Result<(), ApiError> {
+    fn validate(
+        &self,
+        write: &Attributes<'_>,
+        object: &Value,
+        view: &dyn View,
+    ) -> Result<(), ApiError> {
         let mut present = Totals::default();
         for other in view.list(&write.kind.group, &write.kind.resource, write.namespace) {
             present.add(&Usage::of(write.kind, &other));
@@ -45,7 +50,8 @@ pub fn applies(write: &Attributes<'_>, view: &dyn View) -> bool {
     !quotas(write, view).is_empty()
 }
 
-/// Whether the write is one of the frequent updates that concern quotas only by a change of scope, and changes none.
+/// Whether the write is one of the frequent updates that concern quotas only by a change of scope,
+/// and changes none.
 #[must_use]
 pub fn keeps_scopes(write: &Attributes<'_>, object: &Value) -> bool {
     let scopes = |object| Scopes::of(&write.kind.resource, object);
@@ -56,9 +62,13 @@ pub fn keeps_scopes(write: &Attributes<'_>, object: &Value) -> bool {
 /// The quotas that limit this write.
 #[must_use]
 pub fn quotas(write: &Attributes<'_>, view: &dyn View) -> Vec<Arc<Value>> {
-    let mut quotas =
-        if is_charged(write) { view.list_shared("", "resourcequotas", write.namespace) } else { Vec::new() };
-    quotas.retain(|quota| !limited(&hard(quota), &write.kind.group, &write.kind.resource).is_empty());
+    let mut quotas = if is_charged(write) {
+        view.list_shared("", "resourcequotas", write.namespace)
+    } else {
+        Vec::new()
+    };
+    quotas
+        .retain(|quota| !limited(&hard(quota), &write.kind.group, &write.kind.resource).is_empty());
     quotas
 }
 
@@ -72,7 +82,10 @@ pub fn check(
     quotas: &[Arc<Value>],
     present: &Totals,
 ) -> Result<Usage, ApiError> {
-    let (new, old) = (Usage::of(write.kind, object), write.old.map(|old| Usage::of(write.kind, old)));
+    let (new, old) = (
+        Usage::of(write.kind, object),
+        write.old.map(|old| Usage::of(write.kind, old)),
+    );
     for quota in quotas.iter().filter(|quota| new.scopes.match_all(quota)) {
         let name = text(quota, "/metadata/name");
         let limits = limited(&hard(quota), &write.kind.group, &write.kind.resource);
@@ -92,8 +105,12 @@ pub fn check(
         }
         requested.retain(|_, amount| amount.nanos > 0);
         let mut used = zeroed(&limits);
-        present.within(quota).for_each(|sum| add(&mut used, &masked(sum, &limits)));
-        requested.retain(|resource, amount| used[resource].nanos.saturating_add(amount.nanos) > limits[resource].nanos);
+        present
+            .within(quota)
+            .for_each(|sum| add(&mut used, &masked(sum, &limits)));
+        requested.retain(|resource, amount| {
+            used[resource].nanos.saturating_add(amount.nanos) > limits[resource].nanos
+        });
         if !requested.is_empty() {
             return Err(write.forbidden(&format!(
                 "exceeded quota: {name}, requested: {}, used: {}, limited: {}",
@@ -106,10 +123,15 @@ pub fn check(
     Ok(new)
 }
 
-/// Objects are charged when they are created. Services and claims can also grow, and so can pods, by a resize. A
-/// deadline moves a pod into the scope `Terminating`, and the status of a claim has its attributes classes.
+/// Objects are charged when they are created. Services and claims can also grow, and so can pods,
+/// by a resize. A deadline moves a pod into the scope `Terminating`, and the status of a claim has
+/// its attributes classes.
 fn is_charged(write: &Attributes<'_>) -> bool {
-    let resource = if write.kind.group.is_empty() { write.kind.resource.as_str() } else { "" };
+    let resource = if write.kind.group.is_empty() {
+        write.kind.resource.as_str()
+    } else {
+        ""
+    };
 
     write.namespace.is_some()
         && matches!(
@@ -132,16 +154,29 @@ pub fn status<'a>(
     let mut all = Amounts::new();
     for (group, resource) in kinds {
         if !limited(&hard, group, resource).is_empty() {
-            all.extend(used(quota, &hard, (group, resource), &objects(group, resource)));
+            all.extend(used(
+                quota,
+                &hard,
+                (group, resource),
+                &objects(group, resource),
+            ));
         }
     }
     json!({"hard": quota["spec"]["hard"], "used": list(&all)})
 }
 
 /// What the objects of one kind use, by the limits that concern it.
-fn used(quota: &Value, hard: &Amounts, (group, resource): (&str, &str), objects: &[Value]) -> Amounts {
+fn used(
+    quota: &Value,
+    hard: &Amounts,
+    (group, resource): (&str, &str),
+    objects: &[Value],
+) -> Amounts {
     let mut used = zeroed(&limited(hard, group, resource));
-    for object in objects.iter().filter(|object| Scopes::of(resource, object).match_all(quota)) {
+    for object in objects
+        .iter()
+        .filter(|object| Scopes::of(resource, object).match_all(quota))
+    {
         let usage = masked(&of_object(group, resource, object), &used);
         add(&mut used, &usage);
     }
@@ -149,31 +184,60 @@ fn used(quota: &Value, hard: &Amounts, (group, resource): (&str, &str), objects:
 }
 
 fn zeroed(amounts: &Amounts) -> Amounts {
-    amounts.keys().map(|name| (name.clone(), Quantity { nanos: 0, format: Format::DecimalSi })).collect()
+    amounts
+        .keys()
+        .map(|name| {
+            (
+                name.clone(),
+                Quantity {
+                    nanos: 0,
+                    format: Format::DecimalSi,
+                },
+            )
+        })
+        .collect()
 }
 
 /// The quota's limits. Its status has them once a controller has seen the quota.
 fn hard(quota: &Value) -> Amounts {
     let status = &quota["status"]["hard"];
-    amounts(if is_set(status, "") { status } else { &quota["spec"]["hard"] })
+    amounts(if is_set(status, "") {
+        status
+    } else {
+        &quota["spec"]["hard"]
+    })
 }
 
 /// The limits that concern a kind.
 fn limited(hard: &Amounts, group: &str, resource: &str) -> Amounts {
     let concerns = |name: &str| usage::concerns(name, group, resource);
-    hard.iter().filter(|(name, _)| concerns(name)).map(|(name, amount)| (name.clone(), *amount)).collect()
+    hard.iter()
+        .filter(|(name, _)| concerns(name))
+        .map(|(name, amount)| (name.clone(), *amount))
+        .collect()
 }
 
 fn masked(all: &Amounts, names: &Amounts) -> Amounts {
-    all.iter().filter(|(name, _)| names.contains_key(*name)).map(|(name, amount)| (name.clone(), *amount)).collect()
+    all.iter()
+        .filter(|(name, _)| names.contains_key(*name))
+        .map(|(name, amount)| (name.clone(), *amount))
+        .collect()
 }
 
 fn list(amounts: &Amounts) -> Value {
-    amounts.iter().map(|(name, amount)| (name.clone(), amount.to_string().into())).collect::<Map<_, _>>().into()
+    amounts
+        .iter()
+        .map(|(name, amount)| (name.clone(), amount.to_string().into()))
+        .collect::<Map<_, _>>()
+        .into()
 }
 
 fn shown(amounts: &Amounts) -> String {
-    amounts.iter().map(|(name, amount)| format!("{name}={amount}")).collect::<Vec<_>>().join(",")
+    amounts
+        .iter()
+        .map(|(name, amount)| format!("{name}={amount}"))
+        .collect::<Vec<_>>()
+        .join(",")
 }
 
 #[cfg(test)]
@@ -184,7 +248,10 @@ mod tests {
     use crate::admission::test_cluster::{Cluster, admitted, resized, updated};
 
     fn quota(spec: &str) -> Cluster {
-        Cluster::with("resourcequotas", &format!("{{metadata: {{name: q, namespace: team}}, spec: {{{spec}}}}}"))
+        Cluster::with(
+            "resourcequotas",
+            &format!("{{metadata: {{name: q, namespace: team}}, spec: {{{spec}}}}}"),
+        )
     }
 
     fn pod(name: &str, cpu: &str) -> String {
@@ -197,35 +264,62 @@ mod tests {
     #[test]
     fn usage_has_the_units_of_the_pods() {
         let pod = |name: &str| pod(name, "600Mi").replace("cpu", "memory");
-        let refusal = admitted(&ResourceQuota, &quota("hard: {memory: 1Gi}").and("pods", &pod("a")), "pods", &pod("b"));
-        assert!(refusal.ends_with("requested: memory=600Mi, used: memory=600Mi, limited: memory=1Gi"), "{refusal}");
+        let refusal = admitted(
+            &ResourceQuota,
+            &quota("hard: {memory: 1Gi}").and("pods", &pod("a")),
+            "pods",
+            &pod("b"),
+        );
+        assert!(
+            refusal.ends_with("requested: memory=600Mi, used: memory=600Mi, limited: memory=1Gi"),
+            "{refusal}"
+        );
     }
 
     #[test]
     fn pods_share_a_quota() {
-        let cluster = quota("hard: {cpu: 1, pods: 10}").and("pods", &pod("a", "400m")).and("pods", &pod("b", "400m"));
-        assert!(admitted(&ResourceQuota, &cluster, "pods", &pod("c", "200m")).starts_with("metadata:"));
+        let cluster = quota("hard: {cpu: 1, pods: 10}")
+            .and("pods", &pod("a", "400m"))
+            .and("pods", &pod("b", "400m"));
+        assert!(
+            admitted(&ResourceQuota, &cluster, "pods", &pod("c", "200m")).starts_with("metadata:")
+        );
         expect![[
             r#"403 pods "c" is forbidden: exceeded quota: q, requested: cpu=201m, used: cpu=800m, limited: cpu=1"#
         ]]
         .assert_eq(&admitted(&ResourceQuota, &cluster, "pods", &pod("c", "201m")));
-        expect![[r#"403 pods "c" is forbidden: failed quota: q: must specify cpu for: a"#]].assert_eq(&admitted(
-            &ResourceQuota,
-            &cluster,
-            "pods",
-            "{metadata: {name: c}, spec: {containers: [{name: a}]}}",
-        ));
+        expect![[r#"403 pods "c" is forbidden: failed quota: q: must specify cpu for: a"#]]
+            .assert_eq(&admitted(
+                &ResourceQuota,
+                &cluster,
+                "pods",
+                "{metadata: {name: c}, spec: {containers: [{name: a}]}}",
+            ));
     }
 
     #[test]
     fn a_deadline_cannot_move_a_pod_into_a_full_quota() {
-        let timed = |name: &str| pod(name, "1").replace("spec: {", "spec: {activeDeadlineSeconds: 9, ");
-        let cluster =
-            quota("hard: {pods: 1}, scopes: [Terminating]").and("pods", &timed("a")).and("pods", &pod("b", "1"));
+        let timed =
+            |name: &str| pod(name, "1").replace("spec: {", "spec: {activeDeadlineSeconds: 9, ");
+        let cluster = quota("hard: {pods: 1}, scopes: [Terminating]")
+            .and("pods", &timed("a"))
+            .and("pods", &pod("b", "1"));
 
-        let refusal = updated(&ResourceQuota, &cluster, "pods", &pod("b", "1"), &timed("b"));
-        assert!(refusal.ends_with("requested: pods=1, used: pods=1, limited: pods=1"), "{refusal}");
-        assert!(updated(&ResourceQuota, &cluster, "pods", &timed("a"), &timed("a")).starts_with("metadata:"));
+        let refusal = updated(
+            &ResourceQuota,
+            &cluster,
+            "pods",
+            &pod("b", "1"),
+            &timed("b"),
+        );
+        assert!(
+            refusal.ends_with("requested: pods=1, used: pods=1, limited: pods=1"),
+            "{refusal}"
+        );
+        assert!(
+            updated(&ResourceQuota, &cluster, "pods", &timed("a"), &timed("a"))
+                .starts_with("metadata:")
+        );
     }
 
     #[test]
@@ -237,8 +331,11 @@ mod tests {
 
     #[test]
     fn a_resize_is_charged_for_what_it_adds() {
-        let cluster = quota("hard: {cpu: 1}").and("pods", &pod("a", "400m")).and("pods", &pod("b", "400m"));
-        let resize = |cpu: &str| resized(&ResourceQuota, &cluster, &pod("a", "400m"), &pod("a", cpu));
+        let cluster = quota("hard: {cpu: 1}")
+            .and("pods", &pod("a", "400m"))
+            .and("pods", &pod("b", "400m"));
+        let resize =
+            |cpu: &str| resized(&ResourceQuota, &cluster, &pod("a", "400m"), &pod("a", cpu));
         assert!(resize("600m").starts_with("metadata:"));
         expect![[
             r#"403 pods "a" is forbidden: exceeded quota: q, requested: cpu=300m, used: cpu=800m, limited: cpu=1"#
@@ -250,16 +347,30 @@ mod tests {
     fn finished_pods_use_nothing() {
         let finished = pod("a", "1").replacen('{', "{status: {phase: Succeeded}, ", 1);
         let cluster = quota("hard: {cpu: 1}").and("pods", &finished);
-        assert!(admitted(&ResourceQuota, &cluster, "pods", &pod("c", "1")).starts_with("metadata:"));
+        assert!(
+            admitted(&ResourceQuota, &cluster, "pods", &pod("c", "1")).starts_with("metadata:")
+        );
     }
 
     #[test]
     fn scopes_restrict_a_quota() {
         let pod = pod("a", "2");
-        for (scope, is_allowed) in [("BestEffort", true), ("NotBestEffort", false), ("Terminating", true)] {
-            let result =
-                admitted(&ResourceQuota, &quota(&format!("hard: {{pods: 0}}, scopes: [{scope}]")), "pods", &pod);
-            assert_eq!(result.starts_with("metadata:"), is_allowed, "{scope}: {result}");
+        for (scope, is_allowed) in [
+            ("BestEffort", true),
+            ("NotBestEffort", false),
+            ("Terminating", true),
+        ] {
+            let result = admitted(
+                &ResourceQuota,
+                &quota(&format!("hard: {{pods: 0}}, scopes: [{scope}]")),
+                "pods",
+                &pod,
+            );
+            assert_eq!(
+                result.starts_with("metadata:"),
+                is_allowed,
+                "{scope}: {result}"
+            );
         }
         let gold = "scopeSelector: {matchExpressions: [{scopeName: PriorityClass, operator: In, values: [gold]}]}";
         let cluster = quota(&format!("hard: {{pods: 0}}, {gold}"));
@@ -274,17 +385,39 @@ mod tests {
             .and("deployments", "{metadata: {name: a, namespace: team}}");
         expect![[r#"403 deployments.apps "b" is forbidden: exceeded quota: q, requested: count/deployments.apps=1, used: count/deployments.apps=1, limited: count/deployments.apps=1"#]]
             .assert_eq(&admitted(&ResourceQuota, &cluster, "deployments", "{metadata: {name: b}}"));
-        assert!(admitted(&ResourceQuota, &cluster, "configmaps", "{metadata: {name: c}}").starts_with("403"));
-        assert!(admitted(&ResourceQuota, &cluster, "secrets", "{metadata: {name: c}}").starts_with("metadata:"));
+        assert!(
+            admitted(
+                &ResourceQuota,
+                &cluster,
+                "configmaps",
+                "{metadata: {name: c}}"
+            )
+            .starts_with("403")
+        );
+        assert!(
+            admitted(&ResourceQuota, &cluster, "secrets", "{metadata: {name: c}}")
+                .starts_with("metadata:")
+        );
     }
 
     #[test]
     fn services_are_charged_for_what_they_add() {
         let service = |kind: &str| {
-            format!("{{metadata: {{name: s, namespace: team}}, spec: {{type: {kind}, ports: [{{port: 80}}]}}}}")
+            format!(
+                "{{metadata: {{name: s, namespace: team}}, spec: {{type: {kind}, ports: [{{port: 80}}]}}}}"
+            )
         };
-        let cluster = quota("hard: {services: 1, services.loadbalancers: 0}").and("services", &service("ClusterIP"));
-        let update = |new: &str| updated(&ResourceQuota, &cluster, "services", &service("ClusterIP"), &service(new));
+        let cluster = quota("hard: {services: 1, services.loadbalancers: 0}")
+            .and("services", &service("ClusterIP"));
+        let update = |new: &str| {
+            updated(
+                &ResourceQuota,
+                &cluster,
+                "services",
+                &service("ClusterIP"),
+                &service(new),
+            )
+        };
         assert!(update("NodePort").starts_with("metadata:"));
         expect![[r#"403 services "s" is forbidden: exceeded quota: q, requested: services.loadbalancers=1, used: services.loadbalancers=0, limited: services.loadbalancers=0"#]]
             .assert_eq(&update("LoadBalancer"));

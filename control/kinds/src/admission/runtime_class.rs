@@ -25,14 +25,23 @@ impl Plugin for RuntimeClass {
         &[CLASSES]
     }
 
-    fn mutate(&self, write: &Attributes<'_>, object: &mut Value, view: &dyn View) -> Result<(), ApiError> {
+    fn mutate(
+        &self,
+        write: &Attributes<'_>,
+        object: &mut Value,
+        view: &dyn View,
+    ) -> Result<(), ApiError> {
         if !write.creates("", "pods") {
             return Ok(());
         }
-        let Some(class) = class_of(write, object, view)? else { return Ok(()) };
+        let Some(class) = class_of(write, object, view)? else {
+            return Ok(());
+        };
         let overhead = &class["overhead"]["podFixed"];
         if is_set(overhead, "") {
-            if is_set(object, "/spec/overhead") && amounts(overhead) != amounts(&object["spec"]["overhead"]) {
+            if is_set(object, "/spec/overhead")
+                && amounts(overhead) != amounts(&object["spec"]["overhead"])
+            {
                 return Err(write.forbidden(MISMATCH));
             }
             set(object, "/spec", "overhead", overhead.clone());
@@ -40,7 +49,12 @@ impl Plugin for RuntimeClass {
         place(write, object, &class["scheduling"])
     }
 
-    fn validate(&self, write: &Attributes<'_>, object: &Value, view: &dyn View) -> Result<(), ApiError> {
+    fn validate(
+        &self,
+        write: &Attributes<'_>,
+        object: &Value,
+        view: &dyn View,
+    ) -> Result<(), ApiError> {
         if !write.creates("", "pods") {
             return Ok(());
         }
@@ -57,8 +71,14 @@ impl Plugin for RuntimeClass {
     }
 }
 
-fn class_of(write: &Attributes<'_>, pod: &Value, view: &dyn View) -> Result<Option<Arc<Value>>, ApiError> {
-    let Some(name) = pod["spec"].get("runtimeClassName").and_then(Value::as_str) else { return Ok(None) };
+fn class_of(
+    write: &Attributes<'_>,
+    pod: &Value,
+    view: &dyn View,
+) -> Result<Option<Arc<Value>>, ApiError> {
+    let Some(name) = pod["spec"].get("runtimeClassName").and_then(Value::as_str) else {
+        return Ok(None);
+    };
     match view.get_shared(CLASSES.0, CLASSES.1, None, name) {
         Some(class) => Ok(Some(class)),
         None => Err(write.forbidden(&format!("pod rejected: RuntimeClass {name:?} not found"))),
@@ -66,9 +86,12 @@ fn class_of(write: &Attributes<'_>, pod: &Value, view: &dyn View) -> Result<Opti
 }
 
 fn place(write: &Attributes<'_>, pod: &mut Value, scheduling: &Value) -> Result<(), ApiError> {
-    let Some(spec) = object_mut(pod, "spec") else { return Ok(()) };
-    let selector: Map<String, Value> =
-        entries(scheduling, "/nodeSelector").map(|(k, v)| (k.clone(), v.clone())).collect();
+    let Some(spec) = object_mut(pod, "spec") else {
+        return Ok(());
+    };
+    let selector: Map<String, Value> = entries(scheduling, "/nodeSelector")
+        .map(|(k, v)| (k.clone(), v.clone()))
+        .collect();
     if !selector.is_empty()
         && let Some(Value::Object(own)) = object_mut(spec, "nodeSelector")
     {
@@ -89,7 +112,11 @@ fn place(write: &Attributes<'_>, pod: &mut Value, scheduling: &Value) -> Result<
         set_default(spec, "tolerations", Value::Array(Vec::new()));
         if let Some(tolerations) = spec["tolerations"].as_array_mut() {
             let mut seen: HashSet<Value> = tolerations.iter().cloned().collect();
-            tolerations.extend(added.into_iter().filter(|toleration| seen.insert(toleration.clone())));
+            tolerations.extend(
+                added
+                    .into_iter()
+                    .filter(|toleration| seen.insert(toleration.clone())),
+            );
         }
     }
     Ok(())
@@ -110,7 +137,12 @@ mod tests {
               tolerations: [{key: vm, operator: Exists}]}}",
         );
         let pod = |spec: &str| {
-            admitted(&RuntimeClass, &cluster, "pods", &format!("{{metadata: {{name: p}}, spec: {{{spec}}}}}"))
+            admitted(
+                &RuntimeClass,
+                &cluster,
+                "pods",
+                &format!("{{metadata: {{name: p}}, spec: {{{spec}}}}}"),
+            )
         };
         expect![[r#"
             metadata:

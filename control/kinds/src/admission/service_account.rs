@@ -9,7 +9,9 @@ use serde_json::{Value, json};
 
 use super::{Attributes, Operation, Plugin, View};
 use crate::catalog::core::pod::is_mirror;
-use crate::catalog::json_fields::{self, is_set, items, items_mut, object_mut, set_default, set_default_zero, text};
+use crate::catalog::json_fields::{
+    self, is_set, items, items_mut, object_mut, set_default, set_default_zero, text,
+};
 
 const DEFAULT_ACCOUNT: &str = "default";
 const TOKEN_MOUNT_PATH: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
@@ -30,30 +32,53 @@ impl Plugin for ServiceAccount {
         &[("", "serviceaccounts")]
     }
 
-    fn mutate(&self, write: &Attributes<'_>, object: &mut Value, view: &dyn View) -> Result<(), ApiError> {
-        // Mirror pods get no account, because the agent that creates them would gain access to its tokens.
+    fn mutate(
+        &self,
+        write: &Attributes<'_>,
+        object: &mut Value,
+        view: &dyn View,
+    ) -> Result<(), ApiError> {
+        // Mirror pods get no account, because the agent that creates them would gain access to its
+        // tokens.
         if !write.creates("", "pods") || is_mirror(object) {
             return Ok(());
         }
         let uid = text(object, "/metadata/uid").to_owned();
-        let Some(spec) = object_mut(object, "spec") else { return Ok(()) };
+        let Some(spec) = object_mut(object, "spec") else {
+            return Ok(());
+        };
         set_default_zero(spec, "serviceAccountName", DEFAULT_ACCOUNT);
         let name = spec["serviceAccountName"].clone();
         set_default_zero(spec, "serviceAccount", name);
         let account = account(write, spec, view)?;
-        let automount = ["automountServiceAccountToken"; 2].into_iter().zip([&*spec, &*account]);
-        let automount = automount.filter_map(|(field, object)| object.get(field)?.as_bool()).next();
+        let automount = ["automountServiceAccountToken"; 2]
+            .into_iter()
+            .zip([&*spec, &*account]);
+        let automount = automount
+            .filter_map(|(field, object)| object.get(field)?.as_bool())
+            .next();
         if automount.unwrap_or(true) {
             mount_token(spec, &suffix(&uid));
         }
         if !is_set(spec, "/imagePullSecrets") && is_set(&account, "/imagePullSecrets") {
-            json_fields::set(spec, "", "imagePullSecrets", account["imagePullSecrets"].clone());
+            json_fields::set(
+                spec,
+                "",
+                "imagePullSecrets",
+                account["imagePullSecrets"].clone(),
+            );
         }
         Ok(())
     }
 
-    fn validate(&self, write: &Attributes<'_>, object: &Value, view: &dyn View) -> Result<(), ApiError> {
-        let adds_containers = write.subresource == "ephemeralcontainers" && write.operation == Operation::Update;
+    fn validate(
+        &self,
+        write: &Attributes<'_>,
+        object: &Value,
+        view: &dyn View,
+    ) -> Result<(), ApiError> {
+        let adds_containers =
+            write.subresource == "ephemeralcontainers" && write.operation == Operation::Update;
         let adds_containers = adds_containers && write.kind.resource == "pods";
         if !write.creates("", "pods") && !adds_containers {
             return Ok(());
@@ -70,10 +95,13 @@ impl Plugin for ServiceAccount {
     }
 }
 
-/// The pod's service account. The one named `default` is made soon after its namespace, so that it may be missing for a
-/// moment; any other must exist.
+/// The pod's service account. The one named `default` is made soon after its namespace, so that it
+/// may be missing for a moment; any other must exist.
 fn account(write: &Attributes<'_>, spec: &Value, view: &dyn View) -> Result<Arc<Value>, ApiError> {
-    let (namespace, name) = (write.namespace.unwrap_or_default(), text(spec, "/serviceAccountName"));
+    let (namespace, name) = (
+        write.namespace.unwrap_or_default(),
+        text(spec, "/serviceAccountName"),
+    );
     match view.get_shared("", "serviceaccounts", write.namespace, name) {
         Some(account) => Ok(account),
         None if name == DEFAULT_ACCOUNT => Ok(Arc::new(json!({}))),
@@ -84,12 +112,17 @@ fn account(write: &Attributes<'_>, spec: &Value, view: &dyn View) -> Result<Arc<
 }
 
 fn mirror_error(spec: &Value) -> Option<&'static str> {
-    let sources = items(spec, "/volumes").iter().flat_map(|volume| items(volume, "/projected/sources"));
+    let sources = items(spec, "/volumes")
+        .iter()
+        .flat_map(|volume| items(volume, "/projected/sources"));
     if !text(spec, "/serviceAccountName").is_empty() {
         Some("a mirror pod may not reference service accounts")
     } else if references_secret(spec) {
         Some("a mirror pod may not reference secrets")
-    } else if sources.into_iter().any(|source| source.get("serviceAccountToken").is_some()) {
+    } else if sources
+        .into_iter()
+        .any(|source| source.get("serviceAccountToken").is_some())
+    {
         Some("a mirror pod may not use ServiceAccountToken volume projections")
     } else {
         None
@@ -98,11 +131,17 @@ fn mirror_error(spec: &Value) -> Option<&'static str> {
 
 /// Whether any field of the spec names a secret.
 fn references_secret(value: &Value) -> bool {
-    const FIELDS: [&str; 5] = ["secret", "secretRef", "secretKeyRef", "imagePullSecrets", "nodePublishSecretRef"];
+    const FIELDS: [&str; 5] = [
+        "secret",
+        "secretRef",
+        "secretKeyRef",
+        "imagePullSecrets",
+        "nodePublishSecretRef",
+    ];
     match value {
-        Value::Object(map) => {
-            map.iter().any(|(key, member)| FIELDS.contains(&key.as_str()) || references_secret(member))
-        }
+        Value::Object(map) => map
+            .iter()
+            .any(|(key, member)| FIELDS.contains(&key.as_str()) || references_secret(member)),
         Value::Array(items) => items.iter().any(references_secret),
         _ => false,
     }
@@ -112,9 +151,16 @@ fn references_secret(value: &Value) -> bool {
 fn secret_error(spec: &Value, account: &Value) -> Option<String> {
     let owner = text(account, "/metadata/name");
     let why = |what: String| {
-        Some(format!("{what} is not allowed because service account {owner} does not reference that secret"))
+        Some(format!(
+            "{what} is not allowed because service account {owner} does not reference that secret"
+        ))
     };
-    let names = |list| items(account, list).iter().map(|secret| text(secret, "/name")).collect::<HashSet<_>>();
+    let names = |list| {
+        items(account, list)
+            .iter()
+            .map(|secret| text(secret, "/name"))
+            .collect::<HashSet<_>>()
+    };
     let (secrets, allowed_pull_secrets) = (names("/secrets"), names("/imagePullSecrets"));
     for volume in items(spec, "/volumes") {
         let name = text(volume, "/secret/secretName");
@@ -134,18 +180,25 @@ fn secret_error(spec: &Value, account: &Value) -> Option<String> {
                 let name = text(variable, "/valueFrom/secretKeyRef/name");
                 if !name.is_empty() && !secrets.contains(name) {
                     let variable = text(variable, "/name");
-                    return why(format!("{what} with envVar {variable} referencing secret.secretName={name:?}"));
+                    return why(format!(
+                        "{what} with envVar {variable} referencing secret.secretName={name:?}"
+                    ));
                 }
             }
             for source in items(container, "/envFrom") {
                 let name = text(source, "/secretRef/name");
                 if !name.is_empty() && !secrets.contains(name) {
-                    return why(format!("{what} with envFrom referencing secret.secretName={name:?}"));
+                    return why(format!(
+                        "{what} with envFrom referencing secret.secretName={name:?}"
+                    ));
                 }
             }
         }
     }
-    let mut pull_secrets = items(spec, "/imagePullSecrets").iter().map(|secret| text(secret, "/name")).enumerate();
+    let mut pull_secrets = items(spec, "/imagePullSecrets")
+        .iter()
+        .map(|secret| text(secret, "/name"))
+        .enumerate();
     let (index, name) = pull_secrets.find(|(_, name)| !allowed_pull_secrets.contains(name))?;
     Some(format!(
         "imagePullSecrets[{index}].name={name:?} is not allowed because service account {owner} does not reference that \
@@ -157,18 +210,30 @@ fn secret_error(spec: &Value, account: &Value) -> Option<String> {
 fn suffix(uid: &str) -> String {
     const LETTERS: &[u8; 16] = b"bcdfghjklmnpqrst";
     let digits = uid.chars().filter_map(|c| c.to_digit(16)).take(5);
-    digits.map(|digit| char::from(LETTERS[digit as usize])).collect()
+    digits
+        .map(|digit| char::from(LETTERS[digit as usize]))
+        .collect()
 }
 
 /// Adds the volume `kube-api-access-…`, and mounts it in every container whose mount path is free.
 pub fn mount_token(spec: &mut Value, suffix: &str) {
-    let volumes = items(spec, "/volumes").iter().map(|volume| text(volume, "/name"));
-    let present = volumes.into_iter().find(|name| name.starts_with(TOKEN_VOLUME_PREFIX)).map(str::to_owned);
-    let name = present.clone().unwrap_or_else(|| format!("{TOKEN_VOLUME_PREFIX}{suffix}"));
+    let volumes = items(spec, "/volumes")
+        .iter()
+        .map(|volume| text(volume, "/name"));
+    let present = volumes
+        .into_iter()
+        .find(|name| name.starts_with(TOKEN_VOLUME_PREFIX))
+        .map(str::to_owned);
+    let name = present
+        .clone()
+        .unwrap_or_else(|| format!("{TOKEN_VOLUME_PREFIX}{suffix}"));
     let mut mounted = false;
     for list in ["initContainers", "containers"] {
         for container in items_mut(spec, list) {
-            if items(container, "/volumeMounts").iter().any(|mount| mount["mountPath"] == TOKEN_MOUNT_PATH) {
+            if items(container, "/volumeMounts")
+                .iter()
+                .any(|mount| mount["mountPath"] == TOKEN_MOUNT_PATH)
+            {
                 continue;
             }
             set_default(container, "volumeMounts", Value::Array(Vec::new()));
@@ -202,7 +267,10 @@ mod tests {
     use crate::admission::test_cluster::{Cluster, admitted};
 
     fn cluster(account: &str) -> Cluster {
-        Cluster::with("serviceaccounts", &format!("{{metadata: {{name: robot, namespace: team}}{account}}}"))
+        Cluster::with(
+            "serviceaccounts",
+            &format!("{{metadata: {{name: robot, namespace: team}}{account}}}"),
+        )
     }
 
     #[test]
@@ -251,8 +319,10 @@ mod tests {
 
     #[test]
     fn the_account_decides_on_tokens_and_pull_secrets() {
-        let account = cluster(", automountServiceAccountToken: false, imagePullSecrets: [{name: registry}]");
-        let pod = "{metadata: {name: p}, spec: {serviceAccountName: robot, containers: [{name: a}]}}";
+        let account =
+            cluster(", automountServiceAccountToken: false, imagePullSecrets: [{name: registry}]");
+        let pod =
+            "{metadata: {name: p}, spec: {serviceAccountName: robot, containers: [{name: a}]}}";
         expect![[r#"
             metadata:
               name: p
@@ -276,18 +346,24 @@ mod tests {
             "serviceaccounts",
             "{metadata: {name: robot, namespace: team, annotations: {kubernetes.io/enforce-mountable-secrets: 'true'}}}",
         );
-        let pod =
-            "{metadata: {name: p}, spec: {serviceAccountName: robot, volumes: [{name: v, secret: {secretName: s}}]}}";
+        let pod = "{metadata: {name: p}, spec: {serviceAccountName: robot, volumes: [{name: v, secret: {secretName: s}}]}}";
         expect![[r#"403 pods "p" is forbidden: volume with secret.secretName="s" is not allowed because service account robot does not reference that secret"#]]
             .assert_eq(&admitted(&ServiceAccount, &account, "pods", pod));
     }
 
     #[test]
     fn mirror_pods_get_no_account() {
-        let mirror = "{metadata: {name: p, annotations: {kubernetes.io/config.mirror: x}}, spec: {}}";
+        let mirror =
+            "{metadata: {name: p, annotations: {kubernetes.io/config.mirror: x}}, spec: {}}";
         let result = admitted(&ServiceAccount, &cluster(""), "pods", mirror);
-        assert!(result.starts_with("metadata:") && !result.contains("serviceAccount"), "{result}");
-        let with_secret = mirror.replace("spec: {}", "spec: {volumes: [{name: v, secret: {secretName: s}}]}");
+        assert!(
+            result.starts_with("metadata:") && !result.contains("serviceAccount"),
+            "{result}"
+        );
+        let with_secret = mirror.replace(
+            "spec: {}",
+            "spec: {volumes: [{name: v, secret: {secretName: s}}]}",
+        );
         assert_eq!(
             admitted(&ServiceAccount, &cluster(""), "pods", &with_secret),
             "403 pods \"p\" is forbidden: a mirror pod may not reference secrets"

@@ -11,7 +11,11 @@ use crate::catalog::json_fields::{object_mut, set_default};
 const FINALIZERS: [(&str, &str, &str); 3] = [
     ("", "persistentvolumes", "kubernetes.io/pv-protection"),
     ("", "persistentvolumeclaims", "kubernetes.io/pvc-protection"),
-    ("storage.k8s.io", "volumeattributesclasses", "kubernetes.io/vac-protection"),
+    (
+        "storage.k8s.io",
+        "volumeattributesclasses",
+        "kubernetes.io/vac-protection",
+    ),
 ];
 
 #[derive(Debug)]
@@ -22,8 +26,15 @@ impl Plugin for StorageObjectInUseProtection {
         "StorageObjectInUseProtection"
     }
 
-    fn mutate(&self, write: &Attributes<'_>, object: &mut Value, _view: &dyn View) -> Result<(), ApiError> {
-        let protected = FINALIZERS.into_iter().find(|(group, resource, _)| write.creates(group, resource));
+    fn mutate(
+        &self,
+        write: &Attributes<'_>,
+        object: &mut Value,
+        _view: &dyn View,
+    ) -> Result<(), ApiError> {
+        let protected = FINALIZERS
+            .into_iter()
+            .find(|(group, resource, _)| write.creates(group, resource));
         if let Some((_, _, finalizer)) = protected
             && let Some(metadata) = object_mut(object, "metadata")
         {
@@ -45,8 +56,14 @@ mod tests {
 
     #[test]
     fn claims_get_a_finalizer_once() {
-        let admit =
-            |claim: &str| admitted(&StorageObjectInUseProtection, &Cluster::default(), "persistentvolumeclaims", claim);
+        let admit = |claim: &str| {
+            admitted(
+                &StorageObjectInUseProtection,
+                &Cluster::default(),
+                "persistentvolumeclaims",
+                claim,
+            )
+        };
         let claim = admit("{metadata: {name: c}}");
         assert!(claim.contains("- kubernetes.io/pvc-protection"), "{claim}");
         assert_eq!(admit(&claim), claim);

@@ -16,12 +16,21 @@ impl Plugin for TaintNodesByCondition {
         "TaintNodesByCondition"
     }
 
-    fn mutate(&self, write: &Attributes<'_>, object: &mut Value, _view: &dyn View) -> Result<(), ApiError> {
-        let is_not_ready = |taint: &Value| text(taint, "/key") == NOT_READY && text(taint, "/effect") == "NoSchedule";
+    fn mutate(
+        &self,
+        write: &Attributes<'_>,
+        object: &mut Value,
+        _view: &dyn View,
+    ) -> Result<(), ApiError> {
+        let is_not_ready = |taint: &Value| {
+            text(taint, "/key") == NOT_READY && text(taint, "/effect") == "NoSchedule"
+        };
         if !write.creates("", "nodes") || items(object, "/spec/taints").iter().any(is_not_ready) {
             return Ok(());
         }
-        let Some(spec) = object_mut(object, "spec") else { return Ok(()) };
+        let Some(spec) = object_mut(object, "spec") else {
+            return Ok(());
+        };
         set_default(spec, "taints", Value::Array(Vec::new()));
         if let Some(taints) = spec["taints"].as_array_mut() {
             taints.push(json!({"key": NOT_READY, "effect": "NoSchedule"}));
@@ -39,7 +48,12 @@ mod tests {
 
     #[test]
     fn new_nodes_are_tainted() {
-        let tainted = admitted(&TaintNodesByCondition, &Cluster::default(), "nodes", "{metadata: {name: n1}}");
+        let tainted = admitted(
+            &TaintNodesByCondition,
+            &Cluster::default(),
+            "nodes",
+            "{metadata: {name: n1}}",
+        );
         expect![[r#"
             metadata:
               name: n1
@@ -49,6 +63,14 @@ mod tests {
                 effect: NoSchedule
         "#]]
         .assert_eq(&tainted);
-        assert_eq!(admitted(&TaintNodesByCondition, &Cluster::default(), "nodes", &tainted), tainted);
+        assert_eq!(
+            admitted(
+                &TaintNodesByCondition,
+                &Cluster::default(),
+                "nodes",
+                &tainted
+            ),
+            tainted
+        );
     }
 }

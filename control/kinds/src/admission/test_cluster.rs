@@ -33,27 +33,55 @@ impl View for Cluster {
         self.1.as_ref()
     }
 
-    fn get(&self, group: &str, resource: &str, namespace: Option<&str>, name: &str) -> Option<Value> {
-        self.list(group, resource, namespace).into_iter().find(|object| text(object, "/metadata/name") == name)
+    fn get(
+        &self,
+        group: &str,
+        resource: &str,
+        namespace: Option<&str>,
+        name: &str,
+    ) -> Option<Value> {
+        self.list(group, resource, namespace)
+            .into_iter()
+            .find(|object| text(object, "/metadata/name") == name)
     }
 
     fn list(&self, _group: &str, resource: &str, namespace: Option<&str>) -> Vec<Value> {
-        let objects = self.0.iter().filter(|(its, _)| *its == resource).map(|(_, object)| object);
-        let in_scope =
-            |object: &&Value| namespace.is_none_or(|namespace| text(object, "/metadata/namespace") == namespace);
+        let objects = self
+            .0
+            .iter()
+            .filter(|(its, _)| *its == resource)
+            .map(|(_, object)| object);
+        let in_scope = |object: &&Value| {
+            namespace.is_none_or(|namespace| text(object, "/metadata/namespace") == namespace)
+        };
         objects.filter(in_scope).cloned().collect()
     }
 }
 
 /// The object after a create in the namespace `team`, as YAML, or `403 message`.
-pub(crate) fn admitted(plugin: &dyn Plugin, cluster: &Cluster, resource: &str, new: &str) -> String {
+pub(crate) fn admitted(
+    plugin: &dyn Plugin,
+    cluster: &Cluster,
+    resource: &str,
+    new: &str,
+) -> String {
     run(plugin, cluster, resource, None, new).0
 }
 
 /// Like [`admitted`], for an update. Warnings precede the object.
-pub(crate) fn updated(plugin: &dyn Plugin, cluster: &Cluster, resource: &str, old: &str, new: &str) -> String {
+pub(crate) fn updated(
+    plugin: &dyn Plugin,
+    cluster: &Cluster,
+    resource: &str,
+    old: &str,
+    new: &str,
+) -> String {
     let (result, warnings) = run(plugin, cluster, resource, Some(old), new);
-    if warnings.is_empty() { result } else { format!("{warnings}\n{result}") }
+    if warnings.is_empty() {
+        result
+    } else {
+        format!("{warnings}\n{result}")
+    }
 }
 
 /// The pod after a resize, as YAML, or `403 message`.
@@ -62,11 +90,22 @@ pub(crate) fn resized(plugin: &dyn Plugin, cluster: &Cluster, old: &str, new: &s
 }
 
 /// The warnings of a create, one a line.
-pub(crate) fn warnings(plugin: &dyn Plugin, cluster: &Cluster, resource: &str, new: &str) -> String {
+pub(crate) fn warnings(
+    plugin: &dyn Plugin,
+    cluster: &Cluster,
+    resource: &str,
+    new: &str,
+) -> String {
     run(plugin, cluster, resource, None, new).1
 }
 
-fn run(plugin: &dyn Plugin, cluster: &Cluster, resource: &str, old: Option<&str>, new: &str) -> (String, String) {
+fn run(
+    plugin: &dyn Plugin,
+    cluster: &Cluster,
+    resource: &str,
+    old: Option<&str>,
+    new: &str,
+) -> (String, String) {
     run_on(plugin, cluster, resource, "", old, new)
 }
 
@@ -78,12 +117,19 @@ fn run_on(
     old: Option<&str>,
     new: &str,
 ) -> (String, String) {
-    let kind: &Arc<Kind> = kinds().iter().find(|kind| kind.resource == resource).expect("a built-in resource");
+    let kind: &Arc<Kind> = kinds()
+        .iter()
+        .find(|kind| kind.resource == resource)
+        .expect("a built-in resource");
     let (old, mut new) = (old.map(object), object(new));
     let name = text(&new, "/metadata/name").to_owned();
     let (user, warnings) = (User::default(), Warnings::default());
     let write = Attributes {
-        operation: if old.is_some() { Operation::Update } else { Operation::Create },
+        operation: if old.is_some() {
+            Operation::Update
+        } else {
+            Operation::Create
+        },
         kind,
         subresource,
         namespace: kind.namespaced.then_some("team"),
@@ -95,7 +141,12 @@ fn run_on(
         warnings: &warnings,
         audit: &Default::default(),
     };
-    let result = plugin.mutate(&write, &mut new, cluster).and_then(|()| plugin.validate(&write, &new, cluster));
-    let shown = result.map_or_else(|error| format!("{} {}", error.code, error.message), |()| yaml(&new));
+    let result = plugin
+        .mutate(&write, &mut new, cluster)
+        .and_then(|()| plugin.validate(&write, &new, cluster));
+    let shown = result.map_or_else(
+        |error| format!("{} {}", error.code, error.message),
+        |()| yaml(&new),
+    );
     (shown, warnings.take().join("\n"))
 }

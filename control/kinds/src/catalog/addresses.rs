@@ -36,8 +36,14 @@ pub(crate) fn canonical_address_error(text: &str) -> Option<String> {
 #[must_use]
 pub(crate) fn endpoint_error(address: IpAddr) -> Option<String> {
     let (is_link_local, is_local_multicast) = match address {
-        IpAddr::V4(address) => (address.is_link_local(), address.octets()[..3] == [224, 0, 0]),
-        IpAddr::V6(address) => (address.is_unicast_link_local(), address.segments()[0] & 0xff0f == 0xff02),
+        IpAddr::V4(address) => (
+            address.is_link_local(),
+            address.octets()[..3] == [224, 0, 0],
+        ),
+        IpAddr::V6(address) => (
+            address.is_unicast_link_local(),
+            address.segments()[0] & 0xff0f == 0xff02,
+        ),
     };
     let why = if address.is_unspecified() {
         return Some(format!("may not be unspecified ({address})"));
@@ -66,10 +72,16 @@ impl Block {
     pub(crate) fn parse(text: &str) -> Result<Self, &'static str> {
         let (address, length) = text.split_once('/').ok_or(BLOCK_RULE)?;
         let is_number = !length.is_empty() && length.bytes().all(|byte| byte.is_ascii_digit());
-        let bits = length.parse::<u8>().ok().filter(|_| is_number).ok_or(BLOCK_RULE)?;
+        let bits = length
+            .parse::<u8>()
+            .ok()
+            .filter(|_| is_number)
+            .ok_or(BLOCK_RULE)?;
         let parsed = match address.parse::<IpAddr>() {
             Ok(parsed) => parsed,
-            Err(_) if has_leading_zeros(address) => return Err("must not have leading 0s in IP or prefix length"),
+            Err(_) if has_leading_zeros(address) => {
+                return Err("must not have leading 0s in IP or prefix length");
+            }
             Err(_) => return Err(BLOCK_RULE),
         };
         if bits > bits_of(parsed) {
@@ -81,7 +93,10 @@ impl Block {
         if matches!(parsed, IpAddr::V6(address) if address.to_ipv4_mapped().is_some()) {
             return Err("must not have an IPv4-mapped IPv6 address");
         }
-        let block = Self { address: parsed, length: bits };
+        let block = Self {
+            address: parsed,
+            length: bits,
+        };
         if number(parsed) != block.network() {
             return Err("must not have bits set beyond the prefix length");
         }
@@ -91,7 +106,10 @@ impl Block {
     /// Whether `other` is a part of this block, but not all of it.
     #[must_use]
     pub(crate) fn strictly_contains(self, other: Self) -> bool {
-        let outer = Self { address: other.address, length: self.length };
+        let outer = Self {
+            address: other.address,
+            length: self.length,
+        };
         self.address.is_ipv4() == other.address.is_ipv4()
             && self.length < other.length
             && outer.network() == self.network()
@@ -101,7 +119,10 @@ impl Block {
     fn network(self) -> u128 {
         let host_bits = u32::from(bits_of(self.address).saturating_sub(self.length));
         let number = number(self.address);
-        number.checked_shr(host_bits).and_then(|network| network.checked_shl(host_bits)).unwrap_or(0)
+        number
+            .checked_shr(host_bits)
+            .and_then(|network| network.checked_shl(host_bits))
+            .unwrap_or(0)
     }
 }
 
@@ -151,7 +172,10 @@ mod tests {
             ("fd00::1", None),
             ("FD00:0::1", Some("must be in canonical form (\"fd00::1\")")),
             ("010.0.0.1", Some("must not have leading 0s")),
-            ("::ffff:1.2.3.4", Some("must not be an IPv4-mapped IPv6 address")),
+            (
+                "::ffff:1.2.3.4",
+                Some("must not be an IPv4-mapped IPv6 address"),
+            ),
             ("10.0.0", Some(IP_RULE)),
             ("", Some(IP_RULE)),
         ];
@@ -168,8 +192,14 @@ mod tests {
             ("::/0", None),
             ("fd00::/64", None),
             ("10.0.0.1/32", None),
-            ("10.0.0.1/8", Some("must not have bits set beyond the prefix length")),
-            ("10.0.0.0/08", Some("must not have leading 0s in IP or prefix length")),
+            (
+                "10.0.0.1/8",
+                Some("must not have bits set beyond the prefix length"),
+            ),
+            (
+                "10.0.0.0/08",
+                Some("must not have leading 0s in IP or prefix length"),
+            ),
             ("10.0.0.0/33", Some(BLOCK_RULE)),
             ("10.0.0.0/+8", Some(BLOCK_RULE)),
             ("10.0.0.0", Some(BLOCK_RULE)),

@@ -1,4 +1,5 @@
-//! Kinds of `admissionregistration.k8s.io`: what checks and changes writes besides the built-in admission plugins.
+//! Kinds of `admissionregistration.k8s.io`: what checks and changes writes besides the built-in
+//! admission plugins.
 
 pub(crate) mod policy;
 pub(crate) mod policy_binding;

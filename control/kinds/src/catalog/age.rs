@@ -1,11 +1,12 @@
 //! Ages as kubectl prints them, and the timestamp parsing behind them.
 //!
-//! Objects keep their times as strings; only table cells and sorting parse them. The current time is always an
-//! argument.
+//! Objects keep their times as strings; only table cells and sorting parse them. The current time
+//! is always an argument.
 
 use jiff::Timestamp;
 
-/// The age at `now`, as `5s`, `2m30s`, `3h` or `2d5h`; `<unknown>` unless both are valid RFC 3339 times.
+/// The age at `now`, as `5s`, `2m30s`, `3h` or `2d5h`; `<unknown>` unless both are valid RFC 3339
+/// times.
 #[must_use]
 pub(crate) fn since(then: &str, now: &str) -> String {
     match (parse_us(then), parse_us(now)) {
@@ -46,13 +47,19 @@ pub(crate) fn human(duration_us: i64) -> String {
 }
 
 fn pair(large: i64, large_unit: char, small: i64, small_unit: char) -> String {
-    if small == 0 { format!("{large}{large_unit}") } else { format!("{large}{large_unit}{small}{small_unit}") }
+    if small == 0 {
+        format!("{large}{large_unit}")
+    } else {
+        format!("{large}{large_unit}{small}{small_unit}")
+    }
 }
 
 /// Microseconds since the Unix epoch, or `None` if `text` is not an RFC 3339 time.
 #[must_use]
 pub(crate) fn parse_us(text: &str) -> Option<i64> {
-    text.parse::<Timestamp>().ok().map(Timestamp::as_microsecond)
+    text.parse::<Timestamp>()
+        .ok()
+        .map(Timestamp::as_microsecond)
 }
 
 #[cfg(test)]
@@ -89,9 +96,20 @@ mod tests {
     #[test]
     fn fractions_and_time_zones_are_parsed() {
         assert_eq!(parse_us("1970-01-01T00:00:00Z"), Some(0));
-        assert_eq!(parse_us("2026-11-23T21:00:00Z"), Some(1_795_467_600_000_000));
-        assert_eq!(parse_us("2026-11-23T22:00:00.250000+01:00"), Some(1_795_467_600_250_000));
-        for text in ["", "2026-11-23", "2026-13-23T21:00:00Z", "2026-11-23T21:00:00"] {
+        assert_eq!(
+            parse_us("2026-11-23T21:00:00Z"),
+            Some(1_795_467_600_000_000)
+        );
+        assert_eq!(
+            parse_us("2026-11-23T22:00:00.250000+01:00"),
+            Some(1_795_467_600_250_000)
+        );
+        for text in [
+            "",
+            "2026-11-23",
+            "2026-13-23T21:00:00Z",
+            "2026-11-23T21:00:00",
+        ] {
             assert_eq!(parse_us(text), None, "{text}");
         }
     }

@@ -3,9 +3,9 @@
 use std::sync::{Arc, LazyLock};
 
 use super::{
-    Kind, Strategy, Subresource, admissionregistration, apiextensions, apiregistration, apps, autoscaling, batch,
-    certificates, coordination, core, discovery, events, flowcontrol, networking, node, policy, rbac, resource,
-    scheduling, storage, storagemigration,
+    Kind, Strategy, Subresource, admissionregistration, apiextensions, apiregistration, apps,
+    autoscaling, batch, certificates, coordination, core, discovery, events, flowcontrol,
+    networking, node, policy, rbac, resource, scheduling, storage, storagemigration,
 };
 
 static KINDS: LazyLock<Vec<Arc<Kind>>> = LazyLock::new(|| parse(include_str!("kinds.txt")));
@@ -22,7 +22,9 @@ pub fn kinds() -> &'static [Arc<Kind>] {
 /// If there is none.
 #[must_use]
 pub fn kind(group: &str, resource: &str) -> &'static Arc<Kind> {
-    let found = KINDS.iter().find(|kind| kind.resource == resource && kind.group == group);
+    let found = KINDS
+        .iter()
+        .find(|kind| kind.resource == resource && kind.group == group);
     found.unwrap_or_else(|| panic!("{group}/{resource} is in kinds.txt"))
 }
 
@@ -36,11 +38,15 @@ fn strategy(group: &str, version: &str, resource: &str) -> Arc<dyn Strategy> {
         ("", "limitranges") => Arc::new(core::limit_range::LimitRange),
         ("", "namespaces") => Arc::new(core::namespace::Namespace),
         ("", "nodes") => Arc::new(core::node::Node),
-        ("", "persistentvolumeclaims") => Arc::new(core::persistent_volume_claim::PersistentVolumeClaim),
+        ("", "persistentvolumeclaims") => {
+            Arc::new(core::persistent_volume_claim::PersistentVolumeClaim)
+        }
         ("", "persistentvolumes") => Arc::new(core::persistent_volume::PersistentVolume),
         ("", "pods") => Arc::new(core::pod::Pod),
         ("", "podtemplates") => Arc::new(core::stored_template::PodTemplate),
-        ("", "replicationcontrollers") => Arc::new(core::replication_controller::ReplicationController),
+        ("", "replicationcontrollers") => {
+            Arc::new(core::replication_controller::ReplicationController)
+        }
         ("", "resourcequotas") => Arc::new(core::resource_quota::ResourceQuota),
         ("", "secrets") => Arc::new(core::secret::Secret),
         ("", "serviceaccounts") => Arc::new(core::service_account::ServiceAccount),
@@ -58,28 +64,38 @@ fn strategy(group: &str, version: &str, resource: &str) -> Arc<dyn Strategy> {
         }
         ("batch", "cronjobs") => Arc::new(batch::cron_job::CronJob),
         ("batch", "jobs") => Arc::new(batch::job::Job),
-        ("policy", "poddisruptionbudgets") => Arc::new(policy::pod_disruption_budget::PodDisruptionBudget),
+        ("policy", "poddisruptionbudgets") => {
+            Arc::new(policy::pod_disruption_budget::PodDisruptionBudget)
+        }
         ("coordination.k8s.io", "leases") => Arc::new(coordination::lease::Lease),
-        ("discovery.k8s.io", "endpointslices") => Arc::new(discovery::endpoint_slice::EndpointSlice),
+        ("discovery.k8s.io", "endpointslices") => {
+            Arc::new(discovery::endpoint_slice::EndpointSlice)
+        }
         ("admissionregistration.k8s.io", "mutatingadmissionpolicies") => {
             Arc::new(admissionregistration::policy::Policy { is_mutating: true })
         }
         ("admissionregistration.k8s.io", "mutatingadmissionpolicybindings") => {
             Arc::new(admissionregistration::policy_binding::PolicyBinding { is_mutating: true })
         }
-        ("admissionregistration.k8s.io", "mutatingwebhookconfigurations") => {
-            Arc::new(admissionregistration::webhook_configuration::WebhookConfiguration { is_mutating: true })
-        }
+        ("admissionregistration.k8s.io", "mutatingwebhookconfigurations") => Arc::new(
+            admissionregistration::webhook_configuration::WebhookConfiguration {
+                is_mutating: true,
+            },
+        ),
         ("admissionregistration.k8s.io", "validatingadmissionpolicies") => {
             Arc::new(admissionregistration::policy::Policy { is_mutating: false })
         }
         ("admissionregistration.k8s.io", "validatingadmissionpolicybindings") => {
             Arc::new(admissionregistration::policy_binding::PolicyBinding { is_mutating: false })
         }
-        ("admissionregistration.k8s.io", "validatingwebhookconfigurations") => {
-            Arc::new(admissionregistration::webhook_configuration::WebhookConfiguration { is_mutating: false })
+        ("admissionregistration.k8s.io", "validatingwebhookconfigurations") => Arc::new(
+            admissionregistration::webhook_configuration::WebhookConfiguration {
+                is_mutating: false,
+            },
+        ),
+        ("apiregistration.k8s.io", "apiservices") => {
+            Arc::new(apiregistration::api_service::ApiService)
         }
-        ("apiregistration.k8s.io", "apiservices") => Arc::new(apiregistration::api_service::ApiService),
         ("certificates.k8s.io", "certificatesigningrequests") => {
             Arc::new(certificates::certificate_signing_request::CertificateSigningRequest)
         }
@@ -90,26 +106,42 @@ fn strategy(group: &str, version: &str, resource: &str) -> Arc<dyn Strategy> {
             Arc::new(certificates::pod_certificate_request::PodCertificateRequest)
         }
         ("events.k8s.io", "events") => Arc::new(events::event_object::EventObject),
-        ("flowcontrol.apiserver.k8s.io", "flowschemas") => Arc::new(flowcontrol::flow_schema::FlowSchema),
+        ("flowcontrol.apiserver.k8s.io", "flowschemas") => {
+            Arc::new(flowcontrol::flow_schema::FlowSchema)
+        }
         ("flowcontrol.apiserver.k8s.io", "prioritylevelconfigurations") => {
             Arc::new(flowcontrol::priority_level_configuration::PriorityLevelConfiguration)
         }
-        ("networking.k8s.io", "ingressclasses") => Arc::new(networking::ingress_class::IngressClass),
+        ("networking.k8s.io", "ingressclasses") => {
+            Arc::new(networking::ingress_class::IngressClass)
+        }
         ("networking.k8s.io", "ingresses") => Arc::new(networking::ingress::Ingress),
         ("networking.k8s.io", "ipaddresses") => Arc::new(networking::ip_address::IpAddress),
-        ("networking.k8s.io", "networkpolicies") => Arc::new(networking::network_policy::NetworkPolicy),
+        ("networking.k8s.io", "networkpolicies") => {
+            Arc::new(networking::network_policy::NetworkPolicy)
+        }
         ("networking.k8s.io", "servicecidrs") => Arc::new(networking::service_cidr::ServiceCidr),
         ("node.k8s.io", "runtimeclasses") => Arc::new(node::runtime_class::RuntimeClass),
         ("rbac.authorization.k8s.io", "clusterrolebindings") => {
-            Arc::new(rbac::role_binding::RoleBinding { is_cluster_role_binding: true })
+            Arc::new(rbac::role_binding::RoleBinding {
+                is_cluster_role_binding: true,
+            })
         }
-        ("rbac.authorization.k8s.io", "clusterroles") => Arc::new(rbac::role::Role { is_cluster_role: true }),
+        ("rbac.authorization.k8s.io", "clusterroles") => Arc::new(rbac::role::Role {
+            is_cluster_role: true,
+        }),
         ("rbac.authorization.k8s.io", "rolebindings") => {
-            Arc::new(rbac::role_binding::RoleBinding { is_cluster_role_binding: false })
+            Arc::new(rbac::role_binding::RoleBinding {
+                is_cluster_role_binding: false,
+            })
         }
-        ("rbac.authorization.k8s.io", "roles") => Arc::new(rbac::role::Role { is_cluster_role: false }),
+        ("rbac.authorization.k8s.io", "roles") => Arc::new(rbac::role::Role {
+            is_cluster_role: false,
+        }),
         ("resource.k8s.io", "deviceclasses") => Arc::new(resource::device_class::DeviceClass),
-        ("resource.k8s.io", "devicetaintrules") => Arc::new(resource::device_taint_rule::DeviceTaintRule),
+        ("resource.k8s.io", "devicetaintrules") => {
+            Arc::new(resource::device_taint_rule::DeviceTaintRule)
+        }
         ("resource.k8s.io", "resourceclaims") => {
             Arc::new(resource::resource_claim::ResourceClaim { is_template: false })
         }
@@ -117,12 +149,18 @@ fn strategy(group: &str, version: &str, resource: &str) -> Arc<dyn Strategy> {
             Arc::new(resource::resource_claim::ResourceClaim { is_template: true })
         }
         ("resource.k8s.io", "resourceslices") => Arc::new(resource::resource_slice::ResourceSlice),
-        ("scheduling.k8s.io", "priorityclasses") => Arc::new(scheduling::priority_class::PriorityClass),
+        ("scheduling.k8s.io", "priorityclasses") => {
+            Arc::new(scheduling::priority_class::PriorityClass)
+        }
         ("storage.k8s.io", "csidrivers") => Arc::new(storage::csi_driver::CsiDriver),
         ("storage.k8s.io", "csinodes") => Arc::new(storage::csi_node::CsiNode),
-        ("storage.k8s.io", "csistoragecapacities") => Arc::new(storage::csi_storage_capacity::CsiStorageCapacity),
+        ("storage.k8s.io", "csistoragecapacities") => {
+            Arc::new(storage::csi_storage_capacity::CsiStorageCapacity)
+        }
         ("storage.k8s.io", "storageclasses") => Arc::new(storage::storage_class::StorageClass),
-        ("storage.k8s.io", "volumeattachments") => Arc::new(storage::volume_attachment::VolumeAttachment),
+        ("storage.k8s.io", "volumeattachments") => {
+            Arc::new(storage::volume_attachment::VolumeAttachment)
+        }
         ("storage.k8s.io", "volumeattributesclasses") => {
             Arc::new(storage::volume_attributes_class::VolumeAttributesClass)
         }
@@ -141,7 +179,10 @@ impl Strategy for Plain {}
 
 pub(super) fn parse(text: &str) -> Vec<Arc<Kind>> {
     let mut kinds: Vec<Kind> = Vec::new();
-    for line in text.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
+    for line in text
+        .lines()
+        .filter(|line| !line.is_empty() && !line.starts_with('#'))
+    {
         match line.strip_prefix(' ') {
             None => kinds.push(parse_kind(line)),
             Some(line) => {
@@ -158,8 +199,14 @@ const ALL_VERBS: &str = "create,delete,deletecollection,get,list,patch,update,wa
 
 fn parse_kind(line: &str) -> Kind {
     let words: Vec<&str> = line.split(' ').collect();
-    let [group_version, resource, kind, scope, options @ ..] = words.as_slice() else { panic!("too short: {line}") };
-    let option = |name: &str| options.iter().find_map(|option| option.strip_prefix(name)?.strip_prefix('='));
+    let [group_version, resource, kind, scope, options @ ..] = words.as_slice() else {
+        panic!("too short: {line}")
+    };
+    let option = |name: &str| {
+        options
+            .iter()
+            .find_map(|option| option.strip_prefix(name)?.strip_prefix('='))
+    };
     let (group, version) = group_version.split_once('/').unwrap_or(("", group_version));
     Kind {
         group: group.to_owned(),
@@ -180,9 +227,19 @@ fn parse_kind(line: &str) -> Kind {
 
 fn parse_subresource(line: &str, kind: &Kind) -> Subresource {
     let mut words = line.split(' ');
-    let (name, verbs) = (words.next().unwrap_or_default(), words.next().unwrap_or_default());
-    let (group, version, body) = match words.next().map(|body| body.rsplit_once('/').expect("a version and a kind")) {
-        None => (kind.group.as_str(), kind.version.as_str(), kind.kind.as_str()),
+    let (name, verbs) = (
+        words.next().unwrap_or_default(),
+        words.next().unwrap_or_default(),
+    );
+    let (group, version, body) = match words
+        .next()
+        .map(|body| body.rsplit_once('/').expect("a version and a kind"))
+    {
+        None => (
+            kind.group.as_str(),
+            kind.version.as_str(),
+            kind.kind.as_str(),
+        ),
         Some((group_version, body)) => {
             let (group, version) = group_version.split_once('/').unwrap_or(("", group_version));
             (group, version, body)
@@ -198,5 +255,8 @@ fn parse_subresource(line: &str, kind: &Kind) -> Subresource {
 }
 
 fn list(text: &str) -> Vec<String> {
-    text.split(',').filter(|word| !word.is_empty()).map(str::to_owned).collect()
+    text.split(',')
+        .filter(|word| !word.is_empty())
+        .map(str::to_owned)
+        .collect()
 }

@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use super::{Kind, builtin, metrics};
 
-/// An immutable snapshot. A request uses one from start to end, so it never sees a kind that is half registered.
+/// An immutable snapshot. A request uses one from start to end, so it never sees a kind that is
+/// half registered.
 #[derive(Debug)]
 pub struct Catalog {
     kinds: Vec<Arc<Kind>>,
@@ -26,7 +27,8 @@ impl Catalog {
         Self { kinds, index }
     }
 
-    /// Whether a custom kind's group-version is built in, or its objects would lie among those of a built-in kind.
+    /// Whether a custom kind's group-version is built in, or its objects would lie among those of a
+    /// built-in kind.
     #[must_use]
     pub fn overlaps(custom: &Kind) -> bool {
         own().any(|kind| {
@@ -43,14 +45,20 @@ impl Catalog {
 
     /// The kinds with this name of a resource, in all groups and versions, in discovery order.
     pub fn with_resource(&self, resource: &str) -> impl Iterator<Item = &Arc<Kind>> {
-        self.index.get(resource).into_iter().flatten().map(|at| &self.kinds[*at])
+        self.index
+            .get(resource)
+            .into_iter()
+            .flatten()
+            .map(|at| &self.kinds[*at])
     }
 
     /// The kind of a resource, such as `pods`.
     #[must_use]
     pub fn find(&self, group: &str, version: &str, resource: &str) -> Option<&Arc<Kind>> {
         let named = self.index.get(resource)?.iter().map(|at| &self.kinds[*at]);
-        named.rev().find(|kind| kind.group == group && kind.version == version)
+        named
+            .rev()
+            .find(|kind| kind.group == group && kind.version == version)
     }
 }
 

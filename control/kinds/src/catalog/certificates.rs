@@ -15,13 +15,18 @@ pub(crate) fn signer_name(name: &str, path: &str, errors: &mut Vec<FieldError>) 
         return;
     }
     let Some((domain, rest)) = name.split_once('/').filter(|(_, rest)| !rest.contains('/')) else {
-        let detail = "must be a fully qualified domain and path of the form 'example.com/signer-name'";
+        let detail =
+            "must be a fully qualified domain and path of the form 'example.com/signer-name'";
         errors.push(FieldError::invalid(path, &json!(name), detail));
         return;
     };
     let first_invalid = |text: &str, rule: fn(&str) -> Option<String>| {
-        let mut labels = text.split('.').filter_map(|label| Some((label.to_owned(), rule(label)?)));
-        labels.next().map(|(label, why)| format!("validating label {label:?}: {why}"))
+        let mut labels = text
+            .split('.')
+            .filter_map(|label| Some((label.to_owned(), rule(label)?)));
+        labels
+            .next()
+            .map(|(label, why)| format!("validating label {label:?}: {why}"))
     };
     if let Some(why) = first_invalid(domain, names::dns1123_label) {
         errors.push(FieldError::invalid(path, &json!(domain), &why));

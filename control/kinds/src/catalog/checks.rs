@@ -15,7 +15,11 @@ pub(crate) fn named<Messages: IntoIterator<Item = String>>(
     errors: &mut Vec<FieldError>,
 ) {
     let path = path.into();
-    errors.extend(rule(value).into_iter().map(|message| FieldError::invalid(&path, &json!(value), &message)));
+    errors.extend(
+        rule(value)
+            .into_iter()
+            .map(|message| FieldError::invalid(&path, &json!(value), &message)),
+    );
 }
 
 /// Like [`named`], for a mandatory field.
@@ -33,7 +37,12 @@ pub(crate) fn required_name<Messages: IntoIterator<Item = String>>(
 }
 
 /// The text must be one of `supported`.
-pub(crate) fn one_of(value: &str, supported: &[&str], path: impl Into<String>, errors: &mut Vec<FieldError>) {
+pub(crate) fn one_of(
+    value: &str,
+    supported: &[&str],
+    path: impl Into<String>,
+    errors: &mut Vec<FieldError>,
+) {
     if !supported.contains(&value) {
         errors.push(FieldError::not_supported(path, value, supported));
     }
@@ -59,7 +68,11 @@ pub(crate) fn immutable(new: &Value, old: &Value, fields: &[&str]) -> Vec<FieldE
         let pointer = format!("/{}", field.replace('.', "/"));
         let (new, old) = (new.pointer(&pointer), old.pointer(&pointer));
         if new != old {
-            errors.push(FieldError::invalid(*field, new.unwrap_or(&Value::Null), "field is immutable"));
+            errors.push(FieldError::invalid(
+                *field,
+                new.unwrap_or(&Value::Null),
+                "field is immutable",
+            ));
         }
     }
     errors
@@ -68,11 +81,19 @@ pub(crate) fn immutable(new: &Value, old: &Value, fields: &[&str]) -> Vec<FieldE
 /// There must be at most `max` of something that is not the length of a single list.
 pub(crate) fn at_most(count: usize, max: usize, what: &str, path: &str) -> Option<FieldError> {
     let message = format!("Too many: {count}: must have at most {max} {what}");
-    (count > max).then(|| FieldError { message, ..FieldError::too_many(path, count, max) })
+    (count > max).then(|| FieldError {
+        message,
+        ..FieldError::too_many(path, count, max)
+    })
 }
 
-/// The errors of `rule` that an update introduces. A stored object may be older than the rule, and must stay writable.
-pub(crate) fn introduced(rule: fn(&Value) -> Vec<FieldError>, new: &Value, old: &Value) -> Vec<FieldError> {
+/// The errors of `rule` that an update introduces. A stored object may be older than the rule, and
+/// must stay writable.
+pub(crate) fn introduced(
+    rule: fn(&Value) -> Vec<FieldError>,
+    new: &Value,
+    old: &Value,
+) -> Vec<FieldError> {
     let mut errors = rule(new);
     if !errors.is_empty() {
         let known: HashSet<String> = rule(old).into_iter().map(|error| error.message).collect();
@@ -83,7 +104,10 @@ pub(crate) fn introduced(rule: fn(&Value) -> Vec<FieldError>, new: &Value, old: 
 
 /// The strings of the array at `pointer`. Items of other types count as empty.
 pub(crate) fn strings<'a>(value: &'a Value, pointer: &str) -> Vec<&'a str> {
-    items(value, pointer).iter().map(|item| item.as_str().unwrap_or_default()).collect()
+    items(value, pointer)
+        .iter()
+        .map(|item| item.as_str().unwrap_or_default())
+        .collect()
 }
 
 /// A reference by group, kind and name, as in the parameters of an IngressClass.
@@ -92,6 +116,16 @@ pub(crate) fn typed_reference(reference: &Value, path: &str, errors: &mut Vec<Fi
     if let Some(group) = reference.get("apiGroup").and_then(Value::as_str) {
         named(dns1123_subdomain, group, format!("{path}.apiGroup"), errors);
     }
-    required_name(path_segment, text(reference, "/kind"), format!("{path}.kind"), errors);
-    required_name(path_segment, text(reference, "/name"), format!("{path}.name"), errors);
+    required_name(
+        path_segment,
+        text(reference, "/kind"),
+        format!("{path}.kind"),
+        errors,
+    );
+    required_name(
+        path_segment,
+        text(reference, "/name"),
+        format!("{path}.name"),
+        errors,
+    );
 }

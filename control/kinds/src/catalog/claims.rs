@@ -1,7 +1,8 @@
 //! What objects hold that others may want too: addresses, ports, ranges of pods, host names.
 //!
-//! The objects themselves say what is in use, through [`Strategy::claims`](super::Strategy::claims). [`Claims`] only
-//! indexes that, so that allocation and ownership look at the few objects that matter, and parse no others.
+//! The objects themselves say what is in use, through
+//! [`Strategy::claims`](super::Strategy::claims). [`Claims`] only indexes that, so that allocation
+//! and ownership look at the few objects that matter, and parse no others.
 
 use std::collections::{BTreeSet, HashMap};
 use std::net::IpAddr;
@@ -33,15 +34,20 @@ pub enum Claim {
 pub struct Claims {
     sorted: BTreeSet<(Claim, Arc<str>)>,
     by_holder: HashMap<Arc<str>, Box<[Claim]>>,
-    /// By pod network, where the search for a free range resumes: all ranges before it are taken, and no claim that sorts
-    /// before it reaches into it. Each search moves it on, and a change that breaks this removes it.
+    /// By pod network, where the search for a free range resumes: all ranges before it are taken,
+    /// and no claim that sorts before it reaches into it. Each search moves it on, and a change
+    /// that breaks this removes it.
     pub(super) resume_at: Mutex<HashMap<Network, Network>>,
 }
 
 impl Claims {
     /// Replaces the claims of an object. A deleted one has none.
     pub fn set(&mut self, holder: &str, claims: Vec<Claim>) {
-        if self.by_holder.get(holder).is_some_and(|held| **held == *claims) {
+        if self
+            .by_holder
+            .get(holder)
+            .is_some_and(|held| **held == *claims)
+        {
             return;
         }
         let resume_at = self.resume_at.get_mut();
@@ -60,23 +66,25 @@ impl Claims {
         }
         if !claims.is_empty() {
             let holder = Arc::<str>::from(holder);
-            self.sorted.extend(claims.iter().map(|claim| (claim.clone(), holder.clone())));
+            self.sorted
+                .extend(claims.iter().map(|claim| (claim.clone(), holder.clone())));
             self.by_holder.insert(holder, claims.into());
         }
     }
 
     pub fn holders<'a>(&'a self, claim: &'a Claim) -> impl Iterator<Item = &'a Arc<str>> {
-        self.starting_at(claim.clone()).take_while(move |(held, _)| held == claim).map(|(_, holder)| holder)
+        self.starting_at(claim.clone())
+            .take_while(move |(held, _)| held == claim)
+            .map(|(_, holder)| holder)
     }
 
     /// In ascending order; all of them for `None`.
     pub(super) fn pod_ranges(&self, from: Option<Network>) -> impl Iterator<Item = Network> {
-        self.starting_at(Claim::PodRange(from.unwrap_or(Network::ipv4([0; 4], 0)))).map_while(
-            |(claim, _)| match claim {
+        self.starting_at(Claim::PodRange(from.unwrap_or(Network::ipv4([0; 4], 0))))
+            .map_while(|(claim, _)| match claim {
                 Claim::PodRange(range) => Some(*range),
                 _ => None,
-            },
-        )
+            })
     }
 
     fn starting_at(&self, claim: Claim) -> impl Iterator<Item = &(Claim, Arc<str>)> {
@@ -97,7 +105,10 @@ pub struct Taken<'a> {
 impl Taken<'_> {
     #[must_use]
     pub fn contains(&self, claim: &Claim) -> bool {
-        let mut holders = self.stored.holders(claim).chain(self.pending.holders(claim));
+        let mut holders = self
+            .stored
+            .holders(claim)
+            .chain(self.pending.holders(claim));
         holders.any(|holder| Some(&**holder) != self.own)
     }
 
@@ -106,7 +117,8 @@ impl Taken<'_> {
         let mut stored = self.stored.pod_ranges(Some(from)).peekable();
         let mut pending = self.pending.pod_ranges(None).peekable();
         std::iter::from_fn(move || {
-            let earlier = pending.next_if(|pending| stored.peek().is_none_or(|stored| pending < stored));
+            let earlier =
+                pending.next_if(|pending| stored.peek().is_none_or(|stored| pending < stored));
             earlier.or_else(|| stored.next())
         })
     }
@@ -124,8 +136,15 @@ mod tests {
         stored.set("b", vec![port(2), port(4)]);
         stored.set("c", vec![port(5)]);
         stored.set("c", Vec::new());
-        let taken = Taken { stored: &stored, pending, own: Some("a") };
-        assert_eq!([1, 2, 3, 4, 5].map(|number| taken.contains(&port(number))), [false, true, false, true, false]);
+        let taken = Taken {
+            stored: &stored,
+            pending,
+            own: Some("a"),
+        };
+        assert_eq!(
+            [1, 2, 3, 4, 5].map(|number| taken.contains(&port(number))),
+            [false, true, false, true, false]
+        );
     }
 
     #[test]
@@ -133,11 +152,24 @@ mod tests {
         let range = |third| Network::ipv4([10, 0, third, 0], 24);
         let claims = |thirds: &[u8]| {
             let mut claims = Claims::default();
-            claims.set("a", thirds.iter().map(|third| Claim::PodRange(range(*third))).collect());
+            claims.set(
+                "a",
+                thirds
+                    .iter()
+                    .map(|third| Claim::PodRange(range(*third)))
+                    .collect(),
+            );
             claims.set("b", vec![Claim::NodePort(1), Claim::Host("a.org".into())]);
             claims
         };
-        let taken = Taken { stored: &claims(&[3, 0]), pending: &claims(&[4, 1, 2]), own: None };
-        assert_eq!(Vec::from_iter(taken.pod_ranges(range(0))), [0, 1, 2, 3, 4].map(range));
+        let taken = Taken {
+            stored: &claims(&[3, 0]),
+            pending: &claims(&[4, 1, 2]),
+            own: None,
+        };
+        assert_eq!(
+            Vec::from_iter(taken.pod_ranges(range(0))),
+            [0, 1, 2, 3, 4].map(range)
+        );
     }
 }

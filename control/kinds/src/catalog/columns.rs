@@ -21,9 +21,20 @@ pub struct Column {
 }
 
 impl Column {
-    const fn new(name: &'static str, kind: &'static str, description: &'static str, priority: i32) -> Self {
+    const fn new(
+        name: &'static str,
+        kind: &'static str,
+        description: &'static str,
+        priority: i32,
+    ) -> Self {
         let (name, kind) = (Cow::Borrowed(name), Cow::Borrowed(kind));
-        Self { name, kind, format: Cow::Borrowed(""), description: Cow::Borrowed(description), priority }
+        Self {
+            name,
+            kind,
+            format: Cow::Borrowed(""),
+            description: Cow::Borrowed(description),
+            priority,
+        }
     }
 
     /// A text column.
@@ -61,15 +72,22 @@ pub const AGE_COLUMN: Column = Column::text("Age", CREATION_TIMESTAMP);
 pub static DEFAULT_COLUMNS: [Column; 2] = [NAME_COLUMN, AGE_COLUMN];
 
 /// Columns of kinds for which upstream prints the creation time instead of an age.
-pub static CREATED_AT_COLUMNS: [Column; 2] = [NAME_COLUMN, Column::new("Created At", "date", CREATION_TIMESTAMP, 0)];
+pub static CREATED_AT_COLUMNS: [Column; 2] = [
+    NAME_COLUMN,
+    Column::new("Created At", "date", CREATION_TIMESTAMP, 0),
+];
 
 /// The cells of [`CREATED_AT_COLUMNS`].
 #[must_use]
 pub fn created_at_cells(object: &Value) -> Vec<Value> {
-    vec![name_cell(object), object["metadata"]["creationTimestamp"].clone()]
+    vec![
+        name_cell(object),
+        object["metadata"]["creationTimestamp"].clone(),
+    ]
 }
 
-static PUBLISHED: LazyLock<HashMap<&str, Vec<Column>>> = LazyLock::new(|| parse(include_str!("columns.txt")));
+static PUBLISHED: LazyLock<HashMap<&str, Vec<Column>>> =
+    LazyLock::new(|| parse(include_str!("columns.txt")));
 
 /// The columns of a kind in `columns.txt`.
 ///
@@ -77,16 +95,24 @@ static PUBLISHED: LazyLock<HashMap<&str, Vec<Column>>> = LazyLock::new(|| parse(
 /// If it has none.
 #[must_use]
 pub fn published(kind: &str) -> &'static [Column] {
-    PUBLISHED.get(kind).unwrap_or_else(|| panic!("{kind} is in columns.txt"))
+    PUBLISHED
+        .get(kind)
+        .unwrap_or_else(|| panic!("{kind} is in columns.txt"))
 }
 
 fn parse(text: &'static str) -> HashMap<&'static str, Vec<Column>> {
     let mut columns = HashMap::new();
     let mut kind = "";
-    for line in text.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
+    for line in text
+        .lines()
+        .filter(|line| !line.is_empty() && !line.starts_with('#'))
+    {
         match line.strip_prefix(' ') {
             None => kind = line,
-            Some(column) => columns.entry(kind).or_insert_with(Vec::new).push(parse_column(column)),
+            Some(column) => columns
+                .entry(kind)
+                .or_insert_with(Vec::new)
+                .push(parse_column(column)),
         }
     }
     columns
@@ -119,6 +145,8 @@ pub fn name_cell(object: &Value) -> Value {
 /// The age of the object, such as `5s` or `2d5h`.
 #[must_use]
 pub fn age_cell(object: &Value, now: &str) -> Value {
-    let created = object["metadata"]["creationTimestamp"].as_str().unwrap_or_default();
+    let created = object["metadata"]["creationTimestamp"]
+        .as_str()
+        .unwrap_or_default();
     age::since(created, now).into()
 }

@@ -1,8 +1,8 @@
 //! Kinds that CustomResourceDefinitions describe.
 //!
-//! [`KnownDefinitions`] follows the definitions and knows the kinds that are served. [`CustomResource`] is their
-//! behaviour, from the schema of one version. [`names`] decides which names a definition gets, and [`conditions`] writes
-//! down the outcome.
+//! [`KnownDefinitions`] follows the definitions and knows the kinds that are served.
+//! [`CustomResource`] is their behaviour, from the schema of one version. [`names`] decides which
+//! names a definition gets, and [`conditions`] writes down the outcome.
 
 pub mod conditions;
 mod conversion;

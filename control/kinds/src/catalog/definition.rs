@@ -10,7 +10,8 @@ use kontiki_schema::types::TypeRef;
 use super::Strategy;
 use super::custom::CustomResource;
 
-/// A resource in one of its API versions, built-in or custom: what discovery publishes, and its behaviour.
+/// A resource in one of its API versions, built-in or custom: what discovery publishes, and its
+/// behaviour.
 #[derive(Clone, Debug)]
 pub struct Kind {
     /// `""` for the core group.
@@ -68,9 +69,9 @@ impl Kind {
     pub fn type_ref(&self) -> TypeRef<'_> {
         match self.strategy.custom() {
             Some(custom) => TypeRef::of_schema(custom.schema()),
-            None => {
-                Table::get().kind_in(&self.group, &self.version, &self.kind).map_or(TypeRef::Untyped, TypeRef::Message)
-            }
+            None => Table::get()
+                .kind_in(&self.group, &self.version, &self.kind)
+                .map_or(TypeRef::Untyped, TypeRef::Message),
         }
     }
 
@@ -78,25 +79,34 @@ impl Kind {
     #[must_use]
     pub fn deprecation(&self) -> Option<String> {
         match (self.group.as_str(), self.resource.as_str()) {
-            ("", "componentstatuses") => Some("v1 ComponentStatus is deprecated in v1.19+".to_owned()),
-            ("", "endpoints") => {
-                Some("v1 Endpoints is deprecated in v1.33+; use discovery.k8s.io/v1 EndpointSlice".to_owned())
+            ("", "componentstatuses") => {
+                Some("v1 ComponentStatus is deprecated in v1.19+".to_owned())
             }
+            ("", "endpoints") => Some(
+                "v1 Endpoints is deprecated in v1.33+; use discovery.k8s.io/v1 EndpointSlice"
+                    .to_owned(),
+            ),
             _ => self.strategy.custom()?.deprecation(&self.kind),
         }
     }
 
     #[must_use]
     pub fn subresource(&self, name: &str) -> Option<&Subresource> {
-        self.subresources.iter().find(|subresource| subresource.name == name)
+        self.subresources
+            .iter()
+            .find(|subresource| subresource.name == name)
     }
 
     /// Everything that published documents depend on, as text.
     #[must_use]
     pub fn fingerprint(&self) -> String {
-        let mut text = format!("{}/{}/{} {} {}\n", self.group, self.version, self.kind, self.resource, self.namespaced);
+        let mut text = format!(
+            "{}/{}/{} {} {}\n",
+            self.group, self.version, self.kind, self.resource, self.namespaced
+        );
         for subresource in &self.subresources {
-            writeln!(text, " {} {:?}", &subresource.name, subresource.verbs).expect("a String takes all");
+            writeln!(text, " {} {:?}", &subresource.name, subresource.verbs)
+                .expect("a String takes all");
         }
         text.extend(self.strategy.custom().map(CustomResource::identity));
         text

@@ -15,16 +15,23 @@ impl Scope {
     /// Expressions that select devices.
     #[must_use]
     pub(crate) fn device() -> Self {
-        Self { variables: vec![("device", Type::Dyn)], place: Place::Validation }
+        Self {
+            variables: vec![("device", Type::Dyn)],
+            place: Place::Validation,
+        }
     }
 
     /// Match conditions of webhooks, and all expressions of policies.
     #[must_use]
     pub(crate) fn admission() -> Self {
-        let mut variables =
-            ["object", "oldObject", "request", "namespaceObject"].map(|name| (name, Type::Dyn)).to_vec();
+        let mut variables = ["object", "oldObject", "request", "namespaceObject"]
+            .map(|name| (name, Type::Dyn))
+            .to_vec();
         variables.push(("authorizer", Type::AUTHORIZER));
-        Self { variables, place: Place::Validation }
+        Self {
+            variables,
+            place: Place::Validation,
+        }
     }
 
     #[must_use]
@@ -35,12 +42,15 @@ impl Scope {
 
     #[must_use]
     pub(crate) fn mutating(self) -> Self {
-        Self { place: Place::Mutation, ..self }
+        Self {
+            place: Place::Mutation,
+            ..self
+        }
     }
 }
 
-/// Adds an error unless the expression compiles and can return one of the `expected` types. Without any, all will do.
-/// Returns its type.
+/// Adds an error unless the expression compiles and can return one of the `expected` types. Without
+/// any, all will do. Returns its type.
 pub(crate) fn compiled(
     text: &str,
     scope: &Scope,
@@ -50,12 +60,19 @@ pub(crate) fn compiled(
 ) -> Type<'static> {
     let why = match Program::compile(text, &scope.variables, scope.place) {
         Err(why) => format!("compilation failed: {why}"),
-        Ok(compiled) if expected.is_empty() || expected.iter().any(|type_| can_be(&compiled.result, type_)) => {
+        Ok(compiled)
+            if expected.is_empty()
+                || expected.iter().any(|type_| can_be(&compiled.result, type_)) =>
+        {
             return compiled.result;
         }
         Ok(compiled) => {
             let types: Vec<String> = expected.iter().map(ToString::to_string).collect();
-            format!("must evaluate to {} but got {}", types.join(" or "), compiled.result)
+            format!(
+                "must evaluate to {} but got {}",
+                types.join(" or "),
+                compiled.result
+            )
         }
     };
     errors.push(FieldError::invalid(path, &json!(text), &why));

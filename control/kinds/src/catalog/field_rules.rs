@@ -11,17 +11,36 @@ pub(crate) const IP_RULE: &str = "must be a valid IP address, (e.g. 10.9.8.7 or 
 
 /// The field must be a non-empty string.
 pub(crate) fn required(object: &Value, field: &str, path: &str, errors: &mut Vec<FieldError>) {
-    if object.get(field).and_then(Value::as_str).unwrap_or_default().is_empty() {
+    if object
+        .get(field)
+        .and_then(Value::as_str)
+        .unwrap_or_default()
+        .is_empty()
+    {
         errors.push(FieldError::required(format!("{path}.{field}"), ""));
     }
 }
 
 /// The field must have one of the `supported` values.
-pub(crate) fn enumerated(object: &Value, path: &str, field: &str, supported: &[&str], errors: &mut Vec<FieldError>) {
-    match object.get(field).and_then(Value::as_str).unwrap_or_default() {
+pub(crate) fn enumerated(
+    object: &Value,
+    path: &str,
+    field: &str,
+    supported: &[&str],
+    errors: &mut Vec<FieldError>,
+) {
+    match object
+        .get(field)
+        .and_then(Value::as_str)
+        .unwrap_or_default()
+    {
         "" => errors.push(FieldError::required(format!("{path}.{field}"), "")),
         value if supported.contains(&value) => {}
-        value => errors.push(FieldError::not_supported(format!("{path}.{field}"), value, supported)),
+        value => errors.push(FieldError::not_supported(
+            format!("{path}.{field}"),
+            value,
+            supported,
+        )),
     }
 }
 
@@ -49,12 +68,21 @@ pub(crate) fn not_negative(object: &Value, field: &str, errors: &mut Vec<FieldEr
 }
 
 /// The field of the object at `path` must not be negative.
-pub(crate) fn not_negative_at(object: &Value, path: &str, field: &str, errors: &mut Vec<FieldError>) {
+pub(crate) fn not_negative_at(
+    object: &Value,
+    path: &str,
+    field: &str,
+    errors: &mut Vec<FieldError>,
+) {
     if let Some(number) = object.get(field).and_then(Value::as_i64)
         && number < 0
     {
         let detail = "must be greater than or equal to 0";
-        errors.push(FieldError::invalid(format!("{path}.{field}"), &number.into(), detail));
+        errors.push(FieldError::invalid(
+            format!("{path}.{field}"),
+            &number.into(),
+            detail,
+        ));
     }
 }
 
@@ -62,8 +90,14 @@ pub(crate) fn not_negative_at(object: &Value, path: &str, field: &str, errors: &
 #[must_use]
 pub(crate) fn immutable(new: &Value, old: &Value, fields: &[&str]) -> Vec<FieldError> {
     let (new, old) = (&new["spec"], &old["spec"]);
-    let changed = fields.iter().filter(|field| !json_fields::same(&new[**field], &old[**field]));
-    changed.map(|field| FieldError::invalid(format!("spec.{field}"), &new[*field], "field is immutable")).collect()
+    let changed = fields
+        .iter()
+        .filter(|field| !json_fields::same(&new[**field], &old[**field]));
+    changed
+        .map(|field| {
+            FieldError::invalid(format!("spec.{field}"), &new[*field], "field is immutable")
+        })
+        .collect()
 }
 
 /// Validates a quantity of a resource: a request, a limit, or a node's capacity.
@@ -74,7 +108,11 @@ pub(crate) fn resource_amount(name: &str, value: &Value, path: &str, errors: &mu
     match Quantity::from_json(value) {
         Err(error) => errors.push(FieldError::invalid(path, value, &error.to_string())),
         Ok(quantity) if quantity.nanos < 0 => {
-            errors.push(FieldError::invalid(path, value, "must be greater than or equal to 0"));
+            errors.push(FieldError::invalid(
+                path,
+                value,
+                "must be greater than or equal to 0",
+            ));
         }
         Ok(quantity) => {
             let whole_only = name == "pods" || name.starts_with("hugepages-") || name.contains('/');
@@ -93,12 +131,20 @@ pub(super) fn first_few(mut all: Vec<String>) -> String {
     let more = all.len().saturating_sub(SHOWN_MAX);
     all.truncate(SHOWN_MAX);
     let shown = all.join(",");
-    if more == 0 { shown } else { format!("{shown} + {more} more...") }
+    if more == 0 {
+        shown
+    } else {
+        format!("{shown} + {more} more...")
+    }
 }
 
 /// An unsupported value that is not a string, such as a strategy.
 pub(super) fn unsupported(path: &str, value: &Value, supported: &[&str]) -> FieldError {
-    let list = supported.iter().map(|each| format!("{each:?}")).collect::<Vec<_>>().join(", ");
+    let list = supported
+        .iter()
+        .map(|each| format!("{each:?}"))
+        .collect::<Vec<_>>()
+        .join(", ");
     let mut error = FieldError::invalid(path, value, &format!("supported values: {list}"));
     error.reason = "FieldValueNotSupported";
     error.message = error.message.replacen("Invalid", "Unsupported", 1);
@@ -108,5 +154,9 @@ pub(super) fn unsupported(path: &str, value: &Value, supported: &[&str]) -> Fiel
 /// An invalid object that the message does not repeat.
 pub(super) fn invalid_whole(path: impl Into<String>, detail: &str) -> FieldError {
     let message = format!("Invalid value: {detail}");
-    FieldError { reason: "FieldValueInvalid", field: path.into(), message }
+    FieldError {
+        reason: "FieldValueInvalid",
+        field: path.into(),
+        message,
+    }
 }

@@ -15,7 +15,10 @@ fn conditions(object: &Value, errors: &mut Vec<FieldError>) {
     let conditions = items(object, "/status/conditions");
     let mut seen = HashSet::new();
     for (index, condition) in conditions.iter().enumerate() {
-        let (path, name) = (format!("status.conditions[{index}].type"), text(condition, "/type"));
+        let (path, name) = (
+            format!("status.conditions[{index}].type"),
+            text(condition, "/type"),
+        );
         if !seen.insert(name) {
             errors.push(FieldError::duplicate(path.as_str(), &json!(name)));
         }

@@ -20,8 +20,16 @@ pub(crate) fn validate(value: &Value, path: &str, errors: &mut Vec<FieldError>) 
 
 /// Validates that a percentage is at most 100%.
 pub(crate) fn at_most_all(value: &Value, path: &str, errors: &mut Vec<FieldError>) {
-    if value.as_str().and_then(percent).is_some_and(|percent| percent > 100) {
-        errors.push(FieldError::invalid(path, value, "must not be greater than 100%"));
+    if value
+        .as_str()
+        .and_then(percent)
+        .is_some_and(|percent| percent > 100)
+    {
+        errors.push(FieldError::invalid(
+            path,
+            value,
+            "must not be greater than 100%",
+        ));
     }
 }
 
@@ -45,7 +53,9 @@ pub(crate) fn shown(value: &Value, absent: &str) -> String {
 }
 
 fn percent(text: &str) -> Option<u64> {
-    let digits = text.strip_suffix('%').filter(|digits| digits.bytes().all(|b| b.is_ascii_digit()))?;
+    let digits = text
+        .strip_suffix('%')
+        .filter(|digits| digits.bytes().all(|b| b.is_ascii_digit()))?;
     // More than fits is still more than 100%.
     (!digits.is_empty()).then(|| digits.parse().unwrap_or(u64::MAX))
 }
@@ -71,7 +81,11 @@ mod tests {
             let mut errors = Vec::new();
             validate(&value, "f", &mut errors);
             at_most_all(&value, "f", &mut errors);
-            assert_eq!((errors.is_empty(), is_zero(&value)), (valid, zero), "{value}");
+            assert_eq!(
+                (errors.is_empty(), is_zero(&value)),
+                (valid, zero),
+                "{value}"
+            );
         }
     }
 }

@@ -1,4 +1,5 @@
-//! Reads and defaults fields of JSON objects by JSON pointer, with the zero values of Go's structs for absent fields.
+//! Reads and defaults fields of JSON objects by JSON pointer, with the zero values of Go's structs
+//! for absent fields.
 
 use kontiki_schema::json;
 use serde_json::{Map, Value};
@@ -6,7 +7,9 @@ use serde_json::{Map, Value};
 /// The string at `pointer`, or `""`.
 #[must_use]
 pub fn text<'a>(value: &'a Value, pointer: &str) -> &'a str {
-    json::pointer(value, pointer).and_then(Value::as_str).unwrap_or_default()
+    json::pointer(value, pointer)
+        .and_then(Value::as_str)
+        .unwrap_or_default()
 }
 
 /// The integer at `pointer`.
@@ -18,18 +21,28 @@ pub fn integer(value: &Value, pointer: &str) -> Option<i64> {
 /// The boolean at `pointer`, or `false`.
 #[must_use]
 pub fn flag(value: &Value, pointer: &str) -> bool {
-    json::pointer(value, pointer).and_then(Value::as_bool).unwrap_or_default()
+    json::pointer(value, pointer)
+        .and_then(Value::as_bool)
+        .unwrap_or_default()
 }
 
 /// The items of the array at `pointer`, or none.
 #[must_use]
 pub fn items<'a>(value: &'a Value, pointer: &str) -> &'a [Value] {
-    json::pointer(value, pointer).and_then(Value::as_array).map_or(&[], Vec::as_slice)
+    json::pointer(value, pointer)
+        .and_then(Value::as_array)
+        .map_or(&[], Vec::as_slice)
 }
 
 /// The entries of the object at `pointer`, or none.
-pub fn entries<'a>(value: &'a Value, pointer: &str) -> impl Iterator<Item = (&'a String, &'a Value)> {
-    json::pointer(value, pointer).and_then(Value::as_object).into_iter().flat_map(Map::iter)
+pub fn entries<'a>(
+    value: &'a Value,
+    pointer: &str,
+) -> impl Iterator<Item = (&'a String, &'a Value)> {
+    json::pointer(value, pointer)
+        .and_then(Value::as_object)
+        .into_iter()
+        .flat_map(Map::iter)
 }
 
 /// Whether the value at `pointer` is neither absent, null, `""`, `[]` nor `{}`.
@@ -49,9 +62,10 @@ pub fn is_set(value: &Value, pointer: &str) -> bool {
 pub fn same(a: &Value, b: &Value) -> bool {
     match (a, b) {
         _ if json::equal(a, b) || (!is_set(a, "") && !is_set(b, "")) => true,
-        (Value::Object(first), Value::Object(second)) => {
-            first.keys().chain(second.keys()).all(|key| same(&a[key], &b[key]))
-        }
+        (Value::Object(first), Value::Object(second)) => first
+            .keys()
+            .chain(second.keys())
+            .all(|key| same(&a[key], &b[key])),
         (Value::Array(first), Value::Array(second)) => {
             first.len() == second.len() && first.iter().zip(second).all(|(a, b)| same(a, b))
         }
@@ -67,7 +81,12 @@ pub(crate) fn at_mut<'a>(value: &'a mut Value, pointer: &str) -> Option<&'a mut 
 
 /// The objects in the array `value[key]`.
 pub fn items_mut<'a>(value: &'a mut Value, key: &str) -> impl Iterator<Item = &'a mut Value> {
-    value.get_mut(key).and_then(Value::as_array_mut).into_iter().flatten().filter(|item| item.is_object())
+    value
+        .get_mut(key)
+        .and_then(Value::as_array_mut)
+        .into_iter()
+        .flatten()
+        .filter(|item| item.is_object())
 }
 
 /// The object `value[key]`, created if absent or null. `None` if either is of another type.
@@ -122,7 +141,11 @@ pub fn labels_text(labels: Option<&Value>) -> String {
         .map(|(key, value)| format!("{key}={}", value.as_str().unwrap_or_default()))
         .collect();
     pairs.sort();
-    if pairs.is_empty() { "<none>".to_owned() } else { pairs.join(",") }
+    if pairs.is_empty() {
+        "<none>".to_owned()
+    } else {
+        pairs.join(",")
+    }
 }
 
 /// `text`, or `<none>` if it is empty.
@@ -145,7 +168,9 @@ pub fn drop_status(object: &mut Value) {
 
 /// Resets a field to its old value, or removes it if it had none.
 pub fn keep_field(new: &mut Value, old: &Value, field: &str) {
-    let Some(map) = new.as_object_mut() else { return };
+    let Some(map) = new.as_object_mut() else {
+        return;
+    };
     match old.get(field) {
         Some(value) if json::member(map, field).is_some_and(|kept| json::equal(kept, value)) => {}
         Some(value) => {
@@ -161,12 +186,16 @@ pub fn keep_field(new: &mut Value, old: &Value, field: &str) {
 #[must_use]
 pub fn meta<'a>(object: &'a Value, field: &str) -> &'a str {
     let metadata = json::pointer(object, "/metadata").and_then(Value::as_object);
-    metadata.and_then(|metadata| json::member(metadata, field)?.as_str()).unwrap_or_default()
+    metadata
+        .and_then(|metadata| json::member(metadata, field)?.as_str())
+        .unwrap_or_default()
 }
 
 /// Sets a field of `metadata`. `None` removes it.
 pub fn set_meta(object: &mut Value, field: &str, value: Option<Value>) {
-    let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut) else { return };
+    let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut) else {
+        return;
+    };
     match value {
         Some(value) => {
             metadata.insert(field.to_owned(), value);

@@ -10,7 +10,11 @@ use super::{checks, field_rules};
 
 /// Validates a selector; absent ones are valid.
 pub fn validate(selector: &Value, path: &str, errors: &mut Vec<FieldError>) {
-    field_rules::labels(selector.get("matchLabels"), &format!("{path}.matchLabels"), errors);
+    field_rules::labels(
+        selector.get("matchLabels"),
+        &format!("{path}.matchLabels"),
+        errors,
+    );
     for (index, requirement) in items(selector, "/matchExpressions").iter().enumerate() {
         let path = format!("{path}.matchExpressions[{index}]");
         let values = checks::strings(requirement, "/values");
@@ -26,12 +30,26 @@ pub fn validate(selector: &Value, path: &str, errors: &mut Vec<FieldError>) {
             "In" | "NotIn" | "Exists" | "DoesNotExist" => {}
             other => {
                 let detail = "not a valid selector operator";
-                errors.push(FieldError::invalid(format!("{path}.operator"), &other.into(), detail));
+                errors.push(FieldError::invalid(
+                    format!("{path}.operator"),
+                    &other.into(),
+                    detail,
+                ));
             }
         }
-        checks::named(names::qualified_name_errors, text(requirement, "/key"), format!("{path}.key"), errors);
+        checks::named(
+            names::qualified_name_errors,
+            text(requirement, "/key"),
+            format!("{path}.key"),
+            errors,
+        );
         for (index, value) in values.into_iter().enumerate() {
-            checks::named(names::label_value, value, format!("{path}.values[{index}]"), errors);
+            checks::named(
+                names::label_value,
+                value,
+                format!("{path}.values[{index}]"),
+                errors,
+            );
         }
     }
 }
@@ -44,24 +62,33 @@ pub fn errors(selector: &Value, path: &str) -> Vec<FieldError> {
     errors
 }
 
-/// Whether a valid selector selects the labels. An empty one selects everything, an absent one nothing.
+/// Whether a valid selector selects the labels. An empty one selects everything, an absent one
+/// nothing.
 #[must_use]
 pub fn matches(selector: &Value, labels: &Value) -> bool {
     if !selector.is_object() {
         return false;
     }
-    let equal = entries(selector, "/matchLabels").all(|(key, value)| labels.get(key) == Some(value));
+    let equal =
+        entries(selector, "/matchLabels").all(|(key, value)| labels.get(key) == Some(value));
     equal
-        && items(selector, "/matchExpressions").iter().all(|requirement| {
-            let (key, values) = (text(requirement, "/key"), checks::strings(requirement, "/values"));
-            LabelTerm::new(key, text(requirement, "/operator"), values).matches(labels[key].as_str())
-        })
+        && items(selector, "/matchExpressions")
+            .iter()
+            .all(|requirement| {
+                let (key, values) = (
+                    text(requirement, "/key"),
+                    checks::strings(requirement, "/values"),
+                );
+                LabelTerm::new(key, text(requirement, "/operator"), values)
+                    .matches(labels[key].as_str())
+            })
 }
 
 /// Whether the selector has no requirement at all.
 #[must_use]
 pub fn is_empty(selector: &Value) -> bool {
-    entries(selector, "/matchLabels").next().is_none() && items(selector, "/matchExpressions").is_empty()
+    entries(selector, "/matchLabels").next().is_none()
+        && items(selector, "/matchExpressions").is_empty()
 }
 
 /// [`syntax`] for table cells: `<none>` if the selector is empty.
@@ -73,24 +100,33 @@ pub fn shown(selector: &Value) -> String {
 /// The selector in selector syntax, sorted by key: `a=b,c in (v,w),!d`.
 #[must_use]
 pub fn syntax(selector: &Value) -> String {
-    let equal =
-        entries(selector, "/matchLabels").map(|(key, value)| (key.as_str(), format!("{key}={}", text(value, ""))));
-    let listed = items(selector, "/matchExpressions").iter().map(|requirement| {
-        let key = text(requirement, "/key");
-        let mut values: Vec<&str> = items(requirement, "/values").iter().filter_map(Value::as_str).collect();
-        values.sort_unstable();
-        let values = values.join(",");
-        let shown = match text(requirement, "/operator") {
-            "In" => format!("{key} in ({values})"),
-            "NotIn" => format!("{key} notin ({values})"),
-            "DoesNotExist" => format!("!{key}"),
-            _ => key.to_owned(),
-        };
-        (key, shown)
-    });
+    let equal = entries(selector, "/matchLabels")
+        .map(|(key, value)| (key.as_str(), format!("{key}={}", text(value, ""))));
+    let listed = items(selector, "/matchExpressions")
+        .iter()
+        .map(|requirement| {
+            let key = text(requirement, "/key");
+            let mut values: Vec<&str> = items(requirement, "/values")
+                .iter()
+                .filter_map(Value::as_str)
+                .collect();
+            values.sort_unstable();
+            let values = values.join(",");
+            let shown = match text(requirement, "/operator") {
+                "In" => format!("{key} in ({values})"),
+                "NotIn" => format!("{key} notin ({values})"),
+                "DoesNotExist" => format!("!{key}"),
+                _ => key.to_owned(),
+            };
+            (key, shown)
+        });
     let mut parts: Vec<(&str, String)> = equal.chain(listed).collect();
     parts.sort_by_key(|(key, _)| *key);
-    parts.into_iter().map(|(_, shown)| shown).collect::<Vec<_>>().join(",")
+    parts
+        .into_iter()
+        .map(|(_, shown)| shown)
+        .collect::<Vec<_>>()
+        .join(",")
 }
 
 #[cfg(test)]
@@ -131,11 +167,23 @@ mod tests {
             ("{}", true),
             ("{matchLabels: {app: web}}", true),
             ("{matchLabels: {app: api}}", false),
-            ("{matchExpressions: [{key: app, operator: In, values: [api, web]}]}", true),
-            ("{matchExpressions: [{key: app, operator: NotIn, values: [api, web]}]}", false),
-            ("{matchExpressions: [{key: zone, operator: NotIn, values: [a]}]}", true),
+            (
+                "{matchExpressions: [{key: app, operator: In, values: [api, web]}]}",
+                true,
+            ),
+            (
+                "{matchExpressions: [{key: app, operator: NotIn, values: [api, web]}]}",
+                false,
+            ),
+            (
+                "{matchExpressions: [{key: zone, operator: NotIn, values: [a]}]}",
+                true,
+            ),
             ("{matchExpressions: [{key: zone, operator: Exists}]}", false),
-            ("{matchExpressions: [{key: zone, operator: DoesNotExist}]}", true),
+            (
+                "{matchExpressions: [{key: zone, operator: DoesNotExist}]}",
+                true,
+            ),
         ] {
             assert_eq!(matches(&object(selector), &labels), expected, "{selector}");
         }

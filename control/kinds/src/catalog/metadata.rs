@@ -14,7 +14,8 @@ const GENERATE_NAME_BASE_MAX: usize = 58;
 /// The finalizers without a domain.
 const STANDARD_FINALIZERS: [&str; 3] = ["foregroundDeletion", "kubernetes", "orphan"];
 
-/// Sets the server's fields in a new object's metadata, and rejects those that clients must not set.
+/// Sets the server's fields in a new object's metadata, and rejects those that clients must not
+/// set.
 pub(crate) fn for_create(
     kind: &Kind,
     namespace: Option<&str>,
@@ -26,7 +27,11 @@ pub(crate) fn for_create(
         let base = meta(object, "generateName").to_owned();
         if !base.is_empty() {
             let cut: String = base.chars().take(GENERATE_NAME_BASE_MAX).collect();
-            set_meta(object, "name", Some(format!("{cut}{}", ctx.name_suffix).into()));
+            set_meta(
+                object,
+                "name",
+                Some(format!("{cut}{}", ctx.name_suffix).into()),
+            );
         } else if kind.strategy.is_named_by_uid() {
             set_meta(object, "name", Some(ctx.uid.clone().into()));
         }
@@ -42,24 +47,40 @@ pub(crate) fn for_create(
 }
 
 /// Restores immutable fields from the old object, and rejects a change of identity.
-pub(crate) fn for_update(kind: &Kind, namespace: Option<&str>, new: &mut Value, old: &Value) -> Result<(), ApiError> {
+pub(crate) fn for_update(
+    kind: &Kind,
+    namespace: Option<&str>,
+    new: &mut Value,
+    old: &Value,
+) -> Result<(), ApiError> {
     check_namespace_matches(kind, namespace, new)?;
     let name = meta(old, "name").to_owned();
     match meta(new, "name") {
         "" => set_meta(new, "name", Some(name.clone().into())),
         other if other != name => {
-            let why = format!("the name of the object ({other}) does not match the name on the URL ({name})");
+            let why = format!(
+                "the name of the object ({other}) does not match the name on the URL ({name})"
+            );
             return Err(ApiError::bad_request(why));
         }
         _ => {}
     }
     let uid = meta(new, "uid");
     if !uid.is_empty() && uid != meta(old, "uid") {
-        let why = format!("Precondition failed: UID in precondition: {uid}, UID in object meta: {}", meta(old, "uid"));
+        let why = format!(
+            "Precondition failed: UID in precondition: {uid}, UID in object meta: {}",
+            meta(old, "uid")
+        );
         return Err(ApiError::conflict(&kind.group, &kind.resource, &name, &why));
     }
-    let kept =
-        ["uid", "creationTimestamp", "generation", "deletionTimestamp", "deletionGracePeriodSeconds", "generateName"];
+    let kept = [
+        "uid",
+        "creationTimestamp",
+        "generation",
+        "deletionTimestamp",
+        "deletionGracePeriodSeconds",
+        "generateName",
+    ];
     for field in kept {
         set_meta(new, field, old["metadata"].get(field).cloned());
     }
@@ -68,7 +89,11 @@ pub(crate) fn for_update(kind: &Kind, namespace: Option<&str>, new: &mut Value, 
     Ok(())
 }
 
-fn check_namespace_matches(kind: &Kind, namespace: Option<&str>, object: &mut Value) -> Result<(), ApiError> {
+fn check_namespace_matches(
+    kind: &Kind,
+    namespace: Option<&str>,
+    object: &mut Value,
+) -> Result<(), ApiError> {
     let given = meta(object, "namespace");
     match (kind.namespaced, namespace) {
         (true, Some(namespace)) if given.is_empty() => {
@@ -85,14 +110,21 @@ fn check_namespace_matches(kind: &Kind, namespace: Option<&str>, object: &mut Va
 }
 
 fn drop_server_fields(object: &mut Value) {
-    for field in ["selfLink", "deletionTimestamp", "deletionGracePeriodSeconds", "resourceVersion"] {
+    for field in [
+        "selfLink",
+        "deletionTimestamp",
+        "deletionGracePeriodSeconds",
+        "resourceVersion",
+    ] {
         set_meta(object, field, None);
     }
 }
 
 /// Removes empty labels, annotations, finalizers and owners, so that no-op writes are recognized.
 fn drop_empty(object: &mut Value) {
-    let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut) else { return };
+    let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut) else {
+        return;
+    };
     metadata.retain(|_, value| match value {
         Value::Object(map) => !map.is_empty(),
         Value::Array(items) => !items.is_empty(),
@@ -102,13 +134,20 @@ fn drop_empty(object: &mut Value) {
     });
 }
 
-/// Orders fields as in the output of `kubectl get -o yaml`: type, then metadata sorted by key, then the rest.
+/// Orders fields as in the output of `kubectl get -o yaml`: type, then metadata sorted by key, then
+/// the rest.
 pub(crate) fn order(object: &mut Value) {
-    let Some(map) = object.as_object_mut() else { return };
+    let Some(map) = object.as_object_mut() else {
+        return;
+    };
     let first = ["kind", "apiVersion", "metadata"];
     if map.keys().take(first.len()).ne(first) {
         let mut ordered = Map::with_capacity(map.len());
-        ordered.extend(first.into_iter().filter_map(|name| map.shift_remove_entry(name)));
+        ordered.extend(
+            first
+                .into_iter()
+                .filter_map(|name| map.shift_remove_entry(name)),
+        );
         ordered.append(map);
         *map = ordered;
     }
@@ -122,14 +161,24 @@ pub(crate) fn validate(kind: &Kind, object: &Value) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let (name, prefix) = (meta(object, "name"), meta(object, "generateName"));
     // A name may continue after a hyphen, but not end with it.
-    let example = prefix.strip_suffix('-').map_or_else(|| prefix.to_owned(), |start| format!("{start}a"));
-    if let Some(why) =
-        Some(example).filter(|example| !example.is_empty()).and_then(|name| kind.strategy.validate_name(&name))
+    let example = prefix
+        .strip_suffix('-')
+        .map_or_else(|| prefix.to_owned(), |start| format!("{start}a"));
+    if let Some(why) = Some(example)
+        .filter(|example| !example.is_empty())
+        .and_then(|name| kind.strategy.validate_name(&name))
     {
-        errors.push(FieldError::invalid("metadata.generateName", &prefix.into(), &why));
+        errors.push(FieldError::invalid(
+            "metadata.generateName",
+            &prefix.into(),
+            &why,
+        ));
     }
     if name.is_empty() {
-        errors.push(FieldError::required("metadata.name", "name or generateName is required"));
+        errors.push(FieldError::required(
+            "metadata.name",
+            "name or generateName is required",
+        ));
     } else if let Some(why) = kind.strategy.validate_name(name) {
         errors.push(FieldError::invalid("metadata.name", &name.into(), &why));
     }
@@ -137,7 +186,10 @@ pub(crate) fn validate(kind: &Kind, object: &Value) -> Vec<FieldError> {
     errors.extend(validate_texts(metadata));
     // Definitions of APIs and custom resources may have any finalizers.
     let is_strict = kind.strategy.custom().is_none()
-        && !matches!(kind.group.as_str(), "apiextensions.k8s.io" | "apiregistration.k8s.io");
+        && !matches!(
+            kind.group.as_str(),
+            "apiextensions.k8s.io" | "apiregistration.k8s.io"
+        );
     validate_finalizers(is_strict, metadata, &mut errors);
     validate_owners(metadata, &mut errors);
     errors
@@ -170,7 +222,10 @@ fn validate_labels(labels: &Value, path: &str, errors: &mut Vec<FieldError>) {
                     errors.push(FieldError::invalid(path, &text.into(), &why));
                 }
             }
-            None => errors.push(FieldError::type_invalid(format!("{path}.{key}"), "must be a string")),
+            None => errors.push(FieldError::type_invalid(
+                format!("{path}.{key}"),
+                "must be a string",
+            )),
         }
     }
 }
@@ -188,7 +243,10 @@ fn validate_annotations(annotations: &Value, errors: &mut Vec<FieldError>) {
         }
         match value.as_str() {
             Some(text) => size += key.len() + text.len(),
-            None => errors.push(FieldError::type_invalid(format!("{path}.{key}"), "must be a string")),
+            None => errors.push(FieldError::type_invalid(
+                format!("{path}.{key}"),
+                "must be a string",
+            )),
         }
     }
     if size > limits::ANNOTATIONS_SIZE_MAX {
@@ -197,9 +255,13 @@ fn validate_annotations(annotations: &Value, errors: &mut Vec<FieldError>) {
 }
 
 fn validate_finalizers(is_strict: bool, metadata: &Value, errors: &mut Vec<FieldError>) {
-    let finalizers = metadata.get("finalizers").and_then(Value::as_array).map_or(&[][..], Vec::as_slice);
+    let finalizers = metadata
+        .get("finalizers")
+        .and_then(Value::as_array)
+        .map_or(&[][..], Vec::as_slice);
     for (index, finalizer) in finalizers.iter().enumerate() {
-        let is_unqualified = |name: &str| !name.contains('/') && !STANDARD_FINALIZERS.contains(&name);
+        let is_unqualified =
+            |name: &str| !name.contains('/') && !STANDARD_FINALIZERS.contains(&name);
         match finalizer.as_str().map(names::qualified_name) {
             Some(None) if is_strict && finalizer.as_str().is_some_and(is_unqualified) => {
                 let path = format!("metadata.finalizers[{index}]");
@@ -207,22 +269,39 @@ fn validate_finalizers(is_strict: bool, metadata: &Value, errors: &mut Vec<Field
                 errors.push(FieldError::invalid(path, finalizer, why));
             }
             Some(None) => {}
-            Some(Some(why)) => errors.push(FieldError::invalid("metadata.finalizers", finalizer, &why)),
-            None => errors.push(FieldError::type_invalid("metadata.finalizers", "must be strings")),
+            Some(Some(why)) => {
+                errors.push(FieldError::invalid("metadata.finalizers", finalizer, &why))
+            }
+            None => errors.push(FieldError::type_invalid(
+                "metadata.finalizers",
+                "must be strings",
+            )),
         }
     }
     let has = |name: &str| finalizers.iter().any(|f| f == name);
     if has("orphan") && has("foregroundDeletion") {
         let why = "finalizer foregroundDeletion and orphan cannot be both set";
-        errors.push(FieldError::invalid("metadata.finalizers", &json!(finalizers), why));
+        errors.push(FieldError::invalid(
+            "metadata.finalizers",
+            &json!(finalizers),
+            why,
+        ));
     }
 }
 
 fn validate_owners(metadata: &Value, errors: &mut Vec<FieldError>) {
-    let owners = metadata.get("ownerReferences").and_then(Value::as_array).map_or(&[][..], Vec::as_slice);
+    let owners = metadata
+        .get("ownerReferences")
+        .and_then(Value::as_array)
+        .map_or(&[][..], Vec::as_slice);
     for (index, owner) in owners.iter().enumerate() {
         for field in ["apiVersion", "kind", "name", "uid"] {
-            if owner.get(field).and_then(Value::as_str).unwrap_or_default().is_empty() {
+            if owner
+                .get(field)
+                .and_then(Value::as_str)
+                .unwrap_or_default()
+                .is_empty()
+            {
                 let path = format!("metadata.ownerReferences[{index}].{field}");
                 errors.push(FieldError::required(path, "must not be empty"));
             }
@@ -238,6 +317,10 @@ fn validate_owners(metadata: &Value, errors: &mut Vec<FieldError>) {
         let why = format!(
             "Only one reference can have Controller set to true. Found \"true\" in references for {first} and {second}"
         );
-        errors.push(FieldError::invalid("metadata.ownerReferences", &json!(owners), &why));
+        errors.push(FieldError::invalid(
+            "metadata.ownerReferences",
+            &json!(owners),
+            &why,
+        ));
     }
 }

@@ -1,6 +1,7 @@
 //! `metrics.k8s.io`: the resource usage of nodes and pods, which `kubectl top` shows.
 //!
-//! Upstream, an extra server provides this group. Its kinds are not stored: the API server asks the node agents.
+//! Upstream, an extra server provides this group. Its kinds are not stored: the API server asks the
+//! node agents.
 
 use std::sync::{Arc, LazyLock};
 
@@ -26,7 +27,8 @@ pub(super) fn kinds() -> &'static [Arc<Kind>] {
     &KINDS
 }
 
-/// The NodeMetrics of a Node, from its agent's `/stats/summary`. `None` if its usage is not known yet.
+/// The NodeMetrics of a Node, from its agent's `/stats/summary`. `None` if its usage is not known
+/// yet.
 #[must_use]
 pub fn of_node(node: &Value, summary: &Value) -> Option<Value> {
     let stats = &summary["node"];
@@ -35,30 +37,40 @@ pub fn of_node(node: &Value, summary: &Value) -> Option<Value> {
     Some(metrics)
 }
 
-/// The PodMetrics of a Pod, from the summary of its node's agent. `None` if its usage is not known yet.
+/// The PodMetrics of a Pod, from the summary of its node's agent. `None` if its usage is not known
+/// yet.
 #[must_use]
 pub fn of_pod(pod: &Value, summary: &Value) -> Option<Value> {
     let pods = summary["pods"].as_array()?;
-    let stats = pods.iter().find(|stats| stats["podRef"]["uid"] == pod["metadata"]["uid"])?;
+    let stats = pods
+        .iter()
+        .find(|stats| stats["podRef"]["uid"] == pod["metadata"]["uid"])?;
     let mut metrics = metrics("PodMetrics", pod, stats)?;
     let containers: Option<Vec<Value>> = (stats["containers"].as_array()?.iter())
         .map(|stats| Some(json!({"name": stats["name"], "usage": usage(stats)?})))
         .collect();
-    metrics["containers"] = containers.filter(|containers| !containers.is_empty())?.into();
+    metrics["containers"] = containers
+        .filter(|containers| !containers.is_empty())?
+        .into();
     Some(metrics)
 }
 
 /// # Errors
 /// Always: the 404 for an object without metrics, in metrics-server's words.
 pub fn not_found(kind: &Kind, namespace: Option<&str>, name: &str) -> ApiError {
-    let name = namespace.map_or_else(|| name.to_owned(), |namespace| format!("{namespace}/{name}"));
+    let name = namespace.map_or_else(
+        || name.to_owned(),
+        |namespace| format!("{namespace}/{name}"),
+    );
     ApiError::not_found(GROUP, &kind.kind.to_lowercase(), &name)
 }
 
 fn metrics(kind: &str, object: &Value, stats: &Value) -> Option<Value> {
     let at = stats["cpu"]["time"].as_str()?;
     // Timestamps of the API have whole seconds.
-    let at = at.split_once('.').map_or_else(|| at.to_owned(), |(seconds, _)| format!("{seconds}Z"));
+    let at = at
+        .split_once('.')
+        .map_or_else(|| at.to_owned(), |(seconds, _)| format!("{seconds}Z"));
     let mut metadata = json!({"name": object["metadata"]["name"], "creationTimestamp": at});
     for field in ["namespace", "labels"] {
         if let Some(value) = object["metadata"].get(field) {
@@ -80,14 +92,20 @@ fn usage(stats: &Value) -> Option<Value> {
 /// Billionths as a canonical quantity.
 fn nano_quantity(nano: u64) -> String {
     let units = [(1_000_000_000, ""), (1_000_000, "m"), (1000, "u"), (1, "n")];
-    let (size, unit) = units.into_iter().find(|(size, _)| nano.is_multiple_of(*size)).unwrap_or((1, "n"));
+    let (size, unit) = units
+        .into_iter()
+        .find(|(size, _)| nano.is_multiple_of(*size))
+        .unwrap_or((1, "n"));
     format!("{}{unit}", nano / size)
 }
 
 /// Bytes as a canonical quantity.
 fn binary_quantity(bytes: u64) -> String {
     let units = [(1 << 30, "Gi"), (1 << 20, "Mi"), (1 << 10, "Ki")];
-    match units.into_iter().find(|(size, _)| bytes > 0 && bytes.is_multiple_of(*size)) {
+    match units
+        .into_iter()
+        .find(|(size, _)| bytes > 0 && bytes.is_multiple_of(*size))
+    {
         Some((size, unit)) => format!("{}{unit}", bytes / size),
         None => bytes.to_string(),
     }
@@ -112,8 +130,17 @@ mod tests {
             "metadata": {"name": "n", "labels": {"a": "b"}, "creationTimestamp": "2026-01-31T12:00:00Z"},
             "timestamp": "2026-01-31T12:00:00Z", "window": "15.000s", "usage": {"cpu": "250m", "memory": "4Ki"},
         });
-        assert_eq!(of_node(&node, &json!({"node": stats(250_000_000)})), Some(expected));
-        assert_eq!(of_node(&node, &json!({"node": {"cpu": {"time": "2026-01-31T12:00:00Z"}}})), None);
+        assert_eq!(
+            of_node(&node, &json!({"node": stats(250_000_000)})),
+            Some(expected)
+        );
+        assert_eq!(
+            of_node(
+                &node,
+                &json!({"node": {"cpu": {"time": "2026-01-31T12:00:00Z"}}})
+            ),
+            None
+        );
     }
 
     #[test]
@@ -124,21 +151,38 @@ mod tests {
         pod["podRef"] = json!({"uid": "u", "name": "p"});
         pod["containers"] = json!([container]);
         let summary = json!({"pods": [pod]});
-        let find = |uid: &str| of_pod(&json!({"metadata": {"name": "p", "namespace": "x", "uid": uid}}), &summary);
+        let find = |uid: &str| {
+            of_pod(
+                &json!({"metadata": {"name": "p", "namespace": "x", "uid": uid}}),
+                &summary,
+            )
+        };
         let found = find("u").unwrap();
         assert_eq!(found["metadata"]["namespace"], "x");
-        assert_eq!(found["containers"], json!([{"name": "c", "usage": {"cpu": "1001n", "memory": "4Ki"}}]));
+        assert_eq!(
+            found["containers"],
+            json!([{"name": "c", "usage": {"cpu": "1001n", "memory": "4Ki"}}])
+        );
         assert_eq!(find("other"), None);
     }
 
     #[test]
     fn quantities_are_canonical() {
-        for (nano, expected) in
-            [(0, "0"), (2_000_000_000, "2"), (1_500_000_000, "1500m"), (1500, "1500n"), (2000, "2u")]
-        {
+        for (nano, expected) in [
+            (0, "0"),
+            (2_000_000_000, "2"),
+            (1_500_000_000, "1500m"),
+            (1500, "1500n"),
+            (2000, "2u"),
+        ] {
             assert_eq!(nano_quantity(nano), expected);
         }
-        for (bytes, expected) in [(0, "0"), (1000, "1000"), (3 << 20, "3Mi"), (1025 << 10, "1025Ki")] {
+        for (bytes, expected) in [
+            (0, "0"),
+            (1000, "1000"),
+            (3 << 20, "3Mi"),
+            (1025 << 10, "1025Ki"),
+        ] {
             assert_eq!(binary_quantity(bytes), expected);
         }
     }

@@ -13,7 +13,10 @@ pub struct PodNetwork(pub Networks);
 
 impl Default for PodNetwork {
     fn default() -> Self {
-        Self(Networks { ipv4: Network::ipv4([10, 244, 0, 0], 16), ipv6: None })
+        Self(Networks {
+            ipv4: Network::ipv4([10, 244, 0, 0], 16),
+            ipv6: None,
+        })
     }
 }
 
@@ -22,7 +25,10 @@ impl FromStr for PodNetwork {
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let networks: Networks = text.parse()?;
-        match networks.iter().all(|network| network.prefix_length() <= node_prefix_length(network.family())) {
+        match networks
+            .iter()
+            .all(|network| network.prefix_length() <= node_prefix_length(network.family()))
+        {
             true => Ok(Self(networks)),
             false => Err("each node needs a /24, and with IPv6 a /64"),
         }
@@ -30,7 +36,8 @@ impl FromStr for PodNetwork {
 }
 
 impl PodNetwork {
-    /// For each family, the first range that overlaps with none of the `taken` ones. `None` if all are taken.
+    /// For each family, the first range that overlaps with none of the `taken` ones. `None` if all
+    /// are taken.
     #[must_use]
     pub fn free_around(&self, taken: Taken<'_>) -> Option<Vec<String>> {
         let free = |network| {
@@ -47,12 +54,24 @@ impl PodNetwork {
     #[must_use]
     pub fn free_ranges(&self, taken: &[&str]) -> Option<Vec<String>> {
         let mut stored = Claims::default();
-        stored.set("all", taken.iter().filter_map(|range| Network::parse(range)).map(Claim::PodRange).collect());
-        self.free_around(Taken { stored: &stored, pending: &Claims::default(), own: None })
+        stored.set(
+            "all",
+            taken
+                .iter()
+                .filter_map(|range| Network::parse(range))
+                .map(Claim::PodRange)
+                .collect(),
+        );
+        self.free_around(Taken {
+            stored: &stored,
+            pending: &Claims::default(),
+            own: None,
+        })
     }
 }
 
-/// A /24 has more addresses than a node has pods by default, so those of removed pods are not reused at once.
+/// A /24 has more addresses than a node has pods by default, so those of removed pods are not
+/// reused at once.
 fn node_prefix_length(family: Family) -> u8 {
     match family {
         Family::V4 => 24,
@@ -61,10 +80,17 @@ fn node_prefix_length(family: Family) -> u8 {
 }
 
 /// The first one `from` a range on, or in the whole network. `taken` is sorted.
-fn free_range(network: Network, from: Option<Network>, taken: impl Iterator<Item = Network>) -> Option<Network> {
+fn free_range(
+    network: Network,
+    from: Option<Network>,
+    taken: impl Iterator<Item = Network>,
+) -> Option<Network> {
     let at = |offset| Network::new(network.nth(offset), node_prefix_length(network.family()));
     let (start, host_bits) = (number(network.first()), at(0)?.size() - 1);
-    let (mut free, end) = (from.map_or(start, |from| number(from.first())), start + (network.size() - 1));
+    let (mut free, end) = (
+        from.map_or(start, |from| number(from.first())),
+        start + (network.size() - 1),
+    );
     for range in taken.filter(|range| range.family() == network.family()) {
         let first = number(range.first());
         if first > (free | host_bits) {
@@ -72,7 +98,9 @@ fn free_range(network: Network, from: Option<Network>, taken: impl Iterator<Item
         }
         let last = first + (range.size() - 1);
         if last >= free {
-            free = (last | host_bits).checked_add(1).filter(|next| *next <= end)?;
+            free = (last | host_bits)
+                .checked_add(1)
+                .filter(|next| *next <= end)?;
         }
     }
     at(free - start)
@@ -93,10 +121,20 @@ mod tests {
     fn each_node_gets_the_first_free_range() {
         for (network, taken, expected) in [
             ("10.244.0.0/16", &[][..], Some("10.244.0.0/24")),
-            ("10.244.0.0/16", &["10.244.0.0/24", "10.244.2.0/24"], Some("10.244.1.0/24")),
             (
                 "10.244.0.0/16",
-                &["10.244.1.0/24", "10.244.0.0/24", "", "fd00::/64", "10.1.0.0/24"],
+                &["10.244.0.0/24", "10.244.2.0/24"],
+                Some("10.244.1.0/24"),
+            ),
+            (
+                "10.244.0.0/16",
+                &[
+                    "10.244.1.0/24",
+                    "10.244.0.0/24",
+                    "",
+                    "fd00::/64",
+                    "10.1.0.0/24",
+                ],
                 Some("10.244.2.0/24"),
             ),
             ("10.244.0.0/16", &["10.244.0.0/22"], Some("10.244.4.0/24")),
@@ -104,10 +142,18 @@ mod tests {
             ("10.244.0.0/16", &["10.0.0.0/8"], None),
             ("10.244.0.0/23", &["10.244.0.0/24", "10.244.1.0/24"], None),
             ("255.255.255.0/24", &["255.255.255.0/24"], None),
-            ("10.244.0.0/16,fd00::/56", &["fd00::/64"], Some("10.244.0.0/24,fd00:0:0:1::/64")),
+            (
+                "10.244.0.0/16,fd00::/56",
+                &["fd00::/64"],
+                Some("10.244.0.0/24,fd00:0:0:1::/64"),
+            ),
             ("10.9.8.7/24", &[], Some("10.9.8.0/24")),
         ] {
-            let found = network.parse::<PodNetwork>().unwrap().free_ranges(taken).map(|ranges| ranges.join(","));
+            let found = network
+                .parse::<PodNetwork>()
+                .unwrap()
+                .free_ranges(taken)
+                .map(|ranges| ranges.join(","));
             assert_eq!(found.as_deref(), expected, "{network} {taken:?}");
         }
     }
@@ -130,14 +176,24 @@ mod tests {
             stored.set(node, claim(range));
             let resumed = stored.resume_at.lock().values().next().copied();
             assert_eq!(stored.pod_ranges(resumed).count(), met, "{node} {range}");
-            let found = network.free_around(Taken { stored: &stored, pending: &pending, own: None });
+            let found = network.free_around(Taken {
+                stored: &stored,
+                pending: &pending,
+                own: None,
+            });
             assert_eq!(found.unwrap(), [free], "{node} {range}");
         }
     }
 
     #[test]
     fn networks_without_room_are_refused() {
-        for text in ["10.244.0.0", "10.244.0.0/25", "0.0.0.0/0", "10.244.0.0/33", "fd00::/64"] {
+        for text in [
+            "10.244.0.0",
+            "10.244.0.0/25",
+            "0.0.0.0/0",
+            "10.244.0.0/33",
+            "fd00::/64",
+        ] {
             assert!(text.parse::<PodNetwork>().is_err(), "{text}");
         }
     }

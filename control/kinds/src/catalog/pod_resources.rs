@@ -14,22 +14,30 @@ pub(crate) type Amounts = BTreeMap<String, Quantity>;
 /// A list such as `{cpu: 500m}`. Malformed amounts are left out; validation rejects them.
 #[must_use]
 pub(crate) fn amounts(list: &Value) -> Amounts {
-    entries(list, "").filter_map(|(name, value)| Some((name.clone(), Quantity::from_json(value).ok()?))).collect()
+    entries(list, "")
+        .filter_map(|(name, value)| Some((name.clone(), Quantity::from_json(value).ok()?)))
+        .collect()
 }
 
-/// The `requests` or `limits` of a pod: what its containers need at the same time, or what the pod itself declares.
+/// The `requests` or `limits` of a pod: what its containers need at the same time, or what the pod
+/// itself declares.
 #[must_use]
 pub(crate) fn of_pod(spec: &Value, list: &str) -> Amounts {
-    total(spec, list, |container| amounts(&container["resources"][list]))
+    total(spec, list, |container| {
+        amounts(&container["resources"][list])
+    })
 }
 
-/// Like [`of_pod`], for a pod that may be running. During a resize, the pod and each container count with what they have or
-/// are to get, whichever is more.
+/// Like [`of_pod`], for a pod that may be running. During a resize, the pod and each container
+/// count with what they have or are to get, whichever is more.
 #[must_use]
 pub(crate) fn of_running_pod(pod: &Value, list: &str) -> Amounts {
     let mut present: HashMap<&str, Amounts> = HashMap::new();
     for statuses in ["/status/containerStatuses", "/status/initContainerStatuses"] {
-        for status in items(pod, statuses).iter().filter(|status| status["resources"].is_object()) {
+        for status in items(pod, statuses)
+            .iter()
+            .filter(|status| status["resources"].is_object())
+        {
             let mut has = amounts(&status["resources"][list]);
             if list == "requests" {
                 raise(&mut has, &amounts(&status["allocatedResources"]));
@@ -38,9 +46,9 @@ pub(crate) fn of_running_pod(pod: &Value, list: &str) -> Amounts {
         }
     }
     // The node never grants such a resize.
-    let is_infeasible = items(pod, "/status/conditions")
-        .iter()
-        .any(|condition| condition["type"] == "PodResizePending" && condition["reason"] == "Infeasible");
+    let is_infeasible = items(pod, "/status/conditions").iter().any(|condition| {
+        condition["type"] == "PodResizePending" && condition["reason"] == "Infeasible"
+    });
     let mut sum = total(&pod["spec"], list, |container| {
         let wanted = amounts(&container["resources"][list]);
         match present.get(text(container, "/name")) {
@@ -62,28 +70,40 @@ pub(crate) fn of_running_pod(pod: &Value, list: &str) -> Amounts {
     sum
 }
 
-/// The `requests` or `limits` of the containers that run at the same time, whatever the pod itself declares.
+/// The `requests` or `limits` of the containers that run at the same time, whatever the pod itself
+/// declares.
 #[must_use]
 pub(crate) fn of_containers(spec: &Value, list: &str) -> Amounts {
     peak(spec, |container| amounts(&container["resources"][list]))
 }
 
 fn total(spec: &Value, list: &str, of_container: impl Fn(&Value) -> Amounts) -> Amounts {
-    let declared =
-        amounts(&spec["resources"][list]).into_iter().filter(|(name, _)| matches!(name.as_str(), "cpu" | "memory"));
+    let declared = amounts(&spec["resources"][list])
+        .into_iter()
+        .filter(|(name, _)| matches!(name.as_str(), "cpu" | "memory"));
     let mut sum = peak(spec, of_container);
     sum.extend(declared);
     sum
 }
 
 fn peak(spec: &Value, of_container: impl Fn(&Value) -> Amounts) -> Amounts {
-    let inits = items(spec, "/initContainers").iter().map(|init| (init["restartPolicy"].as_str(), of_container(init)));
-    resources::peak(items(spec, "/containers").iter().map(&of_container), inits, add, raise)
+    let inits = items(spec, "/initContainers")
+        .iter()
+        .map(|init| (init["restartPolicy"].as_str(), of_container(init)));
+    resources::peak(
+        items(spec, "/containers").iter().map(&of_container),
+        inits,
+        add,
+        raise,
+    )
 }
 
 pub(crate) fn add(sum: &mut Amounts, more: &Amounts) {
     for (name, amount) in more {
-        let total = sum.entry(name.clone()).or_insert(Quantity { nanos: 0, format: amount.format });
+        let total = sum.entry(name.clone()).or_insert(Quantity {
+            nanos: 0,
+            format: amount.format,
+        });
         if total.nanos == 0 {
             total.format = amount.format;
         }
@@ -93,7 +113,10 @@ pub(crate) fn add(sum: &mut Amounts, more: &Amounts) {
 
 fn raise(highest: &mut Amounts, other: &Amounts) {
     for (name, amount) in other {
-        if highest.get(name).is_none_or(|present| present.nanos < amount.nanos) {
+        if highest
+            .get(name)
+            .is_none_or(|present| present.nanos < amount.nanos)
+        {
             highest.insert(name.clone(), *amount);
         }
     }
@@ -106,7 +129,8 @@ mod tests {
 
     #[test]
     fn init_containers_count_if_they_need_more() {
-        let container = |cpu: &str, more: &str| format!("{{resources: {{requests: {{cpu: {cpu}}}}}{more}}}");
+        let container =
+            |cpu: &str, more: &str| format!("{{resources: {{requests: {{cpu: {cpu}}}}}{more}}}");
         let spec = format!(
             "{{containers: [{}, {}], initContainers: [{}, {}]}}",
             container("100m", ""),
@@ -114,9 +138,15 @@ mod tests {
             container("50m", ", restartPolicy: Always"),
             container("1", "")
         );
-        assert_eq!(of_pod(&object(&spec), "requests")["cpu"].to_string(), "1050m");
+        assert_eq!(
+            of_pod(&object(&spec), "requests")["cpu"].to_string(),
+            "1050m"
+        );
         let declared = spec.replacen('{', "{resources: {requests: {cpu: 2}}, ", 1);
-        assert_eq!(of_pod(&object(&declared), "requests")["cpu"].to_string(), "2");
+        assert_eq!(
+            of_pod(&object(&declared), "requests")["cpu"].to_string(),
+            "2"
+        );
         assert!(of_pod(&object(&spec), "limits").is_empty());
     }
 
@@ -134,7 +164,11 @@ mod tests {
         assert_eq!(cpu("1", "1", "2", "Deferred"), "2");
         assert_eq!(cpu("1", "2", "1", "Deferred"), "2");
         assert_eq!(cpu("3", "1", "2", "Infeasible"), "2");
-        let shrinking = "{spec: {resources: {requests: {cpu: 1}}}, status: {resources: {requests: {cpu: 2}}}}";
-        assert_eq!(of_running_pod(&object(shrinking), "requests")["cpu"].to_string(), "2");
+        let shrinking =
+            "{spec: {resources: {requests: {cpu: 1}}}, status: {resources: {requests: {cpu: 2}}}}";
+        assert_eq!(
+            of_running_pod(&object(shrinking), "requests")["cpu"].to_string(),
+            "2"
+        );
     }
 }

@@ -9,7 +9,13 @@ use super::json_fields::{integer, set, text};
 #[must_use]
 pub(crate) fn of(object: &Value, selector: &str) -> Value {
     let mut metadata = json!({});
-    for field in ["name", "namespace", "uid", "resourceVersion", "creationTimestamp"] {
+    for field in [
+        "name",
+        "namespace",
+        "uid",
+        "resourceVersion",
+        "creationTimestamp",
+    ] {
         if let Some(value) = object["metadata"].get(field) {
             metadata[field] = value.clone();
         }
@@ -30,8 +36,17 @@ pub(crate) fn of(object: &Value, selector: &str) -> Value {
 pub(crate) fn apply(object: &mut Value, scale: &Value) -> Result<(), ApiError> {
     let replicas = integer(scale, "/spec/replicas").unwrap_or(0);
     if replicas < 0 {
-        let error = FieldError::invalid("spec.replicas", &json!(replicas), "must be greater than or equal to 0");
-        return Err(ApiError::invalid("autoscaling", "Scale", text(object, "/metadata/name"), &[error]));
+        let error = FieldError::invalid(
+            "spec.replicas",
+            &json!(replicas),
+            "must be greater than or equal to 0",
+        );
+        return Err(ApiError::invalid(
+            "autoscaling",
+            "Scale",
+            text(object, "/metadata/name"),
+            &[error],
+        ));
     }
     set(object, "/spec", "replicas", replicas);
     Ok(())

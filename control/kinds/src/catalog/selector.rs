@@ -45,7 +45,8 @@ impl LabelSelector {
         self.0.is_empty()
     }
 
-    /// A label that every selected object has, with its possible values. An index can use it to find the objects.
+    /// A label that every selected object has, with its possible values. An index can use it to
+    /// find the objects.
     #[must_use]
     pub fn pinned(&self) -> Option<(&str, &BTreeSet<String>)> {
         self.all_pinned().min_by_key(|(_, values)| values.len())
@@ -68,13 +69,18 @@ impl LabelSelector {
 /// Bounded, because a list evaluates every term for every object.
 fn within_limit(terms: Vec<&str>) -> Result<Vec<&str>, ApiError> {
     match terms.len() > limits::SELECTOR_TERMS_MAX {
-        true => Err(ApiError::bad_request(format!("a selector has at most {} terms", limits::SELECTOR_TERMS_MAX))),
+        true => Err(ApiError::bad_request(format!(
+            "a selector has at most {} terms",
+            limits::SELECTOR_TERMS_MAX
+        ))),
         false => Ok(terms),
     }
 }
 
 fn unparsable(text: &str, term: &str) -> ApiError {
-    ApiError::bad_request(format!("unable to parse requirement: {term:?} in label selector {text:?}"))
+    ApiError::bad_request(format!(
+        "unable to parse requirement: {term:?} in label selector {text:?}"
+    ))
 }
 
 /// Splits at commas outside parentheses, and skips empty terms.
@@ -93,19 +99,32 @@ fn split_terms(text: &str) -> Vec<&str> {
         }
     }
     terms.push(&text[start..]);
-    terms.into_iter().map(str::trim).filter(|t| !t.is_empty()).collect()
+    terms
+        .into_iter()
+        .map(str::trim)
+        .filter(|t| !t.is_empty())
+        .collect()
 }
 
 fn label_term(term: &str) -> Option<LabelTerm> {
     let make = |key: &str, test| {
         let key = key.trim();
-        kontiki_rules::names::qualified_name(key).is_none().then(|| LabelTerm { key: key.to_owned(), test })
+        kontiki_rules::names::qualified_name(key)
+            .is_none()
+            .then(|| LabelTerm {
+                key: key.to_owned(),
+                test,
+            })
     };
     if let Some(key) = term.strip_prefix('!') {
         return make(key, LabelTest::Absent);
     }
     if let Some(open) = term.find('(') {
-        let list = term[open + 1..].strip_suffix(')')?.split(',').map(label_value).collect::<Option<_>>()?;
+        let list = term[open + 1..]
+            .strip_suffix(')')?
+            .split(',')
+            .map(label_value)
+            .collect::<Option<_>>()?;
         let mut words = term[..open].split_whitespace();
         let (key, operator) = (words.next()?, words.next()?);
         if words.next().is_some() {
@@ -134,7 +153,9 @@ fn label_term(term: &str) -> Option<LabelTerm> {
 
 fn label_value(text: &str) -> Option<String> {
     let text = text.trim();
-    kontiki_rules::names::label_value(text).is_none().then(|| text.to_owned())
+    kontiki_rules::names::label_value(text)
+        .is_none()
+        .then(|| text.to_owned())
 }
 
 impl FieldSelector {
@@ -150,7 +171,11 @@ impl FieldSelector {
                 let why = format!("invalid selector: '{text}'; can't understand '{term}'");
                 return Err(ApiError::bad_request(why));
             };
-            terms.push(FieldTerm { field: field.trim().to_owned(), equal, value: unescape(value) });
+            terms.push(FieldTerm {
+                field: field.trim().to_owned(),
+                equal,
+                value: unescape(value),
+            });
         }
         Ok(Self(terms))
     }
@@ -168,12 +193,17 @@ impl FieldSelector {
     /// The value that an equality requires for `field`, if any.
     #[must_use]
     pub fn pinned(&self, field: &str) -> Option<&str> {
-        self.0.iter().find(|t| t.equal && t.field == field).map(|t| t.value.as_str())
+        self.0
+            .iter()
+            .find(|t| t.equal && t.field == field)
+            .map(|t| t.value.as_str())
     }
 
     /// `value_of` looks up a field. Unknown fields are empty.
     pub fn matches<'a>(&self, value_of: impl Fn(&str) -> Option<&'a str>) -> bool {
-        self.0.iter().all(|t| (value_of(&t.field).unwrap_or_default() == t.value) == t.equal)
+        self.0
+            .iter()
+            .all(|t| (value_of(&t.field).unwrap_or_default() == t.value) == t.equal)
     }
 }
 
@@ -209,7 +239,11 @@ fn unescape(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     let mut chars = text.chars();
     while let Some(c) = chars.next() {
-        out.push(if c == '\\' { chars.next().unwrap_or('\\') } else { c });
+        out.push(if c == '\\' {
+            chars.next().unwrap_or('\\')
+        } else {
+            c
+        });
     }
     out
 }
@@ -246,9 +280,18 @@ mod tests {
             assert_eq!(labels(selector, &web), expected, "{selector}");
         }
         assert!(LabelSelector::parse(&"!a,".repeat(limits::SELECTOR_TERMS_MAX)).is_ok());
-        assert_eq!(LabelSelector::parse(&"!a,".repeat(limits::SELECTOR_TERMS_MAX + 1)).unwrap_err().code, 400);
+        assert_eq!(
+            LabelSelector::parse(&"!a,".repeat(limits::SELECTOR_TERMS_MAX + 1))
+                .unwrap_err()
+                .code,
+            400
+        );
         for wrong in ["app in web", "a b", "app=a b", "=x", "app like (a)"] {
-            assert_eq!(LabelSelector::parse(wrong).unwrap_err().code, 400, "{wrong}");
+            assert_eq!(
+                LabelSelector::parse(wrong).unwrap_err().code,
+                400,
+                "{wrong}"
+            );
         }
     }
 
@@ -256,21 +299,40 @@ mod tests {
     fn a_set_holds_only_label_values() {
         assert!(labels("app in (web,)", &[("app", "")]));
 
-        for wrong in ["app in (a b)", "app notin (a,-)", "app in ((a),b)", "app in (a) b in (c)"] {
-            assert_eq!(LabelSelector::parse(wrong).unwrap_err().code, 400, "{wrong}");
+        for wrong in [
+            "app in (a b)",
+            "app notin (a,-)",
+            "app in ((a),b)",
+            "app in (a) b in (c)",
+        ] {
+            assert_eq!(
+                LabelSelector::parse(wrong).unwrap_err().code,
+                400,
+                "{wrong}"
+            );
         }
     }
 
     #[test]
     fn a_field_ends_at_the_first_operator() {
-        for (selector, value) in [("f=a!=b", "a!=b"), ("f=a==b", "a==b"), ("f==a=b", "a=b"), (r"f=\==", "==")] {
-            assert_eq!(FieldSelector::parse(selector).unwrap().pinned("f"), Some(value), "{selector}");
+        for (selector, value) in [
+            ("f=a!=b", "a!=b"),
+            ("f=a==b", "a==b"),
+            ("f==a=b", "a=b"),
+            (r"f=\==", "=="),
+        ] {
+            assert_eq!(
+                FieldSelector::parse(selector).unwrap().pinned("f"),
+                Some(value),
+                "{selector}"
+            );
         }
     }
 
     #[test]
     fn field_selectors_match_and_pin_values() {
-        let selector = FieldSelector::parse("spec.nodeName=n1,status.phase!=Failed,x=a\\,b").unwrap();
+        let selector =
+            FieldSelector::parse("spec.nodeName=n1,status.phase!=Failed,x=a\\,b").unwrap();
         assert_eq!(selector.pinned("spec.nodeName"), Some("n1"));
         let matches = |phase: &'static str| {
             selector.matches(|field| match field {

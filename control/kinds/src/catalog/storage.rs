@@ -25,7 +25,12 @@ fn provisioner(name: &str, path: &str, errors: &mut Vec<FieldError>) {
     if name.is_empty() {
         errors.push(FieldError::required(path, ""));
     } else {
-        checks::named(names::qualified_name_errors, &name.to_lowercase(), path, errors);
+        checks::named(
+            names::qualified_name_errors,
+            &name.to_lowercase(),
+            path,
+            errors,
+        );
     }
 }
 
@@ -36,7 +41,11 @@ fn parameters(object: &Value, errors: &mut Vec<FieldError>) {
         return;
     }
     if entries(object, "/parameters").any(|(key, _)| key.is_empty()) {
-        errors.push(FieldError::invalid("parameters", &"".into(), "field can not be empty."));
+        errors.push(FieldError::invalid(
+            "parameters",
+            &"".into(),
+            "field can not be empty.",
+        ));
     }
     if entries(object, "/parameters").map(size).sum::<usize>() > PARAMETERS_SIZE_MAX {
         errors.push(FieldError::too_long("parameters", PARAMETERS_SIZE_MAX));
@@ -60,5 +69,9 @@ fn driver_name(name: &str, path: &str, errors: &mut Vec<FieldError>) {
 /// Positions and values that occur earlier in the list already.
 fn duplicates<'a>(values: &'a [&'a str]) -> impl Iterator<Item = (usize, &'a str)> {
     let mut seen = HashSet::new();
-    values.iter().copied().enumerate().filter(move |(_, value)| !seen.insert(*value))
+    values
+        .iter()
+        .copied()
+        .enumerate()
+        .filter(move |(_, value)| !seen.insert(*value))
 }

@@ -11,10 +11,11 @@ use super::custom::CustomResource;
 use super::json_fields::{drop_status, keep_field, remove, set, text};
 use super::{Claim, Claims, Context, Ranges, Taken, Target};
 
-/// Behaviour of a kind in the verbs, modelled on upstream's registry strategies. Objects are JSON in the storage
-/// version; all methods are pure.
+/// Behaviour of a kind in the verbs, modelled on upstream's registry strategies. Objects are JSON
+/// in the storage version; all methods are pure.
 pub trait Strategy: Sync + Send + std::fmt::Debug {
-    /// The schema of a custom resource; `None` for built-in kinds, whose types are in the schema table.
+    /// The schema of a custom resource; `None` for built-in kinds, whose types are in the schema
+    /// table.
     fn custom(&self) -> Option<&CustomResource> {
         None
     }
@@ -27,10 +28,12 @@ pub trait Strategy: Sync + Send + std::fmt::Debug {
     /// Sets default values; runs after decoding, on create and update.
     fn default(&self, _object: &mut Value) {}
 
-    /// Sets what the server chooses if neither client nor admission has. Unlike defaults, these fields get no manager.
+    /// Sets what the server chooses if neither client nor admission has. Unlike defaults, these
+    /// fields get no manager.
     fn choose_unset(&self, _object: &mut Value) {}
 
-    /// Clears fields that clients must not set on create, such as `status`. `verbs` takes care of the metadata.
+    /// Clears fields that clients must not set on create, such as `status`. `verbs` takes care of
+    /// the metadata.
     fn prepare_for_create(&self, object: &mut Value, _ctx: &Context) {
         drop_status(object);
     }
@@ -40,7 +43,8 @@ pub trait Strategy: Sync + Send + std::fmt::Debug {
         keep_field(new, old, "status");
     }
 
-    /// Restores everything that a status update must not change: all but `status` and some of the metadata.
+    /// Restores everything that a status update must not change: all but `status` and some of the
+    /// metadata.
     fn prepare_for_status_update(&self, new: &mut Value, old: &Value, _ctx: &Context) {
         let status = new.get("status").cloned();
         let metadata = new.get("metadata").cloned();
@@ -54,9 +58,16 @@ pub trait Strategy: Sync + Send + std::fmt::Debug {
         }
     }
 
-    /// Restores everything that an update through `subresource` must not change. Only CertificateSigningRequests and Pods
-    /// have such subresources, besides `status`.
-    fn prepare_for_subresource_update(&self, _new: &mut Value, _old: &Value, _subresource: &str, _ctx: &Context) {}
+    /// Restores everything that an update through `subresource` must not change. Only
+    /// CertificateSigningRequests and Pods have such subresources, besides `status`.
+    fn prepare_for_subresource_update(
+        &self,
+        _new: &mut Value,
+        _old: &Value,
+        _subresource: &str,
+        _ctx: &Context,
+    ) {
+    }
 
     /// Validates an object; `verbs` validates the common metadata.
     fn validate(&self, _object: &Value) -> Vec<FieldError> {
@@ -73,16 +84,20 @@ pub trait Strategy: Sync + Send + std::fmt::Debug {
         Vec::new()
     }
 
-    /// Validates an update of the object or of a subresource that has the object as its body. The stored object may be
-    /// older than a rule, so the errors that it has already do not count.
+    /// Validates an update of the object or of a subresource that has the object as its body. The
+    /// stored object may be older than a rule, so the errors that it has already do not count.
     fn validate_change(&self, new: &Value, old: &Value, target: Target) -> Vec<FieldError> {
         let mut errors = self.validate(new);
         if !errors.is_empty() {
             let stored = self.validate(old);
-            let known: HashSet<_> = stored.iter().map(|error| (&error.field, &error.message)).collect();
+            let known: HashSet<_> = stored
+                .iter()
+                .map(|error| (&error.field, &error.message))
+                .collect();
             // This message is the same for all sizes, so the value could grow.
             errors.retain(|error| {
-                error.reason == "FieldValueTooLong" || !known.contains(&(&error.field, &error.message))
+                error.reason == "FieldValueTooLong"
+                    || !known.contains(&(&error.field, &error.message))
             });
         }
         errors.extend(match target {
@@ -95,8 +110,14 @@ pub trait Strategy: Sync + Send + std::fmt::Debug {
         errors
     }
 
-    /// Validates a change through a subresource such as `status`. `validate` has already run on `new`.
-    fn validate_subresource_update(&self, _new: &Value, _old: &Value, _subresource: &str) -> Vec<FieldError> {
+    /// Validates a change through a subresource such as `status`. `validate` has already run on
+    /// `new`.
+    fn validate_subresource_update(
+        &self,
+        _new: &Value,
+        _old: &Value,
+        _subresource: &str,
+    ) -> Vec<FieldError> {
         Vec::new()
     }
 
@@ -110,12 +131,14 @@ pub trait Strategy: Sync + Send + std::fmt::Debug {
         self.warnings(new)
     }
 
-    /// The fields that get no manager by a write to `subresource`, if not the usual ones. It is empty for the object.
+    /// The fields that get no manager by a write to `subresource`, if not the usual ones. It is
+    /// empty for the object.
     fn unmanaged_fields(&self, _subresource: &str) -> Option<&'static [&'static [&'static str]]> {
         None
     }
 
-    /// Validates a name and returns the error message, if any. By default names are DNS-1123 subdomains.
+    /// Validates a name and returns the error message, if any. By default names are DNS-1123
+    /// subdomains.
     fn validate_name(&self, name: &str) -> Option<String> {
         kontiki_rules::names::dns1123_subdomain(name)
     }
@@ -140,12 +163,14 @@ pub trait Strategy: Sync + Send + std::fmt::Debug {
         false
     }
 
-    /// Whether the two conversions below change anything. If not, a stored object is served as it is.
+    /// Whether the two conversions below change anything. If not, a stored object is served as it
+    /// is.
     fn is_converted(&self) -> bool {
         self.custom().is_some()
     }
 
-    /// Converts a stored object to this API version. Only needed for resources with several versions.
+    /// Converts a stored object to this API version. Only needed for resources with several
+    /// versions.
     fn convert_from_storage(&self, _object: &mut Value) {}
 
     /// Converts an object of this API version to the stored one.
@@ -156,32 +181,36 @@ pub trait Strategy: Sync + Send + std::fmt::Debug {
         None
     }
 
-    /// Seconds between a delete request and the removal of the object; 0 removes it at once. `requested` is the
-    /// client's `gracePeriodSeconds`.
+    /// Seconds between a delete request and the removal of the object; 0 removes it at once.
+    /// `requested` is the client's `gracePeriodSeconds`.
     fn grace_period_s(&self, _object: &Value, _requested: Option<i64>) -> i64 {
         0
     }
 
-    /// Whether an object is marked for deletion even if it is removed at once, which the response then shows.
+    /// Whether an object is marked for deletion even if it is removed at once, which the response
+    /// then shows.
     fn is_deleted_gracefully(&self) -> bool {
         false
     }
 
-    /// Whether a delete can orphan dependents or wait for them. The garbage collector does not watch Event objects, so it
-    /// would never remove their finalizer.
+    /// Whether a delete can orphan dependents or wait for them. The garbage collector does not
+    /// watch Event objects, so it would never remove their finalizer.
     fn propagates_deletion(&self) -> bool {
         true
     }
 
-    /// How dependents are treated by default: `Background` for most kinds, `Orphan` for ReplicationController and Job.
+    /// How dependents are treated by default: `Background` for most kinds, `Orphan` for
+    /// ReplicationController and Job.
     fn default_propagation(&self) -> &'static str {
         "Background"
     }
 
-    /// Updates an object that starts to terminate (Namespace: phase Terminating). `verbs` sets `deletionTimestamp`.
+    /// Updates an object that starts to terminate (Namespace: phase Terminating). `verbs` sets
+    /// `deletionTimestamp`.
     fn prepare_for_delete(&self, _object: &mut Value, _ctx: &Context) {}
 
-    /// Whether anything besides `metadata.finalizers` blocks removal, such as `spec.finalizers` of a Namespace.
+    /// Whether anything besides `metadata.finalizers` blocks removal, such as `spec.finalizers` of
+    /// a Namespace.
     fn holds_deletion(&self, _object: &Value) -> bool {
         false
     }
@@ -196,8 +225,8 @@ pub trait Strategy: Sync + Send + std::fmt::Debug {
         false
     }
 
-    /// Allocates what must be unique in the cluster (Service: cluster IPs and node ports; Node: addresses for pods). Runs
-    /// after validation. The caller serialises allocations.
+    /// Allocates what must be unique in the cluster (Service: cluster IPs and node ports; Node:
+    /// addresses for pods). Runs after validation. The caller serialises allocations.
     fn allocate_around(
         &self,
         _object: &mut Value,
@@ -208,8 +237,8 @@ pub trait Strategy: Sync + Send + std::fmt::Debug {
         Ok(())
     }
 
-    /// Like [`Strategy::allocate_around`], without an index. `existing` are all stored objects of the kind, possibly
-    /// including this one, recognised by uid.
+    /// Like [`Strategy::allocate_around`], without an index. `existing` are all stored objects of
+    /// the kind, possibly including this one, recognised by uid.
     fn allocate(
         &self,
         object: &mut Value,
@@ -218,10 +247,24 @@ pub trait Strategy: Sync + Send + std::fmt::Debug {
         ctx: &Context,
     ) -> Result<(), ApiError> {
         let uid = text(object, "/metadata/uid");
-        let others = existing.iter().filter(|other| uid.is_empty() || text(other, "/metadata/uid") != uid);
+        let others = existing
+            .iter()
+            .filter(|other| uid.is_empty() || text(other, "/metadata/uid") != uid);
         let mut stored = Claims::default();
-        stored.set("others", others.flat_map(|other| self.claims(other)).collect());
-        self.allocate_around(object, Taken { stored: &stored, pending: &Claims::default(), own: None }, ranges, ctx)
+        stored.set(
+            "others",
+            others.flat_map(|other| self.claims(other)).collect(),
+        );
+        self.allocate_around(
+            object,
+            Taken {
+                stored: &stored,
+                pending: &Claims::default(),
+                own: None,
+            },
+            ranges,
+            ctx,
+        )
     }
 
     /// A warning for the client, if the allocation has left a new object without what it needs.
@@ -229,7 +272,8 @@ pub trait Strategy: Sync + Send + std::fmt::Debug {
         None
     }
 
-    /// Replaces what [`Strategy::allocate`] has added to the `requested` object by placeholders, for a dry run.
+    /// Replaces what [`Strategy::allocate`] has added to the `requested` object by placeholders,
+    /// for a dry run.
     fn hide_allocated(&self, _object: &mut Value, _requested: &Value, _ranges: &Ranges) {}
 
     /// The `autoscaling/v1` Scale of an object; `None` for kinds without the `scale` subresource.
@@ -266,21 +310,27 @@ pub trait Strategy: Sync + Send + std::fmt::Debug {
         Vec::new()
     }
 
-    /// The selectable fields besides `metadata.name` and `metadata.namespace`, including empty ones.
+    /// The selectable fields besides `metadata.name` and `metadata.namespace`, including empty
+    /// ones.
     fn selectable_fields(&self, _object: &Value) -> Vec<(Cow<'static, str>, String)> {
         Vec::new()
     }
 
     /// The paths that [`Self::selectable_fields`] reads. The watch cache parses nothing else.
     fn selected_paths(&self) -> Vec<Cow<'static, str>> {
-        self.selectable_fields(&Value::Null).into_iter().map(|(name, _)| name).collect()
+        self.selectable_fields(&Value::Null)
+            .into_iter()
+            .map(|(name, _)| name)
+            .collect()
     }
 }
 
 /// For kinds whose status updates must not even change labels: restores everything but `status`.
 pub(super) fn keep_all_but_status(new: &mut Value, old: &Value) {
     let status = remove(new, "status");
-    let managed_fields = new.get_mut("metadata").and_then(|metadata| remove(metadata, "managedFields"));
+    let managed_fields = new
+        .get_mut("metadata")
+        .and_then(|metadata| remove(metadata, "managedFields"));
     new.clone_from(old);
     match status {
         Some(status) => set(new, "", "status", status),

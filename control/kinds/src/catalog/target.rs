@@ -19,9 +19,14 @@ impl Target {
     /// The target of a subresource whose body is the whole object.
     #[must_use]
     pub fn of_subresource(subresource: &str) -> Option<Self> {
-        [Self::Status, Self::Approval, Self::EphemeralContainers, Self::Resize]
-            .into_iter()
-            .find(|target| target.subresource() == subresource)
+        [
+            Self::Status,
+            Self::Approval,
+            Self::EphemeralContainers,
+            Self::Resize,
+        ]
+        .into_iter()
+        .find(|target| target.subresource() == subresource)
     }
 
     /// The subresource in the path of the request; empty for the object itself.

@@ -45,7 +45,13 @@ pub(crate) fn invalid(kind: &Kind, yaml: &str) -> String {
     let mut value = object(yaml);
     kind.strategy.default(&mut value);
     kind.strategy.choose_unset(&mut value);
-    lines(&[kind.strategy.validate(&value), kind.strategy.validate_create(&value)].concat())
+    lines(
+        &[
+            kind.strategy.validate(&value),
+            kind.strategy.validate_create(&value),
+        ]
+        .concat(),
+    )
 }
 
 /// Validation errors of an update after defaulting, one `field: message` a line.
@@ -59,18 +65,33 @@ pub(crate) fn invalid_update(kind: &Kind, new: &str, old: &str) -> String {
 }
 
 pub(crate) fn lines(errors: &[kontiki_schema::status::FieldError]) -> String {
-    errors.iter().map(|e| format!("{}: {}", e.field, e.message)).collect::<Vec<_>>().join("\n")
+    errors
+        .iter()
+        .map(|e| format!("{}: {}", e.field, e.message))
+        .collect::<Vec<_>>()
+        .join("\n")
 }
 
 /// The cells of the table row, joined by ` | `.
 pub(crate) fn row(kind: &Kind, yaml: &str) -> String {
     let cells = kind.strategy.cells(&object(yaml), NOW);
-    assert_eq!(cells.len(), kind.strategy.columns().len(), "one cell for each column");
-    let shown = |cell: &Value| cell.as_str().map_or_else(|| cell.to_string(), str::to_owned);
+    assert_eq!(
+        cells.len(),
+        kind.strategy.columns().len(),
+        "one cell for each column"
+    );
+    let shown = |cell: &Value| {
+        cell.as_str()
+            .map_or_else(|| cell.to_string(), str::to_owned)
+    };
     cells.iter().map(shown).collect::<Vec<_>>().join(" | ")
 }
 
 /// Validation errors of a change of the status, one `field: message` a line.
 pub(super) fn invalid_status_update(kind: &Kind, new: &str, old: &str) -> String {
-    lines(&kind.strategy.validate_subresource_update(&object(new), &object(old), "status"))
+    lines(
+        &kind
+            .strategy
+            .validate_subresource_update(&object(new), &object(old), "status"),
+    )
 }

@@ -18,13 +18,22 @@ pub struct User {
 impl User {
     #[must_use]
     pub fn new(name: impl Into<String>, groups: Vec<String>) -> Self {
-        Self { name: name.into(), groups, ..Self::default() }
+        Self {
+            name: name.into(),
+            groups,
+            ..Self::default()
+        }
     }
 
     /// The `UserInfo` of the API. Empty fields are omitted.
     #[must_use]
     pub fn info(&self) -> Map<String, Value> {
-        let Self { name, groups, uid, extra } = self;
+        let Self {
+            name,
+            groups,
+            uid,
+            extra,
+        } = self;
         let fields = [
             ("username", name.is_empty(), json!(name)),
             ("uid", uid.is_empty(), json!(uid)),
@@ -32,6 +41,7 @@ impl User {
             ("extra", extra.is_empty(), json!(extra)),
         ];
         let set = fields.into_iter().filter(|(_, is_empty, _)| !is_empty);
-        set.map(|(field, _, value)| (field.to_owned(), value)).collect()
+        set.map(|(field, _, value)| (field.to_owned(), value))
+            .collect()
     }
 }

@@ -18,7 +18,11 @@ pub enum NamespaceState {
 impl NamespaceState {
     #[must_use]
     pub fn of(namespace: &Value) -> Self {
-        if meta(namespace, "deletionTimestamp").is_empty() { Self::Active } else { Self::Terminating }
+        if meta(namespace, "deletionTimestamp").is_empty() {
+            Self::Active
+        } else {
+            Self::Terminating
+        }
     }
 }
 
@@ -26,7 +30,12 @@ impl NamespaceState {
 ///
 /// # Errors
 /// 400 or 422 for an invalid object.
-pub fn create(kind: &Kind, namespace: Option<&str>, object: Value, ctx: &Context) -> Result<Value, ApiError> {
+pub fn create(
+    kind: &Kind,
+    namespace: Option<&str>,
+    object: Value,
+    ctx: &Context,
+) -> Result<Value, ApiError> {
     check_unversioned(&object)?;
     finish_create(kind, prepare_create(kind, namespace, object, ctx)?, ctx)
 }
@@ -36,8 +45,15 @@ pub fn create(kind: &Kind, namespace: Option<&str>, object: Value, ctx: &Context
 /// # Errors
 /// 500, like all errors of that storage, if a new object has a resource version.
 pub fn check_unversioned(body: &Value) -> Result<(), ApiError> {
-    if meta(body, "resourceVersion").parse::<u64>().is_ok_and(|version| version != 0) {
-        return Err(ApiError::new(500, "", "resourceVersion should not be set on objects to be created"));
+    if meta(body, "resourceVersion")
+        .parse::<u64>()
+        .is_ok_and(|version| version != 0)
+    {
+        return Err(ApiError::new(
+            500,
+            "",
+            "resourceVersion should not be set on objects to be created",
+        ));
     }
     Ok(())
 }
@@ -59,7 +75,8 @@ pub fn prepare_create(
     Ok(object)
 }
 
-/// The second half: defaults for what admission has added, the fields that only the server sets, and validation.
+/// The second half: defaults for what admission has added, the fields that only the server sets,
+/// and validation.
 ///
 /// # Errors
 /// 422 for an invalid object.
@@ -81,12 +98,19 @@ pub fn finish_create(kind: &Kind, mut object: Value, ctx: &Context) -> Result<Va
 }
 
 /// Objects can only be created in an existing namespace that is not being deleted.
-pub fn check_namespace(kind: &Kind, namespace: &str, name: &str, state: NamespaceState) -> Result<(), ApiError> {
+pub fn check_namespace(
+    kind: &Kind,
+    namespace: &str,
+    name: &str,
+    state: NamespaceState,
+) -> Result<(), ApiError> {
     match state {
         NamespaceState::Active => Ok(()),
         NamespaceState::Missing => Err(ApiError::not_found("", "namespaces", namespace)),
         NamespaceState::Terminating => {
-            let why = format!("unable to create new content in namespace {namespace} because it is being terminated");
+            let why = format!(
+                "unable to create new content in namespace {namespace} because it is being terminated"
+            );
             let mut error = ApiError::forbidden(&kind.group, &kind.resource, name, &why);
             let cause = serde_json::json!({
                 "reason": "NamespaceTerminating",
@@ -101,7 +125,11 @@ pub fn check_namespace(kind: &Kind, namespace: &str, name: &str, state: Namespac
     }
 }
 
-pub(super) fn reject_invalid(kind: &Kind, object: &Value, errors: &[FieldError]) -> Result<(), ApiError> {
+pub(super) fn reject_invalid(
+    kind: &Kind,
+    object: &Value,
+    errors: &[FieldError],
+) -> Result<(), ApiError> {
     if errors.is_empty() {
         return Ok(());
     }
@@ -110,7 +138,11 @@ pub(super) fn reject_invalid(kind: &Kind, object: &Value, errors: &[FieldError])
         name => name,
     };
     // Upstream names the stored version of events.
-    let group = if kind.group == "events.k8s.io" { "" } else { &kind.group };
+    let group = if kind.group == "events.k8s.io" {
+        ""
+    } else {
+        &kind.group
+    };
     Err(ApiError::invalid(group, &kind.kind, shown, errors))
 }
 
@@ -160,14 +192,27 @@ mod tests {
         assert_eq!(with("namespace", "other").code, 400);
         let nameless = with("name", "");
         assert_eq!(nameless.code, 422);
-        assert!(nameless.message.ends_with("metadata.name: Required value: name or generateName is required"));
+        assert!(
+            nameless
+                .message
+                .ends_with("metadata.name: Required value: name or generateName is required")
+        );
     }
 
     #[test]
     fn nothing_can_be_created_in_a_terminating_namespace() {
-        let error = check_namespace(&WIDGET, "going", "a", NamespaceState::Terminating).unwrap_err();
+        let error =
+            check_namespace(&WIDGET, "going", "a", NamespaceState::Terminating).unwrap_err();
         assert_eq!(error.code, 403);
-        assert_eq!(error.details.unwrap()["causes"][0]["reason"], "NamespaceTerminating");
-        assert_eq!(check_namespace(&WIDGET, "none", "a", NamespaceState::Missing).unwrap_err().code, 404);
+        assert_eq!(
+            error.details.unwrap()["causes"][0]["reason"],
+            "NamespaceTerminating"
+        );
+        assert_eq!(
+            check_namespace(&WIDGET, "none", "a", NamespaceState::Missing)
+                .unwrap_err()
+                .code,
+            404
+        );
     }
 }

@@ -41,12 +41,18 @@ impl DeleteOptions {
             uid: text(&body["preconditions"]["uid"]),
             resource_version: text(&body["preconditions"]["resourceVersion"]),
             propagation: text(&body["propagationPolicy"]),
-            dry_run: body["dryRun"].as_array().is_some_and(|d| d.iter().any(|v| v == "All")),
+            dry_run: body["dryRun"]
+                .as_array()
+                .is_some_and(|d| d.iter().any(|v| v == "All")),
         };
         if let Some(orphan) = body["orphanDependents"].as_bool() {
             if options.propagation.is_some() {
                 let why = "orphanDependents and deletionPropagation cannot be both set";
-                return Err(invalid(FieldError::invalid("propagationPolicy", &body["propagationPolicy"], why)));
+                return Err(invalid(FieldError::invalid(
+                    "propagationPolicy",
+                    &body["propagationPolicy"],
+                    why,
+                )));
             }
             options.propagation = Some(if orphan { "Orphan" } else { "Background" }.to_owned());
         }
@@ -57,8 +63,15 @@ impl DeleteOptions {
     /// The options as policies and webhooks see them.
     #[must_use]
     pub fn given(&self) -> Value {
-        let Self { grace_period_s, uid, resource_version, propagation, dry_run: _ } = self;
-        let mut given = json!({"gracePeriodSeconds": grace_period_s, "propagationPolicy": propagation});
+        let Self {
+            grace_period_s,
+            uid,
+            resource_version,
+            propagation,
+            dry_run: _,
+        } = self;
+        let mut given =
+            json!({"gracePeriodSeconds": grace_period_s, "propagationPolicy": propagation});
         if uid.is_some() || resource_version.is_some() {
             given["preconditions"] = json!({"uid": uid, "resourceVersion": resource_version});
         }
@@ -71,7 +84,11 @@ impl DeleteOptions {
             None | Some("Orphan" | "Background" | "Foreground") => Ok(()),
             Some(other) => {
                 let supported = ["Foreground", "Background", "Orphan", "nil"];
-                Err(invalid(FieldError::not_supported("propagationPolicy", other, &supported)))
+                Err(invalid(FieldError::not_supported(
+                    "propagationPolicy",
+                    other,
+                    &supported,
+                )))
             }
         }
     }
@@ -85,7 +102,12 @@ fn invalid(error: FieldError) -> ApiError {
 ///
 /// # Errors
 /// 409 for a failed precondition, 403 if the kind forbids the deletion.
-pub fn delete(kind: &Kind, old: &Value, options: &DeleteOptions, ctx: &Context) -> Result<Deletion, ApiError> {
+pub fn delete(
+    kind: &Kind,
+    old: &Value,
+    options: &DeleteOptions,
+    ctx: &Context,
+) -> Result<Deletion, ApiError> {
     check_preconditions(kind, old, options)?;
     kind.strategy.check_delete(old)?;
     let requested = options.grace_period_s.map(|s| if s < 0 { 1 } else { s });
@@ -97,31 +119,53 @@ pub fn delete(kind: &Kind, old: &Value, options: &DeleteOptions, ctx: &Context) 
     let marked = !meta(old, "deletionTimestamp").is_empty();
     if marked {
         // A repeated deletion can only shorten the grace period.
-        let running_s = old["metadata"]["deletionGracePeriodSeconds"].as_i64().unwrap_or(0);
-        grace_s = if options.grace_period_s.is_some() { grace_s.min(running_s) } else { running_s };
+        let running_s = old["metadata"]["deletionGracePeriodSeconds"]
+            .as_i64()
+            .unwrap_or(0);
+        grace_s = if options.grace_period_s.is_some() {
+            grace_s.min(running_s)
+        } else {
+            running_s
+        };
     }
     let started = if marked {
-        let running_s = old["metadata"]["deletionGracePeriodSeconds"].as_i64().unwrap_or(0);
+        let running_s = old["metadata"]["deletionGracePeriodSeconds"]
+            .as_i64()
+            .unwrap_or(0);
         crate::time::add_s(meta(old, "deletionTimestamp"), -running_s)
     } else {
         Some(ctx.now.clone())
     };
-    let until = started.and_then(|t| crate::time::add_s(&t, grace_s)).unwrap_or_else(|| ctx.now.clone());
+    let until = started
+        .and_then(|t| crate::time::add_s(&t, grace_s))
+        .unwrap_or_else(|| ctx.now.clone());
     set_meta(&mut new, "deletionTimestamp", Some(until.into()));
     set_meta(&mut new, "deletionGracePeriodSeconds", Some(grace_s.into()));
     kind.strategy.prepare_for_delete(&mut new, ctx);
-    // Upstream marks Namespaces and definitions on paths of their own, with neither a grace period nor a new generation.
-    if !marked && kind.strategy.has_generation() && new["metadata"].get("deletionGracePeriodSeconds").is_some() {
+    // Upstream marks Namespaces and definitions on paths of their own, with neither a grace period
+    // nor a new generation.
+    if !marked
+        && kind.strategy.has_generation()
+        && new["metadata"].get("deletionGracePeriodSeconds").is_some()
+    {
         let generation = old["metadata"]["generation"].as_i64().unwrap_or(0) + 1;
         set_meta(&mut new, "generation", Some(generation.into()));
     }
     if is_finished(kind, &new) {
-        return Ok(Deletion::Remove(if kind.strategy.is_deleted_gracefully() { new } else { old.clone() }));
+        return Ok(Deletion::Remove(if kind.strategy.is_deleted_gracefully() {
+            new
+        } else {
+            old.clone()
+        }));
     }
     if let Some(Value::Object(metadata)) = new.get_mut("metadata") {
         metadata.sort_keys();
     }
-    Ok(if super::same(&new, old) { Deletion::Unchanged } else { Deletion::Mark(new) })
+    Ok(if super::same(&new, old) {
+        Deletion::Unchanged
+    } else {
+        Deletion::Mark(new)
+    })
 }
 
 fn check_preconditions(kind: &Kind, old: &Value, options: &DeleteOptions) -> Result<(), ApiError> {
@@ -133,20 +177,33 @@ fn check_preconditions(kind: &Kind, old: &Value, options: &DeleteOptions) -> Res
              have been {cause}"
         );
         // Upstream names the stored kind here, and the resource in all other conflicts.
-        let group = if kind.group == "events.k8s.io" { "" } else { &kind.group };
+        let group = if kind.group == "events.k8s.io" {
+            ""
+        } else {
+            &kind.group
+        };
         Err(ApiError::conflict(group, &kind.kind, name, &why))
     };
     match (&options.uid, &options.resource_version) {
-        (Some(wanted), _) if wanted != uid => conflict("UID", wanted, uid, "deleted and then recreated"),
-        (_, Some(wanted)) if wanted != version => conflict("ResourceVersion", wanted, version, "modified"),
+        (Some(wanted), _) if wanted != uid => {
+            conflict("UID", wanted, uid, "deleted and then recreated")
+        }
+        (_, Some(wanted)) if wanted != version => {
+            conflict("ResourceVersion", wanted, version, "modified")
+        }
         _ => Ok(()),
     }
 }
 
 /// Stores the propagation policy as a finalizer, from which the garbage collector reads it.
 fn apply_propagation(kind: &Kind, object: &mut Value, options: &DeleteOptions) {
-    let mut finalizers: Vec<Value> = object["metadata"]["finalizers"].as_array().cloned().unwrap_or_default();
-    let has_policy = finalizers.iter().any(|f| f == "orphan" || f == "foregroundDeletion");
+    let mut finalizers: Vec<Value> = object["metadata"]["finalizers"]
+        .as_array()
+        .cloned()
+        .unwrap_or_default();
+    let has_policy = finalizers
+        .iter()
+        .any(|f| f == "orphan" || f == "foregroundDeletion");
     let policy = match options.propagation.as_deref() {
         Some(policy) => policy,
         // An earlier choice stands unless the client makes a new one.
@@ -159,7 +216,11 @@ fn apply_propagation(kind: &Kind, object: &mut Value, options: &DeleteOptions) {
         "Foreground" => finalizers.push("foregroundDeletion".into()),
         _ => {}
     }
-    set_meta(object, "finalizers", (!finalizers.is_empty()).then_some(Value::Array(finalizers)));
+    set_meta(
+        object,
+        "finalizers",
+        (!finalizers.is_empty()).then_some(Value::Array(finalizers)),
+    );
 }
 
 #[cfg(test)]
@@ -177,46 +238,91 @@ mod tests {
     }
 
     fn slow() -> Kind {
-        Kind { strategy: std::sync::Arc::new(Slow), ..WIDGET.clone() }
+        Kind {
+            strategy: std::sync::Arc::new(Slow),
+            ..WIDGET.clone()
+        }
     }
 
     fn options(propagation: &str) -> DeleteOptions {
-        DeleteOptions { propagation: Some(propagation.into()), ..Default::default() }
+        DeleteOptions {
+            propagation: Some(propagation.into()),
+            ..Default::default()
+        }
     }
 
     #[test]
     fn objects_without_finalizers_are_deleted_at_once() {
-        assert!(matches!(delete(&WIDGET, &widget("a"), &options("Background"), &context()), Ok(Deletion::Remove(_))));
+        assert!(matches!(
+            delete(&WIDGET, &widget("a"), &options("Background"), &context()),
+            Ok(Deletion::Remove(_))
+        ));
     }
 
     #[test]
     fn foreground_and_orphan_deletions_wait_for_the_garbage_collector() {
         for (policy, finalizer) in [("Foreground", "foregroundDeletion"), ("Orphan", "orphan")] {
-            let Ok(Deletion::Mark(marked)) = delete(&WIDGET, &widget("a"), &options(policy), &context()) else {
+            let Ok(Deletion::Mark(marked)) =
+                delete(&WIDGET, &widget("a"), &options(policy), &context())
+            else {
                 panic!("must be marked")
             };
             assert_eq!(marked["metadata"]["finalizers"], json!([finalizer]));
-            assert_eq!(marked["metadata"]["deletionTimestamp"], "2026-01-31T12:00:00Z");
+            assert_eq!(
+                marked["metadata"]["deletionTimestamp"],
+                "2026-01-31T12:00:00Z"
+            );
             assert_eq!(marked["metadata"]["generation"], 1);
-            assert_eq!(delete(&WIDGET, &marked, &DeleteOptions::default(), &context()), Ok(Deletion::Unchanged));
+            assert_eq!(
+                delete(&WIDGET, &marked, &DeleteOptions::default(), &context()),
+                Ok(Deletion::Unchanged)
+            );
         }
     }
 
     #[test]
     fn grace_periods_can_only_be_shortened() {
         let kind = slow();
-        let with = |s| DeleteOptions { grace_period_s: s, ..Default::default() };
-        let Ok(Deletion::Mark(marked)) = delete(&kind, &widget("a"), &with(None), &context()) else { panic!() };
-        assert_eq!(marked["metadata"]["deletionTimestamp"], "2026-01-31T12:00:30Z");
-        assert_eq!(delete(&kind, &marked, &with(Some(60)), &context()), Ok(Deletion::Unchanged));
-        let Ok(Deletion::Mark(shorter)) = delete(&kind, &marked, &with(Some(5)), &context()) else { panic!() };
-        assert_eq!(shorter["metadata"]["deletionTimestamp"], "2026-01-31T12:00:05Z");
-        assert!(matches!(delete(&kind, &shorter, &with(Some(0)), &context()), Ok(Deletion::Remove(_))));
+        let with = |s| DeleteOptions {
+            grace_period_s: s,
+            ..Default::default()
+        };
+        let Ok(Deletion::Mark(marked)) = delete(&kind, &widget("a"), &with(None), &context())
+        else {
+            panic!()
+        };
+        assert_eq!(
+            marked["metadata"]["deletionTimestamp"],
+            "2026-01-31T12:00:30Z"
+        );
+        assert_eq!(
+            delete(&kind, &marked, &with(Some(60)), &context()),
+            Ok(Deletion::Unchanged)
+        );
+        let Ok(Deletion::Mark(shorter)) = delete(&kind, &marked, &with(Some(5)), &context()) else {
+            panic!()
+        };
+        assert_eq!(
+            shorter["metadata"]["deletionTimestamp"],
+            "2026-01-31T12:00:05Z"
+        );
+        assert!(matches!(
+            delete(&kind, &shorter, &with(Some(0)), &context()),
+            Ok(Deletion::Remove(_))
+        ));
     }
 
     #[test]
     fn a_wrong_uid_is_a_conflict() {
-        let wrong = DeleteOptions { uid: Some("x".into()), ..Default::default() };
-        assert_eq!(delete(&WIDGET, &widget("a"), &wrong, &context()).unwrap_err().reason, "Conflict");
+        let wrong = DeleteOptions {
+            uid: Some("x".into()),
+            ..Default::default()
+        };
+        assert_eq!(
+            delete(&WIDGET, &widget("a"), &wrong, &context())
+                .unwrap_err()
+                .reason,
+            "Conflict"
+        );
     }
 }

@@ -67,7 +67,10 @@ impl Continue {
     /// 400 for an invalid token.
     pub fn decode(text: &str) -> Result<Self, ApiError> {
         let wrong = || ApiError::bad_request("invalid continue token: continue key is not valid");
-        let bytes = URL_SAFE_NO_PAD.decode(text).or_else(|_| STANDARD_NO_PAD.decode(text)).map_err(|_| wrong())?;
+        let bytes = URL_SAFE_NO_PAD
+            .decode(text)
+            .or_else(|_| STANDARD_NO_PAD.decode(text))
+            .map_err(|_| wrong())?;
         let token: Value = serde_json::from_slice(&bytes).map_err(|_| wrong())?;
         if token["v"] != "meta.k8s.io/v1" {
             return Err(wrong());
@@ -77,7 +80,10 @@ impl Continue {
         if start.split('/').any(|part| part == "..") {
             return Err(wrong());
         }
-        Ok(Self { revision, start: start.to_owned() })
+        Ok(Self {
+            revision,
+            start: start.to_owned(),
+        })
     }
 }
 
@@ -88,7 +94,10 @@ pub trait Query {
 
 impl Query for Vec<(String, String)> {
     fn param(&self, name: &str) -> Option<&str> {
-        self.iter().rev().find(|(n, _)| n == name).map(|(_, v)| v.as_str())
+        self.iter()
+            .rev()
+            .find(|(n, _)| n == name)
+            .map(|(_, v)| v.as_str())
     }
 }
 
@@ -96,18 +105,23 @@ fn text<'a>(query: &'a impl Query, name: &str) -> &'a str {
     query.param(name).unwrap_or_default()
 }
 
-/// A boolean parameter. As in Kubernetes, any value but `0` and `false` is true: Python's client sends `watch=True`.
+/// A boolean parameter. As in Kubernetes, any value but `0` and `false` is true: Python's client
+/// sends `watch=True`.
 pub fn flag(query: &impl Query, name: &str) -> bool {
-    query.param(name).is_some_and(|value| value != "0" && !value.eq_ignore_ascii_case("false"))
+    query
+        .param(name)
+        .is_some_and(|value| value != "0" && !value.eq_ignore_ascii_case("false"))
 }
 
 pub fn number<T: std::str::FromStr>(query: &impl Query, name: &str) -> Result<Option<T>, ApiError> {
     match text(query, name) {
         "" => Ok(None),
         digits => {
-            let parsed = digits
-                .parse()
-                .map_err(|_| ApiError::bad_request(format!("strconv.ParseInt: parsing {digits:?}: invalid syntax")))?;
+            let parsed = digits.parse().map_err(|_| {
+                ApiError::bad_request(format!(
+                    "strconv.ParseInt: parsing {digits:?}: invalid syntax"
+                ))
+            })?;
             Ok(Some(parsed))
         }
     }
@@ -124,7 +138,11 @@ pub fn oldest_revision(query: &impl Query) -> Result<Option<i64>, ApiError> {
         Err(_) if given.is_empty() => Ok(None),
         Err(_) => {
             let why = format!("strconv.ParseUint: parsing {given:?}: invalid syntax");
-            Err(ApiError::new(500, "", format!("resourceVersion: Invalid value: {given:?}: {why}")))
+            Err(ApiError::new(
+                500,
+                "",
+                format!("resourceVersion: Invalid value: {given:?}: {why}"),
+            ))
         }
     }
 }
@@ -138,7 +156,9 @@ fn selectors(kind: &Kind, query: &impl Query) -> Result<(LabelSelector, FieldSel
         if !common && !known.iter().any(|(name, _)| *name == field) {
             return Err(ApiError::bad_request(match known.as_slice() {
                 [] if kind.strategy.custom().is_none() => {
-                    format!("{field:?} is not a known field selector: only \"metadata.name\", \"metadata.namespace\"")
+                    format!(
+                        "{field:?} is not a known field selector: only \"metadata.name\", \"metadata.namespace\""
+                    )
                 }
                 _ => format!("field label not supported: {field}"),
             }));
@@ -156,8 +176,8 @@ fn forbidden_match(why: &str) -> ApiError {
 }
 
 fn at(query: &impl Query, limit: i64) -> Result<At, ApiError> {
-    let version =
-        oldest_revision(query).map_err(|error| ApiError::bad_request(format!("invalid resource version: {error}")))?;
+    let version = oldest_revision(query)
+        .map_err(|error| ApiError::bad_request(format!("invalid resource version: {error}")))?;
     let matching = text(query, "resourceVersionMatch");
     if !matching.is_empty() && version.is_none() {
         let why = "resourceVersionMatch is forbidden unless resourceVersion is provided";
@@ -175,7 +195,11 @@ fn at(query: &impl Query, limit: i64) -> Result<At, ApiError> {
         (Some(version), "" | "NotOlderThan") => Ok(At::NotOlderThan(version)),
         (Some(_), other) => {
             let supported = ["Exact", "NotOlderThan", ""];
-            Err(invalid(FieldError::not_supported("resourceVersionMatch", other, &supported)))
+            Err(invalid(FieldError::not_supported(
+                "resourceVersionMatch",
+                other,
+                &supported,
+            )))
         }
     }
 }
@@ -186,7 +210,10 @@ impl ListOptions {
     pub fn parse(kind: &Kind, query: &impl Query) -> Result<Self, ApiError> {
         let (labels, fields) = selectors(kind, query)?;
         if !text(query, "sendInitialEvents").is_empty() {
-            return Err(invalid(FieldError::forbidden("sendInitialEvents", "sendInitialEvents is forbidden for list")));
+            return Err(invalid(FieldError::forbidden(
+                "sendInitialEvents",
+                "sendInitialEvents is forbidden for list",
+            )));
         }
         let limit = number(query, "limit")?.unwrap_or(0).max(0);
         let continue_token = match text(query, "continue") {
@@ -199,11 +226,23 @@ impl ListOptions {
                 return Err(forbidden_match(why));
             }
             if !matches!(text(query, "resourceVersion"), "" | "0") {
-                return Err(ApiError::bad_request("specifying resource version is not allowed when using continue"));
+                return Err(ApiError::bad_request(
+                    "specifying resource version is not allowed when using continue",
+                ));
             }
         }
-        let at = if continue_token.is_some() { At::Latest } else { at(query, limit)? };
-        Ok(Self { labels, fields, limit, at, continue_token })
+        let at = if continue_token.is_some() {
+            At::Latest
+        } else {
+            at(query, limit)?
+        };
+        Ok(Self {
+            labels,
+            fields,
+            limit,
+            at,
+            continue_token,
+        })
     }
 }
 
@@ -219,13 +258,19 @@ impl WatchOptions {
             return Err(forbidden_match(why));
         }
         if initial.is_none() && !matching.is_empty() {
-            let why = "resourceVersionMatch is forbidden for watch unless sendInitialEvents is provided";
+            let why =
+                "resourceVersionMatch is forbidden for watch unless sendInitialEvents is provided";
             return Err(forbidden_match(why));
         }
         let version = oldest_revision(query)?;
-        // For a watch that starts with the current objects, Kubernetes has a default of `resourceVersionMatch`.
-        if !text(query, "continue").is_empty() && (!matching.is_empty() || version.unwrap_or(0) == 0) {
-            return Err(forbidden_match("resourceVersionMatch is forbidden when continue is provided"));
+        // For a watch that starts with the current objects, Kubernetes has a default of
+        // `resourceVersionMatch`.
+        if !text(query, "continue").is_empty()
+            && (!matching.is_empty() || version.unwrap_or(0) == 0)
+        {
+            return Err(forbidden_match(
+                "resourceVersionMatch is forbidden when continue is provided",
+            ));
         }
         let wants_initial = flag(query, "sendInitialEvents");
         let (after, at) = match (version, wants_initial) {
@@ -262,7 +307,10 @@ mod tests {
 
     #[test]
     fn tokens_survive_a_round_trip() {
-        let token = Continue { revision: 42, start: "default/a\0".into() };
+        let token = Continue {
+            revision: 42,
+            start: "default/a\0".into(),
+        };
         assert_eq!(Continue::decode(&token.encode()).unwrap(), token);
         assert_eq!(Continue::decode("zzz").unwrap_err().code, 400);
     }
@@ -284,13 +332,23 @@ mod tests {
 
     #[test]
     fn resource_versions_select_the_revision_of_a_list() {
-        let at = |text: &str| ListOptions::parse(&WIDGET, &query(text)).map(|o| o.at).map_err(|e| e.code);
+        let at = |text: &str| {
+            ListOptions::parse(&WIDGET, &query(text))
+                .map(|o| o.at)
+                .map_err(|e| e.code)
+        };
         assert_eq!(at(""), Ok(At::Latest));
         assert_eq!(at("resourceVersion=0"), Ok(At::Any));
         assert_eq!(at("resourceVersion=7"), Ok(At::NotOlderThan(7)));
         assert_eq!(at("resourceVersion=7&limit=2"), Ok(At::Exact(7)));
-        assert_eq!(at("resourceVersion=7&limit=2&resourceVersionMatch=NotOlderThan"), Ok(At::NotOlderThan(7)));
-        assert_eq!(at("resourceVersion=7&resourceVersionMatch=Exact"), Ok(At::Exact(7)));
+        assert_eq!(
+            at("resourceVersion=7&limit=2&resourceVersionMatch=NotOlderThan"),
+            Ok(At::NotOlderThan(7))
+        );
+        assert_eq!(
+            at("resourceVersion=7&resourceVersionMatch=Exact"),
+            Ok(At::Exact(7))
+        );
         assert_eq!(at("resourceVersion=0&resourceVersionMatch=Exact"), Err(422));
         assert_eq!(at("resourceVersionMatch=Exact"), Err(422));
         assert_eq!(at("resourceVersion=x"), Err(400));
@@ -305,7 +363,8 @@ mod tests {
         };
         assert_eq!(start("resourceVersion=5"), Ok((Some(5), At::Any, false)));
         assert_eq!(start("resourceVersion=0"), Ok((None, At::Any, false)));
-        let list = "sendInitialEvents=true&resourceVersionMatch=NotOlderThan&allowWatchBookmarks=true";
+        let list =
+            "sendInitialEvents=true&resourceVersionMatch=NotOlderThan&allowWatchBookmarks=true";
         assert_eq!(start(list), Ok((None, At::Latest, true)));
         assert_eq!(start("sendInitialEvents=true"), Err(422));
     }

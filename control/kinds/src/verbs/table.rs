@@ -27,7 +27,9 @@ impl Include {
             other => {
                 let why = "must be 'Metadata', 'Object', 'None', or empty";
                 let why = format!("includeObject: Invalid value: {other:?}: {why}");
-                Err(ApiError::bad_request(format!("Unable to convert to Table as requested: {why}")))
+                Err(ApiError::bad_request(format!(
+                    "Unable to convert to Table as requested: {why}"
+                )))
             }
         }
     }
@@ -35,7 +37,14 @@ impl Include {
 
 /// Builds a Table. `metadata` is that of the list, or of the single object.
 #[must_use]
-pub fn table(kind: &Kind, version: &str, metadata: Value, objects: &[Value], include: Include, now: &str) -> Value {
+pub fn table(
+    kind: &Kind,
+    version: &str,
+    metadata: Value,
+    objects: &[Value],
+    include: Include,
+    now: &str,
+) -> Value {
     let columns: Vec<Value> = kind
         .strategy
         .columns()
@@ -46,7 +55,10 @@ pub fn table(kind: &Kind, version: &str, metadata: Value, objects: &[Value], inc
             })
         })
         .collect();
-    let rows: Vec<Value> = objects.iter().map(|object| row(kind, object, include, now)).collect();
+    let rows: Vec<Value> = objects
+        .iter()
+        .map(|object| row(kind, object, include, now))
+        .collect();
     json!({
         "kind": "Table",
         "apiVersion": format!("meta.k8s.io/{version}"),
@@ -58,7 +70,10 @@ pub fn table(kind: &Kind, version: &str, metadata: Value, objects: &[Value], inc
 
 fn row(kind: &Kind, object: &Value, include: Include, now: &str) -> Value {
     let mut row = Map::new();
-    row.insert("cells".into(), Value::Array(kind.strategy.cells(object, now)));
+    row.insert(
+        "cells".into(),
+        Value::Array(kind.strategy.cells(object, now)),
+    );
     let conditions = kind.strategy.row_conditions(object);
     if !conditions.is_empty() {
         row.insert("conditions".into(), Value::Array(conditions));
@@ -91,7 +106,10 @@ pub fn shows_all_metadata(kind: &Kind) -> bool {
 /// `PartialObjectMetadataList` of objects.
 #[must_use]
 pub fn partial_list(metadata: Value, objects: &[Value], version: &str) -> Value {
-    let items: Vec<Value> = objects.iter().map(|object| partial(object, version)).collect();
+    let items: Vec<Value> = objects
+        .iter()
+        .map(|object| partial(object, version))
+        .collect();
     json!({
         "kind": "PartialObjectMetadataList",
         "apiVersion": format!("meta.k8s.io/{version}"),
@@ -108,7 +126,14 @@ mod tests {
     #[test]
     fn rows_have_a_cell_for_each_column() {
         let now = "2026-01-31T12:00:00Z";
-        let made = table(&WIDGET, "v1", json!({"resourceVersion": "5"}), &[widget("a")], Include::Metadata, now);
+        let made = table(
+            &WIDGET,
+            "v1",
+            json!({"resourceVersion": "5"}),
+            &[widget("a")],
+            Include::Metadata,
+            now,
+        );
         assert_eq!(made["columnDefinitions"].as_array().unwrap().len(), 2);
         assert_eq!(made["rows"][0]["cells"], json!(["a", "<unknown>"]));
         assert_eq!(made["rows"][0]["object"]["kind"], "PartialObjectMetadata");

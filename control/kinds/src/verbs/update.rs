@@ -20,8 +20,8 @@ pub enum Update {
     Remove(Value),
 }
 
-/// Plans the replacement of `old` by `new`. `old` includes its `resourceVersion`. The edge runs the two halves itself, with
-/// admission in between.
+/// Plans the replacement of `old` by `new`. `old` includes its `resourceVersion`. The edge runs the
+/// two halves itself, with admission in between.
 ///
 /// # Errors
 /// 400, 409 or 422 for an invalid update.
@@ -33,7 +33,12 @@ pub fn update(
     target: Target,
     ctx: &Context,
 ) -> Result<Update, ApiError> {
-    finish_update(kind, old, prepare_update(kind, namespace, old, new, target, ctx)?, target)
+    finish_update(
+        kind,
+        old,
+        prepare_update(kind, namespace, old, new, target, ctx)?,
+        target,
+    )
 }
 
 /// The first half of an update: restores what it must not change, and sets defaults.
@@ -56,7 +61,8 @@ pub fn prepare_update(
         Target::Main => kind.strategy.prepare_for_update(&mut new, old, ctx),
         Target::Status => kind.strategy.prepare_for_status_update(&mut new, old, ctx),
         Target::Approval | Target::EphemeralContainers | Target::Resize => {
-            kind.strategy.prepare_for_subresource_update(&mut new, old, target.subresource(), ctx);
+            kind.strategy
+                .prepare_for_subresource_update(&mut new, old, target.subresource(), ctx);
         }
         Target::Exact => {}
     }
@@ -68,7 +74,12 @@ pub fn prepare_update(
 ///
 /// # Errors
 /// 422 for an invalid update.
-pub fn finish_update(kind: &Kind, old: &Value, mut new: Value, target: Target) -> Result<Update, ApiError> {
+pub fn finish_update(
+    kind: &Kind,
+    old: &Value,
+    mut new: Value,
+    target: Target,
+) -> Result<Update, ApiError> {
     kind.strategy.default(&mut new);
     kind.strategy.choose_unset(&mut new);
     kind.type_ref().complete(&mut new);
@@ -90,28 +101,45 @@ pub fn finish_update(kind: &Kind, old: &Value, mut new: Value, target: Target) -
         set_meta(&mut new, "generation", Some(generation.into()));
     }
     prune_applied(kind, &mut new)?;
-    set_meta(&mut new, "resourceVersion", Some(meta(old, "resourceVersion").into()));
+    set_meta(
+        &mut new,
+        "resourceVersion",
+        Some(meta(old, "resourceVersion").into()),
+    );
     metadata::order(&mut new);
     if is_finished(kind, &new) {
         return Ok(Update::Remove(new));
     }
-    Ok(if same(&new, old) { Update::Unchanged } else { Update::Write(new) })
+    Ok(if same(&new, old) {
+        Update::Unchanged
+    } else {
+        Update::Write(new)
+    })
 }
 
 /// A UID in a patch is no precondition, as it is in a replacement, but an attempt to change it.
 ///
 /// # Errors
-/// 422 for another UID, unless the resource version is stale too. That conflict is found later, and comes first.
+/// 422 for another UID, unless the resource version is stale too. That conflict is found later, and
+/// comes first.
 pub fn check_patched_uid(kind: &Kind, new: &Value, old: &Value) -> Result<(), ApiError> {
     let is_kept = |field: &str| ["", meta(old, field)].contains(&meta(new, field));
     if is_kept("uid") || !is_kept("resourceVersion") {
         return Ok(());
     }
-    reject_invalid(kind, old, &[FieldError::invalid("metadata.uid", &new["metadata"]["uid"], "field is immutable")])
+    reject_invalid(
+        kind,
+        old,
+        &[FieldError::invalid(
+            "metadata.uid",
+            &new["metadata"]["uid"],
+            "field is immutable",
+        )],
+    )
 }
 
-/// Whether an update does nothing but remove finalizers or owners. That is always valid: an object that breaks a rule which
-/// is newer than itself could otherwise never be deleted.
+/// Whether an update does nothing but remove finalizers or owners. That is always valid: an object
+/// that breaks a rule which is newer than itself could otherwise never be deleted.
 fn is_release(kind: &Kind, new: &Value, old: &Value) -> bool {
     let mut old = old.clone();
     drop_absent(kind, &mut old);
@@ -119,16 +147,26 @@ fn is_release(kind: &Kind, new: &Value, old: &Value) -> bool {
     kind.strategy.choose_unset(&mut old);
     kind.type_ref().complete(&mut old);
     let lists = ["/metadata/finalizers", "/metadata/ownerReferences"];
-    let [finalizers, owners] =
-        lists.map(|list| [new, &old].map(|object| HashSet::<&Value>::from_iter(items(object, list))));
-    let bookkeeping = ["finalizers", "ownerReferences", "managedFields", "resourceVersion"];
-    [&finalizers, &owners].iter().all(|[new, old]| new.is_subset(old))
-        && [&finalizers, &owners].iter().any(|[new, old]| new.len() < old.len())
+    let [finalizers, owners] = lists
+        .map(|list| [new, &old].map(|object| HashSet::<&Value>::from_iter(items(object, list))));
+    let bookkeeping = [
+        "finalizers",
+        "ownerReferences",
+        "managedFields",
+        "resourceVersion",
+    ];
+    [&finalizers, &owners]
+        .iter()
+        .all(|[new, old]| new.is_subset(old))
+        && [&finalizers, &owners]
+            .iter()
+            .any(|[new, old]| new.len() < old.len())
         && differ_only_in(new, &old, &["metadata"])
         && differ_only_in(&new["metadata"], &old["metadata"], &bookkeeping)
 }
 
-/// The stored object may have empty values, from admission or an older version. Omitting them is no change.
+/// The stored object may have empty values, from admission or an older version. Omitting them is no
+/// change.
 fn validate_change(kind: &Kind, new: &Value, old: &Value, target: Target) -> Vec<FieldError> {
     if kind.strategy.validate_change(new, old, target).is_empty() {
         return Vec::new();
@@ -141,17 +179,37 @@ fn validate_change(kind: &Kind, new: &Value, old: &Value, target: Target) -> Vec
     kind.strategy.validate_change(&both[0], &both[1], target)
 }
 
-fn check_resource_version(kind: &Kind, old: &Value, new: &Value, target: Target) -> Result<(), ApiError> {
+fn check_resource_version(
+    kind: &Kind,
+    old: &Value,
+    new: &Value,
+    target: Target,
+) -> Result<(), ApiError> {
     let name = meta(old, "name");
     match meta(new, "resourceVersion") {
-        "" | "0" if kind.strategy.allows_unconditional_update() || target == Target::Exact => Ok(()),
+        "" | "0" if kind.strategy.allows_unconditional_update() || target == Target::Exact => {
+            Ok(())
+        }
         "" | "0" => {
-            let error = FieldError::invalid("metadata.resourceVersion", &0.into(), "must be specified for an update");
-            Err(ApiError::invalid(&kind.group, &kind.resource, name, &[error]))
+            let error = FieldError::invalid(
+                "metadata.resourceVersion",
+                &0.into(),
+                "must be specified for an update",
+            );
+            Err(ApiError::invalid(
+                &kind.group,
+                &kind.resource,
+                name,
+                &[error],
+            ))
         }
         given if given == meta(old, "resourceVersion") => Ok(()),
         given if given.parse::<u64>().is_err() => {
-            let error = FieldError::invalid("metadata.resourceVersion", &given.into(), "must be an integer");
+            let error = FieldError::invalid(
+                "metadata.resourceVersion",
+                &given.into(),
+                "must be an integer",
+            );
             Err(ApiError::invalid(&kind.group, &kind.kind, name, &[error]))
         }
         _ => Err(ApiError::stale(&kind.group, &kind.resource, name)),
@@ -163,9 +221,17 @@ fn added_finalizers(new: &Value, old: &Value) -> Option<FieldError> {
     if meta(old, "deletionTimestamp").is_empty() {
         return None;
     }
-    let list = |object: &Value| object["metadata"]["finalizers"].as_array().cloned().unwrap_or_default();
+    let list = |object: &Value| {
+        object["metadata"]["finalizers"]
+            .as_array()
+            .cloned()
+            .unwrap_or_default()
+    };
     let before: HashSet<Value> = list(old).into_iter().collect();
-    let added: Vec<Value> = list(new).into_iter().filter(|f| !before.contains(f)).collect();
+    let added: Vec<Value> = list(new)
+        .into_iter()
+        .filter(|f| !before.contains(f))
+        .collect();
     (!added.is_empty()).then(|| {
         let names = added.iter().map(Value::to_string).collect::<Vec<_>>().join(", ");
         let why = format!(
@@ -192,7 +258,8 @@ mod tests {
     use super::*;
 
     fn stored() -> Value {
-        let mut object = super::super::create(&WIDGET, Some("default"), widget("a"), &context()).unwrap();
+        let mut object =
+            super::super::create(&WIDGET, Some("default"), widget("a"), &context()).unwrap();
         object["spec"] = json!({"size": 1});
         object["status"] = json!({"ready": true});
         object["metadata"]["resourceVersion"] = "7".into();
@@ -208,7 +275,10 @@ mod tests {
         assert_eq!(run(stored(), Target::Main).unwrap(), Update::Unchanged);
         let mut without_version = widget("a");
         without_version["spec"] = json!({"size": 1});
-        assert_eq!(run(without_version, Target::Main).unwrap(), Update::Unchanged);
+        assert_eq!(
+            run(without_version, Target::Main).unwrap(),
+            Update::Unchanged
+        );
     }
 
     #[test]
@@ -216,7 +286,9 @@ mod tests {
         let mut new = stored();
         new["spec"]["size"] = 2.into();
         new["status"] = json!({"ready": false});
-        let Update::Write(written) = run(new, Target::Main).unwrap() else { panic!("must write") };
+        let Update::Write(written) = run(new, Target::Main).unwrap() else {
+            panic!("must write")
+        };
         assert_eq!(written["metadata"]["generation"], 2);
         assert_eq!(written["status"], json!({"ready": true}));
     }
@@ -226,7 +298,9 @@ mod tests {
         let mut new = stored();
         new["spec"]["size"] = 2.into();
         new["status"] = json!({"ready": false});
-        let Update::Write(written) = run(new, Target::Status).unwrap() else { panic!("must write") };
+        let Update::Write(written) = run(new, Target::Status).unwrap() else {
+            panic!("must write")
+        };
         assert_eq!(written["metadata"]["generation"], 1);
         assert_eq!(written["spec"], json!({"size": 1}));
         assert_eq!(written["status"], json!({"ready": false}));
@@ -239,8 +313,16 @@ mod tests {
         assert_eq!(run(stale, Target::Main).unwrap_err().reason, "Conflict");
         let mut other = stored();
         other["metadata"]["uid"] = "other".into();
-        assert_eq!(check_patched_uid(&WIDGET, &other, &stored()).unwrap_err().reason, "Invalid");
-        assert_eq!(run(other.clone(), Target::Main).unwrap_err().reason, "Conflict");
+        assert_eq!(
+            check_patched_uid(&WIDGET, &other, &stored())
+                .unwrap_err()
+                .reason,
+            "Invalid"
+        );
+        assert_eq!(
+            run(other.clone(), Target::Main).unwrap_err().reason,
+            "Conflict"
+        );
         other["metadata"]["resourceVersion"] = "6".into();
         assert_eq!(check_patched_uid(&WIDGET, &other, &stored()), Ok(()));
     }
@@ -253,11 +335,27 @@ mod tests {
         old["metadata"]["finalizers"] = json!(["test.io/hold"]);
         let mut new = old.clone();
         new["metadata"]["finalizers"] = json!([]);
-        let done = update(&WIDGET, Some("default"), &old, new, Target::Main, &context()).unwrap();
+        let done = update(
+            &WIDGET,
+            Some("default"),
+            &old,
+            new,
+            Target::Main,
+            &context(),
+        )
+        .unwrap();
         assert!(matches!(done, Update::Remove(_)));
         let mut more = old.clone();
         more["metadata"]["finalizers"] = json!(["test.io/hold", "test.io/more"]);
-        let refused = update(&WIDGET, Some("default"), &old, more, Target::Main, &context()).unwrap_err();
+        let refused = update(
+            &WIDGET,
+            Some("default"),
+            &old,
+            more,
+            Target::Main,
+            &context(),
+        )
+        .unwrap_err();
         assert_eq!(refused.code, 422);
     }
 }

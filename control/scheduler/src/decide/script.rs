@@ -16,8 +16,9 @@
 //! why web cpu=1                                     explains which nodes can run such a pod
 //! ```
 //!
-//! Rules are `near`, `apart` and `spread`, or with `rather-` if they are preferences, followed by the labels of the pods
-//! that they are about (`*` for all), `per` with the topology, and options. Each scheduled pod keeps its node.
+//! Rules are `near`, `apart` and `spread`, or with `rather-` if they are preferences, followed by
+//! the labels of the pods that they are about (`*` for all), `per` with the topology, and options.
+//! Each scheduled pod keeps its node.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -43,8 +44,14 @@ pub(crate) fn check(script: &str, expected: Expect) {
 /// Runs the script, and returns one line for each pod to schedule.
 pub(crate) fn run(script: &str) -> String {
     let mut cluster = Cluster::default();
-    let lines = script.lines().map(str::trim).filter(|line| !line.is_empty());
-    lines.filter_map(|line| cluster.execute(line)).map(|line| line + "\n").collect()
+    let lines = script
+        .lines()
+        .map(str::trim)
+        .filter(|line| !line.is_empty());
+    lines
+        .filter_map(|line| cluster.execute(line))
+        .map(|line| line + "\n")
+        .collect()
 }
 
 #[derive(Default)]
@@ -63,16 +70,19 @@ impl Cluster {
             "namespace" => {
                 self.version += 1;
                 let version = self.version.to_string();
-                let metadata =
-                    json!({"name": name, "uid": name, "resourceVersion": version, "labels": words(settings)});
+                let metadata = json!({"name": name, "uid": name, "resourceVersion": version, "labels": words(settings)});
                 let namespace = json!({"metadata": metadata});
-                self.view.namespaces.feed(WatchEvent::Apply(Arc::new(serde_json::from_value(namespace).unwrap())));
+                self.view.namespaces.feed(WatchEvent::Apply(Arc::new(
+                    serde_json::from_value(namespace).unwrap(),
+                )));
             }
             "service" => {
                 let Key { namespace, name } = key(name);
                 let metadata = json!({"name": name, "namespace": namespace, "uid": name, "resourceVersion": "1"});
                 let service = json!({"metadata": metadata, "spec": {"selector": words(settings)}});
-                self.view.owners.services.feed(WatchEvent::Apply(Arc::new(serde_json::from_value(service).unwrap())));
+                self.view.owners.services.feed(WatchEvent::Apply(Arc::new(
+                    serde_json::from_value(service).unwrap(),
+                )));
             }
             "profile" => self.view.profiles = profiles(name, settings).unwrap(),
             "node" => self.view.set_node(Arc::new(node(name, settings))),
@@ -84,10 +94,14 @@ impl Cluster {
                 let allowed: i32 = take(&mut labels, "allows").unwrap().parse().unwrap();
                 let Key { namespace, name } = key(name);
                 let metadata = json!({"name": name, "namespace": namespace, "uid": name, "resourceVersion": "1"});
-                let (spec, status) =
-                    (json!({"selector": {"matchLabels": labels}}), json!({"disruptionsAllowed": allowed}));
+                let (spec, status) = (
+                    json!({"selector": {"matchLabels": labels}}),
+                    json!({"disruptionsAllowed": allowed}),
+                );
                 let budget = json!({"metadata": metadata, "spec": spec, "status": status});
-                self.view.budgets.feed(WatchEvent::Apply(Arc::new(serde_json::from_value(budget).unwrap())));
+                self.view.budgets.feed(WatchEvent::Apply(Arc::new(
+                    serde_json::from_value(budget).unwrap(),
+                )));
             }
             "delete" => {
                 let pod = self.pods.remove(&key(name)).unwrap();
@@ -125,7 +139,10 @@ impl Cluster {
         if let Preemption::Victims { node, victims } = &preemption {
             self.view.nominate(pod, node);
             let victims: Vec<&str> = victims.iter().map(|victim| victim.name()).collect();
-            return format!("{name}: {node}, once it is without {}", victims.join(" and "));
+            return format!(
+                "{name}: {node}, once it is without {}",
+                victims.join(" and ")
+            );
         }
         format!("{name}: {message} {}", preemption.message())
     }
@@ -139,14 +156,23 @@ impl Cluster {
         }
         let mut pod = Pod::clone(&self.pods[&key(name)]);
         pod.metadata.labels = Some(labels);
-        let node = self.view.nodes().find(|node| node.view.pod(&pod.key()).is_some()).unwrap().view.name.clone();
+        let node = self
+            .view
+            .nodes()
+            .find(|node| node.view.pod(&pod.key()).is_some())
+            .unwrap()
+            .view
+            .name
+            .clone();
         self.view.place(&Arc::new(pod), &node);
     }
 }
 
 pub(crate) fn profiles(name: &str, settings: &str) -> Result<Profiles, String> {
     let head = "apiVersion: kubescheduler.config.k8s.io/v1, kind: KubeSchedulerConfiguration";
-    Profiles::parse(&format!("{{{head}, profiles: [{{schedulerName: {name}, {settings}}}]}}"))
+    Profiles::parse(&format!(
+        "{{{head}, profiles: [{{schedulerName: {name}, {settings}}}]}}"
+    ))
 }
 
 fn key(name: &str) -> Key {
@@ -157,10 +183,15 @@ fn key(name: &str) -> Key {
 /// `a=b c=d` as an object. Well-known labels have short names.
 fn words(text: &str) -> Value {
     let pair = |word: &str| {
-        let (key, value) = word.split_once('=').unwrap_or_else(|| panic!("{word} lacks a value"));
+        let (key, value) = word
+            .split_once('=')
+            .unwrap_or_else(|| panic!("{word} lacks a value"));
         (label(key), json!(value))
     };
-    text.split_whitespace().map(pair).collect::<Map<_, _>>().into()
+    text.split_whitespace()
+        .map(pair)
+        .collect::<Map<_, _>>()
+        .into()
 }
 
 fn label(name: &str) -> String {
@@ -172,14 +203,20 @@ fn label(name: &str) -> String {
 }
 
 fn take(words: &mut Value, key: &str) -> Option<String> {
-    words.as_object_mut().unwrap().remove(key).map(|value| value.as_str().unwrap().to_owned())
+    words
+        .as_object_mut()
+        .unwrap()
+        .remove(key)
+        .map(|value| value.as_str().unwrap().to_owned())
 }
 
 fn node(name: &str, settings: &str) -> Node {
     let mut labels = words(settings);
     let cpu = take(&mut labels, "cpu").unwrap_or("8".into());
-    let taints = take(&mut labels, "taint").map(|key| json!([{"key": key, "effect": "NoSchedule"}]));
-    let images = take(&mut labels, "image").map(|name| json!([{"names": [name], "sizeBytes": 500 << 20}]));
+    let taints =
+        take(&mut labels, "taint").map(|key| json!([{"key": key, "effect": "NoSchedule"}]));
+    let images =
+        take(&mut labels, "image").map(|name| json!([{"names": [name], "sizeBytes": 500 << 20}]));
     labels["kubernetes.io/hostname"] = name.into();
     serde_json::from_value(json!({
         "metadata": {"name": name, "labels": labels},
@@ -204,7 +241,10 @@ fn pod(key: &Key, settings: &str) -> Pod {
     let started = take(&mut labels, "started").map(|hour| format!("2026-01-01T{hour}:00:00Z"));
     parts.for_each(|rule| add_rule(&mut spec, rule));
     let metadata = json!({"name": key.name, "namespace": key.namespace, "uid": key.to_string(), "labels": labels});
-    serde_json::from_value(json!({"metadata": metadata, "spec": spec, "status": {"startTime": started}})).unwrap()
+    serde_json::from_value(
+        json!({"metadata": metadata, "spec": spec, "status": {"startTime": started}}),
+    )
+    .unwrap()
 }
 
 fn add_rule(spec: &mut Value, rule: &str) {
@@ -212,38 +252,70 @@ fn add_rule(spec: &mut Value, rule: &str) {
     let (verb, selector) = about.split_once(' ').unwrap();
     let (topology, options) = how.split_once(' ').unwrap_or((how, ""));
     let mut options = words(options);
-    let selector = if selector == "*" { json!({}) } else { json!({"matchLabels": words(selector)}) };
+    let selector = if selector == "*" {
+        json!({})
+    } else {
+        json!({"matchLabels": words(selector)})
+    };
     let mut rule = json!({"topologyKey": label(topology), "labelSelector": selector});
-    let (kind, is_preferred) = verb.strip_prefix("rather-").map_or((verb, false), |kind| (kind, true));
+    let (kind, is_preferred) = verb
+        .strip_prefix("rather-")
+        .map_or((verb, false), |kind| (kind, true));
     let (pointer, entry) = match kind {
         "spread" => {
-            rule["whenUnsatisfiable"] = if is_preferred { "ScheduleAnyway" } else { "DoNotSchedule" }.into();
-            rule["maxSkew"] = take(&mut options, "skew").map_or(1, |skew| skew.parse().unwrap()).into();
-            rule["minDomains"] = json!(take(&mut options, "domains").map(|least| least.parse::<i32>().unwrap()));
+            rule["whenUnsatisfiable"] = if is_preferred {
+                "ScheduleAnyway"
+            } else {
+                "DoNotSchedule"
+            }
+            .into();
+            rule["maxSkew"] = take(&mut options, "skew")
+                .map_or(1, |skew| skew.parse().unwrap())
+                .into();
+            rule["minDomains"] =
+                json!(take(&mut options, "domains").map(|least| least.parse::<i32>().unwrap()));
             rule["nodeTaintsPolicy"] = json!(take(&mut options, "taints"));
             rule["nodeAffinityPolicy"] = json!(take(&mut options, "affinity"));
             rule["matchLabelKeys"] = json!(take(&mut options, "same").map(|key| [key]));
             ("topologySpreadConstraints".to_owned(), rule)
         }
         _ => {
-            rule["namespaces"] =
-                json!(take(&mut options, "in").map(|names| names.split(',').map(str::to_owned).collect::<Vec<_>>()));
-            rule["namespaceSelector"] = json!(take(&mut options, "among").map(|labels| match labels.as_str() {
-                "*" => json!({}),
-                labels => json!({"matchLabels": words(&labels.replace(':', "="))}),
-            }));
-            let field = if kind == "near" { "podAffinity" } else { "podAntiAffinity" };
-            let weight: i32 = take(&mut options, "weight").map_or(1, |weight| weight.parse().unwrap());
+            rule["namespaces"] = json!(
+                take(&mut options, "in")
+                    .map(|names| names.split(',').map(str::to_owned).collect::<Vec<_>>())
+            );
+            rule["namespaceSelector"] =
+                json!(
+                    take(&mut options, "among").map(|labels| match labels.as_str() {
+                        "*" => json!({}),
+                        labels => json!({"matchLabels": words(&labels.replace(':', "="))}),
+                    })
+                );
+            let field = if kind == "near" {
+                "podAffinity"
+            } else {
+                "podAntiAffinity"
+            };
+            let weight: i32 =
+                take(&mut options, "weight").map_or(1, |weight| weight.parse().unwrap());
             if is_preferred {
                 let rule = json!({"weight": weight, "podAffinityTerm": rule});
-                (format!("affinity/{field}/preferredDuringSchedulingIgnoredDuringExecution"), rule)
+                (
+                    format!("affinity/{field}/preferredDuringSchedulingIgnoredDuringExecution"),
+                    rule,
+                )
             } else {
-                (format!("affinity/{field}/requiredDuringSchedulingIgnoredDuringExecution"), rule)
+                (
+                    format!("affinity/{field}/requiredDuringSchedulingIgnoredDuringExecution"),
+                    rule,
+                )
             }
         }
     };
     assert_eq!(options, json!({}), "unknown options");
-    let list = pointer.split('/').fold(spec, |object, field| &mut object[field]);
+    let list = pointer
+        .split('/')
+        .fold(spec, |object, field| &mut object[field]);
     match list.as_array_mut() {
         Some(list) => list.push(entry),
         None => *list = json!([entry]),

@@ -55,27 +55,62 @@ fn decided(view: &ClusterView, pod: &Pod) -> String {
 
 #[test]
 fn no_nodes_have_a_message_of_their_own() {
-    assert_eq!(decided(&view([]), &pod("p", json!({}))), "no nodes available to schedule pods");
+    assert_eq!(
+        decided(&view([]), &pod("p", json!({}))),
+        "no nodes available to schedule pods"
+    );
 }
 
 #[test]
 fn each_filter_reports_its_reason() {
-    let taint = |effect: &str| json!({"spec": {"taints": [{"key": "k", "value": "v", "effect": effect}]}});
+    let taint =
+        |effect: &str| json!({"spec": {"taints": [{"key": "k", "value": "v", "effect": effect}]}});
     let port = json!({"spec": {"containers": [{"name": "c", "ports": [{"containerPort": 80, "hostPort": 80}]}]}});
     let table = [
-        (json!({"spec": {"unschedulable": true}}), json!({}), "node(s) were unschedulable"),
-        (json!({}), json!({"spec": {"nodeName": "other"}}), "node(s) didn't match the requested node name"),
-        (taint("NoSchedule"), json!({}), "node(s) had untolerated taint(s)"),
-        (taint("NoExecute"), json!({}), "node(s) had untolerated taint(s)"),
-        (json!({}), json!({"spec": {"nodeSelector": {"a": "b"}}}), "node(s) didn't match Pod's node affinity/selector"),
-        (json!({}), port.clone(), "node(s) didn't have free ports for the requested pod ports"),
-        (json!({"status": {"allocatable": {"pods": "1"}}}), json!({}), "Too many pods"),
+        (
+            json!({"spec": {"unschedulable": true}}),
+            json!({}),
+            "node(s) were unschedulable",
+        ),
+        (
+            json!({}),
+            json!({"spec": {"nodeName": "other"}}),
+            "node(s) didn't match the requested node name",
+        ),
+        (
+            taint("NoSchedule"),
+            json!({}),
+            "node(s) had untolerated taint(s)",
+        ),
+        (
+            taint("NoExecute"),
+            json!({}),
+            "node(s) had untolerated taint(s)",
+        ),
+        (
+            json!({}),
+            json!({"spec": {"nodeSelector": {"a": "b"}}}),
+            "node(s) didn't match Pod's node affinity/selector",
+        ),
+        (
+            json!({}),
+            port.clone(),
+            "node(s) didn't have free ports for the requested pod ports",
+        ),
+        (
+            json!({"status": {"allocatable": {"pods": "1"}}}),
+            json!({}),
+            "Too many pods",
+        ),
         (json!({}), cpu("5"), "Insufficient cpu"),
     ];
     for (node_change, pod_change, reason) in table {
         let mut view = view([node("n", node_change)]);
         view.place(&pod("sitting", port.clone()), "n");
-        assert_eq!(decided(&view, &pod("p", pod_change)), format!("0/1 nodes are available: 1 {reason}."));
+        assert_eq!(
+            decided(&view, &pod("p", pod_change)),
+            format!("0/1 nodes are available: 1 {reason}.")
+        );
     }
 }
 
@@ -83,8 +118,14 @@ fn each_filter_reports_its_reason() {
 fn reasons_are_counted_and_sorted() {
     let nodes = [
         node("a", json!({"status": {"allocatable": {"cpu": "1"}}})),
-        node("b", json!({"status": {"allocatable": {"cpu": "1", "pods": "0"}}})),
-        node("c", json!({"spec": {"taints": [{"key": "node.kubernetes.io/not-ready", "effect": "NoSchedule"}]}})),
+        node(
+            "b",
+            json!({"status": {"allocatable": {"cpu": "1", "pods": "0"}}}),
+        ),
+        node(
+            "c",
+            json!({"spec": {"taints": [{"key": "node.kubernetes.io/not-ready", "effect": "NoSchedule"}]}}),
+        ),
     ];
     let expected = "0/3 nodes are available: 1 Too many pods, 1 node(s) had untolerated taint(s), \
         2 Insufficient cpu.";
@@ -93,17 +134,32 @@ fn reasons_are_counted_and_sorted() {
 
 #[test]
 fn a_tolerated_taint_does_not_matter() {
-    let tainted = || node("n", json!({"spec": {"taints": [{"key": "k", "value": "v", "effect": "NoSchedule"}]}}));
+    let tainted = || {
+        node(
+            "n",
+            json!({"spec": {"taints": [{"key": "k", "value": "v", "effect": "NoSchedule"}]}}),
+        )
+    };
     let table = [
         (json!({"key": "k", "operator": "Exists"}), true),
         (json!({"operator": "Exists"}), true),
-        (json!({"key": "k", "value": "v", "effect": "NoSchedule"}), true),
+        (
+            json!({"key": "k", "value": "v", "effect": "NoSchedule"}),
+            true,
+        ),
         (json!({"key": "k", "value": "x"}), false),
-        (json!({"key": "k", "value": "v", "effect": "NoExecute"}), false),
+        (
+            json!({"key": "k", "value": "v", "effect": "NoExecute"}),
+            false,
+        ),
     ];
     for (toleration, fits) in table {
         let pod = pod("p", json!({"spec": {"tolerations": [toleration.clone()]}}));
-        assert_eq!(decided(&view([tainted()]), &pod) == "n", fits, "{toleration}");
+        assert_eq!(
+            decided(&view([tainted()]), &pod) == "n",
+            fits,
+            "{toleration}"
+        );
     }
 }
 
@@ -113,7 +169,10 @@ fn assumed_pods_use_resources_until_removed() {
     let first = pod("first", cpu("3"));
     view.place(&first, "n");
     view.place(&first, "n");
-    assert_eq!(decided(&view, &pod("p", cpu("2"))), "0/1 nodes are available: 1 Insufficient cpu.");
+    assert_eq!(
+        decided(&view, &pod("p", cpu("2"))),
+        "0/1 nodes are available: 1 Insufficient cpu."
+    );
     assert_eq!(decided(&view, &pod("p", cpu("1"))), "n");
     assert!(view.displace(&first.key()) && !view.displace(&first.key()));
     assert_eq!(decided(&view, &pod("p", cpu("4"))), "n");
@@ -148,15 +207,23 @@ fn preferences_and_soft_taints_outweigh_allocation() {
 
     let term = json!({"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "In", "values": ["b"]}]});
     let preferred = json!([{"weight": 1, "preference": term}]);
-    let affinity = json!({"nodeAffinity": {"preferredDuringSchedulingIgnoredDuringExecution": preferred}});
+    let affinity =
+        json!({"nodeAffinity": {"preferredDuringSchedulingIgnoredDuringExecution": preferred}});
     let mut plain = view([node("a", json!({})), node("b", json!({}))]);
     plain.place(&pod("big", cpu("2")), "b");
-    assert_eq!(decided(&plain, &pod("p", json!({"spec": {"affinity": affinity}}))), "b");
+    assert_eq!(
+        decided(&plain, &pod("p", json!({"spec": {"affinity": affinity}}))),
+        "b"
+    );
 }
 
 #[test]
 fn the_caller_breaks_ties() {
-    let view = view([node("a", json!({})), node("b", json!({})), node("c", json!({}))]);
+    let view = view([
+        node("a", json!({})),
+        node("b", json!({})),
+        node("c", json!({})),
+    ]);
     let chosen = |number: usize| schedule(&view, &pod("p", json!({})), &mut |_| number);
     assert_eq!(chosen(1), Decision::Bind { node: "b".into() });
     assert_eq!(chosen(2), Decision::Bind { node: "c".into() });
@@ -182,7 +249,10 @@ fn a_deleted_node_is_skipped_but_its_pods_still_count_when_it_returns() {
     let mut view = view([node("n", json!({}))]);
     view.place(&pod("s", cpu("4")), "n");
     view.remove_node("n");
-    assert_eq!(decided(&view, &pod("p", json!({}))), "no nodes available to schedule pods");
+    assert_eq!(
+        decided(&view, &pod("p", json!({}))),
+        "no nodes available to schedule pods"
+    );
     view.set_node(node("n", json!({})));
     assert_ne!(decided(&view, &pod("p", cpu("1"))), "n");
 }
@@ -191,8 +261,14 @@ fn a_deleted_node_is_skipped_but_its_pods_still_count_when_it_returns() {
 fn every_node_gets_its_turn_and_neighbours_do_not_follow_each_other() {
     for nodes in [0, 1, 100, 101, 125, 1000, 5000] {
         let mut seen: Vec<usize> = visits(nodes, &mut |_| 7).collect();
-        let is_mixed = seen.windows(2).all(|pair| pair[0].abs_diff(pair[1]) > nodes / 4);
-        assert_eq!(is_mixed, !(2..=limits::NODES_COMPARED_MIN).contains(&nodes), "{nodes} nodes");
+        let is_mixed = seen
+            .windows(2)
+            .all(|pair| pair[0].abs_diff(pair[1]) > nodes / 4);
+        assert_eq!(
+            is_mixed,
+            !(2..=limits::NODES_COMPARED_MIN).contains(&nodes),
+            "{nodes} nodes"
+        );
         seen.sort_unstable();
         assert!(seen.into_iter().eq(0..nodes), "{nodes} nodes");
     }
@@ -200,9 +276,20 @@ fn every_node_gets_its_turn_and_neighbours_do_not_follow_each_other() {
 
 #[test]
 fn a_part_of_a_large_cluster_is_compared() {
-    let table = [(50, 100), (100, 100), (400, 188), (1000, 420), (5000, 500), (10_000, 500)];
+    let table = [
+        (50, 100),
+        (100, 100),
+        (400, 188),
+        (1000, 420),
+        (5000, 500),
+        (10_000, 500),
+    ];
     for (nodes, expected) in table {
-        assert_eq!(compared(nodes, &Profile::default()), expected, "{nodes} nodes");
+        assert_eq!(
+            compared(nodes, &Profile::default()),
+            expected,
+            "{nodes} nodes"
+        );
     }
 }
 

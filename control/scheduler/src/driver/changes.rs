@@ -42,7 +42,9 @@ impl Driver {
             }
             Watched::Namespace(feed) => {
                 for change in self.view.namespaces.feed(feed) {
-                    let labels = |namespace: &Option<Arc<Namespace>>| namespace.as_ref()?.metadata.labels.clone();
+                    let labels = |namespace: &Option<Arc<Namespace>>| {
+                        namespace.as_ref()?.metadata.labels.clone()
+                    };
                     if labels(&change.old) != labels(&change.new) {
                         self.queue.cluster_changed(self.clock.now());
                     }
@@ -50,7 +52,9 @@ impl Driver {
             }
             Watched::PodDisruptionBudget(feed) => drop(self.view.budgets.feed(feed)),
             Watched::Service(feed) => drop(self.view.owners.services.feed(feed)),
-            Watched::ReplicationController(feed) => drop(self.view.owners.replication_controllers.feed(feed)),
+            Watched::ReplicationController(feed) => {
+                drop(self.view.owners.replication_controllers.feed(feed))
+            }
             Watched::ReplicaSet(feed) => drop(self.view.owners.replica_sets.feed(feed)),
             Watched::StatefulSet(feed) => drop(self.view.owners.stateful_sets.feed(feed)),
             Watched::CSINode(feed) => {
@@ -74,7 +78,8 @@ impl Driver {
         }
         let (claim, pods) = (change.object().key(), &self.pods);
         let uses = |pod: &Arc<Pod>| claims_of(pod).any(|(_, key)| key == claim);
-        self.queue.claims_changed(|pod| pods.get(pod).is_some_and(uses));
+        self.queue
+            .claims_changed(|pod| pods.get(pod).is_some_and(uses));
     }
 
     fn pod_changed(&mut self, change: &Change<Pod>) {
@@ -82,14 +87,17 @@ impl Driver {
         let pod = change.object();
         let key = pod.key();
         let is_deleted = change.new.is_none();
-        let is_withdrawn = |old: &Arc<Pod>| nominated_node(old).is_some() && nominated_node(pod).is_none();
-        let is_freed = change.old.as_ref().is_some_and(is_withdrawn) && self.view.forget_nomination(&key);
+        let is_withdrawn =
+            |old: &Arc<Pod>| nominated_node(old).is_some() && nominated_node(pod).is_none();
+        let is_freed =
+            change.old.as_ref().is_some_and(is_withdrawn) && self.view.forget_nomination(&key);
         if self.view.update(pod, is_deleted) || is_freed || is_relabelled(change) {
             self.queue.cluster_changed(now);
         } else if is_placed(change) {
             let (look, pods, namespaces) = (Look::of(pod), &self.pods, &self.view.namespaces);
             let waits_for = |waiting: &Arc<Pod>| neighbours::waits_for(waiting, &look, namespaces);
-            self.queue.changed_for(now, |waiting| pods.get(waiting).is_some_and(waits_for));
+            self.queue
+                .changed_for(now, |waiting| pods.get(waiting).is_some_and(waits_for));
         }
         if is_deleted || !is_ours(pod, &self.view.profiles) {
             self.queue.remove(&key);
@@ -99,7 +107,8 @@ impl Driver {
             return;
         }
         let priority = pod.spec.as_ref().and_then(|s| s.priority).unwrap_or(0);
-        let is_changed = change.old.as_ref().is_some_and(|old| old.spec != pod.spec) || is_relabelled(change);
+        let is_changed =
+            change.old.as_ref().is_some_and(|old| old.spec != pod.spec) || is_relabelled(change);
         self.queue.add(&key, pod.uid(), priority, is_changed, now);
     }
 
@@ -123,17 +132,31 @@ impl Driver {
 
 /// Whether the pod has just got a node.
 fn is_placed(change: &Change<Pod>) -> bool {
-    change.old.as_ref().is_none_or(|old| pods::node_name(old).is_none())
-        && change.new.as_ref().is_some_and(|new| pods::node_name(new).is_some())
+    change
+        .old
+        .as_ref()
+        .is_none_or(|old| pods::node_name(old).is_none())
+        && change
+            .new
+            .as_ref()
+            .is_some_and(|new| pods::node_name(new).is_some())
 }
 
 fn is_relabelled(change: &Change<Pod>) -> bool {
-    let Change { old: Some(old), new: Some(new) } = change else { return false };
+    let Change {
+        old: Some(old),
+        new: Some(new),
+    } = change
+    else {
+        return false;
+    };
     old.metadata.labels != new.metadata.labels
 }
 
 /// Whether the change may allow more pods on the node, unlike a heartbeat.
 fn may_help(old: &Node, new: &Node) -> bool {
     let allocatable = |node: &Node| node.status.as_ref().and_then(|s| s.allocatable.clone());
-    old.spec != new.spec || old.metadata.labels != new.metadata.labels || allocatable(old) != allocatable(new)
+    old.spec != new.spec
+        || old.metadata.labels != new.metadata.labels
+        || allocatable(old) != allocatable(new)
 }

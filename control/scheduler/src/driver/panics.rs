@@ -1,4 +1,5 @@
-//! Keeps a panic with the pod or node that caused it. Otherwise it would end this leader, and every later one.
+//! Keeps a panic with the pod or node that caused it. Otherwise it would end this leader, and every
+//! later one.
 
 use k8s_openapi::api::core::v1::{Node, ObjectReference, Pod};
 use kontiki_informers::object::Object;
@@ -18,7 +19,8 @@ impl Driver {
         self.report_panic(object::reference(&Resource::POD, pod));
         if pods::node_name(pod).is_none() {
             self.view.displace(&pod.key());
-            self.queue.unschedulable(&pod.key(), self.queue.cycle(), self.clock.now());
+            self.queue
+                .unschedulable(&pod.key(), self.queue.cycle(), self.clock.now());
         }
     }
 
@@ -31,11 +33,27 @@ impl Driver {
     }
 
     fn report_panic(&self, about: ObjectReference) {
-        let ObjectReference { kind, namespace, name, .. } = &about;
-        tracing::error!(kind, namespace, name, "the scheduler panicked, skipping the object");
+        let ObjectReference {
+            kind,
+            namespace,
+            name,
+            ..
+        } = &about;
+        tracing::error!(
+            kind,
+            namespace,
+            name,
+            "the scheduler panicked, skipping the object"
+        );
         let message =
             "the scheduler panicked on this object and skipped it; this is a bug, see the server's log".into();
-        self.events.record(EventRecord { about, component: NAME, warning: true, reason: PANIC_REASON, message });
+        self.events.record(EventRecord {
+            about,
+            component: NAME,
+            warning: true,
+            reason: PANIC_REASON,
+            message,
+        });
     }
 }
 
@@ -55,17 +73,23 @@ mod tests {
 
     #[tokio::test]
     async fn a_pod_that_causes_a_panic_gets_an_event_and_holds_no_room() {
-        let api = tower::service_fn(|_| std::future::pending::<Result<http::Response<Body>, Infallible>>());
+        let api = tower::service_fn(|_| {
+            std::future::pending::<Result<http::Response<Body>, Infallible>>()
+        });
         let (client, (queue, mut recorded)) = (kube::Client::new(api, "default"), events::queue());
         let recorder = EventRecorder::new(client.clone(), &queue);
         let mut driver = Driver::new(client, recorder, Clock::start(), Profiles::default());
-        let pod: Arc<Pod> = serde_json::from_value(json!({"metadata": {"namespace": "a", "name": "odd"}})).unwrap();
+        let pod: Arc<Pod> =
+            serde_json::from_value(json!({"metadata": {"namespace": "a", "name": "odd"}})).unwrap();
         driver.contain(&pod, |driver| {
             driver.view.place(&pod, "node");
             panic!("a bug");
         });
         let event = recorded.try_recv().unwrap().1;
-        assert_eq!((event.about.name.as_deref(), event.reason), (Some("odd"), PANIC_REASON));
+        assert_eq!(
+            (event.about.name.as_deref(), event.reason),
+            (Some("odd"), PANIC_REASON)
+        );
         assert!(!driver.view.displace(&pod.key()));
     }
 }

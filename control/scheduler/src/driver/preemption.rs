@@ -26,33 +26,59 @@ pub(super) struct Evicted {
 
 impl Driver {
     /// The pod is scheduled again when the victims are gone. `cycle` is that of the decision.
-    pub(super) fn evict(&mut self, pod: &Arc<Pod>, node: String, victims: Vec<Arc<Pod>>, cycle: u64) {
+    pub(super) fn evict(
+        &mut self,
+        pod: &Arc<Pod>,
+        node: String,
+        victims: Vec<Arc<Pod>>,
+        cycle: u64,
+    ) {
         self.clear_lower_nominations(pod, &node);
         self.view.nominate(pod, &node);
         let now = self.clock.now();
-        let requests = victims.into_iter().filter(|victim| !victim.is_terminating()).map(|victim| {
-            let condition = PodCondition {
-                type_: "DisruptionTarget".into(),
-                status: "True".into(),
-                reason: Some(REASON.into()),
-                message: Some(format!("{NAME}: preempting to accommodate a higher priority pod")),
-                ..PodCondition::default()
-            };
-            let conditions = pods::with_condition(&victim, condition, now);
-            let patch = object::guarded(victim.as_ref(), json!({"status": {"conditions": conditions}}));
-            let client = self.client.clone();
-            async move {
-                let result = evict(&client, &victim, patch).await;
-                (victim, result)
-            }
-        });
+        let requests = victims
+            .into_iter()
+            .filter(|victim| !victim.is_terminating())
+            .map(|victim| {
+                let condition = PodCondition {
+                    type_: "DisruptionTarget".into(),
+                    status: "True".into(),
+                    reason: Some(REASON.into()),
+                    message: Some(format!(
+                        "{NAME}: preempting to accommodate a higher priority pod"
+                    )),
+                    ..PodCondition::default()
+                };
+                let conditions = pods::with_condition(&victim, condition, now);
+                let patch = object::guarded(
+                    victim.as_ref(),
+                    json!({"status": {"conditions": conditions}}),
+                );
+                let client = self.client.clone();
+                async move {
+                    let result = evict(&client, &victim, patch).await;
+                    (victim, result)
+                }
+            });
         let requests = futures::future::join_all(requests.collect::<Vec<_>>());
         let pod = Arc::clone(pod);
-        self.running.spawn(async move { Done::Evicted(Evicted { pod, node, cycle, victims: requests.await }) });
+        self.running.spawn(async move {
+            Done::Evicted(Evicted {
+                pod,
+                node,
+                cycle,
+                victims: requests.await,
+            })
+        });
     }
 
     pub(super) fn evicted(&mut self, evicted: Evicted) {
-        let Evicted { pod, node, cycle, victims } = evicted;
+        let Evicted {
+            pod,
+            node,
+            cycle,
+            victims,
+        } = evicted;
         let (key, now) = (pod.key(), self.clock.now());
         let mut is_complete = true;
         for (victim, result) in victims {
@@ -68,20 +94,34 @@ impl Driver {
                 }
             }
         }
-        if self.pods.get(&key).is_none_or(|current| current.uid() != pod.uid()) {
+        if self
+            .pods
+            .get(&key)
+            .is_none_or(|current| current.uid() != pod.uid())
+        {
             return;
         }
-        if is_complete { self.queue.unschedulable(&key, cycle, now) } else { self.queue.failed(&key, now) }
+        if is_complete {
+            self.queue.unschedulable(&key, cycle, now)
+        } else {
+            self.queue.failed(&key, now)
+        }
     }
 
     /// Less important pods that wait for the node have to look for another one.
     fn clear_lower_nominations(&mut self, pod: &Pod, node: &str) {
-        let lower = self.view.nominated_for(node).filter(|placed| priority(&placed.pod) < priority(pod));
+        let lower = self
+            .view
+            .nominated_for(node)
+            .filter(|placed| priority(&placed.pod) < priority(pod));
         let keys: Vec<Key> = lower.map(|placed| placed.pod.key()).collect();
         for key in keys {
             self.view.forget_nomination(&key);
             if let Some(current) = self.pods.get(&key).cloned() {
-                let patch = object::guarded(current.as_ref(), json!({"status": {"nominatedNodeName": null}}));
+                let patch = object::guarded(
+                    current.as_ref(),
+                    json!({"status": {"nominatedNodeName": null}}),
+                );
                 self.patch_status(&current, patch);
             }
         }
@@ -90,7 +130,14 @@ impl Driver {
 
 async fn evict(client: &Client, victim: &Pod, condition: Value) -> Result<(), Failure> {
     let path = object::target(&Resource::POD, victim).path();
-    request(client, Method::PATCH, &format!("{path}/status"), Some(&condition), MERGE_PATCH).await?;
+    request(
+        client,
+        Method::PATCH,
+        &format!("{path}/status"),
+        Some(&condition),
+        MERGE_PATCH,
+    )
+    .await?;
     let options = json!({"apiVersion": "v1", "kind": "DeleteOptions", "preconditions": {"uid": victim.uid()}});
     request(client, Method::DELETE, &path, Some(&options), JSON).await?;
     Ok(())

@@ -14,7 +14,8 @@ use crate::view::terms::{DEFAULT_TOPOLOGIES, Look, Term};
 use crate::view::{Candidate, ClusterView, NodeId};
 
 const UNEVEN: &str = "node(s) didn't match pod topology spread constraints";
-const NO_DOMAIN: &str = "node(s) didn't match pod topology spread constraints (missing required label)";
+const NO_DOMAIN: &str =
+    "node(s) didn't match pod topology spread constraints (missing required label)";
 const DEFAULT_SKEWS: [i64; 2] = [3, 5];
 
 #[derive(Clone, Debug)]
@@ -33,12 +34,23 @@ impl Constraint {
         // Pods from before Kubernetes 1.34 lack these requirements in their selectors.
         let is_same = |key: &String| {
             let values = Some(vec![pod.label(key)?.to_owned()]);
-            Some(LabelSelectorRequirement { key: key.clone(), operator: "In".into(), values })
+            Some(LabelSelectorRequirement {
+                key: key.clone(),
+                operator: "In".into(),
+                values,
+            })
         };
         let mut selector = constraint.label_selector.clone();
         if let Some(selector) = &mut selector {
-            let same = constraint.match_label_keys.iter().flatten().filter_map(is_same);
-            selector.match_expressions.get_or_insert_default().extend(same);
+            let same = constraint
+                .match_label_keys
+                .iter()
+                .flatten()
+                .filter_map(is_same);
+            selector
+                .match_expressions
+                .get_or_insert_default()
+                .extend(same);
         }
         let selector = selector.and_then(LabelSelector::of_object);
         // Upstream counts no pods for an empty selector, so the constraint holds everywhere.
@@ -47,8 +59,12 @@ impl Constraint {
         Self {
             pods: Term::local(&constraint.topology_key, selector, pod),
             skew_max: constraint.max_skew.into(),
-            domains_min: constraint.min_domains.and_then(|least| usize::try_from(least).ok()).unwrap_or(1),
-            ignores_affinity: is(&constraint.node_affinity_policy, "Ignore") || !affinity::is_selective(pod),
+            domains_min: constraint
+                .min_domains
+                .and_then(|least| usize::try_from(least).ok())
+                .unwrap_or(1),
+            ignores_affinity: is(&constraint.node_affinity_policy, "Ignore")
+                || !affinity::is_selective(pod),
             ignores_taints: !is(&constraint.node_taints_policy, "Honor"),
         }
     }
@@ -56,23 +72,39 @@ impl Constraint {
     /// A preference of upstream for pods without constraints.
     fn default(topology_key: &str, skew_max: i64, selector: &LabelSelector, pod: &Pod) -> Self {
         let pods = Term::local(topology_key, Some(selector.clone()), pod);
-        Self { pods, skew_max, domains_min: 1, ignores_affinity: !affinity::is_selective(pod), ignores_taints: true }
+        Self {
+            pods,
+            skew_max,
+            domains_min: 1,
+            ignores_affinity: !affinity::is_selective(pod),
+            ignores_taints: true,
+        }
     }
 
     fn includes(&self, info: &PodInfo<'_>, found: &Candidate<'_>) -> bool {
         (self.ignores_affinity || affinity::accepts(info.pod, found.node))
-            && (self.ignores_taints || untolerated(info.pod, found.node, &["NoSchedule", "NoExecute"]).next().is_none())
+            && (self.ignores_taints
+                || untolerated(info.pod, found.node, &["NoSchedule", "NoExecute"])
+                    .next()
+                    .is_none())
     }
 }
 
 fn constraints(pod: &Pod, when_unsatisfiable: &str) -> Vec<Constraint> {
-    let all = pod.spec.iter().flat_map(|spec| spec.topology_spread_constraints.iter().flatten());
-    all.filter(|found| found.when_unsatisfiable == when_unsatisfiable).map(|found| Constraint::of(found, pod)).collect()
+    let all = pod
+        .spec
+        .iter()
+        .flat_map(|spec| spec.topology_spread_constraints.iter().flatten());
+    all.filter(|found| found.when_unsatisfiable == when_unsatisfiable)
+        .map(|found| Constraint::of(found, pod))
+        .collect()
 }
 
 /// The pods that required constraints are about.
 pub(super) fn required_terms(pod: &Pod) -> impl Iterator<Item = Term> {
-    constraints(pod, "DoNotSchedule").into_iter().map(|constraint| constraint.pods)
+    constraints(pod, "DoNotSchedule")
+        .into_iter()
+        .map(|constraint| constraint.pods)
 }
 
 /// A constraint with the pods that are there already.
@@ -88,18 +120,33 @@ struct Counted<'a> {
 
 /// An empty tally for each constraint.
 fn tallies<'a>(view: &'a ClusterView, constraints: &[Constraint]) -> Vec<Tally<'a>> {
-    constraints.iter().map(|constraint| Tally::new(view.topology(&constraint.pods.topology_key))).collect()
+    constraints
+        .iter()
+        .map(|constraint| Tally::new(view.topology(&constraint.pods.topology_key)))
+        .collect()
 }
 
 /// Adds the pods that a constraint is about, on nodes that are included.
-fn add_pods(view: &ClusterView, constraint: &Constraint, tally: &mut Tally<'_>, is_included: impl Fn(NodeId) -> bool) {
-    for entry in view.pods_of(&constraint.pods).filter(|entry| !entry.what.is_terminating) {
+fn add_pods(
+    view: &ClusterView,
+    constraint: &Constraint,
+    tally: &mut Tally<'_>,
+    is_included: impl Fn(NodeId) -> bool,
+) {
+    for entry in view
+        .pods_of(&constraint.pods)
+        .filter(|entry| !entry.what.is_terminating)
+    {
         tally.add_pods(entry.pods.iter().filter(|(node, _)| is_included(**node)), 1);
     }
 }
 
 /// Counts the pods of required constraints. A node needs all their topologies to be included.
-fn count<'a>(view: &'a ClusterView, info: &PodInfo<'_>, constraints: Vec<Constraint>) -> Vec<Counted<'a>> {
+fn count<'a>(
+    view: &'a ClusterView,
+    info: &PodInfo<'_>,
+    constraints: Vec<Constraint>,
+) -> Vec<Counted<'a>> {
     if constraints.is_empty() {
         return Vec::new();
     }
@@ -110,12 +157,23 @@ fn count<'a>(view: &'a ClusterView, info: &PodInfo<'_>, constraints: Vec<Constra
     for (constraint, mut tally) in constraints.into_iter().zip(tallies) {
         let mut included = vec![false; view.id_end()];
         let mut domains = vec![false; tally.domain_end()];
-        for found in nodes.iter().filter(|found| constraint.includes(info, found)) {
+        for found in nodes
+            .iter()
+            .filter(|found| constraint.includes(info, found))
+        {
             included[found.id.index()] = true;
-            tally.domain(found.id).into_iter().for_each(|domain| domains[domain] = true);
+            tally
+                .domain(found.id)
+                .into_iter()
+                .for_each(|domain| domains[domain] = true);
         }
         add_pods(view, &constraint, &mut tally, |node| included[node.index()]);
-        counted.push(Counted { constraint, tally, included, domains });
+        counted.push(Counted {
+            constraint,
+            tally,
+            included,
+            domains,
+        });
     }
     counted
 }
@@ -138,26 +196,34 @@ impl<'a> Spread<'a> {
             let least = counted.least();
             (counted, least, is_counted)
         };
-        let required = count(view, info, constraints).into_iter().map(with_least).collect();
+        let required = count(view, info, constraints)
+            .into_iter()
+            .map(with_least)
+            .collect();
         Self { view, required }
     }
 
     /// Why the pod cannot run on the node.
     #[must_use]
     pub(crate) fn refusal(&self, node: NodeId) -> Option<Refusal> {
-        self.required.iter().find_map(|(counted, least, is_counted)| match counted.tally.at(node) {
-            None => Some(Refusal::always(NO_DOMAIN)),
-            Some(pods) => {
-                let skew = pods + i64::from(*is_counted) - least;
-                (skew > counted.constraint.skew_max).then(|| Refusal::for_now(UNEVEN))
-            }
-        })
+        self.required.iter().find_map(
+            |(counted, least, is_counted)| match counted.tally.at(node) {
+                None => Some(Refusal::always(NO_DOMAIN)),
+                Some(pods) => {
+                    let skew = pods + i64::from(*is_counted) - least;
+                    (skew > counted.constraint.skew_max).then(|| Refusal::for_now(UNEVEN))
+                }
+            },
+        )
     }
 
     /// Counts a pod on the node as one more (1) or one less (-1).
     pub(crate) fn shift(&mut self, placed: &PlacedPod, node: NodeId, by: i64) {
         for (counted, least, _) in &mut self.required {
-            let is_selected = counted.constraint.pods.selects(&placed.look, &self.view.namespaces);
+            let is_selected = counted
+                .constraint
+                .pods
+                .selects(&placed.look, &self.view.namespaces);
             if is_selected && !placed.look.is_terminating && counted.included[node.index()] {
                 counted.tally.add(node, by);
                 *least = counted.least();
@@ -169,35 +235,71 @@ impl<'a> Spread<'a> {
 impl Counted<'_> {
     /// Too few domains are treated as if there were an empty one.
     fn least(&self) -> i64 {
-        let domains = self.domains.iter().enumerate().filter(|(_, is_included)| **is_included);
-        let pods: Vec<i64> = domains.map(|(domain, _)| self.tally.in_domain(domain)).collect();
-        if pods.len() < self.constraint.domains_min { 0 } else { pods.into_iter().min().unwrap_or(0) }
+        let domains = self
+            .domains
+            .iter()
+            .enumerate()
+            .filter(|(_, is_included)| **is_included);
+        let pods: Vec<i64> = domains
+            .map(|(domain, _)| self.tally.in_domain(domain))
+            .collect();
+        if pods.len() < self.constraint.domains_min {
+            0
+        } else {
+            pods.into_iter().min().unwrap_or(0)
+        }
     }
 }
 
-/// How well each candidate satisfies the pod's preferences, or upstream's for pods without constraints: from 0 to 100.
+/// How well each candidate satisfies the pod's preferences, or upstream's for pods without
+/// constraints: from 0 to 100.
 #[must_use]
-pub(crate) fn scores(info: &PodInfo<'_>, view: &ClusterView, candidates: &[Candidate<'_>]) -> Vec<i64> {
+pub(crate) fn scores(
+    info: &PodInfo<'_>,
+    view: &ClusterView,
+    candidates: &[Candidate<'_>],
+) -> Vec<i64> {
     const MAX: i64 = 100;
-    let is_default =
-        info.pod.spec.as_ref().is_none_or(|spec| spec.topology_spread_constraints.iter().flatten().next().is_none());
-    let constraints = if is_default { defaults(info.pod, view) } else { constraints(info.pod, "ScheduleAnyway") };
+    let is_default = info.pod.spec.as_ref().is_none_or(|spec| {
+        spec.topology_spread_constraints
+            .iter()
+            .flatten()
+            .next()
+            .is_none()
+    });
+    let constraints = if is_default {
+        defaults(info.pod, view)
+    } else {
+        constraints(info.pod, "ScheduleAnyway")
+    };
     if constraints.is_empty() {
         return vec![0; candidates.len()];
     }
     // A node without a zone can still be compared by its own pods, unless the user wants both.
-    let needed = if is_default { Vec::new() } else { tallies(view, &constraints) };
+    let needed = if is_default {
+        Vec::new()
+    } else {
+        tallies(view, &constraints)
+    };
     let is_ignored = |node: NodeId| needed.iter().any(|tally| tally.domain(node).is_none());
-    // Unlike a requirement, a preference needs no minimum, so only the nodes that have such pods are read.
+    // Unlike a requirement, a preference needs no minimum, so only the nodes that have such pods
+    // are read.
     let count = |constraint: &Constraint| {
         let mut tally = Tally::new(view.topology(&constraint.pods.topology_key));
-        let includes = |node| view.candidate_of(node).is_some_and(|found| constraint.includes(info, &found));
-        add_pods(view, constraint, &mut tally, |node| !is_ignored(node) && includes(node));
+        let includes = |node| {
+            view.candidate_of(node)
+                .is_some_and(|found| constraint.includes(info, &found))
+        };
+        add_pods(view, constraint, &mut tally, |node| {
+            !is_ignored(node) && includes(node)
+        });
         // The last place is for nodes without a domain.
         let mut seen = vec![false; tally.domain_end() + 1];
         let compared = candidates.iter().filter(|found| !is_ignored(found.id));
         let domains = compared.map(|found| tally.domain(found.id).unwrap_or(tally.domain_end()));
-        let domains = domains.filter(|domain| !std::mem::replace(&mut seen[*domain], true)).count();
+        let domains = domains
+            .filter(|domain| !std::mem::replace(&mut seen[*domain], true))
+            .count();
         // More domains have fewer pods each.
         (tally, (domains as f64 + 2.0).ln(), constraint.skew_max)
     };
@@ -224,7 +326,9 @@ fn defaults(pod: &Pod, view: &ClusterView) -> Vec<Constraint> {
     match view.owners.selector(pod) {
         Some(selector) => {
             let defaults = DEFAULT_TOPOLOGIES.into_iter().zip(DEFAULT_SKEWS);
-            defaults.map(|(key, skew_max)| Constraint::default(key, skew_max, &selector, pod)).collect()
+            defaults
+                .map(|(key, skew_max)| Constraint::default(key, skew_max, &selector, pod))
+                .collect()
         }
         None => Vec::new(),
     }

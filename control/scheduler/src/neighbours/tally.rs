@@ -26,7 +26,11 @@ impl<'a> Tally<'a> {
     }
 
     /// Adds a weight for each pod.
-    pub(crate) fn add_pods<'b>(&mut self, pods: impl IntoIterator<Item = (&'b NodeId, &'b usize)>, weight: i64) {
+    pub(crate) fn add_pods<'b>(
+        &mut self,
+        pods: impl IntoIterator<Item = (&'b NodeId, &'b usize)>,
+        weight: i64,
+    ) {
         for (node, count) in pods {
             self.add(*node, weight * i64::try_from(*count).unwrap_or(i64::MAX));
         }
@@ -35,7 +39,9 @@ impl<'a> Tally<'a> {
     /// The amount in the node's domain; `None` if it has none.
     #[must_use]
     pub(crate) fn at(&self, node: NodeId) -> Option<i64> {
-        self.topology.domain(node).map(|domain| self.amounts[domain])
+        self.topology
+            .domain(node)
+            .map(|domain| self.amounts[domain])
     }
 
     #[must_use]

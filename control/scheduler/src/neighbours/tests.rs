@@ -310,6 +310,10 @@ fn a_pod_waits_for_those_that_can_help_it() {
         (spread("ScheduleAnyway"), false),
     ];
     for (spec, expected) in table {
-        assert_eq!(waits_for(&pod(spec.clone()), &look, &ObjectCache::default()), expected, "{spec}");
+        assert_eq!(
+            waits_for(&pod(spec.clone()), &look, &ObjectCache::default()),
+            expected,
+            "{spec}"
+        );
     }
 }

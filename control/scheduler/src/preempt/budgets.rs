@@ -11,16 +11,24 @@ use crate::view::ClusterView;
 use crate::view::node::PlacedPod;
 
 /// The budgets of each namespace, with their selectors.
-pub(crate) struct Budgets<'a>(BTreeMap<&'a str, Vec<(&'a Arc<PodDisruptionBudget>, LabelSelector)>>);
+pub(crate) struct Budgets<'a>(
+    BTreeMap<&'a str, Vec<(&'a Arc<PodDisruptionBudget>, LabelSelector)>>,
+);
 
 impl<'a> Budgets<'a> {
     pub(crate) fn of(view: &'a ClusterView) -> Self {
         let mut budgets: BTreeMap<&str, Vec<_>> = BTreeMap::new();
         for budget in view.budgets.iter() {
-            let selector = budget.spec.as_ref().and_then(|spec| LabelSelector::of_object(spec.selector.as_ref()?));
+            let selector = budget
+                .spec
+                .as_ref()
+                .and_then(|spec| LabelSelector::of_object(spec.selector.as_ref()?));
             // Unlike for evictions, an empty selector protects no pod.
             if let Some(selector) = selector.filter(|selector| !selector.is_empty()) {
-                budgets.entry(budget.namespace()).or_default().push((budget, selector));
+                budgets
+                    .entry(budget.namespace())
+                    .or_default()
+                    .push((budget, selector));
             }
         }
         Self(budgets)
@@ -35,13 +43,19 @@ impl<'a> Budgets<'a> {
         victims.iter().partition(|placed| {
             let namespace = placed.pod.namespace();
             let mut is_violating = false;
-            for (index, (budget, selector)) in self.0.get(namespace).into_iter().flatten().enumerate() {
+            for (index, (budget, selector)) in
+                self.0.get(namespace).into_iter().flatten().enumerate()
+            {
                 let status = budget.status.as_ref();
                 let is_counted = status
                     .and_then(|status| status.disrupted_pods.as_ref())
                     .is_some_and(|disrupted| disrupted.contains_key(placed.pod.name()));
                 if placed.look.is_selected_by(selector) && !is_counted {
-                    let allowed = || status.and_then(|status| status.disruptions_allowed).unwrap_or(0);
+                    let allowed = || {
+                        status
+                            .and_then(|status| status.disruptions_allowed)
+                            .unwrap_or(0)
+                    };
                     let left = left.entry((namespace, index)).or_insert_with(allowed);
                     *left -= 1;
                     is_violating |= *left < 0;

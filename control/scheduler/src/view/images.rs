@@ -18,7 +18,9 @@ impl Images {
             return;
         }
         for name in old.iter().flat_map(names) {
-            let Some(nodes) = self.0.get_mut(name) else { continue };
+            let Some(nodes) = self.0.get_mut(name) else {
+                continue;
+            };
             nodes.remove(&id);
             if nodes.is_empty() {
                 self.0.remove(name);
@@ -26,7 +28,10 @@ impl Images {
         }
         for image in new {
             for name in names(image) {
-                self.0.entry(name.to_owned()).or_default().insert(id, image.size_bytes.unwrap_or(0));
+                self.0
+                    .entry(name.to_owned())
+                    .or_default()
+                    .insert(id, image.size_bytes.unwrap_or(0));
             }
         }
     }
@@ -38,7 +43,8 @@ impl Images {
 }
 
 fn listed(node: Option<&Node>) -> &[ContainerImage] {
-    node.and_then(|node| node.status.as_ref()?.images.as_deref()).unwrap_or_default()
+    node.and_then(|node| node.status.as_ref()?.images.as_deref())
+        .unwrap_or_default()
 }
 
 fn names(image: &ContainerImage) -> impl Iterator<Item = &str> {

@@ -33,15 +33,27 @@ impl HostPort {
 #[must_use]
 pub(crate) fn host_ports(pod: &Pod) -> Vec<HostPort> {
     let containers = pod.spec.iter().flat_map(|s| {
-        let sidecars = s.init_containers.iter().flatten().filter(|c| c.restart_policy.as_deref() == Some("Always"));
+        let sidecars = s
+            .init_containers
+            .iter()
+            .flatten()
+            .filter(|c| c.restart_policy.as_deref() == Some("Always"));
         s.containers.iter().chain(sidecars)
     });
     let ports = containers.flat_map(|c| c.ports.iter().flatten());
     ports
         .filter_map(|p| {
-            let address = p.host_ip.clone().filter(|ip| !ip.is_empty()).unwrap_or_else(|| "0.0.0.0".into());
+            let address = p
+                .host_ip
+                .clone()
+                .filter(|ip| !ip.is_empty())
+                .unwrap_or_else(|| "0.0.0.0".into());
             let protocol = p.protocol.clone().unwrap_or_else(|| "TCP".into());
-            Some(HostPort { protocol, address, port: p.host_port.filter(|p| *p > 0)? })
+            Some(HostPort {
+                protocol,
+                address,
+                port: p.host_port.filter(|p| *p > 0)?,
+            })
         })
         .collect()
 }
@@ -115,7 +127,8 @@ impl NodeView {
     pub fn remove(&mut self, key: &Key) -> Option<Arc<PlacedPod>> {
         let placed = self.pods.remove(key)?;
         self.requested.subtract(&placed.request.amounts);
-        self.requested_for_scoring.subtract(&placed.request.for_scoring);
+        self.requested_for_scoring
+            .subtract(&placed.request.for_scoring);
         Some(placed)
     }
 

@@ -38,18 +38,23 @@ impl Owners {
             && self.stateful_sets.is_listed()
     }
 
-    /// Selects the pods that belong to the same Services and controller; `None` if there are none of them.
+    /// Selects the pods that belong to the same Services and controller; `None` if there are none
+    /// of them.
     #[must_use]
     pub fn selector(&self, pod: &Pod) -> Option<LabelSelector> {
         let services = self.services.selecting(pod);
         let selectors = services.filter_map(|service| service.spec.as_ref()?.selector.as_ref());
-        let mut labels: BTreeMap<String, String> = selectors.flat_map(|selector| selector.clone()).collect();
+        let mut labels: BTreeMap<String, String> =
+            selectors.flat_map(|selector| selector.clone()).collect();
         let mut expressions = Vec::new();
         if let Some(of_controller) = self.controller_selector(pod) {
             labels.extend(of_controller.match_labels.into_iter().flatten());
             expressions.extend(of_controller.match_expressions.into_iter().flatten());
         }
-        let selector = SelectorObject { match_labels: Some(labels), match_expressions: Some(expressions) };
+        let selector = SelectorObject {
+            match_labels: Some(labels),
+            match_expressions: Some(expressions),
+        };
         LabelSelector::of_object(selector).filter(|selector| !selector.is_empty())
     }
 
@@ -61,7 +66,16 @@ impl Owners {
             return Some(self.stateful_sets.get(&key)?.spec.selector.clone());
         }
         let key = pod.controlled_by(&Resource::REPLICATION_CONTROLLER)?;
-        let labels = self.replication_controllers.get(&key)?.spec.as_ref()?.selector.clone();
-        Some(SelectorObject { match_labels: labels, match_expressions: None })
+        let labels = self
+            .replication_controllers
+            .get(&key)?
+            .spec
+            .as_ref()?
+            .selector
+            .clone();
+        Some(SelectorObject {
+            match_labels: labels,
+            match_expressions: None,
+        })
     }
 }

@@ -1,7 +1,7 @@
 //! What pods on nodes have in common, such as their labels, and how many pods of each node have it.
 //!
-//! Deployments make thousands of equal pods. The scheduler looks at what they share once, and only at what a label
-//! selector can select.
+//! Deployments make thousands of equal pods. The scheduler looks at what they share once, and only
+//! at what a label selector can select.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -33,19 +33,35 @@ pub(crate) struct Register<K> {
 
 impl<K> Default for Register<K> {
     fn default() -> Self {
-        Self { numbers: BTreeMap::new(), entries: BTreeMap::new(), found_by: HashMap::new(), last: 0 }
+        Self {
+            numbers: BTreeMap::new(),
+            entries: BTreeMap::new(),
+            found_by: HashMap::new(),
+            last: 0,
+        }
     }
 }
 
 impl<K: Registered> Register<K> {
     pub(crate) fn find(&self, handle: &Handle) -> impl Iterator<Item = &Shared<K>> {
-        self.found_by.get(handle).into_iter().flatten().map(|number| &self.entries[number])
+        self.found_by
+            .get(handle)
+            .into_iter()
+            .flatten()
+            .map(|number| &self.entries[number])
     }
 
     /// Adds a pod on the node. Returns the one copy that all pods share.
     pub(crate) fn add(&mut self, shared: &Arc<K>, node: NodeId) -> Arc<K> {
-        let number = self.numbers.get(shared).copied().unwrap_or_else(|| self.insert(shared));
-        let entry = self.entries.get_mut(&number).expect("every number has an entry");
+        let number = self
+            .numbers
+            .get(shared)
+            .copied()
+            .unwrap_or_else(|| self.insert(shared));
+        let entry = self
+            .entries
+            .get_mut(&number)
+            .expect("every number has an entry");
         *entry.pods.entry(node).or_insert(0) += 1;
         Arc::clone(&entry.what)
     }
@@ -56,15 +72,27 @@ impl<K: Registered> Register<K> {
             self.found_by.entry(handle).or_default().insert(self.last);
         }
         self.numbers.insert(Arc::clone(shared), self.last);
-        self.entries.insert(self.last, Shared { what: Arc::clone(shared), pods: BTreeMap::new() });
+        self.entries.insert(
+            self.last,
+            Shared {
+                what: Arc::clone(shared),
+                pods: BTreeMap::new(),
+            },
+        );
         self.last
     }
 
     /// Removes a pod that was added before.
     pub(crate) fn remove(&mut self, shared: &K, node: NodeId) {
         let number = self.numbers[shared];
-        let entry = self.entries.get_mut(&number).expect("every number has an entry");
-        let pods = entry.pods.get_mut(&node).expect("the pod was added on this node");
+        let entry = self
+            .entries
+            .get_mut(&number)
+            .expect("every number has an entry");
+        let pods = entry
+            .pods
+            .get_mut(&node)
+            .expect("the pod was added on this node");
         *pods -= 1;
         if *pods == 0 {
             entry.pods.remove(&node);

@@ -1,7 +1,8 @@
-//! The volumes of pods: on which nodes they can be used, and what is left to do before a pod can run there.
+//! The volumes of pods: on which nodes they can be used, and what is left to do before a pod can
+//! run there.
 //!
-//! A claim that waits for its first consumer gets a volume once its pod has a node. The pod is only bound to the node
-//! when all its claims are bound.
+//! A claim that waits for its first consumer gets a volume once its pod has a node. The pod is only
+//! bound to the node when all its claims are bound.
 
 mod limits;
 
@@ -25,7 +26,8 @@ const WRONG_NODE: &str = "node(s) didn't match PersistentVolume's node affinity"
 const NOTHING_TO_BIND: &str = "node(s) didn't find available persistent volumes to bind";
 const TAKEN: &str = "node(s) unavailable due to PersistentVolumeClaim with ReadWriteOncePod access mode already in-use by \
                      another pod";
-const VOLUME_MISSING: &str = "node(s) unavailable due to one or more pvc(s) bound to non-existent pv(s)";
+const VOLUME_MISSING: &str =
+    "node(s) unavailable due to one or more pvc(s) bound to non-existent pv(s)";
 
 /// What volumes are made of.
 #[derive(Clone, Debug)]
@@ -80,21 +82,31 @@ pub enum Progress {
 impl Storage {
     #[must_use]
     pub fn is_listed(&self) -> bool {
-        self.claims.is_listed() && self.volumes.is_listed() && self.classes.is_listed() && self.csi_nodes.is_listed()
+        self.claims.is_listed()
+            && self.volumes.is_listed()
+            && self.classes.is_listed()
+            && self.csi_nodes.is_listed()
     }
 
-    /// The first claim that the pod refers to and that is unknown. It may exist, because the pod can arrive before it.
+    /// The first claim that the pod refers to and that is unknown. It may exist, because the pod
+    /// can arrive before it.
     #[must_use]
     pub fn missing_claim(&self, pod: &Pod) -> Option<Key> {
         let mut named = volumes::claims_of(pod).filter(|(volume, _)| volume.ephemeral.is_none());
-        named.find(|(_, key)| self.claims.get(key).is_none()).map(|(_, key)| key)
+        named
+            .find(|(_, key)| self.claims.get(key).is_none())
+            .map(|(_, key)| key)
     }
 
     /// The pod's volumes. `is_in_use` tells whether another pod uses a claim.
     ///
     /// # Errors
     /// Why the pod cannot run anywhere yet.
-    pub fn of_pod(&self, pod: &Pod, is_in_use: impl Fn(&Key) -> bool) -> Result<PodVolumes<'_>, String> {
+    pub fn of_pod(
+        &self,
+        pod: &Pod,
+        is_in_use: impl Fn(&Key) -> bool,
+    ) -> Result<PodVolumes<'_>, String> {
         let mut found = PodVolumes::default();
         let mut has_unbound = false;
         for (volume, key) in volumes::claims_of(pod) {
@@ -105,7 +117,12 @@ impl Storage {
                 }
                 None => format!("persistentvolumeclaim {name:?} not found"),
             })?;
-            if claim.status.as_ref().and_then(|status| status.phase.as_deref()) == Some("Lost") {
+            if claim
+                .status
+                .as_ref()
+                .and_then(|status| status.phase.as_deref())
+                == Some("Lost")
+            {
                 let volume = volumes::volume_name(claim).unwrap_or_default();
                 return Err(format!(
                     "persistentvolumeclaim {name:?} bound to non-existent persistentvolume {volume:?}"
@@ -117,19 +134,27 @@ impl Storage {
             if let Some(why) = volumes::foreign_claim(pod, volume, claim) {
                 return Err(why);
             }
-            let is_exclusive = volumes::access_modes(claim).iter().any(|mode| mode == "ReadWriteOncePod");
+            let is_exclusive = volumes::access_modes(claim)
+                .iter()
+                .any(|mode| mode == "ReadWriteOncePod");
             found.is_taken |= is_exclusive && is_in_use(&key);
             let class = volumes::class_of(claim, &self.classes);
             match volumes::volume_name(claim) {
-                Some(volume) if volumes::is_bound(claim) => found.bound.push(self.volumes.get(&Key::cluster(volume))),
-                None if class.is_some_and(|class| volumes::waits_for_consumer(class)) => found.waiting.push(claim),
+                Some(volume) if volumes::is_bound(claim) => {
+                    found.bound.push(self.volumes.get(&Key::cluster(volume)))
+                }
+                None if class.is_some_and(|class| volumes::waits_for_consumer(class)) => {
+                    found.waiting.push(claim)
+                }
                 _ => has_unbound = true,
             }
         }
         if has_unbound {
             return Err("pod has unbound immediate PersistentVolumeClaims".to_owned());
         }
-        found.waiting.sort_by_key(|claim| (volumes::requested_size(claim), claim.key()));
+        found
+            .waiting
+            .sort_by_key(|claim| (volumes::requested_size(claim), claim.key()));
         Ok(found)
     }
 
@@ -145,35 +170,58 @@ impl Storage {
         let is_elsewhere = |volume: &&Arc<PersistentVolume>| !volumes::is_reachable(volume, node);
         let reasons = [
             (found.bound.iter().flatten().any(is_elsewhere), WRONG_NODE),
-            (self.sources(&found.waiting, node).is_none(), NOTHING_TO_BIND),
+            (
+                self.sources(&found.waiting, node).is_none(),
+                NOTHING_TO_BIND,
+            ),
             (found.bound.iter().any(Option::is_none), VOLUME_MISSING),
         ];
-        let reasons: Vec<_> =
-            reasons.into_iter().filter(|(applies, _)| *applies).map(|(_, reason)| reason.into()).collect();
-        (!reasons.is_empty()).then_some(Refusal { reasons, is_final: true })
+        let reasons: Vec<_> = reasons
+            .into_iter()
+            .filter(|(applies, _)| *applies)
+            .map(|(_, reason)| reason.into())
+            .collect();
+        (!reasons.is_empty()).then_some(Refusal {
+            reasons,
+            is_final: true,
+        })
     }
 
     /// The writes that have the waiting claims bound to volumes on the node.
     #[must_use]
     pub fn binding(&self, pod: &Pod, node: &Node) -> Vec<Action> {
-        let waiting = self.of_pod(pod, |_| false).map(|found| found.waiting).unwrap_or_default();
+        let waiting = self
+            .of_pod(pod, |_| false)
+            .map(|found| found.waiting)
+            .unwrap_or_default();
         let sources = self.sources(&waiting, node).unwrap_or_default();
         let write = |(claim, source): (&Arc<PersistentVolumeClaim>, Source<'_>)| match source {
             Source::Existing(volume) => volumes::reserve(volume, claim),
-            Source::Provisioner if claim.annotation(volumes::SELECTED_NODE) == Some(node.name()) => None,
+            Source::Provisioner
+                if claim.annotation(volumes::SELECTED_NODE) == Some(node.name()) =>
+            {
+                None
+            }
             Source::Provisioner => {
-                let change = json!({"metadata": {"annotations": {volumes::SELECTED_NODE: node.name()}}});
+                let change =
+                    json!({"metadata": {"annotations": {volumes::SELECTED_NODE: node.name()}}});
                 let target = object::target(&Resource::PERSISTENT_VOLUME_CLAIM, claim.as_ref());
-                Some(Action::Patch { target, subresource: None, patch: object::guarded(claim.as_ref(), change) })
+                Some(Action::Patch {
+                    target,
+                    subresource: None,
+                    patch: object::guarded(claim.as_ref(), change),
+                })
             }
         };
         waiting.into_iter().zip(sources).filter_map(write).collect()
     }
 
-    /// Sends other pods with the same claims to this pod's node, until [`Self::forget`]. Otherwise pods that share
-    /// several claims could each win one for another node, and none would ever run.
+    /// Sends other pods with the same claims to this pod's node, until [`Self::forget`]. Otherwise
+    /// pods that share several claims could each win one for another node, and none would ever run.
     pub(crate) fn assume(&mut self, pod: &Pod, node: &str) {
-        self.assumed.extend(volumes::claims_of(pod).map(|(_, key)| ((key, pod.uid().to_owned()), node.to_owned())));
+        self.assumed.extend(
+            volumes::claims_of(pod).map(|(_, key)| ((key, pod.uid().to_owned()), node.to_owned())),
+        );
     }
 
     pub(crate) fn forget(&mut self, pod: &Pod) {
@@ -183,7 +231,10 @@ impl Storage {
     }
 
     fn assumed_node(&self, claim: &Key) -> Option<&str> {
-        let ((key, _), node) = self.assumed.range((claim.clone(), String::new())..).next()?;
+        let ((key, _), node) = self
+            .assumed
+            .range((claim.clone(), String::new())..)
+            .next()?;
         (key == claim).then_some(node.as_str())
     }
 
@@ -191,16 +242,24 @@ impl Storage {
     #[must_use]
     pub fn progress(&self, pod: &Pod, node: &Node) -> Progress {
         let state = |(_, key): (_, Key)| {
-            let Some(claim) = self.claims.get(&key).filter(|claim| !claim.is_terminating()) else {
+            let Some(claim) = self
+                .claims
+                .get(&key)
+                .filter(|claim| !claim.is_terminating())
+            else {
                 return Progress::Undone;
             };
-            let named = volumes::volume_name(claim).and_then(|name| self.volumes.get(&Key::cluster(name)));
-            let volume = named.or_else(|| volumes::reserved(claim, self.volumes.by(&Index::Claim(key))));
+            let named =
+                volumes::volume_name(claim).and_then(|name| self.volumes.get(&Key::cluster(name)));
+            let volume =
+                named.or_else(|| volumes::reserved(claim, self.volumes.by(&Index::Claim(key))));
             match volume {
                 Some(volume) if !volumes::is_reachable(volume, node) => Progress::Undone,
                 Some(_) if volumes::is_bound(claim) => Progress::Bound,
                 Some(_) => Progress::Pending,
-                None if claim.annotation(volumes::SELECTED_NODE) == Some(node.name()) => Progress::Pending,
+                None if claim.annotation(volumes::SELECTED_NODE) == Some(node.name()) => {
+                    Progress::Pending
+                }
                 None => Progress::Undone,
             }
         };
@@ -215,13 +274,21 @@ impl Storage {
         }
     }
 
-    /// A volume for each claim, or a provisioner that can make one on the node. `None` unless all can have one.
-    fn sources<'a>(&'a self, claims: &[&Arc<PersistentVolumeClaim>], node: &Node) -> Option<Vec<Source<'a>>> {
+    /// A volume for each claim, or a provisioner that can make one on the node. `None` unless all
+    /// can have one.
+    fn sources<'a>(
+        &'a self,
+        claims: &[&Arc<PersistentVolumeClaim>],
+        node: &Node,
+    ) -> Option<Vec<Source<'a>>> {
         let mut taken = BTreeSet::new();
         let mut sources = Vec::new();
         for claim in claims {
             let selected = claim.annotation(volumes::SELECTED_NODE);
-            if selected.or_else(|| self.assumed_node(&claim.key())).is_some_and(|selected| selected != node.name()) {
+            if selected
+                .or_else(|| self.assumed_node(&claim.key()))
+                .is_some_and(|selected| selected != node.name())
+            {
                 return None;
             }
             let reserved = volumes::reserved(claim, self.volumes.by(&Index::Claim(claim.key())));
@@ -248,7 +315,9 @@ impl Storage {
     }
 
     fn can_provision(&self, claim: &PersistentVolumeClaim, node: &Node) -> bool {
-        let Some(class) = volumes::class_of(claim, &self.classes) else { return false };
+        let Some(class) = volumes::class_of(claim, &self.classes) else {
+            return false;
+        };
         if class.provisioner == volumes::LOCAL_PROVISIONER && is_kubelet(node) {
             return false;
         }
@@ -259,10 +328,13 @@ impl Storage {
                 let mut labels = term.match_label_expressions.iter().flatten().peekable();
                 labels.peek().is_some()
                     && labels.all(|label| {
-                        node.label(&label.key).is_some_and(|value| label.values.iter().any(|v| v == value))
+                        node.label(&label.key)
+                            .is_some_and(|value| label.values.iter().any(|v| v == value))
                     })
             });
-        class.provisioner != volumes::NO_PROVISIONER && volumes::local_obstacle(claim, class).is_none() && is_allowed
+        class.provisioner != volumes::NO_PROVISIONER
+            && volumes::local_obstacle(claim, class).is_none()
+            && is_allowed
     }
 }
 
@@ -270,7 +342,10 @@ impl Storage {
 #[must_use]
 pub(crate) fn may_help(change: &Change<PersistentVolumeClaim>) -> bool {
     let state = |claim: &Arc<PersistentVolumeClaim>| {
-        (volumes::is_bound(claim), claim.annotation(volumes::SELECTED_NODE).map(str::to_owned))
+        (
+            volumes::is_bound(claim),
+            claim.annotation(volumes::SELECTED_NODE).map(str::to_owned),
+        )
     };
     change.new.is_some() && change.old.as_ref().map(state) != change.new.as_ref().map(state)
 }

@@ -8,7 +8,10 @@ use super::managed::{self, Entry};
 use super::merge::{merge, remove};
 use super::set::FieldSet;
 use super::walk::{Comparison, compare, field_set, with_parents};
-use super::{Writer, last_applied, managed_fields, record_update, set_managed_fields, unowned, validate, visible};
+use super::{
+    Writer, last_applied, managed_fields, record_update, set_managed_fields, unowned, validate,
+    visible,
+};
 use crate::status::ApiError;
 use crate::types::TypeRef;
 
@@ -17,8 +20,9 @@ const BEFORE_FIRST_APPLY: &str = "before-first-apply";
 /// The manager of `kubectl apply`. It takes over what it has applied on the client's side.
 const KUBECTL: &str = "kubectl";
 
-/// Merges an applied configuration into the live object (`None` creates it), and returns the new object. 409 with a cause
-/// for each field that another manager has set to another value, unless `force` takes them over.
+/// Merges an applied configuration into the live object (`None` creates it), and returns the new
+/// object. 409 with a cause for each field that another manager has set to another value, unless
+/// `force` takes them over.
 ///
 /// The result may contain `null` and misses defaults, like a patched object.
 pub fn apply(
@@ -32,13 +36,18 @@ pub fn apply(
         return Err(ApiError::bad_request("metadata.managedFields must be nil"));
     }
     validate::check(type_, applied)?;
-    let failed = |what: &str, why: String| ApiError::new(500, "", format!("failed to {what}: {why}"));
+    let failed =
+        |what: &str, why: String| ApiError::new(500, "", format!("failed to {what}: {why}"));
     let created = type_.empty();
     let mut base = live.unwrap_or(&created).clone();
     set_managed_fields(&mut base, None);
-    let mut entries = managed::decode(live.and_then(managed_fields)).map_err(|e| failed("decode managed fields", e))?;
+    let mut entries = managed::decode(live.and_then(managed_fields))
+        .map_err(|e| failed("decode managed fields", e))?;
     if entries.is_empty() {
-        let existing = Writer { manager: BEFORE_FIRST_APPLY, ..*writer };
+        let existing = Writer {
+            manager: BEFORE_FIRST_APPLY,
+            ..*writer
+        };
         let difference = compare(type_, Some(&created), Some(&base));
         let difference = difference.map_err(|e| failed("create manager for existing fields", e))?;
         record_update(type_, &mut entries, visible(difference, writer), &existing);
@@ -47,15 +56,26 @@ pub fn apply(
     let own = field_set(type_, applied).map_err(|e| failed("get field set", e))?;
     let own = own.without_subtrees(&FieldSet::of_paths(writer.resets));
     let mut entry = writer.entry(true, own);
-    let last = entries.iter().position(|other| other.identity() == entry.identity()).map(|at| entries.remove(at));
-    let merged = merge(type_, Some(&base), Some(applied)).map_err(|e| failed("merge config", e))?.unwrap_or_default();
+    let last = entries
+        .iter()
+        .position(|other| other.identity() == entry.identity())
+        .map(|at| entries.remove(at));
+    let merged = merge(type_, Some(&base), Some(applied))
+        .map_err(|e| failed("merge config", e))?
+        .unwrap_or_default();
     let mut object = match &last {
-        Some(last) => prune(type_, merged, &last.fields, &entries, &entry).map_err(|e| failed("prune fields", e))?,
+        Some(last) => prune(type_, merged, &last.fields, &entries, &entry)
+            .map_err(|e| failed("prune fields", e))?,
         None => merged,
     };
 
-    let difference = compare(type_, Some(&base), Some(&object)).map_err(|e| failed("compare objects", e))?;
-    let Comparison { removed, modified, added } = visible(difference, writer);
+    let difference =
+        compare(type_, Some(&base), Some(&object)).map_err(|e| failed("compare objects", e))?;
+    let Comparison {
+        removed,
+        modified,
+        added,
+    } = visible(difference, writer);
     let changed = modified.union(added);
     if !force {
         let mut conflicts = conflict::find(&entries, &changed);
@@ -67,7 +87,9 @@ pub fn apply(
         }
     }
     for other in &mut entries {
-        other.fields = std::mem::take(&mut other.fields).without(&changed).without(&removed);
+        other.fields = std::mem::take(&mut other.fields)
+            .without(&changed)
+            .without(&removed);
     }
     entry.fields = entry.fields.without(unowned());
     if is_same(&base, &object) {
@@ -83,7 +105,8 @@ pub fn apply(
     Ok(object)
 }
 
-/// Removes what the manager applied last time (`last`), but not this time, and what nobody else owns.
+/// Removes what the manager applied last time (`last`), but not this time, and what nobody else
+/// owns.
 fn prune(
     type_: TypeRef<'_>,
     merged: Value,
@@ -96,13 +119,18 @@ fn prune(
     }
     let last = with_parents(last.clone(), type_);
     let all = with_parents(field_set(type_, &merged)?, type_);
-    let owned =
-        FieldSet::union_of(others.iter().map(|other| other.fields.clone()).collect()).union(entry.fields.clone());
+    let owned = FieldSet::union_of(others.iter().map(|other| other.fields.clone()).collect())
+        .union(entry.fields.clone());
 
     let without_last = remove(type_, &merged, &last);
-    let kept = with_parents(field_set(type_, &without_last)?, type_).union(with_parents(owned, type_));
+    let kept =
+        with_parents(field_set(type_, &without_last)?, type_).union(with_parents(owned, type_));
     let without_unowned = remove(type_, &merged, &all.clone().without(&kept));
     let kept = with_parents(field_set(type_, &without_unowned)?, type_);
     // Items that nobody owns stay unless this manager applied them.
-    Ok(remove(type_, &merged, &all.without(&kept).intersection(&last)))
+    Ok(remove(
+        type_,
+        &merged,
+        &all.without(&kept).intersection(&last),
+    ))
 }

@@ -15,10 +15,18 @@ pub(super) struct Conflict<'a> {
 
 /// What the managers would lose, sorted by manager.
 pub(super) fn find<'a>(entries: &[Entry<'a>], changed: &FieldSet<'_>) -> Vec<Conflict<'a>> {
-    let conflicts = entries.iter().map(|entry| (entry, entry.fields.intersection(changed)));
+    let conflicts = entries
+        .iter()
+        .map(|entry| (entry, entry.fields.intersection(changed)));
     let mut conflicts: Vec<_> = conflicts.filter(|(_, fields)| !fields.is_empty()).collect();
     conflicts.sort_unstable_by_key(|(entry, _)| entry.identity());
-    conflicts.into_iter().map(|(entry, fields)| Conflict { manager: shown(entry), fields }).collect()
+    conflicts
+        .into_iter()
+        .map(|(entry, fields)| Conflict {
+            manager: shown(entry),
+            fields,
+        })
+        .collect()
 }
 
 fn shown(entry: &Entry<'_>) -> String {
@@ -42,15 +50,25 @@ impl Conflict<'_> {
             for path in fields.paths() {
                 let message = format!("conflict with {manager}");
                 lines.push(format!("- {path}"));
-                causes.push(json!({"reason": "FieldManagerConflict", "message": message, "field": path}));
+                causes.push(
+                    json!({"reason": "FieldManagerConflict", "message": message, "field": path}),
+                );
             }
         }
         let message = match causes.as_slice() {
             [one] => {
                 let text = |name: &str| one[name].as_str().unwrap_or_default().to_owned();
-                format!("Apply failed with 1 conflict: {}: {}", text("message"), text("field"))
+                format!(
+                    "Apply failed with 1 conflict: {}: {}",
+                    text("message"),
+                    text("field")
+                )
             }
-            _ => format!("Apply failed with {} conflicts: {}", causes.len(), lines.join("\n")),
+            _ => format!(
+                "Apply failed with {} conflicts: {}",
+                causes.len(),
+                lines.join("\n")
+            ),
         };
         let mut error = ApiError::new(409, "Conflict", message);
         error.details = Some(json!({"causes": Value::Array(causes)}));

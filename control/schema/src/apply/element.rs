@@ -30,14 +30,24 @@ impl<'a> Element<'a> {
     /// Parses `f:spec`, `k:{"name":"a"}`, `v:"x"` or `i:0`.
     pub(super) fn parse(text: &'a str) -> Result<Self, NotRead> {
         let invalid = |error: &dyn fmt::Display| NotRead::Invalid(format!("{text}: {error}"));
-        let (kind, rest) = text.split_at_checked(2).ok_or_else(|| invalid(&"key must be 2 characters long"))?;
+        let (kind, rest) = text
+            .split_at_checked(2)
+            .ok_or_else(|| invalid(&"key must be 2 characters long"))?;
         match kind {
             "f:" => Ok(Self::Field(rest.into())),
             "k:" => {
-                let fields: Map<String, Value> = serde_json::from_str(rest).map_err(|e| invalid(&e))?;
-                Ok(Self::key(fields.into_iter().map(|(name, value)| (name.into(), Cow::Owned(value))).collect()))
+                let fields: Map<String, Value> =
+                    serde_json::from_str(rest).map_err(|e| invalid(&e))?;
+                Ok(Self::key(
+                    fields
+                        .into_iter()
+                        .map(|(name, value)| (name.into(), Cow::Owned(value)))
+                        .collect(),
+                ))
             }
-            "v:" => Ok(Self::Value(Cow::Owned(serde_json::from_str(rest).map_err(|e| invalid(&e))?))),
+            "v:" => Ok(Self::Value(Cow::Owned(
+                serde_json::from_str(rest).map_err(|e| invalid(&e))?,
+            ))),
             "i:" => Ok(Self::Index(rest.parse().map_err(|e| invalid(&e))?)),
             _ if kind.ends_with(':') => Err(NotRead::Unknown),
             _ => Err(invalid(&"missing colon")),
@@ -54,7 +64,9 @@ impl<'a> Element<'a> {
         match self {
             Self::Field(name) => ["f:", name].concat(),
             Self::Key(fields) => {
-                let fields = fields.iter().map(|(name, value)| format!("{}:{value}", Value::from(name.as_ref())));
+                let fields = fields
+                    .iter()
+                    .map(|(name, value)| format!("{}:{value}", Value::from(name.as_ref())));
                 format!("k:{{{}}}", fields.collect::<Vec<_>>().join(","))
             }
             Self::Value(value) => format!("v:{value}"),
@@ -83,8 +95,13 @@ impl Ord for Element<'_> {
         match (self, other) {
             (Self::Field(a), Self::Field(b)) => a.cmp(b),
             (Self::Key(a), Self::Key(b)) => {
-                let fields = a.iter().zip(b).map(|(a, b)| a.0.cmp(&b.0).then_with(|| order(&a.1, &b.1)));
-                fields.fold(Ordering::Equal, Ordering::then).then(a.len().cmp(&b.len()))
+                let fields = a
+                    .iter()
+                    .zip(b)
+                    .map(|(a, b)| a.0.cmp(&b.0).then_with(|| order(&a.1, &b.1)));
+                fields
+                    .fold(Ordering::Equal, Ordering::then)
+                    .then(a.len().cmp(&b.len()))
             }
             (Self::Value(a), Self::Value(b)) => order(a, b),
             (Self::Index(a), Self::Index(b)) => a.cmp(b),
@@ -131,13 +148,19 @@ pub(super) fn order(a: &Value, b: &Value) -> Ordering {
     match (a, b) {
         (Value::Number(x), Value::Number(y)) => match (x.as_i64(), y.as_i64()) {
             (Some(x), Some(y)) => x.cmp(&y),
-            _ => x.as_f64().unwrap_or_default().total_cmp(&y.as_f64().unwrap_or_default()),
+            _ => x
+                .as_f64()
+                .unwrap_or_default()
+                .total_cmp(&y.as_f64().unwrap_or_default()),
         },
         (Value::String(x), Value::String(y)) => x.cmp(y),
         (Value::Bool(x), Value::Bool(y)) => x.cmp(y),
-        (Value::Array(x), Value::Array(y)) => {
-            x.iter().zip(y).map(|(x, y)| order(x, y)).find(|o| o.is_ne()).unwrap_or_else(|| x.len().cmp(&y.len()))
-        }
+        (Value::Array(x), Value::Array(y)) => x
+            .iter()
+            .zip(y)
+            .map(|(x, y)| order(x, y))
+            .find(|o| o.is_ne())
+            .unwrap_or_else(|| x.len().cmp(&y.len())),
         (Value::Object(x), Value::Object(y)) => {
             let sorted = |map: &Map<String, Value>| {
                 let mut entries: Vec<(String, Value)> = map.clone().into_iter().collect();
@@ -145,8 +168,13 @@ pub(super) fn order(a: &Value, b: &Value) -> Ordering {
                 entries
             };
             let (x, y) = (sorted(x), sorted(y));
-            let entries = x.iter().zip(&y).map(|(x, y)| x.0.cmp(&y.0).then_with(|| order(&x.1, &y.1)));
-            entries.fold(Ordering::Equal, Ordering::then).then(x.len().cmp(&y.len()))
+            let entries = x
+                .iter()
+                .zip(&y)
+                .map(|(x, y)| x.0.cmp(&y.0).then_with(|| order(&x.1, &y.1)));
+            entries
+                .fold(Ordering::Equal, Ordering::then)
+                .then(x.len().cmp(&y.len()))
         }
         _ => rank(a).cmp(&rank(b)),
     }
@@ -156,7 +184,9 @@ pub(super) fn order(a: &Value, b: &Value) -> Ordering {
 pub(super) fn is_same(a: &Value, b: &Value) -> bool {
     match (a, b) {
         (Value::Number(_), Value::Number(_)) => a == b || order(a, b).is_eq(),
-        (Value::Array(x), Value::Array(y)) => x.len() == y.len() && x.iter().zip(y).all(|(x, y)| is_same(x, y)),
+        (Value::Array(x), Value::Array(y)) => {
+            x.len() == y.len() && x.iter().zip(y).all(|(x, y)| is_same(x, y))
+        }
         (Value::Object(x), Value::Object(y)) => json::all_members(x, y, is_same),
         _ => a == b,
     }
@@ -168,15 +198,28 @@ mod tests {
 
     #[test]
     fn elements_survive_encoding() {
-        for text in ["f:spec", "f:", "f:a.b/c", r#"k:{"containerPort":80,"protocol":"TCP"}"#, r#"v:"x""#, "v:1", "i:3"]
-        {
+        for text in [
+            "f:spec",
+            "f:",
+            "f:a.b/c",
+            r#"k:{"containerPort":80,"protocol":"TCP"}"#,
+            r#"v:"x""#,
+            "v:1",
+            "i:3",
+        ] {
             assert_eq!(Element::parse(text).unwrap().encode(), text);
         }
         let unsorted = Element::parse(r#"k:{"protocol": "TCP", "containerPort": 80}"#).unwrap();
-        assert_eq!(unsorted.encode(), r#"k:{"containerPort":80,"protocol":"TCP"}"#);
+        assert_eq!(
+            unsorted.encode(),
+            r#"k:{"containerPort":80,"protocol":"TCP"}"#
+        );
         assert_eq!(Element::parse("z:new"), Err(NotRead::Unknown));
         for invalid in ["", "f", "spec", "k:{", "k:{}x", "i:x", "v:"] {
-            assert!(matches!(Element::parse(invalid), Err(NotRead::Invalid(_))), "{invalid}");
+            assert!(
+                matches!(Element::parse(invalid), Err(NotRead::Invalid(_))),
+                "{invalid}"
+            );
         }
     }
 
@@ -184,15 +227,34 @@ mod tests {
     fn elements_are_shown_as_in_kubernetes() {
         let shown = |text| Element::parse(text).unwrap().to_string();
         assert_eq!(shown("f:spec"), ".spec");
-        assert_eq!(shown(r#"k:{"containerPort":80,"protocol":"TCP"}"#), r#"[containerPort=80,protocol="TCP"]"#);
+        assert_eq!(
+            shown(r#"k:{"containerPort":80,"protocol":"TCP"}"#),
+            r#"[containerPort=80,protocol="TCP"]"#
+        );
         assert_eq!(shown(r#"v:"x""#), r#"[="x"]"#);
     }
 
     #[test]
     fn fields_sort_before_keys_values_and_indices() {
-        let texts = ["f:a", "f:b", r#"k:{"name":"a"}"#, r#"k:{"name":"b"}"#, "v:1", "v:2.5", r#"v:"1""#, "i:0", "i:1"];
-        let elements: Vec<Element<'_>> = texts.iter().map(|text| Element::parse(text).unwrap()).collect();
+        let texts = [
+            "f:a",
+            "f:b",
+            r#"k:{"name":"a"}"#,
+            r#"k:{"name":"b"}"#,
+            "v:1",
+            "v:2.5",
+            r#"v:"1""#,
+            "i:0",
+            "i:1",
+        ];
+        let elements: Vec<Element<'_>> = texts
+            .iter()
+            .map(|text| Element::parse(text).unwrap())
+            .collect();
         assert!(elements.is_sorted());
-        assert_eq!(Element::parse("v:1").unwrap(), Element::parse("v:1.0").unwrap());
+        assert_eq!(
+            Element::parse("v:1").unwrap(),
+            Element::parse("v:1.0").unwrap()
+        );
     }
 }

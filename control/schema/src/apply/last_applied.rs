@@ -1,7 +1,8 @@
 //! Moves objects from client-side to server-side apply without conflicts, and back.
 //!
-//! Client-side apply keeps the last configuration in an annotation. What it set there and nobody has changed since may be
-//! taken over by server-side apply. `kubectl apply --server-side` keeps the annotation up to date for older clients.
+//! Client-side apply keeps the last configuration in an annotation. What it set there and nobody
+//! has changed since may be taken over by server-side apply. `kubectl apply --server-side` keeps
+//! the annotation up to date for older clients.
 
 use serde_json::{Map, Value};
 
@@ -14,15 +15,32 @@ use crate::types::TypeRef;
 const ANNOTATION: &str = "kubectl.kubernetes.io/last-applied-configuration";
 
 /// Removes the conflicts over fields that client-side apply has set.
-pub(super) fn allow(type_: TypeRef<'_>, live: &Value, writer: &Writer<'_>, conflicts: &mut Vec<Conflict<'_>>) {
-    let Some(last) = last_applied(live).and_then(|text| serde_json::from_str::<Value>(text).ok()) else { return };
+pub(super) fn allow(
+    type_: TypeRef<'_>,
+    live: &Value,
+    writer: &Writer<'_>,
+    conflicts: &mut Vec<Conflict<'_>>,
+) {
+    let Some(last) = last_applied(live).and_then(|text| serde_json::from_str::<Value>(text).ok())
+    else {
+        return;
+    };
     if last.get("apiVersion").and_then(Value::as_str) != Some(writer.api_version)
         || validate::check(type_, &last).is_err()
     {
         return;
     }
-    let (Ok(set), Ok(difference)) = (field_set(type_, &last), compare(type_, Some(&last), Some(live))) else { return };
-    let Comparison { removed, modified, added } = difference;
+    let (Ok(set), Ok(difference)) = (
+        field_set(type_, &last),
+        compare(type_, Some(&last), Some(live)),
+    ) else {
+        return;
+    };
+    let Comparison {
+        removed,
+        modified,
+        added,
+    } = difference;
     let unchanged = set.without(&modified).without(&added).without(&removed);
     for conflict in &mut *conflicts {
         conflict.fields = std::mem::take(&mut conflict.fields).without(&unchanged);
@@ -31,10 +49,16 @@ pub(super) fn allow(type_: TypeRef<'_>, live: &Value, writer: &Writer<'_>, confl
 }
 
 fn last_applied(object: &Value) -> Option<&str> {
-    object.get("metadata")?.get("annotations")?.get(ANNOTATION)?.as_str().filter(|text| !text.is_empty())
+    object
+        .get("metadata")?
+        .get("annotations")?
+        .get(ANNOTATION)?
+        .as_str()
+        .filter(|text| !text.is_empty())
 }
 
-/// Sets the annotation to the applied configuration if the object has one. Drops it if it would be too large.
+/// Sets the annotation to the applied configuration if the object has one. Drops it if it would be
+/// too large.
 pub(super) fn update(object: &mut Value, applied: &Value) {
     if last_applied(object).is_none() {
         return;
@@ -44,9 +68,15 @@ pub(super) fn update(object: &mut Value, applied: &Value) {
         annotations.shift_remove(ANNOTATION);
     }
     applied.sort_all_objects();
-    let Some(Value::Object(annotations)) = object.pointer_mut("/metadata/annotations") else { return };
+    let Some(Value::Object(annotations)) = object.pointer_mut("/metadata/annotations") else {
+        return;
+    };
     // Go's encoder escapes these for HTML.
-    let text = applied.to_string().replace('<', "\\u003c").replace('>', "\\u003e").replace('&', "\\u0026");
+    let text = applied
+        .to_string()
+        .replace('<', "\\u003c")
+        .replace('>', "\\u003e")
+        .replace('&', "\\u0026");
     annotations.insert(ANNOTATION.to_owned(), format!("{text}\n").into());
     if size(annotations) > limits::ANNOTATIONS_SIZE_MAX {
         annotations.shift_remove(ANNOTATION);
@@ -54,5 +84,8 @@ pub(super) fn update(object: &mut Value, applied: &Value) {
 }
 
 fn size(annotations: &Map<String, Value>) -> usize {
-    annotations.iter().map(|(name, value)| name.len() + value.as_str().map_or(0, str::len)).sum()
+    annotations
+        .iter()
+        .map(|(name, value)| name.len() + value.as_str().map_or(0, str::len))
+        .sum()
 }

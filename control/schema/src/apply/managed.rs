@@ -24,8 +24,8 @@ pub(super) struct Entry<'a> {
 }
 
 impl<'a> Entry<'a> {
-    /// Manager, whether by update, API version and subresource tell entries apart. A manager applies in one API version at
-    /// a time.
+    /// Manager, whether by update, API version and subresource tell entries apart. A manager
+    /// applies in one API version at a time.
     pub(super) fn identity(&self) -> (&'a str, bool, &'a str, &'a str) {
         let api_version = if self.is_apply { "" } else { self.api_version };
         (self.manager, !self.is_apply, api_version, self.subresource)
@@ -44,7 +44,11 @@ impl<'a> Entry<'a> {
         match text("fieldsType") {
             "FieldsV1" => {}
             "" => return Err(format!("missing fieldsType in managed fields entry {at}")),
-            other => return Err(format!("invalid fieldsType {other:?} in managed fields entry {at}")),
+            other => {
+                return Err(format!(
+                    "invalid fieldsType {other:?} in managed fields entry {at}"
+                ));
+            }
         }
         let fields = entry.get("fieldsV1").filter(|fields| !fields.is_null());
         Ok(Self {
@@ -53,7 +57,10 @@ impl<'a> Entry<'a> {
             api_version: text("apiVersion"),
             subresource: text("subresource"),
             time: Some(text("time")).filter(|time| !time.is_empty()),
-            fields: fields.map(FieldSet::decode).transpose()?.unwrap_or_default(),
+            fields: fields
+                .map(FieldSet::decode)
+                .transpose()?
+                .unwrap_or_default(),
         })
     }
 
@@ -63,7 +70,10 @@ impl<'a> Entry<'a> {
         if !self.manager.is_empty() {
             add("manager", self.manager.into());
         }
-        add("operation", if self.is_apply { "Apply" } else { "Update" }.into());
+        add(
+            "operation",
+            if self.is_apply { "Apply" } else { "Update" }.into(),
+        );
         add("apiVersion", self.api_version.into());
         if let Some(time) = self.time {
             add("time", time.into());
@@ -79,7 +89,10 @@ impl<'a> Entry<'a> {
 
 /// Reads `metadata.managedFields`. Of several entries with one identity, the last counts.
 pub(super) fn decode(list: Option<&Value>) -> Result<Vec<Entry<'_>>, String> {
-    let decoded = items(list).iter().enumerate().map(|(at, entry)| Entry::decode(at, entry));
+    let decoded = items(list)
+        .iter()
+        .enumerate()
+        .map(|(at, entry)| Entry::decode(at, entry));
     let mut entries = decoded.collect::<Result<Vec<_>, _>>()?;
     let mut seen = HashSet::new();
     entries.reverse();
@@ -90,8 +103,13 @@ pub(super) fn decode(list: Option<&Value>) -> Result<Vec<Entry<'_>>, String> {
 
 /// The value of `metadata.managedFields`; `None` without entries.
 pub(super) fn encode(mut entries: Vec<Entry<'_>>) -> Option<Value> {
-    entries.sort_unstable_by_key(|e| (!e.is_apply, e.time, e.manager, e.api_version, e.subresource));
-    if entries.is_empty() { None } else { Some(entries.iter().map(Entry::encode).collect()) }
+    entries
+        .sort_unstable_by_key(|e| (!e.is_apply, e.time, e.manager, e.api_version, e.subresource));
+    if entries.is_empty() {
+        None
+    } else {
+        Some(entries.iter().map(Entry::encode).collect())
+    }
 }
 
 /// Whether a client asks to forget all managers: `[]` or `[{}]`.
@@ -101,7 +119,10 @@ pub(super) fn is_reset(list: Option<&Value>) -> bool {
 
 /// Adds the fields of an update to the entry of its manager.
 pub(super) fn add_update<'a>(entries: &mut Vec<Entry<'a>>, update: Entry<'a>) {
-    match entries.iter_mut().find(|entry| entry.identity() == update.identity()) {
+    match entries
+        .iter_mut()
+        .find(|entry| entry.identity() == update.identity())
+    {
         Some(entry) => {
             entry.fields = std::mem::take(&mut entry.fields).union(update.fields);
             entry.time = update.time;
@@ -110,19 +131,37 @@ pub(super) fn add_update<'a>(entries: &mut Vec<Entry<'a>>, update: Entry<'a>) {
     }
 }
 
-/// Joins the oldest updates until there are few enough. Updates in different API versions never join.
+/// Joins the oldest updates until there are few enough. Updates in different API versions never
+/// join.
 pub(super) fn join_ancient(entries: &mut Vec<Entry<'_>>) {
-    let mut surplus = entries.iter().filter(|e| !e.is_apply).count().saturating_sub(limits::UPDATE_MANAGERS_MAX);
+    let mut surplus = entries
+        .iter()
+        .filter(|e| !e.is_apply)
+        .count()
+        .saturating_sub(limits::UPDATE_MANAGERS_MAX);
     if surplus == 0 {
         return;
     }
-    entries.sort_unstable_by_key(|e| (e.is_apply, e.manager != ANCIENT, e.time, e.manager, e.api_version));
+    entries.sort_unstable_by_key(|e| {
+        (
+            e.is_apply,
+            e.manager != ANCIENT,
+            e.time,
+            e.manager,
+            e.api_version,
+        )
+    });
     // Each remaining entry, with the fields that join it.
     let mut kept: Vec<(Entry<'_>, Vec<FieldSet<'_>>)> = Vec::new();
     let mut first_of_version = HashMap::new();
     for next in std::mem::take(entries) {
-        let first = *first_of_version.entry(next.api_version).or_insert(kept.len());
-        match kept.get_mut(first).filter(|_| surplus > 0 && !next.is_apply) {
+        let first = *first_of_version
+            .entry(next.api_version)
+            .or_insert(kept.len());
+        match kept
+            .get_mut(first)
+            .filter(|_| surplus > 0 && !next.is_apply)
+        {
             Some((first, joining)) => {
                 (first.manager, first.subresource, first.time) = (ANCIENT, "", next.time);
                 joining.push(next.fields);

@@ -9,7 +9,8 @@ use super::set::FieldSet;
 use super::walk::{field_type, fields, identity, item_type, items};
 use crate::types::{Shape, TypeRef};
 
-/// `live` with everything that `applied` specifies. `None` if nothing is left. Fails for a list item without identity.
+/// `live` with everything that `applied` specifies. `None` if nothing is left. Fails for a list
+/// item without identity.
 pub(super) fn merge(
     type_: TypeRef<'_>,
     live: Option<&Value>,
@@ -20,11 +21,14 @@ pub(super) fn merge(
         Shape::Scalar(_) | Shape::Atomic(_) => true,
         Shape::Struct | Shape::Map(_) => fields(live).is_none() && fields(applied).is_none(),
         Shape::Untyped => {
-            // A `null` merges like an empty object, so it does not remove the fields of other managers.
+            // A `null` merges like an empty object, so it does not remove the fields of other
+            // managers.
             let typed_by = applied.filter(|value| !value.is_null()).or(live);
             !typed_by.is_some_and(Value::is_object) || (fields(live).or(fields(applied))).is_none()
         }
-        Shape::Set(_) | Shape::ListMap { .. } => items(live).is_empty() && items(applied).is_empty(),
+        Shape::Set(_) | Shape::ListMap { .. } => {
+            items(live).is_empty() && items(applied).is_empty()
+        }
     };
     match shape {
         _ if is_leaf => Ok(applied.or(live).cloned()),
@@ -40,35 +44,54 @@ fn merge_fields(
 ) -> Result<Option<Value>, String> {
     let mut merged = Map::new();
     let mut add = |name: &String, live, applied| {
-        let value = merge(field_type(type_, name).0, live, applied).map_err(|why| format!(".{name}{why}"))?;
+        let value = merge(field_type(type_, name).0, live, applied)
+            .map_err(|why| format!(".{name}{why}"))?;
         if let Some(value) = value {
             merged.insert(name.clone(), value);
         }
         Ok::<(), String>(())
     };
     for (name, value) in live.into_iter().flatten() {
-        add(name, Some(value), applied.and_then(|applied| applied.get(name)))?;
+        add(
+            name,
+            Some(value),
+            applied.and_then(|applied| applied.get(name)),
+        )?;
     }
     for (name, value) in applied.into_iter().flatten() {
         if live.is_none_or(|live| !live.contains_key(name)) {
             add(name, None, Some(value))?;
         }
     }
-    Ok(if merged.is_empty() { None } else { Some(Value::Object(merged)) })
+    Ok(if merged.is_empty() {
+        None
+    } else {
+        Some(Value::Object(merged))
+    })
 }
 
-/// Merges two lists by the identity of their items. Items of the applied list keep its order, the others stay about where
-/// they are.
-fn merge_items(shape: Shape<'_>, live: &[Value], applied: &[Value]) -> Result<Option<Value>, String> {
+/// Merges two lists by the identity of their items. Items of the applied list keep its order, the
+/// others stay about where they are.
+fn merge_items(
+    shape: Shape<'_>,
+    live: &[Value],
+    applied: &[Value],
+) -> Result<Option<Value>, String> {
     let identities = |list| identities(shape, list);
     let (live_ids, applied_ids) = (identities(live)?, identities(applied)?);
     let mut live_items: BTreeMap<&Element<'_>, Option<&Value>> = BTreeMap::new();
     for (id, item) in live_ids.iter().zip(live) {
         // Duplicates do not merge with the applied item; it replaces all of them.
-        live_items.entry(id).and_modify(|other| *other = None).or_insert(Some(item));
+        live_items
+            .entry(id)
+            .and_modify(|other| *other = None)
+            .or_insert(Some(item));
     }
     let in_applied: BTreeSet<&Element<'_>> = applied_ids.iter().collect();
-    let mut shared: VecDeque<&Element<'_>> = applied_ids.iter().filter(|id| live_items.contains_key(id)).collect();
+    let mut shared: VecDeque<&Element<'_>> = applied_ids
+        .iter()
+        .filter(|id| live_items.contains_key(id))
+        .collect();
     let mut merged = Vec::with_capacity(live.len().max(applied.len()));
     let mut done: BTreeSet<&Element<'_>> = BTreeSet::new();
     let mut add = |id: &Element<'_>, live, applied| {
@@ -100,11 +123,18 @@ fn merge_items(shape: Shape<'_>, live: &[Value], applied: &[Value]) -> Result<Op
             a += 1;
         }
     }
-    Ok(if merged.is_empty() { None } else { Some(Value::Array(merged)) })
+    Ok(if merged.is_empty() {
+        None
+    } else {
+        Some(Value::Array(merged))
+    })
 }
 
 fn identities<'a>(shape: Shape<'a>, list: &'a [Value]) -> Result<Vec<Element<'a>>, String> {
-    list.iter().enumerate().map(|(at, item)| identity(shape, at, item)).collect()
+    list.iter()
+        .enumerate()
+        .map(|(at, item)| identity(shape, at, item))
+        .collect()
 }
 
 /// `value` without the fields in `set`. What is empty then is `null`.
@@ -122,7 +152,11 @@ pub(super) fn remove(type_: TypeRef<'_>, value: &Value, set: &FieldSet<'_>) -> V
                 Some((name.clone(), value))
             });
             let rest: Map<String, Value> = rest.collect();
-            if rest.is_empty() { Value::Null } else { Value::Object(rest) }
+            if rest.is_empty() {
+                Value::Null
+            } else {
+                Value::Object(rest)
+            }
         }
         (Shape::Set(_) | Shape::ListMap { .. }, Value::Array(items)) => {
             let rest = items.iter().enumerate().filter_map(|(at, item)| {
@@ -133,7 +167,11 @@ pub(super) fn remove(type_: TypeRef<'_>, value: &Value, set: &FieldSet<'_>) -> V
                 }
             });
             let rest: Vec<Value> = rest.collect();
-            if rest.is_empty() { Value::Null } else { Value::Array(rest) }
+            if rest.is_empty() {
+                Value::Null
+            } else {
+                Value::Array(rest)
+            }
         }
         (Shape::Untyped, Value::Number(_) | Value::String(_) | Value::Bool(_)) => value.clone(),
         _ => Value::Null,

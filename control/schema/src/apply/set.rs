@@ -1,7 +1,7 @@
 //! Sets of fields, and their encoding in `managedFields[].fieldsV1`.
 //!
-//! A set is a tree along the object. A field in it says nothing about its subfields: `spec` may be a member without
-//! `spec.replicas`, and the other way round.
+//! A set is a tree along the object. A field in it says nothing about its subfields: `spec` may be
+//! a member without `spec.replicas`, and the other way round.
 
 use std::cmp::Ordering;
 
@@ -22,7 +22,10 @@ pub(super) struct FieldSet<'a> {
 impl<'a> FieldSet<'a> {
     /// Only the field at this place.
     pub(super) fn member() -> Self {
-        Self { is_member: true, children: Vec::new() }
+        Self {
+            is_member: true,
+            children: Vec::new(),
+        }
     }
 
     /// The same subfields, with or without the field at this place.
@@ -35,7 +38,9 @@ impl<'a> FieldSet<'a> {
     pub(super) fn of_paths(paths: &[&[&'a str]]) -> Self {
         let mut set = Self::default();
         for path in paths {
-            let at = |inner, name: &&'a str| Self::from_children(vec![(Element::Field((*name).into()), inner)]);
+            let at = |inner, name: &&'a str| {
+                Self::from_children(vec![(Element::Field((*name).into()), inner)])
+            };
             set = set.union(path.iter().rev().fold(Self::member(), at));
         }
         set
@@ -47,7 +52,10 @@ impl<'a> FieldSet<'a> {
         if !children.is_sorted_by(|a, b| a.0 <= b.0) {
             children.sort_unstable_by(|a, b| a.0.cmp(&b.0));
         }
-        Self { is_member: false, children }
+        Self {
+            is_member: false,
+            children,
+        }
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -59,11 +67,17 @@ impl<'a> FieldSet<'a> {
     }
 
     pub(super) fn child(&self, element: &Element<'_>) -> Option<&Self> {
-        self.children.binary_search_by(|(at, _)| at.cmp(element)).ok().map(|at| &self.children[at].1)
+        self.children
+            .binary_search_by(|(at, _)| at.cmp(element))
+            .ok()
+            .map(|at| &self.children[at].1)
     }
 
     /// Replaces each child. An empty one is dropped.
-    pub(super) fn map_children(mut self, mut change: impl FnMut(&Element<'a>, Self) -> Self) -> Self {
+    pub(super) fn map_children(
+        mut self,
+        mut change: impl FnMut(&Element<'a>, Self) -> Self,
+    ) -> Self {
         for (element, child) in &mut self.children {
             *child = change(element, std::mem::take(child));
         }
@@ -77,7 +91,10 @@ impl<'a> FieldSet<'a> {
             return other;
         }
         let mut children = Vec::with_capacity(self.children.len().max(other.children.len()));
-        let (mut left, mut right) = (self.children.into_iter().peekable(), other.children.into_iter().peekable());
+        let (mut left, mut right) = (
+            self.children.into_iter().peekable(),
+            other.children.into_iter().peekable(),
+        );
         while let (Some(a), Some(b)) = (left.peek(), right.peek()) {
             match a.0.cmp(&b.0) {
                 Ordering::Less => children.extend(left.next()),
@@ -91,7 +108,10 @@ impl<'a> FieldSet<'a> {
         }
         children.extend(left);
         children.extend(right);
-        Self { is_member: self.is_member || other.is_member, children }
+        Self {
+            is_member: self.is_member || other.is_member,
+            children,
+        }
     }
 
     /// Joins the sets by halves, so that no member is moved once for each of them.
@@ -128,13 +148,23 @@ impl<'a> FieldSet<'a> {
     /// Members of both sets.
     #[must_use]
     pub(super) fn intersection(&self, other: &FieldSet<'_>) -> Self {
-        let common =
-            |(element, child): &(Element<'a>, Self)| Some((element.clone(), child.intersection(other.child(element)?)));
-        let children = self.children.iter().filter_map(common).filter(|(_, child)| !child.is_empty()).collect();
-        Self { is_member: self.is_member && other.is_member, children }
+        let common = |(element, child): &(Element<'a>, Self)| {
+            Some((element.clone(), child.intersection(other.child(element)?)))
+        };
+        let children = self
+            .children
+            .iter()
+            .filter_map(common)
+            .filter(|(_, child)| !child.is_empty())
+            .collect();
+        Self {
+            is_member: self.is_member && other.is_member,
+            children,
+        }
     }
 
-    /// The members' paths as in error messages: `.spec.replicas`. Of each level, members come before their subfields.
+    /// The members' paths as in error messages: `.spec.replicas`. Of each level, members come
+    /// before their subfields.
     pub(super) fn paths(&self) -> Vec<String> {
         let mut paths = Vec::new();
         self.add_paths("", &mut paths);
@@ -146,7 +176,11 @@ impl<'a> FieldSet<'a> {
         let prefix = truncated(prefix, limits::FIELD_PATH_SIZE_MAX);
         let members = self.children.iter().filter(|(_, child)| child.is_member);
         paths.extend(members.map(|(element, _)| format!("{prefix}{element}")));
-        for (element, child) in self.children.iter().filter(|(_, child)| child.has_children()) {
+        for (element, child) in self
+            .children
+            .iter()
+            .filter(|(_, child)| child.has_children())
+        {
             child.add_paths(&format!("{prefix}{element}"), paths);
         }
     }
@@ -181,7 +215,11 @@ impl<'a> FieldSet<'a> {
         if self.is_member && self.has_children() {
             fields.insert(".".to_owned(), Value::Object(Map::new()));
         }
-        fields.extend(self.children.iter().map(|(element, child)| (element.encode(), child.encode())));
+        fields.extend(
+            self.children
+                .iter()
+                .map(|(element, child)| (element.encode(), child.encode())),
+        );
         Value::Object(fields)
     }
 }
@@ -205,18 +243,46 @@ mod tests {
         .encode()
     }
 
-    fn check(operation: impl Fn(FieldSet<'_>, FieldSet<'_>) -> Value, a: &[&str], b: &[&str], expected: &[&str]) {
+    fn check(
+        operation: impl Fn(FieldSet<'_>, FieldSet<'_>) -> Value,
+        a: &[&str],
+        b: &[&str],
+        expected: &[&str],
+    ) {
         let (left, right) = (value(a), value(b));
-        let result = operation(FieldSet::decode(&left).unwrap(), FieldSet::decode(&right).unwrap());
+        let result = operation(
+            FieldSet::decode(&left).unwrap(),
+            FieldSet::decode(&right).unwrap(),
+        );
         assert_eq!(result, value(expected), "{a:?} and {b:?}");
     }
 
     #[test]
     fn sets_combine_by_member() {
-        check(|a, b| a.union(b).encode(), &["a", "b.c"], &["b", "d.e"], &["a", "b", "b.c", "d.e"]);
-        check(|a, b| a.without(&b).encode(), &["a", "a.b", "c.d"], &["a", "c"], &["a.b", "c.d"]);
-        check(|a, b| a.without_subtrees(&b).encode(), &["a", "a.b", "c.d", "e"], &["a", "c.d"], &["e"]);
-        check(|a, b| a.intersection(&b).encode(), &["a", "a.b", "c.d"], &["a.b", "c"], &["a.b"]);
+        check(
+            |a, b| a.union(b).encode(),
+            &["a", "b.c"],
+            &["b", "d.e"],
+            &["a", "b", "b.c", "d.e"],
+        );
+        check(
+            |a, b| a.without(&b).encode(),
+            &["a", "a.b", "c.d"],
+            &["a", "c"],
+            &["a.b", "c.d"],
+        );
+        check(
+            |a, b| a.without_subtrees(&b).encode(),
+            &["a", "a.b", "c.d", "e"],
+            &["a", "c.d"],
+            &["e"],
+        );
+        check(
+            |a, b| a.intersection(&b).encode(),
+            &["a", "a.b", "c.d"],
+            &["a.b", "c"],
+            &["a.b"],
+        );
     }
 
     #[test]

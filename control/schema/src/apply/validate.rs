@@ -1,4 +1,5 @@
-//! Checks an applied configuration against its type: unknown fields, wrong types, and list items without identity.
+//! Checks an applied configuration against its type: unknown fields, wrong types, and list items
+//! without identity.
 
 use std::collections::BTreeSet;
 
@@ -18,11 +19,26 @@ pub(super) fn check(type_: TypeRef<'_>, applied: &Value) -> Result<(), ApiError>
         [one] => one.clone(),
         more => format!("errors:\n  {}", more.join("\n  ")),
     };
-    let text = |path: &str| applied.pointer(path).and_then(Value::as_str).unwrap_or_default();
-    let (namespace, name, kind) = (text("/metadata/namespace"), text("/metadata/name"), text("/kind"));
-    let (group, version) = text("/apiVersion").split_once('/').unwrap_or(("", text("/apiVersion")));
+    let text = |path: &str| {
+        applied
+            .pointer(path)
+            .and_then(Value::as_str)
+            .unwrap_or_default()
+    };
+    let (namespace, name, kind) = (
+        text("/metadata/namespace"),
+        text("/metadata/name"),
+        text("/kind"),
+    );
+    let (group, version) = text("/apiVersion")
+        .split_once('/')
+        .unwrap_or(("", text("/apiVersion")));
     let object = format!("{namespace}/{name}; {group}/{version}, Kind={kind}");
-    Err(ApiError::new(500, "", format!("failed to create typed patch object ({object}): {list}")))
+    Err(ApiError::new(
+        500,
+        "",
+        format!("failed to create typed patch object ({object}): {list}"),
+    ))
 }
 
 fn visit(type_: TypeRef<'_>, value: &Value, path: &str, errors: &mut Vec<String>) {
@@ -39,7 +55,9 @@ fn visit(type_: TypeRef<'_>, value: &Value, path: &str, errors: &mut Vec<String>
     );
     match (shape, value) {
         (Shape::Atomic(Container::List), Value::Array(items)) => {
-            let Some(item_type) = type_.custom_item() else { return };
+            let Some(item_type) = type_.custom_item() else {
+                return;
+            };
             for (at, item) in items.iter().enumerate() {
                 visit(item_type, item, &format!("{path}[{at}]"), errors);
             }
@@ -77,9 +95,10 @@ fn visit(type_: TypeRef<'_>, value: &Value, path: &str, errors: &mut Vec<String>
 fn mismatch(shape: Shape<'_>, value: &Value) -> Option<String> {
     let is_scalar = !value.is_object() && !value.is_array();
     match shape {
-        Shape::Scalar(Scalar::String) if !value.is_string() => {
-            Some(format!("expected string, got &value.valueUnstructured{{Value:{}}}", plain(value)))
-        }
+        Shape::Scalar(Scalar::String) if !value.is_string() => Some(format!(
+            "expected string, got &value.valueUnstructured{{Value:{}}}",
+            plain(value)
+        )),
         Shape::Scalar(Scalar::Number) if !value.is_number() => {
             let got = match value {
                 Value::Array(_) => "[]interface {}",
@@ -92,8 +111,12 @@ fn mismatch(shape: Shape<'_>, value: &Value) -> Option<String> {
         Shape::Scalar(Scalar::Bool) if !value.is_boolean() => {
             Some(format!("expected boolean, got &{{{}}}", plain(value)))
         }
-        Shape::Scalar(Scalar::Any) if !is_scalar => Some(format!("expected any scalar, got &{{{}}}", plain(value))),
-        Shape::Set(_) | Shape::ListMap { .. } | Shape::Atomic(Container::List) if !value.is_array() => {
+        Shape::Scalar(Scalar::Any) if !is_scalar => {
+            Some(format!("expected any scalar, got &{{{}}}", plain(value)))
+        }
+        Shape::Set(_) | Shape::ListMap { .. } | Shape::Atomic(Container::List)
+            if !value.is_array() =>
+        {
             Some(format!("expected list, got &{{{}}}", plain(value)))
         }
         Shape::Struct | Shape::Map(_) | Shape::Atomic(Container::Object) if !value.is_object() => {
@@ -108,10 +131,15 @@ fn plain(value: &Value) -> String {
     match value {
         Value::Null => "<nil>".to_owned(),
         Value::String(text) => text.clone(),
-        Value::Array(items) => format!("[{}]", items.iter().map(plain).collect::<Vec<_>>().join(" ")),
+        Value::Array(items) => format!(
+            "[{}]",
+            items.iter().map(plain).collect::<Vec<_>>().join(" ")
+        ),
         Value::Object(fields) => {
-            let mut fields: Vec<String> =
-                fields.iter().map(|(name, value)| format!("{name}:{}", plain(value))).collect();
+            let mut fields: Vec<String> = fields
+                .iter()
+                .map(|(name, value)| format!("{name}:{}", plain(value)))
+                .collect();
             fields.sort_unstable();
             format!("map[{}]", fields.join(" "))
         }

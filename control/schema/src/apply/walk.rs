@@ -34,9 +34,16 @@ struct Children<'a> {
 
 impl<'a> Children<'a> {
     fn push(&mut self, element: Element<'a>, difference: Comparison<'a>) {
-        let Comparison { removed, modified, added } = difference;
-        for (children, set) in [(&mut self.removed, removed), (&mut self.modified, modified), (&mut self.added, added)]
-        {
+        let Comparison {
+            removed,
+            modified,
+            added,
+        } = difference;
+        for (children, set) in [
+            (&mut self.removed, removed),
+            (&mut self.modified, modified),
+            (&mut self.added, added),
+        ] {
             if !set.is_empty() {
                 children.push((element.clone(), set));
             }
@@ -52,7 +59,8 @@ impl<'a> Children<'a> {
     }
 }
 
-/// Compares two values of a type. `None` is an absent value. Fails for a list item that has no identity.
+/// Compares two values of a type. `None` is an absent value. Fails for a list item that has no
+/// identity.
 pub(super) fn compare<'a>(
     type_: TypeRef<'a>,
     old: Option<&'a Value>,
@@ -63,8 +71,14 @@ pub(super) fn compare<'a>(
         Shape::Scalar(_) | Shape::Atomic(_) => (Comparison::default(), true),
         Shape::Struct | Shape::Map(_) | Shape::Untyped => {
             let (a, b) = (fields(old), fields(new));
-            let is_replaced = [old, new].into_iter().flatten().any(|value| !value.is_object() && !value.is_null());
-            (compare_fields(type_, a, b)?, is_replaced || (a.is_none() && b.is_none()))
+            let is_replaced = [old, new]
+                .into_iter()
+                .flatten()
+                .any(|value| !value.is_object() && !value.is_null());
+            (
+                compare_fields(type_, a, b)?,
+                is_replaced || (a.is_none() && b.is_none()),
+            )
         }
         Shape::Set(_) | Shape::ListMap { .. } => {
             let (a, b) = (items(old), items(new));
@@ -80,7 +94,9 @@ pub(super) fn compare<'a>(
 }
 
 pub(super) fn fields(value: Option<&Value>) -> Option<&Map<String, Value>> {
-    value.and_then(Value::as_object).filter(|fields| !fields.is_empty())
+    value
+        .and_then(Value::as_object)
+        .filter(|fields| !fields.is_empty())
 }
 
 pub(super) fn items(value: Option<&Value>) -> &[Value] {
@@ -94,7 +110,8 @@ fn compare_fields<'a>(
 ) -> Result<Comparison<'a>, String> {
     let mut children = Children::default();
     let mut compare_field = |name: &'a String, old, new| {
-        let difference = compare(field_type(type_, name).0, old, new).map_err(|why| format!(".{name}{why}"))?;
+        let difference =
+            compare(field_type(type_, name).0, old, new).map_err(|why| format!(".{name}{why}"))?;
         if !difference.is_empty() {
             children.push(Element::Field(name.into()), difference);
         }
@@ -122,7 +139,11 @@ pub(super) fn field_type<'a>(type_: TypeRef<'a>, name: &str) -> (TypeRef<'a>, bo
     }
 }
 
-fn compare_items<'a>(shape: Shape<'a>, old: &'a [Value], new: &'a [Value]) -> Result<Comparison<'a>, String> {
+fn compare_items<'a>(
+    shape: Shape<'a>,
+    old: &'a [Value],
+    new: &'a [Value],
+) -> Result<Comparison<'a>, String> {
     if old.len() == new.len() && old.iter().zip(new).all(|(old, new)| is_same(old, new)) {
         return Ok(Comparison::default());
     }
@@ -142,19 +163,29 @@ fn compare_items<'a>(shape: Shape<'a>, old: &'a [Value], new: &'a [Value]) -> Re
             ([] | [_], [] | [_]) => compare_one(old.first(), new.first())?,
             // Several items with one identity are owned together, without their fields.
             ([_, _, ..], [_, _, ..]) => {
-                let is_equal = old.len() == new.len() && old.iter().zip(&new).all(|(old, new)| is_same(old, new));
+                let is_equal = old.len() == new.len()
+                    && old.iter().zip(&new).all(|(old, new)| is_same(old, new));
                 let modified = FieldSet::default().with_member(!is_equal);
-                Comparison { modified, ..Comparison::default() }
+                Comparison {
+                    modified,
+                    ..Comparison::default()
+                }
             }
             ([_, _, ..], _) => {
-                let mut difference =
-                    new.first().map(|_| compare_one(None, new.first())).transpose()?.unwrap_or_default();
+                let mut difference = new
+                    .first()
+                    .map(|_| compare_one(None, new.first()))
+                    .transpose()?
+                    .unwrap_or_default();
                 difference.removed.is_member = true;
                 difference
             }
             (_, [_, _, ..]) => {
-                let mut difference =
-                    old.first().map(|_| compare_one(old.first(), None)).transpose()?.unwrap_or_default();
+                let mut difference = old
+                    .first()
+                    .map(|_| compare_one(old.first(), None))
+                    .transpose()?
+                    .unwrap_or_default();
                 difference.added.is_member = true;
                 difference
             }
@@ -173,28 +204,57 @@ pub(super) fn item_type(shape: Shape<'_>) -> TypeRef<'_> {
 }
 
 /// What identifies a list's item: its value in a set, the values of its keys otherwise.
-pub(super) fn identity<'a>(shape: Shape<'a>, at: usize, item: &'a Value) -> Result<Element<'a>, String> {
+pub(super) fn identity<'a>(
+    shape: Shape<'a>,
+    at: usize,
+    item: &'a Value,
+) -> Result<Element<'a>, String> {
     let refused = |why: String| format!(": element {at}: {why}");
-    let Shape::ListMap { keys, item: item_type } = shape else {
+    let Shape::ListMap {
+        keys,
+        item: item_type,
+    } = shape
+    else {
         return match item {
-            Value::Object(_) => Err(refused("associative list without keys has an element that's a map type".into())),
-            Value::Array(_) => Err(refused("not supported: associative list with lists as elements".into())),
-            Value::Null => Err(refused("associative list without keys has an element that's an explicit null".into())),
+            Value::Object(_) => Err(refused(
+                "associative list without keys has an element that's a map type".into(),
+            )),
+            Value::Array(_) => Err(refused(
+                "not supported: associative list with lists as elements".into(),
+            )),
+            Value::Null => Err(refused(
+                "associative list without keys has an element that's an explicit null".into(),
+            )),
             scalar => Ok(Element::Value(Cow::Borrowed(scalar))),
         };
     };
     let item = match item {
         Value::Object(item) => item,
-        Value::Null => return Err(refused("associative list with keys may not have a null element".into())),
-        _ => return Err(refused("associative list with keys may not have non-map elements".into())),
+        Value::Null => {
+            return Err(refused(
+                "associative list with keys may not have a null element".into(),
+            ));
+        }
+        _ => {
+            return Err(refused(
+                "associative list with keys may not have non-map elements".into(),
+            ));
+        }
     };
     let value = |key: &'a str| {
-        let value = item.get(key).map(Cow::Borrowed).or_else(|| item_type.field(key)?.default())?;
+        let value = item
+            .get(key)
+            .map(Cow::Borrowed)
+            .or_else(|| item_type.field(key)?.default())?;
         Some((Cow::Borrowed(key), value))
     };
     let found: Vec<_> = keys.iter().filter_map(|key| value(key)).collect();
     if found.is_empty() && !keys.is_empty() {
-        let keys = keys.iter().map(|key| format!("{key:?}")).collect::<Vec<_>>().join(" ");
+        let keys = keys
+            .iter()
+            .map(|key| format!("{key:?}"))
+            .collect::<Vec<_>>()
+            .join(" ");
         let why = format!(
             "associative list with keys has an element that omits all key fields [{keys}] \
              (and doesn't have default values for any key fields)"
@@ -251,7 +311,8 @@ pub(super) fn with_parents<'a>(set: FieldSet<'a>, type_: TypeRef<'_>) -> FieldSe
     })
 }
 
-/// Adapts a set that was written when a field still had separate owners for its parts, which is atomic now.
+/// Adapts a set that was written when a field still had separate owners for its parts, which is
+/// atomic now.
 pub(super) fn reconciled<'a>(set: FieldSet<'a>, type_: TypeRef<'_>) -> FieldSet<'a> {
     match type_.shape() {
         Shape::Atomic(_) if set.has_children() => FieldSet::member(),

@@ -8,24 +8,27 @@ use crate::status::ApiError;
 use crate::{limits, nesting};
 
 pub(super) fn apply(doc: &Value, ops: &[u8]) -> Result<Value, ApiError> {
-    let Patch(ops) =
-        serde_json::from_slice(ops).map_err(|e| ApiError::bad_request(format!("error decoding patch: {e}")))?;
+    let Patch(ops) = serde_json::from_slice(ops)
+        .map_err(|e| ApiError::bad_request(format!("error decoding patch: {e}")))?;
     if ops.len() > limits::JSON_PATCH_OPERATIONS_MAX {
         let (max, got) = (limits::JSON_PATCH_OPERATIONS_MAX, ops.len());
-        return Err(too_large(&format!("The allowed maximum operations in a JSON patch is {max}, got {got}")));
+        return Err(too_large(&format!(
+            "The allowed maximum operations in a JSON patch is {max}, got {got}"
+        )));
     }
     let mut patched = doc.clone();
     let (mut copied_size, mut moved_items) = (0, 0);
     for op in &ops {
         check_growth(&patched, op, &mut copied_size)?;
         check_effort(&patched, op, &mut moved_items)?;
-        json_patch::patch_unsafe(&mut patched, std::slice::from_ref(op)).map_err(|why| does_not_apply(&why))?;
+        json_patch::patch_unsafe(&mut patched, std::slice::from_ref(op))
+            .map_err(|why| does_not_apply(&why))?;
     }
     Ok(patched)
 }
 
-/// Limits the size and depth of the result. `copy` can double an object with each operation, and too deeply nested
-/// objects could be stored but not parsed again.
+/// Limits the size and depth of the result. `copy` can double an object with each operation, and
+/// too deeply nested objects could be stored but not parsed again.
 fn check_growth(doc: &Value, op: &PatchOperation, copied_size: &mut usize) -> Result<(), ApiError> {
     let placed = match op {
         PatchOperation::Add(add) => Some(&add.value),
@@ -39,32 +42,45 @@ fn check_growth(doc: &Value, op: &PatchOperation, copied_size: &mut usize) -> Re
         *copied_size += placed.to_string().len();
         if *copied_size > limits::JSON_PATCH_COPIED_SIZE_MAX {
             let max = limits::JSON_PATCH_COPIED_SIZE_MAX;
-            return Err(too_large(&format!("The copies of a JSON patch may not exceed {max} bytes")));
+            return Err(too_large(&format!(
+                "The copies of a JSON patch may not exceed {max} bytes"
+            )));
         }
     }
     let parents = op.path().as_str().matches('/').count();
     nesting::check(parents + nesting::depth(placed))
 }
 
-/// Limits insertions and removals near the start of long lists, each of which shifts all later items.
+/// Limits insertions and removals near the start of long lists, each of which shifts all later
+/// items.
 fn check_effort(doc: &Value, op: &PatchOperation, moved_items: &mut usize) -> Result<(), ApiError> {
     let length = |path: &str| {
-        let list = path.rsplit_once('/').and_then(|(list, _)| doc.pointer(list));
+        let list = path
+            .rsplit_once('/')
+            .and_then(|(list, _)| doc.pointer(list));
         list.and_then(Value::as_array).map_or(0, Vec::len)
     };
     *moved_items += match op {
-        PatchOperation::Add(_) | PatchOperation::Remove(_) | PatchOperation::Copy(_) => length(op.path().as_str()),
+        PatchOperation::Add(_) | PatchOperation::Remove(_) | PatchOperation::Copy(_) => {
+            length(op.path().as_str())
+        }
         PatchOperation::Move(from) => length(op.path().as_str()) + length(from.from.as_str()),
         PatchOperation::Replace(_) | PatchOperation::Test(_) => 0,
     };
     if *moved_items > limits::JSON_PATCH_MOVED_ITEMS_MAX {
-        return Err(too_large("The operations of a JSON patch move too many list items"));
+        return Err(too_large(
+            "The operations of a JSON patch move too many list items",
+        ));
     }
     Ok(())
 }
 
 fn too_large(message: &str) -> ApiError {
-    ApiError::new(413, "RequestEntityTooLarge", format!("Request entity too large: {message}"))
+    ApiError::new(
+        413,
+        "RequestEntityTooLarge",
+        format!("Request entity too large: {message}"),
+    )
 }
 
 #[cfg(test)]
@@ -93,7 +109,10 @@ mod tests {
                 json!([{"op": "add", "path": "/l/0", "value": "z"}]),
                 json!({"a": 1, "l": ["z", "x", "y"], "o": {"~/": true}}),
             ),
-            (json!([{"op": "remove", "path": "/o/~0~1"}]), json!({"a": 1, "l": ["x", "y"], "o": {}})),
+            (
+                json!([{"op": "remove", "path": "/o/~0~1"}]),
+                json!({"a": 1, "l": ["x", "y"], "o": {}}),
+            ),
             (
                 json!([{"op": "replace", "path": "/a", "value": null}]),
                 json!({"a": null, "l": ["x", "y"], "o": {"~/": true}}),
@@ -106,7 +125,10 @@ mod tests {
                 json!([{"op": "copy", "from": "/a", "path": "/c"}]),
                 json!({"a": 1, "l": ["x", "y"], "o": {"~/": true}, "c": 1}),
             ),
-            (json!([{"op": "test", "path": "/a", "value": 1}]), doc.clone()),
+            (
+                json!([{"op": "test", "path": "/a", "value": 1}]),
+                doc.clone(),
+            ),
         ] {
             assert_eq!(patched(&doc, &ops), Ok(expected), "{ops}");
         }
@@ -115,20 +137,38 @@ mod tests {
     #[test]
     fn inapplicable_patches_are_422_and_malformed_ones_400() {
         let doc = json!({"a": 1});
-        assert_eq!(patched(&doc, &json!([{"op": "test", "path": "/a", "value": 2}])), Err(422));
-        assert_eq!(patched(&doc, &json!([{"op": "remove", "path": "/b"}])), Err(422));
-        assert_eq!(patched(&doc, &json!([{"op": "replace", "path": "/b/c", "value": 2}])), Err(422));
-        assert_eq!(patched(&doc, &json!([{"op": "fly", "path": "/a"}])), Err(400));
+        assert_eq!(
+            patched(&doc, &json!([{"op": "test", "path": "/a", "value": 2}])),
+            Err(422)
+        );
+        assert_eq!(
+            patched(&doc, &json!([{"op": "remove", "path": "/b"}])),
+            Err(422)
+        );
+        assert_eq!(
+            patched(
+                &doc,
+                &json!([{"op": "replace", "path": "/b/c", "value": 2}])
+            ),
+            Err(422)
+        );
+        assert_eq!(
+            patched(&doc, &json!([{"op": "fly", "path": "/a"}])),
+            Err(400)
+        );
         assert_eq!(patched(&doc, &json!({"a": 2})), Err(400));
     }
 
     #[test]
     fn excessive_operations_and_copies_are_413() {
-        let ops: Vec<Value> =
-            (0..=limits::JSON_PATCH_OPERATIONS_MAX).map(|_| json!({"op": "test", "path": "/a", "value": 1})).collect();
+        let ops: Vec<Value> = (0..=limits::JSON_PATCH_OPERATIONS_MAX)
+            .map(|_| json!({"op": "test", "path": "/a", "value": 1}))
+            .collect();
         assert_eq!(patched(&json!({"a": 1}), &json!(ops)), Err(413));
         // Each copy doubles the document, so 40 of them would make a terabyte.
-        let ops: Vec<Value> = (0..40).map(|_| json!({"op": "copy", "from": "/l", "path": "/l/-"})).collect();
+        let ops: Vec<Value> = (0..40)
+            .map(|_| json!({"op": "copy", "from": "/l", "path": "/l/-"}))
+            .collect();
         assert_eq!(patched(&json!({"l": ["x"]}), &json!(ops)), Err(413));
     }
 

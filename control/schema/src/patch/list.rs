@@ -31,8 +31,14 @@ pub(super) struct Positions {
 
 impl Positions {
     pub(super) fn new(items: &[Value], by: Identity) -> Self {
-        let mut positions = Self { by, positions: HashMap::with_capacity(items.len()) };
-        items.iter().enumerate().for_each(|(at, item)| positions.insert(item, at));
+        let mut positions = Self {
+            by,
+            positions: HashMap::with_capacity(items.len()),
+        };
+        items
+            .iter()
+            .enumerate()
+            .for_each(|(at, item)| positions.insert(item, at));
         positions
     }
 
@@ -51,15 +57,25 @@ impl Positions {
 /// Union of both lists without duplicates, in order of first appearance.
 pub(super) fn union(old: &[Value], change: &[Value]) -> Vec<Value> {
     let mut seen = HashSet::with_capacity(old.len() + change.len());
-    old.iter().chain(change).filter(|item| seen.insert(item.to_string())).cloned().collect()
+    old.iter()
+        .chain(change)
+        .filter(|item| seen.insert(item.to_string()))
+        .cloned()
+        .collect()
 }
 
-/// Sorts a merged list. Items in `order` follow it, the others follow `server_order`, and a server item precedes a
-/// patched one if it did so on the server.
-pub(super) fn ordered(merged: Vec<Value>, order: &[Value], server_order: &[Value], by: Identity) -> Vec<Value> {
+/// Sorts a merged list. Items in `order` follow it, the others follow `server_order`, and a server
+/// item precedes a patched one if it did so on the server.
+pub(super) fn ordered(
+    merged: Vec<Value>,
+    order: &[Value],
+    server_order: &[Value],
+    by: Identity,
+) -> Vec<Value> {
     let (order, server_order) = (Positions::new(order, by), Positions::new(server_order, by));
-    let (mut patched, mut server_only): (Vec<Value>, Vec<Value>) =
-        merged.into_iter().partition(|item| order.get(item).is_some());
+    let (mut patched, mut server_only): (Vec<Value>, Vec<Value>) = merged
+        .into_iter()
+        .partition(|item| order.get(item).is_some());
     patched.sort_by_cached_key(|item| order.get(item));
     server_only.sort_by_cached_key(|item| server_order.get(item));
     let mut all = Vec::with_capacity(patched.len() + server_only.len());
@@ -86,17 +102,31 @@ mod tests {
 
     fn ordered_names(merged: &[&str], order: &[&str], server_order: &[&str]) -> Vec<String> {
         let values = |names: &[&str]| names.iter().map(|name| json!(name)).collect::<Vec<_>>();
-        ordered(values(merged), &values(order), &values(server_order), Identity::Value)
-            .iter()
-            .map(|v| v.as_str().unwrap().to_owned())
-            .collect()
+        ordered(
+            values(merged),
+            &values(order),
+            &values(server_order),
+            Identity::Value,
+        )
+        .iter()
+        .map(|v| v.as_str().unwrap().to_owned())
+        .collect()
     }
 
     #[test]
     fn patched_items_are_reordered_and_others_keep_their_position() {
-        assert_eq!(ordered_names(&["a", "b"], &["b", "a"], &["a", "b"]), ["b", "a"]);
-        assert_eq!(ordered_names(&["a", "s", "b"], &["a", "b"], &["a", "s", "b"]), ["a", "s", "b"]);
-        assert_eq!(ordered_names(&["s", "a", "new"], &["a", "new"], &["s", "a"]), ["s", "a", "new"]);
+        assert_eq!(
+            ordered_names(&["a", "b"], &["b", "a"], &["a", "b"]),
+            ["b", "a"]
+        );
+        assert_eq!(
+            ordered_names(&["a", "s", "b"], &["a", "b"], &["a", "s", "b"]),
+            ["a", "s", "b"]
+        );
+        assert_eq!(
+            ordered_names(&["s", "a", "new"], &["a", "new"], &["s", "a"]),
+            ["s", "a", "new"]
+        );
         assert_eq!(ordered_names(&["s", "new"], &["new"], &["s"]), ["new", "s"]);
     }
 }

@@ -1,9 +1,9 @@
 //! Strategic merge patch: a merge patch that merges lists by key, plus directives.
 //!
-//! Follows `strategicpatch.StrategicMergeMapPatch` in Kubernetes' apimachinery, for which kubectl computes its patches.
-//! The directives are `$patch: replace|delete` in an object or list item, `$retainKeys`, `$setElementOrder/<list>` and
-//! `$deleteFromPrimitiveList/<list>`. Merge keys come from the schema table. Unknown fields merge as in RFC 7386, and
-//! the caller prunes them.
+//! Follows `strategicpatch.StrategicMergeMapPatch` in Kubernetes' apimachinery, for which kubectl
+//! computes its patches. The directives are `$patch: replace|delete` in an object or list item,
+//! `$retainKeys`, `$setElementOrder/<list>` and `$deleteFromPrimitiveList/<list>`. Merge keys come
+//! from the schema table. Unknown fields merge as in RFC 7386, and the caller prunes them.
 
 use std::collections::{HashMap, HashSet};
 
@@ -34,12 +34,18 @@ pub(super) fn apply(doc: Value, patch: &Value, gvk: &Gvk) -> Result<Value, ApiEr
         ));
     };
     let (Value::Object(doc), Value::Object(patch)) = (doc, patch) else {
-        return Err(ApiError::bad_request("a strategic merge patch must be a JSON object"));
+        return Err(ApiError::bad_request(
+            "a strategic merge patch must be a JSON object",
+        ));
     };
     merge_object(doc, patch.clone(), Some(schema)).map(Value::Object)
 }
 
-fn merge_object(mut original: Object, mut patch: Object, schema: Schema) -> Result<Object, ApiError> {
+fn merge_object(
+    mut original: Object,
+    mut patch: Object,
+    schema: Schema,
+) -> Result<Object, ApiError> {
     if let Some(directive) = patch.shift_remove(PATCH) {
         return match directive.as_str() {
             Some("replace") => Ok(without_directives(patch)),
@@ -72,14 +78,21 @@ fn merge_object(mut original: Object, mut patch: Object, schema: Schema) -> Resu
 }
 
 /// Merges a field. Returns its name if it must be removed.
-fn merge_field(original: &mut Object, key: String, change: Value, schema: Schema) -> Result<Option<String>, ApiError> {
+fn merge_field(
+    original: &mut Object,
+    key: String,
+    change: Value,
+    schema: Schema,
+) -> Result<Option<String>, ApiError> {
     let field = schema.and_then(|message| message.field(&key));
     let strategy = field.map(|field| field.patch.strategy).unwrap_or_default();
     let merged = match (original.get_mut(&key).map(Value::take), change) {
         (Some(Value::Object(old)), Value::Object(change)) if strategy != Strategy::Replace => {
             Value::Object(merge_object(old, change, field.and_then(message_of))?)
         }
-        (Some(Value::Array(old)), Value::Array(change)) => Value::Array(merge_list(old, change, field)?),
+        (Some(Value::Array(old)), Value::Array(change)) => {
+            Value::Array(merge_list(old, change, field)?)
+        }
         // `$patch: delete` of a missing field.
         (None, change) => match cleaned(change) {
             Some(value) => value,
@@ -102,10 +115,16 @@ fn message_of(field: &Field) -> Schema {
     }
 }
 
-fn merge_list(old: Vec<Value>, change: Vec<Value>, field: Option<&Field>) -> Result<Vec<Value>, ApiError> {
+fn merge_list(
+    old: Vec<Value>,
+    change: Vec<Value>,
+    field: Option<&Field>,
+) -> Result<Vec<Value>, ApiError> {
     let strategy = field.map(|field| field.patch.strategy).unwrap_or_default();
     match strategy {
-        Strategy::Default | Strategy::Replace => Ok(change.into_iter().filter_map(cleaned).collect()),
+        Strategy::Default | Strategy::Replace => {
+            Ok(change.into_iter().filter_map(cleaned).collect())
+        }
         Strategy::MergeSet => {
             let merged = list::union(&old, &change);
             Ok(list::ordered(merged, &change, &old, Identity::Value))
@@ -131,11 +150,19 @@ fn apply_item_directives(
         match item.get(PATCH) {
             None => plain.push(item),
             Some(Value::String(directive)) if directive == "delete" => {
-                deleted.insert(Identity::Field(key).id(&item).ok_or_else(|| no_merge_key(&item, key))?);
+                deleted.insert(
+                    Identity::Field(key)
+                        .id(&item)
+                        .ok_or_else(|| no_merge_key(&item, key))?,
+                );
             }
             Some(Value::String(directive)) if directive == "replace" => is_replaced = true,
             Some(Value::String(directive)) if directive == "merge" => {
-                return Err(ApiError::new(500, "", "merging lists cannot yet be specified in the patch"));
+                return Err(ApiError::new(
+                    500,
+                    "",
+                    "merging lists cannot yet be specified in the patch",
+                ));
             }
             Some(_) => return Err(unknown_directive(&item)),
         }
@@ -143,7 +170,11 @@ fn apply_item_directives(
     if is_replaced {
         items.clear();
     } else if !deleted.is_empty() {
-        items.retain(|old| Identity::Field(key).id(old).is_none_or(|id| !deleted.contains(&id)));
+        items.retain(|old| {
+            Identity::Field(key)
+                .id(old)
+                .is_none_or(|id| !deleted.contains(&id))
+        });
     }
     Ok((items, plain))
 }
@@ -170,7 +201,9 @@ fn merge_items(
             )));
         }
         match position.map(|at| &mut items[at]) {
-            Some(Value::Object(old)) => *old = merge_object(std::mem::take(old), change.clone(), schema)?,
+            Some(Value::Object(old)) => {
+                *old = merge_object(std::mem::take(old), change.clone(), schema)?
+            }
             _ => {
                 positions.insert(item, items.len());
                 items.extend(cleaned(item.clone()));
@@ -180,17 +213,32 @@ fn merge_items(
     Ok(items)
 }
 
-/// Applies each `$setElementOrder/<list>` together with the patch of its list, and removes both from the patch.
-fn merge_ordered_lists(original: &mut Object, patch: &mut Object, schema: Schema) -> Result<(), ApiError> {
-    let directives: Vec<String> = patch.keys().filter(|key| key.starts_with(SET_ELEMENT_ORDER)).cloned().collect();
+/// Applies each `$setElementOrder/<list>` together with the patch of its list, and removes both
+/// from the patch.
+fn merge_ordered_lists(
+    original: &mut Object,
+    patch: &mut Object,
+    schema: Schema,
+) -> Result<(), ApiError> {
+    let directives: Vec<String> = patch
+        .keys()
+        .filter(|key| key.starts_with(SET_ELEMENT_ORDER))
+        .cloned()
+        .collect();
     if directives.len() > limits::PATCH_ORDERS_MAX {
         let max = limits::PATCH_ORDERS_MAX;
-        return Err(ApiError::bad_request(format!("a patch can set the order of at most {max} lists per object")));
+        return Err(ApiError::bad_request(format!(
+            "a patch can set the order of at most {max} lists per object"
+        )));
     }
     for directive in directives {
         let order = patch.shift_remove(&directive);
-        let (Some(Value::Array(order)), Some(name)) = (order, directive.strip_prefix(SET_ELEMENT_ORDER)) else {
-            return Err(ApiError::bad_request("invalid patch format of setElementOrder list"));
+        let (Some(Value::Array(order)), Some(name)) =
+            (order, directive.strip_prefix(SET_ELEMENT_ORDER))
+        else {
+            return Err(ApiError::bad_request(
+                "invalid patch format of setElementOrder list",
+            ));
         };
         let field = schema.and_then(|message| message.field(name));
         let by = match field.map(|field| field.patch.strategy) {
@@ -242,20 +290,36 @@ fn check_order(change: &[Value], order: &[Value], by: Identity) -> Result<(), Ap
 
 fn retain_keys(original: &mut Object, patch: &Object, kept: &Value) -> Result<(), ApiError> {
     let malformed = || ApiError::bad_request("invalid patch format of retainKeys");
-    let kept: HashSet<&str> = kept.as_array().ok_or_else(malformed)?.iter().filter_map(Value::as_str).collect();
-    let is_directive = |key: &str| key.starts_with(SET_ELEMENT_ORDER) || key.starts_with(DELETE_FROM_PRIMITIVE_LIST);
-    let is_covered =
-        |(key, value): (&String, &Value)| value.is_null() || is_directive(key) || kept.contains(key.as_str());
+    let kept: HashSet<&str> = kept
+        .as_array()
+        .ok_or_else(malformed)?
+        .iter()
+        .filter_map(Value::as_str)
+        .collect();
+    let is_directive = |key: &str| {
+        key.starts_with(SET_ELEMENT_ORDER) || key.starts_with(DELETE_FROM_PRIMITIVE_LIST)
+    };
+    let is_covered = |(key, value): (&String, &Value)| {
+        value.is_null() || is_directive(key) || kept.contains(key.as_str())
+    };
     if !patch.iter().all(is_covered) {
-        return Err(does_not_apply(&"patch content doesn't match retainKeys list"));
+        return Err(does_not_apply(
+            &"patch content doesn't match retainKeys list",
+        ));
     }
     original.retain(|key, _| kept.contains(key.as_str()));
     Ok(())
 }
 
-fn delete_from_primitive_list(original: &mut Object, name: &str, deleted: &Value) -> Result<(), ApiError> {
+fn delete_from_primitive_list(
+    original: &mut Object,
+    name: &str,
+    deleted: &Value,
+) -> Result<(), ApiError> {
     let Value::Array(deleted) = deleted else {
-        return Err(ApiError::bad_request("invalid patch format of primitive list"));
+        return Err(ApiError::bad_request(
+            "invalid patch format of primitive list",
+        ));
     };
     if let Some(Value::Array(items)) = original.get_mut(name) {
         let deleted: HashSet<String> = deleted.iter().map(Value::to_string).collect();
@@ -266,20 +330,44 @@ fn delete_from_primitive_list(original: &mut Object, name: &str, deleted: &Value
 
 /// A 500, as for all mistakes in a patch that Kubernetes has not classified.
 fn no_merge_key(item: &Value, key: &str) -> ApiError {
-    ApiError::new(500, "", format!("map: {} does not contain declared merge key: {key}", go_value(item)))
+    ApiError::new(
+        500,
+        "",
+        format!(
+            "map: {} does not contain declared merge key: {key}",
+            go_value(item)
+        ),
+    )
 }
 
 fn unknown_directive(map: &Value) -> ApiError {
-    ApiError::new(500, "", format!("unknown patch type: {} in map: {}", go_value(&map[PATCH]), go_value(map)))
+    ApiError::new(
+        500,
+        "",
+        format!(
+            "unknown patch type: {} in map: {}",
+            go_value(&map[PATCH]),
+            go_value(map)
+        ),
+    )
 }
 
-/// Removes nulls and directives from a patch value that is inserted as it is. `None` if it only deletes.
+/// Removes nulls and directives from a patch value that is inserted as it is. `None` if it only
+/// deletes.
 fn cleaned(value: Value) -> Option<Value> {
     match value {
         Value::Null => None,
-        Value::Object(map) if map.get(PATCH).is_some_and(|directive| directive == "delete") => None,
+        Value::Object(map)
+            if map
+                .get(PATCH)
+                .is_some_and(|directive| directive == "delete") =>
+        {
+            None
+        }
         Value::Object(map) => Some(Value::Object(without_directives(map))),
-        Value::Array(items) => Some(Value::Array(items.into_iter().filter_map(cleaned).collect())),
+        Value::Array(items) => Some(Value::Array(
+            items.into_iter().filter_map(cleaned).collect(),
+        )),
         scalar => Some(scalar),
     }
 }
@@ -291,5 +379,8 @@ fn without_directives(map: Object) -> Object {
             || key.starts_with(SET_ELEMENT_ORDER)
             || key.starts_with(DELETE_FROM_PRIMITIVE_LIST)
     };
-    map.into_iter().filter(|(key, _)| !is_directive(key)).filter_map(|(key, v)| Some((key, cleaned(v)?))).collect()
+    map.into_iter()
+        .filter(|(key, _)| !is_directive(key))
+        .filter_map(|(key, v)| Some((key, cleaned(v)?)))
+        .collect()
 }

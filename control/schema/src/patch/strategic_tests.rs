@@ -13,7 +13,9 @@ fn check(kind: (&str, &str), doc: &Value, patch: &Value, expected: &Value) {
 }
 
 fn refused(kind: (&str, &str), doc: &Value, patch: &Value) -> u16 {
-    strategic(doc, patch, &Gvk::from_api_version(kind.0, kind.1)).unwrap_err().code
+    strategic(doc, patch, &Gvk::from_api_version(kind.0, kind.1))
+        .unwrap_err()
+        .code
 }
 
 const POD: (&str, &str) = ("v1", "Pod");
@@ -41,32 +43,43 @@ fn kubectl_apply_changes_one_containers_image() {
 #[test]
 fn kubectl_apply_deletes_and_reorders_variables() {
     let env = |items: Value| json!({"spec": {"template": {"spec": {"containers": [{"name": "c", "env": items}]}}}});
-    let doc = env(json!([{"name": "A", "value": "1"}, {"name": "B", "value": "2"}, {"name": "C", "value": "3"}]));
+    let doc = env(
+        json!([{"name": "A", "value": "1"}, {"name": "B", "value": "2"}, {"name": "C", "value": "3"}]),
+    );
     let patch = json!({"spec": {"template": {"spec": {
         "$setElementOrder/containers": [{"name": "c"}],
         "containers": [{"name": "c",
             "$setElementOrder/env": [{"name": "C"}, {"name": "A"}],
             "env": [{"$patch": "delete", "name": "B"}]}]}}}});
-    check(DEPLOYMENT, &doc, &patch, &env(json!([{"name": "C", "value": "3"}, {"name": "A", "value": "1"}])));
+    check(
+        DEPLOYMENT,
+        &doc,
+        &patch,
+        &env(json!([{"name": "C", "value": "3"}, {"name": "A", "value": "1"}])),
+    );
 }
 
 #[test]
 fn pod_templates_merge_like_pods() {
-    for kind in [("v1", "ReplicationController"), ("batch/v1", "Job"), ("apps/v1", "DaemonSet")] {
+    for kind in [
+        ("v1", "ReplicationController"),
+        ("batch/v1", "Job"),
+        ("apps/v1", "DaemonSet"),
+    ] {
         let doc = json!({"spec": {"template": {"spec": {"containers": [{"name": "a", "image": "1"}, {"name": "b"}]}}}});
-        let patch = json!({"spec": {"template": {"spec": {"containers": [{"name": "a", "image": "2"}]}}}});
-        let expected =
-            json!({"spec": {"template": {"spec": {"containers": [{"name": "a", "image": "2"}, {"name": "b"}]}}}});
+        let patch =
+            json!({"spec": {"template": {"spec": {"containers": [{"name": "a", "image": "2"}]}}}});
+        let expected = json!({"spec": {"template": {"spec": {"containers": [{"name": "a", "image": "2"}, {"name": "b"}]}}}});
         check(kind, &doc, &patch, &expected);
     }
 }
 
 #[test]
 fn null_replaces_a_variables_value_by_a_source() {
-    let doc = json!({"spec": {"containers": [{"name": "c", "env": [{"name": "A", "value": "1"}]}]}});
+    let doc =
+        json!({"spec": {"containers": [{"name": "c", "env": [{"name": "A", "value": "1"}]}]}});
     let source = json!({"fieldRef": {"fieldPath": "metadata.name"}});
-    let patch =
-        json!({"spec": {"containers": [{"name": "c", "env": [{"name": "A", "value": null, "valueFrom": source}]}]}});
+    let patch = json!({"spec": {"containers": [{"name": "c", "env": [{"name": "A", "value": null, "valueFrom": source}]}]}});
     let expected = json!({"spec": {"containers": [{"name": "c", "env": [{"name": "A", "valueFrom": source}]}]}});
     check(POD, &doc, &patch, &expected);
 }
@@ -84,7 +97,8 @@ fn null_deletes_fields_and_is_never_stored() {
     let doc = json!({"metadata": {"labels": {"a": "1", "b": "2"}, "finalizers": ["x"]}, "spec": {"hostname": "h"}});
     let patch = json!({"metadata": {"labels": {"a": null, "z": null}, "finalizers": null},
         "spec": {"hostname": null, "securityContext": {"runAsUser": null, "runAsGroup": 1}}});
-    let expected = json!({"metadata": {"labels": {"b": "2"}}, "spec": {"securityContext": {"runAsGroup": 1}}});
+    let expected =
+        json!({"metadata": {"labels": {"b": "2"}}, "spec": {"securityContext": {"runAsGroup": 1}}});
     check(POD, &doc, &patch, &expected);
 }
 
@@ -92,12 +106,27 @@ fn null_deletes_fields_and_is_never_stored() {
 fn finalizers_merge_as_a_set() {
     let doc = json!({"metadata": {"finalizers": ["a", "b", "c"]}});
     let merged = json!({"metadata": {"finalizers": ["c", "d"]}});
-    check(POD, &doc, &merged, &json!({"metadata": {"finalizers": ["a", "b", "c", "d"]}}));
+    check(
+        POD,
+        &doc,
+        &merged,
+        &json!({"metadata": {"finalizers": ["a", "b", "c", "d"]}}),
+    );
     let deleted = json!({"metadata": {"$deleteFromPrimitiveList/finalizers": ["b"]}});
-    check(POD, &doc, &deleted, &json!({"metadata": {"finalizers": ["a", "c"]}}));
+    check(
+        POD,
+        &doc,
+        &deleted,
+        &json!({"metadata": {"finalizers": ["a", "c"]}}),
+    );
     let both = json!({"metadata": {"$deleteFromPrimitiveList/finalizers": ["a"],
         "$setElementOrder/finalizers": ["d", "c", "b"], "finalizers": ["d"]}});
-    check(POD, &doc, &both, &json!({"metadata": {"finalizers": ["d", "c", "b"]}}));
+    check(
+        POD,
+        &doc,
+        &both,
+        &json!({"metadata": {"finalizers": ["d", "c", "b"]}}),
+    );
 }
 
 #[test]
@@ -148,7 +177,10 @@ fn retain_keys_removes_other_union_members() {
         &json!({"spec": {"volumes": [{"name": "v", "hostPath": {"path": "/x"}}]}}),
     );
     let uncovered = json!({"spec": {"strategy": {"$retainKeys": ["type"], "rollingUpdate": {}}}});
-    assert_eq!(refused(DEPLOYMENT, &json!({"spec": {"strategy": {}}}), &uncovered), 422);
+    assert_eq!(
+        refused(DEPLOYMENT, &json!({"spec": {"strategy": {}}}), &uncovered),
+        422
+    );
 }
 
 #[test]
@@ -157,8 +189,7 @@ fn patch_directives_replace_and_delete() {
         "containers": [{"name": "a"}, {"name": "b"}]}});
     let patch = json!({"metadata": {"labels": {"$patch": "replace", "b": "2"}},
         "spec": {"nodeSelector": {"$patch": "delete"}, "containers": [{"$patch": "replace"}, {"name": "z"}]}});
-    let expected =
-        json!({"metadata": {"labels": {"b": "2"}}, "spec": {"nodeSelector": {}, "containers": [{"name": "z"}]}});
+    let expected = json!({"metadata": {"labels": {"b": "2"}}, "spec": {"nodeSelector": {}, "containers": [{"name": "z"}]}});
     check(POD, &doc, &patch, &expected);
     let unknown = json!({"spec": {"containers": [{"$patch": "twist", "name": "a"}]}});
     assert_eq!(refused(POD, &doc, &unknown), 500);
@@ -186,12 +217,22 @@ fn directives_are_not_stored_in_new_items() {
 #[test]
 fn malformed_patches_are_rejected() {
     let doc = json!({"spec": {"containers": [{"name": "a"}]}});
-    assert_eq!(refused(POD, &doc, &json!({"spec": {"containers": [{"image": "x"}]}})), 500);
+    assert_eq!(
+        refused(
+            POD,
+            &doc,
+            &json!({"spec": {"containers": [{"image": "x"}]}})
+        ),
+        500
+    );
     assert_eq!(refused(POD, &doc, &json!([1])), 400);
     let disordered = json!({"spec": {"$setElementOrder/containers": [{"name": "a"}, {"name": "b"}],
         "containers": [{"name": "b"}, {"name": "a"}]}});
     assert_eq!(refused(POD, &doc, &disordered), 400);
-    assert_eq!(refused(("example.com/v1", "Widget"), &doc, &json!({"spec": {}})), 415);
+    assert_eq!(
+        refused(("example.com/v1", "Widget"), &doc, &json!({"spec": {}})),
+        415
+    );
 }
 
 #[test]
@@ -207,10 +248,18 @@ fn unknown_fields_merge_as_in_rfc_7386() {
 #[test]
 fn an_item_cannot_be_merged_again_and_again() {
     let patched = |times| {
-        let patch = serde_json::json!({"spec": {"ports": vec![serde_json::json!({"port": 53}); times]}});
-        super::strategic(&serde_json::json!({"spec": {"ports": []}}), &patch, &crate::Gvk::new("", "v1", "Service"))
+        let patch =
+            serde_json::json!({"spec": {"ports": vec![serde_json::json!({"port": 53}); times]}});
+        super::strategic(
+            &serde_json::json!({"spec": {"ports": []}}),
+            &patch,
+            &crate::Gvk::new("", "v1", "Service"),
+        )
     };
     assert!(patched(crate::limits::PATCH_REPETITIONS_MAX).is_ok());
     let refused = patched(crate::limits::PATCH_REPETITIONS_MAX + 1).unwrap_err();
-    assert_eq!(refused.message, "a patch can have at most 16 list items with the same port");
+    assert_eq!(
+        refused.message,
+        "a patch can have at most 16 list items with the same port"
+    );
 }

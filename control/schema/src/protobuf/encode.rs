@@ -11,8 +11,8 @@ use super::MAGIC;
 use crate::Gvk;
 use crate::table::{Element, Field, Message, Shape, Simpler, Table};
 
-/// Encodes an object, or a list such as `PodList`, with its `k8s\0` envelope. `None` for a kind without protobuf, or if the
-/// object does not match its type.
+/// Encodes an object, or a list such as `PodList`, with its `k8s\0` envelope. `None` for a kind
+/// without protobuf, or if the object does not match its type.
 #[must_use]
 pub fn encode(object: &Value, gvk: &Gvk) -> Option<Vec<u8>> {
     let object = object.as_object()?;
@@ -24,9 +24,19 @@ pub fn encode(object: &Value, gvk: &Gvk) -> Option<Vec<u8>> {
             let item = table.kind(&Gvk::new(&gvk.group, &gvk.version, item))?;
             let metadata = object.get("metadata").and_then(Value::as_object);
             let mut bytes = Vec::new();
-            fields(&mut bytes, table.named("meta.v1.ListMeta")?, metadata.unwrap_or(&Map::new()), &[])?;
+            fields(
+                &mut bytes,
+                table.named("meta.v1.ListMeta")?,
+                metadata.unwrap_or(&Map::new()),
+                &[],
+            )?;
             put_bytes(&mut raw, 1, &bytes);
-            for object in object.get("items").and_then(Value::as_array).into_iter().flatten() {
+            for object in object
+                .get("items")
+                .and_then(Value::as_array)
+                .into_iter()
+                .flatten()
+            {
                 bytes.clear();
                 fields(&mut bytes, item, object.as_object()?, &[])?;
                 put_bytes(&mut raw, 2, &bytes);
@@ -34,7 +44,11 @@ pub fn encode(object: &Value, gvk: &Gvk) -> Option<Vec<u8>> {
         }
         (None, None) => return None,
     }
-    let api_version = if gvk.group.is_empty() { gvk.version.clone() } else { format!("{}/{}", gvk.group, gvk.version) };
+    let api_version = if gvk.group.is_empty() {
+        gvk.version.clone()
+    } else {
+        format!("{}/{}", gvk.group, gvk.version)
+    };
     let mut type_meta = Vec::new();
     put_bytes(&mut type_meta, 1, api_version.as_bytes());
     put_bytes(&mut type_meta, 2, gvk.kind.as_bytes());
@@ -44,8 +58,8 @@ pub fn encode(object: &Value, gvk: &Gvk) -> Option<Vec<u8>> {
     Some(out)
 }
 
-/// Encodes a watch event, such as `ADDED`, with an object from [`encode`]. The stream puts its length in front, as four
-/// bytes, most significant first.
+/// Encodes a watch event, such as `ADDED`, with an object from [`encode`]. The stream puts its
+/// length in front, as four bytes, most significant first.
 #[must_use]
 pub fn encode_event(type_: &str, object: &[u8]) -> Vec<u8> {
     let mut raw = Vec::new();
@@ -76,10 +90,17 @@ fn put_bytes(out: &mut Vec<u8>, tag: u16, bytes: &[u8]) {
 }
 
 /// Encodes the fields of an object that the inlined message at `outer` contains.
-fn fields(out: &mut Vec<u8>, message: &Message, object: &Map<String, Value>, outer: &[u16]) -> Option<()> {
+fn fields(
+    out: &mut Vec<u8>,
+    message: &Message,
+    object: &Map<String, Value>,
+    outer: &[u16],
+) -> Option<()> {
     let mut inlined = Vec::new();
     for field in message.fields() {
-        let Some(value) = object.get(field.name).filter(|value| !value.is_null()) else { continue };
+        let Some(value) = object.get(field.name).filter(|value| !value.is_null()) else {
+            continue;
+        };
         if *field.outer_tags == *outer {
             encode_field(out, field, value)?;
         } else if let Some(inner) = field.outer_tags.get(..=outer.len())
@@ -154,20 +175,37 @@ fn element(out: &mut Vec<u8>, tag: u16, element_type: Element, value: &Value) ->
         Element::Time | Element::MicroTime => {
             let time: Timestamp = value.as_str()?.parse().ok()?;
             put_number(&mut inner, 1, time.as_second() as u64);
-            put_number(&mut inner, 2, u64::from(time.subsec_nanosecond().unsigned_abs()));
+            put_number(
+                &mut inner,
+                2,
+                u64::from(time.subsec_nanosecond().unsigned_abs()),
+            );
         }
-        Element::Raw | Element::Fields => put_bytes(&mut inner, 1, &serde_json::to_vec(value).ok()?),
-        Element::Message(id) => fields(&mut inner, Table::get().message(id), value.as_object()?, &[])?,
+        Element::Raw | Element::Fields => {
+            put_bytes(&mut inner, 1, &serde_json::to_vec(value).ok()?)
+        }
+        Element::Message(id) => fields(
+            &mut inner,
+            Table::get().message(id),
+            value.as_object()?,
+            &[],
+        )?,
         Element::SchemaOr(simpler, id) => {
             let schema = Element::Message(id);
             match (simpler, value) {
-                (Simpler::Bool, Value::Bool(is_allowed)) => put_number(&mut inner, 1, u64::from(*is_allowed)),
+                (Simpler::Bool, Value::Bool(is_allowed)) => {
+                    put_number(&mut inner, 1, u64::from(*is_allowed))
+                }
                 (Simpler::Bool, value) => {
                     put_number(&mut inner, 1, 1);
                     element(&mut inner, 2, schema, value)?;
                 }
                 (simpler, Value::Array(items)) => {
-                    let item_type = if simpler == Simpler::Strings { Element::String } else { schema };
+                    let item_type = if simpler == Simpler::Strings {
+                        Element::String
+                    } else {
+                        schema
+                    };
                     for item in items {
                         element(&mut inner, 2, item_type, item)?;
                     }

@@ -21,7 +21,11 @@ pub(super) fn quantity(bytes: &[u8]) -> Result<Value, DecodeError> {
             text = wire.text(tag)?;
         }
     }
-    Ok(if text.is_empty() { "0".into() } else { text.into() })
+    Ok(if text.is_empty() {
+        "0".into()
+    } else {
+        text.into()
+    })
 }
 
 /// {1: kind (0 number, 1 text), 2: number, 3: text}.
@@ -39,8 +43,8 @@ pub(super) fn int_or_string(bytes: &[u8]) -> Result<Value, DecodeError> {
     Ok(if is_text { text.into() } else { number.into() })
 }
 
-/// {1: seconds, 2: nanoseconds} to RFC 3339 with `digits` fractional digits. An empty message is Go's zero time, which
-/// is `null` in JSON.
+/// {1: seconds, 2: nanoseconds} to RFC 3339 with `digits` fractional digits. An empty message is
+/// Go's zero time, which is `null` in JSON.
 pub(super) fn time(bytes: &[u8], digits: u8) -> Result<Option<Value>, DecodeError> {
     if bytes.is_empty() {
         return Ok(None);
@@ -56,7 +60,9 @@ pub(super) fn time(bytes: &[u8], digits: u8) -> Result<Option<Value>, DecodeErro
     }
     let nanos = if digits == 0 { 0 } else { nanos };
     let time = Timestamp::new(seconds, nanos).map_err(|_| DecodeError::Malformed("time"))?;
-    Ok(Some(format!("{time:.precision$}", precision = usize::from(digits)).into()))
+    Ok(Some(
+        format!("{time:.precision$}", precision = usize::from(digits)).into(),
+    ))
 }
 
 /// {1: JSON text}: RawExtension and FieldsV1.
@@ -71,5 +77,7 @@ pub(super) fn raw(bytes: &[u8]) -> Result<Option<Value>, DecodeError> {
     if json.is_empty() {
         return Ok(None);
     }
-    serde_json::from_slice(json).map(Some).map_err(|_| DecodeError::Malformed("embedded JSON"))
+    serde_json::from_slice(json)
+        .map(Some)
+        .map_err(|_| DecodeError::Malformed("embedded JSON"))
 }

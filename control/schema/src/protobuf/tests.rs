@@ -7,7 +7,8 @@ use serde_json::{Value, json};
 use super::*;
 
 fn check(body: &str, api_version: &str, expected: Value) {
-    let (gvk, value) = decode(&STANDARD.decode(body).unwrap()).unwrap_or_else(|e| panic!("{body}: {e}"));
+    let (gvk, value) =
+        decode(&STANDARD.decode(body).unwrap()).unwrap_or_else(|e| panic!("{body}: {e}"));
     assert_eq!(gvk, Gvk::from_api_version(api_version, &gvk.kind));
     assert_eq!(value, expected);
 }
@@ -15,8 +16,7 @@ fn check(body: &str, api_version: &str, expected: Value) {
 /// `kubectl create configmap settings --from-literal=color=blue --from-literal=empty=`
 #[test]
 fn kubectl_creates_a_config_map() {
-    let body =
-        "azhzAAoPCgJ2MRIJQ29uZmlnTWFwEjQKGAoIc2V0dGluZ3MSABoAIgAqADIAOABCABINCgVjb2xvchIEYmx1ZRIJCgVlbXB0eRIAGgAiAA==";
+    let body = "azhzAAoPCgJ2MRIJQ29uZmlnTWFwEjQKGAoIc2V0dGluZ3MSABoAIgAqADIAOABCABINCgVjb2xvchIEYmx1ZRIJCgVlbXB0eRIAGgAiAA==";
     let expected = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "settings"},
         "data": {"color": "blue", "empty": ""}});
     check(body, "v1", expected);
@@ -63,22 +63,32 @@ fn zeros_are_kept_for_pointers_only() {
         AQAaADIAQgBKAFIAWABgAGgAggEAigEAmgEAwgEAIgIKACgAOAAaDAgAEAAYACAAKAA4ABoAIgA=";
     let (_, value) = decode(&STANDARD.decode(body).unwrap()).unwrap();
     assert_eq!(value["spec"]["replicas"], json!(0));
-    assert_eq!(value["spec"]["minReadySeconds"], Value::Null, "not a pointer");
-    assert_eq!(value["spec"]["template"]["spec"]["containers"][0]["ports"], json!([{"containerPort": 80}]));
-    assert_eq!(value["spec"]["selector"], json!({"matchLabels": {"app": "web"}}));
+    assert_eq!(
+        value["spec"]["minReadySeconds"],
+        Value::Null,
+        "not a pointer"
+    );
+    assert_eq!(
+        value["spec"]["template"]["spec"]["containers"][0]["ports"],
+        json!([{"containerPort": 80}])
+    );
+    assert_eq!(
+        value["spec"]["selector"],
+        json!({"matchLabels": {"app": "web"}})
+    );
 }
 
 /// `kubectl create token robot --duration=20m`
 #[test]
 fn kubectl_creates_a_token() {
-    let body =
-        "azhzAAooChhhdXRoZW50aWNhdGlvbi5rOHMuaW8vdjESDFRva2VuUmVxdWVzdBIdChAKABIAGgAiACoAMgA4AEIAEgMgsAkaBAoAEgAaACIA";
+    let body = "azhzAAooChhhdXRoZW50aWNhdGlvbi5rOHMuaW8vdjESDFRva2VuUmVxdWVzdBIdChAKABIAGgAiACoAMgA4AEIAEgMgsAkaBAoAEgAaACIA";
     let (gvk, value) = decode(&STANDARD.decode(body).unwrap()).unwrap();
     assert_eq!(gvk, Gvk::new("authentication.k8s.io", "v1", "TokenRequest"));
     assert_eq!(value["spec"]["expirationSeconds"], json!(1200));
 }
 
-/// `kubectl create poddisruptionbudget p --selector=app=x --min-available=50%` and `… quota q --hard=cpu=1,memory=1Gi`
+/// `kubectl create poddisruptionbudget p --selector=app=x --min-available=50%` and `… quota q
+/// --hard=cpu=1,memory=1Gi`
 #[test]
 fn percentages_and_quantities_become_strings() {
     let budget = "azhzAAogCglwb2xpY3kvdjESE1BvZERpc3J1cHRpb25CdWRnZXQSOAoRCgFwEgAaACIAKgAyADgAQgASFwoJCAEQABoDNTAlEgoKCAoD\
@@ -107,7 +117,11 @@ fn number(tag: u16, number: u8) -> Vec<u8> {
 
 fn key(tag: u16, wire_type: u16) -> Vec<u8> {
     let key = tag << 3 | wire_type;
-    if key < 128 { vec![key as u8] } else { vec![(key & 127) as u8 | 128, (key >> 7) as u8] }
+    if key < 128 {
+        vec![key as u8]
+    } else {
+        vec![(key & 127) as u8 | 128, (key >> 7) as u8]
+    }
 }
 
 fn envelope(api_version: &str, kind: &str, raw: &[u8]) -> Vec<u8> {
@@ -118,7 +132,12 @@ fn envelope(api_version: &str, kind: &str, raw: &[u8]) -> Vec<u8> {
 #[test]
 fn delete_options_exist_in_every_group() {
     // gracePeriodSeconds 0, propagationPolicy, preconditions {uid}
-    let raw = [number(1, 0), field(4, b"Orphan"), field(2, &field(1, b"u-1"))].concat();
+    let raw = [
+        number(1, 0),
+        field(4, b"Orphan"),
+        field(2, &field(1, b"u-1")),
+    ]
+    .concat();
     let (_, value) = decode(&envelope("apps/v1", "DeleteOptions", &raw)).unwrap();
     let expected = json!({"apiVersion": "apps/v1", "kind": "DeleteOptions", "gracePeriodSeconds": 0,
         "propagationPolicy": "Orphan", "preconditions": {"uid": "u-1"}});
@@ -139,10 +158,17 @@ fn inlined_messages_are_flattened() {
 /// `userInfo.extra` is a map of lists, which protobuf wraps in messages.
 #[test]
 fn wrapped_lists_and_negative_numbers_are_decoded() {
-    let entry = [field(1, b"scopes"), field(2, &[field(1, b"a"), field(1, b"b")].concat())].concat();
+    let entry = [
+        field(1, b"scopes"),
+        field(2, &[field(1, b"a"), field(1, b"b")].concat()),
+    ]
+    .concat();
     let raw = field(3, &field(2, &field(4, &entry)));
     let (_, value) = decode(&envelope("authentication.k8s.io/v1", "TokenReview", &raw)).unwrap();
-    assert_eq!(value["status"]["user"]["extra"], json!({"scopes": ["a", "b"]}));
+    assert_eq!(
+        value["status"]["user"]["extra"],
+        json!({"scopes": ["a", "b"]})
+    );
     let minus_one = [vec![1 << 3], vec![0xff; 9], vec![1]].concat();
     let (_, value) = decode(&envelope("v1", "DeleteOptions", &minus_one)).unwrap();
     assert_eq!(value["gracePeriodSeconds"], json!(-1));
@@ -153,7 +179,10 @@ fn times_become_rfc_3339_and_the_zero_time_is_absent() {
     let seconds = [1 << 3, 0x90, 0xe7, 0xed, 0xcb, 0x06];
     let times = |bytes: &[u8], digits| special::time(bytes, digits).unwrap();
     assert_eq!(times(&seconds, 0), Some(json!("2026-01-29T14:49:52Z")));
-    assert_eq!(times(&[&seconds[..], &[2 << 3, 0xe8, 0x07]].concat(), 6), Some(json!("2026-01-29T14:49:52.000001Z")));
+    assert_eq!(
+        times(&[&seconds[..], &[2 << 3, 0xe8, 0x07]].concat(), 6),
+        Some(json!("2026-01-29T14:49:52.000001Z"))
+    );
     assert_eq!(times(&[], 0), None);
 }
 
@@ -165,7 +194,10 @@ fn malformed_bodies_are_rejected() {
     assert_eq!(refused(&envelope("v1", "Gadget", b"")), 400);
     assert_eq!(refused(&envelope("v1", "Pod", &[1 << 3 | 2, 5, 1])), 400);
     assert_eq!(refused(&envelope("v1", "Pod", &number(1, 5))), 400);
-    assert_eq!(refused(&envelope("v1", "ConfigMap", &field(2, &field(1, &[0xff])))), 400);
+    assert_eq!(
+        refused(&envelope("v1", "ConfigMap", &field(2, &field(1, &[0xff])))),
+        400
+    );
 }
 
 proptest::proptest! {
@@ -193,6 +225,9 @@ fn lists_and_events_are_encoded() {
         tags.push(tag);
     }
     assert_eq!(tags, [1, 2, 2]);
-    assert_eq!(encode_event("ADDED", b"x"), b"\x0a\x05ADDED\x12\x03\x0a\x01x");
+    assert_eq!(
+        encode_event("ADDED", b"x"),
+        b"\x0a\x05ADDED\x12\x03\x0a\x01x"
+    );
     assert!(encode(&json!({}), &Gvk::new("example.com", "v1", "Widget")).is_none());
 }

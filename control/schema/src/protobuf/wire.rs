@@ -18,7 +18,11 @@ pub(super) enum Wire<'a> {
 
 impl<'a> Wire<'a> {
     pub(super) fn bytes(self, tag: u32) -> Result<&'a [u8], DecodeError> {
-        if let Self::Bytes(bytes) = self { Ok(bytes) } else { Err(DecodeError::WireType(tag)) }
+        if let Self::Bytes(bytes) = self {
+            Ok(bytes)
+        } else {
+            Err(DecodeError::WireType(tag))
+        }
     }
 
     pub(super) fn text(self, tag: u32) -> Result<&'a str, DecodeError> {
@@ -26,11 +30,19 @@ impl<'a> Wire<'a> {
     }
 
     pub(super) fn varint(self, tag: u32) -> Result<u64, DecodeError> {
-        if let Self::Varint(number) = self { Ok(number) } else { Err(DecodeError::WireType(tag)) }
+        if let Self::Varint(number) = self {
+            Ok(number)
+        } else {
+            Err(DecodeError::WireType(tag))
+        }
     }
 
     pub(super) fn fixed64(self, tag: u32) -> Result<u64, DecodeError> {
-        if let Self::Fixed64(bits) = self { Ok(bits) } else { Err(DecodeError::WireType(tag)) }
+        if let Self::Fixed64(bits) = self {
+            Ok(bits)
+        } else {
+            Err(DecodeError::WireType(tag))
+        }
     }
 }
 
@@ -84,7 +96,10 @@ impl<'a> Reader<'a> {
     }
 
     fn take(&mut self, length: usize) -> Result<&'a [u8], DecodeError> {
-        let (taken, rest) = self.rest.split_at_checked(length).ok_or(DecodeError::Truncated)?;
+        let (taken, rest) = self
+            .rest
+            .split_at_checked(length)
+            .ok_or(DecodeError::Truncated)?;
         self.rest = rest;
         Ok(taken)
     }

@@ -1,9 +1,10 @@
 //! Checks a stored object in one pass over its text, without building it in memory.
 //!
-//! Every server caches every write, and parsing an object only to encode it again would cost each of them as much as
-//! handling the request. This pass accepts only what the API server itself writes: compact JSON with sorted metadata.
-//! For anything else it gives up, and [`super::parse`] and [`super::check_types`] decide. So it may refuse too much, but
-//! must never accept what they refuse.
+//! Every server caches every write, and parsing an object only to encode it again would cost each
+//! of them as much as handling the request. This pass accepts only what the API server itself
+//! writes: compact JSON with sorted metadata. For anything else it gives up, and [`super::parse`]
+//! and [`super::check_types`] decide. So it may refuse too much, but must never accept what they
+//! refuse.
 
 use serde_json::{Map, Value};
 
@@ -20,20 +21,29 @@ pub struct Outline {
     pub version_at: usize,
 }
 
-/// `wanted` are paths such as `spec.nodeName`. Only their first two names count. `None` if the text is unusual in any
-/// way.
+/// `wanted` are paths such as `spec.nodeName`. Only their first two names count. `None` if the text
+/// is unusual in any way.
 #[must_use]
 pub fn outline(message: &Message, json: &[u8], wanted: &[impl AsRef<str>]) -> Option<Outline> {
-    let mut scanner = Scanner { text: str::from_utf8(json).ok()?, at: 0, depth: 0 };
+    let mut scanner = Scanner {
+        text: str::from_utf8(json).ok()?,
+        at: 0,
+        depth: 0,
+    };
     let (mut head, mut version_at) = (Map::new(), None);
     let mut seen = Seen::default();
     scanner.members(|scanner, name| {
         let start = scanner.at;
         if let "kind" | "apiVersion" = name {
-            return head.insert(name.to_owned(), scanner.plain()?.into()).is_none().then_some(());
+            return head
+                .insert(name.to_owned(), scanner.plain()?.into())
+                .is_none()
+                .then_some(());
         }
         let field = seen.field(message, name)?;
-        let below = wanted.iter().filter_map(|path| path.as_ref().strip_prefix(name)?.strip_prefix('.'));
+        let below = wanted
+            .iter()
+            .filter_map(|path| path.as_ref().strip_prefix(name)?.strip_prefix('.'));
         let part = match (field.shape, field.element) {
             _ if wanted.iter().any(|path| path.as_ref() == name) => {
                 scanner.field(field).and_then(|()| scanner.parsed(start))?
@@ -50,7 +60,10 @@ pub fn outline(message: &Message, json: &[u8], wanted: &[impl AsRef<str>]) -> Op
         head.insert(name.to_owned(), part);
         Some(())
     })?;
-    (scanner.at == json.len()).then_some(Outline { head: head.into(), version_at: version_at? })
+    (scanner.at == json.len()).then_some(Outline {
+        head: head.into(),
+        version_at: version_at?,
+    })
 }
 
 /// The fields of one object so far. A repeated one is unusual.
@@ -60,7 +73,9 @@ struct Seen(u128);
 impl Seen {
     fn field<'m>(&mut self, message: &'m Message, name: &str) -> Option<&'m Field> {
         let position = message.position(name)?;
-        let bit = 1_u128.checked_shl(u32::try_from(position).ok()?).filter(|bit| self.0 & bit == 0)?;
+        let bit = 1_u128
+            .checked_shl(u32::try_from(position).ok()?)
+            .filter(|bit| self.0 & bit == 0)?;
         self.0 |= bit;
         Some(&message.fields()[position])
     }
@@ -167,7 +182,12 @@ impl<'a> Scanner<'a> {
         self.sequence("[", "]", item)
     }
 
-    fn sequence(&mut self, open: &str, close: &str, mut next: impl FnMut(&mut Self) -> Option<()>) -> Option<()> {
+    fn sequence(
+        &mut self,
+        open: &str,
+        close: &str,
+        mut next: impl FnMut(&mut Self) -> Option<()>,
+    ) -> Option<()> {
         self.depth += 1;
         (self.depth < SERVED_DEPTH_MAX && self.eat(open)).then_some(())?;
         if !self.eat(close) {
@@ -186,7 +206,9 @@ impl<'a> Scanner<'a> {
         self.eat("\"").then_some(())?;
         let (start, bytes) = (self.at, self.text.as_bytes());
         loop {
-            self.at += bytes[self.at..].iter().position(|byte| matches!(byte, b'"' | b'\\' | ..b' '))?;
+            self.at += bytes[self.at..]
+                .iter()
+                .position(|byte| matches!(byte, b'"' | b'\\' | ..b' '))?;
             match bytes[self.at..] {
                 [b'"', ..] => break,
                 [b'\\', b'"' | b'\\' | b'b' | b'f' | b'n' | b'r' | b't', ..] => self.at += 2,
@@ -205,7 +227,10 @@ impl<'a> Scanner<'a> {
         let start = self.at;
         let is_negative = self.eat("-");
         let first = self.peek()?;
-        self.at += self.text[self.at..].bytes().take_while(u8::is_ascii_digit).count();
+        self.at += self.text[self.at..]
+            .bytes()
+            .take_while(u8::is_ascii_digit)
+            .count();
         let text = &self.text[start..self.at];
         // `-0` is a fraction to the parser, and `01` an error.
         (first != b'0' || (!is_negative && text.len() == 1)).then(|| text.parse().ok())?
@@ -246,28 +271,60 @@ mod tests {
 
     #[test]
     fn the_head_has_the_names_the_labels_and_what_is_wanted() {
-        let Outline { head, version_at } = outline(pod(), POD.as_bytes(), &["spec.nodeName.x", "status"]).unwrap();
+        let Outline { head, version_at } =
+            outline(pod(), POD.as_bytes(), &["spec.nodeName.x", "status"]).unwrap();
         let metadata = json!({"labels": {"a": "b\"é"}, "name": "p"});
         let spec = json!({"nodeName": "n"});
-        assert_eq!(head, json!({"kind": "Pod", "apiVersion": "v1", "metadata": metadata, "spec": spec, "status": {}}));
+        assert_eq!(
+            head,
+            json!({"kind": "Pod", "apiVersion": "v1", "metadata": metadata, "spec": spec, "status": {}})
+        );
         assert!(POD[version_at..].starts_with(r#","uid""#));
     }
 
     #[test]
     fn whatever_is_accepted_is_what_the_parser_would_write() {
-        let deep = format!("{}{},", "[".repeat(SERVED_DEPTH_MAX), "]".repeat(SERVED_DEPTH_MAX));
+        let deep = format!(
+            "{}{},",
+            "[".repeat(SERVED_DEPTH_MAX),
+            "]".repeat(SERVED_DEPTH_MAX)
+        );
         let reserved = format!(r#"{{"{RESERVED_KEY}":"1"}},"#);
-        let mut insertions = vec!["", r#""name":"q","#, r#""nodeName":"m","#, r#""kind":"Pod","#, "null,", "1e999,"];
-        insertions.extend([&*deep, &*reserved, r"\ud800", r"\/", r#""resourceVersion":"1","#]);
-        insertions.extend(["0", "9", "-", ".", "\"", "\\", "{", "}", "[", "]", ",", ":", " ", "\n", "x"]);
+        let mut insertions = vec![
+            "",
+            r#""name":"q","#,
+            r#""nodeName":"m","#,
+            r#""kind":"Pod","#,
+            "null,",
+            "1e999,",
+        ];
+        insertions.extend([
+            &*deep,
+            &*reserved,
+            r"\ud800",
+            r"\/",
+            r#""resourceVersion":"1","#,
+        ]);
+        insertions.extend([
+            "0", "9", "-", ".", "\"", "\\", "{", "}", "[", "]", ",", ":", " ", "\n", "x",
+        ]);
         let mut accepted = 0;
         for (at, removed) in (0..POD.len()).flat_map(|at| [(at, 0), (at, 1)]) {
             for inserted in &insertions {
-                let text = [&POD.as_bytes()[..at], inserted.as_bytes(), &POD.as_bytes()[at + removed..]].concat();
+                let text = [
+                    &POD.as_bytes()[..at],
+                    inserted.as_bytes(),
+                    &POD.as_bytes()[at + removed..],
+                ]
+                .concat();
                 if outline(pod(), &text, &["spec.nodeName"]).is_some() {
                     let shown = String::from_utf8_lossy(&text);
                     let object = parse(&text).unwrap_or_else(|| panic!("{shown}"));
-                    assert_eq!(check_types(TypeRef::Message(pod()), &object), Ok(()), "{shown}");
+                    assert_eq!(
+                        check_types(TypeRef::Message(pod()), &object),
+                        Ok(()),
+                        "{shown}"
+                    );
                     assert_eq!(object.to_string(), shown);
                     accepted += 1;
                 }

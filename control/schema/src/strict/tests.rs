@@ -17,7 +17,11 @@ fn refused(raw: &str) -> String {
     let error = check(&pod(), raw.as_bytes()).unwrap_err();
     assert_eq!(error.code, 400);
     let prefix = "Pod in version \"v1\" cannot be handled as a Pod: ";
-    error.message.strip_prefix(prefix).unwrap_or(&error.message).to_owned()
+    error
+        .message
+        .strip_prefix(prefix)
+        .unwrap_or(&error.message)
+        .to_owned()
 }
 
 #[test]
@@ -43,8 +47,17 @@ fn unknown_fields_are_pruned_and_reported_with_their_path() {
 fn duplicate_fields_are_reported_and_the_last_wins() {
     let raw = r#"{"spec": {"nodeName": "a", "nodeName": "b", "nodeName": "c"}, "metadata": {"labels": {"x": "1", "x": "2"}}}"#;
     let decoded = check(&pod(), raw.as_bytes()).unwrap();
-    assert_eq!(decoded.strict_errors, ["duplicate field \"spec.nodeName\"", "duplicate field \"metadata.labels.x\""]);
-    assert_eq!(decoded.value, json!({"spec": {"nodeName": "c"}, "metadata": {"labels": {"x": "2"}}}));
+    assert_eq!(
+        decoded.strict_errors,
+        [
+            "duplicate field \"spec.nodeName\"",
+            "duplicate field \"metadata.labels.x\""
+        ]
+    );
+    assert_eq!(
+        decoded.value,
+        json!({"spec": {"nodeName": "c"}, "metadata": {"labels": {"x": "2"}}})
+    );
     assert_eq!(
         duplicates(br#"{"a": {"b": 1, "b": 2}, "c": [{"d": 1, "d": 1}]}"#),
         ["duplicate field \"a.b\"", "duplicate field \"c[0].d\""]
@@ -58,7 +71,10 @@ fn repeated_objects_merge_in_json_only() {
     let merged = json!({"name": "a", "labels": {"x": "1", "y": "2"}, "finalizers": ["b"]});
     assert_eq!(check(&pod(), raw).unwrap().value["metadata"], merged);
     let last = json!({"labels": {"y": "2"}, "finalizers": ["b"]});
-    assert_eq!(check_json_or_yaml(&pod(), raw).unwrap().value["metadata"], last);
+    assert_eq!(
+        check_json_or_yaml(&pod(), raw).unwrap().value["metadata"],
+        last
+    );
 }
 
 #[test]
@@ -94,8 +110,14 @@ fn type_errors_match_gos_messages() {
             r#"{"metadata": {"labels": {"a": true}}}"#,
             "json: cannot unmarshal bool into Go struct field ObjectMeta.metadata.labels of type string",
         ),
-        (r#"{"spec": []}"#, "json: cannot unmarshal array into Go struct field Pod.spec of type v1.PodSpec"),
-        ("[]", "json: cannot unmarshal array into Go value of type v1.Pod"),
+        (
+            r#"{"spec": []}"#,
+            "json: cannot unmarshal array into Go struct field Pod.spec of type v1.PodSpec",
+        ),
+        (
+            "[]",
+            "json: cannot unmarshal array into Go value of type v1.Pod",
+        ),
         (
             r#"{"spec": {"containers": [{"resources": {"limits": {"cpu": "lots"}}}]}}"#,
             "quantities must match the regular expression '^([+-]?[0-9.]+)([eEinumkKMGTP]*[-+]?[0-9]*)$'",
@@ -110,7 +132,10 @@ fn null_counts_as_absent() {
     let raw = r#"{"metadata": {"creationTimestamp": null, "labels": null, "annotations": {"a": null}},
         "spec": {"containers": [null], "hostname": null}}"#;
     let decoded = check(&pod(), raw.as_bytes()).unwrap();
-    assert_eq!(decoded.value, json!({"metadata": {"annotations": {"a": ""}}, "spec": {"containers": [{}]}}));
+    assert_eq!(
+        decoded.value,
+        json!({"metadata": {"annotations": {"a": ""}}, "spec": {"containers": [{}]}})
+    );
     assert!(decoded.strict_errors.is_empty());
 }
 
@@ -119,8 +144,15 @@ fn invalid_json_is_rejected_and_unknown_kinds_are_only_parsed() {
     assert!(refused("{\"spec\": ").contains("EOF"));
     assert!(refused("{} {}").contains("trailing"));
     let widget = Gvk::new("example.com", "v1", "Widget");
-    let decoded = check(&widget, br#"{"kind": "Widget", "spec": {"any": [1, null, "x"]}}"#).unwrap();
-    assert_eq!(decoded.value, json!({"kind": "Widget", "spec": {"any": [1, null, "x"]}}));
+    let decoded = check(
+        &widget,
+        br#"{"kind": "Widget", "spec": {"any": [1, null, "x"]}}"#,
+    )
+    .unwrap();
+    assert_eq!(
+        decoded.value,
+        json!({"kind": "Widget", "spec": {"any": [1, null, "x"]}})
+    );
 }
 
 /// StatefulSet's volumeClaimTemplates are complete objects, unlike pod templates.
@@ -129,17 +161,27 @@ fn embedded_objects_may_have_a_type() {
     let set = Gvk::new("apps", "v1", "StatefulSet");
     let raw = br#"{"spec": {"template": {"kind": "Pod"},
         "volumeClaimTemplates": [{"apiVersion": "v1", "kind": "PersistentVolumeClaim"}]}}"#;
-    assert_eq!(check(&set, raw).unwrap().strict_errors, ["unknown field \"spec.template.kind\""]);
+    assert_eq!(
+        check(&set, raw).unwrap().strict_errors,
+        ["unknown field \"spec.template.kind\""]
+    );
 }
 
 #[test]
 fn strict_errors_are_limited_in_number_and_length() {
     let many: Vec<String> = (0..1000).map(|n| format!("\"u{n}\": 1")).collect();
-    assert_eq!(strict_errors(&format!("{{{}}}", many.join(","))).len(), limits::STRICT_ERRORS_MAX);
+    assert_eq!(
+        strict_errors(&format!("{{{}}}", many.join(","))).len(),
+        limits::STRICT_ERRORS_MAX
+    );
     let long = "k".repeat(1 << 20);
     let below = vec!["\"a\": 1"; 1000].join(",");
     let errors = duplicates(format!("{{\"{long}\": {{{below}}}}}").as_bytes());
-    assert!(errors.len() == 1 && errors[0].len() < 2 * limits::FIELD_PATH_SIZE_MAX, "{}", errors[0].len());
+    assert!(
+        errors.len() == 1 && errors[0].len() < 2 * limits::FIELD_PATH_SIZE_MAX,
+        "{}",
+        errors[0].len()
+    );
 }
 
 #[test]
@@ -147,35 +189,73 @@ fn bytes_are_stored_as_one_line_of_base64() {
     let read = |data: Value| {
         let body = json!({"data": {"a": data}}).to_string();
         let decoded = check(&Gvk::new("", "v1", "Secret"), body.as_bytes());
-        decoded.map(|mut decoded| decoded.value["data"]["a"].take()).map_err(|error| error.message)
+        decoded
+            .map(|mut decoded| decoded.value["data"]["a"].take())
+            .map_err(|error| error.message)
     };
-    for data in [json!("b25l\r\nIQ==\n"), json!("b25lIR=="), json!([111, 110, 101, 33])] {
+    for data in [
+        json!("b25l\r\nIQ==\n"),
+        json!("b25lIR=="),
+        json!([111, 110, 101, 33]),
+    ] {
         assert_eq!(read(data), Ok(json!("b25lIQ==")));
     }
-    assert!(read(json!("b25l\nI?==")).unwrap_err().ends_with("illegal base64 data at input byte 6"));
-    assert!(read(json!([256])).unwrap_err().ends_with("number 256 into Go struct field Secret.data of type uint8"));
+    assert!(
+        read(json!("b25l\nI?=="))
+            .unwrap_err()
+            .ends_with("illegal base64 data at input byte 6")
+    );
+    assert!(
+        read(json!([256]))
+            .unwrap_err()
+            .ends_with("number 256 into Go struct field Secret.data of type uint8")
+    );
 }
 
 #[test]
 fn quantities_are_canonical_in_every_field() {
     let raw = br#"{"spec": {"overhead": {"cpu": 0.5}, "volumes": [{"emptyDir": {"sizeLimit": " 0.5Gi "}}]}}"#;
-    let expected = json!({"overhead": {"cpu": "500m"}, "volumes": [{"emptyDir": {"sizeLimit": "512Mi"}}]});
+    let expected =
+        json!({"overhead": {"cpu": "500m"}, "volumes": [{"emptyDir": {"sizeLimit": "512Mi"}}]});
     assert_eq!(check(&pod(), raw).unwrap().value["spec"], expected);
 }
 
 #[test]
 fn yaml_in_flow_style_is_not_taken_for_invalid_json() {
-    for raw in ["{spec: {priority: 1}}", "{\"spec\": {\"priority\": 1}}\n---\n", "spec:\n  priority: 1\n"] {
-        assert_eq!(check_json_or_yaml(&pod(), raw.as_bytes()).unwrap().value, json!({"spec": {"priority": 1}}));
+    for raw in [
+        "{spec: {priority: 1}}",
+        "{\"spec\": {\"priority\": 1}}\n---\n",
+        "spec:\n  priority: 1\n",
+    ] {
+        assert_eq!(
+            check_json_or_yaml(&pod(), raw.as_bytes()).unwrap().value,
+            json!({"spec": {"priority": 1}})
+        );
     }
-    assert_eq!(check_json_or_yaml(&pod(), b"{spec: {").unwrap_err().code, 400);
+    assert_eq!(
+        check_json_or_yaml(&pod(), b"{spec: {").unwrap_err().code,
+        400
+    );
 }
 
 #[test]
 fn yaml_bodies_are_validated_like_json() {
-    let decoded = check_yaml(&pod(), b"spec:\n  priority: 1.0\n  foo: 1\n  nodeName: a\n  nodeName: b\n").unwrap();
-    assert_eq!(decoded.value, json!({"spec": {"priority": 1, "nodeName": "b"}}));
-    assert_eq!(decoded.strict_errors, ["line 5: key \"nodeName\" already set in map", "unknown field \"spec.foo\""]);
+    let decoded = check_yaml(
+        &pod(),
+        b"spec:\n  priority: 1.0\n  foo: 1\n  nodeName: a\n  nodeName: b\n",
+    )
+    .unwrap();
+    assert_eq!(
+        decoded.value,
+        json!({"spec": {"priority": 1, "nodeName": "b"}})
+    );
+    assert_eq!(
+        decoded.strict_errors,
+        [
+            "line 5: key \"nodeName\" already set in map",
+            "unknown field \"spec.foo\""
+        ]
+    );
 }
 
 #[test]
@@ -183,24 +263,42 @@ fn expansion_and_depth_of_yaml_are_limited() {
     let list = |item: &str, count: usize| vec![item; count].join(",");
     let aliases = list("*a", 10_000);
     for (name, text) in [
-        ("values", format!("a: &a [{}]\nb: [{aliases}]", list("x", 10_000))),
-        ("text", format!("a: &a \"{}\"\nb: [{aliases}]", "x".repeat(10_000))),
+        (
+            "values",
+            format!("a: &a [{}]\nb: [{aliases}]", list("x", 10_000)),
+        ),
+        (
+            "text",
+            format!("a: &a \"{}\"\nb: [{aliases}]", "x".repeat(10_000)),
+        ),
         ("depth", format!("{}x", "- ".repeat(1000))),
-        ("depth of a flow", format!("{}{}", "[".repeat(1000), "]".repeat(1000))),
+        (
+            "depth of a flow",
+            format!("{}{}", "[".repeat(1000), "]".repeat(1000)),
+        ),
     ] {
         let refused = plain_yaml(text.as_bytes()).unwrap_err();
-        assert!(refused.code == 400 && refused.message.len() < 1000, "{name}: {refused}");
+        assert!(
+            refused.code == 400 && refused.message.len() < 1000,
+            "{name}: {refused}"
+        );
     }
     let deep = format!("{}x", "- ".repeat(limits::OBJECT_DEPTH_MAX));
-    assert!(plain_yaml(deep.as_bytes()).is_ok(), "the maximum depth fits onto the stack");
+    assert!(
+        plain_yaml(deep.as_bytes()).is_ok(),
+        "the maximum depth fits onto the stack"
+    );
 }
 
-/// In a CustomResourceDefinition, a boolean, a list or strings may replace a schema. Go decodes these leniently.
+/// In a CustomResourceDefinition, a boolean, a list or strings may replace a schema. Go decodes
+/// these leniently.
 #[test]
 fn schemas_of_custom_resources_have_simpler_forms() {
     let gvk = Gvk::new("apiextensions.k8s.io", "v1", "CustomResourceDefinition");
     let decoded = |schema: &str| {
-        let body = format!(r#"{{"spec": {{"versions": [{{"schema": {{"openAPIV3Schema": {schema}}}}}]}}}}"#);
+        let body = format!(
+            r#"{{"spec": {{"versions": [{{"schema": {{"openAPIV3Schema": {schema}}}}}]}}}}"#
+        );
         check(&gvk, body.as_bytes())
     };
     let valid = decoded(
@@ -208,14 +306,26 @@ fn schemas_of_custom_resources_have_simpler_forms() {
             "additionalItems": {"type": "string", "nonsense": 1}, "dependencies": {"a": ["b"], "c": {}}, "nonsense": 1}"#,
     )
     .unwrap();
-    assert_eq!(valid.strict_errors, [r#"unknown field "spec.versions[0].schema.openAPIV3Schema.nonsense""#]);
+    assert_eq!(
+        valid.strict_errors,
+        [r#"unknown field "spec.versions[0].schema.openAPIV3Schema.nonsense""#]
+    );
     let schema = &valid.value["spec"]["versions"][0]["schema"]["openAPIV3Schema"];
     assert_eq!(
         *schema,
         json!({"x-kubernetes-list-type": "map", "default": {"any": 1}, "additionalProperties": false, "items": {},
             "additionalItems": {"type": "string"}, "dependencies": {"a": ["b"], "c": {}}})
     );
-    assert!(decoded(r#"{"items": [{"type": "string"}, {}]}"#).unwrap().strict_errors.is_empty());
+    assert!(
+        decoded(r#"{"items": [{"type": "string"}, {}]}"#)
+            .unwrap()
+            .strict_errors
+            .is_empty()
+    );
     let error = decoded(r#"{"additionalProperties": "yes"}"#).unwrap_err();
-    assert!(error.message.ends_with("boolean or JSON schema expected"), "{}", error.message);
+    assert!(
+        error.message.ends_with("boolean or JSON schema expected"),
+        "{}",
+        error.message
+    );
 }

@@ -23,7 +23,8 @@ pub(super) struct Walk {
     path: Vec<Step>,
     /// The enclosing messages, innermost last.
     messages: Vec<&'static Message>,
-    /// Enclosing [`Element::SchemaOr`]. In them, as in Go, unknown fields are dropped without an error.
+    /// Enclosing [`Element::SchemaOr`]. In them, as in Go, unknown fields are dropped without an
+    /// error.
     lenient_levels: usize,
     /// Whether a repeated field is decoded into its earlier value, see [`merge`].
     merges_duplicates: bool,
@@ -60,14 +61,21 @@ pub(super) struct Node<'w> {
 }
 
 impl Walk {
-    /// For a JSON body. YAML becomes JSON before Go decodes it, and loses its duplicates on the way.
+    /// For a JSON body. YAML becomes JSON before Go decodes it, and loses its duplicates on the
+    /// way.
     pub(super) fn of_json() -> Self {
-        Self { merges_duplicates: true, ..Self::default() }
+        Self {
+            merges_duplicates: true,
+            ..Self::default()
+        }
     }
 
     /// Reports paths below `path`.
     pub(super) fn below(path: &str) -> Self {
-        Self { path: vec![Step::Key(path.to_owned())], ..Self::default() }
+        Self {
+            path: vec![Step::Key(path.to_owned())],
+            ..Self::default()
+        }
     }
 
     /// `spec.containers[0].image`, ending with `last`, and truncated if long.
@@ -102,7 +110,10 @@ impl Walk {
     fn count<E: Error>(&mut self) -> Result<(), E> {
         self.values += 1;
         match self.values > limits::BODY_VALUES_MAX {
-            true => Err(E::custom(format_args!("more than {} values", limits::BODY_VALUES_MAX))),
+            true => Err(E::custom(format_args!(
+                "more than {} values",
+                limits::BODY_VALUES_MAX
+            ))),
             false => Ok(()),
         }
     }
@@ -111,7 +122,10 @@ impl Walk {
     fn count_object<E: Error>(&mut self) -> Result<(), E> {
         self.objects += 1;
         match self.objects > limits::BODY_OBJECTS_MAX {
-            true => Err(E::custom(format_args!("more than {} objects", limits::BODY_OBJECTS_MAX))),
+            true => Err(E::custom(format_args!(
+                "more than {} objects",
+                limits::BODY_OBJECTS_MAX
+            ))),
             false => Ok(()),
         }
     }
@@ -121,13 +135,26 @@ impl Walk {
         if self.type_error.is_some() {
             return;
         }
-        let names: Vec<&str> =
-            self.path.iter().filter_map(|s| if let Step::Field(n) = s { Some(*n) } else { None }).collect();
+        let names: Vec<&str> = self
+            .path
+            .iter()
+            .filter_map(|s| {
+                if let Step::Field(n) = s {
+                    Some(*n)
+                } else {
+                    None
+                }
+            })
+            .collect();
         let place = match self.messages.last() {
-            Some(message) if !names.is_empty() => format!("struct field {}.{}", message.short_name(), names.join(".")),
+            Some(message) if !names.is_empty() => {
+                format!("struct field {}.{}", message.short_name(), names.join("."))
+            }
             _ => "value".to_owned(),
         };
-        self.fail(format!("json: cannot unmarshal {got} into Go {place} of type {expected}"));
+        self.fail(format!(
+            "json: cannot unmarshal {got} into Go {place} of type {expected}"
+        ));
     }
 
     fn fail(&mut self, error: String) {
@@ -173,7 +200,9 @@ impl Expect {
     fn message(self) -> Option<&'static Message> {
         match (self, self.element()) {
             (Self::Message(message), _) => Some(message),
-            (_, Some(Element::Message(id) | Element::SchemaOr(_, id))) => Some(Table::get().message(id)),
+            (_, Some(Element::Message(id) | Element::SchemaOr(_, id))) => {
+                Some(Table::get().message(id))
+            }
             _ => None,
         }
     }
@@ -181,8 +210,12 @@ impl Expect {
     /// The items of a list that replaces a JSON schema.
     fn simpler_item(self) -> Option<Self> {
         match self.element() {
-            Some(Element::SchemaOr(Simpler::List, id)) => Some(Self::SimplerItem(Element::Message(id))),
-            Some(Element::SchemaOr(Simpler::Strings, _)) => Some(Self::SimplerItem(Element::String)),
+            Some(Element::SchemaOr(Simpler::List, id)) => {
+                Some(Self::SimplerItem(Element::Message(id)))
+            }
+            Some(Element::SchemaOr(Simpler::Strings, _)) => {
+                Some(Self::SimplerItem(Element::String))
+            }
             _ => None,
         }
     }
@@ -192,7 +225,8 @@ impl Expect {
     }
 
     fn is_untyped(self) -> bool {
-        matches!(self, Self::Anything) || matches!(self.element(), Some(Element::Raw | Element::Fields))
+        matches!(self, Self::Anything)
+            || matches!(self.element(), Some(Element::Raw | Element::Fields))
     }
 }
 
@@ -274,7 +308,9 @@ impl<'de> Visitor<'de> for Node<'_> {
             Expect::Field(field) if field.shape == Shape::List => Expect::Element(field),
             Expect::ListInMap(field) => Expect::Element(field),
             expect if expect.is_untyped() => Expect::Anything,
-            expect if matches!(expect.element(), Some(Element::Bytes)) => Expect::SimplerItem(Element::Int64),
+            expect if matches!(expect.element(), Some(Element::Bytes)) => {
+                Expect::SimplerItem(Element::Int64)
+            }
             expect => match expect.simpler_item() {
                 Some(item) => item,
                 None => {
@@ -288,7 +324,10 @@ impl<'de> Visitor<'de> for Node<'_> {
         let mut items = Vec::new();
         loop {
             walk.path.push(Step::Index(items.len()));
-            let next = seq.next_element_seed(Node { walk: &mut *walk, expect: item })?;
+            let next = seq.next_element_seed(Node {
+                walk: &mut *walk,
+                expect: item,
+            })?;
             walk.path.pop();
             let Some(value) = next else { break };
             items.push(value.unwrap_or_else(|| leaf::zero(item.element())));
@@ -297,7 +336,9 @@ impl<'de> Visitor<'de> for Node<'_> {
         if !matches!(expect.element(), Some(Element::Bytes)) {
             return Ok(Some(Value::Array(items)));
         }
-        Ok(leaf::listed_bytes(&items).inspect_err(|number| walk.wrong_type(&format!("number {number}"), "uint8")).ok())
+        Ok(leaf::listed_bytes(&items)
+            .inspect_err(|number| walk.wrong_type(&format!("number {number}"), "uint8"))
+            .ok())
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Self::Value, A::Error> {
@@ -327,7 +368,10 @@ impl<'de> Visitor<'de> for Node<'_> {
                 walk.strict_error("duplicate", &key);
             }
             walk.path.push(Step::Key(key.clone()));
-            let entry = map.next_value_seed(Node { walk: &mut *walk, expect: value })?;
+            let entry = map.next_value_seed(Node {
+                walk: &mut *walk,
+                expect: value,
+            })?;
             walk.path.pop();
             object.insert(key, entry.unwrap_or_else(|| leaf::zero(value.element())));
         }
@@ -359,7 +403,10 @@ fn message_fields<'de, A: MapAccess<'de>>(
             seen.push(name);
         }
         walk.path.push(Step::Field(name));
-        let value = map.next_value_seed(Node { walk: &mut *walk, expect })?;
+        let value = map.next_value_seed(Node {
+            walk: &mut *walk,
+            expect,
+        })?;
         walk.path.pop();
         match (value, object.get_mut(&key)) {
             (Some(value), Some(earlier)) if walk.merges_duplicates => merge(earlier, value, expect),
@@ -390,13 +437,20 @@ impl Node<'_> {
         if self.expect.is_untyped() {
             return Some(value);
         }
-        match self.expect.element().map(|element| leaf::read(element, value)) {
+        match self
+            .expect
+            .element()
+            .map(|element| leaf::read(element, value))
+        {
             Some(Ok(value)) => return Some(value),
             Some(Err(leaf::Invalid::Format(why))) => self.walk.fail(why),
             Some(Err(leaf::Invalid::Number(number))) => {
-                self.walk.wrong_type(&format!("number {number}"), &self.expect.go_type());
+                self.walk
+                    .wrong_type(&format!("number {number}"), &self.expect.go_type());
             }
-            Some(Err(leaf::Invalid::Type)) | None => self.walk.wrong_type(got, &self.expect.go_type()),
+            Some(Err(leaf::Invalid::Type)) | None => {
+                self.walk.wrong_type(got, &self.expect.go_type())
+            }
         }
         None
     }

@@ -1,10 +1,11 @@
-//! The Common Expression Language with the functions of Kubernetes: rules of custom resources, admission policies, match
-//! conditions.
+//! The Common Expression Language with the functions of Kubernetes: rules of custom resources,
+//! admission policies, match conditions.
 //!
-//! An expression is compiled once, against the types of its variables, and then runs on JSON without copying it. Whoever can
-//! write a rule must not be able to stall the server: expressions have a limited size and depth, and running them costs a
-//! [`Budget`]. That is why this is not an existing interpreter: the `cel` crate cannot interrupt an expression, has no static
-//! types, and needs ANTLR's runtime to parse.
+//! An expression is compiled once, against the types of its variables, and then runs on JSON
+//! without copying it. Whoever can write a rule must not be able to stall the server: expressions
+//! have a limited size and depth, and running them costs a [`Budget`]. That is why this is not an
+//! existing interpreter: the `cel` crate cannot interrupt an expression, has no static types, and
+//! needs ANTLR's runtime to parse.
 
 mod syntax;
 
@@ -55,7 +56,8 @@ pub struct Compiled<'s> {
 }
 
 impl<'s> Compiled<'s> {
-    /// The worst-case cost of a validation rule whose `self` and `oldSelf` have the schema of `subject`.
+    /// The worst-case cost of a validation rule whose `self` and `oldSelf` have the schema of
+    /// `subject`.
     #[must_use]
     pub fn estimated_cost(&self, subject: Object<'s>) -> u64 {
         cost::estimate(&self.program.root, &self.types, subject)
@@ -67,29 +69,55 @@ impl<'s> Compiled<'s> {
 pub enum Place {
     #[default]
     Validation,
-    /// A MutatingAdmissionPolicy, which may build an `Object{…}` or a `JSONPatch{…}`. Both become maps.
+    /// A MutatingAdmissionPolicy, which may build an `Object{…}` or a `JSONPatch{…}`. Both become
+    /// maps.
     Mutation,
 }
 
 impl Program {
-    /// Compiles an expression that reads `variables`. Those whose type is not known are [`Type::Dyn`].
-    pub fn compile<'s>(text: &str, variables: &[(&str, Type<'s>)], place: Place) -> Result<Compiled<'s>, CompileError> {
+    /// Compiles an expression that reads `variables`. Those whose type is not known are
+    /// [`Type::Dyn`].
+    pub fn compile<'s>(
+        text: &str,
+        variables: &[(&str, Type<'s>)],
+        place: Place,
+    ) -> Result<Compiled<'s>, CompileError> {
         let root = parse::parse(text).map_err(|issue| CompileError::new(text, vec![issue]))?;
-        let variables = variables.iter().map(|(name, type_)| ((*name).to_owned(), type_.clone())).collect();
+        let variables = variables
+            .iter()
+            .map(|(name, type_)| ((*name).to_owned(), type_.clone()))
+            .collect();
         let is_mutation = place == Place::Mutation;
-        let mut check =
-            Check { variables, is_mutation, is_in_format: false, issues: Vec::new(), types: HashMap::new() };
+        let mut check = Check {
+            variables,
+            is_mutation,
+            is_in_format: false,
+            issues: Vec::new(),
+            types: HashMap::new(),
+        };
         let result = check.node(&root);
         match check.issues.is_empty() {
-            true => Ok(Compiled { program: Self { root }, result, types: check.types }),
+            true => Ok(Compiled {
+                program: Self { root },
+                result,
+                types: check.types,
+            }),
             false => Err(CompileError::new(text, check.issues)),
         }
     }
 
     /// Runs the expression. `variables` are those it was compiled with.
-    pub fn run<'v>(&'v self, variables: &[(&'v str, Value<'v>)], budget: &mut Budget) -> Result<Value<'v>, Error> {
+    pub fn run<'v>(
+        &'v self,
+        variables: &[(&'v str, Value<'v>)],
+        budget: &mut Budget,
+    ) -> Result<Value<'v>, Error> {
         budget.start_call();
-        let value = Run { budget: &mut *budget, variables: variables.to_vec() }.node(&self.root)?;
+        let value = Run {
+            budget: &mut *budget,
+            variables: variables.to_vec(),
+        }
+        .node(&self.root)?;
         // Parts may occur many times in a result, which takes more memory once it is JSON.
         budget.charge_text(value.size())?;
         Ok(value)
@@ -112,7 +140,11 @@ pub fn can_be(result: &Type<'_>, expected: &Type<'_>) -> bool {
 fn map_keys<'v>(item: &Value<'v>, keys: &[&str]) -> Vec<Value<'v>> {
     match item {
         Value::Map(map) if !keys.is_empty() => {
-            let key = |name: &&str| map.get(&(*name).to_owned().into()).and_then(Result::ok).unwrap_or(Value::Null);
+            let key = |name: &&str| {
+                map.get(&(*name).to_owned().into())
+                    .and_then(Result::ok)
+                    .unwrap_or(Value::Null)
+            };
             keys.iter().map(key).collect()
         }
         _ => vec![item.clone()],

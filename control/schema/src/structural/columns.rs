@@ -26,8 +26,8 @@ enum ColumnType {
 }
 
 impl Columns {
-    /// The `additionalPrinterColumns` of a version, or the age if there are none. Like upstream, drops an invalid path
-    /// and all columns after it.
+    /// The `additionalPrinterColumns` of a version, or the age if there are none. Like upstream,
+    /// drops an invalid path and all columns after it.
     #[must_use]
     pub fn new(version: &Value) -> Self {
         let age = json!({
@@ -41,7 +41,9 @@ impl Columns {
                             https://git.k8s.io/community/contributors/devel/sig-architecture/api-conventions.md#metadata",
         });
         match version["additionalPrinterColumns"].as_array() {
-            Some(columns) if !columns.is_empty() => Self(columns.iter().map_while(Column::new).collect()),
+            Some(columns) if !columns.is_empty() => {
+                Self(columns.iter().map_while(Column::new).collect())
+            }
             _ => Self(Column::new(&age).into_iter().collect()),
         }
     }
@@ -53,7 +55,10 @@ impl Columns {
 
     /// The cells of an object. `age` turns a time into the time since then.
     pub fn cells(&self, object: &Value, age: impl Fn(&str) -> String) -> Vec<Value> {
-        self.0.iter().map(|column| column.cell(object, &age)).collect()
+        self.0
+            .iter()
+            .map(|column| column.cell(object, &age))
+            .collect()
     }
 }
 
@@ -78,17 +83,26 @@ impl Column {
             "description": description,
             "priority": column["priority"].as_i64().unwrap_or_default(),
         });
-        Some(Self { definition, type_, path: JsonPath::parse(json_path)? })
+        Some(Self {
+            definition,
+            type_,
+            path: JsonPath::parse(json_path)?,
+        })
     }
 
     fn cell(&self, object: &Value, age: impl Fn(&str) -> String) -> Value {
-        let Some(value) = self.path.first(object) else { return Value::Null };
+        let Some(value) = self.path.first(object) else {
+            return Value::Null;
+        };
         match (self.type_, value) {
             (ColumnType::String, value) => text(value).into(),
-            (ColumnType::Integer, Value::Number(number)) => {
-                number.as_i64().or_else(|| number.as_f64().map(|number| number as i64)).into()
+            (ColumnType::Integer, Value::Number(number)) => number
+                .as_i64()
+                .or_else(|| number.as_f64().map(|number| number as i64))
+                .into(),
+            (ColumnType::Number, Value::Number(_)) | (ColumnType::Boolean, Value::Bool(_)) => {
+                value.clone()
             }
-            (ColumnType::Number, Value::Number(_)) | (ColumnType::Boolean, Value::Bool(_)) => value.clone(),
             (ColumnType::Date, Value::String(text)) => match text.parse::<jiff::Timestamp>() {
                 Ok(_) => age(text).into(),
                 Err(_) => "<invalid>".into(),
@@ -102,7 +116,9 @@ fn text(value: &Value) -> String {
     match value {
         Value::Null => "<no value>".to_owned(),
         Value::String(text) => text.clone(),
-        Value::Number(number) if number.is_f64() => number.as_f64().map(go_float).unwrap_or_default(),
+        Value::Number(number) if number.is_f64() => {
+            number.as_f64().map(go_float).unwrap_or_default()
+        }
         other => other.to_string(),
     }
 }
@@ -113,7 +129,8 @@ mod tests {
 
     #[test]
     fn cells_have_the_type_of_their_column() {
-        let column = |type_: &str, path: &str| json!({"name": "x", "type": type_, "jsonPath": path});
+        let column =
+            |type_: &str, path: &str| json!({"name": "x", "type": type_, "jsonPath": path});
         let columns = Columns::new(&json!({"additionalPrinterColumns": [
             column("string", ".spec.list"), column("integer", ".spec.n"), column("integer", ".spec.s"),
             column("date", ".metadata.creationTimestamp"), column("date", ".spec.s"), column("string", ".spec.none"),
@@ -123,12 +140,25 @@ mod tests {
             "spec": {"list": ["a"], "n": 3.7, "s": "text"},
         });
         let cells = columns.cells(&object, |time| format!("since {time}"));
-        assert_eq!(json!(cells), json!(["[\"a\"]", 3, null, "since 2026-01-01T00:00:00Z", "<invalid>", null]));
+        assert_eq!(
+            json!(cells),
+            json!([
+                "[\"a\"]",
+                3,
+                null,
+                "since 2026-01-01T00:00:00Z",
+                "<invalid>",
+                null
+            ])
+        );
     }
 
     #[test]
     fn the_age_is_shown_by_default() {
-        let names: Vec<Value> = Columns::new(&json!({})).definitions().map(|d| d["name"].clone()).collect();
+        let names: Vec<Value> = Columns::new(&json!({}))
+            .definitions()
+            .map(|d| d["name"].clone())
+            .collect();
         assert_eq!(names, ["Age"]);
     }
 }

@@ -9,7 +9,9 @@ pub fn apply_defaults(value: &mut Value, schema: &Schema) {
     match value {
         Value::Object(map) => {
             for (name, property) in schema.properties() {
-                let Some(default) = &property.default else { continue };
+                let Some(default) = &property.default else {
+                    continue;
+                };
                 match map.get_mut(name) {
                     None => _ = map.insert(name.to_owned(), default.as_ref().clone()),
                     Some(value) => replace_null(value, property),

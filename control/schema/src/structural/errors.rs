@@ -11,12 +11,22 @@ pub(super) fn invalid(field: impl Into<String>, value: &Value, detail: &str) -> 
 
 /// For values that would only be long.
 pub(super) fn invalid_without_value(field: impl Into<String>, detail: &str) -> FieldError {
-    FieldError { reason: "FieldValueInvalid", field: field.into(), message: format!("Invalid value: {detail}") }
+    FieldError {
+        reason: "FieldValueInvalid",
+        field: field.into(),
+        message: format!("Invalid value: {detail}"),
+    }
 }
 
 /// Its reason tells clients that the value has another type.
 pub(super) fn type_invalid(field: impl Into<String>, value: &Value, detail: &str) -> FieldError {
-    with_value("FieldValueTypeInvalid", "Invalid value", field, value, detail)
+    with_value(
+        "FieldValueTypeInvalid",
+        "Invalid value",
+        field,
+        value,
+        detail,
+    )
 }
 
 pub(super) fn duplicate(field: impl Into<String>, value: &Value) -> FieldError {
@@ -32,36 +42,69 @@ pub(super) fn unsupported<'v>(
         Value::String(text) => format!("{text:?}"),
         other => format!("{:?}", json_text(other)),
     };
-    let supported = supported.into_iter().map(quoted).collect::<Vec<_>>().join(", ");
-    with_value("FieldValueNotSupported", "Unsupported value", field, value, &format!("supported values: {supported}"))
+    let supported = supported
+        .into_iter()
+        .map(quoted)
+        .collect::<Vec<_>>()
+        .join(", ");
+    with_value(
+        "FieldValueNotSupported",
+        "Unsupported value",
+        field,
+        value,
+        &format!("supported values: {supported}"),
+    )
 }
 
 pub(super) fn too_long(field: impl Into<String>, size_max: i64) -> FieldError {
     let unit = if size_max == 1 { "byte" } else { "bytes" };
     let message = format!("Too long: may not be more than {size_max} {unit}");
-    FieldError { reason: "FieldValueTooLong", field: field.into(), message }
+    FieldError {
+        reason: "FieldValueTooLong",
+        field: field.into(),
+        message,
+    }
 }
 
 pub(super) fn too_many(field: impl Into<String>, count: usize, count_max: i64) -> FieldError {
     let unit = if count_max == 1 { "item" } else { "items" };
     let message = format!("Too many: {count}: must have at most {count_max} {unit}");
-    FieldError { reason: "FieldValueTooMany", field: field.into(), message }
+    FieldError {
+        reason: "FieldValueTooMany",
+        field: field.into(),
+        message,
+    }
 }
 
-fn with_value(reason: &'static str, what: &str, field: impl Into<String>, value: &Value, detail: &str) -> FieldError {
+fn with_value(
+    reason: &'static str,
+    what: &str,
+    field: impl Into<String>,
+    value: &Value,
+    detail: &str,
+) -> FieldError {
     let shown = shown(value);
-    let mut message = format!("{what}: {}", truncated(&shown, limits::SHOWN_VALUE_SIZE_MAX));
+    let mut message = format!(
+        "{what}: {}",
+        truncated(&shown, limits::SHOWN_VALUE_SIZE_MAX)
+    );
     if !detail.is_empty() {
         message.push_str(": ");
         message.push_str(detail);
     }
-    FieldError { reason, field: field.into(), message }
+    FieldError {
+        reason,
+        field: field.into(),
+        message,
+    }
 }
 
 /// A value as Go shows it in a field error.
 fn shown(value: &Value) -> String {
     match value {
-        Value::Number(number) if number.is_f64() => number.as_f64().map(go_float).unwrap_or_default(),
+        Value::Number(number) if number.is_f64() => {
+            number.as_f64().map(go_float).unwrap_or_default()
+        }
         Value::Array(_) | Value::Object(_) => json_text(value),
         _ => value.to_string(),
     }
@@ -86,9 +129,15 @@ pub(crate) fn go_value(value: &Value) -> String {
         Value::Null => "<nil>".to_owned(),
         Value::String(text) => text.clone(),
         Value::Bool(_) | Value::Number(_) => shown(value),
-        Value::Array(items) => format!("[{}]", items.iter().map(go_value).collect::<Vec<_>>().join(" ")),
+        Value::Array(items) => format!(
+            "[{}]",
+            items.iter().map(go_value).collect::<Vec<_>>().join(" ")
+        ),
         Value::Object(map) => {
-            let mut entries: Vec<_> = map.iter().map(|(key, value)| format!("{key}:{}", go_value(value))).collect();
+            let mut entries: Vec<_> = map
+                .iter()
+                .map(|(key, value)| format!("{key}:{}", go_value(value)))
+                .collect();
             entries.sort_unstable();
             format!("map[{}]", entries.join(" "))
         }
@@ -100,13 +149,19 @@ pub(crate) fn go_value(value: &Value) -> String {
 fn json_text(value: &Value) -> String {
     let mut sorted = value.clone();
     sorted.sort_all_objects();
-    sorted.to_string().replace('<', "\\u003c").replace('>', "\\u003e").replace('&', "\\u0026")
+    sorted
+        .to_string()
+        .replace('<', "\\u003c")
+        .replace('>', "\\u003e")
+        .replace('&', "\\u0026")
 }
 
 /// Go's `%v`: an exponent from a million on, and below 0.0001.
 pub(crate) fn go_float(number: f64) -> String {
     let scientific = format!("{number:e}");
-    let Some((digits, exponent)) = scientific.split_once('e') else { return scientific };
+    let Some((digits, exponent)) = scientific.split_once('e') else {
+        return scientific;
+    };
     match exponent.parse::<i32>() {
         Ok(exponent) if !(-4..6).contains(&exponent) => {
             let sign = if exponent < 0 { '-' } else { '+' };

@@ -17,7 +17,11 @@ pub(super) fn resolve<'s>(
         let (name, after) = if let Some(after) = rest.strip_prefix('.') {
             let end = after.find(['.', '[', ']']).unwrap_or(after.len());
             // A delimiter directly after the dot is a name of its own, as in upstream's scanner.
-            let end = if end == 0 { after.chars().next().map_or(0, char::len_utf8) } else { end };
+            let end = if end == 0 {
+                after.chars().next().map_or(0, char::len_utf8)
+            } else {
+                end
+            };
             if end == 0 {
                 return Err("unexpected end of JSON path".to_owned());
             }
@@ -28,7 +32,10 @@ pub(super) fn resolve<'s>(
             }
             quoted_name(after)?
         } else {
-            let end = rest.find(['.', '[', ']']).filter(|end| *end > 0).unwrap_or(rest.len());
+            let end = rest
+                .find(['.', '[', ']'])
+                .filter(|end| *end > 0)
+                .unwrap_or(rest.len());
             return Err(format!("expected [ or . but got: {}", &rest[..end]));
         };
         schema = step(schema, &name, &mut found)?;
@@ -44,7 +51,9 @@ fn step<'s>(schema: &'s Schema, name: &str, found: &mut String) -> Result<&'s Sc
         _ = write!(found, "{separator}{name}");
         return schema.property(name).ok_or_else(unknown);
     }
-    let Additional::Schema(schema) = &schema.additional else { return Err(unknown()) };
+    let Additional::Schema(schema) = &schema.additional else {
+        return Err(unknown());
+    };
     _ = write!(found, "[{name}]");
     Ok(schema)
 }
@@ -107,14 +116,26 @@ mod tests {
             (".spec.labels", false, Ok("spec.labels")),
             (".spec['a.b']", true, Ok("spec.a.b")),
             (".spec.labels['it\\'s']", true, Ok("spec.labels[it's]")),
-            (".spec.labels['x']", false, Err("array notation is not allowed")),
+            (
+                ".spec.labels['x']",
+                false,
+                Err("array notation is not allowed"),
+            ),
             (".spec.other", true, Err("does not refer to a valid field")),
-            (".spec.labels[0]", true, Err("expected single quoted string but got 0")),
+            (
+                ".spec.labels[0]",
+                true,
+                Err("expected single quoted string but got 0"),
+            ),
             ("spec", true, Err("expected [ or . but got: spec")),
             (".spec.", true, Err("unexpected end of JSON path")),
         ] {
             let found = resolve(path, &schema, allows_brackets).map(|(found, _)| found);
-            assert_eq!(found, expected.map(str::to_owned).map_err(str::to_owned), "{path}");
+            assert_eq!(
+                found,
+                expected.map(str::to_owned).map_err(str::to_owned),
+                "{path}"
+            );
         }
     }
 }

@@ -73,25 +73,42 @@ pub(crate) fn is_uri(text: &str) -> bool {
         return false;
     }
     let (path, _) = text.split_once('?').unwrap_or((text, ""));
-    let has_bad_escape = path
-        .match_indices('%')
-        .any(|(at, _)| !path.get(at + 1..at + 3).is_some_and(|digits| digits.len() == 2 && is_hex(digits)));
+    let has_bad_escape = path.match_indices('%').any(|(at, _)| {
+        !path
+            .get(at + 1..at + 3)
+            .is_some_and(|digits| digits.len() == 2 && is_hex(digits))
+    });
     if text.starts_with('/') {
         return !has_bad_escape;
     }
-    let Some((scheme, rest)) = text.split_once(':') else { return false };
+    let Some((scheme, rest)) = text.split_once(':') else {
+        return false;
+    };
     let is_scheme = scheme.starts_with(|c: char| c.is_ascii_alphabetic())
-        && scheme.bytes().all(|b| b.is_ascii_alphanumeric() || b"+-.".contains(&b));
-    let Some(rest) = rest.strip_prefix("//") else { return is_scheme && !rest.is_empty() };
+        && scheme
+            .bytes()
+            .all(|b| b.is_ascii_alphanumeric() || b"+-.".contains(&b));
+    let Some(rest) = rest.strip_prefix("//") else {
+        return is_scheme && !rest.is_empty();
+    };
     let authority = rest.split(['/', '?']).next().unwrap_or_default();
     is_scheme && !has_bad_escape && is_authority(authority)
 }
 
 fn is_authority(authority: &str) -> bool {
-    let host_and_port = authority.rsplit_once('@').map_or(authority, |(_, host)| host);
+    let host_and_port = authority
+        .rsplit_once('@')
+        .map_or(authority, |(_, host)| host);
     let (host, port) = match host_and_port.strip_prefix('[') {
         Some(bracketed) => match bracketed.split_once(']') {
-            Some((host, port)) if host.split('%').next().is_some_and(|ip| ip.parse::<Ipv6Addr>().is_ok()) => ("", port),
+            Some((host, port))
+                if host
+                    .split('%')
+                    .next()
+                    .is_some_and(|ip| ip.parse::<Ipv6Addr>().is_ok()) =>
+            {
+                ("", port)
+            }
             _ => return false,
         },
         None => match host_and_port.rfind(':') {
@@ -99,21 +116,30 @@ fn is_authority(authority: &str) -> bool {
             None => (host_and_port, ""),
         },
     };
-    let is_port =
-        port.is_empty() || port.strip_prefix(':').is_some_and(|port| port.bytes().all(|b| b.is_ascii_digit()));
+    let is_port = port.is_empty()
+        || port
+            .strip_prefix(':')
+            .is_some_and(|port| port.bytes().all(|b| b.is_ascii_digit()));
     is_port && !host.contains([' ', '<', '>', '"', '\\', '^', '`', '{', '|', '}', ':'])
 }
 
 /// The common part of `mail.ParseAddress`: `a@b.c` or `Name <a@b.c>`.
 fn is_email(text: &str) -> bool {
     let text = text.trim_matches([' ', '\t']);
-    let address = match text.strip_suffix('>').and_then(|text| text.rsplit_once('<')) {
+    let address = match text
+        .strip_suffix('>')
+        .and_then(|text| text.rsplit_once('<'))
+    {
         Some((_, address)) => address,
         None => text,
     };
-    let Some((local, domain)) = address.rsplit_once('@') else { return false };
+    let Some((local, domain)) = address.rsplit_once('@') else {
+        return false;
+    };
     let is_atom = |atom: &str| {
-        let is_atom_char = |c: char| !c.is_ascii() || c.is_ascii_alphanumeric() || "!#$%&'*+-/=?^_`{|}~".contains(c);
+        let is_atom_char = |c: char| {
+            !c.is_ascii() || c.is_ascii_alphanumeric() || "!#$%&'*+-/=?^_`{|}~".contains(c)
+        };
         !atom.is_empty() && atom.chars().all(is_atom_char)
     };
     let is_quoted = local.len() > 2 && local.starts_with('"') && local.ends_with('"');
@@ -157,43 +183,70 @@ pub(crate) fn parse_ipv4(text: &str) -> Option<Ipv4Addr> {
 }
 
 fn is_cidr(text: &str) -> bool {
-    let Some((address, length)) = text.split_once('/') else { return false };
+    let Some((address, length)) = text.split_once('/') else {
+        return false;
+    };
     let length_max = match (parse_ipv4(address), address.parse::<Ipv6Addr>()) {
         (Some(_), _) => 32,
         (None, Ok(_)) => 128,
         (None, Err(_)) => return false,
     };
-    length.bytes().all(|b| b.is_ascii_digit()) && length.parse::<u8>().is_ok_and(|length| length <= length_max)
+    length.bytes().all(|b| b.is_ascii_digit())
+        && length
+            .parse::<u8>()
+            .is_ok_and(|length| length <= length_max)
 }
 
 /// 6, 8 or 20 bytes: `00:00:5e:00:53:01`, `00-00-5e-00-53-01` or `0000.5e00.5301`.
 fn is_mac(text: &str) -> bool {
-    let Some(separator) = text.chars().find(|c| ":-.".contains(*c)) else { return false };
+    let Some(separator) = text.chars().find(|c| ":-.".contains(*c)) else {
+        return false;
+    };
     let digits = if separator == '.' { 4 } else { 2 };
     let groups: Vec<&str> = text.split(separator).collect();
     let size = groups.len() * digits / 2;
-    matches!(size, 6 | 8 | 20) && groups.iter().all(|group| group.len() == digits && is_hex(group))
+    matches!(size, 6 | 8 | 20)
+        && groups
+            .iter()
+            .all(|group| group.len() == digits && is_hex(group))
 }
 
 /// The digits of an ISBN without spaces and hyphens; `X` is 10.
 fn isbn_digits(text: &str) -> Option<Vec<u32>> {
-    let text: String = text.chars().filter(|c| !c.is_ascii_whitespace() && *c != '-').collect();
+    let text: String = text
+        .chars()
+        .filter(|c| !c.is_ascii_whitespace() && *c != '-')
+        .collect();
     let last = text.len().checked_sub(1)?;
     text.char_indices()
-        .map(|(at, c)| if c == 'X' && at == last && last == 9 { Some(10) } else { c.to_digit(10) })
+        .map(|(at, c)| {
+            if c == 'X' && at == last && last == 9 {
+                Some(10)
+            } else {
+                c.to_digit(10)
+            }
+        })
         .collect()
 }
 
 fn is_isbn10(text: &str) -> bool {
     isbn_digits(text).is_some_and(|digits| {
-        let sum: u32 = digits.iter().zip(1..).map(|(digit, weight)| digit * weight).sum();
+        let sum: u32 = digits
+            .iter()
+            .zip(1..)
+            .map(|(digit, weight)| digit * weight)
+            .sum();
         digits.len() == 10 && sum.is_multiple_of(11)
     })
 }
 
 fn is_isbn13(text: &str) -> bool {
     isbn_digits(text).is_some_and(|digits| {
-        let sum: u32 = digits.iter().zip([1, 3].into_iter().cycle()).map(|(digit, weight)| digit * weight).sum();
+        let sum: u32 = digits
+            .iter()
+            .zip([1, 3].into_iter().cycle())
+            .map(|(digit, weight)| digit * weight)
+            .sum();
         digits.len() == 13 && sum.is_multiple_of(10)
     })
 }
@@ -209,7 +262,13 @@ fn is_credit_card(text: &str) -> bool {
         .rev()
         .map(|b| u32::from(b - b'0'))
         .enumerate()
-        .map(|(at, digit)| if at % 2 == 0 { digit } else { digit * 2 / 10 + digit * 2 % 10 })
+        .map(|(at, digit)| {
+            if at % 2 == 0 {
+                digit
+            } else {
+                digit * 2 / 10 + digit * 2 % 10
+            }
+        })
         .sum();
     is_match(issuers, &digits) && luhn.is_multiple_of(10)
 }
@@ -222,7 +281,9 @@ fn is_date(text: &str) -> bool {
 /// RFC 3339, except that it does not check the zone's range.
 fn is_date_time(text: &str) -> bool {
     let text = text.to_ascii_lowercase();
-    let Some((date, time)) = text.split_once('t') else { return false };
+    let Some((date, time)) = text.split_once('t') else {
+        return false;
+    };
     let time = time.split('t').next().unwrap_or_default();
     let shape = "^([01][0-9]|2[0-3]):[0-5][0-9]:[0-5][0-9](.[0-9]+)?(z|[+-][0-9]{2}:[0-9]{2})$";
     is_date(date) && is_match(shape, time)
@@ -230,8 +291,10 @@ fn is_date_time(text: &str) -> bool {
 
 /// Go's `1h30m`, or a number with a word that starts like a unit: `22 ns`, `5 minutes`.
 fn is_duration(text: &str) -> bool {
-    let words =
-        concat!(r"(?i)\d+\s*((ns|us|µs|ms|s|m|h|hr|d|w|wk)([^a-zµ]|$)|", "(nano|micro|milli|sec|min|hour|day|week))");
+    let words = concat!(
+        r"(?i)\d+\s*((ns|us|µs|ms|s|m|h|hr|d|w|wk)([^a-zµ]|$)|",
+        "(nano|micro|milli|sec|min|hour|day|week))"
+    );
     duration::parse_nanos(text).is_ok() || is_match(words, text)
 }
 
@@ -242,8 +305,16 @@ mod tests {
     #[test]
     fn formats_accept_what_kubernetes_accepts() {
         for (format, good, bad) in [
-            ("date-time", "2014-12-15T19:30:20.000Z", "2014-12-15 19:30:20Z"),
-            ("datetime", "2014-12-15t19:30:20+01:00", "2014-12-15T24:30:20Z"),
+            (
+                "date-time",
+                "2014-12-15T19:30:20.000Z",
+                "2014-12-15 19:30:20Z",
+            ),
+            (
+                "datetime",
+                "2014-12-15t19:30:20+01:00",
+                "2014-12-15T24:30:20Z",
+            ),
             ("date", "2024-02-29", "2023-02-29"),
             ("duration", "1h30m", "soon"),
             ("duration", "5 minutes", "5 parsecs"),

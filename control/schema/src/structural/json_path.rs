@@ -1,4 +1,5 @@
-//! kubectl's JSONPath, as far as printer columns use it: `.status.conditions[?(@.type=="Ready")].status`.
+//! kubectl's JSONPath, as far as printer columns use it:
+//! `.status.conditions[?(@.type=="Ready")].status`.
 
 use std::cmp::Ordering;
 
@@ -44,7 +45,8 @@ enum Comparison {
 
 type Found<'v> = Vec<&'v Value>;
 
-/// What an evaluation may still cost. Unions and filters multiply the work, so a short path can ask for a lot.
+/// What an evaluation may still cost. Unions and filters multiply the work, so a short path can ask
+/// for a lot.
 struct Budget(usize);
 
 impl Budget {
@@ -69,7 +71,11 @@ impl JsonPath {
                     steps.push(Step::Descendants);
                     let after = &rest[2..];
                     let has_name = after.starts_with(|c: char| c.is_alphanumeric() || c == '_');
-                    if has_name { field(after) } else { (None, after) }
+                    if has_name {
+                        field(after)
+                    } else {
+                        (None, after)
+                    }
                 }
                 '.' => field(&rest[1..]),
                 '[' if rest.starts_with("[?(") => filter(&rest[3..])?,
@@ -83,12 +89,24 @@ impl JsonPath {
                     (Some(Step::Literal(literal.into())), after)
                 }
                 '+' | '-' | '0'..='9' => {
-                    let end = rest[1..].find(|c: char| !c.is_ascii_digit() && c != '.').map_or(rest.len(), |at| at + 1);
-                    (Some(Step::Literal(serde_json::from_str(rest[..end].trim_start_matches('+')).ok()?)), &rest[end..])
+                    let end = rest[1..]
+                        .find(|c: char| !c.is_ascii_digit() && c != '.')
+                        .map_or(rest.len(), |at| at + 1);
+                    (
+                        Some(Step::Literal(
+                            serde_json::from_str(rest[..end].trim_start_matches('+')).ok()?,
+                        )),
+                        &rest[end..],
+                    )
                 }
                 _ => {
-                    let flag = ["true", "false"].into_iter().find(|flag| rest.starts_with(flag))?;
-                    (Some(Step::Literal((flag == "true").into())), &rest[flag.len()..])
+                    let flag = ["true", "false"]
+                        .into_iter()
+                        .find(|flag| rest.starts_with(flag))?;
+                    (
+                        Some(Step::Literal((flag == "true").into())),
+                        &rest[flag.len()..],
+                    )
                 }
             };
             steps.extend(step);
@@ -133,7 +151,12 @@ impl JsonPath {
 }
 
 impl Step {
-    fn apply<'v>(&'v self, value: &'v Value, next: &mut Found<'v>, budget: &mut Budget) -> Option<()> {
+    fn apply<'v>(
+        &'v self,
+        value: &'v Value,
+        next: &mut Found<'v>,
+        budget: &mut Budget,
+    ) -> Option<()> {
         match self {
             Self::Field(name) => {
                 budget.spend(name.len())?;
@@ -149,7 +172,8 @@ impl Step {
                 let absolute = |at: i64| if at < 0 { at + count } else { at };
                 let (from, to) = (absolute(*from), to.map_or(count, absolute));
                 if from != to {
-                    let items = items.get(usize::try_from(from).ok()?..usize::try_from(to).ok()?)?;
+                    let items =
+                        items.get(usize::try_from(from).ok()?..usize::try_from(to).ok()?)?;
                     next.extend(items.iter().step_by(*by));
                 }
             }
@@ -196,7 +220,10 @@ fn is_selected(
     budget: &mut Budget,
 ) -> Option<bool> {
     let Some((comparison, right)) = right else {
-        return Some(left.find(&[item], budget).is_some_and(|found| !found.is_empty()));
+        return Some(
+            left.find(&[item], budget)
+                .is_some_and(|found| !found.is_empty()),
+        );
     };
     let left = left.find(&[item], budget)?;
     let right = right.find(&[item], budget)?;
@@ -218,7 +245,9 @@ impl Comparison {
         let order = match (left, right) {
             (Value::String(a), Value::String(b)) => a.cmp(b),
             (Value::Number(a), Value::Number(b)) => a.as_f64()?.partial_cmp(&b.as_f64()?)?,
-            (Value::Bool(a), Value::Bool(b)) if matches!(self, Self::Equal | Self::NotEqual) => a.cmp(b),
+            (Value::Bool(a), Value::Bool(b)) if matches!(self, Self::Equal | Self::NotEqual) => {
+                a.cmp(b)
+            }
             _ => return None,
         };
         Some(match self {
@@ -244,23 +273,42 @@ fn field(text: &str) -> (Option<Step>, &str) {
             Some((_, c)) => name.push(c),
         }
     };
-    let step = if name == "*" { Step::Children } else { Step::Field(name) };
+    let step = if name == "*" {
+        Step::Children
+    } else {
+        Step::Field(name)
+    };
     (Some(step), &text[end..])
 }
 
 /// Between `[` and `]`.
 fn brackets(text: &str) -> Option<Vec<Step>> {
     if text.contains(',') {
-        let paths = text.split(',').map(|part| Some(JsonPath(brackets(part.trim_matches(' '))?)));
+        let paths = text
+            .split(',')
+            .map(|part| Some(JsonPath(brackets(part.trim_matches(' '))?)));
         return Some(vec![Step::Union(paths.collect::<Option<_>>()?)]);
     }
-    if let Some(name) = text.strip_prefix('\'').and_then(|text| text.strip_suffix('\'')) {
+    if let Some(name) = text
+        .strip_prefix('\'')
+        .and_then(|text| text.strip_suffix('\''))
+    {
         return JsonPath::parse(&format!(".{name}")).map(|path| path.0);
     }
     if text == "*" {
-        return Some(vec![Step::Slice { from: 0, to: None, by: 1 }]);
+        return Some(vec![Step::Slice {
+            from: 0,
+            to: None,
+            by: 1,
+        }]);
     }
-    let number = |text: &str| if text.is_empty() { Some(None) } else { text.parse::<i64>().ok().map(Some) };
+    let number = |text: &str| {
+        if text.is_empty() {
+            Some(None)
+        } else {
+            text.parse::<i64>().ok().map(Some)
+        }
+    };
     let mut parts = text.split(':');
     let from = number(parts.next()?)?.unwrap_or(0);
     let to = match parts.next() {
@@ -271,7 +319,10 @@ fn brackets(text: &str) -> Option<Vec<Step>> {
     };
     let by = parts.next().map_or(Some(None), number)?.unwrap_or(1);
     let by = usize::try_from(by).ok().filter(|by| *by > 0)?;
-    parts.next().is_none().then_some(vec![Step::Slice { from, to, by }])
+    parts
+        .next()
+        .is_none()
+        .then_some(vec![Step::Slice { from, to, by }])
 }
 
 /// After `[?(`.
@@ -289,7 +340,13 @@ fn filter(text: &str) -> Option<(Option<Step>, &str)> {
     let (condition, after) = (&text[..end], text[end + 1..].strip_prefix(']')?);
     let is_operator = |c: char| "!<>=".contains(c);
     let Some(start) = condition.find(is_operator).filter(|start| *start > 0) else {
-        return Some((Some(Step::Filter { left: JsonPath::parse(condition)?, right: None }), after));
+        return Some((
+            Some(Step::Filter {
+                left: JsonPath::parse(condition)?,
+                right: None,
+            }),
+            after,
+        ));
     };
     let right = condition[start..].trim_start_matches(is_operator);
     let comparison = match &condition[start..condition.len() - right.len()] {
@@ -302,7 +359,13 @@ fn filter(text: &str) -> Option<(Option<Step>, &str)> {
         _ => return None,
     };
     let right = Some((comparison, JsonPath::parse(right)?));
-    Some((Some(Step::Filter { left: JsonPath::parse(&condition[..start])?, right }), after))
+    Some((
+        Some(Step::Filter {
+            left: JsonPath::parse(&condition[..start])?,
+            right,
+        }),
+        after,
+    ))
 }
 
 fn quoted(text: &str, quote: char) -> Option<(String, &str)> {
@@ -333,13 +396,25 @@ mod tests {
             },
         });
         for (path, expected) in [
-            (r#".status.conditions[?(@.type=="Ready")].status"#, Some(json!("True"))),
-            (r#".status.conditions[?(@.type == 'Ready')].status"#, Some(json!("True"))),
+            (
+                r#".status.conditions[?(@.type=="Ready")].status"#,
+                Some(json!("True")),
+            ),
+            (
+                r#".status.conditions[?(@.type == 'Ready')].status"#,
+                Some(json!("True")),
+            ),
             (".status.conditions[?(@.n>2)].type", Some(json!("Ready"))),
             (".status.conditions[?(@.n)].type", Some(json!("Ready"))),
             (".status.conditions[?(@.type==\"None\")].status", None),
-            (r".metadata.annotations.example\.com/x", Some(json!("dotted"))),
-            (r".metadata.annotations['example\.com/x']", Some(json!("dotted"))),
+            (
+                r".metadata.annotations.example\.com/x",
+                Some(json!("dotted")),
+            ),
+            (
+                r".metadata.annotations['example\.com/x']",
+                Some(json!("dotted")),
+            ),
             (".status.hosts[-1]", Some(json!("c"))),
             (".status.hosts[-2]", Some(json!("b"))),
             (".status.hosts[1:]", Some(json!("b"))),

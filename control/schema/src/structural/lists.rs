@@ -37,7 +37,10 @@ fn walk(value: &Value, schema: &Schema, path: &Path<'_>, errors: &mut Vec<FieldE
                 Some(ListType::Atomic) | None => {}
             }
             if let Some(schema) = schema.item() {
-                items.iter().enumerate().for_each(|(at, item)| walk(item, schema, &path.index(at), errors));
+                items
+                    .iter()
+                    .enumerate()
+                    .for_each(|(at, item)| walk(item, schema, &path.index(at), errors));
             }
         }
         _ => {}
@@ -45,20 +48,33 @@ fn walk(value: &Value, schema: &Schema, path: &Path<'_>, errors: &mut Vec<FieldE
 }
 
 fn check_map(items: &[Value], schema: &Schema, path: &Path<'_>, errors: &mut Vec<FieldError>) {
-    if let Some((at, item)) = items.iter().enumerate().find(|(_, item)| !item.is_object() && !item.is_null()) {
+    if let Some((at, item)) = items
+        .iter()
+        .enumerate()
+        .find(|(_, item)| !item.is_object() && !item.is_null())
+    {
         let why = "must be an object for an array of list-type map";
         errors.push(errors::invalid(&path.index(at), item, why));
         return;
     }
     let keys = items.iter().map(|item| {
         let key = |name: &str| Some((name.to_owned(), item.get(name)?.clone()));
-        Value::Object(schema.list_map_keys().filter_map(key).collect::<Map<_, _>>())
+        Value::Object(
+            schema
+                .list_map_keys()
+                .filter_map(key)
+                .collect::<Map<_, _>>(),
+        )
     });
     report_duplicates(keys, path, errors);
 }
 
 /// Reports each duplicated value once, at its second occurrence.
-fn report_duplicates(values: impl Iterator<Item = Value>, path: &Path<'_>, errors: &mut Vec<FieldError>) {
+fn report_duplicates(
+    values: impl Iterator<Item = Value>,
+    path: &Path<'_>,
+    errors: &mut Vec<FieldError>,
+) {
     let mut counts: HashMap<String, usize> = HashMap::new();
     for (at, mut value) in values.enumerate() {
         value.sort_all_objects();
@@ -88,11 +104,16 @@ mod tests {
             "set": ["a", "b", "a", "a"],
             "map": [{"port": 1, "protocol": "TCP"}, {"port": 1}, {"protocol": "TCP", "port": 1, "x": 1}],
         });
-        let texts: Vec<String> =
-            validate_lists(&value, &schema).iter().map(|e| format!("{}: {}", e.field, e.message)).collect();
+        let texts: Vec<String> = validate_lists(&value, &schema)
+            .iter()
+            .map(|e| format!("{}: {}", e.field, e.message))
+            .collect();
         assert_eq!(
             texts,
-            [r#"set[2]: Duplicate value: "a""#, r#"map[2]: Duplicate value: {"port":1,"protocol":"TCP"}"#]
+            [
+                r#"set[2]: Duplicate value: "a""#,
+                r#"map[2]: Duplicate value: {"port":1,"protocol":"TCP"}"#
+            ]
         );
     }
 }

@@ -45,21 +45,25 @@ fn key(schema: &Schema, item: &Value) -> Option<String> {
     Some(text)
 }
 
-/// Whether an update leaves a value as it is. The order of such lists does not count. Like upstream, takes objects with
-/// fields that the schema does not specify for changed.
+/// Whether an update leaves a value as it is. The order of such lists does not count. Like
+/// upstream, takes objects with fields that the schema does not specify for changed.
 pub(crate) fn is_unchanged(new: &Value, old: &Value, schema: &Schema) -> bool {
     match (new, old) {
         (Value::Array(new), Value::Array(old)) if schema.list_type() == Some(ListType::Map) => {
             let by_key = MapList::new(schema, old);
             let is_unchanged = |item| {
-                let (Some(old), Some(schema)) = (by_key.get(schema, item), schema.item()) else { return false };
+                let (Some(old), Some(schema)) = (by_key.get(schema, item), schema.item()) else {
+                    return false;
+                };
                 is_unchanged(item, old, schema)
             };
             new.len() == old.len() && new.iter().all(is_unchanged)
         }
         (Value::Object(new), Value::Object(old)) => {
             let is_unchanged = |(name, value): (&String, &Value)| {
-                let (Some(old), Some(schema)) = (old.get(name), schema.field(name)) else { return false };
+                let (Some(old), Some(schema)) = (old.get(name), schema.field(name)) else {
+                    return false;
+                };
                 is_unchanged(value, old, schema)
             };
             new.len() == old.len() && new.iter().all(is_unchanged)

@@ -28,8 +28,12 @@ pub(super) fn coerce_metadata(
     path: &Path<'_>,
     origin: Origin,
 ) -> Result<Vec<String>, String> {
-    let Some(metadata) = object.get_mut("metadata") else { return Ok(Vec::new()) };
-    let message = Table::get().named("meta.v1.ObjectMeta").expect("the table has ObjectMeta");
+    let Some(metadata) = object.get_mut("metadata") else {
+        return Ok(Vec::new());
+    };
+    let message = Table::get()
+        .named("meta.v1.ObjectMeta")
+        .expect("the table has ObjectMeta");
     let at = path.field("metadata").to_string();
     let (mut read, unknown) = match strict::read_message(message, &at, metadata.clone()) {
         Ok(read) => read,
@@ -41,14 +45,18 @@ pub(super) fn coerce_metadata(
     }
     if let Value::Object(fields) = &mut read {
         // Go leaves out empty fields, except for pointers.
-        fields.retain(|name, value| !is_empty(value) || message.field(name).is_some_and(|field| field.is_pointer));
+        fields.retain(|name, value| {
+            !is_empty(value) || message.field(name).is_some_and(|field| field.is_pointer)
+        });
     }
     *metadata = read;
     Ok(unknown)
 }
 
 fn well_formed_fields(metadata: &Value) -> Value {
-    let message = Table::get().named("meta.v1.ObjectMeta").expect("the table has ObjectMeta");
+    let message = Table::get()
+        .named("meta.v1.ObjectMeta")
+        .expect("the table has ObjectMeta");
     let mut kept = Map::new();
     for (name, value) in metadata.as_object().into_iter().flatten() {
         let field = Value::Object(Map::from_iter([(name.clone(), value.clone())]));
@@ -71,7 +79,11 @@ fn is_empty(value: &Value) -> bool {
 }
 
 /// Coerces the metadata of embedded resources. Returns the paths of unknown fields.
-pub(super) fn coerce_embedded(value: &mut Value, schema: &Schema, origin: Origin) -> Result<Vec<String>, String> {
+pub(super) fn coerce_embedded(
+    value: &mut Value,
+    schema: &Schema,
+    origin: Origin,
+) -> Result<Vec<String>, String> {
     let mut unknown = Vec::new();
     coerce(value, schema, &Path::Root, origin, &mut unknown)?;
     unknown.sort_unstable();
@@ -100,7 +112,9 @@ fn coerce(
             }
         }
         Value::Array(items) => {
-            let Some(schema) = schema.item() else { return Ok(()) };
+            let Some(schema) = schema.item() else {
+                return Ok(());
+            };
             for (at, item) in items.iter_mut().enumerate() {
                 coerce(item, schema, &path.index(at), origin, unknown)?;
             }
@@ -118,9 +132,15 @@ fn coerce_resource(
 ) -> Result<(), String> {
     let text = |error: FieldError| format!("{}: {}", error.field, error.message);
     for name in ["apiVersion", "kind"] {
-        let Some(value) = map.get(name).filter(|value| !value.is_string()) else { continue };
+        let Some(value) = map.get(name).filter(|value| !value.is_string()) else {
+            continue;
+        };
         if origin == Origin::Request {
-            return Err(text(errors::invalid(&path.field(name), value, "must be a string")));
+            return Err(text(errors::invalid(
+                &path.field(name),
+                value,
+                "must be a string",
+            )));
         }
         map.shift_remove(name);
     }
@@ -137,7 +157,13 @@ fn coerce_resource(
 #[must_use]
 pub fn validate_embedded(value: &Value, schema: &Schema) -> Vec<FieldError> {
     let mut errors = Vec::new();
-    validate_at(value, schema, schema.is_embedded_resource, &Path::Root, &mut errors);
+    validate_at(
+        value,
+        schema,
+        schema.is_embedded_resource,
+        &Path::Root,
+        &mut errors,
+    );
     errors
 }
 
@@ -158,16 +184,34 @@ pub(super) fn validate_at(
             }
             for (name, value) in map {
                 if let Some(property) = schema.property(name) {
-                    validate_at(value, property, property.is_embedded_resource, &path.field(name), errors);
+                    validate_at(
+                        value,
+                        property,
+                        property.is_embedded_resource,
+                        &path.field(name),
+                        errors,
+                    );
                 } else if let Some(schema) = schema.additional_schema() {
-                    validate_at(value, schema, schema.is_embedded_resource, &path.key(name), errors);
+                    validate_at(
+                        value,
+                        schema,
+                        schema.is_embedded_resource,
+                        &path.key(name),
+                        errors,
+                    );
                 }
             }
         }
         Value::Array(items) => {
             let Some(schema) = schema.item() else { return };
             for (at, item) in items.iter().enumerate() {
-                validate_at(item, schema, schema.is_embedded_resource, &path.index(at), errors);
+                validate_at(
+                    item,
+                    schema,
+                    schema.is_embedded_resource,
+                    &path.index(at),
+                    errors,
+                );
             }
         }
         _ => {}
@@ -183,9 +227,8 @@ fn validate_resource(map: &Map<String, Value>, path: &Path<'_>, errors: &mut Vec
                 continue;
             }
             Some(Value::String(text)) if text.is_empty() => Some("must not be empty".to_owned()),
-            Some(Value::String(text)) if name == "apiVersion" => {
-                (text.matches('/').count() > 1).then(|| format!("unexpected GroupVersion string: {text}"))
-            }
+            Some(Value::String(text)) if name == "apiVersion" => (text.matches('/').count() > 1)
+                .then(|| format!("unexpected GroupVersion string: {text}")),
             Some(Value::String(text)) => names::dns1035_label(&text.to_lowercase())
                 .map(|why| format!("may have mixed case, but should otherwise match: {why}")),
             Some(_) => Some("must be a string".to_owned()),
@@ -199,7 +242,8 @@ fn validate_resource(map: &Map<String, Value>, path: &Path<'_>, errors: &mut Vec
     }
 }
 
-/// Names of embedded resources only have to be usable in a path, because their kind's rules are unknown.
+/// Names of embedded resources only have to be usable in a path, because their kind's rules are
+/// unknown.
 fn validate_object_meta(metadata: &Value, path: &Path<'_>, errors: &mut Vec<FieldError>) {
     for name in ["generateName", "name"] {
         let text = metadata[name].as_str().unwrap_or_default();
@@ -212,14 +256,25 @@ fn validate_object_meta(metadata: &Value, path: &Path<'_>, errors: &mut Vec<Fiel
         };
         errors.push(errors::invalid(&path.field(name), &text.into(), &why));
     }
-    if let Some(namespace) = metadata["namespace"].as_str().filter(|namespace| !namespace.is_empty())
+    if let Some(namespace) = metadata["namespace"]
+        .as_str()
+        .filter(|namespace| !namespace.is_empty())
         && let Some(why) = names::dns1123_label(namespace)
     {
-        errors.push(errors::invalid(&path.field("namespace"), &namespace.into(), &why));
+        errors.push(errors::invalid(
+            &path.field("namespace"),
+            &namespace.into(),
+            &why,
+        ));
     }
     for (name, check) in [
-        ("labels", names::qualified_name as fn(&str) -> Option<String>),
-        ("annotations", |key| names::qualified_name(&key.to_lowercase())),
+        (
+            "labels",
+            names::qualified_name as fn(&str) -> Option<String>,
+        ),
+        ("annotations", |key| {
+            names::qualified_name(&key.to_lowercase())
+        }),
     ] {
         let field = path.field(name);
         for (key, value) in metadata[name].as_object().into_iter().flatten() {
@@ -232,9 +287,18 @@ fn validate_object_meta(metadata: &Value, path: &Path<'_>, errors: &mut Vec<Fiel
             }
         }
     }
-    for finalizer in metadata["finalizers"].as_array().into_iter().flatten().filter_map(Value::as_str) {
+    for finalizer in metadata["finalizers"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .filter_map(Value::as_str)
+    {
         if let Some(why) = names::qualified_name(finalizer) {
-            errors.push(errors::invalid(&path.field("finalizers"), &finalizer.into(), &why));
+            errors.push(errors::invalid(
+                &path.field("finalizers"),
+                &finalizer.into(),
+                &why,
+            ));
         }
     }
 }

@@ -26,7 +26,10 @@ pub(super) fn check(
 ) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let value = number.clone().into();
-    let number = number.as_i64().map_or_else(|| Operand::Float(number.as_f64().unwrap_or_default()), Operand::Integer);
+    let number = number.as_i64().map_or_else(
+        || Operand::Float(number.as_f64().unwrap_or_default()),
+        Operand::Integer,
+    );
     let mut is_in_range = |operand: Operand, what: &str| {
         let is_in_range = operand.fits(type_, &limits.format);
         if !is_in_range {
@@ -34,22 +37,36 @@ pub(super) fn check(
                 "" => "(default format)".to_owned(),
                 format => format!("with format {format}"),
             };
-            let type_ = if type_ == Type::Number { "number" } else { "integer" };
+            let type_ = if type_ == Type::Number {
+                "number"
+            } else {
+                "integer"
+            };
             let why = format!("{what} value must be of type {type_} {format} in {path}");
             errors.push(validation.general(&why));
         }
         is_in_range
     };
     is_in_range(number, "Checked");
-    let multiple_of = limits.multiple_of.map(|factor| (factor, is_in_range(Operand::Float(factor), "MultipleOf")));
-    let minimum = limits.minimum.map(|min| (min, is_in_range(Operand::Float(min), "Minimum boundary")));
-    let maximum = limits.maximum.map(|max| (max, is_in_range(Operand::Float(max), "Maximum boundary")));
+    let multiple_of = limits
+        .multiple_of
+        .map(|factor| (factor, is_in_range(Operand::Float(factor), "MultipleOf")));
+    let minimum = limits
+        .minimum
+        .map(|min| (min, is_in_range(Operand::Float(min), "Minimum boundary")));
+    let maximum = limits
+        .maximum
+        .map(|max| (max, is_in_range(Operand::Float(max), "Maximum boundary")));
     if let Some((factor, is_in_range)) = multiple_of {
         let (operand, factor) = comparable(number, factor, is_in_range);
         if factor.as_float() <= 0.0 {
             errors.push(validation.bad_factor(path, &factor.text()));
         } else if !operand.is_multiple_of(factor) {
-            errors.push(validation.invalid(path, &value, &format!("should be a multiple of {}", factor.text())));
+            errors.push(validation.invalid(
+                path,
+                &value,
+                &format!("should be a multiple of {}", factor.text()),
+            ));
         }
     }
     if let Some((min, is_in_range)) = minimum {
@@ -59,7 +76,11 @@ pub(super) fn check(
             false => (!min.exceeds(operand), "greater than or equal to"),
         };
         if !is_valid {
-            errors.push(validation.invalid(path, &value, &format!("should be {than} {}", min.text())));
+            errors.push(validation.invalid(
+                path,
+                &value,
+                &format!("should be {than} {}", min.text()),
+            ));
         }
     }
     if let Some((max, is_in_range)) = maximum {
@@ -69,7 +90,11 @@ pub(super) fn check(
             false => (!operand.exceeds(max), "less than or equal to"),
         };
         if !is_valid {
-            errors.push(validation.invalid(path, &value, &format!("should be {than} {}", max.text())));
+            errors.push(validation.invalid(
+                path,
+                &value,
+                &format!("should be {than} {}", max.text()),
+            ));
         }
     }
     errors
@@ -116,7 +141,12 @@ impl Operand {
             (Self::Integer(number), Self::Integer(factor)) => factor > 0 && number % factor == 0,
             _ => {
                 let (number, factor) = (self.as_float(), factor.as_float());
-                factor > 0.0 && is_integral(if factor < 1.0 { 1.0 / factor * number } else { number / factor })
+                factor > 0.0
+                    && is_integral(if factor < 1.0 {
+                        1.0 / factor * number
+                    } else {
+                        number / factor
+                    })
             }
         }
     }
@@ -125,11 +155,16 @@ impl Operand {
     fn fits(self, type_: Type, format: &str) -> bool {
         match (type_, format) {
             (Type::Integer, _) => {
-                let (min, max) =
-                    if format == "int32" { (i64::from(i32::MIN), i64::from(i32::MAX)) } else { (i64::MIN, i64::MAX) };
+                let (min, max) = if format == "int32" {
+                    (i64::from(i32::MIN), i64::from(i32::MAX))
+                } else {
+                    (i64::MIN, i64::MAX)
+                };
                 match self {
                     Self::Integer(number) => (min..=max).contains(&number),
-                    Self::Float(number) => number.fract() == 0.0 && number >= min as f64 && number <= max as f64,
+                    Self::Float(number) => {
+                        number.fract() == 0.0 && number >= min as f64 && number <= max as f64
+                    }
                 }
             }
             (_, "float") => (self.as_float() as f32).is_finite(),

@@ -1,4 +1,5 @@
-//! Compares with the answers of Kubernetes' own code, which `control/schema/oracle/structural` recorded.
+//! Compares with the answers of Kubernetes' own code, which `control/schema/oracle/structural`
+//! recorded.
 
 use std::collections::HashMap;
 
@@ -33,7 +34,10 @@ fn answers(kind: &str) -> Vec<Answer> {
 }
 
 fn sorted(errors: &[FieldError]) -> Vec<String> {
-    let mut texts: Vec<String> = errors.iter().map(|e| format!("{}: {}", e.field, e.message)).collect();
+    let mut texts: Vec<String> = errors
+        .iter()
+        .map(|e| format!("{}: {}", e.field, e.message))
+        .collect();
     texts.sort_unstable();
     texts
 }
@@ -43,9 +47,17 @@ fn sorted(errors: &[FieldError]) -> Vec<String> {
 struct Differences(String);
 
 impl Differences {
-    fn compare<T: PartialEq + std::fmt::Debug>(&mut self, name: &str, what: &str, ours: &T, theirs: &T) {
+    fn compare<T: PartialEq + std::fmt::Debug>(
+        &mut self,
+        name: &str,
+        what: &str,
+        ours: &T,
+        theirs: &T,
+    ) {
         if ours != theirs {
-            self.0.push_str(&format!("\n{name}, {what}:\n  ours   {ours:#?}\n  theirs {theirs:#?}\n"));
+            self.0.push_str(&format!(
+                "\n{name}, {what}:\n  ours   {ours:#?}\n  theirs {theirs:#?}\n"
+            ));
         }
     }
 
@@ -56,7 +68,10 @@ impl Differences {
 
 fn answered<'a>(cases: &'a Value, section: &str) -> impl Iterator<Item = (&'a Value, Answer)> {
     let (cases, answers) = (cases[section].as_array().unwrap(), answers(section));
-    assert!(!cases.is_empty() && cases.len() == answers.len(), "record the answers of {section} again");
+    assert!(
+        !cases.is_empty() && cases.len() == answers.len(),
+        "record the answers of {section} again"
+    );
     cases.iter().zip(answers)
 }
 
@@ -77,7 +92,11 @@ fn objects_are_treated_as_in_kubernetes() {
             }
         };
         apply_defaults(&mut object, &schema);
-        let expected: Vec<String> = answer.unknown.iter().map(|path| format!("unknown field \"{path}\"")).collect();
+        let expected: Vec<String> = answer
+            .unknown
+            .iter()
+            .map(|path| format!("unknown field \"{path}\""))
+            .collect();
         differences.compare(name, "unknown fields", &unknown, &expected);
         // The record leaves out empty objects.
         if answer.object != Value::Null {
@@ -100,10 +119,18 @@ fn rules_cost_what_kubernetes_estimates() {
         for text in case["rules"].as_array().unwrap() {
             let answer = answers.next().unwrap();
             assert_eq!(*text, *answer.name);
-            let rule = schema::Rule { rule: answer.name.clone(), ..schema::Rule::default() };
+            let rule = schema::Rule {
+                rule: answer.name.clone(),
+                ..schema::Rule::default()
+            };
             let compiled = rules::CompiledRule::new(&rule, &schema, schema.is_embedded_resource);
             differences.compare(&answer.name, "errors", &compiled.error().0, &None);
-            differences.compare(&answer.name, "cost", &Some(compiled.cost), &answer.value.as_u64());
+            differences.compare(
+                &answer.name,
+                "cost",
+                &Some(compiled.cost),
+                &answer.value.as_u64(),
+            );
         }
     }
     differences.finish();

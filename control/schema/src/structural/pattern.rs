@@ -1,5 +1,5 @@
-//! Regular expressions in Go's syntax, which differs from that of the `regex` crate in details: `\d`, `\w` and `\s` are
-//! ASCII, `{` and `[` may be literals, and classes have no set operations.
+//! Regular expressions in Go's syntax, which differs from that of the `regex` crate in details:
+//! `\d`, `\w` and `\s` are ASCII, `{` and `[` may be literals, and classes have no set operations.
 
 use std::collections::HashMap;
 use std::str::Chars;
@@ -25,7 +25,9 @@ pub(crate) fn compile(pattern: &str) -> Result<Arc<Regex>, String> {
         .dfa_size_limit(limits::PATTERN_CACHE_SIZE_MAX)
         .build()
         .map_err(|error| match error {
-            regex::Error::CompiledTooBig(_) => "error parsing regexp: expression too large".to_owned(),
+            regex::Error::CompiledTooBig(_) => {
+                "error parsing regexp: expression too large".to_owned()
+            }
             _ => format!("error parsing regexp: invalid syntax: `{pattern}`"),
         })?;
     let regex = Arc::new(regex);
@@ -42,8 +44,13 @@ fn compiled() -> MutexGuard<'static, Cache> {
 }
 
 fn translate(pattern: &str) -> Result<String, String> {
-    let mut translation =
-        Translation { pattern, rest: pattern.chars(), out: String::new(), depth: 0, last: Last::Nothing };
+    let mut translation = Translation {
+        pattern,
+        rest: pattern.chars(),
+        out: String::new(),
+        depth: 0,
+        last: Last::Nothing,
+    };
     while let Some(next) = translation.rest.next() {
         translation.item(next)?;
     }
@@ -113,9 +120,15 @@ impl Translation<'_> {
 
     fn repetition(&mut self, before: Last, operator: String) -> Result<(), String> {
         match before {
-            Last::Nothing => return Err(format!("missing argument to repetition operator: `{operator}`")),
+            Last::Nothing => {
+                return Err(format!(
+                    "missing argument to repetition operator: `{operator}`"
+                ));
+            }
             Last::Repetition(first) => {
-                return Err(format!("invalid nested repetition operator: `{first}{operator}`"));
+                return Err(format!(
+                    "invalid nested repetition operator: `{first}{operator}`"
+                ));
             }
             Last::Expression => {}
         }
@@ -139,7 +152,9 @@ impl Translation<'_> {
         let flags = rest.trim_start_matches(['i', 'm', 's', 'U', '-']);
         if let Some(named) = rest.strip_prefix("P<").or_else(|| rest.strip_prefix('<')) {
             let is_word = |name: &str| name.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'_');
-            let Some((name, after)) = named.split_once('>').filter(|(name, _)| !name.is_empty() && is_word(name))
+            let Some((name, after)) = named
+                .split_once('>')
+                .filter(|(name, _)| !name.is_empty() && is_word(name))
             else {
                 return Err(format!("invalid named capture: `(?{rest}`"));
             };
@@ -149,7 +164,10 @@ impl Translation<'_> {
         }
         if !flags.starts_with([':', ')']) {
             let length = rest.len() - flags.len() + flags.chars().next().map_or(0, char::len_utf8);
-            return Err(format!("invalid or unsupported Perl syntax: `(?{}`", &rest[..length]));
+            return Err(format!(
+                "invalid or unsupported Perl syntax: `(?{}`",
+                &rest[..length]
+            ));
         }
         self.out.push('?');
         self.out.push_str(&rest[..rest.len() - flags.len()]);
@@ -200,7 +218,8 @@ impl Translation<'_> {
                 } else {
                     rest[1..].chars().next().map(|c| 1 + c.len_utf8())
                 };
-                let length = length.ok_or_else(|| format!("invalid character class range: `\\{rest}`"))?;
+                let length =
+                    length.ok_or_else(|| format!("invalid character class range: `\\{rest}`"))?;
                 self.out.push('\\');
                 self.out.push_str(&rest[..length]);
                 self.rest = rest[length..].chars();
@@ -228,22 +247,34 @@ impl Translation<'_> {
             't' => '\t',
             'v' => '\x0b',
             '0'..='7' => {
-                let digits = rest.bytes().take(3).take_while(|b| (b'0'..=b'7').contains(b)).count();
+                let digits = rest
+                    .bytes()
+                    .take(3)
+                    .take_while(|b| (b'0'..=b'7').contains(b))
+                    .count();
                 if c != '0' && digits == 1 {
                     return Err(invalid());
                 }
                 self.rest = rest[digits..].chars();
-                u32::from_str_radix(&rest[..digits], 8).ok().and_then(char::from_u32).ok_or_else(invalid)?
+                u32::from_str_radix(&rest[..digits], 8)
+                    .ok()
+                    .and_then(char::from_u32)
+                    .ok_or_else(invalid)?
             }
             'x' => {
                 let rest = &rest[1..];
                 let (digits, length) = match rest.strip_prefix('{') {
-                    Some(braced) => braced.split_once('}').map(|(digits, _)| (digits, digits.len() + 2)),
+                    Some(braced) => braced
+                        .split_once('}')
+                        .map(|(digits, _)| (digits, digits.len() + 2)),
                     None => rest.get(..2).map(|digits| (digits, 2)),
                 }
                 .ok_or_else(invalid)?;
                 self.rest = rest[length..].chars();
-                u32::from_str_radix(digits, 16).ok().and_then(char::from_u32).ok_or_else(invalid)?
+                u32::from_str_radix(digits, 16)
+                    .ok()
+                    .and_then(char::from_u32)
+                    .ok_or_else(invalid)?
             }
             c if c.is_ascii() && !c.is_ascii_alphanumeric() => c,
             _ => return Err(invalid()),
@@ -303,7 +334,9 @@ impl Translation<'_> {
     }
 
     fn take(&mut self, expected: char) -> bool {
-        let Some(rest) = self.rest.as_str().strip_prefix(expected) else { return false };
+        let Some(rest) = self.rest.as_str().strip_prefix(expected) else {
+            return false;
+        };
         self.rest = rest.chars();
         true
     }
@@ -317,7 +350,8 @@ impl Translation<'_> {
     }
 }
 
-/// The length of `3}`, `3,}` or `3,5}` at the start of `text`. Go treats any other `{` as a literal.
+/// The length of `3}`, `3,}` or `3,5}` at the start of `text`. Go treats any other `{` as a
+/// literal.
 fn repetition_length(text: &str) -> Option<usize> {
     let (counts, _) = text.split_once('}')?;
     let (min, max) = counts.split_once(',').unwrap_or((counts, ""));
@@ -327,7 +361,11 @@ fn repetition_length(text: &str) -> Option<usize> {
 
 /// Go's limit is 1,000 repetitions.
 fn is_valid_repetition(text: &str) -> bool {
-    let counts: Vec<Option<u32>> = text.trim_matches(['{', '}']).split(',').map(|count| count.parse().ok()).collect();
+    let counts: Vec<Option<u32>> = text
+        .trim_matches(['{', '}'])
+        .split(',')
+        .map(|count| count.parse().ok())
+        .collect();
     match counts.as_slice() {
         [Some(min)] | [Some(min), None] => *min <= 1000,
         [Some(min), Some(max)] => min <= max && *max <= 1000,
@@ -356,7 +394,10 @@ mod tests {
             ("^[a-z]([-a-z0-9]*[a-z0-9])?$", "a-b", "a-"),
         ] {
             let regex = compile(pattern).unwrap_or_else(|error| panic!("{pattern}: {error}"));
-            assert!(regex.is_match(matching), "{pattern} should match {matching}");
+            assert!(
+                regex.is_match(matching),
+                "{pattern} should match {matching}"
+            );
             assert!(!regex.is_match(other), "{pattern} should not match {other}");
         }
     }
@@ -377,7 +418,10 @@ mod tests {
             ("[b-a]", "invalid character class range: `b-a`"),
             ("a\\", "trailing backslash at end of expression: ``"),
         ] {
-            assert_eq!(compile(pattern).unwrap_err(), format!("error parsing regexp: {error}"));
+            assert_eq!(
+                compile(pattern).unwrap_err(),
+                format!("error parsing regexp: {error}")
+            );
         }
     }
 }

@@ -12,19 +12,30 @@ pub(super) fn is_type_or_metadata(field: &str) -> bool {
     matches!(field, "apiVersion" | "kind" | "metadata")
 }
 
-/// Removes unknown fields of a resource. Returns their paths, sorted, at most [`limits::STRICT_ERRORS_MAX`].
+/// Removes unknown fields of a resource. Returns their paths, sorted, at most
+/// [`limits::STRICT_ERRORS_MAX`].
 pub fn prune(object: &mut Value, schema: &Schema) -> Vec<String> {
     let mut unknown = Vec::new();
-    let mode = Mode { is_resource: true, ..Mode::of(Some(schema)) };
+    let mode = Mode {
+        is_resource: true,
+        ..Mode::of(Some(schema))
+    };
     prune_value(object, Some(schema), mode, &Path::Root, &mut unknown);
     unknown.sort_unstable();
     unknown
 }
 
-/// Whether pruning would change `value`. Unlike [`prune`], it treats it as a resource only if the schema says so.
+/// Whether pruning would change `value`. Unlike [`prune`], it treats it as a resource only if the
+/// schema says so.
 pub(super) fn has_unknown_fields(value: &Value, schema: &Schema) -> bool {
     let mut unknown = Vec::new();
-    prune_value(&mut value.clone(), Some(schema), Mode::of(Some(schema)), &Path::Root, &mut unknown);
+    prune_value(
+        &mut value.clone(),
+        Some(schema),
+        Mode::of(Some(schema)),
+        &Path::Root,
+        &mut unknown,
+    );
     !unknown.is_empty()
 }
 
@@ -45,7 +56,13 @@ impl Mode {
     }
 }
 
-fn prune_value(value: &mut Value, schema: Option<&Schema>, mode: Mode, path: &Path<'_>, unknown: &mut Vec<String>) {
+fn prune_value(
+    value: &mut Value,
+    schema: Option<&Schema>,
+    mode: Mode,
+    path: &Path<'_>,
+    unknown: &mut Vec<String>,
+) {
     match value {
         Value::Object(map) => map.retain(|name, value| {
             if mode.is_resource && is_type_or_metadata(name) {
@@ -66,7 +83,10 @@ fn prune_value(value: &mut Value, schema: Option<&Schema>, mode: Mode, path: &Pa
             if mode.preserves && item.is_none() {
                 return;
             }
-            let mode = Mode { preserves: mode.preserves || Mode::of(item).preserves, ..Mode::of(item) };
+            let mode = Mode {
+                preserves: mode.preserves || Mode::of(item).preserves,
+                ..Mode::of(item)
+            };
             for (at, value) in items.iter_mut().enumerate() {
                 prune_value(value, item, mode, &path.index(at), unknown);
             }
@@ -75,7 +95,8 @@ fn prune_value(value: &mut Value, schema: Option<&Schema>, mode: Mode, path: &Pa
     }
 }
 
-/// `None` for an unknown field, `Some(None)` for one that `additionalProperties: true` allows without a schema.
+/// `None` for an unknown field, `Some(None)` for one that `additionalProperties: true` allows
+/// without a schema.
 fn expected<'s>(schema: &'s Schema, name: &str) -> Option<Option<&'s Schema>> {
     match (schema.property(name), &schema.additional) {
         (Some(property), _) => Some(Some(property)),
@@ -105,7 +126,9 @@ pub fn prune_nulls(value: &mut Value, schema: &Schema) {
 
 fn prune_null_fields(map: &mut Map<String, Value>, schema: &Schema) {
     map.retain(|name, value| {
-        let Some(schema) = schema.field(name) else { return true };
+        let Some(schema) = schema.field(name) else {
+            return true;
+        };
         prune_nulls(value, schema);
         !value.is_null() || schema.is_nullable || schema.default.is_some()
     });

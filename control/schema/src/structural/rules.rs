@@ -50,8 +50,8 @@ impl Rules {
         self.0.is_some()
     }
 
-    /// Checks an object, or the update of `old`. Rules that only fail for values which the update does not change are
-    /// ignored.
+    /// Checks an object, or the update of `old`. Rules that only fail for values which the update
+    /// does not change are ignored.
     #[must_use]
     pub fn validate(&self, object: &Json, schema: &Schema, old: Option<&Json>) -> Vec<FieldError> {
         self.validate_at(object, schema, old, &Path::Root)
@@ -64,9 +64,24 @@ impl Rules {
         old: Option<&Json>,
         path: &Path<'_>,
     ) -> Vec<FieldError> {
-        let Some(node) = &self.0 else { return Vec::new() };
-        let mut evaluation = Evaluation { budget: Budget::default(), errors: Vec::new(), is_over: false };
-        evaluation.node(node, Spot { value, old, schema, unchanged_in: None }, path);
+        let Some(node) = &self.0 else {
+            return Vec::new();
+        };
+        let mut evaluation = Evaluation {
+            budget: Budget::default(),
+            errors: Vec::new(),
+            is_over: false,
+        };
+        evaluation.node(
+            node,
+            Spot {
+                value,
+                old,
+                schema,
+                unchanged_in: None,
+            },
+            path,
+        );
         evaluation.errors
     }
 }
@@ -75,18 +90,30 @@ impl Node {
     fn compile(schema: &Schema, is_resource: bool) -> Option<Self> {
         let part = |schema: &Schema| Self::compile(schema, schema.is_embedded_resource);
         let node = Self {
-            rules: schema.rules.iter().map(|rule| CompiledRule::new(rule, schema, is_resource)).collect(),
-            properties: schema.properties().filter_map(|(name, schema)| Some((name.into(), part(schema)?))).collect(),
+            rules: schema
+                .rules
+                .iter()
+                .map(|rule| CompiledRule::new(rule, schema, is_resource))
+                .collect(),
+            properties: schema
+                .properties()
+                .filter_map(|(name, schema)| Some((name.into(), part(schema)?)))
+                .collect(),
             additional: schema.additional_schema().and_then(part).map(Box::new),
             item: schema.item().and_then(part).map(Box::new),
         };
-        let is_empty =
-            node.rules.is_empty() && node.properties.is_empty() && node.additional.is_none() && node.item.is_none();
+        let is_empty = node.rules.is_empty()
+            && node.properties.is_empty()
+            && node.additional.is_none()
+            && node.item.is_none();
         (!is_empty).then_some(node)
     }
 
     fn property(&self, name: &str) -> Option<&Self> {
-        let at = self.properties.binary_search_by(|(known, _)| known.as_ref().cmp(name)).ok()?;
+        let at = self
+            .properties
+            .binary_search_by(|(known, _)| known.as_ref().cmp(name))
+            .ok()?;
         Some(&self.properties[at].1)
     }
 }
@@ -100,28 +127,45 @@ impl CompiledRule {
         };
         let variables = [("self", self_type), ("oldSelf", old_type)];
         let compile = |text: &str, expected: Type<'_>, what: &str| {
-            let compiled = Program::compile(text, &variables, Place::Validation).map_err(|error| error.to_string())?;
-            let is_expected = !matches!(compiled.result, Type::Dyn) && can_be(&compiled.result, &expected);
-            let cost = compiled.estimated_cost(Object { schema, is_resource });
+            let compiled = Program::compile(text, &variables, Place::Validation)
+                .map_err(|error| error.to_string())?;
+            let is_expected =
+                !matches!(compiled.result, Type::Dyn) && can_be(&compiled.result, &expected);
+            let cost = compiled.estimated_cost(Object {
+                schema,
+                is_resource,
+            });
             is_expected
                 .then_some((compiled.program, cost))
                 .ok_or_else(|| format!("{what} must evaluate to a {expected}"))
         };
-        let program = compile(&rule.rule, Type::Bool, "cel expression").map_err(|why| match why.starts_with("ERROR") {
-            true => format!("compilation failed: {why}"),
-            false => why,
+        let program = compile(&rule.rule, Type::Bool, "cel expression").map_err(|why| {
+            match why.starts_with("ERROR") {
+                true => format!("compilation failed: {why}"),
+                false => why,
+            }
         });
         let message = (!rule.message_expression.is_empty()).then(|| {
             compile(&rule.message_expression, Type::String, "messageExpression").map_err(|why| {
-                if why.starts_with("ERROR") { format!("messageExpression compilation failed: {why}") } else { why }
+                if why.starts_with("ERROR") {
+                    format!("messageExpression compilation failed: {why}")
+                } else {
+                    why
+                }
             })
         });
-        let field_path =
-            (!rule.field_path.is_empty()).then(|| field_path::resolve(&rule.field_path, schema, true).ok());
+        let field_path = (!rule.field_path.is_empty())
+            .then(|| field_path::resolve(&rule.field_path, schema, true).ok());
         Self {
-            reads_old_self: program.as_ref().is_ok_and(|(program, _)| program.reads("oldSelf")),
+            reads_old_self: program
+                .as_ref()
+                .is_ok_and(|(program, _)| program.reads("oldSelf")),
             cost: program.as_ref().map_or(0, |(_, cost)| *cost),
-            message_cost: if let (Ok(_), Some(Ok((_, cost)))) = (&program, &message) { *cost } else { 0 },
+            message_cost: if let (Ok(_), Some(Ok((_, cost)))) = (&program, &message) {
+                *cost
+            } else {
+                0
+            },
             rule: rule.clone(),
             program: program.map(|(program, _)| program),
             message: message.map(|message| message.map(|(program, _)| program)),
@@ -131,7 +175,10 @@ impl CompiledRule {
 
     /// Why the rule, or else its message, does not compile.
     pub(super) fn error(&self) -> (Option<&str>, Option<&str>) {
-        let message = self.message.as_ref().and_then(|message| message.as_ref().err());
+        let message = self
+            .message
+            .as_ref()
+            .and_then(|message| message.as_ref().err());
         match &self.program {
             Err(why) => (Some(why), None),
             Ok(_) => (None, message.map(String::as_str)),
@@ -141,7 +188,11 @@ impl CompiledRule {
     /// For error messages.
     fn shown(&self) -> &str {
         let message = self.rule.message.trim();
-        if message.is_empty() { self.rule.rule.trim() } else { message }
+        if message.is_empty() {
+            self.rule.rule.trim()
+        } else {
+            message
+        }
     }
 }
 
@@ -156,12 +207,23 @@ struct Spot<'v> {
 
 impl<'v> Spot<'v> {
     fn part(self, value: &'v Json, old: Option<&'v Json>, schema: &'v Schema) -> Self {
-        let around = self.old.map(|old| (self.value, old, self.schema)).or(self.unchanged_in);
-        Self { value, old, schema, unchanged_in: around }
+        let around = self
+            .old
+            .map(|old| (self.value, old, self.schema))
+            .or(self.unchanged_in);
+        Self {
+            value,
+            old,
+            schema,
+            unchanged_in: around,
+        }
     }
 
     fn is_unchanged(self) -> bool {
-        let compared = self.old.map(|old| (self.value, old, self.schema)).or(self.unchanged_in);
+        let compared = self
+            .old
+            .map(|old| (self.value, old, self.schema))
+            .or(self.unchanged_in);
         compared.is_some_and(|(value, old, schema)| is_unchanged(value, old, schema))
     }
 }
@@ -186,8 +248,13 @@ impl Evaluation {
         }
         match place.value {
             Json::Array(items) => {
-                let (Some(node), Some(schema)) = (&node.item, place.schema.item()) else { return };
-                let old = place.old.and_then(Json::as_array).map(|items| MapList::new(place.schema, items));
+                let (Some(node), Some(schema)) = (&node.item, place.schema.item()) else {
+                    return;
+                };
+                let old = place
+                    .old
+                    .and_then(Json::as_array)
+                    .map(|items| MapList::new(place.schema, items));
                 for (at, item) in items.iter().enumerate() {
                     let old = old.as_ref().and_then(|old| old.get(place.schema, item));
                     self.node(node, place.part(item, old, schema), &path.index(at));
@@ -196,9 +263,13 @@ impl Evaluation {
             Json::Object(map) => {
                 for (name, value) in map {
                     let old = place.old.and_then(|old| old.get(name));
-                    if let (Some(node), Some(schema)) = (node.property(name), place.schema.property(name)) {
+                    if let (Some(node), Some(schema)) =
+                        (node.property(name), place.schema.property(name))
+                    {
                         self.node(node, place.part(value, old, schema), &path.field(name));
-                    } else if let (Some(node), Some(schema)) = (&node.additional, place.schema.additional_schema()) {
+                    } else if let (Some(node), Some(schema)) =
+                        (&node.additional, place.schema.additional_schema())
+                    {
                         self.node(node, place.part(value, old, schema), &path.key(name));
                     }
                 }
@@ -213,7 +284,10 @@ impl Evaluation {
             return;
         }
         let type_name = place.schema.type_.name();
-        let mut refuse = |why: String| self.errors.push(errors::invalid(shown_path(path), &type_name.into(), &why));
+        let mut refuse = |why: String| {
+            self.errors
+                .push(errors::invalid(shown_path(path), &type_name.into(), &why))
+        };
         let program = match &rule.program {
             Ok(program) => program,
             Err(why) => return refuse(format!("rule compile error: {why}")),
@@ -247,21 +321,34 @@ impl Evaluation {
         }
     }
 
-    fn failure(&mut self, rule: &CompiledRule, place: Spot<'_>, variables: &[(&str, Value<'_>)], path: &Path<'_>) {
+    fn failure(
+        &mut self,
+        rule: &CompiledRule,
+        place: Spot<'_>,
+        variables: &[(&str, Value<'_>)],
+        path: &Path<'_>,
+    ) {
         if !rule.reads_old_self && place.is_unchanged() {
             return;
         }
-        let message = rule.message.as_ref().and_then(|message| message.as_ref().ok());
+        let message = rule
+            .message
+            .as_ref()
+            .and_then(|message| message.as_ref().ok());
         let message = message.and_then(|message| match message.run(variables, &mut self.budget) {
             Ok(Value::String(text)) => Some(text.trim().to_owned()),
             _ => None,
         });
-        let is_usable =
-            |text: &String| !text.is_empty() && !text.contains('\n') && text.len() <= limits::CEL_MESSAGE_SIZE_MAX;
-        let detail = message.filter(is_usable).unwrap_or_else(|| match rule.rule.message.is_empty() {
-            true => format!("failed rule: {}", rule.shown()),
-            false => rule.rule.message.trim().to_owned(),
-        });
+        let is_usable = |text: &String| {
+            !text.is_empty() && !text.contains('\n') && text.len() <= limits::CEL_MESSAGE_SIZE_MAX
+        };
+        let detail =
+            message
+                .filter(is_usable)
+                .unwrap_or_else(|| match rule.rule.message.is_empty() {
+                    true => format!("failed rule: {}", rule.shown()),
+                    false => rule.rule.message.trim().to_owned(),
+                });
         let field = match &rule.field_path {
             Some(field_path) => path.field(field_path).to_string(),
             None => shown_path(path),
@@ -270,9 +357,11 @@ impl Evaluation {
         self.errors.push(match rule.rule.reason.as_deref() {
             Some("FieldValueForbidden") => FieldError::forbidden(field, &detail),
             Some("FieldValueRequired") => FieldError::required(field, &detail),
-            Some("FieldValueDuplicate") if is_compound => {
-                FieldError { reason: "FieldValueDuplicate", field, message: "Duplicate value".to_owned() }
-            }
+            Some("FieldValueDuplicate") if is_compound => FieldError {
+                reason: "FieldValueDuplicate",
+                field,
+                message: "Duplicate value".to_owned(),
+            },
             Some("FieldValueDuplicate") => errors::duplicate(field, place.value),
             _ if is_compound => errors::invalid_without_value(field, &detail),
             _ => errors::invalid(field, place.value, &detail),
@@ -283,7 +372,10 @@ impl Evaluation {
 /// `self` and `oldSelf`.
 fn variables(place: Spot<'_>, is_optional: bool) -> Result<Vec<(&'static str, Value<'_>)>, Error> {
     let mut variables = vec![("self", Value::typed(place.value, place.schema)?)];
-    let old = place.old.map(|old| Value::typed(old, place.schema)).transpose()?;
+    let old = place
+        .old
+        .map(|old| Value::typed(old, place.schema))
+        .transpose()?;
     match old {
         old if is_optional => variables.push(("oldSelf", Value::Optional(old.map(Into::into)))),
         Some(old) => variables.push(("oldSelf", old)),

@@ -18,7 +18,12 @@ impl ScalePaths {
     #[must_use]
     pub fn new(version: &Value) -> Option<Self> {
         let scale = version["subresources"]["scale"].as_object()?;
-        let path = |name: &str| scale.get(name).and_then(Value::as_str).filter(|path| !path.is_empty());
+        let path = |name: &str| {
+            scale
+                .get(name)
+                .and_then(Value::as_str)
+                .filter(|path| !path.is_empty())
+        };
         Some(Self {
             spec_replicas: path("specReplicasPath")?.to_owned(),
             status_replicas: path("statusReplicasPath")?.to_owned(),
@@ -30,16 +35,35 @@ impl ScalePaths {
     pub fn read(&self, object: &Value) -> Result<Value, String> {
         let replicas = at(object, &self.spec_replicas).and_then(Value::as_i64);
         let Some(replicas) = replicas else {
-            return Err(format!("the spec replicas field {:?} does not exist", self.spec_replicas));
+            return Err(format!(
+                "the spec replicas field {:?} does not exist",
+                self.spec_replicas
+            ));
         };
         let metadata = &object["metadata"];
         let mut kept = Map::new();
-        for name in ["name", "namespace", "uid", "resourceVersion", "creationTimestamp"] {
-            kept.extend(metadata.get(name).map(|value| (name.to_owned(), value.clone())));
+        for name in [
+            "name",
+            "namespace",
+            "uid",
+            "resourceVersion",
+            "creationTimestamp",
+        ] {
+            kept.extend(
+                metadata
+                    .get(name)
+                    .map(|value| (name.to_owned(), value.clone())),
+            );
         }
-        let current = at(object, &self.status_replicas).and_then(Value::as_i64).unwrap_or_default();
+        let current = at(object, &self.status_replicas)
+            .and_then(Value::as_i64)
+            .unwrap_or_default();
         let mut status = json!({"replicas": current});
-        if let Some(selector) = self.label_selector.as_deref().and_then(|path| at(object, path)?.as_str()) {
+        if let Some(selector) = self
+            .label_selector
+            .as_deref()
+            .and_then(|path| at(object, path)?.as_str())
+        {
             status["selector"] = selector.into();
         }
         Ok(json!({
@@ -67,10 +91,13 @@ impl ScalePaths {
         for path in [&self.spec_replicas, &self.status_replicas] {
             let (replicas, why) = match typed(object, path, "int64", Value::as_i64) {
                 Err(why) => (0, why),
-                Ok(Some(replicas)) if replicas < 0 => (replicas, "should be a non-negative integer".to_owned()),
-                Ok(Some(replicas)) if replicas > i64::from(i32::MAX) => {
-                    (replicas, format!("should be less than or equal to {}", i32::MAX))
+                Ok(Some(replicas)) if replicas < 0 => {
+                    (replicas, "should be a non-negative integer".to_owned())
                 }
+                Ok(Some(replicas)) if replicas > i64::from(i32::MAX) => (
+                    replicas,
+                    format!("should be less than or equal to {}", i32::MAX),
+                ),
                 Ok(_) => continue,
             };
             errors.push(errors::invalid(path, &replicas.into(), &why));
@@ -104,7 +131,9 @@ fn typed<'v, T>(
             None => return Err(wrong(&walked, value, "map[string]interface{}")),
         };
     }
-    read(value).map(Some).ok_or_else(|| wrong(path, value, expected))
+    read(value)
+        .map(Some)
+        .ok_or_else(|| wrong(path, value, expected))
 }
 
 fn names(path: &str) -> impl Iterator<Item = &str> {
@@ -125,7 +154,8 @@ mod tests {
             "specReplicasPath": ".spec.size", "statusReplicasPath": ".status.size", "labelSelectorPath": ".status.selector",
         }}}))
         .unwrap();
-        let mut object = json!({"metadata": {"name": "a"}, "status": {"size": 2, "selector": "app=a"}});
+        let mut object =
+            json!({"metadata": {"name": "a"}, "status": {"size": 2, "selector": "app=a"}});
         assert!(paths.read(&object).is_err());
         paths.write(&mut object, 3);
         let scale = paths.read(&object).unwrap();
@@ -133,9 +163,15 @@ mod tests {
         assert_eq!(scale["status"], json!({"replicas": 2, "selector": "app=a"}));
         paths.write(&mut object, -1);
         let errors = paths.validate(&object);
-        assert_eq!(errors[0].message, "Invalid value: -1: should be a non-negative integer");
+        assert_eq!(
+            errors[0].message,
+            "Invalid value: -1: should be a non-negative integer"
+        );
         let errors = paths.validate(&json!({"status": {"selector": {"app": "a"}}}));
         let why = ".status.selector accessor error: map[app:a] is of the type map[string]interface {}, expected string";
-        assert_eq!(errors, [errors::invalid(".status.selector", &"".into(), why)]);
+        assert_eq!(
+            errors,
+            [errors::invalid(".status.selector", &"".into(), why)]
+        );
     }
 }

@@ -1,7 +1,9 @@
-//! The parsed `openAPIV3Schema`: one node per value, small because large definitions have 20,000 of them.
+//! The parsed `openAPIV3Schema`: one node per value, small because large definitions have 20,000 of
+//! them.
 //!
-//! Value validations under `allOf`, `anyOf`, `oneOf` and `not` are nodes too. [`Schema::parse`] accepts whatever can be
-//! represented; whether a schema is structural is checked when the definition is written.
+//! Value validations under `allOf`, `anyOf`, `oneOf` and `not` are nodes too. [`Schema::parse`]
+//! accepts whatever can be represented; whether a schema is structural is checked when the
+//! definition is written.
 
 use serde_json::{Map, Value};
 
@@ -32,7 +34,8 @@ type Properties = Box<[(Box<str>, Schema)]>;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Type {
-    /// Not specified. Only with `x-kubernetes-int-or-string` or `x-kubernetes-preserve-unknown-fields`.
+    /// Not specified. Only with `x-kubernetes-int-or-string` or
+    /// `x-kubernetes-preserve-unknown-fields`.
     #[default]
     Any,
     Array,
@@ -137,13 +140,22 @@ impl Schema {
             properties: props.properties()?,
             additional,
             item: props.schema("items")?,
-            default: props.get("default").map(|default| Box::new(default.clone())),
+            default: props
+                .get("default")
+                .map(|default| Box::new(default.clone())),
             list_map_keys: props.texts("x-kubernetes-list-map-keys"),
-            rules: props.list("x-kubernetes-validations").iter().map(Rule::parse).collect(),
+            rules: props
+                .list("x-kubernetes-validations")
+                .iter()
+                .map(Rule::parse)
+                .collect(),
             limits: (limits != Limits::default()).then(|| Box::new(limits)),
             sizes: Sizes::default(),
         };
-        Ok(Self { sizes: Sizes::of(&schema), ..schema })
+        Ok(Self {
+            sizes: Sizes::of(&schema),
+            ..schema
+        })
     }
 
     /// The schema of a property, or of any value if only `additionalProperties` has one.
@@ -155,18 +167,27 @@ impl Schema {
     /// The schema of a declared property.
     #[must_use]
     pub fn property(&self, name: &str) -> Option<&Self> {
-        let at = self.properties.binary_search_by(|(known, _)| known.as_ref().cmp(name)).ok()?;
+        let at = self
+            .properties
+            .binary_search_by(|(known, _)| known.as_ref().cmp(name))
+            .ok()?;
         Some(&self.properties[at].1)
     }
 
     /// Declared properties, sorted by name.
     pub fn properties(&self) -> impl ExactSizeIterator<Item = (&str, &Self)> {
-        self.properties.iter().map(|(name, schema)| (name.as_ref(), schema))
+        self.properties
+            .iter()
+            .map(|(name, schema)| (name.as_ref(), schema))
     }
 
     #[must_use]
     pub fn additional_schema(&self) -> Option<&Self> {
-        if let Additional::Schema(schema) = &self.additional { Some(schema) } else { None }
+        if let Additional::Schema(schema) = &self.additional {
+            Some(schema)
+        } else {
+            None
+        }
     }
 
     /// The schema of a list's items.
@@ -265,7 +286,8 @@ impl Limits {
     }
 }
 
-/// `JSONSchemaProps` of a decoded definition. Absent, `null` and zero values are the same, as in Go.
+/// `JSONSchemaProps` of a decoded definition. Absent, `null` and zero values are the same, as in
+/// Go.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Props<'a>(pub(super) &'a Map<String, Value>);
 
@@ -291,11 +313,17 @@ impl<'a> Props<'a> {
     }
 
     pub(super) fn list(&self, name: &str) -> &'a [Value] {
-        self.get(name).and_then(Value::as_array).map_or(&[], Vec::as_slice)
+        self.get(name)
+            .and_then(Value::as_array)
+            .map_or(&[], Vec::as_slice)
     }
 
     fn texts(&self, name: &str) -> Box<[Box<str>]> {
-        self.list(name).iter().filter_map(Value::as_str).map(Into::into).collect()
+        self.list(name)
+            .iter()
+            .filter_map(Value::as_str)
+            .map(Into::into)
+            .collect()
     }
 
     /// A single nested schema. A list of schemas is not one.
@@ -306,7 +334,9 @@ impl<'a> Props<'a> {
     /// A map of schemas such as `properties`.
     pub(super) fn nested_by_name(&self, name: &str) -> impl Iterator<Item = (&'a str, Props<'a>)> {
         let map = self.get(name).and_then(Value::as_object);
-        map.into_iter().flatten().filter_map(|(name, schema)| Some((name.as_str(), Props(schema.as_object()?))))
+        map.into_iter()
+            .flatten()
+            .filter_map(|(name, schema)| Some((name.as_str(), Props(schema.as_object()?))))
     }
 
     pub(super) fn property(&self, name: &str) -> Option<Props<'a>> {
@@ -314,7 +344,9 @@ impl<'a> Props<'a> {
     }
 
     fn schema(&self, name: &str) -> Result<Option<Box<Schema>>, String> {
-        self.get(name).map(|schema| Schema::parse(schema).map(Box::new)).transpose()
+        self.get(name)
+            .map(|schema| Schema::parse(schema).map(Box::new))
+            .transpose()
     }
 
     fn schemas(&self, name: &str) -> Result<Box<[Schema]>, String> {
@@ -322,7 +354,9 @@ impl<'a> Props<'a> {
     }
 
     fn properties(&self) -> Result<Properties, String> {
-        let Some(map) = self.get("properties").and_then(Value::as_object) else { return Ok(Box::default()) };
+        let Some(map) = self.get("properties").and_then(Value::as_object) else {
+            return Ok(Box::default());
+        };
         let mut properties = map
             .iter()
             .map(|(name, schema)| Ok((name.as_str().into(), Schema::parse(schema)?)))
@@ -379,7 +413,10 @@ mod tests {
         assert_eq!(ports.list_type(), Some(ListType::Map));
         assert_eq!(ports.list_map_keys().collect::<Vec<_>>(), ["port"]);
         let port = ports.item().unwrap().field("port").unwrap();
-        assert_eq!((port.type_, port.limits.as_ref().unwrap().minimum), (Type::Integer, Some(1.0)));
+        assert_eq!(
+            (port.type_, port.limits.as_ref().unwrap().minimum),
+            (Type::Integer, Some(1.0))
+        );
         let labels = schema.field("labels").unwrap();
         assert_eq!(labels.map_type(), Some(MapType::Atomic));
         assert_eq!(labels.field("app").unwrap().type_, Type::String);
@@ -389,9 +426,18 @@ mod tests {
     #[test]
     fn unsupported_fields_are_named() {
         for (props, error) in [
-            (json!({"$ref": "#/x"}), "OpenAPIV3Schema '$ref' is not supported"),
-            (json!({"properties": {"a": {"id": "x"}}}), "OpenAPIV3Schema 'id' is not supported"),
-            (json!({"items": [{}]}), "OpenAPIV3Schema 'items' must be a schema, but is an array"),
+            (
+                json!({"$ref": "#/x"}),
+                "OpenAPIV3Schema '$ref' is not supported",
+            ),
+            (
+                json!({"properties": {"a": {"id": "x"}}}),
+                "OpenAPIV3Schema 'id' is not supported",
+            ),
+            (
+                json!({"items": [{}]}),
+                "OpenAPIV3Schema 'items' must be a schema, but is an array",
+            ),
         ] {
             assert_eq!(Schema::parse(&props), Err(error.to_owned()));
         }

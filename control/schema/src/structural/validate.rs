@@ -1,6 +1,7 @@
 //! Validates values against their schema, as `k8s.io/kube-openapi/pkg/validation` does.
 //!
-//! On updates, errors in parts that the update does not change are ignored, so that a schema can become stricter.
+//! On updates, errors in parts that the update does not change are ignored, so that a schema can
+//! become stricter.
 
 use serde_json::{Map, Value};
 
@@ -14,14 +15,23 @@ use super::{formats, prune};
 use crate::limits;
 use crate::status::FieldError;
 
-/// Validates `value` at the field `base`, which is empty for a whole object. `old` is its previous value.
+/// Validates `value` at the field `base`, which is empty for a whole object. `old` is its previous
+/// value.
 #[must_use]
-pub fn validate(value: &Value, schema: &Schema, base: &str, old: Option<&Value>) -> Vec<FieldError> {
+pub fn validate(
+    value: &Value,
+    schema: &Schema,
+    base: &str,
+    old: Option<&Value>,
+) -> Vec<FieldError> {
     let old = old.map(|value| Old { value, schema });
-    Validation { base }.node(value, schema, &Path::Root, old).errors
+    Validation { base }
+        .node(value, schema, &Path::Root, old)
+        .errors
 }
 
-/// Errors, and how many checks were done: of several alternatives that fail, the one with most checks is reported.
+/// Errors, and how many checks were done: of several alternatives that fail, the one with most
+/// checks is reported.
 #[derive(Debug, Default)]
 struct Outcome {
     errors: Vec<FieldError>,
@@ -78,9 +88,11 @@ impl Validation<'_> {
         errors::invalid(self.field(&path), value, &format!("{path} in body {why}"))
     }
 
-    /// For a `multipleOf` that is not positive, which includes a fraction that is truncated for an integer.
+    /// For a `multipleOf` that is not positive, which includes a fraction that is truncated for an
+    /// integer.
     pub(super) fn bad_factor(&self, path: &Path<'_>, factor: &str) -> FieldError {
-        let why = format!("{factor}: factor MultipleOf declared for {path} must be positive: {factor}");
+        let why =
+            format!("{factor}: factor MultipleOf declared for {path} must be positive: {factor}");
         errors::invalid_without_value(self.field(&path.to_string()), &why)
     }
 
@@ -90,17 +102,32 @@ impl Validation<'_> {
         errors::type_invalid(self.field(&path), &got.into(), &why)
     }
 
-    fn node(&self, value: &Value, schema: &Schema, path: &Path<'_>, old: Option<Old<'_>>) -> Outcome {
+    fn node(
+        &self,
+        value: &Value,
+        schema: &Schema,
+        path: &Path<'_>,
+        old: Option<Old<'_>>,
+    ) -> Outcome {
         let outcome = self.checks(value, schema, path, old);
         match old {
             Some(old) if !outcome.is_valid() && is_unchanged(value, old.value, old.schema) => {
-                Outcome { checks: outcome.checks, ..Outcome::default() }
+                Outcome {
+                    checks: outcome.checks,
+                    ..Outcome::default()
+                }
             }
             _ => outcome,
         }
     }
 
-    fn checks(&self, value: &Value, schema: &Schema, path: &Path<'_>, old: Option<Old<'_>>) -> Outcome {
+    fn checks(
+        &self,
+        value: &Value,
+        schema: &Schema,
+        path: &Path<'_>,
+        old: Option<Old<'_>>,
+    ) -> Outcome {
         let mut outcome = Outcome::default();
         let no_limits = Limits::default();
         let limits = schema.limits.as_deref().unwrap_or(&no_limits);
@@ -125,8 +152,14 @@ impl Validation<'_> {
         match value {
             Value::String(text) => self.text(text, limits, path, &mut outcome),
             Value::Number(number) => {
-                let type_ = if let [type_] = types { *type_ } else { Type::Any };
-                numbers::check(*self, number, type_, limits, path).into_iter().for_each(|error| outcome.error(error));
+                let type_ = if let [type_] = types {
+                    *type_
+                } else {
+                    Type::Any
+                };
+                numbers::check(*self, number, type_, limits, path)
+                    .into_iter()
+                    .for_each(|error| outcome.error(error));
                 outcome.checks += 2;
             }
             Value::Array(items) => self.items(items, schema, limits, path, old, &mut outcome),
@@ -143,7 +176,13 @@ impl Validation<'_> {
     }
 
     /// Like upstream, accepts any string and list for a type with a string format.
-    fn type_error(&self, value: &Value, types: &[Type], format: &str, path: &Path<'_>) -> Option<FieldError> {
+    fn type_error(
+        &self,
+        value: &Value,
+        types: &[Type],
+        format: &str,
+        path: &Path<'_>,
+    ) -> Option<FieldError> {
         let (type_, value_format) = match value {
             Value::Null => return None,
             Value::Bool(_) => (Type::Boolean, ""),
@@ -161,7 +200,11 @@ impl Validation<'_> {
         if !format.is_empty() && !is_text && !is_accepted && format != value_format {
             return Some(self.wrong_type(path, format, value_format));
         }
-        if !format.is_empty() && is_text && !types.contains(&Type::Number) && !types.contains(&Type::Integer) {
+        if !format.is_empty()
+            && is_text
+            && !types.contains(&Type::Number)
+            && !types.contains(&Type::Integer)
+        {
             return None;
         }
         (!is_accepted).then(|| self.wrong_type(path, &names(types), type_.name()))
@@ -195,7 +238,9 @@ impl Validation<'_> {
             let why = match pattern::compile(pattern) {
                 Ok(regex) if regex.is_match(text) => None,
                 Ok(_) => Some(format!("should match '{pattern}'")),
-                Err(error) => Some(format!("should match '{pattern}, but pattern is invalid: {error}'")),
+                Err(error) => Some(format!(
+                    "should match '{pattern}, but pattern is invalid: {error}'"
+                )),
             };
             if let Some(why) = why {
                 outcome.error(self.invalid(path, &text.into(), &why));
@@ -220,11 +265,16 @@ impl Validation<'_> {
         outcome: &mut Outcome,
     ) {
         if let Some(item_schema) = schema.item() {
-            let old_items = old.and_then(|old| Some((MapList::new(old.schema, old.value.as_array()?), old.schema)));
+            let old_items = old.and_then(|old| {
+                Some((MapList::new(old.schema, old.value.as_array()?), old.schema))
+            });
             for (at, item) in items.iter().enumerate() {
-                let old = old_items
-                    .as_ref()
-                    .and_then(|(items, list)| Some(Old { value: items.get(list, item)?, schema: list.item()? }));
+                let old = old_items.as_ref().and_then(|(items, list)| {
+                    Some(Old {
+                        value: items.get(list, item)?,
+                        schema: list.item()?,
+                    })
+                });
                 outcome.merge(self.node(item, item_schema, &path.index(at), old));
             }
         }
@@ -232,12 +282,20 @@ impl Validation<'_> {
         if let Some(min) = limits.min_items
             && count < min
         {
-            outcome.error(self.invalid(path, &count.into(), &format!("should have at least {min} items")));
+            outcome.error(self.invalid(
+                path,
+                &count.into(),
+                &format!("should have at least {min} items"),
+            ));
         }
         if let Some(max) = limits.max_items
             && count > max
         {
-            outcome.error(errors::too_many(self.field(&path.to_string()), items.len(), max));
+            outcome.error(errors::too_many(
+                self.field(&path.to_string()),
+                items.len(),
+                max,
+            ));
         }
         outcome.checks += 2;
     }
@@ -255,41 +313,77 @@ impl Validation<'_> {
         if let Some(min) = limits.min_properties
             && count < min
         {
-            outcome.error(self.invalid(path, &count.into(), &format!("should have at least {min} properties")));
+            outcome.error(self.invalid(
+                path,
+                &count.into(),
+                &format!("should have at least {min} properties"),
+            ));
         }
         if let Some(max) = limits.max_properties
             && count > max
         {
-            outcome.error(errors::too_many(self.field(&path.to_string()), map.len(), max));
+            outcome.error(errors::too_many(
+                self.field(&path.to_string()),
+                map.len(),
+                max,
+            ));
         }
         for (name, value) in map {
             let Some(field) = schema.field(name) else {
                 if schema.additional == Additional::Allowed(false) {
                     let field = path.field(name).to_string();
                     let why = format!("{field} in body is a forbidden property");
-                    outcome.error(errors::invalid(self.field(&path.to_string()), &name.as_str().into(), &why));
+                    outcome.error(errors::invalid(
+                        self.field(&path.to_string()),
+                        &name.as_str().into(),
+                        &why,
+                    ));
                 }
                 continue;
             };
-            let is_type = matches!(path, Path::Root) && prune::is_type_or_metadata(name) && name != "metadata";
+            let is_type = matches!(path, Path::Root)
+                && prune::is_type_or_metadata(name)
+                && name != "metadata";
             let old = old.filter(|_| !is_type).and_then(|old| {
-                Some(Old { value: old.value.as_object()?.get(name)?, schema: old.schema.field(name)? })
+                Some(Old {
+                    value: old.value.as_object()?.get(name)?,
+                    schema: old.schema.field(name)?,
+                })
             });
             outcome.merge(self.node(value, field, &path.field(name), old));
         }
-        for name in limits.required.iter().filter(|name| !map.contains_key(name.as_ref())) {
-            outcome.error(FieldError::required(self.field(&path.field(name).to_string()), ""));
+        for name in limits
+            .required
+            .iter()
+            .filter(|name| !map.contains_key(name.as_ref()))
+        {
+            outcome.error(FieldError::required(
+                self.field(&path.field(name).to_string()),
+                "",
+            ));
         }
     }
 
     /// `anyOf`, `oneOf`, `allOf` and `not`.
-    fn alternatives(&self, value: &Value, limits: &Limits, path: &Path<'_>, old: Option<Old<'_>>) -> Outcome {
-        let mut outcome = Outcome { checks: 1, ..Outcome::default() };
+    fn alternatives(
+        &self,
+        value: &Value,
+        limits: &Limits,
+        path: &Path<'_>,
+        old: Option<Old<'_>>,
+    ) -> Outcome {
+        let mut outcome = Outcome {
+            checks: 1,
+            ..Outcome::default()
+        };
         let quoted = || format!("{:?}", path.to_string());
         if !limits.any_of.is_empty() {
             let (valid, reported) = self.best(value, &limits.any_of, path, old, true);
             if valid == 0 {
-                outcome.error(self.general(&format!("{} must validate at least one schema (anyOf)", quoted())));
+                outcome.error(self.general(&format!(
+                    "{} must validate at least one schema (anyOf)",
+                    quoted()
+                )));
             }
             outcome.merge(reported);
         }
@@ -301,7 +395,10 @@ impl Validation<'_> {
                 _ => Some(format!("Found {valid} valid alternatives")),
             };
             if let Some(why) = &why {
-                let why = format!("{} must validate one and only one schema (oneOf). {why}", quoted());
+                let why = format!(
+                    "{} must validate one and only one schema (oneOf). {why}",
+                    quoted()
+                );
                 outcome.error(self.general(&why));
             }
             if valid <= 1 {
@@ -316,17 +413,22 @@ impl Validation<'_> {
         }
         if valid != limits.all_of.len() {
             let none = if valid == 0 { ". None validated" } else { "" };
-            outcome.error(self.general(&format!("{} must validate all the schemas (allOf){none}", quoted())));
+            outcome.error(self.general(&format!(
+                "{} must validate all the schemas (allOf){none}",
+                quoted()
+            )));
         }
         if let Some(schema) = &limits.not
             && self.checks(value, schema, path, old).is_valid()
         {
-            outcome.error(self.general(&format!("{} must not validate the schema (not)", quoted())));
+            outcome
+                .error(self.general(&format!("{} must not validate the schema (not)", quoted())));
         }
         outcome
     }
 
-    /// How many alternatives are valid, and the outcome to report: the first valid one, or the one that got furthest.
+    /// How many alternatives are valid, and the outcome to report: the first valid one, or the one
+    /// that got furthest.
     fn best(
         &self,
         value: &Value,
@@ -365,7 +467,11 @@ fn expected_types(schema: &Schema) -> &[Type] {
 }
 
 fn names(types: &[Type]) -> String {
-    types.iter().map(|type_| type_.name()).collect::<Vec<_>>().join(",")
+    types
+        .iter()
+        .map(|type_| type_.name())
+        .collect::<Vec<_>>()
+        .join(",")
 }
 
 #[cfg(test)]
@@ -377,7 +483,10 @@ mod tests {
     fn check(schema: Value, value: Value, old: Option<Value>, expected: &[&str]) {
         let schema = Schema::parse(&schema).unwrap();
         let errors = validate(&value, &schema, "", old.as_ref());
-        let texts: Vec<String> = errors.iter().map(|e| format!("{}: {}", e.field, e.message)).collect();
+        let texts: Vec<String> = errors
+            .iter()
+            .map(|e| format!("{}: {}", e.field, e.message))
+            .collect();
         assert_eq!(texts, expected);
     }
 
@@ -387,7 +496,9 @@ mod tests {
             json!({"properties": {"spec": {"type": "object", "properties": {"replicas": {"type": "integer"}}}}}),
             json!({"spec": {"replicas": "3"}}),
             None,
-            &[r#"spec.replicas: Invalid value: "string": spec.replicas in body must be of type integer: "string""#],
+            &[
+                r#"spec.replicas: Invalid value: "string": spec.replicas in body must be of type integer: "string""#,
+            ],
         );
     }
 
@@ -399,7 +510,12 @@ mod tests {
                   "items": {"type": "object", "properties": {"k": {"type": "string"}, "v": {"type": "integer", "maximum": 1}}}},
         }});
         let old = json!({"a": "xx", "l": [{"k": "a", "v": 5}, {"k": "b", "v": 5}]});
-        check(schema.clone(), json!({"a": "xx", "l": [{"k": "b", "v": 5}]}), Some(old.clone()), &[]);
+        check(
+            schema.clone(),
+            json!({"a": "xx", "l": [{"k": "b", "v": 5}]}),
+            Some(old.clone()),
+            &[],
+        );
         check(
             schema,
             json!({"a": "yy", "l": [{"k": "b", "v": 6}]}),
@@ -414,9 +530,20 @@ mod tests {
     #[test]
     fn alternatives_report_the_one_that_got_furthest() {
         let one_of = json!({"type": "object", "oneOf": [{"required": ["a"]}, {"required": ["b"]}]});
-        let general = r#"<nil>: Invalid value: "": "" must validate one and only one schema (oneOf). "#;
+        let general =
+            r#"<nil>: Invalid value: "": "" must validate one and only one schema (oneOf). "#;
         check(one_of.clone(), json!({"a": 1}), None, &[]);
-        check(one_of.clone(), json!({}), None, &[&format!("{general}Found none valid"), "a: Required value"]);
-        check(one_of, json!({"a": 1, "b": 1}), None, &[&format!("{general}Found 2 valid alternatives")]);
+        check(
+            one_of.clone(),
+            json!({}),
+            None,
+            &[&format!("{general}Found none valid"), "a: Required value"],
+        );
+        check(
+            one_of,
+            json!({"a": 1, "b": 1}),
+            None,
+            &[&format!("{general}Found 2 valid alternatives")],
+        );
     }
 }

@@ -41,9 +41,20 @@ pub(crate) struct Admission {
 }
 
 impl Admission {
-    pub(super) fn new(caches: Arc<Caches>, converter: Converter, pod_security: pod_security::Settings) -> Self {
+    pub(super) fn new(
+        caches: Arc<Caches>,
+        converter: Converter,
+        pod_security: pod_security::Settings,
+    ) -> Self {
         let (roles, default_roles, phases) = Default::default();
-        Self { caches, converter, pod_security, roles, default_roles, phases }
+        Self {
+            caches,
+            converter,
+            pod_security,
+            roles,
+            default_roles,
+            phases,
+        }
     }
 
     /// Lets admission complete an object: plugins first, then policies, then webhooks.
@@ -61,10 +72,15 @@ impl Admission {
         if write.operation != Operation::Delete {
             self.mutate_by_plugins(write, object).await?;
         }
-        if options.is_admitted { Ok(()) } else { self.run_mutating(&phases.mutating, write, object).await }
+        if options.is_admitted {
+            Ok(())
+        } else {
+            self.run_mutating(&phases.mutating, write, object).await
+        }
     }
 
-    /// Lets admission check the final object, and collects the kind's own warnings about it. Follows [`Self::mutate`].
+    /// Lets admission check the final object, and collects the kind's own warnings about it.
+    /// Follows [`Self::mutate`].
     ///
     /// # Errors
     /// If one rejects the write.
@@ -80,13 +96,18 @@ impl Admission {
                 None => write.kind.strategy.warnings(object),
             });
         }
-        self.run_plugins(&mut |plugin| plugin.validate(write, object, self)).await?;
+        self.run_plugins(&mut |plugin| plugin.validate(write, object, self))
+            .await?;
         let phase = &self.wait_for_view().await?.validating;
-        if options.is_admitted { Ok(()) } else { self.run_validating(phase, write, object).await }
+        if options.is_admitted {
+            Ok(())
+        } else {
+            self.run_validating(phase, write, object).await
+        }
     }
 
-    /// Runs policies and webhooks on a request that has its own kind, such as an Eviction or a Scale. Returns the options
-    /// for the writes that carry it out.
+    /// Runs policies and webhooks on a request that has its own kind, such as an Eviction or a
+    /// Scale. Returns the options for the writes that carry it out.
     ///
     /// # Errors
     /// If one rejects the request.
@@ -102,15 +123,25 @@ impl Admission {
         let write = options.attributes(operation, key, old);
         self.check_lifecycle(&write).await?;
         self.run_mutating(&phases.mutating, &write, request).await?;
-        self.run_validating(&phases.validating, &write, request).await?;
-        Ok(WriteOptions { is_admitted: true, ..options })
+        self.run_validating(&phases.validating, &write, request)
+            .await?;
+        Ok(WriteOptions {
+            is_admitted: true,
+            ..options
+        })
     }
 
-    pub(super) async fn mutate_by_plugins(&self, write: &Attributes<'_>, object: &mut Value) -> Result<(), ApiError> {
-        self.run_plugins(&mut |plugin| plugin.mutate(write, object, self)).await
+    pub(super) async fn mutate_by_plugins(
+        &self,
+        write: &Attributes<'_>,
+        object: &mut Value,
+    ) -> Result<(), ApiError> {
+        self.run_plugins(&mut |plugin| plugin.mutate(write, object, self))
+            .await
     }
 
-    /// A plugin that refuses gets a second try with up-to-date caches: it may have missed an object that is only just created.
+    /// A plugin that refuses gets a second try with up-to-date caches: it may have missed an object
+    /// that is only just created.
     async fn run_plugins(
         &self,
         run: &mut (dyn FnMut(&dyn Plugin) -> Result<(), ApiError> + Send),
@@ -120,25 +151,38 @@ impl Admission {
                 continue;
             }
             for (group, resource) in plugin.reads() {
-                self.caches.cache(catalog::kind(group, resource)).wait_for_latest().await?;
+                self.caches
+                    .cache(catalog::kind(group, resource))
+                    .wait_for_latest()
+                    .await?;
             }
             run(*plugin)?;
         }
         Ok(())
     }
 
-    /// Upstream's `NamespaceLifecycle`. It decides on the cache, not on the store: PodSecurity and namespace selectors read the
-    /// labels from there, and would let everything into a namespace that the cache does not have yet.
+    /// Upstream's `NamespaceLifecycle`. It decides on the cache, not on the store: PodSecurity and
+    /// namespace selectors read the labels from there, and would let everything into a namespace
+    /// that the cache does not have yet.
     async fn check_lifecycle(&self, write: &Attributes<'_>) -> Result<(), ApiError> {
         if write.operation == Operation::Delete && write.is("", "namespaces") {
-            return write.old.map_or(Ok(()), |old| write.kind.strategy.check_delete(old));
+            return write
+                .old
+                .map_or(Ok(()), |old| write.kind.strategy.check_delete(old));
         }
-        let Some(namespace) = write.namespace else { return Ok(()) };
+        let Some(namespace) = write.namespace else {
+            return Ok(());
+        };
         let cache = self.caches.cache(core_kind("namespaces"));
         let check = || match cache.get(namespace) {
             None => check_namespace(write.kind, namespace, write.name, NamespaceState::Missing),
             Some(entry) if write.operation == Operation::Create && write.subresource.is_empty() => {
-                check_namespace(write.kind, namespace, write.name, NamespaceState::of(&cache.parsed(&entry)))
+                check_namespace(
+                    write.kind,
+                    namespace,
+                    write.name,
+                    NamespaceState::of(&cache.parsed(&entry)),
+                )
             }
             Some(_) => Ok(()),
         };
@@ -158,12 +202,26 @@ impl Admission {
         if let Some(phases) = self.phases.get() {
             return Ok(phases);
         }
-        let cache = |resource: &str| self.caches.cache(catalog::kind("admissionregistration.k8s.io", resource));
-        let phases = Phases { mutating: Phase::new("mutating", cache), validating: Phase::new("validating", cache) };
+        let cache = |resource: &str| {
+            self.caches
+                .cache(catalog::kind("admissionregistration.k8s.io", resource))
+        };
+        let phases = Phases {
+            mutating: Phase::new("mutating", cache),
+            validating: Phase::new("validating", cache),
+        };
         let read = PLUGINS.iter().flat_map(|plugin| plugin.reads());
-        let mut caches =
-            Vec::from_iter(read.map(|(group, resource)| self.caches.cache(catalog::kind(group, resource))));
-        caches.extend(phases.mutating.caches().into_iter().chain(phases.validating.caches()).cloned());
+        let mut caches = Vec::from_iter(
+            read.map(|(group, resource)| self.caches.cache(catalog::kind(group, resource))),
+        );
+        caches.extend(
+            phases
+                .mutating
+                .caches()
+                .into_iter()
+                .chain(phases.validating.caches())
+                .cloned(),
+        );
         for cache in caches {
             cache.wait_ready().await?;
         }
@@ -173,8 +231,10 @@ impl Admission {
     /// Answers what expressions ask about the rights of a user.
     pub(super) fn authorizer<'a>(&'a self, user: &'a User) -> impl Fn(&Question) -> Decision + 'a {
         move |question| {
-            let account =
-                question.service_account.as_ref().map(|(namespace, name)| user::service_account(namespace, name));
+            let account = question
+                .service_account
+                .as_ref()
+                .map(|(namespace, name)| user::service_account(namespace, name));
             let resource = ResourceRequest {
                 verb: &question.verb,
                 group: &question.group,
@@ -186,20 +246,40 @@ impl Admission {
             };
             let request = match question.path.as_str() {
                 "" => Request::Resource(resource),
-                path => Request::Path { verb: &question.verb, path },
+                path => Request::Path {
+                    verb: &question.verb,
+                    path,
+                },
             };
-            match authorize(account.as_ref().unwrap_or(user), &request, self.policy(), &NoPods) {
-                authorization::Decision::Allowed => Decision { is_allowed: true, ..Decision::default() },
-                authorization::Decision::Denied(reason) | authorization::Decision::Unrelated(reason) => {
-                    Decision { reason, ..Decision::default() }
-                }
+            match authorize(
+                account.as_ref().unwrap_or(user),
+                &request,
+                self.policy(),
+                &NoPods,
+            ) {
+                authorization::Decision::Allowed => Decision {
+                    is_allowed: true,
+                    ..Decision::default()
+                },
+                authorization::Decision::Denied(reason)
+                | authorization::Decision::Unrelated(reason) => Decision {
+                    reason,
+                    ..Decision::default()
+                },
             }
         }
     }
 
     /// The watch cache from which admission reads a resource.
     pub(super) fn viewed(&self, group: &str, resource: &str) -> Option<Arc<WatchCache>> {
-        Some(self.caches.cache(self.caches.catalog().with_resource(resource).find(|kind| kind.group == group)?))
+        Some(
+            self.caches.cache(
+                self.caches
+                    .catalog()
+                    .with_resource(resource)
+                    .find(|kind| kind.group == group)?,
+            ),
+        )
     }
 }
 
@@ -208,31 +288,61 @@ impl View for Admission {
         Some(&self.pod_security)
     }
 
-    fn get(&self, group: &str, resource: &str, namespace: Option<&str>, name: &str) -> Option<Value> {
+    fn get(
+        &self,
+        group: &str,
+        resource: &str,
+        namespace: Option<&str>,
+        name: &str,
+    ) -> Option<Value> {
         find(&*self.viewed(group, resource)?, namespace, name).map(|entry| entry.object())
     }
 
     fn list(&self, group: &str, resource: &str, namespace: Option<&str>) -> Vec<Value> {
-        let Some(cache) = self.viewed(group, resource) else { return Vec::new() };
-        cache.within(namespace, None).iter().map(|entry| entry.object()).collect()
+        let Some(cache) = self.viewed(group, resource) else {
+            return Vec::new();
+        };
+        cache
+            .within(namespace, None)
+            .iter()
+            .map(|entry| entry.object())
+            .collect()
     }
 
-    fn get_shared(&self, group: &str, resource: &str, namespace: Option<&str>, name: &str) -> Option<Arc<Value>> {
+    fn get_shared(
+        &self,
+        group: &str,
+        resource: &str,
+        namespace: Option<&str>,
+        name: &str,
+    ) -> Option<Arc<Value>> {
         let cache = self.viewed(group, resource)?;
         find(&cache, namespace, name).map(|entry| cache.parsed(&entry))
     }
 
     fn list_shared(&self, group: &str, resource: &str, namespace: Option<&str>) -> Vec<Arc<Value>> {
-        let Some(cache) = self.viewed(group, resource) else { return Vec::new() };
-        cache.within(namespace, None).iter().map(|entry| cache.parsed(entry)).collect()
+        let Some(cache) = self.viewed(group, resource) else {
+            return Vec::new();
+        };
+        cache
+            .within(namespace, None)
+            .iter()
+            .map(|entry| cache.parsed(entry))
+            .collect()
     }
 
     fn holders(&self, group: &str, resource: &str, claims: &[Claim]) -> Vec<Value> {
-        self.caches.cache(catalog::kind(group, resource)).holders(claims)
+        self.caches
+            .cache(catalog::kind(group, resource))
+            .holders(claims)
     }
 
     fn node_label(&self, node: &str, key: &str) -> Option<String> {
-        self.caches.cache(core_kind("nodes")).get(node)?.label(key).map(str::to_owned)
+        self.caches
+            .cache(core_kind("nodes"))
+            .get(node)?
+            .label(key)
+            .map(str::to_owned)
     }
 
     fn roles(&self) -> Option<&dyn Any> {
@@ -241,11 +351,17 @@ impl View for Admission {
 
     fn resource(&self, group: &str, kind: &str) -> Option<(String, bool)> {
         let catalog = self.caches.catalog();
-        let found = catalog.kinds().iter().find(|served| served.kind == kind && served.group == group)?;
+        let found = catalog
+            .kinds()
+            .iter()
+            .find(|served| served.kind == kind && served.group == group)?;
         Some((found.resource.clone(), found.namespaced))
     }
 }
 
 fn find(cache: &WatchCache, namespace: Option<&str>, name: &str) -> Option<Arc<Entry>> {
-    namespace.map_or_else(|| cache.get(name), |namespace| cache.get(&format!("{namespace}/{name}")))
+    namespace.map_or_else(
+        || cache.get(name),
+        |namespace| cache.get(&format!("{namespace}/{name}")),
+    )
 }

@@ -47,8 +47,13 @@ fn is_same(a: &Kind, b: &Kind) -> bool {
 }
 
 /// Resources that authentication, authorization and admission look up in nearly every request.
-const NEEDED: [(&str, &str); 5] =
-    [("", "namespaces"), ("", "nodes"), ("", "pods"), ("", "secrets"), ("", "serviceaccounts")];
+const NEEDED: [(&str, &str); 5] = [
+    ("", "namespaces"),
+    ("", "nodes"),
+    ("", "pods"),
+    ("", "secrets"),
+    ("", "serviceaccounts"),
+];
 
 pub(super) const RBAC: [(&str, &str); 4] = [
     ("rbac.authorization.k8s.io", "clusterrolebindings"),
@@ -58,11 +63,18 @@ pub(super) const RBAC: [(&str, &str); 4] = [
 ];
 
 impl Caches {
-    /// Starts the watch caches of the resources that the server itself needs. The others start when they are first used.
+    /// Starts the watch caches of the resources that the server itself needs. The others start when
+    /// they are first used.
     pub(super) fn start(storage: Storage, converter: Converter, tasks: Tasks) -> Self {
         let catalog = RwLock::new(Arc::new(Catalog::new([])));
-        let caches =
-            Self { storage, converter, catalog, known_definitions: Mutex::default(), open: RwLock::default(), tasks };
+        let caches = Self {
+            storage,
+            converter,
+            catalog,
+            known_definitions: Mutex::default(),
+            open: RwLock::default(),
+            tasks,
+        };
 
         for (group, resource) in NEEDED.into_iter().chain(RBAC) {
             caches.cache(kind(group, resource));
@@ -83,10 +95,14 @@ impl Caches {
         *self.catalog.write() = catalog.clone();
         let is_served = |open: &OpenCache| {
             let kind = open.cache.kind();
-            catalog.find(&kind.group, &kind.version, &kind.resource).is_some_and(|now| is_same(now, kind))
+            catalog
+                .find(&kind.group, &kind.version, &kind.resource)
+                .is_some_and(|now| is_same(now, kind))
         };
         self.open.write().retain(|_, versions| {
-            versions.extract_if(.., |open| !is_served(open)).for_each(|open| open.stop.cancel());
+            versions
+                .extract_if(.., |open| !is_served(open))
+                .for_each(|open| open.stop.cancel());
             !versions.is_empty()
         });
     }
@@ -101,14 +117,21 @@ impl Caches {
     pub(crate) fn object_counts(&self) -> BTreeMap<String, usize> {
         let caches = self.open.read();
         let count = |open: &OpenCache| {
-            let Kind { group, resource, .. } = &**open.cache.kind();
-            let name = if group.is_empty() { resource.clone() } else { format!("{resource}.{group}") };
+            let Kind {
+                group, resource, ..
+            } = &**open.cache.kind();
+            let name = if group.is_empty() {
+                resource.clone()
+            } else {
+                format!("{resource}.{group}")
+            };
             (name, open.cache.object_count())
         };
         caches.values().flatten().map(count).collect()
     }
 
-    /// Waits until the caches that authorization depends on have reached the store's current revision.
+    /// Waits until the caches that authorization depends on have reached the store's current
+    /// revision.
     pub(crate) async fn wait_for_policy(&self) -> Result<(), ApiError> {
         let revision = self.storage.revision().await?;
         for (group, resource) in RBAC.into_iter().chain([("", "pods")]) {
@@ -119,14 +142,23 @@ impl Caches {
 
     /// Those that have been started.
     pub(super) fn all(&self) -> Vec<Arc<WatchCache>> {
-        self.open.read().values().flatten().map(|open| open.cache.clone()).collect()
+        self.open
+            .read()
+            .values()
+            .flatten()
+            .map(|open| open.cache.clone())
+            .collect()
     }
 
     /// The first watch cache that has not been filled yet, unless because of a failing webhook.
     #[must_use]
     pub(crate) fn not_ready(&self) -> Option<String> {
         let caches = self.open.read();
-        caches.values().flatten().find(|open| open.cache.is_loading()).map(|open| open.cache.kind().resource.clone())
+        caches
+            .values()
+            .flatten()
+            .find(|open| open.cache.is_loading())
+            .map(|open| open.cache.kind().resource.clone())
     }
 
     /// The watch cache of a kind. The first call starts it.
@@ -139,23 +171,35 @@ impl Caches {
         if let Some(at) = versions.iter().position(|open| open.is_of(kind)) {
             let catalog = self.catalog();
             let now = catalog.find(&kind.group, &kind.version, &kind.resource);
-            if is_same(versions[at].cache.kind(), kind) || now.is_none_or(|now| !is_same(now, kind)) {
+            if is_same(versions[at].cache.kind(), kind) || now.is_none_or(|now| !is_same(now, kind))
+            {
                 return versions[at].cache.clone();
             }
             // A request that began before the kind changed has opened a cache of the old one.
             versions.remove(at).stop.cancel();
         }
-        let cache = Arc::new(WatchCache::new(kind.clone(), self.storage.clone(), self.converter.clone()));
+        let cache = Arc::new(WatchCache::new(
+            kind.clone(),
+            self.storage.clone(),
+            self.converter.clone(),
+        ));
         let stop = self.tasks.shutdown.child_token();
-        self.tasks.spawn("watch cache", cache.clone().feed(stop.clone()));
-        versions.push(OpenCache { cache: cache.clone(), stop });
+        self.tasks
+            .spawn("watch cache", cache.clone().feed(stop.clone()));
+        versions.push(OpenCache {
+            cache: cache.clone(),
+            stop,
+        });
         cache
     }
 
     /// The watch cache of this very kind, if it has been started.
     pub(super) fn open_cache(&self, kind: &Kind) -> Option<Arc<WatchCache>> {
         let caches = self.open.read();
-        let open = caches.get(&kind.storage_prefix)?.iter().find(|open| open.is_of(kind))?;
+        let open = caches
+            .get(&kind.storage_prefix)?
+            .iter()
+            .find(|open| open.is_of(kind))?;
         is_same(open.cache.kind(), kind).then(|| open.cache.clone())
     }
 }

@@ -1,9 +1,11 @@
-//! The last stage of a write: quotas, allocation and ownership of addresses, ports and hosts, and the transaction.
+//! The last stage of a write: quotas, allocation and ownership of addresses, ports and hosts, and
+//! the transaction.
 //!
-//! Quotas and allocations depend on all other objects of the kind, which other requests and other servers create at the
-//! same time. Such writes pass a [fence](super::fence). Each decides on the indexes of an up-to-date watch cache, and
-//! commits only if no competitor has written since. The loser decides again. There is no separate counter that could
-//! drift from the objects, and status updates of pods do not get in the way.
+//! Quotas and allocations depend on all other objects of the kind, which other requests and other
+//! servers create at the same time. Such writes pass a [fence](super::fence). Each decides on the
+//! indexes of an up-to-date watch cache, and commits only if no competitor has written since. The
+//! loser decides again. There is no separate counter that could drift from the objects, and status
+//! updates of pods do not get in the way.
 
 #![allow(clippy::disallowed_methods, reason = "reads the clock")]
 
@@ -51,7 +53,11 @@ enum Outcome {
 
 impl Api {
     /// Stores an object, and retries while its namespace or its fence changes.
-    pub(super) async fn commit(&self, commit: Commit<'_>, mut object: Value) -> Result<Committed, ApiError> {
+    pub(super) async fn commit(
+        &self,
+        commit: Commit<'_>,
+        mut object: Value,
+    ) -> Result<Committed, ApiError> {
         let Commit { key, write, .. } = commit;
         verbs::check_storable(key.kind, &object, write.old)?;
 
@@ -62,10 +68,16 @@ impl Api {
             Some(fence) => {
                 let (mut allocated, outcome) = self.store_behind(fence, &commit, &object).await?;
                 if write.dry_run {
-                    key.kind.strategy.hide_allocated(&mut allocated, &object, &self.inner.ranges);
+                    key.kind
+                        .strategy
+                        .hide_allocated(&mut allocated, &object, &self.inner.ranges);
                 }
                 if write.old.is_none() {
-                    write.warnings.extend(key.kind.strategy.allocation_warning(&allocated, &self.inner.ranges));
+                    write.warnings.extend(
+                        key.kind
+                            .strategy
+                            .allocation_warning(&allocated, &self.inner.ranges),
+                    );
                 }
                 object = allocated;
                 outcome
@@ -89,19 +101,30 @@ impl Api {
             return Some(of(""));
         }
 
-        let is_limited =
-            resource_quota::applies(write, self.admission()) && !resource_quota::keeps_scopes(write, object);
+        let is_limited = resource_quota::applies(write, self.admission())
+            && !resource_quota::keeps_scopes(write, object);
         if !strategy.allocates(object) {
             return write.namespace.filter(|_| is_limited).map(of);
         }
 
-        // An update that claims nothing new takes nothing from anybody: it commits only while the old object holds all that.
+        // An update that claims nothing new takes nothing from anybody: it commits only while the
+        // old object holds all that.
         if let Some(old) = write.old.filter(|_| !is_limited) {
-            let (mut allocated, mut held, none) = (object.clone(), strategy.claims(old), &Claims::default());
+            let (mut allocated, mut held, none) =
+                (object.clone(), strategy.claims(old), &Claims::default());
             held.sort_unstable();
-            let nothing = Taken { stored: none, pending: none, own: None };
-            if strategy.allocate_around(&mut allocated, nothing, &self.inner.ranges, ctx).is_ok()
-                && strategy.claims(&allocated).iter().all(|claim| held.binary_search(claim).is_ok())
+            let nothing = Taken {
+                stored: none,
+                pending: none,
+                own: None,
+            };
+            if strategy
+                .allocate_around(&mut allocated, nothing, &self.inner.ranges, ctx)
+                .is_ok()
+                && strategy
+                    .claims(&allocated)
+                    .iter()
+                    .all(|claim| held.binary_search(claim).is_ok())
             {
                 *object = allocated;
                 return None;
@@ -122,7 +145,8 @@ impl Api {
         Err(ApiError::too_many_requests(1))
     }
 
-    /// Follows the current round if it can, and otherwise leads the next. Returns the object with its allocations.
+    /// Follows the current round if it can, and otherwise leads the next. Returns the object with
+    /// its allocations.
     async fn store_behind(
         &self,
         fence: &Fence,
@@ -130,15 +154,23 @@ impl Api {
         requested: &Value,
     ) -> Result<(Value, Outcome), ApiError> {
         let kind = commit.key.kind;
-        let cache = self.inner.admission.viewed(&kind.group, &kind.resource).ok_or_else(ApiError::unknown_resource)?;
+        let cache = self
+            .inner
+            .admission
+            .viewed(&kind.group, &kind.resource)
+            .ok_or_else(ApiError::unknown_resource)?;
         let others = ownership::reads(commit.write, requested);
         let (mut turn, mut is_retry) = (fence.enter().await, false);
 
-        // Only a leader refuses: what a round has reserved may be counted twice, or never be stored.
+        // Only a leader refuses: what a round has reserved may be counted twice, or never be
+        // stored.
         if let Some(round) = turn.round(&cache).filter(|_| others.is_empty())
             && let Ok(object) = self.decide(commit, requested, &cache, &mut round.reserved)
         {
-            let held = Precondition::HoldFence { key: fence.key.clone(), token: round.token.clone() };
+            let held = Precondition::HoldFence {
+                key: fence.key.clone(),
+                token: round.token.clone(),
+            };
             let in_flight = turn.follow().await;
             if let Some(outcome) = self.attempt(commit, &object, Some(held), false).await? {
                 return Ok((object, outcome));
@@ -153,13 +185,19 @@ impl Api {
 
             let latest = self.inner.storage.revision().await?;
             for (group, resource) in others {
-                self.cache(catalog::kind(group, resource)).wait_for(latest).await?;
+                self.cache(catalog::kind(group, resource))
+                    .wait_for(latest)
+                    .await?;
             }
             cache.wait_for(latest).await?;
             let revision = cache.revision();
 
             let object = self.decide(commit, requested, &cache, &mut round.reserved)?;
-            let taken = Precondition::TakeFence { key: fence.key.clone(), revision, token: round.token.clone() };
+            let taken = Precondition::TakeFence {
+                key: fence.key.clone(),
+                revision,
+                token: round.token.clone(),
+            };
             if let Some(outcome) = self.attempt(commit, &object, Some(taken), is_retry).await? {
                 if matches!(outcome, Outcome::Stored(_)) {
                     turn.open(round);
@@ -179,7 +217,9 @@ impl Api {
         cache: &Arc<WatchCache>,
         reserved: &mut Reserved,
     ) -> Result<Value, ApiError> {
-        let Commit { key, write, ctx, .. } = *commit;
+        let Commit {
+            key, write, ctx, ..
+        } = *commit;
         let (strategy, namespace) = (&key.kind.strategy, key.namespace.unwrap_or_default());
 
         let quotas = resource_quota::quotas(write, self.admission());
@@ -187,7 +227,9 @@ impl Api {
             Usage::of(key.kind, requested)
         } else {
             let mut present = cache.usage(namespace);
-            reserved.usage(namespace).for_each(|usage| present.add(usage));
+            reserved
+                .usage(namespace)
+                .for_each(|usage| present.add(usage));
             resource_quota::check(write, requested, &quotas, &present)?
         };
         ownership::check(write, requested, self.admission(), &self.inner.ranges)?;
@@ -196,7 +238,11 @@ impl Api {
         if strategy.allocates(&object) {
             let own = write.old.map(|_| key.cache_key());
             cache.indexed(|stored: &Claims| {
-                let taken = Taken { stored, pending: &reserved.claims, own: own.as_deref() };
+                let taken = Taken {
+                    stored,
+                    pending: &reserved.claims,
+                    own: own.as_deref(),
+                };
                 strategy.allocate_around(&mut object, taken, &self.inner.ranges, ctx)
             })?;
         }
@@ -215,7 +261,13 @@ impl Api {
         fence: Option<Precondition>,
         is_retry: bool,
     ) -> Result<Option<Outcome>, ApiError> {
-        let Commit { key, options, write, expected, .. } = *commit;
+        let Commit {
+            key,
+            options,
+            write,
+            expected,
+            ..
+        } = *commit;
         let mut preconditions = Vec::from_iter(fence);
         if expected == 0 {
             preconditions.extend(self.require_namespace(key, is_retry).await?);
@@ -232,7 +284,14 @@ impl Api {
             match self
                 .inner
                 .journal
-                .transact(Transaction { key, options, old: write.old, new, expected, preconditions })
+                .transact(Transaction {
+                    key,
+                    options,
+                    old: write.old,
+                    new,
+                    expected,
+                    preconditions,
+                })
                 .await?
             {
                 Written::Done(revision) => Some(Outcome::Stored(revision)),

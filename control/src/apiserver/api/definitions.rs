@@ -1,7 +1,8 @@
 //! Keeps the catalog up to date with the CustomResourceDefinitions in the watch cache.
 //!
-//! Each server derives the same kinds from the same definitions. One that has not seen a definition yet looks again
-//! before it answers that a resource does not exist, so a client may use a kind on any server once it is established.
+//! Each server derives the same kinds from the same definitions. One that has not seen a definition
+//! yet looks again before it answers that a resource does not exist, so a client may use a kind on
+//! any server once it is established.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -32,7 +33,12 @@ impl Caches {
     ///
     /// # Errors
     /// 404 for an unknown resource.
-    pub(crate) async fn kind(&self, group: &str, version: &str, resource: &str) -> Result<Arc<Kind>, ApiError> {
+    pub(crate) async fn kind(
+        &self,
+        group: &str,
+        version: &str,
+        resource: &str,
+    ) -> Result<Arc<Kind>, ApiError> {
         let catalog = self.catalog();
         if let Some(kind) = catalog.find(group, version, resource) {
             return Ok(kind.clone());
@@ -41,7 +47,10 @@ impl Caches {
         if group.contains('.') {
             self.catch_up().await?;
         }
-        self.catalog().find(group, version, resource).cloned().ok_or_else(ApiError::unknown_resource)
+        self.catalog()
+            .find(group, version, resource)
+            .cloned()
+            .ok_or_else(ApiError::unknown_resource)
     }
 
     /// Registers all definitions that have been stored so far.
@@ -57,10 +66,16 @@ impl Caches {
         let definitions = self.definitions().all();
         let mut has_changed = false;
         for entry in &definitions {
-            if known.revision(&entry.name).is_none_or(|seen| seen < entry.revision) {
+            if known
+                .revision(&entry.name)
+                .is_none_or(|seen| seen < entry.revision)
+            {
                 match contained(|| known.insert(&entry.name, entry.revision, &entry.json)) {
                     Some(is_new) => has_changed |= is_new,
-                    None => tracing::error!(name = &*entry.name, "reading a definition panicked, skipping it"),
+                    None => tracing::error!(
+                        name = &*entry.name,
+                        "reading a definition panicked, skipping it"
+                    ),
                 }
             }
         }
@@ -71,11 +86,14 @@ impl Caches {
 
     /// Registers a definition that has just been written, before the watch cache has it.
     pub(crate) fn register_written(&self, definition: &Value) {
-        let Ok(revision) = meta(definition, "resourceVersion").parse() else { return };
+        let Ok(revision) = meta(definition, "resourceVersion").parse() else {
+            return;
+        };
         let mut known = self.known_definitions.lock();
         let name = meta(definition, "name");
         if known.revision(name).is_some_and(|seen| seen < revision) {
-            let has_changed = contained(|| known.insert(name, revision, &definition.to_string().into()));
+            let has_changed =
+                contained(|| known.insert(name, revision, &definition.to_string().into()));
             self.serve(&known, has_changed == Some(true));
         }
     }

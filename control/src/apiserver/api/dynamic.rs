@@ -1,6 +1,7 @@
 //! Runs the admission that objects configure: policies first, then webhooks.
 //!
-//! Each sees the write in the API version that it asks for, so clients cannot avoid it by using another version.
+//! Each sees the write in the API version that it asks for, so clients cannot avoid it by using
+//! another version.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -36,8 +37,8 @@ struct Seen<'a> {
 }
 
 impl Admission {
-    /// Runs the mutating hooks one by one. If any changes the object, the plugins run again, and then the hooks that ask for it
-    /// and have not seen the result.
+    /// Runs the mutating hooks one by one. If any changes the object, the plugins run again, and
+    /// then the hooks that ask for it and have not seen the result.
     pub(super) async fn run_mutating(
         &self,
         phase: &Phase,
@@ -57,7 +58,9 @@ impl Admission {
                 reinvoked.push(hook);
             }
         }
-        let Some(outdated) = outdated else { return Ok(()) };
+        let Some(outdated) = outdated else {
+            return Ok(());
+        };
         let before = object.clone();
         self.mutate_by_plugins(write, object).await?;
         let mut is_changed = *object != before;
@@ -77,15 +80,30 @@ impl Admission {
         object: &Value,
     ) -> Result<(), ApiError> {
         let hooks = self.hooks(phase, write);
-        try_join_all(hooks.iter().map(|hook| self.validate_by(hook, write, object))).await.map(drop)
+        try_join_all(
+            hooks
+                .iter()
+                .map(|hook| self.validate_by(hook, write, object)),
+        )
+        .await
+        .map(drop)
     }
 
-    async fn mutate_by(&self, hook: &Hook, write: &Attributes<'_>, object: &mut Value) -> Result<Outcome, ApiError> {
-        let Some(seen) = self.see(hook, write, object).await? else { return Ok(Outcome::Skipped) };
+    async fn mutate_by(
+        &self,
+        hook: &Hook,
+        write: &Attributes<'_>,
+        object: &mut Value,
+    ) -> Result<Outcome, ApiError> {
+        let Some(seen) = self.see(hook, write, object).await? else {
+            return Ok(Outcome::Skipped);
+        };
         let (review, is_delete) = (seen.review(write), write.operation == Operation::Delete);
         let new = match &hook.binding {
             Some(_) if is_delete => return Ok(Outcome::Skipped),
-            Some(binding) => self.bound(hook, &binding.object, &self.authorizer(write.user)).mutate(&review)?,
+            Some(binding) => self
+                .bound(hook, &binding.object, &self.authorizer(write.user))
+                .mutate(&review)?,
             None if !self.is_wanted(&hook.own, &review)? => return Ok(Outcome::Skipped),
             None => match self.call_webhook(&hook.own.object, &review).await? {
                 Some(patch) if !is_delete => review.patched(&patch).map_err(ApiError::internal)?,
@@ -107,18 +125,38 @@ impl Admission {
         Ok(Outcome::Changed)
     }
 
-    async fn validate_by(&self, hook: &Hook, write: &Attributes<'_>, object: &Value) -> Result<(), ApiError> {
-        let Some(seen) = self.see(hook, write, object).await? else { return Ok(()) };
+    async fn validate_by(
+        &self,
+        hook: &Hook,
+        write: &Attributes<'_>,
+        object: &Value,
+    ) -> Result<(), ApiError> {
+        let Some(seen) = self.see(hook, write, object).await? else {
+            return Ok(());
+        };
         let review = seen.review(write);
         match &hook.binding {
-            Some(binding) => self.bound(hook, &binding.object, &self.authorizer(write.user)).validate(&review),
+            Some(binding) => self
+                .bound(hook, &binding.object, &self.authorizer(write.user))
+                .validate(&review),
             None if !self.is_wanted(&hook.own, &review)? => Ok(()),
             None => self.call_webhook(&hook.own.object, &review).await.map(drop),
         }
     }
 
-    fn bound<'a>(&'a self, hook: &'a Hook, binding: &'a Value, authorizer: Authorizer<'a>) -> BoundPolicy<'a> {
-        BoundPolicy { policy: &hook.own.object, programs: &hook.own.programs, binding, view: self, authorizer }
+    fn bound<'a>(
+        &'a self,
+        hook: &'a Hook,
+        binding: &'a Value,
+        authorizer: Authorizer<'a>,
+    ) -> BoundPolicy<'a> {
+        BoundPolicy {
+            policy: &hook.own.object,
+            programs: &hook.own.programs,
+            binding,
+            view: self,
+            authorizer,
+        }
     }
 
     /// The hooks of a phase whose rules cover the write.
@@ -147,22 +185,42 @@ impl Admission {
             params.wait_ready().await?;
         }
         let Some(kind) = &hook.kind else {
-            return Ok(Some(Seen { kind: None, object: Cow::Borrowed(object), old: write.old.map(Cow::Borrowed) }));
+            return Ok(Some(Seen {
+                kind: None,
+                object: Cow::Borrowed(object),
+                old: write.old.map(Cow::Borrowed),
+            }));
         };
         let old = match write.old {
             Some(old) => Some(self.convert(write.kind, kind, old).await?),
             None => None,
         };
-        Ok(Some(Seen { kind: Some(kind.clone()), object: self.convert(write.kind, kind, object).await?, old }))
+        Ok(Some(Seen {
+            kind: Some(kind.clone()),
+            object: self.convert(write.kind, kind, object).await?,
+            old,
+        }))
     }
 
     /// The served versions of a kind, some of which may be in another group.
     fn versions(&self, written: &Kind) -> Vec<Arc<Kind>> {
-        let is_same = |other: &&Arc<Kind>| other.kind == written.kind && other.storage_prefix == written.storage_prefix;
-        self.caches.catalog().with_resource(&written.resource).filter(is_same).cloned().collect()
+        let is_same = |other: &&Arc<Kind>| {
+            other.kind == written.kind && other.storage_prefix == written.storage_prefix
+        };
+        self.caches
+            .catalog()
+            .with_resource(&written.resource)
+            .filter(is_same)
+            .cloned()
+            .collect()
     }
 
-    async fn convert<'a>(&self, from: &Kind, to: &Kind, object: &'a Value) -> Result<Cow<'a, Value>, ApiError> {
+    async fn convert<'a>(
+        &self,
+        from: &Kind,
+        to: &Kind,
+        object: &'a Value,
+    ) -> Result<Cow<'a, Value>, ApiError> {
         // A Scale is the same in all versions.
         if object["kind"] != from.kind {
             return Ok(Cow::Borrowed(object));
@@ -173,7 +231,11 @@ impl Admission {
 
 impl Hook {
     fn is_reinvoked(&self) -> bool {
-        let settings = if self.binding.is_some() { &self.own.object["spec"] } else { &self.own.object };
+        let settings = if self.binding.is_some() {
+            &self.own.object["spec"]
+        } else {
+            &self.own.object
+        };
         settings["reinvocationPolicy"] == "IfNeeded"
     }
 }
@@ -181,19 +243,37 @@ impl Hook {
 impl Seen<'_> {
     fn review<'a>(&'a self, write: &Attributes<'a>) -> Review<'a> {
         Review {
-            write: Attributes { kind: self.kind.as_deref().unwrap_or(write.kind), old: self.old.as_deref(), ..*write },
-            object: if write.operation == Operation::Delete { &Value::Null } else { &self.object },
+            write: Attributes {
+                kind: self.kind.as_deref().unwrap_or(write.kind),
+                old: self.old.as_deref(),
+                ..*write
+            },
+            object: if write.operation == Operation::Delete {
+                &Value::Null
+            } else {
+                &self.object
+            },
             requested: write.kind,
         }
     }
 }
 
-/// A hook may name a new object, but never turn an object into another one: its key in the store would not match.
+/// A hook may name a new object, but never turn an object into another one: its key in the store
+/// would not match.
 fn check_identity(operation: Operation, before: &Value, after: &Value) -> Result<(), ApiError> {
     let name = (operation != Operation::Create).then_some("/metadata/name");
-    let mut fixed = ["/apiVersion", "/kind", "/metadata/namespace", "/metadata/uid"].into_iter().chain(name);
+    let mut fixed = [
+        "/apiVersion",
+        "/kind",
+        "/metadata/namespace",
+        "/metadata/uid",
+    ]
+    .into_iter()
+    .chain(name);
     match fixed.find(|field| text(before, field) != text(after, field)) {
-        Some(field) => Err(ApiError::bad_request(format!("mutating admission must not change {field}"))),
+        Some(field) => Err(ApiError::bad_request(format!(
+            "mutating admission must not change {field}"
+        ))),
         None => Ok(()),
     }
 }

@@ -1,4 +1,5 @@
-//! Orders the writes that compete for a quota, addresses or hosts, within this server and between servers.
+//! Orders the writes that compete for a quota, addresses or hosts, within this server and between
+//! servers.
 //!
 //! Such writes share a fence key in the store, and each touches it. They commit in rounds:
 //!
@@ -8,9 +9,10 @@
 //! follower   waits ───────────────────────────────────────────── decide ─ commit, if the fence still holds the token
 //! ```
 //!
-//! Followers are the writes that were waiting when the leader began to catch up. They decide one by one, on the cache
-//! and on what the round has given away, and then commit concurrently. A write of another server, of any release,
-//! replaces the token, so they fail and decide again. The next leader waits until the round has ended.
+//! Followers are the writes that were waiting when the leader began to catch up. They decide one by
+//! one, on the cache and on what the round has given away, and then commit concurrently. A write of
+//! another server, of any release, replaces the token, so they fail and decide again. The next
+//! leader waits until the round has ended.
 
 #![allow(clippy::disallowed_methods, reason = "reads the clock")]
 
@@ -78,7 +80,10 @@ impl Reserved {
     }
 
     pub(super) fn usage<'a>(&'a self, namespace: &'a str) -> impl Iterator<Item = &'a Usage> {
-        self.usage.iter().filter(move |(other, _)| other == namespace).map(|(_, usage)| usage)
+        self.usage
+            .iter()
+            .filter(move |(other, _)| other == namespace)
+            .map(|(_, usage)| usage)
     }
 }
 
@@ -102,7 +107,8 @@ impl Default for Fences {
 }
 
 impl Fences {
-    /// Scopes are hashed, so deleted namespaces leave no keys behind. All releases must choose the same fence.
+    /// Scopes are hashed, so deleted namespaces leave no keys behind. All releases must choose the
+    /// same fence.
     pub(super) fn of(&self, storage_prefix: &str, namespace: &str) -> &Fence {
         &self.0[usize::from(Sha256::digest(format!("{storage_prefix}/{namespace}"))[0])]
     }
@@ -111,31 +117,41 @@ impl Fences {
 impl Fence {
     pub(super) async fn enter(&self) -> Turn<'_> {
         let ticket = self.tickets.fetch_add(1, Ordering::SeqCst);
-        Turn { fence: self, queue: self.queue.lock().await, ticket }
+        Turn {
+            fence: self,
+            queue: self.queue.lock().await,
+            ticket,
+        }
     }
 }
 
 impl<'a> Turn<'a> {
     /// The round that this write may follow.
     pub(super) fn round(&mut self, cache: &Arc<WatchCache>) -> Option<&mut Round> {
-        let is_open =
-            |round: &&mut Round| self.ticket < round.tickets_end && round.cache.as_ptr() == Arc::as_ptr(cache);
+        let is_open = |round: &&mut Round| {
+            self.ticket < round.tickets_end && round.cache.as_ptr() == Arc::as_ptr(cache)
+        };
         self.queue.round.as_mut().filter(is_open)
     }
 
     /// Lets the next write decide. The round lasts until the result is dropped.
     pub(super) async fn follow(mut self) -> RwLockReadGuard<'a, ()> {
-        self.queue.round.iter_mut().for_each(|round| round.has_followers = true);
+        self.queue
+            .round
+            .iter_mut()
+            .for_each(|round| round.has_followers = true);
         self.fence.in_flight.read().await
     }
 
-    /// Waits for the end of the last round, and prepares the next. The caller then lets the cache catch up.
+    /// Waits for the end of the last round, and prepares the next. The caller then lets the cache
+    /// catch up.
     pub(super) async fn lead(&mut self, cache: &Arc<WatchCache>) -> Round {
         let last = self.queue.round.take();
         drop(self.fence.in_flight.write().await);
         if let Some(last) = last.filter(|last| last.has_followers) {
             self.queue.shared_rounds += 1;
-            // Rounds touch the fence so often that a leader on another server might never find it untouched.
+            // Rounds touch the fence so often that a leader on another server might never find it
+            // untouched.
             if self.queue.shared_rounds == limits::FENCE_ROUNDS_MAX {
                 self.queue.shared_rounds = 0;
                 let pause = (2 * last.took).min(limits::FENCE_PAUSE_MAX);
@@ -156,7 +172,10 @@ impl<'a> Turn<'a> {
     /// The leader has committed, so others may follow.
     pub(super) fn open(&mut self, round: Round) {
         if round.tickets_end > self.ticket + 1 {
-            self.queue.round = Some(Round { took: round.begun.elapsed(), ..round });
+            self.queue.round = Some(Round {
+                took: round.begun.elapsed(),
+                ..round
+            });
         }
     }
 }
@@ -171,11 +190,18 @@ mod tests {
 
     #[tokio::test]
     async fn writes_that_waited_for_a_leader_commit_together_and_later_ones_afterwards() {
-        let (fences, cache, other_kind) =
-            (Fences::default(), WatchCache::detached("", "nodes"), WatchCache::detached("", "pods"));
+        let (fences, cache, other_kind) = (
+            Fences::default(),
+            WatchCache::detached("", "nodes"),
+            WatchCache::detached("", "pods"),
+        );
         let fence = fences.of("minions", "");
         let mut leader = fence.enter().await;
-        let (mut first, mut second, mut late) = (pin!(fence.enter()), pin!(fence.enter()), pin!(fence.enter()));
+        let (mut first, mut second, mut late) = (
+            pin!(fence.enter()),
+            pin!(fence.enter()),
+            pin!(fence.enter()),
+        );
         assert!(poll!(&mut first).is_pending() && poll!(&mut second).is_pending());
         let round = leader.lead(&cache).await;
         assert!(poll!(&mut late).is_pending());
@@ -189,7 +215,10 @@ mod tests {
             in_flight.push(turn.follow().await);
         }
         let mut late = late.await;
-        assert!(late.round(&cache).is_none(), "the cache may lack what was stored before it arrived");
+        assert!(
+            late.round(&cache).is_none(),
+            "the cache may lack what was stored before it arrived"
+        );
         let mut next = pin!(late.lead(&cache));
         assert!(poll!(&mut next).is_pending());
         in_flight.clear();

@@ -1,5 +1,5 @@
-//! Finds the policies and webhooks whose rules cover a write. Each version of their objects is prepared once, as an
-//! index of its watch cache.
+//! Finds the policies and webhooks whose rules cover a write. Each version of their objects is
+//! prepared once, as an index of its watch cache.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -37,9 +37,17 @@ struct Configured(BTreeMap<String, BTreeMap<String, Vec<Arc<Prepared>>>>);
 impl Phase {
     /// `prefix` is `mutating` or `validating`.
     pub(super) fn new(prefix: &str, cache: impl Fn(&str) -> Arc<WatchCache>) -> Self {
-        let [policies, bindings, webhooks] = ["admissionpolicies", "admissionpolicybindings", "webhookconfigurations"]
-            .map(|rest| cache(&format!("{prefix}{rest}")));
-        Self { policies, bindings, webhooks }
+        let [policies, bindings, webhooks] = [
+            "admissionpolicies",
+            "admissionpolicybindings",
+            "webhookconfigurations",
+        ]
+        .map(|rest| cache(&format!("{prefix}{rest}")));
+        Self {
+            policies,
+            bindings,
+            webhooks,
+        }
     }
 
     pub(super) fn caches(&self) -> [&Arc<WatchCache>; 3] {
@@ -50,7 +58,8 @@ impl Phase {
         self.webhooks.object_count() == 0 && self.bindings.object_count() == 0
     }
 
-    /// Policies first, each in the order of their objects' names. `versions` are all served versions of the written kind.
+    /// Policies first, each in the order of their objects' names. `versions` are all served
+    /// versions of the written kind.
     pub(super) fn covering(&self, write: &Attributes<'_>, versions: &[Arc<Kind>]) -> Vec<Hook> {
         let find = |cache: &WatchCache, policy: &str| {
             let covers = |own: &Arc<Prepared>| {
@@ -58,10 +67,21 @@ impl Phase {
                     SeenAs::Written => None,
                     SeenAs::Equivalent(kind) => Some(kind.clone()),
                 };
-                Some(Hook { own: own.clone(), binding: None, kind })
+                Some(Hook {
+                    own: own.clone(),
+                    binding: None,
+                    kind,
+                })
             };
             cache.indexed(|all: &Configured| {
-                Vec::from_iter(all.0.get(policy).into_iter().flat_map(BTreeMap::values).flatten().filter_map(covers))
+                Vec::from_iter(
+                    all.0
+                        .get(policy)
+                        .into_iter()
+                        .flat_map(BTreeMap::values)
+                        .flatten()
+                        .filter_map(covers),
+                )
             })
         };
         let mut hooks = Vec::new();
@@ -88,8 +108,14 @@ impl Index for Configured {
         }
         if let Some(new) = new {
             let object = parse(new);
-            let named = self.0.entry(text(&object, "/spec/policyName").to_owned()).or_default();
-            named.insert(new.name.to_string(), Prepared::all_in(object).into_iter().map(Arc::new).collect());
+            let named = self
+                .0
+                .entry(text(&object, "/spec/policyName").to_owned())
+                .or_default();
+            named.insert(
+                new.name.to_string(),
+                Prepared::all_in(object).into_iter().map(Arc::new).collect(),
+            );
         }
     }
 }
@@ -110,11 +136,12 @@ mod tests {
 
     #[tokio::test]
     async fn writes_parse_no_configuration_and_see_each_change() {
-        let phase = Phase::new("validating", |resource| WatchCache::detached("admissionregistration.k8s.io", resource));
+        let phase = Phase::new("validating", |resource| {
+            WatchCache::detached("admissionregistration.k8s.io", resource)
+        });
         let webhook = |name: &str, resource: &str| {
             let webhooks = json!([{"name": name, "rules": rules(resource)}]);
-            let object =
-                json!({"kind": "ValidatingWebhookConfiguration", "metadata": {"name": name}, "webhooks": webhooks});
+            let object = json!({"kind": "ValidatingWebhookConfiguration", "metadata": {"name": name}, "webhooks": webhooks});
             phase.webhooks.store(&object);
         };
         let bind = |name: &str, policy: &str| {
@@ -124,8 +151,14 @@ mod tests {
                 .store(&json!({"kind": "ValidatingAdmissionPolicyBinding", "metadata": metadata, "spec": spec}));
         };
         let names = || {
-            let (options, key) =
-                (WriteOptions::default(), ObjectKey { kind: kind("", "pods"), namespace: None, name: "a" });
+            let (options, key) = (
+                WriteOptions::default(),
+                ObjectKey {
+                    kind: kind("", "pods"),
+                    namespace: None,
+                    name: "a",
+                },
+            );
             let hooks = phase.covering(&options.attributes(Operation::Create, key, None), &[]);
             let name = |hook: &Hook| match &hook.binding {
                 Some(binding) => meta(&binding.object, "name").to_owned(),
@@ -134,8 +167,12 @@ mod tests {
             Vec::from_iter(hooks.iter().map(name)).join(" ")
         };
         let spec = json!({"matchConstraints": {"resourceRules": rules("pods")}});
-        phase.policies.store(&json!({"kind": "ValidatingAdmissionPolicy", "metadata": {"name": "p"}, "spec": spec}));
-        [("z", "p"), ("y", "p"), ("x", "missing")].into_iter().for_each(|(name, policy)| bind(name, policy));
+        phase.policies.store(
+            &json!({"kind": "ValidatingAdmissionPolicy", "metadata": {"name": "p"}, "spec": spec}),
+        );
+        [("z", "p"), ("y", "p"), ("x", "missing")]
+            .into_iter()
+            .for_each(|(name, policy)| bind(name, policy));
         [("b", "pods"), ("a", "pods"), ("c", "secrets")]
             .into_iter()
             .for_each(|(name, resource)| webhook(name, resource));

@@ -1,4 +1,5 @@
-//! The records of the history in the store: `recorder` writes and trims them, and `next_record` follows them.
+//! The records of the history in the store: `recorder` writes and trims them, and `next_record`
+//! follows them.
 
 use std::sync::Arc;
 

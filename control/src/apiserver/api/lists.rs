@@ -48,10 +48,21 @@ impl Api {
         let cache = self.cache(kind);
         match (&options.continue_token, options.at) {
             (Some(token), _) if token.revision > 0 => {
-                return self.list_at(kind, namespace, options, &token.start, token.revision, undecryptable).await;
+                return self
+                    .list_at(
+                        kind,
+                        namespace,
+                        options,
+                        &token.start,
+                        token.revision,
+                        undecryptable,
+                    )
+                    .await;
             }
             (None, At::Exact(revision)) => {
-                return self.list_at(kind, namespace, options, "", revision, undecryptable).await;
+                return self
+                    .list_at(kind, namespace, options, "", revision, undecryptable)
+                    .await;
             }
             (Some(_), _) | (None, At::Latest) => {
                 cache.wait_ready().await?;
@@ -60,26 +71,48 @@ impl Api {
                         return Err(error);
                     }
                     // The cache lags and does not catch up, so fall back to the store.
-                    let start = options.continue_token.as_ref().map_or("", |token| token.start.as_str());
-                    return self.list_at(kind, namespace, options, start, 0, undecryptable).await;
+                    let start = options
+                        .continue_token
+                        .as_ref()
+                        .map_or("", |token| token.start.as_str());
+                    return self
+                        .list_at(kind, namespace, options, start, 0, undecryptable)
+                        .await;
                 }
             }
             (None, At::NotOlderThan(revision)) => cache.wait_for(revision).await?,
             (None, At::Any) => cache.wait_ready().await?,
         }
-        let filter = Filter { namespace, labels: &options.labels, fields: &options.fields };
-        cache.check_decryptable(|key| undecryptable == Undecryptable::Fail && filter.may_accept(key))?;
-        let start = options.continue_token.as_ref().map_or("", |token| token.start.as_str());
+        let filter = Filter {
+            namespace,
+            labels: &options.labels,
+            fields: &options.fields,
+        };
+        cache.check_decryptable(|key| {
+            undecryptable == Undecryptable::Fail && filter.may_accept(key)
+        })?;
+        let start = options
+            .continue_token
+            .as_ref()
+            .map_or("", |token| token.start.as_str());
         let limit = usize::try_from(options.limit).unwrap_or(0);
         let snapshot = cache.snapshot(&filter, start, limit);
         let (continue_token, remaining) = match snapshot.truncated {
             Some((last, rest)) => {
-                let token = Continue { revision: snapshot.revision, start: format!("{last}\0") };
+                let token = Continue {
+                    revision: snapshot.revision,
+                    start: format!("{last}\0"),
+                };
                 (Some(token.encode()), filter.is_empty().then_some(rest))
             }
             None => (None, None),
         };
-        Ok(List { revision: snapshot.revision, items: snapshot.items, continue_token, remaining })
+        Ok(List {
+            revision: snapshot.revision,
+            items: snapshot.items,
+            continue_token,
+            remaining,
+        })
     }
 
     /// Lists from the store at a revision; 0 for the latest.
@@ -93,20 +126,45 @@ impl Api {
         undecryptable: Undecryptable,
     ) -> Result<List, ApiError> {
         let prefix = self.cache(kind).prefix();
-        let scope = namespace.map(|n| format!("{prefix}{n}/")).unwrap_or_else(|| prefix.clone());
+        let scope = namespace
+            .map(|n| format!("{prefix}{n}/"))
+            .unwrap_or_else(|| prefix.clone());
         let mut from = format!("{prefix}{start}");
         if from < scope {
             from.clone_from(&scope);
         }
-        let filter = Filter { namespace, labels: &options.labels, fields: &options.fields };
+        let filter = Filter {
+            namespace,
+            labels: &options.labels,
+            fields: &options.fields,
+        };
         let limit = usize::try_from(options.limit).unwrap_or(0);
-        let mut list = List { revision, items: Vec::new(), continue_token: None, remaining: None };
+        let mut list = List {
+            revision,
+            items: Vec::new(),
+            continue_token: None,
+            remaining: None,
+        };
         loop {
-            let page_size = if limit > 0 { options.limit } else { limits::STORE_PAGE };
-            let page = match self.inner.storage.range(&scope, &from, page_size, list.revision).await {
-                Err(StoreFailure::Compacted) if !start.is_empty() => return Err(inconsistent_continue(start)),
+            let page_size = if limit > 0 {
+                options.limit
+            } else {
+                limits::STORE_PAGE
+            };
+            let page = match self
+                .inner
+                .storage
+                .range(&scope, &from, page_size, list.revision)
+                .await
+            {
+                Err(StoreFailure::Compacted) if !start.is_empty() => {
+                    return Err(inconsistent_continue(start));
+                }
                 Err(StoreFailure::Future) => {
-                    return Err(ApiError::too_large_resource_version(revision, self.cache(kind).revision()));
+                    return Err(ApiError::too_large_resource_version(
+                        revision,
+                        self.cache(kind).revision(),
+                    ));
                 }
                 other => other?,
             };
@@ -118,11 +176,15 @@ impl Api {
             let mut stored = page.items.into_iter().zip(entries);
             for (stored, entry) in stored.by_ref() {
                 let key = String::from_utf8_lossy(&stored.key);
-                if entry.is_none() && undecryptable == Undecryptable::Fail && filter.may_accept(&key[prefix.len()..]) {
+                if entry.is_none()
+                    && undecryptable == Undecryptable::Fail
+                    && filter.may_accept(&key[prefix.len()..])
+                {
                     self.inner.converter.decrypt(kind, &stored)?;
                 }
                 from = format!("{key}\0");
-                list.items.extend(entry.filter(|e| filter.accepts(e)).map(Arc::new));
+                list.items
+                    .extend(entry.filter(|e| filter.accepts(e)).map(Arc::new));
                 if limit > 0 && list.items.len() == limit {
                     break;
                 }
@@ -132,9 +194,14 @@ impl Api {
                 return Ok(list);
             }
             if limit > 0 && list.items.len() == limit {
-                let token = Continue { revision: list.revision, start: from[prefix.len()..].to_owned() };
+                let token = Continue {
+                    revision: list.revision,
+                    start: from[prefix.len()..].to_owned(),
+                };
                 list.continue_token = Some(token.encode());
-                list.remaining = filter.is_empty().then(|| usize::try_from(rest).unwrap_or(0));
+                list.remaining = filter
+                    .is_empty()
+                    .then(|| usize::try_from(rest).unwrap_or(0));
                 return Ok(list);
             }
         }
@@ -157,27 +224,36 @@ impl Api {
         }
         // Its initial events are a list.
         if options.after.is_none() && undecryptable == Undecryptable::Fail {
-            let filter = Filter { namespace, labels: &options.labels, fields: &options.fields };
+            let filter = Filter {
+                namespace,
+                labels: &options.labels,
+                fields: &options.fields,
+            };
             cache.check_decryptable(|key| filter.may_accept(key))?;
         }
         let (labels, fields) = (options.labels.clone(), options.fields.clone());
         let namespace = namespace.map(str::to_owned);
         match options.after {
             None => {
-                let (watcher, initial) = Watcher::from_now(cache.clone(), namespace, labels, fields);
+                let (watcher, initial) =
+                    Watcher::from_now(cache.clone(), namespace, labels, fields);
                 Ok(WatchStart { watcher, initial })
             }
             Some(revision) => {
                 // Upstream waits in silence here, which after a restore leaves its clients blind.
                 cache.check_reached(revision).await?;
                 let watcher = Watcher::after(cache.clone(), namespace, labels, fields, revision)?;
-                Ok(WatchStart { watcher, initial: Vec::new() })
+                Ok(WatchStart {
+                    watcher,
+                    initial: Vec::new(),
+                })
             }
         }
     }
 }
 
-/// The error for a page whose revision has been compacted. Its token continues the list at the latest revision.
+/// The error for a page whose revision has been compacted. Its token continues the list at the
+/// latest revision.
 fn inconsistent_continue(start: &str) -> ApiError {
     let mut error = ApiError::expired(
         "The provided continue parameter is too old to display a consistent list result. You can start a new list without \
@@ -185,6 +261,12 @@ fn inconsistent_continue(start: &str) -> ApiError {
          Continuing with the provided token results in an inconsistent list - objects that were created, modified, or \
          deleted between the time the first chunk was returned and now may show up in the list.",
     );
-    error.continue_token = Some(Continue { revision: -1, start: start.to_owned() }.encode());
+    error.continue_token = Some(
+        Continue {
+            revision: -1,
+            start: start.to_owned(),
+        }
+        .encode(),
+    );
     error
 }

@@ -66,7 +66,9 @@ impl Journal {
             })?;
             // Any revision before the watch may have had a record.
             if !batch.is_progress {
-                self.newest_record.revision.send_replace(watch.position.revision);
+                self.newest_record
+                    .revision
+                    .send_replace(watch.position.revision);
             }
         }
     }

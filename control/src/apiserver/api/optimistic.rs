@@ -1,7 +1,9 @@
-//! Lets an update or a deletion start from the watch cache instead of a linearizable read, as upstream does.
+//! Lets an update or a deletion start from the watch cache instead of a linearizable read, as
+//! upstream does.
 //!
-//! This is optimistic concurrency: the cached object may be stale, but the write is conditional on its revision, so a write that succeeds has
-//! confirmed it. An outcome without a write (an error, no change, a dry run) is confirmed by a read afterwards.
+//! This is optimistic concurrency: the cached object may be stale, but the write is conditional on
+//! its revision, so a write that succeeds has confirmed it. An outcome without a write (an error,
+//! no change, a dry run) is confirmed by a read afterwards.
 
 use std::hash::{BuildHasher as _, RandomState};
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -23,12 +25,17 @@ pub(super) struct Base {
 
 impl Base {
     pub(super) fn read(object: Value, stored: Stored) -> Self {
-        Self { object, revision: stored.mod_revision, stored: Some(stored) }
+        Self {
+            object,
+            revision: stored.mod_revision,
+            stored: Some(stored),
+        }
     }
 }
 
-/// The revisions of this server's last writes, by a hash of their keys. They spare a client that writes an object twice
-/// an attempt that is bound to fail, and its webhooks a second call. A collision only costs a read.
+/// The revisions of this server's last writes, by a hash of their keys. They spare a client that
+/// writes an object twice an attempt that is bound to fail, and its webhooks a second call. A
+/// collision only costs a read.
 #[derive(Debug)]
 pub(super) struct RecentWrites {
     revisions: Box<[AtomicI64]>,
@@ -37,8 +44,13 @@ pub(super) struct RecentWrites {
 
 impl Default for RecentWrites {
     fn default() -> Self {
-        let revisions = (0..limits::RECENT_WRITES).map(|_| AtomicI64::new(0)).collect();
-        Self { revisions, hasher: RandomState::new() }
+        let revisions = (0..limits::RECENT_WRITES)
+            .map(|_| AtomicI64::new(0))
+            .collect();
+        Self {
+            revisions,
+            hasher: RandomState::new(),
+        }
     }
 }
 
@@ -48,7 +60,9 @@ impl RecentWrites {
     }
 
     fn slot(&self, key: ObjectKey<'_>) -> &AtomicI64 {
-        let hash = self.hasher.hash_one((&key.kind.storage_prefix, key.namespace, key.name));
+        let hash = self
+            .hasher
+            .hash_one((&key.kind.storage_prefix, key.namespace, key.name));
         &self.revisions[hash as usize % self.revisions.len()]
     }
 }
@@ -63,14 +77,25 @@ impl Api {
             .open_cache(key.kind)
             .filter(|cache| cache.revision() >= written)?
             .get(&key.cache_key())?;
-        Some(Base { object: entry.object(), revision: entry.revision, stored: None })
+        Some(Base {
+            object: entry.object(),
+            revision: entry.revision,
+            stored: None,
+        })
     }
 
     /// The stored form of `base`; `None` if it was stale.
-    pub(super) async fn confirm(&self, key: ObjectKey<'_>, base: &Base) -> Result<Option<Stored>, ApiError> {
+    pub(super) async fn confirm(
+        &self,
+        key: ObjectKey<'_>,
+        base: &Base,
+    ) -> Result<Option<Stored>, ApiError> {
         match &base.stored {
             Some(stored) => Ok(Some(stored.clone())),
-            None => Ok(Some(self.stored(key).await?).filter(|stored| stored.mod_revision == base.revision)),
+            None => {
+                Ok(Some(self.stored(key).await?)
+                    .filter(|stored| stored.mod_revision == base.revision))
+            }
         }
     }
 

@@ -43,7 +43,11 @@ impl Journal {
             for (key, version) in self.storage.keys(pool.prefix(), &start).await? {
                 let record = RecordKey::decode(&key).filter(|record| is_wanted(&record.subject));
                 // A copy, which does not hold on to the whole response.
-                listed.extend(record.map(|record| Listed { version, record, key: Bytes::copy_from_slice(&key) }));
+                listed.extend(record.map(|record| Listed {
+                    version,
+                    record,
+                    key: Bytes::copy_from_slice(&key),
+                }));
             }
         }
         listed.sort_unstable_by_key(|listed| listed.version);
@@ -52,13 +56,30 @@ impl Journal {
 
     /// Those that have been trimmed meanwhile are missing.
     pub(crate) async fn read_records(&self, listed: &[Listed]) -> Result<Vec<Change>, ApiError> {
-        let reads = Vec::from_iter(listed.iter().map(|listed| self.storage.get(listed.key.clone())));
-        let values: Vec<_> = futures::stream::iter(reads).buffered(limits::RECORDS_READS_AT_ONCE).try_collect().await?;
+        let reads = Vec::from_iter(
+            listed
+                .iter()
+                .map(|listed| self.storage.get(listed.key.clone())),
+        );
+        let values: Vec<_> = futures::stream::iter(reads)
+            .buffered(limits::RECORDS_READS_AT_ONCE)
+            .try_collect()
+            .await?;
         let catalog = self.caches.catalog();
-        let change = |(Listed { version, record, .. }, (stored, _)): (&Listed, (Option<Stored>, i64))| {
+        let change = |(
+            Listed {
+                version, record, ..
+            },
+            (stored, _),
+        ): (&Listed, (Option<Stored>, i64))| {
             let time = Timestamp::from_microsecond(record.unix_us.try_into().ok()?).ok()?;
             let write = self.open_record(&catalog, &record.subject, &stored?);
-            Some(Change { version: *version, time, subject: record.subject.clone(), write })
+            Some(Change {
+                version: *version,
+                time,
+                subject: record.subject.clone(),
+                write,
+            })
         };
         Ok(listed.iter().zip(values).filter_map(change).collect())
     }
@@ -69,16 +90,18 @@ impl Journal {
             Some(kind) => self.storage.encryption().try_open(kind, stored),
             None => Some(stored.value.clone()),
         };
-        plain.and_then(|plain| serde_json::from_slice(&plain).ok()).unwrap_or_else(|| Write {
-            verb: Verb::Updated,
-            user: String::new(),
-            api_version: String::new(),
-            kind: kind.map_or(&subject.resource, |kind| &kind.kind).clone(),
-            admission_us: 0,
-            before: Value::Null,
-            after: Value::Null,
-            omitted: Some("this server cannot decrypt its record".to_owned()),
-        })
+        plain
+            .and_then(|plain| serde_json::from_slice(&plain).ok())
+            .unwrap_or_else(|| Write {
+                verb: Verb::Updated,
+                user: String::new(),
+                api_version: String::new(),
+                kind: kind.map_or(&subject.resource, |kind| &kind.kind).clone(),
+                admission_us: 0,
+                before: Value::Null,
+                after: Value::Null,
+                omitted: Some("this server cannot decrypt its record".to_owned()),
+            })
     }
 }
 
@@ -91,10 +114,21 @@ impl Api {
     ) -> Result<Option<(Arc<Kind>, Option<Value>)>, ApiError> {
         let catalog = self.catalog();
         let served = Vec::from_iter(versions(&catalog, &subject.resource));
-        let same = served.iter().find(|kind| kind.api_version() == newest.api_version);
-        let Some(kind) = same.or(served.first()).map(|kind| Arc::clone(kind)) else { return Ok(None) };
+        let same = served
+            .iter()
+            .find(|kind| kind.api_version() == newest.api_version);
+        let Some(kind) = same.or(served.first()).map(|kind| Arc::clone(kind)) else {
+            return Ok(None);
+        };
         let namespace = kind.namespaced.then_some(&*subject.namespace);
-        match self.read(ObjectKey { kind: &kind, namespace, name: &subject.name }).await {
+        match self
+            .read(ObjectKey {
+                kind: &kind,
+                namespace,
+                name: &subject.name,
+            })
+            .await
+        {
             Ok((object, _)) => Ok(Some((kind, Some(object)))),
             Err(error) if error.code == 404 => Ok(Some((kind, None))),
             Err(error) => Err(error),
@@ -104,19 +138,31 @@ impl Api {
     /// The revision at which each namespace was created.
     pub(crate) async fn namespace_births(&self) -> Result<HashMap<String, i64>, ApiError> {
         let keys = self.inner.storage.keys(NAMESPACES, NAMESPACES).await?;
-        let birth =
-            |(key, revision): (Bytes, i64)| (String::from_utf8_lossy(&key[NAMESPACES.len()..]).into(), revision);
+        let birth = |(key, revision): (Bytes, i64)| {
+            (
+                String::from_utf8_lossy(&key[NAMESPACES.len()..]).into(),
+                revision,
+            )
+        };
         Ok(keys.into_iter().map(birth).collect())
     }
 
-    /// Gives the resource its full name, and drops the namespace of a cluster-scoped one. `None` if it is not served.
+    /// Gives the resource its full name, and drops the namespace of a cluster-scoped one. `None` if
+    /// it is not served.
     pub(crate) fn resolve(&self, subject: &mut Subject) -> Option<Arc<Kind>> {
         let (catalog, given) = (self.catalog(), subject.resource.to_lowercase());
-        let (name, group) = given.split_once('.').map_or((&*given, None), |(name, group)| (name, Some(group)));
+        let (name, group) = given
+            .split_once('.')
+            .map_or((&*given, None), |(name, group)| (name, Some(group)));
         let is_meant = |kind: &&Arc<Kind>| {
-            let mut names = [&kind.resource, &kind.singular].into_iter().chain(&kind.short_names);
+            let mut names = [&kind.resource, &kind.singular]
+                .into_iter()
+                .chain(&kind.short_names);
             let is_named = names.any(|known| known == name) || kind.kind.eq_ignore_ascii_case(name);
-            kind.is_stored() && !name.is_empty() && is_named && group.is_none_or(|group| group == kind.group)
+            kind.is_stored()
+                && !name.is_empty()
+                && is_named
+                && group.is_none_or(|group| group == kind.group)
         };
         let Some(kind) = catalog.kinds().iter().find(is_meant) else {
             subject.resource = given;
@@ -133,5 +179,7 @@ impl Api {
 /// The served versions of a resource such as `deployments.apps`.
 fn versions<'a>(catalog: &'a Catalog, resource: &'a str) -> impl Iterator<Item = &'a Arc<Kind>> {
     let (resource, group) = resource.split_once('.').unwrap_or((resource, ""));
-    catalog.with_resource(resource).filter(move |kind| kind.group == group)
+    catalog
+        .with_resource(resource)
+        .filter(move |kind| kind.group == group)
 }

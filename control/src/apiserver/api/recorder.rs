@@ -1,6 +1,8 @@
-//! Adds the [history](crate::history)'s record to the transaction of a write, and deletes old records.
+//! Adds the [history](crate::history)'s record to the transaction of a write, and deletes old
+//! records.
 //!
-//! A write never fails for its record: one that is too large loses its content, and a full store deletes without one.
+//! A write never fails for its record: one that is too large loses its content, and a full store
+//! deletes without one.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -31,7 +33,12 @@ pub(super) struct Recorder {
 
 impl Recorder {
     pub(super) fn new(size_max: usize, retention: Duration) -> Self {
-        Self { budget: size_max / Pool::ALL.len(), retention, added: Default::default(), has_grown: Notify::new() }
+        Self {
+            budget: size_max / Pool::ALL.len(),
+            retention,
+            added: Default::default(),
+            has_grown: Notify::new(),
+        }
     }
 
     pub(super) fn oldest_kept_us(&self) -> u64 {
@@ -39,7 +46,8 @@ impl Recorder {
     }
 
     fn is_due(&self, pool: Pool) -> bool {
-        self.added[pool as usize].load(Ordering::Relaxed) > self.budget / limits::RECORDS_TRIMS_PER_BUDGET
+        self.added[pool as usize].load(Ordering::Relaxed)
+            > self.budget / limits::RECORDS_TRIMS_PER_BUDGET
     }
 }
 
@@ -56,14 +64,38 @@ pub(super) struct Transaction<'a> {
 }
 
 impl Journal {
-    pub(super) async fn transact(&self, mut transaction: Transaction<'_>) -> Result<Written, ApiError> {
-        let (record, own) = (self.record(&transaction).await, transaction.preconditions.len());
+    pub(super) async fn transact(
+        &self,
+        mut transaction: Transaction<'_>,
+    ) -> Result<Written, ApiError> {
+        let (record, own) = (
+            self.record(&transaction).await,
+            transaction.preconditions.len(),
+        );
         transaction.preconditions.extend(record);
-        let Transaction { key, new, expected, preconditions, .. } = transaction;
+        let Transaction {
+            key,
+            new,
+            expected,
+            preconditions,
+            ..
+        } = transaction;
         let value = new.map(|(_, bytes)| bytes);
-        let ttl_s = key.kind.strategy.storage_ttl_s().filter(|_| value.is_some()).unwrap_or(0);
-        let write =
-            |conditions| self.storage.write(key.storage_key().into(), value.clone(), expected, conditions, ttl_s);
+        let ttl_s = key
+            .kind
+            .strategy
+            .storage_ttl_s()
+            .filter(|_| value.is_some())
+            .unwrap_or(0);
+        let write = |conditions| {
+            self.storage.write(
+                key.storage_key().into(),
+                value.clone(),
+                expected,
+                conditions,
+                ttl_s,
+            )
+        };
         Ok(match write(&preconditions).await {
             Err(failure) if preconditions.len() > own && is_for_size(&failure, value.is_none()) => {
                 write(&preconditions[..own]).await?
@@ -79,11 +111,19 @@ impl Journal {
             return Vec::new();
         }
         let unix_us = clock::unix_us();
-        let Some((mut write, object)) = describe(transaction, unix_us) else { return Vec::new() };
+        let Some((mut write, object)) = describe(transaction, unix_us) else {
+            return Vec::new();
+        };
         let encode = |write: &Write| serde_json::to_vec(write).expect("JSON values serialize");
-        let (mut plain, stored_size) = (encode(&write), transaction.new.as_ref().map_or(0, |(_, bytes)| bytes.len()));
-        if plain.len() + stored_size > limits::RECORDS_TRANSACTION_SIZE_MAX || plain.len() > recorder.budget / 4 {
-            (write.before, write.after, write.omitted) = (Value::Null, Value::Null, Some("too large to keep".into()));
+        let (mut plain, stored_size) = (
+            encode(&write),
+            transaction.new.as_ref().map_or(0, |(_, bytes)| bytes.len()),
+        );
+        if plain.len() + stored_size > limits::RECORDS_TRANSACTION_SIZE_MAX
+            || plain.len() > recorder.budget / 4
+        {
+            (write.before, write.after, write.omitted) =
+                (Value::Null, Value::Null, Some("too large to keep".into()));
             plain = encode(&write);
         }
         let subject = Subject {
@@ -92,19 +132,38 @@ impl Journal {
             name: key.name.to_owned(),
         };
         let (pool, size) = (Pool::of(key.kind, object), plain.len());
-        let path = RecordKey { pool, unix_us, size, is_automatic: write.is_automatic(), subject }.encode();
+        let path = RecordKey {
+            pool,
+            unix_us,
+            size,
+            is_automatic: write.is_automatic(),
+            subject,
+        }
+        .encode();
         // Only a deletion gets this far without the key.
-        let Ok((value, fence)) = self.storage.encryption().seal(key.kind, path.as_bytes(), plain.into()).await else {
+        let Ok((value, fence)) = self
+            .storage
+            .encryption()
+            .seal(key.kind, path.as_bytes(), plain.into())
+            .await
+        else {
             return Vec::new();
         };
         recorder.added[pool as usize].fetch_add(weight(size), Ordering::Relaxed);
         if recorder.is_due(pool) {
             recorder.has_grown.notify_one();
         }
-        fence.into_iter().chain([Precondition::Put { key: path.into(), value }]).collect()
+        fence
+            .into_iter()
+            .chain([Precondition::Put {
+                key: path.into(),
+                value,
+            }])
+            .collect()
     }
 
-    /// Keeps the history within its age and size. Every server does, since only it knows how much it has added.
+    /// Keeps the history within its age and size. Every server does, since only it knows how much
+    /// it has added.
     pub(crate) async fn trim_history(self: Arc<Self>, shutdown: CancellationToken) {
         let recorder = &self.recorder;
         let work = async {
@@ -118,7 +177,10 @@ impl Journal {
                 if is_time {
                     deadline.set(tokio::time::sleep(limits::RECORDS_TRIM_INTERVAL));
                 }
-                for pool in Pool::ALL.into_iter().filter(|pool| is_time || recorder.is_due(*pool)) {
+                for pool in Pool::ALL
+                    .into_iter()
+                    .filter(|pool| is_time || recorder.is_due(*pool))
+                {
                     recorder.added[pool as usize].store(0, Ordering::Relaxed);
                     if let Err(failure) = self.trim(pool).await {
                         tracing::debug!(%failure, "cannot trim the history");
@@ -131,7 +193,13 @@ impl Journal {
 
     async fn trim(&self, pool: Pool) -> Result<(), StoreFailure> {
         let (storage, recorder) = (&self.storage, &self.recorder);
-        let keys = Vec::from_iter(storage.keys(pool.prefix(), pool.prefix()).await?.into_iter().map(|(key, _)| key));
+        let keys = Vec::from_iter(
+            storage
+                .keys(pool.prefix(), pool.prefix())
+                .await?
+                .into_iter()
+                .map(|(key, _)| key),
+        );
         match last_expired(&keys, recorder.oldest_kept_us(), recorder.budget) {
             Some(last) => storage.delete_through(pool.prefix(), last).await,
             None => Ok(()),
@@ -144,9 +212,12 @@ fn is_for_size(failure: &StoreFailure, deletes: bool) -> bool {
     matches!(failure, StoreFailure::TooLarge(_)) || (deletes && *failure == StoreFailure::NoSpace)
 }
 
-/// The record's content, and the newest state of the object. `None` if the history leaves the write out.
+/// The record's content, and the newest state of the object. `None` if the history leaves the write
+/// out.
 fn describe<'a>(transaction: &Transaction<'a>, unix_us: u64) -> Option<(Write, &'a Value)> {
-    let Transaction { key, options, old, .. } = *transaction;
+    let Transaction {
+        key, options, old, ..
+    } = *transaction;
     let new = transaction.new.as_ref().map(|(object, _)| *object);
     let is_marked = |object: &Value| object["metadata"].get("deletionTimestamp").is_some();
     let verb = match (old, new) {
@@ -164,7 +235,25 @@ fn describe<'a>(transaction: &Transaction<'a>, unix_us: u64) -> Option<(Write, &
         (Some(old), None) => (delta::essence(old), Value::Null),
         (None, _) => (Value::Null, Value::Null),
     };
-    let (user, api_version, kind) = (options.user.name.clone(), key.kind.api_version(), key.kind.kind.clone());
-    let admission_us = options.received_us.map_or(0, |received_us| unix_us.saturating_sub(received_us));
-    Some((Write { verb, user, api_version, kind, admission_us, before, after, omitted: None }, new.or(old)?))
+    let (user, api_version, kind) = (
+        options.user.name.clone(),
+        key.kind.api_version(),
+        key.kind.kind.clone(),
+    );
+    let admission_us = options
+        .received_us
+        .map_or(0, |received_us| unix_us.saturating_sub(received_us));
+    Some((
+        Write {
+            verb,
+            user,
+            api_version,
+            kind,
+            admission_us,
+            before,
+            after,
+            omitted: None,
+        },
+        new.or(old)?,
+    ))
 }

@@ -1,7 +1,8 @@
 //! The stored roles and bindings, as authorization reads them.
 //!
-//! Each of the four watch caches keeps its own part as an index. A change of a role parses that role, and requests see
-//! it as soon as the cache has it. Until the default roles are stored, they apply as well.
+//! Each of the four watch caches keeps its own part as an index. A change of a role parses that
+//! role, and requests see it as soon as the cache has it. Until the default roles are stored, they
+//! apply as well.
 
 use std::sync::Arc;
 
@@ -44,7 +45,13 @@ impl Admission {
             let [cluster_bindings, cluster_roles, bindings, roles] =
                 RBAC.map(|(group, resource)| self.caches.cache(kind(group, resource)));
             let defaults = self.default_roles.clone();
-            Arc::new(StoredRoles { cluster_bindings, cluster_roles, bindings, roles, defaults })
+            Arc::new(StoredRoles {
+                cluster_bindings,
+                cluster_roles,
+                bindings,
+                roles,
+                defaults,
+            })
         })
     }
 
@@ -59,16 +66,33 @@ impl Admission {
     }
 }
 
-// The defaults are read first. They are dropped only once the caches have them, so no request finds neither.
+// The defaults are read first. They are dropped only once the caches have them, so no request finds
+// neither.
 impl Roles for StoredRoles {
     fn role(&self, key: &str) -> Option<Rules> {
-        let default = self.defaults.0.read().as_ref().and_then(|defaults| defaults.role(key));
-        let cache = if key.contains('/') { &self.roles } else { &self.cluster_roles };
-        cache.indexed(|policy: &Policy| policy.role(key)).or(default)
+        let default = self
+            .defaults
+            .0
+            .read()
+            .as_ref()
+            .and_then(|defaults| defaults.role(key));
+        let cache = if key.contains('/') {
+            &self.roles
+        } else {
+            &self.cluster_roles
+        };
+        cache
+            .indexed(|policy: &Policy| policy.role(key))
+            .or(default)
     }
 
     fn bindings(&self, user: &User, namespace: &str) -> Vec<Arc<Binding>> {
-        let default = self.defaults.0.read().as_ref().map(|defaults| defaults.bindings(user, namespace));
+        let default = self
+            .defaults
+            .0
+            .read()
+            .as_ref()
+            .map(|defaults| defaults.bindings(user, namespace));
         let mut found = default.unwrap_or_default();
         for cache in [&self.cluster_bindings, &self.bindings] {
             found.extend(cache.indexed(|policy: &Policy| policy.bindings(user, namespace)));
@@ -118,7 +142,13 @@ mod tests {
         let [cluster_bindings, cluster_roles, bindings, roles] =
             RBAC.map(|(group, resource)| WatchCache::detached(group, resource));
         let defaults = Arc::new(Defaults(RwLock::new(None)));
-        let stored = StoredRoles { cluster_bindings, cluster_roles, bindings, roles, defaults };
+        let stored = StoredRoles {
+            cluster_bindings,
+            cluster_roles,
+            bindings,
+            roles,
+            defaults,
+        };
         for namespace in (0..50).map(|number| format!("n{number}")) {
             stored.roles.store(&role(&namespace, "pods"));
             stored.bindings.store(&binding(&namespace, "ann"));
@@ -126,15 +156,28 @@ mod tests {
         let user = |name: &str| User::new(name, Vec::new());
         let may = |name: &str, place| stored.allows(&user(name), &on("get", place));
         assert!(may("ann", ":n1:pods:a"));
-        assert_eq!(stored.bindings(&user("ann"), "n1").len(), 1, "those of other namespaces are not looked at");
+        assert_eq!(
+            stored.bindings(&user("ann"), "n1").len(),
+            1,
+            "those of other namespaces are not looked at"
+        );
 
         let change = || {
             stored.bindings.store(&binding("n1", "bob"));
             stored.roles.store(&role("n1", "secrets"));
-            [("ann", ":n1:secrets:a"), ("bob", ":n1:pods:a"), ("bob", ":n1:secrets:a"), ("ann", ":n2:pods:a")]
-                .map(|(name, place)| may(name, place))
+            [
+                ("ann", ":n1:secrets:a"),
+                ("bob", ":n1:pods:a"),
+                ("bob", ":n1:secrets:a"),
+                ("ann", ":n2:pods:a"),
+            ]
+            .map(|(name, place)| may(name, place))
         };
-        assert_eq!(counted(change), ([false, false, true, true], 4), "the old and the new version of each");
+        assert_eq!(
+            counted(change),
+            ([false, false, true, true], 4),
+            "the old and the new version of each"
+        );
         stored.roles.erase("n1/reader");
         stored.bindings.erase("n2/readers");
         assert!(!may("bob", ":n1:secrets:a") && !may("ann", ":n2:pods:a"));

@@ -1,10 +1,11 @@
-//! Stored objects that clients could not decode, because something other than this API server wrote them, or
-//! because their encryption key is missing.
+//! Stored objects that clients could not decode, because something other than this API server wrote
+//! them, or because their encryption key is missing.
 //!
-//! A malformed one would fail every list of its kind for good, so lists and watches leave it out. A missing key fails
-//! them, because the object is intact and its pod or its dependents must stay. Such objects can be read by name if they
-//! are JSON, repaired by a write, and deleted. A deletion removes them at once: no controller or agent sees them, so
-//! nobody would end their grace period or remove their finalizers.
+//! A malformed one would fail every list of its kind for good, so lists and watches leave it out. A
+//! missing key fails them, because the object is intact and its pod or its dependents must stay.
+//! Such objects can be read by name if they are JSON, repaired by a write, and deleted. A deletion
+//! removes them at once: no controller or agent sees them, so nobody would end their grace period
+//! or remove their finalizers.
 
 use std::sync::Arc;
 
@@ -18,15 +19,20 @@ use crate::limits;
 use crate::storage::{StoreFailure, Stored};
 
 impl Api {
-    /// Reads an object that is to be deleted, and tells whether it is readable. If not even its metadata is, the object
-    /// has only its name.
-    pub(super) async fn read_any(&self, key: ObjectKey<'_>) -> Result<(Value, Stored, bool), ApiError> {
+    /// Reads an object that is to be deleted, and tells whether it is readable. If not even its
+    /// metadata is, the object has only its name.
+    pub(super) async fn read_any(
+        &self,
+        key: ObjectKey<'_>,
+    ) -> Result<(Value, Stored, bool), ApiError> {
         let stored = self.stored(key).await?;
         let object = match self.inner.converter.decode(key.kind, &stored).await {
             Err(StoreFailure::Undecryptable(_)) => None,
             decoded => decoded?,
         };
-        let is_readable = object.as_ref().is_some_and(|object| check_served(key.kind, &stored, object).is_ok());
+        let is_readable = object
+            .as_ref()
+            .is_some_and(|object| check_served(key.kind, &stored, object).is_ok());
         let object = object.filter(|object| object["metadata"]["name"] == key.name).unwrap_or_else(|| {
             let mut metadata = json!({"name": key.name, "resourceVersion": stored.mod_revision.to_string()});
             if let Some(namespace) = key.namespace {
@@ -39,24 +45,34 @@ impl Api {
 
     /// What a list has to say about the objects that it leaves out.
     #[must_use]
-    pub(crate) fn unreadable_warning(&self, kind: &Arc<Kind>, namespace: Option<&str>) -> Option<String> {
+    pub(crate) fn unreadable_warning(
+        &self,
+        kind: &Arc<Kind>,
+        namespace: Option<&str>,
+    ) -> Option<String> {
         let mut keys = self.cache(kind).unreadable(namespace);
         let count = keys.len();
         keys.truncate(limits::UNREADABLE_NAMED_MAX);
         let (resource, keys) = (&kind.resource, keys.join(", "));
-        (count > 0)
-            .then(|| format!("{count} of the stored {resource} cannot be read; repair or delete by name: {keys}"))
+        (count > 0).then(|| {
+            format!(
+                "{count} of the stored {resource} cannot be read; repair or delete by name: {keys}"
+            )
+        })
     }
 
     /// One reason for each watch cache that has objects without a key.
     #[must_use]
     pub(crate) fn undecryptable(&self) -> Vec<String> {
         let caches = self.inner.caches.all();
-        let failures = caches.iter().filter_map(|cache| cache.check_decryptable(|_| true).err());
+        let failures = caches
+            .iter()
+            .filter_map(|cache| cache.check_decryptable(|_| true).err());
         failures.map(|failure| failure.to_string()).collect()
     }
 
-    /// Removes the unreadable objects of a namespace that is about to vanish. Its controller could not list them.
+    /// Removes the unreadable objects of a namespace that is about to vanish. Its controller could
+    /// not list them.
     pub(super) async fn remove_unreadable(&self, namespace: &str) -> Result<(), ApiError> {
         let caches = self.inner.caches.all();
         for cache in caches {

@@ -20,7 +20,8 @@ const TIMEOUT_S_DEFAULT: u64 = 10;
 /// Sends reviews to webhooks.
 #[async_trait]
 pub(crate) trait Webhooks: std::fmt::Debug + Send + Sync {
-    /// Posts a body to the server of a `clientConfig`, and returns its answer. The server is told the `timeout`.
+    /// Posts a body to the server of a `clientConfig`, and returns its answer. The server is told
+    /// the `timeout`.
     async fn post(&self, config: &Value, body: &Value, timeout: Duration) -> Result<Value, String>;
 }
 
@@ -29,12 +30,18 @@ impl Admission {
     ///
     /// # Errors
     /// If it denies the write, or fails and must not be ignored.
-    pub(super) async fn call_webhook(&self, webhook: &Value, review: &Review<'_>) -> Result<Option<Vec<u8>>, ApiError> {
+    pub(super) async fn call_webhook(
+        &self,
+        webhook: &Value,
+        review: &Review<'_>,
+    ) -> Result<Option<Vec<u8>>, ApiError> {
         let write = &review.write;
         let name = text(webhook, "/name");
         let failed = |why: String| {
             if fails_closed(webhook) {
-                return Err(ApiError::internal(format!("failed calling webhook {name:?}: {why}")));
+                return Err(ApiError::internal(format!(
+                    "failed calling webhook {name:?}: {why}"
+                )));
             }
             tracing::warn!(webhook = name, why, "ignoring a webhook that failed");
             Ok(None)
@@ -48,17 +55,31 @@ impl Admission {
         };
         let uid = clock::new_uid();
         let body = review.body(review::api_version(webhook), &uid);
-        let timeout = Duration::from_secs(webhook["timeoutSeconds"].as_u64().unwrap_or(TIMEOUT_S_DEFAULT));
-        let response = match webhooks.post(&webhook["clientConfig"], &body, timeout).await {
+        let timeout = Duration::from_secs(
+            webhook["timeoutSeconds"]
+                .as_u64()
+                .unwrap_or(TIMEOUT_S_DEFAULT),
+        );
+        let response = match webhooks
+            .post(&webhook["clientConfig"], &body, timeout)
+            .await
+        {
             Ok(response) => response,
             Err(why) => return failed(format!("failed to call webhook: {why}")),
         };
-        let Answer { denial, patch, warnings, audit } = match review::answer(webhook, &uid, &response) {
+        let Answer {
+            denial,
+            patch,
+            warnings,
+            audit,
+        } = match review::answer(webhook, &uid, &response) {
             Ok(answer) => answer,
             Err(why) => return failed(format!("received invalid webhook response: {why}")),
         };
         write.warnings.extend(warnings);
-        audit.into_iter().for_each(|(key, value)| write.audit.set(format!("{name}/{key}"), value));
+        audit
+            .into_iter()
+            .for_each(|(key, value)| write.audit.set(format!("{name}/{key}"), value));
         denial.map_or(Ok(patch), Err)
     }
 
@@ -66,18 +87,32 @@ impl Admission {
     ///
     /// # Errors
     /// 403 if one has no value, unless the webhook's failures are ignored.
-    pub(super) fn is_wanted(&self, webhook: &Prepared, review: &Review<'_>) -> Result<bool, ApiError> {
-        let Prepared { object: webhook, programs, .. } = webhook;
+    pub(super) fn is_wanted(
+        &self,
+        webhook: &Prepared,
+        review: &Review<'_>,
+    ) -> Result<bool, ApiError> {
+        let Prepared {
+            object: webhook,
+            programs,
+            ..
+        } = webhook;
         let conditions = items(webhook, "/matchConditions");
         if conditions.is_empty() {
             return Ok(true);
         }
         let authorizer = self.authorizer(review.write.user);
-        match Scope::new(programs, review, self, &authorizer).matches(conditions, &mut Budget::default()) {
+        match Scope::new(programs, review, self, &authorizer)
+            .matches(conditions, &mut Budget::default())
+        {
             Ok(is_wanted) => Ok(is_wanted),
             Err(why) if fails_closed(webhook) => Err(review.write.forbidden(&why)),
             Err(why) => {
-                tracing::warn!(webhook = text(webhook, "/name"), why, "ignoring a webhook whose condition failed");
+                tracing::warn!(
+                    webhook = text(webhook, "/name"),
+                    why,
+                    "ignoring a webhook whose condition failed"
+                );
                 Ok(false)
             }
         }

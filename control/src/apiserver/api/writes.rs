@@ -1,6 +1,7 @@
-//! Creates, updates and deletes objects. Every write takes the same stages: decode, set defaults, let admission complete
-//! the object, set defaults again, validate, let admission check the result, and store it. After a conflict, all of them
-//! run again. The first attempt may start from the watch cache: see [`super::optimistic`].
+//! Creates, updates and deletes objects. Every write takes the same stages: decode, set defaults,
+//! let admission complete the object, set defaults again, validate, let admission check the result,
+//! and store it. After a conflict, all of them run again. The first attempt may start from the
+//! watch cache: see [`super::optimistic`].
 
 use std::sync::Arc;
 
@@ -34,7 +35,8 @@ pub(crate) struct WriteOptions {
     pub subresource: String,
     /// Decide, but do not store.
     pub dry_run: bool,
-    /// What the query says besides, for policies and webhooks: `fieldManager` and `fieldValidation`.
+    /// What the query says besides, for policies and webhooks: `fieldManager` and
+    /// `fieldValidation`.
     pub given: Value,
     /// Policies and webhooks have already seen the request: see [`Api::admit`].
     pub is_admitted: bool,
@@ -48,26 +50,54 @@ impl WriteOptions {
     /// A write of the API server itself, unless another manager is set.
     #[must_use]
     pub(crate) fn of(user: User) -> Self {
-        Self { user, manager: "kube-apiserver".to_owned(), ..Self::default() }
+        Self {
+            user,
+            manager: "kube-apiserver".to_owned(),
+            ..Self::default()
+        }
     }
 
     /// The writer as managedFields names it.
     #[must_use]
-    pub(crate) fn writer<'a>(&'a self, kind: &Kind, api_version: &'a str, now: &'a str) -> apply::Writer<'a> {
+    pub(crate) fn writer<'a>(
+        &'a self,
+        kind: &Kind,
+        api_version: &'a str,
+        now: &'a str,
+    ) -> apply::Writer<'a> {
         let resets = match self.subresource.as_str() {
             "" if kind.subresource("status").is_some() => apply::Writer::MAIN_RESETS,
             "status" => apply::Writer::STATUS_RESETS,
             _ => &[],
         };
-        let Self { manager, subresource, .. } = self;
-        let resets = kind.strategy.unmanaged_fields(subresource).unwrap_or(resets);
-        apply::Writer { manager, api_version, subresource, now, resets }
+        let Self {
+            manager,
+            subresource,
+            ..
+        } = self;
+        let resets = kind
+            .strategy
+            .unmanaged_fields(subresource)
+            .unwrap_or(resets);
+        apply::Writer {
+            manager,
+            api_version,
+            subresource,
+            now,
+            resets,
+        }
     }
 
-    /// Runs before admission: what the server fills in belongs to no manager, so any apply may set it later.
+    /// Runs before admission: what the server fills in belongs to no manager, so any apply may set
+    /// it later.
     fn track(&self, kind: &Kind, old: Option<&Value>, new: &mut Value, now: &str) {
         if !self.is_apply {
-            apply::track_update(kind.type_ref(), old, new, &self.writer(kind, &kind.api_version(), now));
+            apply::track_update(
+                kind.type_ref(),
+                old,
+                new,
+                &self.writer(kind, &kind.api_version(), now),
+            );
         }
     }
 
@@ -120,14 +150,19 @@ impl Api {
 
         let mut refused = None;
         for _ in 0..limits::GENERATED_NAME_TRIES_MAX {
-            match self.create_once(kind, namespace, body.clone(), options).await {
+            match self
+                .create_once(kind, namespace, body.clone(), options)
+                .await
+            {
                 Err(error) if error.reason == "AlreadyExists" => refused = Some(error),
                 other => return other,
             }
         }
 
         let mut refused = refused.expect("at least one attempt failed");
-        refused.message.push_str(", the server was not able to generate a unique name for the object");
+        refused
+            .message
+            .push_str(", the server was not able to generate a unique name for the object");
         Err(refused)
     }
 
@@ -144,34 +179,66 @@ impl Api {
         options.track(kind, None, &mut object, &ctx.now);
 
         let name = meta(&object, "name").to_owned();
-        let key = ObjectKey { kind, namespace: namespace.filter(|_| kind.namespaced), name: &name };
-        self.inner.admission.mutate(options, &options.attributes(Operation::Create, key, None), &mut object).await?;
+        let key = ObjectKey {
+            kind,
+            namespace: namespace.filter(|_| kind.namespaced),
+            name: &name,
+        };
+        self.inner
+            .admission
+            .mutate(
+                options,
+                &options.attributes(Operation::Create, key, None),
+                &mut object,
+            )
+            .await?;
 
         // Admission may have chosen another name.
         let name = meta(&object, "name").to_owned();
         let key = ObjectKey { name: &name, ..key };
         let write = options.attributes(Operation::Create, key, None);
         let object = verbs::finish_create(kind, object, &ctx)?;
-        self.inner.admission.validate(options, &write, &object).await?;
+        self.inner
+            .admission
+            .validate(options, &write, &object)
+            .await?;
         unversioned?;
 
-        match self.commit(Commit { key, options, write: &write, ctx: &ctx, expected: 0 }, object).await? {
+        match self
+            .commit(
+                Commit {
+                    key,
+                    options,
+                    write: &write,
+                    ctx: &ctx,
+                    expected: 0,
+                },
+                object,
+            )
+            .await?
+        {
             Committed::Stored(object, revision) => Ok(self.written(key, object, revision)),
             Committed::DryRun(object) => self.create_dry(key, object).await,
-            Committed::Conflict => Err(ApiError::already_exists(&kind.group, &kind.resource, &name)),
+            Committed::Conflict => {
+                Err(ApiError::already_exists(&kind.group, &kind.resource, &name))
+            }
         }
     }
 
     async fn create_dry(&self, key: ObjectKey<'_>, object: Value) -> Result<Value, ApiError> {
         match self.read(key).await {
-            Ok(_) => Err(ApiError::already_exists(&key.kind.group, &key.kind.resource, key.name)),
+            Ok(_) => Err(ApiError::already_exists(
+                &key.kind.group,
+                &key.kind.resource,
+                key.name,
+            )),
             Err(error) if error.code == 404 => Ok(object),
             Err(error) => Err(error),
         }
     }
 
-    /// Updates an object. `edit` derives the new object from the current one, and runs again after a conflict. A
-    /// `resourceVersion` in the new object is a precondition.
+    /// Updates an object. `edit` derives the new object from the current one, and runs again after
+    /// a conflict. A `resourceVersion` in the new object is a precondition.
     pub(crate) async fn modify(
         &self,
         key: ObjectKey<'_>,
@@ -194,25 +261,40 @@ impl Api {
         for _ in 0..limits::CONFLICT_RETRIES_MAX {
             let mut base = match cached.take() {
                 Some(base) => base,
-                None => self.read_stored(key).await.map(|(object, stored)| Base::read(object, stored))?,
+                None => self
+                    .read_stored(key)
+                    .await
+                    .map(|(object, stored)| Base::read(object, stored))?,
             };
 
             let ctx = clock::context(&options.user);
-            let done = match self.plan_update(key, target, options, &mut base, (edit, &ctx)).await {
+            let done = match self
+                .plan_update(key, target, options, &mut base, (edit, &ctx))
+                .await
+            {
                 Ok(None) => None,
                 Ok(Some(Update::Unchanged)) => Some(base.object),
-                Ok(Some(Update::Remove(last))) => self.finish_deletion(key, &base, last, options).await?,
-                Ok(Some(Update::Write(new))) => self.write_update(key, options, &base, new, &ctx).await?,
+                Ok(Some(Update::Remove(last))) => {
+                    self.finish_deletion(key, &base, last, options).await?
+                }
+                Ok(Some(Update::Write(new))) => {
+                    self.write_update(key, options, &base, new, &ctx).await?
+                }
                 Err(error) => self.unwritten(key, &base, Err(error)).await?,
             };
             if let Some(object) = done {
                 return Ok(object);
             }
         }
-        Err(ApiError::stale(&key.kind.group, &key.kind.resource, key.name))
+        Err(ApiError::stale(
+            &key.kind.group,
+            &key.kind.resource,
+            key.name,
+        ))
     }
 
-    /// Takes an update through admission and validation. `None` if `base` has turned out to be stale.
+    /// Takes an update through admission and validation. `None` if `base` has turned out to be
+    /// stale.
     async fn plan_update(
         &self,
         key: ObjectKey<'_>,
@@ -222,24 +304,41 @@ impl Api {
         (edit, ctx): (Edit<'_>, &Context),
     ) -> Result<Option<Update>, ApiError> {
         let (kind, old) = (key.kind, &base.object);
-        let mut new = verbs::prepare_update(kind, key.namespace, old, edit(old, ctx)?, target, ctx)?;
+        let mut new =
+            verbs::prepare_update(kind, key.namespace, old, edit(old, ctx)?, target, ctx)?;
 
         let write = options.attributes(Operation::Update, key, Some(old));
         options.track(kind, Some(old), &mut new, &ctx.now);
-        self.inner.admission.mutate(options, &write, &mut new).await?;
+        self.inner
+            .admission
+            .mutate(options, &write, &mut new)
+            .await?;
 
         let mut update = verbs::finish_update(kind, old, new, target)?;
         if let Update::Unchanged = update {
-            let Some(stored) = self.confirm(key, base).await? else { return Ok(None) };
+            let Some(stored) = self.confirm(key, base).await? else {
+                return Ok(None);
+            };
             // Storage migrations write objects as they are.
-            if self.inner.converter.is_outdated(kind, base.stored.insert(stored)) {
+            if self
+                .inner
+                .converter
+                .is_outdated(kind, base.stored.insert(stored))
+            {
                 update = Update::Write(old.clone());
             }
         }
 
         // Also without a change, because the response shows the object.
-        let checked = if let Update::Write(new) | Update::Remove(new) = &update { new } else { old };
-        self.inner.admission.validate(options, &write, checked).await?;
+        let checked = if let Update::Write(new) | Update::Remove(new) = &update {
+            new
+        } else {
+            old
+        };
+        self.inner
+            .admission
+            .validate(options, &write, checked)
+            .await?;
         Ok(Some(update))
     }
 
@@ -253,7 +352,19 @@ impl Api {
         ctx: &Context,
     ) -> Result<Option<Value>, ApiError> {
         let write = options.attributes(Operation::Update, key, Some(&base.object));
-        match self.commit(Commit { key, options, write: &write, ctx, expected: base.revision }, new).await {
+        match self
+            .commit(
+                Commit {
+                    key,
+                    options,
+                    write: &write,
+                    ctx,
+                    expected: base.revision,
+                },
+                new,
+            )
+            .await
+        {
             Ok(Committed::Stored(new, revision)) => Ok(Some(self.written(key, new, revision))),
             Ok(Committed::DryRun(new)) => self.unwritten(key, base, Ok(new)).await,
             Ok(Committed::Conflict) => Ok(None),
@@ -286,14 +397,30 @@ impl Api {
         Ok(self.if_written(key, last, &self.remove(key, base, options).await?))
     }
 
-    /// Removes an object from the store. The certificates of a Node are revoked in the same transaction.
-    async fn remove(&self, key: ObjectKey<'_>, base: &Base, options: &WriteOptions) -> Result<Written, ApiError> {
+    /// Removes an object from the store. The certificates of a Node are revoked in the same
+    /// transaction.
+    async fn remove(
+        &self,
+        key: ObjectKey<'_>,
+        base: &Base,
+        options: &WriteOptions,
+    ) -> Result<Written, ApiError> {
         let mut preconditions = Vec::new();
         if key.kind.group.is_empty() && key.kind.resource == "nodes" {
             preconditions.push(records::end_epoch(&self.inner.storage, key.name).await?);
         }
         let (old, expected) = (Some(&base.object), base.revision);
-        self.inner.journal.transact(Transaction { key, options, old, new: None, expected, preconditions }).await
+        self.inner
+            .journal
+            .transact(Transaction {
+                key,
+                options,
+                old,
+                new: None,
+                expected,
+                preconditions,
+            })
+            .await
     }
 
     /// Stores an object that is marked for deletion. It needs no quota, and takes no addresses.
@@ -304,27 +431,55 @@ impl Api {
         new: &Value,
         options: &WriteOptions,
     ) -> Result<Written, ApiError> {
-        let (bytes, fence) = self.seal(key, self.inner.converter.encode(key.kind, new).await?).await?;
-        let (old, new, preconditions) = (Some(&base.object), Some((new, bytes)), Vec::from_iter(fence));
+        let (bytes, fence) = self
+            .seal(key, self.inner.converter.encode(key.kind, new).await?)
+            .await?;
+        let (old, new, preconditions) = (
+            Some(&base.object),
+            Some((new, bytes)),
+            Vec::from_iter(fence),
+        );
         self.inner
             .journal
-            .transact(Transaction { key, options, old, new, expected: base.revision, preconditions })
+            .transact(Transaction {
+                key,
+                options,
+                old,
+                new,
+                expected: base.revision,
+                preconditions,
+            })
             .await
     }
 
     /// Encodes an object for the store, and checks its size.
-    pub(super) async fn encode(&self, kind: &Kind, object: &Value) -> Result<bytes::Bytes, ApiError> {
+    pub(super) async fn encode(
+        &self,
+        kind: &Kind,
+        object: &Value,
+    ) -> Result<bytes::Bytes, ApiError> {
         let bytes = self.inner.converter.encode(kind, object).await?;
         if bytes.len() > limits::OBJECT_SIZE_MAX {
-            let why = format!("Request entity too large: limit is {}", limits::OBJECT_SIZE_MAX);
+            let why = format!(
+                "Request entity too large: limit is {}",
+                limits::OBJECT_SIZE_MAX
+            );
             return Err(ApiError::new(413, "RequestEntityTooLarge", why));
         }
         Ok(bytes)
     }
 
     /// Encrypts an encoded object, if its kind is to be encrypted.
-    pub(super) async fn seal(&self, key: ObjectKey<'_>, plain: bytes::Bytes) -> Result<Sealed, ApiError> {
-        self.inner.storage.encryption().seal(key.kind, key.storage_key().as_bytes(), plain).await
+    pub(super) async fn seal(
+        &self,
+        key: ObjectKey<'_>,
+        plain: bytes::Bytes,
+    ) -> Result<Sealed, ApiError> {
+        self.inner
+            .storage
+            .encryption()
+            .seal(key.kind, key.storage_key().as_bytes(), plain)
+            .await
     }
 
     /// Deletes an object, or marks it for deletion.
@@ -338,33 +493,49 @@ impl Api {
         for _ in 0..limits::CONFLICT_RETRIES_MAX {
             let (base, is_readable) = match cached.take() {
                 Some(base) => (base, true),
-                None => {
-                    self.read_any(key).await.map(|(old, stored, is_readable)| (Base::read(old, stored), is_readable))?
-                }
+                None => self
+                    .read_any(key)
+                    .await
+                    .map(|(old, stored, is_readable)| (Base::read(old, stored), is_readable))?,
             };
 
-            let planned = self.plan_deletion(key, deletion, options, &base.object).await;
-            let planned = planned.map(|plan| if is_readable { plan } else { Deletion::Remove(base.object.clone()) });
-            let done = match planned {
-                Ok(Deletion::Remove(last)) if !deletion.dry_run => {
-                    self.if_written(key, last, &self.remove(key, &base, options).await?).map(Removed::Deleted)
+            let planned = self
+                .plan_deletion(key, deletion, options, &base.object)
+                .await;
+            let planned = planned.map(|plan| {
+                if is_readable {
+                    plan
+                } else {
+                    Deletion::Remove(base.object.clone())
                 }
+            });
+            let done = match planned {
+                Ok(Deletion::Remove(last)) if !deletion.dry_run => self
+                    .if_written(key, last, &self.remove(key, &base, options).await?)
+                    .map(Removed::Deleted),
                 Ok(Deletion::Mark(new)) if !deletion.dry_run => {
                     let written = self.mark(key, &base, &new, options).await?;
                     self.if_written(key, new, &written).map(Removed::Marked)
                 }
-                unwritten => self.unwritten(key, &base, unwritten).await?.map(|plan| match plan {
-                    Deletion::Remove(last) => Removed::Deleted(last),
-                    Deletion::Mark(new) => Removed::Marked(new),
-                    Deletion::Unchanged => Removed::Marked(base.object),
-                }),
+                unwritten => self
+                    .unwritten(key, &base, unwritten)
+                    .await?
+                    .map(|plan| match plan {
+                        Deletion::Remove(last) => Removed::Deleted(last),
+                        Deletion::Mark(new) => Removed::Marked(new),
+                        Deletion::Unchanged => Removed::Marked(base.object),
+                    }),
             };
 
             if let Some(removed) = done {
                 return Ok(removed);
             }
         }
-        Err(ApiError::stale(&key.kind.group, &key.kind.resource, key.name))
+        Err(ApiError::stale(
+            &key.kind.group,
+            &key.kind.resource,
+            key.name,
+        ))
     }
 
     async fn plan_deletion(
@@ -381,13 +552,20 @@ impl Api {
             ..options.attributes(Operation::Delete, key, Some(old))
         };
 
-        self.inner.admission.mutate(options, &write, &mut old.clone()).await?;
+        self.inner
+            .admission
+            .mutate(options, &write, &mut old.clone())
+            .await?;
         self.inner.admission.validate(options, &write, old).await?;
         verbs::delete(key.kind, old, deletion, &clock::context(&options.user))
     }
 
     fn if_written(&self, key: ObjectKey<'_>, object: Value, written: &Written) -> Option<Value> {
-        if let Written::Done(revision) = written { Some(self.written(key, object, *revision)) } else { None }
+        if let Written::Done(revision) = written {
+            Some(self.written(key, object, *revision))
+        } else {
+            None
+        }
     }
 
     /// The answer to a write at this revision.
@@ -398,7 +576,11 @@ impl Api {
 }
 
 fn at_revision(mut object: Value, revision: i64) -> Value {
-    set_meta(&mut object, "resourceVersion", Some(revision.to_string().into()));
+    set_meta(
+        &mut object,
+        "resourceVersion",
+        Some(revision.to_string().into()),
+    );
     if let Some(Value::Object(metadata)) = object.get_mut("metadata") {
         metadata.sort_keys();
     }

@@ -34,7 +34,11 @@ impl Event {
     #[must_use]
     pub fn line(&self, recording: &Recording, stage: Stage, now: Timestamp) -> Vec<u8> {
         let shown = |level: Level, object: &Value| {
-            let mut object = if recording.level >= level { object.clone() } else { Value::Null };
+            let mut object = if recording.level >= level {
+                object.clone()
+            } else {
+                Value::Null
+            };
             if recording.omit_managed_fields {
                 remove_managed_fields(&mut object);
             }
@@ -42,7 +46,10 @@ impl Event {
         };
         let mut reference = self.object_reference.clone();
         // The path of a create has no name.
-        if reference.is_object() && reference["name"].is_null() && !meta(&self.request, "name").is_empty() {
+        if reference.is_object()
+            && reference["name"].is_null()
+            && !meta(&self.request, "name").is_empty()
+        {
             reference["name"] = meta(&self.request, "name").into();
         }
         let event = without_empty(json!({
@@ -72,7 +79,15 @@ impl Event {
 /// The `objectRef` of an event.
 #[must_use]
 pub fn object_reference(request: &ResourceRequest<'_>) -> Value {
-    let ResourceRequest { group, version, resource, subresource, namespace, name, .. } = request;
+    let ResourceRequest {
+        group,
+        version,
+        resource,
+        subresource,
+        namespace,
+        name,
+        ..
+    } = request;
     without_empty(json!({
         "resource": resource, "namespace": namespace, "name": name,
         "apiGroup": group, "apiVersion": version, "subresource": subresource,

@@ -75,15 +75,23 @@ impl Policy {
     /// What is wrong with the file.
     pub fn parse(text: &str) -> Result<Self, String> {
         let policy: Self = yaml::from_slice(text.as_bytes()).map_err(|error| error.to_string())?;
-        let Self { api_version, kind, rules, .. } = &policy;
+        let Self {
+            api_version,
+            kind,
+            rules,
+            ..
+        } = &policy;
         if api_version != "audit.k8s.io/v1" || kind != "Policy" {
-            return Err(format!("{api_version} {kind} is not a Policy of audit.k8s.io/v1"));
+            return Err(format!(
+                "{api_version} {kind} is not a Policy of audit.k8s.io/v1"
+            ));
         }
         if rules.is_empty() {
             return Err("rules: must not be empty".to_owned());
         }
         for (index, rule) in rules.iter().enumerate() {
-            rule.check().map_err(|why| format!("rules[{index}].{why}"))?;
+            rule.check()
+                .map_err(|why| format!("rules[{index}].{why}"))?;
         }
         Ok(policy)
     }
@@ -106,13 +114,21 @@ impl Rule {
         if self.level.is_none() {
             return Err("level: is required");
         }
-        if !self.non_resource_urls.iter().all(|url| url == "*" || is_path(url)) {
+        if !self
+            .non_resource_urls
+            .iter()
+            .all(|url| url == "*" || is_path(url))
+        {
             return Err("nonResourceURLs: must start with '/', and may have '*' only at the end");
         }
         if !self.non_resource_urls.is_empty() && self.is_for_resources() {
             return Err("nonResourceURLs: cannot be combined with resources or namespaces");
         }
-        if self.resources.iter().any(|group| group.resources.is_empty() && !group.resource_names.is_empty()) {
+        if self
+            .resources
+            .iter()
+            .any(|group| group.resources.is_empty() && !group.resource_names.is_empty())
+        {
             return Err("resources: resourceNames requires at least one resource");
         }
         Ok(())
@@ -130,7 +146,10 @@ impl Rule {
                     && any(&self.resources, |group| group.matches(request))
             }
             Attributes::Path { path, .. } => {
-                let covers = |url: &String| url.strip_suffix('*').map_or(url == path, |start| path.starts_with(start));
+                let covers = |url: &String| {
+                    url.strip_suffix('*')
+                        .map_or(url == path, |start| path.starts_with(start))
+                };
                 !self.is_for_resources() && any(&self.non_resource_urls, covers)
             }
         };
@@ -144,7 +163,9 @@ impl Rule {
 impl GroupResources {
     fn matches(&self, request: &ResourceRequest<'_>) -> bool {
         let covers = |pattern: &String| match pattern.split_once('/') {
-            None => pattern == "*" || (pattern == request.resource && request.subresource.is_empty()),
+            None => {
+                pattern == "*" || (pattern == request.resource && request.subresource.is_empty())
+            }
             Some((resource, "*")) => resource == request.resource,
             Some((resource, subresource)) => {
                 ["*", request.resource].contains(&resource) && subresource == request.subresource
@@ -168,7 +189,9 @@ mod tests {
     use super::*;
 
     fn parse(rules: &str) -> Result<Policy, String> {
-        Policy::parse(&format!("{{apiVersion: audit.k8s.io/v1, kind: Policy, rules: [{rules}]}}"))
+        Policy::parse(&format!(
+            "{{apiVersion: audit.k8s.io/v1, kind: Policy, rules: [{rules}]}}"
+        ))
     }
 
     #[test]
@@ -176,29 +199,68 @@ mod tests {
         for (rule, request, is_recorded) in [
             ("users: [ann]", path("get", "/api"), true),
             ("users: [bob]", path("get", "/api"), false),
-            ("userGroups: [dev], verbs: [get]", on("get", ":a:pods:p"), true),
+            (
+                "userGroups: [dev], verbs: [get]",
+                on("get", ":a:pods:p"),
+                true,
+            ),
             ("verbs: [list]", on("get", ":a:pods:p"), false),
-            ("nonResourceURLs: ['/api*']", path("get", "/apis/apps"), true),
+            (
+                "nonResourceURLs: ['/api*']",
+                path("get", "/apis/apps"),
+                true,
+            ),
             ("nonResourceURLs: [/api]", path("get", "/apis"), false),
             ("nonResourceURLs: ['*']", on("get", ":a:pods:p"), false),
             ("namespaces: ['']", on("get", "::nodes:n"), true),
             ("namespaces: ['']", path("get", "/api"), false),
-            ("resources: [{group: apps}]", on("get", "apps:a:deployments/scale:d"), true),
-            ("resources: [{resources: [pods]}]", on("get", ":a:pods/log:p"), false),
-            ("resources: [{resources: ['pods/*']}]", on("get", ":a:pods/log:p"), true),
-            ("resources: [{resources: ['*/log']}]", on("get", ":a:pods/log:p"), true),
-            ("resources: [{resources: [pods], resourceNames: [q]}]", on("get", ":a:pods:p"), false),
+            (
+                "resources: [{group: apps}]",
+                on("get", "apps:a:deployments/scale:d"),
+                true,
+            ),
+            (
+                "resources: [{resources: [pods]}]",
+                on("get", ":a:pods/log:p"),
+                false,
+            ),
+            (
+                "resources: [{resources: ['pods/*']}]",
+                on("get", ":a:pods/log:p"),
+                true,
+            ),
+            (
+                "resources: [{resources: ['*/log']}]",
+                on("get", ":a:pods/log:p"),
+                true,
+            ),
+            (
+                "resources: [{resources: [pods], resourceNames: [q]}]",
+                on("get", ":a:pods:p"),
+                false,
+            ),
         ] {
             let policy = parse(&format!("{{level: Metadata, {rule}}}")).unwrap();
-            assert_eq!(policy.recording(&user("ann", &["dev"]), &request).is_some(), is_recorded, "{rule} {request:?}");
+            assert_eq!(
+                policy.recording(&user("ann", &["dev"]), &request).is_some(),
+                is_recorded,
+                "{rule} {request:?}"
+            );
         }
     }
 
     #[test]
     fn the_first_matching_rule_decides() {
         let policy = parse("{level: None, verbs: [get]}, {level: Request}").unwrap();
-        let level = |verb| policy.recording(&user("ann", &[]), &on(verb, ":a:pods:p")).map(|found| found.level);
-        assert_eq!([level("get"), level("delete")], [None, Some(Level::Request)]);
+        let level = |verb| {
+            policy
+                .recording(&user("ann", &[]), &on(verb, ":a:pods:p"))
+                .map(|found| found.level)
+        };
+        assert_eq!(
+            [level("get"), level("delete")],
+            [None, Some(Level::Request)]
+        );
     }
 
     #[test]
@@ -207,7 +269,10 @@ mod tests {
             ("", "rules"),
             ("{verbs: [get]}", "rules[0].level"),
             ("{level: None, verb: [get]}", "verb"),
-            ("{level: None}, {level: None, nonResourceURLs: [api]}", "rules[1].nonResourceURLs"),
+            (
+                "{level: None}, {level: None, nonResourceURLs: [api]}",
+                "rules[1].nonResourceURLs",
+            ),
         ] {
             assert!(parse(rules).unwrap_err().contains(field), "{rules}");
         }

@@ -1,7 +1,7 @@
 //! The addresses of all running servers, as endpoints of `default/kubernetes`.
 //!
-//! Each server registers its own address under a key that expires with it, and writes those of all servers. They agree
-//! on the result, so it does not matter who writes last.
+//! Each server registers its own address under a key that expires with it, and writes those of all
+//! servers. They agree on the result, so it does not matter who writes last.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -42,9 +42,15 @@ impl Registration {
         let renewing = async {
             loop {
                 let renewed = self.renew().await;
-                let renewed =
-                    renewed.inspect_err(|error| tracing::debug!(%error, "cannot update the servers' addresses"));
-                tokio::time::sleep(if renewed.is_ok() { RENEW_INTERVAL } else { RETRY_INTERVAL }).await;
+                let renewed = renewed.inspect_err(
+                    |error| tracing::debug!(%error, "cannot update the servers' addresses"),
+                );
+                tokio::time::sleep(if renewed.is_ok() {
+                    RENEW_INTERVAL
+                } else {
+                    RETRY_INTERVAL
+                })
+                .await;
             }
         };
         self.withdrawn.run_until_cancelled(renewing).await;
@@ -53,7 +59,10 @@ impl Registration {
 
     async fn renew(&self) -> Result<(), ApiError> {
         let storage = self.api.storage();
-        for place in [self.address.to_string()].into_iter().chain(self.named.clone()) {
+        for place in [self.address.to_string()]
+            .into_iter()
+            .chain(self.named.clone())
+        {
             let own = format!("{SERVERS}{place}");
             // An idle cluster writes nothing to its disks.
             if storage.keep_alive(own.clone()).await? {
@@ -61,13 +70,15 @@ impl Registration {
             }
             let (present, _) = storage.get(own.clone()).await?;
             let expected = present.map_or(0, |stored| stored.mod_revision);
-            storage.update(own, place, expected, &[], limits::SERVER_ADDRESS_TTL_S).await?;
+            storage
+                .update(own, place, expected, &[], limits::SERVER_ADDRESS_TTL_S)
+                .await?;
         }
         publish(&self.api, &registered(&self.api).await?).await
     }
 
-    /// Takes this server out of the endpoints before it stops, or pods would be sent here until its entry expires. The
-    /// last server stays.
+    /// Takes this server out of the endpoints before it stops, or pods would be sent here until its
+    /// entry expires. The last server stays.
     pub(crate) async fn withdraw(&self) {
         self.withdrawn.cancel();
         let withdrawing = async {
@@ -89,14 +100,30 @@ impl Registration {
 
 async fn registered(api: &Api) -> Result<BTreeSet<SocketAddr>, ApiError> {
     let page = api.storage().range(SERVERS, SERVERS, 0, 0).await?;
-    Ok(page.items.iter().filter_map(|stored| std::str::from_utf8(&stored.value).ok()?.parse().ok()).collect())
+    Ok(page
+        .items
+        .iter()
+        .filter_map(|stored| std::str::from_utf8(&stored.value).ok()?.parse().ok())
+        .collect())
 }
 
 async fn publish(api: &Api, servers: &BTreeSet<SocketAddr>) -> Result<(), ApiError> {
-    write(api, core_kind("endpoints"), &endpoints(servers), &["subsets"]).await?;
+    write(
+        api,
+        core_kind("endpoints"),
+        &endpoints(servers),
+        &["subsets"],
+    )
+    .await?;
     let slices = slices(servers);
     for slice in &slices {
-        write(api, kind("discovery.k8s.io", "endpointslices"), slice, &["endpoints", "ports"]).await?;
+        write(
+            api,
+            kind("discovery.k8s.io", "endpointslices"),
+            slice,
+            &["endpoints", "ports"],
+        )
+        .await?;
     }
     delete_other_slices(api, &slices).await
 }
@@ -108,14 +135,25 @@ async fn write(
     object: &Value,
     fields: &[&str],
 ) -> Result<(), ApiError> {
-    let key = ObjectKey { kind, namespace: Some("default"), name: name_of(object) };
+    let key = ObjectKey {
+        kind,
+        namespace: Some("default"),
+        name: name_of(object),
+    };
     let edit = |old: &Value, _: &Context| {
         let mut new = old.clone();
-        fields.iter().for_each(|field| new[*field] = object[*field].clone());
+        fields
+            .iter()
+            .for_each(|field| new[*field] = object[*field].clone());
         Ok(new)
     };
-    match api.modify(key, Target::Main, &WriteOptions::of(system()), edit).await {
-        Err(error) if error.code == 404 => create_if_absent(api, kind, Some("default"), object.clone()).await,
+    match api
+        .modify(key, Target::Main, &WriteOptions::of(system()), edit)
+        .await
+    {
+        Err(error) if error.code == 404 => {
+            create_if_absent(api, kind, Some("default"), object.clone()).await
+        }
         other => other.map(drop),
     }
 }
@@ -125,11 +163,23 @@ async fn delete_other_slices(api: &Api, wanted: &[Value]) -> Result<(), ApiError
     let kind = kind("discovery.k8s.io", "endpointslices");
     let cache = api.cache(kind);
     cache.wait_ready().await?;
-    let is_ours = |namespace: &str, label: Option<&str>| namespace == "default" && label == Some(US);
-    let slices = cache.all().into_iter().filter(|slice| is_ours(&slice.namespace, slice.label(MANAGED_BY)));
-    for slice in slices.filter(|slice| wanted.iter().all(|wanted| name_of(wanted) != &*slice.name)) {
-        let key = ObjectKey { kind, namespace: Some("default"), name: &slice.name };
-        match api.delete(key, &DeleteOptions::default(), &WriteOptions::of(system())).await {
+    let is_ours =
+        |namespace: &str, label: Option<&str>| namespace == "default" && label == Some(US);
+    let slices = cache
+        .all()
+        .into_iter()
+        .filter(|slice| is_ours(&slice.namespace, slice.label(MANAGED_BY)));
+    for slice in slices.filter(|slice| wanted.iter().all(|wanted| name_of(wanted) != &*slice.name))
+    {
+        let key = ObjectKey {
+            kind,
+            namespace: Some("default"),
+            name: &slice.name,
+        };
+        match api
+            .delete(key, &DeleteOptions::default(), &WriteOptions::of(system()))
+            .await
+        {
             // Another server was faster.
             Err(error) if error.code == 404 => {}
             other => drop(other?),
@@ -146,7 +196,9 @@ fn name_of(object: &Value) -> &str {
 fn endpoints(servers: &BTreeSet<SocketAddr>) -> Value {
     let subset = |port: u16| {
         let addresses = servers.iter().filter(|server| server.port() == port);
-        let addresses: Vec<Value> = addresses.map(|server| json!({"ip": server.ip().to_string()})).collect();
+        let addresses: Vec<Value> = addresses
+            .map(|server| json!({"ip": server.ip().to_string()}))
+            .collect();
         json!({"addresses": addresses, "ports": [{"name": "https", "port": port, "protocol": "TCP"}]})
     };
     let ports: BTreeSet<u16> = servers.iter().map(SocketAddr::port).collect();
@@ -155,18 +207,25 @@ fn endpoints(servers: &BTreeSet<SocketAddr>) -> Value {
     json!({"metadata": {"name": "kubernetes", "namespace": "default", "labels": labels}, "subsets": subsets})
 }
 
-/// One slice per address family and port. That of the first is called `kubernetes`, as in other clusters.
+/// One slice per address family and port. That of the first is called `kubernetes`, as in other
+/// clusters.
 fn slices(servers: &BTreeSet<SocketAddr>) -> Vec<Value> {
-    let group = |server: &SocketAddr| (if server.is_ipv4() { "IPv4" } else { "IPv6" }, server.port());
+    let group = |server: &SocketAddr| {
+        (
+            if server.is_ipv4() { "IPv4" } else { "IPv6" },
+            server.port(),
+        )
+    };
     let groups: BTreeSet<(&str, u16)> = servers.iter().map(group).collect();
     let slice = |(index, (family, port)): (usize, (&str, u16))| {
         let name = match index {
             0 => "kubernetes".to_owned(),
             _ => format!("kubernetes-{}-{port}", family.to_lowercase()),
         };
-        let members = servers.iter().filter(|server| group(server) == (family, port));
-        let endpoint =
-            |server: &SocketAddr| json!({"addresses": [server.ip().to_string()], "conditions": {"ready": true}});
+        let members = servers
+            .iter()
+            .filter(|server| group(server) == (family, port));
+        let endpoint = |server: &SocketAddr| json!({"addresses": [server.ip().to_string()], "conditions": {"ready": true}});
         json!({
             "metadata": {
                 "name": name, "namespace": "default",
@@ -188,14 +247,25 @@ mod tests {
 
     #[test]
     fn servers_with_different_ports_are_listed_apart() {
-        let servers = ["192.0.2.1:6443", "192.0.2.2:6443", "127.0.0.1:6444"].map(|address| address.parse().unwrap());
+        let servers = ["192.0.2.1:6443", "192.0.2.2:6443", "127.0.0.1:6444"]
+            .map(|address| address.parse().unwrap());
         let servers = BTreeSet::from(servers);
         let address = |endpoint: &Value| endpoint["addresses"][0].as_str().unwrap().to_owned();
         let slices: Vec<String> = slices(&servers)
             .iter()
             .map(|slice| {
-                let addresses: Vec<String> = slice["endpoints"].as_array().unwrap().iter().map(address).collect();
-                format!("{}: {} port {}", name_of(slice), addresses.join(" "), slice["ports"][0]["port"])
+                let addresses: Vec<String> = slice["endpoints"]
+                    .as_array()
+                    .unwrap()
+                    .iter()
+                    .map(address)
+                    .collect();
+                format!(
+                    "{}: {} port {}",
+                    name_of(slice),
+                    addresses.join(" "),
+                    slice["ports"][0]["port"]
+                )
             })
             .collect();
         expect![[r#"
@@ -203,7 +273,13 @@ mod tests {
             kubernetes-ipv4-6444: 127.0.0.1 port 6444"#]]
         .assert_eq(&slices.join("\n"));
         let endpoints = endpoints(&servers);
-        assert_eq!(endpoints["subsets"][0]["addresses"].as_array().unwrap().len(), 2);
+        assert_eq!(
+            endpoints["subsets"][0]["addresses"]
+                .as_array()
+                .unwrap()
+                .len(),
+            2
+        );
         assert_eq!(endpoints["subsets"][1]["ports"][0]["port"], 6444);
     }
 }

@@ -32,7 +32,8 @@ pub(crate) struct Seats {
     tickets: u64,
 }
 
-/// State of a priority level. Requests only wait while all seats, or all of their user or namespace, are taken.
+/// State of a priority level. Requests only wait while all seats, or all of their user or
+/// namespace, are taken.
 #[derive(Debug, Default)]
 struct LevelState {
     taken: usize,
@@ -59,37 +60,71 @@ impl Seats {
     pub(crate) fn arrive(&mut self, flow: Flow, now: Duration) -> Outcome {
         let state = self.levels.entry(flow.level).or_default();
         self.tickets += 1;
-        let ticket = Ticket { flow, number: self.tickets };
-        let Flow { level, user, namespace } = &ticket.flow;
+        let ticket = Ticket {
+            flow,
+            number: self.tickets,
+        };
+        let Flow {
+            level,
+            user,
+            namespace,
+        } = &ticket.flow;
         let requests = state.users.get(user);
-        if state.has_seat(*level, requests.map_or(0, |requests| requests.running.len()), namespace) {
+        if state.has_seat(
+            *level,
+            requests.map_or(0, |requests| requests.running.len()),
+            namespace,
+        ) {
             state.seat(&ticket, now);
             return Outcome::Run(ticket);
         }
         let queues = requests.map(|requests| &requests.waiting);
-        let waiting = queues.and_then(|queues| queues.get(namespace)).map_or(0, VecDeque::len);
-        let in_total: usize = queues.into_iter().flat_map(BTreeMap::values).map(VecDeque::len).sum();
+        let waiting = queues
+            .and_then(|queues| queues.get(namespace))
+            .map_or(0, VecDeque::len);
+        let in_total: usize = queues
+            .into_iter()
+            .flat_map(BTreeMap::values)
+            .map(VecDeque::len)
+            .sum();
         if waiting >= limits::WAITING_PER_USER_MAX
             || in_total >= limits::WAITING_PER_USER_TOTAL_MAX
             || state.waiting >= limits::WAITING_PER_LEVEL_MAX
         {
-            return Outcome::Refused { retry_after_s: state.clears_in_s(*level, waiting) };
+            return Outcome::Refused {
+                retry_after_s: state.clears_in_s(*level, waiting),
+            };
         }
         let requests = state.users.entry(user.clone()).or_default();
-        requests.waiting.entry(namespace.clone()).or_default().push_back(ticket.number);
+        requests
+            .waiting
+            .entry(namespace.clone())
+            .or_default()
+            .push_back(ticket.number);
         state.waiting += 1;
         Outcome::Wait(ticket)
     }
 
-    /// Releases the seat or queue position of a request. Returns the numbers of the waiting requests that may run now.
+    /// Releases the seat or queue position of a request. Returns the numbers of the waiting
+    /// requests that may run now.
     pub(crate) fn leave(&mut self, ticket: &Ticket, now: Duration) -> Vec<u64> {
         let Flow { level, user, .. } = &ticket.flow;
-        let Some(state) = self.levels.get_mut(level) else { return Vec::new() };
-        match state.users.get_mut(user).and_then(|requests| requests.running.remove(&ticket.number)) {
+        let Some(state) = self.levels.get_mut(level) else {
+            return Vec::new();
+        };
+        match state
+            .users
+            .get_mut(user)
+            .and_then(|requests| requests.running.remove(&ticket.number))
+        {
             Some(started) => state.unseat(ticket, now.saturating_sub(started)),
             None => state.dequeue(ticket),
         }
-        if state.users.get(user).is_some_and(|requests| requests.running.is_empty() && requests.waiting.is_empty()) {
+        if state
+            .users
+            .get(user)
+            .is_some_and(|requests| requests.running.is_empty() && requests.waiting.is_empty())
+        {
             state.users.remove(user);
         }
         std::iter::from_fn(|| state.seat_next(*level, now)).collect()
@@ -115,7 +150,11 @@ impl LevelState {
     }
 
     fn seat(&mut self, Ticket { flow, number }: &Ticket, now: Duration) {
-        self.users.entry(flow.user.clone()).or_default().running.insert(*number, now);
+        self.users
+            .entry(flow.user.clone())
+            .or_default()
+            .running
+            .insert(*number, now);
         self.taken += 1;
         if !flow.namespace.is_empty() {
             *self.namespaces.entry(flow.namespace.clone()).or_default() += 1;
@@ -134,8 +173,12 @@ impl LevelState {
     }
 
     fn dequeue(&mut self, Ticket { flow, number }: &Ticket) {
-        let Some(requests) = self.users.get_mut(&flow.user) else { return };
-        let Some(queue) = requests.waiting.get_mut(&flow.namespace) else { return };
+        let Some(requests) = self.users.get_mut(&flow.user) else {
+            return;
+        };
+        let Some(queue) = requests.waiting.get_mut(&flow.namespace) else {
+            return;
+        };
         queue.retain(|waiting| waiting != number);
         if queue.is_empty() {
             requests.waiting.remove(&flow.namespace);
@@ -143,14 +186,26 @@ impl LevelState {
         self.waiting -= 1;
     }
 
-    /// Gives a free seat to the waiting user with the fewest, or among equals to the longest waiting request.
+    /// Gives a free seat to the waiting user with the fewest, or among equals to the longest
+    /// waiting request.
     fn seat_next(&mut self, level: Level, now: Duration) -> Option<u64> {
         let heads = self.users.iter().flat_map(|(user, requests)| {
-            requests.waiting.iter().map(move |(namespace, queue)| (requests.running.len(), queue[0], user, namespace))
+            requests
+                .waiting
+                .iter()
+                .map(move |(namespace, queue)| (requests.running.len(), queue[0], user, namespace))
         });
-        let (_, number, user, namespace) =
-            heads.filter(|(running, _, _, namespace)| self.has_seat(level, *running, namespace)).min()?;
-        let ticket = Ticket { flow: Flow { level, user: user.clone(), namespace: namespace.clone() }, number };
+        let (_, number, user, namespace) = heads
+            .filter(|(running, _, _, namespace)| self.has_seat(level, *running, namespace))
+            .min()?;
+        let ticket = Ticket {
+            flow: Flow {
+                level,
+                user: user.clone(),
+                namespace: namespace.clone(),
+            },
+            number,
+        };
         self.dequeue(&ticket);
         self.seat(&ticket, now);
         Some(number)

@@ -1,7 +1,8 @@
-//! API groups that other servers serve: an APIService with a Service sends the requests of its group and version there.
+//! API groups that other servers serve: an APIService with a Service sends the requests of its
+//! group and version there.
 //!
-//! The other server trusts this one to have authenticated the user, whom it names in headers. It finds the authority of
-//! our certificate in the ConfigMap `extension-apiserver-authentication`.
+//! The other server trusts this one to have authenticated the user, whom it names in headers. It
+//! finds the authority of our certificate in the ConfigMap `extension-apiserver-authentication`.
 //!
 //! Discovery never waits for such a server. It shows what [`availability`] has last fetched.
 
@@ -55,9 +56,15 @@ static FAILED_CHECKS: Metric<1> = Metric::counter(
 );
 
 pub(super) fn write_metrics(page: &mut Page, services: &ApiServices) {
-    page.family("aggregator_unavailable_apiservice", "1 if the server of an APIService does not answer.");
+    page.family(
+        "aggregator_unavailable_apiservice",
+        "1 if the server of an APIService does not answer.",
+    );
     for (name, service) in services.iter().filter(|(_, service)| service.is_remote()) {
-        page.add(&[("name", name)], f64::from(u8::from(service.published().is_none())));
+        page.add(
+            &[("name", name)],
+            f64::from(u8::from(service.published().is_none())),
+        );
     }
     FAILED_CHECKS.write(page);
 }
@@ -82,7 +89,8 @@ impl ApiService {
     }
 
     fn destination(&self) -> Result<Destination, String> {
-        let config = json!({"service": self.spec["service"], "caBundle": text(&self.spec, "/caBundle")});
+        let config =
+            json!({"service": self.spec["service"], "caBundle": text(&self.spec, "/caBundle")});
         Destination::aggregated(&config, !flag(&self.spec, "/insecureSkipTLSVerify"))
     }
 }
@@ -103,46 +111,85 @@ impl Aggregator {
     /// The APIService whose server answers for a route, if that is another one.
     pub(super) fn aggregated(&self, route: &Route) -> Option<Arc<ApiService>> {
         let (group, version) = match route {
-            Route::Resource(ResourcePath { group, version, .. }) | Route::Resources { group, version } => {
-                (group.as_str(), version.as_str())
-            }
+            Route::Resource(ResourcePath { group, version, .. })
+            | Route::Resources { group, version } => (group.as_str(), version.as_str()),
             Route::OpenApi(path) => path.strip_prefix("apis/")?.split_once('/')?,
             _ => return None,
         };
-        self.api_services.read().get(&format!("{version}.{group}")).filter(|service| service.is_remote()).cloned()
+        self.api_services
+            .read()
+            .get(&format!("{version}.{group}"))
+            .filter(|service| service.is_remote())
+            .cloned()
     }
 
-    /// Forwards a request to the server of an APIService. Fails at once if that is known to be unavailable.
-    pub(super) async fn forward(&self, service: &ApiService, call: Call, body: Body) -> HandlerResult {
-        let unavailable = |why: String| ApiError::unavailable(format!("error trying to reach service: {why}"), 1);
+    /// Forwards a request to the server of an APIService. Fails at once if that is known to be
+    /// unavailable.
+    pub(super) async fn forward(
+        &self,
+        service: &ApiService,
+        call: Call,
+        body: Body,
+    ) -> HandlerResult {
+        let unavailable =
+            |why: String| ApiError::unavailable(format!("error trying to reach service: {why}"), 1);
         if let Some(Err(why)) = &service.checked {
             return Err(unavailable(why.clone()));
         }
         let path = call.uri.path_and_query().map_or("/", |path| path.as_str());
-        let mut request = Request::builder().method(&call.method).uri(path).body(body).map_err(ApiError::internal)?;
+        let mut request = Request::builder()
+            .method(&call.method)
+            .uri(path)
+            .body(body)
+            .map_err(ApiError::internal)?;
         *request.headers_mut() = call.headers;
         request.headers_mut().remove(AUTHORIZATION);
         name_user(request.headers_mut(), &call.user);
         let destination = service.destination().map_err(unavailable)?;
-        Ok(self.backends.send_out(&destination, request).await.map_err(unavailable)?.map(Body::new))
+        Ok(self
+            .backends
+            .send_out(&destination, request)
+            .await
+            .map_err(unavailable)?
+            .map(Body::new))
     }
 }
 
 /// Replaces the headers that name the user. A client must not choose them.
 fn name_user(headers: &mut HeaderMap, user: &User) {
-    let is_ours = |name: &HeaderName| ["x-remote-", "impersonate-"].iter().any(|ours| name.as_str().starts_with(ours));
-    let sent: Vec<HeaderName> = headers.keys().filter(|name| is_ours(name)).cloned().collect();
+    let is_ours = |name: &HeaderName| {
+        ["x-remote-", "impersonate-"]
+            .iter()
+            .any(|ours| name.as_str().starts_with(ours))
+    };
+    let sent: Vec<HeaderName> = headers
+        .keys()
+        .filter(|name| is_ours(name))
+        .cloned()
+        .collect();
     sent.iter().for_each(|name| drop(headers.remove(name)));
     if let Ok(name) = HeaderValue::from_str(&user.name) {
         headers.insert("x-remote-user", name);
     }
-    for group in user.groups.iter().filter_map(|group| HeaderValue::from_str(group).ok()) {
+    for group in user
+        .groups
+        .iter()
+        .filter_map(|group| HeaderValue::from_str(group).ok())
+    {
         headers.append("x-remote-group", group);
     }
     for (key, values) in &user.extra {
-        let name = format!("x-remote-extra-{}", utf8_percent_encode(key, NON_ALPHANUMERIC));
-        let Ok(name) = HeaderName::try_from(name) else { continue };
-        for value in values.iter().filter_map(|value| HeaderValue::from_str(value).ok()) {
+        let name = format!(
+            "x-remote-extra-{}",
+            utf8_percent_encode(key, NON_ALPHANUMERIC)
+        );
+        let Ok(name) = HeaderName::try_from(name) else {
+            continue;
+        };
+        for value in values
+            .iter()
+            .filter_map(|value| HeaderValue::from_str(value).ok())
+        {
             headers.append(&name, value);
         }
     }
@@ -159,8 +206,16 @@ mod tests {
         headers.insert("x-remote-extra-a", HeaderValue::from_static("b"));
         name_user(&mut headers, &User::new("ann", vec!["dev".to_owned()]));
         assert_eq!(
-            (headers.len(), &headers["x-remote-user"], &headers["x-remote-group"]),
-            (2, &HeaderValue::from_static("ann"), &HeaderValue::from_static("dev"))
+            (
+                headers.len(),
+                &headers["x-remote-user"],
+                &headers["x-remote-group"]
+            ),
+            (
+                2,
+                &HeaderValue::from_static("ann"),
+                &HeaderValue::from_static("dev")
+            )
         );
     }
 }

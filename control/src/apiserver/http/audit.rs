@@ -1,6 +1,7 @@
 //! Follows a request from its arrival to the end of its response, and writes its audit events.
 //!
-//! The last event is written when the [`Trail`] is dropped, so a client cannot avoid it by disconnecting.
+//! The last event is written when the [`Trail`] is dropped, so a client cannot avoid it by
+//! disconnecting.
 
 #![allow(clippy::disallowed_methods, reason = "reads the clock")]
 
@@ -33,7 +34,8 @@ pub(super) struct Trail {
     recording: Recording,
     annotations: AuditAnnotations,
     is_long_running: bool,
-    /// Whether the bodies are API objects. Others are streams, or carry the keys of joining machines.
+    /// Whether the bodies are API objects. Others are streams, or carry the keys of joining
+    /// machines.
     has_objects: bool,
     state: Mutex<State>,
 }
@@ -65,15 +67,30 @@ impl Trail {
         request: &Attributes<'_>,
     ) -> Option<Arc<Self>> {
         let recording = log.policy.recording(user, request)?;
-        let header = |name: &str| parts.headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
-        let forwarded = header("x-forwarded-for").split(',').filter_map(|ip| ip.trim().parse::<IpAddr>().ok());
+        let header = |name: &str| {
+            parts
+                .headers
+                .get(name)
+                .and_then(|value| value.to_str().ok())
+                .unwrap_or_default()
+        };
+        let forwarded = header("x-forwarded-for")
+            .split(',')
+            .filter_map(|ip| ip.trim().parse::<IpAddr>().ok());
         let event = Event {
             id: exchange.id.clone(),
             received: Timestamp::now(),
-            uri: parts.uri.path_and_query().map(ToString::to_string).unwrap_or_default(),
+            uri: parts
+                .uri
+                .path_and_query()
+                .map(ToString::to_string)
+                .unwrap_or_default(),
             verb: request.verb().to_owned(),
             user: user.clone(),
-            source_ips: forwarded.chain([exchange.peer.address()]).map(|ip| ip.to_string()).collect(),
+            source_ips: forwarded
+                .chain([exchange.peer.address()])
+                .map(|ip| ip.to_string())
+                .collect(),
             user_agent: header("user-agent").to_owned(),
             object_reference: match request {
                 Attributes::Resource(request) => object_reference(request),
@@ -88,7 +105,10 @@ impl Trail {
             annotations: exchange.audit.clone(),
             is_long_running,
             has_objects: !is_long_running && matches!(request, Attributes::Resource(_)),
-            state: Mutex::new(State { event, ..State::default() }),
+            state: Mutex::new(State {
+                event,
+                ..State::default()
+            }),
         };
         trail.write(Stage::RequestReceived);
         Some(Arc::new(trail))
@@ -105,14 +125,25 @@ impl Trail {
     /// Copies the body as the handler reads it. The body of a forbidden request is never read.
     pub(super) fn request(self: &Arc<Self>, headers: &HeaderMap, body: Body) -> Body {
         // Only the body of a create has the object's name.
-        let is_needed = self.recording.level >= Level::Request || self.state.lock().event.verb == "create";
-        if self.has_objects && is_needed { self.capture(headers, body, |state| &mut state.request) } else { body }
+        let is_needed =
+            self.recording.level >= Level::Request || self.state.lock().event.verb == "create";
+        if self.has_objects && is_needed {
+            self.capture(headers, body, |state| &mut state.request)
+        } else {
+            body
+        }
     }
 
     /// Keeps the trail open until the response is sent.
-    pub(super) fn response(self: Arc<Self>, response: Response<Body>, error: Option<&ApiError>) -> Response<Body> {
-        let mut status =
-            error.map_or_else(|| json!({"metadata": {}, "code": response.status().as_u16()}), ApiError::to_status);
+    pub(super) fn response(
+        self: Arc<Self>,
+        response: Response<Body>,
+        error: Option<&ApiError>,
+    ) -> Response<Body> {
+        let mut status = error.map_or_else(
+            || json!({"metadata": {}, "code": response.status().as_u16()}),
+            ApiError::to_status,
+        );
         if let Value::Object(fields) = &mut status {
             fields.retain(|field, _| field != "kind" && field != "apiVersion");
         }
@@ -127,10 +158,17 @@ impl Trail {
         seats::holding(Response::from_parts(parts, body), self)
     }
 
-    fn capture(self: &Arc<Self>, headers: &HeaderMap, body: Body, side: fn(&mut State) -> &mut Captured) -> Body {
-        side(&mut self.state.lock())
-            .headers
-            .extend(headers.get(CONTENT_TYPE).map(|value| (CONTENT_TYPE, value.clone())));
+    fn capture(
+        self: &Arc<Self>,
+        headers: &HeaderMap,
+        body: Body,
+        side: fn(&mut State) -> &mut Captured,
+    ) -> Body {
+        side(&mut self.state.lock()).headers.extend(
+            headers
+                .get(CONTENT_TYPE)
+                .map(|value| (CONTENT_TYPE, value.clone())),
+        );
         let trail = self.clone();
         Body::new(body.inspect_frame(move |frame| {
             if let Some(data) = frame.data_ref() {
@@ -143,14 +181,20 @@ impl Trail {
         if !self.recording.omit_stages.contains(&stage) {
             let event = &mut self.state.lock().event;
             event.annotations = self.annotations.all();
-            self.sink.write(&event.line(&self.recording, stage, Timestamp::now()));
+            self.sink
+                .write(&event.line(&self.recording, stage, Timestamp::now()));
         }
     }
 }
 
 impl Drop for Trail {
     fn drop(&mut self) {
-        let State { event, request, response, has_panicked } = self.state.get_mut();
+        let State {
+            event,
+            request,
+            response,
+            has_panicked,
+        } = self.state.get_mut();
         if request.is_truncated || response.is_truncated {
             self.annotations.set("audit.k8s.io/truncated", "true");
         }

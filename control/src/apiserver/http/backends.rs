@@ -1,4 +1,5 @@
-//! The connections that the API server opens itself: to node agents, pods, webhooks and aggregated servers.
+//! The connections that the API server opens itself: to node agents, pods, webhooks and aggregated
+//! servers.
 
 pub(super) mod agents;
 pub(super) mod outgoing;

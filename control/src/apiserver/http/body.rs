@@ -26,7 +26,8 @@ pub(crate) enum FieldValidation {
 }
 
 impl FieldValidation {
-    /// Reads the query parameter. `options_kind` is the kind that the error names: `CreateOptions`, ….
+    /// Reads the query parameter. `options_kind` is the kind that the error names: `CreateOptions`,
+    /// ….
     ///
     /// # Errors
     /// 422 for an unknown value.
@@ -36,7 +37,11 @@ impl FieldValidation {
             "Strict" => Ok(Self::Strict),
             "Ignore" => Ok(Self::Ignore),
             other => {
-                let error = FieldError::not_supported("fieldValidation", other, &["", "Ignore", "Strict", "Warn"]);
+                let error = FieldError::not_supported(
+                    "fieldValidation",
+                    other,
+                    &["", "Ignore", "Strict", "Warn"],
+                );
                 Err(ApiError::invalid("meta.k8s.io", options_kind, "", &[error]))
             }
         }
@@ -46,16 +51,23 @@ impl FieldValidation {
     ///
     /// # Errors
     /// 400 if validation is strict and there are errors.
-    pub(crate) fn enforce(self, gvk: &Gvk, strict_errors: Vec<String>) -> Result<Vec<String>, ApiError> {
+    pub(crate) fn enforce(
+        self,
+        gvk: &Gvk,
+        strict_errors: Vec<String>,
+    ) -> Result<Vec<String>, ApiError> {
         match self {
-            Self::Strict if !strict_errors.is_empty() => Err(strict::strict_decoding_error(gvk, &strict_errors)),
+            Self::Strict if !strict_errors.is_empty() => {
+                Err(strict::strict_decoding_error(gvk, &strict_errors))
+            }
             Self::Strict | Self::Warn => Ok(strict_errors),
             Self::Ignore => Ok(Vec::new()),
         }
     }
 }
 
-/// Reads a body up to the size limit. A large one waits for room, which it holds until it is dropped.
+/// Reads a body up to the size limit. A large one waits for room, which it holds until it is
+/// dropped.
 ///
 /// # Errors
 /// 413 for too large a body, 504 for a client that takes too long.
@@ -64,7 +76,10 @@ pub(super) async fn read(call: &Call, body: Body) -> Result<Bytes, ApiError> {
     if bytes.len() <= limits::LARGE_BODY_SIZE {
         return Ok(bytes);
     }
-    let room = call.large_bodies.room(&call.user.name, &call.namespace, bytes.len()).await;
+    let room = call
+        .large_bodies
+        .room(&call.user.name, &call.namespace, bytes.len())
+        .await;
     Ok(Bytes::from_owner(LargeBody { bytes, _room: room }))
 }
 
@@ -91,7 +106,8 @@ impl AsRef<[u8]> for LargeBody {
 }
 
 fn unreadable(error: axum::Error, size_max: usize) -> ApiError {
-    let limited = std::error::Error::source(&error).is_some_and(|s| s.is::<http_body_util::LengthLimitError>());
+    let limited = std::error::Error::source(&error)
+        .is_some_and(|s| s.is::<http_body_util::LengthLimitError>());
     if limited {
         let why = format!("Request entity too large: limit is {size_max}");
         return ApiError::new(413, "RequestEntityTooLarge", why);
@@ -99,11 +115,16 @@ fn unreadable(error: axum::Error, size_max: usize) -> ApiError {
     ApiError::bad_request(format!("cannot read the request's body: {error}"))
 }
 
-/// Runs CPU-bound work on `size` bytes. If that is large, the runtime first moves other tasks to another thread.
+/// Runs CPU-bound work on `size` bytes. If that is large, the runtime first moves other tasks to
+/// another thread.
 pub(crate) fn blocking<T>(size: usize, work: impl FnOnce() -> T) -> T {
     let has_threads = tokio::runtime::Handle::try_current()
         .is_ok_and(|runtime| runtime.runtime_flavor() == RuntimeFlavor::MultiThread);
-    if size > limits::LARGE_BODY_SIZE && has_threads { tokio::task::block_in_place(work) } else { work() }
+    if size > limits::LARGE_BODY_SIZE && has_threads {
+        tokio::task::block_in_place(work)
+    } else {
+        work()
+    }
 }
 
 /// The length of a YAML body does not bound the work, because aliases expand.
@@ -128,7 +149,9 @@ pub(crate) fn object(
             ));
         }
         // A protobuf body names its own kind.
-        Encoding::Protobuf => return Ok((blocking(raw.len(), || protobuf::decode(raw))?.1, Vec::new())),
+        Encoding::Protobuf => {
+            return Ok((blocking(raw.len(), || protobuf::decode(raw))?.1, Vec::new()));
+        }
         Encoding::Json => blocking(raw.len(), || strict::check(gvk, raw))?,
         Encoding::Yaml => blocking(YAML_EXPANDS, || strict::check_yaml(gvk, raw))?,
     };
@@ -138,7 +161,8 @@ pub(crate) fn object(
     fit(kind, decoded, raw.len(), validation)
 }
 
-/// Unlike a built-in kind, a custom resource does not get its `kind` and `apiVersion` from the path.
+/// Unlike a built-in kind, a custom resource does not get its `kind` and `apiVersion` from the
+/// path.
 fn require_type(kind: &Kind, object: &Value, raw: &[u8]) -> Result<(), ApiError> {
     let is_missing = |field: &str| object[field].is_null() || object[field] == "";
     let why = if is_missing("kind") {
@@ -146,9 +170,15 @@ fn require_type(kind: &Kind, object: &Value, raw: &[u8]) -> Result<(), ApiError>
         let start = &text[..text.floor_char_boundary(30)];
         let rest = if start.len() < text.len() { " ..." } else { "" };
         let why = format!("Object 'Kind' is missing in '{text}' ({start}{rest})");
-        format!("the object provided is unrecognized (must be of type {}): {why}", kind.kind)
+        format!(
+            "the object provided is unrecognized (must be of type {}): {why}",
+            kind.kind
+        )
     } else if is_missing("apiVersion") {
-        format!("the API version in the data () does not match the expected API version ({})", kind.api_version())
+        format!(
+            "the API version in the data () does not match the expected API version ({})",
+            kind.api_version()
+        )
     } else {
         return Ok(());
     };
@@ -181,13 +211,16 @@ fn fit(
     // The schema table has pruned the built-in kinds.
     if let Some(custom) = kind.strategy.custom() {
         let unknown = blocking(size, || custom.decode(&mut decoded.value));
-        decoded.strict_errors.extend(unknown.map_err(|why| strict::decoding_error(&gvk, &why))?);
+        decoded
+            .strict_errors
+            .extend(unknown.map_err(|why| strict::decoding_error(&gvk, &why))?);
     }
     let warnings = validation.enforce(&gvk, decoded.strict_errors)?;
     Ok((decoded.value, warnings))
 }
 
-/// Decodes a document without validating its fields, such as options. An empty body is an empty object.
+/// Decodes a document without validating its fields, such as options. An empty body is an empty
+/// object.
 ///
 /// # Errors
 /// 400 for an invalid body.

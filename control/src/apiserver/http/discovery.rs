@@ -1,4 +1,5 @@
-//! API discovery: the served groups, versions and resources, in the legacy and the aggregated format.
+//! API discovery: the served groups, versions and resources, in the legacy and the aggregated
+//! format.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -32,32 +33,72 @@ struct Version<'a> {
 pub(super) fn groups<'a>(catalog: &'a Catalog, services: &'a ApiServices) -> Vec<Group<'a>> {
     let mut all: BTreeMap<&str, BTreeMap<&str, Version<'_>>> = BTreeMap::new();
     for kind in catalog.kinds() {
-        let (name, priority) = (kind.version.as_str(), Priority::of_local(&kind.group, &kind.version));
-        all.entry(&kind.group).or_default().insert(name, Version { name, priority, remote: None });
+        let (name, priority) = (
+            kind.version.as_str(),
+            Priority::of_local(&kind.group, &kind.version),
+        );
+        all.entry(&kind.group).or_default().insert(
+            name,
+            Version {
+                name,
+                priority,
+                remote: None,
+            },
+        );
     }
     for service in services.values().map(Arc::as_ref) {
         let (group, name) = (service.group(), service.version());
         let remote = service.is_remote().then_some(service);
-        if remote.is_some() || all.get(group).is_some_and(|versions| versions.contains_key(name)) {
+        if remote.is_some()
+            || all
+                .get(group)
+                .is_some_and(|versions| versions.contains_key(name))
+        {
             let priority = Priority::of_spec(&service.spec);
-            all.entry(group).or_default().insert(name, Version { name, priority, remote });
+            all.entry(group).or_default().insert(
+                name,
+                Version {
+                    name,
+                    priority,
+                    remote,
+                },
+            );
         }
     }
     all.remove("");
     let mut groups = Vec::new();
     for (name, versions) in all {
         let mut versions: Vec<Version<'_>> = versions.into_values().collect();
-        versions
-            .sort_by(|a, b| b.priority.version.cmp(&a.priority.version).then_with(|| by_preference(a.name, b.name)));
+        versions.sort_by(|a, b| {
+            b.priority
+                .version
+                .cmp(&a.priority.version)
+                .then_with(|| by_preference(a.name, b.name))
+        });
         groups.push(Group { name, versions });
     }
-    groups.sort_by_key(|group| Reverse(group.versions.iter().map(|version| version.priority.group).max()));
+    groups.sort_by_key(|group| {
+        Reverse(
+            group
+                .versions
+                .iter()
+                .map(|version| version.priority.group)
+                .max(),
+        )
+    });
     groups
 }
 
 /// The group of `/api`.
 pub(super) fn core_group() -> Group<'static> {
-    Group { name: "", versions: vec![Version { name: "v1", priority: Priority::of_local("", "v1"), remote: None }] }
+    Group {
+        name: "",
+        versions: vec![Version {
+            name: "v1",
+            priority: Priority::of_local("", "v1"),
+            remote: None,
+        }],
+    }
 }
 
 /// `/api`.
@@ -79,7 +120,11 @@ pub(super) fn paths(groups: &[Group<'_>]) -> Vec<String> {
     let mut paths = Vec::new();
     for Group { name, versions } in groups {
         paths.push(format!("/apis/{name}"));
-        paths.extend(versions.iter().map(|version| format!("/apis/{name}/{}", version.name)));
+        paths.extend(
+            versions
+                .iter()
+                .map(|version| format!("/apis/{name}/{}", version.name)),
+        );
     }
     paths
 }
@@ -94,17 +139,26 @@ pub(super) fn group(groups: &[Group<'_>], name: &str) -> Option<Value> {
 
 fn legacy_group(group: &Group<'_>) -> Value {
     let names = group.versions.iter().map(|version| version.name);
-    let versions: Value =
-        names.map(|name| json!({"groupVersion": group_version(group.name, name), "version": name})).collect();
+    let versions: Value = names
+        .map(|name| json!({"groupVersion": group_version(group.name, name), "version": name}))
+        .collect();
     json!({"name": group.name, "versions": versions, "preferredVersion": versions[0]})
 }
 
 /// `/api/v1`, `/apis/<group>/<version>`.
 pub(super) fn resource_list(catalog: &Catalog, group: &str, version: &str) -> Option<Value> {
     let mut resources = Vec::new();
-    for kind in catalog.kinds().iter().filter(|k| k.group == group && k.version == version) {
+    for kind in catalog
+        .kinds()
+        .iter()
+        .filter(|k| k.group == group && k.version == version)
+    {
         resources.push(legacy(catalog, kind));
-        resources.extend(kind.subresources.iter().map(|sub| legacy_subresource(kind, sub)));
+        resources.extend(
+            kind.subresources
+                .iter()
+                .map(|sub| legacy_subresource(kind, sub)),
+        );
     }
     if resources.is_empty() {
         return None;
@@ -136,7 +190,10 @@ fn storage_version_hash(catalog: &Catalog, kind: &Kind) -> String {
         Some(custom) => custom.stored_api_version().to_owned(),
         None => {
             // Built-in kinds that share their objects store them as the first of them.
-            let first = catalog.kinds().iter().find(|other| other.storage_prefix == kind.storage_prefix);
+            let first = catalog
+                .kinds()
+                .iter()
+                .find(|other| other.storage_prefix == kind.storage_prefix);
             let first = first.map_or(kind, Arc::as_ref);
             format!("{}/{}", first.group, first.version)
         }
@@ -155,7 +212,10 @@ fn names(resource: &mut Value, kind: &Kind) {
 
 fn legacy_subresource(kind: &Kind, sub: &Subresource) -> Value {
     let mut resource = Map::new();
-    resource.insert("name".into(), format!("{}/{}", &kind.resource, &sub.name).into());
+    resource.insert(
+        "name".into(),
+        format!("{}/{}", &kind.resource, &sub.name).into(),
+    );
     resource.insert("singularName".into(), "".into());
     resource.insert("namespaced".into(), kind.namespaced.into());
     if (&sub.group, &sub.version) != (&kind.group, &kind.version) {
@@ -171,15 +231,29 @@ fn legacy_subresource(kind: &Kind, sub: &Subresource) -> Value {
 pub(super) fn aggregated(catalog: &Catalog, groups: &[Group<'_>], api_version: &str) -> Value {
     let version = |group: &str, version: &Version<'_>| {
         let (resources, freshness) = match version.remote.map(ApiService::published) {
-            None => (aggregated_resources(catalog, group, version.name), "Current"),
-            Some(Some(published)) => (remote_resources(&published.resources, group, version.name), "Current"),
+            None => (
+                aggregated_resources(catalog, group, version.name),
+                "Current",
+            ),
+            Some(Some(published)) => (
+                remote_resources(&published.resources, group, version.name),
+                "Current",
+            ),
             Some(None) => (Vec::new(), "Stale"),
         };
         json!({"version": version.name, "resources": resources, "freshness": freshness})
     };
     let item = |group: &Group<'_>| {
-        let metadata = if group.name.is_empty() { json!({}) } else { json!({"name": group.name}) };
-        let versions: Value = group.versions.iter().map(|each| version(group.name, each)).collect();
+        let metadata = if group.name.is_empty() {
+            json!({})
+        } else {
+            json!({"name": group.name})
+        };
+        let versions: Value = group
+            .versions
+            .iter()
+            .map(|each| version(group.name, each))
+            .collect();
         json!({"metadata": metadata, "versions": versions})
     };
     json!({
@@ -190,11 +264,20 @@ pub(super) fn aggregated(catalog: &Catalog, groups: &[Group<'_>], api_version: &
 
 fn aggregated_resources(catalog: &Catalog, group: &str, version: &str) -> Vec<Value> {
     let mut resources = Vec::new();
-    for kind in catalog.kinds().iter().filter(|k| k.group == group && k.version == version) {
+    for kind in catalog
+        .kinds()
+        .iter()
+        .filter(|k| k.group == group && k.version == version)
+    {
         // Built-in kinds leave out their own group and version.
         let kind_of = |group: &str, version: &str, name: &str| {
-            let is_implied = kind.strategy.custom().is_none() && kind.group == group && kind.version == version;
-            if is_implied { response_kind("", "", name) } else { response_kind(group, version, name) }
+            let is_implied =
+                kind.strategy.custom().is_none() && kind.group == group && kind.version == version;
+            if is_implied {
+                response_kind("", "", name)
+            } else {
+                response_kind(group, version, name)
+            }
         };
         let mut resource = json!({
             "resource": &kind.resource,
@@ -227,16 +310,22 @@ fn response_kind(group: &str, version: &str, kind: &str) -> Value {
     json!({"group": group, "version": version, "kind": kind})
 }
 
-/// Converts another server's `APIResourceList`. Values of the wrong type are dropped, or they would make the discovery of
-/// all groups unreadable.
+/// Converts another server's `APIResourceList`. Values of the wrong type are dropped, or they would
+/// make the discovery of all groups unreadable.
 fn remote_resources(list: &Value, group: &str, version: &str) -> Vec<Value> {
     let all = items(list, "/resources");
     let strings = |resource: &Value, field: &str| -> Value {
-        items(resource, field).iter().filter(|item| item.is_string()).cloned().collect()
+        items(resource, field)
+            .iter()
+            .filter(|item| item.is_string())
+            .cloned()
+            .collect()
     };
     let kind_of = |resource: &Value| {
-        let (group, version) =
-            (first_set(text(resource, "/group"), group), first_set(text(resource, "/version"), version));
+        let (group, version) = (
+            first_set(text(resource, "/group"), group),
+            first_set(text(resource, "/version"), version),
+        );
         response_kind(group, version, text(resource, "/kind"))
     };
     let convert = |resource: &Value| {
@@ -256,7 +345,10 @@ fn remote_resources(list: &Value, group: &str, version: &str) -> Vec<Value> {
             "subresources": subresources.collect::<Value>(),
         })
     };
-    all.iter().filter(|resource| !text(resource, "/name").contains('/')).map(convert).collect()
+    all.iter()
+        .filter(|resource| !text(resource, "/name").contains('/'))
+        .map(convert)
+        .collect()
 }
 
 #[cfg(test)]
@@ -270,8 +362,14 @@ mod tests {
             {"name": "pods/log", "kind": "Log", "verbs": ["get"]},
         ]});
         let found = remote_resources(&list, "m.io", "v1");
-        assert_eq!(found[0]["responseKind"], json!({"group": "m.io", "version": "v1", "kind": "PodMetrics"}));
-        assert_eq!((&found[0]["singularResource"], &found[0]["verbs"]), (&json!(""), &json!(["get"])));
+        assert_eq!(
+            found[0]["responseKind"],
+            json!({"group": "m.io", "version": "v1", "kind": "PodMetrics"})
+        );
+        assert_eq!(
+            (&found[0]["singularResource"], &found[0]["verbs"]),
+            (&json!(""), &json!(["get"]))
+        );
         assert_eq!(found[0]["subresources"][0]["subresource"], "log");
     }
 }

@@ -1,4 +1,5 @@
-//! The steps that all requests share: authenticate, audit, wait for a seat, authorize, handle, encode the response.
+//! The steps that all requests share: authenticate, audit, wait for a seat, authorize, handle,
+//! encode the response.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -48,7 +49,13 @@ impl HttpServer {
         let accepts_gzip = gzip::is_accepted(request.headers());
 
         let (audit, warnings, trail) = Default::default();
-        let mut exchange = Exchange { id: audit_id(request.headers()), peer, audit, warnings, trail };
+        let mut exchange = Exchange {
+            id: audit_id(request.headers()),
+            peer,
+            audit,
+            warnings,
+            trail,
+        };
         let result = match contained_async(self.dispatch(request, &exchange).boxed()).await {
             Some(result) => result,
             None => Err(self.panicked(&method, &uri, &exchange).boxed().await),
@@ -74,13 +81,18 @@ impl HttpServer {
         }
 
         self.inner.pace.announce(uri.path(), response.headers_mut());
-        if exchange.peer.certificate().is_some_and(|certificate| certificate.node_name().is_some()) {
+        if exchange
+            .peer
+            .certificate()
+            .is_some_and(|certificate| certificate.node_name().is_some())
+        {
             self.inner.identity.announce(response.headers_mut());
         }
         respond::warn(&mut response, &exchange.warnings.take());
-        response
-            .headers_mut()
-            .insert(AUDIT_ID, HeaderValue::try_from(exchange.id).expect("it is a UUID, or has come in a header"));
+        response.headers_mut().insert(
+            AUDIT_ID,
+            HeaderValue::try_from(exchange.id).expect("it is a UUID, or has come in a header"),
+        );
         response
     }
 
@@ -89,7 +101,11 @@ impl HttpServer {
         if let Some(trail) = exchange.trail.get() {
             trail.panicked();
         }
-        let is_authorized = exchange.audit.all().get(DECISION).is_some_and(|decision| decision == "allow");
+        let is_authorized = exchange
+            .audit
+            .all()
+            .get(DECISION)
+            .is_some_and(|decision| decision == "allow");
         if is_authorized && let Route::Resource(path) = route(uri.path()) {
             self.report_panic(&path).await;
         }
@@ -110,26 +126,37 @@ impl HttpServer {
         let fields = FieldSelector::parse(query.param("fieldSelector").unwrap_or_default()).ok();
         let attributes = match &found {
             Route::Resource(path) => {
-                let verb = verb(&parts.method, path, flag(&query, "watch")).ok_or_else(ApiError::method_not_allowed)?;
+                let verb = verb(&parts.method, path, flag(&query, "watch"))
+                    .ok_or_else(ApiError::method_not_allowed)?;
                 Attributes::Resource(resource_request(path, verb, fields.as_ref()))
             }
-            _ => Attributes::Path { verb: &method, path: uri.path() },
+            _ => Attributes::Path {
+                verb: &method,
+                path: uri.path(),
+            },
         };
         let (user, credentials) = self.identify(&mut parts, &attributes, exchange).await?;
         if let Some(trail) = exchange.trail.get() {
             body = trail.request(&parts.headers, body);
         }
         if let Some(what) = uri.path().strip_prefix(messages::PATH_PREFIX) {
-            // Read the body before taking a seat. Otherwise clients that never finish their requests could block joins.
+            // Read the body before taking a seat. Otherwise clients that never finish their
+            // requests could block joins.
             let body = body::receive(body, limits::LARGE_BODY_SIZE).await?;
             if let ("history" | "history/next" | "undo" | "status", &Method::GET | &Method::POST) =
                 (what, &parts.method)
             {
-                return self.own_api(what, &user, &attributes, &query, &body).boxed().await;
+                return self
+                    .own_api(what, &user, &attributes, &query, &body)
+                    .boxed()
+                    .await;
             }
             let _seat = self.inner.seats.take(&user, &attributes).await?;
-            let response =
-                self.inner.joins.kontiki_api(&parts.method, what, (&user, exchange.peer.address()), &body).await?;
+            let response = self
+                .inner
+                .joins
+                .kontiki_api(&parts.method, what, (&user, exchange.peer.address()), &body)
+                .await?;
             if what == "renew" {
                 self.inner.gate.confirm_certificate(&exchange.peer).await?;
             }
@@ -137,14 +164,32 @@ impl HttpServer {
         }
         let running = match &found {
             Route::Resource(path) => {
-                let labels = Labels::of_resource(path, attributes.verb(), query.param("dryRun").is_some());
-                self.inner.requests.start(labels, seats::is_long_running(&attributes), &|| self.is_served(path))
+                let labels =
+                    Labels::of_resource(path, attributes.verb(), query.param("dryRun").is_some());
+                self.inner
+                    .requests
+                    .start(labels, seats::is_long_running(&attributes), &|| {
+                        self.is_served(path)
+                    })
             }
-            _ => self.inner.requests.start(Labels::of_document(&parts.method, &found), false, &|| true),
+            _ => self.inner.requests.start(
+                Labels::of_document(&parts.method, &found),
+                false,
+                &|| true,
+            ),
         };
-        let Parts { method, uri, headers, .. } = parts;
+        let Parts {
+            method,
+            uri,
+            headers,
+            ..
+        } = parts;
         let (warnings, audit) = (exchange.warnings.clone(), exchange.audit.clone());
-        let namespace = if let Attributes::Resource(request) = &attributes { request.namespace } else { "" };
+        let namespace = if let Attributes::Resource(request) = &attributes {
+            request.namespace
+        } else {
+            ""
+        };
         let (namespace, large_bodies) = (namespace.to_owned(), self.inner.large_bodies.clone());
         let call = Call {
             method,
@@ -162,7 +207,8 @@ impl HttpServer {
         running.answered(self.run_in_time(call, &found, &attributes, body).await)
     }
 
-    /// The paths of `kontiki history`, `undo` and `ui`. The first two authorize by the objects that they read.
+    /// The paths of `kontiki history`, `undo` and `ui`. The first two authorize by the objects that
+    /// they read.
     async fn own_api(
         &self,
         what: &str,
@@ -191,7 +237,8 @@ impl HttpServer {
         }
     }
 
-    /// Returns the effective user and the credentials. Starts the audit trail, also if authentication fails.
+    /// Returns the effective user and the credentials. Starts the audit trail, also if
+    /// authentication fails.
     async fn identify(
         &self,
         parts: &mut Parts,
@@ -208,10 +255,15 @@ impl HttpServer {
             Peer::InProcess(user) => Ok((user.clone(), None)),
         };
 
-        // A request that fails authentication is audited too, so that failure is returned only afterwards.
+        // A request that fails authentication is audited too, so that failure is returned only
+        // afterwards.
         let nobody = User::default();
         let caller = authenticated.as_ref().map_or(&nobody, |(user, _)| user);
-        let trail = self.inner.audit.as_ref().and_then(|log| Trail::start(log, exchange, parts, caller, request));
+        let trail = self
+            .inner
+            .audit
+            .as_ref()
+            .and_then(|log| Trail::start(log, exchange, parts, caller, request));
         let trail = trail.map(|trail| exchange.trail.get_or_init(|| trail));
 
         let (caller, credentials) = authenticated?;
@@ -222,35 +274,71 @@ impl HttpServer {
         Ok((impersonated.unwrap_or(caller), credentials))
     }
 
-    /// Gives up on a request whose response has not started by its timeout. A write may still take effect.
-    async fn run_in_time(&self, call: Call, found: &Route, request: &Attributes<'_>, body: Body) -> HandlerResult {
+    /// Gives up on a request whose response has not started by its timeout. A write may still take
+    /// effect.
+    async fn run_in_time(
+        &self,
+        call: Call,
+        found: &Route,
+        request: &Attributes<'_>,
+        body: Body,
+    ) -> HandlerResult {
         // The query of a proxied request is not ours to read.
-        let timeout =
-            if seats::is_long_running(request) { Duration::MAX } else { timeout(call.query.param("timeout"))? };
+        let timeout = if seats::is_long_running(request) {
+            Duration::MAX
+        } else {
+            timeout(call.query.param("timeout"))?
+        };
         let answer = tokio::time::timeout(timeout, self.run(call, found, request, body)).await;
         answer.unwrap_or_else(|_| Err(ApiError::timeout()))
     }
 
     /// Waits for a seat, authorizes the request and passes it to its handler.
-    async fn run(&self, call: Call, found: &Route, request: &Attributes<'_>, body: Body) -> HandlerResult {
+    async fn run(
+        &self,
+        call: Call,
+        found: &Route,
+        request: &Attributes<'_>,
+        body: Body,
+    ) -> HandlerResult {
         let seat = self.inner.seats.take(&call.user, request).await?;
         let authorized = self.inner.gate.authorize(&call.user, request).await;
-        call.audit.set(DECISION, if authorized.is_ok() { "allow" } else { "forbid" });
+        call.audit.set(
+            DECISION,
+            if authorized.is_ok() {
+                "allow"
+            } else {
+                "forbid"
+            },
+        );
         authorized?;
         let response = match (self.inner.aggregator.aggregated(found), found) {
             (Some(service), _) => self.inner.aggregator.forward(&service, call, body).await?,
-            (None, Route::Resource(path)) => self.inner.resources.resource(call, path, request.verb(), body).await?,
+            (None, Route::Resource(path)) => {
+                self.inner
+                    .resources
+                    .resource(call, path, request.verb(), body)
+                    .await?
+            }
             (None, _) => return self.inner.documents.document(&call, found).await,
         };
-        Ok(if seats::is_long_running(request) { response } else { seats::seated(response, seat) })
+        Ok(if seats::is_long_running(request) {
+            response
+        } else {
+            seats::seated(response, seat)
+        })
     }
 
     /// Whether requests for this resource are counted by its name.
     fn is_served(&self, path: &ResourcePath) -> bool {
         let catalog = self.inner.api.catalog();
-        catalog.find(&path.group, &path.version, &path.resource).is_some_and(|kind| {
-            path.subresource.as_ref().is_none_or(|subresource| kind.subresource(subresource).is_some())
-        })
+        catalog
+            .find(&path.group, &path.version, &path.resource)
+            .is_some_and(|kind| {
+                path.subresource
+                    .as_ref()
+                    .is_none_or(|subresource| kind.subresource(subresource).is_some())
+            })
     }
 }
 
@@ -266,9 +354,16 @@ fn timeout(parameter: Option<&str>) -> Result<Duration, ApiError> {
     let Some(text) = parameter.filter(|text| !text.is_empty()) else {
         return Ok(limits::REQUEST_TIMEOUT_MAX);
     };
-    let nanos = duration::parse_nanos(text)
-        .map_err(|why| ApiError::bad_request(format!("invalid timeout specified in the request URL - time: {why}")))?;
-    let wanted = if nanos > 0 { Duration::from_nanos(nanos.unsigned_abs()) } else { Duration::MAX };
+    let nanos = duration::parse_nanos(text).map_err(|why| {
+        ApiError::bad_request(format!(
+            "invalid timeout specified in the request URL - time: {why}"
+        ))
+    })?;
+    let wanted = if nanos > 0 {
+        Duration::from_nanos(nanos.unsigned_abs())
+    } else {
+        Duration::MAX
+    };
     Ok(wanted.min(limits::REQUEST_TIMEOUT_MAX))
 }
 
@@ -280,7 +375,10 @@ fn resource_request<'a>(
     let fields = fields.filter(|_| matches!(verb, "list" | "watch" | "deletecollection"));
     let selected = fields.and_then(|fields| fields.pinned("metadata.name"));
     // A Namespace counts as part of itself, so a role in it can grant access to it.
-    let own = path.name.as_deref().filter(|_| path.group.is_empty() && path.resource == "namespaces");
+    let own = path
+        .name
+        .as_deref()
+        .filter(|_| path.group.is_empty() && path.resource == "namespaces");
     ResourceRequest {
         verb,
         group: &path.group,
@@ -299,8 +397,14 @@ mod tests {
 
     #[test]
     fn timeouts_are_read_as_go_writes_them_and_limited() {
-        let table =
-            [("32s", 32_000), ("1.5s", 1_500), ("250ms", 250), ("1m0s", 60_000), ("1h", 60_000), ("0s", 60_000)];
+        let table = [
+            ("32s", 32_000),
+            ("1.5s", 1_500),
+            ("250ms", 250),
+            ("1m0s", 60_000),
+            ("1h", 60_000),
+            ("0s", 60_000),
+        ];
         for (text, ms) in table {
             assert_eq!(timeout(Some(text)).unwrap().as_millis(), ms, "{text}");
         }

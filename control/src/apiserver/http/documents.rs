@@ -57,11 +57,18 @@ impl Documents {
             Route::OpenIdConfiguration => plain(token::openid_configuration()),
             Route::OpenIdKeys => {
                 let keys = respond::encoded(&self.signing_key.key_set());
-                Ok(respond::bytes(StatusCode::OK, HeaderValue::from_static("application/jwk-set+json"), keys))
+                Ok(respond::bytes(
+                    StatusCode::OK,
+                    HeaderValue::from_static("application/jwk-set+json"),
+                    keys,
+                ))
             }
             Route::Version => plain(version()),
             Route::Root => {
-                let mut paths = discovery::paths(&discovery::groups(&catalog, &self.aggregator.api_services()));
+                let mut paths = discovery::paths(&discovery::groups(
+                    &catalog,
+                    &self.aggregator.api_services(),
+                ));
                 paths.extend(FIXED_PATHS.map(str::to_owned));
                 paths.sort_unstable();
                 plain(json!({"paths": paths}))
@@ -79,34 +86,54 @@ impl Documents {
                 }
             }
             Route::Group(name) => {
-                let group = discovery::group(&discovery::groups(&catalog, &self.aggregator.api_services()), name);
+                let group = discovery::group(
+                    &discovery::groups(&catalog, &self.aggregator.api_services()),
+                    name,
+                );
                 group.map_or_else(|| Ok(page_not_found()), plain)
             }
-            Route::Resources { group, version } => {
-                plain(discovery::resource_list(&catalog, group, version).ok_or_else(ApiError::unknown_resource)?)
-            }
+            Route::Resources { group, version } => plain(
+                discovery::resource_list(&catalog, group, version)
+                    .ok_or_else(ApiError::unknown_resource)?,
+            ),
             Route::OpenApiV2 => {
                 let encoding = negotiate::openapi_v2(&call.headers)?;
                 let content_type = match encoding {
                     Encoding::Json => "application/json",
-                    // kubectl sends `…v2@v1.0…` in `Accept`, but Go's parser rejects that in a response.
-                    Encoding::Protobuf => "application/com.github.proto-openapi.spec.v2.v1.0+protobuf",
+                    // kubectl sends `…v2@v1.0…` in `Accept`, but Go's parser rejects that in a
+                    // response.
+                    Encoding::Protobuf => {
+                        "application/com.github.proto-openapi.spec.v2.v1.0+protobuf"
+                    }
                 };
-                self.openapi(call, DocumentId::V2(encoding), content_type).await
+                self.openapi(call, DocumentId::V2(encoding), content_type)
+                    .await
             }
             Route::OpenApiIndex => plain(self.openapi_index()),
-            Route::OpenApi(path) => self.openapi(call, DocumentId::V3(path.clone()), "application/json").await,
+            Route::OpenApi(path) => {
+                self.openapi(call, DocumentId::V3(path.clone()), "application/json")
+                    .await
+            }
             Route::Unknown | Route::Resource(_) => Ok(page_not_found()),
         }
     }
 
-    /// Lists our own documents and those of aggregated servers, to which requests for them are forwarded.
+    /// Lists our own documents and those of aggregated servers, to which requests for them are
+    /// forwarded.
     fn openapi_index(&self) -> Value {
         let mut index = self.open_api().index();
         let paths = index["paths"].as_object_mut().expect("the index has paths");
-        for service in self.aggregator.api_services().values().filter(|service| service.is_remote()) {
+        for service in self
+            .aggregator
+            .api_services()
+            .values()
+            .filter(|service| service.is_remote())
+        {
             let path = format!("apis/{}/{}", service.group(), service.version());
-            match service.published().and_then(|published| published.openapi_url.as_ref()) {
+            match service
+                .published()
+                .and_then(|published| published.openapi_url.as_ref())
+            {
                 Some(url) => paths.insert(path, json!({"serverRelativeURL": url})),
                 None => paths.shift_remove(&path),
             };
@@ -131,13 +158,24 @@ impl Documents {
         }
     }
 
-    async fn openapi(&self, call: &Call, id: DocumentId, content_type: &'static str) -> HandlerResult {
+    async fn openapi(
+        &self,
+        call: &Call,
+        id: DocumentId,
+        content_type: &'static str,
+    ) -> HandlerResult {
         let documents = self.open_api();
         // Building a document takes tens of milliseconds.
-        let document =
-            tokio::task::spawn_blocking(move || documents.document(&id)).await.map_err(ApiError::internal)?;
+        let document = tokio::task::spawn_blocking(move || documents.document(&id))
+            .await
+            .map_err(ApiError::internal)?;
         let document = document.ok_or_else(ApiError::unknown_resource)?;
-        let header = |name| call.headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
+        let header = |name| {
+            call.headers
+                .get(name)
+                .and_then(|value| value.to_str().ok())
+                .unwrap_or_default()
+        };
         let zipped = gzip::is_accepted(&call.headers);
         let known = header(IF_NONE_MATCH).contains(&document.etag);
         let (code, body) = match (known, zipped) {
@@ -166,9 +204,14 @@ fn page_not_found() -> Response<Body> {
 }
 
 fn aggregated(catalog: &Catalog, groups: &[Group<'_>], version: &str) -> Response<Body> {
-    let content_type = format!("application/json;g=apidiscovery.k8s.io;v={version};as=APIGroupDiscoveryList");
+    let content_type =
+        format!("application/json;g=apidiscovery.k8s.io;v={version};as=APIGroupDiscoveryList");
     let content_type = HeaderValue::from_str(&content_type).expect("a valid header");
-    respond::bytes(StatusCode::OK, content_type, respond::encoded(&discovery::aggregated(catalog, groups, version)))
+    respond::bytes(
+        StatusCode::OK,
+        content_type,
+        respond::encoded(&discovery::aggregated(catalog, groups, version)),
+    )
 }
 
 /// The Kubernetes version of the API, with the implementation after the `+`.

@@ -1,4 +1,5 @@
-//! Who makes a request, and whether they may: the [`Gate`] asks `kontiki_auth`, with the state of the cluster.
+//! Who makes a request, and whether they may: the [`Gate`] asks `kontiki_auth`, with the state of
+//! the cluster.
 
 mod access;
 pub(super) mod certificates;

@@ -1,7 +1,8 @@
 //! `/kontiki/v1/history`: the past of the objects that the caller may read.
 //!
-//! One object's past needs `get` on it, and that of many needs `list`. Rights within a namespace reach back only to its
-//! creation, because an earlier namespace of that name may have been someone else's.
+//! One object's past needs `get` on it, and that of many needs `list`. Rights within a namespace
+//! reach back only to its creation, because an earlier namespace of that name may have been someone
+//! else's.
 
 use std::collections::hash_map::{Entry, HashMap};
 use std::sync::Arc;
@@ -35,10 +36,18 @@ pub(super) struct History {
 impl History {
     pub(super) async fn history(&self, user: &User, query: &Query) -> HandlerResult {
         let text = |name| query.param(name).unwrap_or_default().to_owned();
-        let mut subject = Subject { resource: text("resource"), namespace: text("namespace"), name: text("name") };
-        let since = query.param("since").map_or(Ok(Duration::MAX), duration::parse);
+        let mut subject = Subject {
+            resource: text("resource"),
+            namespace: text("namespace"),
+            name: text("name"),
+        };
+        let since = query
+            .param("since")
+            .map_or(Ok(Duration::MAX), duration::parse);
         let since = since.map_err(|why| ApiError::bad_request(format!("since: {why}")))?;
-        let limit = query.param("limit").map_or(Ok(limits::RECORDS_CHANGES_MAX), str::parse);
+        let limit = query
+            .param("limit")
+            .map_or(Ok(limits::RECORDS_CHANGES_MAX), str::parse);
         let limit = limit.map_err(|why| ApiError::bad_request(format!("limit: {why}")))?;
         let api = &self.api;
         let kind = api.resolve(&mut subject);
@@ -62,21 +71,43 @@ impl History {
             && has_all
             && let Some(last) = changes.last()
         {
-            let present = api.present(&last.subject, &last.write).await.ok().flatten().and_then(|(_, object)| object);
+            let present = api
+                .present(&last.subject, &last.write)
+                .await
+                .ok()
+                .flatten()
+                .and_then(|(_, object)| object);
             restore::fill_creations(present.as_ref().map(essence), &mut changes);
         }
         for change in &mut changes {
-            mask(change.subject.resource == "secrets", &mut change.write.before, &mut change.write.after);
+            mask(
+                change.subject.resource == "secrets",
+                &mut change.write.before,
+                &mut change.write.after,
+            );
         }
         let (is_truncated, is_off) = (shown.len() < listed.len(), !api.journal().keeps_history());
-        Ok(respond::json(StatusCode::OK, &json!(Changes { changes, is_truncated, revision, is_off })))
+        Ok(respond::json(
+            StatusCode::OK,
+            &json!(Changes {
+                changes,
+                is_truncated,
+                revision,
+                is_off
+            }),
+        ))
     }
 
     /// Answers once anything has changed after a revision, or after a while. It does not tell what.
     pub(super) async fn next_change(&self, query: &Query) -> HandlerResult {
-        let after = query.param("after").and_then(|revision| revision.parse().ok());
+        let after = query
+            .param("after")
+            .and_then(|revision| revision.parse().ok());
         let after = after.ok_or_else(|| ApiError::bad_request("after: not a revision"))?;
-        let next = tokio::time::timeout(limits::RECORDS_WAIT_MAX, self.api.journal().next_record(after));
+        let next = tokio::time::timeout(
+            limits::RECORDS_WAIT_MAX,
+            self.api.journal().next_record(after),
+        );
         self.shutdown.run_until_cancelled(next).await;
         Ok(respond::json(StatusCode::OK, &respond::success(200)))
     }
@@ -89,16 +120,34 @@ impl History {
         subject: &Subject,
         since: Duration,
     ) -> Result<Vec<Listed>, ApiError> {
-        let Subject { resource, namespace, name } = subject;
-        let scope = if resource == "namespaces" { name } else { namespace };
-        self.gate.authorize(user, &reading("get", resource, scope, name)).await?;
-        let is_everywhere = self.gate.decide(user, &reading("get", resource, "", name)).await? == Decision::Allowed;
+        let Subject {
+            resource,
+            namespace,
+            name,
+        } = subject;
+        let scope = if resource == "namespaces" {
+            name
+        } else {
+            namespace
+        };
+        self.gate
+            .authorize(user, &reading("get", resource, scope, name))
+            .await?;
+        let is_everywhere = self
+            .gate
+            .decide(user, &reading("get", resource, "", name))
+            .await?
+            == Decision::Allowed;
         // The scope of a kind whose definition is gone is not known.
         let is_it = |other: &Subject| {
             (&other.resource, &other.name) == (resource, name)
                 && (other.namespace == *namespace || (other.namespace.is_empty() && is_everywhere))
         };
-        let mut listed = self.api.journal().list_records(start_us(since), is_it).await?;
+        let mut listed = self
+            .api
+            .journal()
+            .list_records(start_us(since), is_it)
+            .await?;
         if !is_everywhere {
             let birth = self.api.namespace_births().await?.get(scope).copied();
             listed.retain(|listed| birth.is_some_and(|birth| listed.version >= birth));
@@ -107,21 +156,47 @@ impl History {
     }
 
     /// Empty fields of the filter match everything.
-    async fn records_matching(&self, user: &User, filter: &Subject, since: Duration) -> Result<Vec<Listed>, ApiError> {
+    async fn records_matching(
+        &self,
+        user: &User,
+        filter: &Subject,
+        since: Duration,
+    ) -> Result<Vec<Listed>, ApiError> {
         let matches = |subject: &Subject| {
-            let scope = if subject.resource == "namespaces" { &subject.name } else { &subject.namespace };
-            [(&filter.resource, &subject.resource), (&filter.namespace, scope), (&filter.name, &subject.name)]
-                .iter()
-                .all(|(wanted, found)| wanted.is_empty() || wanted == found)
+            let scope = if subject.resource == "namespaces" {
+                &subject.name
+            } else {
+                &subject.namespace
+            };
+            [
+                (&filter.resource, &subject.resource),
+                (&filter.namespace, scope),
+                (&filter.name, &subject.name),
+            ]
+            .iter()
+            .all(|(wanted, found)| wanted.is_empty() || wanted == found)
         };
-        let listed = self.api.journal().list_records(start_us(since), matches).await?;
+        let listed = self
+            .api
+            .journal()
+            .list_records(start_us(since), matches)
+            .await?;
         let births = self.api.namespace_births().await?;
         let (mut decisions, mut visible) = (HashMap::new(), Vec::new());
         for listed in listed {
-            let Subject { resource, namespace, .. } = &listed.record.subject;
-            let is_current = births.get(namespace).is_some_and(|birth| listed.version >= *birth);
+            let Subject {
+                resource,
+                namespace,
+                ..
+            } = &listed.record.subject;
+            let is_current = births
+                .get(namespace)
+                .is_some_and(|birth| listed.version >= *birth);
             if self.may_list(user, resource, "", &mut decisions).await?
-                || (is_current && self.may_list(user, resource, namespace, &mut decisions).await?)
+                || (is_current
+                    && self
+                        .may_list(user, resource, namespace, &mut decisions)
+                        .await?)
             {
                 visible.push(listed);
             }
@@ -129,7 +204,8 @@ impl History {
         Ok(visible)
     }
 
-    /// Asks once for each resource and namespace: a denial reads the store, and a webhook may be slow.
+    /// Asks once for each resource and namespace: a denial reads the store, and a webhook may be
+    /// slow.
     async fn may_list(
         &self,
         user: &User,
@@ -137,23 +213,43 @@ impl History {
         namespace: &str,
         decisions: &mut HashMap<(String, String), bool>,
     ) -> Result<bool, ApiError> {
-        Ok(match decisions.entry((resource.to_owned(), namespace.to_owned())) {
-            Entry::Occupied(known) => *known.get(),
-            Entry::Vacant(new) => *new
-                .insert(self.gate.decide(user, &reading("list", resource, namespace, "")).await? == Decision::Allowed),
-        })
+        Ok(
+            match decisions.entry((resource.to_owned(), namespace.to_owned())) {
+                Entry::Occupied(known) => *known.get(),
+                Entry::Vacant(new) => *new.insert(
+                    self.gate
+                        .decide(user, &reading("list", resource, namespace, ""))
+                        .await?
+                        == Decision::Allowed,
+                ),
+            },
+        )
     }
 }
 
 pub(super) fn unknown_kind(subject: &Subject) -> ApiError {
-    let why =
-        format!("the cluster has no kind {:?}; name one whose definition is gone as PLURAL.GROUP", subject.resource);
+    let why = format!(
+        "the cluster has no kind {:?}; name one whose definition is gone as PLURAL.GROUP",
+        subject.resource
+    );
     ApiError::new(404, "NotFound", why)
 }
 
-fn reading<'a>(verb: &'a str, resource: &'a str, namespace: &'a str, name: &'a str) -> Attributes<'a> {
+fn reading<'a>(
+    verb: &'a str,
+    resource: &'a str,
+    namespace: &'a str,
+    name: &'a str,
+) -> Attributes<'a> {
     let (resource, group) = resource.split_once('.').unwrap_or((resource, ""));
-    Attributes::Resource(ResourceRequest { verb, group, resource, namespace, name, ..ResourceRequest::default() })
+    Attributes::Resource(ResourceRequest {
+        verb,
+        group,
+        resource,
+        namespace,
+        name,
+        ..ResourceRequest::default()
+    })
 }
 
 fn start_us(since: Duration) -> u64 {
@@ -167,6 +263,11 @@ pub(super) fn newest(listed: &[Listed], limit: usize) -> &[Listed] {
         size = size.saturating_add(listed.record.size);
         size <= limits::RECORDS_ANSWER_SIZE_MAX
     };
-    let count = listed.iter().rev().take(limit.min(limits::RECORDS_CHANGES_MAX)).take_while(fits).count();
+    let count = listed
+        .iter()
+        .rev()
+        .take(limit.min(limits::RECORDS_CHANGES_MAX))
+        .take_while(fits)
+        .count();
     &listed[listed.len() - count..]
 }

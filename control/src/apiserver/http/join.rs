@@ -1,7 +1,8 @@
-//! `/kontiki/v1/`: machines join the cluster, and node agents renew their certificates and discover API servers.
+//! `/kontiki/v1/`: machines join the cluster, and node agents renew their certificates and discover
+//! API servers.
 //!
-//! A joining server receives all keys of the cluster. Until it expires, a token for servers is therefore as powerful as
-//! the administrator's certificate.
+//! A joining server receives all keys of the cluster. Until it expires, a token for servers is
+//! therefore as powerful as the administrator's certificate.
 
 #![allow(clippy::disallowed_methods, reason = "reads the clock")]
 
@@ -44,7 +45,8 @@ pub(crate) struct JoinConfig {
     pub pki: Arc<ClusterPki>,
     /// Folder with the keys for joining servers. `None` if the store is run separately.
     pub server_keys: Option<PathBuf>,
-    /// Addresses at which clients expect an API server, and that belong to no machine, such as a load balancer's.
+    /// Addresses at which clients expect an API server, and that belong to no machine, such as a
+    /// load balancer's.
     pub shared_addresses: Vec<IpAddr>,
     /// The [`encryption::digest`] of this server.
     pub encryption: String,
@@ -58,7 +60,8 @@ pub(super) struct Joins {
 }
 
 impl Joins {
-    /// Handles a request below [`crate::join::client::messages::PATH_PREFIX`]; `what` is the rest of its path.
+    /// Handles a request below [`crate::join::client::messages::PATH_PREFIX`]; `what` is the rest
+    /// of its path.
     pub(super) async fn kontiki_api(
         &self,
         method: &Method,
@@ -68,14 +71,25 @@ impl Joins {
     ) -> HandlerResult {
         match (method, what) {
             (&Method::POST, "join") => {
-                let JoinRequest { token, format_max, machine } = read(body)?;
+                let JoinRequest {
+                    token,
+                    format_max,
+                    machine,
+                } = read(body)?;
                 if matches!(machine, Machine::Server { .. }) {
                     self.check_format(&token.0, format_max).await?;
                 }
                 match machine {
-                    Machine::Agent { node_name, request } => self.join_agent(&token.0, &node_name, &request).await,
-                    Machine::Server { member_name, peer_urls, settings } => {
-                        self.join_server(&token.0, (&member_name, &peer_urls), &settings).await
+                    Machine::Agent { node_name, request } => {
+                        self.join_agent(&token.0, &node_name, &request).await
+                    }
+                    Machine::Server {
+                        member_name,
+                        peer_urls,
+                        settings,
+                    } => {
+                        self.join_server(&token.0, (&member_name, &peer_urls), &settings)
+                            .await
                     }
                 }
             }
@@ -87,11 +101,16 @@ impl Joins {
                 tracing::info!(node = node_name, "renewed a node's certificate");
                 self.grant(node_name, address.as_slice(), &request).await
             }
-            (&Method::POST, "authority") => self.compare_authorities(node_name(user)?, read(body)?).await,
+            (&Method::POST, "authority") => {
+                self.compare_authorities(node_name(user)?, read(body)?)
+                    .await
+            }
             (&Method::POST, "review") => self.gate.review_certificate(user, body),
             (&Method::GET, "servers") => {
                 node_name(user)?;
-                Ok(json(&Servers { servers: self.servers().await? }))
+                Ok(json(&Servers {
+                    servers: self.servers().await?,
+                }))
             }
             _ => Err(ApiError::unknown_resource()),
         }
@@ -99,7 +118,8 @@ impl Joins {
 
     async fn join_agent(&self, bootstrap: &str, node_name: &str, request: &str) -> HandlerResult {
         self.admit(bootstrap, Role::Agent, node_name).await?;
-        if node_name.len() > JOINING_NODE_NAME_MAX || names::dns1123_subdomain(node_name).is_some() {
+        if node_name.len() > JOINING_NODE_NAME_MAX || names::dns1123_subdomain(node_name).is_some()
+        {
             let why = format!(
                 "invalid node name {node_name:?}: use up to {JOINING_NODE_NAME_MAX} lower-case letters, digits, \
                  '-' and '.' (--node-name)"
@@ -126,32 +146,50 @@ impl Joins {
     ) -> HandlerResult {
         self.admit(bootstrap, Role::Server, member_name).await?;
         let keys = self.config.server_keys.as_deref();
-        let keys = keys.map(ServerKeys::read).transpose().map_err(ApiError::internal)?.flatten();
+        let keys = keys
+            .map(ServerKeys::read)
+            .transpose()
+            .map_err(ApiError::internal)?
+            .flatten();
         let keys = keys.ok_or_else(|| {
             let why =
                 "this API server runs without a store member, so no server can join here: use one of `kontiki server`";
             ApiError::new(501, "NotImplemented", why)
         })?;
         if member_name.is_empty() || peer_urls.is_empty() {
-            return Err(ApiError::bad_request("a joining server needs a name and peer URLs"));
+            return Err(ApiError::bad_request(
+                "a joining server needs a name and peer URLs",
+            ));
         }
         self.check_encryption(settings)?;
         if let Some(conflict) = conflict_of_joiner(self.api.storage(), settings).await? {
             return Err(ApiError::new(409, "Conflict", conflict.to_string()));
         }
         let initial_cluster = self.add_member(member_name, peer_urls).await?;
-        tracing::info!(member = member_name, urls = peer_urls.join(","), "admitted a server");
-        Ok(json(&ServerGrant { keys, initial_cluster }))
+        tracing::info!(
+            member = member_name,
+            urls = peer_urls.join(","),
+            "admitted a server"
+        );
+        Ok(json(&ServerGrant {
+            keys,
+            initial_cluster,
+        }))
     }
 
-    /// With other keys, a server could not read what the others write, or would store it as plain text.
+    /// With other keys, a server could not read what the others write, or would store it as plain
+    /// text.
     fn check_encryption(&self, settings: &Flags) -> Result<(), ApiError> {
         let own = &self.config.encryption;
         // Release 0.2.0 does not say.
-        let Some(given) = settings.get(encryption::FLAG).filter(|given| *given != own) else { return Ok(()) };
+        let Some(given) = settings.get(encryption::FLAG).filter(|given| *given != own) else {
+            return Ok(());
+        };
 
         let why = match (own.is_empty(), given.is_empty()) {
-            (true, _) => "the cluster's servers run without --encryption-provider-config: leave the flag out",
+            (true, _) => {
+                "the cluster's servers run without --encryption-provider-config: leave the flag out"
+            }
             (_, true) => {
                 "the cluster encrypts with keys of its operator: give this server the same --encryption-provider-config"
             }
@@ -202,19 +240,41 @@ impl Joins {
     async fn grant(&self, node_name: &str, addresses: &[IpAddr], request: &str) -> HandlerResult {
         let pki = &self.config.pki;
         let epoch = records::epoch(self.api.storage(), node_name).await?;
-        let certificate = pki.grant_node(node_name, addresses, epoch, request).map_err(|error| match error {
-            PkiError::Certificate(error) => ApiError::bad_request(format!("invalid signing request: {error}")),
-            error => ApiError::internal(error),
-        })?;
+        let certificate = pki
+            .grant_node(node_name, addresses, epoch, request)
+            .map_err(|error| match error {
+                PkiError::Certificate(error) => {
+                    ApiError::bad_request(format!("invalid signing request: {error}"))
+                }
+                error => ApiError::internal(error),
+            })?;
         let authority = pki.ca_pem().to_owned();
-        Ok(json(&AgentGrant { certificate, authority, servers: self.servers().await? }))
+        Ok(json(&AgentGrant {
+            certificate,
+            authority,
+            servers: self.servers().await?,
+        }))
     }
 
     async fn is_ready(&self, node_name: &str) -> Result<bool, ApiError> {
-        match self.api.get(ObjectKey { kind: core_kind("nodes"), namespace: None, name: node_name }, false).await {
+        match self
+            .api
+            .get(
+                ObjectKey {
+                    kind: core_kind("nodes"),
+                    namespace: None,
+                    name: node_name,
+                },
+                false,
+            )
+            .await
+        {
             Ok(node) => {
                 let conditions = node["status"]["conditions"].as_array();
-                Ok(conditions.into_iter().flatten().any(|one| one["type"] == "Ready" && one["status"] == "True"))
+                Ok(conditions
+                    .into_iter()
+                    .flatten()
+                    .any(|one| one["type"] == "Ready" && one["status"] == "True"))
             }
             Err(error) if error.code == 404 => Ok(false),
             Err(error) => Err(error),
@@ -224,19 +284,31 @@ impl Joins {
     /// URLs of the running API servers.
     async fn servers(&self) -> Result<Vec<String>, ApiError> {
         let page = self.api.storage().range(SERVERS, SERVERS, 0, 0).await?;
-        let addresses = page.items.iter().filter_map(|stored| std::str::from_utf8(&stored.value).ok());
-        Ok(addresses.map(|address| format!("https://{address}")).collect())
+        let addresses = page
+            .items
+            .iter()
+            .filter_map(|stored| std::str::from_utf8(&stored.value).ok());
+        Ok(addresses
+            .map(|address| format!("https://{address}"))
+            .collect())
     }
 
     /// Adds a member to the store's cluster. Returns its `--initial-cluster`.
     async fn add_member(&self, name: &str, peer_urls: &[String]) -> Result<String, ApiError> {
         let mut cluster = self.api.storage().cluster();
-        let listed = cluster.member_list(pb::MemberListRequest { linearizable: true }).await.map_err(store_failure)?;
+        let listed = cluster
+            .member_list(pb::MemberListRequest { linearizable: true })
+            .await
+            .map_err(store_failure)?;
         let mut all = members(listed.into_inner().members);
-        let refuse = |refusal: members::Refusal| ApiError::new(409, "AlreadyExists", refusal.to_string());
+        let refuse =
+            |refusal: members::Refusal| ApiError::new(409, "AlreadyExists", refusal.to_string());
         let step = members::step(&all, name, peer_urls);
         if step == Ok(Step::Add) {
-            let request = pb::MemberAddRequest { peer_ur_ls: peer_urls.to_vec(), is_learner: false };
+            let request = pb::MemberAddRequest {
+                peer_ur_ls: peer_urls.to_vec(),
+                is_learner: false,
+            };
             match cluster.member_add(request).await {
                 Ok(added) => all = members(added.into_inner().members),
                 Err(status) => {
@@ -249,48 +321,88 @@ impl Joins {
         Ok(members::initial_cluster(&all, name, peer_urls))
     }
 
-    /// The store adds no member while too many have never started, as after joins that failed half way.
+    /// The store adds no member while too many have never started, as after joins that failed half
+    /// way.
     async fn remove_abandoned(&self, all: &[Member]) {
         let mut silent = Vec::new();
         for member in all.iter().filter(|member| member.name.is_empty()) {
             // One that listens is catching up, which takes long in a large cluster.
-            if !futures::future::join_all(member.peer_urls.iter().map(|url| listens(url))).await.contains(&true) {
+            if !futures::future::join_all(member.peer_urls.iter().map(|url| listens(url)))
+                .await
+                .contains(&true)
+            {
                 silent.push(member.clone());
             }
         }
-        let abandoned = self.config.unstarted.lock().abandoned(&silent, Instant::now());
+        let abandoned = self
+            .config
+            .unstarted
+            .lock()
+            .abandoned(&silent, Instant::now());
         for id in abandoned {
-            if self.api.storage().cluster().member_remove(pb::MemberRemoveRequest { id }).await.is_ok() {
-                tracing::warn!(member = format!("{id:x}"), "removed a server that never finished joining");
+            if self
+                .api
+                .storage()
+                .cluster()
+                .member_remove(pb::MemberRemoveRequest { id })
+                .await
+                .is_ok()
+            {
+                tracing::warn!(
+                    member = format!("{id:x}"),
+                    "removed a server that never finished joining"
+                );
             }
         }
     }
 }
 
 async fn listens(peer_url: &str) -> bool {
-    let Some(authority) = peer_url.parse::<http::Uri>().ok().and_then(|url| url.into_parts().authority) else {
+    let Some(authority) = peer_url
+        .parse::<http::Uri>()
+        .ok()
+        .and_then(|url| url.into_parts().authority)
+    else {
         return false;
     };
     let connecting = tokio::net::TcpStream::connect(authority.as_str());
-    matches!(tokio::time::timeout(UNSTARTED_MEMBER_TIMEOUT, connecting).await, Ok(Ok(_)))
+    matches!(
+        tokio::time::timeout(UNSTARTED_MEMBER_TIMEOUT, connecting).await,
+        Ok(Ok(_))
+    )
 }
 
-/// Whether a node may have a certificate for the address that it claims. With one for another machine, it could pass for
-/// an API server there. A request through a proxy comes from loopback or from a `shared` address.
+/// Whether a node may have a certificate for the address that it claims. With one for another
+/// machine, it could pass for an API server there. A request through a proxy comes from loopback or
+/// from a `shared` address.
 fn is_proven(claimed: IpAddr, source: IpAddr, shared: &[IpAddr]) -> bool {
     claimed == source && !claimed.is_loopback() && !shared.contains(&claimed)
 }
 
-/// Apart from invalid requests, failures are temporary: another change is in progress, or there is no leader.
+/// Apart from invalid requests, failures are temporary: another change is in progress, or there is
+/// no leader.
 fn store_failure(status: tonic::Status) -> ApiError {
     if status.code() == tonic::Code::InvalidArgument {
-        return ApiError::bad_request(format!("the store rejects this member: {}", status.message()));
+        return ApiError::bad_request(format!(
+            "the store rejects this member: {}",
+            status.message()
+        ));
     }
-    ApiError::unavailable(format!("the store cannot add a member now: {}; see `kontiki status`", status.message()), 1)
+    ApiError::unavailable(
+        format!(
+            "the store cannot add a member now: {}; see `kontiki status`",
+            status.message()
+        ),
+        1,
+    )
 }
 
 fn members(listed: Vec<pb::Member>) -> Vec<Member> {
-    let member = |member: pb::Member| Member { id: member.id, name: member.name, peer_urls: member.peer_ur_ls };
+    let member = |member: pb::Member| Member {
+        id: member.id,
+        name: member.name,
+        peer_urls: member.peer_ur_ls,
+    };
     listed.into_iter().map(member).collect()
 }
 
@@ -300,11 +412,15 @@ fn node_name(user: &User) -> Result<&str, ApiError> {
 }
 
 fn read<T: DeserializeOwned>(body: &[u8]) -> Result<T, ApiError> {
-    serde_json::from_slice(body).map_err(|error| ApiError::bad_request(format!("invalid request body: {error}")))
+    serde_json::from_slice(body)
+        .map_err(|error| ApiError::bad_request(format!("invalid request body: {error}")))
 }
 
 fn json(answer: &impl Serialize) -> http::Response<Body> {
-    respond::json(StatusCode::OK, &serde_json::to_value(answer).expect("messages serialize to JSON"))
+    respond::json(
+        StatusCode::OK,
+        &serde_json::to_value(answer).expect("messages serialize to JSON"),
+    )
 }
 
 #[cfg(test)]
@@ -313,9 +429,19 @@ mod tests {
 
     #[test]
     fn a_node_is_certified_only_for_the_address_that_it_calls_from() {
-        let [own, other, balancer, loopback] =
-            [[192, 0, 2, 1], [192, 0, 2, 2], [192, 0, 2, 9], [127, 0, 0, 1]].map(IpAddr::from);
-        let claims = [(own, own), (other, own), (balancer, balancer), (loopback, loopback)];
+        let [own, other, balancer, loopback] = [
+            [192, 0, 2, 1],
+            [192, 0, 2, 2],
+            [192, 0, 2, 9],
+            [127, 0, 0, 1],
+        ]
+        .map(IpAddr::from);
+        let claims = [
+            (own, own),
+            (other, own),
+            (balancer, balancer),
+            (loopback, loopback),
+        ];
         assert_eq!(
             claims.map(|(claimed, source)| is_proven(claimed, source, &[balancer])),
             [true, false, false, false]

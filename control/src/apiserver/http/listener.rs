@@ -51,10 +51,22 @@ impl HttpServer {
             };
             match accepted {
                 Ok((stream, peer)) => {
-                    // Close the connection at once if there is no room, rather than leave it in the kernel's queue.
-                    let Some(place) = gate.enter(Some(peer.ip())) else { continue };
-                    let upgrades = Upgrades { running: connections.clone(), shutdown: shutdown.clone() };
-                    connections.spawn(connection(self.clone(), TlsAcceptor::from(tls.get()), stream, place, upgrades));
+                    // Close the connection at once if there is no room, rather than leave it in the
+                    // kernel's queue.
+                    let Some(place) = gate.enter(Some(peer.ip())) else {
+                        continue;
+                    };
+                    let upgrades = Upgrades {
+                        running: connections.clone(),
+                        shutdown: shutdown.clone(),
+                    };
+                    connections.spawn(connection(
+                        self.clone(),
+                        TlsAcceptor::from(tls.get()),
+                        stream,
+                        place,
+                        upgrades,
+                    ));
                 }
                 Err(error) => {
                     // Probably out of file descriptors. Retrying at once would fail again.
@@ -69,7 +81,8 @@ impl HttpServer {
     }
 }
 
-/// Connections that have become something else than HTTP. They keep their place at the gate, and end at shutdown.
+/// Connections that have become something else than HTTP. They keep their place at the gate, and
+/// end at shutdown.
 #[derive(Clone)]
 struct Upgrades {
     running: TaskTracker,
@@ -85,7 +98,9 @@ async fn connection(
 ) {
     let shutdown = upgrades.shutdown.clone();
     let _ = stream.set_nodelay(true);
-    let Ok(address) = stream.peer_addr() else { return };
+    let Ok(address) = stream.peer_addr() else {
+        return;
+    };
     let stream = GuardedIo::new(stream, place.clone());
     let handshake = tokio::select! {
         handshake = tokio::time::timeout(limits::TLS_HANDSHAKE_TIMEOUT, acceptor.accept(stream)) => handshake,
@@ -97,17 +112,37 @@ async fn connection(
         Ok(Err(error)) => return tracing::debug!(%error, "TLS handshake failed"),
         Err(_) => return tracing::debug!("TLS handshake timed out"),
     };
-    let certificates = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
-    let leaf = certificates.first().and_then(|der| Certificate::from_der(der)).map(Arc::new);
-    let peer = Peer::Tls { address: address.ip(), certificates: Arc::new(certificates), leaf };
+    let certificates = stream
+        .get_ref()
+        .1
+        .peer_certificates()
+        .unwrap_or_default()
+        .to_vec();
+    let leaf = certificates
+        .first()
+        .and_then(|der| Certificate::from_der(der))
+        .map(Arc::new);
+    let peer = Peer::Tls {
+        address: address.ip(),
+        certificates: Arc::new(certificates),
+        leaf,
+    };
     let service = {
         let (server, peer, place) = (server.clone(), peer.clone(), place.clone());
         hyper::service::service_fn(move |request| {
-            let response = handle(server.clone(), peer.clone(), place.clone(), upgrades.clone(), request);
+            let response = handle(
+                server.clone(),
+                peer.clone(),
+                place.clone(),
+                upgrades.clone(),
+                request,
+            );
             async move { Ok::<_, Infallible>(response.await) }
         })
     };
-    let connection = builder().serve_connection_with_upgrades(TokioIo::new(stream), service).into_owned();
+    let connection = builder()
+        .serve_connection_with_upgrades(TokioIo::new(stream), service)
+        .into_owned();
     let shut_down = auto::UpgradeableConnection::graceful_shutdown;
     tokio::select! {
         // First, so that it knows the certificate as valid before any request does.
@@ -134,15 +169,27 @@ async fn handle(
     let is_probe = matches!(route::route(request.uri().path()), route::Route::Health);
     let client = hyper::upgrade::on(&mut request);
     let mut response = match is_probe || place.may_work() {
-        true => server.clone().handle(request.map(Body::new), peer.clone()).await,
+        true => {
+            server
+                .clone()
+                .handle(request.map(Body::new), peer.clone())
+                .await
+        }
         false => overloaded(is_http2),
     };
     if response.status() == StatusCode::SWITCHING_PROTOCOLS {
         // The body keeps the request open in the audit log and the metrics, also where it is empty.
         let body = std::mem::take(response.body_mut());
         let (running, body) = match Framing::of(&response) {
-            Some(framing) => (websocket::relay(client, body, framing, upgrades.shutdown).boxed(), None),
-            None => (connect::splice(client, hyper::upgrade::on(&mut response), upgrades.shutdown).boxed(), Some(body)),
+            Some(framing) => (
+                websocket::relay(client, body, framing, upgrades.shutdown).boxed(),
+                None,
+            ),
+            None => (
+                connect::splice(client, hyper::upgrade::on(&mut response), upgrades.shutdown)
+                    .boxed(),
+                Some(body),
+            ),
         };
         let counted = (place.request(), body);
 
@@ -156,14 +203,18 @@ async fn handle(
     }
     match count(response, counted).await {
         Ok(response) => response,
-        Err(NoMemory) => count(overloaded(is_http2), place.request()).await.expect("the error response is small"),
+        Err(NoMemory) => count(overloaded(is_http2), place.request())
+            .await
+            .expect("the error response is small"),
     }
 }
 
 fn overloaded(is_http2: bool) -> Response<Body> {
     let mut response = respond::failure(&ApiError::too_many_requests(1));
     if !is_http2 {
-        response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+        response
+            .headers_mut()
+            .insert(CONNECTION, HeaderValue::from_static("close"));
     }
     response
 }
@@ -182,11 +233,15 @@ async fn count(
     Ok(Response::from_parts(parts, counted.await?))
 }
 
-/// Other limits are hyper's defaults: 100 headers, 16 KB of headers in HTTP/2, 200 streams, and few rapid resets.
+/// Other limits are hyper's defaults: 100 headers, 16 KB of headers in HTTP/2, 200 streams, and few
+/// rapid resets.
 fn builder() -> auto::Builder<TokioExecutor> {
     let mut builder = auto::Builder::new(TokioExecutor::new());
     // This timeout also runs between requests. A shorter one would close reusable connections.
-    builder.http1().timer(TokioTimer::new()).header_read_timeout(limits::IDLE_TIMEOUT);
+    builder
+        .http1()
+        .timer(TokioTimer::new())
+        .header_read_timeout(limits::IDLE_TIMEOUT);
     builder
         .http2()
         .timer(TokioTimer::new())

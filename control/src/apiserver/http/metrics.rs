@@ -1,7 +1,7 @@
 //! Counts requests, with upstream's names and labels.
 //!
-//! Each request finds its series by a hash of the labels, so it allocates nothing. The number of series is limited,
-//! because only served resources have one.
+//! Each request finds its series by a hash of the labels, so it allocates nothing. The number of
+//! series is limited, because only served resources have one.
 
 #![allow(clippy::disallowed_methods, reason = "reads the clock")]
 
@@ -21,8 +21,8 @@ use crate::limits;
 
 /// Upper bounds of the duration's buckets in seconds. Upstream's values.
 const BUCKETS_S: [f64; 23] = [
-    0.005, 0.025, 0.05, 0.1, 0.2, 0.4, 0.6, 0.8, 1.0, 1.25, 1.5, 2.0, 3.0, 4.0, 5.0, 6.0, 8.0, 10.0, 15.0, 20.0, 30.0,
-    45.0, 60.0,
+    0.005, 0.025, 0.05, 0.1, 0.2, 0.4, 0.6, 0.8, 1.0, 1.25, 1.5, 2.0, 3.0, 4.0, 5.0, 6.0, 8.0,
+    10.0, 15.0, 20.0, 30.0, 45.0, 60.0,
 ];
 /// The buckets for service levels start at 50 ms.
 const SLI_BUCKETS_SKIPPED: usize = 2;
@@ -30,7 +30,8 @@ const SLI_BUCKETS_SKIPPED: usize = 2;
 #[derive(Default)]
 pub(crate) struct RequestMetrics {
     hasher: RandomState,
-    /// By a keyed hash of 64 bits. Two labels with the same one would share a series, which is too rare to matter.
+    /// By a keyed hash of 64 bits. Two labels with the same one would share a series, which is too
+    /// rare to matter.
     series: RwLock<HashMap<u64, Arc<Series>>>,
     read_only: AtomicI64,
     mutating: AtomicI64,
@@ -87,13 +88,29 @@ impl<'a> Labels<'a> {
             (None, Some(_)) => "namespace",
             (None, None) => "cluster",
         };
-        let (group, version, resource) = (path.group.as_str(), path.version.as_str(), path.resource.as_str());
-        Self { verb, group, version, resource, subresource, scope, is_dry_run }
+        let (group, version, resource) = (
+            path.group.as_str(),
+            path.version.as_str(),
+            path.resource.as_str(),
+        );
+        Self {
+            verb,
+            group,
+            version,
+            resource,
+            subresource,
+            scope,
+            is_dry_run,
+        }
     }
 
     /// Paths that are not resources are counted by kind, because clients can choose any.
     pub(super) fn of_document(method: &Method, route: &Route) -> Self {
-        let verb = if matches!(*method, Method::GET | Method::HEAD) { "GET" } else { "other" };
+        let verb = if matches!(*method, Method::GET | Method::HEAD) {
+            "GET"
+        } else {
+            "other"
+        };
         let subresource = match route {
             Route::Health => "/healthz",
             Route::Metrics => "/metrics",
@@ -107,11 +124,23 @@ impl<'a> Labels<'a> {
             Route::OpenApiIndex | Route::OpenApi(_) => "/openapi/v3",
             Route::Resource(_) | Route::Unknown => "",
         };
-        Self { verb, subresource, ..Self::default() }
+        Self {
+            verb,
+            subresource,
+            ..Self::default()
+        }
     }
 
     fn pairs(&self) -> [(&'static str, String); 7] {
-        let Self { verb, group, version, resource, subresource, scope, is_dry_run: _ } = *self;
+        let Self {
+            verb,
+            group,
+            version,
+            resource,
+            subresource,
+            scope,
+            is_dry_run: _,
+        } = *self;
         let pairs = [
             ("component", "apiserver"),
             ("group", group),
@@ -144,7 +173,12 @@ enum RequestKind {
 
 impl RequestMetrics {
     /// Counts a request from now on. `is_served` tells whether the resource of these labels exists.
-    pub(super) fn start(self: &Arc<Self>, labels: Labels<'_>, is_long: bool, is_served: &dyn Fn() -> bool) -> Running {
+    pub(super) fn start(
+        self: &Arc<Self>,
+        labels: Labels<'_>,
+        is_long: bool,
+        is_served: &dyn Fn() -> bool,
+    ) -> Running {
         let kind = match labels.verb {
             _ if is_long => RequestKind::Long,
             "GET" | "LIST" | "WATCH" => RequestKind::ReadOnly,
@@ -168,8 +202,15 @@ impl RequestMetrics {
         }
         if !is_served() {
             // Clients can invent any number of resources, so all share the series of their verb.
-            let unknown = Labels { verb: labels.verb, ..Labels::default() };
-            return if unknown == labels { None } else { self.find(unknown, &|| true) };
+            let unknown = Labels {
+                verb: labels.verb,
+                ..Labels::default()
+            };
+            return if unknown == labels {
+                None
+            } else {
+                self.find(unknown, &|| true)
+            };
         }
         let mut series = self.series.write();
         if series.len() >= limits::REQUEST_SERIES_MAX {
@@ -178,7 +219,13 @@ impl RequestMetrics {
         let new = || {
             let (long_running, counts) = (AtomicI64::new(0), Mutex::default());
             let is_long = matches!(labels.verb, "WATCH" | "CONNECT") || labels.subresource == "log";
-            Arc::new(Series { labels: labels.pairs(), is_dry_run: labels.is_dry_run, is_long, long_running, counts })
+            Arc::new(Series {
+                labels: labels.pairs(),
+                is_dry_run: labels.is_dry_run,
+                is_long,
+                long_running,
+                counts,
+            })
         };
         Some(series.entry(hash).or_insert_with(new).clone())
     }
@@ -186,35 +233,77 @@ impl RequestMetrics {
     pub(super) fn write(&self, page: &mut Page) {
         let mut all: Vec<Arc<Series>> = self.series.read().values().cloned().collect();
         all.sort_by(|a, b| (&a.labels, a.is_dry_run).cmp(&(&b.labels, b.is_dry_run)));
-        page.family("apiserver_current_inflight_requests", "Requests that are being handled, by request kind.");
+        page.family(
+            "apiserver_current_inflight_requests",
+            "Requests that are being handled, by request kind.",
+        );
         for (kind, count) in [("mutating", &self.mutating), ("readOnly", &self.read_only)] {
-            page.add(&[("request_kind", kind)], count.load(Ordering::Relaxed) as f64);
+            page.add(
+                &[("request_kind", kind)],
+                count.load(Ordering::Relaxed) as f64,
+            );
         }
-        page.family("apiserver_longrunning_requests", "Active watches and other long-running requests.");
+        page.family(
+            "apiserver_longrunning_requests",
+            "Active watches and other long-running requests.",
+        );
         for series in &all {
             let count = series.long_running.load(Ordering::Relaxed);
             if count > 0 {
                 page.add(&series.labels_after(&[]), count as f64);
             }
         }
-        page.family("apiserver_request_total", "Requests by verb, resource and response code.");
+        page.family(
+            "apiserver_request_total",
+            "Requests by verb, resource and response code.",
+        );
         for series in &all {
             for (code, count) in &series.counts.lock().codes {
-                page.add(&series.labels_after(&[("code", &code.to_string()), series.dry_run()]), *count as f64);
+                page.add(
+                    &series.labels_after(&[("code", &code.to_string()), series.dry_run()]),
+                    *count as f64,
+                );
             }
         }
-        page.family_of_kind("apiserver_request_duration_seconds", Kind::Histogram, "Duration of requests in seconds.");
-        all.iter().for_each(|series| series.write_histogram(page, &[series.dry_run()], 0));
+        page.family_of_kind(
+            "apiserver_request_duration_seconds",
+            Kind::Histogram,
+            "Duration of requests in seconds.",
+        );
+        all.iter()
+            .for_each(|series| series.write_histogram(page, &[series.dry_run()], 0));
         let help = "Duration of requests in seconds, without long-running ones and dry runs.";
-        page.family_of_kind("apiserver_request_sli_duration_seconds", Kind::Histogram, help);
-        for series in all.iter().filter(|series| !series.is_long && !series.is_dry_run) {
+        page.family_of_kind(
+            "apiserver_request_sli_duration_seconds",
+            Kind::Histogram,
+            help,
+        );
+        for series in all
+            .iter()
+            .filter(|series| !series.is_long && !series.is_dry_run)
+        {
             series.write_histogram(page, &[], SLI_BUCKETS_SKIPPED);
         }
-        page.family("apiserver_request_terminations_total", "Requests that were refused for overload, or timed out.");
+        page.family(
+            "apiserver_request_terminations_total",
+            "Requests that were refused for overload, or timed out.",
+        );
         // An eviction gets 429 from its budget.
-        for series in all.iter().filter(|series| !series.is_dry_run && series.labels[4].1 != "eviction") {
-            for (code, count) in series.counts.lock().codes.iter().filter(|(code, _)| matches!(code, 429 | 504)) {
-                page.add(&series.labels_after(&[("code", &code.to_string())]), *count as f64);
+        for series in all
+            .iter()
+            .filter(|series| !series.is_dry_run && series.labels[4].1 != "eviction")
+        {
+            for (code, count) in series
+                .counts
+                .lock()
+                .codes
+                .iter()
+                .filter(|(code, _)| matches!(code, 429 | 504))
+            {
+                page.add(
+                    &series.labels_after(&[("code", &code.to_string())]),
+                    *count as f64,
+                );
             }
         }
     }
@@ -222,7 +311,15 @@ impl RequestMetrics {
 
 impl Series {
     fn labels_after<'a>(&'a self, first: &[(&'a str, &'a str)]) -> Vec<(&'a str, &'a str)> {
-        first.iter().copied().chain(self.labels.iter().map(|(name, value)| (*name, value.as_str()))).collect()
+        first
+            .iter()
+            .copied()
+            .chain(
+                self.labels
+                    .iter()
+                    .map(|(name, value)| (*name, value.as_str())),
+            )
+            .collect()
     }
 
     fn dry_run(&self) -> (&'static str, &'static str) {
@@ -240,7 +337,12 @@ impl Series {
             Some(*total)
         });
         let buckets = BUCKETS_S.into_iter().zip(cumulative).skip(buckets_skipped);
-        page.add_histogram(&self.labels_after(labels), buckets, counts.sum_s, counts.buckets.iter().sum());
+        page.add_histogram(
+            &self.labels_after(labels),
+            buckets,
+            counts.sum_s,
+            counts.buckets.iter().sum(),
+        );
     }
 
     fn record(&self, code: StatusCode, duration_s: f64) {
@@ -256,7 +358,9 @@ impl Running {
     pub(super) fn answered(mut self, result: HandlerResult) -> HandlerResult {
         self.code = Some(match &result {
             Ok(response) => response.status(),
-            Err(error) => StatusCode::from_u16(error.code).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR),
+            Err(error) => {
+                StatusCode::from_u16(error.code).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR)
+            }
         });
         match result {
             Ok(response) if self.kind == RequestKind::Long => Ok(seats::holding(response, self)),
@@ -305,24 +409,42 @@ mod tests {
         metrics.write(&mut page);
         let text = page.into_text();
         let matching = text.lines().filter(|line| line.starts_with(name));
-        matching.map(|line| line.replace("component=\"apiserver\",", "")).collect()
+        matching
+            .map(|line| line.replace("component=\"apiserver\",", ""))
+            .collect()
     }
 
     #[test]
     fn requests_are_counted_by_labels_and_code() {
         let metrics = Arc::new(RequestMetrics::default());
         let pod = path("/api/v1/namespaces/default/pods/a");
-        for result in [Ok(Response::new(Body::empty())), Err(ApiError::not_found("", "pods", "a"))] {
+        for result in [
+            Ok(Response::new(Body::empty())),
+            Err(ApiError::not_found("", "pods", "a")),
+        ] {
             let running = metrics.start(Labels::of_resource(&pod, "get", false), false, &|| true);
-            assert_eq!(lines(&metrics, "apiserver_current")[1].rsplit(' ').next(), Some("1"));
+            assert_eq!(
+                lines(&metrics, "apiserver_current")[1].rsplit(' ').next(),
+                Some("1")
+            );
             let _ = running.answered(result);
         }
         let labels = r#"dry_run="",group="",resource="pods",scope="resource",subresource="",verb="GET",version="v1""#;
         let total = |code: u16| format!("apiserver_request_total{{code=\"{code}\",{labels}}} 1");
-        assert_eq!(lines(&metrics, "apiserver_request_total"), [total(200), total(404)]);
+        assert_eq!(
+            lines(&metrics, "apiserver_request_total"),
+            [total(200), total(404)]
+        );
         let count = format!("apiserver_request_duration_seconds_count{{{labels}}} 2");
-        assert_eq!(lines(&metrics, "apiserver_request_duration_seconds_count"), [count]);
-        assert!(lines(&metrics, "apiserver_current").iter().all(|line| line.ends_with(" 0")));
+        assert_eq!(
+            lines(&metrics, "apiserver_request_duration_seconds_count"),
+            [count]
+        );
+        assert!(
+            lines(&metrics, "apiserver_current")
+                .iter()
+                .all(|line| line.ends_with(" 0"))
+        );
     }
 
     #[test]
@@ -332,7 +454,10 @@ mod tests {
         let running = metrics.start(Labels::of_resource(&pods, "watch", false), true, &|| true);
         let response = running.answered(Ok(Response::new(Body::empty()))).unwrap();
         let active = lines(&metrics, "apiserver_longrunning");
-        assert!(active.len() == 1 && active[0].contains("verb=\"WATCH\"") && active[0].ends_with(" 1"), "{active:?}");
+        assert!(
+            active.len() == 1 && active[0].contains("verb=\"WATCH\"") && active[0].ends_with(" 1"),
+            "{active:?}"
+        );
         drop(response);
         assert!(lines(&metrics, "apiserver_longrunning").is_empty());
         assert!(lines(&metrics, "apiserver_request_sli").is_empty());
@@ -344,7 +469,8 @@ mod tests {
         let metrics = Arc::new(RequestMetrics::default());
         for name in ["a", "b", "c"] {
             let path = path(&format!("/apis/{name}/v1/{name}"));
-            let running = metrics.start(Labels::of_resource(&path, "list", false), false, &|| false);
+            let running =
+                metrics.start(Labels::of_resource(&path, "list", false), false, &|| false);
             let _ = running.answered(Err(ApiError::unknown_resource()));
         }
         let total = lines(&metrics, "apiserver_request_total");

@@ -32,12 +32,20 @@ pub(crate) enum Encoding {
 /// # Errors
 /// 406 if there is none.
 pub(crate) fn response_format(headers: &HeaderMap, include: Include) -> Result<Format, ApiError> {
-    let accept = headers.get(ACCEPT).and_then(|v| v.to_str().ok()).unwrap_or("*/*");
+    let accept = headers
+        .get(ACCEPT)
+        .and_then(|v| v.to_str().ok())
+        .unwrap_or("*/*");
     for clause in accept.split(',') {
         let mut parts = clause.split(';').map(str::trim);
         let media = parts.next().unwrap_or_default();
-        let parameter =
-            |name: &str| clause.split(';').skip(1).map(str::trim).find_map(|p| p.strip_prefix(name)?.strip_prefix('='));
+        let parameter = |name: &str| {
+            clause
+                .split(';')
+                .skip(1)
+                .map(str::trim)
+                .find_map(|p| p.strip_prefix(name)?.strip_prefix('='))
+        };
         let yaml = media == "application/yaml";
         // `protobuf` converts the response if the client does not accept JSON.
         let is_json = matches!(media, "" | "*/*" | "application/*" | "application/json");
@@ -55,7 +63,10 @@ pub(crate) fn response_format(headers: &HeaderMap, include: Include) -> Result<F
             Some("Table") => return Ok(Format::Table(version, include)),
             Some("PartialObjectMetadata" | "PartialObjectMetadataList") => {
                 // Those who prefer protobuf expect items without, as it has them.
-                return Ok(Format::Partial(version, !accept.starts_with(protobuf::PROTOBUF)));
+                return Ok(Format::Partial(
+                    version,
+                    !accept.starts_with(protobuf::PROTOBUF),
+                ));
             }
             Some(_) => {}
         }
@@ -69,9 +80,20 @@ pub(crate) fn response_format(headers: &HeaderMap, include: Include) -> Result<F
 /// # Errors
 /// 406 if the client accepts nothing but a Table.
 pub(crate) fn refuse_table(headers: &HeaderMap) -> Result<(), ApiError> {
-    let accept = headers.get(ACCEPT).and_then(|value| value.to_str().ok()).unwrap_or_default();
-    if accept.split(',').all(|clause| clause.split(';').any(|parameter| parameter.trim() == "as=Table")) {
-        return Err(ApiError::new(406, "NotAcceptable", "the resource does not support being converted to a Table"));
+    let accept = headers
+        .get(ACCEPT)
+        .and_then(|value| value.to_str().ok())
+        .unwrap_or_default();
+    if accept.split(',').all(|clause| {
+        clause
+            .split(';')
+            .any(|parameter| parameter.trim() == "as=Table")
+    }) {
+        return Err(ApiError::new(
+            406,
+            "NotAcceptable",
+            "the resource does not support being converted to a Table",
+        ));
     }
     Ok(())
 }
@@ -98,16 +120,21 @@ pub(crate) fn aggregated(headers: &HeaderMap) -> Option<&'static str> {
     None
 }
 
-/// The requested encoding of the OpenAPI v2 document. kubectl accepts only protobuf, under names that have changed over
-/// time.
+/// The requested encoding of the OpenAPI v2 document. kubectl accepts only protobuf, under names
+/// that have changed over time.
 ///
 /// # Errors
 /// 406 if none is supported.
 pub(crate) fn openapi_v2(headers: &HeaderMap) -> Result<openapi::Encoding, ApiError> {
-    let accept = headers.get(ACCEPT).and_then(|v| v.to_str().ok()).unwrap_or("*/*");
+    let accept = headers
+        .get(ACCEPT)
+        .and_then(|v| v.to_str().ok())
+        .unwrap_or("*/*");
     for clause in accept.split(',') {
         match clause.split(';').next().unwrap_or_default().trim() {
-            "" | "*/*" | "application/*" | "application/json" => return Ok(openapi::Encoding::Json),
+            "" | "*/*" | "application/*" | "application/json" => {
+                return Ok(openapi::Encoding::Json);
+            }
             "application/com.github.proto-openapi.spec.v2@v1.0+protobuf"
             | "application/com.github.proto-openapi.spec.v2.v1.0+protobuf"
             | "application/com.github.googleapis.gnostic.OpenAPIv2@68f4ded+protobuf" => {
@@ -124,7 +151,10 @@ pub(crate) fn openapi_v2(headers: &HeaderMap) -> Result<openapi::Encoding, ApiEr
 /// The media type of the request body, without parameters.
 #[must_use]
 pub(crate) fn media_type(headers: &HeaderMap) -> &str {
-    let value = headers.get(CONTENT_TYPE).and_then(|v| v.to_str().ok()).unwrap_or_default();
+    let value = headers
+        .get(CONTENT_TYPE)
+        .and_then(|v| v.to_str().ok())
+        .unwrap_or_default();
     value.split(';').next().unwrap_or_default().trim()
 }
 
@@ -160,20 +190,28 @@ mod tests {
 
     #[test]
     fn headers_of_kubectl_are_understood() {
-        let format = |text: &str| response_format(&accept(text), Include::Metadata).map_err(|e| e.code);
+        let format =
+            |text: &str| response_format(&accept(text), Include::Metadata).map_err(|e| e.code);
         let table = "application/json;as=Table;v=v1;g=meta.k8s.io,application/json;as=Table;v=v1beta1;g=meta.k8s.io,\
                      application/json";
         assert_eq!(format(table), Ok(Format::Table("v1", Include::Metadata)));
-        assert_eq!(format("application/vnd.kubernetes.protobuf,application/json"), Ok(Format::Json));
+        assert_eq!(
+            format("application/vnd.kubernetes.protobuf,application/json"),
+            Ok(Format::Json)
+        );
         assert_eq!(format("application/json, */*"), Ok(Format::Json));
         assert_eq!(format("application/cbor"), Err(406));
-        let discovery = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList,application/json";
+        let discovery =
+            "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList,application/json";
         assert_eq!(aggregated(&accept(discovery)), Some("v2"));
         assert_eq!(aggregated(&accept("application/json")), None);
         let openapi = |text: &str| openapi_v2(&accept(text)).map_err(|e| e.code);
         let protobuf = "application/com.github.proto-openapi.spec.v2@v1.0+protobuf";
         assert_eq!(openapi(protobuf), Ok(openapi::Encoding::Protobuf));
-        assert_eq!(openapi("application/json, */*"), Ok(openapi::Encoding::Json));
+        assert_eq!(
+            openapi("application/json, */*"),
+            Ok(openapi::Encoding::Json)
+        );
         assert_eq!(openapi("text/html"), Err(406));
     }
 }

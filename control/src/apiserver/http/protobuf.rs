@@ -1,7 +1,7 @@
 //! Responses in protobuf, for clients that accept nothing else.
 //!
-//! Most Go clients ask for protobuf but also accept JSON, which the caches hold ready. Here, the finished JSON response is
-//! converted, so that no other part of the server needs to know.
+//! Most Go clients ask for protobuf but also accept JSON, which the caches hold ready. Here, the
+//! finished JSON response is converted, so that no other part of the server needs to know.
 
 use axum::body::Body;
 use bytes::Bytes;
@@ -24,49 +24,78 @@ pub(super) struct IsWatch;
 
 /// Whether the client accepts protobuf, but no JSON.
 pub(super) fn is_required(headers: &HeaderMap) -> bool {
-    let accept = headers.get(ACCEPT).and_then(|accept| accept.to_str().ok()).unwrap_or_default();
-    let mut types = accept.split(',').map(|clause| clause.split(';').next().unwrap_or_default().trim());
+    let accept = headers
+        .get(ACCEPT)
+        .and_then(|accept| accept.to_str().ok())
+        .unwrap_or_default();
+    let mut types = accept
+        .split(',')
+        .map(|clause| clause.split(';').next().unwrap_or_default().trim());
     accept.contains(PROTOBUF) && types.all(|media| media == PROTOBUF)
 }
 
 /// Converts a JSON response. Others, such as logs, stay as they are.
 pub(super) async fn convert(response: Response<Body>) -> Response<Body> {
-    let is_json = response.headers().get(CONTENT_TYPE).is_some_and(|found| found == "application/json");
+    let is_json = response
+        .headers()
+        .get(CONTENT_TYPE)
+        .is_some_and(|found| found == "application/json");
     if !is_json {
         return response;
     }
     let (mut parts, body) = response.into_parts();
     parts.headers.remove(CONTENT_LENGTH);
     if parts.extensions.get::<IsWatch>().is_some() {
-        parts
-            .headers
-            .insert(CONTENT_TYPE, HeaderValue::from_static("application/vnd.kubernetes.protobuf;stream=watch"));
+        parts.headers.insert(
+            CONTENT_TYPE,
+            HeaderValue::from_static("application/vnd.kubernetes.protobuf;stream=watch"),
+        );
         let events = body.into_data_stream().map_ok(|chunk| events(&chunk));
         return Response::from_parts(parts, Body::from_stream(events));
     }
-    let Ok(collected) = body.collect().await else { return respond::failure(&ApiError::internal("no response")) };
-    match serde_json::from_slice(&collected.to_bytes()).ok().and_then(|object| encoded(&object)) {
+    let Ok(collected) = body.collect().await else {
+        return respond::failure(&ApiError::internal("no response"));
+    };
+    match serde_json::from_slice(&collected.to_bytes())
+        .ok()
+        .and_then(|object| encoded(&object))
+    {
         Some(bytes) => {
-            parts.headers.insert(CONTENT_TYPE, HeaderValue::from_static(PROTOBUF));
+            parts
+                .headers
+                .insert(CONTENT_TYPE, HeaderValue::from_static(PROTOBUF));
             Response::from_parts(parts, Body::from(bytes))
         }
         None => {
-            let why = "only the following media types are accepted: application/json, application/yaml";
-            respond::failure(&ApiError::new(StatusCode::NOT_ACCEPTABLE.as_u16(), "NotAcceptable", why))
+            let why =
+                "only the following media types are accepted: application/json, application/yaml";
+            respond::failure(&ApiError::new(
+                StatusCode::NOT_ACCEPTABLE.as_u16(),
+                "NotAcceptable",
+                why,
+            ))
         }
     }
 }
 
 fn encoded(object: &Value) -> Option<Vec<u8>> {
-    protobuf::encode(object, &Gvk::from_api_version(object["apiVersion"].as_str()?, object["kind"].as_str()?))
+    protobuf::encode(
+        object,
+        &Gvk::from_api_version(object["apiVersion"].as_str()?, object["kind"].as_str()?),
+    )
 }
 
 /// Converts a chunk, which always has whole events. Each gets its length in front.
 fn events(chunk: &Bytes) -> Bytes {
     let mut out = Vec::with_capacity(chunk.len());
-    for line in chunk.split(|byte| *byte == b'\n').filter(|line| !line.is_empty()) {
+    for line in chunk
+        .split(|byte| *byte == b'\n')
+        .filter(|line| !line.is_empty())
+    {
         let event: Value = serde_json::from_slice(line).unwrap_or_default();
-        let Some(object) = encoded(&event["object"]) else { continue };
+        let Some(object) = encoded(&event["object"]) else {
+            continue;
+        };
         let event = protobuf::encode_event(event["type"].as_str().unwrap_or_default(), &object);
         out.extend_from_slice(&u32::try_from(event.len()).unwrap_or(u32::MAX).to_be_bytes());
         out.extend_from_slice(&event);
@@ -83,7 +112,10 @@ mod tests {
         for (accept, expected) in [
             ("application/vnd.kubernetes.protobuf", true),
             ("application/vnd.kubernetes.protobuf;stream=watch", true),
-            ("application/vnd.kubernetes.protobuf,application/json", false),
+            (
+                "application/vnd.kubernetes.protobuf,application/json",
+                false,
+            ),
             ("application/vnd.kubernetes.protobuf, */*", false),
             ("application/json", false),
         ] {

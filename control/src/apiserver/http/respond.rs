@@ -24,7 +24,9 @@ pub(crate) fn bytes(code: StatusCode, content_type: HeaderValue, body: Bytes) ->
     let mut response = Response::new(Body::from(body));
     *response.status_mut() = code;
     response.headers_mut().insert(CONTENT_TYPE, content_type);
-    response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-cache, private"));
+    response
+        .headers_mut()
+        .insert(CACHE_CONTROL, HeaderValue::from_static("no-cache, private"));
     response
 }
 
@@ -37,7 +39,11 @@ pub(crate) fn json(code: StatusCode, value: &Value) -> Response<Body> {
 /// A plain text response.
 #[must_use]
 pub(crate) fn text(code: StatusCode, body: impl Into<Bytes>) -> Response<Body> {
-    bytes(code, HeaderValue::from_static("text/plain; charset=utf-8"), body.into())
+    bytes(
+        code,
+        HeaderValue::from_static("text/plain; charset=utf-8"),
+        body.into(),
+    )
 }
 
 #[must_use]
@@ -52,12 +58,18 @@ pub(crate) fn encoded(value: &Value) -> Bytes {
 pub(crate) fn failure(error: &ApiError) -> Response<Body> {
     let code = StatusCode::from_u16(error.code).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     let mut response = json(code, &error.to_status());
-    let after = error.details.as_ref().and_then(|d| d["retryAfterSeconds"].as_u64());
-    // Clients repeat such requests by themselves. An eviction that its budget refuses has details, and must fail at once.
+    let after = error
+        .details
+        .as_ref()
+        .and_then(|d| d["retryAfterSeconds"].as_u64());
+    // Clients repeat such requests by themselves. An eviction that its budget refuses has details,
+    // and must fail at once.
     let is_passing = error.code == 503 || (error.code == 429 && error.details.is_none());
     let after = after.or(is_passing.then_some(1));
     if let Some(seconds) = after {
-        response.headers_mut().insert(RETRY_AFTER, HeaderValue::from(seconds));
+        response
+            .headers_mut()
+            .insert(RETRY_AFTER, HeaderValue::from(seconds));
     }
     response
 }
@@ -82,7 +94,12 @@ pub(crate) fn success(code: u16) -> Value {
 
 /// An object in the requested format.
 #[must_use]
-pub(crate) fn object(code: StatusCode, kind: &Kind, object: &Value, format: Format) -> Response<Body> {
+pub(crate) fn object(
+    code: StatusCode,
+    kind: &Kind,
+    object: &Value,
+    format: Format,
+) -> Response<Body> {
     // Other kinds, such as Status or Scale, have no table or metadata format.
     let foreign = object["kind"] != kind.kind;
     match format {
@@ -90,7 +107,10 @@ pub(crate) fn object(code: StatusCode, kind: &Kind, object: &Value, format: Form
         Format::Table(version, include) if !foreign => {
             let metadata = json!({"resourceVersion": object["metadata"]["resourceVersion"]});
             let list = std::slice::from_ref(object);
-            json(code, &table::table(kind, version, metadata, list, include, &clock::now()))
+            json(
+                code,
+                &table::table(kind, version, metadata, list, include, &clock::now()),
+            )
         }
         Format::Partial(version, _) if !foreign => json(code, &table::partial(object, version)),
         Format::Json | Format::Table(..) | Format::Partial(..) => json(code, object),
@@ -98,7 +118,11 @@ pub(crate) fn object(code: StatusCode, kind: &Kind, object: &Value, format: Form
 }
 
 fn yaml(code: StatusCode, value: &Value) -> Response<Body> {
-    bytes(code, HeaderValue::from_static("application/yaml"), kontiki_schema::yaml::to_string(value).into())
+    bytes(
+        code,
+        HeaderValue::from_static("application/yaml"),
+        kontiki_schema::yaml::to_string(value).into(),
+    )
 }
 
 /// A list in the requested format.
@@ -119,9 +143,10 @@ pub(crate) fn list(kind: &Kind, list: &List, format: Format) -> Response<Body> {
             Ok(value) => yaml(StatusCode::OK, &value),
             Err(error) => failure(&ApiError::internal(error)),
         },
-        Format::Table(version, include) => {
-            json(StatusCode::OK, &table::table(kind, version, metadata, &objects(), include, &clock::now()))
-        }
+        Format::Table(version, include) => json(
+            StatusCode::OK,
+            &table::table(kind, version, metadata, &objects(), include, &clock::now()),
+        ),
         Format::Partial(version, has_kinds) => {
             let mut list = table::partial_list(metadata, &objects(), version);
             if !has_kinds {
@@ -132,7 +157,8 @@ pub(crate) fn list(kind: &Kind, list: &List, format: Format) -> Response<Body> {
     })
 }
 
-/// Concatenates the encoded objects into a JSON list. As upstream, only custom resources repeat their kind in each item.
+/// Concatenates the encoded objects into a JSON list. As upstream, only custom resources repeat
+/// their kind in each item.
 fn joined(kind: &Kind, list: &List, metadata: &Value) -> Bytes {
     let size: usize = list.items.iter().map(|entry| entry.json.len() + 1).sum();
     let mut out = Vec::with_capacity(size + 256);
@@ -142,7 +168,11 @@ fn joined(kind: &Kind, list: &List, metadata: &Value) -> Bytes {
         kind.api_version()
     );
     out.extend_from_slice(head.as_bytes());
-    let typed_start = format!("{{\"kind\":\"{}\",\"apiVersion\":\"{}\",", &kind.kind, kind.api_version());
+    let typed_start = format!(
+        "{{\"kind\":\"{}\",\"apiVersion\":\"{}\",",
+        &kind.kind,
+        kind.api_version()
+    );
     let is_custom = kind.strategy.custom().is_some();
     for (index, entry) in list.items.iter().enumerate() {
         if index > 0 {
@@ -169,10 +199,15 @@ fn drop_type(object: &mut Value) {
     }
 }
 
-/// Adds `Warning` headers, which kubectl prints. Their total size is limited, because clients reject large headers.
+/// Adds `Warning` headers, which kubectl prints. Their total size is limited, because clients
+/// reject large headers.
 pub(crate) fn warn(response: &mut Response<Body>, warnings: &[String]) {
     let total: usize = warnings.iter().map(String::len).sum();
-    let each_max = if total > limits::WARNINGS_SIZE_MAX { limits::WARNING_SIZE_MAX } else { total };
+    let each_max = if total > limits::WARNINGS_SIZE_MAX {
+        limits::WARNING_SIZE_MAX
+    } else {
+        total
+    };
     let mut left = limits::WARNINGS_SIZE_MAX;
     for warning in warnings {
         let warning = truncated(warning, each_max);
@@ -182,7 +217,9 @@ pub(crate) fn warn(response: &mut Response<Body>, warnings: &[String]) {
         };
         let quoted = warning.replace('\\', "\\\\").replace('"', "\\\"");
         if let Ok(value) = HeaderValue::from_bytes(format!("299 - \"{quoted}\"").as_bytes()) {
-            response.headers_mut().append(HeaderName::from_static("warning"), value);
+            response
+                .headers_mut()
+                .append(HeaderName::from_static("warning"), value);
         }
     }
 }
@@ -196,6 +233,9 @@ mod tests {
         let mut refusal = ApiError::new(429, "TooManyRequests", "no disruption is allowed");
         refusal.details = Some(json!({"causes": []}));
         assert_eq!(failure(&refusal).headers().get(RETRY_AFTER), None);
-        assert_eq!(failure(&ApiError::too_many_requests(3)).headers()[RETRY_AFTER], "3");
+        assert_eq!(
+            failure(&ApiError::too_many_requests(3)).headers()[RETRY_AFTER],
+            "3"
+        );
     }
 }

@@ -49,8 +49,14 @@ pub(crate) enum Route {
 /// Parses a path.
 #[must_use]
 pub(crate) fn route(path: &str) -> Route {
-    let decoded: Option<Vec<String>> = path.split('/').filter(|s| !s.is_empty()).map(percent_decoded).collect();
-    let Some(segments) = decoded else { return Route::Unknown };
+    let decoded: Option<Vec<String>> = path
+        .split('/')
+        .filter(|s| !s.is_empty())
+        .map(percent_decoded)
+        .collect();
+    let Some(segments) = decoded else {
+        return Route::Unknown;
+    };
     let parts: Vec<&str> = segments.iter().map(String::as_str).collect();
     match parts.as_slice() {
         [] => Route::Root,
@@ -62,8 +68,14 @@ pub(crate) fn route(path: &str) -> Route {
         ["api"] => Route::CoreVersions,
         ["apis"] => Route::Groups,
         ["apis", group] => Route::Group((*group).to_owned()),
-        ["api", version] => Route::Resources { group: String::new(), version: (*version).to_owned() },
-        ["apis", group, version] => Route::Resources { group: (*group).to_owned(), version: (*version).to_owned() },
+        ["api", version] => Route::Resources {
+            group: String::new(),
+            version: (*version).to_owned(),
+        },
+        ["apis", group, version] => Route::Resources {
+            group: (*group).to_owned(),
+            version: (*version).to_owned(),
+        },
         ["openapi", "v2"] => Route::OpenApiV2,
         ["openapi", "v3"] => Route::OpenApiIndex,
         ["openapi", "v3", rest @ ..] => Route::OpenApi(rest.join("/")),
@@ -109,7 +121,9 @@ fn resource(group: &str, version: &str, rest: &[&str]) -> Route {
 pub(crate) fn verb(method: &Method, path: &ResourcePath, watch: bool) -> Option<&'static str> {
     let collection = path.name.is_none();
     Some(match *method {
-        Method::GET | Method::HEAD if (watch && path.subresource.is_none()) || path.watch => "watch",
+        Method::GET | Method::HEAD if (watch && path.subresource.is_none()) || path.watch => {
+            "watch"
+        }
         Method::GET | Method::HEAD if collection => "list",
         Method::GET | Method::HEAD => "get",
         Method::POST => "create",
@@ -139,7 +153,9 @@ fn percent_decoded(segment: &str) -> Option<String> {
         }
         out.push(code);
     }
-    String::from_utf8(out).ok().filter(|s| s != "." && s != "..")
+    String::from_utf8(out)
+        .ok()
+        .filter(|s| s != "." && s != "..")
 }
 
 #[cfg(test)]
@@ -157,16 +173,28 @@ mod tests {
     fn namespaced_and_cluster_scoped_paths_are_parsed() {
         let pods = path("/api/v1/namespaces/default/pods/a/log");
         assert_eq!(pods.namespace.as_deref(), Some("default"));
-        assert_eq!((pods.resource.as_str(), pods.name.as_deref()), ("pods", Some("a")));
+        assert_eq!(
+            (pods.resource.as_str(), pods.name.as_deref()),
+            ("pods", Some("a"))
+        );
         assert_eq!(pods.subresource.as_deref(), Some("log"));
         let all = path("/apis/batch/v1/jobs");
-        assert_eq!((all.group.as_str(), all.namespace, all.name), ("batch", None, None));
+        assert_eq!(
+            (all.group.as_str(), all.namespace, all.name),
+            ("batch", None, None)
+        );
         let namespace = path("/api/v1/namespaces/x/finalize");
-        assert_eq!((namespace.resource.as_str(), namespace.name.as_deref()), ("namespaces", Some("x")));
+        assert_eq!(
+            (namespace.resource.as_str(), namespace.name.as_deref()),
+            ("namespaces", Some("x"))
+        );
         assert_eq!(namespace.subresource.as_deref(), Some("finalize"));
         assert!(path("/api/v1/watch/pods").watch);
         let proxy = path("/api/v1/namespaces/default/services/https:a:web/proxy/b/c/");
-        assert_eq!((proxy.name.as_deref(), proxy.subresource.as_deref()), (Some("https:a:web"), Some("proxy")));
+        assert_eq!(
+            (proxy.name.as_deref(), proxy.subresource.as_deref()),
+            (Some("https:a:web"), Some("proxy"))
+        );
         assert_eq!(verb(&Method::GET, &proxy, true), Some("get"));
     }
 

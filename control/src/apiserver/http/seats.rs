@@ -35,7 +35,10 @@ struct State {
 
 impl Default for SeatQueue {
     fn default() -> Self {
-        Self { state: Mutex::default(), started: Instant::now() }
+        Self {
+            state: Mutex::default(),
+            started: Instant::now(),
+        }
     }
 }
 
@@ -49,7 +52,9 @@ impl Drop for Seat {
     fn drop(&mut self) {
         let mut state = self.queue.state.lock();
         state.waiting.remove(&self.ticket.number());
-        let seated = state.seats.leave(&self.ticket, self.queue.started.elapsed());
+        let seated = state
+            .seats
+            .leave(&self.ticket, self.queue.started.elapsed());
         for next in seated.iter().filter_map(|next| state.waiting.remove(next)) {
             // If that request has just timed out, dropping its `Seat` releases the seat again.
             let _ = next.send(());
@@ -67,13 +72,20 @@ impl SeatQueue {
         user: &User,
         request: &Attributes<'_>,
     ) -> Result<Option<Seat>, ApiError> {
-        let Some(flow) = classify(user, request) else { return Ok(None) };
+        let Some(flow) = classify(user, request) else {
+            return Ok(None);
+        };
         let (seat, called) = {
             let mut state = self.state.lock();
-            let seat = |ticket| Seat { queue: self.clone(), ticket };
+            let seat = |ticket| Seat {
+                queue: self.clone(),
+                ticket,
+            };
             match state.seats.arrive(flow, self.started.elapsed()) {
                 Outcome::Run(ticket) => return Ok(Some(seat(ticket))),
-                Outcome::Refused { retry_after_s } => return Err(ApiError::too_many_requests(retry_after_s)),
+                Outcome::Refused { retry_after_s } => {
+                    return Err(ApiError::too_many_requests(retry_after_s));
+                }
                 Outcome::Wait(ticket) => {
                     let (call, called) = oneshot::channel();
                     state.waiting.insert(ticket.number(), call);
@@ -93,7 +105,10 @@ pub(crate) fn is_long_running(request: &Attributes<'_>) -> bool {
     match request {
         Attributes::Resource(resource) => {
             resource.verb == "watch"
-                || matches!(resource.subresource, "attach" | "exec" | "log" | "portforward" | "proxy")
+                || matches!(
+                    resource.subresource,
+                    "attach" | "exec" | "log" | "portforward" | "proxy"
+                )
         }
         Attributes::Path { .. } => false,
     }
@@ -109,7 +124,10 @@ pub(crate) fn seated(answer: Response<Body>, seat: Option<Seat>) -> Response<Bod
 }
 
 /// Keeps `held` until the response is sent.
-pub(crate) fn holding<T: Send + Unpin + 'static>(answer: Response<Body>, held: T) -> Response<Body> {
+pub(crate) fn holding<T: Send + Unpin + 'static>(
+    answer: Response<Body>,
+    held: T,
+) -> Response<Body> {
     answer.map(|body| Body::new(Holding { body, _held: held }))
 }
 

@@ -1,8 +1,9 @@
 //! Watches and logs over WebSocket, and the tokens of clients that cannot set headers.
 //!
-//! A handler builds its usual streaming response and lets a [`Handshake`] turn it into a 101. The listener then
-//! [`relay`]s the same body as messages, so limits, revocation, metrics and the audit log need no second path.
-//! `exec`, `attach` and `portforward` do not come here: their node speaks the protocol.
+//! A handler builds its usual streaming response and lets a [`Handshake`] turn it into a 101. The
+//! listener then [`relay`]s the same body as messages, so limits, revocation, metrics and the audit
+//! log need no second path. `exec`, `attach` and `portforward` do not come here: their node speaks
+//! the protocol.
 
 use axum::body::Body;
 use base64::Engine as _;
@@ -10,8 +11,8 @@ use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use bytes::{Buf as _, Bytes};
 use futures::{SinkExt as _, StreamExt as _};
 use http::header::{
-    AUTHORIZATION, CONNECTION, CONTENT_TYPE, HeaderMap, HeaderValue, SEC_WEBSOCKET_ACCEPT, SEC_WEBSOCKET_KEY,
-    SEC_WEBSOCKET_PROTOCOL, SEC_WEBSOCKET_VERSION, UPGRADE,
+    AUTHORIZATION, CONNECTION, CONTENT_TYPE, HeaderMap, HeaderValue, SEC_WEBSOCKET_ACCEPT,
+    SEC_WEBSOCKET_KEY, SEC_WEBSOCKET_PROTOCOL, SEC_WEBSOCKET_VERSION, UPGRADE,
 };
 use http::{Response, StatusCode};
 use hyper::upgrade::{OnUpgrade, Upgraded};
@@ -34,21 +35,33 @@ use crate::limits;
 pub(super) const VERSION: &str = "13";
 /// Starts a subprotocol that carries a bearer token.
 const TOKEN_PROTOCOL: &str = "base64url.bearer.authorization.k8s.io.";
-const LOG_PROTOCOLS: [(&str, Framing); 2] =
-    [("binary.k8s.io", Framing::Binary), ("base64.binary.k8s.io", Framing::Base64)];
+const LOG_PROTOCOLS: [(&str, Framing); 2] = [
+    ("binary.k8s.io", Framing::Binary),
+    ("base64.binary.k8s.io", Framing::Base64),
+];
 
 pub(super) type Socket = WebSocketStream<TokioIo<Upgraded>>;
 
 fn is_requested(headers: &HeaderMap) -> bool {
-    headers.get(UPGRADE).is_some_and(|to| to.as_bytes().eq_ignore_ascii_case(b"websocket")) && is_upgrade(headers)
+    headers
+        .get(UPGRADE)
+        .is_some_and(|to| to.as_bytes().eq_ignore_ascii_case(b"websocket"))
+        && is_upgrade(headers)
 }
 
 fn protocols(headers: &HeaderMap) -> impl Iterator<Item = &str> {
-    let lists = headers.get_all(SEC_WEBSOCKET_PROTOCOL).iter().filter_map(|list| list.to_str().ok());
-    lists.flat_map(|list| list.split(',')).map(str::trim).filter(|name| !name.is_empty())
+    let lists = headers
+        .get_all(SEC_WEBSOCKET_PROTOCOL)
+        .iter()
+        .filter_map(|list| list.to_str().ok());
+    lists
+        .flat_map(|list| list.split(','))
+        .map(str::trim)
+        .filter(|name| !name.is_empty())
 }
 
-/// Moves a token from the subprotocols to `Authorization`, unless that has one. Nodes and pods never see it.
+/// Moves a token from the subprotocols to `Authorization`, unless that has one. Nodes and pods
+/// never see it.
 ///
 /// # Errors
 /// 401 for several tokens, a malformed one, or one without another subprotocol to answer with.
@@ -60,27 +73,34 @@ pub(super) fn adopt_token(headers: &mut HeaderMap) -> Result<(), ApiError> {
         protocols(headers).partition(|name| name.starts_with(TOKEN_PROTOCOL));
     let token = match tokens[..] {
         [] => return Ok(()),
-        [token] if !others.is_empty() => URL_SAFE_NO_PAD.decode(&token[TOKEN_PROTOCOL.len()..]).ok(),
+        [token] if !others.is_empty() => {
+            URL_SAFE_NO_PAD.decode(&token[TOKEN_PROTOCOL.len()..]).ok()
+        }
         _ => None,
     };
 
-    let others = HeaderValue::try_from(others.join(",")).ok().filter(|others| !others.is_empty());
+    let others = HeaderValue::try_from(others.join(","))
+        .ok()
+        .filter(|others| !others.is_empty());
     headers.remove(SEC_WEBSOCKET_PROTOCOL);
     headers.extend(others.map(|others| (SEC_WEBSOCKET_PROTOCOL, others)));
 
     if bearer_token(headers)?.is_none() {
-        let header = token.and_then(|token| HeaderValue::try_from([b"Bearer ", &token[..]].concat()).ok());
+        let header =
+            token.and_then(|token| HeaderValue::try_from([b"Bearer ", &token[..]].concat()).ok());
         headers.insert(AUTHORIZATION, header.ok_or_else(ApiError::unauthorized)?);
     }
     Ok(())
 }
 
-/// How the chunks of a body become messages. It marks the responses that the listener has to [`relay`].
+/// How the chunks of a body become messages. It marks the responses that the listener has to
+/// [`relay`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Framing {
     /// A text for each line. Chunks have whole lines.
     Lines,
-    /// A binary message for each part, without the four bytes of its length. Chunks have whole parts.
+    /// A binary message for each part, without the four bytes of its length. Chunks have whole
+    /// parts.
     LengthPrefixed,
     Binary,
     Base64,
@@ -91,15 +111,28 @@ impl Framing {
     pub(super) fn of(response: &Response<Body>) -> Option<Self> {
         let framing = *response.extensions().get::<Self>()?;
         let content_type = response.headers().get(CONTENT_TYPE);
-        let is_protobuf = content_type.is_some_and(|found| found.as_bytes().starts_with(PROTOBUF.as_bytes()));
-        Some(if is_protobuf { Self::LengthPrefixed } else { framing })
+        let is_protobuf =
+            content_type.is_some_and(|found| found.as_bytes().starts_with(PROTOBUF.as_bytes()));
+        Some(if is_protobuf {
+            Self::LengthPrefixed
+        } else {
+            framing
+        })
     }
 
     fn messages(self, mut chunk: Bytes) -> Vec<Message> {
         match self {
-            Self::Lines => String::from_utf8_lossy(&chunk).split_inclusive('\n').map(Message::text).collect(),
+            Self::Lines => String::from_utf8_lossy(&chunk)
+                .split_inclusive('\n')
+                .map(Message::text)
+                .collect(),
             Self::LengthPrefixed => {
-                let next = || chunk.try_get_u32().ok().map(|length| Message::Binary(chunk.split_to(length as usize)));
+                let next = || {
+                    chunk
+                        .try_get_u32()
+                        .ok()
+                        .map(|length| Message::Binary(chunk.split_to(length as usize)))
+                };
                 std::iter::from_fn(next).collect()
             }
             Self::Binary => vec![Message::Binary(chunk)],
@@ -115,9 +148,12 @@ pub(super) struct Handshake {
 }
 
 impl Handshake {
-    /// Watches have no subprotocols. But a browser that sends its token as one needs another one echoed.
+    /// Watches have no subprotocols. But a browser that sends its token as one needs another one
+    /// echoed.
     pub(super) fn of_watch(headers: &HeaderMap) -> Result<Option<Self>, ApiError> {
-        is_requested(headers).then(|| Self::new(headers, protocols(headers).next(), Framing::Lines)).transpose()
+        is_requested(headers)
+            .then(|| Self::new(headers, protocols(headers).next(), Framing::Lines))
+            .transpose()
     }
 
     pub(super) fn of_log(headers: &HeaderMap) -> Result<Option<Self>, ApiError> {
@@ -125,28 +161,56 @@ impl Handshake {
             return Ok(None);
         }
 
-        let known = protocols(headers).find_map(|name| LOG_PROTOCOLS.into_iter().find(|(known, _)| *known == name));
+        let known = protocols(headers)
+            .find_map(|name| LOG_PROTOCOLS.into_iter().find(|(known, _)| *known == name));
         match known {
             Some((name, framing)) => Self::new(headers, Some(name), framing).map(Some),
-            None if protocols(headers).next().is_none() => Self::new(headers, None, Framing::Binary).map(Some),
+            None if protocols(headers).next().is_none() => {
+                Self::new(headers, None, Framing::Binary).map(Some)
+            }
             None => {
                 let names = LOG_PROTOCOLS.map(|(name, _)| name).join(" or ");
-                Err(ApiError::new(403, "Forbidden", format!("the WebSocket protocol of a log must be {names}")))
+                Err(ApiError::new(
+                    403,
+                    "Forbidden",
+                    format!("the WebSocket protocol of a log must be {names}"),
+                ))
             }
         }
     }
 
-    fn new(request: &HeaderMap, protocol: Option<&str>, framing: Framing) -> Result<Self, ApiError> {
-        let has_version = request.get(SEC_WEBSOCKET_VERSION).is_some_and(|version| version == VERSION);
-        let key = request.get(SEC_WEBSOCKET_KEY).filter(|_| has_version).ok_or_else(|| {
-            ApiError::bad_request(format!("a WebSocket needs Sec-WebSocket-Key, and Sec-WebSocket-Version {VERSION}"))
-        })?;
+    fn new(
+        request: &HeaderMap,
+        protocol: Option<&str>,
+        framing: Framing,
+    ) -> Result<Self, ApiError> {
+        let has_version = request
+            .get(SEC_WEBSOCKET_VERSION)
+            .is_some_and(|version| version == VERSION);
+        let key = request
+            .get(SEC_WEBSOCKET_KEY)
+            .filter(|_| has_version)
+            .ok_or_else(|| {
+                ApiError::bad_request(format!(
+                    "a WebSocket needs Sec-WebSocket-Key, and Sec-WebSocket-Version {VERSION}"
+                ))
+            })?;
 
         let accept = derive_accept_key(key.as_bytes());
-        let fields = [(CONNECTION, "Upgrade"), (UPGRADE, "websocket"), (SEC_WEBSOCKET_ACCEPT, &*accept)];
+        let fields = [
+            (CONNECTION, "Upgrade"),
+            (UPGRADE, "websocket"),
+            (SEC_WEBSOCKET_ACCEPT, &*accept),
+        ];
         let mut headers = HeaderMap::new();
-        for (name, value) in fields.into_iter().chain(protocol.map(|name| (SEC_WEBSOCKET_PROTOCOL, name))) {
-            headers.insert(name, HeaderValue::from_str(value).map_err(ApiError::internal)?);
+        for (name, value) in fields
+            .into_iter()
+            .chain(protocol.map(|name| (SEC_WEBSOCKET_PROTOCOL, name)))
+        {
+            headers.insert(
+                name,
+                HeaderValue::from_str(value).map_err(ApiError::internal)?,
+            );
         }
 
         Ok(Self { headers, framing })
@@ -173,23 +237,40 @@ pub(super) async fn socket(connection: Upgraded, role: Role, message_size_max: u
 }
 
 /// Sends `body` until it ends, the client leaves, or `shutdown`.
-pub(super) async fn relay(client: OnUpgrade, body: Body, framing: Framing, shutdown: CancellationToken) {
+pub(super) async fn relay(
+    client: OnUpgrade,
+    body: Body,
+    framing: Framing,
+    shutdown: CancellationToken,
+) {
     let Ok(client) = client.await else { return };
     let mut socket = socket(client, Role::Server, limits::IGNORED_MESSAGE_SIZE_MAX).await;
 
-    if let Some(Err(error)) = shutdown.run_until_cancelled(send_all(&mut socket, body, framing)).await {
+    if let Some(Err(error)) = shutdown
+        .run_until_cancelled(send_all(&mut socket, body, framing))
+        .await
+    {
         return tracing::debug!(%error, "a WebSocket ended");
     }
 
     // Closing a socket with unread data would discard what the client has not received yet.
     let closing = async {
-        let _ = socket.close(Some(CloseFrame { code: CloseCode::Normal, reason: "".into() })).await;
+        let _ = socket
+            .close(Some(CloseFrame {
+                code: CloseCode::Normal,
+                reason: "".into(),
+            }))
+            .await;
         while let Some(Ok(_)) = socket.next().await {}
     };
     let _ = timeout(limits::DRAIN_TIMEOUT, closing).await;
 }
 
-async fn send_all(socket: &mut Socket, body: Body, framing: Framing) -> Result<(), tungstenite::Error> {
+async fn send_all(
+    socket: &mut Socket,
+    body: Body,
+    framing: Framing,
+) -> Result<(), tungstenite::Error> {
     let mut chunks = body.into_data_stream();
     // As upstream, an empty message tells the client of a log that the connection works.
     let mut messages = framing.messages(Bytes::new());
@@ -197,7 +278,9 @@ async fn send_all(socket: &mut Socket, body: Body, framing: Framing) -> Result<(
     loop {
         // This also sends the answer to a Ping or a Close, before more is read.
         let mut queued = futures::stream::iter(messages).map(Ok);
-        timeout(limits::UNREAD_TIMEOUT, socket.send_all(&mut queued)).await.map_err(std::io::Error::from)??;
+        timeout(limits::UNREAD_TIMEOUT, socket.send_all(&mut queued))
+            .await
+            .map_err(std::io::Error::from)??;
 
         messages = tokio::select! {
             chunk = chunks.next() => match chunk {
@@ -217,8 +300,15 @@ mod tests {
     use super::*;
 
     fn offering(protocols: &str) -> HeaderMap {
-        let fields = [(CONNECTION, "keep-alive, Upgrade"), (UPGRADE, "WebSocket"), (SEC_WEBSOCKET_PROTOCOL, protocols)];
-        fields.into_iter().map(|(name, value)| (name, value.parse().unwrap())).collect()
+        let fields = [
+            (CONNECTION, "keep-alive, Upgrade"),
+            (UPGRADE, "WebSocket"),
+            (SEC_WEBSOCKET_PROTOCOL, protocols),
+        ];
+        fields
+            .into_iter()
+            .map(|(name, value)| (name, value.parse().unwrap()))
+            .collect()
     }
 
     #[test]
@@ -226,19 +316,33 @@ mod tests {
         let mut headers = offering(&format!("a, {TOKEN_PROTOCOL}dG9rZW4, b"));
         adopt_token(&mut headers).unwrap();
         assert_eq!(
-            (bearer_token(&headers).unwrap(), Vec::from_iter(protocols(&headers))),
+            (
+                bearer_token(&headers).unwrap(),
+                Vec::from_iter(protocols(&headers))
+            ),
             (Some("token"), vec!["a", "b"])
         );
 
         let mut headers = offering(&format!("a, {TOKEN_PROTOCOL}dG9rZW4"));
         headers.insert(AUTHORIZATION, "Bearer first".parse().unwrap());
         adopt_token(&mut headers).unwrap();
-        assert_eq!((bearer_token(&headers).unwrap(), Vec::from_iter(protocols(&headers))), (Some("first"), vec!["a"]));
+        assert_eq!(
+            (
+                bearer_token(&headers).unwrap(),
+                Vec::from_iter(protocols(&headers))
+            ),
+            (Some("first"), vec!["a"])
+        );
     }
 
     #[test]
     fn a_refused_token_leaves_them_too() {
-        for offer in ["@dG9rZW4", "a, @dG9rZW4, @dG9rZW4", "a, @dG9rZW4=", "a, @Cg"] {
+        for offer in [
+            "@dG9rZW4",
+            "a, @dG9rZW4, @dG9rZW4",
+            "a, @dG9rZW4=",
+            "a, @Cg",
+        ] {
             let mut headers = offering(&offer.replace('@', TOKEN_PROTOCOL));
             assert_eq!(adopt_token(&mut headers).unwrap_err().code, 401, "{offer}");
             assert!(protocols(&headers).all(|name| name == "a"), "{offer}");

@@ -29,8 +29,17 @@ struct Index<'a> {
 }
 
 /// `None` for a kind that is not built in.
-pub(super) fn schema_name(Gvk { group, version, kind }: &Gvk) -> Option<&'static str> {
-    INDEX.kinds.get(format!("{group}/{version}/{kind}").as_str()).copied()
+pub(super) fn schema_name(
+    Gvk {
+        group,
+        version,
+        kind,
+    }: &Gvk,
+) -> Option<&'static str> {
+    INDEX
+        .kinds
+        .get(format!("{group}/{version}/{kind}").as_str())
+        .copied()
 }
 
 /// The schemas with these names, and all that they refer to.
@@ -54,10 +63,18 @@ fn collect_references(schema: &Value, names: &mut Vec<String>) {
         Value::Object(fields) => {
             // JSONSchemaProps has a property of this name, whose value is no string.
             let reference = fields.get("$ref").and_then(Value::as_str);
-            names.extend(reference.and_then(|target| target.strip_prefix(REFERENCE)).map(str::to_owned));
-            fields.values().for_each(|field| collect_references(field, names));
+            names.extend(
+                reference
+                    .and_then(|target| target.strip_prefix(REFERENCE))
+                    .map(str::to_owned),
+            );
+            fields
+                .values()
+                .for_each(|field| collect_references(field, names));
         }
-        Value::Array(items) => items.iter().for_each(|item| collect_references(item, names)),
+        Value::Array(items) => items
+            .iter()
+            .for_each(|item| collect_references(item, names)),
         _ => {}
     }
 }

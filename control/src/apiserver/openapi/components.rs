@@ -44,7 +44,10 @@ pub(super) fn of(kinds: &[&Kind]) -> Components {
     }
     add("", "v1", "DeleteOptions");
     add("", "v1", "Status");
-    let custom: Vec<_> = kinds.iter().filter_map(|kind| Some((kind.gvk(), custom::schema(kind)?))).collect();
+    let custom: Vec<_> = kinds
+        .iter()
+        .filter_map(|kind| Some((kind.gvk(), custom::schema(kind)?)))
+        .collect();
     let metadata = (!custom.is_empty()).then_some(built_in::OBJECT_META);
     let mut schemas = built_in::schemas(names.values().map(String::as_str).chain(metadata));
     for (name, schema) in &mut schemas {
@@ -57,7 +60,11 @@ pub(super) fn of(kinds: &[&Kind]) -> Components {
     }
     for (gvk, name) in &names {
         if let Some(schema) = schemas.get_mut(name) {
-            let Gvk { group, version, kind } = gvk;
+            let Gvk {
+                group,
+                version,
+                kind,
+            } = gvk;
             let served = json!({"group": group, "kind": kind, "version": version});
             match &mut schema["x-kubernetes-group-version-kind"] {
                 Value::Array(all) => all.push(served),
@@ -75,8 +82,12 @@ fn decorate_fields(definition: &str, schema: &mut Value) {
         .strip_prefix("io.k8s.api.")
         .or_else(|| definition.strip_prefix("io.k8s.apimachinery.pkg.apis."))
         .unwrap_or(definition);
-    let Some(message) = Table::get().named(short) else { return };
-    let Some(properties) = schema.get_mut("properties").and_then(Value::as_object_mut) else { return };
+    let Some(message) = Table::get().named(short) else {
+        return;
+    };
+    let Some(properties) = schema.get_mut("properties").and_then(Value::as_object_mut) else {
+        return;
+    };
     for field in message.fields() {
         if let Some(Value::Object(property)) = properties.get_mut(field.name) {
             decorate(property, field.patch);
@@ -99,7 +110,10 @@ fn decorate(property: &mut Map<String, Value>, patch: Patch) {
         strategies.push("retainKeys");
     }
     if !strategies.is_empty() {
-        property.insert("x-kubernetes-patch-strategy".into(), strategies.join(",").into());
+        property.insert(
+            "x-kubernetes-patch-strategy".into(),
+            strategies.join(",").into(),
+        );
     }
 }
 
@@ -120,7 +134,9 @@ fn wrap_references(schema: &mut Value) {
 
 /// The Rust types require `metadata`, but clients need not send it.
 fn drop_required_metadata(schema: &mut Value) {
-    let Some(map) = schema.as_object_mut() else { return };
+    let Some(map) = schema.as_object_mut() else {
+        return;
+    };
     if let Some(Value::Array(required)) = map.get_mut("required") {
         required.retain(|name| name != "metadata");
         if required.is_empty() {

@@ -12,7 +12,10 @@ pub(super) fn schema(kind: &Kind) -> Option<(String, Value)> {
     let group: Vec<&str> = kind.group.split('.').rev().collect();
     add_embedded(&mut schema);
     add_type_and_metadata(schema.as_object_mut()?);
-    Some((format!("{}.{}.{}", group.join("."), kind.version, kind.kind), schema))
+    Some((
+        format!("{}.{}.{}", group.join("."), kind.version, kind.kind),
+        schema,
+    ))
 }
 
 fn add_type_and_metadata(schema: &mut Map<String, Value>) {
@@ -37,7 +40,9 @@ fn add_type_and_metadata(schema: &mut Map<String, Value>) {
 
 /// Resources embedded in others have a type and metadata as well.
 fn add_embedded(schema: &mut Value) {
-    let Some(map) = schema.as_object_mut() else { return };
+    let Some(map) = schema.as_object_mut() else {
+        return;
+    };
     if let Some(Value::Object(properties)) = map.get_mut("properties") {
         properties.values_mut().for_each(add_embedded);
     }
@@ -51,7 +56,8 @@ fn add_embedded(schema: &mut Value) {
     }
 }
 
-/// [`simplify`] for the schema of a whole kind. If that keeps unknown fields, it is published as any object.
+/// [`simplify`] for the schema of a whole kind. If that keeps unknown fields, it is published as
+/// any object.
 pub(super) fn simplify_root(schema: &mut Value) {
     const KIND: &str = "x-kubernetes-group-version-kind";
     if schema["x-kubernetes-preserve-unknown-fields"] == true {
@@ -61,12 +67,16 @@ pub(super) fn simplify_root(schema: &mut Value) {
     }
 }
 
-/// Removes what the v2 parser of kubectl does not understand. Unknown fields and nulls leave a value without a type, which
-/// that parser accepts.
+/// Removes what the v2 parser of kubectl does not understand. Unknown fields and nulls leave a
+/// value without a type, which that parser accepts.
 fn simplify(schema: &mut Value) {
-    let Some(map) = schema.as_object_mut() else { return };
+    let Some(map) = schema.as_object_mut() else {
+        return;
+    };
     // `allOf` with a description is how v3 refers to another schema.
-    let is_reference = map.get("allOf").is_some_and(|all| all[0].get("$ref").is_some());
+    let is_reference = map
+        .get("allOf")
+        .is_some_and(|all| all[0].get("$ref").is_some());
     for alternatives in ["allOf", "anyOf", "oneOf", "not"] {
         if alternatives != "allOf" || !is_reference {
             map.shift_remove(alternatives);
@@ -75,8 +85,15 @@ fn simplify(schema: &mut Value) {
     let is_set = |map: &Map<String, Value>, field: &str| map.get(field) == Some(&Value::Bool(true));
     let is_nullable = is_set(map, "nullable");
     if is_nullable || is_set(map, "x-kubernetes-preserve-unknown-fields") {
-        let is_untyped = is_nullable || matches!(map.get("type"), Some(kind) if kind == "object" || kind == "array");
-        for field in ["items", "properties", "additionalProperties", "required", "nullable"] {
+        let is_untyped = is_nullable
+            || matches!(map.get("type"), Some(kind) if kind == "object" || kind == "array");
+        for field in [
+            "items",
+            "properties",
+            "additionalProperties",
+            "required",
+            "nullable",
+        ] {
             map.shift_remove(field);
         }
         if is_untyped {
@@ -105,6 +122,9 @@ mod tests {
             "properties": {"kind": {"type": "string"}},
         });
         simplify_root(&mut schema);
-        assert_eq!(schema, json!({"type": "object", "x-kubernetes-group-version-kind": kind}));
+        assert_eq!(
+            schema,
+            json!({"type": "object", "x-kubernetes-group-version-kind": kind})
+        );
     }
 }

@@ -1,8 +1,9 @@
 //! Encodes the v2 document as gnostic's protobuf `openapi.v2.Document`, which kubectl requests.
 //!
-//! There is a function per message, which writes directly from the JSON tree; intermediate structs would double the
-//! memory. Only keywords that our documents use are supported, and a test covers them all. Field numbers are those in
-//! `openapiv2/OpenAPIv2.proto` of github.com/google/gnostic-models.
+//! There is a function per message, which writes directly from the JSON tree; intermediate structs
+//! would double the memory. Only keywords that our documents use are supported, and a test covers
+//! them all. Field numbers are those in `openapiv2/OpenAPIv2.proto` of
+//! github.com/google/gnostic-models.
 
 use serde_json::{Map, Value};
 
@@ -55,7 +56,9 @@ fn operation(out: &mut Vec<u8>, value: &Value) {
             "consumes" => texts(out, 7, value),
             "parameters" => parameters(out, 8, value),
             "responses" => message(out, 9, |out| {
-                named(out, 1, value, |out, value| message(out, 1, |out| response(out, value)));
+                named(out, 1, value, |out, value| {
+                    message(out, 1, |out| response(out, value))
+                });
             }),
             _ => extension(out, 13, key, value),
         }
@@ -78,8 +81,12 @@ fn parameters(out: &mut Vec<u8>, tag: u32, value: &Value) {
         message(out, tag, |out| {
             message(out, 1, |out| match parameter["in"].as_str() {
                 Some("body") => message(out, 1, |out| body_parameter(out, parameter)),
-                Some("query") => message(out, 2, |out| message(out, 3, |out| plain_parameter(out, parameter, &QUERY))),
-                Some("path") => message(out, 2, |out| message(out, 4, |out| plain_parameter(out, parameter, &PATH))),
+                Some("query") => message(out, 2, |out| {
+                    message(out, 3, |out| plain_parameter(out, parameter, &QUERY))
+                }),
+                Some("path") => message(out, 2, |out| {
+                    message(out, 4, |out| plain_parameter(out, parameter, &PATH))
+                }),
                 other => panic!("unsupported parameter location {other:?}"),
             });
         });
@@ -106,8 +113,16 @@ struct Numbers {
     extension: u32,
 }
 
-const QUERY: Numbers = Numbers { kind: 6, unique_items: 20, extension: 23 };
-const PATH: Numbers = Numbers { kind: 5, unique_items: 19, extension: 22 };
+const QUERY: Numbers = Numbers {
+    kind: 6,
+    unique_items: 20,
+    extension: 23,
+};
+const PATH: Numbers = Numbers {
+    kind: 5,
+    unique_items: 19,
+    extension: 22,
+};
 
 fn plain_parameter(out: &mut Vec<u8>, value: &Value, numbers: &Numbers) {
     for (key, value) in object(value) {
@@ -152,7 +167,9 @@ fn schema(out: &mut Vec<u8>, value: &Value) {
             }),
             "type" => message(out, 22, |out| text(out, 1, value)),
             "items" => message(out, 23, |out| message(out, 1, |out| schema(out, value))),
-            "allOf" => array(value).iter().for_each(|value| message(out, 24, |out| schema(out, value))),
+            "allOf" => array(value)
+                .iter()
+                .for_each(|value| message(out, 24, |out| schema(out, value))),
             "properties" => message(out, 25, |out| named(out, 1, value, schema)),
             "example" => any(out, 30, value),
             _ if key.starts_with("x-") => extension(out, 31, key, value),
@@ -193,7 +210,11 @@ fn message(out: &mut Vec<u8>, tag: u32, fields: impl FnOnce(&mut Vec<u8>)) {
 }
 
 fn text(out: &mut Vec<u8>, tag: u32, value: &Value) {
-    bytes(out, tag, value.as_str().expect("this keyword is a string").as_bytes());
+    bytes(
+        out,
+        tag,
+        value.as_str().expect("this keyword is a string").as_bytes(),
+    );
 }
 
 fn texts(out: &mut Vec<u8>, tag: u32, value: &Value) {
@@ -212,7 +233,12 @@ fn integer(out: &mut Vec<u8>, tag: u32, value: &Value) {
 
 fn double(out: &mut Vec<u8>, tag: u32, value: &Value) {
     varint(out, u64::from((tag << 3) | 1));
-    out.extend_from_slice(&value.as_f64().expect("this keyword is a number").to_le_bytes());
+    out.extend_from_slice(
+        &value
+            .as_f64()
+            .expect("this keyword is a number")
+            .to_le_bytes(),
+    );
 }
 
 fn bytes(out: &mut Vec<u8>, tag: u32, bytes: &[u8]) {

@@ -1,7 +1,8 @@
 //! `paths`: the operations of each kind, with the parameters and extensions that clients look for.
 //!
-//! PATCH operations list their media types, because kubectl only computes strategic merge patches from these documents
-//! if they do. Otherwise it fetches `/openapi/v2` for each apply, and then falls back to its built-in types.
+//! PATCH operations list their media types, because kubectl only computes strategic merge patches
+//! from these documents if they do. Otherwise it fetches `/openapi/v2` for each apply, and then
+//! falls back to its built-in types.
 
 use kontiki_kinds::catalog::Kind;
 use serde_json::{Map, Value, json};
@@ -19,15 +20,29 @@ struct Body<'a> {
 }
 
 /// Adds the paths of a kind and its subresources.
-pub(super) fn add(paths: &mut Map<String, Value>, kind: &Kind, root: &str, components: &Components) {
+pub(super) fn add(
+    paths: &mut Map<String, Value>,
+    kind: &Kind,
+    root: &str,
+    components: &Components,
+) {
     let schema = components.reference(&kind.group, &kind.version, &kind.kind);
     let is_custom = kind.strategy.custom().is_some();
-    let body = Body { group: &kind.group, version: &kind.version, kind: &kind.kind, schema, is_custom };
+    let body = Body {
+        group: &kind.group,
+        version: &kind.version,
+        kind: &kind.kind,
+        schema,
+        is_custom,
+    };
     let plural = &kind.resource;
     let operations = |candidates: &[(&str, &str, &str)], parameters: &Value| {
-        let served = candidates.iter().filter(|(verb, ..)| kind.verbs.iter().any(|served| served == verb));
-        let mut operations: Map<String, Value> =
-            served.map(|(_, method, action)| ((*method).to_owned(), operation(action, &body))).collect();
+        let served = candidates
+            .iter()
+            .filter(|(verb, ..)| kind.verbs.iter().any(|served| served == verb));
+        let mut operations: Map<String, Value> = served
+            .map(|(_, method, action)| ((*method).to_owned(), operation(action, &body)))
+            .collect();
         add_parameters(&mut operations, parameters.clone());
         Value::Object(operations)
     };
@@ -45,7 +60,11 @@ pub(super) fn add(paths: &mut Map<String, Value>, kind: &Kind, root: &str, compo
     paths.insert(
         collection,
         operations(
-            &[("list", "get", "list"), ("create", "post", "post"), ("deletecollection", "delete", "deletecollection")],
+            &[
+                ("list", "get", "list"),
+                ("create", "post", "post"),
+                ("deletecollection", "delete", "deletecollection"),
+            ],
             &parameters,
         ),
     );
@@ -66,9 +85,16 @@ pub(super) fn add(paths: &mut Map<String, Value>, kind: &Kind, root: &str, compo
         ),
     );
     for subresource in &kind.subresources {
-        let schema = components.reference(&subresource.group, &subresource.version, &subresource.kind);
+        let schema =
+            components.reference(&subresource.group, &subresource.version, &subresource.kind);
         let (group, version) = (&subresource.group, &subresource.version);
-        let body = Body { group, version, kind: &subresource.kind, schema, is_custom };
+        let body = Body {
+            group,
+            version,
+            kind: &subresource.kind,
+            schema,
+            is_custom,
+        };
         let mut operations = Map::new();
         for verb in &subresource.verbs {
             let (method, action) = match verb.as_str() {
@@ -82,7 +108,10 @@ pub(super) fn add(paths: &mut Map<String, Value>, kind: &Kind, root: &str, compo
             operations.insert(method.into(), operation(action, &body));
         }
         add_parameters(&mut operations, parameters.clone());
-        paths.insert(format!("{item}/{}", &subresource.name), Value::Object(operations));
+        paths.insert(
+            format!("{item}/{}", &subresource.name),
+            Value::Object(operations),
+        );
     }
 }
 
@@ -94,7 +123,13 @@ fn add_parameters(owner: &mut Map<String, Value>, parameters: Value) {
 }
 
 fn operation(action: &str, body: &Body<'_>) -> Value {
-    let Body { group, version, kind, schema, is_custom } = body;
+    let Body {
+        group,
+        version,
+        kind,
+        schema,
+        is_custom,
+    } = body;
     let mut operation = json!({
         "x-kubernetes-action": action,
         "x-kubernetes-group-version-kind": {"group": group, "kind": kind, "version": version},
@@ -104,13 +139,27 @@ fn operation(action: &str, body: &Body<'_>) -> Value {
         add_parameters(operation, query_parameters(action));
     }
     if let "post" | "put" = action {
-        operation["requestBody"] = json!({"content": {"application/json": {"schema": schema}}, "required": true});
+        operation["requestBody"] =
+            json!({"content": {"application/json": {"schema": schema}}, "required": true});
     }
     if action == "patch" {
-        let types = ["json-patch+json", "merge-patch+json", "strategic-merge-patch+json", "apply-patch+yaml"];
-        let types = types.into_iter().filter(|name| !is_custom || !name.starts_with("strategic"));
-        let content: Map<String, Value> =
-            types.map(|t| (format!("application/{t}"), json!({"schema": {"type": "object"}}))).collect();
+        let types = [
+            "json-patch+json",
+            "merge-patch+json",
+            "strategic-merge-patch+json",
+            "apply-patch+yaml",
+        ];
+        let types = types
+            .into_iter()
+            .filter(|name| !is_custom || !name.starts_with("strategic"));
+        let content: Map<String, Value> = types
+            .map(|t| {
+                (
+                    format!("application/{t}"),
+                    json!({"schema": {"type": "object"}}),
+                )
+            })
+            .collect();
         operation["requestBody"] = json!({"content": content, "required": true});
     }
     operation
@@ -119,32 +168,68 @@ fn operation(action: &str, body: &Body<'_>) -> Value {
 fn query_parameters(action: &str) -> Value {
     let names: &[(&str, &str)] = match action {
         "post" | "put" => &[
-            ("dryRun", "When present, indicates that modifications should not be persisted."),
-            ("fieldManager", "The name of the actor that makes these changes."),
+            (
+                "dryRun",
+                "When present, indicates that modifications should not be persisted.",
+            ),
+            (
+                "fieldManager",
+                "The name of the actor that makes these changes.",
+            ),
             ("fieldValidation", FIELD_VALIDATION),
         ],
         "patch" => &[
-            ("dryRun", "When present, indicates that modifications should not be persisted."),
-            ("fieldManager", "The name of the actor that makes these changes."),
+            (
+                "dryRun",
+                "When present, indicates that modifications should not be persisted.",
+            ),
+            (
+                "fieldManager",
+                "The name of the actor that makes these changes.",
+            ),
             ("fieldValidation", FIELD_VALIDATION),
-            ("force", "Force re-acquires conflicting fields of other managers in a server-side apply."),
+            (
+                "force",
+                "Force re-acquires conflicting fields of other managers in a server-side apply.",
+            ),
         ],
         "list" => &[
-            ("allowWatchBookmarks", "Requests watch events of type BOOKMARK."),
+            (
+                "allowWatchBookmarks",
+                "Requests watch events of type BOOKMARK.",
+            ),
             ("continue", "The continue token of the previous chunk."),
             ("fieldSelector", "Restricts the objects by their fields."),
             ("labelSelector", "Restricts the objects by their labels."),
             ("limit", "The most objects to return in a chunk."),
-            ("resourceVersion", "Constrains which resource versions a request may be served from."),
-            ("resourceVersionMatch", "Determines how resourceVersion is applied."),
-            ("sendInitialEvents", "Starts a watch with the current objects."),
+            (
+                "resourceVersion",
+                "Constrains which resource versions a request may be served from.",
+            ),
+            (
+                "resourceVersionMatch",
+                "Determines how resourceVersion is applied.",
+            ),
+            (
+                "sendInitialEvents",
+                "Starts a watch with the current objects.",
+            ),
             ("timeoutSeconds", "Limits the duration of the call."),
             ("watch", "Streams changes instead of returning a list."),
         ],
         "delete" | "deletecollection" => &[
-            ("dryRun", "When present, indicates that modifications should not be persisted."),
-            ("gracePeriodSeconds", "The seconds before the object is removed."),
-            ("propagationPolicy", "Whether and how dependents are deleted: Orphan, Background or Foreground."),
+            (
+                "dryRun",
+                "When present, indicates that modifications should not be persisted.",
+            ),
+            (
+                "gracePeriodSeconds",
+                "The seconds before the object is removed.",
+            ),
+            (
+                "propagationPolicy",
+                "Whether and how dependents are deleted: Orphan, Background or Foreground.",
+            ),
         ],
         _ => &[],
     };
@@ -174,7 +259,10 @@ fn path_parameters(is_namespaced: bool, is_named: bool) -> Value {
         parameters.push(parameter("name", "name of the object"));
     }
     if is_namespaced {
-        parameters.push(parameter("namespace", "object name and auth scope, such as for teams and projects"));
+        parameters.push(parameter(
+            "namespace",
+            "object name and auth scope, such as for teams and projects",
+        ));
     }
     Value::Array(parameters)
 }

@@ -1,8 +1,8 @@
 //! Converts v3 schemas and paths to the v2 document (Swagger 2.0).
 //!
-//! The target is kube-openapi's parser in kubectl, which is stricter than the specification. It accepts siblings of
-//! `$ref`, but no `allOf`, exactly one type, and no list without items. Like kube-apiserver, int-or-string becomes a
-//! string, which that parser accepts for any scalar.
+//! The target is kube-openapi's parser in kubectl, which is stricter than the specification. It
+//! accepts siblings of `$ref`, but no `allOf`, exactly one type, and no list without items. Like
+//! kube-apiserver, int-or-string becomes a string, which that parser accepts for any scalar.
 
 use serde_json::{Map, Value, json};
 
@@ -25,10 +25,15 @@ pub(super) fn convert(paths: &mut Map<String, Value>, schemas: &mut Map<String, 
 }
 
 fn convert_schema(schema: &mut Value) {
-    let Some(map) = schema.as_object_mut() else { return };
+    let Some(map) = schema.as_object_mut() else {
+        return;
+    };
     if let Some(Value::Array(mut all)) = map.shift_remove("allOf") {
         // The wrapper only existed to allow a description.
-        let one = all.pop().filter(|_| all.is_empty()).expect("allOf wraps a single reference");
+        let one = all
+            .pop()
+            .filter(|_| all.is_empty())
+            .expect("allOf wraps a single reference");
         map.insert("$ref".into(), one["$ref"].clone());
     }
     // v2 has no alternatives. Like kube-apiserver, allow anything instead.
@@ -53,7 +58,11 @@ fn convert_schema(schema: &mut Value) {
 /// v2 has body parameters, and lists media types on the operation.
 fn convert_operation(operation: &mut Map<String, Value>) {
     operation.insert("produces".into(), json!(["application/json"]));
-    for response in operation["responses"].as_object_mut().into_iter().flat_map(Map::values_mut) {
+    for response in operation["responses"]
+        .as_object_mut()
+        .into_iter()
+        .flat_map(Map::values_mut)
+    {
         let (_, schema) = take_content(response);
         response["schema"] = schema;
     }
@@ -61,7 +70,10 @@ fn convert_operation(operation: &mut Map<String, Value>) {
     if let Some(mut body) = operation.shift_remove("requestBody") {
         let (types, schema) = take_content(&mut body);
         operation.insert("consumes".into(), json!(types));
-        let parameters = operation.entry("parameters").or_insert_with(|| json!([])).as_array_mut();
+        let parameters = operation
+            .entry("parameters")
+            .or_insert_with(|| json!([]))
+            .as_array_mut();
         let parameters = parameters.expect("a list");
         parameters.push(json!({"name": "body", "in": "body", "required": true, "schema": schema}));
     }
@@ -69,16 +81,33 @@ fn convert_operation(operation: &mut Map<String, Value>) {
 
 /// Removes the content. Returns its media types and schema.
 fn take_content(of: &mut Value) -> (Vec<String>, Value) {
-    let content = of.as_object_mut().and_then(|map| map.shift_remove("content"));
-    let Some(Value::Object(content)) = content else { panic!("bodies and responses have content") };
-    let mut schema = content.values().next().map(|typed| typed["schema"].clone()).expect("content has a type");
+    let content = of
+        .as_object_mut()
+        .and_then(|map| map.shift_remove("content"));
+    let Some(Value::Object(content)) = content else {
+        panic!("bodies and responses have content")
+    };
+    let mut schema = content
+        .values()
+        .next()
+        .map(|typed| typed["schema"].clone())
+        .expect("content has a type");
     convert_schema(&mut schema);
-    (content.into_iter().map(|(media_type, _)| media_type).collect(), schema)
+    (
+        content
+            .into_iter()
+            .map(|(media_type, _)| media_type)
+            .collect(),
+        schema,
+    )
 }
 
-/// Inlines the schemas of parameters. Empty lists are removed, because protobuf cannot represent them.
+/// Inlines the schemas of parameters. Empty lists are removed, because protobuf cannot represent
+/// them.
 fn convert_parameters(of: &mut Map<String, Value>) {
-    let Some(Value::Array(parameters)) = of.get_mut("parameters") else { return };
+    let Some(Value::Array(parameters)) = of.get_mut("parameters") else {
+        return;
+    };
     for parameter in parameters.iter_mut().filter_map(Value::as_object_mut) {
         if let Some(Value::Object(schema)) = parameter.shift_remove("schema") {
             parameter.extend(schema);

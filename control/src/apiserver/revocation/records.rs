@@ -1,4 +1,5 @@
-//! The store's records of issued kubeconfigs and of revocations, for API servers and `kontiki kubeconfig`.
+//! The store's records of issued kubeconfigs and of revocations, for API servers and
+//! `kontiki kubeconfig`.
 
 use bytes::Bytes;
 use kontiki_auth::authentication::certificate::{Certificate, Mark};
@@ -23,18 +24,54 @@ struct Issued {
 
 /// Adds a kubeconfig's certificate to those that [`issued`] returns.
 pub async fn register(storage: &Storage, certificate: &Certificate) -> Result<(), StoreFailure> {
-    let Certificate { id, user, groups, expires_s, mark } = certificate.clone();
-    let epoch = if let Some(Mark::Epoch(epoch)) = mark { Some(epoch) } else { None };
+    let Certificate {
+        id,
+        user,
+        groups,
+        expires_s,
+        mark,
+    } = certificate.clone();
+    let epoch = if let Some(Mark::Epoch(epoch)) = mark {
+        Some(epoch)
+    } else {
+        None
+    };
     let key = format!("{ISSUED}{id}");
-    storage.create(key, encode(&Issued { id, user, groups, expires_s, epoch }), &[], 0).await.map(drop)
+    storage
+        .create(
+            key,
+            encode(&Issued {
+                id,
+                user,
+                groups,
+                expires_s,
+                epoch,
+            }),
+            &[],
+            0,
+        )
+        .await
+        .map(drop)
 }
 
 /// The certificates of all registered kubeconfigs, including revoked ones.
 pub async fn issued(storage: &Storage) -> Result<Vec<Certificate>, StoreFailure> {
     let (all, _) = all(storage, ISSUED).await?;
     let read = |stored: &Stored| {
-        let Issued { id, user, groups, expires_s, epoch } = serde_json::from_slice(&stored.value).ok()?;
-        Some(Certificate { id, user, groups, expires_s, mark: epoch.map(Mark::Epoch) })
+        let Issued {
+            id,
+            user,
+            groups,
+            expires_s,
+            epoch,
+        } = serde_json::from_slice(&stored.value).ok()?;
+        Some(Certificate {
+            id,
+            user,
+            groups,
+            expires_s,
+            mark: epoch.map(Mark::Epoch),
+        })
     };
     Ok(all.iter().filter_map(read).collect())
 }
@@ -43,29 +80,51 @@ pub async fn issued(storage: &Storage) -> Result<Vec<Certificate>, StoreFailure>
 pub async fn revoked(storage: &Storage) -> Result<(Revoked, i64), StoreFailure> {
     let (all, revision) = all(storage, REVOKED).await?;
     let mut revoked = Revoked::default();
-    all.iter().for_each(|stored| apply(&mut revoked, &stored.key, Some(&stored.value)));
+    all.iter()
+        .for_each(|stored| apply(&mut revoked, &stored.key, Some(&stored.value)));
     Ok((revoked, revision))
 }
 
 /// Applies the put or the deletion of a key.
 pub(super) fn apply(revoked: &mut Revoked, key: &[u8], value: Option<&[u8]>) {
-    revoked.set(&String::from_utf8_lossy(&key[REVOKED.len()..]), value.map(decode));
+    revoked.set(
+        &String::from_utf8_lossy(&key[REVOKED.len()..]),
+        value.map(decode),
+    );
 }
 
 /// Revokes a single certificate, unless it is revoked already.
 pub async fn revoke(storage: &Storage, certificate: &Certificate) -> Result<(), StoreFailure> {
-    let record = Record { epoch: 0, expires_s: certificate.expires_s };
-    storage.create(key(&Target::Certificate(certificate.id.clone())), encode(&record), &[], 0).await.map(drop)
+    let record = Record {
+        epoch: 0,
+        expires_s: certificate.expires_s,
+    };
+    storage
+        .create(
+            key(&Target::Certificate(certificate.id.clone())),
+            encode(&record),
+            &[],
+            0,
+        )
+        .await
+        .map(drop)
 }
 
-/// Revokes the `admin.kubeconfig`s that a removed member's server has written. The store never forgets such a member,
-/// so neither does the record.
+/// Revokes the `admin.kubeconfig`s that a removed member's server has written. The store never
+/// forgets such a member, so neither does the record.
 pub async fn revoke_member(storage: &Storage, id: u64) -> Result<(), StoreFailure> {
-    let record = Record { epoch: 0, expires_s: u64::MAX };
-    storage.create(key(&Target::Member(id)), encode(&record), &[], 0).await.map(drop)
+    let record = Record {
+        epoch: 0,
+        expires_s: u64::MAX,
+    };
+    storage
+        .create(key(&Target::Member(id)), encode(&record), &[], 0)
+        .await
+        .map(drop)
 }
 
-/// Undoes [`revoke_member`]. A cluster that is restored on the machine of a removed member may give it the same ID.
+/// Undoes [`revoke_member`]. A cluster that is restored on the machine of a removed member may give
+/// it the same ID.
 pub async fn readmit_member(storage: &Storage, id: u64) -> Result<(), StoreFailure> {
     if let (Some(stored), _) = storage.get(key(&Target::Member(id))).await? {
         storage.delete(stored.key, stored.mod_revision).await?;
@@ -75,41 +134,66 @@ pub async fn readmit_member(storage: &Storage, id: u64) -> Result<(), StoreFailu
 
 /// The epoch for a new certificate of this node.
 pub async fn epoch(storage: &Storage, node_name: &str) -> Result<u64, StoreFailure> {
-    let (stored, _) = storage.get(key(&Target::Node(node_name.to_owned()))).await?;
+    let (stored, _) = storage
+        .get(key(&Target::Node(node_name.to_owned())))
+        .await?;
     Ok(stored.map_or(0, |stored| decode(&stored.value).epoch))
 }
 
 /// The write that starts the next epoch of a node, for the transaction that deletes its Node.
-pub(crate) async fn end_epoch(storage: &Storage, node_name: &str) -> Result<Precondition, StoreFailure> {
+pub(crate) async fn end_epoch(
+    storage: &Storage,
+    node_name: &str,
+) -> Result<Precondition, StoreFailure> {
     let key = key(&Target::Node(node_name.to_owned()));
     let (stored, _) = storage.get(key.clone()).await?;
-    let (previous, mod_revision) = stored.map_or((0, 0), |stored| (decode(&stored.value).epoch, stored.mod_revision));
+    let (previous, mod_revision) = stored.map_or((0, 0), |stored| {
+        (decode(&stored.value).epoch, stored.mod_revision)
+    });
     // Nobody knows the lifetimes of the node's certificates, but none outlives the CA.
     let expires_s = clock::unix_s() + kontiki_auth::limits::CA_LIFETIME.as_secs();
-    let value = encode(&Record { epoch: next_epoch(previous, clock::unix_ms()), expires_s });
-    Ok(Precondition::Replace { key, mod_revision, value })
+    let value = encode(&Record {
+        epoch: next_epoch(previous, clock::unix_ms()),
+        expires_s,
+    });
+    Ok(Precondition::Replace {
+        key,
+        mod_revision,
+        value,
+    })
 }
 
 /// The revocations that cover one certificate, as the store has them now.
-pub(crate) async fn covering(storage: &Storage, certificate: &Certificate) -> Result<Revoked, StoreFailure> {
-    let node = certificate.node_name().map(|name| Target::Node(name.to_owned()));
+pub(crate) async fn covering(
+    storage: &Storage,
+    certificate: &Certificate,
+) -> Result<Revoked, StoreFailure> {
+    let node = certificate
+        .node_name()
+        .map(|name| Target::Node(name.to_owned()));
     let mut revoked = Revoked::default();
-    for target in node.into_iter().chain([Target::Certificate(certificate.id.clone())]) {
+    for target in node
+        .into_iter()
+        .chain([Target::Certificate(certificate.id.clone())])
+    {
         let (stored, _) = storage.get(key(&target)).await?;
         revoked.set(&target.key(), stored.map(|stored| decode(&stored.value)));
     }
     Ok(revoked)
 }
 
-/// Deletes the records of certificates that have expired for every server whose clock is roughly right.
+/// Deletes the records of certificates that have expired for every server whose clock is roughly
+/// right.
 pub async fn collect(storage: &Storage, now_s: u64) -> Result<usize, StoreFailure> {
     let limit_s = now_s.saturating_sub(kontiki_auth::limits::CERTIFICATE_BACKDATING_MAX.as_secs());
     let mut count = 0;
     for prefix in [ISSUED, REVOKED] {
         for stored in all(storage, prefix).await?.0 {
             if expiry(&stored.value).is_some_and(|expires_s| expires_s < limit_s) {
-                count +=
-                    usize::from(matches!(storage.delete(stored.key, stored.mod_revision).await?, Written::Done(_)));
+                count += usize::from(matches!(
+                    storage.delete(stored.key, stored.mod_revision).await?,
+                    Written::Done(_)
+                ));
             }
         }
     }
@@ -125,7 +209,9 @@ async fn all(storage: &Storage, prefix: &str) -> Result<(Vec<Stored>, i64), Stor
     let (mut all, mut remaining) = (first.items, first.remaining);
     while let Some(last) = all.last().filter(|_| remaining > 0) {
         let start = format!("{}\0", String::from_utf8_lossy(&last.key));
-        let page = storage.range(prefix, &start, limits::STORE_PAGE, first.revision).await?;
+        let page = storage
+            .range(prefix, &start, limits::STORE_PAGE, first.revision)
+            .await?;
         all.extend(page.items);
         remaining = page.remaining;
     }
@@ -137,7 +223,9 @@ fn key(target: &Target) -> Bytes {
 }
 
 fn encode(record: &impl Serialize) -> Bytes {
-    serde_json::to_vec(record).expect("records serialize to JSON").into()
+    serde_json::to_vec(record)
+        .expect("records serialize to JSON")
+        .into()
 }
 
 /// A record that cannot be read must not take a node's pods away, so it has the first epoch.

@@ -29,7 +29,8 @@ pub(crate) struct Entry {
 }
 
 impl Entry {
-    /// `object` is `stored` as parsed, or `null`. One that clients could not decode is logged and skipped.
+    /// `object` is `stored` as parsed, or `null`. One that clients could not decode is logged and
+    /// skipped.
     #[must_use]
     pub(crate) fn from_stored(kind: &Kind, stored: &Stored, object: Value) -> Option<Self> {
         let revision = stored.mod_revision;
@@ -42,17 +43,31 @@ impl Entry {
         };
         let entry = contained(read).unwrap_or_else(|| Err("reading it has panicked".to_owned()));
         let key = || String::from_utf8_lossy(&stored.key);
-        entry.inspect_err(|why| tracing::error!(key = ?key(), why, "lists and watches omit a stored object")).ok()
+        entry
+            .inspect_err(
+                |why| tracing::error!(key = ?key(), why, "lists and watches omit a stored object"),
+            )
+            .ok()
     }
 
-    /// Like [`Self::from_stored`], several times faster. `None` unless `plain` can be served as it is stored.
+    /// Like [`Self::from_stored`], several times faster. `None` unless `plain` can be served as it
+    /// is stored.
     #[must_use]
     pub(crate) fn from_text(kind: &Kind, stored: &Stored, plain: &[u8]) -> Option<Self> {
-        let (TypeRef::Message(message), false) = (kind.type_ref(), kind.strategy.is_converted()) else { return None };
-        let Outline { head, version_at } = outline(message, plain, &kind.strategy.selected_paths())?;
+        let (TypeRef::Message(message), false) = (kind.type_ref(), kind.strategy.is_converted())
+        else {
+            return None;
+        };
+        let Outline { head, version_at } =
+            outline(message, plain, &kind.strategy.selected_paths())?;
         check_identity(kind, stored, &head).ok()?;
         let version = format!(r#","resourceVersion":"{}""#, stored.mod_revision);
-        let json = [&plain[..version_at], version.as_bytes(), &plain[version_at..]].concat();
+        let json = [
+            &plain[..version_at],
+            version.as_bytes(),
+            &plain[version_at..],
+        ]
+        .concat();
         contained(|| Self::with_json(kind, &head, stored.mod_revision, json.into()))
     }
 
@@ -60,13 +75,19 @@ impl Entry {
     #[must_use]
     pub(crate) fn new(kind: &Kind, object: &Value, revision: i64) -> Self {
         // A copy, because the buffer is up to twice as large as its content.
-        let json = Bytes::copy_from_slice(&serde_json::to_vec(object).expect("JSON values serialize"));
+        let json =
+            Bytes::copy_from_slice(&serde_json::to_vec(object).expect("JSON values serialize"));
         Self::with_json(kind, object, revision, json)
     }
 
     fn with_json(kind: &Kind, object: &Value, revision: i64, json: Bytes) -> Self {
-        let labels = object["metadata"]["labels"].as_object().into_iter().flatten();
-        let mut labels: Box<[_]> = labels.filter_map(|(k, v)| Some((k.clone(), v.as_str()?.to_owned()))).collect();
+        let labels = object["metadata"]["labels"]
+            .as_object()
+            .into_iter()
+            .flatten();
+        let mut labels: Box<[_]> = labels
+            .filter_map(|(k, v)| Some((k.clone(), v.as_str()?.to_owned())))
+            .collect();
         labels.sort_unstable();
         Self {
             namespace: meta(object, "namespace").into(),
@@ -80,7 +101,10 @@ impl Entry {
 
     #[must_use]
     pub(crate) fn label(&self, key: &str) -> Option<&str> {
-        let at = self.labels.binary_search_by(|(other, _)| other.as_str().cmp(key)).ok()?;
+        let at = self
+            .labels
+            .binary_search_by(|(other, _)| other.as_str().cmp(key))
+            .ok()?;
         Some(&self.labels[at].1)
     }
 
@@ -89,7 +113,11 @@ impl Entry {
         match field {
             "metadata.name" => Some(&self.name),
             "metadata.namespace" => Some(&self.namespace),
-            _ => self.fields.iter().find(|(f, _)| f == field).map(|(_, v)| v.as_str()),
+            _ => self
+                .fields
+                .iter()
+                .find(|(f, _)| f == field)
+                .map(|(_, v)| v.as_str()),
         }
     }
 
@@ -99,24 +127,34 @@ impl Entry {
         serde_json::from_slice(&self.json).expect("encoded by the cache")
     }
 
-    /// The object with another `resourceVersion`. A DELETED event shows the last state at the revision of the deletion.
+    /// The object with another `resourceVersion`. A DELETED event shows the last state at the
+    /// revision of the deletion.
     #[must_use]
     pub(crate) fn json_at(&self, revision: i64) -> Bytes {
         if revision == self.revision {
             return self.json.clone();
         }
-        let version =
-            serde_json::from_str::<Versioned<'_>>(metadata_of(&self.json)).expect("encoded by the cache").version;
+        let version = serde_json::from_str::<Versioned<'_>>(metadata_of(&self.json))
+            .expect("encoded by the cache")
+            .version;
         let start = version.get().as_ptr().addr() - self.json.as_ptr().addr();
-        let (before, after) = (&self.json[..start], &self.json[start + version.get().len()..]);
-        [before, format!("\"{revision}\"").as_bytes(), after].concat().into()
+        let (before, after) = (
+            &self.json[..start],
+            &self.json[start + version.get().len()..],
+        );
+        [before, format!("\"{revision}\"").as_bytes(), after]
+            .concat()
+            .into()
     }
 }
 
 /// The value of `metadata` in the JSON of an [`Entry`].
 #[must_use]
 pub(crate) fn metadata_of(json: &[u8]) -> &str {
-    serde_json::from_slice::<WithMetadata<'_>>(json).expect("encoded by the cache").metadata.get()
+    serde_json::from_slice::<WithMetadata<'_>>(json)
+        .expect("encoded by the cache")
+        .metadata
+        .get()
 }
 
 #[derive(Deserialize)]
@@ -131,43 +169,62 @@ struct Versioned<'a> {
     version: &'a RawValue,
 }
 
-/// Checks that clients can decode an object in its served form, and will find it again under its name.
+/// Checks that clients can decode an object in its served form, and will find it again under its
+/// name.
 pub(crate) fn check_served(kind: &Kind, stored: &Stored, object: &Value) -> Result<(), String> {
     check_identity(kind, stored, object)?;
-    check_types(kind.type_ref(), object).map_err(|path| format!("{path} has a wrong type or format"))
+    check_types(kind.type_ref(), object)
+        .map_err(|path| format!("{path} has a wrong type or format"))
 }
 
 fn check_identity(kind: &Kind, stored: &Stored, object: &Value) -> Result<(), String> {
     let (namespace, name) = (meta(object, "namespace"), meta(object, "name"));
-    let key = if kind.namespaced { format!("/{namespace}/{name}") } else { format!("/{name}") };
+    let key = if kind.namespaced {
+        format!("/{namespace}/{name}")
+    } else {
+        format!("/{name}")
+    };
     if name.is_empty() || !stored.key.ends_with(key.as_bytes()) {
         return Err("its name does not match its key".to_owned());
     }
     let is = |field: &str, wanted: &str| object[field] == wanted;
     // A definition may rename its kind.
-    if kind.strategy.custom().is_none() && !(is("kind", &kind.kind) && is("apiVersion", &kind.api_version())) {
+    if kind.strategy.custom().is_none()
+        && !(is("kind", &kind.kind) && is("apiVersion", &kind.api_version()))
+    {
         return Err("it is of another kind".to_owned());
     }
     Ok(())
 }
 
-/// Brings a stored object into the form in which the kind is served, and adds its `resourceVersion`.
+/// Brings a stored object into the form in which the kind is served, and adds its
+/// `resourceVersion`.
 #[must_use]
 pub(crate) fn complete(kind: &Kind, mut object: Value, revision: i64) -> Value {
     kind.strategy.convert_from_storage(&mut object);
-    // Only objects that something else has stored lack them. kubectl cannot decode an answer without.
+    // Only objects that something else has stored lack them. kubectl cannot decode an answer
+    // without.
     if let Value::Object(fields) = &mut object {
-        fields.entry("kind").or_insert_with(|| kind.kind.as_str().into());
-        fields.entry("apiVersion").or_insert_with(|| kind.api_version().into());
+        fields
+            .entry("kind")
+            .or_insert_with(|| kind.kind.as_str().into());
+        fields
+            .entry("apiVersion")
+            .or_insert_with(|| kind.api_version().into());
     }
-    set_meta(&mut object, "resourceVersion", Some(revision.to_string().into()));
+    set_meta(
+        &mut object,
+        "resourceVersion",
+        Some(revision.to_string().into()),
+    );
     if let Some(Value::Object(metadata)) = object.get_mut("metadata") {
         metadata.sort_keys();
     }
     object
 }
 
-/// Encodes an object for the store, without `resourceVersion`, which follows from the key's revision.
+/// Encodes an object for the store, without `resourceVersion`, which follows from the key's
+/// revision.
 #[must_use]
 pub(crate) fn encode(kind: &Kind, object: &Value) -> Bytes {
     let mut object = Cow::Borrowed(object);
@@ -175,11 +232,17 @@ pub(crate) fn encode(kind: &Kind, object: &Value) -> Bytes {
         kind.strategy.convert_to_storage(object.to_mut());
     }
     let mut json = Vec::with_capacity(limits::ENCODING_BUFFER_SIZE);
-    let members = object.as_object().into_iter().flatten().map(|(name, value)| match value {
-        Value::Object(metadata) if name == "metadata" => (name, Member::Metadata(metadata)),
-        value => (name, Member::Other(value)),
-    });
-    serde_json::Serializer::new(&mut json).collect_map(members).expect("JSON values serialize");
+    let members = object
+        .as_object()
+        .into_iter()
+        .flatten()
+        .map(|(name, value)| match value {
+            Value::Object(metadata) if name == "metadata" => (name, Member::Metadata(metadata)),
+            value => (name, Member::Other(value)),
+        });
+    serde_json::Serializer::new(&mut json)
+        .collect_map(members)
+        .expect("JSON values serialize");
     json.into()
 }
 
@@ -194,7 +257,11 @@ impl Serialize for Member<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         match self {
             Self::Metadata(metadata) => {
-                let mut members = Vec::from_iter(metadata.iter().filter(|(name, _)| *name != "resourceVersion"));
+                let mut members = Vec::from_iter(
+                    metadata
+                        .iter()
+                        .filter(|(name, _)| *name != "resourceVersion"),
+                );
                 members.sort_unstable_by_key(|(name, _)| *name);
                 serializer.collect_map(members)
             }

@@ -1,5 +1,5 @@
-//! Keeps a cache up to date: lists once, then watches. Resumes a broken watch, and lists again if its revision has been
-//! compacted, or the store has been restored.
+//! Keeps a cache up to date: lists once, then watches. Resumes a broken watch, and lists again if
+//! its revision has been compacted, or the store has been restored.
 
 #![allow(clippy::disallowed_methods, reason = "reads the clock")]
 
@@ -74,15 +74,24 @@ impl WatchCache {
 
     /// For how long the cache has followed the store without a gap.
     pub(crate) fn window_age(&self) -> Duration {
-        self.state.read().listed.map_or(Duration::ZERO, |(time, _)| time.elapsed())
+        self.state
+            .read()
+            .listed
+            .map_or(Duration::ZERO, |(time, _)| time.elapsed())
     }
 
-    /// Whether the store does not continue what the cache has. A watch from its revision would miss changes.
+    /// Whether the store does not continue what the cache has. A watch from its revision would miss
+    /// changes.
     async fn is_restored(&self, store: StorePosition) -> Result<bool, StoreFailure> {
-        let is_other_cluster = self.state.read().listed.is_some_and(|(_, cluster_id)| cluster_id != store.cluster_id);
+        let is_other_cluster = self
+            .state
+            .read()
+            .listed
+            .is_some_and(|(_, cluster_id)| cluster_id != store.cluster_id);
         let reached = self.revision();
         // A linearizable read tells a restored store from a member that lags.
-        Ok(is_other_cluster || (store.revision < reached && self.storage.revision().await? < reached))
+        Ok(is_other_cluster
+            || (store.revision < reached && self.storage.revision().await? < reached))
     }
 
     /// Waits until the encryption keys have changed while there are unreadable objects.
@@ -103,7 +112,10 @@ impl WatchCache {
         let mut start = prefix.clone();
         let mut revision = 0;
         loop {
-            let page = self.storage.range(&prefix, &start, limits::STORE_PAGE, revision).await?;
+            let page = self
+                .storage
+                .range(&prefix, &start, limits::STORE_PAGE, revision)
+                .await?;
             if revision == 0 {
                 revision = page.revision;
             }
@@ -127,13 +139,18 @@ impl WatchCache {
 
     /// Opens the watch: either after the cached revision, or from now on, followed by a list.
     ///
-    /// The watch comes before the list, because a watch from a past revision replays events. During such a replay, etcd
-    /// before 3.4.25 and 3.5.8 answers progress requests with the store's current revision, and the cache would skip
-    /// the remaining events. A resumed watch cannot avoid the replay and relies on a fixed etcd.
+    /// The watch comes before the list, because a watch from a past revision replays events. During
+    /// such a replay, etcd before 3.4.25 and 3.5.8 answers progress requests with the store's
+    /// current revision, and the cache would skip the remaining events. A resumed watch cannot
+    /// avoid the replay and relies on a fixed etcd.
     async fn open(&self, next: Next) -> Result<Option<StoreWatch>, StoreFailure> {
         let prefix = self.prefix();
         match next {
-            Next::Resume => self.storage.watch(&prefix, self.revision() + 1).await.map(Some),
+            Next::Resume => self
+                .storage
+                .watch(&prefix, self.revision() + 1)
+                .await
+                .map(Some),
             Next::Relist => {
                 let mut watch = self.storage.watch(&prefix, 0).await?;
                 if !watch.next().await.is_ok_and(|first| first.is_created) {
@@ -155,8 +172,9 @@ impl WatchCache {
         // The list already contains events up to this revision.
         let listed = self.revision();
         let mut pending = Vec::new();
-        // On older etcd a progress response may overtake earlier events. The first response therefore only proves that
-        // they have been sent; a second one, requested after it, arrives behind them.
+        // On older etcd a progress response may overtake earlier events. The first response
+        // therefore only proves that they have been sent; a second one, requested after it, arrives
+        // behind them.
         let mut progress_requests = 0_u32;
         loop {
             let batch = tokio::select! {
@@ -176,7 +194,11 @@ impl WatchCache {
                 Ok(batch) => batch,
                 Err(WatchError::Compacted(_)) => return Ok(Next::Relist),
                 Err(WatchError::Ended(why)) => {
-                    tracing::debug!(resource = &self.kind.resource, why, "the watch on the store ended");
+                    tracing::debug!(
+                        resource = &self.kind.resource,
+                        why,
+                        "the watch on the store ended"
+                    );
                     self.storage.leave_current_endpoint();
                     return Ok(Next::Resume);
                 }
@@ -184,9 +206,15 @@ impl WatchCache {
             if batch.is_created && self.is_restored(watch.position).await? {
                 return Ok(Next::Relist);
             }
-            pending
-                .extend(batch.events.into_iter().filter(|e| e.kv.as_ref().is_some_and(|kv| kv.mod_revision > listed)));
-            let Some(complete_to) = batch.complete_to else { continue };
+            pending.extend(
+                batch
+                    .events
+                    .into_iter()
+                    .filter(|e| e.kv.as_ref().is_some_and(|kv| kv.mod_revision > listed)),
+            );
+            let Some(complete_to) = batch.complete_to else {
+                continue;
+            };
             if batch.is_progress && confirm(&watch, &mut progress_requests) {
                 continue;
             }
@@ -213,20 +241,51 @@ impl WatchCache {
                 (None, Some(stored)) => self.entry(stored).await?.ok(),
                 (held, _) => held,
             };
-            return Ok(Some((below, Ok(Change { revision, current: None, previous }))));
+            return Ok(Some((
+                below,
+                Ok(Change {
+                    revision,
+                    current: None,
+                    previous,
+                }),
+            )));
         }
         let current = self.entry(kv).await?;
-        Ok(Some((below, current.map(|current| Change { revision, current: Some(current), previous: None }))))
+        Ok(Some((
+            below,
+            current.map(|current| Change {
+                revision,
+                current: Some(current),
+                previous: None,
+            }),
+        )))
     }
 
-    async fn entry(&self, kv: mvccpb::KeyValue) -> Result<Result<Arc<Entry>, Unreadable>, StoreFailure> {
-        let stored = Stored { key: kv.key, value: kv.value, mod_revision: kv.mod_revision };
-        let entries = self.converter.entries(&self.kind, std::slice::from_ref(&stored)).await?;
-        Ok(entries.into_iter().flatten().next().map(Arc::new).ok_or_else(|| self.why_unreadable(&stored)))
+    async fn entry(
+        &self,
+        kv: mvccpb::KeyValue,
+    ) -> Result<Result<Arc<Entry>, Unreadable>, StoreFailure> {
+        let stored = Stored {
+            key: kv.key,
+            value: kv.value,
+            mod_revision: kv.mod_revision,
+        };
+        let entries = self
+            .converter
+            .entries(&self.kind, std::slice::from_ref(&stored))
+            .await?;
+        Ok(entries
+            .into_iter()
+            .flatten()
+            .next()
+            .map(Arc::new)
+            .ok_or_else(|| self.why_unreadable(&stored)))
     }
 
     fn why_unreadable(&self, stored: &Stored) -> Unreadable {
-        self.converter.decrypt(&self.kind, stored).map_or_else(Unreadable::Undecryptable, |_| Unreadable::Malformed)
+        self.converter
+            .decrypt(&self.kind, stored)
+            .map_or_else(Unreadable::Undecryptable, |_| Unreadable::Malformed)
     }
 }
 

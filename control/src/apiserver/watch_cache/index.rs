@@ -1,7 +1,8 @@
 //! What the server derives from the objects of a cache, and keeps up to date change by change.
 //!
-//! An index is built when it is first read, so an unused one costs nothing. From then on it changes under the same lock
-//! as the objects: a reader sees at least what [`WatchCache::revision`] said before. A new list drops all indexes.
+//! An index is built when it is first read, so an unused one costs nothing. From then on it changes
+//! under the same lock as the objects: a reader sees at least what [`WatchCache::revision`] said
+//! before. A new list drops all indexes.
 
 use std::any::Any;
 use std::ops::Bound;
@@ -22,12 +23,21 @@ pub(crate) trait Index: Any + Send + Sync {
 pub(super) struct Indexes(Vec<Box<dyn Index>>);
 
 impl Indexes {
-    pub(super) fn change(&mut self, kind: &Kind, old: Option<&Arc<Entry>>, new: Option<&Arc<Entry>>) {
-        self.0.iter_mut().for_each(|index| index.change(kind, old, new));
+    pub(super) fn change(
+        &mut self,
+        kind: &Kind,
+        old: Option<&Arc<Entry>>,
+        new: Option<&Arc<Entry>>,
+    ) {
+        self.0
+            .iter_mut()
+            .for_each(|index| index.change(kind, old, new));
     }
 
     fn get<I: Index>(&self) -> Option<&I> {
-        self.0.iter().find_map(|index| (&**index as &dyn Any).downcast_ref())
+        self.0
+            .iter()
+            .find_map(|index| (&**index as &dyn Any).downcast_ref())
     }
 }
 
@@ -40,7 +50,10 @@ impl WatchCache {
         let mut state = self.state.write();
         if state.indexes.get::<I>().is_none() {
             let mut index = I::default();
-            state.items.values().for_each(|entry| index.change(&self.kind, None, Some(entry)));
+            state
+                .items
+                .values()
+                .for_each(|entry| index.change(&self.kind, None, Some(entry)));
             state.indexes.0.push(Box::new(index));
         }
         read(state.indexes.get().expect("just built"))
@@ -49,32 +62,60 @@ impl WatchCache {
     /// The objects that hold any of the claims, in key order.
     #[must_use]
     pub(crate) fn holders(&self, claims: &[Claim]) -> Vec<Value> {
-        let mut keys: Vec<Arc<str>> =
-            self.indexed(|index: &Claims| claims.iter().flat_map(|claim| index.holders(claim)).cloned().collect());
+        let mut keys: Vec<Arc<str>> = self.indexed(|index: &Claims| {
+            claims
+                .iter()
+                .flat_map(|claim| index.holders(claim))
+                .cloned()
+                .collect()
+        });
         keys.sort_unstable();
         keys.dedup();
-        keys.iter().filter_map(|key| self.get(key)).map(|entry| parse(&entry)).collect()
+        keys.iter()
+            .filter_map(|key| self.get(key))
+            .map(|entry| parse(&entry))
+            .collect()
     }
 
-    /// The objects of a namespace or of the cluster, in key order. With a `node`, only those that are bound to it.
+    /// The objects of a namespace or of the cluster, in key order. With a `node`, only those that
+    /// are bound to it.
     #[must_use]
     pub(crate) fn within(&self, namespace: Option<&str>, node: Option<&str>) -> Vec<Arc<Entry>> {
         let state = self.state.read();
-        let Some(items) = node.map_or(Some(&state.items), |node| state.by_node.get(node)) else { return Vec::new() };
+        let Some(items) = node.map_or(Some(&state.items), |node| state.by_node.get(node)) else {
+            return Vec::new();
+        };
         if items.is_empty() {
             return Vec::new();
         }
-        let scope = namespace.map(|namespace| format!("{namespace}/")).unwrap_or_default();
+        let scope = namespace
+            .map(|namespace| format!("{namespace}/"))
+            .unwrap_or_default();
         let from = items.range::<str, _>((Bound::Included(scope.as_str()), Bound::Unbounded));
-        from.take_while(|(key, _)| key.starts_with(&scope)).map(|(_, entry)| entry.clone()).collect()
+        from.take_while(|(key, _)| key.starts_with(&scope))
+            .map(|(_, entry)| entry.clone())
+            .collect()
     }
 }
 
 impl Index for Claims {
     fn change(&mut self, kind: &Kind, old: Option<&Arc<Entry>>, new: Option<&Arc<Entry>>) {
-        let Some(Entry { namespace, name, .. }) = new.or(old).map(Arc::as_ref) else { return };
-        let key = if kind.namespaced { format!("{namespace}/{name}") } else { name.to_string() };
-        self.set(&key, new.map(|entry| kind.strategy.claims(&parse(entry))).unwrap_or_default());
+        let Some(Entry {
+            namespace, name, ..
+        }) = new.or(old).map(Arc::as_ref)
+        else {
+            return;
+        };
+        let key = if kind.namespaced {
+            format!("{namespace}/{name}")
+        } else {
+            name.to_string()
+        };
+        self.set(
+            &key,
+            new.map(|entry| kind.strategy.claims(&parse(entry)))
+                .unwrap_or_default(),
+        );
     }
 }
 
@@ -127,8 +168,16 @@ pub(crate) mod testing {
         fn write(&self, key: &str, object: Option<&Value>) {
             let revision = self.revision() + 1;
             let current = object.map(|object| Arc::new(Entry::new(&self.kind, object, revision)));
-            let change = Change { revision, current, previous: None };
-            self.apply(vec![(key.to_owned(), Ok(change))], revision, std::time::Instant::now());
+            let change = Change {
+                revision,
+                current,
+                previous: None,
+            };
+            self.apply(
+                vec![(key.to_owned(), Ok(change))],
+                revision,
+                std::time::Instant::now(),
+            );
         }
     }
 }
@@ -150,21 +199,38 @@ mod tests {
         let cache = WatchCache::detached("", "services");
         (1..=100).for_each(|port| cache.store(&service(&format!("s{port}"), port)));
         let holders = |port| cache.holders(&[Claim::NodePort(port)]);
-        assert_eq!(counted(|| holders(7)), (vec![service("s7", 7)], 101), "builds the index");
+        assert_eq!(
+            counted(|| holders(7)),
+            (vec![service("s7", 7)], 101),
+            "builds the index"
+        );
         assert_eq!(counted(|| cache.store(&service("s7", 700))).1, 1);
         assert_eq!(counted(|| cache.erase("team/s8")).1, 0);
-        assert_eq!(counted(|| [holders(7), holders(8), holders(700)].concat()), (vec![service("s7", 700)], 1));
+        assert_eq!(
+            counted(|| [holders(7), holders(8), holders(700)].concat()),
+            (vec![service("s7", 700)], 1)
+        );
     }
 
     #[tokio::test]
     #[allow(clippy::disallowed_methods, reason = "a list records its time")]
     async fn a_new_list_replaces_the_indexes() {
         let cache = WatchCache::detached("", "services");
-        let is_held = |port| cache.indexed(|index: &Claims| index.holders(&Claim::NodePort(port)).next().is_some());
+        let is_held = |port| {
+            cache.indexed(|index: &Claims| index.holders(&Claim::NodePort(port)).next().is_some())
+        };
         cache.store(&service("a", 1));
         assert!(is_held(1));
-        let listed = [("team/b".into(), Arc::new(Entry::new(cache.kind(), &service("b", 2), 9)))];
-        cache.replace(listed.into(), Default::default(), 9, (std::time::Instant::now(), 0));
+        let listed = [(
+            "team/b".into(),
+            Arc::new(Entry::new(cache.kind(), &service("b", 2), 9)),
+        )];
+        cache.replace(
+            listed.into(),
+            Default::default(),
+            9,
+            (std::time::Instant::now(), 0),
+        );
         assert_eq!([is_held(1), is_held(2)], [false, true]);
     }
 }

@@ -1,7 +1,8 @@
-//! Objects that many requests read and few change, such as Namespaces and ServiceAccounts, parsed once per version.
+//! Objects that many requests read and few change, such as Namespaces and ServiceAccounts, parsed
+//! once per version.
 //!
-//! A parsed object takes about ten times the memory of its JSON. So only those that were asked for are kept, and only up
-//! to a limit.
+//! A parsed object takes about ten times the memory of its JSON. So only those that were asked for
+//! are kept, and only up to a limit.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -28,7 +29,14 @@ impl WatchCache {
     /// The object of one of this cache's entries.
     #[must_use]
     pub(crate) fn parsed(&self, entry: &Arc<Entry>) -> Arc<Value> {
-        let find = |parsed: &Parsed| parsed.0.lock().objects.get(&address(entry)).map(|(_, object)| object.clone());
+        let find = |parsed: &Parsed| {
+            parsed
+                .0
+                .lock()
+                .objects
+                .get(&address(entry))
+                .map(|(_, object)| object.clone())
+        };
         self.indexed(find).unwrap_or_else(|| {
             let object = Arc::new(parse(entry));
             self.indexed(|parsed: &Parsed| parsed.0.lock().insert(entry, &object));
@@ -46,7 +54,11 @@ impl Kept {
         if self.json_size + size > limits::PARSED_JSON_SIZE_MAX {
             *self = Self::default();
         }
-        if self.objects.insert(address(entry), (entry.clone(), object.clone())).is_none() {
+        if self
+            .objects
+            .insert(address(entry), (entry.clone(), object.clone()))
+            .is_none()
+        {
             self.json_size += size;
         }
     }
@@ -75,11 +87,16 @@ mod tests {
     #[tokio::test]
     async fn each_version_is_parsed_once_and_memory_is_bounded() {
         let cache = WatchCache::detached("", "namespaces");
-        let store = |name: &str, note: &str| cache.store(&json!({"metadata": {"name": name}, "note": note}));
+        let store = |name: &str, note: &str| {
+            cache.store(&json!({"metadata": {"name": name}, "note": note}))
+        };
         let note = |name: &str| cache.parsed(&cache.get(name).unwrap())["note"].clone();
         for version in ["first", "second"] {
             store("a", version);
-            assert_eq!(counted(|| [note("a"), note("a")]), ([json!(version), json!(version)], 1));
+            assert_eq!(
+                counted(|| [note("a"), note("a")]),
+                ([json!(version), json!(version)], 1)
+            );
         }
         let kept = || cache.indexed(|parsed: &Parsed| parsed.0.lock().objects.len());
         assert_eq!(kept(), 1);

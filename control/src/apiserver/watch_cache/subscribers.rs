@@ -1,8 +1,8 @@
 //! Which watchers a change may concern.
 //!
-//! Each node watches its own pods, and single Secrets and ConfigMaps. Waking all watchers for every change would cost
-//! nodes times changes. So a watcher subscribes to the narrowest [`Topic`] that its selectors imply, and a change wakes
-//! the subscribers of its own topics only.
+//! Each node watches its own pods, and single Secrets and ConfigMaps. Waking all watchers for every
+//! change would cost nodes times changes. So a watcher subscribes to the narrowest [`Topic`] that
+//! its selectors imply, and a change wakes the subscribers of its own topics only.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -25,7 +25,11 @@ pub(super) enum Topic {
 impl Topic {
     /// The topic of a filter, and its value.
     pub(super) fn of(filter: &Filter<'_>, is_namespaced: bool) -> (Self, Box<str>) {
-        match (filter.key(is_namespaced), filter.fields.pinned(NODE_NAME), filter.namespace) {
+        match (
+            filter.key(is_namespaced),
+            filter.fields.pinned(NODE_NAME),
+            filter.namespace,
+        ) {
             (Some(key), ..) => (Self::Object, key.into()),
             (None, Some(node), _) => (Self::Node, node.into()),
             (None, None, Some(namespace)) => (Self::Namespace, namespace.into()),
@@ -45,7 +49,10 @@ const ALL_READ: u64 = u64::MAX;
 
 impl Cursor {
     pub(super) fn new(unread: Option<u64>) -> Self {
-        Self { unread: AtomicU64::new(unread.unwrap_or(ALL_READ)), wake: Notify::new() }
+        Self {
+            unread: AtomicU64::new(unread.unwrap_or(ALL_READ)),
+            wake: Notify::new(),
+        }
     }
 
     /// The position of the first change that the watcher has yet to look at.
@@ -54,7 +61,8 @@ impl Cursor {
     }
 
     pub(super) fn set_unread(&self, position: Option<u64>) {
-        self.unread.store(position.unwrap_or(ALL_READ), Ordering::Relaxed);
+        self.unread
+            .store(position.unwrap_or(ALL_READ), Ordering::Relaxed);
     }
 }
 
@@ -72,7 +80,9 @@ impl Subscribers {
 
     pub(super) fn remove(&mut self, (topic, value): &(Topic, Box<str>), cursor: &Arc<Cursor>) {
         let values = &mut self.0[*topic as usize];
-        let Some(cursors) = values.get_mut(value) else { return };
+        let Some(cursors) = values.get_mut(value) else {
+            return;
+        };
         cursors.remove(&Arc::as_ptr(cursor).addr());
         if cursors.is_empty() {
             values.remove(value);
@@ -83,10 +93,16 @@ impl Subscribers {
     pub(super) fn announce(&self, key: &str, change: &Change, position: u64) {
         let states = [&change.previous, &change.current].into_iter().flatten();
         let places = states.flat_map(|entry| {
-            [(Topic::Node, entry.field(NODE_NAME).unwrap_or_default()), (Topic::Namespace, &*entry.namespace)]
+            [
+                (Topic::Node, entry.field(NODE_NAME).unwrap_or_default()),
+                (Topic::Namespace, &*entry.namespace),
+            ]
         });
         for (topic, value) in places.chain([(Topic::Object, key), (Topic::All, "")]) {
-            let cursors = self.0[topic as usize].get(value).into_iter().flat_map(HashMap::values);
+            let cursors = self.0[topic as usize]
+                .get(value)
+                .into_iter()
+                .flat_map(HashMap::values);
             for cursor in cursors.filter(|cursor| cursor.unread().is_none()) {
                 cursor.set_unread(Some(position));
                 cursor.wake.notify_one();
@@ -96,6 +112,10 @@ impl Subscribers {
 
     /// Lets all watchers find that their window has ended.
     pub(super) fn wake_all(&self) {
-        self.0.iter().flat_map(HashMap::values).flat_map(HashMap::values).for_each(|cursor| cursor.wake.notify_one());
+        self.0
+            .iter()
+            .flat_map(HashMap::values)
+            .flat_map(HashMap::values)
+            .for_each(|cursor| cursor.wake.notify_one());
     }
 }

@@ -1,8 +1,9 @@
 //! What the objects of a cache use, for the namespaces in which a quota has asked.
 //!
-//! The feed only notes which objects have changed. The next write under the quota parses those, outside of the cache's
-//! lock. A namespace whose objects all change between two such writes is forgotten, and measured again when needed: that
-//! costs no more than the changes would, and frees the memory of namespaces that are deleted or have lost their quota.
+//! The feed only notes which objects have changed. The next write under the quota parses those,
+//! outside of the cache's lock. A namespace whose objects all change between two such writes is
+//! forgotten, and measured again when needed: that costs no more than the changes would, and frees
+//! the memory of namespaces that are deleted or have lost their quota.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -34,19 +35,32 @@ impl WatchCache {
     /// Counts at least all changes up to the [revision](Self::revision) before the call.
     #[must_use]
     pub(crate) fn usage(&self, namespace: &str) -> Totals {
-        let account = self.indexed(|all: &Accounts| all.0.lock().entry(namespace.into()).or_default().clone());
+        let account = self
+            .indexed(|all: &Accounts| all.0.lock().entry(namespace.into()).or_default().clone());
         let mut locked = account.ledger.lock();
         // If this panics, the next caller starts over, instead of missing changes.
         let (mut ledger, mut changed) = (locked.take(), HashMap::new());
         if ledger.is_none() {
-            changed
-                .extend(self.within(Some(namespace), None).into_iter().map(|entry| (entry.name.clone(), Some(entry))));
+            changed.extend(
+                self.within(Some(namespace), None)
+                    .into_iter()
+                    .map(|entry| (entry.name.clone(), Some(entry))),
+            );
         }
         changed.extend(std::mem::take(&mut *account.changed.lock()));
         let current = ledger.get_or_insert_default();
         for (name, entry) in changed {
-            let object = |entry: &Entry| if Usage::is_constant(&self.kind) { Value::Null } else { parse(entry) };
-            current.set(name, entry.map(|entry| Usage::of(&self.kind, &object(&entry))));
+            let object = |entry: &Entry| {
+                if Usage::is_constant(&self.kind) {
+                    Value::Null
+                } else {
+                    parse(entry)
+                }
+            };
+            current.set(
+                name,
+                entry.map(|entry| Usage::of(&self.kind, &object(&entry))),
+            );
         }
         let (totals, object_count) = (current.totals().clone(), current.object_count());
         account.object_count.store(object_count, Ordering::Relaxed);
@@ -60,11 +74,16 @@ impl WatchCache {
 
 impl Index for Accounts {
     fn change(&mut self, _kind: &Kind, old: Option<&Arc<Entry>>, new: Option<&Arc<Entry>>) {
-        let (accounts, Some(entry)) = (self.0.get_mut(), new.or(old)) else { return };
-        let Some(account) = accounts.get(&entry.namespace) else { return };
+        let (accounts, Some(entry)) = (self.0.get_mut(), new.or(old)) else {
+            return;
+        };
+        let Some(account) = accounts.get(&entry.namespace) else {
+            return;
+        };
         let mut changed = account.changed.lock();
         changed.insert(entry.name.clone(), new.cloned());
-        let is_outdated = (1..=changed.len()).contains(&account.object_count.load(Ordering::Relaxed));
+        let is_outdated =
+            (1..=changed.len()).contains(&account.object_count.load(Ordering::Relaxed));
         drop(changed);
         if is_outdated {
             accounts.remove(&entry.namespace);
@@ -89,7 +108,10 @@ mod tests {
         let cache = WatchCache::detached("", "pods");
         let measured = || {
             let mut totals = Totals::default();
-            cache.within(Some("team"), None).iter().for_each(|pod| totals.add(&Usage::of(cache.kind(), &pod.object())));
+            cache
+                .within(Some("team"), None)
+                .iter()
+                .for_each(|pod| totals.add(&Usage::of(cache.kind(), &pod.object())));
             totals
         };
         for number in 0..50 {
@@ -98,16 +120,24 @@ mod tests {
         }
         assert_eq!(counted(|| cache.usage("team")), (measured(), 50));
         let change = || {
-            [pod("team", 50, "2"), pod("team", 1, "3"), pod("team", 1, "4"), pod("team-b", 1, "5")]
-                .iter()
-                .for_each(|pod| cache.store(pod));
+            [
+                pod("team", 50, "2"),
+                pod("team", 1, "3"),
+                pod("team", 1, "4"),
+                pod("team-b", 1, "5"),
+            ]
+            .iter()
+            .for_each(|pod| cache.store(pod));
             cache.erase("team/p2");
             cache.usage("team")
         };
         assert_eq!(counted(change), (measured(), 2));
 
         (0..=50).for_each(|number| cache.erase(&format!("team/p{number}")));
-        assert!(cache.indexed(|all: &Accounts| all.0.lock().is_empty()), "an emptied namespace is forgotten");
+        assert!(
+            cache.indexed(|all: &Accounts| all.0.lock().is_empty()),
+            "an emptied namespace is forgotten"
+        );
         assert_eq!(cache.usage("team"), Totals::default());
     }
 }

@@ -14,7 +14,8 @@ use super::{Change, Entry, Filter, State, WatchCache};
 pub(crate) enum WatchEvent {
     Added(Arc<Entry>),
     Modified(Arc<Entry>),
-    /// The last matching state, and the revision at which the object was deleted or stopped matching.
+    /// The last matching state, and the revision at which the object was deleted or stopped
+    /// matching.
     Deleted(Arc<Entry>, i64),
 }
 
@@ -52,9 +53,16 @@ impl Watcher {
     ) -> (Self, Vec<Arc<Entry>>) {
         // The lock makes objects and cursor consistent, because changes take it exclusively.
         let state = cache.state.read();
-        let filter = Filter { namespace: namespace.as_deref(), labels: &labels, fields: &fields };
+        let filter = Filter {
+            namespace: namespace.as_deref(),
+            labels: &labels,
+            fields: &fields,
+        };
         let items = cache.select(&state, &filter, "", 0).items;
-        (Self::subscribe(&cache, &state, &filter, cache.revision(), None), items)
+        (
+            Self::subscribe(&cache, &state, &filter, cache.revision(), None),
+            items,
+        )
     }
 
     /// Starts after `revision`.
@@ -72,14 +80,29 @@ impl Watcher {
         if revision < state.complete_after {
             return Err(too_old(revision, state.complete_after));
         }
-        let skip = state.window.partition_point(|(_, change)| change.revision <= revision);
+        let skip = state
+            .window
+            .partition_point(|(_, change)| change.revision <= revision);
         let unread = (skip < state.window.len()).then_some(state.first_position + skip as u64);
-        let filter = Filter { namespace: namespace.as_deref(), labels: &labels, fields: &fields };
+        let filter = Filter {
+            namespace: namespace.as_deref(),
+            labels: &labels,
+            fields: &fields,
+        };
         Ok(Self::subscribe(&cache, &state, &filter, revision, unread))
     }
 
-    fn subscribe(cache: &Arc<WatchCache>, state: &State, filter: &Filter<'_>, start: i64, unread: Option<u64>) -> Self {
-        let (topic, cursor) = (Topic::of(filter, cache.kind.namespaced), Arc::new(Cursor::new(unread)));
+    fn subscribe(
+        cache: &Arc<WatchCache>,
+        state: &State,
+        filter: &Filter<'_>,
+        start: i64,
+        unread: Option<u64>,
+    ) -> Self {
+        let (topic, cursor) = (
+            Topic::of(filter, cache.kind.namespaced),
+            Arc::new(Cursor::new(unread)),
+        );
         cache.subscribers.lock().add(&topic, &cursor);
         Self {
             cache: cache.clone(),
@@ -99,7 +122,11 @@ impl Watcher {
     pub(crate) fn revision(&self) -> i64 {
         let state = self.cache.state.read();
         let is_current = state.epoch == self.epoch && self.cursor.unread().is_none();
-        if is_current { self.revision.max(self.cache.revision()) } else { self.revision }
+        if is_current {
+            self.revision.max(self.cache.revision())
+        } else {
+            self.revision
+        }
     }
 
     /// Waits for matching changes.
@@ -128,13 +155,19 @@ impl Watcher {
         if state.epoch != self.epoch || position < state.first_position {
             return Err(too_old(self.revision, state.complete_after));
         }
-        let skip = usize::try_from(position - state.first_position).expect("the window fits in memory");
-        let filter = Filter { namespace: self.namespace.as_deref(), labels: &self.labels, fields: &self.fields };
+        let skip =
+            usize::try_from(position - state.first_position).expect("the window fits in memory");
+        let filter = Filter {
+            namespace: self.namespace.as_deref(),
+            labels: &self.labels,
+            fields: &self.fields,
+        };
         let mut events = Vec::new();
         for (_, change) in state.window.range(skip..).take(CHANGES_PER_TURN) {
             position += 1;
             self.revision = self.revision.max(change.revision);
-            // A watcher that moved here from a server further ahead has already seen the first changes.
+            // A watcher that moved here from a server further ahead has already seen the first
+            // changes.
             if change.revision > self.start {
                 events.extend(event(change, &filter));
             }
@@ -152,7 +185,10 @@ impl Watcher {
 
 impl Drop for Watcher {
     fn drop(&mut self) {
-        self.cache.subscribers.lock().remove(&self.topic, &self.cursor);
+        self.cache
+            .subscribers
+            .lock()
+            .remove(&self.topic, &self.cursor);
     }
 }
 

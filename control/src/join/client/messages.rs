@@ -81,7 +81,8 @@ pub(crate) struct RenewRequest {
     pub address: Option<IpAddr>,
 }
 
-/// `POST authority`: the CAs in a node agent's stored credentials. The response is whether they are current.
+/// `POST authority`: the CAs in a node agent's stored credentials. The response is whether they are
+/// current.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Authorities {
     pub issuer: Option<Fingerprint>,

@@ -1,4 +1,5 @@
-//! TLS verification by the fingerprint of a CA certificate, for machines that have only a join token.
+//! TLS verification by the fingerprint of a CA certificate, for machines that have only a join
+//! token.
 
 use std::sync::Arc;
 
@@ -14,7 +15,13 @@ use rustls::{CertificateError, ClientConfig, Error, RootCertStore};
 /// Trusts only API servers whose CA certificate has this fingerprint.
 pub(super) fn tls(ca: Fingerprint) -> Result<ClientConfig, Error> {
     let provider = Arc::new(default_provider());
-    let verifier = verifier(Pinned { ca, provider: provider.clone() }, provider.signature_verification_algorithms);
+    let verifier = verifier(
+        Pinned {
+            ca,
+            provider: provider.clone(),
+        },
+        provider.signature_verification_algorithms,
+    );
     Ok(ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()?
         .dangerous()
@@ -29,7 +36,8 @@ struct Pinned {
 }
 
 impl Trust for Pinned {
-    /// Finds the pinned CA certificate in the presented chain, then verifies the chain against it as the only root.
+    /// Finds the pinned CA certificate in the presented chain, then verifies the chain against it
+    /// as the only root.
     fn check(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -37,12 +45,18 @@ impl Trust for Pinned {
         name: &ServerName<'_>,
         now: UnixTime,
     ) -> Result<(), Error> {
-        let ca = intermediates.iter().find(|certificate| fingerprint(certificate) == self.ca);
+        let ca = intermediates
+            .iter()
+            .find(|certificate| fingerprint(certificate) == self.ca);
         let ca = ca.ok_or(Error::InvalidCertificate(CertificateError::UnknownIssuer))?;
         let mut roots = RootCertStore::empty();
         roots.add(ca.clone().into_owned())?;
-        let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), self.provider.clone()).build();
+        let verifier =
+            WebPkiServerVerifier::builder_with_provider(Arc::new(roots), self.provider.clone())
+                .build();
         let verifier = verifier.map_err(|error| Error::General(error.to_string()))?;
-        verifier.verify_server_cert(end_entity, intermediates, name, &[], now).map(drop)
+        verifier
+            .verify_server_cert(end_entity, intermediates, name, &[], now)
+            .map(drop)
     }
 }

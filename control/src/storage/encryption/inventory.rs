@@ -1,4 +1,5 @@
-//! Reads, decrypts and counts all objects of a store, without an API server: `kontiki backup verify`.
+//! Reads, decrypts and counts all objects of a store, without an API server:
+//! `kontiki backup verify`.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -39,14 +40,27 @@ impl Inventory {
     ///
     /// # Errors
     /// When the keyring or the store cannot be read.
-    pub async fn take(storage: &Storage, folder: &Path, given: Option<&Configuration>) -> Result<Self, InventoryError> {
+    pub async fn take(
+        storage: &Storage,
+        folder: &Path,
+        given: Option<&Configuration>,
+    ) -> Result<Self, InventoryError> {
         let mut keys = Keyring::read(folder)?.keys;
-        keys.extend(given.iter().flat_map(|given| &given.rules).flat_map(|rule| &rule.providers).flatten().cloned());
+        keys.extend(
+            given
+                .iter()
+                .flat_map(|given| &given.rules)
+                .flat_map(|rule| &rule.providers)
+                .flatten()
+                .cloned(),
+        );
 
         let (mut inventory, mut start) = (Self::default(), REGISTRY.to_owned());
         loop {
             let page = storage.range(REGISTRY, &start, STORE_PAGE, 0).await?;
-            page.items.iter().for_each(|stored| inventory.add(stored, &keys));
+            page.items
+                .iter()
+                .for_each(|stored| inventory.add(stored, &keys));
 
             match page.items.last().filter(|_| page.remaining > 0) {
                 Some(last) => start = format!("{}\0", String::from_utf8_lossy(&last.key)),
@@ -56,25 +70,38 @@ impl Inventory {
     }
 
     fn add(&mut self, stored: &Stored, keys: &[Key]) {
-        let decrypted = keys.iter().find_map(|key| key.decrypt(&stored.key, &stored.value));
+        let decrypted = keys
+            .iter()
+            .find_map(|key| key.decrypt(&stored.key, &stored.value));
         if decrypted.is_none() && stored.value.starts_with(ENCRYPTED.as_bytes()) {
-            *self.undecryptable.entry(key_name(&stored.value).unwrap_or_default()).or_default() += 1;
+            *self
+                .undecryptable
+                .entry(key_name(&stored.value).unwrap_or_default())
+                .or_default() += 1;
             return;
         }
 
         let path = String::from_utf8_lossy(&stored.key);
-        if serde_json::from_slice::<IgnoredAny>(decrypted.as_deref().unwrap_or(&stored.value)).is_err() {
+        if serde_json::from_slice::<IgnoredAny>(decrypted.as_deref().unwrap_or(&stored.value))
+            .is_err()
+        {
             return self.malformed.push(path.into_owned());
         }
         self.decrypted += usize::from(decrypted.is_some());
-        *self.objects.entry(resource(&path[REGISTRY.len()..])).or_default() += 1;
+        *self
+            .objects
+            .entry(resource(&path[REGISTRY.len()..]))
+            .or_default() += 1;
     }
 }
 
 /// The name that kubectl takes, from a key in Kubernetes' layout.
 fn resource(path: &str) -> String {
     let mut segments = path.split('/');
-    match (segments.next().unwrap_or_default(), segments.next().unwrap_or_default()) {
+    match (
+        segments.next().unwrap_or_default(),
+        segments.next().unwrap_or_default(),
+    ) {
         ("minions", _) => "nodes".to_owned(),
         ("controllers", _) => "replicationcontrollers".to_owned(),
         ("services", "endpoints") => "endpoints".to_owned(),
@@ -98,13 +125,23 @@ mod tests {
             ("/registry/secrets/default/b", Some(&lost), "{}"),
             ("/registry/pods/default/a", None, "{"),
         ] {
-            let value = key.map_or(text.into(), |key| key.encrypt(path.as_bytes(), text.as_bytes()));
-            inventory
-                .add(&Stored { key: path.into(), value: value.into(), mod_revision: 1 }, std::slice::from_ref(&known));
+            let value = key.map_or(text.into(), |key| {
+                key.encrypt(path.as_bytes(), text.as_bytes())
+            });
+            inventory.add(
+                &Stored {
+                    key: path.into(),
+                    value: value.into(),
+                    mod_revision: 1,
+                },
+                std::slice::from_ref(&known),
+            );
         }
 
         let expected = Inventory {
-            objects: ["nodes", "secrets", "widgets.example.com"].map(|resource| (resource.to_owned(), 1)).into(),
+            objects: ["nodes", "secrets", "widgets.example.com"]
+                .map(|resource| (resource.to_owned(), 1))
+                .into(),
             decrypted: 1,
             undecryptable: [(lost.name, 1)].into(),
             malformed: vec!["/registry/pods/default/a".to_owned()],

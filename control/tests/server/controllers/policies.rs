@@ -11,7 +11,11 @@ const POLICIES: &str = "/apis/admissionregistration.k8s.io/v1/validatingadmissio
 
 /// Waits until the current generation of the policy is checked.
 async fn type_checking(client: &Client) -> Value {
-    let get = async || call(client, "GET", &format!("{POLICIES}/p"), Value::Null).await.1;
+    let get = async || {
+        call(client, "GET", &format!("{POLICIES}/p"), Value::Null)
+            .await
+            .1
+    };
     eventually("the policy is checked", async || {
         let policy = get().await;
         policy["status"]["observedGeneration"].as_i64() >= policy["metadata"]["generation"].as_i64()
@@ -30,9 +34,19 @@ async fn a_policy_is_checked_against_built_in_and_custom_kinds() {
         "group": "test.io", "scope": "Namespaced", "names": {"plural": "widgets", "kind": "Widget"},
         "versions": [{"name": "v1", "served": true, "storage": true, "schema": schema}],
     }});
-    create(&client, "/apis/apiextensions.k8s.io/v1/customresourcedefinitions", definition).await;
-    eventually("widgets are served", async || call(&client, "GET", "/apis/test.io/v1", Value::Null).await.0 == 200)
-        .await;
+    create(
+        &client,
+        "/apis/apiextensions.k8s.io/v1/customresourcedefinitions",
+        definition,
+    )
+    .await;
+    eventually("widgets are served", async || {
+        call(&client, "GET", "/apis/test.io/v1", Value::Null)
+            .await
+            .0
+            == 200
+    })
+    .await;
 
     let rule = json!({
         "operations": ["CREATE"], "apiGroups": ["test.io", "apps"], "apiVersions": ["v1"],
@@ -43,15 +57,26 @@ async fn a_policy_is_checked_against_built_in_and_custom_kinds() {
         "matchConstraints": {"resourceRules": [rule]}, "paramKind": {"apiVersion": "v1", "kind": "ConfigMap"},
         "validations": [correct],
     });
-    create(&client, POLICIES, json!({"metadata": {"name": "p"}, "spec": spec})).await;
+    create(
+        &client,
+        POLICIES,
+        json!({"metadata": {"name": "p"}, "spec": spec}),
+    )
+    .await;
     assert_eq!(type_checking(&client).await, json!({}));
 
     let change = async |validations: Value| {
         let patch = json!({"spec": {"validations": validations}});
-        assert_eq!(call(&client, "PATCH", &format!("{POLICIES}/p"), patch).await.0, 200);
+        assert_eq!(
+            call(&client, "PATCH", &format!("{POLICIES}/p"), patch)
+                .await
+                .0,
+            200
+        );
         type_checking(&client).await["expressionWarnings"].take()
     };
-    let wrong = json!({"expression": "object.spec.replicas > 1", "messageExpression": "params.date.a"});
+    let wrong =
+        json!({"expression": "object.spec.replicas > 1", "messageExpression": "params.date.a"});
     let number = "ERROR: <input>:1:22: found no matching overload for '_>_' applied to '(string, int)'\n \
                   | object.spec.replicas > 1\n | .....................^\n";
     let date = "ERROR: <input>:1:7: undefined field 'date'\n | params.date.a\n | ......^\n";

@@ -37,17 +37,29 @@ pub struct TestCluster {
 impl TestCluster {
     pub async fn start(change: impl FnOnce(&mut ControllersConfig)) -> Self {
         let filter = tracing_subscriber::EnvFilter::from_default_env();
-        let _ = tracing_subscriber::fmt().with_env_filter(filter).with_test_writer().try_init();
+        let _ = tracing_subscriber::fmt()
+            .with_env_filter(filter)
+            .with_test_writer()
+            .try_init();
         let dir = tempfile::tempdir().unwrap();
         let etcd = Etcd::start();
         let storage = Storage::connect(std::slice::from_ref(&etcd.endpoint)).unwrap();
-        let mut config = ControlConfig::new("127.0.0.1:0".parse().unwrap(), dir.path().join("control"));
+        let mut config =
+            ControlConfig::new("127.0.0.1:0".parse().unwrap(), dir.path().join("control"));
         change(&mut config.controllers);
         let controllers = config.controllers.clone();
         let (leadership, leads) = watch::channel(true);
-        let running =
-            tokio::time::timeout(TIMEOUT, ControlPlane::start(config, storage, leads)).await.unwrap().unwrap();
-        let cluster = Self { running, config: controllers, _leadership: leadership, _etcd: etcd, _dir: dir };
+        let running = tokio::time::timeout(TIMEOUT, ControlPlane::start(config, storage, leads))
+            .await
+            .unwrap()
+            .unwrap();
+        let cluster = Self {
+            running,
+            config: controllers,
+            _leadership: leadership,
+            _etcd: etcd,
+            _dir: dir,
+        };
         let accounts = cluster.api::<k8s_openapi::api::core::v1::ServiceAccount>();
         eventually("the controllers are running", async || {
             accounts.get_opt("default").await.is_ok_and(|a| a.is_some())
@@ -67,9 +79,19 @@ impl TestCluster {
 
     pub async fn create<K>(&self, object: Value) -> K
     where
-        K: Resource<DynamicType = (), Scope = NamespaceResourceScope> + Clone + Debug + Serialize + DeserializeOwned,
+        K: Resource<DynamicType = (), Scope = NamespaceResourceScope>
+            + Clone
+            + Debug
+            + Serialize
+            + DeserializeOwned,
     {
-        self.api::<K>().create(&PostParams::default(), &serde_json::from_value(object).unwrap()).await.unwrap()
+        self.api::<K>()
+            .create(
+                &PostParams::default(),
+                &serde_json::from_value(object).unwrap(),
+            )
+            .await
+            .unwrap()
     }
 
     /// Creates a cluster-scoped object.
@@ -78,11 +100,20 @@ impl TestCluster {
         K: Resource<DynamicType = ()> + Clone + Debug + Serialize + DeserializeOwned,
     {
         let api: Api<K> = Api::all(self.client());
-        api.create(&PostParams::default(), &serde_json::from_value(object).unwrap()).await.unwrap()
+        api.create(
+            &PostParams::default(),
+            &serde_json::from_value(object).unwrap(),
+        )
+        .await
+        .unwrap()
     }
 
     /// Waits for a pod in the namespace `default`. The watch is established when this returns.
-    pub async fn wait_for_pod(&self, name: &str, holds: impl Fn(&Pod) -> bool + Send + 'static) -> JoinHandle<()> {
+    pub async fn wait_for_pod(
+        &self,
+        name: &str,
+        holds: impl Fn(&Pod) -> bool + Send + 'static,
+    ) -> JoinHandle<()> {
         let config = watcher::Config::default().fields(&format!("metadata.name={name}"));
         let mut events = Box::pin(watcher::watcher(self.api::<Pod>(), config));
         while !matches!(events.next().await, Some(Ok(Event::InitDone))) {}
@@ -98,8 +129,11 @@ impl TestCluster {
     /// Starts a second set of controllers, like a deposed leader that is not yet aware of it.
     pub fn start_more_controllers(&self) -> Controllers {
         let shutdown = CancellationToken::new();
-        let task =
-            tokio::spawn(kontiki_controllers::run(self.running.clients(), self.config.clone(), shutdown.clone()));
+        let task = tokio::spawn(kontiki_controllers::run(
+            self.running.clients(),
+            self.config.clone(),
+            shutdown.clone(),
+        ));
         Controllers { shutdown, task }
     }
 
@@ -130,7 +164,10 @@ pub struct Controllers {
 impl Controllers {
     pub async fn stop(self) {
         self.shutdown.cancel();
-        tokio::time::timeout(TIMEOUT, self.task).await.expect("the controllers stop in time").unwrap();
+        tokio::time::timeout(TIMEOUT, self.task)
+            .await
+            .expect("the controllers stop in time")
+            .unwrap();
     }
 }
 

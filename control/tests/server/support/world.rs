@@ -1,4 +1,5 @@
-//! API servers that tests call over HTTP. Two share a store, and the second receives its responses late.
+//! API servers that tests call over HTTP. Two share a store, and the second receives its responses
+//! late.
 
 use std::time::Duration;
 
@@ -35,8 +36,11 @@ async fn slow_proxy(endpoint: &str) -> String {
     let address = listener.local_addr().unwrap();
     tokio::spawn(async move {
         while let Ok((client, _)) = listener.accept().await {
-            let Ok(store) = TcpStream::connect(&target).await else { continue };
-            let ((mut from_client, to_client), (from_store, mut to_store)) = (client.into_split(), store.into_split());
+            let Ok(store) = TcpStream::connect(&target).await else {
+                continue;
+            };
+            let ((mut from_client, to_client), (from_store, mut to_store)) =
+                (client.into_split(), store.into_split());
             tokio::spawn(async move { tokio::io::copy(&mut from_client, &mut to_store).await });
             tokio::spawn(delay(from_store, to_client));
         }
@@ -56,7 +60,10 @@ async fn delay(mut from: OwnedReadHalf, mut to: OwnedWriteHalf) {
     });
     let mut buffer = vec![0; 64 << 10];
     while let Ok(size @ 1..) = from.read(&mut buffer).await {
-        if sender.send((tokio::time::Instant::now() + LAG, buffer[..size].to_vec())).is_err() {
+        if sender
+            .send((tokio::time::Instant::now() + LAG, buffer[..size].to_vec()))
+            .is_err()
+        {
             return;
         }
     }
@@ -67,21 +74,37 @@ pub type Reply = (u16, Value);
 
 pub async fn client(kubeconfig: &str) -> Client {
     let config = Kubeconfig::from_yaml(kubeconfig).unwrap();
-    let config = kube::Config::from_custom_kubeconfig(config, &KubeConfigOptions::default()).await.unwrap();
+    let config = kube::Config::from_custom_kubeconfig(config, &KubeConfigOptions::default())
+        .await
+        .unwrap();
     Client::try_from(config).unwrap()
 }
 
 pub async fn send(client: &Client, request: Request<Vec<u8>>) -> Reply {
-    let response = client.send(request.map(kube::client::Body::from)).await.unwrap();
+    let response = client
+        .send(request.map(kube::client::Body::from))
+        .await
+        .unwrap();
     let code = response.status().as_u16();
     let body = response.into_body().collect_bytes().await.unwrap();
     (code, serde_json::from_slice(&body).unwrap_or(Value::Null))
 }
 
 pub async fn call(client: &Client, method: &str, path: &str, body: Value) -> Reply {
-    let content_type = if method == "PATCH" { "application/merge-patch+json" } else { "application/json" };
-    let bytes = if body.is_null() { Vec::new() } else { serde_json::to_vec(&body).unwrap() };
-    let request = Request::builder().method(method).uri(path).header(CONTENT_TYPE, content_type);
+    let content_type = if method == "PATCH" {
+        "application/merge-patch+json"
+    } else {
+        "application/json"
+    };
+    let bytes = if body.is_null() {
+        Vec::new()
+    } else {
+        serde_json::to_vec(&body).unwrap()
+    };
+    let request = Request::builder()
+        .method(method)
+        .uri(path)
+        .header(CONTENT_TYPE, content_type);
     send(client, request.body(bytes).unwrap()).await
 }
 
@@ -97,24 +120,43 @@ impl World {
 
     async fn of(count: usize) -> Self {
         let filter = tracing_subscriber::EnvFilter::from_default_env();
-        let _ = tracing_subscriber::fmt().with_env_filter(filter).with_test_writer().try_init();
+        let _ = tracing_subscriber::fmt()
+            .with_env_filter(filter)
+            .with_test_writer()
+            .try_init();
         let _ = rustls::crypto::ring::default_provider().install_default();
         let etcd = super::Etcd::start();
         let dir = tempfile::tempdir().unwrap();
         let (leadership, leads) = watch::channel(count == 1);
         let mut servers = Vec::new();
-        let endpoints = [("one", etcd.endpoint.clone()), ("two", slow_proxy(&etcd.endpoint).await)];
+        let endpoints = [
+            ("one", etcd.endpoint.clone()),
+            ("two", slow_proxy(&etcd.endpoint).await),
+        ];
         for (name, endpoint) in endpoints.into_iter().take(count) {
             let mut config = ControlConfig::new(([127, 0, 0, 1], 0).into(), dir.path().join(name));
             config.run_controllers = false;
             let storage = Storage::connect(&[endpoint]).unwrap();
-            let started = tokio::time::timeout(TIMEOUT, ControlPlane::start(config, storage, leads.clone()));
+            let started =
+                tokio::time::timeout(TIMEOUT, ControlPlane::start(config, storage, leads.clone()));
             servers.push(started.await.unwrap().unwrap());
         }
-        let world = Self { servers, _leadership: leadership, _dir: dir, etcd };
+        let world = Self {
+            servers,
+            _leadership: leadership,
+            _dir: dir,
+            etcd,
+        };
         let admin = world.admin(0).await;
         eventually("the cluster has its namespaces", async || {
-            call(&admin, "GET", "/api/v1/namespaces/kube-node-lease", Value::Null).await.0 == 200
+            call(
+                &admin,
+                "GET",
+                "/api/v1/namespaces/kube-node-lease",
+                Value::Null,
+            )
+            .await
+            .0 == 200
         })
         .await;
         world
@@ -126,8 +168,13 @@ impl World {
 
     /// The store's metrics page.
     pub async fn store_metrics(&self) -> String {
-        let mut stream = TcpStream::connect(self.etcd.endpoint.trim_start_matches("http://")).await.unwrap();
-        stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").await.unwrap();
+        let mut stream = TcpStream::connect(self.etcd.endpoint.trim_start_matches("http://"))
+            .await
+            .unwrap();
+        stream
+            .write_all(b"GET /metrics HTTP/1.0\r\n\r\n")
+            .await
+            .unwrap();
         let mut page = String::new();
         stream.read_to_string(&mut page).await.unwrap();
         page
@@ -136,7 +183,10 @@ impl World {
     /// Compacts the store's whole history.
     pub async fn compact(&self) {
         let storage = self.storage();
-        storage.compact(storage.revision().await.unwrap()).await.unwrap();
+        storage
+            .compact(storage.revision().await.unwrap())
+            .await
+            .unwrap();
     }
 
     pub fn url(&self, server: usize) -> [String; 1] {
@@ -144,11 +194,22 @@ impl World {
     }
 
     pub async fn admin(&self, server: usize) -> Client {
-        client(&self.servers[server].admin_kubeconfig(&self.url(server)).unwrap()).await
+        client(
+            &self.servers[server]
+                .admin_kubeconfig(&self.url(server))
+                .unwrap(),
+        )
+        .await
     }
 
     pub async fn agent(&self, server: usize, node: &str) -> Client {
-        client(&self.servers[server].pki().agent_kubeconfig(node, &self.url(server)).unwrap()).await
+        client(
+            &self.servers[server]
+                .pki()
+                .agent_kubeconfig(node, &self.url(server))
+                .unwrap(),
+        )
+        .await
     }
 
     /// A connected client without credentials.

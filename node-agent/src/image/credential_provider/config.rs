@@ -44,7 +44,8 @@ pub(super) struct Variable {
 }
 
 impl CredentialProvider {
-    /// The providers in a file, or in the `.json`, `.yaml` and `.yml` files of a directory. Their programs are in `bin_dir`.
+    /// The providers in a file, or in the `.json`, `.yaml` and `.yml` files of a directory. Their
+    /// programs are in `bin_dir`.
     ///
     /// # Errors
     /// The file, the field, and what is wrong with it.
@@ -52,14 +53,21 @@ impl CredentialProvider {
         let mut all: Vec<Self> = Vec::new();
         for path in files(path).map_err(|error| format!("{}: {error}", path.display()))? {
             let in_file = |what: String| format!("{}: {what}", path.display());
-            let providers = config_file::read(&path).and_then(File::providers).map_err(in_file)?;
+            let providers = config_file::read(&path)
+                .and_then(File::providers)
+                .map_err(in_file)?;
             for (at, settings) in providers.into_iter().enumerate() {
                 let in_entry = |what: String| in_file(format!("providers[{at}].{what}"));
                 if all.iter().any(|other| other.settings.name == settings.name) {
                     return Err(in_entry(format!("name: {} is listed twice", settings.name)));
                 }
                 let program = settings.check(bin_dir).map_err(in_entry)?;
-                all.push(Self { program, settings, cache: Default::default(), runs: Default::default() });
+                all.push(Self {
+                    program,
+                    settings,
+                    cache: Default::default(),
+                    runs: Default::default(),
+                });
             }
         }
         Ok(all)
@@ -70,10 +78,19 @@ fn files(path: &Path) -> std::io::Result<Vec<PathBuf>> {
     if !path.is_dir() {
         return Ok(vec![path.to_owned()]);
     }
-    let mut files = std::fs::read_dir(path)?.map(|entry| Ok(entry?.path())).collect::<std::io::Result<Vec<_>>>()?;
-    files.retain(|file| file.extension().is_some_and(|end| end == "json" || end == "yaml" || end == "yml"));
+    let mut files = std::fs::read_dir(path)?
+        .map(|entry| Ok(entry?.path()))
+        .collect::<std::io::Result<Vec<_>>>()?;
+    files.retain(|file| {
+        file.extension()
+            .is_some_and(|end| end == "json" || end == "yaml" || end == "yml")
+    });
     files.sort();
-    if files.is_empty() { Err(std::io::Error::other("no .json, .yaml or .yml file")) } else { Ok(files) }
+    if files.is_empty() {
+        Err(std::io::Error::other("no .json, .yaml or .yml file"))
+    } else {
+        Ok(files)
+    }
 }
 
 impl File {
@@ -94,11 +111,19 @@ impl Provider {
     fn check(&self, bin_dir: &Path) -> Result<PathBuf, String> {
         check_version(&self.api_version, "credentialprovider.kubelet.k8s.io")?;
         if self.token_attributes.is_some() {
-            return Err("tokenAttributes: not supported; a provider gets no ServiceAccount token".to_owned());
+            return Err(
+                "tokenAttributes: not supported; a provider gets no ServiceAccount token"
+                    .to_owned(),
+            );
         }
-        let is_invalid = |pattern: &String| pattern.is_empty() || pattern.contains("://") || pattern.contains(' ');
+        let is_invalid = |pattern: &String| {
+            pattern.is_empty() || pattern.contains("://") || pattern.contains(' ')
+        };
         if self.match_images.is_empty() || self.match_images.iter().any(is_invalid) {
-            return Err("matchImages: expected one or more of HOST[:PORT][/PATH], with * in HOST only".to_owned());
+            return Err(
+                "matchImages: expected one or more of HOST[:PORT][/PATH], with * in HOST only"
+                    .to_owned(),
+            );
         }
         if self.name.contains(['/', ' ']) {
             return Err("name: expected a file name without slashes or spaces".to_owned());
@@ -106,7 +131,10 @@ impl Provider {
         let program = bin_dir.join(&self.name);
         match program.metadata() {
             Ok(found) if found.is_file() && found.permissions().mode() & 0o111 != 0 => Ok(program),
-            Ok(_) => Err(format!("name: {} is not an executable file", program.display())),
+            Ok(_) => Err(format!(
+                "name: {} is not an executable file",
+                program.display()
+            )),
             Err(error) => Err(format!("name: {}: {error}", program.display())),
         }
     }
@@ -120,5 +148,6 @@ fn check_version(api_version: &str, group: &str) -> Result<(), String> {
 }
 
 fn duration<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Duration, D::Error> {
-    kontiki_encodings::duration::parse(&String::deserialize(deserializer)?).map_err(serde::de::Error::custom)
+    kontiki_encodings::duration::parse(&String::deserialize(deserializer)?)
+        .map_err(serde::de::Error::custom)
 }

@@ -13,14 +13,25 @@ use super::reader::Entry;
 pub(crate) const OPAQUE_XATTR: &str = "trusted.overlay.opaque";
 pub(crate) const PAX_XATTR_PREFIX: &str = "SCHILY.xattr.";
 
-/// Sets the owner first, because `chown` clears set-user-id bits and capabilities. As in containerd, the mode overrides
-/// an ACL.
+/// Sets the owner first, because `chown` clears set-user-id bits and capabilities. As in
+/// containerd, the mode overrides an ACL.
 pub(super) fn apply(parent: BorrowedFd<'_>, name: &OsStr, entry: &Entry) -> io::Result<()> {
     let (uid, gid) = (Uid::from_raw(id(entry.uid)?), Gid::from_raw(id(entry.gid)?));
-    rustix::fs::chownat(parent, name, Some(uid), Some(gid), AtFlags::SYMLINK_NOFOLLOW)?;
+    rustix::fs::chownat(
+        parent,
+        name,
+        Some(uid),
+        Some(gid),
+        AtFlags::SYMLINK_NOFOLLOW,
+    )?;
     set_xattrs(parent, name, entry)?;
     if entry.kind != EntryType::Symlink {
-        rustix::fs::chmodat(parent, name, Mode::from_raw_mode(entry.mode), AtFlags::empty())?;
+        rustix::fs::chmodat(
+            parent,
+            name,
+            Mode::from_raw_mode(entry.mode),
+            AtFlags::empty(),
+        )?;
     }
     set_time(parent, name, entry.modified)
 }
@@ -31,18 +42,35 @@ fn id(value: i64) -> io::Result<u32> {
     id.ok_or_else(|| io::Error::other(format!("{value} is not a user or group id")))
 }
 
-pub(super) fn set_time(parent: BorrowedFd<'_>, name: &OsStr, (tv_sec, tv_nsec): (i64, i64)) -> io::Result<()> {
+pub(super) fn set_time(
+    parent: BorrowedFd<'_>,
+    name: &OsStr,
+    (tv_sec, tv_nsec): (i64, i64),
+) -> io::Result<()> {
     let time = Timespec { tv_sec, tv_nsec };
-    let times = Timestamps { last_access: time, last_modification: time };
-    Ok(rustix::fs::utimensat(parent, name, &times, AtFlags::SYMLINK_NOFOLLOW)?)
+    let times = Timestamps {
+        last_access: time,
+        last_modification: time,
+    };
+    Ok(rustix::fs::utimensat(
+        parent,
+        name,
+        &times,
+        AtFlags::SYMLINK_NOFOLLOW,
+    )?)
 }
 
 pub(crate) fn set_opaque(parent: &impl AsFd, name: &OsStr) -> io::Result<()> {
-    Ok(rustix::fs::lsetxattr(through_proc(parent, name), OPAQUE_XATTR, b"y", XattrFlags::empty())?)
+    Ok(rustix::fs::lsetxattr(
+        through_proc(parent, name),
+        OPAQUE_XATTR,
+        b"y",
+        XattrFlags::empty(),
+    )?)
 }
 
-/// Images may set file capabilities, ACLs and user attributes. Others would control the node's overlayfs
-/// (`trusted.overlay.`) or its security modules (`security.selinux`, `security.ima`).
+/// Images may set file capabilities, ACLs and user attributes. Others would control the node's
+/// overlayfs (`trusted.overlay.`) or its security modules (`security.selinux`, `security.ima`).
 pub(crate) fn is_allowed(key: &str) -> bool {
     let is_own = key.starts_with("user.") && !key.starts_with("user.overlay.");
     is_own || key == "security.capability" || key.starts_with("system.posix_acl_")
@@ -52,7 +80,8 @@ pub(crate) fn is_allowed(key: &str) -> bool {
 fn set_xattrs(parent: BorrowedFd<'_>, name: &OsStr, entry: &Entry) -> io::Result<()> {
     for (key, value) in entry.xattrs.iter().filter(|(key, _)| is_allowed(key)) {
         match rustix::fs::lsetxattr(through_proc(&parent, name), key, value, XattrFlags::empty()) {
-            // Some file systems lack ACLs or user attributes. All that can hold pods support capabilities.
+            // Some file systems lack ACLs or user attributes. All that can hold pods support
+            // capabilities.
             Ok(()) | Err(rustix::io::Errno::OPNOTSUPP) => {}
             // The kernel allows user attributes on files and directories only.
             Err(rustix::io::Errno::PERM) if key.starts_with("user.") => {}
@@ -62,7 +91,8 @@ fn set_xattrs(parent: BorrowedFd<'_>, name: &OsStr, entry: &Entry) -> io::Result
     Ok(())
 }
 
-/// A path for system calls without a directory descriptor. Only for those that do not follow the last component.
+/// A path for system calls without a directory descriptor. Only for those that do not follow the
+/// last component.
 pub(crate) fn through_proc(directory: &impl AsFd, name: &OsStr) -> PathBuf {
     let fd = std::os::fd::AsRawFd::as_raw_fd(&directory.as_fd());
     Path::new("/proc/self/fd").join(fd.to_string()).join(name)

@@ -1,12 +1,13 @@
 //! Restores the directories that a layer implies without listing them.
 //!
-//! A layer with only `tmp/file` says nothing about `tmp`, so containerd copies mode, owner and attributes from the
-//! layers below. Here, an unpacked layer is shared by images whose lower layers differ, and has `tmp` with mode 0755,
-//! which overlayfs would show. Such an image gets one more layer on top, with nothing but the right directories.
-//! If `tmp` has the set-group-id bit, the new directories that the layer implies in it inherit its group.
+//! A layer with only `tmp/file` says nothing about `tmp`, so containerd copies mode, owner and
+//! attributes from the layers below. Here, an unpacked layer is shared by images whose lower layers
+//! differ, and has `tmp` with mode 0755, which overlayfs would show. Such an image gets one more
+//! layer on top, with nothing but the right directories. If `tmp` has the set-group-id bit, the new
+//! directories that the layer implies in it inherit its group.
 //!
-//! An implied directory is known by its modification time: that of a listed one is set to whole seconds. This also
-//! holds for the layers that earlier releases have stored.
+//! An implied directory is known by its modification time: that of a listed one is set to whole
+//! seconds. This also holds for the layers that earlier releases have stored.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, Metadata};
@@ -18,8 +19,12 @@ use super::metadata::OPAQUE_XATTR;
 use crate::image::export::attributes;
 use crate::image::store::ImageStore;
 
-/// Stores the layer that belongs on top of `layers`, lowest first, and returns its diffID. Most images need none.
-pub(in crate::image) fn add_layer(store: &ImageStore, layers: &[PathBuf]) -> io::Result<Option<String>> {
+/// Stores the layer that belongs on top of `layers`, lowest first, and returns its diffID. Most
+/// images need none.
+pub(in crate::image) fn add_layer(
+    store: &ImageStore,
+    layers: &[PathBuf],
+) -> io::Result<Option<String>> {
     let sources = sources(layers)?;
     if sources.is_empty() {
         return Ok(None);
@@ -31,7 +36,11 @@ pub(in crate::image) fn add_layer(store: &ImageStore, layers: &[PathBuf]) -> io:
         let mut header = tar::Header::new_gnu();
         header.set_metadata(&fs::symlink_metadata(&source)?);
         header.set_gid(access.gid.into());
-        archive.append_pax_extensions(attributes(&source)?.iter().map(|(key, value)| (key.as_str(), &value[..])))?;
+        archive.append_pax_extensions(
+            attributes(&source)?
+                .iter()
+                .map(|(key, value)| (key.as_str(), &value[..])),
+        )?;
         archive.append_data(&mut header, path, io::empty())?;
     }
     let mut file = archive.into_inner()?;
@@ -67,12 +76,26 @@ struct Access {
 
 impl<'a> Version<'a> {
     fn new(layer: &'a Path, metadata: &Metadata, is_hidden: bool) -> Self {
-        let stored = Access { mode: metadata.mode(), uid: metadata.uid(), gid: metadata.gid() };
-        let source = Source { layer, access: stored };
-        Self { layer, is_listed: metadata.mtime_nsec() == 0, stored, source, is_hidden }
+        let stored = Access {
+            mode: metadata.mode(),
+            uid: metadata.uid(),
+            gid: metadata.gid(),
+        };
+        let source = Source {
+            layer,
+            access: stored,
+        };
+        Self {
+            layer,
+            is_listed: metadata.mtime_nsec() == 0,
+            stored,
+            source,
+            is_hidden,
+        }
     }
 
-    /// Whether its new subdirectories were unpacked with another group than they should have inherited.
+    /// Whether its new subdirectories were unpacked with another group than they should have
+    /// inherited.
     fn passed_on_wrong_group(&self) -> bool {
         self.stored.group_passed_on() != self.source.access.group_passed_on()
     }
@@ -80,23 +103,35 @@ impl<'a> Version<'a> {
 
 impl Access {
     fn group_passed_on(self) -> u32 {
-        if self.mode & libc::S_ISGID == 0 { 0 } else { self.gid }
+        if self.mode & libc::S_ISGID == 0 {
+            0
+        } else {
+            self.gid
+        }
     }
 }
 
 /// The directories that overlayfs would show wrongly and their ancestors, each as it should be.
 fn sources(layers: &[PathBuf]) -> io::Result<BTreeMap<PathBuf, Source<'_>>> {
     let root = |layer| Ok(Version::new(layer, &fs::metadata(layer)?, false));
-    let roots = layers.iter().rev().map(PathBuf::as_path).map(root).collect::<io::Result<Vec<_>>>()?;
+    let roots = layers
+        .iter()
+        .rev()
+        .map(PathBuf::as_path)
+        .map(root)
+        .collect::<io::Result<Vec<_>>>()?;
     let (mut sources, mut needed) = (BTreeMap::new(), BTreeSet::new());
     let mut pending = vec![(PathBuf::new(), roots)];
     while let Some((parent, parents)) = pending.pop() {
         for path in subdirectories(&parent, &parents)? {
             let versions = versions(&path, &parents);
-            let Some(top) = versions.first().filter(|top| !top.is_hidden) else { continue };
+            let Some(top) = versions.first().filter(|top| !top.is_hidden) else {
+                continue;
+            };
             let attributes_in = |layer: &Path| attributes(&layer.join(&path));
             if top.source.access != top.stored
-                || (top.source.layer != top.layer && attributes_in(top.source.layer)? != attributes_in(top.layer)?)
+                || (top.source.layer != top.layer
+                    && attributes_in(top.source.layer)? != attributes_in(top.layer)?)
             {
                 needed.extend(path.ancestors().map(Path::to_owned));
             }
@@ -108,30 +143,40 @@ fn sources(layers: &[PathBuf]) -> io::Result<BTreeMap<PathBuf, Source<'_>>> {
     Ok(sources)
 }
 
-/// Leaves out the lowest version if it can: it has no layer to inherit from, and is usually the largest.
+/// Leaves out the lowest version if it can: it has no layer to inherit from, and is usually the
+/// largest.
 fn subdirectories(path: &Path, versions: &[Version<'_>]) -> io::Result<BTreeSet<PathBuf>> {
     let mut found = BTreeSet::new();
     let is_lowest_needed = versions.last().is_some_and(Version::passed_on_wrong_group);
     for version in versions.iter().rev().skip(usize::from(!is_lowest_needed)) {
         for entry in fs::read_dir(version.layer.join(path))? {
             let entry = entry?;
-            found.extend(entry.file_type()?.is_dir().then(|| path.join(entry.file_name())));
+            found.extend(
+                entry
+                    .file_type()?
+                    .is_dir()
+                    .then(|| path.join(entry.file_name())),
+            );
         }
     }
     Ok(found)
 }
 
-/// Topmost first, down to a layer in which `path` is something else. So no symbolic link is ever followed.
+/// Topmost first, down to a layer in which `path` is something else. So no symbolic link is ever
+/// followed.
 fn versions<'a>(path: &Path, parents: &[Version<'a>]) -> Vec<Version<'a>> {
     let (mut versions, mut is_below_opaque) = (Vec::new(), false);
     for parent in parents {
         let full = parent.layer.join(path);
         // Missing, or too deep for a path.
-        let Ok(metadata) = fs::symlink_metadata(&full) else { continue };
+        let Ok(metadata) = fs::symlink_metadata(&full) else {
+            continue;
+        };
         if !metadata.is_dir() {
             break;
         }
-        let mut version = Version::new(parent.layer, &metadata, parent.is_hidden || is_below_opaque);
+        let mut version =
+            Version::new(parent.layer, &metadata, parent.is_hidden || is_below_opaque);
         if !version.is_listed && parent.passed_on_wrong_group() {
             version.source.access.gid = parent.source.access.group_passed_on();
         }
@@ -140,7 +185,9 @@ fn versions<'a>(path: &Path, parents: &[Version<'a>]) -> Vec<Version<'a>> {
     }
     let mut below = None;
     for version in versions.iter_mut().rev() {
-        version.source = below.filter(|_| !version.is_listed).unwrap_or(version.source);
+        version.source = below
+            .filter(|_| !version.is_listed)
+            .unwrap_or(version.source);
         below = Some(version.source);
     }
     versions

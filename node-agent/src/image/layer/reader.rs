@@ -1,8 +1,9 @@
-//! Reads tar archives as Go's `archive/tar` does, because an image is valid if containerd and Docker can read it.
+//! Reads tar archives as Go's `archive/tar` does, because an image is valid if containerd and
+//! Docker can read it.
 //!
-//! The `tar` crate differs: it splits PAX records at newlines, which file capabilities and ACLs contain, rejects blank
-//! numbers and an unpadded end, and knows no sparse files in PAX format. Headers are held in memory, within
-//! [`LAYER_HEADER_BYTES_MAX`] for each file.
+//! The `tar` crate differs: it splits PAX records at newlines, which file capabilities and ACLs
+//! contain, rejects blank numbers and an unpadded end, and knows no sparse files in PAX format.
+//! Headers are held in memory, within [`LAYER_HEADER_BYTES_MAX`] for each file.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, Read};
@@ -27,7 +28,8 @@ const KIND: usize = 156;
 const LINK: Range<usize> = 157..257;
 const MAGIC: Range<usize> = 257..263;
 const PREFIX: Range<usize> = 345..500;
-/// GNU's sparse files: pairs of offset and length, then a byte that says whether a block with more follows.
+/// GNU's sparse files: pairs of offset and length, then a byte that says whether a block with more
+/// follows.
 const SPARSE_MAP: Range<usize> = 386..483;
 const SPARSE_MAP_CONTINUED: Range<usize> = 0..505;
 const SPARSE_SIZE: Range<usize> = 483..495;
@@ -94,7 +96,9 @@ impl<R: Read> Reader<R> {
             let data = self.header_bytes(size)?;
             match key {
                 Some(key) => _ = long_names.insert(key.to_owned(), text(&data).to_vec()),
-                None if block[KIND] == b'x' => records = parse_records(&data).ok_or_else(|| invalid("PAX record"))?,
+                None if block[KIND] == b'x' => {
+                    records = parse_records(&data).ok_or_else(|| invalid("PAX record"))?
+                }
                 // Global records are ignored.
                 None => self.header_bytes_left = LAYER_HEADER_BYTES_MAX,
             }
@@ -116,13 +120,25 @@ impl<R: Read> Reader<R> {
             return Ok(None);
         }
         if block.len() < BLOCK {
-            return Err(io::Error::other("not a tar archive, or a truncated one: failed to read entire block"));
+            return Err(io::Error::other(
+                "not a tar archive, or a truncated one: failed to read entire block",
+            ));
         }
         // Old programs summed signed bytes.
-        let summed = || block.iter().enumerate().map(|(at, byte)| if CHECKSUM.contains(&at) { b' ' } else { *byte });
-        let sums: [i64; 2] = [summed().map(i64::from).sum(), summed().map(|byte| i64::from(byte.cast_signed())).sum()];
+        let summed = || {
+            block
+                .iter()
+                .enumerate()
+                .map(|(at, byte)| if CHECKSUM.contains(&at) { b' ' } else { *byte })
+        };
+        let sums: [i64; 2] = [
+            summed().map(i64::from).sum(),
+            summed().map(|byte| i64::from(byte.cast_signed())).sum(),
+        ];
         if !number(&block[CHECKSUM]).is_ok_and(|checksum| sums.contains(&checksum)) {
-            return Err(io::Error::other("not a tar archive, or a corrupt one: header checksum mismatch"));
+            return Err(io::Error::other(
+                "not a tar archive, or a corrupt one: header checksum mismatch",
+            ));
         }
         Ok(Some(block))
     }
@@ -134,32 +150,54 @@ impl<R: Read> Reader<R> {
 
     fn header_bytes_up_to(&mut self, count: u64) -> io::Result<Vec<u8>> {
         let left = self.header_bytes_left.checked_sub(count);
-        self.header_bytes_left = left.ok_or_else(|| io::Error::other("the header of a file is too large"))?;
+        self.header_bytes_left =
+            left.ok_or_else(|| io::Error::other("the header of a file is too large"))?;
         let mut bytes = Vec::with_capacity(BLOCK);
         self.source.by_ref().take(count).read_to_end(&mut bytes)?;
         Ok(bytes)
     }
 
     fn header_bytes(&mut self, count: u64) -> io::Result<Vec<u8>> {
-        Some(self.header_bytes_up_to(count)?).filter(|bytes| bytes.len() as u64 == count).ok_or_else(truncated)
+        Some(self.header_bytes_up_to(count)?)
+            .filter(|bytes| bytes.len() as u64 == count)
+            .ok_or_else(truncated)
     }
 
     fn entry(&mut self, block: &[u8], records: Records) -> io::Result<Entry> {
         let record = |key: &str| lookup(&records, key);
-        let field = |key: &str, range: Range<usize>| record(key).map_or_else(|| number(&block[range]), decimal);
-        let path = record("GNU.sparse.name").or(record("path")).map_or_else(|| short_path(block), <[u8]>::to_vec);
+        let field = |key: &str, range: Range<usize>| {
+            record(key).map_or_else(|| number(&block[range]), decimal)
+        };
+        let path = record("GNU.sparse.name")
+            .or(record("path"))
+            .map_or_else(|| short_path(block), <[u8]>::to_vec);
         // Before POSIX, a final slash marked a directory.
-        let kind =
-            if block[KIND] == 0 && path.ends_with(b"/") { EntryType::Directory } else { EntryType::new(block[KIND]) };
+        let kind = if block[KIND] == 0 && path.ends_with(b"/") {
+            EntryType::Directory
+        } else {
+            EntryType::new(block[KIND])
+        };
         // Links, devices, directories and FIFOs have no data, whatever their size says.
         let has_data = !(b'1'..=b'6').contains(&kind.as_byte());
-        let stored = if has_data { unsigned(field("size", SIZE)?)? } else { 0 };
+        let stored = if has_data {
+            unsigned(field("size", SIZE)?)?
+        } else {
+            0
+        };
         let (size, map) = self.layout(block, &records, stored)?;
-        self.extents = extents(&map, size, self.source.limit()).ok_or_else(|| invalid("map of a sparse file"))?;
+        self.extents = extents(&map, size, self.source.limit())
+            .ok_or_else(|| invalid("map of a sparse file"))?;
         (self.position, self.size) = (0, size);
-        let modified = record("mtime").map_or_else(|| number(&block[MODIFIED]).map(|seconds| (seconds, 0)), time)?;
-        let xattr =
-            |(key, value): (&String, &Vec<u8>)| Some((key.strip_prefix(PAX_XATTR_PREFIX)?.to_owned(), value.clone()));
+        let modified = record("mtime").map_or_else(
+            || number(&block[MODIFIED]).map(|seconds| (seconds, 0)),
+            time,
+        )?;
+        let xattr = |(key, value): (&String, &Vec<u8>)| {
+            Some((
+                key.strip_prefix(PAX_XATTR_PREFIX)?.to_owned(),
+                value.clone(),
+            ))
+        };
         Ok(Entry {
             kind,
             path,
@@ -173,8 +211,14 @@ impl<R: Read> Reader<R> {
         })
     }
 
-    /// Advances to the file's data. Returns its size, and the offset and length of each part that is stored.
-    fn layout(&mut self, block: &[u8], records: &Records, stored: u64) -> io::Result<(u64, Vec<u64>)> {
+    /// Advances to the file's data. Returns its size, and the offset and length of each part that
+    /// is stored.
+    fn layout(
+        &mut self,
+        block: &[u8],
+        records: &Records,
+        stored: u64,
+    ) -> io::Result<(u64, Vec<u64>)> {
         if block[KIND] == b'S' {
             let map = self.gnu_sparse_map(block)?;
             self.begin_data(stored);
@@ -188,14 +232,20 @@ impl<R: Read> Reader<R> {
             (Some(b"1"), Some(b"0"), _) => self.leading_sparse_map()?,
             _ => return Err(io::Error::other("a sparse file in an unknown format")),
         };
-        let size = record("size").or(record("realsize")).ok_or_else(|| invalid("size of a sparse file"))?;
+        let size = record("size")
+            .or(record("realsize"))
+            .ok_or_else(|| invalid("size of a sparse file"))?;
         Ok((unsigned(decimal(size)?)?, map))
     }
 
     fn gnu_sparse_map(&mut self, block: &[u8]) -> io::Result<Vec<u64>> {
         let (mut map, mut part) = (Vec::new(), block[SPARSE_MAP].to_vec());
         loop {
-            for field in part.chunks_exact(24).take_while(|pair| pair[0] != 0).flat_map(|pair| pair.chunks(12)) {
+            for field in part
+                .chunks_exact(24)
+                .take_while(|pair| pair[0] != 0)
+                .flat_map(|pair| pair.chunks(12))
+            {
                 map.push(unsigned(number(field)?)?);
             }
             if part.last() == Some(&0) {
@@ -206,7 +256,8 @@ impl<R: Read> Reader<R> {
         }
     }
 
-    /// In format 1.0, the data begins with lines: the number of parts, then their offsets and lengths.
+    /// In format 1.0, the data begins with lines: the number of parts, then their offsets and
+    /// lengths.
     fn leading_sparse_map(&mut self) -> io::Result<Vec<u64>> {
         let (mut map, mut line) = (Vec::<u64>::new(), Vec::new());
         loop {
@@ -226,14 +277,20 @@ impl<R: Read> Reader<R> {
 
 impl<R: Read> Read for Reader<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let next = self.extents.front().cloned().unwrap_or(self.size..self.size);
+        let next = self
+            .extents
+            .front()
+            .cloned()
+            .unwrap_or(self.size..self.size);
         let is_hole = self.position < next.start;
         let left = if is_hole { next.start } else { next.end } - self.position;
         let mut count = usize::try_from(left).map_or(buffer.len(), |left| left.min(buffer.len()));
         if is_hole {
             buffer[..count].fill(0);
         } else if count > 0 {
-            count = Some(self.source.read(&mut buffer[..count])?).filter(|read| *read > 0).ok_or_else(truncated)?;
+            count = Some(self.source.read(&mut buffer[..count])?)
+                .filter(|read| *read > 0)
+                .ok_or_else(truncated)?;
         }
         self.position += count as u64;
         if self.position == next.end {
@@ -248,26 +305,36 @@ fn extents(map: &[u64], size: u64, stored: u64) -> Option<VecDeque<Range<u64>>> 
     let (mut extents, mut end, mut total) = (VecDeque::new(), 0, 0);
     for pair in map.chunks(2) {
         let &[offset, length] = pair else { return None };
-        end = offset.checked_add(length).filter(|next| offset >= end && *next <= size)?;
+        end = offset
+            .checked_add(length)
+            .filter(|next| offset >= end && *next <= size)?;
         total += length;
         extents.extend((length > 0).then_some(offset..end));
     }
     (total == stored).then_some(extents)
 }
 
-/// Each record is `<length> <key>=<value>\n`, where the length counts all of it and the value may be any bytes.
+/// Each record is `<length> <key>=<value>\n`, where the length counts all of it and the value may
+/// be any bytes.
 fn parse_records(mut data: &[u8]) -> Option<Records> {
     let mut records = Records::new();
     while !data.is_empty() {
         let space = data.iter().position(|byte| *byte == b' ')?;
-        let (record, rest) = data.split_at_checked(usize::try_from(decimal(&data[..space]).ok()?).ok()?)?;
+        let (record, rest) =
+            data.split_at_checked(usize::try_from(decimal(&data[..space]).ok()?).ok()?)?;
         let record = record.get(space + 1..)?.strip_suffix(b"\n")?;
         let (key, value) = record.split_at(record.iter().position(|byte| *byte == b'=')?);
         if let b"GNU.sparse.offset" | b"GNU.sparse.numbytes" = key {
             // Format 0.0 repeats these keys for what 0.1 has in one list.
-            records.entry("GNU.sparse.map".to_owned()).or_default().extend(value[1..].iter().chain(b","));
+            records
+                .entry("GNU.sparse.map".to_owned())
+                .or_default()
+                .extend(value[1..].iter().chain(b","));
         } else {
-            records.insert(String::from_utf8_lossy(key).into_owned(), value[1..].to_vec());
+            records.insert(
+                String::from_utf8_lossy(key).into_owned(),
+                value[1..].to_vec(),
+            );
         }
         data = rest;
     }
@@ -276,50 +343,76 @@ fn parse_records(mut data: &[u8]) -> Option<Records> {
 
 /// An empty record leaves the header's field in effect.
 fn lookup<'a>(records: &'a Records, key: &str) -> Option<&'a [u8]> {
-    records.get(key).map(Vec::as_slice).filter(|value| !value.is_empty())
+    records
+        .get(key)
+        .map(Vec::as_slice)
+        .filter(|value| !value.is_empty())
 }
 
 fn short_path(block: &[u8]) -> Vec<u8> {
     let (prefix, name) = (text(&block[PREFIX]), text(&block[NAME]));
     // GNU's headers have two times there. But Go before 1.8 wrote a prefix into them too.
-    let has_times = || block[PREFIX].chunks(12).take(2).all(|field| number(field).is_ok());
+    let has_times = || {
+        block[PREFIX]
+            .chunks(12)
+            .take(2)
+            .all(|field| number(field).is_ok())
+    };
     let has_prefix = match &block[MAGIC] {
         b"ustar\0" => true,
         b"ustar " => !has_times() && prefix.is_ascii(),
         _ => false,
     };
-    if has_prefix && !prefix.is_empty() { [prefix, b"/", name].concat() } else { name.to_vec() }
+    if has_prefix && !prefix.is_empty() {
+        [prefix, b"/", name].concat()
+    } else {
+        name.to_vec()
+    }
 }
 
 fn text(field: &[u8]) -> &[u8] {
     field.split(|byte| *byte == 0).next().unwrap_or_default()
 }
 
-/// Octal digits between spaces and NULs, or big-endian two's complement if the highest bit is set. Blank is 0.
+/// Octal digits between spaces and NULs, or big-endian two's complement if the highest bit is set.
+/// Blank is 0.
 fn number(field: &[u8]) -> io::Result<i64> {
     if let [first @ 0x80..=0xff, rest @ ..] = field {
         let top = i128::from((first << 1).cast_signed() >> 1);
-        let value = rest.iter().fold(top, |value, byte| value << 8 | i128::from(*byte));
+        let value = rest
+            .iter()
+            .fold(top, |value, byte| value << 8 | i128::from(*byte));
         return i64::try_from(value).map_err(|_| invalid("number"));
     }
-    let mut digits = field.iter().skip_while(|byte| b" \0".contains(byte)).take_while(|byte| !b" \0".contains(byte));
+    let mut digits = field
+        .iter()
+        .skip_while(|byte| b" \0".contains(byte))
+        .take_while(|byte| !b" \0".contains(byte));
     let add = |value: i64, digit: &u8| Some(value * 8 + i64::from(char::from(*digit).to_digit(8)?));
     digits.try_fold(0, add).ok_or_else(|| invalid("number"))
 }
 
 fn decimal(digits: &[u8]) -> io::Result<i64> {
-    str::from_utf8(digits).ok().and_then(|digits| digits.parse().ok()).ok_or_else(|| invalid("number"))
+    str::from_utf8(digits)
+        .ok()
+        .and_then(|digits| digits.parse().ok())
+        .ok_or_else(|| invalid("number"))
 }
 
 fn decimals(list: &[u8]) -> io::Result<Vec<u64>> {
-    let each = list.split(|byte| *byte == b',').filter(|digits| !digits.is_empty());
+    let each = list
+        .split(|byte| *byte == b',')
+        .filter(|digits| !digits.is_empty());
     each.map(|digits| unsigned(decimal(digits)?)).collect()
 }
 
 /// Seconds with an optional fraction.
 fn time(value: &[u8]) -> io::Result<(i64, i64)> {
     let mut parts = value.splitn(2, |byte| *byte == b'.');
-    let (seconds, fraction) = (parts.next().unwrap_or_default(), parts.next().unwrap_or_default());
+    let (seconds, fraction) = (
+        parts.next().unwrap_or_default(),
+        parts.next().unwrap_or_default(),
+    );
     let nanoseconds = Vec::from_iter(fraction.iter().chain(b"000000000").take(9).copied());
     Ok((decimal(seconds)?, decimal(&nanoseconds)?.max(0)))
 }
@@ -329,7 +422,10 @@ fn unsigned(value: i64) -> io::Result<u64> {
 }
 
 fn invalid(what: &str) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, format!("invalid {what} in a tar header"))
+    io::Error::new(
+        io::ErrorKind::InvalidData,
+        format!("invalid {what} in a tar header"),
+    )
 }
 
 fn truncated() -> io::Error {

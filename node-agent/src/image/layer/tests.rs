@@ -48,9 +48,15 @@ fn files_keep_mode_owner_and_time() {
     let (dir, result) = unpacked(&bytes);
     result.unwrap();
     let meta = std::fs::metadata(dir.path().join("layer/etc/motd")).unwrap();
-    assert_eq!((meta.permissions().mode() & 0o7777, meta.uid(), meta.mtime()), (0o4711, 12, 1_000_000));
+    assert_eq!(
+        (meta.permissions().mode() & 0o7777, meta.uid(), meta.mtime()),
+        (0o4711, 12, 1_000_000)
+    );
     let meta = std::fs::metadata(dir.path().join("layer/etc")).unwrap();
-    assert_eq!((meta.permissions().mode() & 0o7777, meta.mtime()), (0o750, 1_000_000));
+    assert_eq!(
+        (meta.permissions().mode() & 0o7777, meta.mtime()),
+        (0o750, 1_000_000)
+    );
 }
 
 #[test]
@@ -65,7 +71,11 @@ fn no_entry_leaves_the_layer() {
     });
     let (dir, result) = unpacked(&bytes);
     result.unwrap();
-    assert_eq!(std::fs::read_dir(outside.path()).unwrap().count(), 0, "files outside the layer");
+    assert_eq!(
+        std::fs::read_dir(outside.path()).unwrap().count(),
+        0,
+        "files outside the layer"
+    );
     assert!(dir.path().join("layer/dotdot").is_file());
     assert!(dir.path().join("layer/absolute").is_file());
     assert!(!dir.path().join("dotdot").exists());
@@ -102,7 +112,10 @@ fn compression_is_detected() {
     for bytes in [&plain, &gzip.finish().unwrap(), &zstd] {
         let (dir, result) = unpacked(bytes);
         assert_eq!(result.unwrap().diff_id, expected);
-        assert_eq!(std::fs::read(dir.path().join("layer/file")).unwrap(), b"data");
+        assert_eq!(
+            std::fs::read(dir.path().join("layer/file")).unwrap(),
+            b"data"
+        );
     }
 }
 
@@ -146,16 +159,22 @@ fn hard_links_share_an_inode_even_after_a_link_to_itself() {
     });
     let (dir, result) = unpacked(&bytes);
     result.unwrap();
-    let inode = |name: &str| std::fs::metadata(dir.path().join("layer").join(name)).unwrap().ino();
+    let inode = |name: &str| {
+        std::fs::metadata(dir.path().join("layer").join(name))
+            .unwrap()
+            .ino()
+    };
     assert_eq!(inode("file"), inode("sub/other"));
 }
 
 #[test]
 fn the_last_header_of_a_file_counts_and_that_of_the_root_does_not() {
     let bytes = archive(|b| {
-        b.append_data(&mut header(EntryType::Directory, 0, 0o700), "./", &[][..]).unwrap();
+        b.append_data(&mut header(EntryType::Directory, 0, 0o700), "./", &[][..])
+            .unwrap();
         raw(b, EntryType::Regular, "file", "", b"data");
-        b.append_link(&mut header(EntryType::Link, 0, 0o750), "other", "file").unwrap();
+        b.append_link(&mut header(EntryType::Link, 0, 0o750), "other", "file")
+            .unwrap();
     });
     let (dir, result) = unpacked(&bytes);
     result.unwrap();
@@ -201,7 +220,10 @@ fn a_whiteout_keeps_entries_of_its_own_layer() {
         let layer = dir.path().join("layer");
         assert_eq!(std::fs::read(layer.join("file")).unwrap(), b"new");
         assert_eq!(std::fs::read(layer.join("dir/file")).unwrap(), b"new");
-        assert!(is_opaque(&layer.join("dir")), "the directory must hide the lower layers' one");
+        assert!(
+            is_opaque(&layer.join("dir")),
+            "the directory must hide the lower layers' one"
+        );
     }
 }
 
@@ -214,7 +236,10 @@ fn aufs_metadata_is_skipped() {
     });
     let (dir, result) = unpacked(&bytes);
     result.unwrap();
-    assert_eq!(std::fs::read_dir(dir.path().join("layer")).unwrap().count(), 0);
+    assert_eq!(
+        std::fs::read_dir(dir.path().join("layer")).unwrap().count(),
+        0
+    );
 }
 
 #[test]
@@ -237,7 +262,8 @@ fn user_attributes_are_kept_but_overlayfs_ones_are_not() {
         ];
         b.append_pax_extensions(pax).unwrap();
         raw(b, EntryType::Regular, "file", "", b"x");
-        b.append_pax_extensions([("SCHILY.xattr.user.note", &b"impossible"[..])]).unwrap();
+        b.append_pax_extensions([("SCHILY.xattr.user.note", &b"impossible"[..])])
+            .unwrap();
         raw(b, EntryType::Symlink, "link", "file", b"");
     });
     let (dir, result) = unpacked(&bytes);
@@ -248,17 +274,23 @@ fn user_attributes_are_kept_but_overlayfs_ones_are_not() {
 #[test]
 fn errors_name_unsupported_formats() {
     let (_dir, result) = unpacked(b"\xfd7zXZ\0 and so on");
-    assert!(result.unwrap_err().to_string().contains("only gzip and zstd are supported"));
+    assert!(
+        result
+            .unwrap_err()
+            .to_string()
+            .contains("only gzip and zstd are supported")
+    );
     let sparse = archive(|b| {
-        b.append_pax_extensions([("GNU.sparse.major", &b"1"[..])]).unwrap();
+        b.append_pax_extensions([("GNU.sparse.major", &b"1"[..])])
+            .unwrap();
         raw(b, EntryType::Regular, "file", "", b"1\n0\n1\n");
     });
     let (_dir, result) = unpacked(&sparse);
     assert!(result.unwrap_err().to_string().contains("sparse"));
 }
 
-/// Unpacks an archive that targets a directory of the node, whose path `build` receives, and checks that nothing
-/// changed there.
+/// Unpacks an archive that targets a directory of the node, whose path `build` receives, and checks
+/// that nothing changed there.
 fn attack(build: impl Fn(&mut tar::Builder<Vec<u8>>, &str)) -> io::Result<Unpacked> {
     let node = tempfile::tempdir().unwrap();
     let file = node.path().join("file");
@@ -268,13 +300,21 @@ fn attack(build: impl Fn(&mut tar::Builder<Vec<u8>>, &str)) -> io::Result<Unpack
     let (dir, result) = unpacked(&bytes);
     assert_eq!(std::fs::read_to_string(&file).unwrap(), "of the node");
     let meta = std::fs::metadata(&file).unwrap();
-    assert_eq!((meta.mode() & 0o7777, meta.uid(), meta.nlink()), (0o600, 0, 1));
+    assert_eq!(
+        (meta.mode() & 0o7777, meta.uid(), meta.nlink()),
+        (0o600, 0, 1)
+    );
     assert_eq!(std::fs::read_dir(node.path()).unwrap().count(), 1);
-    assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1, "files beside the layer");
+    assert_eq!(
+        std::fs::read_dir(dir.path()).unwrap().count(),
+        1,
+        "files beside the layer"
+    );
     result
 }
 
-/// CVE-2021-32760 (modes set through links), CVE-2025-47290 (links between layers) and similar attacks.
+/// CVE-2021-32760 (modes set through links), CVE-2025-47290 (links between layers) and similar
+/// attacks.
 #[test]
 fn links_in_a_layer_change_nothing_on_the_node() {
     use EntryType::{Directory, Link, Regular, Symlink};
@@ -310,7 +350,16 @@ fn links_in_a_layer_change_nothing_on_the_node() {
         raw(b, Link, "stolen", "dir/file", b"");
     })
     .unwrap_err();
-    attack(|b, node| raw(b, Link, "stolen", &format!("../../../../..{node}/file"), b"")).unwrap_err();
+    attack(|b, node| {
+        raw(
+            b,
+            Link,
+            "stolen",
+            &format!("../../../../..{node}/file"),
+            b"",
+        )
+    })
+    .unwrap_err();
     // The magic links of /proc lead to open directories of this process.
     attack(|b, _| {
         raw(b, Symlink, "dir", "/proc/self/cwd", b"");
@@ -354,20 +403,40 @@ fn a_whiteout_only_hides_names_in_its_directory() {
 fn the_last_entry_of_a_name_wins() {
     use EntryType::{Directory, Fifo, Regular, Symlink};
     attack(|b, node| {
-        for (kind, link) in
-            [(Symlink, node), (Regular, ""), (Directory, ""), (Fifo, ""), (Symlink, node), (Directory, "")]
-        {
+        for (kind, link) in [
+            (Symlink, node),
+            (Regular, ""),
+            (Directory, ""),
+            (Fifo, ""),
+            (Symlink, node),
+            (Directory, ""),
+        ] {
             raw(b, kind, "name", link, b"");
             raw(b, Regular, "name/file", "", b"changed");
         }
     })
     .unwrap_err();
-    let kinds =
-        [(Symlink, "/"), (Regular, ""), (Directory, ""), (Fifo, ""), (Symlink, "/"), (Directory, ""), (Regular, "")];
-    let bytes = archive(|b| kinds.iter().for_each(|(kind, link)| raw(b, *kind, "name", link, b"")));
+    let kinds = [
+        (Symlink, "/"),
+        (Regular, ""),
+        (Directory, ""),
+        (Fifo, ""),
+        (Symlink, "/"),
+        (Directory, ""),
+        (Regular, ""),
+    ];
+    let bytes = archive(|b| {
+        kinds
+            .iter()
+            .for_each(|(kind, link)| raw(b, *kind, "name", link, b""))
+    });
     let (dir, result) = unpacked(&bytes);
     result.unwrap();
-    assert!(std::fs::symlink_metadata(dir.path().join("layer/name")).unwrap().is_file());
+    assert!(
+        std::fs::symlink_metadata(dir.path().join("layer/name"))
+            .unwrap()
+            .is_file()
+    );
 }
 
 #[test]
@@ -384,7 +453,10 @@ fn devices_are_skipped_but_hide_lower_layers() {
     result.unwrap();
     for name in ["disk", "dev/mem"] {
         let meta = std::fs::symlink_metadata(dir.path().join("layer").join(name)).unwrap();
-        assert!(meta.file_type().is_char_device() && meta.rdev() == 0, "{name} is no whiteout");
+        assert!(
+            meta.file_type().is_char_device() && meta.rdev() == 0,
+            "{name} is no whiteout"
+        );
     }
 }
 
@@ -394,7 +466,10 @@ fn attributes_that_control_the_node_are_skipped() {
         let capability = [1, 0, 0, 2, 0, 4, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
         let pax = [
             ("SCHILY.xattr.security.capability", &capability[..]),
-            ("SCHILY.xattr.security.selinux", b"system_u:object_r:container_runtime_exec_t:s0"),
+            (
+                "SCHILY.xattr.security.selinux",
+                b"system_u:object_r:container_runtime_exec_t:s0",
+            ),
             ("SCHILY.xattr.security.ima", b"x"),
             ("SCHILY.xattr.trusted.overlay.opaque", b"y"),
             ("SCHILY.xattr.trusted.other", b"y"),
@@ -404,23 +479,38 @@ fn attributes_that_control_the_node_are_skipped() {
     });
     let (dir, result) = unpacked(&bytes);
     result.unwrap();
-    assert_eq!(xattrs(&dir.path().join("layer/ping")), b"security.capability\0");
+    assert_eq!(
+        xattrs(&dir.path().join("layer/ping")),
+        b"security.capability\0"
+    );
 }
 
 #[test]
 fn invalid_names_and_owners_are_errors() {
     let long = "n".repeat(300);
-    let result = attack(|b, _| b.append_data(&mut header(EntryType::Regular, 0, 0o644), &long, &[][..]).unwrap());
+    let result = attack(|b, _| {
+        b.append_data(&mut header(EntryType::Regular, 0, 0o644), &long, &[][..])
+            .unwrap()
+    });
     assert!(result.unwrap_err().to_string().contains("too long"));
     let deep = "d/".repeat(4000);
-    attack(|b, _| b.append_data(&mut header(EntryType::Regular, 0, 0o644), &deep, &[][..]).unwrap()).unwrap_err();
+    attack(|b, _| {
+        b.append_data(&mut header(EntryType::Regular, 0, 0o644), &deep, &[][..])
+            .unwrap()
+    })
+    .unwrap_err();
     // To `chown`, this id means "unchanged", and the owner is root.
     let result = attack(|b, _| {
         let mut header = header(EntryType::Regular, 0, 0o4755);
         header.set_uid(u32::MAX.into());
         b.append_data(&mut header, "file", &[][..]).unwrap();
     });
-    assert!(result.unwrap_err().to_string().contains("4294967295 is not a user"));
+    assert!(
+        result
+            .unwrap_err()
+            .to_string()
+            .contains("4294967295 is not a user")
+    );
 }
 
 /// On a stack as small as that of a worker thread.
@@ -430,11 +520,25 @@ fn deeply_nested_paths_do_not_overflow_the_stack() {
     let bytes = archive(|b| {
         for level in 0..6 {
             let name = format!("{}link", "l/".repeat(level));
-            b.append_link(&mut header(EntryType::Symlink, 0, 0o777), name, &deep[..deep.len() - 1]).unwrap();
-        }
-        b.append_data(&mut header(EntryType::Regular, 0, 0o644), format!("{}link/file", &deep[..3000]), &[][..])
+            b.append_link(
+                &mut header(EntryType::Symlink, 0, 0o777),
+                name,
+                &deep[..deep.len() - 1],
+            )
             .unwrap();
-        b.append_data(&mut header(EntryType::Regular, 0, 0o644), "link/file", &[][..]).unwrap();
+        }
+        b.append_data(
+            &mut header(EntryType::Regular, 0, 0o644),
+            format!("{}link/file", &deep[..3000]),
+            &[][..],
+        )
+        .unwrap();
+        b.append_data(
+            &mut header(EntryType::Regular, 0, 0o644),
+            "link/file",
+            &[][..],
+        )
+        .unwrap();
     });
     let unpacking = move || {
         // In memory, because a disk takes milliseconds to remove a directory.
@@ -444,12 +548,19 @@ fn deeply_nested_paths_do_not_overflow_the_stack() {
         remove_tree(dir.path()).unwrap();
         result.unwrap();
     };
-    std::thread::Builder::new().stack_size(512 << 10).spawn(unpacking).unwrap().join().unwrap();
+    std::thread::Builder::new()
+        .stack_size(512 << 10)
+        .spawn(unpacking)
+        .unwrap()
+        .join()
+        .unwrap();
 }
 
 fn gzip(parts: impl IntoIterator<Item = Vec<u8>>) -> Vec<u8> {
     let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
-    parts.into_iter().for_each(|part| io::Write::write_all(&mut encoder, &part).unwrap());
+    parts
+        .into_iter()
+        .for_each(|part| io::Write::write_all(&mut encoder, &part).unwrap());
     encoder.finish().unwrap()
 }
 
@@ -461,14 +572,28 @@ fn unpacked_within(bytes: &[u8], budget: Budget) -> io::Result<Unpacked> {
 #[test]
 fn decompression_bombs_are_rejected() {
     let mib = 1 << 20;
-    let budget = Budget { free_bytes: 10 * mib, ratio: 100, ..Budget::default() };
+    let budget = Budget {
+        free_bytes: 10 * mib,
+        ratio: 100,
+        ..Budget::default()
+    };
     let mut large = header(EntryType::Regular, 64 * mib, 0o644);
     large.set_path("zeros").unwrap();
     large.set_cksum();
     let bomb = gzip([large.as_bytes().to_vec(), vec![0; 64 << 20], vec![0; 1024]]);
     let error = unpacked_within(&bomb, budget).unwrap_err();
-    assert!(error.to_string().contains("expands to more than 100 times"), "{error}");
-    unpacked_within(&bomb, Budget { free_bytes: 100 * mib, ..budget }).unwrap();
+    assert!(
+        error.to_string().contains("expands to more than 100 times"),
+        "{error}"
+    );
+    unpacked_within(
+        &bomb,
+        Budget {
+            free_bytes: 100 * mib,
+            ..budget
+        },
+    )
+    .unwrap();
     // A sparse file is a bomb without compression: a map of holes and no data.
     let mut sparse = header(EntryType::GNUSparse, 0, 0o644);
     sparse.set_path("hole").unwrap();
@@ -477,19 +602,41 @@ fn decompression_bombs_are_rejected() {
     fields.sparse[0].offset[..11].copy_from_slice(b"00400000000");
     fields.sparse[0].numbytes[..11].copy_from_slice(b"00000000000");
     sparse.set_cksum();
-    let error = unpacked_within(&[sparse.as_bytes().to_vec(), vec![0; 1024]].concat(), budget).unwrap_err();
-    assert!(error.to_string().contains("expands to more than 100 times"), "{error}");
+    let error = unpacked_within(
+        &[sparse.as_bytes().to_vec(), vec![0; 1024]].concat(),
+        budget,
+    )
+    .unwrap_err();
+    assert!(
+        error.to_string().contains("expands to more than 100 times"),
+        "{error}"
+    );
 }
 
 #[test]
 fn the_total_length_of_directory_paths_is_limited() {
     let bytes = archive(|b| {
         for number in 0..20 {
-            b.append_data(&mut header(EntryType::Directory, 0, 0o755), format!("directory-{number}"), &[][..]).unwrap();
+            b.append_data(
+                &mut header(EntryType::Directory, 0, 0o755),
+                format!("directory-{number}"),
+                &[][..],
+            )
+            .unwrap();
         }
     });
-    let error = unpacked_within(&bytes, Budget { path_bytes: 200, ..Budget::default() }).unwrap_err();
-    assert!(error.to_string().contains("too many directories"), "{error}");
+    let error = unpacked_within(
+        &bytes,
+        Budget {
+            path_bytes: 200,
+            ..Budget::default()
+        },
+    )
+    .unwrap_err();
+    assert!(
+        error.to_string().contains("too many directories"),
+        "{error}"
+    );
 }
 
 #[test]
@@ -499,7 +646,14 @@ fn a_layer_leaves_a_reserve_on_the_disk() {
     // In the thread's own mount namespace, so that nothing stays mounted after a failure.
     let unpacking = || {
         crate::runtime::unshare_mounts_of_thread().unwrap();
-        mount("none", dir.path(), "tmpfs", MountFlags::empty(), c"size=32m,nr_inodes=1000").unwrap();
+        mount(
+            "none",
+            dir.path(),
+            "tmpfs",
+            MountFlags::empty(),
+            c"size=32m,nr_inodes=1000",
+        )
+        .unwrap();
         let target = |name: &str| {
             let target = dir.path().join(name);
             std::fs::create_dir(&target).unwrap();
@@ -507,14 +661,23 @@ fn a_layer_leaves_a_reserve_on_the_disk() {
         };
         let large = archive(|b| raw(b, EntryType::Regular, "large", "", &vec![7; 31 << 20]));
         let error = unpack(&large[..], &target("large")).unwrap_err();
-        assert!(error.to_string().contains("not enough disk space"), "{error}");
-        let many = archive(|b| (0..2000).for_each(|number| raw(b, EntryType::Fifo, &number.to_string(), "", b"")));
+        assert!(
+            error.to_string().contains("not enough disk space"),
+            "{error}"
+        );
+        let many = archive(|b| {
+            (0..2000).for_each(|number| raw(b, EntryType::Fifo, &number.to_string(), "", b""))
+        });
         let error = unpack(&many[..], &target("many")).unwrap_err();
         assert!(error.to_string().contains("inodes are free"), "{error}");
         std::fs::write(dir.path().join("others"), vec![7; 1 << 20]).unwrap();
         // ramfs reports no size, so there is no reserve to keep.
         mount("none", dir.path(), "ramfs", MountFlags::empty(), None).unwrap();
-        unpack(&archive(|b| raw(b, EntryType::Regular, "file", "", b"x"))[..], &target("ramfs")).unwrap();
+        unpack(
+            &archive(|b| raw(b, EntryType::Regular, "file", "", b"x"))[..],
+            &target("ramfs"),
+        )
+        .unwrap();
     };
     std::thread::scope(|scope| scope.spawn(unpacking).join().unwrap());
 }

@@ -4,8 +4,13 @@ use base64::Engine as _;
 use http::Uri;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
-const QUERY_VALUE: &AsciiSet =
-    &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b':').remove(b'/').remove(b',');
+const QUERY_VALUE: &AsciiSet = &NON_ALPHANUMERIC
+    .remove(b'-')
+    .remove(b'.')
+    .remove(b'_')
+    .remove(b':')
+    .remove(b'/')
+    .remove(b',');
 
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Challenge {
@@ -27,7 +32,11 @@ impl Challenge {
         let (mut realm, mut service, mut scope) = (None, None, None);
         while let Some((name, after)) = rest.split_once('=') {
             let (value, after) = value(after.trim_start())?;
-            match name.trim_matches([',', ' ', '\t']).to_ascii_lowercase().as_str() {
+            match name
+                .trim_matches([',', ' ', '\t'])
+                .to_ascii_lowercase()
+                .as_str()
+            {
                 "realm" => realm = Some(value),
                 "service" => service = Some(value),
                 "scope" => scope = Some(value),
@@ -35,12 +44,23 @@ impl Challenge {
             }
             rest = after;
         }
-        let scope = scope.filter(|scope| !scope.is_empty()).or_else(|| scope_of(asked)).unwrap_or_default();
+        let scope = scope
+            .filter(|scope| !scope.is_empty())
+            .or_else(|| scope_of(asked))
+            .unwrap_or_default();
         let scopes = scope.split_whitespace().map(|scope| ("scope", scope));
         let mut url = realm?;
-        for (name, value) in service.as_deref().map(|service| ("service", service)).into_iter().chain(scopes) {
+        for (name, value) in service
+            .as_deref()
+            .map(|service| ("service", service))
+            .into_iter()
+            .chain(scopes)
+        {
             let separator = if url.contains('?') { '&' } else { '?' };
-            url.push_str(&format!("{separator}{name}={}", utf8_percent_encode(value, QUERY_VALUE)));
+            url.push_str(&format!(
+                "{separator}{name}={}",
+                utf8_percent_encode(value, QUERY_VALUE)
+            ));
         }
         Some(Self::Bearer(url))
     }
@@ -48,7 +68,10 @@ impl Challenge {
 
 /// The value of an `Authorization` header.
 pub(super) fn basic(username: &str, password: &str) -> String {
-    format!("Basic {}", base64::engine::general_purpose::STANDARD.encode(format!("{username}:{password}")))
+    format!(
+        "Basic {}",
+        base64::engine::general_purpose::STANDARD.encode(format!("{username}:{password}"))
+    )
 }
 
 /// A token or a quoted string, and the text after it.
@@ -79,11 +102,25 @@ mod tests {
 
     #[test]
     fn challenges_are_parsed() {
-        let parse = |header| Challenge::parse(header, &Uri::from_static("https://r.example/v2/a/b/manifests/1"));
+        let parse = |header| {
+            Challenge::parse(
+                header,
+                &Uri::from_static("https://r.example/v2/a/b/manifests/1"),
+            )
+        };
         for (header, url) in [
-            (r#"Bearer realm="https://t/",service="r s",scope="c:d""#, "https://t/?service=r%20s&scope=c:d"),
-            (r#"bearer realm=https://t/?a=1, scope="c d,e""#, "https://t/?a=1&scope=c&scope=d,e"),
-            (r#"Bearer error="no \"x=\"", realm="https://t/""#, "https://t/?scope=repository:a/b:pull"),
+            (
+                r#"Bearer realm="https://t/",service="r s",scope="c:d""#,
+                "https://t/?service=r%20s&scope=c:d",
+            ),
+            (
+                r#"bearer realm=https://t/?a=1, scope="c d,e""#,
+                "https://t/?a=1&scope=c&scope=d,e",
+            ),
+            (
+                r#"Bearer error="no \"x=\"", realm="https://t/""#,
+                "https://t/?scope=repository:a/b:pull",
+            ),
         ] {
             assert_eq!(parse(header), Some(Challenge::Bearer(url.to_owned())));
         }

@@ -1,6 +1,7 @@
 //! The registries file: the mirrors, protocol, certificates and credentials of each registry.
 //!
-//! Everything that it names is read and checked at once, so that a mistake stops the start and not a later pull.
+//! Everything that it names is read and checked at once, so that a mistake stops the start and not
+//! a later pull.
 
 #![allow(clippy::disallowed_methods, reason = "reads certificates and keys")]
 
@@ -43,7 +44,12 @@ struct File {
 }
 
 #[derive(Default, Deserialize)]
-#[serde(default, deny_unknown_fields, rename_all = "camelCase", expecting = "the settings of a registry")]
+#[serde(
+    default,
+    deny_unknown_fields,
+    rename_all = "camelCase",
+    expecting = "the settings of a registry"
+)]
 struct Entry {
     mirrors: Vec<String>,
     plain_http: Option<bool>,
@@ -75,14 +81,20 @@ impl Registries {
         for (name, entry) in file.registries {
             let example = image_of(&name).map_err(|what| format!("registries.{name}: {what}"))?;
             let at = |(field, what): Invalid| format!("registries.{name}.{field}: {what}");
-            if all.hosts.insert(host_key(example.host()), entry.host(dir).map_err(at)?).is_some() {
+            if all
+                .hosts
+                .insert(host_key(example.host()), entry.host(dir).map_err(at)?)
+                .is_some()
+            {
                 return Err(format!("registries.{name}: this registry is listed twice"));
             }
             for mirror in &entry.mirrors {
                 let parsed = format!("{}={mirror}", example.registry).parse::<Mirror>();
-                all.mirrors.push(parsed.map_err(|what| at(("mirrors", what)))?);
+                all.mirrors
+                    .push(parsed.map_err(|what| at(("mirrors", what)))?);
             }
-            all.credentials.extend(entry.credential(&example.registry).map_err(at)?);
+            all.credentials
+                .extend(entry.credential(&example.registry).map_err(at)?);
         }
         Ok(all)
     }
@@ -90,7 +102,10 @@ impl Registries {
 
 /// One spelling of `HOST[:PORT]`.
 pub(super) fn host_key(authority: &str) -> String {
-    authority.strip_suffix(":443").unwrap_or(authority).to_ascii_lowercase()
+    authority
+        .strip_suffix(":443")
+        .unwrap_or(authority)
+        .to_ascii_lowercase()
 }
 
 /// Some image of the registry `name`.
@@ -98,39 +113,67 @@ fn image_of(name: &str) -> Result<Reference, &'static str> {
     if name == "registry-1.docker.io" {
         return Err("in the names of images, this registry is docker.io");
     }
-    let example = Reference::parse(&format!("{name}/team/app")).ok().filter(|found| found.repository == "team/app");
-    example.ok_or("expected HOST[:PORT] as in the name of an image, without scheme, path or wildcard")
+    let example = Reference::parse(&format!("{name}/team/app"))
+        .ok()
+        .filter(|found| found.repository == "team/app");
+    example
+        .ok_or("expected HOST[:PORT] as in the name of an image, without scheme, path or wildcard")
 }
 
 impl Entry {
     fn host(&self, dir: &Path) -> Result<Host, Invalid> {
-        let has_tls = self.ca_file.is_some() || self.cert_file.is_some() || self.insecure_skip_verify;
+        let has_tls =
+            self.ca_file.is_some() || self.cert_file.is_some() || self.insecure_skip_verify;
         if has_tls && self.plain_http == Some(true) {
-            return Err(("plainHttp", "cannot be combined with caFile, certFile or insecureSkipVerify".to_owned()));
+            return Err((
+                "plainHttp",
+                "cannot be combined with caFile, certFile or insecureSkipVerify".to_owned(),
+            ));
         }
         if self.insecure_skip_verify && self.ca_file.is_some() {
-            return Err(("insecureSkipVerify", "cannot be combined with caFile".to_owned()));
+            return Err((
+                "insecureSkipVerify",
+                "cannot be combined with caFile".to_owned(),
+            ));
         }
         let identity = match (&self.cert_file, &self.key_file) {
             (Some(chain), Some(key)) => {
                 let chain = read("certFile", &dir.join(chain), certificates)?;
-                Some(read("keyFile", &dir.join(key), |pem| tls::identity(chain, private_key(pem)?))?)
+                Some(read("keyFile", &dir.join(key), |pem| {
+                    tls::identity(chain, private_key(pem)?)
+                })?)
             }
             (Some(_), None) => return Err(("keyFile", "required with certFile".to_owned())),
             (None, Some(_)) => return Err(("certFile", "required with keyFile".to_owned())),
             (None, None) => None,
         };
-        let authorities = self.ca_file.as_ref().map(|path| read("caFile", &dir.join(path), certificates));
+        let authorities = self
+            .ca_file
+            .as_ref()
+            .map(|path| read("caFile", &dir.join(path), certificates));
         let authorities = authorities.transpose()?.unwrap_or_default();
-        let tls = has_tls.then_some(Tls { authorities, skips_verification: self.insecure_skip_verify, identity });
-        Ok(Host { is_plain: if has_tls { Some(false) } else { self.plain_http }, tls })
+        let tls = has_tls.then_some(Tls {
+            authorities,
+            skips_verification: self.insecure_skip_verify,
+            identity,
+        });
+        Ok(Host {
+            is_plain: if has_tls {
+                Some(false)
+            } else {
+                self.plain_http
+            },
+            tls,
+        })
     }
 
     fn credential(&self, registry: &str) -> Result<Option<Credential>, Invalid> {
         match (self.username.clone(), self.password.clone()) {
-            (Some(username), Some(password)) => {
-                Ok(Some(Credential { registry: registry.to_owned(), username, password }))
-            }
+            (Some(username), Some(password)) => Ok(Some(Credential {
+                registry: registry.to_owned(),
+                username,
+                password,
+            })),
             (Some(_), None) => Err(("password", "required with username".to_owned())),
             (None, Some(_)) => Err(("username", "required with password".to_owned())),
             (None, None) => Ok(None),
@@ -138,8 +181,14 @@ impl Entry {
     }
 }
 
-fn read<T>(field: &'static str, path: &Path, parse: impl FnOnce(&[u8]) -> Result<T, String>) -> Result<T, Invalid> {
-    let bytes = std::fs::read(path).map(kontiki_encodings::text::unmarked).map_err(|error| error.to_string());
+fn read<T>(
+    field: &'static str,
+    path: &Path,
+    parse: impl FnOnce(&[u8]) -> Result<T, String>,
+) -> Result<T, Invalid> {
+    let bytes = std::fs::read(path)
+        .map(kontiki_encodings::text::unmarked)
+        .map_err(|error| error.to_string());
     let parsed = bytes.and_then(|bytes| parse(&bytes));
     parsed.map_err(|what| (field, format!("{}: {what}", path.display())))
 }
@@ -153,7 +202,8 @@ fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> {
 }
 
 fn private_key(pem: &[u8]) -> Result<PrivateKeyDer<'static>, String> {
-    PrivateKeyDer::from_pem_slice(pem).map_err(|_| "no unencrypted private key in PEM format".to_owned())
+    PrivateKeyDer::from_pem_slice(pem)
+        .map_err(|_| "no unencrypted private key in PEM format".to_owned())
 }
 
 /// A map would keep only the last of two entries with one name.
@@ -181,9 +231,16 @@ mod tests {
 
     fn read(text: &str) -> Result<Registries, String> {
         let dir = tempfile::tempdir().unwrap();
-        let certificate = rcgen::generate_simple_self_signed(["a".to_owned()]).unwrap().cert.pem();
+        let certificate = rcgen::generate_simple_self_signed(["a".to_owned()])
+            .unwrap()
+            .cert
+            .pem();
         let key = rcgen::KeyPair::generate().unwrap().serialize_pem();
-        for (name, text) in [("file.yaml", text), ("a.crt", &certificate), ("other.key", &key)] {
+        for (name, text) in [
+            ("file.yaml", text),
+            ("a.crt", &certificate),
+            ("other.key", &key),
+        ] {
             std::fs::write(dir.path().join(name), text).unwrap();
         }
         let prefix = format!("{}/", dir.path().display());
@@ -192,40 +249,113 @@ mod tests {
 
     #[test]
     fn ordinary_files_are_read() {
-        for empty in ["", "# Nothing yet.\n", "registries:\n", "registries:\n  r.example:\n"] {
+        for empty in [
+            "",
+            "# Nothing yet.\n",
+            "registries:\n",
+            "registries:\n  r.example:\n",
+        ] {
             assert!(read(empty).unwrap().credentials.is_empty(), "{empty}");
         }
         let text = "\u{feff}registries:\r\n  index.docker.io:\r\n    username: u\r\n    password: 0123\r\n---\r\n";
-        let expected = Credential { registry: "docker.io".into(), username: "u".into(), password: "0123".into() };
+        let expected = Credential {
+            registry: "docker.io".into(),
+            username: "u".into(),
+            password: "0123".into(),
+        };
         assert_eq!(read(text).unwrap().credentials, [expected]);
     }
 
     #[test]
     fn an_error_names_the_file_and_the_field() {
         for (entries, field, cause) in [
-            ("r.example: {cafile: a.crt}", "r.example.cafile", "unknown field"),
-            ("r.example: {plainHttp: maybe}", "r.example.plainHttp", "bool"),
-            ("r.example: {mirrors: m.example}", "r.example.mirrors", "sequence"),
-            ("r.example: {mirrors: ['https://m.example']}", "r.example.mirrors", "is not HOST"),
-            ("r.example: {caFile: absent}", "r.example.caFile", "absent: No such file"),
-            ("r.example: {caFile: other.key}", "r.example.caFile", "no certificate"),
-            ("r.example: {certFile: a.crt}", "r.example.keyFile", "required"),
-            ("r.example: {keyFile: other.key}", "r.example.certFile", "required"),
-            ("r.example: {certFile: a.crt, keyFile: a.crt}", "r.example.keyFile", "no unencrypted private key"),
-            ("r.example: {certFile: a.crt, keyFile: other.key}", "r.example.keyFile", "does not belong"),
-            ("r.example: {plainHttp: true, caFile: a.crt}", "r.example.plainHttp", "combined"),
-            ("r.example: {insecureSkipVerify: true, caFile: a.crt}", "r.example.insecureSkipVerify", "combined"),
+            (
+                "r.example: {cafile: a.crt}",
+                "r.example.cafile",
+                "unknown field",
+            ),
+            (
+                "r.example: {plainHttp: maybe}",
+                "r.example.plainHttp",
+                "bool",
+            ),
+            (
+                "r.example: {mirrors: m.example}",
+                "r.example.mirrors",
+                "sequence",
+            ),
+            (
+                "r.example: {mirrors: ['https://m.example']}",
+                "r.example.mirrors",
+                "is not HOST",
+            ),
+            (
+                "r.example: {caFile: absent}",
+                "r.example.caFile",
+                "absent: No such file",
+            ),
+            (
+                "r.example: {caFile: other.key}",
+                "r.example.caFile",
+                "no certificate",
+            ),
+            (
+                "r.example: {certFile: a.crt}",
+                "r.example.keyFile",
+                "required",
+            ),
+            (
+                "r.example: {keyFile: other.key}",
+                "r.example.certFile",
+                "required",
+            ),
+            (
+                "r.example: {certFile: a.crt, keyFile: a.crt}",
+                "r.example.keyFile",
+                "no unencrypted private key",
+            ),
+            (
+                "r.example: {certFile: a.crt, keyFile: other.key}",
+                "r.example.keyFile",
+                "does not belong",
+            ),
+            (
+                "r.example: {plainHttp: true, caFile: a.crt}",
+                "r.example.plainHttp",
+                "combined",
+            ),
+            (
+                "r.example: {insecureSkipVerify: true, caFile: a.crt}",
+                "r.example.insecureSkipVerify",
+                "combined",
+            ),
             ("r.example: {username: u}", "r.example.password", "required"),
             ("r.example: {}, r.example: {}", "r.example", "twice"),
-            ("r.example: {}, 'R.example:443': {}", "R.example:443", "twice"),
-            ("'https://r.example': {}", "https://r.example", "expected HOST"),
+            (
+                "r.example: {}, 'R.example:443': {}",
+                "R.example:443",
+                "twice",
+            ),
+            (
+                "'https://r.example': {}",
+                "https://r.example",
+                "expected HOST",
+            ),
             ("r.example/team: {}", "r.example/team", "expected HOST"),
             ("'*.example': {}", "*.example", "expected HOST"),
             ("registry: {}", "registry", "expected HOST"),
-            ("registry-1.docker.io: {}", "registry-1.docker.io", "is docker.io"),
+            (
+                "registry-1.docker.io: {}",
+                "registry-1.docker.io",
+                "is docker.io",
+            ),
         ] {
             let error = read(&format!("registries: {{{entries}}}")).unwrap_err();
-            assert!(error.starts_with(&format!("file.yaml: registries.{field}: ")) && error.contains(cause), "{error}");
+            assert!(
+                error.starts_with(&format!("file.yaml: registries.{field}: "))
+                    && error.contains(cause),
+                "{error}"
+            );
         }
     }
 }

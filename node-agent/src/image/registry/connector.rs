@@ -53,7 +53,11 @@ impl Connector {
     }
 
     pub(super) fn new(tls: &Tls, proxies: Arc<Proxies>) -> Self {
-        Self { proxies, tls: tls.client_config(), proxy_tls: tls.without_identity().client_config() }
+        Self {
+            proxies,
+            tls: tls.client_config(),
+            proxy_tls: tls.without_identity().client_config(),
+        }
     }
 
     async fn connect(self, url: Uri) -> Result<TokioIo<Link>, BoxError> {
@@ -62,12 +66,21 @@ impl Connector {
         let io = match &proxy {
             None => tcp(&target).await?,
             Some(proxy) => {
-                let failed = |error: BoxError| format!("proxy {}: {}", proxy.endpoint.authority(), chain(&*error));
+                let failed = |error: BoxError| {
+                    format!("proxy {}: {}", proxy.endpoint.authority(), chain(&*error))
+                };
                 self.through(proxy, &target).await.map_err(failed)?
             }
         };
-        let io = if target.is_tls { handshake(io, &target, self.tls).await? } else { io };
-        Ok(TokioIo::new(Link { io, is_forwarded: proxy.is_some_and(|proxy| proxy.forwards(&target)) }))
+        let io = if target.is_tls {
+            handshake(io, &target, self.tls).await?
+        } else {
+            io
+        };
+        Ok(TokioIo::new(Link {
+            io,
+            is_forwarded: proxy.is_some_and(|proxy| proxy.forwards(&target)),
+        }))
     }
 
     async fn through(&self, proxy: &Proxy, target: &Endpoint) -> Result<Box<dyn Io>, BoxError> {
@@ -83,7 +96,11 @@ impl Connector {
         if proxy.endpoint.is_tls {
             io = handshake(io, &proxy.endpoint, self.proxy_tls.clone()).await?;
         }
-        if proxy.forwards(target) { Ok(io) } else { tunnel(io, proxy, target).await }
+        if proxy.forwards(target) {
+            Ok(io)
+        } else {
+            tunnel(io, proxy, target).await
+        }
     }
 }
 
@@ -94,7 +111,9 @@ impl Proxy {
     }
 
     pub(super) fn authorization(&self) -> Option<String> {
-        self.login.as_ref().map(|(username, password)| basic(username, password))
+        self.login
+            .as_ref()
+            .map(|(username, password)| basic(username, password))
     }
 }
 
@@ -114,7 +133,11 @@ async fn tcp(endpoint: &Endpoint) -> Result<Box<dyn Io>, BoxError> {
     Ok(Box::new(tcp_connector().oneshot(url).await?.into_inner()))
 }
 
-async fn handshake(io: Box<dyn Io>, server: &Endpoint, config: Arc<ClientConfig>) -> Result<Box<dyn Io>, BoxError> {
+async fn handshake(
+    io: Box<dyn Io>,
+    server: &Endpoint,
+    config: Arc<ClientConfig>,
+) -> Result<Box<dyn Io>, BoxError> {
     let name = ServerName::try_from(server.host_without_brackets().to_owned())?;
     match TlsConnector::from(config).connect(name, io).await {
         Ok(stream) => Ok(Box::new(stream)),
@@ -126,31 +149,46 @@ async fn handshake(io: Box<dyn Io>, server: &Endpoint, config: Arc<ClientConfig>
 pub(super) fn remedy(error: &(dyn std::error::Error + 'static)) -> Option<&'static str> {
     let mut causes = std::iter::successors(Some(error), |error| error.source());
     // The `source` of an I/O error skips the error that it wraps.
-    let tls = causes.find_map(|error| error.downcast_ref::<io::Error>()?.get_ref()?.downcast_ref::<rustls::Error>())?;
+    let tls = causes.find_map(|error| {
+        error
+            .downcast_ref::<io::Error>()?
+            .get_ref()?
+            .downcast_ref::<rustls::Error>()
+    })?;
     match tls {
-        rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::Other(_)) => {
-            Some("to trust the certificate, set caFile")
-        }
+        rustls::Error::InvalidCertificate(
+            CertificateError::UnknownIssuer | CertificateError::Other(_),
+        ) => Some("to trust the certificate, set caFile"),
         rustls::Error::InvalidMessage(_) => Some("for a registry without TLS, set plainHttp"),
-        rustls::Error::AlertReceived(AlertDescription::CertificateRequired | AlertDescription::BadCertificate) => {
-            Some("for a client certificate, set certFile and keyFile")
-        }
+        rustls::Error::AlertReceived(
+            AlertDescription::CertificateRequired | AlertDescription::BadCertificate,
+        ) => Some("for a client certificate, set certFile and keyFile"),
         _ => None,
     }
 }
 
-async fn tunnel(io: Box<dyn Io>, proxy: &Proxy, target: &Endpoint) -> Result<Box<dyn Io>, BoxError> {
+async fn tunnel(
+    io: Box<dyn Io>,
+    proxy: &Proxy,
+    target: &Endpoint,
+) -> Result<Box<dyn Io>, BoxError> {
     let mut request = Request::connect(target.authority()).header(HOST, target.authority());
     if let Some(authorization) = proxy.authorization() {
         request = request.header(PROXY_AUTHORIZATION, authorization);
     }
     let request = request.body(Empty::<Bytes>::new())?;
     // With a bare trait object, the compiler cannot prove that the future is `Send`.
-    let io = TokioIo::new(Link { io, is_forwarded: false });
+    let io = TokioIo::new(Link {
+        io,
+        is_forwarded: false,
+    });
     let mut builder = hyper::client::conn::http1::Builder::new();
     let (mut sender, connection) = builder.title_case_headers(true).handshake(io).await?;
     let upgrade = async move {
-        let response = sender.send_request(request).await.map_err(io::Error::other)?;
+        let response = sender
+            .send_request(request)
+            .await
+            .map_err(io::Error::other)?;
         if !response.status().is_success() {
             return Err(io::Error::other(response.status().to_string()));
         }
@@ -182,13 +220,21 @@ impl Connection for Link {
 }
 
 impl AsyncRead for Link {
-    fn poll_read(mut self: Pin<&mut Self>, ctx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        ctx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
         Pin::new(&mut self.io).poll_read(ctx, buffer)
     }
 }
 
 impl AsyncWrite for Link {
-    fn poll_write(mut self: Pin<&mut Self>, ctx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        ctx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.io).poll_write(ctx, bytes)
     }
 

@@ -1,4 +1,5 @@
-//! Chooses the proxy for a request from `HTTPS_PROXY`, `HTTP_PROXY` and `NO_PROXY`, by the rules of Go's `net/http`.
+//! Chooses the proxy for a request from `HTTPS_PROXY`, `HTTP_PROXY` and `NO_PROXY`, by the rules of
+//! Go's `net/http`.
 //!
 //! Go ignores a proxy that it cannot parse. Here the pulls that would use it fail, and say why.
 
@@ -31,7 +32,9 @@ pub(super) struct Proxy {
 /// Omits the login.
 impl fmt::Debug for Proxy {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Proxy").field("endpoint", &self.endpoint).finish_non_exhaustive()
+        f.debug_struct("Proxy")
+            .field("endpoint", &self.endpoint)
+            .finish_non_exhaustive()
     }
 }
 
@@ -39,7 +42,11 @@ impl Proxies {
     /// `variable` looks up a name in the environment.
     pub fn new(variable: impl Fn(&str) -> Option<String>) -> Self {
         let find = |name: &str| {
-            let value = |name: String| variable(&name).filter(|value| !value.is_empty()).map(|value| (name, value));
+            let value = |name: String| {
+                variable(&name)
+                    .filter(|value| !value.is_empty())
+                    .map(|value| (name, value))
+            };
             value(name.to_owned()).or_else(|| value(name.to_ascii_lowercase()))
         };
         let proxy = |name: &str| {
@@ -47,20 +54,38 @@ impl Proxies {
             // Without the value, which may contain a password.
             Some(Proxy::parse(value.trim()).map_err(|what| format!("{name}: {what}")))
         };
-        let no_proxy = find("NO_PROXY").map(|(_, value)| value.to_ascii_lowercase()).unwrap_or_default();
-        Self { http: proxy("HTTP_PROXY"), https: proxy("HTTPS_PROXY"), no_proxy }
+        let no_proxy = find("NO_PROXY")
+            .map(|(_, value)| value.to_ascii_lowercase())
+            .unwrap_or_default();
+        Self {
+            http: proxy("HTTP_PROXY"),
+            https: proxy("HTTPS_PROXY"),
+            no_proxy,
+        }
     }
 
     /// What is wrong with the variables.
     pub fn errors(&self) -> impl Iterator<Item = &String> {
-        self.http.iter().chain(&self.https).filter_map(|proxy| proxy.as_ref().err())
+        self.http
+            .iter()
+            .chain(&self.https)
+            .filter_map(|proxy| proxy.as_ref().err())
     }
 
     pub(super) fn towards(&self, target: &Endpoint) -> Result<Option<Proxy>, String> {
-        if is_loopback(&target.host) || self.no_proxy.split(',').any(|entry| is_exempt(target, entry.trim())) {
+        if is_loopback(&target.host)
+            || self
+                .no_proxy
+                .split(',')
+                .any(|entry| is_exempt(target, entry.trim()))
+        {
             return Ok(None);
         }
-        let proxy = if target.is_tls { &self.https } else { &self.http };
+        let proxy = if target.is_tls {
+            &self.https
+        } else {
+            &self.http
+        };
         proxy.clone().transpose()
     }
 }
@@ -75,16 +100,31 @@ impl Proxy {
             "socks5" | "socks5h" => (false, true, 1080),
             _ => return Err("the scheme must be http, https, socks5 or socks5h"),
         };
-        let (login, rest) = rest.rsplit_once('@').map_or((None, rest), |(login, rest)| (Some(login), rest));
+        let (login, rest) = rest
+            .rsplit_once('@')
+            .map_or((None, rest), |(login, rest)| (Some(login), rest));
         let (host, port) = split_port(rest.split('/').next().unwrap_or_default());
-        if !host.parse::<Authority>().is_ok_and(|parsed| parsed.host() == host) {
+        if !host
+            .parse::<Authority>()
+            .is_ok_and(|parsed| parsed.host() == host)
+        {
             return Err(SYNTAX);
         }
-        let port = port.map_or(Ok(default_port), str::parse).map_err(|_| SYNTAX)?;
+        let port = port
+            .map_or(Ok(default_port), str::parse)
+            .map_err(|_| SYNTAX)?;
         let decoded = |text: &str| percent_decode_str(text).decode_utf8_lossy().into_owned();
         let login = login.map(|login| login.split_once(':').unwrap_or((login, "")));
         let login = login.map(|(username, password)| (decoded(username), decoded(password)));
-        Ok(Self { endpoint: Endpoint { is_tls, host: host.to_ascii_lowercase(), port }, is_socks, login })
+        Ok(Self {
+            endpoint: Endpoint {
+                is_tls,
+                host: host.to_ascii_lowercase(),
+                port,
+            },
+            is_socks,
+            login,
+        })
     }
 }
 
@@ -98,7 +138,11 @@ fn is_exempt(target: &Endpoint, entry: &str) -> bool {
         return address.is_some_and(|address| network.contains(address));
     }
     // The last group of a bare IPv6 address is no port.
-    let (host, port) = if entry.parse::<IpAddr>().is_ok() { (entry, None) } else { split_port(entry) };
+    let (host, port) = if entry.parse::<IpAddr>().is_ok() {
+        (entry, None)
+    } else {
+        split_port(entry)
+    };
     if host.is_empty() || port.is_some_and(|port| port != target.port.to_string()) {
         return false;
     }
@@ -116,16 +160,31 @@ mod tests {
     use super::*;
 
     fn towards(variables: &[(&str, &str)], url: &str) -> Result<Option<String>, String> {
-        let proxies = Proxies::new(|name| variables.iter().find(|each| each.0 == name).map(|each| each.1.to_owned()));
+        let proxies = Proxies::new(|name| {
+            variables
+                .iter()
+                .find(|each| each.0 == name)
+                .map(|each| each.1.to_owned())
+        });
         let proxy = proxies.towards(&Endpoint::of(&url.parse().unwrap()).unwrap())?;
         Ok(proxy.map(|proxy| proxy.endpoint.authority()))
     }
 
     #[test]
     fn each_scheme_has_its_own_variable_in_either_case() {
-        let variables = [("HTTPS_PROXY", ""), ("https_proxy", "secure:3128"), ("HTTP_PROXY", "http://u:p@plain/")];
-        assert_eq!(towards(&variables, "https://r.example"), Ok(Some("secure:3128".into())));
-        assert_eq!(towards(&variables, "http://r.example"), Ok(Some("plain:80".into())));
+        let variables = [
+            ("HTTPS_PROXY", ""),
+            ("https_proxy", "secure:3128"),
+            ("HTTP_PROXY", "http://u:p@plain/"),
+        ];
+        assert_eq!(
+            towards(&variables, "https://r.example"),
+            Ok(Some("secure:3128".into()))
+        );
+        assert_eq!(
+            towards(&variables, "http://r.example"),
+            Ok(Some("plain:80".into()))
+        );
         assert_eq!(towards(&variables[..2], "http://r.example"), Ok(None));
         assert_eq!(towards(&variables, "https://localhost:5000"), Ok(None));
     }
@@ -133,11 +192,27 @@ mod tests {
     #[test]
     fn no_proxy_has_domains_addresses_networks_and_ports() {
         for (no_proxy, exempt, proxied) in [
-            ("other, R.example", "r.example a.r.example:5000", "xr.example example"),
-            (".r.example,*.s.example", "a.r.example a.s.example", "r.example s.example"),
+            (
+                "other, R.example",
+                "r.example a.r.example:5000",
+                "xr.example example",
+            ),
+            (
+                ".r.example,*.s.example",
+                "a.r.example a.s.example",
+                "r.example s.example",
+            ),
             ("r.example:443,", "r.example", "r.example:5000"),
-            ("192.0.2.0/24,2001:db8::/32", "192.0.2.7 [2001:db8::1]:5000", "198.51.100.7 r.example"),
-            ("192.0.2.7,2001:db8::1,[2001:db8::2]:1", "192.0.2.7:1 [2001:db8::1] [2001:db8::2]:1", "[2001:db8::2]"),
+            (
+                "192.0.2.0/24,2001:db8::/32",
+                "192.0.2.7 [2001:db8::1]:5000",
+                "198.51.100.7 r.example",
+            ),
+            (
+                "192.0.2.7,2001:db8::1,[2001:db8::2]:1",
+                "192.0.2.7:1 [2001:db8::1] [2001:db8::2]:1",
+                "[2001:db8::2]",
+            ),
             ("*", "r.example 192.0.2.7", ""),
         ] {
             let variables = [("HTTPS_PROXY", "proxy"), ("no_proxy", no_proxy)];
@@ -152,9 +227,17 @@ mod tests {
 
     #[test]
     fn an_invalid_proxy_is_an_error_without_its_password() {
-        for value in ["ftp://u:secret@proxy", "http://u:secret@proxy:port", "http://u:secret@", "u:secret@a b"] {
+        for value in [
+            "ftp://u:secret@proxy",
+            "http://u:secret@proxy:port",
+            "http://u:secret@",
+            "u:secret@a b",
+        ] {
             let error = towards(&[("HTTPS_PROXY", value)], "https://r.example").unwrap_err();
-            assert!(error.starts_with("HTTPS_PROXY: ") && !error.contains("secret"), "{error}");
+            assert!(
+                error.starts_with("HTTPS_PROXY: ") && !error.contains("secret"),
+                "{error}"
+            );
         }
     }
 }

@@ -24,7 +24,10 @@ pub(super) struct Failure {
 
 impl From<PullError> for Failure {
     fn from(error: PullError) -> Self {
-        Self { error, retry_after: None }
+        Self {
+            error,
+            retry_after: None,
+        }
     }
 }
 
@@ -33,24 +36,38 @@ pub(super) async fn document(response: Response<Incoming>) -> Result<Bytes, Pull
     let limited = Limited::new(response.into_body(), DOCUMENT_BYTES_MAX);
     match tokio::time::timeout(RESPONSE_TIMEOUT, limited.collect()).await {
         Ok(Ok(collected)) => Ok(collected.to_bytes()),
-        Ok(Err(error)) if error.is::<LengthLimitError>() => {
-            Err(PullError::Failed(format!("the document has more than {DOCUMENT_BYTES_MAX} bytes")))
-        }
-        Ok(Err(error)) => Err(PullError::Unreachable(format!("the response was cut off: {}", chain(&*error)))),
-        Err(_) => Err(PullError::Unreachable(format!("incomplete response after {} s", RESPONSE_TIMEOUT.as_secs()))),
+        Ok(Err(error)) if error.is::<LengthLimitError>() => Err(PullError::Failed(format!(
+            "the document has more than {DOCUMENT_BYTES_MAX} bytes"
+        ))),
+        Ok(Err(error)) => Err(PullError::Unreachable(format!(
+            "the response was cut off: {}",
+            chain(&*error)
+        ))),
+        Err(_) => Err(PullError::Unreachable(format!(
+            "incomplete response after {} s",
+            RESPONSE_TIMEOUT.as_secs()
+        ))),
     }
 }
 
 /// Describes an unsuccessful response from `url`.
 pub(super) async fn failure(url: &Uri, response: Response<Incoming>, is_registry: bool) -> Failure {
     let status = response.status();
-    let is_busy = matches!(status, StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE);
+    let is_busy = matches!(
+        status,
+        StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE
+    );
     let retry_after = retry_after(response.headers(), Timestamp::now()).filter(|_| is_busy);
-    let is_text = response.headers().get(CONTENT_TYPE).is_none_or(|kind| kind.as_bytes().starts_with(b"text/plain"));
+    let is_text = response
+        .headers()
+        .get(CONTENT_TYPE)
+        .is_none_or(|kind| kind.as_bytes().starts_with(b"text/plain"));
     let summary = match status {
         StatusCode::NOT_FOUND => "not found".to_owned(),
         StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => {
-            format!("pull access denied, repository does not exist or may require authorization: {status}")
+            format!(
+                "pull access denied, repository does not exist or may require authorization: {status}"
+            )
         }
         _ => status.to_string(),
     };
@@ -61,17 +78,30 @@ pub(super) async fn failure(url: &Uri, response: Response<Incoming>, is_registry
         text = format!("{text}: {message}");
     }
     // These say nothing about the image.
-    let is_unreachable = is_busy || status.is_server_error() || status == StatusCode::PROXY_AUTHENTICATION_REQUIRED;
-    Failure { error: if is_unreachable { PullError::Unreachable(text) } else { PullError::Refused(text) }, retry_after }
+    let is_unreachable =
+        is_busy || status.is_server_error() || status == StatusCode::PROXY_AUTHENTICATION_REQUIRED;
+    Failure {
+        error: if is_unreachable {
+            PullError::Unreachable(text)
+        } else {
+            PullError::Refused(text)
+        },
+        retry_after,
+    }
 }
 
-/// The `errors` of the distribution protocol, the `details` of Docker Hub's token service, or plain text.
+/// The `errors` of the distribution protocol, the `details` of Docker Hub's token service, or plain
+/// text.
 fn message(body: &[u8], allows_text: bool) -> Option<String> {
     let text = match serde_json::from_slice::<Value>(body) {
         Ok(document) => {
             let errors = document["errors"].as_array().into_iter().flatten();
-            let messages = errors.filter_map(|error| error["message"].as_str().or(error["code"].as_str()));
-            messages.chain(document["details"].as_str()).collect::<Vec<_>>().join("; ")
+            let messages =
+                errors.filter_map(|error| error["message"].as_str().or(error["code"].as_str()));
+            messages
+                .chain(document["details"].as_str())
+                .collect::<Vec<_>>()
+                .join("; ")
         }
         Err(_) if allows_text => String::from_utf8_lossy(body).into_owned(),
         Err(_) => return None,
@@ -81,7 +111,14 @@ fn message(body: &[u8], allows_text: bool) -> Option<String> {
 
 /// The start of a stranger's text, as one plain line.
 pub(crate) fn excerpt(text: &str) -> String {
-    kontiki_rules::text::escaped(&text.trim().chars().take(EXCERPT_CHARS_MAX).collect::<String>()).into_owned()
+    kontiki_rules::text::escaped(
+        &text
+            .trim()
+            .chars()
+            .take(EXCERPT_CHARS_MAX)
+            .collect::<String>(),
+    )
+    .into_owned()
 }
 
 /// Seconds or a date. The response's own date is preferred to `now`, because clocks differ.
@@ -90,15 +127,24 @@ fn retry_after(headers: &HeaderMap, now: Timestamp) -> Option<Duration> {
     if let Ok(seconds) = value.to_str().ok()?.parse() {
         return Some(Duration::from_secs(seconds));
     }
-    let date = |value: &http::HeaderValue| DateTimeParser::new().parse_timestamp(value.as_bytes()).ok();
+    let date =
+        |value: &http::HeaderValue| DateTimeParser::new().parse_timestamp(value.as_bytes()).ok();
     let now = headers.get(DATE).and_then(date).unwrap_or(now);
-    Some(date(value)?.duration_since(now).try_into().unwrap_or_default())
+    Some(
+        date(value)?
+            .duration_since(now)
+            .try_into()
+            .unwrap_or_default(),
+    )
 }
 
 /// Joins an error with its causes, since hyper's own message only says that connecting failed.
 pub(super) fn chain(error: &(dyn std::error::Error + 'static)) -> String {
     let causes = std::iter::successors(Some(error), |error| error.source());
-    causes.map(ToString::to_string).collect::<Vec<_>>().join(": ")
+    causes
+        .map(ToString::to_string)
+        .collect::<Vec<_>>()
+        .join(": ")
 }
 
 #[cfg(test)]
@@ -108,22 +154,46 @@ mod tests {
     #[test]
     fn retry_after_is_seconds_or_a_date() {
         let seconds = |value: &str, date: &str| {
-            let headers = HeaderMap::from_iter([(RETRY_AFTER, value.parse().unwrap()), (DATE, date.parse().unwrap())]);
-            retry_after(&headers, "2026-01-01T00:00:00Z".parse().unwrap()).map(|delay| delay.as_secs())
+            let headers = HeaderMap::from_iter([
+                (RETRY_AFTER, value.parse().unwrap()),
+                (DATE, date.parse().unwrap()),
+            ]);
+            retry_after(&headers, "2026-01-01T00:00:00Z".parse().unwrap())
+                .map(|delay| delay.as_secs())
         };
         assert_eq!(seconds("7", ""), Some(7));
         assert_eq!(seconds("Thu, 01 Jan 2026 00:01:00 GMT", ""), Some(60));
-        assert_eq!(seconds("Thu, 01 Jan 2026 00:01:00 GMT", "Thu, 01 Jan 2026 00:00:50 GMT"), Some(10));
+        assert_eq!(
+            seconds(
+                "Thu, 01 Jan 2026 00:01:00 GMT",
+                "Thu, 01 Jan 2026 00:00:50 GMT"
+            ),
+            Some(10)
+        );
         assert_eq!(seconds("Wed, 31 Dec 2025 00:00:00 GMT", ""), Some(0));
         assert_eq!(seconds("soon", ""), None);
     }
 
     #[test]
     fn a_message_is_one_short_line() {
-        let errors = br#"{"errors": [{"code": "A", "message": "one\n\u001b[2J"}, {"code": "DENIED"}]}"#;
+        let errors =
+            br#"{"errors": [{"code": "A", "message": "one\n\u001b[2J"}, {"code": "DENIED"}]}"#;
         assert_eq!(message(errors, false).unwrap(), r"one\n\u001b[2J; DENIED");
-        assert_eq!(message(br#"{"details": "wrong password"}"#, false).unwrap(), "wrong password");
-        assert_eq!(message(&[b'x'; 9000], true).unwrap().len(), EXCERPT_CHARS_MAX);
-        assert_eq!((message(b"a page", false), message(b"[1]", true), message(b"\n", true)), (None, None, None));
+        assert_eq!(
+            message(br#"{"details": "wrong password"}"#, false).unwrap(),
+            "wrong password"
+        );
+        assert_eq!(
+            message(&[b'x'; 9000], true).unwrap().len(),
+            EXCERPT_CHARS_MAX
+        );
+        assert_eq!(
+            (
+                message(b"a page", false),
+                message(b"[1]", true),
+                message(b"\n", true)
+            ),
+            (None, None, None)
+        );
     }
 }

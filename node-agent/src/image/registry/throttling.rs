@@ -1,6 +1,8 @@
-//! Remembers requests that must not be repeated yet, because the registry has sent a long `Retry-After`.
+//! Remembers requests that must not be repeated yet, because the registry has sent a long
+//! `Retry-After`.
 //!
-//! Per request and account, not per registry: Docker Hub limits only the GETs of manifests, and each account by itself.
+//! Per request and account, not per registry: Docker Hub limits only the GETs of manifests, and
+//! each account by itself.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -26,7 +28,13 @@ impl Throttled {
     }
 
     /// Returns the error to report.
-    pub(super) fn record(&mut self, key: Key, error: PullError, delay: Duration, now: Instant) -> PullError {
+    pub(super) fn record(
+        &mut self,
+        key: Key,
+        error: PullError,
+        delay: Duration,
+        now: Instant,
+    ) -> PullError {
         let delay = delay.min(RETRY_AFTER_KEPT_MAX);
         let reported = explained(&error, delay);
         self.0.retain(|_, (end, _)| now < *end);
@@ -38,7 +46,10 @@ impl Throttled {
 }
 
 fn explained(error: &PullError, left: Duration) -> PullError {
-    PullError::Unreachable(format!("{error} (Retry-After: not asking again for {} s)", left.as_secs()))
+    PullError::Unreachable(format!(
+        "{error} (Retry-After: not asking again for {} s)",
+        left.as_secs()
+    ))
 }
 
 #[cfg(test)]
@@ -50,11 +61,26 @@ mod tests {
     fn throttling_covers_one_request_and_ends() {
         let (mut throttled, start) = (Throttled::default(), Instant::now());
         let key = |method| (method, "url".to_owned(), None);
-        throttled.record(key(Method::GET), PullError::Unreachable("busy".into()), Duration::MAX, start);
-        let error =
-            throttled.check(&key(Method::GET), start + RETRY_AFTER_KEPT_MAX - Duration::from_secs(5)).unwrap_err();
-        assert_eq!(error.to_string(), "busy (Retry-After: not asking again for 5 s)");
+        throttled.record(
+            key(Method::GET),
+            PullError::Unreachable("busy".into()),
+            Duration::MAX,
+            start,
+        );
+        let error = throttled
+            .check(
+                &key(Method::GET),
+                start + RETRY_AFTER_KEPT_MAX - Duration::from_secs(5),
+            )
+            .unwrap_err();
+        assert_eq!(
+            error.to_string(),
+            "busy (Retry-After: not asking again for 5 s)"
+        );
         assert_eq!(throttled.check(&key(Method::HEAD), start), Ok(()));
-        assert_eq!(throttled.check(&key(Method::GET), start + RETRY_AFTER_KEPT_MAX), Ok(()));
+        assert_eq!(
+            throttled.check(&key(Method::GET), start + RETRY_AFTER_KEPT_MAX),
+            Ok(())
+        );
     }
 }

@@ -1,7 +1,9 @@
-//! Sends single requests, with the protocol, certificates and proxy that their host is configured for.
+//! Sends single requests, with the protocol, certificates and proxy that their host is configured
+//! for.
 //!
-//! A registry refers to other hosts, such as its storage and its token service. Unless they have TLS settings of their
-//! own, they share its trust, as under containerd. Its client certificate is only for its own host name.
+//! A registry refers to other hosts, such as its storage and its token service. Unless they have
+//! TLS settings of their own, they share its trust, as under containerd. Its client certificate is
+//! only for its own host name.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -52,23 +54,36 @@ impl Transport {
             if let Some(tls) = &host.tls {
                 clients.insert(
                     key.clone(),
-                    Clients { own: client(tls), without_identity: client(&tls.without_identity()) },
+                    Clients {
+                        own: client(tls),
+                        without_identity: client(&tls.without_identity()),
+                    },
                 );
             }
             is_plain.extend(host.is_plain.map(|plain| (key.clone(), plain)));
         }
-        Self { default: client(&Tls::default()), proxies, clients, is_plain }
+        Self {
+            default: client(&Tls::default()),
+            proxies,
+            clients,
+            is_plain,
+        }
     }
 
     /// Of the registry itself.
     pub(super) fn scheme(&self, image: &Reference) -> &'static str {
-        let is_plain = self.is_plain.get(&host_key(image.host())).copied().unwrap_or_else(|| image.is_loopback());
+        let is_plain = self
+            .is_plain
+            .get(&host_key(image.host()))
+            .copied()
+            .unwrap_or_else(|| image.is_loopback());
         if is_plain { "http" } else { "https" }
     }
 
-    /// Rejects redirects and token services without TLS. A registry could otherwise make the agent query the cloud's
-    /// metadata service, which uses plain HTTP and returns the node's credentials. Exceptions are hosts with `plainHttp`,
-    /// the other ports of such a registry, and loopback for a registry on loopback.
+    /// Rejects redirects and token services without TLS. A registry could otherwise make the agent
+    /// query the cloud's metadata service, which uses plain HTTP and returns the node's
+    /// credentials. Exceptions are hosts with `plainHttp`, the other ports of such a registry, and
+    /// loopback for a registry on loopback.
     pub(super) fn check_target(&self, home: &Endpoint, url: &Uri) -> Result<Endpoint, PullError> {
         let is_listed = |key: &str| self.is_plain.get(key) == Some(&true);
         let is_allowed = |target: &Endpoint| {
@@ -92,13 +107,28 @@ impl Transport {
         request: http::request::Builder,
     ) -> Result<Response<Incoming>, PullError> {
         let target = self.check_target(home, url)?;
-        let mut request = request.uri(url.clone()).header(USER_AGENT, concat!("kontiki/", env!("CARGO_PKG_VERSION")));
-        let proxy = self.proxies.towards(&target).map_err(PullError::Unreachable)?;
-        if let Some(login) = proxy.filter(|proxy| proxy.forwards(&target)).and_then(|proxy| proxy.authorization()) {
+        let mut request = request
+            .uri(url.clone())
+            .header(USER_AGENT, concat!("kontiki/", env!("CARGO_PKG_VERSION")));
+        let proxy = self
+            .proxies
+            .towards(&target)
+            .map_err(PullError::Unreachable)?;
+        if let Some(login) = proxy
+            .filter(|proxy| proxy.forwards(&target))
+            .and_then(|proxy| proxy.authorization())
+        {
             request = request.header(PROXY_AUTHORIZATION, login);
         }
-        let request = request.body(Empty::new()).map_err(|error| PullError::Failed(error.to_string()))?;
-        let what = match tokio::time::timeout(RESPONSE_TIMEOUT, self.client(home, &target).request(request)).await {
+        let request = request
+            .body(Empty::new())
+            .map_err(|error| PullError::Failed(error.to_string()))?;
+        let what = match tokio::time::timeout(
+            RESPONSE_TIMEOUT,
+            self.client(home, &target).request(request),
+        )
+        .await
+        {
             Ok(Ok(response)) => return Ok(response),
             Ok(Err(error)) => match remedy(&error) {
                 Some(remedy) => format!("{} ({remedy} in the registries file)", chain(&error)),
@@ -128,26 +158,52 @@ mod tests {
     #[test]
     fn a_registry_cannot_send_the_agent_to_any_address_without_tls() {
         let mut registries = Registries::default();
-        registries.hosts.insert("plain.example".to_owned(), Host { is_plain: Some(true), tls: None });
+        registries.hosts.insert(
+            "plain.example".to_owned(),
+            Host {
+                is_plain: Some(true),
+                tls: None,
+            },
+        );
         let transport = Transport::new(&registries, Proxies::default());
         let check = |home: &str, target: &str| {
-            transport.check_target(&Endpoint::of(&home.parse().unwrap()).unwrap(), &target.parse().unwrap())
+            transport.check_target(
+                &Endpoint::of(&home.parse().unwrap()).unwrap(),
+                &target.parse().unwrap(),
+            )
         };
-        for home in ["https://r.example", "http://127.0.0.1:5000", "http://plain.example"] {
+        for home in [
+            "https://r.example",
+            "http://127.0.0.1:5000",
+            "http://plain.example",
+        ] {
             for target in ["https://storage.example/blob", "http://plain.example/blob"] {
                 assert!(check(home, target).is_ok(), "{home} {target}");
             }
-            for target in ["http://192.0.2.1/", "http://[2001:db8::1]/", "http://r.example/", "/x", "ftp://127.0.0.1/"]
-            {
+            for target in [
+                "http://192.0.2.1/",
+                "http://[2001:db8::1]/",
+                "http://r.example/",
+                "/x",
+                "ftp://127.0.0.1/",
+            ] {
                 assert!(check(home, target).is_err(), "{home} {target}");
             }
         }
-        for (target, home) in
-            [("http://localhost:1/", "http://[::1]"), ("http://plain.example:1/", "http://plain.example")]
-        {
-            assert!(check(home, target).is_ok() && check("https://r.example", target).is_err(), "{target}");
+        for (target, home) in [
+            ("http://localhost:1/", "http://[::1]"),
+            ("http://plain.example:1/", "http://plain.example"),
+        ] {
+            assert!(
+                check(home, target).is_ok() && check("https://r.example", target).is_err(),
+                "{target}"
+            );
         }
-        let error = check("https://r.example", "http://storage.example/blob?X-Signature=0123").unwrap_err();
+        let error = check(
+            "https://r.example",
+            "http://storage.example/blob?X-Signature=0123",
+        )
+        .unwrap_err();
         assert!(!error.to_string().contains("0123"), "{error}");
     }
 }

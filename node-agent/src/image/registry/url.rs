@@ -19,7 +19,11 @@ impl Endpoint {
             "http" => (false, 80),
             _ => return None,
         };
-        Some(Self { is_tls, host: url.host()?.to_ascii_lowercase(), port: url.port_u16().unwrap_or(default_port) })
+        Some(Self {
+            is_tls,
+            host: url.host()?.to_ascii_lowercase(),
+            port: url.port_u16().unwrap_or(default_port),
+        })
     }
 
     pub(super) fn authority(&self) -> String {
@@ -31,16 +35,27 @@ impl Endpoint {
     }
 }
 
-/// A URL for error messages, which end up in Events. Omits a password, and the query, which may be a signed credential.
+/// A URL for error messages, which end up in Events. Omits a password, and the query, which may be
+/// a signed credential.
 pub(super) fn redacted(url: &Uri) -> String {
-    let authority = url.authority().and_then(|authority| authority.as_str().rsplit('@').next()).unwrap_or_default();
-    format!("{}://{authority}{}", url.scheme_str().unwrap_or_default(), url.path())
+    let authority = url
+        .authority()
+        .and_then(|authority| authority.as_str().rsplit('@').next())
+        .unwrap_or_default();
+    format!(
+        "{}://{authority}{}",
+        url.scheme_str().unwrap_or_default(),
+        url.path()
+    )
 }
 
 /// Resolves a `Location`. Dot segments are left to the server.
 pub(super) fn join(base: &Uri, location: &str) -> Option<Uri> {
     let (scheme, authority) = (base.scheme_str()?, base.authority()?);
-    let has_scheme = location.split(['/', '?']).next().is_some_and(|first| first.ends_with(':'));
+    let has_scheme = location
+        .split(['/', '?'])
+        .next()
+        .is_some_and(|first| first.ends_with(':'));
     let url = if has_scheme {
         location.to_owned()
     } else if location.starts_with("//") {
@@ -50,7 +65,10 @@ pub(super) fn join(base: &Uri, location: &str) -> Option<Uri> {
     } else if location.starts_with('?') {
         format!("{scheme}://{authority}{}{location}", base.path())
     } else {
-        format!("{scheme}://{authority}{}/{location}", base.path().rsplit_once('/')?.0)
+        format!(
+            "{scheme}://{authority}{}/{location}",
+            base.path().rsplit_once('/')?.0
+        )
     };
     url.parse().ok()
 }
@@ -61,7 +79,9 @@ mod tests {
 
     #[test]
     fn error_messages_omit_passwords_and_signatures() {
-        let signed = "https://user:0123@storage.example/blob?X-Signature=0123".parse().unwrap();
+        let signed = "https://user:0123@storage.example/blob?X-Signature=0123"
+            .parse()
+            .unwrap();
         assert_eq!(redacted(&signed), "https://storage.example/blob");
     }
 

@@ -34,8 +34,15 @@ fn paths_outside_cannot_be_reached() {
     symlink(fixture.dir.path().join("secret"), fixture.path("absolute")).unwrap();
     symlink(fixture.dir.path(), fixture.path("directory")).unwrap();
     symlink("inner", fixture.path("own")).unwrap();
-    for path in ["../secret", "relative", "absolute", "directory/secret", "inner/../../secret", "/etc/passwd", "own/x"]
-    {
+    for path in [
+        "../secret",
+        "relative",
+        "absolute",
+        "directory/secret",
+        "inner/../../secret",
+        "/etc/passwd",
+        "own/x",
+    ] {
         assert!(fixture.shared.open_file(path).is_err(), "{path}");
     }
     for path in ["..", "directory", "own", "/"] {
@@ -45,18 +52,40 @@ fn paths_outside_cannot_be_reached() {
         assert!(fixture.shared.make(path, 0o755).is_err(), "{path}");
     }
     for name in ["relative", "absolute"] {
-        assert!(fixture.shared.write_file(OsStr::new(name), b"x", 0o644).is_err(), "{name}");
-        assert!(fixture.shared.write_new_file(OsStr::new(name), b"x", 0o644, None, None).is_err(), "{name}");
+        assert!(
+            fixture
+                .shared
+                .write_file(OsStr::new(name), b"x", 0o644)
+                .is_err(),
+            "{name}"
+        );
+        assert!(
+            fixture
+                .shared
+                .write_new_file(OsStr::new(name), b"x", 0o644, None, None)
+                .is_err(),
+            "{name}"
+        );
     }
     for name in ["../secret", "", ".", "..", "directory/secret"] {
         let name = OsStr::new(name);
-        assert!(fixture.shared.write_new_file(name, b"x", 0o644, None, None).is_err(), "{name:?}");
         assert!(
-            fixture.shared.rename(OsStr::new("inner"), name).is_err() && fixture.shared.remove(name).is_err(),
+            fixture
+                .shared
+                .write_new_file(name, b"x", 0o644, None, None)
+                .is_err(),
+            "{name:?}"
+        );
+        assert!(
+            fixture.shared.rename(OsStr::new("inner"), name).is_err()
+                && fixture.shared.remove(name).is_err(),
             "{name:?}"
         );
     }
-    assert_eq!(std::fs::read_to_string(fixture.dir.path().join("secret")).unwrap(), "secret");
+    assert_eq!(
+        std::fs::read_to_string(fixture.dir.path().join("secret")).unwrap(),
+        "secret"
+    );
     assert_eq!(std::fs::read_dir(fixture.dir.path()).unwrap().count(), 2);
 }
 
@@ -64,16 +93,31 @@ fn paths_outside_cannot_be_reached() {
 fn only_regular_files_are_opened() {
     let fixture = fixture();
     let make = |name: &str, kind, device| {
-        rustix::fs::mknodat(CWD, fixture.path(name), kind, Mode::from_raw_mode(0o666), device).unwrap();
+        rustix::fs::mknodat(
+            CWD,
+            fixture.path(name),
+            kind,
+            Mode::from_raw_mode(0o666),
+            device,
+        )
+        .unwrap();
     };
     make("fifo", FileType::Fifo, 0);
     make("null", FileType::CharacterDevice, rustix::fs::makedev(1, 3));
     drop(std::os::unix::net::UnixListener::bind(fixture.path("socket")).unwrap());
     for name in ["fifo", "null", "socket", "inner"] {
         // Opening a FIFO without a writer would block.
-        assert_eq!(fixture.shared.open_file(name).unwrap_err().kind(), io::ErrorKind::InvalidInput, "{name}");
+        assert_eq!(
+            fixture.shared.open_file(name).unwrap_err().kind(),
+            io::ErrorKind::InvalidInput,
+            "{name}"
+        );
         let written = fixture.shared.write_file(OsStr::new(name), b"x", 0o644);
-        assert_eq!(written.unwrap_err().kind(), io::ErrorKind::InvalidInput, "{name}");
+        assert_eq!(
+            written.unwrap_err().kind(),
+            io::ErrorKind::InvalidInput,
+            "{name}"
+        );
     }
 }
 
@@ -81,12 +125,26 @@ fn only_regular_files_are_opened() {
 fn a_file_is_rewritten_in_place() {
     let fixture = fixture();
     let name = OsStr::new("file");
-    fixture.shared.write_file(name, b"first and longer", 0o640).unwrap();
+    fixture
+        .shared
+        .write_file(name, b"first and longer", 0o640)
+        .unwrap();
     let inode = std::fs::metadata(fixture.path("file")).unwrap().ino();
     fixture.shared.write_file(name, b"second", 0o640).unwrap();
     let mut text = String::new();
-    fixture.shared.open_file("file").unwrap().read_to_string(&mut text).unwrap();
-    assert_eq!((text.as_str(), std::fs::metadata(fixture.path("file")).unwrap().ino()), ("second", inode));
+    fixture
+        .shared
+        .open_file("file")
+        .unwrap()
+        .read_to_string(&mut text)
+        .unwrap();
+    assert_eq!(
+        (
+            text.as_str(),
+            std::fs::metadata(fixture.path("file")).unwrap().ino()
+        ),
+        ("second", inode)
+    );
     assert_eq!(mode(&fixture.path("file")), 0o640);
 }
 
@@ -110,7 +168,17 @@ fn foreign_and_shared_directories_are_rejected() {
     std::os::unix::fs::chown(&foreign, Some(65534), None).unwrap();
     std::fs::create_dir(&shared).unwrap();
     std::fs::set_permissions(&shared, std::fs::Permissions::from_mode(0o1777)).unwrap();
-    assert!(make_private(&foreign).unwrap_err().to_string().contains("belongs to user 65534"));
-    assert!(make_private(&shared).unwrap_err().to_string().contains("shared by all users"));
+    assert!(
+        make_private(&foreign)
+            .unwrap_err()
+            .to_string()
+            .contains("belongs to user 65534")
+    );
+    assert!(
+        make_private(&shared)
+            .unwrap_err()
+            .to_string()
+            .contains("shared by all users")
+    );
     assert_eq!(mode(&shared), 0o1777, "the mode of /tmp must not change");
 }

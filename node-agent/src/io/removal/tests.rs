@@ -11,7 +11,11 @@ fn symlinks_are_removed_and_not_followed() {
     let (outside, tree) = (dir.path().join("outside"), dir.path().join("tree"));
     std::fs::create_dir_all(outside.join("kept")).unwrap();
     std::fs::create_dir_all(tree.join("a/b")).unwrap();
-    for (target, name) in [(outside.as_path(), "link"), (&outside, "a/link"), (&outside, "a/b/link")] {
+    for (target, name) in [
+        (outside.as_path(), "link"),
+        (&outside, "a/link"),
+        (&outside, "a/b/link"),
+    ] {
         symlink(target, tree.join(name)).unwrap();
     }
     symlink("../../../outside", tree.join("a/b/relative")).unwrap();
@@ -38,10 +42,17 @@ fn deep_trees_do_not_overflow_the_stack() {
     for _ in 0..5000 {
         deepest = deepest.make("d", 0o700).unwrap();
     }
-    deepest.write_new_file(OsStr::new("file"), b"x", 0o600, None, None).unwrap();
+    deepest
+        .write_new_file(OsStr::new("file"), b"x", 0o600, None, None)
+        .unwrap();
     let removing = || remove_tree(&tree).unwrap();
     std::thread::scope(|scope| {
-        std::thread::Builder::new().stack_size(128 << 10).spawn_scoped(scope, removing).unwrap().join().unwrap();
+        std::thread::Builder::new()
+            .stack_size(128 << 10)
+            .spawn_scoped(scope, removing)
+            .unwrap()
+            .join()
+            .unwrap();
     });
     assert!(!tree.exists());
 }
@@ -50,7 +61,11 @@ fn deep_trees_do_not_overflow_the_stack() {
 fn names_used_by_the_removal_itself_may_exist() {
     let dir = tempfile::tempdir().unwrap();
     let tree = dir.path().join("tree");
-    for name in ["x/y/z", ".removed-0/a/b", ".removed-1/.removed-0/.removed-2/c"] {
+    for name in [
+        "x/y/z",
+        ".removed-0/a/b",
+        ".removed-1/.removed-0/.removed-2/c",
+    ] {
         std::fs::create_dir_all(tree.join(name)).unwrap();
     }
     remove_tree(&tree).unwrap();
@@ -70,7 +85,11 @@ fn mounts_in_a_tree_are_left_alone() {
             crate::runtime::unshare_mounts_of_thread().unwrap();
             mount(&disk, tree.join("a/b/mounted"), "", MountFlags::BIND, None).unwrap();
             let error = remove_tree(&tree).unwrap_err();
-            assert_eq!(error.raw_os_error(), Some(rustix::io::Errno::BUSY.raw_os_error()), "{error}");
+            assert_eq!(
+                error.raw_os_error(),
+                Some(rustix::io::Errno::BUSY.raw_os_error()),
+                "{error}"
+            );
             assert!(!tree.join("a/file").exists(), "everything else is removed");
             assert!(disk.join("deep/inner").is_dir());
         };

@@ -30,17 +30,25 @@ const END: u8 = 255;
 /// Decodes a message. `None`: it means nothing, and is ignored as by Kubernetes.
 pub(crate) fn decode(encoding: Encoding, has_end: bool, mut message: Bytes) -> Option<Message> {
     if has_end && message.first() == Some(&END) {
-        return message.get(1).map(|channel| Message::End { channel: *channel });
+        return message
+            .get(1)
+            .map(|channel| Message::End { channel: *channel });
     }
     if message.is_empty() {
         return None;
     }
     let first = message.split_to(1)[0];
     match encoding {
-        Encoding::Binary => Some(Message::Data { channel: first, data: message }),
+        Encoding::Binary => Some(Message::Data {
+            channel: first,
+            data: message,
+        }),
         Encoding::Base64 => {
             let data = STANDARD.decode(&message).ok()?.into();
-            Some(Message::Data { channel: first.checked_sub(b'0')?, data })
+            Some(Message::Data {
+                channel: first.checked_sub(b'0')?,
+                data,
+            })
         }
     }
 }
@@ -68,7 +76,12 @@ mod tests {
     #[test]
     fn messages_are_decoded() {
         use Encoding::{Base64, Binary};
-        let data = |channel, data| Some(Message::Data { channel, data: Bytes::from_static(data) });
+        let data = |channel, data| {
+            Some(Message::Data {
+                channel,
+                data: Bytes::from_static(data),
+            })
+        };
         let table: [(Encoding, bool, &[u8], Option<Message>); 9] = [
             (Binary, true, b"\x00hi", data(0, b"hi")),
             (Binary, true, b"\x04", data(4, b"")),
@@ -81,7 +94,11 @@ mod tests {
             (Base64, false, b"\x00aGk=", None),
         ];
         for (encoding, has_end, message, expected) in table {
-            assert_eq!(decode(encoding, has_end, Bytes::from_static(message)), expected, "{encoding:?} {message:?}");
+            assert_eq!(
+                decode(encoding, has_end, Bytes::from_static(message)),
+                expected,
+                "{encoding:?} {message:?}"
+            );
         }
     }
 

@@ -13,11 +13,19 @@ impl StreamOptions {
     /// # Errors
     /// Worded as by the kubelet.
     pub(crate) fn parse(query: &[(String, String)]) -> Result<Self, String> {
-        let is_set =
-            |name: &str| query.iter().any(|(key, value)| key == name && matches!(value.as_str(), "1" | "true"));
+        let is_set = |name: &str| {
+            query
+                .iter()
+                .any(|(key, value)| key == name && matches!(value.as_str(), "1" | "true"))
+        };
         let tty = is_set("tty");
         // A terminal has one output.
-        let options = Self { stdin: is_set("input"), stdout: is_set("output"), stderr: is_set("error") && !tty, tty };
+        let options = Self {
+            stdin: is_set("input"),
+            stdout: is_set("output"),
+            stderr: is_set("error") && !tty,
+            tty,
+        };
         if !options.stdin && !options.stdout && !options.stderr {
             return Err("you must specify at least 1 of stdin, stdout, stderr".to_owned());
         }
@@ -27,7 +35,11 @@ impl StreamOptions {
 
 /// The command of an exec.
 pub(crate) fn command(query: &[(String, String)]) -> Vec<String> {
-    query.iter().filter(|(key, _)| key == "command").map(|(_, value)| value.clone()).collect()
+    query
+        .iter()
+        .filter(|(key, _)| key == "command")
+        .map(|(_, value)| value.clone())
+        .collect()
 }
 
 /// The ports of a port-forward whose protocol has a fixed number of channels.
@@ -35,11 +47,19 @@ pub(crate) fn command(query: &[(String, String)]) -> Vec<String> {
 /// # Errors
 /// Worded as by the kubelet.
 pub(crate) fn ports(query: &[(String, String)]) -> Result<Vec<u16>, String> {
-    let lists: Vec<&str> = query.iter().filter(|(key, _)| key == "port").map(|(_, value)| value.as_str()).collect();
+    let lists: Vec<&str> = query
+        .iter()
+        .filter(|(key, _)| key == "port")
+        .map(|(_, value)| value.as_str())
+        .collect();
     if lists.is_empty() {
         return Err("query parameter \"port\" is required".to_owned());
     }
-    lists.iter().flat_map(|list| list.split(',')).map(port).collect()
+    lists
+        .iter()
+        .flat_map(|list| list.split(','))
+        .map(port)
+        .collect()
 }
 
 /// # Errors
@@ -57,16 +77,32 @@ mod tests {
     use super::*;
 
     fn query(text: &str) -> Vec<(String, String)> {
-        text.split('&').filter_map(|pair| pair.split_once('=')).map(|(key, value)| (key.into(), value.into())).collect()
+        text.split('&')
+            .filter_map(|pair| pair.split_once('='))
+            .map(|(key, value)| (key.into(), value.into()))
+            .collect()
     }
 
     #[test]
     fn streams_are_parsed() {
-        let parse = |text| StreamOptions::parse(&query(text)).map(|o| (o.stdin, o.stdout, o.stderr, o.tty));
-        assert_eq!(parse("input=1&output=1&error=1"), Ok((true, true, true, false)));
-        assert_eq!(parse("output=1&error=1&tty=1"), Ok((false, true, false, true)));
-        assert_eq!(parse("error=1&tty=1"), Err("you must specify at least 1 of stdin, stdout, stderr".to_owned()));
-        assert_eq!(command(&query("command=sh&output=1&command=-c")), ["sh", "-c"]);
+        let parse =
+            |text| StreamOptions::parse(&query(text)).map(|o| (o.stdin, o.stdout, o.stderr, o.tty));
+        assert_eq!(
+            parse("input=1&output=1&error=1"),
+            Ok((true, true, true, false))
+        );
+        assert_eq!(
+            parse("output=1&error=1&tty=1"),
+            Ok((false, true, false, true))
+        );
+        assert_eq!(
+            parse("error=1&tty=1"),
+            Err("you must specify at least 1 of stdin, stdout, stderr".to_owned())
+        );
+        assert_eq!(
+            command(&query("command=sh&output=1&command=-c")),
+            ["sh", "-c"]
+        );
     }
 
     #[test]
@@ -80,7 +116,11 @@ mod tests {
             ("port=65536", Err("unable to parse \"65536\" as a port")),
         ];
         for (text, expected) in table {
-            assert_eq!(ports(&query(text)), expected.map_err(str::to_owned), "{text}");
+            assert_eq!(
+                ports(&query(text)),
+                expected.map_err(str::to_owned),
+                "{text}"
+            );
         }
     }
 }

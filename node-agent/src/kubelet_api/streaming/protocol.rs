@@ -7,7 +7,8 @@ use super::channels::Encoding;
 use super::status::Form;
 
 pub(crate) const SPDY: &str = "SPDY/3.1";
-pub(crate) static STREAM_PROTOCOL: HeaderName = HeaderName::from_static("x-stream-protocol-version");
+pub(crate) static STREAM_PROTOCOL: HeaderName =
+    HeaderName::from_static("x-stream-protocol-version");
 
 /// How an exec or attach works over WebSocket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -20,15 +21,30 @@ pub(crate) struct SocketProtocol {
     pub has_end: bool,
 }
 
-const fn socket(name: &'static str, encoding: Encoding, form: Form, has_end: bool) -> SocketProtocol {
-    SocketProtocol { name, encoding, form, has_end }
+const fn socket(
+    name: &'static str,
+    encoding: Encoding,
+    form: Form,
+    has_end: bool,
+) -> SocketProtocol {
+    SocketProtocol {
+        name,
+        encoding,
+        form,
+        has_end,
+    }
 }
 
 /// For exec and attach.
 pub(crate) const SOCKET_PROTOCOLS: [SocketProtocol; 6] = [
     socket("v5.channel.k8s.io", Encoding::Binary, Form::Json, true),
     socket("v4.channel.k8s.io", Encoding::Binary, Form::Json, false),
-    socket("v4.base64.channel.k8s.io", Encoding::Base64, Form::Json, false),
+    socket(
+        "v4.base64.channel.k8s.io",
+        Encoding::Base64,
+        Form::Json,
+        false,
+    ),
     socket("channel.k8s.io", Encoding::Binary, Form::Text, false),
     socket("base64.channel.k8s.io", Encoding::Base64, Form::Text, false),
     socket("", Encoding::Binary, Form::Text, false),
@@ -46,8 +62,14 @@ pub(crate) enum PortProtocol {
 /// For port-forward.
 pub(crate) const PORT_PROTOCOLS: [(&str, PortProtocol); 4] = [
     ("SPDY/3.1+portforward.k8s.io", PortProtocol::Tunnel),
-    ("v4.channel.k8s.io", PortProtocol::Channels(Encoding::Binary)),
-    ("v4.base64.channel.k8s.io", PortProtocol::Channels(Encoding::Base64)),
+    (
+        "v4.channel.k8s.io",
+        PortProtocol::Channels(Encoding::Binary),
+    ),
+    (
+        "v4.base64.channel.k8s.io",
+        PortProtocol::Channels(Encoding::Base64),
+    ),
     ("", PortProtocol::Channels(Encoding::Binary)),
 ];
 
@@ -61,7 +83,11 @@ pub(crate) struct SpdyProtocol {
 }
 
 const fn spdy(name: &'static str, form: Form, has_resize: bool) -> SpdyProtocol {
-    SpdyProtocol { name, form, has_resize }
+    SpdyProtocol {
+        name,
+        form,
+        has_resize,
+    }
 }
 
 pub(crate) const SPDY_PROTOCOLS: [SpdyProtocol; 4] = [
@@ -80,29 +106,53 @@ pub(crate) enum Carrier {
 /// What the client wants the connection to become. `None` if this is no such request.
 pub(crate) fn carrier(headers: &HeaderMap) -> Option<Carrier> {
     let has = |name: &HeaderName, word: &str| {
-        headers.get_all(name).iter().any(|value| value.to_str().is_ok_and(|v| v.to_ascii_lowercase().contains(word)))
+        headers.get_all(name).iter().any(|value| {
+            value
+                .to_str()
+                .is_ok_and(|v| v.to_ascii_lowercase().contains(word))
+        })
     };
-    match (has(&CONNECTION, "upgrade"), has(&UPGRADE, "websocket"), has(&UPGRADE, "spdy/3.1")) {
+    match (
+        has(&CONNECTION, "upgrade"),
+        has(&UPGRADE, "websocket"),
+        has(&UPGRADE, "spdy/3.1"),
+    ) {
         (true, true, _) => Some(Carrier::WebSocket),
         (true, false, true) => Some(Carrier::Spdy),
         _ => None,
     }
 }
 
-/// The first protocol that the client offers and that `names` contains. A client that offers nothing means `""`.
+/// The first protocol that the client offers and that `names` contains. A client that offers
+/// nothing means `""`.
 ///
 /// # Errors
 /// Worded as by the kubelet.
-pub(crate) fn choose(headers: &HeaderMap, header: &HeaderName, names: &[&'static str]) -> Result<&'static str, String> {
-    let values = headers.get_all(header).iter().filter_map(|value| value.to_str().ok());
-    let mut offered: Vec<&str> = values.flat_map(|value| value.split(',')).map(str::trim).collect();
+pub(crate) fn choose(
+    headers: &HeaderMap,
+    header: &HeaderName,
+    names: &[&'static str],
+) -> Result<&'static str, String> {
+    let values = headers
+        .get_all(header)
+        .iter()
+        .filter_map(|value| value.to_str().ok());
+    let mut offered: Vec<&str> = values
+        .flat_map(|value| value.split(','))
+        .map(str::trim)
+        .collect();
     if offered.is_empty() && *header == SEC_WEBSOCKET_PROTOCOL {
         offered.push("");
     }
     if offered.is_empty() {
-        return Err("unable to upgrade: header X-Stream-Protocol-Version does not exist in request".to_owned());
+        return Err(
+            "unable to upgrade: header X-Stream-Protocol-Version does not exist in request"
+                .to_owned(),
+        );
     }
-    let chosen = offered.iter().find_map(|name| names.iter().find(|known| *known == name));
+    let chosen = offered
+        .iter()
+        .find_map(|name| names.iter().find(|known| *known == name));
     chosen.copied().ok_or_else(|| {
         format!(
             "unable to upgrade: unable to negotiate protocol: client supports [{}], server accepts [{}]",
@@ -117,14 +167,26 @@ mod tests {
     use super::*;
 
     fn headers(pairs: &[(&'static str, &'static str)]) -> HeaderMap {
-        pairs.iter().map(|(name, value)| (HeaderName::from_static(name), value.parse().unwrap())).collect()
+        pairs
+            .iter()
+            .map(|(name, value)| (HeaderName::from_static(name), value.parse().unwrap()))
+            .collect()
     }
 
     #[test]
     fn the_carrier_depends_on_the_upgrade() {
         let table = [
-            (&[("connection", "Upgrade"), ("upgrade", "SPDY/3.1")][..], Some(Carrier::Spdy)),
-            (&[("connection", "keep-alive, Upgrade"), ("upgrade", "websocket")], Some(Carrier::WebSocket)),
+            (
+                &[("connection", "Upgrade"), ("upgrade", "SPDY/3.1")][..],
+                Some(Carrier::Spdy),
+            ),
+            (
+                &[
+                    ("connection", "keep-alive, Upgrade"),
+                    ("upgrade", "websocket"),
+                ],
+                Some(Carrier::WebSocket),
+            ),
             (&[("upgrade", "websocket")], None),
             (&[("connection", "upgrade"), ("upgrade", "h2c")], None),
         ];
@@ -137,14 +199,34 @@ mod tests {
     fn the_first_known_protocol_of_the_client_is_chosen() {
         let names = SPDY_PROTOCOLS.map(|protocol| protocol.name);
         let spdy = |offered: &[&'static str]| {
-            let pairs: Vec<_> = offered.iter().map(|name| ("x-stream-protocol-version", *name)).collect();
+            let pairs: Vec<_> = offered
+                .iter()
+                .map(|name| ("x-stream-protocol-version", *name))
+                .collect();
             choose(&headers(&pairs), &STREAM_PROTOCOL, &names)
         };
-        assert_eq!(spdy(&["v5.channel.k8s.io", "v4.channel.k8s.io", "v3.channel.k8s.io"]), Ok("v4.channel.k8s.io"));
-        assert_eq!(spdy(&["v2.channel.k8s.io, v3.channel.k8s.io"]), Ok("v2.channel.k8s.io"));
-        assert!(spdy(&["v9"]).unwrap_err().contains("client supports [v9], server accepts [v4.channel.k8s.io v3"));
+        assert_eq!(
+            spdy(&[
+                "v5.channel.k8s.io",
+                "v4.channel.k8s.io",
+                "v3.channel.k8s.io"
+            ]),
+            Ok("v4.channel.k8s.io")
+        );
+        assert_eq!(
+            spdy(&["v2.channel.k8s.io, v3.channel.k8s.io"]),
+            Ok("v2.channel.k8s.io")
+        );
+        assert!(
+            spdy(&["v9"])
+                .unwrap_err()
+                .contains("client supports [v9], server accepts [v4.channel.k8s.io v3")
+        );
         assert!(spdy(&[]).unwrap_err().contains("does not exist in request"));
         let names = SOCKET_PROTOCOLS.map(|protocol| protocol.name);
-        assert_eq!(choose(&HeaderMap::new(), &SEC_WEBSOCKET_PROTOCOL, &names), Ok(""));
+        assert_eq!(
+            choose(&HeaderMap::new(), &SEC_WEBSOCKET_PROTOCOL, &names),
+            Ok("")
+        );
     }
 }

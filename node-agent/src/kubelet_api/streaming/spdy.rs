@@ -1,7 +1,8 @@
 //! SPDY/3.1, as far as kubectl and other clients of Go's `spdystream` speak it.
 //!
-//! They open all streams themselves, send no request headers in them, and ignore flow control: a receiver that cannot
-//! keep up stops reading the connection. [`Codec`] translates between bytes and frames; it knows no streams.
+//! They open all streams themselves, send no request headers in them, and ignore flow control: a
+//! receiver that cannot keep up stops reading the connection. [`Codec`] translates between bytes
+//! and frames; it knows no streams.
 
 mod dictionary;
 mod headers;
@@ -41,11 +42,21 @@ pub(crate) enum Received {
 /// A frame to the client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Sent {
-    Accept { stream: u32 },
-    Refuse { stream: u32 },
-    Data { stream: u32, data: Bytes, ends: bool },
+    Accept {
+        stream: u32,
+    },
+    Refuse {
+        stream: u32,
+    },
+    Data {
+        stream: u32,
+        data: Bytes,
+        ends: bool,
+    },
     Ping(u32),
-    GoAway { last_stream: u32 },
+    GoAway {
+        last_stream: u32,
+    },
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -100,13 +111,22 @@ impl Decoder for Codec {
             if let Some(partial) = self.data {
                 return Ok(self.data(partial, from));
             }
-            let Some(header) = from.first_chunk::<HEADER_BYTES>() else { return Ok(None) };
+            let Some(header) = from.first_chunk::<HEADER_BYTES>() else {
+                return Ok(None);
+            };
             let mut header = &header[..];
             let first = header.get_u32();
-            let (flags, length) = (header[0], usize::try_from(header.get_u32() & 0x00ff_ffff).unwrap_or(usize::MAX));
+            let (flags, length) = (
+                header[0],
+                usize::try_from(header.get_u32() & 0x00ff_ffff).unwrap_or(usize::MAX),
+            );
             if first & !STREAM_MASK == 0 {
                 from.advance(HEADER_BYTES);
-                self.data = Some(Partial { stream: first, left: length, ends: flags & FIN != 0 });
+                self.data = Some(Partial {
+                    stream: first,
+                    left: length,
+                    ends: flags & FIN != 0,
+                });
                 continue;
             }
             let [version, kind] = [(first >> 16) as u16 & !CONTROL, (first & 0xffff) as u16];
@@ -138,20 +158,35 @@ impl Codec {
         let data = from.split_to(left.min(from.len())).freeze();
         let left = left - data.len();
         self.data = (left > 0).then_some(Partial { stream, left, ends });
-        Some(Received::Data { stream, data, ends: ends && left == 0 })
+        Some(Received::Data {
+            stream,
+            data,
+            ends: ends && left == 0,
+        })
     }
 
     /// `None` for frames that need no reaction: settings, window updates, further headers.
-    fn control(&mut self, kind: u16, flags: u8, mut body: &[u8]) -> Result<Option<Received>, SpdyError> {
+    fn control(
+        &mut self,
+        kind: u16,
+        flags: u8,
+        mut body: &[u8],
+    ) -> Result<Option<Received>, SpdyError> {
         let number = |body: &mut &[u8]| body.try_get_u32().map_err(|_| SpdyError::Malformed(kind));
         Ok(Some(match kind {
             SYN_STREAM => {
                 let stream = number(&mut body)? & STREAM_MASK;
                 // The associated stream, priority and slot.
                 let block = body.get(6..).ok_or(SpdyError::Malformed(kind))?;
-                Received::Opened { stream, headers: self.headers.read(block)?, ends: flags & FIN != 0 }
+                Received::Opened {
+                    stream,
+                    headers: self.headers.read(block)?,
+                    ends: flags & FIN != 0,
+                }
             }
-            RST_STREAM => Received::Reset { stream: number(&mut body)? & STREAM_MASK },
+            RST_STREAM => Received::Reset {
+                stream: number(&mut body)? & STREAM_MASK,
+            },
             PING => Received::Ping(number(&mut body)?),
             GOAWAY => Received::GoAway,
             _ => return Ok(None),
@@ -179,9 +214,14 @@ impl Encoder<Sent> for Codec {
             Sent::Ping(id) => control(PING, &id.to_be_bytes()),
             Sent::GoAway { last_stream } => control(GOAWAY, &pair(last_stream, 0)),
             Sent::Data { stream, data, ends } => {
-                let length = u32::try_from(data.len()).ok().filter(|length| length >> 24 == 0);
+                let length = u32::try_from(data.len())
+                    .ok()
+                    .filter(|length| length >> 24 == 0);
                 to.put_u32(stream & STREAM_MASK);
-                to.put_u32(length.ok_or(SpdyError::TooLarge)? | if ends { u32::from(FIN) << 24 } else { 0 });
+                to.put_u32(
+                    length.ok_or(SpdyError::TooLarge)?
+                        | if ends { u32::from(FIN) << 24 } else { 0 },
+                );
                 to.put_slice(&data);
             }
         }
@@ -211,7 +251,9 @@ mod tests {
 
     fn encode(frames: Vec<Sent>) -> BytesMut {
         let (mut codec, mut buffer) = (Codec::default(), BytesMut::new());
-        frames.into_iter().for_each(|frame| codec.encode(frame, &mut buffer).unwrap());
+        frames
+            .into_iter()
+            .for_each(|frame| codec.encode(frame, &mut buffer).unwrap());
         buffer
     }
 
@@ -230,11 +272,28 @@ mod tests {
             &[0x80, 3, 0, 7, 0, 0, 0, 8, 0, 0, 0, 1, 0, 0, 0, 0],
         ]
         .concat();
-        let data = |stream, data, ends| Received::Data { stream, data: Bytes::from_static(data), ends };
-        let end = [data(3, b"", true), Received::Ping(7), Received::Reset { stream: 1 }, Received::GoAway];
-        let opened = Received::Opened { stream: 1, headers: Headers::new(), ends: false };
+        let data = |stream, data, ends| Received::Data {
+            stream,
+            data: Bytes::from_static(data),
+            ends,
+        };
+        let end = [
+            data(3, b"", true),
+            Received::Ping(7),
+            Received::Reset { stream: 1 },
+            Received::GoAway,
+        ];
+        let opened = Received::Opened {
+            stream: 1,
+            headers: Headers::new(),
+            ends: false,
+        };
         let whole = [&[opened.clone(), data(1, b"hi", true)][..], &end].concat();
-        let bytewise = [&[opened, data(1, b"h", false), data(1, b"i", true)][..], &end].concat();
+        let bytewise = [
+            &[opened, data(1, b"h", false), data(1, b"i", true)][..],
+            &end,
+        ]
+        .concat();
         assert_eq!(decode(&frames, frames.len()).unwrap(), whole);
         assert_eq!(decode(&frames, 1).unwrap(), bytewise);
     }
@@ -242,14 +301,29 @@ mod tests {
     #[test]
     fn malformed_frames_are_refused() {
         let table: [(&[u8], &str); 5] = [
-            (&[0x80, 2, 0, 6, 0, 0, 0, 4, 0, 0, 0, 7], "the client does not speak SPDY/3"),
+            (
+                &[0x80, 2, 0, 6, 0, 0, 0, 4, 0, 0, 0, 7],
+                "the client does not speak SPDY/3",
+            ),
             (b"GET / HTTP/1.1\r\n\r\n\x80\x02\0\0\0\0\0\0", ""),
-            (&[0x80, 3, 0, 1, 0, 0xff, 0xff, 0xff], "a SPDY frame is too large"),
-            (&[0x80, 3, 0, 6, 0, 0, 0, 0], "a SPDY frame of type 6 is malformed"),
-            (&[0x80, 3, 0, 1, 0, 0, 0, 4, 0, 0, 0, 1], "a SPDY frame of type 1 is malformed"),
+            (
+                &[0x80, 3, 0, 1, 0, 0xff, 0xff, 0xff],
+                "a SPDY frame is too large",
+            ),
+            (
+                &[0x80, 3, 0, 6, 0, 0, 0, 0],
+                "a SPDY frame of type 6 is malformed",
+            ),
+            (
+                &[0x80, 3, 0, 1, 0, 0, 0, 4, 0, 0, 0, 1],
+                "a SPDY frame of type 1 is malformed",
+            ),
         ];
         for (bytes, error) in table {
-            let found = decode(bytes, bytes.len()).err().map(|error| error.to_string()).unwrap_or_default();
+            let found = decode(bytes, bytes.len())
+                .err()
+                .map(|error| error.to_string())
+                .unwrap_or_default();
             assert_eq!(found, error, "{bytes:?}");
         }
     }
@@ -257,7 +331,11 @@ mod tests {
     #[test]
     fn frames_are_encoded() {
         let frames = encode(vec![
-            Sent::Data { stream: 5, data: Bytes::from_static(b"hi"), ends: true },
+            Sent::Data {
+                stream: 5,
+                data: Bytes::from_static(b"hi"),
+                ends: true,
+            },
             Sent::Ping(3),
             Sent::Refuse { stream: 9 },
             Sent::GoAway { last_stream: 5 },

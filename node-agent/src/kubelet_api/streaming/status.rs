@@ -22,7 +22,11 @@ pub(crate) enum Form {
 pub(crate) fn message(outcome: &Outcome, form: Form) -> Vec<u8> {
     let status = status(outcome);
     match form {
-        Form::Text => status["message"].as_str().unwrap_or_default().as_bytes().to_vec(),
+        Form::Text => status["message"]
+            .as_str()
+            .unwrap_or_default()
+            .as_bytes()
+            .to_vec(),
         Form::Json => status.to_string().into_bytes(),
     }
 }
@@ -58,7 +62,11 @@ mod tests {
     #[test]
     fn the_outcome_is_text_or_a_status() {
         let table = [
-            (Outcome::Exited(0), "", r#"{"metadata":{},"status":"Success"}"#),
+            (
+                Outcome::Exited(0),
+                "",
+                r#"{"metadata":{},"status":"Success"}"#,
+            ),
             (
                 Outcome::Exited(3),
                 "command terminated with non-zero exit code: exit status 3",
@@ -71,8 +79,14 @@ mod tests {
             ),
         ];
         for (outcome, text, json) in table {
-            assert_eq!(String::from_utf8(message(&outcome, Form::Text)).unwrap(), text);
-            assert_eq!(String::from_utf8(message(&outcome, Form::Json)).unwrap(), json);
+            assert_eq!(
+                String::from_utf8(message(&outcome, Form::Text)).unwrap(),
+                text
+            );
+            assert_eq!(
+                String::from_utf8(message(&outcome, Form::Json)).unwrap(),
+                json
+            );
         }
     }
 }

@@ -23,9 +23,16 @@ impl Cache {
     /// The answer to a query of at least two bytes.
     #[must_use]
     pub(crate) fn get(&self, query: &[u8], now: Duration) -> Option<Vec<u8>> {
-        let entry = self.entries.get(&query[2..]).filter(|entry| now < entry.expires_at)?;
+        let entry = self
+            .entries
+            .get(&query[2..])
+            .filter(|entry| now < entry.expires_at)?;
         let age_s = u32::try_from((now - entry.stored_at).as_secs()).unwrap_or(u32::MAX);
-        Some(entry.answer.aged(u16::from_be_bytes([query[0], query[1]]), age_s))
+        Some(
+            entry
+                .answer
+                .aged(u16::from_be_bytes([query[0], query[1]]), age_s),
+        )
     }
 
     /// Keeps an answer, unless it is a failure that may pass at any time.
@@ -42,6 +49,13 @@ impl Cache {
             self.entries.clear();
         }
         let expires_at = now + Duration::from_secs(ttl_s.into());
-        self.entries.insert(query[2..].to_vec(), Entry { answer, stored_at: now, expires_at });
+        self.entries.insert(
+            query[2..].to_vec(),
+            Entry {
+                answer,
+                stored_at: now,
+                expires_at,
+            },
+        );
     }
 }

@@ -86,7 +86,9 @@ impl Query {
     /// # Errors
     /// The code to answer with. Without a header, there is none.
     pub(crate) fn parse(bytes: &[u8]) -> Result<Self, Option<Code>> {
-        let flags = number(bytes, 2).filter(|_| bytes.len() >= HEADER_SIZE).ok_or(None)?;
+        let flags = number(bytes, 2)
+            .filter(|_| bytes.len() >= HEADER_SIZE)
+            .ok_or(None)?;
         if flags & 0x8000 != 0 {
             // Answering an answer could go on forever.
             return Err(None);
@@ -117,12 +119,20 @@ impl Query {
                 name.push('.');
             }
             // No name in the cluster has such characters, and others are forwarded as they are.
-            let plain = |byte: &u8| if byte.is_ascii_graphic() && *byte != b'.' { char::from(*byte) } else { '?' };
+            let plain = |byte: &u8| {
+                if byte.is_ascii_graphic() && *byte != b'.' {
+                    char::from(*byte)
+                } else {
+                    '?'
+                }
+            };
             name.extend(label.iter().map(plain));
         }
         let (kind, end) = (number(bytes, at)?, at + 4);
         let question = bytes.get(HEADER_SIZE..end)?.to_vec();
-        let extra = records(bytes)?.into_iter().find(|record| record.kind == OPT);
+        let extra = records(bytes)?
+            .into_iter()
+            .find(|record| record.kind == OPT);
         Some(Self {
             id: number(bytes, 0)?,
             name: Name::new(&name),
@@ -136,7 +146,15 @@ impl Query {
     /// A query for something else, for the same client.
     #[must_use]
     pub(crate) fn about(&self, name: &Name) -> Vec<u8> {
-        let mut bytes = [self.id.to_be_bytes(), [1, 0], [0, 1], [0, 0], [0, 0], [0, 0]].concat();
+        let mut bytes = [
+            self.id.to_be_bytes(),
+            [1, 0],
+            [0, 1],
+            [0, 0],
+            [0, 0],
+            [0, 0],
+        ]
+        .concat();
         name.encode(&mut bytes);
         bytes.extend([self.kind.to_be_bytes(), INTERNET.to_be_bytes()].concat());
         bytes
@@ -145,22 +163,43 @@ impl Query {
     /// Largest answer that fits into a datagram.
     #[must_use]
     pub(crate) fn datagram_size(&self) -> usize {
-        let size = self.datagram_size.map(|size| usize::from(size.min(DATAGRAM_SIZE_MAX)));
+        let size = self
+            .datagram_size
+            .map(|size| usize::from(size.min(DATAGRAM_SIZE_MAX)));
         size.unwrap_or(0).max(DATAGRAM_SIZE_DEFAULT)
     }
 
-    /// The answer. If it is larger than `size_max`, it says that the client has to ask over TCP. It still has the
-    /// records that fit, because some clients never do (busybox, musl before 1.2.4).
+    /// The answer. If it is larger than `size_max`, it says that the client has to ask over TCP. It
+    /// still has the records that fit, because some clients never do (busybox, musl before 1.2.4).
     #[must_use]
     pub(crate) fn answer(&self, code: Code, sections: &Sections, size_max: usize) -> Vec<u8> {
-        let extension = [[0, 0], OPT.to_be_bytes(), DATAGRAM_SIZE_MAX.to_be_bytes(), [0; 2], [0; 2], [0; 2]].concat();
+        let extension = [
+            [0, 0],
+            OPT.to_be_bytes(),
+            DATAGRAM_SIZE_MAX.to_be_bytes(),
+            [0; 2],
+            [0; 2],
+            [0; 2],
+        ]
+        .concat();
         // Its name, the root, has only one byte.
-        let extension = if self.datagram_size.is_some() { &extension[1..] } else { &[] };
+        let extension = if self.datagram_size.is_some() {
+            &extension[1..]
+        } else {
+            &[]
+        };
         let mut out = [&[0; HEADER_SIZE][..], &self.question].concat();
         let mut offsets = HashMap::from([(&self.name, HEADER_SIZE)]);
         let (mut counts, mut is_truncated) = ([0, 0, u16::from(!extension.is_empty())], false);
-        let Sections { answers, authority, additional } = sections;
-        'all: for (records, count) in [answers, authority, additional].into_iter().zip(&mut counts) {
+        let Sections {
+            answers,
+            authority,
+            additional,
+        } = sections;
+        'all: for (records, count) in [answers, authority, additional]
+            .into_iter()
+            .zip(&mut counts)
+        {
             for record in records {
                 let size = out.len();
                 record.encode(&mut offsets, &mut out);
@@ -173,7 +212,9 @@ impl Query {
             }
         }
         out.extend(extension);
-        let header = [self.id, self.answer_flags(code, is_truncated), 1].into_iter().chain(counts);
+        let header = [self.id, self.answer_flags(code, is_truncated), 1]
+            .into_iter()
+            .chain(counts);
         out[..HEADER_SIZE].copy_from_slice(&Vec::from_iter(header.flat_map(u16::to_be_bytes)));
         out
     }
@@ -250,7 +291,9 @@ impl Data {
 impl Record {
     /// `offsets` says where names already are in `out`.
     fn encode<'a>(&'a self, offsets: &mut HashMap<&'a Name, usize>, out: &mut Vec<u8>) {
-        let earlier = offsets.get(&self.name).and_then(|offset| u16::try_from(*offset).ok());
+        let earlier = offsets
+            .get(&self.name)
+            .and_then(|offset| u16::try_from(*offset).ok());
         match earlier.filter(|offset| offset & POINTER == 0) {
             Some(offset) => out.extend((POINTER | offset).to_be_bytes()),
             None => self.name.encode(out),
@@ -268,15 +311,25 @@ impl Record {
             }
             Data::Text(text) => {
                 let text = &text.as_bytes()[..text.len().min(255)];
-                out.push(u8::try_from(text.len()).expect("invariant: texts have at most 255 bytes"));
+                out.push(
+                    u8::try_from(text.len()).expect("invariant: texts have at most 255 bytes"),
+                );
                 out.extend(text);
             }
-            Data::Service { weight, port, target } => {
+            Data::Service {
+                weight,
+                port,
+                target,
+            } => {
                 out.extend([[0, 0], weight.to_be_bytes(), port.to_be_bytes()].concat());
                 offsets.entry(target).or_insert(out.len());
                 target.encode(out);
             }
-            Data::Authority { server, contact, negative_ttl_s } => {
+            Data::Authority {
+                server,
+                contact,
+                negative_ttl_s,
+            } => {
                 server.encode(out);
                 contact.encode(out);
                 // Serial number and intervals for secondary servers, which there are none of.
@@ -284,7 +337,8 @@ impl Record {
                 out.extend(numbers.into_iter().flat_map(u32::to_be_bytes));
             }
         }
-        let length = u16::try_from(out.len() - start - 2).expect("invariant: names and texts are short");
+        let length =
+            u16::try_from(out.len() - start - 2).expect("invariant: names and texts are short");
         out[start..start + 2].copy_from_slice(&length.to_be_bytes());
     }
 }
@@ -305,7 +359,10 @@ fn records(bytes: &[u8]) -> Option<Vec<Located>> {
     for _ in 0..number(bytes, 4)? {
         at = skip_name(bytes, at)? + 4;
     }
-    let count = [6, 8, 10].into_iter().map(|field| number(bytes, field).map(usize::from)).sum::<Option<usize>>()?;
+    let count = [6, 8, 10]
+        .into_iter()
+        .map(|field| number(bytes, field).map(usize::from))
+        .sum::<Option<usize>>()?;
     let mut out = Vec::new();
     for _ in 0..count {
         let name_end = skip_name(bytes, at)?;
@@ -313,7 +370,12 @@ fn records(bytes: &[u8]) -> Option<Vec<Located>> {
         let end = start + usize::from(number(bytes, name_end + 8)?);
         bytes.get(start..end)?;
         let (kind, class) = (number(bytes, name_end)?, number(bytes, name_end + 2)?);
-        out.push(Located { kind, class, ttl_at: name_end + 4, data: start..end });
+        out.push(Located {
+            kind,
+            class,
+            ttl_at: name_end + 4,
+            data: start..end,
+        });
         at = end;
     }
     Some(out)

@@ -1,9 +1,13 @@
-//! The node's DNS server: answers about the cluster itself, and forwards the rest to the node's own resolvers.
+//! The node's DNS server: answers about the cluster itself, and forwards the rest to the node's own
+//! resolvers.
 //!
-//! It listens on the gateway address of the node's pods, to which the address of cluster DNS leads. So pods need no
-//! other machine to find their neighbours.
+//! It listens on the gateway address of the node's pods, to which the address of cluster DNS leads.
+//! So pods need no other machine to find their neighbours.
 
-#![allow(clippy::disallowed_methods, reason = "draws random numbers, reads the clock and spawns tasks")]
+#![allow(
+    clippy::disallowed_methods,
+    reason = "draws random numbers, reads the clock and spawns tasks"
+)]
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -19,12 +23,14 @@ use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 use super::cache::Cache;
-use super::message::{Code, DATAGRAM_SIZE_DEFAULT, Data, Foreign, Name, Query, Record, Sections, refusal};
+use super::message::{
+    Code, DATAGRAM_SIZE_DEFAULT, Data, Foreign, Name, Query, Record, Sections, refusal,
+};
 use super::zone::{Outcome, Zone};
 use crate::io::machine;
 use crate::limits::{
-    DNS_CACHE_TTL_MAX_S, DNS_CONNECTIONS_MAX, DNS_IDLE_TIMEOUT, DNS_MESSAGE_BYTES_MAX, DNS_QUERIES_MAX, DNS_ROUNDS,
-    DNS_SERVER_TIMEOUT,
+    DNS_CACHE_TTL_MAX_S, DNS_CONNECTIONS_MAX, DNS_IDLE_TIMEOUT, DNS_MESSAGE_BYTES_MAX,
+    DNS_QUERIES_MAX, DNS_ROUNDS, DNS_SERVER_TIMEOUT,
 };
 use crate::network::services::Backend;
 use crate::network::services::driver::Services;
@@ -50,29 +56,62 @@ impl DnsListener {
     /// Listens on port 53, or if another program has it, on a free one: clients are led to either.
     pub(crate) async fn bind(address: IpAddr) -> io::Result<Self> {
         let datagrams = match UdpSocket::bind((address, PORT)).await {
-            Err(error) if error.kind() == io::ErrorKind::AddrInUse => UdpSocket::bind((address, 0)).await?,
+            Err(error) if error.kind() == io::ErrorKind::AddrInUse => {
+                UdpSocket::bind((address, 0)).await?
+            }
             result => result?,
         };
         let streams = match TcpListener::bind((address, PORT)).await {
-            Err(error) if error.kind() == io::ErrorKind::AddrInUse => TcpListener::bind((address, 0)).await?,
+            Err(error) if error.kind() == io::ErrorKind::AddrInUse => {
+                TcpListener::bind((address, 0)).await?
+            }
             result => result?,
         };
-        Ok(Self { datagrams: Arc::new(datagrams), streams, address })
+        Ok(Self {
+            datagrams: Arc::new(datagrams),
+            streams,
+            address,
+        })
     }
 
     /// Where it listens, over UDP and TCP.
     pub(crate) fn backends(&self) -> io::Result<(Backend, Backend)> {
-        let backend = |port| Backend { address: self.address, port };
-        Ok((backend(self.datagrams.local_addr()?.port()), backend(self.streams.local_addr()?.port())))
+        let backend = |port| Backend {
+            address: self.address,
+            port,
+        };
+        Ok((
+            backend(self.datagrams.local_addr()?.port()),
+            backend(self.streams.local_addr()?.port()),
+        ))
     }
 
-    /// Answers queries. Never returns. Those that arrive before the Services are known have to wait.
-    pub(crate) async fn serve(self, services: Arc<Services>, domain: &str, resolv_conf: Option<&Path>) {
+    /// Answers queries. Never returns. Those that arrive before the Services are known have to
+    /// wait.
+    pub(crate) async fn serve(
+        self,
+        services: Arc<Services>,
+        domain: &str,
+        resolv_conf: Option<&Path>,
+    ) {
         services.complete().await;
-        let resolv_conf = resolv_conf.unwrap_or(Path::new(machine::RESOLV_CONF)).to_owned();
-        let forwarder = Forwarder { resolv_conf, cache: Mutex::default(), started: Instant::now() };
-        let resolver = Arc::new(Resolver { services, zone: Zone::new(domain), forwarder });
-        tokio::join!(serve_datagrams(self.datagrams, resolver.clone()), serve_streams(self.streams, resolver));
+        let resolv_conf = resolv_conf
+            .unwrap_or(Path::new(machine::RESOLV_CONF))
+            .to_owned();
+        let forwarder = Forwarder {
+            resolv_conf,
+            cache: Mutex::default(),
+            started: Instant::now(),
+        };
+        let resolver = Arc::new(Resolver {
+            services,
+            zone: Zone::new(domain),
+            forwarder,
+        });
+        tokio::join!(
+            serve_datagrams(self.datagrams, resolver.clone()),
+            serve_streams(self.streams, resolver)
+        );
     }
 }
 
@@ -81,10 +120,15 @@ async fn serve_datagrams(socket: Arc<UdpSocket>, resolver: Arc<Resolver>) {
     let mut buffer = [0; DNS_MESSAGE_BYTES_MAX];
     loop {
         // Errors are about earlier answers, whose clients are gone.
-        let Ok((length, client)) = socket.recv_from(&mut buffer).await else { continue };
+        let Ok((length, client)) = socket.recv_from(&mut buffer).await else {
+            continue;
+        };
         // The client asks again.
-        let Ok(permit) = queries.clone().try_acquire_owned() else { continue };
-        let (socket, resolver, query) = (socket.clone(), resolver.clone(), buffer[..length].to_vec());
+        let Ok(permit) = queries.clone().try_acquire_owned() else {
+            continue;
+        };
+        let (socket, resolver, query) =
+            (socket.clone(), resolver.clone(), buffer[..length].to_vec());
         tokio::spawn(async move {
             if let Some(answer) = resolver.answer(&query, Transport::Datagram).await {
                 let _ = socket.send_to(&answer, client).await;
@@ -97,7 +141,11 @@ async fn serve_datagrams(socket: Arc<UdpSocket>, resolver: Arc<Resolver>) {
 async fn serve_streams(listener: TcpListener, resolver: Arc<Resolver>) {
     let connections = Arc::new(Semaphore::new(DNS_CONNECTIONS_MAX));
     loop {
-        let permit = connections.clone().acquire_owned().await.expect("invariant: the semaphore is never closed");
+        let permit = connections
+            .clone()
+            .acquire_owned()
+            .await
+            .expect("invariant: the semaphore is never closed");
         let (mut stream, _) = match listener.accept().await {
             Ok(accepted) => accepted,
             Err(error) => {
@@ -110,8 +158,13 @@ async fn serve_streams(listener: TcpListener, resolver: Arc<Resolver>) {
         let resolver = resolver.clone();
         tokio::spawn(async move {
             while let Ok(Ok(query)) = timeout(DNS_IDLE_TIMEOUT, receive(&mut stream)).await {
-                let Some(answer) = resolver.answer(&query, Transport::Stream).await else { break };
-                if !matches!(timeout(DNS_IDLE_TIMEOUT, send(&mut stream, &answer)).await, Ok(Ok(()))) {
+                let Some(answer) = resolver.answer(&query, Transport::Stream).await else {
+                    break;
+                };
+                if !matches!(
+                    timeout(DNS_IDLE_TIMEOUT, send(&mut stream, &answer)).await,
+                    Ok(Ok(()))
+                ) {
                     break;
                 }
             }
@@ -129,7 +182,9 @@ async fn receive(stream: &mut TcpStream) -> io::Result<Vec<u8>> {
 
 async fn send(stream: &mut TcpStream, message: &[u8]) -> io::Result<()> {
     let length = u16::try_from(message.len()).map_err(io::Error::other)?;
-    stream.write_all(&[&length.to_be_bytes(), message].concat()).await
+    stream
+        .write_all(&[&length.to_be_bytes(), message].concat())
+        .await
 }
 
 struct Resolver {
@@ -149,19 +204,45 @@ impl Resolver {
             Transport::Datagram => query.datagram_size(),
             Transport::Stream => usize::from(u16::MAX),
         };
-        let negative = || Sections { authority: vec![self.zone.authority()], ..Sections::default() };
+        let negative = || Sections {
+            authority: vec![self.zone.authority()],
+            ..Sections::default()
+        };
         let (code, sections) = match self.find(&query.name, query.kind) {
             Outcome::Found { answers, .. } if answers.is_empty() => (Code::Success, negative()),
-            Outcome::Found { mut answers, additional } => {
+            Outcome::Found {
+                mut answers,
+                additional,
+            } => {
                 rotate(&mut answers, query.id);
-                (Code::Success, Sections { answers, additional, authority: Vec::new() })
+                (
+                    Code::Success,
+                    Sections {
+                        answers,
+                        additional,
+                        authority: Vec::new(),
+                    },
+                )
             }
             Outcome::NoSuchName => (Code::NoSuchName, negative()),
-            Outcome::Outside { aliases: mut answers, target } => {
+            Outcome::Outside {
+                aliases: mut answers,
+                target,
+            } => {
                 // As in CoreDNS, the aliases are an answer even if no other server is.
-                answers.extend(self.addresses_outside(&query, &target).await.unwrap_or_default());
+                answers.extend(
+                    self.addresses_outside(&query, &target)
+                        .await
+                        .unwrap_or_default(),
+                );
                 rotate(&mut answers, query.id);
-                (Code::Success, Sections { answers, ..Sections::default() })
+                (
+                    Code::Success,
+                    Sections {
+                        answers,
+                        ..Sections::default()
+                    },
+                )
             }
             Outcome::Elsewhere => match self.forwarder.ask(bytes, transport).await {
                 Some(answer) => return Some(answer),
@@ -172,28 +253,41 @@ impl Resolver {
     }
 
     fn find(&self, name: &Name, kind: u16) -> Outcome {
-        self.services.read(|objects| self.zone.find(objects, name, kind))
+        self.services
+            .read(|objects| self.zone.find(objects, name, kind))
     }
 
     /// Asks over UDP first, because some resolvers and firewalls allow nothing else.
     async fn addresses_outside(&self, query: &Query, target: &Name) -> Option<Vec<Record>> {
         let question = query.about(target);
-        let mut found = Foreign::parse(self.forwarder.ask(&question, Transport::Datagram).await?, &question)?;
+        let mut found = Foreign::parse(
+            self.forwarder.ask(&question, Transport::Datagram).await?,
+            &question,
+        )?;
         if found.is_truncated()
             && let Some(whole) = self.forwarder.ask(&question, Transport::Stream).await
         {
             found = Foreign::parse(whole, &question)?;
         }
-        // The addresses may be at the end of further aliases, which are left out, but expire as well.
+        // The addresses may be at the end of further aliases, which are left out, but expire as
+        // well.
         let ttl_s = found.ttl_s()?.min(DNS_CACHE_TTL_MAX_S);
-        let record = |(address, _)| Record { name: target.clone(), ttl_s, data: Data::Address(address) };
+        let record = |(address, _)| Record {
+            name: target.clone(),
+            ttl_s,
+            data: Data::Address(address),
+        };
         Some(found.addresses().map(record).collect())
     }
 }
 
-/// Many clients use the first address only, and a truncated answer lacks the last ones. Aliases stay in front.
+/// Many clients use the first address only, and a truncated answer lacks the last ones. Aliases
+/// stay in front.
 fn rotate(answers: &mut [Record], id: u16) {
-    let aliases = answers.iter().take_while(|record| matches!(record.data, Data::Alias(_))).count();
+    let aliases = answers
+        .iter()
+        .take_while(|record| matches!(record.data, Data::Alias(_)))
+        .count();
     let rest = &mut answers[aliases..];
     rest.rotate_left(usize::from(id) % rest.len().max(1));
 }
@@ -220,7 +314,9 @@ impl Forwarder {
                     let bytes = answer.aged(id, 0);
                     // A long answer over TCP would not fit if the same question comes over UDP.
                     if transport == Transport::Datagram || bytes.len() <= DATAGRAM_SIZE_DEFAULT {
-                        self.cache.lock().insert(query, answer, self.started.elapsed());
+                        self.cache
+                            .lock()
+                            .insert(query, answer, self.started.elapsed());
                     }
                     return Some(bytes);
                 }
@@ -242,7 +338,11 @@ async fn ask(server: SocketAddr, query: &[u8], transport: Transport) -> io::Resu
         let answer = Foreign::parse(receive(&mut stream).await?, &query);
         return answer.ok_or_else(|| io::Error::other("the answer is malformed"));
     }
-    let any: IpAddr = if server.is_ipv4() { [0; 4].into() } else { [0; 16].into() };
+    let any: IpAddr = if server.is_ipv4() {
+        [0; 4].into()
+    } else {
+        [0; 16].into()
+    };
     let socket = UdpSocket::bind((any, 0)).await?;
     socket.connect(server).await?;
     socket.send(&query).await?;
@@ -258,7 +358,11 @@ async fn ask(server: SocketAddr, query: &[u8], transport: Transport) -> io::Resu
 /// The machine's resolver configuration, with servers that pods can reach if there are any.
 pub(crate) fn resolv_conf_for_pods() -> String {
     let own = machine::read(machine::RESOLV_CONF);
-    if is_only_local(&own) { std::fs::read_to_string(RESOLVED_UPSTREAM).unwrap_or(own) } else { own }
+    if is_only_local(&own) {
+        std::fs::read_to_string(RESOLVED_UPSTREAM).unwrap_or(own)
+    } else {
+        own
+    }
 }
 
 /// Lists the servers behind the stub of systemd-resolved.

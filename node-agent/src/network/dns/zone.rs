@@ -34,7 +34,10 @@ pub(crate) enum Outcome {
 
 impl Outcome {
     fn found(answers: Vec<Record>) -> Self {
-        Self::Found { answers, additional: Vec::new() }
+        Self::Found {
+            answers,
+            additional: Vec::new(),
+        }
     }
 }
 
@@ -47,15 +50,25 @@ pub(crate) struct Zone {
 impl Zone {
     #[must_use]
     pub(crate) fn new(domain: &str) -> Self {
-        Self { domain: Name::new(domain) }
+        Self {
+            domain: Name::new(domain),
+        }
     }
 
     /// Which server is responsible for the domain. Negative answers contain it.
     #[must_use]
     pub(crate) fn authority(&self) -> Record {
         let name = |host: &str| Name::new(&format!("{host}.{}", self.domain));
-        let data = Data::Authority { server: name("ns.dns"), contact: name("hostmaster"), negative_ttl_s: TTL_S };
-        Record { name: self.domain.clone(), ttl_s: TTL_S, data }
+        let data = Data::Authority {
+            server: name("ns.dns"),
+            contact: name("hostmaster"),
+            negative_ttl_s: TTL_S,
+        };
+        Record {
+            name: self.domain.clone(),
+            ttl_s: TTL_S,
+            data,
+        }
     }
 
     /// Follows aliases to their addresses, since the resolvers in pods do not do that themselves.
@@ -65,7 +78,12 @@ impl Zone {
         while aliases.len() <= DNS_ALIASES_MAX {
             let outcome = self.records(objects, &name, kind);
             if let Outcome::Found { answers, .. } = &outcome
-                && let [alias @ Record { data: Data::Alias(target), .. }] = &answers[..]
+                && let [
+                    alias @ Record {
+                        data: Data::Alias(target),
+                        ..
+                    },
+                ] = &answers[..]
                 && matches!(kind, A | AAAA)
             {
                 aliases.push(alias.clone());
@@ -74,8 +92,13 @@ impl Zone {
             }
             return match outcome {
                 outcome if aliases.is_empty() => outcome,
-                Outcome::Found { answers, .. } if !answers.is_empty() => Outcome::found([aliases, answers].concat()),
-                Outcome::Elsewhere => Outcome::Outside { aliases, target: name },
+                Outcome::Found { answers, .. } if !answers.is_empty() => {
+                    Outcome::found([aliases, answers].concat())
+                }
+                Outcome::Elsewhere => Outcome::Outside {
+                    aliases,
+                    target: name,
+                },
                 Outcome::Found { .. } | Outcome::NoSuchName | Outcome::Outside { .. } => break,
             };
         }
@@ -85,11 +108,19 @@ impl Zone {
     fn records(&self, objects: &Objects, name: &Name, kind: u16) -> Outcome {
         if let Some(address) = reversed(name.as_str()) {
             let names = self.names_of(objects, address);
-            let answers = names.into_iter().map(|target| record(name, Data::Pointer(Name::new(&target))));
+            let answers = names
+                .into_iter()
+                .map(|target| record(name, Data::Pointer(Name::new(&target))));
             let answers: Vec<Record> = answers.collect();
-            return if answers.is_empty() { Outcome::Elsewhere } else { Outcome::found(answers) };
+            return if answers.is_empty() {
+                Outcome::Elsewhere
+            } else {
+                Outcome::found(answers)
+            };
         }
-        let Some(inside) = name.as_str().strip_suffix(self.domain.as_str()) else { return Outcome::Elsewhere };
+        let Some(inside) = name.as_str().strip_suffix(self.domain.as_str()) else {
+            return Outcome::Elsewhere;
+        };
         let mut labels: Vec<&str> = match inside.strip_suffix('.') {
             Some(labels) => labels.split('.').collect(),
             None if inside.is_empty() => Vec::new(),
@@ -100,41 +131,82 @@ impl Zone {
         match labels[..] {
             [] => of_kind(kind, vec![self.authority()]),
             ["svc" | "pod"] => Outcome::found(Vec::new()),
-            ["dns-version"] => of_kind(kind, vec![record(name, Data::Text(SCHEMA_VERSION.to_owned()))]),
+            ["dns-version"] => of_kind(
+                kind,
+                vec![record(name, Data::Text(SCHEMA_VERSION.to_owned()))],
+            ),
             ["svc" | "pod", namespace] => {
-                let exists = objects.iter().any(|(service, _)| service.namespace == namespace);
-                if exists { Outcome::found(Vec::new()) } else { Outcome::NoSuchName }
+                let exists = objects
+                    .iter()
+                    .any(|(service, _)| service.namespace == namespace);
+                if exists {
+                    Outcome::found(Vec::new())
+                } else {
+                    Outcome::NoSuchName
+                }
             }
             ["pod", _, address] => match dashed(address) {
                 Some(address) => of_kind(kind, vec![record(name, Data::Address(address))]),
                 None => Outcome::NoSuchName,
             },
             ["svc", namespace, service, ref rest @ ..] => {
-                let service = ServiceName { namespace: namespace.to_owned(), name: service.to_owned() };
-                let found = objects.get(&service).and_then(|entry| Some((entry, entry.service.as_ref()?)));
+                let service = ServiceName {
+                    namespace: namespace.to_owned(),
+                    name: service.to_owned(),
+                };
+                let found = objects
+                    .get(&service)
+                    .and_then(|entry| Some((entry, entry.service.as_ref()?)));
                 found.map_or(Outcome::NoSuchName, |(entry, object)| {
-                    let base = Name::new(&format!("{}.{}.svc.{}", service.name, service.namespace, self.domain));
-                    Answerer { name, kind, base, entry, service: object }.answer(rest)
+                    let base = Name::new(&format!(
+                        "{}.{}.svc.{}",
+                        service.name, service.namespace, self.domain
+                    ));
+                    Answerer {
+                        name,
+                        kind,
+                        base,
+                        entry,
+                        service: object,
+                    }
+                    .answer(rest)
                 })
             }
             _ => Outcome::NoSuchName,
         }
     }
 
-    /// The name of the Service with this address, or else of the endpoints. As in CoreDNS, host names hide the names
-    /// made of the address, so a pod of a StatefulSet keeps one name however many Services select it.
+    /// The name of the Service with this address, or else of the endpoints. As in CoreDNS, host
+    /// names hide the names made of the address, so a pod of a StatefulSet keeps one name however
+    /// many Services select it.
     fn names_of(&self, objects: &Objects, address: IpAddr) -> BTreeSet<String> {
         let text = address.to_string();
         let (mut named, mut unnamed) = (BTreeSet::new(), BTreeSet::new());
         for (service, entry) in objects.iter() {
-            let Some(spec) = entry.service.as_ref().and_then(|service| service.spec.as_ref()) else { continue };
+            let Some(spec) = entry
+                .service
+                .as_ref()
+                .and_then(|service| service.spec.as_ref())
+            else {
+                continue;
+            };
             let base = || format!("{}.{}.svc.{}", service.name, service.namespace, self.domain);
-            if spec.cluster_ips.iter().flatten().chain(&spec.cluster_ip).any(|own| *own == text) {
+            if spec
+                .cluster_ips
+                .iter()
+                .flatten()
+                .chain(&spec.cluster_ip)
+                .any(|own| *own == text)
+            {
                 return BTreeSet::from([base()]);
             }
             let mut endpoints = entry.slices.values().flat_map(ready_endpoints);
             if let Some((endpoint, _)) = endpoints.find(|(_, found)| *found == address) {
-                let names = if endpoint.hostname.is_some() { &mut named } else { &mut unnamed };
+                let names = if endpoint.hostname.is_some() {
+                    &mut named
+                } else {
+                    &mut unnamed
+                };
                 names.insert(format!("{}.{}", host_name(endpoint, address), base()));
             }
         }
@@ -154,7 +226,9 @@ struct Answerer<'a> {
 impl Answerer<'_> {
     /// `rest` are the labels before those of the Service, the last one first.
     fn answer(&self, rest: &[&str]) -> Outcome {
-        let Some(spec) = &self.service.spec else { return Outcome::NoSuchName };
+        let Some(spec) = &self.service.spec else {
+            return Outcome::NoSuchName;
+        };
         if spec.type_.as_deref() == Some("ExternalName") {
             let target = spec.external_name.as_deref().filter(|_| rest.is_empty());
             return target.map_or(Outcome::NoSuchName, |target| self.alias(target));
@@ -170,10 +244,14 @@ impl Answerer<'_> {
                 let is_wanted = |found: &ServicePort| {
                     let name = found.name.as_deref().unwrap_or_default();
                     let found = found.protocol.as_deref().unwrap_or("TCP");
-                    !name.is_empty() && name == &port[1..] && found.eq_ignore_ascii_case(&protocol[1..])
+                    !name.is_empty()
+                        && name == &port[1..]
+                        && found.eq_ignore_ascii_case(&protocol[1..])
                 };
                 match spec.ports.iter().flatten().any(is_wanted) {
-                    true if self.kind == SRV || self.kind == ANY => self.ports(spec, None, is_wanted),
+                    true if self.kind == SRV || self.kind == ANY => {
+                        self.ports(spec, None, is_wanted)
+                    }
                     true => Outcome::found(Vec::new()),
                     false => Outcome::NoSuchName,
                 }
@@ -188,59 +266,115 @@ impl Answerer<'_> {
             return Outcome::NoSuchName;
         }
         let is_wanted = matches!(self.kind, A | AAAA | CNAME | ANY);
-        Outcome::found(Vec::from_iter(is_wanted.then(|| record(self.name, Data::Alias(Name::new(target))))))
+        Outcome::found(Vec::from_iter(
+            is_wanted.then(|| record(self.name, Data::Alias(Name::new(target)))),
+        ))
     }
 
-    /// The Service's own addresses, or those of its endpoints: all if it is headless, or those called `host`.
+    /// The Service's own addresses, or those of its endpoints: all if it is headless, or those
+    /// called `host`.
     fn addresses(&self, spec: &ServiceSpec, host: Option<&str>) -> Vec<Record> {
         let addresses: BTreeSet<IpAddr> = match is_headless(spec) || host.is_some() {
             true => {
-                let endpoints = self.entry.slices.values().flat_map(|slice| endpoints_called(slice, host));
+                let endpoints = self
+                    .entry
+                    .slices
+                    .values()
+                    .flat_map(|slice| endpoints_called(slice, host));
                 endpoints.map(|(_, address)| address).collect()
             }
             false => cluster_addresses(spec),
         };
-        addresses.into_iter().map(|address| record(self.name, Data::Address(address))).collect()
+        addresses
+            .into_iter()
+            .map(|address| record(self.name, Data::Address(address)))
+            .collect()
     }
 
     /// `SRV` records, and the addresses of their targets.
-    fn ports(&self, spec: &ServiceSpec, host: Option<&str>, is_wanted: impl Fn(&ServicePort) -> bool) -> Outcome {
+    fn ports(
+        &self,
+        spec: &ServiceSpec,
+        host: Option<&str>,
+        is_wanted: impl Fn(&ServicePort) -> bool,
+    ) -> Outcome {
         let mut targets: BTreeSet<(u16, String, IpAddr)> = BTreeSet::new();
         let wanted = spec.ports.iter().flatten().filter(|port| is_wanted(port));
         if is_headless(spec) || host.is_some() {
-            let names: HashSet<&str> = wanted.map(|port| port.name.as_deref().unwrap_or_default()).collect();
+            let names: HashSet<&str> = wanted
+                .map(|port| port.name.as_deref().unwrap_or_default())
+                .collect();
             for slice in self.entry.slices.values() {
                 let ports = slice.ports.iter().flatten();
-                let ports = ports.filter(|port| names.contains(port.name.as_deref().unwrap_or_default()));
+                let ports =
+                    ports.filter(|port| names.contains(port.name.as_deref().unwrap_or_default()));
                 let endpoints = Vec::from_iter(endpoints_called(slice, host));
-                let pairs = ports.filter_map(|port| u16::try_from(port.port?).ok()).flat_map(|number| {
-                    let target = |endpoint, address| format!("{}.{}", host_name(endpoint, address), self.base);
-                    endpoints.iter().map(move |&(endpoint, address)| (number, target(endpoint, address), address))
-                });
+                let pairs = ports
+                    .filter_map(|port| u16::try_from(port.port?).ok())
+                    .flat_map(|number| {
+                        let target = |endpoint, address| {
+                            format!("{}.{}", host_name(endpoint, address), self.base)
+                        };
+                        endpoints.iter().map(move |&(endpoint, address)| {
+                            (number, target(endpoint, address), address)
+                        })
+                    });
                 targets.extend(pairs.take(DNS_TARGETS_MAX - targets.len()));
             }
         } else {
-            for number in wanted.take(DNS_TARGETS_MAX).map(|port| u16::try_from(port.port).unwrap_or(0)) {
+            for number in wanted
+                .take(DNS_TARGETS_MAX)
+                .map(|port| u16::try_from(port.port).unwrap_or(0))
+            {
                 let addresses = cluster_addresses(spec).into_iter();
                 targets.extend(addresses.map(|address| (number, self.base.to_string(), address)));
             }
         }
-        let services: BTreeSet<(u16, &str)> = targets.iter().map(|(port, name, _)| (*port, name.as_str())).collect();
-        let weight = u16::try_from(100 / services.len().max(1)).unwrap_or(1).max(1);
-        let service = |(port, target): &(u16, &str)| Data::Service { weight, port: *port, target: Name::new(target) };
-        let answers = services.iter().map(|target| record(self.name, service(target))).collect();
-        let addresses: BTreeSet<(&str, IpAddr)> = targets.iter().map(|(_, name, ip)| (name.as_str(), *ip)).collect();
-        let additional = addresses.into_iter().map(|(name, address)| record(&Name::new(name), Data::Address(address)));
-        Outcome::Found { answers, additional: additional.collect() }
+        let services: BTreeSet<(u16, &str)> = targets
+            .iter()
+            .map(|(port, name, _)| (*port, name.as_str()))
+            .collect();
+        let weight = u16::try_from(100 / services.len().max(1))
+            .unwrap_or(1)
+            .max(1);
+        let service = |(port, target): &(u16, &str)| Data::Service {
+            weight,
+            port: *port,
+            target: Name::new(target),
+        };
+        let answers = services
+            .iter()
+            .map(|target| record(self.name, service(target)))
+            .collect();
+        let addresses: BTreeSet<(&str, IpAddr)> = targets
+            .iter()
+            .map(|(_, name, ip)| (name.as_str(), *ip))
+            .collect();
+        let additional = addresses
+            .into_iter()
+            .map(|(name, address)| record(&Name::new(name), Data::Address(address)));
+        Outcome::Found {
+            answers,
+            additional: additional.collect(),
+        }
     }
 }
 
 fn record(name: &Name, data: Data) -> Record {
-    Record { name: name.clone(), ttl_s: TTL_S, data }
+    Record {
+        name: name.clone(),
+        ttl_s: TTL_S,
+        data,
+    }
 }
 
 fn of_kind(kind: u16, records: Vec<Record>) -> Outcome {
-    Outcome::found(records.into_iter().filter(|record| kind == ANY || record.data.kind() == kind).collect())
+    Outcome::found(
+        records
+            .into_iter()
+            .filter(|record| kind == ANY || record.data.kind() == kind)
+            .collect(),
+    )
 }
 
 fn is_headless(spec: &ServiceSpec) -> bool {
@@ -253,27 +387,40 @@ fn cluster_addresses(spec: &ServiceSpec) -> BTreeSet<IpAddr> {
 }
 
 fn ready_endpoints(slice: &EndpointSlice) -> impl Iterator<Item = (&Endpoint, IpAddr)> {
-    let is_ready =
-        |endpoint: &&Endpoint| endpoint.conditions.as_ref().and_then(|conditions| conditions.ready).unwrap_or(true);
+    let is_ready = |endpoint: &&Endpoint| {
+        endpoint
+            .conditions
+            .as_ref()
+            .and_then(|conditions| conditions.ready)
+            .unwrap_or(true)
+    };
     let endpoints = slice.endpoints.iter().flatten().filter(is_ready);
     endpoints.filter_map(|endpoint| Some((endpoint, endpoint.addresses.first()?.parse().ok()?)))
 }
 
 /// All ready endpoints if `host` is `None`.
-fn endpoints_called<'a>(slice: &'a EndpointSlice, host: Option<&str>) -> impl Iterator<Item = (&'a Endpoint, IpAddr)> {
-    ready_endpoints(slice)
-        .filter(move |(endpoint, address)| host.is_none_or(|host| host_name(endpoint, *address) == host))
+fn endpoints_called<'a>(
+    slice: &'a EndpointSlice,
+    host: Option<&str>,
+) -> impl Iterator<Item = (&'a Endpoint, IpAddr)> {
+    ready_endpoints(slice).filter(move |(endpoint, address)| {
+        host.is_none_or(|host| host_name(endpoint, *address) == host)
+    })
 }
 
 /// Endpoints without a host name are called by their address.
 fn host_name(endpoint: &Endpoint, address: IpAddr) -> String {
     let name = endpoint.hostname.as_ref().filter(|name| !name.is_empty());
-    name.cloned().unwrap_or_else(|| address.to_string().replace(['.', ':'], "-"))
+    name.cloned()
+        .unwrap_or_else(|| address.to_string().replace(['.', ':'], "-"))
 }
 
 /// `10-1-2-3` or `fd00--1`.
 fn dashed(text: &str) -> Option<IpAddr> {
-    text.replace('-', ".").parse().or_else(|_| text.replace('-', ":").parse()).ok()
+    text.replace('-', ".")
+        .parse()
+        .or_else(|_| text.replace('-', ":").parse())
+        .ok()
 }
 
 /// The address in a name of `in-addr.arpa` or `ip6.arpa`.
@@ -284,7 +431,9 @@ fn reversed(name: &str) -> Option<IpAddr> {
     }
     let digits: Vec<&str> = name.strip_suffix(".ip6.arpa")?.split('.').rev().collect();
     let is_complete = digits.len() == 32 && digits.iter().all(|digit| digit.len() == 1);
-    let bits = u128::from_str_radix(&digits.concat(), 16).ok().filter(|_| is_complete)?;
+    let bits = u128::from_str_radix(&digits.concat(), 16)
+        .ok()
+        .filter(|_| is_complete)?;
     Some(IpAddr::V6(Ipv6Addr::from_bits(bits)))
 }
 

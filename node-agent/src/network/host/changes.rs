@@ -1,6 +1,7 @@
 //! Decides which notifications of the kernel call for a repair.
 //!
-//! The agent's own repairs cause notifications too. They must not count, or repairs would never end.
+//! The agent's own repairs cause notifications too. They must not count, or repairs would never
+//! end.
 
 use std::net::IpAddr;
 
@@ -23,12 +24,19 @@ impl Changed {
     pub(super) fn add_rule_change(&mut self, kind: u16, message: &[u8], bridge: &str) {
         let kind = i32::from(kind & 0xff);
         // Attributes follow a `struct nfgenmsg`.
-        let table = message.get(4..).and_then(|attributes| find(attributes, &[TABLE_NAME]));
-        let Some(table) = table.filter(|_| kind != libc::NFT_MSG_NEWGEN) else { return };
+        let table = message
+            .get(4..)
+            .and_then(|attributes| find(attributes, &[TABLE_NAME]));
+        let Some(table) = table.filter(|_| kind != libc::NFT_MSG_NEWGEN) else {
+            return;
+        };
         match text(table).strip_prefix(&table_name(bridge)) {
             Some("" | "_services" | "_policies") => self.own_rules = true,
             // Programs such as fail2ban change their sets all the time.
-            _ => self.firewall |= ![libc::NFT_MSG_NEWSETELEM, libc::NFT_MSG_DELSETELEM].contains(&kind),
+            _ => {
+                self.firewall |=
+                    ![libc::NFT_MSG_NEWSETELEM, libc::NFT_MSG_DELSETELEM].contains(&kind)
+            }
         }
     }
 
@@ -36,18 +44,24 @@ impl Changed {
     pub(super) fn add_link_change(&mut self, kind: u16, message: &[u8], node: IpAddr) {
         let byte = |index: usize| message.get(index).copied().unwrap_or_default();
         let is_ipv4 = i32::from(byte(0)) == libc::AF_INET;
-        let is_node = || message.get(8..).and_then(|rest| find(rest, &[libc::IFA_LOCAL])) == Some(&octets(node)[..]);
+        let is_node = || {
+            message
+                .get(8..)
+                .and_then(|rest| find(rest, &[libc::IFA_LOCAL]))
+                == Some(&octets(node)[..])
+        };
         self.links |= match kind {
-            libc::RTM_NEWLINK => {
-                Link::parse(message).is_some_and(|link| !is_port(&link.name) || is_detached(&link, message))
-            }
+            libc::RTM_NEWLINK => Link::parse(message)
+                .is_some_and(|link| !is_port(&link.name) || is_detached(&link, message)),
             libc::RTM_DELLINK => Link::parse(message).is_some_and(|link| !is_port(&link.name)),
             // Routes through a link that was down need its address.
             libc::RTM_NEWADDR => is_node(),
             libc::RTM_DELADDR => byte(3) != libc::RT_SCOPE_LINK,
             // The default route decides about the MTU.
             libc::RTM_NEWROUTE => is_ipv4 && byte(1) == 0,
-            libc::RTM_DELROUTE => byte(5) == PROTOCOL || (byte(7) == libc::RTN_UNICAST && !is_link_local(message)),
+            libc::RTM_DELROUTE => {
+                byte(5) == PROTOCOL || (byte(7) == libc::RTN_UNICAST && !is_link_local(message))
+            }
             _ => false,
         };
     }
@@ -61,8 +75,12 @@ fn is_detached(port: &Link, message: &[u8]) -> bool {
 }
 
 fn is_link_local(route: &[u8]) -> bool {
-    let destination = route.get(12..).and_then(|attributes| find(attributes, &[libc::RTA_DST]));
-    destination.is_some_and(|destination| destination.len() == 16 && destination.starts_with(&[0xfe, 0x80]))
+    let destination = route
+        .get(12..)
+        .and_then(|attributes| find(attributes, &[libc::RTA_DST]));
+    destination.is_some_and(|destination| {
+        destination.len() == 16 && destination.starts_with(&[0xfe, 0x80])
+    })
 }
 
 #[cfg(test)]
@@ -81,7 +99,12 @@ mod tests {
     fn only_changes_of_the_agents_tables_damage_its_rules() {
         for (kind, table, own_rules, firewall) in [
             (libc::NFT_MSG_DELTABLE, "kontiki_br0", true, false),
-            (libc::NFT_MSG_DELSETELEM, "kontiki_br0_policies", true, false),
+            (
+                libc::NFT_MSG_DELSETELEM,
+                "kontiki_br0_policies",
+                true,
+                false,
+            ),
             (libc::NFT_MSG_DELTABLE, "kontiki_br01", false, true),
             (libc::NFT_MSG_NEWCHAIN, "filter", false, true),
             (libc::NFT_MSG_NEWSETELEM, "f2b-table", false, false),
@@ -89,7 +112,15 @@ mod tests {
         ] {
             let mut changed = Changed::default();
             changed.add_rule_change(kind as u16, &message(&[0; 4], TABLE_NAME, table), "br0");
-            assert_eq!(changed, Changed { own_rules, firewall, links: false }, "{kind} {table}");
+            assert_eq!(
+                changed,
+                Changed {
+                    own_rules,
+                    firewall,
+                    links: false
+                },
+                "{kind} {table}"
+            );
         }
     }
 
@@ -105,7 +136,11 @@ mod tests {
         ] {
             let header = [&[0; 12][..], &change.to_ne_bytes()].concat();
             let mut changed = Changed::default();
-            changed.add_link_change(kind, &message(&header, libc::IFLA_IFNAME, name), IpAddr::from([10, 0, 0, 2]));
+            changed.add_link_change(
+                kind,
+                &message(&header, libc::IFLA_IFNAME, name),
+                IpAddr::from([10, 0, 0, 2]),
+            );
             assert_eq!(changed.links, expected, "{kind} {name} {change:x}");
         }
     }

@@ -49,13 +49,21 @@ impl Host {
                 .ok()
         };
         let host = Self {
-            machine: Machine { runtime, bridge: config.bridge.clone(), mode: config.network, address: config.address },
+            machine: Machine {
+                runtime,
+                bridge: config.bridge.clone(),
+                mode: config.network,
+                address: config.address,
+            },
             rule_notices: subscribed(Notices::of_rules()),
             link_notices: subscribed(Notices::of_links()),
             rules: watch::Sender::new(()),
             links: watch::Sender::new(()),
         };
-        let damage = Damage { rules: host.rules.subscribe(), links: host.links.subscribe() };
+        let damage = Damage {
+            rules: host.rules.subscribe(),
+            links: host.links.subscribe(),
+        };
         (host, damage)
     }
 
@@ -68,25 +76,40 @@ impl Host {
 
     /// Never returns.
     pub(crate) async fn keep(mut self, pods: Networks, found: &watch::Sender<Obstacle>) {
-        let mut changed = Changed { firewall: true, links: true, own_rules: false };
+        let mut changed = Changed {
+            firewall: true,
+            links: true,
+            own_rules: false,
+        };
         let mut last_errors = Vec::new();
         loop {
             if changed.own_rules {
-                tracing::warn!("another program has changed the agent's nf_tables rules: restoring them");
+                tracing::warn!(
+                    "another program has changed the agent's nf_tables rules: restoring them"
+                );
                 self.rules.send_replace(());
             }
             let machine = self.machine.clone();
             let repair = tokio::task::spawn_blocking(move || machine.repair(changed, pods)).await;
-            let Repair { errors, obstacle, failed } = repair.expect("invariant: a repair does not panic");
+            let Repair {
+                errors,
+                obstacle,
+                failed,
+            } = repair.expect("invariant: a repair does not panic");
             if changed.links {
                 self.links.send_replace(());
             }
             for error in errors.iter().filter(|error| !last_errors.contains(*error)) {
-                tracing::warn!(error, "cannot keep the machine's network fit for pods, retrying");
+                tracing::warn!(
+                    error,
+                    "cannot keep the machine's network fit for pods, retrying"
+                );
             }
             last_errors = errors;
             if let Some(obstacle) = obstacle.filter(|obstacle| *obstacle != *found.borrow()) {
-                obstacle.iter().for_each(|obstacle| tracing::warn!("{obstacle}"));
+                obstacle
+                    .iter()
+                    .for_each(|obstacle| tracing::warn!("{obstacle}"));
                 found.send_replace(obstacle);
             }
             changed = self.next_changes(failed).await;
@@ -147,20 +170,38 @@ impl Machine {
     fn repair(&self, changed: Changed, pods: Networks) -> Repair {
         let (network, mut repair) = (self.runtime.network(), Repair::default());
         let mut fails = |what: &str, result: io::Result<()>| {
-            result.inspect_err(|error| repair.errors.push(format!("{what}: {error}"))).is_err()
+            result
+                .inspect_err(|error| repair.errors.push(format!("{what}: {error}")))
+                .is_err()
         };
         if changed.own_rules {
             fails("boundary rules", network.repair_rules());
         }
         let links = changed.links || network.is_isolation_outdated();
-        let links = links && fails("links", network.repair_links().and_then(|()| self.choose_mtu(pods)));
-        fails("sysctls", network.repair_sysctls().and_then(|()| kernel::repair_sysctls(&self.bridge)));
+        let links = links
+            && fails(
+                "links",
+                network.repair_links().and_then(|()| self.choose_mtu(pods)),
+            );
+        fails(
+            "sysctls",
+            network
+                .repair_sysctls()
+                .and_then(|()| kernel::repair_sysctls(&self.bridge)),
+        );
         let families = Vec::from_iter(pods.iter().map(|range| range.family()));
         // Without nf_tables, there are no chains.
-        let mut chains = if changed.firewall { base_chains().unwrap_or_default() } else { Vec::new() };
+        let mut chains = if changed.firewall {
+            base_chains().unwrap_or_default()
+        } else {
+            Vec::new()
+        };
         chains.retain(|chain| chain.sees(&families));
         let mut firewall = false;
-        for filter in Filter::all(&chains).into_iter().filter(|filter| families.contains(&filter.family)) {
+        for filter in Filter::all(&chains)
+            .into_iter()
+            .filter(|filter| families.contains(&filter.family))
+        {
             if fails("iptables", filter.admit(&self.bridge)) {
                 // It may have lost a race with the program that is changing the table.
                 firewall = true;
@@ -170,10 +211,18 @@ impl Machine {
         }
         if changed.firewall {
             // With CNI plugins, the interfaces of pods are not the agent's.
-            let found = if self.mode == Mode::Cni { Ok(None) } else { obstacle(&chains, &self.bridge) };
+            let found = if self.mode == Mode::Cni {
+                Ok(None)
+            } else {
+                obstacle(&chains, &self.bridge)
+            };
             firewall |= fails("firewall", found.map(|found| repair.obstacle = Some(found)));
         }
-        repair.failed = Changed { own_rules: false, firewall, links };
+        repair.failed = Changed {
+            own_rules: false,
+            firewall,
+            links,
+        };
         repair
     }
 }

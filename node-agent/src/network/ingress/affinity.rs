@@ -13,18 +13,35 @@ use super::table::Comparison;
 use super::visit::Visit;
 
 /// Moves the client's pod to the front, and returns it if it is still there.
-pub(crate) fn prefer(cookie: &AffinityCookie, headers: &HeaderMap, pods: &mut [SocketAddr]) -> Option<SocketAddr> {
-    let pairs = headers.get_all(COOKIE).iter().flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
+pub(crate) fn prefer(
+    cookie: &AffinityCookie,
+    headers: &HeaderMap,
+    pods: &mut [SocketAddr],
+) -> Option<SocketAddr> {
+    let pairs = headers
+        .get_all(COOKIE)
+        .iter()
+        .flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
     // Other paths of the host may have set cookies of the same name.
-    let values = pairs.filter_map(|pair| pair.trim_ascii().strip_prefix(cookie.name.as_bytes())?.strip_prefix(b"="));
+    let values = pairs.filter_map(|pair| {
+        pair.trim_ascii()
+            .strip_prefix(cookie.name.as_bytes())?
+            .strip_prefix(b"=")
+    });
     let values = Vec::from_iter(values);
-    let at = pods.iter().position(|pod| values.contains(&digest(*pod).as_bytes()))?;
+    let at = pods
+        .iter()
+        .position(|pod| values.contains(&digest(*pod).as_bytes()))?;
     pods[..=at].rotate_right(1);
     Some(pods[0])
 }
 
 /// The `Set-Cookie` that leads the client back to `pod`.
-pub(crate) fn set_cookie(cookie: &AffinityCookie, visit: &Visit, pod: SocketAddr) -> Option<HeaderValue> {
+pub(crate) fn set_cookie(
+    cookie: &AffinityCookie,
+    visit: &Visit,
+    pod: SocketAddr,
+) -> Option<HeaderValue> {
     let of_rule = match visit.rule.comparison {
         Comparison::Exact(_) | Comparison::Prefix(_) => &visit.rule.path,
         // Browsers would not apply the path to the same requests.
@@ -32,14 +49,25 @@ pub(crate) fn set_cookie(cookie: &AffinityCookie, visit: &Visit, pod: SocketAddr
     };
     let parts = [
         Some(format!("{}={}", cookie.name, digest(pod))),
-        Some(format!("Path={}", cookie.path.as_deref().unwrap_or(of_rule))),
-        cookie.domain.as_ref().map(|domain| format!("Domain={domain}")),
-        cookie.max_age.map(|age| format!("Max-Age={}", age.as_secs())),
+        Some(format!(
+            "Path={}",
+            cookie.path.as_deref().unwrap_or(of_rule)
+        )),
+        cookie
+            .domain
+            .as_ref()
+            .map(|domain| format!("Domain={domain}")),
+        cookie
+            .max_age
+            .map(|age| format!("Max-Age={}", age.as_secs())),
         cookie.same_site.map(|value| format!("SameSite={value}")),
         (cookie.is_secure || visit.client.is_encrypted).then(|| "Secure".to_owned()),
         Some("HttpOnly".to_owned()),
     ];
-    Vec::from_iter(parts.into_iter().flatten()).join("; ").try_into().ok()
+    Vec::from_iter(parts.into_iter().flatten())
+        .join("; ")
+        .try_into()
+        .ok()
 }
 
 fn digest(pod: SocketAddr) -> String {
@@ -53,16 +81,26 @@ mod tests {
 
     #[test]
     fn a_cookie_leads_back_to_its_pod_while_that_exists() {
-        let annotations = [("affinity", "cookie"), ("session-cookie-name", "route"), ("session-cookie-expires", "60")];
+        let annotations = [
+            ("affinity", "cookie"),
+            ("session-cookie-name", "route"),
+            ("session-cookie-expires", "60"),
+        ];
         let visit = visit(&ingress("/app", &annotations), "https://shop.org/app/a");
         let cookie = visit.rule.settings.affinity.as_ref().unwrap();
         let [a, b, c] = [1, 2, 3].map(|last| SocketAddr::from(([10, 0, 0, last], 80)));
         let set = set_cookie(cookie, &visit, c).unwrap();
         let (pair, attributes) = set.to_str().unwrap().split_once("; ").unwrap();
         assert_eq!(attributes, "Path=/app; Max-Age=60; Secure; HttpOnly");
-        let headers = HeaderMap::from_iter([(COOKIE, format!("ä=1; route=old; {pair}").try_into().unwrap())]);
+        let headers = HeaderMap::from_iter([(
+            COOKIE,
+            format!("ä=1; route=old; {pair}").try_into().unwrap(),
+        )]);
         let mut pods = [a, b, c];
-        assert_eq!((prefer(cookie, &headers, &mut pods), pods), (Some(c), [c, a, b]));
+        assert_eq!(
+            (prefer(cookie, &headers, &mut pods), pods),
+            (Some(c), [c, a, b])
+        );
         assert_eq!(prefer(cookie, &headers, &mut [a, b]), None);
     }
 }

@@ -40,15 +40,25 @@ impl Certificates {
         for ingress in by_age(ingresses) {
             let namespace = ingress.namespace().unwrap_or_default();
             for tls in entries(ingress) {
-                let secret = (namespace.clone(), tls.secret_name.clone().unwrap_or_default());
-                let Some(certificate) = secrets.get(&secret) else { continue };
+                let secret = (
+                    namespace.clone(),
+                    tls.secret_name.clone().unwrap_or_default(),
+                );
+                let Some(certificate) = secrets.get(&secret) else {
+                    continue;
+                };
                 let hosts = match tls.hosts.as_ref().filter(|hosts| !hosts.is_empty()) {
                     Some(hosts) => hosts.clone(),
                     None if read.insert(secret) => names(certificate),
                     None => continue,
                 };
-                for host in hosts.iter().filter(|host| owners.may_serve(&namespace, &host.to_ascii_lowercase())) {
-                    by_host.entry(HostPattern::new(Some(host))).or_insert_with(|| certificate.clone());
+                for host in hosts
+                    .iter()
+                    .filter(|host| owners.may_serve(&namespace, &host.to_ascii_lowercase()))
+                {
+                    by_host
+                        .entry(HostPattern::new(Some(host)))
+                        .or_insert_with(|| certificate.clone());
                 }
             }
         }
@@ -57,18 +67,28 @@ impl Certificates {
 
     #[must_use]
     pub(crate) fn find(&self, host: Option<&str>) -> Arc<CertifiedKey> {
-        host.and_then(|host| self.by_host.matching(host).next()).unwrap_or(&self.fallback).clone()
+        host.and_then(|host| self.by_host.matching(host).next())
+            .unwrap_or(&self.fallback)
+            .clone()
     }
 }
 
 fn entries(ingress: &Ingress) -> impl Iterator<Item = &IngressTLS> {
-    ingress.spec.iter().flat_map(|spec| spec.tls.iter().flatten()).take(INGRESS_CERTIFICATES_MAX)
+    ingress
+        .spec
+        .iter()
+        .flat_map(|spec| spec.tls.iter().flatten())
+        .take(INGRESS_CERTIFICATES_MAX)
 }
 
 /// The Secrets that Ingresses name.
-pub(crate) fn secret_names<'a>(ingresses: impl IntoIterator<Item = &'a Ingress>) -> BTreeSet<SecretName> {
+pub(crate) fn secret_names<'a>(
+    ingresses: impl IntoIterator<Item = &'a Ingress>,
+) -> BTreeSet<SecretName> {
     let of = |ingress: &'a Ingress| {
-        let names = entries(ingress).filter_map(|tls| tls.secret_name.clone()).filter(|name| !name.is_empty());
+        let names = entries(ingress)
+            .filter_map(|tls| tls.secret_name.clone())
+            .filter(|name| !name.is_empty());
         names.map(|name| (ingress.namespace().unwrap_or_default(), name))
     };
     ingresses.into_iter().flat_map(of).collect()
@@ -78,12 +98,17 @@ pub(crate) fn secret_names<'a>(ingresses: impl IntoIterator<Item = &'a Ingress>)
 pub(crate) fn parse(secret: &Secret, provider: &CryptoProvider) -> Result<CertifiedKey, String> {
     let field = |name: &str| {
         let data = secret.data.as_ref().and_then(|data| data.get(name));
-        data.map(|data| data.0.as_slice()).ok_or_else(|| format!("it has no {name}"))
+        data.map(|data| data.0.as_slice())
+            .ok_or_else(|| format!("it has no {name}"))
     };
     from_pem(field("tls.crt")?, field("tls.key")?, provider)
 }
 
-pub(crate) fn from_pem(chain: &[u8], key: &[u8], provider: &CryptoProvider) -> Result<CertifiedKey, String> {
+pub(crate) fn from_pem(
+    chain: &[u8],
+    key: &[u8],
+    provider: &CryptoProvider,
+) -> Result<CertifiedKey, String> {
     let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(chain).collect();
     let chain = chain.map_err(|error| format!("tls.crt: {error}"))?;
     if chain.is_empty() {
@@ -95,13 +120,24 @@ pub(crate) fn from_pem(chain: &[u8], key: &[u8], provider: &CryptoProvider) -> R
 
 /// The host names in a certificate.
 fn names(certificate: &CertifiedKey) -> Vec<String> {
-    let parsed = certificate.cert.first().and_then(|first| x509_parser::parse_x509_certificate(first).ok());
-    let Some((_, parsed)) = parsed else { return Vec::new() };
-    let Ok(Some(alternatives)) = parsed.subject_alternative_name() else { return Vec::new() };
-    let names = alternatives.value.general_names.iter().filter_map(|name| match name {
-        GeneralName::DNSName(name) => Some((*name).to_owned()),
-        _ => None,
-    });
+    let parsed = certificate
+        .cert
+        .first()
+        .and_then(|first| x509_parser::parse_x509_certificate(first).ok());
+    let Some((_, parsed)) = parsed else {
+        return Vec::new();
+    };
+    let Ok(Some(alternatives)) = parsed.subject_alternative_name() else {
+        return Vec::new();
+    };
+    let names = alternatives
+        .value
+        .general_names
+        .iter()
+        .filter_map(|name| match name {
+            GeneralName::DNSName(name) => Some((*name).to_owned()),
+            _ => None,
+        });
     names.collect()
 }
 
@@ -115,9 +151,15 @@ mod tests {
     fn secret(hosts: &[&str]) -> Secret {
         let hosts: Vec<String> = hosts.iter().map(|host| (*host).to_owned()).collect();
         let made = rcgen::generate_simple_self_signed(hosts).unwrap();
-        let data = [("tls.crt", made.cert.pem()), ("tls.key", made.signing_key.serialize_pem())];
+        let data = [
+            ("tls.crt", made.cert.pem()),
+            ("tls.key", made.signing_key.serialize_pem()),
+        ];
         let data = data.map(|(name, pem)| (name.to_owned(), ByteString(pem.into_bytes())));
-        Secret { data: Some(data.into()), ..Secret::default() }
+        Secret {
+            data: Some(data.into()),
+            ..Secret::default()
+        }
     }
 
     fn read(secret: &Secret) -> Result<Arc<CertifiedKey>, String> {
@@ -137,9 +179,16 @@ mod tests {
         });
         let ingress: Ingress = serde_json::from_value(ingress).unwrap();
         let name = |name: &str| ("shop".to_owned(), name.to_owned());
-        assert_eq!(secret_names([&ingress]), ["shop", "wildcard", "named", "missing"].map(name).into());
-        let secrets = [("shop", "shop.org"), ("wildcard", "*.shop.org"), ("named", "named.org")]
-            .map(|(secret_name, host)| (name(secret_name), read(&secret(&[host])).unwrap()));
+        assert_eq!(
+            secret_names([&ingress]),
+            ["shop", "wildcard", "named", "missing"].map(name).into()
+        );
+        let secrets = [
+            ("shop", "shop.org"),
+            ("wildcard", "*.shop.org"),
+            ("named", "named.org"),
+        ]
+        .map(|(secret_name, host)| (name(secret_name), read(&secret(&[host])).unwrap()));
         let certificates = Certificates::new(
             [&ingress],
             &HostOwners::default(),
@@ -160,17 +209,37 @@ mod tests {
     #[test]
     fn a_certificate_of_another_namespace_does_not_replace_that_of_a_host() {
         let ingress = |namespace: &str, spec| {
-            serde_json::from_value::<Ingress>(json!({"metadata": {"namespace": namespace}, "spec": spec})).unwrap()
+            serde_json::from_value::<Ingress>(
+                json!({"metadata": {"namespace": namespace}, "spec": spec}),
+            )
+            .unwrap()
         };
         let all = [
             ingress("other", json!({"tls": [{"secretName": "s"}]})),
-            ingress("shop", json!({"tls": [{"secretName": "s", "hosts": ["shop.org"]}]})),
+            ingress(
+                "shop",
+                json!({"tls": [{"secretName": "s", "hosts": ["shop.org"]}]}),
+            ),
         ];
-        let secrets = [("other", &["Shop.org", "other.org"][..]), ("shop", &["shop.org"])]
-            .map(|(namespace, hosts)| ((namespace.to_owned(), "s".to_owned()), read(&secret(hosts)).unwrap()));
-        let (owners, fallback) = (HostOwners::new(&all, []), read(&secret(&["fallback"])).unwrap());
+        let secrets = [
+            ("other", &["Shop.org", "other.org"][..]),
+            ("shop", &["shop.org"]),
+        ]
+        .map(|(namespace, hosts)| {
+            (
+                (namespace.to_owned(), "s".to_owned()),
+                read(&secret(hosts)).unwrap(),
+            )
+        });
+        let (owners, fallback) = (
+            HostOwners::new(&all, []),
+            read(&secret(&["fallback"])).unwrap(),
+        );
         let certificates = Certificates::new(&all, &owners, &secrets.into(), fallback);
-        assert_eq!(["shop.org", "other.org"].map(|host| names(&certificates.find(Some(host))).len()), [1, 2]);
+        assert_eq!(
+            ["shop.org", "other.org"].map(|host| names(&certificates.find(Some(host))).len()),
+            [1, 2]
+        );
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! Serves the cluster's Ingresses on this node.
 //!
-//! The proxy listens only while there is an Ingress for it. So a cluster with another Ingress controller keeps its ports.
+//! The proxy listens only while there is an Ingress for it. So a cluster with another Ingress
+//! controller keeps its ports.
 
 pub(crate) mod gateways;
 mod passwords;
@@ -14,7 +15,9 @@ use futures::FutureExt as _;
 use futures::stream::{self, Stream, StreamExt as _};
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
-use kontiki_rules::ingress::{Access, HostOwners, OwnClasses, SHARED_HOSTS_ANNOTATION, hosts, shared_hosts};
+use kontiki_rules::ingress::{
+    Access, HostOwners, OwnClasses, SHARED_HOSTS_ANNOTATION, hosts, shared_hosts,
+};
 use kontiki_rules::network::limits::INGRESS_CERTIFICATES_MAX;
 use kube::runtime::WatchStreamExt as _;
 use kube::runtime::reflector::{self, Store, reflector};
@@ -66,19 +69,47 @@ pub(crate) async fn serve(
     };
     let served = watch::Sender::<Arc<Served>>::default();
     let table = watch::Sender::<Arc<Table>>::default();
-    let none = Certificates::new([], &HostOwners::default(), &Default::default(), fallback.clone());
+    let none = Certificates::new(
+        [],
+        &HostOwners::default(),
+        &Default::default(),
+        fallback.clone(),
+    );
     let certificates = watch::Sender::new(Arc::new(none));
     let shutdown = CancellationToken::new();
     let _ends_connections = shutdown.clone().drop_guard();
     let users = watch::Sender::<Passwords>::default();
     let trusted = TrustedProxies(config.ingress_trusted_proxies.clone());
-    let ingresses = Ingresses::new(table.subscribe(), users.subscribe(), trusted, &config.cluster_domain);
-    let proxy = Proxy::new(Rules::Ingresses(Box::new(ingresses)), services.clone(), shutdown);
-    let sockets = Sockets::new(client.clone(), config, proxy, tls(certificates.subscribe()), recorder.clone());
+    let ingresses = Ingresses::new(
+        table.subscribe(),
+        users.subscribe(),
+        trusted,
+        &config.cluster_domain,
+    );
+    let proxy = Proxy::new(
+        Rules::Ingresses(Box::new(ingresses)),
+        services.clone(),
+        shutdown,
+    );
+    let sockets = Sockets::new(
+        client.clone(),
+        config,
+        proxy,
+        tls(certificates.subscribe()),
+        recorder.clone(),
+    );
     // Earlier, requests would get an error, and the proxy could take the port of a load balancer.
     services.ports_are_held().await;
     tokio::join!(
-        essential("Ingresses", follow(client.clone(), &served, &table, Problems::new(recorder.clone()))),
+        essential(
+            "Ingresses",
+            follow(
+                client.clone(),
+                &served,
+                &table,
+                Problems::new(recorder.clone())
+            )
+        ),
         keep_certificates(client.clone(), served.subscribe(), certificates, fallback),
         passwords::keep(client, served.subscribe(), users, Problems::new(recorder)),
         sockets.keep_open(served.subscribe()),
@@ -102,7 +133,9 @@ async fn keep_certificates(
             fallback.clone(),
         )));
     };
-    Keeper::new(client, |secret| parse(secret, &default_provider())).keep(served, names, publish).await;
+    Keeper::new(client, |secret| parse(secret, &default_provider()))
+        .keep(served, names, publish)
+        .await;
 }
 
 async fn follow(
@@ -113,7 +146,8 @@ async fn follow(
 ) {
     let (ingresses, ingress_changes) = mirror(Api::<Ingress>::all(for_watcher(&client)), "");
     let (classes, class_changes) = mirror(Api::<IngressClass>::all(for_watcher(&client)), "");
-    let changes = stream::select(ingress_changes, class_changes).ready_chunks(SERVICE_EVENTS_AT_ONCE);
+    let changes =
+        stream::select(ingress_changes, class_changes).ready_chunks(SERVICE_EVENTS_AT_ONCE);
     let mut changes = std::pin::pin!(changes);
     while changes.next().await.is_some() {
         // After a restart, half of the lists would look as if the Ingresses were gone.
@@ -123,18 +157,34 @@ async fn follow(
         let classes = classes.state();
         let classes = || classes.iter().map(|class| &**class);
         let own_classes = OwnClasses::of(classes());
-        let own = Vec::from_iter(ingresses.state().into_iter().filter(|ingress| own_classes.serve(ingress)));
+        let own = Vec::from_iter(
+            ingresses
+                .state()
+                .into_iter()
+                .filter(|ingress| own_classes.serve(ingress)),
+        );
         let build = |ingresses: &[Arc<Ingress>]| {
             let all = ingresses.iter().map(|ingress| &**ingress);
             let owners = HostOwners::new(all.clone(), shared_hosts(classes()));
-            (Table::new(all, &owners), Served { ingresses: ingresses.to_vec(), owners })
+            (
+                Table::new(all, &owners),
+                Served {
+                    ingresses: ingresses.to_vec(),
+                    owners,
+                },
+            )
         };
-        let report = |ingress: &Arc<Ingress>, panic: Panic| problems.set(&ingress.object_ref(&()), vec![panic.into()]);
+        let report = |ingress: &Arc<Ingress>, panic: Panic| {
+            problems.set(&ingress.object_ref(&()), vec![panic.into()])
+        };
         let (rules, now) = build_without_culprits(&own, build, report);
         for ingress in &now.ingresses {
             problems.set(&ingress.object_ref(&()), problems_of(ingress, &now.owners));
         }
-        let uids: HashSet<&str> = own.iter().filter_map(|ingress| ingress.metadata.uid.as_deref()).collect();
+        let uids: HashSet<&str> = own
+            .iter()
+            .filter_map(|ingress| ingress.metadata.uid.as_deref())
+            .collect();
         problems.retain(|uid| uids.contains(uid));
         table.send_replace(Arc::new(rules));
         served.send_replace(Arc::new(now));
@@ -149,10 +199,20 @@ fn problems_of(ingress: &Ingress, owners: &HostOwners) -> Vec<Problem> {
              {SHARED_HOSTS_ANNOTATION} of the IngressClass"
         ))
     });
-    let certificates = ingress.spec.iter().flat_map(|spec| spec.tls.iter().flatten()).count();
-    let excess = (certificates > INGRESS_CERTIFICATES_MAX)
-        .then(|| Problem::limit(format!("only the first {INGRESS_CERTIFICATES_MAX} entries of spec.tls are used")));
-    let closed = Access::of(ingress).closed.map(|message| Problem { reason: "UnsupportedRestriction", message });
+    let certificates = ingress
+        .spec
+        .iter()
+        .flat_map(|spec| spec.tls.iter().flatten())
+        .count();
+    let excess = (certificates > INGRESS_CERTIFICATES_MAX).then(|| {
+        Problem::limit(format!(
+            "only the first {INGRESS_CERTIFICATES_MAX} entries of spec.tls are used"
+        ))
+    });
+    let closed = Access::of(ingress).closed.map(|message| Problem {
+        reason: "UnsupportedRestriction",
+        message,
+    });
     lost.into_iter().chain(excess).chain(closed).collect()
 }
 
@@ -160,16 +220,27 @@ fn is_complete<K>(store: &Store<K>) -> bool
 where
     K: Resource<DynamicType = ()> + Clone + 'static,
 {
-    store.wait_until_ready().now_or_never().is_some_and(|ready| ready.is_ok())
+    store
+        .wait_until_ready()
+        .now_or_never()
+        .is_some_and(|ready| ready.is_ok())
 }
 
 /// The objects that a field selector matches, and a stream that yields when they have changed.
 fn mirror<K>(api: Api<K>, fields: &str) -> (Store<K>, impl Stream<Item = ()> + use<K>)
 where
-    K: Resource<DynamicType = ()> + Clone + std::fmt::Debug + DeserializeOwned + Send + Sync + 'static,
+    K: Resource<DynamicType = ()>
+        + Clone
+        + std::fmt::Debug
+        + DeserializeOwned
+        + Send
+        + Sync
+        + 'static,
 {
     let (store, writer) = reflector::store();
-    let config = watcher::Config::default().fields(fields).timeout(WATCH_TIMEOUT_S);
+    let config = watcher::Config::default()
+        .fields(fields)
+        .timeout(WATCH_TIMEOUT_S);
     let events = watcher(api, config).backoff(ApiBackoff::default());
     let changes = reflector(writer, events).filter_map(async |event| match event {
         // Until a list is complete, the store has the objects of the previous one.

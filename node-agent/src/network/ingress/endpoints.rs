@@ -27,39 +27,60 @@ pub(crate) struct Endpoints {
 /// Why nobody can answer, as the client is told.
 pub(crate) type Unavailable = &'static str;
 
-/// The endpoints for one request. `random` chooses among them, unless the Service keeps clients at their endpoint.
+/// The endpoints for one request. `random` chooses among them, unless the Service keeps clients at
+/// their endpoint.
 pub(crate) fn endpoints(
     objects: &Objects,
     backend: &Backend,
     client: IpAddr,
     random: u64,
 ) -> Result<Endpoints, Unavailable> {
-    let Backend::Service { name, port } = backend else { return Err("the backend is not a Service") };
+    let Backend::Service { name, port } = backend else {
+        return Err("the backend is not a Service");
+    };
     let entry = objects.get(name);
-    let Some((entry, service)) = entry.and_then(|entry| Some((entry, entry.service.as_ref()?))) else {
+    let Some((entry, service)) = entry.and_then(|entry| Some((entry, entry.service.as_ref()?)))
+    else {
         return Err("the Service does not exist");
     };
-    if service.spec.as_ref().is_some_and(|spec| spec.type_.as_deref() == Some("ExternalName")) {
+    if service
+        .spec
+        .as_ref()
+        .is_some_and(|spec| spec.type_.as_deref() == Some("ExternalName"))
+    {
         return Err("the Service is an ExternalName, which Gateways do not follow");
     }
-    let mut ports = service.spec.iter().flat_map(|spec| spec.ports.iter().flatten());
+    let mut ports = service
+        .spec
+        .iter()
+        .flat_map(|spec| spec.ports.iter().flatten());
     let Some(port) = ports.find(|candidate| is_meant(port, candidate)) else {
         return Err("the Service has no such port");
     };
     let backends = ready_backends(name, port, entry.slices.values());
-    let mut addresses: Vec<SocketAddr> =
-        backends.into_iter().map(|backend| SocketAddr::new(backend.address, backend.port)).collect();
+    let mut addresses: Vec<SocketAddr> = backends
+        .into_iter()
+        .map(|backend| SocketAddr::new(backend.address, backend.port))
+        .collect();
     if addresses.is_empty() {
         return Err("the Service has no ready endpoint");
     }
-    // Each client has its own order, in which other endpoints come and go without effect on the first one.
-    let seed = if uses_affinity(service) { hash(client) } else { random };
+    // Each client has its own order, in which other endpoints come and go without effect on the
+    // first one.
+    let seed = if uses_affinity(service) {
+        hash(client)
+    } else {
+        random
+    };
     addresses.sort_by_cached_key(|address| hash((seed, address)));
     let protocol = match port.app_protocol.as_deref() {
         Some("kubernetes.io/h2c") => Protocol::Http2,
         _ => Protocol::Http1,
     };
-    Ok(Endpoints { addresses, protocol })
+    Ok(Endpoints {
+        addresses,
+        protocol,
+    })
 }
 
 pub(super) fn is_meant(wanted: &Port, port: &ServicePort) -> bool {
@@ -86,8 +107,7 @@ mod tests {
     use crate::network::services::ServiceName;
 
     fn objects(affinity: &str, ready: &[u8]) -> Objects {
-        let ports =
-            json!([{"name": "http", "port": 80}, {"name": "grpc", "port": 81, "appProtocol": "kubernetes.io/h2c"}]);
+        let ports = json!([{"name": "http", "port": 80}, {"name": "grpc", "port": 81, "appProtocol": "kubernetes.io/h2c"}]);
         let service = json!({
             "metadata": {"name": "web", "namespace": "shop"},
             "spec": {"clusterIP": "None", "sessionAffinity": affinity, "ports": ports},
@@ -101,33 +121,73 @@ mod tests {
             "endpoints": endpoints.collect::<Vec<Value>>(),
         });
         let (mut objects, mut changed) = (Objects::default(), BTreeSet::new());
-        objects.apply_service(Event::Apply(serde_json::from_value(service).unwrap()), &mut changed);
-        objects.apply_slice(Event::Apply(serde_json::from_value(slice).unwrap()), &mut changed);
+        objects.apply_service(
+            Event::Apply(serde_json::from_value(service).unwrap()),
+            &mut changed,
+        );
+        objects.apply_slice(
+            Event::Apply(serde_json::from_value(slice).unwrap()),
+            &mut changed,
+        );
         objects
     }
 
-    fn find(objects: &Objects, service: &str, port: Port, random: u64) -> Result<Endpoints, Unavailable> {
-        let name = ServiceName { namespace: "shop".to_owned(), name: service.to_owned() };
-        endpoints(objects, &Backend::Service { name, port }, IpAddr::from([192, 0, 2, 1]), random)
+    fn find(
+        objects: &Objects,
+        service: &str,
+        port: Port,
+        random: u64,
+    ) -> Result<Endpoints, Unavailable> {
+        let name = ServiceName {
+            namespace: "shop".to_owned(),
+            name: service.to_owned(),
+        };
+        endpoints(
+            objects,
+            &Backend::Service { name, port },
+            IpAddr::from([192, 0, 2, 1]),
+            random,
+        )
     }
 
     #[test]
     fn backends_are_found_by_the_number_and_name_of_their_port() {
         let objects = objects("None", &[2]);
-        let one =
-            |port, protocol| Ok(Endpoints { addresses: vec![SocketAddr::new([10, 0, 0, 2].into(), port)], protocol });
+        let one = |port, protocol| {
+            Ok(Endpoints {
+                addresses: vec![SocketAddr::new([10, 0, 0, 2].into(), port)],
+                protocol,
+            })
+        };
         let name = |name: &str| Port::Name(name.to_owned());
         for (service, port, expected) in [
             ("web", Port::Number(80), one(8080, Protocol::Http1)),
             ("web", name("http"), one(8080, Protocol::Http1)),
             ("web", name("grpc"), one(9090, Protocol::Http2)),
-            ("web", Port::Number(8080), Err("the Service has no such port")),
-            ("nobody", Port::Number(80), Err("the Service does not exist")),
+            (
+                "web",
+                Port::Number(8080),
+                Err("the Service has no such port"),
+            ),
+            (
+                "nobody",
+                Port::Number(80),
+                Err("the Service does not exist"),
+            ),
         ] {
-            assert_eq!(find(&objects, service, port.clone(), 0), expected, "{service} {port:?}");
+            assert_eq!(
+                find(&objects, service, port.clone(), 0),
+                expected,
+                "{service} {port:?}"
+            );
         }
         assert_eq!(
-            find(&super::tests::objects("None", &[]), "web", Port::Number(80), 0),
+            find(
+                &super::tests::objects("None", &[]),
+                "web",
+                Port::Number(80),
+                0
+            ),
             Err("the Service has no ready endpoint")
         );
     }
@@ -145,7 +205,10 @@ mod tests {
     #[test]
     fn requests_are_balanced() {
         let shares = shares(&objects("None", &[1, 2, 3, 4]));
-        assert!(shares.len() == 4 && shares.values().all(|share| (200..300).contains(share)), "{shares:?}");
+        assert!(
+            shares.len() == 4 && shares.values().all(|share| (200..300).contains(share)),
+            "{shares:?}"
+        );
     }
 
     #[test]

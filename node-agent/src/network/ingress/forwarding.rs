@@ -3,8 +3,8 @@
 use std::net::IpAddr;
 
 use http::header::{
-    CONNECTION, COOKIE, EXPECT, FORWARDED, HOST, HeaderMap, HeaderName, HeaderValue, PROXY_AUTHENTICATE,
-    PROXY_AUTHORIZATION, TE, TRANSFER_ENCODING, UPGRADE,
+    CONNECTION, COOKIE, EXPECT, FORWARDED, HOST, HeaderMap, HeaderName, HeaderValue,
+    PROXY_AUTHENTICATE, PROXY_AUTHORIZATION, TE, TRANSFER_ENCODING, UPGRADE,
 };
 use http::request::Parts;
 use http::uri::{Authority, PathAndQuery, Scheme};
@@ -12,7 +12,8 @@ use http::{Uri, Version};
 
 use super::endpoints::Protocol;
 
-/// Headers about a single connection, besides those that `Connection` names (RFC 9110, section 7.6.1).
+/// Headers about a single connection, besides those that `Connection` names (RFC 9110, section
+/// 7.6.1).
 const HOP_BY_HOP: [HeaderName; 8] = [
     CONNECTION,
     HeaderName::from_static("keep-alive"),
@@ -47,9 +48,12 @@ pub(crate) fn authority(request: &Parts) -> Result<Option<Authority>, &'static s
         (None, _) if request.version == Version::HTTP_10 => Ok(None),
         (None, _) => Err("the request names no host"),
         (Some(_), Some(_)) => Err("the request names several hosts"),
-        (Some(host), None) => {
-            host.to_str().ok().and_then(|host| host.parse().ok()).map(Some).ok_or("the host name is invalid")
-        }
+        (Some(host), None) => host
+            .to_str()
+            .ok()
+            .and_then(|host| host.parse().ok())
+            .map(Some)
+            .ok_or("the host name is invalid"),
     }
 }
 
@@ -61,12 +65,22 @@ pub(crate) fn upgrade(headers: &HeaderMap) -> Option<HeaderValue> {
 }
 
 /// Prepares a request for a pod. Everything that clients say about themselves is replaced.
-pub(crate) fn prepare(request: &mut Parts, authority: Option<&Authority>, client: Client, protocol: Protocol) {
+pub(crate) fn prepare(
+    request: &mut Parts,
+    authority: Option<&Authority>,
+    client: Client,
+    protocol: Protocol,
+) {
     let headers = &mut request.headers;
-    let upgrade = upgrade(headers).filter(|_| request.version == Version::HTTP_11 && protocol == Protocol::Http1);
+    let upgrade = upgrade(headers)
+        .filter(|_| request.version == Version::HTTP_11 && protocol == Protocol::Http1);
     let takes_trailers = tokens(headers, &TE).any(|token| token.eq_ignore_ascii_case("trailers"));
     remove_hop_by_hop(headers);
-    let claims: Vec<HeaderName> = headers.keys().filter(|name| is_claim(name)).cloned().collect();
+    let claims: Vec<HeaderName> = headers
+        .keys()
+        .filter(|name| is_claim(name))
+        .cloned()
+        .collect();
     claims.iter().for_each(|name| drop(headers.remove(name)));
     // The proxy itself has asked for the body.
     headers.remove(EXPECT);
@@ -82,10 +96,16 @@ pub(crate) fn prepare(request: &mut Parts, authority: Option<&Authority>, client
     if let Some(authority) = authority {
         set("x-forwarded-host", authority.as_str());
     }
-    let path = request.uri.path_and_query().cloned().unwrap_or_else(|| PathAndQuery::from_static("/"));
+    let path = request
+        .uri
+        .path_and_query()
+        .cloned()
+        .unwrap_or_else(|| PathAndQuery::from_static("/"));
     match protocol {
         Protocol::Http1 => {
-            if let Some(host) = authority.and_then(|authority| HeaderValue::from_str(authority.as_str()).ok()) {
+            if let Some(host) =
+                authority.and_then(|authority| HeaderValue::from_str(authority.as_str()).ok())
+            {
                 headers.insert(HOST, host);
             }
             if let Some(protocol) = upgrade {
@@ -103,7 +123,11 @@ pub(crate) fn prepare(request: &mut Parts, authority: Option<&Authority>, client
             }
             let mut uri = http::uri::Parts::default();
             uri.scheme = Some(Scheme::HTTP);
-            uri.authority = Some(authority.cloned().unwrap_or_else(|| Authority::from_static("localhost")));
+            uri.authority = Some(
+                authority
+                    .cloned()
+                    .unwrap_or_else(|| Authority::from_static("localhost")),
+            );
             uri.path_and_query = Some(path);
             request.uri = Uri::from_parts(uri).expect("invariant: all parts are there");
             request.version = Version::HTTP_2;
@@ -112,11 +136,17 @@ pub(crate) fn prepare(request: &mut Parts, authority: Option<&Authority>, client
 }
 
 pub(crate) fn remove_hop_by_hop(headers: &mut HeaderMap) {
-    let named: Vec<HeaderName> = tokens(headers, &CONNECTION).filter_map(|token| token.parse().ok()).collect();
-    named.iter().chain(&HOP_BY_HOP).for_each(|name| drop(headers.remove(name)));
+    let named: Vec<HeaderName> = tokens(headers, &CONNECTION)
+        .filter_map(|token| token.parse().ok())
+        .collect();
+    named
+        .iter()
+        .chain(&HOP_BY_HOP)
+        .for_each(|name| drop(headers.remove(name)));
 }
 
-/// Whether a header says where a request comes from. Many programs cannot tell `_` from `-` in names.
+/// Whether a header says where a request comes from. Many programs cannot tell `_` from `-` in
+/// names.
 fn is_claim(name: &HeaderName) -> bool {
     let name = name.as_str().replace('_', "-");
     name.starts_with("x-forwarded-") || name == "x-real-ip" || name == FORWARDED.as_str()
@@ -124,7 +154,11 @@ fn is_claim(name: &HeaderName) -> bool {
 
 /// HTTP/2 may split this header, HTTP/1 may not (RFC 9113, section 8.2.3).
 fn join_cookies(headers: &mut HeaderMap) {
-    let cookies: Vec<&[u8]> = headers.get_all(COOKIE).iter().map(HeaderValue::as_bytes).collect();
+    let cookies: Vec<&[u8]> = headers
+        .get_all(COOKIE)
+        .iter()
+        .map(HeaderValue::as_bytes)
+        .collect();
     if cookies.len() > 1
         && let Ok(joined) = HeaderValue::from_bytes(&cookies.join(&b"; "[..]))
     {
@@ -133,8 +167,14 @@ fn join_cookies(headers: &mut HeaderMap) {
 }
 
 fn tokens<'a>(headers: &'a HeaderMap, name: &HeaderName) -> impl Iterator<Item = &'a str> {
-    let values = headers.get_all(name).into_iter().filter_map(|value| value.to_str().ok());
-    values.flat_map(|value| value.split(',')).map(str::trim).filter(|token| !token.is_empty())
+    let values = headers
+        .get_all(name)
+        .into_iter()
+        .filter_map(|value| value.to_str().ok());
+    values
+        .flat_map(|value| value.split(','))
+        .map(str::trim)
+        .filter(|token| !token.is_empty())
 }
 
 #[cfg(test)]
@@ -144,18 +184,30 @@ mod tests {
 
     use super::*;
 
-    fn check(version: Version, uri: &str, headers: &[(&str, &str)], protocol: Protocol, expected: &Expect) {
+    fn check(
+        version: Version,
+        uri: &str,
+        headers: &[(&str, &str)],
+        protocol: Protocol,
+        expected: &Expect,
+    ) {
         let mut request = Request::builder().version(version).uri(uri);
         for (name, value) in headers {
             request = request.header(*name, *value);
         }
         let (mut parts, ()) = request.body(()).unwrap().into_parts();
         let authority = authority(&parts).unwrap();
-        let client = Client { address: [192, 0, 2, 7].into(), is_encrypted: true };
+        let client = Client {
+            address: [192, 0, 2, 7].into(),
+            is_encrypted: true,
+        };
         prepare(&mut parts, authority.as_ref(), client, protocol);
         let mut text = format!("{:?} {}\n", parts.version, parts.uri);
-        let mut lines: Vec<String> =
-            parts.headers.iter().map(|(name, value)| format!("{name}: {}\n", value.to_str().unwrap())).collect();
+        let mut lines: Vec<String> = parts
+            .headers
+            .iter()
+            .map(|(name, value)| format!("{name}: {}\n", value.to_str().unwrap()))
+            .collect();
         lines.sort();
         text.extend(lines);
         expected.assert_eq(&text);
@@ -183,12 +235,22 @@ mod tests {
             x-forwarded-proto: https
             x-real-ip: 192.0.2.7
         "#]];
-        check(Version::HTTP_11, "/a?b=c", &headers, Protocol::Http1, &expected);
+        check(
+            Version::HTTP_11,
+            "/a?b=c",
+            &headers,
+            Protocol::Http1,
+            &expected,
+        );
     }
 
     #[test]
     fn websockets_keep_their_upgrade() {
-        let headers = [("host", "shop.org"), ("connection", "keep-alive, Upgrade"), ("upgrade", "websocket")];
+        let headers = [
+            ("host", "shop.org"),
+            ("connection", "keep-alive, Upgrade"),
+            ("upgrade", "websocket"),
+        ];
         let expected = expect![[r#"
             HTTP/1.1 /
             connection: upgrade
@@ -214,7 +276,13 @@ mod tests {
             x-forwarded-proto: https
             x-real-ip: 192.0.2.7
         "#]];
-        check(Version::HTTP_2, "https://shop.org/x", &headers, Protocol::Http1, &to_http1);
+        check(
+            Version::HTTP_2,
+            "https://shop.org/x",
+            &headers,
+            Protocol::Http1,
+            &to_http1,
+        );
         let to_http2 = expect![[r#"
             HTTP/2.0 http://shop.org/x
             te: trailers
@@ -223,7 +291,13 @@ mod tests {
             x-forwarded-proto: https
             x-real-ip: 192.0.2.7
         "#]];
-        check(Version::HTTP_11, "/x", &[("host", "shop.org"), ("te", "trailers")], Protocol::Http2, &to_http2);
+        check(
+            Version::HTTP_11,
+            "/x",
+            &[("host", "shop.org"), ("te", "trailers")],
+            Protocol::Http2,
+            &to_http2,
+        );
     }
 
     #[test]
@@ -233,8 +307,16 @@ mod tests {
             (Version::HTTP_11, vec!["[::1]:80"], Ok(Some("[::1]"))),
             (Version::HTTP_10, vec![], Ok(None)),
             (Version::HTTP_11, vec![], Err("the request names no host")),
-            (Version::HTTP_11, vec!["a.org", "b.org"], Err("the request names several hosts")),
-            (Version::HTTP_11, vec!["a b"], Err("the host name is invalid")),
+            (
+                Version::HTTP_11,
+                vec!["a.org", "b.org"],
+                Err("the request names several hosts"),
+            ),
+            (
+                Version::HTTP_11,
+                vec!["a b"],
+                Err("the host name is invalid"),
+            ),
         ] {
             let mut request = Request::builder().version(version).uri("/");
             for host in &hosts {
@@ -242,7 +324,9 @@ mod tests {
             }
             let found = authority(&request.body(()).unwrap().into_parts().0);
             assert_eq!(
-                found.as_ref().map(|found| found.as_ref().map(Authority::host)),
+                found
+                    .as_ref()
+                    .map(|found| found.as_ref().map(Authority::host)),
                 expected.as_ref().map(|host| *host)
             );
         }

@@ -6,7 +6,9 @@ use std::time::Duration;
 use http::header::{HeaderMap, HeaderName, HeaderValue, LOCATION};
 use http::request::Parts;
 use http::{StatusCode, Uri};
-use kontiki_rules::gateway::{HeaderChanges, Listener, Match, Pair, PathMatch, UrlChanges, ValueMatch, covers};
+use kontiki_rules::gateway::{
+    HeaderChanges, Listener, Match, Pair, PathMatch, UrlChanges, ValueMatch, covers,
+};
 use rustls::crypto::ring::default_provider;
 use rustls::sign::CertifiedKey;
 
@@ -16,8 +18,14 @@ use super::{Backend, Forward, Port, Reply};
 use crate::network::services::ServiceName;
 
 const NOT_FOUND: Reply = Reply::Refuse(StatusCode::NOT_FOUND, "no route matches");
-const NO_BACKEND: Reply = Reply::Refuse(StatusCode::INTERNAL_SERVER_ERROR, "the route has no valid backend");
-const INVALID_URL: Reply = Reply::Refuse(StatusCode::INTERNAL_SERVER_ERROR, "a filter produces an invalid URL");
+const NO_BACKEND: Reply = Reply::Refuse(
+    StatusCode::INTERNAL_SERVER_ERROR,
+    "the route has no valid backend",
+);
+const INVALID_URL: Reply = Reply::Refuse(
+    StatusCode::INTERNAL_SERVER_ERROR,
+    "a filter produces an invalid URL",
+);
 
 #[derive(Debug)]
 pub(crate) struct GatewayPort {
@@ -30,50 +38,117 @@ impl GatewayPort {
     pub(crate) fn new(number: u16, listeners: Vec<Listener>) -> Self {
         let with_certificate = |listener: Listener| {
             // The control plane has checked it.
-            let parse =
-                |(chain, key): &(String, String)| from_pem(chain.as_bytes(), key.as_bytes(), &default_provider()).ok();
+            let parse = |(chain, key): &(String, String)| {
+                from_pem(chain.as_bytes(), key.as_bytes(), &default_provider()).ok()
+            };
             let certificate = listener.certificate.as_ref().and_then(parse);
             (listener, certificate.map(Arc::new))
         };
-        Self { number, listeners: listeners.into_iter().map(with_certificate).collect() }
+        Self {
+            number,
+            listeners: listeners.into_iter().map(with_certificate).collect(),
+        }
     }
 
     #[must_use]
     pub(crate) fn is_encrypted(&self) -> bool {
-        self.listeners.iter().any(|(listener, _)| listener.certificate.is_some())
+        self.listeners
+            .iter()
+            .any(|(listener, _)| listener.certificate.is_some())
     }
 
     #[must_use]
     pub(crate) fn certificate(&self, host: &str) -> Option<Arc<CertifiedKey>> {
-        self.listeners.iter().find(|(listener, _)| covers(&listener.hostname, host))?.1.clone()
+        self.listeners
+            .iter()
+            .find(|(listener, _)| covers(&listener.hostname, host))?
+            .1
+            .clone()
     }
 
     /// Rewrites the request's path if the rule says so. `random` chooses among the backends.
-    pub(crate) fn route(&self, host: &str, request: &mut Parts, random: u64) -> Result<Forward, Reply> {
-        let (host, path) = (host.trim_end_matches('.').to_ascii_lowercase(), plain_path(request.uri.path())?);
-        let (listener, _) =
-            self.listeners.iter().find(|(listener, _)| covers(&listener.hostname, &host)).ok_or(NOT_FOUND)?;
-        let rule =
-            listener.rules.iter().find(|rule| covers(&rule.hostname, &host) && matches(&rule.when, &path, request));
+    pub(crate) fn route(
+        &self,
+        host: &str,
+        request: &mut Parts,
+        random: u64,
+    ) -> Result<Forward, Reply> {
+        let (host, path) = (
+            host.trim_end_matches('.').to_ascii_lowercase(),
+            plain_path(request.uri.path())?,
+        );
+        let (listener, _) = self
+            .listeners
+            .iter()
+            .find(|(listener, _)| covers(&listener.hostname, &host))
+            .ok_or(NOT_FOUND)?;
+        let rule = listener
+            .rules
+            .iter()
+            .find(|rule| covers(&rule.hostname, &host) && matches(&rule.when, &path, request));
         let rule = rule.ok_or(NOT_FOUND)?;
-        let mut lot = random % rule.backends.iter().map(|backend| backend.weight).sum::<u64>().max(1);
-        let backend =
-            rule.backends.iter().find(|backend| lot.checked_sub(backend.weight).map(|rest| lot = rest).is_none());
-        let filters =
-            Vec::from_iter(rule.filters.iter().chain(backend.iter().flat_map(|backend| &backend.filters)).cloned());
-        if let Some(redirect) = filters.iter().find_map(|filter| filter.request_redirect.as_ref()) {
-            let location = self.origin(redirect, &host) + &new_path(redirect, &rule.when.path, &request.uri);
-            let mut headers = HeaderMap::from_iter([(LOCATION, location.parse().or(Err(INVALID_URL))?)]);
-            change_headers(&mut headers, filters.iter().flat_map(|filter| &filter.response_header_modifier));
-            let status = redirect.status_code.and_then(|code| StatusCode::from_u16(code).ok());
-            return Err(Reply::Empty(status.unwrap_or(StatusCode::FOUND), Box::new(headers)));
+        let mut lot = random
+            % rule
+                .backends
+                .iter()
+                .map(|backend| backend.weight)
+                .sum::<u64>()
+                .max(1);
+        let backend = rule.backends.iter().find(|backend| {
+            lot.checked_sub(backend.weight)
+                .map(|rest| lot = rest)
+                .is_none()
+        });
+        let filters = Vec::from_iter(
+            rule.filters
+                .iter()
+                .chain(backend.iter().flat_map(|backend| &backend.filters))
+                .cloned(),
+        );
+        if let Some(redirect) = filters
+            .iter()
+            .find_map(|filter| filter.request_redirect.as_ref())
+        {
+            let location =
+                self.origin(redirect, &host) + &new_path(redirect, &rule.when.path, &request.uri);
+            let mut headers =
+                HeaderMap::from_iter([(LOCATION, location.parse().or(Err(INVALID_URL))?)]);
+            change_headers(
+                &mut headers,
+                filters
+                    .iter()
+                    .flat_map(|filter| &filter.response_header_modifier),
+            );
+            let status = redirect
+                .status_code
+                .and_then(|code| StatusCode::from_u16(code).ok());
+            return Err(Reply::Empty(
+                status.unwrap_or(StatusCode::FOUND),
+                Box::new(headers),
+            ));
         }
-        let (namespace, name, port) = backend.and_then(|backend| backend.service.clone()).ok_or(NO_BACKEND)?;
-        let backend = Backend::Service { name: ServiceName { namespace, name }, port: Port::Number(port.into()) };
+        let (namespace, name, port) = backend
+            .and_then(|backend| backend.service.clone())
+            .ok_or(NO_BACKEND)?;
+        let backend = Backend::Service {
+            name: ServiceName { namespace, name },
+            port: Port::Number(port.into()),
+        };
         let mut host = None;
-        if let Some(rewrite) = filters.iter().rev().find_map(|filter| filter.url_rewrite.as_ref()) {
-            request.uri = new_path(rewrite, &rule.when.path, &request.uri).parse().or(Err(INVALID_URL))?;
-            host = rewrite.hostname.as_deref().map(str::parse).transpose().or(Err(INVALID_URL))?;
+        if let Some(rewrite) = filters
+            .iter()
+            .rev()
+            .find_map(|filter| filter.url_rewrite.as_ref())
+        {
+            request.uri = new_path(rewrite, &rule.when.path, &request.uri)
+                .parse()
+                .or(Err(INVALID_URL))?;
+            host = rewrite
+                .hostname
+                .as_deref()
+                .map(str::parse)
+                .transpose()
+                .or(Err(INVALID_URL))?;
         }
         Ok(Forward {
             backend,
@@ -85,9 +160,17 @@ impl GatewayPort {
     }
 
     fn origin(&self, redirect: &UrlChanges, host: &str) -> String {
-        let scheme = redirect.scheme.as_deref().unwrap_or(if self.is_encrypted() { "https" } else { "http" });
+        let scheme = redirect
+            .scheme
+            .as_deref()
+            .unwrap_or(if self.is_encrypted() { "https" } else { "http" });
         let host = redirect.hostname.as_deref().unwrap_or(host);
-        match (scheme, redirect.port.or(redirect.scheme.is_none().then_some(self.number))) {
+        match (
+            scheme,
+            redirect
+                .port
+                .or(redirect.scheme.is_none().then_some(self.number)),
+        ) {
             (_, None) | ("http", Some(80)) | ("https", Some(443)) => format!("{scheme}://{host}"),
             (_, Some(port)) => format!("{scheme}://{host}:{port}"),
         }
@@ -102,14 +185,27 @@ fn matches(when: &Match, path: &str, request: &Parts) -> bool {
             .is_some_and(|rest| rest.is_empty() || rest.starts_with('/')),
     };
     let has_header = |ValueMatch::Exact(wanted): &ValueMatch| {
-        request.headers.get(&wanted.name).is_some_and(|value| *value == wanted.value)
+        request
+            .headers
+            .get(&wanted.name)
+            .is_some_and(|value| *value == wanted.value)
     };
     let has_parameter = |ValueMatch::Exact(wanted): &ValueMatch| {
-        let mut pairs = request.uri.query().unwrap_or_default().split('&').filter_map(|pair| pair.split_once('='));
-        pairs.find(|(name, _)| decode(name) == wanted.name).is_some_and(|(_, value)| decode(value) == wanted.value)
+        let mut pairs = request
+            .uri
+            .query()
+            .unwrap_or_default()
+            .split('&')
+            .filter_map(|pair| pair.split_once('='));
+        pairs
+            .find(|(name, _)| decode(name) == wanted.name)
+            .is_some_and(|(_, value)| decode(value) == wanted.value)
     };
     is_path
-        && when.method.as_deref().is_none_or(|method| request.method == method)
+        && when
+            .method
+            .as_deref()
+            .is_none_or(|method| request.method == method)
         && when.headers.iter().all(has_header)
         && when.query_params.iter().all(has_parameter)
 }
@@ -121,24 +217,52 @@ fn new_path(
     uri: &Uri,
 ) -> String {
     let (old, change) = (uri.path(), changes.path.as_ref());
-    let with_prefix = change.and_then(|change| change.replace_prefix_match.as_ref()).map(|prefix| {
-        let length = decode(matched).trim_end_matches('/').len();
-        let end = (0..length).fold(0, |at, _| at + if old.as_bytes().get(at) == Some(&b'%') { 3 } else { 1 });
-        [prefix.trim_end_matches('/'), old.get(end..).unwrap_or_default()].concat()
-    });
-    let path = with_prefix.as_deref().or_else(|| change?.replace_full_path.as_deref()).unwrap_or(old);
-    let query = uri.query().map(|query| format!("?{query}")).unwrap_or_default();
+    let with_prefix = change
+        .and_then(|change| change.replace_prefix_match.as_ref())
+        .map(|prefix| {
+            let length = decode(matched).trim_end_matches('/').len();
+            let end = (0..length).fold(0, |at, _| {
+                at + if old.as_bytes().get(at) == Some(&b'%') {
+                    3
+                } else {
+                    1
+                }
+            });
+            [
+                prefix.trim_end_matches('/'),
+                old.get(end..).unwrap_or_default(),
+            ]
+            .concat()
+        });
+    let path = with_prefix
+        .as_deref()
+        .or_else(|| change?.replace_full_path.as_deref())
+        .unwrap_or(old);
+    let query = uri
+        .query()
+        .map(|query| format!("?{query}"))
+        .unwrap_or_default();
     format!("/{}{query}", path.strip_prefix('/').unwrap_or(path))
 }
 
-/// Leaves the headers alone that delimit a message. Connections are shared, so a route could otherwise smuggle requests.
-pub(crate) fn change_headers<'a>(headers: &mut HeaderMap, changes: impl Iterator<Item = &'a HeaderChanges>) {
+/// Leaves the headers alone that delimit a message. Connections are shared, so a route could
+/// otherwise smuggle requests.
+pub(crate) fn change_headers<'a>(
+    headers: &mut HeaderMap,
+    changes: impl Iterator<Item = &'a HeaderChanges>,
+) {
     let name = |name: &String| {
-        HeaderName::try_from(name).ok().filter(|name| name != "content-length" && name != "transfer-encoding")
+        HeaderName::try_from(name)
+            .ok()
+            .filter(|name| name != "content-length" && name != "transfer-encoding")
     };
     let parse = |pair: &Pair| Some((name(&pair.name)?, HeaderValue::try_from(&pair.value).ok()?));
     for HeaderChanges { set, add, remove } in changes {
-        for name in remove.iter().chain(set.iter().map(|pair| &pair.name)).filter_map(name) {
+        for name in remove
+            .iter()
+            .chain(set.iter().map(|pair| &pair.name))
+            .filter_map(name)
+        {
             headers.remove(name);
         }
         for (name, value) in set.iter().chain(add).filter_map(parse) {
@@ -162,16 +286,29 @@ mod tests {
             ("/", "/x", "/b/", "/x/b/"),
             ("/a", "/", "/%61/b%3Fc", "/b%3Fc"),
         ] {
-            let changes = serde_json::from_value(json!({"path": {"replacePrefixMatch": replacement}})).unwrap();
-            assert_eq!(new_path(&changes, &PathMatch::PathPrefix(matched.into()), &Uri::from_static(sent)), expected);
+            let changes =
+                serde_json::from_value(json!({"path": {"replacePrefixMatch": replacement}}))
+                    .unwrap();
+            assert_eq!(
+                new_path(
+                    &changes,
+                    &PathMatch::PathPrefix(matched.into()),
+                    &Uri::from_static(sent)
+                ),
+                expected
+            );
         }
     }
 
     #[test]
     fn a_filter_cannot_change_the_length_of_a_message() {
-        let changes = json!({"set": [{"name": "Content-Length", "value": "1"}, {"name": "A", "value": "1"}]});
+        let changes =
+            json!({"set": [{"name": "Content-Length", "value": "1"}, {"name": "A", "value": "1"}]});
         let mut headers = HeaderMap::new();
-        change_headers(&mut headers, [serde_json::from_value(changes).unwrap()].iter());
+        change_headers(
+            &mut headers,
+            [serde_json::from_value(changes).unwrap()].iter(),
+        );
         assert_eq!(format!("{headers:?}"), r#"{"a": "1"}"#);
     }
 }

@@ -34,7 +34,10 @@ impl<T> Default for ByHost<T> {
 }
 
 impl<T> ByHost<T> {
-    pub(crate) fn entry(&mut self, host: HostPattern) -> std::collections::hash_map::Entry<'_, HostPattern, T> {
+    pub(crate) fn entry(
+        &mut self,
+        host: HostPattern,
+    ) -> std::collections::hash_map::Entry<'_, HostPattern, T> {
         self.0.entry(host)
     }
 
@@ -45,8 +48,18 @@ impl<T> ByHost<T> {
     /// The values whose pattern matches, the most specific one first.
     pub(crate) fn matching(&self, host: &str) -> impl Iterator<Item = &T> {
         let host = host.trim_end_matches('.').to_ascii_lowercase();
-        let parent = host.find('.').filter(|at| *at > 0).map(|at| HostPattern::Below(host[at..].to_owned()));
-        let patterns = [Some(HostPattern::Exactly(host)), parent, Some(HostPattern::Any)];
-        patterns.into_iter().flatten().filter_map(|pattern| self.0.get(&pattern))
+        let parent = host
+            .find('.')
+            .filter(|at| *at > 0)
+            .map(|at| HostPattern::Below(host[at..].to_owned()));
+        let patterns = [
+            Some(HostPattern::Exactly(host)),
+            parent,
+            Some(HostPattern::Any),
+        ];
+        patterns
+            .into_iter()
+            .flatten()
+            .filter_map(|pattern| self.0.get(&pattern))
     }
 }

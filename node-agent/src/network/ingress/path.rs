@@ -1,6 +1,8 @@
-//! The path of a request as rules see it: decoded, without repeated slashes and dot segments, as in nginx.
+//! The path of a request as rules see it: decoded, without repeated slashes and dot segments, as in
+//! nginx.
 //!
-//! Backends do the same, so `/%61dmin`, `//admin` and `/a/../admin` would otherwise get around a rule for `/admin`.
+//! Backends do the same, so `/%61dmin`, `//admin` and `/a/../admin` would otherwise get around a
+//! rule for `/admin`.
 
 use std::borrow::Cow;
 
@@ -32,14 +34,18 @@ pub(crate) fn normalise(sent: &str) -> Result<Vec<u8>, AmbiguousPath> {
         return Err(AmbiguousPath("the path has a null byte"));
     }
     let decoded = Cow::from(percent_decode_str(sent));
-    let Some(relative) = decoded.strip_prefix(b"/") else { return Ok(decoded.to_vec()) };
+    let Some(relative) = decoded.strip_prefix(b"/") else {
+        return Ok(decoded.to_vec());
+    };
     // Ends with a slash whenever a segment follows.
     let mut path = vec![b'/'];
     for segment in relative.split_inclusive(|byte| *byte == b'/') {
         match segment.strip_suffix(b"/").unwrap_or(segment) {
             b"" | b"." => {}
             b".." => {
-                let parent = path[..path.len() - 1].iter().rposition(|byte| *byte == b'/');
+                let parent = path[..path.len() - 1]
+                    .iter()
+                    .rposition(|byte| *byte == b'/');
                 path.truncate(parent.ok_or(AmbiguousPath("the path leads above the root"))? + 1);
             }
             _ => path.extend_from_slice(segment),
@@ -90,7 +96,11 @@ mod tests {
             ("/../b", None),
             ("/%00", None),
         ] {
-            assert_eq!(normalise(sent).ok().map(|path| escape(&path)).as_deref(), expected, "{sent}");
+            assert_eq!(
+                normalise(sent).ok().map(|path| escape(&path)).as_deref(),
+                expected,
+                "{sent}"
+            );
         }
     }
 }

@@ -1,8 +1,10 @@
-//! Finds the bytes in URLs that nginx accepts and hyper refuses, so that they can be escaped before hyper sees them.
+//! Finds the bytes in URLs that nginx accepts and hyper refuses, so that they can be escaped before
+//! hyper sees them.
 //!
-//! These are `<`, `>` and the backtick in a path, `"`, `<` and `>` in a query, and bytes that are not UTF-8. A body
-//! must never change, so the scanner follows the framing of HTTP/1. At anything but the plainest framing it stops for
-//! good: it must not disagree with hyper about where a request starts.
+//! These are `<`, `>` and the backtick in a path, `"`, `<` and `>` in a query, and bytes that are
+//! not UTF-8. A body must never change, so the scanner follows the framing of HTTP/1. At anything
+//! but the plainest framing it stops for good: it must not disagree with hyper about where a
+//! request starts.
 
 /// The start of a line that is kept. It is enough for the headers that delimit a body.
 const LINE_KEPT: usize = 48;
@@ -40,11 +42,16 @@ impl Scanner {
             let available = (input.len() - at) as u64;
             let (state, count) = match (self.state, byte) {
                 (State::Stopped, _) => break,
-                (State::Body(left), _) if left > available => (State::Body(left - available), available),
+                (State::Body(left), _) if left > available => {
+                    (State::Body(left - available), available)
+                }
                 (State::Body(left), _) => (State::Method, left),
-                (State::Chunk(left), _) if left > available => (State::Chunk(left - available), available),
+                (State::Chunk(left), _) if left > available => {
+                    (State::Chunk(left - available), available)
+                }
                 (State::Chunk(left), _) => (State::ChunkSize, left),
-                (State::Path, b'<' | b'>' | b'`' | 0x80..) | (State::Query, b'<' | b'>' | b'"' | 0x80..) => {
+                (State::Path, b'<' | b'>' | b'`' | 0x80..)
+                | (State::Query, b'<' | b'>' | b'"' | 0x80..) => {
                     found.push(at);
                     (self.state, 1)
                 }
@@ -59,7 +66,11 @@ impl Scanner {
         match (self.state, byte) {
             (State::Method, b'\r' | b'\n') => State::Method,
             (State::Method, b' ') | (State::Header | State::ChunkSize, b'\n') => {
-                let state = if self.state == State::Method { self.after_method() } else { self.after_line() };
+                let state = if self.state == State::Method {
+                    self.after_method()
+                } else {
+                    self.after_line()
+                };
                 self.line.clear();
                 state
             }
@@ -79,7 +90,11 @@ impl Scanner {
 
     fn after_method(&self) -> State {
         // `PRI` starts HTTP/2.
-        if matches!(&self.line[..], b"pri" | b"connect") { State::Stopped } else { State::Path }
+        if matches!(&self.line[..], b"pri" | b"connect") {
+            State::Stopped
+        } else {
+            State::Path
+        }
     }
 
     fn after_line(&mut self) -> State {
@@ -106,12 +121,22 @@ impl Scanner {
         };
         let is_plain = is_whole && framing.is_some() && self.framing.is_none();
         self.framing = framing;
-        if is_plain { State::Header } else { State::Stopped }
+        if is_plain {
+            State::Header
+        } else {
+            State::Stopped
+        }
     }
 }
 
 fn number(digits: &[u8], radix: u32) -> Option<u64> {
-    u64::from_str_radix(str::from_utf8(digits).ok().filter(|text| !text.starts_with('+'))?, radix).ok()
+    u64::from_str_radix(
+        str::from_utf8(digits)
+            .ok()
+            .filter(|text| !text.starts_with('+'))?,
+        radix,
+    )
+    .ok()
 }
 
 /// `input` with the bytes at `positions` as `%XX`.
@@ -130,15 +155,23 @@ pub(crate) fn escape(input: &[u8], positions: &[usize]) -> Vec<u8> {
 mod tests {
     use super::*;
 
-    /// In `text`, `«` is a `<` that must be escaped. Any other byte must stay, however the reads divide the text.
+    /// In `text`, `«` is a `<` that must be escaped. Any other byte must stay, however the reads
+    /// divide the text.
     #[track_caller]
     fn check(text: &str) {
         let text = text.replace('\n', "\r\n");
         let (input, expected) = (text.replace('«', "<"), text.replace('«', "%3C"));
         for size in 1..=input.len() {
             let mut scanner = Scanner::default();
-            let pieces = input.as_bytes().chunks(size).flat_map(|piece| escape(piece, &scanner.scan(piece)));
-            assert_eq!(String::from_utf8(pieces.collect()).unwrap(), expected, "in pieces of {size}");
+            let pieces = input
+                .as_bytes()
+                .chunks(size)
+                .flat_map(|piece| escape(piece, &scanner.scan(piece)));
+            assert_eq!(
+                String::from_utf8(pieces.collect()).unwrap(),
+                expected,
+                "in pieces of {size}"
+            );
         }
     }
 
@@ -147,7 +180,9 @@ mod tests {
         check("GET /«\"?«` HTTP/1.1\nA: <\n\n\nGET /« HTTP/1.1\n\n");
         check("PUT /« HTTP/1.1\nContent-Length: 8\n\nGET /< xGET /« HTTP/1.1\n\n");
         check("PUT / HTTP/1.1\ncontent-length: 0\n\nGET /« HTTP/1.1\n\n");
-        check("PUT / HTTP/1.1\nTransfer-Encoding: chunked\n\nA\n\n\nGET /<\n0\nA: /<\n\nGET /« HTTP/1.1\n\n");
+        check(
+            "PUT / HTTP/1.1\nTransfer-Encoding: chunked\n\nA\n\n\nGET /<\n0\nA: /<\n\nGET /« HTTP/1.1\n\n",
+        );
     }
 
     #[test]

@@ -1,9 +1,12 @@
 //! The Ingress proxy: accepts HTTP and HTTPS from outside, and passes requests on to pods.
 //!
-//! Each request uses the rules, endpoints and certificates of its moment. Connections outlive all changes of them, and even
-//! the port on which they arrived.
+//! Each request uses the rules, endpoints and certificates of its moment. Connections outlive all
+//! changes of them, and even the port on which they arrived.
 
-#![allow(clippy::disallowed_methods, reason = "spawns tasks, reads the clock and draws random numbers")]
+#![allow(
+    clippy::disallowed_methods,
+    reason = "spawns tasks, reads the clock and draws random numbers"
+)]
 
 mod backends;
 mod escaping;
@@ -39,20 +42,28 @@ use super::certificates::Certificates;
 use super::forwarding::Client;
 use super::gateway::GatewayPort;
 use crate::limits::{
-    API_RETRY_FIRST, CLOSE_LINGER, INGRESS_FIRST_REQUEST_TIMEOUT, INGRESS_IDLE_TIMEOUT, INGRESS_KEEP_ALIVE,
-    TLS_HANDSHAKE_TIMEOUT,
+    API_RETRY_FIRST, CLOSE_LINGER, INGRESS_FIRST_REQUEST_TIMEOUT, INGRESS_IDLE_TIMEOUT,
+    INGRESS_KEEP_ALIVE, TLS_HANDSHAKE_TIMEOUT,
 };
 use escaping::Escaping;
 pub(crate) use ingresses::Ingresses;
 pub(crate) use proxy::{Proxy, Rules};
 
-const TIMEOUTS: Timeouts =
-    Timeouts { first_request: INGRESS_FIRST_REQUEST_TIMEOUT, idle: Some(INGRESS_IDLE_TIMEOUT), unread: None };
+const TIMEOUTS: Timeouts = Timeouts {
+    first_request: INGRESS_FIRST_REQUEST_TIMEOUT,
+    idle: Some(INGRESS_IDLE_TIMEOUT),
+    unread: None,
+};
 
 /// A certificate for hosts without one.
 pub(crate) fn fallback_certificate() -> io::Result<Arc<CertifiedKey>> {
-    let made = rcgen::generate_simple_self_signed(["ingress.kontiki.invalid".to_owned()]).map_err(io::Error::other)?;
-    let key = made.signing_key.serialize_der().try_into().map_err(io::Error::other)?;
+    let made = rcgen::generate_simple_self_signed(["ingress.kontiki.invalid".to_owned()])
+        .map_err(io::Error::other)?;
+    let key = made
+        .signing_key
+        .serialize_der()
+        .try_into()
+        .map_err(io::Error::other)?;
     let certified = CertifiedKey::from_der(vec![made.cert.into()], key, &default_provider());
     Ok(Arc::new(certified.map_err(io::Error::other)?))
 }
@@ -71,7 +82,9 @@ struct GatewayResolver(watch::Receiver<GatewayPort>);
 
 impl ResolvesServerCert for GatewayResolver {
     fn resolve(&self, client: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        self.0.borrow().certificate(client.server_name().unwrap_or_default())
+        self.0
+            .borrow()
+            .certificate(client.server_name().unwrap_or_default())
     }
 }
 
@@ -87,22 +100,34 @@ pub(crate) fn gateway_tls(port: watch::Receiver<GatewayPort>) -> TlsAcceptor {
 }
 
 fn acceptor(resolver: Arc<dyn ResolvesServerCert>) -> TlsAcceptor {
-    let mut config = ServerConfig::builder().with_no_client_auth().with_cert_resolver(resolver);
+    let mut config = ServerConfig::builder()
+        .with_no_client_auth()
+        .with_cert_resolver(resolver);
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     TlsAcceptor::from(Arc::new(config))
 }
 
-/// Accepts connections, with TLS if there is an acceptor. Never returns. When dropped, open connections go on.
+/// Accepts connections, with TLS if there is an acceptor. Never returns. When dropped, open
+/// connections go on.
 pub(crate) async fn serve(listener: TcpListener, tls: Option<TlsAcceptor>, proxy: Arc<Proxy>) {
     loop {
         match listener.accept().await {
             Ok((stream, peer)) => {
                 let address = peer.ip().to_canonical();
-                // All clients may come through one proxy, so the limit for an address does not apply to that.
+                // All clients may come through one proxy, so the limit for an address does not
+                // apply to that.
                 let counted_as = Some(address).filter(|address| !proxy.trusts(*address));
                 // Closed at once if there is no room.
-                let Some(place) = proxy.gate.enter(counted_as) else { continue };
-                tokio::spawn(connection(stream, address, tls.clone(), proxy.clone(), place));
+                let Some(place) = proxy.gate.enter(counted_as) else {
+                    continue;
+                };
+                tokio::spawn(connection(
+                    stream,
+                    address,
+                    tls.clone(),
+                    proxy.clone(),
+                    place,
+                ));
             }
             Err(error) => {
                 tracing::warn!(%error, "the Ingress proxy cannot accept a connection");
@@ -121,8 +146,13 @@ async fn connection(
 ) {
     let _ = stream.set_nodelay(true);
     let stream = GuardedIo::new(stream, place.clone());
-    let client = Client { address, is_encrypted: tls.is_some() };
-    let Some(tls) = tls else { return requests(stream, client, proxy, place).await };
+    let client = Client {
+        address,
+        is_encrypted: tls.is_some(),
+    };
+    let Some(tls) = tls else {
+        return requests(stream, client, proxy, place).await;
+    };
     let handshake = tokio::select! {
         handshake = tokio::time::timeout(TLS_HANDSHAKE_TIMEOUT, tls.accept(stream)) => handshake,
         () = place.clone().must_close(TIMEOUTS) => return,
@@ -147,15 +177,29 @@ where
     };
     let mut builder = auto::Builder::new(TokioExecutor::new());
     // This timeout also runs between requests.
-    builder.http1().timer(TokioTimer::new()).header_read_timeout(INGRESS_IDLE_TIMEOUT);
+    builder
+        .http1()
+        .timer(TokioTimer::new())
+        .header_read_timeout(INGRESS_IDLE_TIMEOUT);
     builder
         .http2()
         .timer(TokioTimer::new())
         .keep_alive_interval(INGRESS_KEEP_ALIVE)
         .keep_alive_timeout(INGRESS_KEEP_ALIVE);
-    let connection = builder.serve_connection_with_upgrades(TokioIo::new(Escaping::new(stream)), service).into_owned();
+    let connection = builder
+        .serve_connection_with_upgrades(TokioIo::new(Escaping::new(stream)), service)
+        .into_owned();
     let shut_down = auto::UpgradeableConnection::graceful_shutdown;
-    if let Err(error) = place.drive_by(connection, shut_down, TIMEOUTS, proxy.shutdown.clone(), CLOSE_LINGER).await {
+    if let Err(error) = place
+        .drive_by(
+            connection,
+            shut_down,
+            TIMEOUTS,
+            proxy.shutdown.clone(),
+            CLOSE_LINGER,
+        )
+        .await
+    {
         tracing::debug!(%error, "a connection to the Ingress proxy failed");
     }
 }

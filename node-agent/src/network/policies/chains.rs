@@ -4,12 +4,13 @@
 //! pod ──► policy ──► ports of a rule ──► peers of the rule ──► exceptions of a block
 //! ```
 //!
-//! A rule allows each of its peers on each of its ports. The obvious translation jumps from every peer to a chain of
-//! ports. But the kernel follows every path whenever it checks a table, and so would walk the product of both lists.
-//! Here, the chain of ports returns for the gaps between them, and jumps to the peers once for each protocol.
+//! A rule allows each of its peers on each of its ports. The obvious translation jumps from every
+//! peer to a chain of ports. But the kernel follows every path whenever it checks a table, and so
+//! would walk the product of both lists. Here, the chain of ports returns for the gaps between
+//! them, and jumps to the peers once for each protocol.
 //!
-//! Chains and sets are named after their content. So they are added and removed, but never change, and equal ones are
-//! shared.
+//! Chains and sets are named after their content. So they are added and removed, but never change,
+//! and equal ones are shared.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -29,13 +30,19 @@ impl Id {
     fn of(content: &impl fmt::Debug) -> Self {
         // Unambiguous, since it quotes strings.
         let hash = Sha256::digest(format!("{content:?}"));
-        Self(*hash.first_chunk().expect("invariant: the hash has 32 bytes"))
+        Self(
+            *hash
+                .first_chunk()
+                .expect("invariant: the hash has 32 bytes"),
+        )
     }
 }
 
 impl fmt::Debug for Id {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.iter().try_for_each(|byte| write!(formatter, "{byte:02x}"))
+        self.0
+            .iter()
+            .try_for_each(|byte| write!(formatter, "{byte:02x}"))
     }
 }
 
@@ -54,14 +61,16 @@ pub enum Kind {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Name(pub Kind, pub Id);
 
-/// The first step that matches a packet applies. After the last one, the packet returns to the calling chain.
+/// The first step that matches a packet applies. After the last one, the packet returns to the
+/// calling chain.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Chain {
     pub name: Name,
     pub steps: Vec<(Match, Action)>,
 }
 
-/// The peer is the source for [`Direction::Ingress`], and otherwise the destination. Ports are the destination's.
+/// The peer is the source for [`Direction::Ingress`], and otherwise the destination. Ports are the
+/// destination's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Match {
     Always,
@@ -108,8 +117,14 @@ pub(super) struct Chains {
 
 impl Chains {
     pub(super) fn include(&mut self, other: &Self) {
-        self.by_name.extend(other.by_name.iter().map(|(name, chain)| (*name, chain.clone())));
-        self.sets.extend(other.sets.iter().map(|(id, set)| (*id, set.clone())));
+        self.by_name.extend(
+            other
+                .by_name
+                .iter()
+                .map(|(name, chain)| (*name, chain.clone())),
+        );
+        self.sets
+            .extend(other.sets.iter().map(|(id, set)| (*id, set.clone())));
         self.needs.other_pods |= other.needs.other_pods;
         self.needs.namespaces |= other.needs.namespaces;
     }
@@ -117,12 +132,18 @@ impl Chains {
     /// Adds the chain of a pod that these policies select. Several policies add up.
     pub(super) fn add_pod(&mut self, direction: Direction, policies: BTreeSet<Name>) -> Name {
         let actions = policies.into_iter().map(Action::Jump).chain([Action::Drop]);
-        self.add(Kind::Pod(direction), actions.map(|action| (Match::Always, action)).collect())
+        self.add(
+            Kind::Pod(direction),
+            actions.map(|action| (Match::Always, action)).collect(),
+        )
     }
 
     /// Adds the chain that accepts what any of the rules allows.
     pub(super) fn add_policy(&mut self, direction: Direction, rules: BTreeSet<Rule>) -> Name {
-        let steps = rules.into_iter().map(|rule| (Match::Always, self.add_rule(direction, rule))).collect();
+        let steps = rules
+            .into_iter()
+            .map(|rule| (Match::Always, self.add_rule(direction, rule)))
+            .collect();
         self.add(Kind::Policy, steps)
     }
 
@@ -131,12 +152,20 @@ impl Chains {
             let mut steps = Vec::new();
             if !peers.groups.is_empty() {
                 self.needs.other_pods = true;
-                self.needs.namespaces |=
-                    peers.groups.iter().any(|group| matches!(group.namespaces, Namespaces::Labelled(_)));
-                steps.push((Match::PeerIn(direction, self.add_set(Set::Pods(peers.groups))), Action::Accept));
+                self.needs.namespaces |= peers
+                    .groups
+                    .iter()
+                    .any(|group| matches!(group.namespaces, Namespaces::Labelled(_)));
+                steps.push((
+                    Match::PeerIn(direction, self.add_set(Set::Pods(peers.groups))),
+                    Action::Accept,
+                ));
             }
             for (block, except) in peers.blocks {
-                steps.push((Match::PeerWithin(direction, block), self.add_exceptions(direction, &except)));
+                steps.push((
+                    Match::PeerWithin(direction, block),
+                    self.add_exceptions(direction, &except),
+                ));
             }
             Action::Jump(self.add(Kind::Peers, steps))
         });
@@ -148,11 +177,21 @@ impl Chains {
         if except.is_empty() {
             return Action::Accept;
         }
-        let steps = except.iter().map(|block| (Match::PeerWithin(direction, *block), Action::Return));
-        Action::Jump(self.add(Kind::Exceptions, steps.chain([(Match::Always, Action::Accept)]).collect()))
+        let steps = except
+            .iter()
+            .map(|block| (Match::PeerWithin(direction, *block), Action::Return));
+        Action::Jump(self.add(
+            Kind::Exceptions,
+            steps.chain([(Match::Always, Action::Accept)]).collect(),
+        ))
     }
 
-    fn add_ports(&mut self, direction: Direction, Ports { ranges, names }: Ports, to_peers: Action) -> Action {
+    fn add_ports(
+        &mut self,
+        direction: Direction,
+        Ports { ranges, names }: Ports,
+        to_peers: Action,
+    ) -> Action {
         let mut steps = Vec::new();
         if !names.is_empty() {
             // Incoming connections go to ports of this node's pods.
@@ -163,7 +202,10 @@ impl Chains {
             let (protocol, lowest, mut highest) = ranges[0];
             for &(_, first, last) in ranges {
                 if first.saturating_sub(highest) > 1 {
-                    steps.push((Match::PortWithin(protocol, highest + 1, first - 1), Action::Return));
+                    steps.push((
+                        Match::PortWithin(protocol, highest + 1, first - 1),
+                        Action::Return,
+                    ));
                 }
                 highest = highest.max(last);
             }

@@ -71,7 +71,10 @@ pub(crate) async fn follow(
 ) {
     let (node_name, bridge) = (&config.node_name, &config.bridge);
     let mut sources: StreamMap<Source, BoxStream<'static, Change>> = StreamMap::new();
-    sources.insert(Source::OwnPods, ReceiverStream::new(own_pods).map(Change::Own).boxed());
+    sources.insert(
+        Source::OwnPods,
+        ReceiverStream::new(own_pods).map(Change::Own).boxed(),
+    );
     sources.insert(Source::Policies, watch_policies(&client, recorder));
     let mut state = State::new(bridge);
     loop {
@@ -88,9 +91,14 @@ pub(crate) async fn follow(
             Ok(()) = damage.rules.changed() => state.kernel = Kernel::Unknown,
             () = retry => {}
         }
-        changes.into_iter().for_each(|(source, change)| state.apply(source, change));
+        changes
+            .into_iter()
+            .for_each(|(source, change)| state.apply(source, change));
         let needs = state.table.needs();
-        for (source, is_needed) in [(Source::OtherPods, needs.other_pods), (Source::Namespaces, needs.namespaces)] {
+        for (source, is_needed) in [
+            (Source::OtherPods, needs.other_pods),
+            (Source::Namespaces, needs.namespaces),
+        ] {
             match (is_needed, sources.contains_key(&source)) {
                 (true, false) if source == Source::OtherPods => {
                     drop(sources.insert(source, watch_other_pods(&client, node_name)));
@@ -112,32 +120,51 @@ pub(crate) async fn follow(
 }
 
 fn watch_policies(client: &Client, recorder: Recorder) -> BoxStream<'static, Change> {
-    watch(Api::<NetworkPolicy>::all(for_watcher(client)), watcher::Config::default(), move |policy, exists| {
-        let (kept, problem) = match contain(|| (Policy::new(&policy), objects::excess(&policy))) {
-            Ok((kept, excess)) => (kept, excess.map(Problem::limit)),
-            Err(panic) => (Policy::closed(&policy), Some(panic.into())),
-        };
-        if let Some(problem) = problem.filter(|_| exists) {
-            problem.record(&recorder, policy.object_ref(&()));
-        }
-        let key = format!("{}/{}", policy.namespace().unwrap_or_default(), policy.name_any());
-        Listed { key, value: Value::Policy(kept) }
-    })
+    watch(
+        Api::<NetworkPolicy>::all(for_watcher(client)),
+        watcher::Config::default(),
+        move |policy, exists| {
+            let (kept, problem) = match contain(|| (Policy::new(&policy), objects::excess(&policy)))
+            {
+                Ok((kept, excess)) => (kept, excess.map(Problem::limit)),
+                Err(panic) => (Policy::closed(&policy), Some(panic.into())),
+            };
+            if let Some(problem) = problem.filter(|_| exists) {
+                problem.record(&recorder, policy.object_ref(&()));
+            }
+            let key = format!(
+                "{}/{}",
+                policy.namespace().unwrap_or_default(),
+                policy.name_any()
+            );
+            Listed {
+                key,
+                value: Value::Policy(kept),
+            }
+        },
+    )
 }
 
 fn watch_other_pods(client: &Client, node_name: &str) -> BoxStream<'static, Change> {
-    let config = watcher::Config::default().fields(&format!("spec.nodeName!=,spec.nodeName!={node_name}"));
-    watch(Api::<Pod>::all(for_watcher(client)), config, |pod, _| Listed {
-        key: pod.uid().unwrap_or_default(),
-        value: Value::Pod(objects::Pod::elsewhere(&pod)),
+    let config =
+        watcher::Config::default().fields(&format!("spec.nodeName!=,spec.nodeName!={node_name}"));
+    watch(Api::<Pod>::all(for_watcher(client)), config, |pod, _| {
+        Listed {
+            key: pod.uid().unwrap_or_default(),
+            value: Value::Pod(objects::Pod::elsewhere(&pod)),
+        }
     })
 }
 
 fn watch_namespaces(client: &Client) -> BoxStream<'static, Change> {
-    watch(Api::<Namespace>::all(for_watcher(client)), watcher::Config::default(), |namespace, _| Listed {
-        key: namespace.name_any(),
-        value: Value::Namespace(namespace.metadata.labels.unwrap_or_default()),
-    })
+    watch(
+        Api::<Namespace>::all(for_watcher(client)),
+        watcher::Config::default(),
+        |namespace, _| Listed {
+            key: namespace.name_any(),
+            value: Value::Namespace(namespace.metadata.labels.unwrap_or_default()),
+        },
+    )
 }
 
 /// `keep` also learns whether the object still exists.
@@ -205,7 +232,10 @@ impl State {
             Change::Own(change) => self.apply_own(change),
             Change::Listed(Event::Init) => drop(self.listed.insert(source, HashSet::new())),
             Change::Listed(Event::InitApply(object)) => {
-                self.listed.entry(source).or_default().insert(object.key.clone());
+                self.listed
+                    .entry(source)
+                    .or_default()
+                    .insert(object.key.clone());
                 self.set(object);
             }
             Change::Listed(Event::Apply(object)) => self.set(object),
@@ -220,15 +250,21 @@ impl State {
 
     fn apply_own(&mut self, change: OwnPod) {
         match change {
-            OwnPod::Connected { pod, addresses, secured } => {
+            OwnPod::Connected {
+                pod,
+                addresses,
+                secured,
+            } => {
                 let uid = pod.uid().unwrap_or_default();
-                self.table.set_pod(&uid, objects::Pod::with_addresses(&pod, addresses), true);
+                self.table
+                    .set_pod(&uid, objects::Pod::with_addresses(&pod, addresses), true);
                 self.waiting.extend(secured.map(|secured| (uid, secured)));
             }
             OwnPod::Updated(pod) => {
                 let uid = pod.uid().unwrap_or_default();
                 if let Some(addresses) = self.table.own_addresses(&uid) {
-                    self.table.set_pod(&uid, objects::Pod::with_addresses(&pod, addresses), true);
+                    self.table
+                        .set_pod(&uid, objects::Pod::with_addresses(&pod, addresses), true);
                 }
             }
             OwnPod::Disconnected(uid) => self.table.remove_pod(&uid),
@@ -282,7 +318,9 @@ impl State {
         self.has_failed = result.is_err();
         for (uid, secured) in self.waiting.drain(..) {
             let answer = match &result {
-                Err(error) if self.table.is_isolated(&uid) => Err(format!("cannot enforce network policies: {error}")),
+                Err(error) if self.table.is_isolated(&uid) => {
+                    Err(format!("cannot enforce network policies: {error}"))
+                }
                 _ => Ok(()),
             };
             // Fails only if the pod's worker has ended.
@@ -296,13 +334,21 @@ impl State {
             (true, Kernel::Absent) => return Ok(()),
             (true, _) => (Kernel::Absent, Box::new(move || rules.lock().remove())),
             (false, Kernel::Current) if changes.is_empty() => return Ok(()),
-            (false, Kernel::Current) => (Kernel::Current, Box::new(move || rules.lock().change(&changes))),
+            (false, Kernel::Current) => (
+                Kernel::Current,
+                Box::new(move || rules.lock().change(&changes)),
+            ),
             (false, _) => {
                 let contents = self.table.contents();
-                (Kernel::Current, Box::new(move || rules.lock().replace(&contents)))
+                (
+                    Kernel::Current,
+                    Box::new(move || rules.lock().replace(&contents)),
+                )
             }
         };
-        tokio::task::spawn_blocking(work).await.unwrap_or_else(|error| Err(io::Error::other(error)))?;
+        tokio::task::spawn_blocking(work)
+            .await
+            .unwrap_or_else(|error| Err(io::Error::other(error)))?;
         self.kernel = next;
         Ok(())
     }

@@ -1,11 +1,12 @@
 //! The rules that enforce NetworkPolicies on packets that the node forwards.
 //!
-//! Maps lead from the address of each isolated pod to a chain with what it may send, and to another with what it may
-//! receive. The chains look up their peers in sets of addresses. Pods that no policy selects have no entry and are free,
-//! and so is the traffic of the node itself, which it does not forward.
+//! Maps lead from the address of each isolated pod to a chain with what it may send, and to another
+//! with what it may receive. The chains look up their peers in sets of addresses. Pods that no
+//! policy selects have no entry and are free, and so is the traffic of the node itself, which it
+//! does not forward.
 //!
-//! Services are translated before. So the rules see the pod and port that a connection really goes to, and the address
-//! of the pod that it comes from.
+//! Services are translated before. So the rules see the pod and port that a connection really goes
+//! to, and the address of the pod that it comes from.
 
 use std::io;
 
@@ -17,8 +18,8 @@ use super::table::{Changes, Element};
 use crate::network::services::kernel::{commit, port_key, protocol_number};
 use crate::runtime::network::nftables::Side::{self, Destination, Source};
 use crate::runtime::network::nftables::{
-    ADDRESS, Element as Entry, ElementValue, Expression as E, Hook, ID, PORT, PROTOCOL, Socket, Transaction, Value,
-    Verdict, protocol_and_port,
+    ADDRESS, Element as Entry, ElementValue, Expression as E, Hook, ID, PORT, PROTOCOL, Socket,
+    Transaction, Value, Verdict, protocol_and_port,
 };
 use crate::runtime::network::{kernel_families, policies_table_name};
 
@@ -28,7 +29,8 @@ const ITSELF: &str = "itself";
 const MEMBERS: &str = "members";
 const NAMED_PORTS: &str = "named-ports";
 
-/// One agent's tables, one for each address family. They exist only while a policy selects one of its pods.
+/// One agent's tables, one for each address family. They exist only while a policy selects one of
+/// its pods.
 #[derive(Debug)]
 pub struct PolicyRules {
     table: String,
@@ -36,13 +38,18 @@ pub struct PolicyRules {
 }
 
 impl PolicyRules {
-    /// Does not change anything yet: the rules of an earlier agent stay until [`replace`](Self::replace).
+    /// Does not change anything yet: the rules of an earlier agent stay until
+    /// [`replace`](Self::replace).
     #[must_use]
     pub fn new(bridge: &str) -> Self {
-        Self { table: policies_table_name(bridge), socket: None }
+        Self {
+            table: policies_table_name(bridge),
+            socket: None,
+        }
     }
 
-    /// Replaces the whole table at once, including that of an earlier agent. Allowed connections continue.
+    /// Replaces the whole table at once, including that of an earlier agent. Allowed connections
+    /// continue.
     ///
     /// # Errors
     /// If the kernel lacks a feature, or this process the permission.
@@ -90,33 +97,73 @@ impl PolicyRules {
 }
 
 fn add(transaction: &mut Transaction<'_>, changes: &Changes) {
-    changes.new_chains.iter().for_each(|chain| create_chain(transaction, chain));
+    changes
+        .new_chains
+        .iter()
+        .for_each(|chain| create_chain(transaction, chain));
     let family = transaction.family;
-    let entries = |all: &[Element]| Vec::from_iter(all.iter().filter(|element| element.family() == family).map(entry));
+    let entries = |all: &[Element]| {
+        Vec::from_iter(
+            all.iter()
+                .filter(|element| element.family() == family)
+                .map(entry),
+        )
+    };
     transaction.delete_elements(&entries(&changes.removed));
     transaction.add_elements(&entries(&changes.added));
-    changes.old_chains.iter().for_each(|chain| transaction.delete_chain(&chain_name(chain.name)));
+    changes
+        .old_chains
+        .iter()
+        .for_each(|chain| transaction.delete_chain(&chain_name(chain.name)));
 }
 
 fn create_hook(transaction: &mut Transaction<'_>, name: &str, map: &str, pod: Side) {
     let accept = [E::Verdict(Verdict::Accept)];
-    let forwarded = Hook { kind: "filter", point: libc::NF_INET_FORWARD, priority: libc::NF_IP_PRI_FILTER };
+    let forwarded = Hook {
+        kind: "filter",
+        point: libc::NF_INET_FORWARD,
+        priority: libc::NF_IP_PRI_FILTER,
+    };
     transaction.create_chain(name, Some(&forwarded));
-    // Packets of the client are always checked, so a connection ends when it is no longer allowed. Answers are not.
-    let is_answer = [E::Connection { key: libc::NFT_CT_DIRECTION, to: 0 }, E::Equal { from: 0, value: &[1] }];
+    // Packets of the client are always checked, so a connection ends when it is no longer allowed.
+    // Answers are not.
+    let is_answer = [
+        E::Connection {
+            key: libc::NFT_CT_DIRECTION,
+            to: 0,
+        },
+        E::Equal {
+            from: 0,
+            value: &[1],
+        },
+    ];
     transaction.add_rule(name, &[&is_answer[..], &accept].concat());
     // Errors about a connection.
     const RELATED: u32 = 1 << 2;
     let is_related = [
-        E::Connection { key: libc::NFT_CT_STATE, to: 0 },
-        E::Mask { register: 0, mask: RELATED, flip: 0 },
-        E::Different { from: 0, value: &[0; 4] },
+        E::Connection {
+            key: libc::NFT_CT_STATE,
+            to: 0,
+        },
+        E::Mask {
+            register: 0,
+            mask: RELATED,
+            flip: 0,
+        },
+        E::Different {
+            from: 0,
+            value: &[0; 4],
+        },
     ];
     transaction.add_rule(name, &[&is_related[..], &accept].concat());
     let is_itself = [
         E::Address(Source, 0),
         E::Address(Destination, transaction.width()),
-        E::Lookup { set: ITSELF, from: 0, to: None },
+        E::Lookup {
+            set: ITSELF,
+            from: 0,
+            to: None,
+        },
     ];
     transaction.add_rule(name, &[&is_itself[..], &accept].concat());
     transaction.add_rule(name, &[E::Address(pod, 0), E::Dispatch { map, from: 0 }]);
@@ -125,7 +172,10 @@ fn create_hook(transaction: &mut Transaction<'_>, name: &str, map: &str, pod: Si
 fn create_chain(transaction: &mut Transaction<'_>, chain: &Chain) {
     let name = chain_name(chain.name);
     transaction.create_chain(&name, None);
-    chain.steps.iter().for_each(|(when, action)| add_step(transaction, &name, *when, *action));
+    chain
+        .steps
+        .iter()
+        .for_each(|(when, action)| add_step(transaction, &name, *when, *action));
 }
 
 fn add_step(transaction: &mut Transaction<'_>, chain: &str, when: Match, action: Action) {
@@ -146,21 +196,51 @@ fn add_step(transaction: &mut Transaction<'_>, chain: &str, when: Match, action:
             transaction.add_rule(chain, &[E::Within(peer(direction), block), verdict]);
         }
         Match::PeerIn(direction, Id(id)) => {
-            let key = [E::Constant { to: 0, value: &id }, E::Address(peer(direction), 4)];
-            let lookup = E::Lookup { set: MEMBERS, from: 0, to: None };
+            let key = [
+                E::Constant { to: 0, value: &id },
+                E::Address(peer(direction), 4),
+            ];
+            let lookup = E::Lookup {
+                set: MEMBERS,
+                from: 0,
+                to: None,
+            };
             transaction.add_rule(chain, &[&key[..], &[lookup, verdict]].concat());
         }
         Match::PortWithin(protocol, first, last) => {
-            let (protocol, first, last) = (protocol_number(protocol), first.to_be_bytes(), last.to_be_bytes());
+            let (protocol, first, last) = (
+                protocol_number(protocol),
+                first.to_be_bytes(),
+                last.to_be_bytes(),
+            );
             let [load_protocol, load_port] = protocol_and_port(0);
-            let is_protocol = E::Equal { from: 0, value: &protocol[..1] };
-            let is_in_range = E::InRange { from: 1, first: &first, last: &last };
-            transaction.add_rule(chain, &[load_protocol, is_protocol, load_port, is_in_range, verdict]);
+            let is_protocol = E::Equal {
+                from: 0,
+                value: &protocol[..1],
+            };
+            let is_in_range = E::InRange {
+                from: 1,
+                first: &first,
+                last: &last,
+            };
+            transaction.add_rule(
+                chain,
+                &[load_protocol, is_protocol, load_port, is_in_range, verdict],
+            );
         }
         Match::PortIn(Id(id)) => {
             let [load_protocol, load_port] = protocol_and_port(4 + transaction.width());
-            let key = [E::Constant { to: 0, value: &id }, E::Address(Destination, 4), load_protocol, load_port];
-            let lookup = E::Lookup { set: NAMED_PORTS, from: 0, to: None };
+            let key = [
+                E::Constant { to: 0, value: &id },
+                E::Address(Destination, 4),
+                load_protocol,
+                load_port,
+            ];
+            let lookup = E::Lookup {
+                set: NAMED_PORTS,
+                from: 0,
+                to: None,
+            };
             transaction.add_rule(chain, &[&key[..], &[lookup, verdict]].concat());
         }
     }
@@ -185,17 +265,33 @@ fn map_of(direction: Direction) -> &'static str {
 }
 
 fn entry(element: &Element) -> Entry {
-    let new = |set, key: Vec<u8>| Entry { set, key, value: ElementValue::Nothing };
+    let new = |set, key: Vec<u8>| Entry {
+        set,
+        key,
+        value: ElementValue::Nothing,
+    };
     match element {
         Element::Isolated(direction, address, chain) => {
             let map = map_of(*direction);
-            let value = ElementValue::Verdict(Verdict::Goto(chain_name(Name(Kind::Pod(*direction), *chain))));
-            Entry { set: map, key: octets(*address), value }
+            let value = ElementValue::Verdict(Verdict::Goto(chain_name(Name(
+                Kind::Pod(*direction),
+                *chain,
+            ))));
+            Entry {
+                set: map,
+                key: octets(*address),
+                value,
+            }
         }
         Element::Itself(address) => new(ITSELF, octets(*address).repeat(2)),
         Element::Member(group, address) => new(MEMBERS, [&group.0[..], &octets(*address)].concat()),
         Element::Port(port, address, protocol, number) => {
-            let rest = [&octets(*address)[..], &protocol_number(*protocol), &port_key(*number)].concat();
+            let rest = [
+                &octets(*address)[..],
+                &protocol_number(*protocol),
+                &port_key(*number),
+            ]
+            .concat();
             new(NAMED_PORTS, [&port.0[..], &rest].concat())
         }
     }

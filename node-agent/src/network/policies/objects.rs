@@ -26,7 +26,8 @@ pub struct Pod {
 }
 
 impl Pod {
-    /// A pod of another node. `None` without an address, and on the host network, where it counts as a node.
+    /// A pod of another node. `None` without an address, and on the host network, where it counts
+    /// as a node.
     #[must_use]
     pub fn elsewhere(pod: &core::Pod) -> Option<Self> {
         let (spec, status) = (pod.spec.as_ref()?, pod.status.as_ref()?);
@@ -35,21 +36,39 @@ impl Pod {
         if is_over || spec.host_network == Some(true) {
             return None;
         }
-        let addresses = status.pod_ips.iter().flatten().map(|ip| ip.ip.as_str()).chain(status.pod_ip.as_deref());
-        let addresses: BTreeSet<IpAddr> = addresses.filter_map(|address| address.parse().ok()).collect();
+        let addresses = status
+            .pod_ips
+            .iter()
+            .flatten()
+            .map(|ip| ip.ip.as_str())
+            .chain(status.pod_ip.as_deref());
+        let addresses: BTreeSet<IpAddr> = addresses
+            .filter_map(|address| address.parse().ok())
+            .collect();
         (!addresses.is_empty()).then(|| Self::with_addresses(pod, Vec::from_iter(addresses)))
     }
 
     #[must_use]
     pub fn with_addresses(pod: &core::Pod, addresses: Vec<IpAddr>) -> Self {
         let spec = pod.spec.as_ref();
-        let restartable = |container: &&core::Container| container.restart_policy.as_deref() == Some("Always");
-        let sidecars = spec.iter().flat_map(|spec| spec.init_containers.iter().flatten()).filter(restartable);
-        let containers = spec.iter().flat_map(|spec| &spec.containers).chain(sidecars);
+        let restartable =
+            |container: &&core::Container| container.restart_policy.as_deref() == Some("Always");
+        let sidecars = spec
+            .iter()
+            .flat_map(|spec| spec.init_containers.iter().flatten())
+            .filter(restartable);
+        let containers = spec
+            .iter()
+            .flat_map(|spec| &spec.containers)
+            .chain(sidecars);
         let mut ports = BTreeMap::<_, BTreeSet<u16>>::new();
         for port in containers.flat_map(|container| container.ports.iter().flatten()) {
-            let (Some(name), Ok(number)) = (&port.name, u16::try_from(port.container_port)) else { continue };
-            let numbers = ports.entry((Protocol::parse(port.protocol.as_deref()), name.clone())).or_default();
+            let (Some(name), Ok(number)) = (&port.name, u16::try_from(port.container_port)) else {
+                continue;
+            };
+            let numbers = ports
+                .entry((Protocol::parse(port.protocol.as_deref()), name.clone()))
+                .or_default();
             if numbers.len() < POLICY_PORTS_PER_NAME_MAX {
                 numbers.insert(number);
             }
@@ -73,7 +92,10 @@ pub struct Policy {
 }
 
 /// Peers and ports.
-type Written<'a> = (&'a [networking::NetworkPolicyPeer], &'a [networking::NetworkPolicyPort]);
+type Written<'a> = (
+    &'a [networking::NetworkPolicyPeer],
+    &'a [networking::NetworkPolicyPort],
+);
 
 impl Policy {
     /// A policy past a limit is [closed](Self::closed).
@@ -83,8 +105,13 @@ impl Policy {
             return Self::closed(policy);
         }
         let namespace = policy.metadata.namespace.as_deref().unwrap_or_default();
-        let rule = |(from, to): Written<'_>| Rule { peers: peers(namespace, from), ports: ports(to) };
-        Self::with_rules(policy, |direction| written(policy, direction).into_iter().map(rule).collect())
+        let rule = |(from, to): Written<'_>| Rule {
+            peers: peers(namespace, from),
+            ports: ports(to),
+        };
+        Self::with_rules(policy, |direction| {
+            written(policy, direction).into_iter().map(rule).collect()
+        })
     }
 
     /// Isolates the same pods, but allows nothing.
@@ -92,20 +119,32 @@ impl Policy {
         Self::with_rules(policy, |_| BTreeSet::new())
     }
 
-    fn with_rules(policy: &networking::NetworkPolicy, rules: impl Fn(Direction) -> BTreeSet<Rule>) -> Self {
+    fn with_rules(
+        policy: &networking::NetworkPolicy,
+        rules: impl Fn(Direction) -> BTreeSet<Rule>,
+    ) -> Self {
         let spec = policy.spec.as_ref();
-        let types = spec.and_then(|spec| spec.policy_types.as_deref()).unwrap_or_default();
+        let types = spec
+            .and_then(|spec| spec.policy_types.as_deref())
+            .unwrap_or_default();
         let has = |name: &str| types.iter().any(|each| each == name);
         // The defaults, which the API server usually fills in.
         let is_ingress = types.is_empty() || has("Ingress");
-        let is_egress = has("Egress") || (types.is_empty() && !written(policy, Direction::Egress).is_empty());
-        let directions = [is_ingress.then_some(Direction::Ingress), is_egress.then_some(Direction::Egress)];
+        let is_egress =
+            has("Egress") || (types.is_empty() && !written(policy, Direction::Egress).is_empty());
+        let directions = [
+            is_ingress.then_some(Direction::Ingress),
+            is_egress.then_some(Direction::Egress),
+        ];
         let mut chains = Chains::default();
         let entry = |direction| (direction, chains.add_policy(direction, rules(direction)));
         let entries = directions.into_iter().flatten().map(entry).collect();
         Self {
             namespace: policy.metadata.namespace.clone().unwrap_or_default(),
-            selector: spec.and_then(|spec| spec.pod_selector.as_ref()).map(Selector::new).unwrap_or_default(),
+            selector: spec
+                .and_then(|spec| spec.pod_selector.as_ref())
+                .map(Selector::new)
+                .unwrap_or_default(),
             entries,
             chains,
         }
@@ -114,24 +153,49 @@ impl Policy {
 
 /// Says which limit a policy exceeds.
 pub(super) fn excess(policy: &networking::NetworkPolicy) -> Option<String> {
-    let rules = [written(policy, Direction::Ingress), written(policy, Direction::Egress)].concat();
-    let blocks = rules.iter().flat_map(|(peers, _)| *peers).filter_map(|peer| peer.ip_block.as_ref());
-    let exceptions = blocks.flat_map(|block| block.except.iter().flatten()).count();
-    let entries = exceptions + rules.iter().map(|(peers, ports)| peers.len() + ports.len()).sum::<usize>();
-    let sizes =
-        [(rules.len(), POLICY_RULES_MAX, "rules"), (entries, POLICY_ENTRIES_MAX, "peers, ports and exceptions")];
+    let rules = [
+        written(policy, Direction::Ingress),
+        written(policy, Direction::Egress),
+    ]
+    .concat();
+    let blocks = rules
+        .iter()
+        .flat_map(|(peers, _)| *peers)
+        .filter_map(|peer| peer.ip_block.as_ref());
+    let exceptions = blocks
+        .flat_map(|block| block.except.iter().flatten())
+        .count();
+    let entries = exceptions
+        + rules
+            .iter()
+            .map(|(peers, ports)| peers.len() + ports.len())
+            .sum::<usize>();
+    let sizes = [
+        (rules.len(), POLICY_RULES_MAX, "rules"),
+        (entries, POLICY_ENTRIES_MAX, "peers, ports and exceptions"),
+    ];
     let (count, max, what) = sizes.into_iter().find(|(count, max, _)| count > max)?;
-    Some(format!("the policy allows nothing: it has {count} {what}, and the limit is {max}"))
+    Some(format!(
+        "the policy allows nothing: it has {count} {what}, and the limit is {max}"
+    ))
 }
 
 fn written(policy: &networking::NetworkPolicy, direction: Direction) -> Vec<Written<'_>> {
     fn all<T>(list: &Option<Vec<T>>) -> &[T] {
         list.as_deref().unwrap_or_default()
     }
-    let Some(spec) = &policy.spec else { return Vec::new() };
+    let Some(spec) = &policy.spec else {
+        return Vec::new();
+    };
     match direction {
-        Direction::Ingress => all(&spec.ingress).iter().map(|rule| (all(&rule.from), all(&rule.ports))).collect(),
-        Direction::Egress => all(&spec.egress).iter().map(|rule| (all(&rule.to), all(&rule.ports))).collect(),
+        Direction::Ingress => all(&spec.ingress)
+            .iter()
+            .map(|rule| (all(&rule.from), all(&rule.ports)))
+            .collect(),
+        Direction::Egress => all(&spec.egress)
+            .iter()
+            .map(|rule| (all(&rule.to), all(&rule.ports)))
+            .collect(),
     }
 }
 
@@ -139,15 +203,26 @@ fn peers(namespace: &str, written: &[networking::NetworkPolicyPeer]) -> Option<P
     let mut peers = Peers::default();
     for peer in written {
         if let Some(block) = &peer.ip_block {
-            let except = block.except.iter().flatten().filter_map(|text| Network::parse(text)).collect();
-            peers.blocks.extend(Network::parse(&block.cidr).map(|block| (block, except)));
+            let except = block
+                .except
+                .iter()
+                .flatten()
+                .filter_map(|text| Network::parse(text))
+                .collect();
+            peers
+                .blocks
+                .extend(Network::parse(&block.cidr).map(|block| (block, except)));
             continue;
         }
         let namespaces = match &peer.namespace_selector {
             Some(selector) => Namespaces::Labelled(Selector::new(selector)),
             None => Namespaces::One(namespace.to_owned()),
         };
-        let pods = peer.pod_selector.as_ref().map(Selector::new).unwrap_or_default();
+        let pods = peer
+            .pod_selector
+            .as_ref()
+            .map(Selector::new)
+            .unwrap_or_default();
         peers.groups.insert(PodGroup { namespaces, pods });
     }
     (!written.is_empty()).then_some(peers)
@@ -161,8 +236,10 @@ fn ports(written: &[networking::NetworkPolicyPort]) -> Option<Ports> {
             None => ports.ranges.extend([(protocol, 0, u16::MAX)]),
             Some(IntOrString::String(name)) => ports.names.extend([(protocol, name.clone())]),
             Some(IntOrString::Int(first)) => {
-                if let (Ok(first), Ok(last)) = (u16::try_from(*first), u16::try_from(port.end_port.unwrap_or(*first)))
-                    && first <= last
+                if let (Ok(first), Ok(last)) = (
+                    u16::try_from(*first),
+                    u16::try_from(port.end_port.unwrap_or(*first)),
+                ) && first <= last
                 {
                     ports.ranges.insert((protocol, first, last));
                 }

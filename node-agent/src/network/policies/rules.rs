@@ -49,7 +49,9 @@ impl PodGroup {
     pub fn contains(&self, pod: &Pod, namespace: Option<&Labels>) -> bool {
         let is_in_namespace = match &self.namespaces {
             Namespaces::One(name) => *name == pod.namespace,
-            Namespaces::Labelled(selector) => namespace.is_some_and(|labels| selector.matches(labels)),
+            Namespaces::Labelled(selector) => {
+                namespace.is_some_and(|labels| selector.matches(labels))
+            }
         };
         is_in_namespace && self.pods.matches(&pod.labels)
     }

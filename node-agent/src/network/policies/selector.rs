@@ -14,14 +14,21 @@ pub struct Selector(BTreeSet<LabelTerm>);
 impl Selector {
     #[must_use]
     pub fn new(selector: &LabelSelector) -> Self {
-        let equal = selector.match_labels.iter().flatten().map(|(key, value)| LabelTerm::new(key, "In", [value]));
+        let equal = selector
+            .match_labels
+            .iter()
+            .flatten()
+            .map(|(key, value)| LabelTerm::new(key, "In", [value]));
         let others = selector.match_expressions.iter().flatten();
-        let others = others.map(|term| LabelTerm::new(&term.key, &term.operator, term.values.iter().flatten()));
+        let others = others
+            .map(|term| LabelTerm::new(&term.key, &term.operator, term.values.iter().flatten()));
         Self(equal.chain(others).collect())
     }
 
     #[must_use]
     pub fn matches(&self, labels: &Labels) -> bool {
-        self.0.iter().all(|term| term.matches(labels.get(&term.key).map(String::as_str)))
+        self.0
+            .iter()
+            .all(|term| term.matches(labels.get(&term.key).map(String::as_str)))
     }
 }

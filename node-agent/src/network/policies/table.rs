@@ -1,4 +1,5 @@
-//! The elements of the kernel's tables, and their changes when a policy, a pod or a namespace changes.
+//! The elements of the kernel's tables, and their changes when a policy, a pod or a namespace
+//! changes.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::IpAddr;
@@ -27,7 +28,10 @@ pub enum Element {
 impl Element {
     #[must_use]
     pub fn family(&self) -> Family {
-        let (Self::Isolated(_, pod, _) | Self::Itself(pod) | Self::Member(_, pod) | Self::Port(_, pod, ..)) = self;
+        let (Self::Isolated(_, pod, _)
+        | Self::Itself(pod)
+        | Self::Member(_, pod)
+        | Self::Port(_, pod, ..)) = self;
         Family::of(*pod)
     }
 }
@@ -44,7 +48,12 @@ pub struct Changes {
 impl Changes {
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        let Self { new_chains, removed, added, old_chains } = self;
+        let Self {
+            new_chains,
+            removed,
+            added,
+            old_chains,
+        } = self;
         new_chains.is_empty() && old_chains.is_empty() && removed.is_empty() && added.is_empty()
     }
 }
@@ -58,7 +67,8 @@ struct Entry {
     elements: Vec<Element>,
 }
 
-/// Objects are set and removed one by one. [`update`](Self::update) then returns what that changes in the kernel.
+/// Objects are set and removed one by one. [`update`](Self::update) then returns what that changes
+/// in the kernel.
 #[derive(Debug, Default)]
 pub struct Table {
     /// By `NAMESPACE/NAME`.
@@ -106,7 +116,12 @@ impl Table {
             Some(entry) if entry.pod == pod && entry.is_own == is_own => return,
             Some(entry) => (entry.pod, entry.is_own) = (pod, is_own),
             None => {
-                let entry = Entry { pod, is_own, chains: Vec::new(), elements: Vec::new() };
+                let entry = Entry {
+                    pod,
+                    is_own,
+                    chains: Vec::new(),
+                    elements: Vec::new(),
+                };
                 self.pods.insert(uid.to_owned(), entry);
             }
         }
@@ -131,18 +146,26 @@ impl Table {
 
     /// Uids of the pods of other nodes.
     pub fn other_pods(&self) -> impl Iterator<Item = &String> {
-        self.pods.iter().filter(|(_, entry)| !entry.is_own).map(|(uid, _)| uid)
+        self.pods
+            .iter()
+            .filter(|(_, entry)| !entry.is_own)
+            .map(|(uid, _)| uid)
     }
 
     /// The addresses of a pod on this node.
     #[must_use]
     pub fn own_addresses(&self, uid: &str) -> Option<Vec<IpAddr>> {
-        self.pods.get(uid).filter(|entry| entry.is_own).map(|entry| entry.pod.addresses.clone())
+        self.pods
+            .get(uid)
+            .filter(|entry| entry.is_own)
+            .map(|entry| entry.pod.addresses.clone())
     }
 
     #[must_use]
     pub fn is_isolated(&self, uid: &str) -> bool {
-        self.pods.get(uid).is_some_and(|entry| !entry.chains.is_empty())
+        self.pods
+            .get(uid)
+            .is_some_and(|entry| !entry.chains.is_empty())
     }
 
     /// Whether the kernel needs no rules, as of the last update.
@@ -169,7 +192,11 @@ impl Table {
             changes.old_chains.reverse();
         }
         let some = std::mem::take(&mut self.stale);
-        let stale = if std::mem::take(&mut self.are_all_stale) { self.pods.keys().cloned().collect() } else { some };
+        let stale = if std::mem::take(&mut self.are_all_stale) {
+            self.pods.keys().cloned().collect()
+        } else {
+            some
+        };
         stale.iter().for_each(|uid| self.renew(uid));
         for (element, was_there) in std::mem::take(&mut self.touched) {
             match (was_there, self.uses.contains_key(&element)) {
@@ -186,7 +213,11 @@ impl Table {
     pub fn contents(&self) -> Changes {
         let mut added: Vec<Element> = self.uses.keys().copied().collect();
         added.sort_unstable();
-        Changes { new_chains: missing(&self.known, &Chains::default()), added, ..Changes::default() }
+        Changes {
+            new_chains: missing(&self.known, &Chains::default()),
+            added,
+            ..Changes::default()
+        }
     }
 
     fn find_chains(&mut self) {
@@ -197,9 +228,14 @@ impl Table {
         let mut included = BTreeSet::new();
         for (uid, entry) in self.pods.iter_mut().filter(|(_, entry)| entry.is_own) {
             let folder = format!("{}/", entry.pod.namespace);
-            let policies = self.policies.range(folder.clone()..).take_while(|(name, _)| name.starts_with(&folder));
+            let policies = self
+                .policies
+                .range(folder.clone()..)
+                .take_while(|(name, _)| name.starts_with(&folder));
             let mut selecting = BTreeMap::<Direction, BTreeSet<Name>>::new();
-            for (name, policy) in policies.filter(|(_, policy)| policy.selector.matches(&entry.pod.labels)) {
+            for (name, policy) in
+                policies.filter(|(_, policy)| policy.selector.matches(&entry.pod.labels))
+            {
                 if included.insert(name) {
                     self.chains.include(&policy.chains);
                 }
@@ -207,7 +243,8 @@ impl Table {
                     selecting.entry(*direction).or_default().insert(*chain);
                 }
             }
-            let add = |(direction, policies)| (direction, self.chains.add_pod(direction, policies).1);
+            let add =
+                |(direction, policies)| (direction, self.chains.add_pod(direction, policies).1);
             let chains: Vec<(Direction, Id)> = selecting.into_iter().map(add).collect();
             if entry.chains != chains {
                 entry.chains = chains;
@@ -218,16 +255,24 @@ impl Table {
 
     /// Finds the elements of a pod again.
     fn renew(&mut self, uid: &str) {
-        let Some(entry) = self.pods.get(uid) else { return };
-        let elements: Vec<Element> =
-            entry.pod.addresses.iter().flat_map(|address| self.elements(entry, *address)).collect();
+        let Some(entry) = self.pods.get(uid) else {
+            return;
+        };
+        let elements: Vec<Element> = entry
+            .pod
+            .addresses
+            .iter()
+            .flat_map(|address| self.elements(entry, *address))
+            .collect();
         let entry = self.pods.get_mut(uid).expect("invariant: found above");
         let old = std::mem::replace(&mut entry.elements, elements.clone());
         self.count(&old, &elements);
     }
 
     fn elements(&self, Entry { pod, chains, .. }: &Entry, address: IpAddr) -> Vec<Element> {
-        let chains = chains.iter().map(|(direction, id)| Element::Isolated(*direction, address, *id));
+        let chains = chains
+            .iter()
+            .map(|(direction, id)| Element::Isolated(*direction, address, *id));
         let mut elements: Vec<Element> = chains.collect();
         elements.extend((!elements.is_empty()).then_some(Element::Itself(address)));
         let namespace = self.namespaces.get(&pod.namespace);
@@ -238,8 +283,15 @@ impl Table {
                     elements.extend(is_member.then_some(Element::Member(*id, address)));
                 }
                 Set::Ports(names) => {
-                    for ((protocol, _), numbers) in names.iter().filter_map(|name| pod.ports.get_key_value(name)) {
-                        elements.extend(numbers.iter().map(|number| Element::Port(*id, address, *protocol, *number)));
+                    for ((protocol, _), numbers) in names
+                        .iter()
+                        .filter_map(|name| pod.ports.get_key_value(name))
+                    {
+                        elements.extend(
+                            numbers
+                                .iter()
+                                .map(|number| Element::Port(*id, address, *protocol, *number)),
+                        );
                     }
                 }
             }
@@ -255,7 +307,10 @@ impl Table {
         }
         for element in old {
             self.touched.entry(*element).or_insert(true);
-            let uses = self.uses.get_mut(element).expect("invariant: elements in use are counted");
+            let uses = self
+                .uses
+                .get_mut(element)
+                .expect("invariant: elements in use are counted");
             *uses -= 1;
             if *uses == 0 {
                 self.uses.remove(element);
@@ -266,5 +321,9 @@ impl Table {
 
 /// The chains of `all` that are not in `others`. Those that others refer to come first.
 fn missing(all: &Chains, others: &Chains) -> Vec<Arc<Chain>> {
-    all.by_name.values().filter(|chain| !others.by_name.contains_key(&chain.name)).cloned().collect()
+    all.by_name
+        .values()
+        .filter(|chain| !others.by_name.contains_key(&chain.name))
+        .cloned()
+        .collect()
 }

@@ -1,4 +1,5 @@
-//! Which connections are possible. Each policy is followed by a table: source, destination, port, and whether they connect.
+//! Which connections are possible. Each policy is followed by a table: source, destination, port,
+//! and whether they connect.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -14,29 +15,49 @@ use super::table::{Changes, Element, Table};
 use crate::network::services::Protocol;
 
 /// Namespace, name, node, address, and ports.
-type PodRow = (&'static str, &'static str, u8, [u8; 4], &'static [(&'static str, &'static str, u16)]);
+type PodRow = (
+    &'static str,
+    &'static str,
+    u8,
+    [u8; 4],
+    &'static [(&'static str, &'static str, u16)],
+);
 
 /// Pods have their name as the label `app`.
 const PODS: &[PodRow] = &[
     ("shop", "web", 1, [10, 1, 0, 2], &[("http", "TCP", 80)]),
-    ("shop", "api", 1, [10, 1, 0, 3], &[("http", "TCP", 8080), ("dns", "UDP", 53)]),
+    (
+        "shop",
+        "api",
+        1,
+        [10, 1, 0, 3],
+        &[("http", "TCP", 8080), ("dns", "UDP", 53)],
+    ),
     ("shop", "db", 2, [10, 2, 0, 2], &[("sql", "TCP", 5432)]),
     ("bank", "card", 2, [10, 2, 0, 3], &[("http", "TCP", 9000)]),
     ("bank", "web-bank", 1, [10, 1, 0, 4], &[("http", "TCP", 80)]),
     ("ops", "log", 2, [10, 2, 0, 4], &[]),
 ];
 
-const NAMESPACES: &[(&str, &str, &str)] =
-    &[("shop", "team", "retail"), ("bank", "team", "money"), ("ops", "admin", "yes")];
+const NAMESPACES: &[(&str, &str, &str)] = &[
+    ("shop", "team", "retail"),
+    ("bank", "team", "money"),
+    ("ops", "admin", "yes"),
+];
 
 /// Hosts outside of the cluster.
-const HOSTS: &[(&str, [u8; 4])] =
-    &[("office", [192, 0, 2, 10]), ("guest", [192, 0, 2, 200]), ("internet", [198, 51, 100, 7])];
+const HOSTS: &[(&str, [u8; 4])] = &[
+    ("office", [192, 0, 2, 10]),
+    ("guest", [192, 0, 2, 200]),
+    ("internet", [198, 51, 100, 7]),
+];
 
 fn address(name: &str) -> IpAddr {
     let pod = PODS.iter().find(|pod| pod.1 == name).map(|pod| pod.3);
     let host = HOSTS.iter().find(|host| host.0 == name).map(|host| host.1);
-    pod.or(host).unwrap_or_else(|| panic!("nobody is called {name}")).into()
+    pod.or(host)
+        .unwrap_or_else(|| panic!("nobody is called {name}"))
+        .into()
 }
 
 fn pod((namespace, name, _, address, ports): &PodRow) -> Pod {
@@ -53,20 +74,34 @@ fn pod((namespace, name, _, address, ports): &PodRow) -> Pod {
 }
 
 fn policy(namespace: &str, spec: &Value) -> Policy {
-    Policy::new(&serde_json::from_value(json!({"metadata": {"namespace": namespace}, "spec": spec})).unwrap())
+    Policy::new(
+        &serde_json::from_value(json!({"metadata": {"namespace": namespace}, "spec": spec}))
+            .unwrap(),
+    )
 }
 
 /// The rules on one of the two nodes.
 fn table(node: u8, policies: &[(&str, Value)]) -> Table {
     let mut table = Table::default();
     for (number, (namespace, spec)) in policies.iter().enumerate() {
-        table.set_policy(&format!("{namespace}/{number}"), Some(policy(namespace, spec)));
+        table.set_policy(
+            &format!("{namespace}/{number}"),
+            Some(policy(namespace, spec)),
+        );
     }
     for (name, key, value) in NAMESPACES {
         let labels = [("kubernetes.io/metadata.name", name), (key, value)];
-        table.set_namespace(name, Some(labels.map(|(key, value)| (key.to_owned(), (*value).to_owned())).into()));
+        table.set_namespace(
+            name,
+            Some(
+                labels
+                    .map(|(key, value)| (key.to_owned(), (*value).to_owned()))
+                    .into(),
+            ),
+        );
     }
-    PODS.iter().for_each(|each| table.set_pod(each.1, pod(each), each.2 == node));
+    PODS.iter()
+        .for_each(|each| table.set_pod(each.1, pod(each), each.2 == node));
     table.update();
     table
 }
@@ -88,7 +123,14 @@ struct Node {
 impl Node {
     fn new(table: &Table) -> Self {
         let contents = table.contents();
-        Self { chains: contents.new_chains.iter().map(|chain| (chain.name, chain.clone())).collect(), contents }
+        Self {
+            chains: contents
+                .new_chains
+                .iter()
+                .map(|chain| (chain.name, chain.clone()))
+                .collect(),
+            contents,
+        }
     }
 
     fn has(&self, element: Element) -> bool {
@@ -96,21 +138,44 @@ impl Node {
     }
 
     fn forwards(&self, packet: Packet) -> bool {
-        let Packet { source, destination, .. } = packet;
+        let Packet {
+            source,
+            destination,
+            ..
+        } = packet;
         let is_itself = source == destination && self.has(Element::Itself(source));
         is_itself
-            || [(Direction::Egress, source), (Direction::Ingress, destination)].into_iter().all(|(direction, pod)| {
-                let chain = self.contents.added.iter().find_map(|element| match element {
-                    Element::Isolated(of, address, chain) if (*of, *address) == (direction, pod) => Some(chain),
-                    _ => None,
-                });
-                chain.is_none_or(|chain| self.verdict(Name(Kind::Pod(direction), *chain), packet) != Some(false))
+            || [
+                (Direction::Egress, source),
+                (Direction::Ingress, destination),
+            ]
+            .into_iter()
+            .all(|(direction, pod)| {
+                let chain = self
+                    .contents
+                    .added
+                    .iter()
+                    .find_map(|element| match element {
+                        Element::Isolated(of, address, chain)
+                            if (*of, *address) == (direction, pod) =>
+                        {
+                            Some(chain)
+                        }
+                        _ => None,
+                    });
+                chain.is_none_or(|chain| {
+                    self.verdict(Name(Kind::Pod(direction), *chain), packet) != Some(false)
+                })
             })
     }
 
     /// Whether the chain accepts or drops the packet. `None` if it returns.
     fn verdict(&self, chain: Name, packet: Packet) -> Option<bool> {
-        for (_, action) in self.chains[&chain].steps.iter().filter(|(when, _)| self.matches(*when, packet)) {
+        for (_, action) in self.chains[&chain]
+            .steps
+            .iter()
+            .filter(|(when, _)| self.matches(*when, packet))
+        {
             match action {
                 Action::Accept => return Some(true),
                 Action::Drop => return Some(false),
@@ -125,44 +190,90 @@ impl Node {
         None
     }
 
-    fn matches(&self, when: Match, Packet { source, destination, port }: Packet) -> bool {
-        let peer = |direction| if direction == Direction::Ingress { source } else { destination };
+    fn matches(
+        &self,
+        when: Match,
+        Packet {
+            source,
+            destination,
+            port,
+        }: Packet,
+    ) -> bool {
+        let peer = |direction| {
+            if direction == Direction::Ingress {
+                source
+            } else {
+                destination
+            }
+        };
         match when {
             Match::Always => true,
             Match::PeerWithin(direction, block) => block.contains(peer(direction)),
             Match::PeerIn(direction, set) => self.has(Element::Member(set, peer(direction))),
-            Match::PortWithin(of, first, last) => {
-                port.is_some_and(|(protocol, port)| of == protocol && (first..=last).contains(&port))
-            }
-            Match::PortIn(set) => {
-                port.is_some_and(|(protocol, port)| self.has(Element::Port(set, destination, protocol, port)))
-            }
+            Match::PortWithin(of, first, last) => port
+                .is_some_and(|(protocol, port)| of == protocol && (first..=last).contains(&port)),
+            Match::PortIn(set) => port.is_some_and(|(protocol, port)| {
+                self.has(Element::Port(set, destination, protocol, port))
+            }),
         }
     }
 
-    /// The steps that the kernel visits when it checks a chain: those of another one again for each jump to it.
+    /// The steps that the kernel visits when it checks a chain: those of another one again for each
+    /// jump to it.
     fn visited(&self, chain: Name) -> usize {
-        let below = |(_, action): &(Match, Action)| if let Action::Jump(to) = action { self.visited(*to) } else { 0 };
-        self.chains[&chain].steps.iter().map(|step| 1 + below(step)).sum()
+        let below = |(_, action): &(Match, Action)| {
+            if let Action::Jump(to) = action {
+                self.visited(*to)
+            } else {
+                0
+            }
+        };
+        self.chains[&chain]
+            .steps
+            .iter()
+            .map(|step| 1 + below(step))
+            .sum()
     }
 }
 
 /// Compares `expected` with the verdicts of both nodes. Lines are `SOURCE DESTINATION PORT yes|no`.
 fn check(policies: &[(&str, Value)], expected: &str) {
     let nodes = [1, 2].map(|node| Node::new(&table(node, policies)));
-    let lines = expected.lines().map(str::trim).filter(|line| !line.is_empty());
+    let lines = expected
+        .lines()
+        .map(str::trim)
+        .filter(|line| !line.is_empty());
     let actual = lines.clone().map(|line| {
-        let [source, destination, port, _] = line.split_whitespace().collect::<Vec<_>>()[..] else { panic!("{line}") };
+        let [source, destination, port, _] = line.split_whitespace().collect::<Vec<_>>()[..] else {
+            panic!("{line}")
+        };
         let (number, protocol) = port.split_once('/').unwrap_or((port, "TCP"));
-        let port = number.parse().ok().map(|number| (Protocol::parse(Some(protocol)), number));
-        let packet = Packet { source: address(source), destination: address(destination), port };
-        let verdict = if nodes.iter().all(|node| node.forwards(packet)) { "yes" } else { "no" };
+        let port = number
+            .parse()
+            .ok()
+            .map(|number| (Protocol::parse(Some(protocol)), number));
+        let packet = Packet {
+            source: address(source),
+            destination: address(destination),
+            port,
+        };
+        let verdict = if nodes.iter().all(|node| node.forwards(packet)) {
+            "yes"
+        } else {
+            "no"
+        };
         format!("{} {verdict}", line.rsplit_once(' ').unwrap().0.trim_end())
     });
     let plain = |line: &str| line.split_whitespace().collect::<Vec<_>>().join(" ");
-    let (actual, expected): (Vec<String>, Vec<String>) =
-        (actual.map(|line| plain(&line)).collect(), lines.map(plain).collect());
-    assert_eq!(actual.join("\n"), expected.join("\n"), "\nwith {policies:#?}");
+    let (actual, expected): (Vec<String>, Vec<String>) = (
+        actual.map(|line| plain(&line)).collect(),
+        lines.map(plain).collect(),
+    );
+    assert_eq!(
+        actual.join("\n"),
+        expected.join("\n"),
+        "\nwith {policies:#?}"
+    );
 }
 
 fn app(name: &str) -> Value {
@@ -199,7 +310,10 @@ fn a_selected_pod_is_isolated_in_the_directions_of_the_policy() {
          card     web      80      yes",
     );
     check(
-        &[("shop", json!({"podSelector": app("db"), "policyTypes": ["Egress"]}))],
+        &[(
+            "shop",
+            json!({"podSelector": app("db"), "policyTypes": ["Egress"]}),
+        )],
         "web      db       5432    yes
          db       web      80      no
          db       card     9000    no
@@ -207,13 +321,19 @@ fn a_selected_pod_is_isolated_in_the_directions_of_the_policy() {
          db       db       5432    yes",
     );
     check(
-        &[("shop", json!({"podSelector": app("db"), "policyTypes": ["Ingress", "Egress"]}))],
+        &[(
+            "shop",
+            json!({"podSelector": app("db"), "policyTypes": ["Ingress", "Egress"]}),
+        )],
         "web      db       5432    no
          db       web      80      no",
     );
     // Without `policyTypes`, rules for egress isolate in both directions.
     check(
-        &[("shop", json!({"podSelector": app("db"), "egress": [{"to": [{"podSelector": app("web")}]}]}))],
+        &[(
+            "shop",
+            json!({"podSelector": app("db"), "egress": [{"to": [{"podSelector": app("web")}]}]}),
+        )],
         "web      db       5432    no
          db       web      80      yes
          db       api      8080    no",
@@ -241,21 +361,30 @@ fn an_empty_selector_selects_the_namespace() {
 fn peers_are_found_by_pod_and_namespace() {
     // Only in the policy's namespace.
     check(
-        &[("shop", json!({"podSelector": app("db"), "ingress": [{"from": [{"podSelector": {}}]}]}))],
+        &[(
+            "shop",
+            json!({"podSelector": app("db"), "ingress": [{"from": [{"podSelector": {}}]}]}),
+        )],
         "web      db       5432    yes
          api      db       5432    yes
          card     db       5432    no
          internet db       5432    no",
     );
     check(
-        &[("shop", json!({"podSelector": app("db"), "ingress": [{"from": [{"namespaceSelector": team("money")}]}]}))],
+        &[(
+            "shop",
+            json!({"podSelector": app("db"), "ingress": [{"from": [{"namespaceSelector": team("money")}]}]}),
+        )],
         "card     db       5432    yes
          web-bank db       5432    yes
          web      db       5432    no
          log      db       5432    no",
     );
     check(
-        &[("shop", json!({"podSelector": app("db"), "ingress": [{"from": [{"namespaceSelector": {}}]}]}))],
+        &[(
+            "shop",
+            json!({"podSelector": app("db"), "ingress": [{"from": [{"namespaceSelector": {}}]}]}),
+        )],
         "card     db       5432    yes
          web      db       5432    yes
          log      db       5432    yes
@@ -264,7 +393,10 @@ fn peers_are_found_by_pod_and_namespace() {
     // Both at once: these pods in these namespaces.
     let both = json!({"namespaceSelector": team("money"), "podSelector": app("card")});
     check(
-        &[("shop", json!({"podSelector": app("db"), "ingress": [{"from": [both]}]}))],
+        &[(
+            "shop",
+            json!({"podSelector": app("db"), "ingress": [{"from": [both]}]}),
+        )],
         "card     db       5432    yes
          web-bank db       5432    no
          web      db       5432    no",
@@ -272,7 +404,10 @@ fn peers_are_found_by_pod_and_namespace() {
     // One after the other: either is enough.
     let either = json!([{"namespaceSelector": team("money")}, {"podSelector": app("web")}]);
     check(
-        &[("shop", json!({"podSelector": app("db"), "ingress": [{"from": either}]}))],
+        &[(
+            "shop",
+            json!({"podSelector": app("db"), "ingress": [{"from": either}]}),
+        )],
         "card     db       5432    yes
          web-bank db       5432    yes
          web      db       5432    yes
@@ -285,7 +420,10 @@ fn selectors_have_all_operators() {
     let of = |operator: &str, values: Value| {
         let requirement = json!({"key": "team", "operator": operator, "values": values});
         let from = json!([{"namespaceSelector": {"matchExpressions": [requirement]}}]);
-        [("shop", json!({"podSelector": app("db"), "ingress": [{"from": from}]}))]
+        [(
+            "shop",
+            json!({"podSelector": app("db"), "ingress": [{"from": from}]}),
+        )]
     };
     check(
         &of("In", json!(["money", "other"])),
@@ -317,7 +455,10 @@ fn selectors_have_all_operators() {
 fn blocks_have_exceptions() {
     let office = json!({"ipBlock": {"cidr": "192.0.2.0/24", "except": ["192.0.2.128/25"]}});
     check(
-        &[("shop", json!({"podSelector": app("web"), "ingress": [{"from": [office]}]}))],
+        &[(
+            "shop",
+            json!({"podSelector": app("web"), "ingress": [{"from": [office]}]}),
+        )],
         "office   web      80      yes
          guest    web      80      no
          internet web      80      no
@@ -325,7 +466,10 @@ fn blocks_have_exceptions() {
     );
     let world = json!({"ipBlock": {"cidr": "0.0.0.0/0", "except": ["10.0.0.0/8"]}});
     check(
-        &[("shop", json!({"podSelector": app("web"), "policyTypes": ["Egress"], "egress": [{"to": [world]}]}))],
+        &[(
+            "shop",
+            json!({"podSelector": app("web"), "policyTypes": ["Egress"], "egress": [{"to": [world]}]}),
+        )],
         "web      internet 443     yes
          web      guest    443     yes
          web      db       5432    no
@@ -334,7 +478,10 @@ fn blocks_have_exceptions() {
     // Pods have addresses, too. IPv6 matches none of them.
     let blocks = json!([{"ipBlock": {"cidr": "10.2.0.3/32"}}, {"ipBlock": {"cidr": "::/0"}}]);
     check(
-        &[("shop", json!({"podSelector": app("web"), "ingress": [{"from": blocks}]}))],
+        &[(
+            "shop",
+            json!({"podSelector": app("web"), "ingress": [{"from": blocks}]}),
+        )],
         "card     web      80      yes
          log      web      80      no
          office   web      80      no",
@@ -343,9 +490,16 @@ fn blocks_have_exceptions() {
 
 #[test]
 fn ports_are_numbers_names_or_ranges() {
-    let ports = |ports: Value| [("shop", json!({"podSelector": {}, "ingress": [{"ports": ports}]}))];
+    let ports = |ports: Value| {
+        [(
+            "shop",
+            json!({"podSelector": {}, "ingress": [{"ports": ports}]}),
+        )]
+    };
     check(
-        &ports(json!([{"port": 80}, {"port": 53, "protocol": "UDP"}, {"port": 7, "protocol": "SCTP"}])),
+        &ports(
+            json!([{"port": 80}, {"port": 53, "protocol": "UDP"}, {"port": 7, "protocol": "SCTP"}]),
+        ),
         "card     web      80      yes
          card     web      81      no
          card     web      80/UDP  no
@@ -388,7 +542,10 @@ fn ports_are_numbers_names_or_ranges() {
 fn ports_of_outgoing_connections_are_the_peers() {
     let to = |to: Value, port: Value| {
         let rule = json!({"to": to, "ports": [{"port": port}]});
-        [("shop", json!({"podSelector": app("web"), "policyTypes": ["Egress"], "egress": [rule]}))]
+        [(
+            "shop",
+            json!({"podSelector": app("web"), "policyTypes": ["Egress"], "egress": [rule]}),
+        )]
     };
     check(
         &to(json!([{"podSelector": app("db")}]), json!(5432)),
@@ -420,7 +577,11 @@ fn several_policies_add_up() {
         ("shop", json!({"podSelector": app("db"), "ingress": [rule]}))
     };
     check(
-        &[("shop", json!({"podSelector": {}})), from("web", 5432), from("api", 22)],
+        &[
+            ("shop", json!({"podSelector": {}})),
+            from("web", 5432),
+            from("api", 22),
+        ],
         "web      db       5432    yes
          web      db       22      no
          api      db       22      yes
@@ -438,16 +599,17 @@ fn several_policies_add_up() {
 
 #[test]
 fn both_ends_have_to_allow_a_connection() {
-    let egress =
-        json!({"podSelector": app("web"), "policyTypes": ["Egress"], "egress": [{"to": [{"podSelector": app("db")}]}]});
-    let ingress = json!({"podSelector": app("db"), "ingress": [{"from": [{"podSelector": app("api")}]}]});
+    let egress = json!({"podSelector": app("web"), "policyTypes": ["Egress"], "egress": [{"to": [{"podSelector": app("db")}]}]});
+    let ingress =
+        json!({"podSelector": app("db"), "ingress": [{"from": [{"podSelector": app("api")}]}]});
     check(
         &[("shop", egress.clone()), ("shop", ingress)],
         "web      db       5432    no
          api      db       5432    yes
          web      api      8080    no",
     );
-    let ingress = json!({"podSelector": app("db"), "ingress": [{"from": [{"podSelector": app("web")}]}]});
+    let ingress =
+        json!({"podSelector": app("db"), "ingress": [{"from": [{"podSelector": app("web")}]}]});
     check(
         &[("shop", egress), ("shop", ingress)],
         "web      db       5432    yes
@@ -457,14 +619,23 @@ fn both_ends_have_to_allow_a_connection() {
 
 #[test]
 fn a_new_pod_elsewhere_is_one_element() {
-    let spec =
-        json!({"podSelector": app("web"), "ingress": [{"from": [{"podSelector": {}}], "ports": [{"port": 80}]}]});
+    let spec = json!({"podSelector": app("web"), "ingress": [{"from": [{"podSelector": {}}], "ports": [{"port": 80}]}]});
     let mut table = table(1, &[("shop", spec)]);
-    let new = Pod { addresses: vec![IpAddr::from([10, 2, 0, 9])], ..pod(&PODS[2]) };
+    let new = Pod {
+        addresses: vec![IpAddr::from([10, 2, 0, 9])],
+        ..pod(&PODS[2])
+    };
     table.set_pod("new", new.clone(), false);
     let changes = table.update();
-    assert!(matches!(changes.added[..], [Element::Member(_, address)] if address == new.addresses[0]), "{changes:?}");
-    assert!(changes.new_chains.is_empty() && changes.removed.is_empty() && changes.old_chains.is_empty());
+    assert!(
+        matches!(changes.added[..], [Element::Member(_, address)] if address == new.addresses[0]),
+        "{changes:?}"
+    );
+    assert!(
+        changes.new_chains.is_empty()
+            && changes.removed.is_empty()
+            && changes.old_chains.is_empty()
+    );
     table.set_pod("new", new, false);
     assert!(table.update().is_empty());
     table.remove_pod("new");
@@ -482,20 +653,33 @@ fn changes_lead_to_the_same_rules_as_a_new_start() {
     let mut follow = |table: &mut Table| {
         let changes = table.update();
         for chain in &changes.old_chains {
-            chains.remove(chains.iter().position(|known| known == chain).expect("only known chains are deleted"));
+            chains.remove(
+                chains
+                    .iter()
+                    .position(|known| known == chain)
+                    .expect("only known chains are deleted"),
+            );
         }
         for element in &changes.removed {
-            elements
-                .remove(elements.iter().position(|known| known == element).expect("only known elements are removed"));
+            elements.remove(
+                elements
+                    .iter()
+                    .position(|known| known == element)
+                    .expect("only known elements are removed"),
+            );
         }
         chains.extend(changes.new_chains);
         elements.extend(changes.added);
         chains.sort_unstable();
         elements.sort_unstable();
-        assert_eq!((&chains, &elements), (&table.contents().new_chains, &table.contents().added));
+        assert_eq!(
+            (&chains, &elements),
+            (&table.contents().new_chains, &table.contents().added)
+        );
     };
-    let same =
-        |kernel: &Table, policies: &[(&str, Value)]| assert_eq!(kernel.contents(), table(1, policies).contents());
+    let same = |kernel: &Table, policies: &[(&str, Value)]| {
+        assert_eq!(kernel.contents(), table(1, policies).contents())
+    };
     kernel.set_policy("shop/0", Some(policy("shop", &deny)));
     follow(&mut kernel);
     same(&kernel, &[("shop", deny.clone())]);
@@ -507,7 +691,13 @@ fn changes_lead_to_the_same_rules_as_a_new_start() {
     same(&kernel, &[("shop", allow)]);
     kernel.set_namespace("bank", None);
     follow(&mut kernel);
-    assert!(!kernel.contents().added.iter().any(|element| matches!(element, Element::Member(..))));
+    assert!(
+        !kernel
+            .contents()
+            .added
+            .iter()
+            .any(|element| matches!(element, Element::Member(..)))
+    );
     kernel.set_policy("shop/1", None);
     follow(&mut kernel);
     assert!(kernel.is_empty() && kernel.contents().is_empty());
@@ -517,11 +707,20 @@ fn changes_lead_to_the_same_rules_as_a_new_start() {
 fn other_pods_and_namespaces_are_needed_only_by_rules_that_name_them() {
     let needs = |spec: Value| table(1, &[("shop", spec)]).needs();
     let [none, pods, all] =
-        [(false, false), (true, false), (true, true)].map(|(other_pods, namespaces)| Needs { other_pods, namespaces });
+        [(false, false), (true, false), (true, true)].map(|(other_pods, namespaces)| Needs {
+            other_pods,
+            namespaces,
+        });
     let from = |peer: Value| json!({"podSelector": app("web"), "ingress": [{"from": [peer]}]});
     assert_eq!(needs(json!({"podSelector": {}})), none);
-    assert_eq!(needs(json!({"podSelector": {}, "ingress": [{"ports": [{"port": "http"}]}]})), none);
-    assert_eq!(needs(json!({"podSelector": {}, "egress": [{"ports": [{"port": "http"}]}]})), pods);
+    assert_eq!(
+        needs(json!({"podSelector": {}, "ingress": [{"ports": [{"port": "http"}]}]})),
+        none
+    );
+    assert_eq!(
+        needs(json!({"podSelector": {}, "egress": [{"ports": [{"port": "http"}]}]})),
+        pods
+    );
     assert_eq!(needs(from(json!({"podSelector": {}}))), pods);
     assert_eq!(needs(from(json!({"namespaceSelector": {}}))), all);
     assert_eq!(
@@ -534,7 +733,8 @@ fn other_pods_and_namespaces_are_needed_only_by_rules_that_name_them() {
 #[test]
 fn only_pods_with_an_address_of_their_own_are_peers() {
     let address = |change: Value| {
-        let mut pod = json!({"metadata": {}, "spec": {"containers": []}, "status": {"podIP": "10.1.0.2"}});
+        let mut pod =
+            json!({"metadata": {}, "spec": {"containers": []}, "status": {"podIP": "10.1.0.2"}});
         change
             .as_object()
             .unwrap()
@@ -543,8 +743,14 @@ fn only_pods_with_an_address_of_their_own_are_peers() {
         Pod::elsewhere(&serde_json::from_value(pod).unwrap()).map(|pod| pod.addresses[0])
     };
     assert_eq!(address(json!({})), Some(IpAddr::from([10, 1, 0, 2])));
-    assert_eq!(address(json!({"/spec": {"containers": [], "hostNetwork": true}})), None);
-    assert_eq!(address(json!({"/status": {"podIP": "10.1.0.2", "phase": "Succeeded"}})), None);
+    assert_eq!(
+        address(json!({"/spec": {"containers": [], "hostNetwork": true}})),
+        None
+    );
+    assert_eq!(
+        address(json!({"/status": {"podIP": "10.1.0.2", "phase": "Succeeded"}})),
+        None
+    );
     assert_eq!(address(json!({"/status": {}})), None);
 }
 
@@ -555,7 +761,10 @@ fn gaps_between_ports_stay_closed() {
         {"port": 32, "protocol": "UDP"}, {"port": "http"},
     ]);
     check(
-        &[("shop", json!({"podSelector": {}, "ingress": [{"from": [{"podSelector": app("db")}], "ports": ports}]}))],
+        &[(
+            "shop",
+            json!({"podSelector": {}, "ingress": [{"from": [{"podSelector": app("db")}], "ports": ports}]}),
+        )],
         "db       web      9       no
          db       web      20      yes
          db       web      31      yes
@@ -576,7 +785,10 @@ fn an_exception_concerns_only_its_own_block() {
     let most = json!({"ipBlock": {"cidr": "192.0.0.0/8", "except": ["192.0.2.0/24"]}});
     let from = json!([most, {"ipBlock": {"cidr": "192.0.2.0/25"}}]);
     check(
-        &[("shop", json!({"podSelector": {}, "ingress": [{"from": from}]}))],
+        &[(
+            "shop",
+            json!({"podSelector": {}, "ingress": [{"from": from}]}),
+        )],
         "office   web      80      yes
          guest    web      80      no",
     );
@@ -584,7 +796,9 @@ fn an_exception_concerns_only_its_own_block() {
 
 /// Allows `office` and further hosts to reach odd ports of `web`.
 fn large(peers: usize, ports: usize) -> Value {
-    let peers = (1..peers).map(|n| format!("198.18.{}.{}/32", n / 256, n % 256)).chain(["192.0.2.10/32".to_owned()]);
+    let peers = (1..peers)
+        .map(|n| format!("198.18.{}.{}/32", n / 256, n % 256))
+        .chain(["192.0.2.10/32".to_owned()]);
     let from = Value::from_iter(peers.map(|cidr| json!({"ipBlock": {"cidr": cidr}})));
     let ports = Value::from_iter((0..ports).map(|n| json!({"port": 2 * n + 1})));
     json!({"podSelector": app("web"), "ingress": [{"from": from, "ports": ports}]})
@@ -593,13 +807,22 @@ fn large(peers: usize, ports: usize) -> Value {
 #[test]
 fn a_rule_costs_the_sum_of_its_peers_and_ports() {
     let node = Node::new(&table(1, &[("shop", large(1000, 1000))]));
-    let of_pod = node.chains.keys().find(|name| matches!(name.0, Kind::Pod(_))).unwrap();
-    assert!((2000..2010).contains(&node.visited(*of_pod)), "{}", node.visited(*of_pod));
+    let of_pod = node
+        .chains
+        .keys()
+        .find(|name| matches!(name.0, Kind::Pod(_)))
+        .unwrap();
+    assert!(
+        (2000..2010).contains(&node.visited(*of_pod)),
+        "{}",
+        node.visited(*of_pod)
+    );
 }
 
 #[test]
 fn a_policy_past_a_limit_allows_nothing_and_leaves_others_in_force() {
-    let other = json!({"podSelector": app("web"), "ingress": [{"from": [{"podSelector": app("db")}]}]});
+    let other =
+        json!({"podSelector": app("web"), "ingress": [{"from": [{"podSelector": app("db")}]}]});
     let many_rules = |count| json!({"podSelector": app("web"), "ingress": vec![json!({}); count]});
     for (spec, verdict) in [
         (large(1, POLICY_ENTRIES_MAX - 1), "yes"),

@@ -24,13 +24,14 @@ use crate::client::api_backoff::{ApiBackoff, retry};
 use crate::client::resumption::for_watcher;
 use crate::config::{AgentConfig, Mode};
 use crate::limits::{
-    LINK_TEST_INTERVAL, LINK_TEST_TIMEOUT, NODE_EVENTS_AT_ONCE, NODES_PER_PAGE, POD_ROUTES_CHECK, WATCH_TIMEOUT_S,
+    LINK_TEST_INTERVAL, LINK_TEST_TIMEOUT, NODE_EVENTS_AT_ONCE, NODES_PER_PAGE, POD_ROUTES_CHECK,
+    WATCH_TIMEOUT_S,
 };
 use crate::network::host::Damage;
 use crate::runtime::network::netlink::PublicKey;
 
-/// Why pods may not reach those of other nodes. `None` until the routes are written for the first time, or if another
-/// program takes care of them.
+/// Why pods may not reach those of other nodes. `None` until the routes are written for the first
+/// time, or if another program takes care of them.
 pub(crate) type Outcome = Option<Result<(), String>>;
 
 /// The other nodes by name.
@@ -45,8 +46,11 @@ pub(crate) async fn follow(
     outcome: &watch::Sender<Outcome>,
     mut damage: Damage,
 ) {
-    let watched = watcher::Config::default().timeout(WATCH_TIMEOUT_S).page_size(NODES_PER_PAGE);
-    let events = watcher(Api::<Node>::all(for_watcher(&client)), watched).backoff(ApiBackoff::default());
+    let watched = watcher::Config::default()
+        .timeout(WATCH_TIMEOUT_S)
+        .page_size(NODES_PER_PAGE);
+    let events =
+        watcher(Api::<Node>::all(for_watcher(&client)), watched).backoff(ApiBackoff::default());
     let mut events = std::pin::pin!(events.ready_chunks(NODE_EVENTS_AT_ONCE));
     let (mut nodes, mut listed) = (None, Nodes::new());
     let mut keeper = Keeper::new(config, own, pods);
@@ -66,8 +70,13 @@ pub(crate) async fn follow(
         let Some(nodes) = &nodes else { continue };
         keeper.write(nodes, outcome).await;
         if keeper.finds_bad_link(nodes).await {
-            tracing::warn!("the link between the machines drops packets of pods: changing to VXLAN");
-            retry("publish that the link drops packets of pods", || withdraw_link(&client, &config.node_name)).await;
+            tracing::warn!(
+                "the link between the machines drops packets of pods: changing to VXLAN"
+            );
+            retry("publish that the link drops packets of pods", || {
+                withdraw_link(&client, &config.node_name)
+            })
+            .await;
             keeper.write(nodes, outcome).await;
         }
     }
@@ -84,7 +93,9 @@ fn name(event: &Event<Node>) -> Option<String> {
 fn apply(event: Event<Node>, nodes: &mut Option<Nodes>, listed: &mut Nodes) {
     match event {
         Event::Init => listed.clear(),
-        Event::InitApply(node) => listed.extend(node.location().map(|location| (node.name_any(), location))),
+        Event::InitApply(node) => {
+            listed.extend(node.location().map(|location| (node.name_any(), location)))
+        }
         Event::InitDone => *nodes = Some(std::mem::take(listed)),
         Event::Apply(node) => {
             let Some(nodes) = nodes else { return };
@@ -118,7 +129,9 @@ impl Keeper {
         let link = match config.network {
             Mode::Auto if has_bad_link(own) => Link::DropsPods,
             Mode::Auto => Link::Untested { silences: 0 },
-            Mode::Routes | Mode::Vxlan | Mode::WireGuard | Mode::None | Mode::Cni => Link::CarriesPods,
+            Mode::Routes | Mode::Vxlan | Mode::WireGuard | Mode::None | Mode::Cni => {
+                Link::CarriesPods
+            }
         };
         let kernel = Arc::new(Mutex::new(PodRoutes::new(&config.bridge)));
         Self {
@@ -142,28 +155,53 @@ impl Keeper {
 
     /// Nodes that get packets directly.
     fn neighbours(&self) -> impl Iterator<Item = Network> {
-        self.written.hops.iter().filter(|(_, hop)| matches!(hop, Hop::Direct(_))).map(|(range, _)| *range)
+        self.written
+            .hops
+            .iter()
+            .filter(|(_, hop)| matches!(hop, Hop::Direct(_)))
+            .map(|(range, _)| *range)
     }
 
     async fn write(&mut self, nodes: &Nodes, outcome: &watch::Sender<Outcome>) {
-        let (mode, address, pods, kernel) = (self.mode, self.address, self.pods, self.kernel.clone());
+        let (mode, address, pods, kernel) =
+            (self.mode, self.address, self.pods, self.kernel.clone());
         let (has_link, key) = (self.link != Link::DropsPods, self.key);
-        let others: Vec<table::Node> = nodes.values().map(|location| location.node.clone()).collect();
+        let others: Vec<table::Node> = nodes
+            .values()
+            .map(|location| location.node.clone())
+            .collect();
         let write = move || {
             let links = Links::read()?;
             if address.is_ipv6() {
-                return Err(io::Error::other("the node needs an IPv4 address: set --address"));
+                return Err(io::Error::other(
+                    "the node needs an IPv4 address: set --address",
+                ));
             }
             if mode == Mode::WireGuard && key.is_none() {
-                return Err(io::Error::other("the kernel has no WireGuard, or UDP port 51820 is in use"));
+                return Err(io::Error::other(
+                    "the kernel has no WireGuard, or UDP port 51820 is in use",
+                ));
             }
-            let node = table::Node { address, pods, key, link: own_link(mode, &links, address).filter(|_| has_link) };
-            let own = OwnNode { mode, node, addresses: links.addresses() };
+            let node = table::Node {
+                address,
+                pods,
+                key,
+                link: own_link(mode, &links, address).filter(|_| has_link),
+            };
+            let own = OwnNode {
+                mode,
+                node,
+                addresses: links.addresses(),
+            };
             let wanted = routes(&own, &others);
             kernel.lock().replace(&own, &wanted).map(|()| wanted)
         };
-        let written = tokio::task::spawn_blocking(write).await.unwrap_or_else(|error| Err(io::Error::other(error)));
-        let written = written.map(|routes| self.written = routes).map_err(|error| error.to_string());
+        let written = tokio::task::spawn_blocking(write)
+            .await
+            .unwrap_or_else(|error| Err(io::Error::other(error)));
+        let written = written
+            .map(|routes| self.written = routes)
+            .map_err(|error| error.to_string());
         let new = (mode != Mode::None || written.is_err()).then_some(written);
         outcome.send_if_modified(|old| {
             let is_new = *old != new;
@@ -175,24 +213,44 @@ impl Keeper {
         });
     }
 
-    /// Tests the link with one neighbour, until the result is certain. Returns whether it has just turned out to drop
-    /// packets of pods.
+    /// Tests the link with one neighbour, until the result is certain. Returns whether it has just
+    /// turned out to drop packets of pods.
     async fn finds_bad_link(&mut self, nodes: &Nodes) -> bool {
-        let untested @ Link::Untested { .. } = self.link else { return false };
+        let untested @ Link::Untested { .. } = self.link else {
+            return false;
+        };
         let neighbours: Vec<Network> = self.neighbours().collect();
-        let Some(range) = neighbours.get(self.tests % neighbours.len().max(1)).copied() else { return false };
-        let Some(location) = nodes.values().find(|location| location.node.pods.ipv4 == range) else { return false };
+        let Some(range) = neighbours
+            .get(self.tests % neighbours.len().max(1))
+            .copied()
+        else {
+            return false;
+        };
+        let Some(location) = nodes
+            .values()
+            .find(|location| location.node.pods.ipv4 == range)
+        else {
+            return false;
+        };
         self.tests += 1;
         // A kubelet's machine may lack the routes back, which says nothing about the link.
-        let Some(port) = location.agent else { return false };
+        let Some(port) = location.agent else {
+            return false;
+        };
         let (own, agent) = (self.pods.ipv4.gateway(), (location.node.address, port));
         let test = move || {
             let pods_answer = echo::answers(own, range.gateway(), LINK_TEST_TIMEOUT)?;
-            let agent_answers = || TcpStream::connect_timeout(&agent.into(), LINK_TEST_TIMEOUT).is_ok();
+            let agent_answers =
+                || TcpStream::connect_timeout(&agent.into(), LINK_TEST_TIMEOUT).is_ok();
             Ok((pods_answer || agent_answers(), pods_answer))
         };
-        match tokio::task::spawn_blocking(test).await.unwrap_or_else(|error| Err(io::Error::other(error))) {
-            Ok((agent_answers, pods_answer)) => self.link = untested.after(agent_answers, pods_answer),
+        match tokio::task::spawn_blocking(test)
+            .await
+            .unwrap_or_else(|error| Err(io::Error::other(error)))
+        {
+            Ok((agent_answers, pods_answer)) => {
+                self.link = untested.after(agent_answers, pods_answer)
+            }
             Err(error) => tracing::debug!(%error, "cannot test the link"),
         }
         self.link == Link::DropsPods
@@ -201,21 +259,25 @@ impl Keeper {
 
 /// The network of the link on which this node accepts packets for its pods.
 fn own_link(mode: Mode, links: &Links, address: IpAddr) -> Option<Network> {
-    links.network_of(address).filter(|_| !matches!(mode, Mode::Vxlan | Mode::WireGuard))
+    links
+        .network_of(address)
+        .filter(|_| !matches!(mode, Mode::Vxlan | Mode::WireGuard))
 }
 
 /// What other nodes have to know about this one.
 pub(crate) fn published_link(config: &AgentConfig) -> Option<Network> {
-    let links = Links::read().inspect_err(|error| tracing::warn!(%error, "cannot read the machine's addresses"));
+    let links = Links::read()
+        .inspect_err(|error| tracing::warn!(%error, "cannot read the machine's addresses"));
     own_link(config.network, &links.ok()?, config.address)
 }
 
 /// The node's public key, if it is to use WireGuard and can.
 pub(crate) fn wireguard_key(config: &AgentConfig) -> Option<PublicKey> {
-    let is_wanted =
-        config.network == Mode::WireGuard || (config.network == Mode::Auto && !config.address.is_loopback());
+    let is_wanted = config.network == Mode::WireGuard
+        || (config.network == Mode::Auto && !config.address.is_loopback());
     let key = is_wanted.then(|| PodRoutes::new(&config.bridge).wireguard_key())?;
-    key.inspect_err(|error| tracing::debug!(%error, "cannot use WireGuard")).ok()
+    key.inspect_err(|error| tracing::debug!(%error, "cannot use WireGuard"))
+        .ok()
 }
 
 /// Whether an earlier test has found that the link drops packets of pods.
@@ -225,5 +287,8 @@ pub(crate) fn has_bad_link(node: &v1::Node) -> bool {
 
 async fn withdraw_link(client: &Client, node_name: &str) -> Result<(), kube::Error> {
     let patch = Patch::Merge(json!({"metadata": {"annotations": {LINK: ""}}}));
-    Api::<v1::Node>::all(client.clone()).patch_metadata(node_name, &PatchParams::default(), &patch).await.map(drop)
+    Api::<v1::Node>::all(client.clone())
+        .patch_metadata(node_name, &PatchParams::default(), &patch)
+        .await
+        .map(drop)
 }

@@ -1,7 +1,8 @@
-//! Finds out whether the link between machines carries packets of pods. Virtual networks of many clouds drop addresses
-//! that they did not assign, without a word.
+//! Finds out whether the link between machines carries packets of pods. Virtual networks of many
+//! clouds drop addresses that they did not assign, without a word.
 
-/// Silence of this many pod networks in a row, whose agents answer, is the link's fault. One may have just started.
+/// Silence of this many pod networks in a row, whose agents answer, is the link's fault. One may
+/// have just started.
 const SILENCES_MAX: u32 = 5;
 
 /// What is known about the link of this machine.
@@ -16,13 +17,18 @@ pub(crate) enum Link {
 }
 
 impl Link {
-    /// The result of a test: whether a neighbour's agent can be reached, and whether its pod network answers ours.
+    /// The result of a test: whether a neighbour's agent can be reached, and whether its pod
+    /// network answers ours.
     #[must_use]
     pub(crate) fn after(self, agent_answers: bool, pods_answer: bool) -> Self {
         match self {
             Self::Untested { .. } if pods_answer => Self::CarriesPods,
-            Self::Untested { silences } if agent_answers && silences + 1 >= SILENCES_MAX => Self::DropsPods,
-            Self::Untested { silences } if agent_answers => Self::Untested { silences: silences + 1 },
+            Self::Untested { silences } if agent_answers && silences + 1 >= SILENCES_MAX => {
+                Self::DropsPods
+            }
+            Self::Untested { silences } if agent_answers => Self::Untested {
+                silences: silences + 1,
+            },
             known => known,
         }
     }
@@ -45,7 +51,11 @@ mod tests {
             ("aaaaap", Link::DropsPods),
         ] {
             let test = |link: Link, test| link.after(test != '-', test == 'p');
-            assert_eq!(tests.chars().fold(Link::Untested { silences: 0 }, test), expected, "{tests}");
+            assert_eq!(
+                tests.chars().fold(Link::Untested { silences: 0 }, test),
+                expected,
+                "{tests}"
+            );
         }
     }
 }

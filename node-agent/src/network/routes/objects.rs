@@ -1,6 +1,7 @@
 //! What matters of a Node for the routes to its pods.
 //!
-//! A cluster may have thousands of nodes, whose objects list images and more. This type skips all that while it is read.
+//! A cluster may have thousands of nodes, whose objects list images and more. This type skips all
+//! that while it is read.
 
 use std::borrow::Cow;
 use std::net::IpAddr;
@@ -80,24 +81,41 @@ impl Node {
     /// Its first `InternalIP` of IPv4.
     #[must_use]
     pub(crate) fn address(&self) -> Option<IpAddr> {
-        let addresses = self.status.addresses.iter().filter(|address| address.kind == "InternalIP");
-        addresses.filter_map(|address| address.address.parse::<IpAddr>().ok()).find(IpAddr::is_ipv4)
+        let addresses = self
+            .status
+            .addresses
+            .iter()
+            .filter(|address| address.kind == "InternalIP");
+        addresses
+            .filter_map(|address| address.address.parse::<IpAddr>().ok())
+            .find(IpAddr::is_ipv4)
     }
 
     /// `None` until the node has a range of pods and an IPv4 address.
     #[must_use]
     pub(crate) fn location(&self) -> Option<Location> {
-        // A kubelet has no end of our tunnels, so it is routed to directly wherever that is possible.
+        // A kubelet has no end of our tunnels, so it is routed to directly wherever that is
+        // possible.
         let is_kubelet = is_kubelet_runtime(&self.status.node_info.container_runtime_version);
-        let link = if is_kubelet { Some("0.0.0.0/0") } else { self.annotations().get(LINK).map(String::as_str) };
+        let link = if is_kubelet {
+            Some("0.0.0.0/0")
+        } else {
+            self.annotations().get(LINK).map(String::as_str)
+        };
 
         let node = table::Node {
             address: self.address()?,
             pods: self.spec.pod_cidrs.join(",").parse().ok()?,
-            key: self.annotations().get(WIREGUARD_KEY).and_then(|key| STANDARD.decode(key).ok()?.try_into().ok()),
+            key: self
+                .annotations()
+                .get(WIREGUARD_KEY)
+                .and_then(|key| STANDARD.decode(key).ok()?.try_into().ok()),
             link: link.and_then(Network::parse),
         };
-        Some(Location { node, agent: (!is_kubelet).then_some(self.status.daemon_endpoints.kubelet_endpoint.port) })
+        Some(Location {
+            node,
+            agent: (!is_kubelet).then_some(self.status.daemon_endpoints.kubelet_endpoint.port),
+        })
     }
 }
 
@@ -146,11 +164,29 @@ mod tests {
                 "daemonEndpoints": {"kubeletEndpoint": {"Port": 10250}}, "images": [{"names": ["a"]}],
             },
         });
-        let location = |node: &serde_json::Value| serde_json::from_value::<Node>(node.clone()).unwrap().location();
+        let location = |node: &serde_json::Value| {
+            serde_json::from_value::<Node>(node.clone())
+                .unwrap()
+                .location()
+        };
         let network = |text| Network::parse(text).unwrap();
-        let (pods, link) = ("10.244.1.0/24".parse().unwrap(), Some(network("192.0.2.0/24")));
-        let node = table::Node { address: [192, 0, 2, 7].into(), pods, link, key: None };
-        assert_eq!(location(&whole), Some(Location { node, agent: Some(10250) }));
+        let (pods, link) = (
+            "10.244.1.0/24".parse().unwrap(),
+            Some(network("192.0.2.0/24")),
+        );
+        let node = table::Node {
+            address: [192, 0, 2, 7].into(),
+            pods,
+            link,
+            key: None,
+        };
+        assert_eq!(
+            location(&whole),
+            Some(Location {
+                node,
+                agent: Some(10250)
+            })
+        );
 
         let mut kubelet = whole.clone();
         kubelet["status"]["nodeInfo"] = json!({"containerRuntimeVersion": "containerd://2.1.0"});

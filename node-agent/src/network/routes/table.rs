@@ -1,9 +1,11 @@
 //! Decides how packets get to the pods of each node.
 //!
-//! Both ends must come to the same decision: many machines drop packets that do not come from where their answers would
-//! go. So each node publishes the network of its link, and two nodes only talk directly if each is in the other's.
+//! Both ends must come to the same decision: many machines drop packets that do not come from where
+//! their answers would go. So each node publishes the network of its link, and two nodes only talk
+//! directly if each is in the other's.
 //!
-//! Nodes are not trusted. The control plane assigns the ranges of their pods, but addresses are their own claims.
+//! Nodes are not trusted. The control plane assigns the ranges of their pods, but addresses are
+//! their own claims.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -18,7 +20,8 @@ pub struct Node {
     pub address: IpAddr,
     pub pods: Networks,
     pub key: Option<PublicKey>,
-    /// The network of the link on which it accepts packets for its pods. Without one, it expects a tunnel.
+    /// The network of the link on which it accepts packets for its pods. Without one, it expects a
+    /// tunnel.
     pub link: Option<Network>,
 }
 
@@ -51,21 +54,34 @@ pub struct Routes {
 
 /// `others` is in the order in which nodes win if their ranges overlap.
 pub fn routes<'a>(own: &OwnNode, others: impl IntoIterator<Item = &'a Node>) -> Routes {
-    let mut routes = Routes { pods: own.node.pods.iter().collect(), hops: BTreeMap::new() };
+    let mut routes = Routes {
+        pods: own.node.pods.iter().collect(),
+        hops: BTreeMap::new(),
+    };
     let mut keys = BTreeSet::from_iter(own.node.key);
     for node in others {
-        let is_taken = routes.pods.iter().any(|range| node.pods.iter().any(|wanted| range.overlaps(wanted)));
+        let is_taken = routes
+            .pods
+            .iter()
+            .any(|range| node.pods.iter().any(|wanted| range.overlaps(wanted)));
         // Packets to a machine must not be sent to pods.
-        let has_machines = [own.node.address, node.address].iter().any(|address| node.pods.ipv4.contains(*address));
+        let has_machines = [own.node.address, node.address]
+            .iter()
+            .any(|address| node.pods.ipv4.contains(*address));
         if is_taken || has_machines {
             continue;
         }
         routes.pods.extend(node.pods.iter());
         // WireGuard would take two nodes with the same key for one.
-        let node = Node { key: node.key.filter(|key| keys.insert(*key)), ..*node };
+        let node = Node {
+            key: node.key.filter(|key| keys.insert(*key)),
+            ..*node
+        };
         // Only of the families that both have.
         for (range, _) in node.pods.iter().zip(own.node.pods.iter()) {
-            routes.hops.extend(hop(own, &node, range.family()).map(|hop| (range, hop)));
+            routes
+                .hops
+                .extend(hop(own, &node, range.family()).map(|hop| (range, hop)));
         }
     }
     routes
@@ -75,13 +91,21 @@ fn hop(own: &OwnNode, other: &Node, family: Family) -> Option<Hop> {
     let address = other.address;
     // The bridges of one machine are connected already.
     let is_here = address.is_loopback() || own.addresses.contains(&address);
-    if is_here || address.is_unspecified() || address.is_multicast() || address == IpAddr::from([255; 4]) {
+    if is_here
+        || address.is_unspecified()
+        || address.is_multicast()
+        || address == IpAddr::from([255; 4])
+    {
         return None;
     }
     let reaches = |from: &Node, to: &Node| from.link.is_some_and(|link| link.contains(to.address));
     let share_a_link = reaches(&own.node, other) && reaches(other, &own.node);
     let tunnel = Some(Hop::Tunnel(address, other.pods.ipv4));
-    let encrypted = own.node.key.and(other.key).map(|key| Hop::Encrypted(address, key));
+    let encrypted = own
+        .node
+        .key
+        .and(other.key)
+        .map(|key| Hop::Encrypted(address, key));
     match (own.mode, share_a_link) {
         (Mode::Auto | Mode::Routes, true) if family == Family::V4 => Some(Hop::Direct(address)),
         // Nodes have IPv4 addresses, which cannot be the gateway of an IPv6 route.

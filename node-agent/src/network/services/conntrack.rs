@@ -1,7 +1,8 @@
 //! Makes the kernel forget connections.
 //!
-//! UDP has no connections that end. So the kernel would send a client's datagrams to the same endpoint for as long as
-//! the client goes on, even after the endpoint is gone. A flow that began while there was no rule would never get DNAT.
+//! UDP has no connections that end. So the kernel would send a client's datagrams to the same
+//! endpoint for as long as the client goes on, even after the endpoint is gone. A flow that began
+//! while there was no rule would never get DNAT.
 
 use std::collections::HashSet;
 use std::io;
@@ -35,24 +36,41 @@ pub(crate) struct Stale {
 impl Stale {
     pub(crate) fn new(family: Family, removed: &[Element], added: &[Element]) -> Self {
         let choice = |element: &Element| match element {
-            Element::Choice(from, _, to) if from.protocol == Protocol::Udp && element.family() == family => {
-                Some((SocketAddr::new(from.address, from.port), SocketAddr::new(to.address, to.port)))
+            Element::Choice(from, _, to)
+                if from.protocol == Protocol::Udp && element.family() == family =>
+            {
+                Some((
+                    SocketAddr::new(from.address, from.port),
+                    SocketAddr::new(to.address, to.port),
+                ))
             }
             _ => None,
         };
         // The number of a backend may have changed.
         let kept: HashSet<_> = added.iter().filter_map(choice).collect();
-        let gone = removed.iter().filter_map(choice).filter(|choice| !kept.contains(choice)).collect();
-        Self { gone, served: kept.into_iter().map(|(frontend, _)| frontend).collect() }
+        let gone = removed
+            .iter()
+            .filter_map(choice)
+            .filter(|choice| !kept.contains(choice))
+            .collect();
+        Self {
+            gone,
+            served: kept.into_iter().map(|(frontend, _)| frontend).collect(),
+        }
     }
 
     /// `backend` is where the datagrams for `destination` go: the same without DNAT.
     fn contains(&self, destination: SocketAddr, backend: SocketAddr) -> bool {
-        let node_port = SocketAddr::new(Family::of(destination.ip()).unspecified(), destination.port());
+        let node_port = SocketAddr::new(
+            Family::of(destination.ip()).unspecified(),
+            destination.port(),
+        );
         if destination != backend {
-            return self.gone.contains(&(destination, backend)) || self.gone.contains(&(node_port, backend));
+            return self.gone.contains(&(destination, backend))
+                || self.gone.contains(&(node_port, backend));
         }
-        self.served.contains(&destination) || (self.served.contains(&node_port) && is_of_this_machine(destination.ip()))
+        self.served.contains(&destination)
+            || (self.served.contains(&node_port) && is_of_this_machine(destination.ip()))
     }
 }
 
@@ -75,15 +93,23 @@ pub(crate) fn forget_datagrams(socket: &Socket, family: Family, stale: &Stale) -
 }
 
 fn request(kind: i32, flags: i32, family: Family) -> Encoder {
-    netfilter_message(libc::NFNL_SUBSYS_CTNETLINK << 8 | kind, flags, code(family).into(), 0)
+    netfilter_message(
+        libc::NFNL_SUBSYS_CTNETLINK << 8 | kind,
+        flags,
+        code(family).into(),
+        0,
+    )
 }
 
-/// What identifies the clients' connections. One request for all, because the kernel walks its whole table for each.
+/// What identifies the clients' connections. One request for all, because the kernel walks its
+/// whole table for each.
 fn connections(socket: &Socket, family: Family, stale: &Stale) -> io::Result<Vec<Vec<u8>>> {
     let mut message = request(GET, libc::NLM_F_DUMP, family);
     let udp = [libc::IPPROTO_UDP.to_ne_bytes()[0]];
     for direction in [ORIGINAL, ANSWER] {
-        message.nested(direction | NESTED, |tuple| tuple.nested(2 | NESTED, |ports| ports.attribute(1, &udp)));
+        message.nested(direction | NESTED, |tuple| {
+            tuple.nested(2 | NESTED, |ports| ports.attribute(1, &udp))
+        });
     }
     message.nested(FILTER | NESTED, |filter| {
         filter.attribute(1, &FILTER_PROTOCOL.to_ne_bytes());
@@ -93,12 +119,17 @@ fn connections(socket: &Socket, family: Family, stale: &Stale) -> io::Result<Vec
     let mut found = Vec::new();
     list(socket, &message.finish(1), |connection| {
         let place = |direction, address, port| {
-            let port = u16::from_be_bytes(find(connection, &[direction, 2, port])?.try_into().ok()?);
-            Some(SocketAddr::new(ip(find(connection, &[direction, 1, address])?)?, port))
+            let port =
+                u16::from_be_bytes(find(connection, &[direction, 2, port])?.try_into().ok()?);
+            Some(SocketAddr::new(
+                ip(find(connection, &[direction, 1, address])?)?,
+                port,
+            ))
         };
         let flow = place(ORIGINAL, destination, 3).zip(place(ANSWER, source, 2));
         let is_udp = find(connection, &[ORIGINAL, 2, 1]) == Some(&udp[..]);
-        if is_udp && flow.is_some_and(|(destination, backend)| stale.contains(destination, backend)) {
+        if is_udp && flow.is_some_and(|(destination, backend)| stale.contains(destination, backend))
+        {
             found.extend(find(connection, &[ORIGINAL]).map(<[u8]>::to_vec));
         }
     })?;
@@ -112,14 +143,32 @@ mod tests {
 
     fn choice(frontend: &str, backend: &str) -> Element {
         let [from, to]: [SocketAddr; 2] = [frontend, backend].map(|text| text.parse().unwrap());
-        let from = Frontend { origin: Origin::Outside, address: from.ip(), protocol: Protocol::Udp, port: from.port() };
-        Element::Choice(from, 0, Backend { address: to.ip(), port: to.port() })
+        let from = Frontend {
+            origin: Origin::Outside,
+            address: from.ip(),
+            protocol: Protocol::Udp,
+            port: from.port(),
+        };
+        Element::Choice(
+            from,
+            0,
+            Backend {
+                address: to.ip(),
+                port: to.port(),
+            },
+        )
     }
 
     #[test]
     fn flows_to_a_lost_backend_or_without_dnat_are_stale() {
-        let removed = [choice("10.96.0.5:7", "10.244.0.2:7"), choice("10.96.0.5:7", "10.244.0.3:7")];
-        let added = [choice("10.96.0.5:7", "10.244.0.3:7"), choice("0.0.0.0:53", "10.244.0.4:53")];
+        let removed = [
+            choice("10.96.0.5:7", "10.244.0.2:7"),
+            choice("10.96.0.5:7", "10.244.0.3:7"),
+        ];
+        let added = [
+            choice("10.96.0.5:7", "10.244.0.3:7"),
+            choice("0.0.0.0:53", "10.244.0.4:53"),
+        ];
         let stale = Stale::new(Family::V4, &removed, &added);
         for (destination, backend, expected) in [
             ("10.96.0.5:7", "10.244.0.2:7", true),

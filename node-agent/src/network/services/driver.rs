@@ -48,7 +48,10 @@ enum Change {
 impl Services {
     #[cfg(test)]
     pub(crate) fn of(objects: Objects) -> Arc<Self> {
-        Arc::new(Self { objects: RwLock::new(objects), ..Self::default() })
+        Arc::new(Self {
+            objects: RwLock::new(objects),
+            ..Self::default()
+        })
     }
 
     /// All Services. Waits for the first complete list.
@@ -59,7 +62,8 @@ impl Services {
 
     /// Waits for the first complete lists of Services and their endpoints.
     pub(crate) async fn complete(&self) {
-        self.wait_until(|listed| listed.services && listed.slices).await;
+        self.wait_until(|listed| listed.services && listed.slices)
+            .await;
     }
 
     /// Waits until the Services have taken back the ports that they had before the agent started.
@@ -108,12 +112,18 @@ impl Services {
     ) {
         let config = || watcher::Config::default().timeout(WATCH_TIMEOUT_S);
         let name = router.node_name().to_owned();
-        let node = watcher::watch_object(Api::<Node>::all(for_watcher(&client)), &name).default_backoff();
+        let node =
+            watcher::watch_object(Api::<Node>::all(for_watcher(&client)), &name).default_backoff();
         let mut node = std::pin::pin!(node.filter_map(async |node| node.ok().flatten()));
-        let services = watcher(Api::<Service>::all(for_watcher(&client)), config()).backoff(ApiBackoff::default());
-        let slices = watcher(Api::<EndpointSlice>::all(for_watcher(&client)), config()).backoff(ApiBackoff::default());
+        let services = watcher(Api::<Service>::all(for_watcher(&client)), config())
+            .backoff(ApiBackoff::default());
+        let slices = watcher(Api::<EndpointSlice>::all(for_watcher(&client)), config())
+            .backoff(ApiBackoff::default());
         let services = services.map(|event| event.map(|event| Change::Service(Box::new(event))));
-        let events = stream::select(services, slices.map(|event| event.map(|event| Change::Slice(Box::new(event)))));
+        let events = stream::select(
+            services,
+            slices.map(|event| event.map(|event| Change::Slice(Box::new(event)))),
+        );
         let mut events = std::pin::pin!(events.ready_chunks(SERVICE_EVENTS_AT_ONCE));
         let mut gateways = self.gateways.subscribe();
         let (mut nodes, mut knows_pods) = (Nodes::default(), false);
@@ -139,7 +149,8 @@ impl Services {
                 () = tokio::time::sleep(SERVICE_RULES_RETRY), if !router.is_current() => {}
             }
             let listed = *self.listed.borrow();
-            // An incomplete table would cut connections that the rules of an earlier agent still serve.
+            // An incomplete table would cut connections that the rules of an earlier agent still
+            // serve.
             if !listed.services || !listed.slices || !knows_pods || nodes.are_missing() {
                 continue;
             }
@@ -147,13 +158,16 @@ impl Services {
                 router.set_machines(objects, &nodes);
                 router.update(objects)
             });
-            self.listed.send_if_modified(|listed| !std::mem::replace(&mut listed.has_ports, true));
+            self.listed
+                .send_if_modified(|listed| !std::mem::replace(&mut listed.has_ports, true));
             router.write(changes).await;
         }
     }
 }
 
 fn has_external_ips(objects: &Objects, name: &ServiceName) -> bool {
-    let spec = objects.get(name).and_then(|entry| entry.service.as_ref()?.spec.as_ref());
+    let spec = objects
+        .get(name)
+        .and_then(|entry| entry.service.as_ref()?.spec.as_ref());
     spec.is_some_and(|spec| spec.external_ips.iter().flatten().next().is_some())
 }

@@ -1,7 +1,7 @@
 //! The endpoints that get the connections to each port of a Service.
 //!
-//! Slices are read once for all ports, and a port takes no more than its share of endpoints. So the work is the sum of
-//! ports, endpoints and shares, not the product of ports and endpoints.
+//! Slices are read once for all ports, and a port takes no more than its share of endpoints. So the
+//! work is the sum of ports, endpoints and shares, not the product of ports and endpoints.
 
 use std::collections::{BTreeMap, HashMap};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
@@ -30,14 +30,22 @@ impl Endpoints {
     /// A server in the agent itself.
     pub(super) fn own(backend: Option<Backend>) -> Self {
         let all = Backends::from_iter(backend.map(|backend| (backend, true)));
-        Self { local: all.clone(), all, is_subset: false }
+        Self {
+            local: all.clone(),
+            all,
+            is_subset: false,
+        }
     }
 
     pub(super) fn route(&self, is_local: bool) -> Route {
         let backends = if is_local { &self.local } else { &self.all };
         Route {
             backends: backends.keys().copied().collect(),
-            local: backends.iter().filter(|(_, is_local)| **is_local).map(|(backend, _)| *backend).collect(),
+            local: backends
+                .iter()
+                .filter(|(_, is_local)| **is_local)
+                .map(|(backend, _)| *backend)
+                .collect(),
             is_excluded: backends.is_empty() && !self.all.is_empty(),
             ..Route::default()
         }
@@ -78,23 +86,44 @@ impl<'a> Slices<'a> {
     ) -> Self {
         let mut hasher = DefaultHasher::new();
         node.name.hash(&mut hasher);
-        let mut all = Self { slices: Vec::new(), ports: HashMap::new(), offset: hasher.finish() as usize };
-        for (index, slice) in slices.filter(|slice| slice.address_type == family.name()).enumerate() {
+        let mut all = Self {
+            slices: Vec::new(),
+            ports: HashMap::new(),
+            offset: hasher.finish() as usize,
+        };
+        for (index, slice) in slices
+            .filter(|slice| slice.address_type == family.name())
+            .enumerate()
+        {
             all.slices.push(Slice::new(name, family, slice, node));
             for port in slice.ports.iter().flatten() {
-                let names = all.ports.entry(Protocol::parse(port.protocol.as_deref())).or_default();
+                let names = all
+                    .ports
+                    .entry(Protocol::parse(port.protocol.as_deref()))
+                    .or_default();
                 let number = port.port.and_then(|number| u16::try_from(number).ok());
-                let slices = names.entry(port.name.as_deref().unwrap_or_default()).or_default();
+                let slices = names
+                    .entry(port.name.as_deref().unwrap_or_default())
+                    .or_default();
                 slices.extend(number.map(|number| (index, number)));
             }
         }
         all
     }
 
-    /// At most `share` endpoints. With a `trafficDistribution`, those further away are used if there are no near ones.
-    pub(super) fn of(&self, port: &ServicePort, spec: Option<&ServiceSpec>, share: usize) -> Endpoints {
+    /// At most `share` endpoints. With a `trafficDistribution`, those further away are used if
+    /// there are no near ones.
+    pub(super) fn of(
+        &self,
+        port: &ServicePort,
+        spec: Option<&ServiceSpec>,
+        share: usize,
+    ) -> Endpoints {
         let protocol = Protocol::parse(port.protocol.as_deref());
-        let slices = self.ports.get(&protocol).and_then(|names| names.get(port.name.as_deref().unwrap_or_default()));
+        let slices = self
+            .ports
+            .get(&protocol)
+            .and_then(|names| names.get(port.name.as_deref().unwrap_or_default()));
         let slices = slices.map_or(&[][..], Vec::as_slice);
         let preferred: &[Group] = match spec.and_then(|spec| spec.traffic_distribution.as_deref()) {
             Some("PreferSameNode") => &[READY_HERE, READY_IN_ZONE],
@@ -102,22 +131,43 @@ impl<'a> Slices<'a> {
             _ => &[],
         };
         // While all endpoints end, those that still serve are better than none.
-        let ending: &[Group] = if preferred.len() > 1 { &[ENDING_HERE, ENDING] } else { &[ENDING] };
-        let (all, is_subset) = self.first_of(&[preferred, &[READY], ending].concat(), slices, share);
+        let ending: &[Group] = if preferred.len() > 1 {
+            &[ENDING_HERE, ENDING]
+        } else {
+            &[ENDING]
+        };
+        let (all, is_subset) =
+            self.first_of(&[preferred, &[READY], ending].concat(), slices, share);
         let (local, _) = self.first_of(&[READY_HERE, ENDING_HERE], slices, share);
-        Endpoints { all, local, is_subset }
+        Endpoints {
+            all,
+            local,
+            is_subset,
+        }
     }
 
     /// The first group that has endpoints, and whether it has more than `share`.
-    fn first_of(&self, groups: &[Group], slices: &[(usize, u16)], share: usize) -> (Backends, bool) {
+    fn first_of(
+        &self,
+        groups: &[Group],
+        slices: &[(usize, u16)],
+        share: usize,
+    ) -> (Backends, bool) {
         let take = |group: &Group| {
             let mut backends = rotated(slices, self.offset).flat_map(|&(index, port)| {
                 let addresses = rotated(group(&self.slices[index]), self.offset);
                 addresses.map(move |&(address, is_local)| (Backend { address, port }, is_local))
             });
-            (Backends::from_iter(backends.by_ref().take(share)), backends.next().is_some())
+            (
+                Backends::from_iter(backends.by_ref().take(share)),
+                backends.next().is_some(),
+            )
         };
-        groups.iter().map(take).find(|(backends, _)| !backends.is_empty()).unwrap_or_default()
+        groups
+            .iter()
+            .map(take)
+            .find(|(backends, _)| !backends.is_empty())
+            .unwrap_or_default()
     }
 }
 
@@ -138,14 +188,19 @@ impl Slice {
     fn new(name: &ServiceName, family: Family, slice: &EndpointSlice, node: &NodeView) -> Self {
         let mut sorted = Self::default();
         for endpoint in slice.endpoints.iter().flatten() {
-            let is_usable = |address: &IpAddr| Family::of(*address) == family && is_allowed(name, *address);
-            let Some(address) = address(endpoint).filter(is_usable) else { continue };
+            let is_usable =
+                |address: &IpAddr| Family::of(*address) == family && is_allowed(name, *address);
+            let Some(address) = address(endpoint).filter(is_usable) else {
+                continue;
+            };
             let is_local = endpoint.node_name.as_ref() == Some(&node.name);
             let entry = (address, is_local);
             let conditions = endpoint.conditions.clone().unwrap_or_default();
             if conditions.ready != Some(false) {
                 sorted.ready.push(entry);
-                sorted.ready_in_zone.extend((node.zone.is_some() && endpoint.zone == node.zone).then_some(entry));
+                sorted
+                    .ready_in_zone
+                    .extend((node.zone.is_some() && endpoint.zone == node.zone).then_some(entry));
                 sorted.ready_here.extend(is_local.then_some(entry));
             } else if conditions.serving == Some(true) && conditions.terminating == Some(true) {
                 sorted.ending.push(entry);
@@ -170,7 +225,9 @@ fn is_allowed(name: &ServiceName, address: IpAddr) -> bool {
 pub(crate) fn is_private(address: IpAddr) -> bool {
     let is_link_local = match address {
         IpAddr::V4(address) => address.is_link_local(),
-        IpAddr::V6(address) => address.is_unicast_link_local() || address.to_ipv4_mapped().is_some(),
+        IpAddr::V6(address) => {
+            address.is_unicast_link_local() || address.to_ipv4_mapped().is_some()
+        }
     };
     address.is_loopback() || is_link_local || address.is_unspecified()
 }

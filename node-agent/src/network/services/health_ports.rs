@@ -31,11 +31,17 @@ impl HealthPorts {
     /// `health` is the port and the number of local endpoints.
     pub(crate) fn set(&mut self, name: &ServiceName, health: Option<(u16, usize)>) {
         let old = self.0.remove(name);
-        let Some((port, endpoints)) = health else { return };
+        let Some((port, endpoints)) = health else {
+            return;
+        };
         let open = old.filter(|open| open.port == port).unwrap_or_else(|| {
             let (response, current) = watch::channel(response(name, endpoints));
             let serving = tokio::spawn(essential("health checks", keep_serving(port, current)));
-            Open { port, response, _serving: AbortOnDropHandle::new(serving) }
+            Open {
+                port,
+                response,
+                _serving: AbortOnDropHandle::new(serving),
+            }
         });
         open.response.send_replace(response(name, endpoints));
         self.0.insert(name.clone(), open);
@@ -44,10 +50,19 @@ impl HealthPorts {
 
 /// The same as kube-proxy's.
 fn response(ServiceName { namespace, name }: &ServiceName, endpoints: usize) -> String {
-    let status = if endpoints > 0 { "200 OK" } else { "503 Service Unavailable" };
+    let status = if endpoints > 0 {
+        "200 OK"
+    } else {
+        "503 Service Unavailable"
+    };
     let service = json!({"namespace": namespace, "name": name});
-    let body = json!({"service": service, "localEndpoints": endpoints, "serviceProxyHealthy": true}).to_string();
-    let headers = format!("Content-Type: application/json\r\nContent-Length: {}\r\nConnection: close", body.len());
+    let body =
+        json!({"service": service, "localEndpoints": endpoints, "serviceProxyHealthy": true})
+            .to_string();
+    let headers = format!(
+        "Content-Type: application/json\r\nContent-Length: {}\r\nConnection: close",
+        body.len()
+    );
     format!("HTTP/1.1 {status}\r\n{headers}\r\n\r\n{body}")
 }
 
@@ -59,13 +74,19 @@ async fn keep_serving(port: u16, response: watch::Receiver<String>) {
     }
 }
 
-async fn serve(port: u16, response: &watch::Receiver<String>) -> io::Result<std::convert::Infallible> {
+async fn serve(
+    port: u16,
+    response: &watch::Receiver<String>,
+) -> io::Result<std::convert::Infallible> {
     let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).await?;
     let seats = Arc::new(Semaphore::new(HEALTH_CHECKS_AT_ONCE));
     loop {
         let seat = seats.clone().acquire_owned().await;
         let (stream, _) = listener.accept().await?;
-        let answering = tokio::time::timeout(HEALTH_CHECK_TIMEOUT, answer(stream, response.borrow().clone()));
+        let answering = tokio::time::timeout(
+            HEALTH_CHECK_TIMEOUT,
+            answer(stream, response.borrow().clone()),
+        );
         tokio::spawn(async move { drop((answering.await, seat)) });
     }
 }
@@ -75,5 +96,7 @@ async fn answer(mut stream: TcpStream, response: String) -> io::Result<()> {
     stream.write_all(response.as_bytes()).await?;
     stream.shutdown().await?;
     // Closing with unread data would reset the connection.
-    tokio::io::copy(&mut stream, &mut tokio::io::sink()).await.map(drop)
+    tokio::io::copy(&mut stream, &mut tokio::io::sink())
+        .await
+        .map(drop)
 }

@@ -28,13 +28,24 @@ pub struct HostPorts {
 #[must_use]
 pub fn host_ports(pod: &Pod, address: IpAddr) -> BTreeMap<Frontend, Route> {
     let spec = pod.spec.iter();
-    let containers = spec.flat_map(|spec| spec.init_containers.iter().flatten().chain(&spec.containers));
+    let containers = spec.flat_map(|spec| {
+        spec.init_containers
+            .iter()
+            .flatten()
+            .chain(&spec.containers)
+    });
     let mut out = BTreeMap::new();
     for port in containers.flat_map(|container| container.ports.iter().flatten()) {
-        let Some(on_host) = port.host_port.and_then(|port| u16::try_from(port).ok()).filter(|port| *port != 0) else {
+        let Some(on_host) = port
+            .host_port
+            .and_then(|port| u16::try_from(port).ok())
+            .filter(|port| *port != 0)
+        else {
             continue;
         };
-        let Ok(port_of_pod) = u16::try_from(port.container_port) else { continue };
+        let Ok(port_of_pod) = u16::try_from(port.container_port) else {
+            continue;
+        };
         let host = match port.host_ip.as_deref() {
             None | Some("") => Family::of(address).unspecified(),
             Some(text) => match text.parse() {
@@ -42,11 +53,27 @@ pub fn host_ports(pod: &Pod, address: IpAddr) -> BTreeMap<Frontend, Route> {
                 _ => continue,
             },
         };
-        let backends = BTreeSet::from([Backend { address, port: port_of_pod }]);
-        let route = Route { owner: Owner::Node, local: backends.clone(), backends, ..Route::default() };
+        let backends = BTreeSet::from([Backend {
+            address,
+            port: port_of_pod,
+        }]);
+        let route = Route {
+            owner: Owner::Node,
+            local: backends.clone(),
+            backends,
+            ..Route::default()
+        };
         let protocol = Protocol::parse(port.protocol.as_deref());
         for origin in [Origin::Inside, Origin::Outside] {
-            out.insert(Frontend { origin, address: host, protocol, port: on_host }, route.clone());
+            out.insert(
+                Frontend {
+                    origin,
+                    address: host,
+                    protocol,
+                    port: on_host,
+                },
+                route.clone(),
+            );
         }
     }
     out
@@ -67,10 +94,21 @@ mod tests {
             {"containerPort": 443},
         ]);
         let pod = json!({"spec": {"containers": [{"name": "c", "ports": ports}]}});
-        let routes = host_ports(&serde_json::from_value(pod).unwrap(), IpAddr::from([10, 1, 0, 2]));
+        let routes = host_ports(
+            &serde_json::from_value(pod).unwrap(),
+            IpAddr::from([10, 1, 0, 2]),
+        );
         let shown = |(frontend, route): (&Frontend, &Route)| {
-            let Frontend { origin, address, protocol, port } = frontend;
-            format!("{origin:?} {address}:{port} {protocol:?} -> {}", route.backends.first().unwrap().port)
+            let Frontend {
+                origin,
+                address,
+                protocol,
+                port,
+            } = frontend;
+            format!(
+                "{origin:?} {address}:{port} {protocol:?} -> {}",
+                route.backends.first().unwrap().port
+            )
         };
         assert_eq!(
             routes.iter().map(shown).collect::<Vec<_>>(),

@@ -1,11 +1,13 @@
 //! The rules that pass connections to Services on to their endpoints.
 //!
-//! Services are data: a map leads from an address, protocol and port to a chain that knows only how many backends there
-//! are. That chain draws a number and finds the backend in a second map. So a change of a Service adds and removes
-//! elements of maps, and no rule. Only the first packet of a connection comes here; the kernel remembers the result.
+//! Services are data: a map leads from an address, protocol and port to a chain that knows only how
+//! many backends there are. That chain draws a number and finds the backend in a second map. So a
+//! change of a Service adds and removes elements of maps, and no rule. Only the first packet of a
+//! connection comes here; the kernel remembers the result.
 //!
-//! Each agent of a machine has a table of its own, which handles the pods of its bridge. Connections from the machine
-//! itself and from others pass all tables, and the first one that knows the address wins.
+//! Each agent of a machine has a table of its own, which handles the pods of its bridge.
+//! Connections from the machine itself and from others pass all tables, and the first one that
+//! knows the address wins.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -19,8 +21,8 @@ use crate::limits::SERVICE_CHAINS_ADDED_MAX;
 use crate::runtime::network::iptables::HIDE_CLIENT;
 use crate::runtime::network::nftables::Side::{Destination, Source};
 use crate::runtime::network::nftables::{
-    ADDRESS, Element as Entry, ElementValue, Expression as E, Field, Hook, NUMBER, PORT, PROTOCOL, Socket, Transaction,
-    Value, Verdict, interface, protocol_and_port,
+    ADDRESS, Element as Entry, ElementValue, Expression as E, Field, Hook, NUMBER, PORT, PROTOCOL,
+    Socket, Transaction, Value, Verdict, interface, protocol_and_port,
 };
 use crate::runtime::network::services_table_name;
 
@@ -56,17 +58,33 @@ pub struct ServiceRules {
 }
 
 impl ServiceRules {
-    /// Does not change anything yet: the rules of an earlier agent stay until [`replace`](Self::replace).
+    /// Does not change anything yet: the rules of an earlier agent stay until
+    /// [`replace`](Self::replace).
     #[must_use]
     pub fn new(bridge: &str, families: &[Family]) -> Self {
-        let (table, bridge, families) = (services_table_name(bridge), bridge.to_owned(), families.to_vec());
-        Self { table, bridge, families, is_open: false, chains: BTreeSet::new(), chains_at_first: 0, socket: None }
+        let (table, bridge, families) = (
+            services_table_name(bridge),
+            bridge.to_owned(),
+            families.to_vec(),
+        );
+        Self {
+            table,
+            bridge,
+            families,
+            is_open: false,
+            chains: BTreeSet::new(),
+            chains_at_first: 0,
+            socket: None,
+        }
     }
 
     /// For pods that a CNI plugin connects, by interfaces that the agent does not know.
     #[must_use]
     pub fn for_any_interface(self) -> Self {
-        Self { is_open: true, ..self }
+        Self {
+            is_open: true,
+            ..self
+        }
     }
 
     /// Replaces each table at once, including that of an earlier agent. Connections continue.
@@ -89,7 +107,8 @@ impl ServiceRules {
         Ok(())
     }
 
-    /// Whether it is time to [`replace`](Self::replace) the tables, because chains that nobody uses have piled up.
+    /// Whether it is time to [`replace`](Self::replace) the tables, because chains that nobody uses
+    /// have piled up.
     pub(crate) fn is_cluttered(&self) -> bool {
         self.chains.len() > self.chains_at_first + SERVICE_CHAINS_ADDED_MAX
     }
@@ -110,14 +129,17 @@ impl ServiceRules {
     fn forget_datagrams(&self, removed: &[Element], added: &[Element]) {
         let Some(socket) = &self.socket else { return };
         for family in &self.families {
-            if let Err(error) = conntrack::forget_datagrams(socket, *family, &Stale::new(*family, removed, added)) {
+            if let Err(error) =
+                conntrack::forget_datagrams(socket, *family, &Stale::new(*family, removed, added))
+            {
                 tracing::warn!(%error, "cannot forget stale flows of datagrams");
             }
         }
     }
 }
 
-/// Reuses the socket, unless a transaction has failed: further errors about it may still arrive there.
+/// Reuses the socket, unless a transaction has failed: further errors about it may still arrive
+/// there.
 pub(crate) fn commit(transaction: Transaction<'_>, socket: &mut Option<Socket>) -> io::Result<()> {
     let open = socket.take().map_or_else(Socket::open, Ok)?;
     transaction.commit(&open)?;
@@ -126,10 +148,18 @@ pub(crate) fn commit(transaction: Transaction<'_>, socket: &mut Option<Socket>) 
 }
 
 /// Adds the elements of the transaction's family, and the chains that they need.
-fn add(transaction: &mut Transaction<'_>, elements: &[Element], chains: &mut BTreeSet<(Family, Target)>) {
+fn add(
+    transaction: &mut Transaction<'_>,
+    elements: &[Element],
+    chains: &mut BTreeSet<(Family, Target)>,
+) {
     let family = transaction.family;
     for element in elements.iter().filter(|element| element.family() == family) {
-        let Element::Frontend(_, target @ (Target::Balance(balance) | Target::Restricted(balance, _))) = element else {
+        let Element::Frontend(
+            _,
+            target @ (Target::Balance(balance) | Target::Restricted(balance, _)),
+        ) = element
+        else {
             continue;
         };
         if chains.insert((family, Target::Balance(*balance))) {
@@ -161,7 +191,10 @@ fn create_sets(transaction: &mut Transaction<'_>) {
 /// The key of a frontend. That of a node port is the same for all addresses.
 fn frontend(is_node_port: bool, to: u32, width: u32) -> Vec<E<'static>> {
     let address = if is_node_port {
-        E::Constant { to, value: &[0; 16][..4 * width as usize] }
+        E::Constant {
+            to,
+            value: &[0; 16][..4 * width as usize],
+        }
     } else {
         E::Address(Destination, to)
     };
@@ -169,26 +202,57 @@ fn frontend(is_node_port: bool, to: u32, width: u32) -> Vec<E<'static>> {
 }
 
 fn create_hooks(transaction: &mut Transaction<'_>, bridge: &str, is_open: bool) {
-    let hook = |point, priority| Hook { kind: "nat", point, priority };
+    let hook = |point, priority| Hook {
+        kind: "nat",
+        point,
+        priority,
+    };
     let arriving = hook(libc::NF_INET_PRE_ROUTING, libc::NF_IP_PRI_NAT_DST);
     let own = hook(libc::NF_INET_LOCAL_OUT, libc::NF_IP_PRI_NAT_DST);
     let leaving = hook(libc::NF_INET_POST_ROUTING, libc::NF_IP_PRI_NAT_SRC);
     let goto = |chain: &str| E::Verdict(Verdict::Goto(chain.to_owned()));
     let tcp = protocol_number(Protocol::Tcp);
-    let is_tcp = [E::Meta { key: libc::NFT_META_L4PROTO, to: 0 }, E::Equal { from: 0, value: &tcp[..1] }];
+    let is_tcp = [
+        E::Meta {
+            key: libc::NFT_META_L4PROTO,
+            to: 0,
+        },
+        E::Equal {
+            from: 0,
+            value: &tcp[..1],
+        },
+    ];
     transaction.create_chain(REFUSE, None);
     transaction.add_rule(REFUSE, &[&is_tcp[..], &[E::Reset]].concat());
     transaction.add_rule(REFUSE, &[E::Refuse]);
     // From pods and from the node itself.
     transaction.create_chain(INSIDE, None);
     dispatch(transaction, INSIDE);
-    let to_cluster_ip =
-        |chain| [E::Address(Destination, 0), E::Lookup { set: ADDRESSES, from: 0, to: None }, goto(chain)];
+    let to_cluster_ip = |chain| {
+        [
+            E::Address(Destination, 0),
+            E::Lookup {
+                set: ADDRESSES,
+                from: 0,
+                to: None,
+            },
+            goto(chain),
+        ]
+    };
     transaction.add_rule(INSIDE, &to_cluster_ip(REFUSE));
     transaction.create_chain(OUTSIDE, None);
     dispatch(transaction, OUTSIDE);
     let bridge = interface(bridge);
-    let from_pods = [E::Meta { key: libc::NFT_META_IIFNAME, to: 0 }, E::Equal { from: 0, value: &bridge }];
+    let from_pods = [
+        E::Meta {
+            key: libc::NFT_META_IIFNAME,
+            to: 0,
+        },
+        E::Equal {
+            from: 0,
+            value: &bridge,
+        },
+    ];
     transaction.create_chain("arriving", Some(&arriving));
     transaction.add_rule("arriving", &[&from_pods[..], &[goto(INSIDE)]].concat());
     if is_open {
@@ -203,11 +267,29 @@ fn create_hooks(transaction: &mut Transaction<'_>, bridge: &str, is_open: bool) 
 
 /// Looks up the destination, and if it is this node, the port alone.
 fn dispatch(transaction: &mut Transaction<'_>, origin: &'static str) {
-    let (find, width) = (E::Dispatch { map: origin, from: 0 }, transaction.width());
-    transaction.add_rule(origin, &[frontend(false, 0, width), vec![find.clone()]].concat());
+    let (find, width) = (
+        E::Dispatch {
+            map: origin,
+            from: 0,
+        },
+        transaction.width(),
+    );
+    transaction.add_rule(
+        origin,
+        &[frontend(false, 0, width), vec![find.clone()]].concat(),
+    );
     let local = u32::from(libc::RTN_LOCAL).to_ne_bytes();
-    let is_local = [E::DestinationType { to: 3 }, E::Equal { from: 3, value: &local }];
-    transaction.add_rule(origin, &[&is_local[..], &frontend(true, 0, width), &[find]].concat());
+    let is_local = [
+        E::DestinationType { to: 3 },
+        E::Equal {
+            from: 3,
+            value: &local,
+        },
+    ];
+    transaction.add_rule(
+        origin,
+        &[&is_local[..], &frontend(true, 0, width), &[find]].concat(),
+    );
 }
 
 /// Hides sources that would keep answers from coming back through this node.
@@ -216,58 +298,141 @@ fn masquerade(transaction: &mut Transaction<'_>, chain: &str, bridge: &[u8; 16])
     let itself = [
         E::Address(Source, 0),
         E::Address(Destination, transaction.width()),
-        E::Lookup { set: OWN_PODS, from: 0, to: None },
+        E::Lookup {
+            set: OWN_PODS,
+            from: 0,
+            to: None,
+        },
     ];
     transaction.add_rule(chain, &[&itself[..], &[E::Masquerade]].concat());
     // The node connected to its own loopback address.
-    let to_pods = [E::Meta { key: libc::NFT_META_OIFNAME, to: 4 }, E::Equal { from: 4, value: bridge }];
+    let to_pods = [
+        E::Meta {
+            key: libc::NFT_META_OIFNAME,
+            to: 4,
+        },
+        E::Equal {
+            from: 4,
+            value: bridge,
+        },
+    ];
     if transaction.family == Family::V4 {
-        transaction.add_rule(chain, &[&to_pods[..], &[E::Within(Source, Network::LOOPBACK), E::Masquerade]].concat());
+        transaction.add_rule(
+            chain,
+            &[
+                &to_pods[..],
+                &[E::Within(Source, Network::LOOPBACK), E::Masquerade],
+            ]
+            .concat(),
+        );
     }
     let mark = HIDE_CLIENT.to_ne_bytes();
     let is_marked = [
-        E::Meta { key: libc::NFT_META_MARK, to: 0 },
-        E::Mask { register: 0, mask: HIDE_CLIENT, flip: 0 },
-        E::Equal { from: 0, value: &mark },
+        E::Meta {
+            key: libc::NFT_META_MARK,
+            to: 0,
+        },
+        E::Mask {
+            register: 0,
+            mask: HIDE_CLIENT,
+            flip: 0,
+        },
+        E::Equal {
+            from: 0,
+            value: &mark,
+        },
     ];
     transaction.add_rule(chain, &[&is_marked[..], &[E::Masquerade]].concat());
 }
 
 /// Passes connections to one of a number of backends.
 ///
-/// Registers: the client, the frontend, the drawn number, the backend. With IPv6, that takes all 16.
+/// Registers: the client, the frontend, the drawn number, the backend. With IPv6, that takes
+/// all 16.
 fn create_chain(transaction: &mut Transaction<'_>, balance: &Balance) {
     let name = chain_name(balance);
     transaction.create_chain(&name, None);
     if balance.hides_client {
         let mark = [
-            E::Meta { key: libc::NFT_META_MARK, to: 0 },
-            E::Mask { register: 0, mask: !HIDE_CLIENT, flip: HIDE_CLIENT },
+            E::Meta {
+                key: libc::NFT_META_MARK,
+                to: 0,
+            },
+            E::Mask {
+                register: 0,
+                mask: !HIDE_CLIENT,
+                flip: HIDE_CLIENT,
+            },
             E::SetMark { from: 0 },
         ];
         transaction.add_rule(&name, &mark);
     }
     let width = transaction.width();
     let (after_key, backend) = (2 * width + 2, 2 * width + 3);
-    let key = [vec![E::Address(Source, 0)], frontend(balance.is_node_port, width, width)].concat();
+    let key = [
+        vec![E::Address(Source, 0)],
+        frontend(balance.is_node_port, width, width),
+    ]
+    .concat();
     if let Some(timeout_s) = balance.affinity_s {
         let last = [
-            E::Lookup { set: CLIENTS, from: 0, to: Some(after_key) },
-            E::Lookup { set: MEMBERS, from: width, to: None },
-            E::Remember { map: CLIENTS, from: 0, value: after_key, timeout_s },
+            E::Lookup {
+                set: CLIENTS,
+                from: 0,
+                to: Some(after_key),
+            },
+            E::Lookup {
+                set: MEMBERS,
+                from: width,
+                to: None,
+            },
+            E::Remember {
+                map: CLIENTS,
+                from: 0,
+                value: after_key,
+                timeout_s,
+            },
             E::Redirect { from: after_key },
         ];
         transaction.add_rule(&name, &[&key[..], &last].concat());
         // Its backend is gone, and renewing an entry does not change it.
-        transaction.add_rule(&name, &[&key[..], &[E::Forget { map: CLIENTS, from: 0 }]].concat());
+        transaction.add_rule(
+            &name,
+            &[
+                &key[..],
+                &[E::Forget {
+                    map: CLIENTS,
+                    from: 0,
+                }],
+            ]
+            .concat(),
+        );
     }
     let first = first_choice(balance.origin);
     let draw = [
-        E::Random { first, count: balance.backends, to: after_key },
-        E::Lookup { set: CHOICES, from: width, to: Some(backend) },
+        E::Random {
+            first,
+            count: balance.backends,
+            to: after_key,
+        },
+        E::Lookup {
+            set: CHOICES,
+            from: width,
+            to: Some(backend),
+        },
     ];
-    let remember = balance.affinity_s.map(|timeout_s| E::Remember { map: CLIENTS, from: 0, value: backend, timeout_s });
-    let rule: Vec<E<'_>> = key.into_iter().chain(draw).chain(remember).chain([E::Redirect { from: backend }]).collect();
+    let remember = balance.affinity_s.map(|timeout_s| E::Remember {
+        map: CLIENTS,
+        from: 0,
+        value: backend,
+        timeout_s,
+    });
+    let rule: Vec<E<'_>> = key
+        .into_iter()
+        .chain(draw)
+        .chain(remember)
+        .chain([E::Redirect { from: backend }])
+        .collect();
     transaction.add_rule(&name, &rule);
 }
 
@@ -277,9 +442,25 @@ fn create_filter(transaction: &mut Transaction<'_>, balance: &Balance, lengths: 
     transaction.create_chain(&name, None);
     for length in lengths.iter() {
         let number = u32::from(length).to_ne_bytes();
-        let mut rule = vec![E::Address(Source, 0), E::Prefix { register: 0, length }];
+        let mut rule = vec![
+            E::Address(Source, 0),
+            E::Prefix {
+                register: 0,
+                length,
+            },
+        ];
         rule.extend(frontend(balance.is_node_port, width, width));
-        rule.extend([E::Constant { to: 2 * width + 2, value: &number }, E::Lookup { set: SOURCES, from: 0, to: None }]);
+        rule.extend([
+            E::Constant {
+                to: 2 * width + 2,
+                value: &number,
+            },
+            E::Lookup {
+                set: SOURCES,
+                from: 0,
+                to: None,
+            },
+        ]);
         rule.push(E::Verdict(Verdict::Goto(chain_name(balance))));
         transaction.add_rule(&name, &rule);
     }
@@ -291,8 +472,21 @@ fn filter_name(balance: &Balance, PrefixLengths(bits): PrefixLengths) -> String 
 }
 
 fn chain_name(balance: &Balance) -> String {
-    let Balance { origin, is_node_port, backends, affinity_s, hides_client } = balance;
-    let mut name = format!("{}-{backends}", if *origin == Origin::Inside { INSIDE } else { OUTSIDE });
+    let Balance {
+        origin,
+        is_node_port,
+        backends,
+        affinity_s,
+        hides_client,
+    } = balance;
+    let mut name = format!(
+        "{}-{backends}",
+        if *origin == Origin::Inside {
+            INSIDE
+        } else {
+            OUTSIDE
+        }
+    );
     if *is_node_port {
         name.push_str("-port");
     }
@@ -306,11 +500,19 @@ fn chain_name(balance: &Balance) -> String {
 }
 
 fn first_choice(origin: Origin) -> u32 {
-    if origin == Origin::Inside { 0 } else { FIRST_OUTSIDE }
+    if origin == Origin::Inside {
+        0
+    } else {
+        FIRST_OUTSIDE
+    }
 }
 
 fn entries(family: Family, elements: &[Element]) -> Vec<Entry> {
-    elements.iter().filter(|element| element.family() == family).map(entry).collect()
+    elements
+        .iter()
+        .filter(|element| element.family() == family)
+        .map(entry)
+        .collect()
 }
 
 fn entry(element: &Element) -> Entry {
@@ -320,10 +522,16 @@ fn entry(element: &Element) -> Entry {
             let verdict = match target {
                 Target::Refuse => Verdict::Goto(REFUSE.to_owned()),
                 Target::Drop => Verdict::Drop,
-                Target::Restricted(balance, lengths) => Verdict::Goto(filter_name(balance, *lengths)),
+                Target::Restricted(balance, lengths) => {
+                    Verdict::Goto(filter_name(balance, *lengths))
+                }
                 Target::Balance(balance) => Verdict::Goto(chain_name(balance)),
             };
-            let map = if frontend.origin == Origin::Inside { INSIDE } else { OUTSIDE };
+            let map = if frontend.origin == Origin::Inside {
+                INSIDE
+            } else {
+                OUTSIDE
+            };
             new(map, frontend_key(frontend), ElementValue::Verdict(verdict))
         }
         Element::Choice(frontend, index, backend) => {
@@ -331,21 +539,34 @@ fn entry(element: &Element) -> Entry {
             let key = [frontend_key(frontend), number.to_ne_bytes().to_vec()].concat();
             new(CHOICES, key, ElementValue::Bytes(backend_key(backend)))
         }
-        Element::Member(frontend, backend) => {
-            new(MEMBERS, [frontend_key(frontend), backend_key(backend)].concat(), ElementValue::Nothing)
-        }
+        Element::Member(frontend, backend) => new(
+            MEMBERS,
+            [frontend_key(frontend), backend_key(backend)].concat(),
+            ElementValue::Nothing,
+        ),
         Element::Source(frontend, clients) => {
             let length = u32::from(clients.prefix_length()).to_ne_bytes().to_vec();
-            new(SOURCES, [octets(clients.first()), frontend_key(frontend), length].concat(), ElementValue::Nothing)
+            new(
+                SOURCES,
+                [octets(clients.first()), frontend_key(frontend), length].concat(),
+                ElementValue::Nothing,
+            )
         }
         Element::ServiceAddress(address) => new(ADDRESSES, octets(*address), ElementValue::Nothing),
-        Element::OwnPod(address) => new(OWN_PODS, octets(*address).repeat(2), ElementValue::Nothing),
+        Element::OwnPod(address) => {
+            new(OWN_PODS, octets(*address).repeat(2), ElementValue::Nothing)
+        }
     }
 }
 
 /// Each field fills whole registers.
 fn frontend_key(frontend: &Frontend) -> Vec<u8> {
-    [&octets(frontend.address)[..], &protocol_number(frontend.protocol), &port_key(frontend.port)].concat()
+    [
+        &octets(frontend.address)[..],
+        &protocol_number(frontend.protocol),
+        &port_key(frontend.port),
+    ]
+    .concat()
 }
 
 pub(crate) fn protocol_number(protocol: Protocol) -> [u8; 4] {
@@ -354,7 +575,12 @@ pub(crate) fn protocol_number(protocol: Protocol) -> [u8; 4] {
         Protocol::Udp => libc::IPPROTO_UDP,
         Protocol::Sctp => libc::IPPROTO_SCTP,
     };
-    [u8::try_from(number).expect("invariant: protocol numbers have 8 bits"), 0, 0, 0]
+    [
+        u8::try_from(number).expect("invariant: protocol numbers have 8 bits"),
+        0,
+        0,
+        0,
+    ]
 }
 
 fn backend_key(backend: &Backend) -> Vec<u8> {

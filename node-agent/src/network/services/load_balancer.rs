@@ -11,31 +11,53 @@ use super::objects::Entry;
 
 /// The addresses of the load balancer that packets still have when they reach a node.
 pub(crate) fn addresses(service: &Service) -> impl Iterator<Item = IpAddr> {
-    let points = service.status.iter().filter_map(|status| status.load_balancer.as_ref()?.ingress.as_ref()).flatten();
-    points.filter(|point| point.ip_mode.as_deref() != Some("Proxy")).filter_map(|point| point.ip.as_ref()?.parse().ok())
+    let points = service
+        .status
+        .iter()
+        .filter_map(|status| status.load_balancer.as_ref()?.ingress.as_ref())
+        .flatten();
+    points
+        .filter(|point| point.ip_mode.as_deref() != Some("Proxy"))
+        .filter_map(|point| point.ip.as_ref()?.parse().ok())
 }
 
 /// Whether the cluster's own controller has given the Service the addresses of nodes.
 #[must_use]
 pub(crate) fn uses_node_addresses(service: &Service) -> bool {
-    service.spec.iter().all(|spec| spec.load_balancer_class.is_none()) && announcement(service).is_none()
+    service
+        .spec
+        .iter()
+        .all(|spec| spec.load_balancer_class.is_none())
+        && announcement(service).is_none()
 }
 
 /// The address for which the node answers ARP.
 #[must_use]
 pub(crate) fn announced(service: &Service, node: &str) -> Option<IpAddr> {
-    announcement(service).filter(|message| *message == announced_by(node)).and(addresses(service).find(IpAddr::is_ipv4))
+    announcement(service)
+        .filter(|message| *message == announced_by(node))
+        .and(addresses(service).find(IpAddr::is_ipv4))
 }
 
 fn announcement(service: &Service) -> Option<&str> {
     let conditions = service.status.as_ref()?.conditions.as_ref()?;
-    Some(&conditions.iter().find(|condition| condition.type_ == ANNOUNCED)?.message)
+    Some(
+        &conditions
+            .iter()
+            .find(|condition| condition.type_ == ANNOUNCED)?
+            .message,
+    )
 }
 
 /// The clients that may connect to the load balancer's addresses of a family; `None` for all.
 #[must_use]
 pub(crate) fn sources(service: &Service, family: Family) -> Option<BTreeSet<Network>> {
-    let ranges = service.spec.as_ref()?.load_balancer_source_ranges.as_ref().filter(|ranges| !ranges.is_empty())?;
+    let ranges = service
+        .spec
+        .as_ref()?
+        .load_balancer_source_ranges
+        .as_ref()
+        .filter(|ranges| !ranges.is_empty())?;
     let ranges = ranges.iter().filter_map(|range| Network::parse(range));
     Some(ranges.filter(|range| range.family() == family).collect())
 }
@@ -43,12 +65,31 @@ pub(crate) fn sources(service: &Service, family: Family) -> Option<BTreeSet<Netw
 /// The `healthCheckNodePort`, and the number of ready endpoints on the node.
 #[must_use]
 pub(crate) fn health(entry: &Entry, node: &str) -> Option<(u16, usize)> {
-    let port = entry.service.as_ref()?.spec.as_ref()?.health_check_node_port.filter(|port| *port != 0)?;
+    let port = entry
+        .service
+        .as_ref()?
+        .spec
+        .as_ref()?
+        .health_check_node_port
+        .filter(|port| *port != 0)?;
     let count = |family: Family| {
-        let slices = entry.slices.values().filter(|slice| slice.address_type == family.name());
+        let slices = entry
+            .slices
+            .values()
+            .filter(|slice| slice.address_type == family.name());
         let endpoints = slices.flat_map(|slice| slice.endpoints.iter().flatten());
         let local = endpoints.filter(|endpoint| endpoint.node_name.as_deref() == Some(node));
-        local.filter(|endpoint| endpoint.conditions.iter().all(|state| state.ready != Some(false))).count()
+        local
+            .filter(|endpoint| {
+                endpoint
+                    .conditions
+                    .iter()
+                    .all(|state| state.ready != Some(false))
+            })
+            .count()
     };
-    Some((u16::try_from(port).ok()?, count(Family::V4).max(count(Family::V6))))
+    Some((
+        u16::try_from(port).ok()?,
+        count(Family::V4).max(count(Family::V6)),
+    ))
 }

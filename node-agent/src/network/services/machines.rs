@@ -1,7 +1,7 @@
 //! The addresses of the cluster's machines, whose ports an `externalIP` must not take from afar.
 //!
-//! Only the machine itself knows which of its ports are free. So other nodes leave the packets for it alone. Nodes are
-//! watched only once a Service has `externalIPs`.
+//! Only the machine itself knows which of its ports are free. So other nodes leave the packets for
+//! it alone. Nodes are watched only once a Service has `externalIPs`.
 
 use std::collections::{BTreeSet, HashMap};
 use std::future::{pending, ready};
@@ -31,10 +31,16 @@ pub(super) struct Nodes {
 impl Nodes {
     pub(super) fn watch(&mut self, client: &Client) {
         self.events.get_or_insert_with(|| {
-            let config = watcher::Config::default().timeout(WATCH_TIMEOUT_S).page_size(NODES_PER_PAGE);
-            let events = watcher(Api::<Node>::all(for_watcher(client)), config).backoff(ApiBackoff::default());
-            let log = |error: &watcher::Error| tracing::debug!(%error, "restarting the watch on nodes");
-            events.filter_map(move |event| ready(event.inspect_err(log).ok())).boxed()
+            let config = watcher::Config::default()
+                .timeout(WATCH_TIMEOUT_S)
+                .page_size(NODES_PER_PAGE);
+            let events = watcher(Api::<Node>::all(for_watcher(client)), config)
+                .backoff(ApiBackoff::default());
+            let log =
+                |error: &watcher::Error| tracing::debug!(%error, "restarting the watch on nodes");
+            events
+                .filter_map(move |event| ready(event.inspect_err(log).ok()))
+                .boxed()
         });
     }
 
@@ -49,7 +55,9 @@ impl Nodes {
 
     /// Waits until the addresses may have changed. Cancel-safe.
     pub(super) async fn changed(&mut self) {
-        let Some(events) = &mut self.events else { return pending().await };
+        let Some(events) = &mut self.events else {
+            return pending().await;
+        };
         while let Some(event) = events.next().await {
             let is_changed = match (event, &mut self.known) {
                 (Event::Init, _) => {
@@ -57,16 +65,17 @@ impl Nodes {
                     false
                 }
                 (Event::InitApply(node), _) => {
-                    self.listed.extend(node.address().map(|address| (node.name_any(), address)));
+                    self.listed
+                        .extend(node.address().map(|address| (node.name_any(), address)));
                     false
                 }
                 (Event::InitDone, known) => {
                     *known = Some(std::mem::take(&mut self.listed));
                     true
                 }
-                (Event::Apply(node), Some(known)) => {
-                    node.address().is_some_and(|address| known.insert(node.name_any(), address) != Some(address))
-                }
+                (Event::Apply(node), Some(known)) => node
+                    .address()
+                    .is_some_and(|address| known.insert(node.name_any(), address) != Some(address)),
                 (Event::Delete(node), Some(known)) => known.remove(&node.name_any()).is_some(),
                 (Event::Apply(_) | Event::Delete(_), None) => false,
             };
@@ -80,12 +89,25 @@ impl Nodes {
 
 /// Where the API servers listen.
 pub(super) fn servers(objects: &Objects) -> BTreeSet<SocketAddr> {
-    let entry = objects.get(&ServiceName { namespace: "default".to_owned(), name: "kubernetes".to_owned() });
+    let entry = objects.get(&ServiceName {
+        namespace: "default".to_owned(),
+        name: "kubernetes".to_owned(),
+    });
     let mut servers = BTreeSet::new();
     for slice in entry.iter().flat_map(|entry| entry.slices.values()) {
-        let Some(port) = slice.ports.iter().flatten().find_map(|port| u16::try_from(port.port?).ok()) else { continue };
-        let addresses =
-            slice.endpoints.iter().flatten().filter_map(|endpoint| endpoint.addresses.first()?.parse().ok());
+        let Some(port) = slice
+            .ports
+            .iter()
+            .flatten()
+            .find_map(|port| u16::try_from(port.port?).ok())
+        else {
+            continue;
+        };
+        let addresses = slice
+            .endpoints
+            .iter()
+            .flatten()
+            .filter_map(|endpoint| endpoint.addresses.first()?.parse().ok());
         servers.extend(addresses.map(|address| SocketAddr::new(address, port)));
     }
     servers

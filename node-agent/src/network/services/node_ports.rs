@@ -1,8 +1,9 @@
 //! Ports on the node's own addresses that belong to Services.
 //!
-//! The kernel leads connections to a Service before it looks for a program that listens. So a Service could take the port
-//! of SSH or of the API server. The agent therefore listens on the port itself: if another program has it, the Service
-//! does not get it, and programs that start later are told that the port is taken.
+//! The kernel leads connections to a Service before it looks for a program that listens. So a
+//! Service could take the port of SSH or of the API server. The agent therefore listens on the port
+//! itself: if another program has it, the Service does not get it, and programs that start later
+//! are told that the port is taken.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::io;
@@ -33,27 +34,39 @@ pub(crate) struct NodePorts {
 
 impl NodePorts {
     pub(crate) fn for_this_process() -> Self {
-        let descriptors = getrlimit(Resource::Nofile).current.and_then(|limit| usize::try_from(limit).ok());
+        let descriptors = getrlimit(Resource::Nofile)
+            .current
+            .and_then(|limit| usize::try_from(limit).ok());
         Self::new(descriptors.unwrap_or(usize::MAX))
     }
 
-    /// Leaves half of the descriptors to the rest of the agent, and one owner leaves half of the others.
+    /// Leaves half of the descriptors to the rest of the agent, and one owner leaves half of the
+    /// others.
     fn new(descriptors: usize) -> Self {
         let (room, each_max) = (descriptors / 2, HELD_PORTS_MAX.min(descriptors / 4));
-        Self { by_owner: BTreeMap::new(), room, each_max, is_changed: true }
+        Self {
+            by_owner: BTreeMap::new(),
+            room,
+            each_max,
+            is_changed: true,
+        }
     }
 
     /// Closes the ports of a Service that are not among its new routes.
     pub(crate) fn release(&mut self, name: &ServiceName, routes: &BTreeMap<Frontend, Route>) {
-        let Some(held) = self.by_owner.get_mut(name) else { return };
+        let Some(held) = self.by_owner.get_mut(name) else {
+            return;
+        };
         let wanted: BTreeSet<Port> = routes.keys().map(port).collect();
-        let released = held.extract_if(.., |port, _| !wanted.contains(port)).count();
+        let released = held
+            .extract_if(.., |port, _| !wanted.contains(port))
+            .count();
         self.room += released;
         self.is_changed |= released > 0;
     }
 
-    /// Holds the ports that a Service needs, and removes the routes of those that it cannot have. `reserved` are TCP
-    /// ports whose owners may be restarting. Returns the first reason.
+    /// Holds the ports that a Service needs, and removes the routes of those that it cannot have.
+    /// `reserved` are TCP ports whose owners may be restarting. Returns the first reason.
     pub(crate) fn claim(
         &mut self,
         name: &ServiceName,
@@ -63,10 +76,15 @@ impl NodePorts {
         let mut held = self.by_owner.remove(name).unwrap_or_default();
         let (mut problem, mut is_own) = (None, HashMap::new());
         routes.retain(|frontend, route| {
-            if matches!(route.owner, Owner::Service | Owner::Others) || held.contains_key(&port(frontend)) {
+            if matches!(route.owner, Owner::Service | Owner::Others)
+                || held.contains_key(&port(frontend))
+            {
                 return true;
             }
-            if !*is_own.entry(frontend.address).or_insert_with(|| is_of_this_machine(frontend.address)) {
+            if !*is_own
+                .entry(frontend.address)
+                .or_insert_with(|| is_of_this_machine(frontend.address))
+            {
                 return route.owner == Owner::Unknown;
             }
             match self.take(frontend, held.len(), reserved) {
@@ -90,10 +108,14 @@ impl NodePorts {
 
     /// A line for each port that is held.
     pub(crate) fn record(&self) -> String {
-        self.by_owner.iter().flat_map(|(name, held)| held.keys().map(|port| line(name, *port) + "\n")).collect()
+        self.by_owner
+            .iter()
+            .flat_map(|(name, held)| held.keys().map(|port| line(name, *port) + "\n"))
+            .collect()
     }
 
-    /// Takes back the ports that an owner has in the lines of an earlier agent's [`record`](Self::record).
+    /// Takes back the ports that an owner has in the lines of an earlier agent's
+    /// [`record`](Self::record).
     pub(crate) fn reclaim(
         &mut self,
         name: &ServiceName,
@@ -101,23 +123,44 @@ impl NodePorts {
         reserved: &BTreeSet<u16>,
         record: &HashSet<String>,
     ) {
-        let had = routes.iter().filter(|(frontend, _)| record.contains(&line(name, port(frontend))));
-        self.claim(name, &mut had.map(|(frontend, route)| (*frontend, route.clone())).collect(), reserved);
+        let had = routes
+            .iter()
+            .filter(|(frontend, _)| record.contains(&line(name, port(frontend))));
+        self.claim(
+            name,
+            &mut had
+                .map(|(frontend, route)| (*frontend, route.clone()))
+                .collect(),
+            reserved,
+        );
     }
 
     /// For an owner that has `count` ports already.
-    fn take(&mut self, frontend: &Frontend, count: usize, reserved: &BTreeSet<u16>) -> Result<Held, Problem> {
+    fn take(
+        &mut self,
+        frontend: &Frontend,
+        count: usize,
+        reserved: &BTreeSet<u16>,
+    ) -> Result<Held, Problem> {
         let refusal = |why: &str| format!("{frontend} is not served: {why}");
         if frontend.protocol == Protocol::Tcp && reserved.contains(&frontend.port) {
-            return Err(Problem::conflict(refusal("the port belongs to the node's Ingress proxy or server")));
+            return Err(Problem::conflict(refusal(
+                "the port belongs to the node's Ingress proxy or server",
+            )));
         }
         if count >= self.each_max {
-            return Err(Problem::limit(refusal(&format!("one object may have {} ports of the node", self.each_max))));
+            return Err(Problem::limit(refusal(&format!(
+                "one object may have {} ports of the node",
+                self.each_max
+            ))));
         }
         if self.room == 0 {
-            return Err(Problem::limit(refusal("ports have taken half of the node agent's file descriptors")));
+            return Err(Problem::limit(refusal(
+                "ports have taken half of the node agent's file descriptors",
+            )));
         }
-        let socket = hold(port(frontend)).map_err(|error| Problem::conflict(refusal(&error.to_string())))?;
+        let socket =
+            hold(port(frontend)).map_err(|error| Problem::conflict(refusal(&error.to_string())))?;
         self.room -= 1;
         self.is_changed = true;
         Ok(socket)
@@ -126,7 +169,12 @@ impl NodePorts {
 
 /// If the kernel cannot tell, it counts as one: then the port has to be held, or is not served.
 pub(super) fn is_of_this_machine(address: IpAddr) -> bool {
-    let is_foreign = |error: io::Error| matches!(error.raw_os_error(), Some(libc::EADDRNOTAVAIL | libc::EAFNOSUPPORT));
+    let is_foreign = |error: io::Error| {
+        matches!(
+            error.raw_os_error(),
+            Some(libc::EADDRNOTAVAIL | libc::EAFNOSUPPORT)
+        )
+    };
     !UdpSocket::bind((address, 0)).is_err_and(is_foreign)
 }
 
@@ -145,7 +193,11 @@ fn hold((address, protocol, port): Port) -> io::Result<Held> {
         // Opening a socket would load the kernel's module for SCTP.
         Protocol::Sctp => return Ok(None),
     };
-    let family = if address.is_ipv4() { AddressFamily::INET } else { AddressFamily::INET6 };
+    let family = if address.is_ipv4() {
+        AddressFamily::INET
+    } else {
+        AddressFamily::INET6
+    };
     let socket = socket_with(family, kind, SocketFlags::CLOEXEC, None)?;
     if address.is_ipv6() {
         sockopt::set_ipv6_v6only(&socket, true)?;
@@ -170,21 +222,45 @@ mod tests {
         let free = kontiki_eventually::free_port();
         let taken_port = taken.local_addr().unwrap().port();
         let origin = crate::network::services::Origin::Outside;
-        let frontend = |address, port| Frontend { origin, address, protocol: Protocol::Tcp, port };
+        let frontend = |address, port| Frontend {
+            origin,
+            address,
+            protocol: Protocol::Tcp,
+            port,
+        };
         let elsewhere = IpAddr::from([192, 0, 2, 77]);
-        let frontends =
-            [(IpAddr::from([127, 0, 0, 1]), taken_port), (IpAddr::from([127, 0, 0, 1]), free), (elsewhere, 80)];
-        let route = Route { owner: Owner::Node, ..Route::default() };
-        let all: BTreeMap<Frontend, Route> =
-            frontends.into_iter().map(|(address, port)| (frontend(address, port), route.clone())).collect();
-        let name = ServiceName { namespace: "n".to_owned(), name: "s".to_owned() };
+        let frontends = [
+            (IpAddr::from([127, 0, 0, 1]), taken_port),
+            (IpAddr::from([127, 0, 0, 1]), free),
+            (elsewhere, 80),
+        ];
+        let route = Route {
+            owner: Owner::Node,
+            ..Route::default()
+        };
+        let all: BTreeMap<Frontend, Route> = frontends
+            .into_iter()
+            .map(|(address, port)| (frontend(address, port), route.clone()))
+            .collect();
+        let name = ServiceName {
+            namespace: "n".to_owned(),
+            name: "s".to_owned(),
+        };
         let mut ports = NodePorts::new(1024);
         // The second time, the agent itself has the port.
         for _ in 0..2 {
             let mut routes = all.clone();
             let problem = ports.claim(&name, &mut routes, &BTreeSet::new()).unwrap();
-            assert!(problem.message.starts_with(&format!("127.0.0.1:{taken_port}/TCP is not served: ")), "{problem:?}");
-            assert_eq!(routes.keys().collect::<Vec<_>>(), [&frontend(IpAddr::from([127, 0, 0, 1]), free)]);
+            assert!(
+                problem
+                    .message
+                    .starts_with(&format!("127.0.0.1:{taken_port}/TCP is not served: ")),
+                "{problem:?}"
+            );
+            assert_eq!(
+                routes.keys().collect::<Vec<_>>(),
+                [&frontend(IpAddr::from([127, 0, 0, 1]), free)]
+            );
             assert!(TcpListener::bind(("127.0.0.1", free)).is_err());
         }
         ports.release(&name, &BTreeMap::new());
@@ -192,14 +268,36 @@ mod tests {
     }
 
     fn name(name: &str) -> ServiceName {
-        ServiceName { namespace: "n".to_owned(), name: name.to_owned() }
+        ServiceName {
+            namespace: "n".to_owned(),
+            name: name.to_owned(),
+        }
     }
 
     /// Those of the wanted ports of an `externalIP` that are served.
-    fn claim(ports: &mut NodePorts, owner: &str, address: [u8; 4], protocol: Protocol, wanted: &[u16]) -> Vec<u16> {
+    fn claim(
+        ports: &mut NodePorts,
+        owner: &str,
+        address: [u8; 4],
+        protocol: Protocol,
+        wanted: &[u16],
+    ) -> Vec<u16> {
         let origin = crate::network::services::Origin::Outside;
-        let route = Route { owner: Owner::Unknown, ..Route::default() };
-        let claim = |&port: &u16| (Frontend { origin, address: address.into(), protocol, port }, route.clone());
+        let route = Route {
+            owner: Owner::Unknown,
+            ..Route::default()
+        };
+        let claim = |&port: &u16| {
+            (
+                Frontend {
+                    origin,
+                    address: address.into(),
+                    protocol,
+                    port,
+                },
+                route.clone(),
+            )
+        };
         let mut routes = wanted.iter().map(claim).collect();
         let problem = ports.claim(&name(owner), &mut routes, &BTreeSet::from([1]));
         assert_eq!(problem.is_some(), routes.len() < wanted.len());
@@ -209,18 +307,36 @@ mod tests {
     #[test]
     fn an_external_ip_of_this_machine_gets_no_taken_or_reserved_port() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let (wanted, mut ports) = ([1, listener.local_addr().unwrap().port()], NodePorts::new(1024));
+        let (wanted, mut ports) = (
+            [1, listener.local_addr().unwrap().port()],
+            NodePorts::new(1024),
+        );
         assert!(claim(&mut ports, "a", [127, 0, 0, 1], Protocol::Tcp, &wanted).is_empty());
-        assert_eq!(claim(&mut ports, "a", [192, 0, 2, 77], Protocol::Tcp, &wanted), wanted);
+        assert_eq!(
+            claim(&mut ports, "a", [192, 0, 2, 77], Protocol::Tcp, &wanted),
+            wanted
+        );
     }
 
     #[test]
     fn one_owner_cannot_take_all_descriptors() {
         let mut ports = NodePorts::new(8);
         // These are counted, but need no socket.
-        let mut count = |owner| claim(&mut ports, owner, [127, 0, 0, 1], Protocol::Sctp, &[2, 3, 4]).len();
+        let mut count = |owner| {
+            claim(
+                &mut ports,
+                owner,
+                [127, 0, 0, 1],
+                Protocol::Sctp,
+                &[2, 3, 4],
+            )
+            .len()
+        };
         assert_eq!(["a", "a", "b", "c"].map(&mut count), [2, 2, 2, 0]);
         ports.release(&name("a"), &BTreeMap::new());
-        assert_eq!(claim(&mut ports, "c", [127, 0, 0, 1], Protocol::Sctp, &[2]), [2]);
+        assert_eq!(
+            claim(&mut ports, "c", [127, 0, 0, 1], Protocol::Sctp, &[2]),
+            [2]
+        );
     }
 }

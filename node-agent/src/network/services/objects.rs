@@ -16,11 +16,23 @@ pub(crate) const CLUSTER_DNS: (&str, &str) = ("kube-system", "kube-dns");
 /// The address of cluster DNS, if its Service exists.
 pub(crate) fn cluster_dns<'a>(services: impl IntoIterator<Item = &'a Service>) -> Option<String> {
     let is_dns = |service: &&Service| {
-        let name = (service.metadata.namespace.as_deref(), service.metadata.name.as_deref());
+        let name = (
+            service.metadata.namespace.as_deref(),
+            service.metadata.name.as_deref(),
+        );
         name == (Some(CLUSTER_DNS.0), Some(CLUSTER_DNS.1))
     };
-    let address = services.into_iter().find(is_dns)?.spec.as_ref()?.cluster_ip.clone()?;
-    address.parse::<std::net::IpAddr>().is_ok().then_some(address)
+    let address = services
+        .into_iter()
+        .find(is_dns)?
+        .spec
+        .as_ref()?
+        .cluster_ip
+        .clone()?;
+    address
+        .parse::<std::net::IpAddr>()
+        .is_ok()
+        .then_some(address)
 }
 
 const SERVICE_LABEL: &str = "kubernetes.io/service-name";
@@ -57,11 +69,17 @@ impl Objects {
     }
 
     pub(crate) fn services(&self) -> impl Iterator<Item = &Arc<Service>> {
-        self.entries.values().filter_map(|entry| entry.service.as_ref())
+        self.entries
+            .values()
+            .filter_map(|entry| entry.service.as_ref())
     }
 
     /// Applies an event, and adds the Services that it concerns to `changed`.
-    pub(crate) fn apply_service(&mut self, event: Event<Service>, changed: &mut BTreeSet<ServiceName>) {
+    pub(crate) fn apply_service(
+        &mut self,
+        event: Event<Service>,
+        changed: &mut BTreeSet<ServiceName>,
+    ) {
         match event {
             Event::Init => self.listed_services.clear(),
             Event::InitApply(service) => {
@@ -69,19 +87,32 @@ impl Objects {
                 self.set_service(service, changed);
             }
             Event::Apply(service) => self.set_service(service, changed),
-            Event::Delete(service) => self.remove_service(service_name(name_of(&service.metadata)), changed),
+            Event::Delete(service) => {
+                self.remove_service(service_name(name_of(&service.metadata)), changed)
+            }
             Event::InitDone => {
                 let listed = std::mem::take(&mut self.listed_services);
-                let known = self.entries.iter().filter(|(_, entry)| entry.service.is_some()).map(|(name, _)| name);
-                let is_gone = |name: &&ServiceName| !listed.contains(&(name.namespace.clone(), name.name.clone()));
+                let known = self
+                    .entries
+                    .iter()
+                    .filter(|(_, entry)| entry.service.is_some())
+                    .map(|(name, _)| name);
+                let is_gone = |name: &&ServiceName| {
+                    !listed.contains(&(name.namespace.clone(), name.name.clone()))
+                };
                 let gone: Vec<ServiceName> = known.filter(is_gone).cloned().collect();
-                gone.into_iter().for_each(|name| self.remove_service(name, changed));
+                gone.into_iter()
+                    .for_each(|name| self.remove_service(name, changed));
             }
         }
     }
 
     /// Like [`apply_service`](Self::apply_service).
-    pub(crate) fn apply_slice(&mut self, event: Event<EndpointSlice>, changed: &mut BTreeSet<ServiceName>) {
+    pub(crate) fn apply_slice(
+        &mut self,
+        event: Event<EndpointSlice>,
+        changed: &mut BTreeSet<ServiceName>,
+    ) {
         match event {
             Event::Init => self.listed_slices.clear(),
             Event::InitApply(slice) => {
@@ -92,8 +123,14 @@ impl Objects {
             Event::Delete(slice) => self.remove_slice(&name_of(&slice.metadata), changed),
             Event::InitDone => {
                 let listed = std::mem::take(&mut self.listed_slices);
-                let gone: Vec<Name> = self.owners.keys().filter(|name| !listed.contains(*name)).cloned().collect();
-                gone.iter().for_each(|name| self.remove_slice(name, changed));
+                let gone: Vec<Name> = self
+                    .owners
+                    .keys()
+                    .filter(|name| !listed.contains(*name))
+                    .cloned()
+                    .collect();
+                gone.iter()
+                    .for_each(|name| self.remove_slice(name, changed));
             }
         }
     }
@@ -116,19 +153,30 @@ impl Objects {
     fn set_slice(&mut self, mut slice: EndpointSlice, changed: &mut BTreeSet<ServiceName>) {
         slice.metadata.managed_fields = None;
         let name = name_of(&slice.metadata);
-        let owner = slice.metadata.labels.as_ref().and_then(|labels| labels.get(SERVICE_LABEL)).cloned();
+        let owner = slice
+            .metadata
+            .labels
+            .as_ref()
+            .and_then(|labels| labels.get(SERVICE_LABEL))
+            .cloned();
         let owner = owner.map(|service| service_name((name.0.clone(), service)));
         if self.owners.get(&name) != owner.as_ref() {
             self.remove_slice(&name, changed);
         }
         let Some(owner) = owner else { return };
-        self.entries.entry(owner.clone()).or_default().slices.insert(name.1.clone(), slice);
+        self.entries
+            .entry(owner.clone())
+            .or_default()
+            .slices
+            .insert(name.1.clone(), slice);
         self.owners.insert(name, owner.clone());
         changed.insert(owner);
     }
 
     fn remove_slice(&mut self, name: &Name, changed: &mut BTreeSet<ServiceName>) {
-        let Some(owner) = self.owners.remove(name) else { return };
+        let Some(owner) = self.owners.remove(name) else {
+            return;
+        };
         if let Some(entry) = self.entries.get_mut(&owner) {
             entry.slices.remove(&name.1);
         }
@@ -137,14 +185,21 @@ impl Objects {
     }
 
     fn forget_if_empty(&mut self, name: &ServiceName) {
-        if self.entries.get(name).is_some_and(|entry| entry.service.is_none() && entry.slices.is_empty()) {
+        if self
+            .entries
+            .get(name)
+            .is_some_and(|entry| entry.service.is_none() && entry.slices.is_empty())
+        {
             self.entries.remove(name);
         }
     }
 }
 
 fn name_of(metadata: &ObjectMeta) -> Name {
-    (metadata.namespace.clone().unwrap_or_default(), metadata.name.clone().unwrap_or_default())
+    (
+        metadata.namespace.clone().unwrap_or_default(),
+        metadata.name.clone().unwrap_or_default(),
+    )
 }
 
 fn service_name((namespace, name): Name) -> ServiceName {

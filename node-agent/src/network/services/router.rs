@@ -37,14 +37,16 @@ pub(crate) struct Router {
     stale: BTreeSet<ServiceName>,
     are_all_stale: bool,
     host_ports: Vec<HostPorts>,
-    /// The ports of the Ingress proxy, by the Node's annotation, which outlives a restart of the agent.
+    /// The ports of the Ingress proxy, by the Node's annotation, which outlives a restart of the
+    /// agent.
     proxy_ports: BTreeSet<u16>,
     /// The ports of a server on this machine. They are kept while it restarts.
     server_ports: BTreeSet<u16>,
     table: Table,
     rules: Arc<Mutex<ServiceRules>>,
     ports: NodePorts,
-    /// Tells the next agent who has which port. Age would not: an old object may have asked for its port late.
+    /// Tells the next agent who has which port. Age would not: an old object may have asked for its
+    /// port late.
     record_file: PathBuf,
     has_read_record: bool,
     health_ports: HealthPorts,
@@ -66,7 +68,13 @@ struct Update {
 }
 
 impl Router {
-    pub(crate) fn new(view: NodeView, node: &Node, rules: ServiceRules, recorder: Recorder, run_dir: &Path) -> Self {
+    pub(crate) fn new(
+        view: NodeView,
+        node: &Node,
+        rules: ServiceRules,
+        recorder: Recorder,
+        run_dir: &Path,
+    ) -> Self {
         let mut router = Self {
             node: view,
             stale: BTreeSet::new(),
@@ -104,7 +112,11 @@ impl Router {
 
     pub(super) fn set_node(&mut self, node: &Node) {
         let zone = node.labels().get("topology.kubernetes.io/zone").cloned();
-        let proxy = node.annotations().get(SOCKETS_ANNOTATION).into_iter().flat_map(|text| sockets(text));
+        let proxy = node
+            .annotations()
+            .get(SOCKETS_ANNOTATION)
+            .into_iter()
+            .flat_map(|text| sockets(text));
         let proxy_ports: BTreeSet<u16> = proxy.map(|socket| socket.port()).collect();
         self.are_all_stale |= zone != self.node.zone || proxy_ports != self.proxy_ports;
         (self.node.zone, self.proxy_ports) = (zone, proxy_ports);
@@ -113,21 +125,33 @@ impl Router {
     pub(super) fn set_gateways(&mut self, gateways: GatewayPorts) {
         if gateways != self.node.gateways {
             let old = std::mem::replace(&mut self.node.gateways, gateways);
-            self.stale.extend(old.keys().chain(self.node.gateways.keys()).map(|(name, _)| name.clone()));
+            self.stale.extend(
+                old.keys()
+                    .chain(self.node.gateways.keys())
+                    .map(|(name, _)| name.clone()),
+            );
         }
     }
 
     pub(super) fn set_machines(&mut self, objects: &Objects, nodes: &Nodes) {
         let servers = servers(objects);
-        let own = servers.iter().filter(|server| Some(server.ip()) == self.node.address);
-        self.server_ports.extend(own.flat_map(|server| [server.port(), PEER_PORT]));
-        let machines = servers.iter().map(|server| server.ip()).chain(nodes.addresses()).collect();
+        let own = servers
+            .iter()
+            .filter(|server| Some(server.ip()) == self.node.address);
+        self.server_ports
+            .extend(own.flat_map(|server| [server.port(), PEER_PORT]));
+        let machines = servers
+            .iter()
+            .map(|server| server.ip())
+            .chain(nodes.addresses())
+            .collect();
         self.are_all_stale |= machines != self.node.machines;
         self.node.machines = machines;
     }
 
     pub(super) fn set_host_ports(&mut self, ports: HostPorts) {
-        self.host_ports.retain(|waiting| waiting.owner != ports.owner);
+        self.host_ports
+            .retain(|waiting| waiting.owner != ports.owner);
         self.host_ports.push(ports);
     }
 
@@ -141,29 +165,59 @@ impl Router {
         if std::mem::take(&mut self.are_all_stale) {
             stale.extend(objects.iter().map(|(name, _)| name.clone()));
         }
-        let mut updates = Vec::from_iter(stale.into_iter().map(|name| self.plan(objects.get(&name), name)));
+        let mut updates = Vec::from_iter(
+            stale
+                .into_iter()
+                .map(|name| self.plan(objects.get(&name), name)),
+        );
         // The oldest gets a free port that several want.
         updates.sort_by_key(|update| update.routes.values().next().map(|route| route.created));
-        let of_pod =
-            |HostPorts { owner, pod, routes }| Update { name: owner, routes, about: pod, problems: Vec::new() };
+        let of_pod = |HostPorts { owner, pod, routes }| Update {
+            name: owner,
+            routes,
+            about: pod,
+            problems: Vec::new(),
+        };
         let services = updates.len();
         updates.extend(std::mem::take(&mut self.host_ports).into_iter().map(of_pod));
         self.hold_ports(&mut updates);
-        let routes = updates.iter_mut().map(|update| (update.name.clone(), std::mem::take(&mut update.routes)));
+        let routes = updates
+            .iter_mut()
+            .map(|update| (update.name.clone(), std::mem::take(&mut update.routes)));
         let changes = self.table.update(routes);
-        if updates[..services].iter().any(|update| update.about.is_none()) {
-            let uids = HashSet::<&str>::from_iter(objects.services().filter_map(|each| each.metadata.uid.as_deref()));
+        if updates[..services]
+            .iter()
+            .any(|update| update.about.is_none())
+        {
+            let uids = HashSet::<&str>::from_iter(
+                objects
+                    .services()
+                    .filter_map(|each| each.metadata.uid.as_deref()),
+            );
             self.problems.retain(|uid| uids.contains(uid));
         }
-        for (index, Update { name, about, mut problems, .. }) in updates.into_iter().enumerate() {
+        for (
+            index,
+            Update {
+                name,
+                about,
+                mut problems,
+                ..
+            },
+        ) in updates.into_iter().enumerate()
+        {
             let Some(about) = about else { continue };
             let lost = self.table.lost_by(&name);
-            problems.extend(lost.map(|frontend| Problem::conflict(format!("{frontend} belongs to another Service"))));
+            problems.extend(lost.map(|frontend| {
+                Problem::conflict(format!("{frontend} belongs to another Service"))
+            }));
             if index < services {
                 self.problems.set(&about, problems);
             } else {
                 // A pod's ports come only once.
-                problems.into_iter().for_each(|problem| problem.record(&self.recorder, about.clone()));
+                problems
+                    .into_iter()
+                    .for_each(|problem| problem.record(&self.recorder, about.clone()));
             }
         }
         changes
@@ -171,20 +225,29 @@ impl Router {
 
     fn hold_ports(&mut self, updates: &mut [Update]) {
         // First, because a port may move from one to another.
-        updates.iter().for_each(|update| self.ports.release(&update.name, &update.routes));
+        updates
+            .iter()
+            .for_each(|update| self.ports.release(&update.name, &update.routes));
         let reserved = &self.proxy_ports | &self.server_ports;
         if !std::mem::replace(&mut self.has_read_record, true) {
             let record = std::fs::read_to_string(&self.record_file).unwrap_or_default();
             let lines = record.lines().map(str::to_owned).collect();
-            updates.iter().for_each(|update| self.ports.reclaim(&update.name, &update.routes, &reserved, &lines));
+            updates.iter().for_each(|update| {
+                self.ports
+                    .reclaim(&update.name, &update.routes, &reserved, &lines)
+            });
         }
         for update in updates {
-            update.problems.extend(self.ports.claim(&update.name, &mut update.routes, &reserved));
+            update.problems.extend(
+                self.ports
+                    .claim(&update.name, &mut update.routes, &reserved),
+            );
         }
         if self.ports.take_change() {
             let (record, partial) = (self.ports.record(), self.record_file.with_extension("new"));
             // No sync: the directory and the pods do not outlive the machine.
-            let written = std::fs::write(&partial, record).and_then(|()| std::fs::rename(partial, &self.record_file));
+            let written = std::fs::write(&partial, record)
+                .and_then(|()| std::fs::rename(partial, &self.record_file));
             if let Err(error) = written {
                 tracing::warn!(%error, "cannot record the owners of the node's ports");
             }
@@ -196,21 +259,37 @@ impl Router {
         let service = entry.and_then(|entry| entry.service.as_deref());
         let planned = contain(|| {
             self.update_load_balancer(&name, entry);
-            let planned = entry.zip(service).map(|(entry, of)| plan(&name, of, entry.slices.values(), &self.node));
+            let planned = entry
+                .zip(service)
+                .map(|(entry, of)| plan(&name, of, entry.slices.values(), &self.node));
             planned.unwrap_or_default()
         });
-        let (routes, problems) = planned.unwrap_or_else(|panic| (BTreeMap::new(), vec![panic.into()]));
-        Update { name, routes, about: service.map(|service| service.object_ref(&())), problems }
+        let (routes, problems) =
+            planned.unwrap_or_else(|panic| (BTreeMap::new(), vec![panic.into()]));
+        Update {
+            name,
+            routes,
+            about: service.map(|service| service.object_ref(&())),
+            problems,
+        }
     }
 
     fn update_load_balancer(&mut self, name: &ServiceName, entry: Option<&Entry>) {
-        self.health_ports.set(name, entry.and_then(|entry| load_balancer::health(entry, &self.node.name)));
+        self.health_ports.set(
+            name,
+            entry.and_then(|entry| load_balancer::health(entry, &self.node.name)),
+        );
         let old = self.announced.remove(name);
         let service = entry.and_then(|entry| entry.service.as_deref());
-        if let Some(address) = service.and_then(|service| load_balancer::announced(service, &self.node.name)) {
+        if let Some(address) =
+            service.and_then(|service| load_balancer::announced(service, &self.node.name))
+        {
             let spawn = || tokio::spawn(essential("ARP", keep_announcing(address)));
             let start = || (address, AbortOnDropHandle::new(spawn()));
-            self.announced.insert(name.clone(), old.filter(|(old, _)| *old == address).unwrap_or_else(start));
+            self.announced.insert(
+                name.clone(),
+                old.filter(|(old, _)| *old == address).unwrap_or_else(start),
+            );
         }
     }
 
@@ -227,7 +306,9 @@ impl Router {
         };
         #[allow(clippy::disallowed_methods, reason = "reads the clock")]
         let started = std::time::Instant::now();
-        let written = tokio::task::spawn_blocking(write).await.unwrap_or_else(|error| Err(io::Error::other(error)));
+        let written = tokio::task::spawn_blocking(write)
+            .await
+            .unwrap_or_else(|error| Err(io::Error::other(error)));
         crate::metrics::SERVICE_RULES.observe([], started.elapsed().as_secs_f64());
         if let Err(error) = &written {
             tracing::warn!(%error, "cannot change the rules of Services, retrying");

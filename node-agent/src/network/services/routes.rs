@@ -33,7 +33,8 @@ pub struct NodeView {
 /// Where the proxy of this node listens for the ports of Services that belong to Gateways.
 pub type GatewayPorts = BTreeMap<(ServiceName, u16), Backend>;
 
-/// Whose address a [`Frontend`] has. Of two claims to a frontend, the one that is listed first here has precedence.
+/// Whose address a [`Frontend`] has. Of two claims to a frontend, the one that is listed first here
+/// has precedence.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Owner {
     /// The Service alone, so its other ports are refused.
@@ -84,24 +85,39 @@ pub(crate) fn plan<'a>(
     node: &NodeView,
 ) -> (BTreeMap<Frontend, Route>, Vec<Problem>) {
     let (mut out, mut problems) = (BTreeMap::new(), Vec::new());
-    let Some(spec) = &service.spec else { return (out, problems) };
+    let Some(spec) = &service.spec else {
+        return (out, problems);
+    };
     let ports = spec.ports.as_deref().unwrap_or_default();
     if ports.len() > SERVICE_FRONTENDS_MAX {
-        let message = format!("not routed: it has {} ports, and the limit is {SERVICE_FRONTENDS_MAX}", ports.len());
+        let message = format!(
+            "not routed: it has {} ports, and the limit is {SERVICE_FRONTENDS_MAX}",
+            ports.len()
+        );
         return (out, vec![Problem::limit(message)]);
     }
-    let cluster_ips = spec.cluster_ip.iter().chain(spec.cluster_ips.iter().flatten().skip(1));
-    let cluster_ips: Vec<IpAddr> = cluster_ips.filter_map(|address| address.parse().ok()).collect();
+    let cluster_ips = spec
+        .cluster_ip
+        .iter()
+        .chain(spec.cluster_ips.iter().flatten().skip(1));
+    let cluster_ips: Vec<IpAddr> = cluster_ips
+        .filter_map(|address| address.parse().ok())
+        .collect();
     let external = external_addresses(service, spec, node, &mut problems);
     let node_ports = ports.iter().filter_map(node_port).count();
     // All but the cluster IP have one frontend for each origin.
-    let frontends = (ports.len() + 2 * node_ports) * cluster_ips.len() + 2 * ports.len() * external.len();
+    let frontends =
+        (ports.len() + 2 * node_ports) * cluster_ips.len() + 2 * ports.len() * external.len();
     let share = (SERVICE_CHOICES_MAX / frontends.max(1)).clamp(1, FRONTEND_CHOICES_MAX);
     let mut is_subset = false;
     for cluster_ip in cluster_ips {
         let family = Family::of(cluster_ip);
         let slices = Slices::new(name, family, slices.clone(), node);
-        let external = Vec::from_iter(external.iter().filter(|external| Family::of(external.address) == family));
+        let external = Vec::from_iter(
+            external
+                .iter()
+                .filter(|external| Family::of(external.address) == family),
+        );
         for port in ports {
             let endpoints = own_endpoints(name, spec, port, node).filter(|_| family == Family::V4);
             let endpoints = endpoints.unwrap_or_else(|| slices.of(port, Some(spec), share));
@@ -111,7 +127,9 @@ pub(crate) fn plan<'a>(
     }
     if is_subset {
         let limit = format!("ports times addresses times endpoints exceed {SERVICE_CHOICES_MAX}");
-        problems.push(Problem::limit(format!("each node uses only {share} endpoints for a port: {limit}")));
+        problems.push(Problem::limit(format!(
+            "each node uses only {share} endpoints for a port: {limit}"
+        )));
     }
     (out, problems)
 }
@@ -130,27 +148,71 @@ fn add_port(
     (cluster_ip, external): (IpAddr, &[&External]),
     endpoints: &Endpoints,
 ) {
-    let (Some(spec), Ok(number)) = (&service.spec, u16::try_from(port.port)) else { return };
+    let (Some(spec), Ok(number)) = (&service.spec, u16::try_from(port.port)) else {
+        return;
+    };
     let protocol = Protocol::parse(port.protocol.as_deref());
-    let frontend = |origin, address, port| Frontend { origin, address, protocol, port };
-    let (affinity_s, created) = (affinity_s(spec), service.metadata.creation_timestamp.as_ref().map(|time| time.0));
-    let route = |owner, is_local| Route { owner, affinity_s, created, ..endpoints.route(is_local) };
+    let frontend = |origin, address, port| Frontend {
+        origin,
+        address,
+        protocol,
+        port,
+    };
+    let (affinity_s, created) = (
+        affinity_s(spec),
+        service
+            .metadata
+            .creation_timestamp
+            .as_ref()
+            .map(|time| time.0),
+    );
+    let route = |owner, is_local| Route {
+        owner,
+        affinity_s,
+        created,
+        ..endpoints.route(is_local)
+    };
     let is_local = spec.internal_traffic_policy.as_deref() == Some("Local");
-    out.insert(frontend(Origin::Inside, cluster_ip, number), route(Owner::Service, is_local));
+    out.insert(
+        frontend(Origin::Inside, cluster_ip, number),
+        route(Owner::Service, is_local),
+    );
     let is_local = spec.external_traffic_policy.as_deref() == Some("Local");
-    let any = External { address: Family::of(cluster_ip).unspecified(), owner: Owner::Others, sources: None };
+    let any = External {
+        address: Family::of(cluster_ip).unspecified(),
+        owner: Owner::Others,
+        sources: None,
+    };
     let addresses = external.iter().map(|external| (*external, number));
-    for (External { address, owner, sources }, port) in addresses.chain(node_port(port).map(|port| (&any, port))) {
+    for (
+        External {
+            address,
+            owner,
+            sources,
+        },
+        port,
+    ) in addresses.chain(node_port(port).map(|port| (&any, port)))
+    {
         // Clients in the cluster reach all endpoints, whatever the policy for others is.
-        let inside = Route { sources: sources.clone(), ..route(*owner, false) };
-        out.entry(frontend(Origin::Inside, *address, port)).or_insert(inside);
-        let outside = Route { sources: sources.clone(), hides_client: !is_local, ..route(*owner, is_local) };
+        let inside = Route {
+            sources: sources.clone(),
+            ..route(*owner, false)
+        };
+        out.entry(frontend(Origin::Inside, *address, port))
+            .or_insert(inside);
+        let outside = Route {
+            sources: sources.clone(),
+            hides_client: !is_local,
+            ..route(*owner, is_local)
+        };
         out.insert(frontend(Origin::Outside, *address, port), outside);
     }
 }
 
 fn node_port(port: &ServicePort) -> Option<u16> {
-    port.node_port.and_then(|port| u16::try_from(port).ok()).filter(|port| *port != 0)
+    port.node_port
+        .and_then(|port| u16::try_from(port).ok())
+        .filter(|port| *port != 0)
 }
 
 /// Where the Ingress proxy connects to for a port of a Service.
@@ -161,15 +223,25 @@ pub fn ready_backends<'a>(
 ) -> BTreeSet<Backend> {
     let of = |family| {
         let slices = Slices::new(name, family, slices.clone(), &NodeView::default());
-        slices.of(port, None, FRONTEND_CHOICES_MAX).route(false).backends
+        slices
+            .of(port, None, FRONTEND_CHOICES_MAX)
+            .route(false)
+            .backends
     };
-    Family::BOTH.into_iter().map(of).find(|backends| !backends.is_empty()).unwrap_or_default()
+    Family::BOTH
+        .into_iter()
+        .map(of)
+        .find(|backends| !backends.is_empty())
+        .unwrap_or_default()
 }
 
 /// Whether the Service keeps clients at their endpoint.
 #[must_use]
 pub fn uses_affinity(service: &Service) -> bool {
-    service.spec.as_ref().is_some_and(|spec| affinity_s(spec).is_some())
+    service
+        .spec
+        .as_ref()
+        .is_some_and(|spec| affinity_s(spec).is_some())
 }
 
 /// Those that this node serves. Past a limit, they admit nobody.
@@ -181,58 +253,106 @@ fn external_addresses(
 ) -> Vec<External> {
     // Only that machine knows whether the port is free.
     let is_elsewhere = |address: &IpAddr| node.address.is_some_and(|own| own != *address);
-    let owner = if load_balancer::uses_node_addresses(service) { Owner::Node } else { Owner::Others };
-    let balanced = load_balancer::addresses(service).filter(|address| owner != Owner::Node || !is_elsewhere(address));
+    let owner = if load_balancer::uses_node_addresses(service) {
+        Owner::Node
+    } else {
+        Owner::Others
+    };
+    let balanced = load_balancer::addresses(service)
+        .filter(|address| owner != Owner::Node || !is_elsewhere(address));
     let balanced: BTreeSet<IpAddr> = balanced.collect();
-    let chosen = spec.external_ips.iter().flatten().filter_map(|address| address.parse().ok());
+    let chosen = spec
+        .external_ips
+        .iter()
+        .flatten()
+        .filter_map(|address| address.parse().ok());
     let chosen = chosen.filter(|address| !is_private(*address) && !balanced.contains(address));
-    let chosen = chosen.filter(|address| !(node.machines.contains(address) && is_elsewhere(address)));
+    let chosen =
+        chosen.filter(|address| !(node.machines.contains(address) && is_elsewhere(address)));
     let chosen: BTreeSet<IpAddr> = chosen.collect();
     let ports = spec.ports.as_ref().map_or(0, Vec::len).max(1);
     if ports * (balanced.len() + chosen.len()) > SERVICE_FRONTENDS_MAX {
         let limit = format!("ports times addresses exceed {SERVICE_FRONTENDS_MAX}");
-        problems.push(Problem::limit(format!("its external addresses are not routed: {limit}")));
+        problems.push(Problem::limit(format!(
+            "its external addresses are not routed: {limit}"
+        )));
         return Vec::new();
     }
-    let ranges = spec.load_balancer_source_ranges.as_ref().map_or(0, Vec::len);
+    let ranges = spec
+        .load_balancer_source_ranges
+        .as_ref()
+        .map_or(0, Vec::len);
     let is_closed = ports * balanced.len() * ranges > SERVICE_SOURCES_MAX;
     if is_closed {
         let limit = format!("ports times source ranges exceed {SERVICE_SOURCES_MAX}");
-        problems.push(Problem::limit(format!("its load balancer admits no client: {limit}")));
+        problems.push(Problem::limit(format!(
+            "its load balancer admits no client: {limit}"
+        )));
     }
     let balanced = balanced.into_iter().map(|address| {
-        let sources =
-            if is_closed { Some(BTreeSet::new()) } else { load_balancer::sources(service, Family::of(address)) };
-        External { address, owner, sources }
+        let sources = if is_closed {
+            Some(BTreeSet::new())
+        } else {
+            load_balancer::sources(service, Family::of(address))
+        };
+        External {
+            address,
+            owner,
+            sources,
+        }
     });
     balanced
-        .chain(chosen.into_iter().map(|address| External { address, owner: Owner::Unknown, sources: None }))
+        .chain(chosen.into_iter().map(|address| External {
+            address,
+            owner: Owner::Unknown,
+            sources: None,
+        }))
         .collect()
 }
 
 fn affinity_s(spec: &ServiceSpec) -> Option<u32> {
     (spec.session_affinity.as_deref() == Some("ClientIP")).then(|| {
-        let config = spec.session_affinity_config.as_ref().and_then(|config| config.client_ip.as_ref());
-        let timeout_s = config.and_then(|client| client.timeout_seconds).unwrap_or(AFFINITY_DEFAULT_S);
+        let config = spec
+            .session_affinity_config
+            .as_ref()
+            .and_then(|config| config.client_ip.as_ref());
+        let timeout_s = config
+            .and_then(|client| client.timeout_seconds)
+            .unwrap_or(AFFINITY_DEFAULT_S);
         u32::try_from(timeout_s).unwrap_or(0).max(1)
     })
 }
 
-/// Whether nodes answer for this Service themselves. With a selector, it belongs to a DNS server that runs in pods.
+/// Whether nodes answer for this Service themselves. With a selector, it belongs to a DNS server
+/// that runs in pods.
 fn is_cluster_dns(name: &ServiceName, spec: &ServiceSpec) -> bool {
     (name.namespace.as_str(), name.name.as_str()) == super::objects::CLUSTER_DNS
         && spec.selector.as_ref().is_none_or(BTreeMap::is_empty)
 }
 
 /// The agent's own server, for the Service of a Gateway or of cluster DNS.
-fn own_endpoints(name: &ServiceName, spec: &ServiceSpec, port: &ServicePort, node: &NodeView) -> Option<Endpoints> {
+fn own_endpoints(
+    name: &ServiceName,
+    spec: &ServiceSpec,
+    port: &ServicePort,
+    node: &NodeView,
+) -> Option<Endpoints> {
     const DNS_PORT: u16 = 53;
-    let (protocol, number) = (Protocol::parse(port.protocol.as_deref()), u16::try_from(port.port).ok()?);
-    if let Some(proxy) = node.gateways.get(&(name.clone(), number)).filter(|_| protocol == Protocol::Tcp) {
+    let (protocol, number) = (
+        Protocol::parse(port.protocol.as_deref()),
+        u16::try_from(port.port).ok()?,
+    );
+    if let Some(proxy) = node
+        .gateways
+        .get(&(name.clone(), number))
+        .filter(|_| protocol == Protocol::Tcp)
+    {
         return Some(Endpoints::own(Some(*proxy)));
     }
     let (udp, tcp) = node.dns.filter(|_| is_cluster_dns(name, spec))?;
-    Some(Endpoints::own((number == DNS_PORT).then_some(if protocol == Protocol::Udp { udp } else { tcp })))
+    Some(Endpoints::own((number == DNS_PORT).then_some(
+        if protocol == Protocol::Udp { udp } else { tcp },
+    )))
 }
 
 #[cfg(test)]

@@ -29,7 +29,10 @@ impl Element {
     #[must_use]
     pub fn family(&self) -> Family {
         Family::of(match *self {
-            Self::Frontend(of, _) | Self::Choice(of, ..) | Self::Member(of, _) | Self::Source(of, _) => of.address,
+            Self::Frontend(of, _)
+            | Self::Choice(of, ..)
+            | Self::Member(of, _)
+            | Self::Source(of, _) => of.address,
             Self::ServiceAddress(address) | Self::OwnPod(address) => address,
         })
     }
@@ -60,13 +63,23 @@ pub struct Table {
 
 impl Table {
     /// Replaces the routes of some Services, and returns what changes.
-    pub fn update(&mut self, services: impl IntoIterator<Item = (ServiceName, BTreeMap<Frontend, Route>)>) -> Changes {
+    pub fn update(
+        &mut self,
+        services: impl IntoIterator<Item = (ServiceName, BTreeMap<Frontend, Route>)>,
+    ) -> Changes {
         // Whether an element was there before.
         let mut touched: BTreeMap<Element, bool> = BTreeMap::new();
         for (name, routes) in services {
-            let old = self.services.get(&name).into_iter().flat_map(BTreeMap::keys);
+            let old = self
+                .services
+                .get(&name)
+                .into_iter()
+                .flat_map(BTreeMap::keys);
             let frontends: BTreeSet<Frontend> = old.chain(routes.keys()).copied().collect();
-            let before: Vec<Vec<Element>> = frontends.iter().map(|frontend| self.elements_of(frontend)).collect();
+            let before: Vec<Vec<Element>> = frontends
+                .iter()
+                .map(|frontend| self.elements_of(frontend))
+                .collect();
             for frontend in &frontends {
                 let claims = self.claims.entry(*frontend).or_default();
                 if routes.contains_key(frontend) {
@@ -91,7 +104,10 @@ impl Table {
                 }
                 for element in before {
                     touched.entry(element).or_insert(true);
-                    let uses = self.uses.get_mut(&element).expect("invariant: elements in use are counted");
+                    let uses = self
+                        .uses
+                        .get_mut(&element)
+                        .expect("invariant: elements in use are counted");
                     *uses -= 1;
                     if *uses == 0 {
                         self.uses.remove(&element);
@@ -120,19 +136,25 @@ impl Table {
 
     /// A frontend that a Service claims in vain.
     pub(crate) fn lost_by(&self, name: &ServiceName) -> Option<Frontend> {
-        let is_lost = |frontend: &&Frontend| self.winner(frontend).is_some_and(|(winner, _)| winner != name);
+        let is_lost = |frontend: &&Frontend| {
+            self.winner(frontend)
+                .is_some_and(|(winner, _)| winner != name)
+        };
         self.services.get(name)?.keys().find(is_lost).copied()
     }
 
     /// The claim with the best [`Owner`], and of those the oldest.
     fn winner(&self, frontend: &Frontend) -> Option<(&ServiceName, &Route)> {
         let claims = self.claims.get(frontend)?.iter();
-        let routes = claims.filter_map(|name| Some((name, self.services.get(name)?.get(frontend)?)));
+        let routes =
+            claims.filter_map(|name| Some((name, self.services.get(name)?.get(frontend)?)));
         routes.min_by_key(|(_, route)| (route.owner, route.created))
     }
 
     fn elements_of(&self, frontend: &Frontend) -> Vec<Element> {
-        self.winner(frontend).map(|(_, route)| elements(*frontend, route)).unwrap_or_default()
+        self.winner(frontend)
+            .map(|(_, route)| elements(*frontend, route))
+            .unwrap_or_default()
     }
 }
 
@@ -149,20 +171,42 @@ fn elements(frontend: Frontend, route: &Route) -> Vec<Element> {
             hides_client: route.hides_client,
         }),
     };
-    let lengths =
-        route.sources.as_ref().and_then(|sources| PrefixLengths::of(sources.iter().map(|of| of.prefix_length())));
+    let lengths = route
+        .sources
+        .as_ref()
+        .and_then(|sources| PrefixLengths::of(sources.iter().map(|of| of.prefix_length())));
     let target = match (target, lengths) {
         (Target::Balance(balance), Some(lengths)) => Target::Restricted(balance, lengths),
         _ => target,
     };
-    let of_all = Frontend { origin: Origin::Inside, ..frontend };
+    let of_all = Frontend {
+        origin: Origin::Inside,
+        ..frontend
+    };
     let mut out = vec![Element::Frontend(frontend, target)];
-    out.extend(route.sources.iter().flatten().map(|clients| Element::Source(of_all, *clients)));
-    out.extend((0..).zip(&route.backends).map(|(index, backend)| Element::Choice(frontend, index, *backend)));
+    out.extend(
+        route
+            .sources
+            .iter()
+            .flatten()
+            .map(|clients| Element::Source(of_all, *clients)),
+    );
+    out.extend(
+        (0..)
+            .zip(&route.backends)
+            .map(|(index, backend)| Element::Choice(frontend, index, *backend)),
+    );
     if route.affinity_s.is_some() {
-        out.extend(route.backends.iter().map(|backend| Element::Member(of_all, *backend)));
+        out.extend(
+            route
+                .backends
+                .iter()
+                .map(|backend| Element::Member(of_all, *backend)),
+        );
     }
-    out.extend((route.owner == Owner::Service).then_some(Element::ServiceAddress(frontend.address)));
+    out.extend(
+        (route.owner == Owner::Service).then_some(Element::ServiceAddress(frontend.address)),
+    );
     let pods: BTreeSet<IpAddr> = route.local.iter().map(|backend| backend.address).collect();
     out.extend(pods.into_iter().map(Element::OwnPod));
     out

@@ -1,7 +1,8 @@
 //! Measures directories that pods fill.
 //!
-//! A pod can nest directories without end and change them meanwhile. So nothing recurses, one descriptor is open for
-//! each level, and every entry is opened beneath its parent, without following symlinks or entering other mounts.
+//! A pod can nest directories without end and change them meanwhile. So nothing recurses, one
+//! descriptor is open for each level, and every entry is opened beneath its parent, without
+//! following symlinks or entering other mounts.
 
 use std::io;
 use std::os::unix::ffi::OsStrExt as _;
@@ -28,26 +29,47 @@ pub(crate) fn add(files: &Files, pod: &Pod, used: PodUse) -> PodUse {
         })
     };
     let log_dir = files.log_dir(pod);
-    let (logs, own_logs) = (log_dir.parent().unwrap_or(Path::new("/")), log_dir.file_name().unwrap_or_default());
+    let (logs, own_logs) = (
+        log_dir.parent().unwrap_or(Path::new("/")),
+        log_dir.file_name().unwrap_or_default(),
+    );
     let mut sum = found(logs, own_logs.as_ref());
     let containers = used.containers.into_iter().map(|container| {
-        let changed = found(&files.scratch_dir(), &Path::new(&container.id).join("upper"));
+        let changed = found(
+            &files.scratch_dir(),
+            &Path::new(&container.id).join("upper"),
+        );
         sum = sum.plus(changed);
         let disk = Some(changed.plus(found(logs, &Path::new(own_logs).join(&container.name))));
         ContainerUse { disk, ..container }
     });
     let containers = containers.collect();
-    let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
-    let on_disk = volumes
-        .filter(|volume| volume.empty_dir.as_ref().is_some_and(|source| source.medium.as_deref() != Some("Memory")));
+    let volumes = pod
+        .spec
+        .iter()
+        .flat_map(|spec| spec.volumes.iter().flatten());
+    let on_disk = volumes.filter(|volume| {
+        volume
+            .empty_dir
+            .as_ref()
+            .is_some_and(|source| source.medium.as_deref() != Some("Memory"))
+    });
     let volumes = on_disk.map(|volume| {
         let path = files.volume_dir(uid, "kubernetes.io~empty-dir", &volume.name);
-        let disk = path.parent().map(|parent| found(parent, volume.name.as_ref())).unwrap_or_default();
+        let disk = path
+            .parent()
+            .map(|parent| found(parent, volume.name.as_ref()))
+            .unwrap_or_default();
         sum = sum.plus(disk);
         (volume.name.clone(), disk)
     });
     let volumes = volumes.collect();
-    PodUse { disk: Some(sum), containers, volumes, ..used }
+    PodUse {
+        disk: Some(sum),
+        containers,
+        volumes,
+        ..used
+    }
 }
 
 /// What is in a directory beneath a trusted one. Nothing if it does not exist.
@@ -69,19 +91,35 @@ fn measure(parent: &Path, beneath: &Path) -> io::Result<DiskUse> {
             continue;
         }
         // An entry may disappear at any time.
-        let Ok(status) = rustix::fs::statat(&*directory, name, AtFlags::SYMLINK_NOFOLLOW) else { continue };
+        let Ok(status) = rustix::fs::statat(&*directory, name, AtFlags::SYMLINK_NOFOLLOW) else {
+            continue;
+        };
         let is_directory = FileType::from_raw_mode(status.st_mode) == FileType::Directory;
         // Each link to a file counts its share, so that no inodes have to be remembered.
-        #[allow(clippy::useless_conversion, reason = "the type depends on the architecture")]
-        let links = if is_directory { 1 } else { u64::from(status.st_nlink).max(1) };
-        let bytes = u64::try_from(status.st_blocks).unwrap_or(0).saturating_mul(BLOCK_BYTES) / links;
+        #[allow(
+            clippy::useless_conversion,
+            reason = "the type depends on the architecture"
+        )]
+        let links = if is_directory {
+            1
+        } else {
+            u64::from(status.st_nlink).max(1)
+        };
+        let bytes = u64::try_from(status.st_blocks)
+            .unwrap_or(0)
+            .saturating_mul(BLOCK_BYTES)
+            / links;
         sum = sum.plus(DiskUse { bytes, inodes: 1 });
         if !is_directory {
             continue;
         }
-        if let Ok(inner) = directory.enter_same_mount(std::ffi::OsStr::from_bytes(name.to_bytes())) {
+        if let Ok(inner) = directory.enter_same_mount(std::ffi::OsStr::from_bytes(name.to_bytes()))
+        {
             if open.len() == MEASURED_DEPTH_MAX {
-                return Ok(DiskUse { bytes: u64::MAX, inodes: u64::MAX });
+                return Ok(DiskUse {
+                    bytes: u64::MAX,
+                    inodes: u64::MAX,
+                });
             }
             open.push((Dir::read_from(&inner)?, inner));
         }
@@ -107,11 +145,17 @@ mod tests {
         std::os::unix::fs::symlink(outside.path(), dir.path().join("link")).unwrap();
         assert!(measure(dir.path(), "link".as_ref()).is_err());
         // Sparse: only blocks that were written count.
-        std::fs::File::create(dir.path().join("sparse")).unwrap().set_len(1 << 40).unwrap();
+        std::fs::File::create(dir.path().join("sparse"))
+            .unwrap()
+            .set_len(1 << 40)
+            .unwrap();
         let found = measure(dir.path(), "".as_ref()).unwrap();
         assert_eq!(found.inodes, 8);
         assert!((64 << 10..128 << 10).contains(&found.bytes), "{found:?}");
-        assert_eq!(measure(dir.path(), "missing".as_ref()).unwrap(), DiskUse::default());
+        assert_eq!(
+            measure(dir.path(), "missing".as_ref()).unwrap(),
+            DiskUse::default()
+        );
     }
 
     #[test]
@@ -119,7 +163,10 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let deep = |depth| dir.path().join(vec!["d"; depth].join("/"));
         std::fs::create_dir_all(deep(MEASURED_DEPTH_MAX - 1)).unwrap();
-        assert_eq!(measure(dir.path(), "".as_ref()).unwrap().inodes, MEASURED_DEPTH_MAX as u64 - 1);
+        assert_eq!(
+            measure(dir.path(), "".as_ref()).unwrap().inodes,
+            MEASURED_DEPTH_MAX as u64 - 1
+        );
         std::fs::create_dir_all(deep(MEASURED_DEPTH_MAX)).unwrap();
         assert_eq!(measure(dir.path(), "".as_ref()).unwrap().bytes, u64::MAX);
     }

@@ -1,4 +1,5 @@
-//! Watches what the node has left, removes images that no pod needs, and stops pods when that is not enough.
+//! Watches what the node has left, removes images that no pod needs, and stops pods when that is
+//! not enough.
 
 #![allow(clippy::disallowed_methods, reason = "reads the clock")]
 
@@ -16,10 +17,14 @@ use crate::client::recorder::{Note, Recorder};
 use crate::config::AgentConfig;
 use crate::eviction::pressure::{Pressure, Pressures};
 use crate::eviction::threshold::{Resource, Shortage};
-use crate::eviction::{Cause, ContainerUse, Eviction, Order, PodUse, is_critical, message, ranking, storage};
+use crate::eviction::{
+    Cause, ContainerUse, Eviction, Order, PodUse, is_critical, message, ranking, storage,
+};
 use crate::image::Images;
 use crate::io::files::Files;
-use crate::limits::{DISK_MEASURING_PAUSE, EVICTION_INTERVAL, EVICTION_TIMEOUT, SHUTDOWN_REPORT_TIME};
+use crate::limits::{
+    DISK_MEASURING_PAUSE, EVICTION_INTERVAL, EVICTION_TIMEOUT, SHUTDOWN_REPORT_TIME,
+};
 use crate::node::usage::PodAccount;
 use crate::node::usage::driver::UsageMonitor;
 use crate::pod::backoff::after;
@@ -56,7 +61,9 @@ impl Evictor {
             if stopping.is_empty() {
                 let shortages = self.shortages(&mut collector).await;
                 self.log_new(&shortages);
-                let found = shortages.iter().map(|shortage| shortage.resource.pressure());
+                let found = shortages
+                    .iter()
+                    .map(|shortage| shortage.resource.pressure());
                 self.publish(observed.observe(found, Timestamp::now()));
                 if let Some(shortage) = shortages.first() {
                     stopping.extend(self.relieve(shortage).await);
@@ -66,21 +73,34 @@ impl Evictor {
                 tokio::time::sleep(EVICTION_INTERVAL).await;
             } else {
                 // Further pods may be spared once these have left.
-                let _ = tokio::time::timeout(EVICTION_TIMEOUT, futures::future::join_all(stopping)).await;
+                let _ = tokio::time::timeout(EVICTION_TIMEOUT, futures::future::join_all(stopping))
+                    .await;
             }
         }
     }
 
-    /// Stops all pods before the machine shuts down. Critical ones go last, and get a third of the time.
+    /// Stops all pods before the machine shuts down. Critical ones go last, and get a third of the
+    /// time.
     pub(crate) async fn stop_all(&self) {
-        let (critical, regular): (Vec<_>, _) = self.pod_table.all().into_iter().partition(is_critical);
-        let last = if critical.is_empty() { Duration::ZERO } else { self.config.shutdown_grace / 3 };
-        for (pods, grace) in [(regular, self.config.shutdown_grace.saturating_sub(last)), (critical, last)] {
+        let (critical, regular): (Vec<_>, _) =
+            self.pod_table.all().into_iter().partition(is_critical);
+        let last = if critical.is_empty() {
+            Duration::ZERO
+        } else {
+            self.config.shutdown_grace / 3
+        };
+        for (pods, grace) in [
+            (regular, self.config.shutdown_grace.saturating_sub(last)),
+            (critical, last),
+        ] {
             let eviction = &Eviction {
                 message: "Pod was terminated in response to imminent node shutdown.".to_owned(),
-                cause: Cause::Shutdown { grace_s: grace.as_secs().cast_signed() },
+                cause: Cause::Shutdown {
+                    grace_s: grace.as_secs().cast_signed(),
+                },
             };
-            let stop = |pod: Pod| async move { self.evict(&pod, eviction.clone()).await?.await.ok() };
+            let stop =
+                |pod: Pod| async move { self.evict(&pod, eviction.clone()).await?.await.ok() };
             let stopping = futures::future::join_all(pods.into_iter().map(stop));
             let _ = tokio::time::timeout(grace + SHUTDOWN_REPORT_TIME, stopping).await;
         }
@@ -88,11 +108,24 @@ impl Evictor {
 
     /// Evicts pods that have more on disk than they may.
     async fn enforce_limits(&self) -> Vec<oneshot::Receiver<()>> {
-        let limited = self.running().into_iter().filter(|(pod, _)| storage::is_limited(pod)).collect();
+        let limited = self
+            .running()
+            .into_iter()
+            .filter(|(pod, _)| storage::is_limited(pod))
+            .collect();
         let mut stopping = Vec::new();
         for (pod, used) in self.measured(limited).await {
             if let Some(message) = storage::excess(&pod, &used) {
-                stopping.extend(self.evict(&pod, Eviction { message, cause: Cause::Limit }).await);
+                stopping.extend(
+                    self.evict(
+                        &pod,
+                        Eviction {
+                            message,
+                            cause: Cause::Limit,
+                        },
+                    )
+                    .await,
+                );
             }
         }
         stopping
@@ -100,8 +133,11 @@ impl Evictor {
 
     /// The shortages that remain after removing unused images.
     async fn shortages(&self, collector: &mut ImageCollector<'_>) -> Vec<Shortage> {
-        let lacks_disk =
-            |found: &[Shortage]| found.iter().any(|shortage| shortage.resource.pressure() == Pressure::Disk);
+        let lacks_disk = |found: &[Shortage]| {
+            found
+                .iter()
+                .any(|shortage| shortage.resource.pressure() == Pressure::Disk)
+        };
         let mut shortages = self.observe();
         if lacks_disk(&shortages) {
             collector.collect().await;
@@ -116,16 +152,31 @@ impl Evictor {
 
     fn observe(&self) -> Vec<Shortage> {
         let data_dir = self.config.data_dir.clone();
-        let availability = Availability { image_dir: data_dir.join("images"), data_dir };
-        self.config.eviction_hard.shortages(&availability.observe(self.usage.accounting()))
+        let availability = Availability {
+            image_dir: data_dir.join("images"),
+            data_dir,
+        };
+        self.config
+            .eviction_hard
+            .shortages(&availability.observe(self.usage.accounting()))
     }
 
     /// Logs the shortages that the Node does not report yet.
     fn log_new(&self, shortages: &[Shortage]) {
-        for Shortage { resource, threshold, available } in shortages {
+        for Shortage {
+            resource,
+            threshold,
+            available,
+        } in shortages
+        {
             if !self.pressures.borrow().contains(&resource.pressure()) {
                 let resource = resource.name();
-                tracing::warn!(resource, available, threshold, "below --eviction-hard: rejecting and evicting pods");
+                tracing::warn!(
+                    resource,
+                    available,
+                    threshold,
+                    "below --eviction-hard: rejecting and evicting pods"
+                );
             }
         }
     }
@@ -149,7 +200,9 @@ impl Evictor {
     /// Evicts a single pod: the next measurement shows whether another one has to go.
     async fn relieve(&self, shortage: &Shortage) -> Option<oneshot::Receiver<()>> {
         let resource = shortage.resource;
-        self.record(true, "EvictionThresholdMet", |_, _| format!("Attempting to reclaim {}", resource.name()));
+        self.record(true, "EvictionThresholdMet", |_, _| {
+            format!("Attempting to reclaim {}", resource.name())
+        });
         let mut pods = self.running();
         if matches!(resource, Resource::Disk | Resource::Inodes) {
             pods = self.measured(pods).await;
@@ -157,27 +210,61 @@ impl Evictor {
         let (pod, used) = ranking::choose(resource, &pods)?;
         let message = message::low_on(shortage, pod, used);
         crate::metrics::EVICTIONS.add([resource.signal_name()], 1.0);
-        self.evict(pod, Eviction { message, cause: Cause::Pressure }).await
+        self.evict(
+            pod,
+            Eviction {
+                message,
+                cause: Cause::Pressure,
+            },
+        )
+        .await
     }
 
     async fn evict(&self, pod: &Pod, eviction: Eviction) -> Option<oneshot::Receiver<()>> {
         let uid = pod.metadata.uid.clone()?;
         let (stopped, left) = oneshot::channel();
-        tracing::warn!(pod = pod.metadata.name, uid, message = eviction.message, "evicting a pod");
-        self.orders.send(Order { uid, eviction, stopped }).await.ok()?;
+        tracing::warn!(
+            pod = pod.metadata.name,
+            uid,
+            message = eviction.message,
+            "evicting a pod"
+        );
+        self.orders
+            .send(Order {
+                uid,
+                eviction,
+                stopped,
+            })
+            .await
+            .ok()?;
         Some(left)
     }
 
-    pub(crate) fn record(&self, is_warning: bool, reason: &'static str, message: impl FnOnce(&str, &str) -> String) {
+    pub(crate) fn record(
+        &self,
+        is_warning: bool,
+        reason: &'static str,
+        message: impl FnOnce(&str, &str) -> String,
+    ) {
         let message = message(&self.config.node_name, reason);
-        self.recorder.record_node(&self.config.node_name, Note { is_warning, reason, message, field_path: None });
+        self.recorder.record_node(
+            &self.config.node_name,
+            Note {
+                is_warning,
+                reason,
+                message,
+                field_path: None,
+            },
+        );
     }
 
     /// The pods with processes, and what they use apart from the disk.
     fn running(&self) -> Vec<(Pod, PodUse)> {
         let accounts = self.usage.sample().pods;
         let used = |pod: Pod| {
-            let account = accounts.iter().find(|account| Some(&account.total.id) == pod.metadata.uid.as_ref())?;
+            let account = accounts
+                .iter()
+                .find(|account| Some(&account.total.id) == pod.metadata.uid.as_ref())?;
             Some((pod, pod_use(account)))
         };
         self.pod_table.all().into_iter().filter_map(used).collect()
@@ -189,7 +276,8 @@ impl Evictor {
             let used = disk_usage::add(&files, &pod, used);
             (pod, used)
         };
-        let measured = crate::io::blocking(move || Ok(pods.into_iter().map(measure).collect())).await;
+        let measured =
+            crate::io::blocking(move || Ok(pods.into_iter().map(measure).collect())).await;
         measured.unwrap_or_else(|error| {
             tracing::error!(error, "cannot measure what pods have on disk");
             Vec::new()

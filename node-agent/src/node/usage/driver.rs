@@ -55,8 +55,17 @@ pub(crate) struct UsageMonitor {
 }
 
 impl UsageMonitor {
-    pub(crate) fn new(node_name: &str, accounting: Arc<dyn Accounting>, pod_table: Arc<PodTable>) -> Self {
-        Self { node_name: node_name.to_owned(), accounting, pod_table, samples: Mutex::default() }
+    pub(crate) fn new(
+        node_name: &str,
+        accounting: Arc<dyn Accounting>,
+        pod_table: Arc<PodTable>,
+    ) -> Self {
+        Self {
+            node_name: node_name.to_owned(),
+            accounting,
+            pod_table,
+            samples: Mutex::default(),
+        }
     }
 
     pub(crate) fn accounting(&self) -> &dyn Accounting {
@@ -82,13 +91,21 @@ impl UsageMonitor {
     pub(crate) fn report(&self) -> Report {
         let current = self.sample();
         let base = base(self.samples.lock().make_contiguous(), current.at);
-        Report { node_name: self.node_name.clone(), base, current }
+        Report {
+            node_name: self.node_name.clone(),
+            base,
+            current,
+        }
     }
 
     pub(crate) fn sample(&self) -> Sample {
         let pods = self.pod_table.all();
         let pods = pods.iter().filter_map(|pod| self.pod(pod)).collect();
-        Sample { at: Timestamp::now(), node: self.accounting.node(), pods }
+        Sample {
+            at: Timestamp::now(),
+            node: self.accounting.node(),
+            pods,
+        }
     }
 
     fn pod(&self, pod: &Pod) -> Option<PodAccount> {
@@ -96,7 +113,14 @@ impl UsageMonitor {
         let status = pod.status.as_ref()?;
         let usage = self.accounting.pod(&uid, None)?;
         let containers = all_containers(status).filter_map(|container| {
-            let started_at = container.state.as_ref()?.running.as_ref()?.started_at.as_ref()?.0;
+            let started_at = container
+                .state
+                .as_ref()?
+                .running
+                .as_ref()?
+                .started_at
+                .as_ref()?
+                .0;
             let id = container.container_id.as_deref()?.rsplit('/').next()?;
             let usage = self.accounting.pod(&uid, Some(id))?;
             Some(Account {
@@ -113,7 +137,13 @@ impl UsageMonitor {
         let name = pod.metadata.name.clone().unwrap_or_default();
         Some(PodAccount {
             namespace,
-            total: Account { name, id: uid, image: String::new(), started_at, usage },
+            total: Account {
+                name,
+                id: uid,
+                image: String::new(),
+                started_at,
+                usage,
+            },
             containers,
         })
     }

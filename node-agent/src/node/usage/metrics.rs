@@ -15,22 +15,44 @@ use crate::pod::probe::ProbeSeries;
 /// The end of the name, the help text, and the value.
 type Metric = (&'static str, &'static str, fn(&Account) -> f64);
 
-const CPU: Metric = ("cpu_usage_seconds_total", "CPU time in core-seconds", |of| of.usage.cpu_ns as f64 / 1e9);
-const WORKING_SET: Metric = ("memory_working_set_bytes", "Working set", |of| of.usage.working_set_bytes as f64);
-const START: Metric = ("start_time_seconds", "Start in Unix time", |of| of.started_at.as_millisecond() as f64 / 1e3);
+const CPU: Metric = (
+    "cpu_usage_seconds_total",
+    "CPU time in core-seconds",
+    |of| of.usage.cpu_ns as f64 / 1e9,
+);
+const WORKING_SET: Metric = ("memory_working_set_bytes", "Working set", |of| {
+    of.usage.working_set_bytes as f64
+});
+const START: Metric = ("start_time_seconds", "Start in Unix time", |of| {
+    of.started_at.as_millisecond() as f64 / 1e3
+});
 const CADVISOR: [Metric; 10] = [
     CPU,
     WORKING_SET,
     START,
-    ("cpu_cfs_periods_total", "Periods with a CPU limit", |of| of.usage.periods as f64),
-    ("cpu_cfs_throttled_periods_total", "Periods in which the container was throttled", |of| {
-        of.usage.throttled_periods as f64
+    ("cpu_cfs_periods_total", "Periods with a CPU limit", |of| {
+        of.usage.periods as f64
     }),
-    ("memory_usage_bytes", "Memory with all cached files", |of| of.usage.memory_bytes as f64),
-    ("memory_rss", "Anonymous memory in bytes", |of| of.usage.rss_bytes as f64),
-    ("memory_cache", "Files in memory, in bytes", |of| of.usage.cache_bytes as f64),
-    ("memory_swap", "Swap in bytes", |of| of.usage.swap_bytes as f64),
-    ("threads", "Number of threads", |of| of.usage.processes as f64),
+    (
+        "cpu_cfs_throttled_periods_total",
+        "Periods in which the container was throttled",
+        |of| of.usage.throttled_periods as f64,
+    ),
+    ("memory_usage_bytes", "Memory with all cached files", |of| {
+        of.usage.memory_bytes as f64
+    }),
+    ("memory_rss", "Anonymous memory in bytes", |of| {
+        of.usage.rss_bytes as f64
+    }),
+    ("memory_cache", "Files in memory, in bytes", |of| {
+        of.usage.cache_bytes as f64
+    }),
+    ("memory_swap", "Swap in bytes", |of| {
+        of.usage.swap_bytes as f64
+    }),
+    ("threads", "Number of threads", |of| {
+        of.usage.processes as f64
+    }),
 ];
 
 /// `/metrics/resource`, for metrics-server.
@@ -41,21 +63,34 @@ pub(crate) fn resource(sample: &Sample) -> String {
         page.family(&format!("container_{name}"), help);
         for (pod, each) in containers(sample) {
             page.add(
-                &[("container", &each.name), ("namespace", &pod.namespace), ("pod", &pod.total.name)],
+                &[
+                    ("container", &each.name),
+                    ("namespace", &pod.namespace),
+                    ("pod", &pod.total.name),
+                ],
                 value(each),
             );
         }
     }
-    page.family("node_cpu_usage_seconds_total", CPU.1).add(&[], sample.node.cpu_ns as f64 / 1e9);
-    page.family("node_memory_working_set_bytes", WORKING_SET.1).add(&[], sample.node.working_set_bytes as f64);
+    page.family("node_cpu_usage_seconds_total", CPU.1)
+        .add(&[], sample.node.cpu_ns as f64 / 1e9);
+    page.family("node_memory_working_set_bytes", WORKING_SET.1)
+        .add(&[], sample.node.working_set_bytes as f64);
     for (name, help, value) in [CPU, WORKING_SET] {
         page.family(&format!("pod_{name}"), help);
         for pod in &sample.pods {
-            page.add(&[("namespace", &pod.namespace), ("pod", &pod.total.name)], value(&pod.total));
+            page.add(
+                &[("namespace", &pod.namespace), ("pod", &pod.total.name)],
+                value(&pod.total),
+            );
         }
     }
     page.set_timestamp_ms(None);
-    page.family("resource_scrape_error", "1 if there was an error while getting container metrics").add(&[], 0.0);
+    page.family(
+        "resource_scrape_error",
+        "1 if there was an error while getting container metrics",
+    )
+    .add(&[], 0.0);
     page.into_text()
 }
 
@@ -65,17 +100,42 @@ pub(crate) fn cadvisor(sample: &Sample, traffic: impl Fn(&str) -> Option<String>
     for (name, help, value) in CADVISOR {
         page.family(&format!("container_{name}"), help);
         for (pod, each) in containers(sample) {
-            let own = [("container", &*each.name), ("image", &each.image), ("name", &each.id)];
-            page.add(&[&own[..], &[("namespace", &pod.namespace), ("pod", &pod.total.name)]].concat(), value(each));
+            let own = [
+                ("container", &*each.name),
+                ("image", &each.image),
+                ("name", &each.id),
+            ];
+            page.add(
+                &[
+                    &own[..],
+                    &[("namespace", &pod.namespace), ("pod", &pod.total.name)],
+                ]
+                .concat(),
+                value(each),
+            );
         }
     }
-    let pods = Vec::from_iter(sample.pods.iter().filter_map(|pod| Some((pod, counters(&traffic(&pod.total.id)?)?))));
+    let pods = Vec::from_iter(
+        sample
+            .pods
+            .iter()
+            .filter_map(|pod| Some((pod, counters(&traffic(&pod.total.id)?)?))),
+    );
     for (direction, first_column) in [("receive", 0), ("transmit", 8)] {
-        for (column, what) in (first_column..).zip(["bytes", "packets", "errors", "packets_dropped"]) {
-            page.family(&format!("container_network_{direction}_{what}_total"), "Counter of the pod's interface");
+        for (column, what) in
+            (first_column..).zip(["bytes", "packets", "errors", "packets_dropped"])
+        {
+            page.family(
+                &format!("container_network_{direction}_{what}_total"),
+                "Counter of the pod's interface",
+            );
             for (pod, counters) in &pods {
                 page.add(
-                    &[("interface", "eth0"), ("namespace", &pod.namespace), ("pod", &pod.total.name)],
+                    &[
+                        ("interface", "eth0"),
+                        ("namespace", &pod.namespace),
+                        ("pod", &pod.total.name),
+                    ],
                     counters[column],
                 );
             }
@@ -89,9 +149,20 @@ pub(crate) fn probes(pods: &[(Arc<Pod>, HashMap<ProbeSeries, u64>)]) -> String {
     let mut page = Page::default();
     page.family("prober_probe_total", "Probes by their result");
     for (pod, counts) in pods {
-        let (namespace, name, uid) =
-            (pod.namespace().unwrap_or_default(), pod.name_any(), pod.uid().unwrap_or_default());
-        for (ProbeSeries { container, probe_type, result }, count) in counts {
+        let (namespace, name, uid) = (
+            pod.namespace().unwrap_or_default(),
+            pod.name_any(),
+            pod.uid().unwrap_or_default(),
+        );
+        for (
+            ProbeSeries {
+                container,
+                probe_type,
+                result,
+            },
+            count,
+        ) in counts
+        {
             page.add(
                 &[
                     ("container", container),
@@ -111,19 +182,34 @@ pub(crate) fn probes(pods: &[(Arc<Pod>, HashMap<ProbeSeries, u64>)]) -> String {
 /// The start of `/metrics`.
 pub(crate) fn agent(sample: &Sample, node_name: &str) -> Page {
     let mut page = Page::default();
-    page.family("kubelet_node_name", "Always 1").add(&[("node", node_name)], 1.0);
-    page.family("kubelet_running_pods", "Pods with a sandbox").add(&[], sample.pods.len() as f64);
+    page.family("kubelet_node_name", "Always 1")
+        .add(&[("node", node_name)], 1.0);
+    page.family("kubelet_running_pods", "Pods with a sandbox")
+        .add(&[], sample.pods.len() as f64);
     page.family("kubelet_running_containers", "Containers by state");
-    page.add(&[("container_state", "running")], containers(sample).count() as f64);
+    page.add(
+        &[("container_state", "running")],
+        containers(sample).count() as f64,
+    );
     page
 }
 
 fn containers(sample: &Sample) -> impl Iterator<Item = (&PodAccount, &Account)> {
-    sample.pods.iter().flat_map(|pod| pod.containers.iter().map(move |container| (pod, container)))
+    sample
+        .pods
+        .iter()
+        .flat_map(|pod| pod.containers.iter().map(move |container| (pod, container)))
 }
 
 /// The row of `eth0` in `/proc/net/dev`.
 fn counters(table: &str) -> Option<[f64; 16]> {
-    let row = table.lines().find_map(|line| line.trim_start().strip_prefix("eth0:"))?;
-    Vec::from_iter(row.split_whitespace().map_while(|number| number.parse().ok())).try_into().ok()
+    let row = table
+        .lines()
+        .find_map(|line| line.trim_start().strip_prefix("eth0:"))?;
+    Vec::from_iter(
+        row.split_whitespace()
+            .map_while(|number| number.parse().ok()),
+    )
+    .try_into()
+    .ok()
 }

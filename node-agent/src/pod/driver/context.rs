@@ -1,4 +1,5 @@
-//! Dependencies shared by the pod workers: API, image store and runtime, behind traits that tests replace.
+//! Dependencies shared by the pod workers: API, image store and runtime, behind traits that tests
+//! replace.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -14,7 +15,9 @@ use crate::image::Images;
 use crate::io::files::Files;
 use crate::metrics::operation;
 use crate::network::pod_rules::PodRules;
-use crate::runtime::plan::{CgroupLimits, ContainerKey, ContainerPlan, Sandbox, SandboxPlan, Started};
+use crate::runtime::plan::{
+    CgroupLimits, ContainerKey, ContainerPlan, Sandbox, SandboxPlan, Started,
+};
 use crate::runtime::{CommandResult, Runtime, RuntimeError, StartError, User};
 use crate::spec::downward_api::Facts;
 use crate::spec::name_resolution::NodeNames;
@@ -40,7 +43,11 @@ pub struct Context {
 impl Context {
     /// Downward API values that are not in the pod object yet.
     pub fn facts(&self, pod_ips: &[String]) -> Facts {
-        Facts { host_ips: self.host_ips.clone(), pod_ips: pod_ips.to_vec(), allocatable: self.allocatable }
+        Facts {
+            host_ips: self.host_ips.clone(),
+            pod_ips: pod_ips.to_vec(),
+            allocatable: self.allocatable,
+        }
     }
     /// Fetches the ConfigMaps and Secrets; those that do not exist are left out.
     pub async fn fetch(&self, pod: &Pod, references: &References) -> Result<Objects, String> {
@@ -51,12 +58,22 @@ impl Context {
         };
         let mut objects = Objects::default();
         for name in &references.config_maps {
-            if let Some(found) = self.api.config_map(namespace, name).await.map_err(failed("configmap", name))? {
+            if let Some(found) = self
+                .api
+                .config_map(namespace, name)
+                .await
+                .map_err(failed("configmap", name))?
+            {
                 objects.config_maps.insert(name.clone(), found);
             }
         }
         for name in &references.secrets {
-            if let Some(found) = self.api.secret(namespace, name).await.map_err(failed("secret", name))? {
+            if let Some(found) = self
+                .api
+                .secret(namespace, name)
+                .await
+                .map_err(failed("secret", name))?
+            {
                 objects.secrets.insert(name.clone(), found);
             }
         }
@@ -71,8 +88,14 @@ pub trait Containers: Send + Sync {
     fn lease_period(&self) -> u64;
     async fn create_sandbox(&self, plan: SandboxPlan) -> Result<Sandbox, RuntimeError>;
     async fn start(&self, pod_uid: &str, plan: ContainerPlan) -> Result<Started, StartError>;
-    /// Sends the stop signal, and SIGKILL after `grace`. Returns immediately; the exit is reported as an event.
-    async fn stop(&self, pod_uid: &str, container: &str, grace: std::time::Duration) -> Result<(), RuntimeError>;
+    /// Sends the stop signal, and SIGKILL after `grace`. Returns immediately; the exit is reported
+    /// as an event.
+    async fn stop(
+        &self,
+        pod_uid: &str,
+        container: &str,
+        grace: std::time::Duration,
+    ) -> Result<(), RuntimeError>;
     /// Changes the limits of a running pod, and of some of its containers, by id.
     async fn resize(
         &self,
@@ -81,12 +104,17 @@ pub trait Containers: Send + Sync {
         containers: Vec<(String, CgroupLimits)>,
     ) -> Result<(), RuntimeError>;
     /// Runs a command in a running container until it ends. Dropping the future kills it.
-    async fn run(&self, pod_uid: &str, container: &str, argv: Vec<String>) -> Result<CommandResult, RuntimeError>;
+    async fn run(
+        &self,
+        pod_uid: &str,
+        container: &str,
+        argv: Vec<String>,
+    ) -> Result<CommandResult, RuntimeError>;
     async fn remove_container(&self, container: &ContainerKey) -> Result<(), RuntimeError>;
     async fn remove_sandbox(&self, pod_uid: &str) -> Result<(), RuntimeError>;
     async fn ack(&self, container: &ContainerKey) -> Result<(), RuntimeError>;
-    /// Resolves `spec` (an image's `USER`, or a uid) with the image's own `/etc/passwd` and `/etc/group`. Blocks on
-    /// disk I/O.
+    /// Resolves `spec` (an image's `USER`, or a uid) with the image's own `/etc/passwd` and
+    /// `/etc/group`. Blocks on disk I/O.
     fn user(&self, layers: &[PathBuf], spec: &str) -> Result<User, String>;
 }
 
@@ -104,8 +132,17 @@ impl Containers for Runtime {
         operation("start_container", self.start_container(pod_uid, plan)).await
     }
 
-    async fn stop(&self, pod_uid: &str, container: &str, grace: std::time::Duration) -> Result<(), RuntimeError> {
-        operation("stop_container", Self::stop(self, pod_uid, container, grace)).await
+    async fn stop(
+        &self,
+        pod_uid: &str,
+        container: &str,
+        grace: std::time::Duration,
+    ) -> Result<(), RuntimeError> {
+        operation(
+            "stop_container",
+            Self::stop(self, pod_uid, container, grace),
+        )
+        .await
     }
 
     async fn resize(
@@ -114,10 +151,19 @@ impl Containers for Runtime {
         limits: CgroupLimits,
         containers: Vec<(String, CgroupLimits)>,
     ) -> Result<(), RuntimeError> {
-        operation("update_container", Self::resize(self, pod_uid, limits, containers)).await
+        operation(
+            "update_container",
+            Self::resize(self, pod_uid, limits, containers),
+        )
+        .await
     }
 
-    async fn run(&self, pod_uid: &str, container: &str, argv: Vec<String>) -> Result<CommandResult, RuntimeError> {
+    async fn run(
+        &self,
+        pod_uid: &str,
+        container: &str,
+        argv: Vec<String>,
+    ) -> Result<CommandResult, RuntimeError> {
         operation("exec_sync", Self::run(self, pod_uid, container, argv)).await
     }
 

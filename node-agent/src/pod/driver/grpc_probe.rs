@@ -1,7 +1,8 @@
 //! The client of `grpc.health.v1.Health/Check`, for probes.
 //!
-//! The messages are those of `tonic-health`, but the call is made with hyper: tonic's client panics on a
-//! `grpc-status-details-bin` that is not base64, which any pod can send, and its errors are not worded as Go's.
+//! The messages are those of `tonic-health`, but the call is made with hyper: tonic's client panics
+//! on a `grpc-status-details-bin` that is not base64, which any pod can send, and its errors are
+//! not worded as Go's.
 
 use std::time::Duration;
 
@@ -42,7 +43,11 @@ const CODES: [&str; 17] = [
 ];
 
 /// Succeeds if the service is serving. The error is the message of the Event.
-pub(crate) async fn check(action: &GRPCAction, pod_ip: &str, timeout: Duration) -> Result<(), String> {
+pub(crate) async fn check(
+    action: &GRPCAction,
+    pod_ip: &str,
+    timeout: Duration,
+) -> Result<(), String> {
     let port = u16::try_from(action.port).map_err(|_| format!("invalid port: {}", action.port))?;
     let authority = authority(pod_ip, port);
     let seconds = timeout.as_secs();
@@ -56,7 +61,8 @@ pub(crate) async fn check(action: &GRPCAction, pod_ip: &str, timeout: Duration) 
         })?;
     let service = action.service.as_deref().unwrap_or_default();
     let call = tokio::time::timeout(timeout, call(stream, &authority, service)).await;
-    let status = call.map_err(|_| format!("timeout: health rpc did not complete within {seconds}s"))?;
+    let status =
+        call.map_err(|_| format!("timeout: health rpc did not complete within {seconds}s"))?;
     verdict(status, seconds)
 }
 
@@ -69,7 +75,10 @@ struct Status {
 
 impl Status {
     fn unavailable(error: &dyn std::fmt::Display) -> Self {
-        Self { code: 14, message: error.to_string() }
+        Self {
+            code: 14,
+            message: error.to_string(),
+        }
     }
 }
 
@@ -81,24 +90,36 @@ fn verdict(response: Result<i32, Status>, timeout_s: u64) -> Result<(), String> 
             let name = name.unwrap_or_else(|_| status.to_string());
             Err(format!("service unhealthy (responded with \"{name}\")"))
         }
-        Err(Status { code: CODE_UNIMPLEMENTED, message }) => Err(format!(
+        Err(Status {
+            code: CODE_UNIMPLEMENTED,
+            message,
+        }) => Err(format!(
             "error: this server does not implement the grpc health protocol (grpc.health.v1.Health): {message}"
         )),
-        Err(Status { code: CODE_DEADLINE_EXCEEDED, .. }) => {
-            Err(format!("timeout: health rpc did not complete within {timeout_s}s"))
-        }
+        Err(Status {
+            code: CODE_DEADLINE_EXCEEDED,
+            ..
+        }) => Err(format!(
+            "timeout: health rpc did not complete within {timeout_s}s"
+        )),
         Err(Status { code, message }) => {
-            let name = usize::try_from(code).ok().and_then(|code| CODES.get(code)).copied();
+            let name = usize::try_from(code)
+                .ok()
+                .and_then(|code| CODES.get(code))
+                .copied();
             let name = name.map_or_else(|| format!("Code({code})"), str::to_owned);
-            Err(format!("error: health rpc probe failed: rpc error: code = {name} desc = {message}"))
+            Err(format!(
+                "error: health rpc probe failed: rpc error: code = {name} desc = {message}"
+            ))
         }
     }
 }
 
 async fn call(stream: TcpStream, authority: &str, service: &str) -> Result<i32, Status> {
-    let (mut sender, connection) = hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(stream))
-        .await
-        .map_err(|error| Status::unavailable(&error))?;
+    let (mut sender, connection) =
+        hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(stream))
+            .await
+            .map_err(|error| Status::unavailable(&error))?;
     let request = Request::post(format!("http://{authority}/grpc.health.v1.Health/Check"))
         .header("content-type", "application/grpc")
         .header("te", "trailers")
@@ -106,8 +127,11 @@ async fn call(stream: TcpStream, authority: &str, service: &str) -> Result<i32, 
         .body(Full::new(encode(service)))
         .map_err(|error| Status::unavailable(&error))?;
     let exchange = async {
-        let (head, body) =
-            sender.send_request(request).await.map_err(|error| Status::unavailable(&error))?.into_parts();
+        let (head, body) = sender
+            .send_request(request)
+            .await
+            .map_err(|error| Status::unavailable(&error))?
+            .into_parts();
         if !head.status.is_success() {
             return Err(Status::unavailable(&format!(
                 "unexpected HTTP status code received from server: {}",
@@ -116,12 +140,17 @@ async fn call(stream: TcpStream, authority: &str, service: &str) -> Result<i32, 
         }
         // A response without a message has its status in the headers.
         status_of(&head.headers)?;
-        let body = Limited::new(body, HEALTH_RESPONSE_BYTES_MAX).collect().await;
+        let body = Limited::new(body, HEALTH_RESPONSE_BYTES_MAX)
+            .collect()
+            .await;
         let body = body.map_err(|error| Status::unavailable(&error))?;
         if let Some(trailers) = body.trailers() {
             status_of(trailers)?;
         }
-        decode(body.to_bytes()).ok_or_else(|| Status { code: 13, message: "malformed health response".to_owned() })
+        decode(body.to_bytes()).ok_or_else(|| Status {
+            code: 13,
+            message: "malformed health response".to_owned(),
+        })
     };
     tokio::pin!(exchange);
     tokio::select! {
@@ -144,10 +173,15 @@ fn status_of(headers: &HeaderMap) -> Result<(), Status> {
 
 /// A `HealthCheckRequest` with the prefix of gRPC: no compression, and the length.
 fn encode(service: &str) -> Bytes {
-    let message = HealthCheckRequest { service: service.to_owned() }.encode_to_vec();
+    let message = HealthCheckRequest {
+        service: service.to_owned(),
+    }
+    .encode_to_vec();
     let mut frame = BytesMut::with_capacity(message.len() + 5);
     frame.put_u8(0);
-    frame.put_u32(u32::try_from(message.len()).expect("invariant: the API limits the size of a pod"));
+    frame.put_u32(
+        u32::try_from(message.len()).expect("invariant: the API limits the size of a pod"),
+    );
     frame.put_slice(&message);
     frame.freeze()
 }
@@ -158,7 +192,11 @@ fn decode(mut frame: Bytes) -> Option<i32> {
         return None;
     }
     let length = usize::try_from(frame.get_u32()).ok()?;
-    Some(HealthCheckResponse::decode(frame.get(..length)?).ok()?.status)
+    Some(
+        HealthCheckResponse::decode(frame.get(..length)?)
+            .ok()?
+            .status,
+    )
 }
 
 #[cfg(test)]
@@ -186,19 +224,34 @@ mod tests {
 
     #[test]
     fn results_are_worded_as_in_the_kubelet() {
-        let error = |code, message: &str| Err(Status { code, message: message.to_owned() });
+        let error = |code, message: &str| {
+            Err(Status {
+                code,
+                message: message.to_owned(),
+            })
+        };
         let rows = [
             (Ok(1), None),
-            (Ok(2), Some("service unhealthy (responded with \"NOT_SERVING\")")),
+            (
+                Ok(2),
+                Some("service unhealthy (responded with \"NOT_SERVING\")"),
+            ),
             (
                 error(5, "unknown service"),
-                Some("error: health rpc probe failed: rpc error: code = NotFound desc = unknown service"),
+                Some(
+                    "error: health rpc probe failed: rpc error: code = NotFound desc = unknown service",
+                ),
             ),
             (
                 error(12, "no"),
-                Some("error: this server does not implement the grpc health protocol (grpc.health.v1.Health): no"),
+                Some(
+                    "error: this server does not implement the grpc health protocol (grpc.health.v1.Health): no",
+                ),
             ),
-            (error(4, ""), Some("timeout: health rpc did not complete within 3s")),
+            (
+                error(4, ""),
+                Some("timeout: health rpc did not complete within 3s"),
+            ),
         ];
         for (response, expected) in rows {
             assert_eq!(verdict(response, 3).err().as_deref(), expected);
@@ -216,19 +269,31 @@ mod tests {
             let mut frames: Vec<Result<Frame<Bytes>, std::convert::Infallible>> = Vec::new();
             match status {
                 Some(status) => {
-                    frames.push(Ok(Frame::data(Bytes::copy_from_slice(&[0, 0, 0, 0, 2, 8, status]))));
-                    let trailers = [("grpc-status", "0")]
-                        .map(|(name, value)| (HeaderName::from_static(name), HeaderValue::from_static(value)));
+                    frames.push(Ok(Frame::data(Bytes::copy_from_slice(&[
+                        0, 0, 0, 0, 2, 8, status,
+                    ]))));
+                    let trailers = [("grpc-status", "0")].map(|(name, value)| {
+                        (
+                            HeaderName::from_static(name),
+                            HeaderValue::from_static(value),
+                        )
+                    });
                     frames.push(Ok(Frame::trailers(trailers.into_iter().collect())));
                 }
-                None => response = response.header("grpc-status", "12").header("grpc-message", "unknown service"),
+                None => {
+                    response = response
+                        .header("grpc-status", "12")
+                        .header("grpc-message", "unknown service")
+                }
             }
             response.body(StreamBody::new(futures::stream::iter(frames)))
         };
         tokio::spawn(async move {
             let (socket, _) = listener.accept().await.unwrap();
             let server = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
-            let _ = server.serve_connection(TokioIo::new(socket), hyper::service::service_fn(answer)).await;
+            let _ = server
+                .serve_connection(TokioIo::new(socket), hyper::service::service_fn(answer))
+                .await;
         });
         port
     }
@@ -239,7 +304,10 @@ mod tests {
     async fn servers_are_asked_over_http2() {
         for (status, expected) in [
             (Some(1), Ok(())),
-            (Some(2), Err("service unhealthy (responded with \"NOT_SERVING\")")),
+            (
+                Some(2),
+                Err("service unhealthy (responded with \"NOT_SERVING\")"),
+            ),
             (
                 None,
                 Err(
@@ -247,8 +315,11 @@ mod tests {
                 ),
             ),
         ] {
-            let action =
-                GRPCAction { port: serve(status).await.into(), service: Some("s".to_owned()), ..GRPCAction::default() };
+            let action = GRPCAction {
+                port: serve(status).await.into(),
+                service: Some("s".to_owned()),
+                ..GRPCAction::default()
+            };
             let result = check(&action, "127.0.0.1", Duration::from_secs(20)).await;
             assert_eq!(result, expected.map_err(str::to_owned));
         }

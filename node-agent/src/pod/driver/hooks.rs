@@ -34,21 +34,39 @@ impl Hooks {
 
     /// Runs the `postStart` hook without a time limit, and returns whether it succeeded.
     pub(crate) async fn post_start(self) -> bool {
-        let hook = self.container.lifecycle.as_ref().and_then(|lifecycle| lifecycle.post_start.as_ref());
+        let hook = self
+            .container
+            .lifecycle
+            .as_ref()
+            .and_then(|lifecycle| lifecycle.post_start.as_ref());
         let Some(hook) = hook else { return true };
         let result = self.run(hook).await;
         if let Err(error) = &result {
-            tracing::warn!(pod = self.pod.name_any(), container = self.container.name, error, "postStart hook failed");
+            tracing::warn!(
+                pod = self.pod.name_any(),
+                container = self.container.name,
+                error,
+                "postStart hook failed"
+            );
         }
         result.is_ok()
     }
 
     /// Runs the `preStop` hook within the grace period.
     pub(crate) async fn pre_stop(self, grace: Duration) {
-        let hook = self.container.lifecycle.as_ref().and_then(|lifecycle| lifecycle.pre_stop.as_ref());
+        let hook = self
+            .container
+            .lifecycle
+            .as_ref()
+            .and_then(|lifecycle| lifecycle.pre_stop.as_ref());
         let Some(hook) = hook else { return };
         if let Ok(Err(error)) = tokio::time::timeout(grace, self.run(hook)).await {
-            tracing::warn!(pod = self.pod.name_any(), container = self.container.name, error, "preStop hook failed");
+            tracing::warn!(
+                pod = self.pod.name_any(),
+                container = self.container.name,
+                error,
+                "preStop hook failed"
+            );
             let note = Note {
                 is_warning: true,
                 reason: "FailedPreStopHook",
@@ -61,17 +79,31 @@ impl Hooks {
 
     async fn run(&self, hook: &LifecycleHandler) -> Result<(), String> {
         if let Some(exec) = &hook.exec {
-            let (uid, argv) = (self.pod.uid().unwrap_or_default(), exec.command.clone().unwrap_or_default());
-            let result = self.context.containers.run(&uid, &self.container.name, argv).await;
+            let (uid, argv) = (
+                self.pod.uid().unwrap_or_default(),
+                exec.command.clone().unwrap_or_default(),
+            );
+            let result = self
+                .context
+                .containers
+                .run(&uid, &self.container.name, argv)
+                .await;
             let result = result.map_err(|error| error.to_string())?;
             let output = String::from_utf8_lossy(&result.output);
-            return if result.code == 0 { Ok(()) } else { Err(format!("exited with {}: {output}", result.code)) };
+            return if result.code == 0 {
+                Ok(())
+            } else {
+                Err(format!("exited with {}: {output}", result.code))
+            };
         }
         if let Some(action) = &hook.http_get {
             return http_probe::call_hook(action, &self.pod_ip, &self.container).await;
         }
         if let Some(sleep) = &hook.sleep {
-            tokio::time::sleep(Duration::from_secs(u64::try_from(sleep.seconds).unwrap_or(0))).await;
+            tokio::time::sleep(Duration::from_secs(
+                u64::try_from(sleep.seconds).unwrap_or(0),
+            ))
+            .await;
             return Ok(());
         }
         // The API accepts `tcpSocket` for compatibility only, and specifies that such a hook fails.

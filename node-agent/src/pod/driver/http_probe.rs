@@ -15,8 +15,9 @@ use tokio::net::TcpStream;
 use crate::limits::{PROBE_BODY_BYTES_MAX, PROBE_BODY_TIMEOUT, PROBE_REDIRECTS_MAX};
 use crate::pod::probe_url::Url;
 
-/// Sends the request of a probe. Succeeds on status codes 200 to 399, after redirects on the same host. Returns a warning
-/// about a redirect that was not followed. The error is the message of the Event.
+/// Sends the request of a probe. Succeeds on status codes 200 to 399, after redirects on the same
+/// host. Returns a warning about a redirect that was not followed. The error is the message of the
+/// Event.
 pub(crate) async fn probe(
     action: &HTTPGetAction,
     pod_ip: &str,
@@ -25,16 +26,24 @@ pub(crate) async fn probe(
     let response = follow(action, first_url(action, pod_ip, container)?, "probe").await?;
     match response.status() {
         status if status.is_success() => Ok(None),
-        status if status.is_redirection() => {
-            Ok(Some(format!("Probe terminated redirects, Response body: {}", response.body())))
-        }
-        status => Err(format!("HTTP probe failed with statuscode: {}", status.as_u16())),
+        status if status.is_redirection() => Ok(Some(format!(
+            "Probe terminated redirects, Response body: {}",
+            response.body()
+        ))),
+        status => Err(format!(
+            "HTTP probe failed with statuscode: {}",
+            status.as_u16()
+        )),
     }
 }
 
-/// Sends the request of a lifecycle hook, for which any response is a success. A hook with HTTPS whose server speaks HTTP
-/// is sent again.
-pub(crate) async fn call_hook(action: &HTTPGetAction, pod_ip: &str, container: &Container) -> Result<(), String> {
+/// Sends the request of a lifecycle hook, for which any response is a success. A hook with HTTPS
+/// whose server speaks HTTP is sent again.
+pub(crate) async fn call_hook(
+    action: &HTTPGetAction,
+    pod_ip: &str,
+    container: &Container,
+) -> Result<(), String> {
     let mut url = first_url(action, pod_ip, container)?;
     match follow(action, url.clone(), "lifecycle").await {
         Err(_) if url.scheme == "https" => {
@@ -46,38 +55,72 @@ pub(crate) async fn call_hook(action: &HTTPGetAction, pod_ip: &str, container: &
 }
 
 fn first_url(action: &HTTPGetAction, pod_ip: &str, container: &Container) -> Result<Url, String> {
-    let scheme = action.scheme.as_deref().filter(|scheme| !scheme.is_empty()).unwrap_or("http");
-    let host = action.host.as_deref().filter(|host| !host.is_empty()).unwrap_or(pod_ip);
-    Ok(Url::new(scheme, host, port(&action.port, container)?, action.path.as_deref().unwrap_or_default()))
+    let scheme = action
+        .scheme
+        .as_deref()
+        .filter(|scheme| !scheme.is_empty())
+        .unwrap_or("http");
+    let host = action
+        .host
+        .as_deref()
+        .filter(|host| !host.is_empty())
+        .unwrap_or(pod_ip);
+    Ok(Url::new(
+        scheme,
+        host,
+        port(&action.port, container)?,
+        action.path.as_deref().unwrap_or_default(),
+    ))
 }
 
 /// Follows redirects on the same host, as Go's client does, and returns the last response.
-async fn follow(action: &HTTPGetAction, mut url: Url, purpose: &str) -> Result<Response<String>, String> {
+async fn follow(
+    action: &HTTPGetAction,
+    mut url: Url,
+    purpose: &str,
+) -> Result<Response<String>, String> {
     let own = headers(action, purpose).map_err(|error| format!("Get \"{url}\": {error}"))?;
     let (mut host, mut referer) = (own.get(HOST).filter(|host| !host.is_empty()).cloned(), None);
     for _ in 0..PROBE_REDIRECTS_MAX {
         let failed = |error: String| format!("Get \"{url}\": {error}");
-        let response = get(&url, own.clone(), host.clone(), referer).await.map_err(failed)?;
+        let response = get(&url, own.clone(), host.clone(), referer)
+            .await
+            .map_err(failed)?;
         let is_redirect = matches!(response.status().as_u16(), 301..=303 | 307 | 308);
-        let Some(location) = response.headers().get(LOCATION).filter(|location| is_redirect && !location.is_empty())
+        let Some(location) = response
+            .headers()
+            .get(LOCATION)
+            .filter(|location| is_redirect && !location.is_empty())
         else {
             return Ok(response);
         };
-        let malformed = |why| failed(format!("failed to parse Location header {location:?}: {why}"));
+        let malformed = |why| {
+            failed(format!(
+                "failed to parse Location header {location:?}: {why}"
+            ))
+        };
         let (next, is_absolute) = url.join(location.as_bytes()).map_err(malformed)?;
         if next.host != url.host {
             return Ok(response);
         }
         host = host.filter(|_| !is_absolute);
         let is_downgrade = url.scheme == "https" && next.scheme == "http";
-        referer = HeaderValue::try_from(url.to_string()).ok().filter(|_| !is_downgrade);
+        referer = HeaderValue::try_from(url.to_string())
+            .ok()
+            .filter(|_| !is_downgrade);
         url = next;
     }
-    Err(format!("Get \"{url}\": stopped after {PROBE_REDIRECTS_MAX} redirects"))
+    Err(format!(
+        "Get \"{url}\": stopped after {PROBE_REDIRECTS_MAX} redirects"
+    ))
 }
 
 pub(crate) fn authority(host: &str, port: u16) -> String {
-    if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
+    if host.contains(':') {
+        format!("[{host}]:{port}")
+    } else {
+        format!("{host}:{port}")
+    }
 }
 
 async fn get(
@@ -104,7 +147,9 @@ async fn get(
     if url.scheme == "https" {
         // Pods use self-signed certificates, and the answer is not trusted anyway.
         let name = ServerName::try_from(url.host.clone()).map_err(|error| error.to_string())?;
-        let stream = unverified_tls::connect(stream, name).await.map_err(|error| error.to_string())?;
+        let stream = unverified_tls::connect(stream, name)
+            .await
+            .map_err(|error| error.to_string())?;
         return exchange(stream, request).await;
     }
     exchange(stream, request).await
@@ -114,9 +159,15 @@ async fn get(
 fn headers(action: &HTTPGetAction, purpose: &str) -> Result<HeaderMap, http::Error> {
     let mut headers = HeaderMap::new();
     for header in action.http_headers.iter().flatten() {
-        headers.append(HeaderName::from_bytes(header.name.as_bytes())?, HeaderValue::from_str(&header.value)?);
+        headers.append(
+            HeaderName::from_bytes(header.name.as_bytes())?,
+            HeaderValue::from_str(&header.value)?,
+        );
     }
-    let defaults = [("accept", "*/*".to_owned()), ("user-agent", user_agent(purpose))];
+    let defaults = [
+        ("accept", "*/*".to_owned()),
+        ("user-agent", user_agent(purpose)),
+    ];
     for (name, value) in defaults {
         if !headers.contains_key(name) {
             headers.insert(name, HeaderValue::from_str(&value)?);
@@ -138,11 +189,16 @@ async fn exchange(
     stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
     request: Request<Empty<bytes::Bytes>>,
 ) -> Result<Response<String>, String> {
-    let (mut sender, connection) =
-        hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(|error| error.to_string())?;
+    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
+        .await
+        .map_err(|error| error.to_string())?;
     let response = async {
         let (head, body) = sender.send_request(request).await?.into_parts();
-        let text = if head.status.is_redirection() { start_of(body).await } else { String::new() };
+        let text = if head.status.is_redirection() {
+            start_of(body).await
+        } else {
+            String::new()
+        };
         Ok::<_, hyper::Error>(Response::from_parts(head, text))
     };
     tokio::pin!(response);
@@ -169,15 +225,29 @@ async fn start_of(mut body: Incoming) -> String {
     String::from_utf8_lossy(&bytes).into_owned()
 }
 
-pub(crate) async fn connect(action: &TCPSocketAction, pod_ip: &str, container: &Container) -> Result<(), String> {
-    let host = action.host.as_deref().filter(|host| !host.is_empty()).unwrap_or(pod_ip);
+pub(crate) async fn connect(
+    action: &TCPSocketAction,
+    pod_ip: &str,
+    container: &Container,
+) -> Result<(), String> {
+    let host = action
+        .host
+        .as_deref()
+        .filter(|host| !host.is_empty())
+        .unwrap_or(pod_ip);
     let port = port(&action.port, container)?;
-    TcpStream::connect((host, port)).await.map(drop).map_err(|error| dial_error(&authority(host, port), &error))
+    TcpStream::connect((host, port))
+        .await
+        .map(drop)
+        .map_err(|error| dial_error(&authority(host, port), &error))
 }
 
 /// Words a failed connection as Go does.
 pub(crate) fn dial_error(authority: &str, error: &std::io::Error) -> String {
-    format!("dial tcp {authority}: connect: {}", crate::runtime::errno_text(error))
+    format!(
+        "dial tcp {authority}: connect: {}",
+        crate::runtime::errno_text(error)
+    )
 }
 
 /// Resolves a port number or the name of one of the container's ports.
@@ -185,11 +255,19 @@ fn port(port: &IntOrString, container: &Container) -> Result<u16, String> {
     let number = match port {
         IntOrString::Int(number) => Some(*number),
         IntOrString::String(name) => {
-            let named = container.ports.iter().flatten().find(|port| port.name.as_deref() == Some(name));
-            named.map(|port| port.container_port).or_else(|| name.parse().ok())
+            let named = container
+                .ports
+                .iter()
+                .flatten()
+                .find(|port| port.name.as_deref() == Some(name));
+            named
+                .map(|port| port.container_port)
+                .or_else(|| name.parse().ok())
         }
     };
-    let number = number.and_then(|number| u16::try_from(number).ok()).filter(|number| *number > 0);
+    let number = number
+        .and_then(|number| u16::try_from(number).ok())
+        .filter(|number| *number > 0);
     number.ok_or_else(|| format!("invalid port: {port:?}"))
 }
 
@@ -199,7 +277,10 @@ mod tests {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
     /// Answers one request per response. Returns the result and the last request.
-    async fn check(mut action: HTTPGetAction, responses: &[&str]) -> (Result<Option<String>, String>, String) {
+    async fn check(
+        mut action: HTTPGetAction,
+        responses: &[&str],
+    ) -> (Result<Option<String>, String>, String) {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         action.port = IntOrString::Int(listener.local_addr().unwrap().port().into());
         let serve = async {
@@ -210,7 +291,9 @@ mod tests {
                 let length = socket.read(&mut head).await.unwrap();
                 last = String::from_utf8_lossy(&head[..length]).into_owned();
                 socket
-                    .write_all(format!("HTTP/1.1 {response}\r\ncontent-length: 4\r\n\r\nbody").as_bytes())
+                    .write_all(
+                        format!("HTTP/1.1 {response}\r\ncontent-length: 4\r\n\r\nbody").as_bytes(),
+                    )
                     .await
                     .unwrap();
             }
@@ -226,22 +309,45 @@ mod tests {
         let rows: [(&[&str], Result<bool, &str>); 7] = [
             (&["200 OK"], Ok(false)),
             (&["302 Found"], Ok(true)),
-            (&["302 Found\r\nlocation: http://elsewhere.example/"], Ok(true)),
-            (&["302 Found\r\nlocation: /other", "500 Oh"], Err("HTTP probe failed with statuscode: 500")),
-            (&["307 Again\r\nlocation: ../two words", "500 Oh"], Err("HTTP probe failed with statuscode: 500")),
+            (
+                &["302 Found\r\nlocation: http://elsewhere.example/"],
+                Ok(true),
+            ),
+            (
+                &["302 Found\r\nlocation: /other", "500 Oh"],
+                Err("HTTP probe failed with statuscode: 500"),
+            ),
+            (
+                &["307 Again\r\nlocation: ../two words", "500 Oh"],
+                Err("HTTP probe failed with statuscode: 500"),
+            ),
             (&["300 Choose\r\nlocation: /other"], Ok(true)),
-            (&["404 Not Found"], Err("HTTP probe failed with statuscode: 404")),
+            (
+                &["404 Not Found"],
+                Err("HTTP probe failed with statuscode: 404"),
+            ),
         ];
         for (responses, expected) in rows {
             let (result, _) = check(HTTPGetAction::default(), responses).await;
-            assert_eq!(result.map(|warning| warning.is_some()), expected.map_err(str::to_owned), "{responses:?}");
+            assert_eq!(
+                result.map(|warning| warning.is_some()),
+                expected.map_err(str::to_owned),
+                "{responses:?}"
+            );
         }
     }
 
     #[tokio::test]
     async fn the_warning_about_a_redirect_has_its_body() {
-        let (result, _) = check(HTTPGetAction::default(), &["302 Found\r\nlocation: http://elsewhere.example/"]).await;
-        assert_eq!(result.unwrap().unwrap(), "Probe terminated redirects, Response body: body");
+        let (result, _) = check(
+            HTTPGetAction::default(),
+            &["302 Found\r\nlocation: http://elsewhere.example/"],
+        )
+        .await;
+        assert_eq!(
+            result.unwrap().unwrap(),
+            "Probe terminated redirects, Response body: body"
+        );
     }
 
     #[tokio::test]
@@ -252,24 +358,43 @@ mod tests {
         };
         let action = HTTPGetAction {
             path: Some("ready?full=1".to_owned()),
-            http_headers: Some(vec![header("Host", "app.example"), header("Accept", ""), header("X-A", "b")]),
+            http_headers: Some(vec![
+                header("Host", "app.example"),
+                header("Accept", ""),
+                header("X-A", "b"),
+            ]),
             ..HTTPGetAction::default()
         };
         let (result, request) = check(action, &["200 OK"]).await;
         let mut lines: Vec<&str> = request.trim().lines().collect();
         lines.sort_unstable();
-        let expected = ["GET /ready?full=1 HTTP/1.1", "host: app.example", "user-agent: kube-probe/kontiki", "x-a: b"];
+        let expected = [
+            "GET /ready?full=1 HTTP/1.1",
+            "host: app.example",
+            "user-agent: kube-probe/kontiki",
+            "x-a: b",
+        ];
         assert_eq!((result, lines.as_slice()), (Ok(None), expected.as_slice()));
     }
 
     #[tokio::test]
     async fn a_relative_redirect_keeps_the_host_header() {
-        let host = k8s_openapi::api::core::v1::HTTPHeader { name: "Host".to_owned(), value: "app.example".to_owned() };
-        let action =
-            HTTPGetAction { path: Some("/a b/c".to_owned()), http_headers: Some(vec![host]), ..Default::default() };
-        let (result, request) = check(action, &["302 Found\r\nlocation: d?e={f}|`^\\ g", "200 OK"]).await;
+        let host = k8s_openapi::api::core::v1::HTTPHeader {
+            name: "Host".to_owned(),
+            value: "app.example".to_owned(),
+        };
+        let action = HTTPGetAction {
+            path: Some("/a b/c".to_owned()),
+            http_headers: Some(vec![host]),
+            ..Default::default()
+        };
+        let (result, request) =
+            check(action, &["302 Found\r\nlocation: d?e={f}|`^\\ g", "200 OK"]).await;
         assert_eq!(result, Ok(None));
-        assert!(request.starts_with("GET /a%20b/d?e={f}|`^\\%20g HTTP/1.1\r\nhost: app.example\r\n"), "{request}");
+        assert!(
+            request.starts_with("GET /a%20b/d?e={f}|`^\\%20g HTTP/1.1\r\nhost: app.example\r\n"),
+            "{request}"
+        );
         assert!(request.contains("/a%20b/c\r\n"), "the referer: {request}");
     }
 }

@@ -1,7 +1,7 @@
 //! Provides the image for a container start, according to the pull policy.
 //!
-//! `Always` contacts the registry. An imported image may not exist in any registry, so it is used if the registry does
-//! not respond within [`IMPORTED_TIMEOUT`]; see [`crate::image`].
+//! `Always` contacts the registry. An imported image may not exist in any registry, so it is used
+//! if the registry does not respond within [`IMPORTED_TIMEOUT`]; see [`crate::image`].
 
 #![allow(clippy::disallowed_methods, reason = "reads the clock")]
 
@@ -14,7 +14,9 @@ use kontiki_rules::images::HOST_IMAGE;
 
 use super::context::Context;
 use crate::client::recorder::Note;
-use crate::image::{Access, Credential, Image, Origin, Progress, PullError, pinned_images, pull_with_progress};
+use crate::image::{
+    Access, Credential, Image, Origin, Progress, PullError, pinned_images, pull_with_progress,
+};
 use crate::pod::go_duration::go_duration;
 use crate::pod::machine::ImageRef;
 use crate::pod::pull_secrets;
@@ -46,15 +48,25 @@ fn decide(policy: &str, is_present: bool) -> Decision {
     }
 }
 
-/// The container's pull policy. Defaults to `Always` for the tag `latest`, even with a digest, and for images with
-/// neither tag nor digest, as in the API server.
+/// The container's pull policy. Defaults to `Always` for the tag `latest`, even with a digest, and
+/// for images with neither tag nor digest, as in the API server.
 fn policy(container: &Container) -> &str {
     let image = container.image.as_deref().unwrap_or_default();
-    let (name, digest) = image.split_once('@').map_or((image, None), |(name, digest)| (name, Some(digest)));
-    let tag = name.rsplit('/').next().and_then(|last| last.split_once(':')).map(|(_, tag)| tag);
+    let (name, digest) = image
+        .split_once('@')
+        .map_or((image, None), |(name, digest)| (name, Some(digest)));
+    let tag = name
+        .rsplit('/')
+        .next()
+        .and_then(|last| last.split_once(':'))
+        .map(|(_, tag)| tag);
     let is_latest = tag.map_or(digest.is_none(), |tag| tag == "latest");
     let default = if is_latest { "Always" } else { "IfNotPresent" };
-    container.image_pull_policy.as_deref().filter(|policy| !policy.is_empty()).unwrap_or(default)
+    container
+        .image_pull_policy
+        .as_deref()
+        .filter(|policy| !policy.is_empty())
+        .unwrap_or(default)
 }
 
 /// Provides the image, which then stays until the pod ends.
@@ -68,22 +80,44 @@ pub(crate) async fn ensure_image(
         return host_image(pod);
     }
     let image = find_or_pull(context, pod, container, field_path).await?;
-    let (files, uid) = (context.files.clone(), pod.metadata.uid.clone().unwrap_or_default());
+    let (files, uid) = (
+        context.files.clone(),
+        pod.metadata.uid.clone().unwrap_or_default(),
+    );
     let pin = move || match pinned_images::pin(&files, &uid, &image.id) {
         Ok(()) => Ok(image),
         Err(error) => Err(format!("cannot record the use of the image: {error}")),
     };
-    crate::io::blocking(pin).await.map_err(|message| NoImage { reason: "ErrImagePull", message })
+    crate::io::blocking(pin).await.map_err(|message| NoImage {
+        reason: "ErrImagePull",
+        message,
+    })
 }
 
-/// Only for a pod that policies have allowed to read the node. Any pod can change its images later, but not its volumes.
+/// Only for a pod that policies have allowed to read the node. Any pod can change its images later,
+/// but not its volumes.
 fn host_image(pod: &Pod) -> Result<Image, NoImage> {
-    let mut volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
-    if !volumes.any(|volume| volume.host_path.as_ref().is_some_and(|source| source.path == "/")) {
+    let mut volumes = pod
+        .spec
+        .iter()
+        .flat_map(|spec| spec.volumes.iter().flatten());
+    if !volumes.any(|volume| {
+        volume
+            .host_path
+            .as_ref()
+            .is_some_and(|source| source.path == "/")
+    }) {
         let message = format!("the image {HOST_IMAGE} is only for pods with the hostPath volume /");
-        return Err(NoImage { reason: "InvalidImageName", message });
+        return Err(NoImage {
+            reason: "InvalidImageName",
+            message,
+        });
     }
-    Ok(Image { id: HOST_IMAGE.to_owned(), layers: vec!["/".into()], ..Image::default() })
+    Ok(Image {
+        id: HOST_IMAGE.to_owned(),
+        layers: vec!["/".into()],
+        ..Image::default()
+    })
 }
 
 /// Returns the local image or pulls it, and records Events about it.
@@ -95,28 +129,53 @@ async fn find_or_pull(
 ) -> Result<Image, NoImage> {
     let name = container.image.clone().unwrap_or_default();
     let record = |is_warning, reason, message| {
-        context.api.record(pod, Note { is_warning, reason, message, field_path: field_path.clone() })
+        context.api.record(
+            pod,
+            Note {
+                is_warning,
+                reason,
+                message,
+                field_path: field_path.clone(),
+            },
+        )
     };
     if let Err(error) = context.images.check(&name) {
         let message = format!("Failed to apply default image tag \"{name}\": {error}");
         record(true, "InspectFailed", message.clone());
-        return Err(NoImage { reason: "InvalidImageName", message });
+        return Err(NoImage {
+            reason: "InvalidImageName",
+            message,
+        });
     }
     let present = usable(context, pod, context.images.resolve(&name).await).await;
     match (decide(policy(container), present.is_some()), present) {
         (Decision::Use, Some(image)) => {
-            record(false, "Pulled", format!("Container image \"{name}\" already present on machine"));
+            record(
+                false,
+                "Pulled",
+                format!("Container image \"{name}\" already present on machine"),
+            );
             Ok(image)
         }
         (Decision::Use | Decision::Refuse, _) => {
-            let message = format!("Container image \"{name}\" is not present with pull policy of Never");
+            let message =
+                format!("Container image \"{name}\" is not present with pull policy of Never");
             record(true, "ErrImageNeverPull", message.clone());
-            Err(NoImage { reason: "ErrImageNeverPull", message })
+            Err(NoImage {
+                reason: "ErrImageNeverPull",
+                message,
+            })
         }
         (Decision::Pull, present) => {
             record(false, "Pulling", format!("Pulling image \"{name}\""));
             let started = Timestamp::now();
-            let report = |progress| record(false, "Pulling", format!("Pulling image \"{name}\": {progress}"));
+            let report = |progress| {
+                record(
+                    false,
+                    "Pulling",
+                    format!("Pulling image \"{name}\": {progress}"),
+                )
+            };
             match pull(context, pod, &name, present, report).await {
                 Ok((image, true)) => {
                     let took = go_duration(Timestamp::now().duration_since(started));
@@ -131,15 +190,27 @@ async fn find_or_pull(
                     Ok(image)
                 }
                 Ok((image, false)) => {
-                    record(false, "Pulled", format!("Container image \"{name}\" already present on machine"));
+                    record(
+                        false,
+                        "Pulled",
+                        format!("Container image \"{name}\" already present on machine"),
+                    );
                     Ok(image)
                 }
                 Err(error) => {
                     let message = format!("failed to pull image \"{name}\": {error}");
-                    record(true, "Failed", format!("Failed to pull image \"{name}\": {error}"));
+                    record(
+                        true,
+                        "Failed",
+                        format!("Failed to pull image \"{name}\": {error}"),
+                    );
                     let is_untrusted = matches!(error, PullError::Untrusted(_));
                     Err(NoImage {
-                        reason: if is_untrusted { "SignatureValidationFailed" } else { "ErrImagePull" },
+                        reason: if is_untrusted {
+                            "SignatureValidationFailed"
+                        } else {
+                            "ErrImagePull"
+                        },
                         message,
                     })
                 }
@@ -151,7 +222,10 @@ async fn find_or_pull(
 /// The local image, if the pod may use it without contacting the registry.
 async fn usable(context: &Arc<Context>, pod: &Pod, present: Option<Image>) -> Option<Image> {
     let image = present?;
-    let is_open = image.access == Access::Everyone || image.access.is_open_to(&pull_credentials(context, pod).await);
+    let is_open = image.access == Access::Everyone
+        || image
+            .access
+            .is_open_to(&pull_credentials(context, pod).await);
     is_open.then_some(image)
 }
 
@@ -165,7 +239,13 @@ async fn pull(
 ) -> Result<(Image, bool), PullError> {
     let imported = present.filter(|image| image.origin == Origin::Imported);
     let credentials = pull_credentials(context, pod).await;
-    let pull = pull_with_progress(&*context.images, name, &credentials, PROGRESS_INTERVAL, report);
+    let pull = pull_with_progress(
+        &*context.images,
+        name,
+        &credentials,
+        PROGRESS_INTERVAL,
+        report,
+    );
     match imported {
         None => pull.await.map(|image| (image, true)),
         Some(imported) => match tokio::time::timeout(IMPORTED_TIMEOUT, pull).await {
@@ -179,18 +259,34 @@ async fn pull(
 async fn pull_credentials(context: &Arc<Context>, pod: &Pod) -> Vec<Credential> {
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
     let mut found = Vec::new();
-    for reference in pod.spec.iter().flat_map(|spec| spec.image_pull_secrets.iter().flatten()) {
+    for reference in pod
+        .spec
+        .iter()
+        .flat_map(|spec| spec.image_pull_secrets.iter().flatten())
+    {
         let name = &reference.name;
-        let problem = match context.api.secret(namespace, name).await.map(|it| it.as_ref().map(pull_secrets::of)) {
+        let problem = match context
+            .api
+            .secret(namespace, name)
+            .await
+            .map(|it| it.as_ref().map(pull_secrets::of))
+        {
             Ok(Some(credentials)) if !credentials.is_empty() => {
                 found.extend(credentials);
                 continue;
             }
-            Ok(Some(_)) => format!("The image pull secret {name} has no username and password for any registry"),
+            Ok(Some(_)) => format!(
+                "The image pull secret {name} has no username and password for any registry"
+            ),
             Ok(None) | Err(_) => format!("Unable to retrieve some image pull secrets ({name})"),
         };
         let message = format!("{problem}; attempting to pull the image may not succeed.");
-        let note = Note { is_warning: true, reason: "FailedToRetrieveImagePullSecret", message, field_path: None };
+        let note = Note {
+            is_warning: true,
+            reason: "FailedToRetrieveImagePullSecret",
+            message,
+            field_path: None,
+        };
         context.api.record(pod, note);
     }
     found
@@ -198,8 +294,20 @@ async fn pull_credentials(context: &Arc<Context>, pod: &Pod) -> Vec<Credential> 
 
 /// The image as shown in the container's status.
 pub(crate) fn image_ref(container: &Container, image: &Image) -> ImageRef {
-    let name = image.repo_tags.first().cloned().or_else(|| container.image.clone()).unwrap_or_default();
-    ImageRef { name, id: image.repo_digests.first().cloned().unwrap_or_else(|| image.id.clone()) }
+    let name = image
+        .repo_tags
+        .first()
+        .cloned()
+        .or_else(|| container.image.clone())
+        .unwrap_or_default();
+    ImageRef {
+        name,
+        id: image
+            .repo_digests
+            .first()
+            .cloned()
+            .unwrap_or_else(|| image.id.clone()),
+    }
 }
 
 #[cfg(test)]
@@ -217,13 +325,23 @@ mod tests {
             ("Never", false, Decision::Refuse),
         ];
         for (policy, is_present, expected) in cases {
-            assert_eq!(decide(policy, is_present), expected, "{policy} {is_present}");
+            assert_eq!(
+                decide(policy, is_present),
+                expected,
+                "{policy} {is_present}"
+            );
         }
     }
 
     #[test]
     fn the_default_policy_depends_on_the_tag() {
-        let of = |image: &str| policy(&Container { image: Some(image.to_owned()), ..Container::default() }).to_owned();
+        let of = |image: &str| {
+            policy(&Container {
+                image: Some(image.to_owned()),
+                ..Container::default()
+            })
+            .to_owned()
+        };
         assert_eq!(of("debian"), "Always");
         assert_eq!(of("localhost:5000/debian"), "Always");
         assert_eq!(of("debian:latest"), "Always");

@@ -1,5 +1,5 @@
-//! Holds back new pods that do not select this node until its labels have been read again: the scheduler may have seen a
-//! new label before the agent.
+//! Holds back new pods that do not select this node until its labels have been read again: the
+//! scheduler may have seen a new label before the agent.
 //!
 //! Any tenant can create such pods. So they share one request, which runs in the background.
 
@@ -21,7 +21,10 @@ pub(crate) struct LabelCheck {
 
 impl LabelCheck {
     /// The next pods, with a Node that was read after their arrival. Cancel-safe.
-    pub(crate) async fn next<F>(&mut self, read_node: impl FnOnce() -> F) -> (Vec<(String, Arc<Pod>)>, Option<Node>)
+    pub(crate) async fn next<F>(
+        &mut self,
+        read_node: impl FnOnce() -> F,
+    ) -> (Vec<(String, Arc<Pod>)>, Option<Node>)
     where
         F: Future<Output = Option<Node>> + Send + 'static,
     {
@@ -30,10 +33,18 @@ impl LabelCheck {
             return std::future::pending().await;
         }
         let (uids, read) = self.read.get_or_insert_with(|| {
-            (self.waiting.keys().cloned().collect(), AbortOnDropHandle::new(tokio::spawn(read_node())))
+            (
+                self.waiting.keys().cloned().collect(),
+                AbortOnDropHandle::new(tokio::spawn(read_node())),
+            )
         });
-        let node = read.await.expect("invariant: reading the Node does not panic");
-        let pods = uids.iter().filter_map(|uid| self.waiting.remove_entry(uid)).collect();
+        let node = read
+            .await
+            .expect("invariant: reading the Node does not panic");
+        let pods = uids
+            .iter()
+            .filter_map(|uid| self.waiting.remove_entry(uid))
+            .collect();
         self.read = None;
         (pods, node)
     }
@@ -49,16 +60,26 @@ mod tests {
     #[tokio::test]
     async fn pods_share_a_read_that_began_after_their_arrival() {
         let mut check = LabelCheck::default();
-        check.waiting.extend(["a", "b", "deleted"].map(|uid| (uid.to_owned(), Arc::default())));
+        check
+            .waiting
+            .extend(["a", "b", "deleted"].map(|uid| (uid.to_owned(), Arc::default())));
         let (respond, response) = oneshot::channel();
-        assert!(check.next(|| async { response.await.ok() }).now_or_never().is_none());
+        assert!(
+            check
+                .next(|| async { response.await.ok() })
+                .now_or_never()
+                .is_none()
+        );
         check.waiting.remove("deleted");
         check.waiting.insert("late".to_owned(), Arc::default());
         respond.send(Node::default()).unwrap();
         let (pods, node) = check.next(|| async { None }).await;
         assert_eq!((pods.len(), node.is_some()), (2, true));
         let (pods, node) = check.next(|| async { None }).await;
-        assert_eq!((pods, node), (vec![("late".to_owned(), Arc::default())], None));
+        assert_eq!(
+            (pods, node),
+            (vec![("late".to_owned(), Arc::default())], None)
+        );
         assert!(check.next(|| async { None }).now_or_never().is_none());
     }
 }

@@ -12,17 +12,28 @@ use crate::spec::containers_of;
 /// The uids of pods with files or NFS shares on this node.
 pub(super) async fn pods(context: &Context) -> Vec<String> {
     let files = context.files.clone();
-    blocking(move || Ok([files.known_pods(), files.pods_with_shares()].concat())).await.unwrap_or_default()
+    blocking(move || Ok([files.known_pods(), files.pods_with_shares()].concat()))
+        .await
+        .unwrap_or_default()
 }
 
 /// The attempt of each container's newest log.
 pub(super) async fn log_attempts(context: &Context, pod: &Arc<Pod>) -> BTreeMap<String, u32> {
     let (files, pod) = (context.files.clone(), pod.clone());
     let read = move || {
-        let lasting = pod.spec.iter().flat_map(containers_of).map(|(_, container)| &container.name);
-        let ephemeral = pod.spec.iter().flat_map(|spec| spec.ephemeral_containers.iter().flatten());
+        let lasting = pod
+            .spec
+            .iter()
+            .flat_map(containers_of)
+            .map(|(_, container)| &container.name);
+        let ephemeral = pod
+            .spec
+            .iter()
+            .flat_map(|spec| spec.ephemeral_containers.iter().flatten());
         let names = lasting.chain(ephemeral.map(|container| &container.name));
-        Ok(names.filter_map(|name| Some((name.clone(), files.newest_attempt(&pod, name)?))).collect())
+        Ok(names
+            .filter_map(|name| Some((name.clone(), files.newest_attempt(&pod, name)?)))
+            .collect())
     };
     blocking(read).await.unwrap_or_default()
 }
@@ -35,7 +46,13 @@ pub(super) async fn remove(context: &Context, uid: &str) {
         Err(error) => tracing::debug!(pod = uid, %error, "cannot remove an orphan's sandbox"),
     }
     let (files, name) = (context.files.clone(), uid.to_owned());
-    if let Err(error) = blocking(move || files.remove_unknown(&name).map_err(|error| error.to_string())).await {
+    if let Err(error) = blocking(move || {
+        files
+            .remove_unknown(&name)
+            .map_err(|error| error.to_string())
+    })
+    .await
+    {
         tracing::warn!(pod = uid, error, "cannot remove all files of an orphan");
     }
     super::volumes::unmount(context, uid).await;

@@ -35,10 +35,23 @@ impl PodTable {
     /// Adds a pod and returns the channel for its status updates.
     pub fn insert(&self, pod: Arc<Pod>) -> watch::Sender<PodStatus> {
         let (sender, status) = watch::channel(pod.status.clone().unwrap_or_default());
-        let is_pending = status.borrow().phase.as_deref().is_none_or(|phase| phase == "Pending");
+        let is_pending = status
+            .borrow()
+            .phase
+            .as_deref()
+            .is_none_or(|phase| phase == "Pending");
         #[allow(clippy::disallowed_methods, reason = "reads the clock")]
         let (timeline, pending_since) = (Timeline::of(&pod), is_pending.then(Instant::now));
-        self.pods.write().insert(key(&pod), Entry { timeline, pending_since, pod, status, probes: HashMap::new() });
+        self.pods.write().insert(
+            key(&pod),
+            Entry {
+                timeline,
+                pending_since,
+                pod,
+                status,
+                probes: HashMap::new(),
+            },
+        );
         sender
     }
 
@@ -54,14 +67,22 @@ impl PodTable {
     /// Removes a pod, unless a newer one has replaced it.
     pub fn remove(&self, pod: &Pod) {
         let mut pods = self.pods.write();
-        if pods.get(&key(pod)).is_some_and(|entry| entry.pod.metadata.uid == pod.metadata.uid) {
+        if pods
+            .get(&key(pod))
+            .is_some_and(|entry| entry.pod.metadata.uid == pod.metadata.uid)
+        {
             pods.remove(&key(pod));
         }
     }
 
-    pub fn find(&self, namespace: &str, name: &str) -> Option<(Arc<Pod>, watch::Receiver<PodStatus>)> {
+    pub fn find(
+        &self,
+        namespace: &str,
+        name: &str,
+    ) -> Option<(Arc<Pod>, watch::Receiver<PodStatus>)> {
         let pods = self.pods.read();
-        pods.get(&(namespace.to_owned(), name.to_owned())).map(|entry| (entry.pod.clone(), entry.status.clone()))
+        pods.get(&(namespace.to_owned(), name.to_owned()))
+            .map(|entry| (entry.pod.clone(), entry.status.clone()))
     }
 
     pub fn mark(&self, pod: &Pod, stage: &str, now: Timestamp) {
@@ -78,12 +99,19 @@ impl PodTable {
     }
 
     pub fn probe_counts(&self) -> Vec<(Arc<Pod>, HashMap<ProbeSeries, u64>)> {
-        self.pods.read().values().map(|entry| (entry.pod.clone(), entry.probes.clone())).collect()
+        self.pods
+            .read()
+            .values()
+            .map(|entry| (entry.pod.clone(), entry.probes.clone()))
+            .collect()
     }
 
     fn edit(&self, pod: &Pod, edit: impl FnOnce(&mut Entry)) {
-        if let Some(entry) =
-            self.pods.write().get_mut(&key(pod)).filter(|entry| entry.pod.metadata.uid == pod.metadata.uid)
+        if let Some(entry) = self
+            .pods
+            .write()
+            .get_mut(&key(pod))
+            .filter(|entry| entry.pod.metadata.uid == pod.metadata.uid)
         {
             edit(entry);
         }
@@ -91,17 +119,25 @@ impl PodTable {
 
     pub fn timeline(&self, uid: &str) -> Option<Timeline> {
         let pods = self.pods.read();
-        pods.values().find(|entry| entry.pod.metadata.uid.as_deref() == Some(uid)).map(|entry| entry.timeline.clone())
+        pods.values()
+            .find(|entry| entry.pod.metadata.uid.as_deref() == Some(uid))
+            .map(|entry| entry.timeline.clone())
     }
 
     /// All pods with their current status.
     pub fn all(&self) -> Vec<Pod> {
         let pods = self.pods.read();
-        let current = |entry: &Entry| Pod { status: Some(entry.status.borrow().clone()), ..(*entry.pod).clone() };
+        let current = |entry: &Entry| Pod {
+            status: Some(entry.status.borrow().clone()),
+            ..(*entry.pod).clone()
+        };
         pods.values().map(current).collect()
     }
 }
 
 fn key(pod: &Pod) -> (String, String) {
-    (pod.metadata.namespace.clone().unwrap_or_default(), pod.metadata.name.clone().unwrap_or_default())
+    (
+        pod.metadata.namespace.clone().unwrap_or_default(),
+        pod.metadata.name.clone().unwrap_or_default(),
+    )
 }

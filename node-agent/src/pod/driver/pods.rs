@@ -1,7 +1,7 @@
 //! Watches the pods of this node and runs a worker for each.
 //!
-//! Pods are identified by uid. Those on the machine that are not in the first complete list are orphans and are
-//! removed. Until then, runtime events of pods without a worker are buffered.
+//! Pods are identified by uid. Those on the machine that are not in the first complete list are
+//! orphans and are removed. Until then, runtime events of pods without a worker are buffered.
 
 #![allow(clippy::disallowed_methods, reason = "reads the clock")]
 
@@ -79,9 +79,18 @@ impl Pods {
     }
 
     /// Processes events of the API and the runtime. Never returns.
-    pub(crate) async fn run(mut self, client: Client, node_name: &str, mut events: mpsc::Receiver<RuntimeEvent>) {
-        let config = watcher::Config::default().fields(&format!("spec.nodeName={node_name}")).timeout(WATCH_TIMEOUT_S);
-        let mut watch = watcher(Api::<Pod>::all(for_watcher(&client)), config).backoff(ApiBackoff::default()).boxed();
+    pub(crate) async fn run(
+        mut self,
+        client: Client,
+        node_name: &str,
+        mut events: mpsc::Receiver<RuntimeEvent>,
+    ) {
+        let config = watcher::Config::default()
+            .fields(&format!("spec.nodeName={node_name}"))
+            .timeout(WATCH_TIMEOUT_S);
+        let mut watch = watcher(Api::<Pod>::all(for_watcher(&client)), config)
+            .backoff(ApiBackoff::default())
+            .boxed();
 
         loop {
             tokio::select! {
@@ -117,7 +126,12 @@ impl Pods {
             Event::Init => self.listed.clear(),
             Event::InitApply(pod) => {
                 self.listed.extend(pod.metadata.uid.clone());
-                if let Some(uid) = pod.metadata.uid.as_deref().filter(|_| self.has_outdated_status(&pod)) {
+                if let Some(uid) = pod
+                    .metadata
+                    .uid
+                    .as_deref()
+                    .filter(|_| self.has_outdated_status(&pod))
+                {
                     self.send(uid, Message::StatusOverwritten).await;
                 }
                 self.apply(pod).await;
@@ -137,18 +151,28 @@ impl Pods {
 
     /// A restored cluster has the status from the time of its backup.
     fn has_outdated_status(&self, pod: &Pod) -> bool {
-        let (namespace, name) = (pod.metadata.namespace.as_deref(), pod.metadata.name.as_deref());
-        let known = self.context.pod_table.find(namespace.unwrap_or_default(), name.unwrap_or_default());
-        known.zip(pod.status.as_ref()).is_some_and(|((_, own), listed)| {
-            let own = own.borrow();
-            own.phase != listed.phase || own.container_statuses != listed.container_statuses
-        })
+        let (namespace, name) = (
+            pod.metadata.namespace.as_deref(),
+            pod.metadata.name.as_deref(),
+        );
+        let known = self
+            .context
+            .pod_table
+            .find(namespace.unwrap_or_default(), name.unwrap_or_default());
+        known
+            .zip(pod.status.as_ref())
+            .is_some_and(|((_, own), listed)| {
+                let own = own.borrow();
+                own.phase != listed.phase || own.container_statuses != listed.container_statuses
+            })
     }
 
     async fn apply(&mut self, mut pod: Pod) {
         // Parsed, they take more memory than the rest of the pod.
         pod.metadata.managed_fields = None;
-        let Some(uid) = pod.metadata.uid.clone() else { return };
+        let Some(uid) = pod.metadata.uid.clone() else {
+            return;
+        };
         let pod = Arc::new(pod);
         if let Err(panic) = contain_async(self.dispatch(uid.clone(), pod.clone())).await {
             self.quarantine(uid, pod, panic);
@@ -167,7 +191,12 @@ impl Pods {
         }
 
         let ((inbox, messages), context) = (mpsc::channel(POD_QUEUE_LEN), self.context.clone());
-        let handle = Handle { inbox, grant: Grant::default(), is_deleted: false, is_rejected: false };
+        let handle = Handle {
+            inbox,
+            grant: Grant::default(),
+            is_deleted: false,
+            is_rejected: false,
+        };
         self.workers.insert(uid.clone(), handle);
         self.tasks.spawn(async move {
             quarantine::run(&context, pod, messages, &panic).await;
@@ -177,7 +206,10 @@ impl Pods {
 
     async fn dispatch(&mut self, uid: String, pod: Arc<Pod>) {
         if self.workers.contains_key(&uid) {
-            self.context.pod_rules.tell(OwnPod::Updated(pod.clone())).await;
+            self.context
+                .pod_rules
+                .tell(OwnPod::Updated(pod.clone()))
+                .await;
             // A node that shuts down is not ready indeed.
             if is_marked_not_ready(&pod) && !self.node.is_shutting_down() {
                 self.send(&uid, Message::StatusOverwritten).await;
@@ -202,31 +234,68 @@ impl Pods {
 
     /// Whether no agent has admitted or rejected the pod yet.
     fn is_new(&self, uid: &str, pod: &Pod) -> bool {
-        pod.status.as_ref().is_none_or(|status| status.start_time.is_none()) && !self.restored.contains_key(uid)
+        pod.status
+            .as_ref()
+            .is_none_or(|status| status.start_time.is_none())
+            && !self.restored.contains_key(uid)
     }
 
     /// Starts a worker. A new pod must select the `node`, if there is one to check against.
     async fn add(&mut self, uid: &str, pod: Arc<Pod>, node: Option<&Node>) {
-        let ips = self.restored.get(uid).and_then(|restored| restored.sandbox_ips.as_ref());
+        let ips = self
+            .restored
+            .get(uid)
+            .and_then(|restored| restored.sandbox_ips.as_ref());
         if let Some(ips) = ips.filter(|ips| !ips.is_empty()) {
-            self.context.pod_rules.reconnect(pod.clone(), ips.iter().filter_map(|ip| ip.parse().ok()).collect()).await;
+            self.context
+                .pod_rules
+                .reconnect(
+                    pod.clone(),
+                    ips.iter().filter_map(|ip| ip.parse().ok()).collect(),
+                )
+                .await;
         }
 
         let is_new = self.is_new(uid, &pod);
-        let usage = if is_terminal(&pod) { Usage::default() } else { Usage::of(&pod) };
-        let rejected = if is_new { self.reject(uid, &pod, usage, node) } else { None };
-        let allocation = if is_new { Allocation::of(&pod) } else { Allocation::reported(&pod) };
+        let usage = if is_terminal(&pod) {
+            Usage::default()
+        } else {
+            Usage::of(&pod)
+        };
+        let rejected = if is_new {
+            self.reject(uid, &pod, usage, node)
+        } else {
+            None
+        };
+        let allocation = if is_new {
+            Allocation::of(&pod)
+        } else {
+            Allocation::reported(&pod)
+        };
         let is_resized = allocation != Allocation::of(&pod);
 
-        self.restored.entry(uid.to_owned()).or_default().log_attempts =
-            leftovers::log_attempts(&self.context, &pod).await;
-        self.spawn(uid, allocation.apply(pod.clone()), Grant { usage, allocation, deferred: None }, rejected);
+        self.restored
+            .entry(uid.to_owned())
+            .or_default()
+            .log_attempts = leftovers::log_attempts(&self.context, &pod).await;
+        self.spawn(
+            uid,
+            allocation.apply(pod.clone()),
+            Grant {
+                usage,
+                allocation,
+                deferred: None,
+            },
+            rejected,
+        );
         if is_resized {
             self.update(uid, pod).await;
         }
 
         // The runtime may have reported on this pod before the API did.
-        let (own, others) = std::mem::take(&mut self.buffered).into_iter().partition(|event| uid_of(event) == uid);
+        let (own, others) = std::mem::take(&mut self.buffered)
+            .into_iter()
+            .partition(|event| uid_of(event) == uid);
         self.buffered = others;
         for event in own {
             self.handle_runtime_event(event).await;
@@ -234,26 +303,44 @@ impl Pods {
     }
 
     /// Reason and message, if the node cannot run this new pod.
-    fn reject(&self, uid: &str, pod: &Pod, usage: Usage, node: Option<&Node>) -> Option<(&'static str, String)> {
+    fn reject(
+        &self,
+        uid: &str,
+        pod: &Pod,
+        usage: Usage,
+        node: Option<&Node>,
+    ) -> Option<(&'static str, String)> {
         let refusal = self.node.refusal(pod).or_else(|| other_node(pod, node?));
-        let is_live =
-            |uid: &String| self.workers.get(uid).is_some_and(|handle| !handle.is_deleted && !handle.is_rejected);
-        let is_active = |other: &Pod| !is_terminal(other) && other.metadata.uid.as_ref().is_some_and(is_live);
+        let is_live = |uid: &String| {
+            self.workers
+                .get(uid)
+                .is_some_and(|handle| !handle.is_deleted && !handle.is_rejected)
+        };
+        let is_active =
+            |other: &Pod| !is_terminal(other) && other.metadata.uid.as_ref().is_some_and(is_live);
         let others = || Vec::from_iter(self.context.pod_table.all().into_iter().filter(is_active));
-        let conflict = port_conflict(pod, others).or_else(|| self.context.devices.rejection(pod, others));
+        let conflict =
+            port_conflict(pod, others).or_else(|| self.context.devices.rejection(pod, others));
         let shortage = || rejection(usage, self.used_by_others(uid), &self.context.allocatable);
         other_os(pod).or(refusal).or(conflict).or_else(shortage)
     }
 
     fn used_by_others(&self, uid: &str) -> Usage {
-        let others = self.workers.iter().filter(|(other, handle)| *other != uid && !handle.is_rejected);
-        others.fold(Usage::default(), |sum, (_, handle)| sum.plus(handle.grant.usage))
+        let others = self
+            .workers
+            .iter()
+            .filter(|(other, handle)| *other != uid && !handle.is_rejected);
+        others.fold(Usage::default(), |sum, (_, handle)| {
+            sum.plus(handle.grant.usage)
+        })
     }
 
     /// Passes on a changed pod, with the resources that the node can give it.
     async fn update(&mut self, uid: &str, pod: Arc<Pod>) {
         let used = self.used_by_others(uid);
-        let Some(handle) = self.workers.get_mut(uid) else { return };
+        let Some(handle) = self.workers.get_mut(uid) else {
+            return;
+        };
         if handle.is_rejected || is_terminal(&pod) {
             handle.grant.usage = Usage::default();
             handle.grant.deferred = None;
@@ -273,14 +360,22 @@ impl Pods {
 
     /// Tries again what had to wait for room.
     async fn retry_resizes(&mut self) {
-        let deferred = |(uid, handle): (&String, &Handle)| Some((uid.clone(), handle.grant.deferred.clone()?.0));
+        let deferred = |(uid, handle): (&String, &Handle)| {
+            Some((uid.clone(), handle.grant.deferred.clone()?.0))
+        };
         let waiting: Vec<(String, Arc<Pod>)> = self.workers.iter().filter_map(deferred).collect();
         for (uid, pod) in waiting {
             self.update(&uid, pod).await;
         }
     }
 
-    fn spawn(&mut self, uid: &str, pod: Arc<Pod>, grant: Grant, rejected: Option<(&'static str, String)>) {
+    fn spawn(
+        &mut self,
+        uid: &str,
+        pod: Arc<Pod>,
+        grant: Grant,
+        rejected: Option<(&'static str, String)>,
+    ) {
         let now = Timestamp::now();
         let mut restored = self.restored.remove(uid).unwrap_or_default();
         // Pods on the host network have the node's addresses.
@@ -302,13 +397,28 @@ impl Pods {
             worker.run().await;
             name
         });
-        self.workers.insert(uid.to_owned(), Handle { inbox, grant, is_deleted: false, is_rejected });
+        self.workers.insert(
+            uid.to_owned(),
+            Handle {
+                inbox,
+                grant,
+                is_deleted: false,
+                is_rejected,
+            },
+        );
     }
 
     /// Stops pods that are not in the now complete list and, the first time, removes orphans.
     async fn finish_list(&mut self) {
-        self.label_check.waiting.retain(|uid, _| self.listed.contains(uid));
-        let gone: Vec<String> = self.workers.keys().filter(|uid| !self.listed.contains(*uid)).cloned().collect();
+        self.label_check
+            .waiting
+            .retain(|uid, _| self.listed.contains(uid));
+        let gone: Vec<String> = self
+            .workers
+            .keys()
+            .filter(|uid| !self.listed.contains(*uid))
+            .cloned()
+            .collect();
         for uid in gone {
             self.send(&uid, Message::Gone).await;
         }
@@ -332,7 +442,8 @@ impl Pods {
             .collect();
 
         for uid in orphans {
-            // In the background: there may be many files, and a CSI driver may run in a pod that has yet to start.
+            // In the background: there may be many files, and a CSI driver may run in a pod that
+            // has yet to start.
             let context = self.context.clone();
             self.tasks.spawn(async move {
                 if let Err(panic) = contain_async(leftovers::remove(&context, &uid)).await {
@@ -356,7 +467,9 @@ impl Pods {
             RuntimeEvent::Exited { container, exit } if self.workers.contains_key(&uid) => {
                 self.send(&uid, Message::Exited { container, exit }).await
             }
-            RuntimeEvent::Exited { container, .. } => drop(self.context.containers.ack(&container).await),
+            RuntimeEvent::Exited { container, .. } => {
+                drop(self.context.containers.ack(&container).await)
+            }
             RuntimeEvent::ShimLost { .. } => self.send(&uid, Message::SandboxLost).await,
         }
     }
@@ -370,13 +483,23 @@ impl Pods {
 }
 
 fn is_terminal(pod: &Pod) -> bool {
-    matches!(pod.status.as_ref().and_then(|status| status.phase.as_deref()), Some("Succeeded" | "Failed"))
+    matches!(
+        pod.status
+            .as_ref()
+            .and_then(|status| status.phase.as_deref()),
+        Some("Succeeded" | "Failed")
+    )
 }
 
 /// Whether the node controller has overruled the pod's readiness.
 fn is_marked_not_ready(pod: &Pod) -> bool {
-    let mut conditions = pod.status.iter().flat_map(|status| status.conditions.iter().flatten());
-    conditions.any(|condition| condition.type_ == "Ready" && condition.reason.as_deref() == Some("NodeNotReady"))
+    let mut conditions = pod
+        .status
+        .iter()
+        .flat_map(|status| status.conditions.iter().flatten());
+    conditions.any(|condition| {
+        condition.type_ == "Ready" && condition.reason.as_deref() == Some("NodeNotReady")
+    })
 }
 
 fn uid_of(event: &RuntimeEvent) -> &str {

@@ -1,9 +1,12 @@
 //! Probes the running containers of a pod, with one task per container.
 //!
-//! Liveness and readiness probes start once the startup probe has succeeded. While a deleted pod stops, only
-//! readiness probes go on: they tell Services whether it still serves.
+//! Liveness and readiness probes start once the startup probe has succeeded. While a deleted pod
+//! stops, only readiness probes go on: they tell Services whether it still serves.
 
-#![allow(clippy::disallowed_methods, reason = "reads the clock and spawns tasks")]
+#![allow(
+    clippy::disallowed_methods,
+    reason = "reads the clock and spawns tasks"
+)]
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -37,26 +40,39 @@ pub(crate) struct Probes {
 impl Default for Probes {
     fn default() -> Self {
         let (sender, verdicts) = mpsc::channel(POD_QUEUE_LEN);
-        Self { tasks: HashMap::new(), sender, verdicts, ending: CancellationToken::new() }
+        Self {
+            tasks: HashMap::new(),
+            sender,
+            verdicts,
+            ending: CancellationToken::new(),
+        }
     }
 }
 
 impl Probes {
     /// Probes exactly the `running` containers (index and attempt) from now on.
-    pub(crate) fn follow(&mut self, running: &[(usize, u32)], machine: &Machine, context: &Arc<Context>) {
+    pub(crate) fn follow(
+        &mut self,
+        running: &[(usize, u32)],
+        machine: &Machine,
+        context: &Arc<Context>,
+    ) {
         if machine.ending.is_some() {
             self.ending.cancel();
         }
         self.tasks.retain(|key, _| running.contains(key));
         for (container, attempt) in running {
             let spec = machine.container_spec(*container);
-            let has_probes =
-                spec.startup_probe.is_some() || spec.liveness_probe.is_some() || spec.readiness_probe.is_some();
+            let has_probes = spec.startup_probe.is_some()
+                || spec.liveness_probe.is_some()
+                || spec.readiness_probe.is_some();
             if !has_probes || self.tasks.contains_key(&(*container, *attempt)) {
                 continue;
             }
             let record = &machine.containers[*container];
-            let RunState::Running { started_at, .. } = record.run else { continue };
+            let RunState::Running { started_at, .. } = record.run else {
+                continue;
+            };
             let task = ProbeTask {
                 context: context.clone(),
                 pod: machine.pod.clone(),
@@ -75,7 +91,10 @@ impl Probes {
                     quarantine::report(&context, &pod, &panic);
                 }
             };
-            self.tasks.insert((*container, *attempt), AbortOnDropHandle::new(tokio::spawn(probing)));
+            self.tasks.insert(
+                (*container, *attempt),
+                AbortOnDropHandle::new(tokio::spawn(probing)),
+            );
         }
     }
 
@@ -128,13 +147,19 @@ impl ProbeTask {
     async fn run(self) {
         if let Some(probe) = &self.container.startup_probe
             && !self.is_started
-            && self.ending.run_until_cancelled(self.repeat(Kind::Startup, probe)).await != Some(true)
+            && self
+                .ending
+                .run_until_cancelled(self.repeat(Kind::Startup, probe))
+                .await
+                != Some(true)
         {
             return;
         }
         let liveness = async {
             if let Some(probe) = &self.container.liveness_probe {
-                self.ending.run_until_cancelled(self.repeat(Kind::Liveness, probe)).await;
+                self.ending
+                    .run_until_cancelled(self.repeat(Kind::Liveness, probe))
+                    .await;
             }
         };
         let readiness = async {
@@ -145,15 +170,16 @@ impl ProbeTask {
         tokio::join!(liveness, readiness);
     }
 
-    /// Probes until a verdict is final: success of a startup probe, or failure of a startup or liveness probe. Returns
-    /// whether it was success.
+    /// Probes until a verdict is final: success of a startup probe, or failure of a startup or
+    /// liveness probe. Returns whether it was success.
     async fn repeat(&self, kind: Kind, probe: &Probe) -> bool {
         let seconds = |value: Option<i32>, default: i32| {
             Duration::from_secs(u64::try_from(value.unwrap_or(default).max(0)).unwrap_or(0))
         };
         tokio::time::sleep(initial_delay(probe, self.started_at, Timestamp::now())).await;
         let mut counter = Counter::new(probe);
-        let mut ticks = tokio::time::interval(seconds(probe.period_seconds, 10).max(Duration::from_secs(1)));
+        let mut ticks =
+            tokio::time::interval(seconds(probe.period_seconds, 10).max(Duration::from_secs(1)));
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
             ticks.tick().await;
@@ -164,8 +190,13 @@ impl ProbeTask {
             if matches!(result, Err(Failure::Impossible(_))) {
                 continue;
             }
-            let Some(is_success) = counter.add(result.is_ok()) else { continue };
-            let failed = Verdict::Failed { probe: kind.name(), grace_s: probe.termination_grace_period_seconds };
+            let Some(is_success) = counter.add(result.is_ok()) else {
+                continue;
+            };
+            let failed = Verdict::Failed {
+                probe: kind.name(),
+                grace_s: probe.termination_grace_period_seconds,
+            };
             let (verdict, is_final) = match (kind, is_success) {
                 (Kind::Startup, true) => (Some(Verdict::Started), true),
                 (Kind::Liveness, true) => (None, false),
@@ -174,7 +205,11 @@ impl ProbeTask {
                 (Kind::Startup | Kind::Liveness, false) => (Some(failed), true),
             };
             if let Some(verdict) = verdict
-                && self.sender.send((self.key.0, self.key.1, verdict)).await.is_err()
+                && self
+                    .sender
+                    .send((self.key.0, self.key.1, verdict))
+                    .await
+                    .is_err()
             {
                 return false;
             }
@@ -190,14 +225,26 @@ impl ProbeTask {
             Err(Failure::Unhealthy(_)) => "failed",
             Err(Failure::Impossible(_)) => "unknown",
         };
-        let series = ProbeSeries { container: self.container.name.clone(), probe_type: kind.title(), result };
+        let series = ProbeSeries {
+            container: self.container.name.clone(),
+            probe_type: kind.title(),
+            result,
+        };
         self.context.pod_table.count_probe(&self.pod, series);
         let (reason, message) = match outcome {
             Ok(None) => return,
-            Ok(Some(warning)) => ("ProbeWarning", format!("{} probe warning: {warning}", kind.title())),
+            Ok(Some(warning)) => (
+                "ProbeWarning",
+                format!("{} probe warning: {warning}", kind.title()),
+            ),
             Err(failure) => ("Unhealthy", failure.message(kind)),
         };
-        let note = Note { is_warning: true, reason, message, field_path: Some(self.field_path.clone()) };
+        let note = Note {
+            is_warning: true,
+            reason,
+            message,
+            field_path: Some(self.field_path.clone()),
+        };
         self.context.api.record(&self.pod, note);
     }
 
@@ -218,34 +265,46 @@ impl ProbeTask {
             return self.exec(action, timeout).await.map(|()| None);
         }
         if let Some(action) = &probe.grpc {
-            return grpc_probe::check(action, &self.ip, timeout).await.map(|()| None).map_err(Failure::Unhealthy);
+            return grpc_probe::check(action, &self.ip, timeout)
+                .await
+                .map(|()| None)
+                .map_err(Failure::Unhealthy);
         }
         let request = async {
             if let Some(action) = &probe.http_get {
                 http_probe::probe(action, &self.ip, &self.container).await
             } else if let Some(action) = &probe.tcp_socket {
-                http_probe::connect(action, &self.ip, &self.container).await.map(|()| None)
+                http_probe::connect(action, &self.ip, &self.container)
+                    .await
+                    .map(|()| None)
             } else {
                 Err("missing probe handler".to_owned())
             }
         };
         let result = tokio::time::timeout(timeout, request).await;
-        result.unwrap_or_else(|_| Err("context deadline exceeded".to_owned())).map_err(Failure::Unhealthy)
+        result
+            .unwrap_or_else(|_| Err("context deadline exceeded".to_owned()))
+            .map_err(Failure::Unhealthy)
     }
 
     /// Runs the command, and kills it after `timeout`.
     async fn exec(&self, action: &ExecAction, timeout: Duration) -> Result<(), Failure> {
-        let argv = expanded(action, &self.container).map_err(|error| Failure::Impossible(error.to_string()))?;
+        let argv = expanded(action, &self.container)
+            .map_err(|error| Failure::Impossible(error.to_string()))?;
         let command = argv.join(" ");
         let uid = self.pod.metadata.uid.as_deref().unwrap_or_default();
         let run = self.context.containers.run(uid, &self.container.name, argv);
         match tokio::time::timeout(timeout, run).await {
             Ok(Ok(result)) if result.code == 0 => Ok(()),
-            Ok(Ok(result)) => Err(Failure::Unhealthy(String::from_utf8_lossy(&result.output).into_owned())),
+            Ok(Ok(result)) => Err(Failure::Unhealthy(
+                String::from_utf8_lossy(&result.output).into_owned(),
+            )),
             Ok(Err(error)) => Err(Failure::Impossible(error.to_string())),
             Err(_) => {
                 let seconds = timeout.as_secs();
-                Err(Failure::Unhealthy(format!("command timed out: {command:?} timed out after {seconds}s")))
+                Err(Failure::Unhealthy(format!(
+                    "command timed out: {command:?} timed out after {seconds}s"
+                )))
             }
         }
     }
@@ -269,7 +328,10 @@ impl Failure {
         match self {
             Self::Unhealthy(output) => format!("{} probe failed: {output}", kind.title()),
             Self::Impossible(error) => {
-                format!("{} probe errored and resulted in unknown state: {error}", kind.title())
+                format!(
+                    "{} probe errored and resulted in unknown state: {error}",
+                    kind.title()
+                )
             }
         }
     }
@@ -286,7 +348,12 @@ fn expanded(action: &ExecAction, container: &Container) -> Result<Vec<String>, T
             .as_deref()
     };
     let mut budget = Budget::default();
-    action.command.iter().flatten().map(|word| expand(word, lookup, &mut budget)).collect()
+    action
+        .command
+        .iter()
+        .flatten()
+        .map(|word| expand(word, lookup, &mut budget))
+        .collect()
 }
 
 #[cfg(test)]
@@ -299,7 +366,18 @@ mod tests {
     fn literal_variables_are_expanded_in_commands() {
         let env = json!([{"name": "A", "value": "1"}, {"name": "B", "valueFrom": {}}, {"name": "A", "value": "2"}]);
         let container = serde_json::from_value(json!({"name": "c", "env": env})).unwrap();
-        let words = ["$(A)", "$(B)", "$$(A)", "$(C)x"].map(str::to_owned).to_vec();
-        assert_eq!(expanded(&ExecAction { command: Some(words) }, &container).unwrap(), ["2", "$(B)", "$(A)", "$(C)x"]);
+        let words = ["$(A)", "$(B)", "$$(A)", "$(C)x"]
+            .map(str::to_owned)
+            .to_vec();
+        assert_eq!(
+            expanded(
+                &ExecAction {
+                    command: Some(words)
+                },
+                &container
+            )
+            .unwrap(),
+            ["2", "$(B)", "$(A)", "$(C)x"]
+        );
     }
 }

@@ -1,7 +1,8 @@
 //! Looks after a pod whose worker has panicked, with as little of its code as possible.
 //!
-//! A bug in the agent is no reason to stop a pod, so its containers keep running, without probes or restarts. When one
-//! of them ends, or the pod is evicted, the pod fails, so that its controller replaces it. It can always be deleted.
+//! A bug in the agent is no reason to stop a pod, so its containers keep running, without probes or
+//! restarts. When one of them ends, or the pod is evicted, the pod fails, so that its controller
+//! replaces it. It can always be deleted.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,13 +25,24 @@ use crate::supervision::{Panic, contain_async};
 
 pub(super) fn report(context: &Context, pod: &Pod, panic: &Panic) {
     tracing::error!(pod = pod.uid(), %panic, "contained a panic");
-    context
-        .api
-        .record(pod, Note { is_warning: true, reason: Panic::REASON, message: panic.to_string(), field_path: None });
+    context.api.record(
+        pod,
+        Note {
+            is_warning: true,
+            reason: Panic::REASON,
+            message: panic.to_string(),
+            field_path: None,
+        },
+    );
 }
 
 /// Runs until the pod is removed from node and API, or the inbox closes.
-pub(super) async fn run(context: &Context, mut pod: Arc<Pod>, mut inbox: mpsc::Receiver<Message>, panic: &Panic) {
+pub(super) async fn run(
+    context: &Context,
+    mut pod: Arc<Pod>,
+    mut inbox: mpsc::Receiver<Message>,
+    panic: &Panic,
+) {
     report(context, &pod, panic);
     // In the background, because a full inbox would block all other pods.
     let mut failing = futures::stream::FuturesUnordered::new();
@@ -58,18 +70,32 @@ pub(super) async fn run(context: &Context, mut pod: Arc<Pod>, mut inbox: mpsc::R
         report(context, &pod, &panic);
     }
     context.pod_table.remove(&pod);
-    let (namespace, name, uid) = (pod.namespace().unwrap_or_default(), pod.name_any(), pod.uid().unwrap_or_default());
-    retry("delete the pod", || context.api.delete(&namespace, &name, &uid)).await;
+    let (namespace, name, uid) = (
+        pod.namespace().unwrap_or_default(),
+        pod.name_any(),
+        pod.uid().unwrap_or_default(),
+    );
+    retry("delete the pod", || {
+        context.api.delete(&namespace, &name, &uid)
+    })
+    .await;
 }
 
 async fn fail(context: &Context, pod: Arc<Pod>, panic: &Panic) {
     stop(context, &pod, EVICTION_GRACE_S).await;
-    let (namespace, name, uid) = (pod.namespace().unwrap_or_default(), pod.name_any(), pod.uid().unwrap_or_default());
+    let (namespace, name, uid) = (
+        pod.namespace().unwrap_or_default(),
+        pod.name_any(),
+        pod.uid().unwrap_or_default(),
+    );
     let conditions = [json!({"type": "Ready", "status": "False"})];
-    let status =
-        json!({"phase": "Failed", "reason": Panic::REASON, "message": panic.to_string(), "conditions": conditions});
+    let status = json!({"phase": "Failed", "reason": Panic::REASON, "message": panic.to_string(), "conditions": conditions});
     let patch = || async {
-        match context.api.patch_status(&namespace, &name, &uid, &status).await {
+        match context
+            .api
+            .patch_status(&namespace, &name, &uid, &status)
+            .await
+        {
             Err(ApiFailure::Gone(_) | ApiFailure::Refused(_)) => Ok(()),
             other => other,
         }
@@ -78,18 +104,36 @@ async fn fail(context: &Context, pod: Arc<Pod>, panic: &Panic) {
 }
 
 async fn tear_down(context: &Context, pod: &Pod) {
-    stop(context, pod, pod.metadata.deletion_grace_period_seconds.unwrap_or(ORPHAN_GRACE_S)).await;
+    stop(
+        context,
+        pod,
+        pod.metadata
+            .deletion_grace_period_seconds
+            .unwrap_or(ORPHAN_GRACE_S),
+    )
+    .await;
     let (uid, files) = (pod.uid().unwrap_or_default(), context.files.clone());
     super::volumes::unmount(context, &uid).await;
-    if let Err(error) = blocking(move || files.remove_unknown(&uid).map_err(|error| error.to_string())).await {
+    if let Err(error) = blocking(move || {
+        files
+            .remove_unknown(&uid)
+            .map_err(|error| error.to_string())
+    })
+    .await
+    {
         tracing::warn!(pod = pod.uid(), error, "cannot remove all files of the pod");
     }
 }
 
 async fn stop(context: &Context, pod: &Pod, grace_s: i64) {
-    let (uid, grace) = (pod.uid().unwrap_or_default(), Duration::from_secs(grace_s.try_into().unwrap_or(0)));
+    let (uid, grace) = (
+        pod.uid().unwrap_or_default(),
+        Duration::from_secs(grace_s.try_into().unwrap_or(0)),
+    );
     let containers = pod.spec.iter().flat_map(containers_of);
-    let stops = Vec::from_iter(containers.map(|(_, container)| context.containers.stop(&uid, &container.name, grace)));
+    let stops = Vec::from_iter(
+        containers.map(|(_, container)| context.containers.stop(&uid, &container.name, grace)),
+    );
     // Fails for those that are not running. Removing the sandbox kills what is left.
     futures::future::join_all(stops).await;
     sandbox::remove(context, &uid).await;

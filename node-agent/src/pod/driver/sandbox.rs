@@ -19,14 +19,30 @@ const OCI_RUNTIMES: [&str; 3] = ["runc", "crun", "youki"];
 
 /// Returns the pod's addresses.
 pub(crate) async fn create(context: &Context, pod: &Arc<Pod>) -> Result<Vec<String>, String> {
-    let (oci_runtime, lease_period) = (oci_runtime(context, pod).await?, lease_period(context, pod).await?);
-    let plan = SandboxPlan { oci_runtime, lease_period, ..plan(context, pod) };
-    let addresses = context.containers.create_sandbox(plan).await.map_err(|error| error.to_string())?.ips();
+    let (oci_runtime, lease_period) = (
+        oci_runtime(context, pod).await?,
+        lease_period(context, pod).await?,
+    );
+    let plan = SandboxPlan {
+        oci_runtime,
+        lease_period,
+        ..plan(context, pod)
+    };
+    let addresses = context
+        .containers
+        .create_sandbox(plan)
+        .await
+        .map_err(|error| error.to_string())?
+        .ips();
     if addresses.is_empty() {
         return Ok(context.host_ips.clone());
     }
     // Before any container can send or receive a packet.
-    if let Err(message) = context.pod_rules.connect(pod.clone(), addresses.clone()).await {
+    if let Err(message) = context
+        .pod_rules
+        .connect(pod.clone(), addresses.clone())
+        .await
+    {
         remove(context, &pod.uid().unwrap_or_default()).await;
         return Err(message);
     }
@@ -34,7 +50,10 @@ pub(crate) async fn create(context: &Context, pod: &Arc<Pod>) -> Result<Vec<Stri
 }
 
 pub(crate) async fn remove(context: &Context, uid: &str) {
-    retry("remove the sandbox", || context.containers.remove_sandbox(uid)).await;
+    retry("remove the sandbox", || {
+        context.containers.remove_sandbox(uid)
+    })
+    .await;
     context.pod_rules.disconnect(uid).await;
 }
 
@@ -43,15 +62,32 @@ fn plan(context: &Context, pod: &Pod) -> SandboxPlan {
     let (name, namespace) = (pod.name_any(), pod.namespace().unwrap_or_default());
     let group = super::volumes::fs_group(pod);
     let memory_volumes = spec.volumes.iter().flatten().filter_map(|volume| {
-        let source = volume.empty_dir.as_ref().filter(|source| source.medium.as_deref() == Some("Memory"))?;
+        let source = volume
+            .empty_dir
+            .as_ref()
+            .filter(|source| source.medium.as_deref() == Some("Memory"))?;
         let size = resources::memory_volume_size(spec, source, &context.allocatable);
-        Some((volume.name.clone(), TmpfsPlan { size, mode: empty_dir_mode(group), group }))
+        Some((
+            volume.name.clone(),
+            TmpfsPlan {
+                size,
+                mode: empty_dir_mode(group),
+                group,
+            },
+        ))
     });
-    let sysctls = spec.security_context.iter().flat_map(|context| context.sysctls.iter().flatten());
+    let sysctls = spec
+        .security_context
+        .iter()
+        .flat_map(|context| context.sysctls.iter().flatten());
     SandboxPlan {
         pod_uid: pod.uid().unwrap_or_default(),
         hostname: name_resolution::names(spec, &name, &namespace, &context.names).0,
-        network: if spec.host_network == Some(true) { NetworkMode::Host } else { NetworkMode::Pod },
+        network: if spec.host_network == Some(true) {
+            NetworkMode::Host
+        } else {
+            NetworkMode::Pod
+        },
         host_ipc: spec.host_ipc == Some(true),
         share_pids: spec.share_process_namespace == Some(true),
         lease_period: None,
@@ -59,10 +95,15 @@ fn plan(context: &Context, pod: &Pod) -> SandboxPlan {
         oci_runtime: None,
         user_namespace: spec.host_users == Some(false),
         qos: resources::qos_class(spec),
-        limits: CgroupLimits { pids: context.pod_limits.pids, ..resources::pod_limits(spec) },
+        limits: CgroupLimits {
+            pids: context.pod_limits.pids,
+            ..resources::pod_limits(spec)
+        },
         shm_size: crate::runtime::limits::SHM_SIZE_DEFAULT,
         tmpfs: memory_volumes.collect(),
-        sysctls: sysctls.map(|sysctl| (sysctl.name.clone(), sysctl.value.clone())).collect(),
+        sysctls: sysctls
+            .map(|sysctl| (sysctl.name.clone(), sysctl.value.clone()))
+            .collect(),
         annotations: Default::default(),
         namespace,
         name,
@@ -86,18 +127,27 @@ async fn lease_period(context: &Context, pod: &Pod) -> Result<Option<u64>, Strin
 
 /// The program that the pod's RuntimeClass names; `None` for the built-in runtime.
 async fn oci_runtime(context: &Context, pod: &Pod) -> Result<Option<PathBuf>, String> {
-    let Some(class) = spec_of(pod).runtime_class_name.as_deref().filter(|name| !name.is_empty()) else {
+    let Some(class) = spec_of(pod)
+        .runtime_class_name
+        .as_deref()
+        .filter(|name| !name.is_empty())
+    else {
         return Ok(None);
     };
-    let handler =
-        context.api.runtime_handler(class).await.map_err(|error| format!("RuntimeClass {class:?}: {error}"))?;
+    let handler = context
+        .api
+        .runtime_handler(class)
+        .await
+        .map_err(|error| format!("RuntimeClass {class:?}: {error}"))?;
     match handler.as_str() {
         BUILT_IN => Ok(None),
         name if OCI_RUNTIMES.contains(&name) => find_program(name)
             .map(Some)
             .ok_or_else(|| format!("RuntimeClass {class:?}: {name} is not installed on this node")),
         // The pod may count on stronger isolation than it would get.
-        _ => Err(format!("RuntimeClass {class:?}: the handler must be kontiki, runc, crun or youki, not {handler}")),
+        _ => Err(format!(
+            "RuntimeClass {class:?}: the handler must be kontiki, runc, crun or youki, not {handler}"
+        )),
     }
 }
 
@@ -111,10 +161,17 @@ pub(crate) fn runtime_handlers() -> Vec<NodeRuntimeHandler> {
         }),
     };
     let built_in = ["", BUILT_IN].map(|name| handler(name, machine::has_user_namespaces()));
-    let installed = OCI_RUNTIMES.into_iter().filter(|name| find_program(name).is_some());
-    built_in.into_iter().chain(installed.map(|name| handler(name, false))).collect()
+    let installed = OCI_RUNTIMES
+        .into_iter()
+        .filter(|name| find_program(name).is_some());
+    built_in
+        .into_iter()
+        .chain(installed.map(|name| handler(name, false)))
+        .collect()
 }
 
 fn find_program(name: &str) -> Option<PathBuf> {
-    std::env::split_paths(&std::env::var_os("PATH")?).map(|dir| dir.join(name)).find(|program| program.is_file())
+    std::env::split_paths(&std::env::var_os("PATH")?)
+        .map(|dir| dir.join(name))
+        .find(|program| program.is_file())
 }

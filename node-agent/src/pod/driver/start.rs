@@ -1,6 +1,9 @@
 //! Starts containers: builds the runtime's plans from pod specs.
 
-#![allow(clippy::disallowed_methods, reason = "draws random numbers and reads the clock")]
+#![allow(
+    clippy::disallowed_methods,
+    reason = "draws random numbers and reads the clock"
+)]
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read as _};
@@ -26,13 +29,16 @@ use crate::network::services::objects::cluster_dns;
 use crate::pod::argv;
 use crate::pod::machine::Input;
 use crate::runtime::plan::{
-    ContainerPlan, Mount, MountSource, Propagation, TerminationLog, default_masked_paths, default_read_only_paths,
+    ContainerPlan, Mount, MountSource, Propagation, TerminationLog, default_masked_paths,
+    default_read_only_paths,
 };
 use crate::runtime::raw_bytes;
 use crate::spec::environment::{Inputs, services};
 use crate::spec::resources::Amounts;
 use crate::spec::security::{ImageUser, Privileges};
-use crate::spec::{StartFailure, container_path, environment, name_resolution, resources, security, spec_of};
+use crate::spec::{
+    StartFailure, container_path, environment, name_resolution, resources, security, spec_of,
+};
 use crate::volume::{mount_points, plan};
 
 /// Annotation of a plan: the image as the spec named it.
@@ -55,7 +61,11 @@ pub(crate) struct Start {
 /// Starts the container and returns the result as the machine's next input.
 pub(crate) async fn start(context: Arc<Context>, start: Start) -> Input {
     let (container, attempt) = (start.container, start.attempt);
-    let failed = |failure| Input::StartFailed { container, attempt, failure };
+    let failed = |failure| Input::StartFailed {
+        container,
+        attempt,
+        failure,
+    };
     let plan = match plan(&context, &start).await {
         Ok(plan) => plan,
         Err(failure) => return failed(failure),
@@ -63,17 +73,38 @@ pub(crate) async fn start(context: Arc<Context>, start: Start) -> Input {
     let uid = start.pod.uid().unwrap_or_default();
     let container_id = plan.id.clone();
     let supplemental_groups = Some(plan.user.groups.iter().copied().map(i64::from).collect());
-    let user = LinuxContainerUser { uid: plan.user.uid.into(), gid: plan.user.gid.into(), supplemental_groups };
-    context.pod_table.mark(&start.pod, &format!("{}: starting", plan.name), Timestamp::now());
+    let user = LinuxContainerUser {
+        uid: plan.user.uid.into(),
+        gid: plan.user.gid.into(),
+        supplemental_groups,
+    };
+    context.pod_table.mark(
+        &start.pod,
+        &format!("{}: starting", plan.name),
+        Timestamp::now(),
+    );
     match context.containers.start(&uid, plan).await {
         Ok(started) => {
-            if let Err(error) = context.files.link_log(&start.pod, &start.spec.name, attempt, &container_id) {
+            if let Err(error) =
+                context
+                    .files
+                    .link_log(&start.pod, &start.spec.name, attempt, &container_id)
+            {
                 tracing::warn!(pod = uid, %error, "cannot link the container's log");
             }
             let at = Timestamp::try_from(started.started_at).unwrap_or_else(|_| Timestamp::now());
-            Input::Started { container, attempt, container_id, at, user: Some(ContainerUser { linux: Some(user) }) }
+            Input::Started {
+                container,
+                attempt,
+                container_id,
+                at,
+                user: Some(ContainerUser { linux: Some(user) }),
+            }
         }
-        Err(error) if error.is_exec() => failed(StartFailure::Command { container_id, message: error.message }),
+        Err(error) if error.is_exec() => failed(StartFailure::Command {
+            container_id,
+            message: error.message,
+        }),
         Err(error) => failed(StartFailure::Create(error.message)),
     }
 }
@@ -82,21 +113,33 @@ async fn plan(context: &Arc<Context>, start: &Start) -> Result<ContainerPlan, St
     let config = StartFailure::Config;
     let (pod, container, image) = (&*start.pod, &start.spec, &start.image);
     let spec = spec_of(pod);
-    let Additions { env: of_devices, mut mounts, nodes } = context.devices.prepare(pod, &container.name).await?;
+    let Additions {
+        env: of_devices,
+        mut mounts,
+        nodes,
+    } = context.devices.prepare(pod, &container.name).await?;
     let defaults = [image.config.env.as_slice(), &of_devices].concat();
-    let mut objects = context.fetch(pod, &environment::references(container)).await.map_err(config)?;
+    let mut objects = context
+        .fetch(pod, &environment::references(container))
+        .await
+        .map_err(config)?;
     objects.files = env_files(context, pod, container).await.map_err(config)?;
     let services = context.api.services().await;
     let namespace = pod.namespace().unwrap_or_default();
     let links = spec.enable_service_links != Some(false);
     let cluster_dns = match &context.names.cluster_dns {
-        none if none.is_empty() => cluster_dns(services.iter().map(|service| &**service)).into_iter().collect(),
+        none if none.is_empty() => cluster_dns(services.iter().map(|service| &**service))
+            .into_iter()
+            .collect(),
         fixed => fixed.clone(),
     };
-    let services = services::variables(services.iter().map(|service| &**service), &namespace, links);
+    let services =
+        services::variables(services.iter().map(|service| &**service), &namespace, links);
     let user = image_user(context, spec, container, image).await?;
-    let privileges = security::resolve(pod, container, &user, |name| context.files.seccomp_profile(name))
-        .map_err(|error| config(error.to_string()))?;
+    let privileges = security::resolve(pod, container, &user, |name| {
+        context.files.seccomp_profile(name)
+    })
+    .map_err(|error| config(error.to_string()))?;
     let (short, full) = name_resolution::names(spec, &pod.name_any(), &namespace, &context.names);
     let facts = context.facts(&start.ips);
     let inputs = Inputs {
@@ -120,20 +163,48 @@ async fn plan(context: &Arc<Context>, start: &Start) -> Result<ContainerPlan, St
     let argv = argv.map_err(|error| StartFailure::Create(error.to_string()))?;
     let place = |name: &str| place(&context.files, pod, name);
     mounts.extend(plan::mounts(container, place, &env).map_err(|error| config(error.to_string()))?);
-    probe_shares(&context.files, pod, container).await.map_err(config)?;
-    make_missing_host_paths(pod, container).await.map_err(StartFailure::Create)?;
+    probe_shares(&context.files, pod, container)
+        .await
+        .map_err(config)?;
+    make_missing_host_paths(pod, container)
+        .await
+        .map_err(StartFailure::Create)?;
     let hosts = name_resolution::hosts(spec, &start.ips, &short, full.as_deref(), &context.names);
-    let (resolv_conf, warning) = name_resolution::resolv_conf(spec, &namespace, &context.names, &cluster_dns);
+    let (resolv_conf, warning) =
+        name_resolution::resolv_conf(spec, &namespace, &context.names, &cluster_dns);
     if let Some(message) = warning {
-        context.api.record(pod, Note { is_warning: true, reason: "DNSConfigForming", message, field_path: None });
+        context.api.record(
+            pod,
+            Note {
+                is_warning: true,
+                reason: "DNSConfigForming",
+                message,
+                field_path: None,
+            },
+        );
     }
     let texts = [
         (mount_points::HOSTS, context.files.hosts(uid_of(pod)), hosts),
-        (mount_points::RESOLV_CONF, context.files.resolv_conf(uid_of(pod)), resolv_conf),
-        (mount_points::HOSTNAME, context.files.hostname(uid_of(pod)), format!("{short}\n")),
+        (
+            mount_points::RESOLV_CONF,
+            context.files.resolv_conf(uid_of(pod)),
+            resolv_conf,
+        ),
+        (
+            mount_points::HOSTNAME,
+            context.files.hostname(uid_of(pod)),
+            format!("{short}\n"),
+        ),
     ];
-    mounts.extend(managed_files(texts, &mounts).await.map_err(StartFailure::Create)?);
-    Ok(ContainerPlan { devices: nodes, ..assemble(context, start, &privileges, argv, env, mounts) })
+    mounts.extend(
+        managed_files(texts, &mounts)
+            .await
+            .map_err(StartFailure::Create)?,
+    );
+    Ok(ContainerPlan {
+        devices: nodes,
+        ..assemble(context, start, &privileges, argv, env, mounts)
+    })
 }
 
 /// Reads the files of `fileKeyRef`, without following the pod's symlinks. A missing one is empty.
@@ -142,14 +213,26 @@ async fn env_files(
     pod: &Pod,
     container: &Container,
 ) -> Result<BTreeMap<(String, String), String>, String> {
-    let sources =
-        container.env.iter().flatten().filter_map(|variable| variable.value_from.as_ref()?.file_key_ref.as_ref());
+    let sources = container
+        .env
+        .iter()
+        .flatten()
+        .filter_map(|variable| variable.value_from.as_ref()?.file_key_ref.as_ref());
     let mut files = BTreeMap::new();
-    for (name, path) in BTreeSet::from_iter(sources.map(|source| (source.volume_name.clone(), source.path.clone()))) {
-        let is_empty_dir =
-            spec_of(pod).volumes.iter().flatten().any(|volume| volume.name == name && volume.empty_dir.is_some());
-        let (Some(plan::Place::Path(root)), true) = (place(&context.files, pod, &name), is_empty_dir) else {
-            return Err(format!("fileKeyRef: volume {name:?} is not an emptyDir on disk"));
+    for (name, path) in
+        BTreeSet::from_iter(sources.map(|source| (source.volume_name.clone(), source.path.clone())))
+    {
+        let is_empty_dir = spec_of(pod)
+            .volumes
+            .iter()
+            .flatten()
+            .any(|volume| volume.name == name && volume.empty_dir.is_some());
+        let (Some(plan::Place::Path(root)), true) =
+            (place(&context.files, pod, &name), is_empty_dir)
+        else {
+            return Err(format!(
+                "fileKeyRef: volume {name:?} is not an emptyDir on disk"
+            ));
         };
         let room = ENV_FILES_BYTES_MAX - files.values().map(String::len).sum::<usize>();
         let key = (name, path.clone());
@@ -159,9 +242,9 @@ async fn env_files(
             let read = file.and_then(|file| file.take(room as u64 + 1).read_to_end(&mut bytes));
             match read.map(|_| raw_bytes::encode(&bytes)) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(String::new()),
-                Ok(text) if text.len() > room => {
-                    Err(format!("fileKeyRef: the files exceed {ENV_FILES_BYTES_MAX} bytes"))
-                }
+                Ok(text) if text.len() > room => Err(format!(
+                    "fileKeyRef: the files exceed {ENV_FILES_BYTES_MAX} bytes"
+                )),
                 text => text.map_err(|error| format!("fileKeyRef: {path}: {error}")),
             }
         };
@@ -179,8 +262,14 @@ async fn image_user(
 ) -> Result<ImageUser, StartFailure> {
     let uid = security::requested_uid(spec, container);
     let spec = uid.map_or_else(|| image.config.user.clone(), |uid| uid.to_string());
-    let (layers, containers, lookup) = (image.layers.clone(), context.containers.clone(), spec.clone());
-    let user = blocking(move || containers.user(&layers, &lookup)).await.map_err(StartFailure::Create)?;
+    let (layers, containers, lookup) = (
+        image.layers.clone(),
+        context.containers.clone(),
+        spec.clone(),
+    );
+    let user = blocking(move || containers.user(&layers, &lookup))
+        .await
+        .map_err(StartFailure::Create)?;
     let name = spec.split(':').next().unwrap_or_default();
     let is_named = !name.is_empty() && name.parse::<u32>().is_err();
     Ok(ImageUser {
@@ -193,10 +282,17 @@ async fn image_user(
 }
 
 /// Writes `/etc/hosts` and similar files, except where the pod mounts its own.
-async fn managed_files(texts: [(&'static str, PathBuf, String); 3], mounts: &[Mount]) -> Result<Vec<Mount>, String> {
+async fn managed_files(
+    texts: [(&'static str, PathBuf, String); 3],
+    mounts: &[Mount],
+) -> Result<Vec<Mount>, String> {
     let wanted: Vec<_> = texts
         .into_iter()
-        .filter(|(target, ..)| mounts.iter().all(|mount| mount.destination.as_os_str() != *target))
+        .filter(|(target, ..)| {
+            mounts
+                .iter()
+                .all(|mount| mount.destination.as_os_str() != *target)
+        })
         .collect();
     blocking(move || {
         let write = |(target, path, text): (&str, PathBuf, String)| {
@@ -227,10 +323,16 @@ fn assemble(
     let id = container_id();
     let amounts = Amounts::of_container(spec, container);
     let memory_bytes = u64::try_from(context.allocatable.memory_bytes).unwrap_or(0);
-    let cwd = container.working_dir.as_deref().filter(|dir| !dir.is_empty()).unwrap_or(&image.config.working_dir);
+    let cwd = container
+        .working_dir
+        .as_deref()
+        .filter(|dir| !dir.is_empty())
+        .unwrap_or(&image.config.working_dir);
     let termination_log = TerminationLog {
         host_path: context.files.termination_log(uid, &container.name, &id),
-        container_path: mount_points::termination_log(container.termination_message_path.as_deref()),
+        container_path: mount_points::termination_log(
+            container.termination_message_path.as_deref(),
+        ),
     };
     ContainerPlan {
         name: container.name.clone(),
@@ -239,7 +341,10 @@ fn assemble(
         scratch_dir: context.files.scratch_dir(),
         read_only_root: privileges.read_only_root || image.id == HOST_IMAGE,
         argv,
-        env: env.into_iter().map(|(key, value)| format!("{key}={value}")).collect(),
+        env: env
+            .into_iter()
+            .map(|(key, value)| format!("{key}={value}"))
+            .collect(),
         cwd: container_path(cwd),
         user: privileges.user.clone(),
         capabilities: privileges.capabilities,
@@ -249,8 +354,16 @@ fn assemble(
         privileged: privileges.privileged,
         mounts,
         devices: Vec::new(),
-        masked_paths: if privileges.unmasked_proc { Vec::new() } else { default_masked_paths() },
-        read_only_paths: if privileges.unmasked_proc { Vec::new() } else { default_read_only_paths() },
+        masked_paths: if privileges.unmasked_proc {
+            Vec::new()
+        } else {
+            default_masked_paths()
+        },
+        read_only_paths: if privileges.unmasked_proc {
+            Vec::new()
+        } else {
+            default_read_only_paths()
+        },
         writable_paths: image
             .config
             .volumes
@@ -259,7 +372,11 @@ fn assemble(
             .map(|path| PathBuf::from("/").join(path))
             .collect(),
         rlimits: Vec::new(),
-        oom_score_adj: Some(resources::oom_score_adj(spec, &resources::for_oom_score(spec, container), memory_bytes)),
+        oom_score_adj: Some(resources::oom_score_adj(
+            spec,
+            &resources::for_oom_score(spec, container),
+            memory_bytes,
+        )),
         host_pid: spec.host_pid == Some(true),
         pid_namespace_of: start.target.clone(),
         limits: resources::container_limits(&amounts),
@@ -275,7 +392,11 @@ fn assemble(
             .and_then(|lifecycle| lifecycle.stop_signal.clone())
             .or_else(|| image.config.stop_signal.clone())
             .unwrap_or_else(|| "SIGTERM".to_owned()),
-        annotations: container.image.iter().map(|image| (IMAGE.to_owned(), image.clone())).collect(),
+        annotations: container
+            .image
+            .iter()
+            .map(|image| (IMAGE.to_owned(), image.clone()))
+            .collect(),
         id,
     }
 }

@@ -1,7 +1,7 @@
 //! Tracks which status of a pod the API has, and which exits the runtime may forget.
 //!
-//! One patch is in flight at a time; changes in between are coalesced into the next one. An exit may be acknowledged
-//! once the API has accepted a status that was computed after it.
+//! One patch is in flight at a time; changes in between are coalesced into the next one. An exit
+//! may be acknowledged once the API has accepted a status that was computed after it.
 
 use k8s_openapi::api::core::v1::PodStatus;
 use k8s_openapi::jiff::Timestamp;
@@ -27,8 +27,8 @@ pub(crate) struct StatusSync {
     is_overwritten: bool,
     retry: Retry,
     retry_at: Option<Timestamp>,
-    /// Exits move from `received` to `processed` (part of the machine's state) and `sent` (part of the patch in
-    /// flight).
+    /// Exits move from `received` to `processed` (part of the machine's state) and `sent` (part of
+    /// the patch in flight).
     received: Vec<ContainerKey>,
     processed: Vec<ContainerKey>,
     sent: Vec<ContainerKey>,
@@ -50,7 +50,10 @@ pub(crate) struct Outcome {
 impl StatusSync {
     /// Most pods run within moments. Reporting the steps before would only slow them down.
     pub(crate) fn for_new_pod(now: Timestamp) -> Self {
-        Self { quiet_until: now.checked_add(PENDING_REPORT_DELAY).ok(), ..Self::default() }
+        Self {
+            quiet_until: now.checked_add(PENDING_REPORT_DELAY).ok(),
+            ..Self::default()
+        }
     }
 
     /// Adds an exit, to be acknowledged once the API has it.
@@ -60,15 +63,25 @@ impl StatusSync {
 
     /// Marks an exit as processed by the machine, so that the next patch contains it.
     pub(crate) fn exit_processed(&mut self, container_id: &str) {
-        let (processed, received) =
-            std::mem::take(&mut self.received).into_iter().partition(|key| key.id == container_id);
+        let (processed, received) = std::mem::take(&mut self.received)
+            .into_iter()
+            .partition(|key| key.id == container_id);
         self.processed.extend::<Vec<_>>(processed);
         self.received = received;
     }
 
-    pub(crate) fn compute(&mut self, machine: &Machine, host_ips: &[String], now: Timestamp) -> (PodStatus, Value) {
+    pub(crate) fn compute(
+        &mut self,
+        machine: &Machine,
+        host_ips: &[String],
+        now: Timestamp,
+    ) -> (PodStatus, Value) {
         let status = status::of(machine, self.computed.as_ref(), host_ips, now);
-        let patch = status_patch::of(&status, &status::own_types(machine), machine.pod.status.as_ref());
+        let patch = status_patch::of(
+            &status,
+            &status::own_types(machine),
+            machine.pod.status.as_ref(),
+        );
         self.computed = Some(status.clone());
         (status, patch)
     }
@@ -85,11 +98,13 @@ impl StatusSync {
             self.accepted = None;
         }
 
-        self.quiet_until.take_if(|until| *until <= now || patch["phase"] != "Pending");
+        self.quiet_until
+            .take_if(|until| *until <= now || patch["phase"] != "Pending");
         self.retry_at = self.retry.until(now).or(self.quiet_until);
-        // Even an unchanged status is sent to confirm an exit, since the runtime repeats exits after a restart of the
-        // agent.
-        let is_due = self.latest != self.accepted || !self.processed.is_empty() || !self.sent.is_empty();
+        // Even an unchanged status is sent to confirm an exit, since the runtime repeats exits
+        // after a restart of the agent.
+        let is_due =
+            self.latest != self.accepted || !self.processed.is_empty() || !self.sent.is_empty();
         if self.is_in_flight || !is_due || self.retry_at.is_some() {
             return None;
         }
@@ -105,14 +120,23 @@ impl StatusSync {
             Ok(()) => {
                 self.retry.succeeded();
                 self.accepted = Some(saved.patch.to_string());
-                Outcome { is_gone: false, acknowledge: std::mem::take(&mut self.sent) }
+                Outcome {
+                    is_gone: false,
+                    acknowledge: std::mem::take(&mut self.sent),
+                }
             }
-            Err(ApiFailure::Gone(_)) => Outcome { is_gone: true, acknowledge: self.abandon() },
+            Err(ApiFailure::Gone(_)) => Outcome {
+                is_gone: true,
+                acknowledge: self.abandon(),
+            },
             Err(ApiFailure::Refused(error)) => {
                 // The same patch would be rejected again, so wait for the next change.
                 tracing::warn!(error, "the API rejected a pod's status");
                 self.accepted = Some(saved.patch.to_string());
-                Outcome { is_gone: false, acknowledge: std::mem::take(&mut self.sent) }
+                Outcome {
+                    is_gone: false,
+                    acknowledge: std::mem::take(&mut self.sent),
+                }
             }
             Err(ApiFailure::Unavailable(error)) => {
                 tracing::debug!(error, "cannot update a pod's status yet");
@@ -124,7 +148,11 @@ impl StatusSync {
 
     /// Returns all exits, since the pod is gone and the API needs no more updates.
     pub(crate) fn abandon(&mut self) -> Vec<ContainerKey> {
-        self.received.drain(..).chain(self.processed.drain(..)).chain(self.sent.drain(..)).collect()
+        self.received
+            .drain(..)
+            .chain(self.processed.drain(..))
+            .chain(self.sent.drain(..))
+            .collect()
     }
 
     /// When to retry a failed patch.
@@ -154,9 +182,21 @@ mod tests {
         let patch = sync.begin(status.clone(), now).unwrap();
         sync.overwritten();
         assert_eq!(sync.begin(status.clone(), now), None);
-        sync.complete(Saved { patch, result: Ok(()) }, now);
+        sync.complete(
+            Saved {
+                patch,
+                result: Ok(()),
+            },
+            now,
+        );
         let patch = sync.begin(status.clone(), now).unwrap();
-        sync.complete(Saved { patch, result: Ok(()) }, now);
+        sync.complete(
+            Saved {
+                patch,
+                result: Ok(()),
+            },
+            now,
+        );
         assert_eq!(sync.begin(status, now), None);
     }
 
@@ -166,12 +206,33 @@ mod tests {
         let (mut sync, now) = (StatusSync::default(), Timestamp::UNIX_EPOCH);
         let status = json!({"phase": "Succeeded"});
         let patch = sync.begin(status.clone(), now).unwrap();
-        sync.complete(Saved { patch, result: Ok(()) }, now);
-        let exit = ContainerKey { pod_uid: "u".into(), name: "c".into(), attempt: 0, id: "id".into() };
+        sync.complete(
+            Saved {
+                patch,
+                result: Ok(()),
+            },
+            now,
+        );
+        let exit = ContainerKey {
+            pod_uid: "u".into(),
+            name: "c".into(),
+            attempt: 0,
+            id: "id".into(),
+        };
         sync.exit_received(exit.clone());
         sync.exit_processed("id");
         let patch = sync.begin(status, now).unwrap();
-        assert_eq!(sync.complete(Saved { patch, result: Ok(()) }, now).acknowledge, [exit]);
+        assert_eq!(
+            sync.complete(
+                Saved {
+                    patch,
+                    result: Ok(())
+                },
+                now
+            )
+            .acknowledge,
+            [exit]
+        );
         assert!(sync.is_up_to_date());
     }
 }

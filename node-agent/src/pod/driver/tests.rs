@@ -1,4 +1,5 @@
-//! Runs pod workers against a fake runtime, image store and API, and checks the order of their actions.
+//! Runs pod workers against a fake runtime, image store and API, and checks the order of their
+//! actions.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -6,7 +7,9 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use async_trait::async_trait;
-use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolume, PersistentVolumeClaim, Pod, Secret, Service};
+use k8s_openapi::api::core::v1::{
+    ConfigMap, PersistentVolume, PersistentVolumeClaim, Pod, Secret, Service,
+};
 use k8s_openapi::jiff::Timestamp;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
@@ -93,7 +96,11 @@ impl PodApi for Fakes {
         Ok(self.secrets.lock().get(name).cloned())
     }
 
-    async fn claim(&self, _: &str, name: &str) -> Result<Option<PersistentVolumeClaim>, ApiFailure> {
+    async fn claim(
+        &self,
+        _: &str,
+        name: &str,
+    ) -> Result<Option<PersistentVolumeClaim>, ApiFailure> {
         Ok(self.claims.lock().get(name).cloned())
     }
 
@@ -105,19 +112,36 @@ impl PodApi for Fakes {
         Ok(class.to_owned())
     }
 
-    async fn token(&self, _: &Pod, _: Option<&str>, _: i64) -> Result<(String, Option<Timestamp>), ApiFailure> {
+    async fn token(
+        &self,
+        _: &Pod,
+        _: Option<&str>,
+        _: i64,
+    ) -> Result<(String, Option<Timestamp>), ApiFailure> {
         Ok(("token".to_owned(), None))
     }
 
-    async fn patch_status(&self, _: &str, _: &str, _: &str, status: &Value) -> Result<(), ApiFailure> {
+    async fn patch_status(
+        &self,
+        _: &str,
+        _: &str,
+        _: &str,
+        status: &Value,
+    ) -> Result<(), ApiFailure> {
         if *self.is_api_down.lock() {
             self.push_log("status failed");
             return Err(ApiFailure::Unavailable("down".to_owned()));
         }
         self.statuses.lock().push(status.clone());
         let state = &status["containerStatuses"][0]["state"];
-        let state = state.as_object().and_then(|state| state.keys().next().cloned()).unwrap_or_default();
-        self.push_log(format!("status {} {state}", status["phase"].as_str().unwrap_or_default()));
+        let state = state
+            .as_object()
+            .and_then(|state| state.keys().next().cloned())
+            .unwrap_or_default();
+        self.push_log(format!(
+            "status {} {state}",
+            status["phase"].as_str().unwrap_or_default()
+        ));
         Ok(())
     }
 
@@ -149,15 +173,22 @@ impl Images for Fakes {
     }
 
     async fn resolve(&self, reference: &str) -> Option<Image> {
-        let origin = if self.is_imported { Origin::Imported } else { Origin::Pulled };
+        let origin = if self.is_imported {
+            Origin::Imported
+        } else {
+            Origin::Pulled
+        };
         let config = ImageConfig {
             entrypoint: vec!["/entry".to_owned()],
             cmd: vec!["cmd".to_owned()],
             volumes: vec!["/../../../../var/lib".to_owned()],
             ..ImageConfig::default()
         };
-        let holder =
-            Credential { registry: "r.example".to_owned(), username: "user".to_owned(), password: "pass".to_owned() };
+        let holder = Credential {
+            registry: "r.example".to_owned(),
+            username: "user".to_owned(),
+            password: "pass".to_owned(),
+        };
         (!reference.starts_with("missing")).then(|| Image {
             id: "sha256:1".to_owned(),
             access: Access::of(reference.starts_with("private").then_some(&holder)),
@@ -202,8 +233,16 @@ impl Containers for Fakes {
 
     async fn start(&self, _: &str, plan: ContainerPlan) -> Result<Started, StartError> {
         self.plans.lock().push(plan.clone());
-        self.push_log(format!("start {} {} {}", plan.name, plan.attempt, plan.argv.join(" ")));
-        Ok(Started { pid: 2, started_at: SystemTime::now() })
+        self.push_log(format!(
+            "start {} {} {}",
+            plan.name,
+            plan.attempt,
+            plan.argv.join(" ")
+        ));
+        Ok(Started {
+            pid: 2,
+            started_at: SystemTime::now(),
+        })
     }
 
     async fn stop(&self, _: &str, container: &str, grace: Duration) -> Result<(), RuntimeError> {
@@ -217,19 +256,30 @@ impl Containers for Fakes {
         pod: CgroupLimits,
         containers: Vec<(String, CgroupLimits)>,
     ) -> Result<(), RuntimeError> {
-        let quotas: Vec<_> = containers.iter().map(|(_, limits)| limits.cpu_quota_us).collect();
+        let quotas: Vec<_> = containers
+            .iter()
+            .map(|(_, limits)| limits.cpu_quota_us)
+            .collect();
         assert_ne!(pod.cpu_quota_us, Some(1_300_000), "a bug");
         self.push_log(format!("resize {:?} {quotas:?}", pod.cpu_quota_us));
         Ok(())
     }
 
-    async fn run(&self, _: &str, container: &str, argv: Vec<String>) -> Result<CommandResult, RuntimeError> {
+    async fn run(
+        &self,
+        _: &str,
+        container: &str,
+        argv: Vec<String>,
+    ) -> Result<CommandResult, RuntimeError> {
         self.push_log(format!("run {container} {}", argv.join(" ")));
         if argv == ["forever"] {
             std::future::pending::<()>().await;
         }
         let code = i32::from(argv == ["false"]);
-        Ok(CommandResult { code, output: b"output".to_vec() })
+        Ok(CommandResult {
+            code,
+            output: b"output".to_vec(),
+        })
     }
 
     async fn remove_container(&self, container: &ContainerKey) -> Result<(), RuntimeError> {
@@ -248,7 +298,10 @@ impl Containers for Fakes {
     }
 
     fn user(&self, _: &[PathBuf], _: &str) -> Result<User, String> {
-        Ok(User { home: Some("/root".to_owned()), ..User::default() })
+        Ok(User {
+            home: Some("/root".to_owned()),
+            ..User::default()
+        })
     }
 }
 
@@ -273,16 +326,28 @@ fn fixture_with(fakes: Fakes, spec: Value) -> Fixture {
     let log = fakes.clone();
     tokio::spawn(async move {
         while let Some(change) = own_pods.recv().await {
-            if let OwnPod::Connected { secured: Some(secured), .. } = change {
+            if let OwnPod::Connected {
+                secured: Some(secured),
+                ..
+            } = change
+            {
                 let refusal = log.rules_refusal.lock().take();
                 log.push_log("rules");
                 secured.send(refusal.map_or(Ok(()), Err)).unwrap();
             }
         }
     });
-    let no_server = tower::service_fn(async |_| Err::<http::Response<kube::client::Body>, _>("no CSI volumes here"));
+    let no_server = tower::service_fn(async |_| {
+        Err::<http::Response<kube::client::Body>, _>("no CSI volumes here")
+    });
     let context = Arc::new(Context {
-        csi: crate::volume::csi::Csi::open(kube::Client::new(no_server, "ns"), fakes.clone(), "node", &files).unwrap(),
+        csi: crate::volume::csi::Csi::open(
+            kube::Client::new(no_server, "ns"),
+            fakes.clone(),
+            "node",
+            &files,
+        )
+        .unwrap(),
         devices: crate::device::Devices::open(&files).unwrap(),
         api: fakes.clone(),
         images: fakes.clone(),
@@ -308,7 +373,13 @@ fn fixture_with(fakes: Fakes, spec: Value) -> Fixture {
         worker.run().await;
         log.push_log("worker ended");
     });
-    Fixture { fakes, inbox, files, pod, _dir: dir }
+    Fixture {
+        fakes,
+        inbox,
+        files,
+        pod,
+        _dir: dir,
+    }
 }
 
 fn fixture(spec: Value) -> Fixture {
@@ -319,16 +390,31 @@ impl Fixture {
     /// Reports the exit of the latest container that was started.
     async fn exit(&self, code: i32) {
         let plan = self.fakes.plans.lock().last().cloned().unwrap();
-        let container = ContainerKey { pod_uid: "u1".to_owned(), name: plan.name, attempt: plan.attempt, id: plan.id };
-        let exit =
-            Exit { code, signal: None, oom: false, started_at: SystemTime::now(), finished_at: SystemTime::now() };
-        self.inbox.send(Message::Exited { container, exit }).await.unwrap();
+        let container = ContainerKey {
+            pod_uid: "u1".to_owned(),
+            name: plan.name,
+            attempt: plan.attempt,
+            id: plan.id,
+        };
+        let exit = Exit {
+            code,
+            signal: None,
+            oom: false,
+            started_at: SystemTime::now(),
+            finished_at: SystemTime::now(),
+        };
+        self.inbox
+            .send(Message::Exited { container, exit })
+            .await
+            .unwrap();
     }
 
     async fn delete(&self) {
         let mut pod = (*self.pod).clone();
         pod.metadata.deletion_timestamp =
-            Some(k8s_openapi::apimachinery::pkg::apis::meta::v1::Time(Timestamp::now() + Duration::from_secs(30)));
+            Some(k8s_openapi::apimachinery::pkg::apis::meta::v1::Time(
+                Timestamp::now() + Duration::from_secs(30),
+            ));
         pod.metadata.deletion_grace_period_seconds = Some(30);
         self.inbox.send(Message::Pod(Arc::new(pod))).await.unwrap();
     }
@@ -344,14 +430,22 @@ async fn an_exit_is_reported_to_the_api_before_it_is_acknowledged() {
     fixture.fakes.wait_for("status Running running").await;
     {
         let plans = fixture.fakes.plans.lock();
-        assert_eq!(plans[0].argv, ["printenv", "HOSTNAME", "tcp://10.96.0.1:443"]);
+        assert_eq!(
+            plans[0].argv,
+            ["printenv", "HOSTNAME", "tcp://10.96.0.1:443"]
+        );
         assert!(
-            plans[0].env.contains(&"HOSTNAME=p".to_owned()) && plans[0].env.contains(&"HOME=/root".to_owned()),
+            plans[0].env.contains(&"HOSTNAME=p".to_owned())
+                && plans[0].env.contains(&"HOME=/root".to_owned()),
             "{:?}",
             plans[0].env
         );
         // An image's `VOLUME` must not cause any copy or mount (CVE-2022-23648).
-        let targets: Vec<_> = plans[0].mounts.iter().map(|mount| mount.destination.to_str().unwrap()).collect();
+        let targets: Vec<_> = plans[0]
+            .mounts
+            .iter()
+            .map(|mount| mount.destination.to_str().unwrap())
+            .collect();
         assert_eq!(targets, ["/etc/hosts", "/etc/resolv.conf", "/etc/hostname"]);
     }
     let hosts = std::fs::read_to_string(fixture.files.hosts("u1")).unwrap();
@@ -363,7 +457,11 @@ async fn an_exit_is_reported_to_the_api_before_it_is_acknowledged() {
         fixture.fakes.index_of("ack c 0"),
         fixture.fakes.index_of("remove sandbox"),
     );
-    assert!(reported < acked && reported < removed, "{}", fixture.fakes.log());
+    assert!(
+        reported < acked && reported < removed,
+        "{}",
+        fixture.fakes.log()
+    );
     fixture.delete().await;
     fixture.fakes.wait_for("worker ended").await;
     assert!(fixture.fakes.index_of("delete u1") > removed);
@@ -376,9 +474,13 @@ async fn containers_start_when_the_rules_for_their_pod_are_in_force() {
     *fakes.rules_refusal.lock() = Some("cannot enforce".to_owned());
     let fixture = fixture_with(fakes, debian("Never"));
     fixture.fakes.wait_for("start c 0").await;
-    let order = ["sandbox", "rules", "remove sandbox", "start c 0"].map(|line| fixture.fakes.index_of(line));
+    let order = ["sandbox", "rules", "remove sandbox", "start c 0"]
+        .map(|line| fixture.fakes.index_of(line));
     assert!(order.is_sorted(), "{}", fixture.fakes.log());
-    assert!(fixture.fakes.log().contains("cannot enforce"), "in an event");
+    assert!(
+        fixture.fakes.log().contains("cannot enforce"),
+        "in an event"
+    );
 }
 
 #[tokio::test]
@@ -389,12 +491,19 @@ async fn containers_restart_while_the_api_is_down_but_exits_are_not_acknowledged
     fixture.exit(1).await;
     fixture.fakes.wait_for("start c 1").await;
     fixture.fakes.wait_for("status failed").await;
-    assert!(!fixture.fakes.log().contains("ack"), "{}", fixture.fakes.log());
+    assert!(
+        !fixture.fakes.log().contains("ack"),
+        "{}",
+        fixture.fakes.log()
+    );
     *fixture.fakes.is_api_down.lock() = false;
     fixture.fakes.wait_for("ack c 0").await;
     let last = fixture.fakes.statuses.lock().last().cloned().unwrap();
     assert_eq!(last["containerStatuses"][0]["restartCount"], 1);
-    assert_eq!(last["containerStatuses"][0]["lastState"]["terminated"]["exitCode"], 1);
+    assert_eq!(
+        last["containerStatuses"][0]["lastState"]["terminated"]["exitCode"],
+        1
+    );
 }
 
 #[tokio::test]
@@ -414,7 +523,11 @@ async fn a_failed_status_update_is_retried() {
 async fn a_termination_message_is_kept_until_the_api_has_the_exit() {
     let fixture = fixture(debian("Never"));
     fixture.fakes.wait_for("status Running running").await;
-    let file = fixture.fakes.plans.lock()[0].termination_log.clone().unwrap().host_path;
+    let file = fixture.fakes.plans.lock()[0]
+        .termination_log
+        .clone()
+        .unwrap()
+        .host_path;
     std::fs::create_dir_all(file.parent().unwrap()).unwrap();
     std::fs::write(&file, "bye").unwrap();
     *fixture.fakes.is_api_down.lock() = true;
@@ -424,7 +537,10 @@ async fn a_termination_message_is_kept_until_the_api_has_the_exit() {
     *fixture.fakes.is_api_down.lock() = false;
     fixture.fakes.wait_for("remove c").await;
     let last = fixture.fakes.statuses.lock().last().cloned().unwrap();
-    assert_eq!(last["containerStatuses"][0]["state"]["terminated"]["message"], "bye");
+    assert_eq!(
+        last["containerStatuses"][0]["state"]["terminated"]["message"],
+        "bye"
+    );
     assert!(!file.exists());
 }
 
@@ -436,10 +552,20 @@ async fn deletion_stops_the_container_and_then_removes_the_pod() {
     fixture.fakes.wait_for("stop c").await;
     fixture.exit(143).await;
     fixture.fakes.wait_for("worker ended").await;
-    let order = ["event Killing: Stopping container c", "stop c", "ack c 0", "delete u1", "worker ended"];
+    let order = [
+        "event Killing: Stopping container c",
+        "stop c",
+        "ack c 0",
+        "delete u1",
+        "worker ended",
+    ];
     let indexes = order.map(|text| fixture.fakes.index_of(text));
     assert!(indexes.is_sorted(), "{}", fixture.fakes.log());
-    assert!(fixture.fakes.index_of("remove sandbox") < fixture.fakes.index_of("delete u1"), "{}", fixture.fakes.log());
+    assert!(
+        fixture.fakes.index_of("remove sandbox") < fixture.fakes.index_of("delete u1"),
+        "{}",
+        fixture.fakes.log()
+    );
 }
 
 #[tokio::test]
@@ -450,26 +576,51 @@ async fn a_pod_that_no_longer_exists_is_stopped_without_deleting_it() {
     fixture.fakes.wait_for("stop c 1").await;
     fixture.exit(137).await;
     fixture.fakes.wait_for("worker ended").await;
-    assert!(!fixture.fakes.log().contains("delete u1"), "{}", fixture.fakes.log());
+    assert!(
+        !fixture.fakes.log().contains("delete u1"),
+        "{}",
+        fixture.fakes.log()
+    );
 }
 
 #[tokio::test]
 async fn an_imported_image_satisfies_always_while_the_registry_is_unreachable() {
     let spec = json!({"containers": [{"name": "c", "image": "debian"}]});
-    let imported = fixture_with(Fakes { is_imported: true, ..Fakes::default() }, spec.clone());
+    let imported = fixture_with(
+        Fakes {
+            is_imported: true,
+            ..Fakes::default()
+        },
+        spec.clone(),
+    );
     imported.fakes.wait_for("start c 0 /entry cmd").await;
     assert!(imported.fakes.log().contains("pull debian"));
     let pulled = fixture(spec);
-    pulled.fakes.wait_for("event Failed: Failed to pull image \"debian\": no such host").await;
-    pulled.fakes.wait_for("event Failed: Error: ErrImagePull").await;
-    assert!(!pulled.fakes.log().contains("start"), "{}", pulled.fakes.log());
+    pulled
+        .fakes
+        .wait_for("event Failed: Failed to pull image \"debian\": no such host")
+        .await;
+    pulled
+        .fakes
+        .wait_for("event Failed: Error: ErrImagePull")
+        .await;
+    assert!(
+        !pulled.fakes.log().contains("start"),
+        "{}",
+        pulled.fakes.log()
+    );
 }
 
 #[tokio::test]
 async fn invalid_and_missing_images_are_reported() {
     let invalid = fixture(json!({"containers": [{"name": "c", "image": "not a name"}]}));
-    invalid.fakes.wait_for("event Failed: Error: InvalidImageName").await;
-    let never = fixture(json!({"containers": [{"name": "c", "image": "missing", "imagePullPolicy": "Never"}]}));
+    invalid
+        .fakes
+        .wait_for("event Failed: Error: InvalidImageName")
+        .await;
+    let never = fixture(
+        json!({"containers": [{"name": "c", "image": "missing", "imagePullPolicy": "Never"}]}),
+    );
     never
         .fakes
         .wait_for("event ErrImageNeverPull: Container image \"missing\" is not present with pull policy of Never")
@@ -485,11 +636,18 @@ async fn a_pod_waits_for_a_missing_config_map() {
         .fakes
         .wait_for("event FailedMount: MountVolume.SetUp failed for volume \"v\" : configmap \"m\" not found")
         .await;
-    assert!(!fixture.fakes.log().contains("start"), "{}", fixture.fakes.log());
+    assert!(
+        !fixture.fakes.log().contains("start"),
+        "{}",
+        fixture.fakes.log()
+    );
     let map: ConfigMap = serde_json::from_value(json!({"data": {"k": "v"}})).unwrap();
     fixture.fakes.config_maps.lock().insert("m".to_owned(), map);
     fixture.fakes.wait_for("start c 0").await;
-    let path = fixture.files.volume_dir("u1", "kubernetes.io~configmap", "v").join("k");
+    let path = fixture
+        .files
+        .volume_dir("u1", "kubernetes.io~configmap", "v")
+        .join("k");
     assert_eq!(std::fs::read_to_string(path).unwrap(), "v");
 }
 
@@ -501,23 +659,47 @@ async fn a_claims_volume_is_mounted_once_the_claim_is_bound() {
                       "volumes": [{"name": "v", "persistentVolumeClaim": source}]});
     let fixture = fixture(spec);
     let failed = "event FailedMount: MountVolume.SetUp failed for volume \"v\" : error processing PVC ns/disk: ";
-    fixture.fakes.wait_for(&format!("{failed}persistentvolumeclaim \"disk\" not found")).await;
+    fixture
+        .fakes
+        .wait_for(&format!("{failed}persistentvolumeclaim \"disk\" not found"))
+        .await;
     let claim = |annotations: Value| {
         let claim = json!({"metadata": {"uid": "u", "annotations": annotations}, "spec": {"volumeName": "pvc-u"}});
         serde_json::from_value(claim).unwrap()
     };
-    fixture.fakes.claims.lock().insert("disk".to_owned(), claim(json!({})));
-    fixture.fakes.wait_for(&format!("{failed}PVC is not bound")).await;
+    fixture
+        .fakes
+        .claims
+        .lock()
+        .insert("disk".to_owned(), claim(json!({})));
+    fixture
+        .fakes
+        .wait_for(&format!("{failed}PVC is not bound"))
+        .await;
 
     fixture.files.make_directories().unwrap();
     let path = fixture.files.persistent_dir().join("pvc-u");
     let volume = json!({"metadata": {"name": "pvc-u"}, "spec": {"claimRef": {"uid": "u"}, "local": {"path": path}}});
-    fixture.fakes.volumes.lock().insert("pvc-u".to_owned(), serde_json::from_value(volume).unwrap());
-    fixture.fakes.claims.lock().insert("disk".to_owned(), claim(json!({"pv.kubernetes.io/bind-completed": "yes"})));
+    fixture
+        .fakes
+        .volumes
+        .lock()
+        .insert("pvc-u".to_owned(), serde_json::from_value(volume).unwrap());
+    fixture.fakes.claims.lock().insert(
+        "disk".to_owned(),
+        claim(json!({"pv.kubernetes.io/bind-completed": "yes"})),
+    );
     fixture.fakes.wait_for("start c 0").await;
     let plans = fixture.fakes.plans.lock();
-    let mount = plans[0].mounts.iter().find(|mount| mount.destination == Path::new("/v")).unwrap();
-    assert_eq!((&mount.source, mount.read_only), (&MountSource::Bind(path.clone()), true));
+    let mount = plans[0]
+        .mounts
+        .iter()
+        .find(|mount| mount.destination == Path::new("/v"))
+        .unwrap();
+    assert_eq!(
+        (&mount.source, mount.read_only),
+        (&MountSource::Bind(path.clone()), true)
+    );
     assert!(path.is_dir());
 }
 
@@ -526,30 +708,55 @@ async fn a_volume_whose_directory_is_gone_is_not_mounted_until_it_is_back() {
     let used = json!({"name": "pvc-u", "annotations": {"kontiki/used": "true"}});
     for metadata in [used, json!({"name": "made-by-hand"})] {
         let volumes = json!([{"name": "v", "persistentVolumeClaim": {"claimName": "disk"}}]);
-        let fixture = fixture(json!({"containers": [{"name": "c", "image": "debian:12"}], "volumes": volumes}));
+        let fixture = fixture(
+            json!({"containers": [{"name": "c", "image": "debian:12"}], "volumes": volumes}),
+        );
         fixture.files.make_directories().unwrap();
         let name = metadata["name"].as_str().unwrap();
         let path = fixture.files.persistent_dir().join(name);
         let volume = json!({"metadata": metadata, "spec": {"claimRef": {"uid": "u"}, "local": {"path": path}}});
-        fixture.fakes.volumes.lock().insert(name.to_owned(), serde_json::from_value(volume).unwrap());
+        fixture
+            .fakes
+            .volumes
+            .lock()
+            .insert(name.to_owned(), serde_json::from_value(volume).unwrap());
         let bound = json!({"uid": "u", "annotations": {"pv.kubernetes.io/bind-completed": "yes"}});
         let claim = json!({"metadata": bound, "spec": {"volumeName": name}});
-        fixture.fakes.claims.lock().insert("disk".to_owned(), serde_json::from_value(claim).unwrap());
-        fixture.fakes.wait_for(&format!("the volume's directory {} does not exist", path.display())).await;
-        assert!(!path.exists() && !fixture.fakes.log().contains("start c"), "{}", fixture.fakes.log());
+        fixture
+            .fakes
+            .claims
+            .lock()
+            .insert("disk".to_owned(), serde_json::from_value(claim).unwrap());
+        fixture
+            .fakes
+            .wait_for(&format!(
+                "the volume's directory {} does not exist",
+                path.display()
+            ))
+            .await;
+        assert!(
+            !path.exists() && !fixture.fakes.log().contains("start c"),
+            "{}",
+            fixture.fakes.log()
+        );
         std::fs::create_dir(path).unwrap();
         fixture.fakes.wait_for("start c 0").await;
     }
 }
 
-/// CVE-2024-10220, CVE-2025-1767: the kubelet ran git in a directory chosen by the pod, and git ran hooks from there.
+/// CVE-2024-10220, CVE-2025-1767: the kubelet ran git in a directory chosen by the pod, and git ran
+/// hooks from there.
 #[tokio::test]
 async fn volumes_that_would_run_programs_on_the_node_are_not_supported() {
     let git = json!({"repository": "https://git.example/r.git", "revision": "main", "directory": "g/.git"});
     let spec = json!({"containers": [{"name": "c", "image": "debian:12"}], "volumes": [{"name": "v", "gitRepo": git}]});
     let fixture = fixture(spec);
     fixture.fakes.wait_for("event FailedMount: MountVolume.SetUp failed for volume \"v\" : volume \"v\" has a type that this node does not support").await;
-    assert!(!fixture.fakes.log().contains("start"), "{}", fixture.fakes.log());
+    assert!(
+        !fixture.fakes.log().contains("start"),
+        "{}",
+        fixture.fakes.log()
+    );
 }
 
 #[tokio::test]
@@ -560,15 +767,32 @@ async fn a_private_image_is_not_available_to_pods_without_its_credentials() {
     };
     let without_secret = fixture(spec("IfNotPresent"));
     without_secret.fakes.wait_for("pull private:1").await;
-    without_secret.fakes.wait_for("event Failed: Error: ErrImagePull").await;
-    fixture(spec("Never")).fakes.wait_for("event Failed: Error: ErrImageNeverPull").await;
-    let config = json!({"auths": {"r.example": {"username": "user", "password": "pass"}}}).to_string();
+    without_secret
+        .fakes
+        .wait_for("event Failed: Error: ErrImagePull")
+        .await;
+    fixture(spec("Never"))
+        .fakes
+        .wait_for("event Failed: Error: ErrImageNeverPull")
+        .await;
+    let config =
+        json!({"auths": {"r.example": {"username": "user", "password": "pass"}}}).to_string();
     let key = base64::Engine::encode(&base64::engine::general_purpose::STANDARD, config);
     let key = json!({"type": "kubernetes.io/dockerconfigjson", "data": {".dockerconfigjson": key}});
     let secrets = BTreeMap::from([("key".to_owned(), serde_json::from_value(key).unwrap())]);
-    let with_secret = fixture_with(Fakes { secrets: Mutex::new(secrets), ..Fakes::default() }, spec("IfNotPresent"));
+    let with_secret = fixture_with(
+        Fakes {
+            secrets: Mutex::new(secrets),
+            ..Fakes::default()
+        },
+        spec("IfNotPresent"),
+    );
     with_secret.fakes.wait_for("start c 0").await;
-    assert!(!with_secret.fakes.log().contains("pull"), "{}", with_secret.fakes.log());
+    assert!(
+        !with_secret.fakes.log().contains("pull"),
+        "{}",
+        with_secret.fakes.log()
+    );
 }
 
 fn with(container: Value) -> Value {
@@ -585,17 +809,26 @@ fn exec(command: &str) -> Value {
 
 #[tokio::test]
 async fn a_container_is_probed_and_shown_as_running_after_its_post_start_hook() {
-    let fixture = fixture(with(json!({"lifecycle": {"postStart": exec("hook")}, "readinessProbe": exec("probe")})));
+    let fixture = fixture(with(
+        json!({"lifecycle": {"postStart": exec("hook")}, "readinessProbe": exec("probe")}),
+    ));
     fixture.fakes.wait_for("status Running running").await;
     fixture.fakes.wait_for("run c probe").await;
-    let order = ["start c 0", "run c hook", "status Running running"].map(|text| fixture.fakes.index_of(text));
+    let order = ["start c 0", "run c hook", "status Running running"]
+        .map(|text| fixture.fakes.index_of(text));
     assert!(order.is_sorted(), "{}", fixture.fakes.log());
-    assert!(fixture.fakes.index_of("run c hook") < fixture.fakes.index_of("run c probe"), "{}", fixture.fakes.log());
+    assert!(
+        fixture.fakes.index_of("run c hook") < fixture.fakes.index_of("run c probe"),
+        "{}",
+        fixture.fakes.log()
+    );
 }
 
 #[tokio::test]
 async fn failed_hooks_are_reported_and_only_post_start_kills_the_container() {
-    let fixture = fixture(with(json!({"lifecycle": {"postStart": exec("false"), "preStop": exec("false")}})));
+    let fixture = fixture(with(
+        json!({"lifecycle": {"postStart": exec("false"), "preStop": exec("false")}}),
+    ));
     fixture.fakes.wait_for("stop c").await;
     let events = [
         "event FailedPostStartHook: PostStartHook failed",
@@ -611,14 +844,21 @@ async fn failed_hooks_are_reported_and_only_post_start_kills_the_container() {
 async fn failed_exec_probes_are_reported_with_their_output() {
     let probe = |command: &str| {
         let mut probe = exec(command);
-        (probe["failureThreshold"], probe["terminationGracePeriodSeconds"]) = (json!(1), json!(3));
+        (
+            probe["failureThreshold"],
+            probe["terminationGracePeriodSeconds"],
+        ) = (json!(1), json!(3));
         probe
     };
     let failing = fixture(with(json!({"livenessProbe": probe("false")})));
     failing.fakes.wait_for("stop c 3").await;
-    failing.fakes.wait_for("event Unhealthy: Liveness probe failed: output").await;
+    failing
+        .fakes
+        .wait_for("event Unhealthy: Liveness probe failed: output")
+        .await;
     let hanging = fixture(with(json!({"startupProbe": probe("forever")})));
-    let expected = "event Unhealthy: Startup probe failed: command timed out: \"forever\" timed out after 1s";
+    let expected =
+        "event Unhealthy: Startup probe failed: command timed out: \"forever\" timed out after 1s";
     hanging.fakes.wait_for(expected).await;
     hanging.fakes.wait_for("stop c 3").await;
 }
@@ -627,15 +867,24 @@ async fn failed_exec_probes_are_reported_with_their_output() {
 async fn after_a_panic_a_pod_runs_until_it_ends_and_can_be_deleted() {
     let with_cpu = |cpu: &str| {
         let mut spec = debian("Always");
-        spec["containers"][0]["resources"] = json!({"limits": {"cpu": cpu}, "requests": {"cpu": cpu}});
+        spec["containers"][0]["resources"] =
+            json!({"limits": {"cpu": cpu}, "requests": {"cpu": cpu}});
         spec
     };
     let fixture = fixture(with_cpu("1"));
     fixture.fakes.wait_for("status Running running").await;
     // The fake runtime panics over this size.
-    fixture.inbox.send(Message::Pod(Arc::new(pod(with_cpu("13"))))).await.unwrap();
+    fixture
+        .inbox
+        .send(Message::Pod(Arc::new(pod(with_cpu("13")))))
+        .await
+        .unwrap();
     fixture.fakes.wait_for("the node agent has hit a bug").await;
-    assert!(!fixture.fakes.log().contains("remove sandbox"), "{}", fixture.fakes.log());
+    assert!(
+        !fixture.fakes.log().contains("remove sandbox"),
+        "{}",
+        fixture.fakes.log()
+    );
     fixture.exit(1).await;
     fixture.fakes.wait_for("status Failed").await;
     assert!(fixture.fakes.index_of("remove sandbox") < fixture.fakes.index_of("status Failed"));

@@ -1,6 +1,9 @@
 //! Prepares a pod's volumes, and refreshes them while it runs.
 
-#![allow(clippy::disallowed_methods, reason = "uses the disk and reads the clock")]
+#![allow(
+    clippy::disallowed_methods,
+    reason = "uses the disk and reads the clock"
+)]
 
 mod image;
 pub(crate) mod metrics;
@@ -49,10 +52,21 @@ pub(crate) fn states(pod: &Pod) -> States {
     volumes_of(pod).iter().map(|_| Mutex::default()).collect()
 }
 
-/// Prepares the volumes that are not ready yet, several at a time. The error is the message of the `FailedMount` Event.
-pub(crate) async fn prepare(context: Arc<Context>, pod: Arc<Pod>, states: States) -> Result<(), String> {
-    for (volumes, states) in volumes_of(&pod).chunks(VOLUMES_AT_ONCE).zip(states.chunks(VOLUMES_AT_ONCE)) {
-        let each = volumes.iter().zip(states).map(|(volume, state)| make_ready(&context, &pod, volume, state));
+/// Prepares the volumes that are not ready yet, several at a time. The error is the message of the
+/// `FailedMount` Event.
+pub(crate) async fn prepare(
+    context: Arc<Context>,
+    pod: Arc<Pod>,
+    states: States,
+) -> Result<(), String> {
+    for (volumes, states) in volumes_of(&pod)
+        .chunks(VOLUMES_AT_ONCE)
+        .zip(states.chunks(VOLUMES_AT_ONCE))
+    {
+        let each = volumes
+            .iter()
+            .zip(states)
+            .map(|(volume, state)| make_ready(&context, &pod, volume, state));
         let failures = Vec::from_iter(join_all(each).await.into_iter().filter_map(Result::err));
         if !failures.is_empty() {
             return Err(failures.join("; "));
@@ -71,10 +85,19 @@ async fn make_ready(
     if state.lock().is_ready && !plan::is_refreshed(volume) {
         return Ok(());
     }
-    let message = |error| format!("MountVolume.SetUp failed for volume \"{}\" : {error}", volume.name);
+    let message = |error| {
+        format!(
+            "MountVolume.SetUp failed for volume \"{}\" : {error}",
+            volume.name
+        )
+    };
     let started = std::time::Instant::now();
     let prepared = prepare_volume(context, pod, volume, state).await;
-    let status = if prepared.is_ok() { "success" } else { "fail-unknown" };
+    let status = if prepared.is_ok() {
+        "success"
+    } else {
+        "fail-unknown"
+    };
     let labels = ["false", "volume_mount", status, metrics::plugin(volume)];
     crate::metrics::STORAGE.observe(labels, started.elapsed().as_secs_f64());
     prepared.map_err(message)?;
@@ -83,7 +106,10 @@ async fn make_ready(
 }
 
 fn volumes_of(pod: &Pod) -> &[Volume] {
-    pod.spec.as_ref().and_then(|spec| spec.volumes.as_deref()).unwrap_or_default()
+    pod.spec
+        .as_ref()
+        .and_then(|spec| spec.volumes.as_deref())
+        .unwrap_or_default()
 }
 
 /// Updates the volumes whose API objects have changed.
@@ -94,32 +120,65 @@ pub(crate) async fn refresh(context: Arc<Context>, pod: Arc<Pod>, states: States
         matches!(place, Some(Place::Path(path) | Place::ReadOnly(path)) if republished.contains(&path))
     };
     let volumes = volumes_of(&pod).iter().zip(&*states);
-    for (volume, state) in volumes.filter(|(volume, _)| plan::is_refreshed(volume) || is_republished(volume)) {
+    for (volume, state) in
+        volumes.filter(|(volume, _)| plan::is_refreshed(volume) || is_republished(volume))
+    {
         if let Err(error) = prepare_volume(&context, &pod, volume, state).await {
-            warn_unless_outage!(pod = pod.metadata.name, volume = volume.name, error, "cannot refresh the volume");
+            warn_unless_outage!(
+                pod = pod.metadata.name,
+                volume = volume.name,
+                error,
+                "cannot refresh the volume"
+            );
         }
     }
 }
 
-/// Creates the directories of the container's `hostPath` volumes that have no type and do not exist. Not with the other
-/// volumes, because an init container may still put a file or a socket there.
-pub(crate) async fn make_missing_host_paths(pod: &Pod, container: &Container) -> Result<(), String> {
-    let is_mounted = |volume: &&Volume| container.volume_mounts.iter().flatten().any(|mount| mount.name == volume.name);
-    let sources = volumes_of(pod).iter().filter(is_mounted).filter_map(|volume| volume.host_path.as_ref());
+/// Creates the directories of the container's `hostPath` volumes that have no type and do not
+/// exist. Not with the other volumes, because an init container may still put a file or a socket
+/// there.
+pub(crate) async fn make_missing_host_paths(
+    pod: &Pod,
+    container: &Container,
+) -> Result<(), String> {
+    let is_mounted = |volume: &&Volume| {
+        container
+            .volume_mounts
+            .iter()
+            .flatten()
+            .any(|mount| mount.name == volume.name)
+    };
+    let sources = volumes_of(pod)
+        .iter()
+        .filter(is_mounted)
+        .filter_map(|volume| volume.host_path.as_ref());
     for source in sources.filter(|source| source.type_.as_deref().is_none_or(str::is_empty)) {
         let path = PathBuf::from(&source.path);
-        blocking(move || disk::make_missing_host_path(&path).map_err(|error| error.to_string())).await?;
+        blocking(move || disk::make_missing_host_path(&path).map_err(|error| error.to_string()))
+            .await?;
     }
     Ok(())
 }
 
 /// Fails if the container mounts an NFS share whose server is away.
-pub(crate) async fn probe_shares(files: &Files, pod: &Pod, container: &Container) -> Result<(), String> {
-    for name in BTreeSet::from_iter(container.volume_mounts.iter().flatten().map(|mount| &mount.name)) {
+pub(crate) async fn probe_shares(
+    files: &Files,
+    pod: &Pod,
+    container: &Container,
+) -> Result<(), String> {
+    for name in BTreeSet::from_iter(
+        container
+            .volume_mounts
+            .iter()
+            .flatten()
+            .map(|mount| &mount.name),
+    ) {
         if let Some(Place::Path(path) | Place::ReadOnly(path)) = place(files, pod, name)
             && path.starts_with(files.shares_dir())
         {
-            Box::pin(nfs::probe(&path)).await.map_err(|error| format!("NFS volume \"{name}\": {error}"))?;
+            Box::pin(nfs::probe(&path))
+                .await
+                .map_err(|error| format!("NFS volume \"{name}\": {error}"))?;
         }
     }
     Ok(())
@@ -127,14 +186,26 @@ pub(crate) async fn probe_shares(files: &Files, pod: &Pod, container: &Container
 
 /// Waits until the pod's NFS and CSI volumes are unmounted.
 pub(crate) async fn unmount(context: &Context, uid: &str) {
-    retry("unmount an NFS share", || Box::pin(nfs::unmount(&context.files, uid))).await;
-    retry("unmount a CSI volume", || Box::pin(context.csi.unmount(uid))).await;
+    retry("unmount an NFS share", || {
+        Box::pin(nfs::unmount(&context.files, uid))
+    })
+    .await;
+    retry("unmount a CSI volume", || {
+        Box::pin(context.csi.unmount(uid))
+    })
+    .await;
 }
 
 /// Locates a volume of the pod on the node.
 pub(crate) fn place(files: &Files, pod: &Pod, name: &str) -> Option<Place> {
     let uid = pod.metadata.uid.as_deref().unwrap_or_default();
-    let volume = pod.spec.as_ref()?.volumes.as_ref()?.iter().find(|volume| volume.name == name)?;
+    let volume = pod
+        .spec
+        .as_ref()?
+        .volumes
+        .as_ref()?
+        .iter()
+        .find(|volume| volume.name == name)?;
     if let Some(source) = &volume.empty_dir {
         return Some(match source.medium.as_deref() {
             Some("Memory") => Place::Memory(name.to_owned()),
@@ -146,7 +217,11 @@ pub(crate) fn place(files: &Files, pod: &Pod, name: &str) -> Option<Place> {
     }
     if let Some(is_read_only) = linked(pod, volume) {
         let path = std::fs::read_link(files.volume_dir(uid, CLAIMS, name)).ok()?;
-        return Some(if is_read_only { Place::ReadOnly(path) } else { Place::Path(path) });
+        return Some(if is_read_only {
+            Place::ReadOnly(path)
+        } else {
+            Place::Path(path)
+        });
     }
     if volume.image.is_some() {
         let layers = std::fs::read(files.volume_dir(uid, IMAGES, name)).ok()?;
@@ -156,7 +231,11 @@ pub(crate) fn place(files: &Files, pod: &Pod, name: &str) -> Option<Place> {
     if is_secret {
         return Some(Place::ReadOnly(files.memory_volume_dir(uid, name)));
     }
-    let plugin = if volume.config_map.is_some() { "kubernetes.io~configmap" } else { "kubernetes.io~downward-api" };
+    let plugin = if volume.config_map.is_some() {
+        "kubernetes.io~configmap"
+    } else {
+        "kubernetes.io~downward-api"
+    };
     plan::is_refreshed(volume).then(|| Place::ReadOnly(files.volume_dir(uid, plugin, name)))
 }
 
@@ -176,19 +255,30 @@ async fn prepare_volume(
     let group = fs_group(pod);
     let place = place(&context.files, pod, &volume.name)
         .ok_or_else(|| plan::VolumeError::Unsupported(volume.name.clone()).to_string())?;
-    let (Place::Path(path) | Place::ReadOnly(path)) = place else { return Ok(()) };
+    let (Place::Path(path) | Place::ReadOnly(path)) = place else {
+        return Ok(());
+    };
     if volume.empty_dir.is_some() {
-        return blocking(move || disk::make_empty_dir(&path, group).map_err(|error| with_path(&path, &error))).await;
+        return blocking(move || {
+            disk::make_empty_dir(&path, group).map_err(|error| with_path(&path, &error))
+        })
+        .await;
     }
     if let Some(source) = &volume.host_path {
         let type_ = source.type_.clone().unwrap_or_default();
-        return blocking(move || disk::prepare_host_path(&path, &type_).map_err(|error| error.to_string())).await;
+        return blocking(move || {
+            disk::prepare_host_path(&path, &type_).map_err(|error| error.to_string())
+        })
+        .await;
     }
     projected::prepare(context, pod, volume, path, state).await
 }
 
 pub(crate) fn fs_group(pod: &Pod) -> Option<u32> {
-    let group = pod.spec.as_ref().and_then(|spec| spec.security_context.as_ref()?.fs_group);
+    let group = pod
+        .spec
+        .as_ref()
+        .and_then(|spec| spec.security_context.as_ref()?.fs_group);
     group.and_then(|group| u32::try_from(group).ok())
 }
 

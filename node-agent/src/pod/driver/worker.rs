@@ -1,10 +1,14 @@
-//! Drives one pod: feeds events to its state machine, executes the steps that it returns, and reports the status to the
-//! API.
+//! Drives one pod: feeds events to its state machine, executes the steps that it returns, and
+//! reports the status to the API.
 //!
-//! Steps run concurrently and their results become inputs. Two orderings prevent data loss: an exit is acknowledged to
-//! the runtime only after the API has it, and a sandbox is removed only after its exits are acknowledged.
+//! Steps run concurrently and their results become inputs. Two orderings prevent data loss: an exit
+//! is acknowledged to the runtime only after the API has it, and a sandbox is removed only after
+//! its exits are acknowledged.
 
-#![allow(clippy::disallowed_methods, reason = "reads the clock and uses the disk")]
+#![allow(
+    clippy::disallowed_methods,
+    reason = "reads the clock and uses the disk"
+)]
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -89,9 +93,16 @@ pub struct Worker {
 }
 
 impl Worker {
-    pub fn new(context: Arc<Context>, machine: Machine, inbox: mpsc::Receiver<Message>, now: Timestamp) -> Self {
+    pub fn new(
+        context: Arc<Context>,
+        machine: Machine,
+        inbox: mpsc::Receiver<Message>,
+        now: Timestamp,
+    ) -> Self {
         let published_status = context.pod_table.insert(machine.pod.clone());
-        context.pod_table.mark(&machine.pod, "seen by the agent", now);
+        context
+            .pod_table
+            .mark(&machine.pod, "seen by the agent", now);
         Self {
             status_sync: StatusSync::for_new_pod(now),
             in_flight: FuturesUnordered::new(),
@@ -109,8 +120,8 @@ impl Worker {
         }
     }
 
-    /// Runs until the pod is removed from node and API. If the inbox closes, returns early and leaves containers
-    /// running.
+    /// Runs until the pod is removed from node and API. If the inbox closes, returns early and
+    /// leaves containers running.
     pub async fn run(mut self) {
         if let Err(panic) = contain_async(self.drive()).await {
             let (context, pod) = (self.context, self.machine.pod.clone());
@@ -131,7 +142,8 @@ impl Worker {
                 break;
             }
 
-            self.evicted.take_if(|_| matches!(self.machine.volumes, Volumes::Removed | Volumes::TornDown));
+            self.evicted
+                .take_if(|_| matches!(self.machine.volumes, Volumes::Removed | Volumes::TornDown));
             self.report_status(now);
             self.start_deferred();
             self.probe();
@@ -154,9 +166,19 @@ impl Worker {
     }
 
     fn wake(&self, timer: Option<Timestamp>, now: Timestamp) -> Duration {
-        let times = [timer, self.status_sync.retry_at(), self.can_refresh().then_some(self.refresh_at)];
-        let first = times.into_iter().flatten().min().map(|at| at.duration_since(now));
-        let wait = first.map_or(Duration::from_secs(3600), |wait| Duration::try_from(wait).unwrap_or_default());
+        let times = [
+            timer,
+            self.status_sync.retry_at(),
+            self.can_refresh().then_some(self.refresh_at),
+        ];
+        let first = times
+            .into_iter()
+            .flatten()
+            .min()
+            .map(|at| at.duration_since(now));
+        let wait = first.map_or(Duration::from_secs(3600), |wait| {
+            Duration::try_from(wait).unwrap_or_default()
+        });
         // Rounds up, because a timer that fires a fraction early would cause a busy loop.
         wait + Duration::from_millis(1)
     }
@@ -172,8 +194,11 @@ impl Worker {
         let now = Timestamp::now();
         match message {
             Message::Pod(pod) => {
-                // For the downward API. As with a kubelet, this also lets users hurry a changed ConfigMap or Secret.
-                if (pod.labels(), pod.annotations()) != (self.machine.pod.labels(), self.machine.pod.annotations()) {
+                // For the downward API. As with a kubelet, this also lets users hurry a changed
+                // ConfigMap or Secret.
+                if (pod.labels(), pod.annotations())
+                    != (self.machine.pod.labels(), self.machine.pod.annotations())
+                {
                     self.refresh_at = now;
                 }
                 self.handle(Input::Pod(pod), now);
@@ -198,9 +223,16 @@ impl Worker {
         };
 
         let spec = self.machine.container_spec(container);
-        let is_fallback = spec.termination_message_policy.as_deref() == Some("FallbackToLogsOnError");
-        let file = self.context.files.termination_log(&key.pod_uid, &key.name, &key.id);
-        let log = self.context.files.log(&self.machine.pod, &key.name, key.attempt);
+        let is_fallback =
+            spec.termination_message_policy.as_deref() == Some("FallbackToLogsOnError");
+        let file = self
+            .context
+            .files
+            .termination_log(&key.pod_uid, &key.name, &key.id);
+        let log = self
+            .context
+            .files
+            .log(&self.machine.pod, &key.name, key.attempt);
 
         self.status_sync.exit_received(key.clone());
         self.in_flight.push(Box::pin(async move {
@@ -221,7 +253,10 @@ impl Worker {
                 started_at: time(exit.started_at),
                 finished_at: time(exit.finished_at).unwrap_or_else(Timestamp::now),
             };
-            Done::Input(Input::Exited { container, termination })
+            Done::Input(Input::Exited {
+                container,
+                termination,
+            })
         }));
     }
 
@@ -237,7 +272,13 @@ impl Worker {
             Done::Image { container, image } => {
                 let image_ref = image_ref(self.machine.container_spec(container), &image);
                 self.images.insert(container, *image);
-                self.handle(Input::ImageReady { container, image: image_ref }, now);
+                self.handle(
+                    Input::ImageReady {
+                        container,
+                        image: image_ref,
+                    },
+                    now,
+                );
             }
             Done::Saved(saved) => {
                 let outcome = self.status_sync.complete(saved, now);
@@ -273,24 +314,36 @@ impl Worker {
             return self.acknowledge(keys);
         }
 
-        let (status, patch) = self.status_sync.compute(&self.machine, &self.context.host_ips, now);
+        let (status, patch) = self
+            .status_sync
+            .compute(&self.machine, &self.context.host_ips, now);
         self.published_status.send_if_modified(|published| {
             let is_new = *published != status;
             *published = status;
             is_new
         });
 
-        let Some(patch) = self.status_sync.begin(patch, now) else { return };
+        let Some(patch) = self.status_sync.begin(patch, now) else {
+            return;
+        };
         let (context, pod) = (self.context.clone(), self.machine.pod.clone());
         self.in_flight.push(Box::pin(async move {
-            let (namespace, uid) = (pod.namespace().unwrap_or_default(), pod.uid().unwrap_or_default());
-            let result = context.api.patch_status(&namespace, &pod.name_any(), &uid, &patch).await;
+            let (namespace, uid) = (
+                pod.namespace().unwrap_or_default(),
+                pod.uid().unwrap_or_default(),
+            );
+            let result = context
+                .api
+                .patch_status(&namespace, &pod.name_any(), &uid, &patch)
+                .await;
             Done::Saved(Saved { patch, result })
         }));
     }
 
     fn start_deferred(&mut self) {
-        if !self.is_refreshing && (self.machine.ending == Some(Ending::Gone) || self.status_sync.is_up_to_date()) {
+        if !self.is_refreshing
+            && (self.machine.ending == Some(Ending::Gone) || self.status_sync.is_up_to_date())
+        {
             for step in std::mem::take(&mut self.deferred) {
                 self.spawn(step);
             }
@@ -301,7 +354,9 @@ impl Worker {
         match step {
             Step::RecordEvent(note) => self.context.api.record(&self.machine.pod, note),
             step @ (Step::RemoveSandbox | Step::Delete) => self.deferred.push(step),
-            step @ (Step::RemoveVolumes | Step::TearDown) if self.is_refreshing => self.deferred.push(step),
+            step @ (Step::RemoveVolumes | Step::TearDown) if self.is_refreshing => {
+                self.deferred.push(step)
+            }
             step => self.spawn(step),
         }
     }
@@ -331,9 +386,19 @@ impl Worker {
             Step::Resize { containers } => self.resize(uid, &containers),
             Step::PostStart { container, attempt } => {
                 let hooks = Hooks::new(context, &self.machine, container);
-                input(async move { Input::PostStartEnded { container, attempt, is_success: hooks.post_start().await } })
+                input(async move {
+                    Input::PostStartEnded {
+                        container,
+                        attempt,
+                        is_success: hooks.post_start().await,
+                    }
+                })
             }
-            Step::PreStop { container, attempt, grace_s } => self.pre_stop(container, attempt, grace_s),
+            Step::PreStop {
+                container,
+                attempt,
+                grace_s,
+            } => self.pre_stop(container, attempt, grace_s),
             Step::Stop { container, grace_s } => self.stop(uid, container, grace_s),
             Step::RemoveSandbox => input(async move {
                 sandbox::remove(&context, &uid).await;
@@ -344,7 +409,12 @@ impl Worker {
                 super::volumes::unmount(&context, &uid).await;
                 let files = context.files.clone();
                 let name = uid.clone();
-                let removed = blocking(move || files.remove_volumes(&name).map_err(|error| error.to_string())).await;
+                let removed = blocking(move || {
+                    files
+                        .remove_volumes(&name)
+                        .map_err(|error| error.to_string())
+                })
+                .await;
                 if let Err(error) = removed {
                     tracing::warn!(pod = uid, error, "cannot remove all volumes of the pod");
                 }
@@ -354,7 +424,9 @@ impl Worker {
                 context.devices.release(&uid).await;
                 super::volumes::unmount(&context, &uid).await;
                 let files = context.files.clone();
-                let removed = blocking(move || files.remove_pod(&pod).map_err(|error| error.to_string())).await;
+                let removed =
+                    blocking(move || files.remove_pod(&pod).map_err(|error| error.to_string()))
+                        .await;
                 if let Err(error) = removed {
                     tracing::warn!(pod = uid, error, "cannot remove all files of the pod");
                 }
@@ -362,7 +434,10 @@ impl Worker {
             }),
             Step::Delete => input(async move {
                 let (namespace, name) = (pod.namespace().unwrap_or_default(), pod.name_any());
-                retry("delete the pod", || context.api.delete(&namespace, &name, &uid)).await;
+                retry("delete the pod", || {
+                    context.api.delete(&namespace, &name, &uid)
+                })
+                .await;
                 Input::Deleted
             }),
         };
@@ -375,15 +450,25 @@ impl Worker {
         let field_path = Some(self.machine.field_path(container));
         Box::pin(async move {
             match ensure_image(&context, &pod, &spec, field_path).await {
-                Ok(image) => Done::Image { container, image: Box::new(image) },
-                Err(none) => Done::Input(Input::ImageFailed { container, reason: none.reason, message: none.message }),
+                Ok(image) => Done::Image {
+                    container,
+                    image: Box::new(image),
+                },
+                Err(none) => Done::Input(Input::ImageFailed {
+                    container,
+                    reason: none.reason,
+                    message: none.message,
+                }),
             }
         })
     }
 
     fn start(&self, container: usize, attempt: u32) -> BoxFuture<'static, Done> {
-        let image =
-            self.images.get(&container).cloned().expect("invariant: the image is found before the container starts");
+        let image = self
+            .images
+            .get(&container)
+            .cloned()
+            .expect("invariant: the image is found before the container starts");
         let start = Start {
             pod: self.machine.pod.clone(),
             spec: self.machine.container_spec(container).clone(),
@@ -397,8 +482,13 @@ impl Worker {
         let context = self.context.clone();
         input(async move {
             if attempt > 0 {
-                let (files, pod, name) = (context.files.clone(), start.pod.clone(), start.spec.name.clone());
-                let _ = tokio::task::spawn_blocking(move || files.prune_logs(&pod, &name, attempt)).await;
+                let (files, pod, name) = (
+                    context.files.clone(),
+                    start.pod.clone(),
+                    start.spec.name.clone(),
+                );
+                let _ = tokio::task::spawn_blocking(move || files.prune_logs(&pod, &name, attempt))
+                    .await;
             }
             start::start(context, start).await
         })
@@ -406,15 +496,21 @@ impl Worker {
 
     fn resize(&self, uid: String, containers: &[usize]) -> BoxFuture<'static, Done> {
         let limits = |container: &usize| {
-            let RunState::Running { container_id, .. } = &self.machine.containers[*container].run else { return None };
-            let amounts = Amounts::of_container(self.machine.spec(), self.machine.container_spec(*container));
+            let RunState::Running { container_id, .. } = &self.machine.containers[*container].run
+            else {
+                return None;
+            };
+            let amounts =
+                Amounts::of_container(self.machine.spec(), self.machine.container_spec(*container));
             Some((container_id.clone(), container_limits(&amounts)))
         };
         let containers = containers.iter().filter_map(limits).collect();
         let (context, pod) = (self.context.clone(), pod_limits(self.machine.spec()));
         input(async move {
             let result = context.containers.resize(&uid, pod, containers).await;
-            Input::Resized { error: result.err().map(|error| error.to_string()) }
+            Input::Resized {
+                error: result.err().map(|error| error.to_string()),
+            }
         })
     }
 
@@ -441,7 +537,13 @@ impl Worker {
         self.machine.volumes == Volumes::Ready
             && !self.is_refreshing
             && self.machine.finished.is_none()
-            && (self.machine.spec().volumes.iter().flatten().any(is_refreshed)
+            && (self
+                .machine
+                .spec()
+                .volumes
+                .iter()
+                .flatten()
+                .any(is_refreshed)
                 || !self.context.csi.republished(&self.machine.pod).is_empty())
     }
 
@@ -452,8 +554,11 @@ impl Worker {
         }
         self.refresh_at = after(now, SignedDuration::from_secs(VOLUME_REFRESH_S));
         self.is_refreshing = true;
-        let refreshing =
-            super::volumes::refresh(self.context.clone(), self.machine.pod.clone(), self.volume_states.clone());
+        let refreshing = super::volumes::refresh(
+            self.context.clone(),
+            self.machine.pod.clone(),
+            self.volume_states.clone(),
+        );
         self.in_flight.push(Box::pin(async move {
             refreshing.await;
             Done::Refreshed
@@ -464,8 +569,9 @@ impl Worker {
     fn probe(&mut self) {
         let running = self.machine.containers.iter().enumerate();
         let running = running.filter(|(_, record)| record.is_up() && self.machine.may_serve());
-        let running: Vec<(usize, u32)> =
-            running.map(|(container, record)| (container, record.attempt.unwrap_or(0))).collect();
+        let running: Vec<(usize, u32)> = running
+            .map(|(container, record)| (container, record.attempt.unwrap_or(0)))
+            .collect();
         self.probes.follow(&running, &self.machine, &self.context);
     }
 }
@@ -473,8 +579,11 @@ impl Worker {
 async fn remove_exited(context: &Context, key: &ContainerKey) -> Result<(), RuntimeError> {
     context.containers.ack(key).await?;
     // Not before: a restarted agent gets an unacknowledged exit again, and reads the message again.
-    let message = context.files.termination_log(&key.pod_uid, &key.name, &key.id);
-    let _ = blocking(move || std::fs::remove_file(message).map_err(|error| error.to_string())).await;
+    let message = context
+        .files
+        .termination_log(&key.pod_uid, &key.name, &key.id);
+    let _ =
+        blocking(move || std::fs::remove_file(message).map_err(|error| error.to_string())).await;
     context.containers.remove_container(key).await
 }
 

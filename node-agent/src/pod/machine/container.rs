@@ -19,8 +19,14 @@ pub struct ImageRef {
 /// The container's state as shown in its status.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RunState {
-    Waiting { reason: &'static str, message: Option<String> },
-    Running { container_id: String, started_at: Timestamp },
+    Waiting {
+        reason: &'static str,
+        message: Option<String>,
+    },
+    Running {
+        container_id: String,
+        started_at: Timestamp,
+    },
     Terminated(Termination),
 }
 
@@ -32,7 +38,8 @@ pub enum Activity {
     Starting,
 }
 
-/// The `postStart` hook of the running instance. Until it has ended, the status shows the container as waiting.
+/// The `postStart` hook of the running instance. Until it has ended, the status shows the container
+/// as waiting.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PostStart {
     /// Or there is none.
@@ -68,8 +75,8 @@ pub struct ContainerRecord {
     /// Since when the spec names another image than the running instance has.
     pub outdated_since: Option<Timestamp>,
     pub user: Option<ContainerUser>,
-    /// Some instance was started since the pod last began with its init containers. Later containers wait only for
-    /// the first start of a sidecar.
+    /// Some instance was started since the pod last began with its init containers. Later
+    /// containers wait only for the first start of a sidecar.
     pub was_started: bool,
     /// Whether the image for the next start is available.
     pub is_image_ready: bool,
@@ -83,11 +90,13 @@ pub struct ContainerRecord {
     pub stopping: Option<Stopping>,
     /// Set if a probe or a resize requires a restart: the grace period for it.
     pub restart_grace_s: Option<i64>,
-    /// The container starts again with a changed spec, whatever its exit code and the pod's restart policy.
+    /// The container starts again with a changed spec, whatever its exit code and the pod's restart
+    /// policy.
     pub restarts_for_update: bool,
     /// What the latest instance has. `None` if a previous agent did not report it.
     pub resources: Option<ResourceRequirements>,
-    /// The pod's own amounts when the instance got its resources. They stand in for limits that it lacks.
+    /// The pod's own amounts when the instance got its resources. They stand in for limits that it
+    /// lacks.
     pub inherited: Amounts,
 }
 
@@ -103,7 +112,10 @@ impl ContainerRecord {
         Self {
             kind,
             name: name.to_owned(),
-            run: RunState::Waiting { reason: "ContainerCreating", message: None },
+            run: RunState::Waiting {
+                reason: "ContainerCreating",
+                message: None,
+            },
             activity: Activity::Idle,
             post_start: PostStart::Ended,
             last: None,
@@ -159,7 +171,8 @@ impl ContainerRecord {
     }
 
     pub fn has_succeeded(&self) -> bool {
-        self.terminated().is_some_and(|termination| termination.exit_code == 0)
+        self.terminated()
+            .is_some_and(|termination| termination.exit_code == 0)
     }
 
     /// Sets the state to waiting. A terminated instance moves to `last`.

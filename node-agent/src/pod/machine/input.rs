@@ -8,8 +8,8 @@ use k8s_openapi::jiff::Timestamp;
 use super::container::ImageFailure;
 use super::stop::seconds_until;
 use super::{
-    Activity, ContainerRecord, Ending, Finished, Input, Machine, Phase, PostStart, RunState, Sandbox, Verdict, Volumes,
-    ephemeral_of,
+    Activity, ContainerRecord, Ending, Finished, Input, Machine, Phase, PostStart, RunState,
+    Sandbox, Verdict, Volumes, ephemeral_of,
 };
 use crate::limits::{GRACE_DEFAULT_S, ORPHAN_GRACE_S};
 use crate::pod::termination::{self, Termination};
@@ -27,8 +27,11 @@ impl Machine {
             Input::Resized { error } => self.on_resized(error, now),
             Input::Rejected { reason, message } => {
                 self.note(None, true, reason, message.clone());
-                self.finished =
-                    Some(Finished { phase: Phase::Failed, reason: Some(reason.to_owned()), message: Some(message) });
+                self.finished = Some(Finished {
+                    phase: Phase::Failed,
+                    reason: Some(reason.to_owned()),
+                    message: Some(message),
+                });
             }
             Input::Evicted(eviction) => self.on_evicted(eviction),
             Input::VolumesReady => {
@@ -48,29 +51,58 @@ impl Machine {
             Input::SandboxFailed { message } => {
                 self.sandbox = Sandbox::Absent;
                 self.sandbox_retry.failed(now);
-                self.note(None, true, "FailedCreatePodSandBox", format!("Failed to create pod sandbox: {message}"));
+                self.note(
+                    None,
+                    true,
+                    "FailedCreatePodSandBox",
+                    format!("Failed to create pod sandbox: {message}"),
+                );
             }
             Input::SandboxRemoved => self.sandbox = Sandbox::Absent,
             Input::SandboxLost => self.on_sandbox_lost(now),
             Input::ImageReady { container, image } => {
                 let record = &mut self.containers[container];
-                (record.activity, record.is_image_ready, record.image_failure) = (Activity::Idle, true, None);
+                (record.activity, record.is_image_ready, record.image_failure) =
+                    (Activity::Idle, true, None);
                 record.image = Some(image);
             }
-            Input::ImageFailed { container, reason, message } => self.on_image_failed(container, reason, message, now),
-            Input::Started { container, attempt, container_id, at, user } => {
+            Input::ImageFailed {
+                container,
+                reason,
+                message,
+            } => self.on_image_failed(container, reason, message, now),
+            Input::Started {
+                container,
+                attempt,
+                container_id,
+                at,
+                user,
+            } => {
                 self.containers[container].user = user;
                 self.on_started(container, attempt, container_id, at)
             }
-            Input::StartFailed { container, attempt, failure } => {
-                self.on_start_failed(container, attempt, failure, now)
+            Input::StartFailed {
+                container,
+                attempt,
+                failure,
+            } => self.on_start_failed(container, attempt, failure, now),
+            Input::PostStartEnded {
+                container,
+                attempt,
+                is_success,
+            } => self.on_post_start_ended(container, attempt, is_success),
+            Input::PreStopEnded { container, attempt } => {
+                self.on_pre_stop_ended(container, attempt)
             }
-            Input::PostStartEnded { container, attempt, is_success } => {
-                self.on_post_start_ended(container, attempt, is_success)
-            }
-            Input::PreStopEnded { container, attempt } => self.on_pre_stop_ended(container, attempt),
-            Input::Exited { container, termination } => self.on_exited(container, termination),
-            Input::Probed { container, attempt, verdict } => self.on_probed(container, attempt, verdict),
+            Input::Exited {
+                container,
+                termination,
+            } => self.on_exited(container, termination),
+            Input::Probed {
+                container,
+                attempt,
+                verdict,
+            } => self.on_probed(container, attempt, verdict),
             Input::VolumesRemoved => self.volumes = Volumes::Removed,
             Input::TornDown => self.volumes = Volumes::TornDown,
             Input::Deleted => self.is_over = true,
@@ -81,33 +113,55 @@ impl Machine {
         let before = std::mem::replace(&mut self.pod, pod);
         let ephemeral = ephemeral_of(self.spec());
         // One that has disappeared may still be running.
-        self.ephemeral.retain(|old| ephemeral.iter().all(|new| new.name != old.name));
+        self.ephemeral
+            .retain(|old| ephemeral.iter().all(|new| new.name != old.name));
         for spec in ephemeral {
             if self.find(&spec.name).is_none() {
-                self.containers.push(ContainerRecord::new(ContainerKind::Ephemeral, &spec.name));
+                self.containers
+                    .push(ContainerRecord::new(ContainerKind::Ephemeral, &spec.name));
             }
             self.ephemeral.push(spec);
         }
         let meta = &self.pod.metadata;
-        let Some(deadline) = &meta.deletion_timestamp else { return };
+        let Some(deadline) = &meta.deletion_timestamp else {
+            return;
+        };
         let is_deleted = self.ending == Some(Ending::Deleted);
-        if is_deleted && before.metadata.deletion_grace_period_seconds == meta.deletion_grace_period_seconds {
+        if is_deleted
+            && before.metadata.deletion_grace_period_seconds == meta.deletion_grace_period_seconds
+        {
             return;
         }
-        let grace_s = meta.deletion_grace_period_seconds.unwrap_or(GRACE_DEFAULT_S);
+        let grace_s = meta
+            .deletion_grace_period_seconds
+            .unwrap_or(GRACE_DEFAULT_S);
         // An agent that was down has missed part of the grace period, but must not extend it.
         let grace_s = seconds_until(deadline.0, now).max(1).min(grace_s);
-        self.stop_grace_s = if is_deleted { self.stop_grace_s.min(grace_s) } else { grace_s };
+        self.stop_grace_s = if is_deleted {
+            self.stop_grace_s.min(grace_s)
+        } else {
+            grace_s
+        };
         if self.ending != Some(Ending::Gone) {
             self.ending = Some(Ending::Deleted);
         }
     }
 
-    fn on_image_failed(&mut self, container: usize, reason: &'static str, message: String, now: Timestamp) {
+    fn on_image_failed(
+        &mut self,
+        container: usize,
+        reason: &'static str,
+        message: String,
+        now: Timestamp,
+    ) {
         let record = &mut self.containers[container];
         record.activity = Activity::Idle;
         record.image_backoff.step(now);
-        record.image_failure = Some(ImageFailure { at: now, reason, message: message.clone() });
+        record.image_failure = Some(ImageFailure {
+            at: now,
+            reason,
+            message: message.clone(),
+        });
         record.wait(reason, Some(message));
         self.note(Some(container), true, "Failed", format!("Error: {reason}"));
     }
@@ -115,19 +169,39 @@ impl Machine {
     fn on_started(&mut self, container: usize, attempt: u32, container_id: String, at: Timestamp) {
         let has_hook = self.post_start_of(container).is_some();
         let name = self.containers[container].name.clone();
-        self.note(Some(container), false, "Created", format!("Created container: {name}"));
-        self.note(Some(container), false, "Started", format!("Started container {name}"));
+        self.note(
+            Some(container),
+            false,
+            "Created",
+            format!("Created container: {name}"),
+        );
+        self.note(
+            Some(container),
+            false,
+            "Started",
+            format!("Started container {name}"),
+        );
         let record = &mut self.containers[container];
         (record.activity, record.restarts_for_update) = (Activity::Idle, false);
         record.start_retry.succeeded();
-        if record.terminated().is_some_and(|termination| termination.attempt == attempt) {
+        if record
+            .terminated()
+            .is_some_and(|termination| termination.attempt == attempt)
+        {
             // The exit was reported before the start.
             return;
         }
         record.last = record.terminated().cloned().or(record.last.take());
-        record.run = RunState::Running { container_id, started_at: at };
+        record.run = RunState::Running {
+            container_id,
+            started_at: at,
+        };
         record.attempt = Some(attempt);
-        record.post_start = if has_hook { PostStart::Due } else { PostStart::Ended };
+        record.post_start = if has_hook {
+            PostStart::Due
+        } else {
+            PostStart::Ended
+        };
         (record.is_started, record.is_ready) = (false, false);
         (record.stopping, record.restart_grace_s) = (None, None);
         if !has_hook {
@@ -138,7 +212,10 @@ impl Machine {
     /// Without probes, a container is ready as soon as it is up.
     fn on_up(&mut self, container: usize) {
         let probes = self.container_spec(container);
-        let (has_startup, has_readiness) = (probes.startup_probe.is_some(), probes.readiness_probe.is_some());
+        let (has_startup, has_readiness) = (
+            probes.startup_probe.is_some(),
+            probes.readiness_probe.is_some(),
+        );
         let record = &mut self.containers[container];
         record.is_started = !has_startup;
         record.was_started |= record.is_started;
@@ -154,13 +231,32 @@ impl Machine {
             record.post_start = PostStart::Ended;
             return self.on_up(container);
         }
-        let grace_s = self.spec().termination_grace_period_seconds.unwrap_or(GRACE_DEFAULT_S);
+        let grace_s = self
+            .spec()
+            .termination_grace_period_seconds
+            .unwrap_or(GRACE_DEFAULT_S);
         self.containers[container].restart_grace_s = Some(grace_s);
-        self.note(Some(container), true, "FailedPostStartHook", "PostStartHook failed".to_owned());
-        self.note(Some(container), false, "Killing", "FailedPostStartHook".to_owned());
+        self.note(
+            Some(container),
+            true,
+            "FailedPostStartHook",
+            "PostStartHook failed".to_owned(),
+        );
+        self.note(
+            Some(container),
+            false,
+            "Killing",
+            "FailedPostStartHook".to_owned(),
+        );
     }
 
-    fn on_start_failed(&mut self, container: usize, attempt: u32, failure: StartFailure, now: Timestamp) {
+    fn on_start_failed(
+        &mut self,
+        container: usize,
+        attempt: u32,
+        failure: StartFailure,
+        now: Timestamp,
+    ) {
         let record = &mut self.containers[container];
         record.activity = Activity::Idle;
         let (reason, message) = match failure {
@@ -172,8 +268,13 @@ impl Machine {
             }
             // Another container may have been first.
             StartFailure::Rejected { .. } if self.finished.is_some() => return,
-            StartFailure::Rejected { reason, message } => return self.handle(Input::Rejected { reason, message }, now),
-            StartFailure::Command { container_id, message } => {
+            StartFailure::Rejected { reason, message } => {
+                return self.handle(Input::Rejected { reason, message }, now);
+            }
+            StartFailure::Command {
+                container_id,
+                message,
+            } => {
                 record.attempt = Some(attempt);
                 record.start_retry.succeeded();
                 record.restarts_for_update = false;
@@ -218,13 +319,19 @@ impl Machine {
             return;
         }
         match verdict {
-            Verdict::Started => (record.is_started, record.was_started, record.is_ready) = (true, true, !has_readiness),
+            Verdict::Started => {
+                (record.is_started, record.was_started, record.is_ready) =
+                    (true, true, !has_readiness)
+            }
             Verdict::Ready => record.is_ready = record.is_started,
             Verdict::NotReady => record.is_ready = false,
             Verdict::Failed { probe, grace_s } => {
                 record.is_ready = false;
                 let name = record.name.clone();
-                let default_s = self.spec().termination_grace_period_seconds.unwrap_or(GRACE_DEFAULT_S);
+                let default_s = self
+                    .spec()
+                    .termination_grace_period_seconds
+                    .unwrap_or(GRACE_DEFAULT_S);
                 self.containers[container].restart_grace_s = Some(grace_s.unwrap_or(default_s));
                 self.note(
                     Some(container),
@@ -240,9 +347,18 @@ impl Machine {
         self.sandbox = Sandbox::Lost;
         for container in 0..self.containers.len() {
             let record = &self.containers[container];
-            let RunState::Running { container_id, started_at } = record.run.clone() else { continue };
+            let RunState::Running {
+                container_id,
+                started_at,
+            } = record.run.clone()
+            else {
+                continue;
+            };
             let attempt = record.attempt.unwrap_or(0);
-            self.on_exited(container, termination::unknown(attempt, container_id, Some(started_at), now));
+            self.on_exited(
+                container,
+                termination::unknown(attempt, container_id, Some(started_at), now),
+            );
         }
         self.initialize_again();
     }

@@ -1,5 +1,5 @@
-//! In-place resizes: gives a pod and its running containers the resources in their spec, or restarts containers if their
-//! policy says so.
+//! In-place resizes: gives a pod and its running containers the resources in their spec, or
+//! restarts containers if their policy says so.
 //!
 //! The agent passes on a changed spec only once the node has room for it.
 
@@ -33,7 +33,10 @@ struct Total {
 
 impl Total {
     fn of(spec: &PodSpec) -> Self {
-        Self { amounts: pod_amounts(spec), reported: reported_total(spec) }
+        Self {
+            amounts: pod_amounts(spec),
+            reported: reported_total(spec),
+        }
     }
 }
 
@@ -49,12 +52,18 @@ struct Target {
 
 impl Resizing {
     pub fn of(spec: &PodSpec) -> Self {
-        Self { pod: Total::of(spec), ..Self::default() }
+        Self {
+            pod: Total::of(spec),
+            ..Self::default()
+        }
     }
 
     /// Starts over with a new sandbox, which has what the spec says.
     pub(super) fn reset(&mut self, spec: &PodSpec) {
-        *self = Self { deferred: self.deferred.take(), ..Self::of(spec) };
+        *self = Self {
+            deferred: self.deferred.take(),
+            ..Self::of(spec)
+        };
     }
 
     pub fn is_in_flight(&self) -> bool {
@@ -67,15 +76,20 @@ impl Machine {
         if !matches!(self.sandbox, Sandbox::Ready) || self.resizing.is_in_flight() {
             return;
         }
-        let different: Vec<usize> =
-            (0..self.containers.len()).filter(|container| self.is_resized(*container)).collect();
+        let different: Vec<usize> = (0..self.containers.len())
+            .filter(|container| self.is_resized(*container))
+            .collect();
         for container in &different {
             if self.must_restart(*container) {
                 self.restart_for_update(*container, "resize requires restart");
             }
         }
         // The pod must not shrink before them.
-        if self.containers.iter().any(|record| record.is_running() && record.restarts_for_update) {
+        if self
+            .containers
+            .iter()
+            .any(|record| record.is_running() && record.restarts_for_update)
+        {
             return;
         }
         if different.is_empty() && !self.is_pod_resized() {
@@ -86,12 +100,22 @@ impl Machine {
             return next.wake_at(until);
         }
         let target = |container: &usize| {
-            let resources = self.container_spec(*container).resources.clone().unwrap_or_default();
+            let resources = self
+                .container_spec(*container)
+                .resources
+                .clone()
+                .unwrap_or_default();
             (*container, self.containers[*container].attempt, resources)
         };
         let containers = different.iter().map(target).collect();
-        self.resizing.in_flight = Some(Target { pod: Total::of(self.spec()), own: self.own_amounts(), containers });
-        next.steps.push(Step::Resize { containers: different });
+        self.resizing.in_flight = Some(Target {
+            pod: Total::of(self.spec()),
+            own: self.own_amounts(),
+            containers,
+        });
+        next.steps.push(Step::Resize {
+            containers: different,
+        });
     }
 
     /// Whether a resize has begun and is not complete.
@@ -102,12 +126,17 @@ impl Machine {
 
     /// Whether the pod's cgroup has other resources than its spec says.
     fn is_pod_resized(&self) -> bool {
-        matches!(self.sandbox, Sandbox::Ready) && pod_amounts(self.spec()) != self.resizing.pod.amounts
+        matches!(self.sandbox, Sandbox::Ready)
+            && pod_amounts(self.spec()) != self.resizing.pod.amounts
     }
 
     /// What the pod as a whole has, or will start with.
     pub(crate) fn total_resources(&self) -> ResourceRequirements {
-        if self.is_pod_resized() { self.resizing.pod.reported.clone() } else { reported_total(self.spec()) }
+        if self.is_pod_resized() {
+            self.resizing.pod.reported.clone()
+        } else {
+            reported_total(self.spec())
+        }
     }
 
     /// `spec.resources`.
@@ -118,7 +147,9 @@ impl Machine {
     /// Whether the container runs with other resources than its spec says.
     pub fn is_resized(&self, container: usize) -> bool {
         let record = &self.containers[container];
-        record.is_running() && record.kind != ContainerKind::Ephemeral && self.present_and_wanted(container).is_some()
+        record.is_running()
+            && record.kind != ContainerKind::Ephemeral
+            && self.present_and_wanted(container).is_some()
     }
 
     fn present_and_wanted(&self, container: usize) -> Option<(Amounts, Amounts)> {
@@ -129,31 +160,52 @@ impl Machine {
     }
 
     fn must_restart(&self, container: usize) -> bool {
-        let Some((present, wanted)) = self.present_and_wanted(container) else { return false };
+        let Some((present, wanted)) = self.present_and_wanted(container) else {
+            return false;
+        };
         let cpu = |amounts: &Amounts| (amounts.cpu_request_milli, amounts.cpu_limit_milli);
         let memory = |amounts: &Amounts| (amounts.memory_request_bytes, amounts.memory_limit_bytes);
-        self.container_spec(container).resize_policy.iter().flatten().any(|policy| {
-            let is_changed = match policy.resource_name.as_str() {
-                "cpu" => cpu(&present) != cpu(&wanted),
-                _ => memory(&present) != memory(&wanted),
-            };
-            is_changed && policy.restart_policy == "RestartContainer"
-        })
+        self.container_spec(container)
+            .resize_policy
+            .iter()
+            .flatten()
+            .any(|policy| {
+                let is_changed = match policy.resource_name.as_str() {
+                    "cpu" => cpu(&present) != cpu(&wanted),
+                    _ => memory(&present) != memory(&wanted),
+                };
+                is_changed && policy.restart_policy == "RestartContainer"
+            })
     }
 
     pub(super) fn on_resize_deferred(&mut self, reason: Option<String>) {
-        if let Some(reason) = reason.as_ref().filter(|reason| self.resizing.deferred.as_ref() != Some(*reason)) {
-            self.note(None, true, "ResizeDeferred", format!("Pod resize Deferred: {reason}"));
+        if let Some(reason) = reason
+            .as_ref()
+            .filter(|reason| self.resizing.deferred.as_ref() != Some(*reason))
+        {
+            self.note(
+                None,
+                true,
+                "ResizeDeferred",
+                format!("Pod resize Deferred: {reason}"),
+            );
         }
         self.resizing.deferred = reason;
     }
 
     pub(super) fn on_resized(&mut self, error: Option<String>, now: Timestamp) {
-        let Some(target) = self.resizing.in_flight.take() else { return };
+        let Some(target) = self.resizing.in_flight.take() else {
+            return;
+        };
         if let Some(error) = error {
             self.resizing.retry.failed(now);
             if self.resizing.error.as_ref() != Some(&error) {
-                self.note(None, true, "ResizeError", format!("Pod resize error: {error}"));
+                self.note(
+                    None,
+                    true,
+                    "ResizeError",
+                    format!("Pod resize error: {error}"),
+                );
             }
             self.resizing.error = Some(error);
             return;
@@ -166,6 +218,11 @@ impl Machine {
                 (record.resources, record.inherited) = (Some(resources), target.own);
             }
         }
-        self.note(None, false, "ResizeCompleted", "Pod resize completed".to_owned());
+        self.note(
+            None,
+            false,
+            "ResizeCompleted",
+            "Pod resize completed".to_owned(),
+        );
     }
 }

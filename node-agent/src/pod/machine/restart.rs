@@ -1,4 +1,5 @@
-//! Why containers start again: their policy, a rule that restarts the whole pod, a new sandbox, or a changed spec.
+//! Why containers start again: their policy, a rule that restarts the whole pod, a new sandbox, or
+//! a changed spec.
 
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 
@@ -9,34 +10,49 @@ use crate::pod::restart::{RestartPolicy, rule_action};
 use crate::pod::termination::Termination;
 use crate::spec::{ContainerKind, containers_of};
 
-/// How long a container keeps running after its image has changed. A kubelet takes about this long to report the stop,
-/// and clients such as the conformance suite expect a pod that they have just patched to be still ready.
+/// How long a container keeps running after its image has changed. A kubelet takes about this long
+/// to report the stop, and clients such as the conformance suite expect a pod that they have just
+/// patched to be still ready.
 const IMAGE_CHANGE_DELAY: SignedDuration = SignedDuration::from_secs(1);
 
 impl Machine {
     /// Whether the container starts again after this end.
     pub(super) fn restarts(&self, record: &ContainerRecord, ended: &Termination) -> bool {
-        let Some((_, spec)) = containers_of(self.spec()).find(|(_, spec)| spec.name == record.name) else {
+        let Some((_, spec)) = containers_of(self.spec()).find(|(_, spec)| spec.name == record.name)
+        else {
             return false;
         };
         record.restarts_for_update
             || self.is_restarting_all()
             || rule_action(spec, ended.exit_code).is_some()
-            || RestartPolicy::of_container(spec).unwrap_or(self.policy).restarts(record.kind, ended.exit_code)
+            || RestartPolicy::of_container(spec)
+                .unwrap_or(self.policy)
+                .restarts(record.kind, ended.exit_code)
     }
 
     /// From the exit that triggers the rule until all other containers have stopped.
     pub fn is_restarting_all(&self) -> bool {
         let records = self.containers.iter().zip(containers_of(self.spec()));
-        let mut actions = records.filter_map(|(record, (_, spec))| rule_action(spec, record.terminated()?.exit_code));
-        self.ending.is_none() && self.finished.is_none() && actions.any(|action| action == "RestartAllContainers")
+        let mut actions = records
+            .filter_map(|(record, (_, spec))| rule_action(spec, record.terminated()?.exit_code));
+        self.ending.is_none()
+            && self.finished.is_none()
+            && actions.any(|action| action == "RestartAllContainers")
     }
 
-    /// Kills the containers, and then starts over with the init containers. Sandbox and volumes stay.
+    /// Kills the containers, and then starts over with the init containers. Sandbox and volumes
+    /// stay.
     pub(super) fn restart_all(&mut self) {
         let is_lasting = |record: &ContainerRecord| record.kind != ContainerKind::Ephemeral;
-        let have_stopped = !self.containers.iter().any(|record| is_lasting(record) && record.is_active());
-        for record in self.containers.iter_mut().filter(|record| is_lasting(record)) {
+        let have_stopped = !self
+            .containers
+            .iter()
+            .any(|record| is_lasting(record) && record.is_active());
+        for record in self
+            .containers
+            .iter_mut()
+            .filter(|record| is_lasting(record))
+        {
             if have_stopped {
                 record.wait("ContainerCreating", None);
                 record.was_started = false;
@@ -46,15 +62,24 @@ impl Machine {
         }
     }
 
-    /// Runs the init containers again in a new sandbox, because they may have configured the one that was lost.
+    /// Runs the init containers again in a new sandbox, because they may have configured the one
+    /// that was lost.
     pub(super) fn initialize_again(&mut self) {
         let has_work = self.containers.iter().any(|record| {
-            record.kind == ContainerKind::Main && record.ended().is_none_or(|ended| self.restarts(record, ended))
+            record.kind == ContainerKind::Main
+                && record
+                    .ended()
+                    .is_none_or(|ended| self.restarts(record, ended))
         });
         if self.ending.is_some() || self.finished.is_some() || self.has_failed_init() || !has_work {
             return;
         }
-        self.note(None, false, "SandboxChanged", "Pod sandbox changed, it will be killed and re-created.".to_owned());
+        self.note(
+            None,
+            false,
+            "SandboxChanged",
+            "Pod sandbox changed, it will be killed and re-created.".to_owned(),
+        );
         for record in &mut self.containers {
             record.was_started = false;
             if record.kind == ContainerKind::Init && record.has_succeeded() {
@@ -66,7 +91,9 @@ impl Machine {
     /// Whether an init container has failed for good.
     pub(super) fn has_failed_init(&self) -> bool {
         self.containers.iter().any(|record| {
-            let ended = record.terminated().filter(|_| record.kind == ContainerKind::Init);
+            let ended = record
+                .terminated()
+                .filter(|_| record.kind == ContainerKind::Init);
             ended.is_some_and(|ended| ended.exit_code != 0 && !self.restarts(record, ended))
         })
     }
@@ -76,17 +103,25 @@ impl Machine {
         for container in 0..self.containers.len() {
             let outdated_since = self.containers[container].outdated_since.take();
             let record = &self.containers[container];
-            let is_changed =
-                record.requested_image.is_some() && record.requested_image != self.container_spec(container).image;
+            let is_changed = record.requested_image.is_some()
+                && record.requested_image != self.container_spec(container).image;
             if !is_changed || record.activity != Activity::Idle {
                 continue;
             }
             let record = &mut self.containers[container];
             if !record.is_running() {
-                (record.requested_image, record.is_image_ready, record.image_failure) = (None, false, None);
-                (record.image_backoff, record.crash_backoff) = (Backoff::default(), Backoff::default());
+                (
+                    record.requested_image,
+                    record.is_image_ready,
+                    record.image_failure,
+                ) = (None, false, None);
+                (record.image_backoff, record.crash_backoff) =
+                    (Backoff::default(), Backoff::default());
             } else if record.kind != ContainerKind::Init {
-                let due = after(*record.outdated_since.insert(outdated_since.unwrap_or(now)), IMAGE_CHANGE_DELAY);
+                let due = after(
+                    *record.outdated_since.insert(outdated_since.unwrap_or(now)),
+                    IMAGE_CHANGE_DELAY,
+                );
                 if now < due {
                     next.wake_at(due);
                 } else {
@@ -97,7 +132,10 @@ impl Machine {
     }
 
     pub(super) fn restart_for_update(&mut self, container: usize, why: &str) {
-        let grace_s = self.spec().termination_grace_period_seconds.unwrap_or(GRACE_DEFAULT_S);
+        let grace_s = self
+            .spec()
+            .termination_grace_period_seconds
+            .unwrap_or(GRACE_DEFAULT_S);
         let record = &mut self.containers[container];
         if !record.restarts_for_update {
             (record.restarts_for_update, record.restart_grace_s) = (true, Some(grace_s));

@@ -1,8 +1,8 @@
 //! Restores a pod's state after a restart of the agent.
 //!
-//! The sources are the last status in the API and the containers that the runtime recovered. A container that runs
-//! according to the status but is unknown to the runtime has exited unobserved. Log files preserve attempt numbers that
-//! both have lost.
+//! The sources are the last status in the API and the containers that the runtime recovered. A
+//! container that runs according to the status but is unknown to the runtime has exited unobserved.
+//! Log files preserve attempt numbers that both have lost.
 
 use k8s_openapi::api::core::v1::{ContainerStateTerminated, ContainerStatus};
 use k8s_openapi::jiff::Timestamp;
@@ -74,7 +74,12 @@ impl Machine {
             self.sandbox = Sandbox::Lost;
         }
         // After a reboot, only the status and the logs show that there was a sandbox.
-        if restored.sandbox_ips.is_none() && self.containers.iter().any(|record| record.attempt.is_some()) {
+        if restored.sandbox_ips.is_none()
+            && self
+                .containers
+                .iter()
+                .any(|record| record.attempt.is_some())
+        {
             self.initialize_again();
         }
     }
@@ -87,26 +92,46 @@ impl Machine {
             Some("Failed") => Some(Phase::Failed),
             _ => None,
         }
-        .map(|phase| Finished { phase, reason: status.reason.clone(), message: status.message.clone() });
-        self.ips = status.pod_ips.iter().flatten().map(|ip| ip.ip.clone()).collect();
+        .map(|phase| Finished {
+            phase,
+            reason: status.reason.clone(),
+            message: status.message.clone(),
+        });
+        self.ips = status
+            .pod_ips
+            .iter()
+            .flatten()
+            .map(|ip| ip.ip.clone())
+            .collect();
         let inherited = self.own_amounts();
         for reported in all_containers(status) {
-            let Some(container) = self.find(&reported.name) else { continue };
+            let Some(container) = self.find(&reported.name) else {
+                continue;
+            };
             let record = &mut self.containers[container];
             let restart_count = u32::try_from(reported.restart_count).unwrap_or(0);
             let state = reported.state.as_ref();
-            let last = reported.last_state.as_ref().and_then(|state| state.terminated.as_ref());
+            let last = reported
+                .last_state
+                .as_ref()
+                .and_then(|state| state.terminated.as_ref());
             record.last = last.map(|last| termination(last, restart_count.saturating_sub(1), now));
             if let Some(ended) = state.and_then(|state| state.terminated.as_ref()) {
                 record.run = RunState::Terminated(termination(ended, restart_count, now));
             } else if let Some(running) = state.and_then(|state| state.running.as_ref()) {
                 let started_at = running.started_at.as_ref().map_or(now, |time| time.0);
-                record.run = RunState::Running { container_id: bare_id(reported), started_at };
+                record.run = RunState::Running {
+                    container_id: bare_id(reported),
+                    started_at,
+                };
             }
             let has_run = reported.container_id.is_some() || record.last.is_some();
             record.attempt = has_run.then_some(restart_count);
-            record.image = Some(ImageRef { name: reported.image.clone(), id: reported.image_id.clone() })
-                .filter(|image| !image.id.is_empty());
+            record.image = Some(ImageRef {
+                name: reported.image.clone(),
+                id: reported.image_id.clone(),
+            })
+            .filter(|image| !image.id.is_empty());
             record.user.clone_from(&reported.user);
             record.resources.clone_from(&reported.resources);
             record.inherited = inherited;
@@ -115,21 +140,39 @@ impl Machine {
         }
     }
 
-    fn restore_container(&mut self, found: &RestoredContainer, is_sandbox_lost: bool, now: Timestamp) {
-        let Some(container) = self.find(&found.name) else { return };
+    fn restore_container(
+        &mut self,
+        found: &RestoredContainer,
+        is_sandbox_lost: bool,
+        now: Timestamp,
+    ) {
+        let Some(container) = self.find(&found.name) else {
+            return;
+        };
         let spec = self.container_spec(container);
-        let (has_startup, has_readiness) = (spec.startup_probe.is_some(), spec.readiness_probe.is_some());
+        let (has_startup, has_readiness) =
+            (spec.startup_probe.is_some(), spec.readiness_probe.is_some());
         let record = &mut self.containers[container];
-        let is_reported =
-            record.terminated().or(record.last.as_ref()).is_some_and(|ended| ended.container_id == found.container_id);
-        if is_reported || record.attempt.is_some_and(|attempt| attempt > found.attempt && record.is_running()) {
+        let is_reported = record
+            .terminated()
+            .or(record.last.as_ref())
+            .is_some_and(|ended| ended.container_id == found.container_id);
+        if is_reported
+            || record
+                .attempt
+                .is_some_and(|attempt| attempt > found.attempt && record.is_running())
+        {
             return;
         }
         record.attempt = Some(record.attempt.unwrap_or(0).max(found.attempt));
         record.last = record.terminated().cloned().or(record.last.take());
         let started_at = found.started_at.unwrap_or(now);
         match found.state {
-            RestoredState::Exited { exit_code, is_oom, finished_at } if is_sandbox_lost => {
+            RestoredState::Exited {
+                exit_code,
+                is_oom,
+                finished_at,
+            } if is_sandbox_lost => {
                 record.run = RunState::Terminated(Termination {
                     attempt: found.attempt,
                     container_id: found.container_id.clone(),
@@ -142,13 +185,17 @@ impl Machine {
                 (record.is_ready, record.is_started) = (false, false);
             }
             RestoredState::Running | RestoredState::Exited { .. } => {
-                // Like a kubelet, the agent does not repeat a `postStart` hook that its own end has interrupted.
-                // Probe results in the status may be those of an earlier instance.
+                // Like a kubelet, the agent does not repeat a `postStart` hook that its own end has
+                // interrupted. Probe results in the status may be those of an earlier instance.
                 let is_same = matches!(&record.run, RunState::Running { container_id, .. } if *container_id == found.container_id);
-                record.run = RunState::Running { container_id: found.container_id.clone(), started_at };
+                record.run = RunState::Running {
+                    container_id: found.container_id.clone(),
+                    started_at,
+                };
                 record.is_started = !has_startup || (is_same && record.is_started);
                 let is_ready = !has_readiness || (is_same && record.is_ready);
-                record.is_ready = record.is_started && is_ready && record.kind != ContainerKind::Ephemeral;
+                record.is_ready =
+                    record.is_started && is_ready && record.kind != ContainerKind::Ephemeral;
             }
             RestoredState::Unknown => {
                 record.run = RunState::Terminated(termination::unknown(
@@ -162,26 +209,42 @@ impl Machine {
         }
     }
 
-    /// The status does not say whether a sidecar was started before its latest crash, but a later container shows it.
+    /// The status does not say whether a sidecar was started before its latest crash, but a later
+    /// container shows it.
     fn restore_progress(&mut self) {
         let mut is_passed = false;
-        for record in self.containers.iter_mut().rev().filter(|record| record.kind != ContainerKind::Ephemeral) {
+        for record in self
+            .containers
+            .iter_mut()
+            .rev()
+            .filter(|record| record.kind != ContainerKind::Ephemeral)
+        {
             record.was_started = record.is_started || is_passed;
-            is_passed |= record.is_running() || (record.kind == ContainerKind::Init && record.has_succeeded());
+            is_passed |= record.is_running()
+                || (record.kind == ContainerKind::Init && record.has_succeeded());
         }
     }
 
     /// Terminates containers that run according to the status but are unknown to the runtime.
     fn terminate_unknown(&mut self, restored: &Restored, now: Timestamp) {
         for record in &mut self.containers {
-            let RunState::Running { container_id, started_at } = &record.run else { continue };
-            let is_known = restored
-                .containers
-                .iter()
-                .any(|found| found.container_id == *container_id && found.state != RestoredState::Unknown);
+            let RunState::Running {
+                container_id,
+                started_at,
+            } = &record.run
+            else {
+                continue;
+            };
+            let is_known = restored.containers.iter().any(|found| {
+                found.container_id == *container_id && found.state != RestoredState::Unknown
+            });
             if !is_known {
-                let ended =
-                    termination::unknown(record.attempt.unwrap_or(0), container_id.clone(), Some(*started_at), now);
+                let ended = termination::unknown(
+                    record.attempt.unwrap_or(0),
+                    container_id.clone(),
+                    Some(*started_at),
+                    now,
+                );
                 record.run = RunState::Terminated(ended);
                 (record.is_ready, record.is_started) = (false, false);
             }
@@ -192,9 +255,17 @@ impl Machine {
 fn termination(reported: &ContainerStateTerminated, attempt: u32, now: Timestamp) -> Termination {
     Termination {
         attempt,
-        container_id: reported.container_id.as_deref().map(strip_scheme).unwrap_or_default().to_owned(),
+        container_id: reported
+            .container_id
+            .as_deref()
+            .map(strip_scheme)
+            .unwrap_or_default()
+            .to_owned(),
         exit_code: reported.exit_code,
-        reason: reported.reason.clone().unwrap_or_else(|| termination::ERROR.to_owned()),
+        reason: reported
+            .reason
+            .clone()
+            .unwrap_or_else(|| termination::ERROR.to_owned()),
         message: reported.message.clone(),
         started_at: reported.started_at.as_ref().map(|time| time.0),
         finished_at: reported.finished_at.as_ref().map_or(now, |time| time.0),
@@ -202,7 +273,12 @@ fn termination(reported: &ContainerStateTerminated, attempt: u32, now: Timestamp
 }
 
 fn bare_id(status: &ContainerStatus) -> String {
-    status.container_id.as_deref().map(strip_scheme).unwrap_or_default().to_owned()
+    status
+        .container_id
+        .as_deref()
+        .map(strip_scheme)
+        .unwrap_or_default()
+        .to_owned()
 }
 
 fn strip_scheme(id: &str) -> &str {

@@ -10,15 +10,18 @@ use crate::pod::termination::DEADLINE_EXCEEDED;
 use crate::spec::ContainerKind;
 
 impl Machine {
-    /// Whether containers can be ready. A deleted pod gets the traffic of Services that have no other. One that the node
-    /// ends has no deletion timestamp, so only its readiness can turn traffic away.
+    /// Whether containers can be ready. A deleted pod gets the traffic of Services that have no
+    /// other. One that the node ends has no deletion timestamp, so only its readiness can turn
+    /// traffic away.
     pub fn may_serve(&self) -> bool {
         self.ending.is_none() || self.pod.metadata.deletion_timestamp.is_some()
     }
 
     /// Enforces `activeDeadlineSeconds`, counted from the pod's start.
     pub(super) fn check_deadline(&mut self, now: Timestamp, next: &mut Next) {
-        let Some(limit_s) = self.spec().active_deadline_seconds else { return };
+        let Some(limit_s) = self.spec().active_deadline_seconds else {
+            return;
+        };
         if self.finished.is_some() || self.ending.is_some() {
             return;
         }
@@ -29,9 +32,15 @@ impl Machine {
         let message = "Pod was active on the node longer than the specified deadline".to_owned();
         self.note(None, false, DEADLINE_EXCEEDED, message.clone());
         self.ending = Some(Ending::Deadline);
-        self.stop_grace_s = self.spec().termination_grace_period_seconds.unwrap_or(self.stop_grace_s);
-        self.finished =
-            Some(Finished { phase: Phase::Failed, reason: Some(DEADLINE_EXCEEDED.to_owned()), message: Some(message) });
+        self.stop_grace_s = self
+            .spec()
+            .termination_grace_period_seconds
+            .unwrap_or(self.stop_grace_s);
+        self.finished = Some(Finished {
+            phase: Phase::Failed,
+            reason: Some(DEADLINE_EXCEEDED.to_owned()),
+            message: Some(message),
+        });
     }
 
     /// Stops the pod, almost at once if the node needs what it uses.
@@ -44,7 +53,10 @@ impl Machine {
             Cause::Pressure | Cause::Limit => (EVICTED, EVICTION_GRACE_S),
             Cause::Shutdown { grace_s } => ("Terminated", grace_s),
         };
-        let own_s = self.spec().termination_grace_period_seconds.filter(|_| self.ending.is_none());
+        let own_s = self
+            .spec()
+            .termination_grace_period_seconds
+            .filter(|_| self.ending.is_none());
         self.stop_grace_s = own_s.unwrap_or(self.stop_grace_s).min(grace_max_s);
         // A pod that is being deleted just ends earlier.
         if self.ending.is_some() {
@@ -53,32 +65,60 @@ impl Machine {
         self.note(None, true, reason, message.clone());
         self.ending = Some(Ending::Evicted);
         self.disruption = (cause != Cause::Limit).then(|| message.clone());
-        self.finished =
-            Some(Finished { phase: Phase::Failed, reason: Some(reason.to_owned()), message: Some(message) });
+        self.finished = Some(Finished {
+            phase: Phase::Failed,
+            reason: Some(reason.to_owned()),
+            message: Some(message),
+        });
     }
 
     /// Sets the terminal phase, once no container is left to run.
     pub(super) fn check_finished(&mut self) {
-        if self.finished.is_some() || self.containers.iter().any(|record| record.kind.is_work() && record.is_active()) {
+        if self.finished.is_some()
+            || self
+                .containers
+                .iter()
+                .any(|record| record.kind.is_work() && record.is_active())
+        {
             return;
         }
         let is_ending = self.ending.is_some();
         let is_failed_init = self.has_failed_init();
-        let mut mains = self.containers.iter().filter(|record| record.kind == ContainerKind::Main);
+        let mut mains = self
+            .containers
+            .iter()
+            .filter(|record| record.kind == ContainerKind::Main);
         let is_done = is_ending
-            || mains.clone().all(|record| record.terminated().is_some_and(|ended| !self.restarts(record, ended)));
+            || mains.clone().all(|record| {
+                record
+                    .terminated()
+                    .is_some_and(|ended| !self.restarts(record, ended))
+            });
         if !is_failed_init && !is_done {
             return;
         }
         let is_success = !is_failed_init && mains.all(super::ContainerRecord::has_succeeded);
-        let phase = if is_success { Phase::Succeeded } else { Phase::Failed };
-        self.finished = Some(Finished { phase, reason: None, message: None });
+        let phase = if is_success {
+            Phase::Succeeded
+        } else {
+            Phase::Failed
+        };
+        self.finished = Some(Finished {
+            phase,
+            reason: None,
+            message: None,
+        });
     }
 
-    /// Stops the containers, then removes the sandbox and the volumes. A finished pod keeps its logs until it is deleted.
+    /// Stops the containers, then removes the sandbox and the volumes. A finished pod keeps its
+    /// logs until it is deleted.
     pub(super) fn shut_down(&mut self, now: Timestamp, next: &mut Next) {
         self.stop_containers(now, next);
-        if self.containers.iter().any(super::ContainerRecord::is_active) {
+        if self
+            .containers
+            .iter()
+            .any(super::ContainerRecord::is_active)
+        {
             return;
         }
         match self.sandbox {

@@ -1,4 +1,5 @@
-//! Starts a pod: prepares volumes, sandbox and images concurrently, then starts the containers in order.
+//! Starts a pod: prepares volumes, sandbox and images concurrently, then starts the containers in
+//! order.
 
 use k8s_openapi::api::core::v1::LifecycleHandler;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
@@ -41,7 +42,9 @@ impl Machine {
             self.restart_all();
         }
         if !self.is_restarting_all() {
-            self.due().into_iter().for_each(|container| self.advance(container, now, next));
+            self.due()
+                .into_iter()
+                .for_each(|container| self.advance(container, now, next));
         }
         self.run_hooks(next);
         self.stop_for_restart(now, next);
@@ -49,8 +52,10 @@ impl Machine {
 
     /// The containers that should be running now.
     fn due(&self) -> Vec<usize> {
-        // Ephemeral containers do not wait for others: they may be there to find out why those do not start.
-        let is_ephemeral = |container: &usize| self.containers[*container].kind == ContainerKind::Ephemeral;
+        // Ephemeral containers do not wait for others: they may be there to find out why those do
+        // not start.
+        let is_ephemeral =
+            |container: &usize| self.containers[*container].kind == ContainerKind::Ephemeral;
         let mut due: Vec<usize> = (0..self.containers.len()).filter(is_ephemeral).collect();
         for (container, record) in self.containers.iter().enumerate() {
             match record.kind {
@@ -78,7 +83,10 @@ impl Machine {
         if record.activity != Activity::Idle || record.is_running() {
             return;
         }
-        if record.terminated().is_some_and(|ended| !self.restarts(record, ended)) {
+        if record
+            .terminated()
+            .is_some_and(|ended| !self.restarts(record, ended))
+        {
             return;
         }
         if self.is_crash_looping(container, now, next) {
@@ -90,60 +98,96 @@ impl Machine {
         if let Some(until) = self.containers[container].start_retry.until(now) {
             return next.wake_at(until);
         }
-        if self.volumes != Volumes::Ready || !matches!(self.sandbox, Sandbox::Ready) || self.awaits_hook(container) {
+        if self.volumes != Volumes::Ready
+            || !matches!(self.sandbox, Sandbox::Ready)
+            || self.awaits_hook(container)
+        {
             return;
         }
         if self.resizing.is_in_flight() {
             return;
         }
-        let resources = self.container_spec(container).resources.clone().unwrap_or_default();
+        let resources = self
+            .container_spec(container)
+            .resources
+            .clone()
+            .unwrap_or_default();
         let inherited = self.own_amounts();
         let record = &mut self.containers[container];
         let attempt = record.attempt.map_or(0, |attempt| attempt + 1);
         (record.resources, record.inherited) = (Some(resources), inherited);
-        if record.ended().is_some() && record.start_retry == Default::default() && !record.restarts_for_update {
+        if record.ended().is_some()
+            && record.start_retry == Default::default()
+            && !record.restarts_for_update
+        {
             record.crash_backoff.step(now);
         }
         record.activity = Activity::Starting;
         next.steps.push(Step::Start { container, attempt });
     }
 
-    /// Whether an earlier container with a `postStart` hook starts for the first time. Service meshes rely on this order:
-    /// the hook of their proxy waits until it is ready.
+    /// Whether an earlier container with a `postStart` hook starts for the first time. Service
+    /// meshes rely on this order: the hook of their proxy waits until it is ready.
     fn awaits_hook(&self, container: usize) -> bool {
         if self.containers[container].kind == ContainerKind::Ephemeral {
             return false;
         }
-        self.containers[..container].iter().enumerate().any(|(earlier, record)| {
-            let is_hook_pending = record.is_running() && !record.is_up() && record.restart_grace_s.is_none();
-            let is_starting = record.activity != Activity::Idle || is_hook_pending;
-            let is_first = record.last.is_none() && record.terminated().is_none();
-            record.kind == ContainerKind::Main && is_starting && is_first && self.post_start_of(earlier).is_some()
-        })
+        self.containers[..container]
+            .iter()
+            .enumerate()
+            .any(|(earlier, record)| {
+                let is_hook_pending =
+                    record.is_running() && !record.is_up() && record.restart_grace_s.is_none();
+                let is_starting = record.activity != Activity::Idle || is_hook_pending;
+                let is_first = record.last.is_none() && record.terminated().is_none();
+                record.kind == ContainerKind::Main
+                    && is_starting
+                    && is_first
+                    && self.post_start_of(earlier).is_some()
+            })
     }
 
     pub fn post_start_of(&self, container: usize) -> Option<&LifecycleHandler> {
-        self.container_spec(container).lifecycle.as_ref()?.post_start.as_ref()
+        self.container_spec(container)
+            .lifecycle
+            .as_ref()?
+            .post_start
+            .as_ref()
     }
 
     fn run_hooks(&mut self, next: &mut Next) {
         for (container, record) in self.containers.iter_mut().enumerate() {
             if record.is_running() && record.post_start == PostStart::Due {
                 record.post_start = PostStart::Running;
-                next.steps.push(Step::PostStart { container, attempt: record.attempt.unwrap_or(0) });
+                next.steps.push(Step::PostStart {
+                    container,
+                    attempt: record.attempt.unwrap_or(0),
+                });
             }
         }
     }
 
-    /// Whether the restart of a container is still delayed. Changes its state from terminated to waiting.
+    /// Whether the restart of a container is still delayed. Changes its state from terminated to
+    /// waiting.
     fn is_crash_looping(&mut self, container: usize, now: Timestamp, next: &mut Next) -> bool {
         let record = &self.containers[container];
-        let Some(ended) = record.ended().filter(|_| !record.restarts_for_update) else { return false };
-        let Some(until) = record.crash_backoff.until(ended.finished_at, now) else { return false };
+        let Some(ended) = record.ended().filter(|_| !record.restarts_for_update) else {
+            return false;
+        };
+        let Some(until) = record.crash_backoff.until(ended.finished_at, now) else {
+            return false;
+        };
         next.wake_at(until);
         if record.terminated().is_some() {
-            let (name, delay, pod) = (record.name.clone(), record.crash_backoff.delay(), full_name(&self.pod));
-            let message = format!("back-off {} restarting failed container={name} pod={pod}", go_duration(delay));
+            let (name, delay, pod) = (
+                record.name.clone(),
+                record.crash_backoff.delay(),
+                full_name(&self.pod),
+            );
+            let message = format!(
+                "back-off {} restarting failed container={name} pod={pod}",
+                go_duration(delay)
+            );
             self.containers[container].wait("CrashLoopBackOff", Some(message));
             self.note(
                 Some(container),
@@ -156,19 +200,33 @@ impl Machine {
     }
 
     fn find_image(&mut self, container: usize, now: Timestamp, next: &mut Next) {
-        let image = self.container_spec(container).image.clone().unwrap_or_default();
+        let image = self
+            .container_spec(container)
+            .image
+            .clone()
+            .unwrap_or_default();
         let record = &mut self.containers[container];
-        let waiting = record
-            .image_failure
-            .as_ref()
-            .and_then(|failure| Some((failure.clone(), record.image_backoff.until(failure.at, now)?)));
+        let waiting = record.image_failure.as_ref().and_then(|failure| {
+            Some((
+                failure.clone(),
+                record.image_backoff.until(failure.at, now)?,
+            ))
+        });
         let Some((failure, until)) = waiting else {
-            (record.activity, record.requested_image) =
-                (Activity::FindingImage, Some(image).filter(|image| !image.is_empty()));
+            (record.activity, record.requested_image) = (
+                Activity::FindingImage,
+                Some(image).filter(|image| !image.is_empty()),
+            );
             return next.steps.push(Step::EnsureImage { container });
         };
         next.wake_at(until);
-        let is_shown_as_error = matches!(record.run, RunState::Waiting { reason: "ErrImagePull", .. });
+        let is_shown_as_error = matches!(
+            record.run,
+            RunState::Waiting {
+                reason: "ErrImagePull",
+                ..
+            }
+        );
         if failure.reason != "ErrImagePull" || !is_shown_as_error {
             return;
         }
@@ -176,9 +234,22 @@ impl Machine {
         if shown_until > now {
             return next.wake_at(shown_until);
         }
-        let message = format!("Back-off pulling image \"{image}\": ErrImagePull: {}", failure.message);
+        let message = format!(
+            "Back-off pulling image \"{image}\": ErrImagePull: {}",
+            failure.message
+        );
         record.wait("ImagePullBackOff", Some(message));
-        self.note(Some(container), false, "BackOff", format!("Back-off pulling image \"{image}\""));
-        self.note(Some(container), true, "Failed", "Error: ImagePullBackOff".to_owned());
+        self.note(
+            Some(container),
+            false,
+            "BackOff",
+            format!("Back-off pulling image \"{image}\""),
+        );
+        self.note(
+            Some(container),
+            true,
+            "Failed",
+            "Error: ImagePullBackOff".to_owned(),
+        );
     }
 }

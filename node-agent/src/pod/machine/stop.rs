@@ -1,4 +1,5 @@
-//! Stops containers: runs each `preStop` hook once, then sends the signal, all within one grace period.
+//! Stops containers: runs each `preStop` hook once, then sends the signal, all within one grace
+//! period.
 
 use k8s_openapi::api::core::v1::LifecycleHandler;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
@@ -9,14 +10,17 @@ use crate::pod::backoff::after;
 use crate::spec::ContainerKind;
 
 impl Machine {
-    /// Runs all hooks at once, but signals sidecars last and in reverse order, because later containers may need them.
+    /// Runs all hooks at once, but signals sidecars last and in reverse order, because later
+    /// containers may need them.
     pub(super) fn stop_containers(&mut self, now: Timestamp, next: &mut Next) {
-        let deadline =
-            after(now, SignedDuration::from_secs(self.stop_grace_s)).min(self.stop_by.unwrap_or(Timestamp::MAX));
+        let deadline = after(now, SignedDuration::from_secs(self.stop_grace_s))
+            .min(self.stop_by.unwrap_or(Timestamp::MAX));
         self.stop_by = Some(deadline);
         let last_active = self.containers.iter().rposition(ContainerRecord::is_active);
-        let is_main_active =
-            self.containers.iter().any(|record| record.kind != ContainerKind::Sidecar && record.is_active());
+        let is_main_active = self
+            .containers
+            .iter()
+            .any(|record| record.kind != ContainerKind::Sidecar && record.is_active());
         let may_serve = self.may_serve();
         for container in (0..self.containers.len()).rev() {
             let record = &mut self.containers[container];
@@ -24,7 +28,8 @@ impl Machine {
                 continue;
             }
             record.is_ready &= may_serve;
-            let is_turn = record.kind != ContainerKind::Sidecar || (!is_main_active && last_active == Some(container));
+            let is_turn = record.kind != ContainerKind::Sidecar
+                || (!is_main_active && last_active == Some(container));
             if record.stopping.is_none() && self.ending != Some(Ending::Gone) {
                 let message = format!("Stopping container {}", record.name);
                 self.note(Some(container), false, "Killing", message);
@@ -37,30 +42,60 @@ impl Machine {
     pub(super) fn stop_for_restart(&mut self, now: Timestamp, next: &mut Next) {
         for container in 0..self.containers.len() {
             let record = &self.containers[container];
-            let Some(grace_s) = record.restart_grace_s.filter(|_| record.is_running()) else { continue };
-            self.begin_stop(container, after(now, SignedDuration::from_secs(grace_s)), now, next);
+            let Some(grace_s) = record.restart_grace_s.filter(|_| record.is_running()) else {
+                continue;
+            };
+            self.begin_stop(
+                container,
+                after(now, SignedDuration::from_secs(grace_s)),
+                now,
+                next,
+            );
             self.signal(container, true, grace_s, now, next);
         }
     }
 
     /// Starts the hook, or only shortens the grace period of a container that is already stopping.
-    fn begin_stop(&mut self, container: usize, deadline: Timestamp, now: Timestamp, next: &mut Next) {
+    fn begin_stop(
+        &mut self,
+        container: usize,
+        deadline: Timestamp,
+        now: Timestamp,
+        next: &mut Next,
+    ) {
         let runs_hook = self.pre_stop_of(container).is_some() && deadline > now;
         let record = &mut self.containers[container];
         if let Some(stopping) = &mut record.stopping {
             stopping.deadline = stopping.deadline.min(deadline);
             return;
         }
-        record.stopping = Some(Stopping { deadline, is_hook_running: runs_hook, issued: None });
+        record.stopping = Some(Stopping {
+            deadline,
+            is_hook_running: runs_hook,
+            issued: None,
+        });
         if runs_hook {
             let (attempt, grace_s) = (record.attempt.unwrap_or(0), seconds_until(deadline, now));
-            next.steps.push(Step::PreStop { container, attempt, grace_s });
+            next.steps.push(Step::PreStop {
+                container,
+                attempt,
+                grace_s,
+            });
         }
     }
 
     /// Waits for the hook and the container's turn, but not beyond the deadline.
-    fn signal(&mut self, container: usize, is_turn: bool, full_grace_s: i64, now: Timestamp, next: &mut Next) {
-        let Some(stopping) = &mut self.containers[container].stopping else { return };
+    fn signal(
+        &mut self,
+        container: usize,
+        is_turn: bool,
+        full_grace_s: i64,
+        now: Timestamp,
+        next: &mut Next,
+    ) {
+        let Some(stopping) = &mut self.containers[container].stopping else {
+            return;
+        };
         if stopping.issued == Some(stopping.deadline) {
             return;
         }
@@ -68,7 +103,8 @@ impl Machine {
             return next.wake_at(stopping.deadline);
         }
         stopping.issued = Some(stopping.deadline);
-        let grace_s = seconds_until(stopping.deadline, now).max(GRACE_AFTER_WAIT_S.min(full_grace_s));
+        let grace_s =
+            seconds_until(stopping.deadline, now).max(GRACE_AFTER_WAIT_S.min(full_grace_s));
         next.steps.push(Step::Stop { container, grace_s });
     }
 
@@ -82,7 +118,11 @@ impl Machine {
     }
 
     fn pre_stop_of(&self, container: usize) -> Option<&LifecycleHandler> {
-        self.container_spec(container).lifecycle.as_ref()?.pre_stop.as_ref()
+        self.container_spec(container)
+            .lifecycle
+            .as_ref()?
+            .pre_stop
+            .as_ref()
     }
 }
 

@@ -22,8 +22,10 @@ fn at(second: i64) -> Timestamp {
 
 fn pod(spec: serde_json::Value) -> Arc<Pod> {
     Arc::new(
-        serde_json::from_value(json!({"metadata": {"name": "p", "namespace": "ns", "uid": "u1"}, "spec": spec}))
-            .unwrap(),
+        serde_json::from_value(
+            json!({"metadata": {"name": "p", "namespace": "ns", "uid": "u1"}, "spec": spec}),
+        )
+        .unwrap(),
     )
 }
 
@@ -40,7 +42,11 @@ struct Replay {
 
 impl Replay {
     fn new(pod: Arc<Pod>) -> Self {
-        let mut replay = Self { machine: Machine::new(pod, at(0)), script: String::new(), starts: 0 };
+        let mut replay = Self {
+            machine: Machine::new(pod, at(0)),
+            script: String::new(),
+            starts: 0,
+        };
         replay.run(0);
         replay
     }
@@ -54,13 +60,16 @@ impl Replay {
         let next = self.machine.next(at(second));
         for step in next.steps {
             let line = match step {
-                Step::RecordEvent(note) => format!("{second}: \"{}: {}\"\n", note.reason, note.message),
+                Step::RecordEvent(note) => {
+                    format!("{second}: \"{}: {}\"\n", note.reason, note.message)
+                }
                 step => format!("{second}: {step:?}\n"),
             };
             self.script.push_str(&line);
         }
         if let Some(wake) = next.wake {
-            self.script.push_str(&format!("{second}: … until {}\n", wake.as_second()));
+            self.script
+                .push_str(&format!("{second}: … until {}\n", wake.as_second()));
         }
         self
     }
@@ -68,14 +77,25 @@ impl Replay {
     /// Volumes, sandbox and the first container's image are ready.
     fn prepared(&mut self, second: i64) -> &mut Self {
         self.see(second, Input::VolumesReady);
-        self.see(second, Input::SandboxReady { ips: vec!["10.1.0.2".into()] });
+        self.see(
+            second,
+            Input::SandboxReady {
+                ips: vec!["10.1.0.2".into()],
+            },
+        );
         self.image(second, 0)
     }
 
     fn image(&mut self, second: i64, container: usize) -> &mut Self {
         self.see(
             second,
-            Input::ImageReady { container, image: ImageRef { name: "debian".into(), id: "sha256:1".into() } },
+            Input::ImageReady {
+                container,
+                image: ImageRef {
+                    name: "debian".into(),
+                    id: "sha256:1".into(),
+                },
+            },
         )
     }
 
@@ -108,13 +128,20 @@ impl Replay {
             started_at: Some(at(second - 1)),
             finished_at: at(second),
         };
-        self.see(second, Input::Exited { container, termination })
+        self.see(
+            second,
+            Input::Exited {
+                container,
+                termination,
+            },
+        )
     }
 
     fn deleted_by_user(&mut self, second: i64, grace_s: i64) -> &mut Self {
         let mut pod = (*self.machine.pod).clone();
-        pod.metadata.deletion_timestamp =
-            Some(k8s_openapi::apimachinery::pkg::apis::meta::v1::Time(at(second + grace_s)));
+        pod.metadata.deletion_timestamp = Some(
+            k8s_openapi::apimachinery::pkg::apis::meta::v1::Time(at(second + grace_s)),
+        );
         pod.metadata.deletion_grace_period_seconds = Some(grace_s);
         self.see(second, Input::Pod(Arc::new(pod)))
     }
@@ -130,13 +157,20 @@ impl Replay {
                     "{}={}{}",
                     condition.type_,
                     condition.status,
-                    condition.reason.as_ref().map(|reason| format!("({reason})")).unwrap_or_default()
+                    condition
+                        .reason
+                        .as_ref()
+                        .map(|reason| format!("({reason})"))
+                        .unwrap_or_default()
                 )
             })
             .collect();
         let mut out = format!("{} {}\n", status.phase.unwrap(), conditions.join(" "));
-        for container in
-            status.init_container_statuses.iter().flatten().chain(status.container_statuses.iter().flatten())
+        for container in status
+            .init_container_statuses
+            .iter()
+            .flatten()
+            .chain(status.container_statuses.iter().flatten())
         {
             let state = serde_json::to_value(&container.state).unwrap();
             let last = container
@@ -184,7 +218,11 @@ fn a_successful_command_completes_the_pod() {
         c {"running":{"startedAt":"1970-01-01T00:00:02Z"}} restarts=0 ready=true
     "#]]
     .assert_eq(&replay.status(2));
-    replay.exited(3, 0, 0, 0).see(3, Input::SandboxRemoved).see(3, Input::VolumesRemoved).script(expect![[r#"
+    replay
+        .exited(3, 0, 0, 0)
+        .see(3, Input::SandboxRemoved)
+        .see(3, Input::VolumesRemoved)
+        .script(expect![[r#"
         3: RemoveSandbox
         3: RemoveVolumes
     "#]]);
@@ -193,7 +231,11 @@ fn a_successful_command_completes_the_pod() {
         c {"terminated":{"containerID":"kontiki://id1","exitCode":0,"finishedAt":"1970-01-01T00:00:03Z","reason":"Completed","startedAt":"1970-01-01T00:00:02Z"}} restarts=0 ready=false
     "#]]
     .assert_eq(&replay.status(3));
-    replay.deleted_by_user(9, 30).see(9, Input::TornDown).see(9, Input::Deleted).script(expect![[r#"
+    replay
+        .deleted_by_user(9, 30)
+        .see(9, Input::TornDown)
+        .see(9, Input::Deleted)
+        .script(expect![[r#"
         9: TearDown
         9: Delete
     "#]]);
@@ -205,7 +247,11 @@ fn a_failing_command_is_restarted_with_backoff() {
     let mut replay = Replay::new(one("Always"));
     replay.prepared(0).started(1, 0, 0);
     replay.script.clear();
-    replay.exited(2, 0, 0, 1).image(2, 0).started(3, 0, 1).exited(4, 0, 1, 1);
+    replay
+        .exited(2, 0, 0, 1)
+        .image(2, 0)
+        .started(3, 0, 1)
+        .exited(4, 0, 1, 1);
     replay.script(expect![[r#"
         2: EnsureImage { container: 0 }
         2: Start { container: 0, attempt: 1 }
@@ -223,7 +269,11 @@ fn a_failing_command_is_restarted_with_backoff() {
         c {"waiting":{"message":"back-off 10s restarting failed container=c pod=p_ns(u1)","reason":"CrashLoopBackOff"}} restarts=1 ready=false last=Some("Error")/1
     "#]]
     .assert_eq(&replay.status(14));
-    replay.image(14, 0).started(15, 0, 2).exited(16, 0, 2, 0).script(expect![[r#"
+    replay
+        .image(14, 0)
+        .started(15, 0, 2)
+        .exited(16, 0, 2, 0)
+        .script(expect![[r#"
         14: Start { container: 0, attempt: 2 }
         15: "Created: Created container: c"
         15: "Started: Started container c"
@@ -236,7 +286,11 @@ fn a_failing_command_is_restarted_with_backoff() {
 fn the_policy_never_fails_the_pod_instead_of_restarting() {
     let mut replay = Replay::new(one("Never"));
     replay.prepared(0).started(1, 0, 0).exited(2, 0, 0, 3);
-    assert!(replay.status(2).starts_with("Failed "), "{}", replay.status(2));
+    assert!(
+        replay.status(2).starts_with("Failed "),
+        "{}",
+        replay.status(2)
+    );
 }
 
 #[test]
@@ -250,7 +304,10 @@ fn a_command_that_does_not_exist_is_a_start_error() {
         Input::StartFailed {
             container: 0,
             attempt: 0,
-            failure: StartFailure::Command { container_id: "id9".into(), message },
+            failure: StartFailure::Command {
+                container_id: "id9".into(),
+                message,
+            },
         },
     );
     replay.script(expect![[r#"
@@ -268,7 +325,14 @@ fn a_command_that_does_not_exist_is_a_start_error() {
 fn an_image_that_cannot_be_pulled_backs_off() {
     let mut replay = Replay::new(one("Always"));
     replay.script.clear();
-    replay.see(0, Input::ImageFailed { container: 0, reason: "ErrImagePull", message: "no such host".into() });
+    replay.see(
+        0,
+        Input::ImageFailed {
+            container: 0,
+            reason: "ErrImagePull",
+            message: "no such host".into(),
+        },
+    );
     assert!(replay.status(0).contains("ErrImagePull"));
     replay.run(2).run(10).script(expect![[r#"
         0: "Failed: Error: ErrImagePull"
@@ -290,9 +354,21 @@ fn init_containers_run_in_sequence_and_sidecars_stop_last() {
     let spec = json!({"restartPolicy": "Never", "initContainers": [{"name": "i"}, {"name": "s", "restartPolicy": "Always"}], "containers": [{"name": "c"}]});
     let mut replay = Replay::new(pod(spec));
     replay.prepared(0).started(1, 0, 0);
-    assert!(replay.status(1).contains("c {\"waiting\":{\"reason\":\"PodInitializing\"}}"), "{}", replay.status(1));
+    assert!(
+        replay
+            .status(1)
+            .contains("c {\"waiting\":{\"reason\":\"PodInitializing\"}}"),
+        "{}",
+        replay.status(1)
+    );
     replay.script.clear();
-    replay.exited(2, 0, 0, 0).image(2, 1).started(3, 1, 0).image(3, 2).started(4, 2, 0).exited(5, 2, 0, 0);
+    replay
+        .exited(2, 0, 0, 0)
+        .image(2, 1)
+        .started(3, 1, 0)
+        .image(3, 2)
+        .started(4, 2, 0)
+        .exited(5, 2, 0, 0);
     replay.script(expect![[r#"
         2: EnsureImage { container: 1 }
         2: Start { container: 1, attempt: 0 }
@@ -305,7 +381,11 @@ fn init_containers_run_in_sequence_and_sidecars_stop_last() {
         5: "Killing: Stopping container s"
         5: Stop { container: 1, grace_s: 30 }
     "#]]);
-    assert!(replay.status(5).starts_with("Succeeded"), "{}", replay.status(5));
+    assert!(
+        replay.status(5).starts_with("Succeeded"),
+        "{}",
+        replay.status(5)
+    );
     replay.exited(6, 1, 0, 143).script(expect![[r#"
         6: RemoveSandbox
     "#]]);
@@ -317,7 +397,11 @@ fn a_failed_init_container_fails_a_pod_that_never_restarts() {
         json!({"restartPolicy": "Never", "initContainers": [{"name": "i"}], "containers": [{"name": "c"}]}),
     ));
     replay.prepared(0).started(1, 0, 0).exited(2, 0, 0, 1);
-    assert!(replay.status(2).starts_with("Failed"), "{}", replay.status(2));
+    assert!(
+        replay.status(2).starts_with("Failed"),
+        "{}",
+        replay.status(2)
+    );
 }
 
 #[test]
@@ -325,7 +409,11 @@ fn a_deletion_can_shorten_the_grace_period() {
     let mut replay = Replay::new(one("Always"));
     replay.prepared(0).started(1, 0, 0);
     replay.script.clear();
-    replay.deleted_by_user(5, 30).run(6).deleted_by_user(7, 2).exited(9, 0, 0, 137);
+    replay
+        .deleted_by_user(5, 30)
+        .run(6)
+        .deleted_by_user(7, 2)
+        .exited(9, 0, 0, 137);
     replay.see(9, Input::SandboxRemoved).see(9, Input::TornDown);
     replay.script(expect![[r#"
         5: "Killing: Stopping container c"
@@ -366,11 +454,17 @@ fn the_deadline_fails_the_pod_and_stops_it() {
         60: Stop { container: 0, grace_s: 5 }
     "#]]);
     let status = status::of(&replay.machine, None, &[], at(60));
-    assert_eq!((status.phase.as_deref(), status.reason.as_deref()), (Some("Failed"), Some("DeadlineExceeded")));
+    assert_eq!(
+        (status.phase.as_deref(), status.reason.as_deref()),
+        (Some("Failed"), Some("DeadlineExceeded"))
+    );
 }
 
 fn evicted(cause: Cause) -> Input {
-    Input::Evicted(Eviction { message: "The node was low on resource: memory. ".to_owned(), cause })
+    Input::Evicted(Eviction {
+        message: "The node was low on resource: memory. ".to_owned(),
+        cause,
+    })
 }
 
 #[test]
@@ -391,10 +485,22 @@ fn an_evicted_pod_fails_and_frees_what_it_used() {
         6: RemoveVolumes
     "#]]);
     let status = status::of(&replay.machine, None, &[], at(6));
-    assert_eq!((status.phase.as_deref(), status.reason.as_deref()), (Some("Failed"), Some("Evicted")));
-    assert!(replay.status(6).contains("DisruptionTarget=True(TerminationByKubelet)"), "{}", replay.status(6));
+    assert_eq!(
+        (status.phase.as_deref(), status.reason.as_deref()),
+        (Some("Failed"), Some("Evicted"))
+    );
+    assert!(
+        replay
+            .status(6)
+            .contains("DisruptionTarget=True(TerminationByKubelet)"),
+        "{}",
+        replay.status(6)
+    );
     // Deleting the pod has to wait for the step in progress.
-    replay.deleted_by_user(7, 30).see(8, Input::VolumesRemoved).script(expect![[r#"
+    replay
+        .deleted_by_user(7, 30)
+        .see(8, Input::VolumesRemoved)
+        .script(expect![[r#"
         8: TearDown
     "#]]);
 }
@@ -404,7 +510,10 @@ fn eviction_hurries_a_pod_that_is_being_deleted() {
     let mut replay = Replay::new(one("Always"));
     replay.prepared(0).started(1, 0, 0).deleted_by_user(2, 30);
     replay.script.clear();
-    replay.see(3, evicted(Cause::Pressure)).exited(4, 0, 0, 143).script(expect![[r#"
+    replay
+        .see(3, evicted(Cause::Pressure))
+        .exited(4, 0, 0, 143)
+        .script(expect![[r#"
         3: Stop { container: 0, grace_s: 1 }
         4: RemoveSandbox
     "#]]);
@@ -413,13 +522,25 @@ fn eviction_hurries_a_pod_that_is_being_deleted() {
 
 #[test]
 fn a_new_sandbox_runs_the_init_containers_again() {
-    let mut replay = Replay::new(pod(json!({"initContainers": [{"name": "i"}], "containers": [{"name": "c"}]})));
-    replay.prepared(0).started(1, 0, 0).exited(2, 0, 0, 0).image(2, 1).started(3, 1, 0);
+    let mut replay = Replay::new(pod(
+        json!({"initContainers": [{"name": "i"}], "containers": [{"name": "c"}]}),
+    ));
+    replay
+        .prepared(0)
+        .started(1, 0, 0)
+        .exited(2, 0, 0, 0)
+        .image(2, 1)
+        .started(3, 1, 0);
     replay.script.clear();
     replay
         .see(9, Input::SandboxLost)
         .see(9, Input::SandboxRemoved)
-        .see(9, Input::SandboxReady { ips: vec!["10.1.0.3".into()] });
+        .see(
+            9,
+            Input::SandboxReady {
+                ips: vec!["10.1.0.3".into()],
+            },
+        );
     replay.script(expect![[r#"
         9: "SandboxChanged: Pod sandbox changed, it will be killed and re-created."
         9: RemoveSandbox
@@ -431,7 +552,11 @@ fn a_new_sandbox_runs_the_init_containers_again() {
 #[test]
 fn a_restarted_agent_adopts_running_containers_and_terminates_unknown_ones() {
     let mut before = Replay::new(pod(json!({"containers": [{"name": "a"}, {"name": "b"}]})));
-    before.prepared(0).image(0, 1).started(1, 0, 0).started(1, 1, 0);
+    before
+        .prepared(0)
+        .image(0, 1)
+        .started(1, 0, 0)
+        .started(1, 1, 0);
     let mut reported = (*before.machine.pod).clone();
     reported.status = Some(status::of(&before.machine, None, &[], at(1)));
     let mut machine = Machine::new(Arc::new(reported), at(100));
@@ -442,10 +567,17 @@ fn a_restarted_agent_adopts_running_containers_and_terminates_unknown_ones() {
         started_at: Some(at(1)),
         state: RestoredState::Running,
     };
-    let restored =
-        Restored { sandbox_ips: Some(vec!["10.1.0.2".into()]), containers: vec![found], ..Restored::default() };
+    let restored = Restored {
+        sandbox_ips: Some(vec!["10.1.0.2".into()]),
+        containers: vec![found],
+        ..Restored::default()
+    };
     machine.restore(&restored, at(100));
-    let after = Replay { machine, script: String::new(), starts: 9 };
+    let after = Replay {
+        machine,
+        script: String::new(),
+        starts: 9,
+    };
     expect![[r#"
         Running PodReadyToStartContainers=True Initialized=True Ready=False(ContainersNotReady) ContainersReady=False(ContainersNotReady) PodScheduled=True
         a {"running":{"startedAt":"1970-01-01T00:00:01Z"}} restarts=0 ready=true
@@ -458,13 +590,22 @@ fn a_restarted_agent_adopts_running_containers_and_terminates_unknown_ones() {
 fn unsatisfied_readiness_gates_are_reported() {
     let spec = json!({"readinessGates": [{"conditionType": "a"}, {"conditionType": "b"}, {"conditionType": "c"}], "containers": [{"name": "c"}]});
     let mut pod = (*pod(spec)).clone();
-    let status = json!({"conditions": [{"type": "b", "status": "False"}, {"type": "c", "status": "True"}]});
+    let status =
+        json!({"conditions": [{"type": "b", "status": "False"}, {"type": "c", "status": "True"}]});
     pod.status = Some(serde_json::from_value(status).unwrap());
     let mut replay = Replay::new(Arc::new(pod));
     replay.prepared(0).started(1, 0, 0);
-    let conditions = status::of(&replay.machine, None, &[], at(1)).conditions.unwrap();
-    let ready = conditions.iter().find(|condition| condition.type_ == "Ready").unwrap();
-    assert_eq!((ready.status.as_str(), ready.reason.as_deref()), ("False", Some("ReadinessGatesNotReady")));
+    let conditions = status::of(&replay.machine, None, &[], at(1))
+        .conditions
+        .unwrap();
+    let ready = conditions
+        .iter()
+        .find(|condition| condition.type_ == "Ready")
+        .unwrap();
+    assert_eq!(
+        (ready.status.as_str(), ready.reason.as_deref()),
+        ("False", Some("ReadinessGatesNotReady"))
+    );
     assert_eq!(
         ready.message.as_deref(),
         Some(
@@ -477,14 +618,20 @@ fn unsatisfied_readiness_gates_are_reported() {
 /// `c` has a `postStart` hook, `d` comes after it.
 fn hooked() -> Arc<Pod> {
     let hook = json!({"postStart": {"exec": {"command": ["wait"]}}});
-    pod(json!({"terminationGracePeriodSeconds": 7, "containers": [{"name": "c", "lifecycle": hook}, {"name": "d"}]}))
+    pod(
+        json!({"terminationGracePeriodSeconds": 7, "containers": [{"name": "c", "lifecycle": hook}, {"name": "d"}]}),
+    )
 }
 
 #[test]
 fn a_container_waits_for_its_post_start_hook_and_later_ones_too() {
     let mut replay = Replay::new(hooked());
     replay.script.clear();
-    replay.prepared(1).image(1, 1).started(2, 0, 0).script(expect![[r#"
+    replay
+        .prepared(1)
+        .image(1, 1)
+        .started(2, 0, 0)
+        .script(expect![[r#"
         1: Start { container: 0, attempt: 0 }
         2: "Created: Created container: c"
         2: "Started: Started container c"
@@ -495,7 +642,16 @@ fn a_container_waits_for_its_post_start_hook_and_later_ones_too() {
         c {"waiting":{"reason":"ContainerCreating"}} restarts=0 ready=false
         d {"waiting":{"reason":"ContainerCreating"}} restarts=0 ready=false
     "#]].assert_eq(&replay.status(2));
-    replay.see(5, Input::PostStartEnded { container: 0, attempt: 0, is_success: true }).started(6, 1, 0);
+    replay
+        .see(
+            5,
+            Input::PostStartEnded {
+                container: 0,
+                attempt: 0,
+                is_success: true,
+            },
+        )
+        .started(6, 1, 0);
     replay.script(expect![[r#"
         5: Start { container: 1, attempt: 0 }
         6: "Created: Created container: d"
@@ -514,7 +670,16 @@ fn a_failed_post_start_hook_restarts_the_container() {
     let mut replay = Replay::new(hooked());
     replay.prepared(1).image(1, 1).started(2, 0, 0);
     replay.script.clear();
-    replay.see(5, Input::PostStartEnded { container: 0, attempt: 0, is_success: false }).exited(6, 0, 0, 137);
+    replay
+        .see(
+            5,
+            Input::PostStartEnded {
+                container: 0,
+                attempt: 0,
+                is_success: false,
+            },
+        )
+        .exited(6, 0, 0, 137);
     replay.script(expect![[r#"
         5: "FailedPostStartHook: PostStartHook failed"
         5: "Killing: FailedPostStartHook"
@@ -529,7 +694,14 @@ fn a_pod_can_be_deleted_while_a_hook_runs() {
     let mut replay = Replay::new(hooked());
     replay.prepared(1).image(1, 1).started(2, 0, 0);
     replay.script.clear();
-    replay.deleted_by_user(3, 30).see(4, Input::PostStartEnded { container: 0, attempt: 0, is_success: false });
+    replay.deleted_by_user(3, 30).see(
+        4,
+        Input::PostStartEnded {
+            container: 0,
+            attempt: 0,
+            is_success: false,
+        },
+    );
     replay.exited(5, 0, 0, 143).script(expect![[r#"
         3: "Killing: Stopping container c"
         3: Stop { container: 0, grace_s: 30 }

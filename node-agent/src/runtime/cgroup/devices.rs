@@ -1,8 +1,8 @@
 //! Device rules for containers: the `devices` controller on cgroup v1, an eBPF program on v2.
 //!
-//! They keep a container with `CAP_MKNOD` from reading the node's disks. A second, independent barrier is that every
-//! file system a container can write to is mounted `nodev`. `mknod` itself is allowed, as in runc, because package
-//! installers use it.
+//! They keep a container with `CAP_MKNOD` from reading the node's disks. A second, independent
+//! barrier is that every file system a container can write to is mounted `nodev`. `mknod` itself is
+//! allowed, as in runc, because package installers use it.
 
 #![allow(clippy::disallowed_methods, reason = "uses the disk")]
 
@@ -48,7 +48,10 @@ impl DeviceRules {
         match (mounts.controllers.get("devices"), &mounts.unified) {
             (Some(root), _) => Self::Controller(root.clone()),
             (None, Some(unified)) => match sys::load_device_program(&program(&[])) {
-                Ok(program) => Self::Program { unified: unified.clone(), program },
+                Ok(program) => Self::Program {
+                    unified: unified.clone(),
+                    program,
+                },
                 Err(error) => Self::Missing(format!("cannot load a device program: {error}")),
             },
             (None, None) => Self::Missing("no devices controller".to_owned()),
@@ -64,8 +67,13 @@ impl DeviceRules {
                 let mut allow = std::fs::File::create(directory.join("devices.allow"))?;
                 rules(more).try_for_each(|rule| allow.write_all(rule.as_bytes()))
             }
-            Self::Program { unified, program: standard } => {
-                let own = (!more.is_empty()).then(|| sys::load_device_program(&program(more))).transpose()?;
+            Self::Program {
+                unified,
+                program: standard,
+            } => {
+                let own = (!more.is_empty())
+                    .then(|| sys::load_device_program(&program(more)))
+                    .transpose()?;
                 let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
                 let cgroup = rustix::fs::open(unified.join(path), flags, Mode::empty())?;
                 sys::attach_device_program(cgroup.as_fd(), own.as_ref().unwrap_or(standard).as_fd())
@@ -75,8 +83,12 @@ impl DeviceRules {
     }
 
     pub(super) fn warning(&self) -> Option<String> {
-        let Self::Missing(reason) = self else { return None };
-        Some(format!("cgroups: {reason}: only the nodev mount option protects devices from containers"))
+        let Self::Missing(reason) = self else {
+            return None;
+        };
+        Some(format!(
+            "cgroups: {reason}: only the nodev mount option protects devices from containers"
+        ))
     }
 }
 
@@ -90,10 +102,14 @@ fn rules(more: &[Device]) -> impl Iterator<Item = String> {
         let (kind, access) = device.letters();
         format!("{kind} {}:{} {access}", device.major, device.minor)
     });
-    ["c *:* m".to_owned(), "b *:* m".to_owned()].into_iter().chain(allowed).chain(more)
+    ["c *:* m".to_owned(), "b *:* m".to_owned()]
+        .into_iter()
+        .chain(allowed)
+        .chain(more)
 }
 
-// Registers. The kernel passes a `struct bpf_cgroup_dev_ctx` in register 1 and reads the result from register 0.
+// Registers. The kernel passes a `struct bpf_cgroup_dev_ctx` in register 1 and reads the result
+// from register 0.
 const RESULT: u8 = 0;
 const CONTEXT: u8 = 1;
 const ACCESS: u8 = 2;
@@ -109,9 +125,20 @@ const WRITE: i32 = 4;
 const BLOCK: i32 = 1;
 const CHARACTER: i32 = 2;
 
-fn instruction(code: u32, destination: u8, source: u8, offset: i16, immediate: i32) -> BpfInstruction {
+fn instruction(
+    code: u32,
+    destination: u8,
+    source: u8,
+    offset: i16,
+    immediate: i32,
+) -> BpfInstruction {
     let code = u8::try_from(code).expect("invariant: opcodes have 8 bits");
-    BpfInstruction { code, registers: destination | source << 4, offset, immediate }
+    BpfInstruction {
+        code,
+        registers: destination | source << 4,
+        offset,
+        immediate,
+    }
 }
 
 /// The same rules as an eBPF program, which returns 1 to allow an access.
@@ -119,20 +146,40 @@ fn program(more: &[Device]) -> Vec<BpfInstruction> {
     const CLASS_ALU64: u32 = 0x07;
     const MOVE: u32 = 0xb0;
     const EXIT: u32 = 0x95;
-    let load =
-        |register, offset| instruction(libc::BPF_LDX | libc::BPF_MEM | libc::BPF_W, register, CONTEXT, offset, 0);
-    let set = |register, value| instruction(CLASS_ALU64 | MOVE | libc::BPF_K, register, 0, 0, value);
+    let load = |register, offset| {
+        instruction(
+            libc::BPF_LDX | libc::BPF_MEM | libc::BPF_W,
+            register,
+            CONTEXT,
+            offset,
+            0,
+        )
+    };
+    let set =
+        |register, value| instruction(CLASS_ALU64 | MOVE | libc::BPF_K, register, 0, 0, value);
     let return_with = |result| [set(RESULT, result), instruction(EXIT, 0, 0, 0, 0)];
     // Skips `count` instructions unless the register equals the value.
     let unless_equal = |register, value, count| {
         const JUMP_NOT_EQUAL: u32 = 0x50;
-        instruction(libc::BPF_JMP | JUMP_NOT_EQUAL | libc::BPF_K, register, 0, count, value)
+        instruction(
+            libc::BPF_JMP | JUMP_NOT_EQUAL | libc::BPF_K,
+            register,
+            0,
+            count,
+            value,
+        )
     };
     // The upper half of the first word is the access, the lower half the device type.
     let mut program = vec![
         load(ACCESS, 0),
         instruction(CLASS_ALU64 | MOVE | libc::BPF_X, KIND, ACCESS, 0, 0),
-        instruction(CLASS_ALU64 | libc::BPF_AND | libc::BPF_K, KIND, 0, 0, 0xffff),
+        instruction(
+            CLASS_ALU64 | libc::BPF_AND | libc::BPF_K,
+            KIND,
+            0,
+            0,
+            0xffff,
+        ),
         instruction(CLASS_ALU64 | libc::BPF_RSH | libc::BPF_K, ACCESS, 0, 0, 16),
         load(MAJOR, 4),
         load(MINOR, 8),
@@ -140,20 +187,35 @@ fn program(more: &[Device]) -> Vec<BpfInstruction> {
     ];
     program.extend(return_with(1));
     for device in more {
-        let denied = if device.may_read { 0 } else { READ } | if device.may_write { 0 } else { WRITE };
+        let denied =
+            if device.may_read { 0 } else { READ } | if device.may_write { 0 } else { WRITE };
         program.extend([
             unless_equal(KIND, if device.is_block { BLOCK } else { CHARACTER }, 5),
             unless_equal(MAJOR, device.major.cast_signed(), 4),
             unless_equal(MINOR, device.minor.cast_signed(), 3),
-            instruction(libc::BPF_JMP | libc::BPF_JSET | libc::BPF_K, ACCESS, 0, 2, denied),
+            instruction(
+                libc::BPF_JMP | libc::BPF_JSET | libc::BPF_K,
+                ACCESS,
+                0,
+                2,
+                denied,
+            ),
         ]);
         program.extend(return_with(1));
     }
-    program.extend([instruction(libc::BPF_JMP | libc::BPF_JEQ | libc::BPF_K, KIND, 0, 2, CHARACTER)]);
+    program.extend([instruction(
+        libc::BPF_JMP | libc::BPF_JEQ | libc::BPF_K,
+        KIND,
+        0,
+        2,
+        CHARACTER,
+    )]);
     program.extend(return_with(0));
     for (major, minor) in ALLOWED {
         match minor {
-            Some(minor) => program.extend([unless_equal(MAJOR, major, 3), unless_equal(MINOR, minor, 2)]),
+            Some(minor) => {
+                program.extend([unless_equal(MAJOR, major, 3), unless_equal(MINOR, minor, 2)])
+            }
             None => program.push(unless_equal(MAJOR, major, 2)),
         }
         program.extend(return_with(1));
@@ -197,8 +259,15 @@ mod tests {
             unified.display(),
             nodes.path().display()
         );
-        let output = Command::new("/bin/busybox").args(["sh", "-c", &script]).output().unwrap();
+        let output = Command::new("/bin/busybox")
+            .args(["sh", "-c", &script])
+            .output()
+            .unwrap();
         std::fs::remove_dir(unified.join(&name)).unwrap();
-        assert_eq!(String::from_utf8_lossy(&output.stdout), "zero\n/dev/null\n/dev/ptmx\n", "{output:?}");
+        assert_eq!(
+            String::from_utf8_lossy(&output.stdout),
+            "zero\n/dev/null\n/dev/ptmx\n",
+            "{output:?}"
+        );
     }
 }

@@ -28,16 +28,25 @@ pub(super) struct Mounts {
 
 impl Mounts {
     pub(super) fn read() -> io::Result<Self> {
-        Ok(Self::parse(&std::fs::read_to_string("/proc/self/mountinfo")?))
+        Ok(Self::parse(&std::fs::read_to_string(
+            "/proc/self/mountinfo",
+        )?))
     }
 
     fn parse(mountinfo: &str) -> Self {
         let mut mounts = Self::default();
         for line in mountinfo.lines() {
-            let Some((left, right)) = line.split_once(" - ") else { continue };
-            let Some(mount_point) = left.split(' ').nth(4).map(PathBuf::from) else { continue };
+            let Some((left, right)) = line.split_once(" - ") else {
+                continue;
+            };
+            let Some(mount_point) = left.split(' ').nth(4).map(PathBuf::from) else {
+                continue;
+            };
             let mut right = right.split(' ');
-            let (kind, options) = (right.next().unwrap_or_default(), right.nth(1).unwrap_or_default());
+            let (kind, options) = (
+                right.next().unwrap_or_default(),
+                right.nth(1).unwrap_or_default(),
+            );
             match kind {
                 "cgroup2" if mounts.unified.is_none() => {
                     mounts.unified = Some(mount_point);
@@ -54,7 +63,9 @@ impl Mounts {
         self.all.push(mount_point.clone());
         for option in options.split(',') {
             if USED.contains(&option) {
-                self.controllers.entry(option.to_owned()).or_insert_with(|| mount_point.clone());
+                self.controllers
+                    .entry(option.to_owned())
+                    .or_insert_with(|| mount_point.clone());
             } else if option == "cpuset" {
                 self.cpuset.get_or_insert_with(|| mount_point.clone());
             } else if option.starts_with("name=") {
@@ -63,15 +74,26 @@ impl Mounts {
         }
     }
 
-    /// Remounts the unified hierarchy with `favordynmods`, which affects all hierarchies. A remount clears options that
-    /// are not repeated.
+    /// Remounts the unified hierarchy with `favordynmods`, which affects all hierarchies. A remount
+    /// clears options that are not repeated.
     pub(super) fn favour_dynamic_modification(&self) -> io::Result<()> {
-        let unified = self.unified.as_ref().ok_or_else(|| io::Error::other("no unified hierarchy"))?;
-        if self.unified_options.iter().any(|option| option == "favordynmods") {
+        let unified = self
+            .unified
+            .as_ref()
+            .ok_or_else(|| io::Error::other("no unified hierarchy"))?;
+        if self
+            .unified_options
+            .iter()
+            .any(|option| option == "favordynmods")
+        {
             return Ok(());
         }
         let context = fspick(CWD, unified, FsPickFlags::FSPICK_CLOEXEC)?;
-        for option in self.unified_options.iter().filter(|option| !matches!(option.as_str(), "rw" | "ro" | "")) {
+        for option in self
+            .unified_options
+            .iter()
+            .filter(|option| !matches!(option.as_str(), "rw" | "ro" | ""))
+        {
             fsconfig_set_flag(&context, option.as_str())?;
         }
         fsconfig_set_flag(&context, "favordynmods")?;
@@ -92,7 +114,10 @@ mod tests {
              41 31 0:38 / /sys/fs/cgroup/unified rw,relatime - cgroup2 cgroup2 rw,nsdelegate\n",
         );
         assert_eq!(mounts.unified, Some("/sys/fs/cgroup/unified".into()));
-        assert_eq!(mounts.controllers["cpuacct"], PathBuf::from("/sys/fs/cgroup/cpu,cpuacct"));
+        assert_eq!(
+            mounts.controllers["cpuacct"],
+            PathBuf::from("/sys/fs/cgroup/cpu,cpuacct")
+        );
         assert_eq!(mounts.controllers.len(), 3);
         assert_eq!(mounts.named, [PathBuf::from("/sys/fs/cgroup/systemd")]);
     }

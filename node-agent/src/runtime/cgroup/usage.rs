@@ -32,26 +32,51 @@ pub(super) struct MemoryKeys {
 }
 
 impl Usage {
-    pub(super) fn new(cpu_ns: u64, memory_bytes: u64, memory_stat: &str, keys: &MemoryKeys) -> Self {
+    pub(super) fn new(
+        cpu_ns: u64,
+        memory_bytes: u64,
+        memory_stat: &str,
+        keys: &MemoryKeys,
+    ) -> Self {
         let stat = |key| keyed_value(memory_stat, key).unwrap_or(0);
         let working_set_bytes = memory_bytes.saturating_sub(stat(keys.inactive_file));
-        Self { cpu_ns, memory_bytes, working_set_bytes, rss_bytes: stat(keys.rss), ..Self::default() }
+        Self {
+            cpu_ns,
+            memory_bytes,
+            working_set_bytes,
+            rss_bytes: stat(keys.rss),
+            ..Self::default()
+        }
     }
 
     pub(super) fn with_throttling(self, cpu_stat: &str) -> Self {
         let stat = |key| keyed_value(cpu_stat, key).unwrap_or(0);
-        Self { periods: stat("nr_periods"), throttled_periods: stat("nr_throttled"), ..self }
+        Self {
+            periods: stat("nr_periods"),
+            throttled_periods: stat("nr_throttled"),
+            ..self
+        }
     }
 
-    /// The memory of the whole machine, from `/proc/meminfo`: a root cgroup does not account it on v2.
+    /// The memory of the whole machine, from `/proc/meminfo`: a root cgroup does not account it on
+    /// v2.
     pub(in crate::runtime) fn with_memory_of_machine(self, meminfo: &str) -> Self {
         let bytes = |name: &str| {
-            let rest = meminfo.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
-            rest.and_then(|rest| rest.split_whitespace().next()?.parse::<u64>().ok()).unwrap_or(0) * 1024
+            let rest = meminfo
+                .lines()
+                .find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
+            rest.and_then(|rest| rest.split_whitespace().next()?.parse::<u64>().ok())
+                .unwrap_or(0)
+                * 1024
         };
         let memory_bytes = bytes("MemTotal").saturating_sub(bytes("MemFree"));
         let working_set_bytes = memory_bytes.saturating_sub(bytes("Inactive(file)"));
-        Self { memory_bytes, working_set_bytes, rss_bytes: bytes("AnonPages"), ..self }
+        Self {
+            memory_bytes,
+            working_set_bytes,
+            rss_bytes: bytes("AnonPages"),
+            ..self
+        }
     }
 }
 
@@ -66,19 +91,35 @@ mod tests {
 
     #[test]
     fn old_file_pages_are_not_in_the_working_set() {
-        let keys = MemoryKeys { inactive_file: "inactive_file", rss: "anon" };
+        let keys = MemoryKeys {
+            inactive_file: "inactive_file",
+            rss: "anon",
+        };
         let usage = Usage::new(5, 100, "anon 40\nfile 60\ninactive_file 30\n", &keys);
         assert_eq!(
             usage,
-            Usage { cpu_ns: 5, memory_bytes: 100, working_set_bytes: 70, rss_bytes: 40, ..Usage::default() }
+            Usage {
+                cpu_ns: 5,
+                memory_bytes: 100,
+                working_set_bytes: 70,
+                rss_bytes: 40,
+                ..Usage::default()
+            }
         );
-        assert_eq!(Usage::new(0, 10, "inactive_file 30\n", &keys).working_set_bytes, 0);
+        assert_eq!(
+            Usage::new(0, 10, "inactive_file 30\n", &keys).working_set_bytes,
+            0
+        );
     }
 
     #[test]
     fn the_memory_of_the_machine_comes_from_meminfo() {
         let meminfo = "MemTotal: 100 kB\nMemFree: 40 kB\nInactive: 30 kB\nInactive(file): 20 kB\nAnonPages: 10 kB\n";
-        let usage = Usage { cpu_ns: 5, ..Usage::default() }.with_memory_of_machine(meminfo);
+        let usage = Usage {
+            cpu_ns: 5,
+            ..Usage::default()
+        }
+        .with_memory_of_machine(meminfo);
         let expected = Usage {
             cpu_ns: 5,
             memory_bytes: 60 << 10,

@@ -1,7 +1,8 @@
-//! The cgroup v1 driver: legacy controllers for limits, the hybrid layout's unified tree for killing.
+//! The cgroup v1 driver: legacy controllers for limits, the hybrid layout's unified tree for
+//! killing.
 //!
-//! Without a unified tree, processes are killed one by one, if possible frozen first: a fork bomb could outrun the
-//! loop.
+//! Without a unified tree, processes are killed one by one, if possible frozen first: a fork bomb
+//! could outrun the loop.
 
 #![allow(clippy::disallowed_methods, reason = "uses the disk")]
 
@@ -27,31 +28,59 @@ pub(super) struct V1 {
 
 impl V1 {
     pub(super) fn new(mounts: Mounts) -> Self {
-        let legacy: BTreeSet<PathBuf> = mounts.controllers.values().chain(&mounts.named).cloned().collect();
+        let legacy: BTreeSet<PathBuf> = mounts
+            .controllers
+            .values()
+            .chain(&mounts.named)
+            .cloned()
+            .collect();
         let devices = DeviceRules::detect(&mounts);
-        Self { mounts, legacy: legacy.into_iter().collect(), devices }
+        Self {
+            mounts,
+            legacy: legacy.into_iter().collect(),
+            devices,
+        }
     }
 
     fn control_file(&self, controller: &str, path: &Path, file: &str) -> Option<PathBuf> {
-        Some(self.mounts.controllers.get(controller)?.join(path).join(file))
+        Some(
+            self.mounts
+                .controllers
+                .get(controller)?
+                .join(path)
+                .join(file),
+        )
     }
 
     fn set_limits(&self, path: &Path, limits: &CgroupLimits) -> Vec<String> {
         let mut warnings = Vec::new();
-        let CgroupLimits { memory_bytes, cpu_shares, cpu_quota_us, pids } = *limits;
+        let CgroupLimits {
+            memory_bytes,
+            cpu_shares,
+            cpu_quota_us,
+            pids,
+        } = *limits;
         let mut write = |controller, file, value: Option<u64>| {
-            let (Some(value), Some(file)) = (value, self.control_file(controller, path, file)) else { return };
+            let (Some(value), Some(file)) = (value, self.control_file(controller, path, file))
+            else {
+                return;
+            };
             set(&mut warnings, file, &value.to_string());
         };
         write("memory", "memory.limit_in_bytes", memory_bytes);
         write("cpu", "cpu.shares", cpu_shares);
-        write("cpu", "cpu.cfs_period_us", cpu_quota_us.map(|_| CPU_PERIOD_US));
+        write(
+            "cpu",
+            "cpu.cfs_period_us",
+            cpu_quota_us.map(|_| CPU_PERIOD_US),
+        );
         write("cpu", "cpu.cfs_quota_us", cpu_quota_us);
         write("pids", "pids.max", pids);
         // Absent without swap accounting.
-        if let (Some(bytes), Some(file)) =
-            (memory_bytes, self.control_file("memory", path, "memory.memsw.limit_in_bytes"))
-            && file.exists()
+        if let (Some(bytes), Some(file)) = (
+            memory_bytes,
+            self.control_file("memory", path, "memory.memsw.limit_in_bytes"),
+        ) && file.exists()
         {
             set(&mut warnings, file, &bytes.to_string());
         }
@@ -60,16 +89,29 @@ impl V1 {
 
     /// Lists the processes in `path` and below.
     fn processes(&self, path: &Path) -> Vec<i32> {
-        let Some(root) = self.legacy.iter().map(|root| root.join(path)).find(|root| root.exists()) else {
+        let Some(root) = self
+            .legacy
+            .iter()
+            .map(|root| root.join(path))
+            .find(|root| root.exists())
+        else {
             return Vec::new();
         };
         let mut directories = vec![root];
         let mut pids = Vec::new();
         while let Some(directory) = directories.pop() {
-            let content = std::fs::read_to_string(directory.join("cgroup.procs")).unwrap_or_default();
+            let content =
+                std::fs::read_to_string(directory.join("cgroup.procs")).unwrap_or_default();
             pids.extend(content.lines().filter_map(|line| line.parse::<i32>().ok()));
-            let children = std::fs::read_dir(&directory).into_iter().flatten().flatten();
-            directories.extend(children.map(|child| child.path()).filter(|child| child.is_dir()));
+            let children = std::fs::read_dir(&directory)
+                .into_iter()
+                .flatten()
+                .flatten();
+            directories.extend(
+                children
+                    .map(|child| child.path())
+                    .filter(|child| child.is_dir()),
+            );
         }
         pids
     }
@@ -99,8 +141,11 @@ impl CgroupDriver for V1 {
     }
 
     fn resize(&self, path: &Path, limits: &CgroupLimits) -> Vec<String> {
-        // The limit of memory and swap together is never below that of memory: raise it first, lower it last.
-        let with_swap = self.control_file("memory", path, "memory.memsw.limit_in_bytes").filter(|file| file.exists());
+        // The limit of memory and swap together is never below that of memory: raise it first,
+        // lower it last.
+        let with_swap = self
+            .control_file("memory", path, "memory.memsw.limit_in_bytes")
+            .filter(|file| file.exists());
         if let (Some(bytes), Some(file)) = (limits.memory_bytes, with_swap) {
             let _ = std::fs::write(file, bytes.to_string());
         }
@@ -110,7 +155,10 @@ impl CgroupDriver for V1 {
     fn freeze(&self, path: &Path, is_frozen: bool) -> io::Result<()> {
         match &self.mounts.unified {
             Some(unified) => freeze(&unified.join(path), is_frozen),
-            None => Err(io::Error::new(io::ErrorKind::Unsupported, "there is no unified cgroup hierarchy")),
+            None => Err(io::Error::new(
+                io::ErrorKind::Unsupported,
+                "there is no unified cgroup hierarchy",
+            )),
         }
     }
 
@@ -122,11 +170,19 @@ impl CgroupDriver for V1 {
         let own = |name: &'static str| Some((name, self.mounts.controllers.get(name)?.join(path)));
         // Containers have no cpuset of their own, but Java ignores all limits unless it finds one.
         let cpuset = self.mounts.cpuset.clone().map(|root| ("cpuset", root));
-        ["memory", "cpu", "cpuacct", "pids"].into_iter().filter_map(own).chain(cpuset).collect()
+        ["memory", "cpu", "cpuacct", "pids"]
+            .into_iter()
+            .filter_map(own)
+            .chain(cpuset)
+            .collect()
     }
 
     fn open_tracker(&self, path: &Path) -> io::Result<Option<OwnedFd>> {
-        self.mounts.unified.as_ref().map(|unified| open(&unified.join(path))).transpose()
+        self.mounts
+            .unified
+            .as_ref()
+            .map(|unified| open(&unified.join(path)))
+            .transpose()
     }
 
     fn attach(&self, path: &Path, pid: u32, tracked: bool) -> io::Result<()> {
@@ -152,21 +208,41 @@ impl CgroupDriver for V1 {
 
     fn oom_kills(&self, path: &Path) -> u64 {
         let file = self.control_file("memory", path, "memory.oom_control");
-        let content = file.and_then(|file| std::fs::read_to_string(file).ok()).unwrap_or_default();
+        let content = file
+            .and_then(|file| std::fs::read_to_string(file).ok())
+            .unwrap_or_default();
         keyed_value(&content, "oom_kill").unwrap_or(0)
     }
 
     fn usage(&self, path: &Path) -> Option<Usage> {
         let cpu_ns = number(&self.control_file("cpuacct", path, "cpuacct.usage")?)?;
         let memory = |file| self.control_file("memory", path, file);
-        let used = memory("memory.usage_in_bytes").and_then(|file| number(&file)).unwrap_or(0);
-        let stat = memory("memory.stat").and_then(|file| std::fs::read_to_string(file).ok()).unwrap_or_default();
-        let keys = MemoryKeys { inactive_file: "total_inactive_file", rss: "total_rss" };
-        let processes = self.control_file("pids", path, "pids.current").and_then(|file| number(&file));
-        let cpu_stat = self.control_file("cpu", path, "cpu.stat").and_then(|file| std::fs::read_to_string(file).ok());
-        let usage = Usage::new(cpu_ns, used, &stat, &keys).with_throttling(&cpu_stat.unwrap_or_default());
-        let [cache_bytes, swap_bytes] = ["total_cache", "total_swap"].map(|key| keyed_value(&stat, key).unwrap_or(0));
-        Some(Usage { processes: processes.unwrap_or(0), cache_bytes, swap_bytes, ..usage })
+        let used = memory("memory.usage_in_bytes")
+            .and_then(|file| number(&file))
+            .unwrap_or(0);
+        let stat = memory("memory.stat")
+            .and_then(|file| std::fs::read_to_string(file).ok())
+            .unwrap_or_default();
+        let keys = MemoryKeys {
+            inactive_file: "total_inactive_file",
+            rss: "total_rss",
+        };
+        let processes = self
+            .control_file("pids", path, "pids.current")
+            .and_then(|file| number(&file));
+        let cpu_stat = self
+            .control_file("cpu", path, "cpu.stat")
+            .and_then(|file| std::fs::read_to_string(file).ok());
+        let usage =
+            Usage::new(cpu_ns, used, &stat, &keys).with_throttling(&cpu_stat.unwrap_or_default());
+        let [cache_bytes, swap_bytes] =
+            ["total_cache", "total_swap"].map(|key| keyed_value(&stat, key).unwrap_or(0));
+        Some(Usage {
+            processes: processes.unwrap_or(0),
+            cache_bytes,
+            swap_bytes,
+            ..usage
+        })
     }
 
     fn memory_limit(&self, path: &Path) -> Option<u64> {
@@ -175,7 +251,11 @@ impl CgroupDriver for V1 {
 
     fn remove_once(&self, path: &Path) -> io::Result<()> {
         // OCI runtimes create cgroups in all hierarchies.
-        self.mounts.all.iter().chain(&self.mounts.unified).try_for_each(|root| remove_tree(&root.join(path)))
+        self.mounts
+            .all
+            .iter()
+            .chain(&self.mounts.unified)
+            .try_for_each(|root| remove_tree(&root.join(path)))
     }
 
     fn warnings(&self) -> Vec<String> {
@@ -191,8 +271,10 @@ impl CgroupDriver for V1 {
         let mut warnings: Vec<String> = wanted.into_iter().filter_map(missing).collect();
         warnings.extend(self.devices.warning());
         if self.mounts.unified.is_none() {
-            warnings
-                .push("cgroups: no unified hierarchy: the processes of a container are killed one by one".to_owned());
+            warnings.push(
+                "cgroups: no unified hierarchy: the processes of a container are killed one by one"
+                    .to_owned(),
+            );
         }
         warnings
     }

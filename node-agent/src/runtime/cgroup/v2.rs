@@ -1,12 +1,13 @@
 //! The cgroup v2 driver.
 //!
-//! Only leaves hold processes, because a cgroup other than the root cannot both have processes and enable controllers
-//! for its children ("no internal processes"). Pods are below the root, beside systemd's slices, as with the kubelet's
-//! `cgroupfs` driver. systemd ignores cgroups that it did not create, and cannot disable a controller at the root while
-//! a child has it enabled. So it does not matter in which slice the agent runs.
+//! Only leaves hold processes, because a cgroup other than the root cannot both have processes and
+//! enable controllers for its children ("no internal processes"). Pods are below the root, beside
+//! systemd's slices, as with the kubelet's `cgroupfs` driver. systemd ignores cgroups that it did
+//! not create, and cannot disable a controller at the root while a child has it enabled. So it does
+//! not matter in which slice the agent runs.
 //!
-//! In a container, what looks like the root is an ordinary cgroup with the container's processes in it. They are moved
-//! to the leaf `init`, as Docker-in-Docker and k3s do.
+//! In a container, what looks like the root is an ordinary cgroup with the container's processes in
+//! it. They are moved to the leaf `init`, as Docker-in-Docker and k3s do.
 
 #![allow(clippy::disallowed_methods, reason = "uses the disk")]
 
@@ -18,12 +19,16 @@ use std::time::Duration;
 use super::devices::DeviceRules;
 use super::hierarchy::Mounts;
 use super::usage::{MemoryKeys, Usage, number};
-use super::{CgroupDriver, freeze, is_gone, keyed_value, make_directory, open, remove_tree, set, weight_from_shares};
+use super::{
+    CgroupDriver, freeze, is_gone, keyed_value, make_directory, open, remove_tree, set,
+    weight_from_shares,
+};
 use crate::runtime::plan::{CPU_PERIOD_US, CgroupLimits, Device};
 
 const CONTROLLERS: [&str; 3] = ["cpu", "memory", "pids"];
 
-/// Attempts to move all processes out of a container's root cgroup. Then pods start without limits, with a warning.
+/// Attempts to move all processes out of a container's root cgroup. Then pods start without limits,
+/// with a warning.
 const EVACUATION_ROUNDS_MAX: usize = 100;
 const EVACUATION_PAUSE: Duration = Duration::from_millis(2);
 
@@ -37,18 +42,28 @@ pub(super) struct V2 {
 
 impl V2 {
     pub(super) fn new(mounts: &Mounts) -> Self {
-        let root = mounts.unified.clone().expect("invariant: v2 is chosen when it is mounted");
+        let root = mounts
+            .unified
+            .clone()
+            .expect("invariant: v2 is chosen when it is mounted");
         Self::at(root, DeviceRules::detect(mounts))
     }
 
     fn at(root: PathBuf, devices: DeviceRules) -> Self {
         let offered = std::fs::read_to_string(root.join("cgroup.controllers")).unwrap_or_default();
-        let available =
-            CONTROLLERS.into_iter().filter(|name| offered.split_whitespace().any(|offer| offer == *name)).collect();
-        Self { root, available, devices }
+        let available = CONTROLLERS
+            .into_iter()
+            .filter(|name| offered.split_whitespace().any(|offer| offer == *name))
+            .collect();
+        Self {
+            root,
+            available,
+            devices,
+        }
     }
 
-    /// Creates `path`, enabling the controllers in each ancestor. Not in `path` itself, which may be a leaf.
+    /// Creates `path`, enabling the controllers in each ancestor. Not in `path` itself, which may
+    /// be a leaf.
     fn create_directories(&self, path: &Path, warnings: &mut Vec<String>) -> io::Result<()> {
         let mut current = self.root.clone();
         for component in path.components() {
@@ -59,7 +74,8 @@ impl V2 {
         Ok(())
     }
 
-    /// Writes only missing controllers: even a write without effect waits for all descendants that are being removed.
+    /// Writes only missing controllers: even a write without effect waits for all descendants that
+    /// are being removed.
     fn enable_controllers(&self, directory: &Path, warnings: &mut Vec<String>) {
         let file = directory.join("cgroup.subtree_control");
         let enabled = std::fs::read_to_string(&file).unwrap_or_default();
@@ -72,15 +88,19 @@ impl V2 {
         }
         // Only the real root has no type.
         if directory == self.root && directory.join("cgroup.type").exists() {
-            // Beside processes, `cpu` and `pids` can be enabled, but then no child can hold a process.
+            // Beside processes, `cpu` and `pids` can be enabled, but then no child can hold a
+            // process.
             if let Err(error) = self.evacuate_root() {
-                return warnings
-                    .push(format!("cgroups: limits are not enforced: cannot empty the root cgroup: {error}"));
+                return warnings.push(format!(
+                    "cgroups: limits are not enforced: cannot empty the root cgroup: {error}"
+                ));
             }
         }
         // A single write enables all or none. If it fails, try them one by one.
         if std::fs::write(&file, missing.join(" ")).is_err() {
-            missing.iter().for_each(|controller| set(warnings, file.clone(), controller));
+            missing
+                .iter()
+                .for_each(|controller| set(warnings, file.clone(), controller));
         }
     }
 
@@ -93,7 +113,8 @@ impl V2 {
                 return Ok(());
             }
             make_directory(&leaf)?;
-            // Processes of another PID namespace are listed as 0, which would move the writer instead.
+            // Processes of another PID namespace are listed as 0, which would move the writer
+            // instead.
             for pid in processes.lines().filter(|pid| *pid != "0") {
                 match std::fs::write(leaf.join("cgroup.procs"), pid) {
                     Err(error) if error.raw_os_error() != Some(libc::ESRCH) => return Err(error),
@@ -109,7 +130,12 @@ impl V2 {
     fn set_limits(&self, path: &Path, limits: &CgroupLimits, warnings: &mut Vec<String>) {
         let directory = self.root.join(path);
         let has = |controller| self.available.contains(&controller);
-        let CgroupLimits { memory_bytes, cpu_shares, cpu_quota_us, pids } = *limits;
+        let CgroupLimits {
+            memory_bytes,
+            cpu_shares,
+            cpu_quota_us,
+            pids,
+        } = *limits;
         if let (Some(bytes), true) = (memory_bytes, has("memory")) {
             set(warnings, directory.join("memory.max"), &bytes.to_string());
             // Absent without swap accounting.
@@ -118,10 +144,18 @@ impl V2 {
             }
         }
         if let (Some(shares), true) = (cpu_shares, has("cpu")) {
-            set(warnings, directory.join("cpu.weight"), &weight_from_shares(shares).to_string());
+            set(
+                warnings,
+                directory.join("cpu.weight"),
+                &weight_from_shares(shares).to_string(),
+            );
         }
         if let (Some(quota), true) = (cpu_quota_us, has("cpu")) {
-            set(warnings, directory.join("cpu.max"), &format!("{quota} {CPU_PERIOD_US}"));
+            set(
+                warnings,
+                directory.join("cpu.max"),
+                &format!("{quota} {CPU_PERIOD_US}"),
+            );
         }
         if let (Some(pids), true) = (pids, has("pids")) {
             set(warnings, directory.join("pids.max"), &pids.to_string());
@@ -137,12 +171,16 @@ impl CgroupDriver for V2 {
         Ok(warnings)
     }
 
-    /// `memory.oom.group` makes the OOM killer kill the container as a whole. Set on the pod, it would kill all its
-    /// containers.
+    /// `memory.oom.group` makes the OOM killer kill the container as a whole. Set on the pod, it
+    /// would kill all its containers.
     fn create_container(&self, path: &Path, limits: &CgroupLimits) -> io::Result<Vec<String>> {
         let mut warnings = self.create(path, limits)?;
         if self.available.contains(&"memory") {
-            set(&mut warnings, self.root.join(path).join("memory.oom.group"), "1");
+            set(
+                &mut warnings,
+                self.root.join(path).join("memory.oom.group"),
+                "1",
+            );
         }
         Ok(warnings)
     }
@@ -180,7 +218,8 @@ impl CgroupDriver for V2 {
     }
 
     fn oom_kills(&self, path: &Path) -> u64 {
-        let content = std::fs::read_to_string(self.root.join(path).join("memory.events")).unwrap_or_default();
+        let content =
+            std::fs::read_to_string(self.root.join(path).join("memory.events")).unwrap_or_default();
         keyed_value(&content, "oom_kill").unwrap_or(0)
     }
 
@@ -190,12 +229,20 @@ impl CgroupDriver for V2 {
         let cpu_us = keyed_value(&cpu_stat, "usage_usec")?;
         let used = number(&directory.join("memory.current")).unwrap_or(0);
         let stat = std::fs::read_to_string(directory.join("memory.stat")).unwrap_or_default();
-        let keys = MemoryKeys { inactive_file: "inactive_file", rss: "anon" };
+        let keys = MemoryKeys {
+            inactive_file: "inactive_file",
+            rss: "anon",
+        };
         let processes = number(&directory.join("pids.current")).unwrap_or(0);
         let cache_bytes = keyed_value(&stat, "file").unwrap_or(0);
         let swap_bytes = number(&directory.join("memory.swap.current")).unwrap_or(0);
         let usage = Usage::new(cpu_us * 1000, used, &stat, &keys).with_throttling(&cpu_stat);
-        Some(Usage { processes, cache_bytes, swap_bytes, ..usage })
+        Some(Usage {
+            processes,
+            cache_bytes,
+            swap_bytes,
+            ..usage
+        })
     }
 
     fn memory_limit(&self, path: &Path) -> Option<u64> {
@@ -208,9 +255,15 @@ impl CgroupDriver for V2 {
     }
 
     fn warnings(&self) -> Vec<String> {
-        let missing = CONTROLLERS.into_iter().filter(|name| !self.available.contains(name));
+        let missing = CONTROLLERS
+            .into_iter()
+            .filter(|name| !self.available.contains(name));
         missing
-            .map(|name| format!("cgroups: the {name} controller is not available: its limits are not enforced"))
+            .map(|name| {
+                format!(
+                    "cgroups: the {name} controller is not available: its limits are not enforced"
+                )
+            })
             .chain(self.devices.warning())
             .collect()
     }
@@ -222,11 +275,15 @@ mod tests {
 
     use super::*;
 
-    /// A driver on plain directories and files, to check what it writes. `tests/runtime.rs` covers the effect.
+    /// A driver on plain directories and files, to check what it writes. `tests/runtime.rs` covers
+    /// the effect.
     fn fake_hierarchy(controllers: &str) -> (tempfile::TempDir, V2) {
         let root = tempfile::tempdir().unwrap();
         fs::write(root.path().join("cgroup.controllers"), controllers).unwrap();
-        let driver = V2::at(root.path().to_owned(), DeviceRules::Missing("fake hierarchy".to_owned()));
+        let driver = V2::at(
+            root.path().to_owned(),
+            DeviceRules::Missing("fake hierarchy".to_owned()),
+        );
         (root, driver)
     }
 
@@ -236,13 +293,23 @@ mod tests {
     #[test]
     fn controllers_are_enabled_in_ancestors_but_not_in_the_leaf() {
         let (root, driver) = fake_hierarchy("cpuset cpu io memory hugetlb pids rdma misc\n");
-        let control = |path: &str| fs::read_to_string(root.path().join(path).join("cgroup.subtree_control")).ok();
-        driver.create(Path::new(POD), &CgroupLimits::default()).unwrap();
+        let control = |path: &str| {
+            fs::read_to_string(root.path().join(path).join("cgroup.subtree_control")).ok()
+        };
+        driver
+            .create(Path::new(POD), &CgroupLimits::default())
+            .unwrap();
         assert_eq!(control(POD), None);
         // Controllers that systemd has enabled are not written again.
         fs::write(root.path().join("cgroup.subtree_control"), "memory pids\n").unwrap();
-        fs::write(root.path().join("kontiki/cgroup.subtree_control"), "cpu memory pids\n").unwrap();
-        driver.create_container(Path::new(CONTAINER), &CgroupLimits::default()).unwrap();
+        fs::write(
+            root.path().join("kontiki/cgroup.subtree_control"),
+            "cpu memory pids\n",
+        )
+        .unwrap();
+        driver
+            .create_container(Path::new(CONTAINER), &CgroupLimits::default())
+            .unwrap();
         assert_eq!(control("").as_deref(), Some("+cpu"));
         assert_eq!(control("kontiki").as_deref(), Some("cpu memory pids\n"));
         assert_eq!(control(POD).as_deref(), Some("+cpu +memory +pids"));
@@ -252,20 +319,36 @@ mod tests {
     #[test]
     fn a_container_is_an_oom_group_and_a_pod_is_not() {
         let (root, driver) = fake_hierarchy("memory");
-        let limits = CgroupLimits { memory_bytes: Some(1 << 20), ..CgroupLimits::default() };
+        let limits = CgroupLimits {
+            memory_bytes: Some(1 << 20),
+            ..CgroupLimits::default()
+        };
         driver.create(Path::new(POD), &limits).unwrap();
-        driver.create_container(Path::new(CONTAINER), &limits).unwrap();
+        driver
+            .create_container(Path::new(CONTAINER), &limits)
+            .unwrap();
         for (path, is_group) in [(POD, false), (CONTAINER, true)] {
             let directory = root.path().join(path);
-            assert_eq!(fs::read_to_string(directory.join("memory.max")).unwrap(), "1048576");
-            assert_eq!(directory.join("memory.oom.group").exists(), is_group, "{path}");
+            assert_eq!(
+                fs::read_to_string(directory.join("memory.max")).unwrap(),
+                "1048576"
+            );
+            assert_eq!(
+                directory.join("memory.oom.group").exists(),
+                is_group,
+                "{path}"
+            );
         }
     }
 
     #[test]
     fn a_missing_controller_is_a_single_warning() {
         let (root, driver) = fake_hierarchy("memory");
-        let limits = CgroupLimits { cpu_quota_us: Some(1000), pids: Some(1), ..CgroupLimits::default() };
+        let limits = CgroupLimits {
+            cpu_quota_us: Some(1000),
+            pids: Some(1),
+            ..CgroupLimits::default()
+        };
         assert!(driver.create(Path::new(POD), &limits).unwrap().is_empty());
         // Two controllers and the device rules.
         assert_eq!(driver.warnings().len(), 3);

@@ -1,4 +1,5 @@
-//! The agent's end of the connection to a shim: matches replies to requests by number and forwards exits.
+//! The agent's end of the connection to a shim: matches replies to requests by number and forwards
+//! exits.
 
 #![allow(clippy::disallowed_methods, reason = "spawns tasks")]
 
@@ -22,17 +23,22 @@ use crate::runtime::limits::{FRAME_DESCRIPTORS_MAX, SHIM_REPLY_TIMEOUT};
 use crate::runtime::plan::Exit;
 use crate::runtime::protocol::{Answer, Call, Message, Request, decode, encode};
 
-/// A path to the socket in a pod's state directory, valid while the returned descriptor is open. It leads through the
-/// descriptor because `sun_path` holds only 107 bytes.
+/// A path to the socket in a pod's state directory, valid while the returned descriptor is open. It
+/// leads through the descriptor because `sun_path` holds only 107 bytes.
 pub(super) fn socket_path(state_dir: &Path) -> std::io::Result<(OwnedFd, String)> {
-    let directory = rustix::fs::open(state_dir, OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?;
+    let directory = rustix::fs::open(
+        state_dir,
+        OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC,
+        Mode::empty(),
+    )?;
     let path = format!("/proc/self/fd/{}/shim.sock", directory.as_raw_fd());
     Ok((directory, path))
 }
 
 #[derive(Debug)]
 pub(super) struct Connection {
-    /// Each request is in one piece here, so that a caller can give up at any time. There is at most one per caller.
+    /// Each request is in one piece here, so that a caller can give up at any time. There is at
+    /// most one per caller.
     requests: mpsc::UnboundedSender<Vec<u8>>,
     replies: Arc<Mutex<Replies>>,
     closed: watch::Receiver<bool>,
@@ -71,7 +77,10 @@ pub(super) enum CallError {
 }
 
 impl Connection {
-    pub(super) async fn open(state_dir: &Path, events: mpsc::Sender<RuntimeEvent>) -> std::io::Result<Self> {
+    pub(super) async fn open(
+        state_dir: &Path,
+        events: mpsc::Sender<RuntimeEvent>,
+    ) -> std::io::Result<Self> {
         let (_directory, path) = socket_path(state_dir)?;
         let (reader, writer) = UnixStream::connect(path).await?.into_split();
         let replies = Arc::new(Mutex::new(Replies::default()));
@@ -79,7 +88,11 @@ impl Connection {
         let (requests, queue) = mpsc::unbounded_channel();
         tokio::spawn(read_all(reader, Arc::clone(&replies), events, closing));
         tokio::spawn(write_all(writer, queue));
-        Ok(Self { requests, replies, closed })
+        Ok(Self {
+            requests,
+            replies,
+            closed,
+        })
     }
 
     pub(super) async fn call(&self, call: Call) -> Result<Answer, CallError> {
@@ -88,22 +101,39 @@ impl Connection {
     }
 
     /// Sends [`Call::Exec`] or [`Call::Attach`] as request `number`.
-    pub(super) async fn start_session(&self, number: u64, call: Call) -> Result<(Answer, Started), CallError> {
+    pub(super) async fn start_session(
+        &self,
+        number: u64,
+        call: Call,
+    ) -> Result<(Answer, Started), CallError> {
         let (sender, exit) = watch::channel(None);
         // Before the request, because the exit may follow the reply at once.
         self.replies.lock().sessions.insert(number, sender);
         let reply = self.exchange(number, call).await;
-        if !matches!(reply, Ok(Reply { answer: Answer::Session { .. }, .. })) {
+        if !matches!(
+            reply,
+            Ok(Reply {
+                answer: Answer::Session { .. },
+                ..
+            })
+        ) {
             self.replies.lock().sessions.remove(&number);
         }
-        let Reply { answer, descriptors } = reply?;
+        let Reply {
+            answer,
+            descriptors,
+        } = reply?;
         Ok((answer, Started { descriptors, exit }))
     }
 
     pub(super) fn next_number(&self) -> Result<u64, CallError> {
         let mut replies = self.replies.lock();
         replies.next_number += 1;
-        if replies.closed { Err(CallError::Closed) } else { Ok(replies.next_number) }
+        if replies.closed {
+            Err(CallError::Closed)
+        } else {
+            Ok(replies.next_number)
+        }
     }
 
     async fn exchange(&self, number: u64, call: Call) -> Result<Reply, CallError> {
@@ -120,7 +150,9 @@ impl Connection {
             self.requests.send(frame).map_err(|_| CallError::Closed)?;
             receiver.await.map_err(|_| CallError::Closed)
         };
-        let result = tokio::time::timeout(SHIM_REPLY_TIMEOUT, exchange).await.unwrap_or(Err(CallError::Timeout));
+        let result = tokio::time::timeout(SHIM_REPLY_TIMEOUT, exchange)
+            .await
+            .unwrap_or(Err(CallError::Timeout));
         if result.is_err() {
             self.replies.lock().waiting.remove(&number);
         }
@@ -162,16 +194,26 @@ async fn read_all(
         loop {
             match decode::<Message>(&mut buffer) {
                 Ok(Some(Message::Reply { number, answer })) => {
-                    let count = if let Answer::Session { streams, .. } = &answer { streams.len() } else { 0 };
-                    let reply =
-                        Reply { answer, descriptors: descriptors.drain(..count.min(descriptors.len())).collect() };
+                    let count = if let Answer::Session { streams, .. } = &answer {
+                        streams.len()
+                    } else {
+                        0
+                    };
+                    let reply = Reply {
+                        answer,
+                        descriptors: descriptors.drain(..count.min(descriptors.len())).collect(),
+                    };
                     if let Some(waiting) = replies.lock().waiting.remove(&number) {
                         // Fails if the caller has timed out.
                         let _ = waiting.send(reply);
                     }
                 }
                 Ok(Some(Message::Exited { container, exit })) => {
-                    if events.send(RuntimeEvent::Exited { container, exit }).await.is_err() {
+                    if events
+                        .send(RuntimeEvent::Exited { container, exit })
+                        .await
+                        .is_err()
+                    {
                         break 'connection;
                     }
                 }
@@ -195,7 +237,8 @@ async fn read_all(
     let _ = closing.send(true);
 }
 
-/// Appends what has arrived. Descriptors arrive no later than the end of their message. Returns 0 at the end.
+/// Appends what has arrived. Descriptors arrive no later than the end of their message. Returns 0
+/// at the end.
 async fn receive(
     reader: &OwnedReadHalf,
     buffer: &mut Vec<u8>,
@@ -206,10 +249,16 @@ async fn receive(
         .async_io(Interest::READABLE, || {
             // On the stack, not in the future of every idle connection.
             let mut bytes = [0u8; 16 << 10];
-            let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(FRAME_DESCRIPTORS_MAX))];
+            let mut space =
+                [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(FRAME_DESCRIPTORS_MAX))];
             let mut control = RecvAncillaryBuffer::new(&mut space);
             let socket = reader.as_ref();
-            let received = recvmsg(socket, &mut [IoSliceMut::new(&mut bytes)], &mut control, RecvFlags::CMSG_CLOEXEC)?;
+            let received = recvmsg(
+                socket,
+                &mut [IoSliceMut::new(&mut bytes)],
+                &mut control,
+                RecvFlags::CMSG_CLOEXEC,
+            )?;
             for message in control.drain() {
                 if let RecvAncillaryMessage::ScmRights(received) = message {
                     descriptors.extend(received);

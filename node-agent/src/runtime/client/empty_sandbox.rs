@@ -1,10 +1,13 @@
-//! Creates a sandbox in two steps: an empty one has a shim, linux namespaces and a network; a complete one also has the
-//! pod's hostname and cgroup.
+//! Creates a sandbox in two steps: an empty one has a shim, linux namespaces and a network; a
+//! complete one also has the pod's hostname and cgroup.
 //!
-//! The first step is the slow one, and the same for most pods. So the agent keeps one spare empty sandbox. Nothing has
-//! ever run in it.
+//! The first step is the slow one, and the same for most pods. So the agent keeps one spare empty
+//! sandbox. Nothing has ever run in it.
 
-#![allow(clippy::disallowed_methods, reason = "draws random numbers, reads the clock and uses the disk")]
+#![allow(
+    clippy::disallowed_methods,
+    reason = "draws random numbers, reads the clock and uses the disk"
+)]
 
 use std::io;
 use std::net::IpAddr;
@@ -39,11 +42,15 @@ pub(super) struct EmptySandbox {
 }
 
 impl Runtime {
-    /// Keeps a spare sandbox for the next pod. Returns only with CNI plugins, which need the pod's identity.
+    /// Keeps a spare sandbox for the next pod. Returns only with CNI plugins, which need the pod's
+    /// identity.
     pub async fn keep_spare(&self) {
         let inner = &self.inner;
         while inner.config.cni.is_none() {
-            let dead = inner.spare.lock().take_if(|spare| spare.connection.is_closed());
+            let dead = inner
+                .spare
+                .lock()
+                .take_if(|spare| spare.connection.is_closed());
             if let Some(dead) = dead {
                 inner.discard(&dead.name.clone(), dead).await;
             }
@@ -56,7 +63,10 @@ impl Runtime {
             }
             inner.sandbox_wanted.notified().await;
             // Pods that are starting need the CPU more.
-            while tokio::time::timeout(SPARE_DELAY, inner.sandbox_wanted.notified()).await.is_ok() {}
+            while tokio::time::timeout(SPARE_DELAY, inner.sandbox_wanted.notified())
+                .await
+                .is_ok()
+            {}
         }
     }
 
@@ -77,7 +87,10 @@ impl Inner {
         })
     }
 
-    pub(super) async fn create_empty(self: &Arc<Self>, plan: &SandboxPlan) -> Result<EmptySandbox, RuntimeError> {
+    pub(super) async fn create_empty(
+        self: &Arc<Self>,
+        plan: &SandboxPlan,
+    ) -> Result<EmptySandbox, RuntimeError> {
         let started = self.start_shim(&plan.pod_uid).await;
         if started.is_err() {
             remove_directory(state_dir(&self.config.run_dir, &plan.pod_uid)).await;
@@ -90,7 +103,11 @@ impl Inner {
         Ok(empty)
     }
 
-    pub(super) async fn complete(&self, empty: &EmptySandbox, plan: &SandboxPlan) -> Result<Sandbox, RuntimeError> {
+    pub(super) async fn complete(
+        &self,
+        empty: &EmptySandbox,
+        plan: &SandboxPlan,
+    ) -> Result<Sandbox, RuntimeError> {
         let (pod_uid, mut ips) = (plan.pod_uid.clone(), empty.ips.iter().copied());
         let sandbox = Sandbox {
             pod_uid,
@@ -99,7 +116,14 @@ impl Inner {
             shim_pid: empty.shim_pid,
             created_at: SystemTime::now(),
         };
-        self.call(empty, Call::CompleteSandbox { request: self.request(plan), sandbox: sandbox.clone() }).await?;
+        self.call(
+            empty,
+            Call::CompleteSandbox {
+                request: self.request(plan),
+                sandbox: sandbox.clone(),
+            },
+        )
+        .await?;
         Ok(sandbox)
     }
 
@@ -117,8 +141,10 @@ impl Inner {
 
     async fn start_shim(self: &Arc<Self>, name: &str) -> Result<EmptySandbox, RuntimeError> {
         let directory = state_dir(&self.config.run_dir, name);
-        let listener = listen(&directory).map_err(RuntimeError::io("cannot listen on the shim's socket"))?;
-        // First, so that the shim always has a connection by which to notice that the agent is gone.
+        let listener =
+            listen(&directory).map_err(RuntimeError::io("cannot listen on the shim's socket"))?;
+        // First, so that the shim always has a connection by which to notice that the agent is
+        // gone.
         let connection = Connection::open(&directory, self.events.clone())
             .await
             .map_err(RuntimeError::io("cannot connect to the shim"))?;
@@ -136,7 +162,9 @@ impl Inner {
                 allocated: Vec::new(),
                 ips: Vec::new(),
             }),
-            Ok(other) => Err(RuntimeError::Refused(format!("unexpected reply from the shim: {other:?}"))),
+            Ok(other) => Err(RuntimeError::Refused(format!(
+                "unexpected reply from the shim: {other:?}"
+            ))),
             Err(error) => Err(RuntimeError::ShimLost {
                 pod_uid: name.to_owned(),
                 reason: format!("{error}; {}", last_log_line(&directory)),
@@ -144,22 +172,32 @@ impl Inner {
         }
     }
 
-    async fn isolate(self: &Arc<Self>, empty: &mut EmptySandbox, plan: &SandboxPlan) -> Result<(), RuntimeError> {
-        self.call(empty, Call::CreateSandbox(self.request(plan))).await?;
+    async fn isolate(
+        self: &Arc<Self>,
+        empty: &mut EmptySandbox,
+        plan: &SandboxPlan,
+    ) -> Result<(), RuntimeError> {
+        self.call(empty, Call::CreateSandbox(self.request(plan)))
+            .await?;
         if plan.network == NetworkMode::Host {
             return Ok(());
         }
         if self.config.cni.is_none() {
             empty.allocated = self.allocate().await?;
         }
-        empty.ips = self.connect_network(plan, empty.shim_pid, empty.allocated.clone()).await?;
-        self.call(empty, Call::ConfigureNetwork(empty.allocated.clone())).await
+        empty.ips = self
+            .connect_network(plan, empty.shim_pid, empty.allocated.clone())
+            .await?;
+        self.call(empty, Call::ConfigureNetwork(empty.allocated.clone()))
+            .await
     }
 
     /// Discards the spare if no address is free.
     async fn allocate(self: &Arc<Self>) -> Result<Vec<Address>, RuntimeError> {
         let allocated = self.network.allocate();
-        let Some(spare) = self.spare.lock().take_if(|_| allocated.is_err()) else { return allocated };
+        let Some(spare) = self.spare.lock().take_if(|_| allocated.is_err()) else {
+            return allocated;
+        };
         self.discard(&spare.name.clone(), spare).await;
         self.network.allocate()
     }
@@ -171,14 +209,24 @@ impl Inner {
         addresses: Vec<Address>,
     ) -> Result<Vec<IpAddr>, RuntimeError> {
         if let Some(cni) = &self.config.cni {
-            let ranges = *self.network.ranges.get().ok_or(RuntimeError::NetworkNotReady)?;
+            let ranges = *self
+                .network
+                .ranges
+                .get()
+                .ok_or(RuntimeError::NetworkNotReady)?;
             let directory = state_dir(&self.config.run_dir, &plan.pod_uid);
-            return cni.add(&directory, plan, shim_pid, ranges).await.map_err(RuntimeError::io("CNI"));
+            return cni
+                .add(&directory, plan, shim_pid, ranges)
+                .await
+                .map_err(RuntimeError::io("CNI"));
         }
         let (inner, pod_uid) = (Arc::clone(self), plan.pod_uid.clone());
         let ips = addresses.iter().map(|pod| pod.address).collect();
         let connect = move || inner.network.connect(&pod_uid, shim_pid, &addresses);
-        blocking(connect).await.map(|()| ips).map_err(RuntimeError::io("cannot connect the pod to the bridge"))
+        blocking(connect)
+            .await
+            .map(|()| ips)
+            .map_err(RuntimeError::io("cannot connect the pod to the bridge"))
     }
 
     fn request(&self, plan: &SandboxPlan) -> Box<CreateSandbox> {
@@ -195,7 +243,11 @@ impl Inner {
             Ok(Answer::SandboxCreated { warnings }) => self.warn(warnings),
             Ok(Answer::Done) => {}
             Ok(Answer::Failed(reason)) => return Err(RuntimeError::Refused(reason)),
-            other => return Err(RuntimeError::Refused(format!("unexpected reply from the shim: {other:?}"))),
+            other => {
+                return Err(RuntimeError::Refused(format!(
+                    "unexpected reply from the shim: {other:?}"
+                )));
+            }
         }
         Ok(())
     }
@@ -203,8 +255,18 @@ impl Inner {
 
 /// Whether the plan differs from a plain one only in what the second step applies.
 fn fits_spare(plan: &SandboxPlan) -> bool {
-    let SandboxPlan { pod_uid, namespace, name, hostname, lease_period, fence_delay, oci_runtime, qos, limits, .. } =
-        plan.clone();
+    let SandboxPlan {
+        pod_uid,
+        namespace,
+        name,
+        hostname,
+        lease_period,
+        fence_delay,
+        oci_runtime,
+        qos,
+        limits,
+        ..
+    } = plan.clone();
     *plan
         == SandboxPlan {
             namespace,
@@ -222,7 +284,10 @@ fn fits_spare(plan: &SandboxPlan) -> bool {
 /// Binds the socket before the shim starts, so that the agent can connect at once.
 fn listen(directory: &Path) -> io::Result<OwnedFd> {
     use std::os::unix::fs::DirBuilderExt as _;
-    std::fs::DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
+    std::fs::DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(directory)?;
     let (_directory, path) = socket_path(directory)?;
     Ok(std::os::unix::net::UnixListener::bind(path)?.into())
 }

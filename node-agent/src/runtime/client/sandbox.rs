@@ -12,7 +12,8 @@ use futures::future::join_all;
 use super::connection::Connection;
 use super::spawn::ShimProcess;
 use super::{
-    ContainerState, Inner, Pod, RecoveredContainer, RecoveredPod, Runtime, RuntimeEvent, expect_done, remove_directory,
+    ContainerState, Inner, Pod, RecoveredContainer, RecoveredPod, Runtime, RuntimeEvent,
+    expect_done, remove_directory,
 };
 use crate::limits::HOSTNAME_BYTES_MAX;
 use crate::runtime::error::RuntimeError;
@@ -29,7 +30,10 @@ impl Runtime {
         check(&plan)?;
         let directory = state_dir(&inner.config.run_dir, &plan.pod_uid);
         if directory.exists() {
-            return Err(RuntimeError::Refused(format!("pod {} already has a sandbox", plan.pod_uid)));
+            return Err(RuntimeError::Refused(format!(
+                "pod {} already has a sandbox",
+                plan.pod_uid
+            )));
         }
         let empty = match inner.take_spare(&plan) {
             Some(spare) => spare,
@@ -47,22 +51,31 @@ impl Runtime {
         }
     }
 
-    /// Reconnects to the shims of a previous agent process. Unacknowledged exits are delivered as events again.
+    /// Reconnects to the shims of a previous agent process. Unacknowledged exits are delivered as
+    /// events again.
     pub async fn recover(&self) -> Result<Vec<RecoveredPod>, RuntimeError> {
         let pods = pods_dir(&self.inner.config.run_dir);
-        let entries = std::fs::read_dir(&pods).map_err(RuntimeError::io(pods.display().to_string()))?;
-        let uids = entries.flatten().filter_map(|entry| entry.file_name().into_string().ok());
+        let entries =
+            std::fs::read_dir(&pods).map_err(RuntimeError::io(pods.display().to_string()))?;
+        let uids = entries
+            .flatten()
+            .filter_map(|entry| entry.file_name().into_string().ok());
         let recovered = join_all(uids.map(|pod_uid| self.inner.recover_pod(pod_uid))).await;
         Ok(recovered.into_iter().flatten().collect())
     }
 
-    /// Leaves the pods to another runtime in this process. The end of their connections is then no loss.
+    /// Leaves the pods to another runtime in this process. The end of their connections is then no
+    /// loss.
     pub(crate) fn hand_over(&self) {
-        self.inner.pods.lock().values().for_each(|pod| pod.removing.store(true, Ordering::SeqCst));
+        self.inner
+            .pods
+            .lock()
+            .values()
+            .for_each(|pod| pod.removing.store(true, Ordering::SeqCst));
     }
 
-    /// Kills the pod's processes and removes its mounts, cgroups, network, writable layers and state directory.
-    /// Idempotent.
+    /// Kills the pod's processes and removes its mounts, cgroups, network, writable layers and
+    /// state directory. Idempotent.
     pub async fn remove_sandbox(&self, pod_uid: &str) -> Result<(), RuntimeError> {
         let inner = &self.inner;
         let pod = inner.pods.lock().get(pod_uid).cloned();
@@ -70,7 +83,11 @@ impl Runtime {
         if let Some(pod) = pod {
             qos = Some(pod.plan.qos);
             // If it fails, `clean_up` tries again.
-            let _ = Cni::delete(&state_dir(&inner.config.run_dir, pod_uid), pod.shim.live_pid().await).await;
+            let _ = Cni::delete(
+                &state_dir(&inner.config.run_dir, pod_uid),
+                pod.shim.live_pid().await,
+            )
+            .await;
             pod.removing.store(true, Ordering::SeqCst);
             if let Err(error) = expect_done(&pod, pod.connection.call(Call::RemoveSandbox).await) {
                 tracing::warn!(%error, pod_uid, "killing a shim that failed to remove its sandbox");
@@ -95,26 +112,48 @@ impl Runtime {
     pub async fn tear_down(&self) -> Result<(), RuntimeError> {
         let inner = Arc::clone(&self.inner);
         if !inner.pods.lock().is_empty() {
-            return Err(RuntimeError::Refused("cannot tear down the runtime while it has pods".to_owned()));
+            return Err(RuntimeError::Refused(
+                "cannot tear down the runtime while it has pods".to_owned(),
+            ));
         }
-        inner.network.tear_down().map_err(RuntimeError::io("cannot remove the pod network"))?;
+        inner
+            .network
+            .tear_down()
+            .map_err(RuntimeError::io("cannot remove the pod network"))?;
         let task = move || {
             let parent = &inner.config.cgroup_parent;
             cgroup::kill_and_remove(inner.driver.as_ref(), parent, CGROUP_EMPTY_TIMEOUT)?;
             // Stops at mount points, such as those of NFS shares.
             crate::io::removal::remove_tree(&inner.config.run_dir)
         };
-        blocking(task).await.map_err(RuntimeError::io("cannot remove cgroups and run directory"))
+        blocking(task)
+            .await
+            .map_err(RuntimeError::io("cannot remove cgroups and run directory"))
     }
 }
 
 impl Inner {
     /// Registers the pod, and reports the loss of its shim.
-    fn supervise(self: &Arc<Self>, plan: SandboxPlan, shim_pid: u32, shim_version: u32, connection: Connection) {
+    fn supervise(
+        self: &Arc<Self>,
+        plan: SandboxPlan,
+        shim_pid: u32,
+        shim_version: u32,
+        connection: Connection,
+    ) {
         let shim = ShimProcess::open(shim_pid);
         let cpu_shares = plan.limits.cpu_shares.unwrap_or(0).into();
-        let pod = Arc::new(Pod { plan, cpu_shares, connection, shim, shim_version, removing: AtomicBool::new(false) });
-        self.pods.lock().insert(pod.plan.pod_uid.clone(), Arc::clone(&pod));
+        let pod = Arc::new(Pod {
+            plan,
+            cpu_shares,
+            connection,
+            shim,
+            shim_version,
+            removing: AtomicBool::new(false),
+        });
+        self.pods
+            .lock()
+            .insert(pod.plan.pod_uid.clone(), Arc::clone(&pod));
         self.weigh(pod.plan.qos);
         let inner = Arc::clone(self);
         tokio::spawn(async move {
@@ -125,7 +164,10 @@ impl Inner {
             let pod_uid = pod.plan.pod_uid.clone();
             // An exiting process closes its socket shortly before its pidfd becomes readable.
             if !pod.shim.ended_within(SHIM_DEATH_DELAY).await {
-                tracing::error!(pod_uid, "another agent has connected to the shim of this pod");
+                tracing::error!(
+                    pod_uid,
+                    "another agent has connected to the shim of this pod"
+                );
                 return;
             }
             tracing::error!(pod_uid, "a pod's shim has died; killing the pod");
@@ -149,7 +191,10 @@ impl Inner {
         let lost = live.is_none();
         let (connection, state) = match live {
             Some((connection, version, state)) => (Some((connection, version)), state),
-            None => (None, ShimState::read(&directory.join(FILE_NAME)).unwrap_or_default()),
+            None => (
+                None,
+                ShimState::read(&directory.join(FILE_NAME)).unwrap_or_default(),
+            ),
         };
         let Some((plan, sandbox)) = state.sandbox.clone() else {
             // The previous agent died while creating this sandbox.
@@ -166,15 +211,24 @@ impl Inner {
             self.network.reserve(ip);
         }
         match connection {
-            Some((connection, version)) => self.supervise(plan.clone(), sandbox.shim_pid, version, connection),
+            Some((connection, version)) => {
+                self.supervise(plan.clone(), sandbox.shim_pid, version, connection)
+            }
             None => self.kill_pod(&pod_uid, plan.qos).await,
         }
-        Some(RecoveredPod { plan, sandbox, containers: recovered_containers(&state, lost), lost })
+        Some(RecoveredPod {
+            plan,
+            sandbox,
+            containers: recovered_containers(&state, lost),
+            lost,
+        })
     }
 
     /// Returns the connection, the shim's protocol version and its state.
     async fn connect(&self, directory: &Path) -> Option<(Connection, u32, ShimState)> {
-        let connection = Connection::open(directory, self.events.clone()).await.ok()?;
+        let connection = Connection::open(directory, self.events.clone())
+            .await
+            .ok()?;
         match connection.call(Call::Hello { version: VERSION }).await {
             Ok(Answer::Hello { version, state, .. }) => Some((connection, version, *state)),
             answer => {
@@ -184,7 +238,8 @@ impl Inner {
         }
     }
 
-    /// Removes the cgroups, writable layers and state directory of a dead shim. Returns the pod address to release.
+    /// Removes the cgroups, writable layers and state directory of a dead shim. Returns the pod
+    /// address to release.
     pub(super) async fn clean_up(
         self: &Arc<Self>,
         pod_uid: &str,
@@ -194,13 +249,21 @@ impl Inner {
         let state = ShimState::read(&directory.join(FILE_NAME)).unwrap_or_default();
         let classes = match qos.or(state.sandbox.as_ref().map(|(plan, _)| plan.qos)) {
             Some(class) => vec![class],
-            None => vec![QosClass::Guaranteed, QosClass::Burstable, QosClass::BestEffort],
+            None => vec![
+                QosClass::Guaranteed,
+                QosClass::Burstable,
+                QosClass::BestEffort,
+            ],
         };
         for class in classes {
             let path = cgroup::pod_path(&self.config.cgroup_parent, class, pod_uid);
             let driver = Arc::clone(&self.driver);
-            let removal = blocking(move || cgroup::kill_and_remove(driver.as_ref(), &path, CGROUP_EMPTY_TIMEOUT));
-            removal.await.map_err(RuntimeError::io("cannot remove the pod's cgroup"))?;
+            let removal = blocking(move || {
+                cgroup::kill_and_remove(driver.as_ref(), &path, CGROUP_EMPTY_TIMEOUT)
+            });
+            removal
+                .await
+                .map_err(RuntimeError::io("cannot remove the pod's cgroup"))?;
         }
         if let Err(error) = Cni::delete(&directory, None).await {
             tracing::warn!(%error, pod_uid, "a CNI plugin cannot disconnect the pod");
@@ -228,25 +291,40 @@ fn recovered_containers(state: &ShimState, lost: bool) -> Vec<RecoveredContainer
 
 fn check(plan: &SandboxPlan) -> Result<(), RuntimeError> {
     let plain = |text: &str| {
-        !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte))
+        !text.is_empty()
+            && text
+                .bytes()
+                .all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte))
     };
     if !plain(&plan.pod_uid) || plan.pod_uid.starts_with('.') {
-        return Err(RuntimeError::InvalidPlan(format!("pod uid {:?} has invalid characters", plan.pod_uid)));
+        return Err(RuntimeError::InvalidPlan(format!(
+            "pod uid {:?} has invalid characters",
+            plan.pod_uid
+        )));
     }
     if plan.hostname.len() > HOSTNAME_BYTES_MAX {
-        let reason = format!("hostname {:?} exceeds {HOSTNAME_BYTES_MAX} bytes", plan.hostname);
+        let reason = format!(
+            "hostname {:?} exceeds {HOSTNAME_BYTES_MAX} bytes",
+            plan.hostname
+        );
         return Err(RuntimeError::InvalidPlan(reason));
     }
     if plan.user_namespace && plan.oci_runtime.is_some() {
-        return Err(RuntimeError::InvalidPlan("hostUsers: false needs the built-in runtime".to_owned()));
+        return Err(RuntimeError::InvalidPlan(
+            "hostUsers: false needs the built-in runtime".to_owned(),
+        ));
     }
     crate::runtime::sysctl::check(plan).map_err(RuntimeError::InvalidPlan)?;
     match plan.tmpfs.keys().find(|name| !plain(name)) {
-        Some(name) => Err(RuntimeError::InvalidPlan(format!("tmpfs name {name:?} has invalid characters"))),
+        Some(name) => Err(RuntimeError::InvalidPlan(format!(
+            "tmpfs name {name:?} has invalid characters"
+        ))),
         None => Ok(()),
     }
 }
 
 pub(super) async fn blocking<T: Send + 'static>(task: impl FnOnce() -> T + Send + 'static) -> T {
-    tokio::task::spawn_blocking(task).await.expect("invariant: the task does not panic")
+    tokio::task::spawn_blocking(task)
+        .await
+        .expect("invariant: the task does not panic")
 }

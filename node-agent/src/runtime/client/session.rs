@@ -34,7 +34,11 @@ impl SessionHandle {
         let Self { pod, number } = self.clone();
         if let Ok(executor) = Handle::try_current() {
             // Fails if the shim is dead, and the process with it.
-            executor.spawn(async move { pod.connection.call(Call::EndSession { session: number }).await });
+            executor.spawn(async move {
+                pod.connection
+                    .call(Call::EndSession { session: number })
+                    .await
+            });
         }
     }
 }
@@ -66,9 +70,19 @@ pub struct CommandResult {
 
 impl Runtime {
     /// Runs a command in a running container. Returns after `execve` has succeeded or failed.
-    pub async fn exec(&self, pod_uid: &str, container: &str, request: ExecRequest) -> Result<Session, RuntimeError> {
+    pub async fn exec(
+        &self,
+        pod_uid: &str,
+        container: &str,
+        request: ExecRequest,
+    ) -> Result<Session, RuntimeError> {
         let ExecRequest { argv, stdin, tty } = request;
-        let call = Call::Exec { container: container.to_owned(), argv, stdin, tty };
+        let call = Call::Exec {
+            container: container.to_owned(),
+            argv,
+            stdin,
+            tty,
+        };
         let mut session = self.start_session(pod_uid, container, call).await?;
         if !stdin {
             session.stdin = None;
@@ -76,16 +90,50 @@ impl Runtime {
         Ok(session)
     }
 
-    /// Attaches to the first process of a running container. Output from before is only in the log. There is no
-    /// [`Session::stdin`] if the container has none, or if it was closed after the first client (`stdinOnce`).
-    pub async fn attach(&self, pod_uid: &str, container: &str, stdin: bool) -> Result<Session, RuntimeError> {
-        self.start_session(pod_uid, container, Call::Attach { container: container.to_owned(), stdin }).await
+    /// Attaches to the first process of a running container. Output from before is only in the log.
+    /// There is no [`Session::stdin`] if the container has none, or if it was closed after the
+    /// first client (`stdinOnce`).
+    pub async fn attach(
+        &self,
+        pod_uid: &str,
+        container: &str,
+        stdin: bool,
+    ) -> Result<Session, RuntimeError> {
+        self.start_session(
+            pod_uid,
+            container,
+            Call::Attach {
+                container: container.to_owned(),
+                stdin,
+            },
+        )
+        .await
     }
 
     /// Runs a command without stdin until it ends. Dropping the future kills it.
-    pub async fn run(&self, pod_uid: &str, container: &str, argv: Vec<String>) -> Result<CommandResult, RuntimeError> {
-        let session = self.exec(pod_uid, container, ExecRequest { argv, stdin: false, tty: false }).await?;
-        let Session { stdin: _, mut stdout, stderr, control } = session;
+    pub async fn run(
+        &self,
+        pod_uid: &str,
+        container: &str,
+        argv: Vec<String>,
+    ) -> Result<CommandResult, RuntimeError> {
+        let session = self
+            .exec(
+                pod_uid,
+                container,
+                ExecRequest {
+                    argv,
+                    stdin: false,
+                    tty: false,
+                },
+            )
+            .await?;
+        let Session {
+            stdin: _,
+            mut stdout,
+            stderr,
+            control,
+        } = session;
         let running = EndOnDrop(Some(control.handle.clone()));
         let (mut out, mut err) = (Vec::new(), Vec::new());
         let exit = {
@@ -110,20 +158,42 @@ impl Runtime {
         running.disarm();
         out.append(&mut err);
         out.truncate(COMMAND_OUTPUT_BYTES_MAX);
-        Ok(CommandResult { code: exit.code, output: out })
+        Ok(CommandResult {
+            code: exit.code,
+            output: out,
+        })
     }
 
-    async fn start_session(&self, pod_uid: &str, container: &str, call: Call) -> Result<Session, RuntimeError> {
+    async fn start_session(
+        &self,
+        pod_uid: &str,
+        container: &str,
+        call: Call,
+    ) -> Result<Session, RuntimeError> {
         let pod = self.inner.pod(pod_uid)?;
         if pod.shim_version < HAS_SESSIONS {
             let reason = "the pod was started by an older version of the agent, which supports neither exec nor attach";
             return Err(RuntimeError::Refused(reason.to_owned()));
         }
-        let lost = |error: CallError| RuntimeError::ShimLost { pod_uid: pod_uid.to_owned(), reason: error.to_string() };
-        let handle = SessionHandle { pod: Arc::clone(&pod), number: pod.connection.next_number().map_err(lost)? };
+        let lost = |error: CallError| RuntimeError::ShimLost {
+            pod_uid: pod_uid.to_owned(),
+            reason: error.to_string(),
+        };
+        let handle = SessionHandle {
+            pod: Arc::clone(&pod),
+            number: pod.connection.next_number().map_err(lost)?,
+        };
         let starting = EndOnDrop(Some(handle.clone()));
-        let (answer, started) = pod.connection.start_session(handle.number, call).await.map_err(lost)?;
-        if let Answer::Session { streams, ends_with_stdin } = answer {
+        let (answer, started) = pod
+            .connection
+            .start_session(handle.number, call)
+            .await
+            .map_err(lost)?;
+        if let Answer::Session {
+            streams,
+            ends_with_stdin,
+        } = answer
+        {
             let session = assemble(handle, &streams, ends_with_stdin, started)
                 .map_err(RuntimeError::io("cannot open the process's streams"))?;
             starting.disarm();
@@ -132,9 +202,10 @@ impl Runtime {
         starting.disarm();
         Err(match answer {
             Answer::NotStarted(error) => RuntimeError::Exec(error),
-            Answer::NoContainer => {
-                RuntimeError::NoContainer { pod_uid: pod_uid.to_owned(), name: container.to_owned() }
-            }
+            Answer::NoContainer => RuntimeError::NoContainer {
+                pod_uid: pod_uid.to_owned(),
+                name: container.to_owned(),
+            },
             other => RuntimeError::Refused(format!("unexpected reply from the shim: {other:?}")),
         })
     }
@@ -143,7 +214,10 @@ impl Runtime {
     pub async fn connect(&self, pod_uid: &str, port: u16) -> io::Result<TcpStream> {
         let pod = self.inner.pod(pod_uid).map_err(io::Error::other)?;
         let mut failures = Vec::new();
-        for address in [IpAddr::from(Ipv4Addr::LOCALHOST), IpAddr::from(Ipv6Addr::LOCALHOST)] {
+        for address in [
+            IpAddr::from(Ipv4Addr::LOCALHOST),
+            IpAddr::from(Ipv6Addr::LOCALHOST),
+        ] {
             let socket = socket_in(&pod, address.is_ipv4()).await;
             let connected = match socket {
                 Ok(socket) => socket.connect(SocketAddr::new(address, port)).await,
@@ -154,26 +228,44 @@ impl Runtime {
                 Err(error) => failures.push(error),
             }
         }
-        let texts: Vec<String> = failures.iter().map(crate::runtime::error::errno_text).collect();
-        let message =
-            format!("failed to connect to localhost:{port} in the pod, IPv4: {}, IPv6: {}", texts[0], texts[1]);
+        let texts: Vec<String> = failures
+            .iter()
+            .map(crate::runtime::error::errno_text)
+            .collect();
+        let message = format!(
+            "failed to connect to localhost:{port} in the pod, IPv4: {}, IPv6: {}",
+            texts[0], texts[1]
+        );
         Err(io::Error::new(failures[0].kind(), message))
     }
 }
 
-/// Creates a socket in the pod's network namespace, to which it belongs from then on. A new thread enters the namespace,
-/// because those of the executor are shared.
+/// Creates a socket in the pod's network namespace, to which it belongs from then on. A new thread
+/// enters the namespace, because those of the executor are shared.
 async fn socket_in(pod: &Arc<Pod>, is_ipv4: bool) -> io::Result<TcpSocket> {
     let (sender, receiver) = oneshot::channel();
     let pod = Arc::clone(pod);
     let create = move || {
-        let Some(shim) = pod.shim.pidfd() else { return Err(io::ErrorKind::NotConnected.into()) };
+        let Some(shim) = pod.shim.pidfd() else {
+            return Err(io::ErrorKind::NotConnected.into());
+        };
         move_into_thread_name_spaces(shim.as_fd(), ThreadNameSpaceType::NETWORK)?;
-        let family = if is_ipv4 { rustix::net::AddressFamily::INET } else { rustix::net::AddressFamily::INET6 };
+        let family = if is_ipv4 {
+            rustix::net::AddressFamily::INET
+        } else {
+            rustix::net::AddressFamily::INET6
+        };
         let flags = rustix::net::SocketFlags::CLOEXEC | rustix::net::SocketFlags::NONBLOCK;
-        Ok(rustix::net::socket_with(family, rustix::net::SocketType::STREAM, flags, None)?)
+        Ok(rustix::net::socket_with(
+            family,
+            rustix::net::SocketType::STREAM,
+            flags,
+            None,
+        )?)
     };
-    std::thread::Builder::new().name("pod-socket".to_owned()).spawn(move || sender.send(create()))?;
+    std::thread::Builder::new()
+        .name("pod-socket".to_owned())
+        .spawn(move || sender.send(create()))?;
     let socket: io::Result<OwnedFd> = receiver.await.map_err(io::Error::other)?;
     Ok(TcpSocket::from_std_stream(socket?.into()))
 }
@@ -187,24 +279,41 @@ async fn read_start(output: &mut SessionOutput, kept: &mut Vec<u8>) {
     }
 }
 
-fn assemble(handle: SessionHandle, streams: &[Stream], ends_with_stdin: bool, started: Started) -> io::Result<Session> {
+fn assemble(
+    handle: SessionHandle,
+    streams: &[Stream],
+    ends_with_stdin: bool,
+    started: Started,
+) -> io::Result<Session> {
     let Started { descriptors, exit } = started;
     let (mut stdin, mut stdout, mut stderr, mut terminal) = (None, None, None, None);
     for (stream, descriptor) in streams.iter().zip(descriptors) {
         match stream {
             Stream::Stdin => stdin = Some(Input::Pipe(pipe::Sender::from_owned_fd(descriptor)?)),
-            Stream::Stdout => stdout = Some(Output::Pipe(pipe::Receiver::from_owned_fd(descriptor)?)),
-            Stream::Stderr => stderr = Some(Output::Pipe(pipe::Receiver::from_owned_fd(descriptor)?)),
+            Stream::Stdout => {
+                stdout = Some(Output::Pipe(pipe::Receiver::from_owned_fd(descriptor)?))
+            }
+            Stream::Stderr => {
+                stderr = Some(Output::Pipe(pipe::Receiver::from_owned_fd(descriptor)?))
+            }
             Stream::Terminal => terminal = Some(Arc::new(Terminal::new(descriptor)?)),
         }
     }
-    let control = SessionControl { terminal: terminal.as_ref().map(Arc::downgrade), handle: handle.clone(), exit };
+    let control = SessionControl {
+        terminal: terminal.as_ref().map(Arc::downgrade),
+        handle: handle.clone(),
+        exit,
+    };
     if let Some(terminal) = terminal {
         stdin = Some(Input::Terminal(Arc::clone(&terminal)));
         stdout = stdout.or(Some(Output::Terminal(terminal)));
     }
-    let stdout =
-        stdout.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "the shim has sent no output stream"))?;
+    let stdout = stdout.ok_or_else(|| {
+        io::Error::new(
+            io::ErrorKind::InvalidData,
+            "the shim has sent no output stream",
+        )
+    })?;
     let ends = ends_with_stdin.then_some(handle);
     Ok(Session {
         stdin: stdin.map(|input| SessionInput::new(input, ends)),

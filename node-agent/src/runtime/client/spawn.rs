@@ -1,10 +1,14 @@
 //! Starts shims from a sealed copy of the program.
 //!
-//! A container can reach its runtime's binary through `/proc/self/exe` and overwrite it (CVE-2019-5736). Here that is a
-//! memfd with write seals, as in runc. All shims share its pages, and the file on disk can be upgraded while they run.
-//! The copy is executed once, as the zygote that forks the shims.
+//! A container can reach its runtime's binary through `/proc/self/exe` and overwrite it
+//! (CVE-2019-5736). Here that is a memfd with write seals, as in runc. All shims share its pages,
+//! and the file on disk can be upgraded while they run. The copy is executed once, as the zygote
+//! that forks the shims.
 
-#![allow(clippy::disallowed_methods, reason = "starts processes and uses the disk")]
+#![allow(
+    clippy::disallowed_methods,
+    reason = "starts processes and uses the disk"
+)]
 
 use std::fs::File;
 use std::io::{self, IoSlice, Read as _, Seek as _};
@@ -44,10 +48,19 @@ impl ShimProgram {
     pub(super) fn prepare(command: Option<&[String]>) -> io::Result<Self> {
         let (program, arguments) = match command {
             Some([program, arguments @ ..]) => (program.as_str(), arguments.to_vec()),
-            Some([]) => return Err(io::Error::new(io::ErrorKind::InvalidInput, "the shim command is empty")),
+            Some([]) => {
+                return Err(io::Error::new(
+                    io::ErrorKind::InvalidInput,
+                    "the shim command is empty",
+                ));
+            }
             None => ("/proc/self/exe", vec!["shim".to_owned()]),
         };
-        Ok(Self { file: File::open(program)?, arguments, zygote: Mutex::default() })
+        Ok(Self {
+            file: File::open(program)?,
+            arguments,
+            zygote: Mutex::default(),
+        })
     }
 
     /// Starts a shim that accepts agents on `listener`. Blocking.
@@ -55,7 +68,10 @@ impl ShimProgram {
         let log = File::options().create(true).append(true).open(log)?;
         let descriptors = [listener.as_fd(), log.as_fd()];
         let mut zygote = self.zygote.lock();
-        if zygote.as_ref().is_some_and(|zygote| zygote.send(descriptors).is_ok()) {
+        if zygote
+            .as_ref()
+            .is_some_and(|zygote| zygote.send(descriptors).is_ok())
+        {
             return Ok(());
         }
         zygote.insert(self.start_zygote()?).send(descriptors)
@@ -66,7 +82,13 @@ impl ShimProgram {
         let copy = sealed_copy(&self.file)?;
         let mut command = Command::new(format!("/proc/self/fd/{}", copy.as_raw_fd()));
         command.arg0("kontiki").args(&self.arguments).env_clear();
-        Ok(Zygote { process: command.stdin(OwnedFd::from(other_end)).stdout(Stdio::null()).spawn()?, socket })
+        Ok(Zygote {
+            process: command
+                .stdin(OwnedFd::from(other_end))
+                .stdout(Stdio::null())
+                .spawn()?,
+            socket,
+        })
     }
 }
 
@@ -75,7 +97,12 @@ impl Zygote {
         let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(2))];
         let mut control = SendAncillaryBuffer::new(&mut space);
         control.push(SendAncillaryMessage::ScmRights(&descriptors));
-        sendmsg(&self.socket, &[IoSlice::new(&[0])], &mut control, SendFlags::NOSIGNAL)?;
+        sendmsg(
+            &self.socket,
+            &[IoSlice::new(&[0])],
+            &mut control,
+            SendFlags::NOSIGNAL,
+        )?;
         Ok(())
     }
 }
@@ -95,16 +122,25 @@ pub(super) struct ShimProcess {
 }
 
 impl ShimProcess {
-    /// `pid` must come from a shim whose connection is still open; it could be another process otherwise.
+    /// `pid` must come from a shim whose connection is still open; it could be another process
+    /// otherwise.
     pub(super) fn open(pid: u32) -> Self {
         let process = i32::try_from(pid).ok().and_then(Pid::from_raw);
-        let pidfd = process.and_then(|pid| rustix::process::pidfd_open(pid, PidfdFlags::empty()).ok());
-        Self { pid, pidfd: pidfd.and_then(|pidfd| crate::runtime::sys::watch_pidfd(pidfd).ok()) }
+        let pidfd =
+            process.and_then(|pid| rustix::process::pidfd_open(pid, PidfdFlags::empty()).ok());
+        Self {
+            pid,
+            pidfd: pidfd.and_then(|pidfd| crate::runtime::sys::watch_pidfd(pidfd).ok()),
+        }
     }
 
     pub(super) async fn ended_within(&self, timeout: Duration) -> bool {
-        let Some(pidfd) = &self.pidfd else { return true };
-        tokio::time::timeout(timeout, pidfd.readable()).await.is_ok()
+        let Some(pidfd) = &self.pidfd else {
+            return true;
+        };
+        tokio::time::timeout(timeout, pidfd.readable())
+            .await
+            .is_ok()
     }
 
     pub(super) async fn live_pid(&self) -> Option<u32> {
@@ -132,7 +168,10 @@ fn sealed_copy(mut program: &File) -> io::Result<OwnedFd> {
     };
     let mut file = File::from(copy);
     program.rewind()?;
-    io::copy(&mut program.take(loaded_size(program).unwrap_or(u64::MAX)), &mut file)?;
+    io::copy(
+        &mut program.take(loaded_size(program).unwrap_or(u64::MAX)),
+        &mut file,
+    )?;
     let seals = SealFlags::SEAL | SealFlags::SHRINK | SealFlags::GROW | SealFlags::WRITE;
     rustix::fs::fcntl_add_seals(&file, seals)?;
     // `execve` fails with ETXTBSY while the file is open for writing.
@@ -140,14 +179,20 @@ fn sealed_copy(mut program: &File) -> io::Result<OwnedFd> {
     Ok(read_only.into())
 }
 
-/// Where the last segment of a 64-bit ELF file ends. Symbols and debug information follow, and may be far larger.
+/// Where the last segment of a 64-bit ELF file ends. Symbols and debug information follow, and may
+/// be far larger.
 fn loaded_size(program: &File) -> Option<u64> {
     let number = |offset: u64, length: usize| {
         let mut bytes = [0; 8];
-        program.read_exact_at(&mut bytes[..length], offset).ok().map(|()| u64::from_le_bytes(bytes))
+        program
+            .read_exact_at(&mut bytes[..length], offset)
+            .ok()
+            .map(|()| u64::from_le_bytes(bytes))
     };
     number(0, 6).filter(|start| start.to_le_bytes().starts_with(b"\x7fELF\x02\x01"))?;
     let (table, entry_size, entries) = (number(0x20, 8)?, number(0x36, 2)?, number(0x38, 2)?);
     let end = |entry: u64| Some(number(entry + 0x08, 8)? + number(entry + 0x20, 8)?);
-    (0..entries).try_fold(0, |size: u64, index| Some(size.max(end(table + index * entry_size)?)))
+    (0..entries).try_fold(0, |size: u64, index| {
+        Some(size.max(end(table + index * entry_size)?))
+    })
 }

@@ -13,21 +13,35 @@ impl Runtime {
     #[must_use]
     pub fn node_usage(&self) -> Usage {
         let meminfo = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();
-        self.inner.driver.usage(Path::new("")).unwrap_or_default().with_memory_of_machine(&meminfo)
+        self.inner
+            .driver
+            .usage(Path::new(""))
+            .unwrap_or_default()
+            .with_memory_of_machine(&meminfo)
     }
 
-    /// Limit and working set of each cgroup that contains all pods, such as that of a container in which the agent runs.
+    /// Limit and working set of each cgroup that contains all pods, such as that of a container in
+    /// which the agent runs.
     #[must_use]
     pub fn memory_limits(&self) -> Vec<(u64, u64)> {
         let Inner { config, driver, .. } = &*self.inner;
-        let bound = |path| Some((driver.memory_limit(path)?, driver.usage(path)?.working_set_bytes));
+        let bound = |path| {
+            Some((
+                driver.memory_limit(path)?,
+                driver.usage(path)?.working_set_bytes,
+            ))
+        };
         config.cgroup_parent.ancestors().filter_map(bound).collect()
     }
 
     /// `/proc/net/dev` of a pod with its own network.
     #[must_use]
     pub fn pod_traffic(&self, pod_uid: &str) -> Option<String> {
-        let pod = self.inner.pod(pod_uid).ok().filter(|pod| pod.plan.network == NetworkMode::Pod)?;
+        let pod = self
+            .inner
+            .pod(pod_uid)
+            .ok()
+            .filter(|pod| pod.plan.network == NetworkMode::Pod)?;
         std::fs::read_to_string(format!("/proc/{}/net/dev", pod.shim.pid)).ok()
     }
 
@@ -36,6 +50,8 @@ impl Runtime {
     pub fn pod_usage(&self, pod_uid: &str, container_id: Option<&str>) -> Option<Usage> {
         let pod = self.inner.pod(pod_uid).ok()?;
         let path = cgroup::pod_path(&self.inner.config.cgroup_parent, pod.plan.qos, pod_uid);
-        self.inner.driver.usage(&container_id.map_or_else(|| path.clone(), |id| path.join(id)))
+        self.inner
+            .driver
+            .usage(&container_id.map_or_else(|| path.clone(), |id| path.join(id)))
     }
 }

@@ -1,8 +1,10 @@
-//! The container's first process between `clone3` and `execve`: mounts its file systems and drops its privileges.
+//! The container's first process between `clone3` and `execve`: mounts its file systems and drops
+//! its privileges.
 //!
-//! The order matters: mounts need privileges, `pivot_root` follows them, then every descriptor of the node is closed
-//! before a path of the container is resolved; ids and capabilities are dropped last. The first system call that fails
-//! is reported as {step, index, errno} through a close-on-exec pipe, which a successful `execve` closes.
+//! The order matters: mounts need privileges, `pivot_root` follows them, then every descriptor of
+//! the node is closed before a path of the container is resolved; ids and capabilities are dropped
+//! last. The first system call that fails is reported as {step, index, errno} through a
+//! close-on-exec pipe, which a successful `execve` closes.
 
 use std::convert::Infallible;
 use std::ffi::CStr;
@@ -15,8 +17,8 @@ use rustix::mount::{UnmountFlags, unmount};
 use rustix::thread::{CapabilitySet, CapabilitySets, Gid, Uid};
 
 use super::filesystems::{
-    attach, attach_device, attach_volume, existing, keep_writable, make_read_only, mask, mount_dev, mount_proc,
-    mount_sys,
+    attach, attach_device, attach_volume, existing, keep_writable, make_read_only, mask, mount_dev,
+    mount_proc, mount_sys,
 };
 use super::paths::{self, Target, open_directory};
 use super::pod_mounts::PodMounts;
@@ -91,14 +93,17 @@ impl Step {
             | Self::Pivot => Stage::Mount,
             Self::Stdio | Self::Null => Stage::Stdio,
             Self::Join | Self::Clone => Stage::Clone,
-            Self::Rlimit | Self::Keyring | Self::Seccomp | Self::Capabilities | Self::User => Stage::Privileges,
+            Self::Rlimit | Self::Keyring | Self::Seccomp | Self::Capabilities | Self::User => {
+                Stage::Privileges
+            }
             Self::Cwd => Stage::Cwd,
             Self::Exec => Stage::Exec,
         }
     }
 }
 
-/// The first system call that failed. `index` is the position of the volume, path or limit in the plan.
+/// The first system call that failed. `index` is the position of the volume, path or limit in the
+/// plan.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::runtime) struct Failure {
     pub(super) step: Step,
@@ -118,7 +123,11 @@ impl Failure {
     pub(super) fn from_bytes(bytes: [u8; Self::SIZE]) -> Option<Self> {
         let [step, index, errno @ ..] = bytes;
         let step = *Step::ALL.get(usize::from(step))?;
-        Some(Self { step, index, errno: i32::from_le_bytes(errno) })
+        Some(Self {
+            step,
+            index,
+            errno: i32::from_le_bytes(errno),
+        })
     }
 }
 
@@ -140,10 +149,18 @@ pub(super) fn run(plan: &ContainerPlan, prepared: &Prepared, ends: &ChildEnds) {
 
 pub(super) type Outcome<T> = Result<T, Failure>;
 
-pub(super) fn at<T>(step: Step, index: usize, result: Result<T, impl Into<io::Error>>) -> Outcome<T> {
+pub(super) fn at<T>(
+    step: Step,
+    index: usize,
+    result: Result<T, impl Into<io::Error>>,
+) -> Outcome<T> {
     result.map_err(|error| {
         let errno = error.into().raw_os_error().unwrap_or(libc::EIO);
-        Failure { step, index: u8::try_from(index).unwrap_or(u8::MAX), errno }
+        Failure {
+            step,
+            index: u8::try_from(index).unwrap_or(u8::MAX),
+            errno,
+        }
     })
 }
 
@@ -158,7 +175,11 @@ fn set_up(plan: &ContainerPlan, prepared: &Prepared, ends: &ChildEnds) -> Outcom
         at(Step::Root, 1, keep_writable(root, target))?;
     }
     at(Step::Proc, 0, mount_proc(root))?;
-    at(Step::Sys, 0, mount_sys(root, plan.privileged, prepared.is_unified))?;
+    at(
+        Step::Sys,
+        0,
+        mount_sys(root, plan.privileged, prepared.is_unified),
+    )?;
     let null = at(Step::Dev, 0, mount_dev(root, prepared))?;
     for (index, mount) in prepared.mounts.iter().enumerate() {
         at(Step::Volume, index, attach_volume(root, mount))?;
@@ -178,8 +199,9 @@ fn set_up(plan: &ContainerPlan, prepared: &Prepared, ends: &ChildEnds) -> Outcom
     at(Step::Stdio, 0, rustix::process::setsid())?;
     at(Step::Stdio, 0, take_stdio(&ends.streams, Some(null)))?;
     at(Step::Stdio, 0, take_terminal(&ends.streams))?;
-    // The working directory and the command are resolved from here on. A path such as /proc/self/fd/7/../.. would
-    // escape through any open directory of the node (CVE-2024-21626). The remaining pipe is harmless.
+    // The working directory and the command are resolved from here on. A path such as
+    // /proc/self/fd/7/../.. would escape through any open directory of the node (CVE-2024-21626).
+    // The remaining pipe is harmless.
     at(Step::Stdio, 1, sys::close_all_but(ends.report.as_fd()))?;
     drop_privileges(plan, &prepared.process)?;
     Err(exec(&prepared.process))
@@ -197,14 +219,21 @@ fn attach_root(prepared: &Prepared) -> Result<(), Errno> {
     attach(&prepared.root, open_directory(PodMounts::ROOT)?)
 }
 
-/// Creates a missing working directory, owned by the container's user. If that fails, `chdir` reports it later.
+/// Creates a missing working directory, owned by the container's user. If that fails, `chdir`
+/// reports it later.
 fn make_cwd(root: BorrowedFd<'_>, target: &Target, plan: &ContainerPlan) -> Result<(), Errno> {
     if existing(root, target)?.is_some() {
         return Ok(());
     }
     if let Ok(created) = paths::make_directory(root, target) {
         let (owner, group) = (Uid::from_raw(plan.user.uid), Gid::from_raw(plan.user.gid));
-        rustix::fs::chownat(&created, c"", Some(owner), Some(group), rustix::fs::AtFlags::EMPTY_PATH)?;
+        rustix::fs::chownat(
+            &created,
+            c"",
+            Some(owner),
+            Some(group),
+            rustix::fs::AtFlags::EMPTY_PATH,
+        )?;
     }
     Ok(())
 }
@@ -229,14 +258,22 @@ pub(super) fn take_stdio(streams: &ProcessStreams, null: Option<OwnedFd>) -> Res
 
 /// Makes the terminal on descriptor 0, if there is one, the controlling terminal of this session.
 pub(super) fn take_terminal(streams: &ProcessStreams) -> Result<(), Errno> {
-    if streams.is_terminal { rustix::process::ioctl_tiocsctty(rustix::stdio::stdin()) } else { Ok(()) }
+    if streams.is_terminal {
+        rustix::process::ioctl_tiocsctty(rustix::stdio::stdin())
+    } else {
+        Ok(())
+    }
 }
 
-/// Sets resource limits, drops capabilities, switches user and loads the seccomp filter. Without `no_new_privs`, loading needs
-/// `CAP_SYS_ADMIN` and must come first.
+/// Sets resource limits, drops capabilities, switches user and loads the seccomp filter. Without
+/// `no_new_privs`, loading needs `CAP_SYS_ADMIN` and must come first.
 pub(super) fn drop_privileges(plan: &ContainerPlan, prepared: &PreparedProcess) -> Outcome<()> {
     for (index, (resource, limit)) in prepared.rlimits.iter().enumerate() {
-        at(Step::Rlimit, index, rustix::process::setrlimit(*resource, *limit))?;
+        at(
+            Step::Rlimit,
+            index,
+            rustix::process::setrlimit(*resource, *limit),
+        )?;
     }
     at(Step::Keyring, 0, sys::join_new_session_keyring())?;
     if let (Some(program), false) = (&prepared.seccomp, plan.no_new_privileges) {
@@ -245,10 +282,26 @@ pub(super) fn drop_privileges(plan: &ContainerPlan, prepared: &PreparedProcess) 
     let keep = CapabilitySet::from_bits_retain(plan.capabilities.bits());
     at(Step::Capabilities, 0, drop_bounding_set(keep))?;
     let (uid, gid) = (Uid::from_raw(plan.user.uid), Gid::from_raw(plan.user.gid));
-    at(Step::User, 0, rustix::thread::set_thread_groups(&prepared.groups))?;
-    at(Step::User, 1, rustix::thread::set_thread_res_gid(gid, gid, gid))?;
-    at(Step::User, 2, rustix::thread::set_thread_res_uid(uid, uid, uid))?;
-    let permitted = if uid.is_root() { keep } else { CapabilitySet::empty() };
+    at(
+        Step::User,
+        0,
+        rustix::thread::set_thread_groups(&prepared.groups),
+    )?;
+    at(
+        Step::User,
+        1,
+        rustix::thread::set_thread_res_gid(gid, gid, gid),
+    )?;
+    at(
+        Step::User,
+        2,
+        rustix::thread::set_thread_res_uid(uid, uid, uid),
+    )?;
+    let permitted = if uid.is_root() {
+        keep
+    } else {
+        CapabilitySet::empty()
+    };
     at(Step::Capabilities, 1, limit_capabilities(permitted))?;
     at(Step::Cwd, 1, enter_cwd(&prepared.cwd))?;
     if plan.no_new_privileges {
@@ -265,7 +318,9 @@ fn drop_bounding_set(keep: CapabilitySet) -> Result<(), Errno> {
     for number in 0..63 {
         let one = CapabilitySet::from_bits_retain(1 << number);
         match rustix::thread::capability_is_in_bounding_set(one) {
-            Ok(true) if !keep.contains(one) => rustix::thread::remove_capability_from_bounding_set(one)?,
+            Ok(true) if !keep.contains(one) => {
+                rustix::thread::remove_capability_from_bounding_set(one)?
+            }
             Ok(_) => {}
             // Beyond the last capability of this kernel.
             Err(Errno::INVAL) => break,
@@ -275,42 +330,72 @@ fn drop_bounding_set(keep: CapabilitySet) -> Result<(), Errno> {
     rustix::thread::clear_ambient_capability_set()
 }
 
-/// Sets the permitted and effective sets. The inheritable set stays empty, or programs with inheritable file
-/// capabilities could raise privileges (CVE-2022-24769, CVE-2022-29162).
+/// Sets the permitted and effective sets. The inheritable set stays empty, or programs with
+/// inheritable file capabilities could raise privileges (CVE-2022-24769, CVE-2022-29162).
 fn limit_capabilities(permitted: CapabilitySet) -> Result<(), Errno> {
     let permitted = permitted & rustix::thread::capabilities(None)?.permitted;
-    let sets = CapabilitySets { effective: permitted, permitted, inheritable: CapabilitySet::empty() };
+    let sets = CapabilitySets {
+        effective: permitted,
+        permitted,
+        inheritable: CapabilitySet::empty(),
+    };
     rustix::thread::set_capabilities(None, sets)
 }
 
-/// Runs after the switch of user, so that its permissions apply. A directory outside the root has a `getcwd` without a
-/// leading slash (CVE-2024-21626).
+/// Runs after the switch of user, so that its permissions apply. A directory outside the root has a
+/// `getcwd` without a leading slash (CVE-2024-21626).
 fn enter_cwd(cwd: &CStr) -> Result<(), Errno> {
     rustix::process::fchdir(open_no_magiclinks(cwd)?)?;
-    if rustix::process::getcwd(Vec::new())?.to_bytes().starts_with(b"/") { Ok(()) } else { Err(Errno::NOENT) }
+    if rustix::process::getcwd(Vec::new())?
+        .to_bytes()
+        .starts_with(b"/")
+    {
+        Ok(())
+    } else {
+        Err(Errno::NOENT)
+    }
 }
 
-/// Tries the candidates like `execvp`: skips missing files, and reports EACCES only if no later candidate runs.
+/// Tries the candidates like `execvp`: skips missing files, and reports EACCES only if no later
+/// candidate runs.
 pub(super) fn exec(prepared: &PreparedProcess) -> Failure {
     let mut errno = libc::ENOENT;
     for candidate in &prepared.candidates {
         let error = match open_no_magiclinks(candidate).map(drop) {
-            Ok(()) => sys::execve(candidate, &prepared.argv, &prepared.env).raw_os_error().unwrap_or(libc::EIO),
+            Ok(()) => sys::execve(candidate, &prepared.argv, &prepared.env)
+                .raw_os_error()
+                .unwrap_or(libc::EIO),
             Err(error) => error.raw_os_error(),
         };
         match error {
             libc::ENOENT | libc::ENOTDIR => {}
             libc::EACCES => errno = error,
-            _ => return Failure { step: Step::Exec, index: 1, errno: error },
+            _ => {
+                return Failure {
+                    step: Step::Exec,
+                    index: 1,
+                    errno: error,
+                };
+            }
         }
     }
-    Failure { step: Step::Exec, index: 1, errno }
+    Failure {
+        step: Step::Exec,
+        index: 1,
+        errno,
+    }
 }
 
-/// Opens `path` unless it leads through a magic link in `/proc`: until `execve`, `/proc/self/exe` and `/proc/self/fd`
-/// are the shim's (CVE-2019-5736, CVE-2024-21626).
+/// Opens `path` unless it leads through a magic link in `/proc`: until `execve`, `/proc/self/exe`
+/// and `/proc/self/fd` are the shim's (CVE-2019-5736, CVE-2024-21626).
 fn open_no_magiclinks(path: &CStr) -> Result<OwnedFd, Errno> {
-    openat2(CWD, path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty(), ResolveFlags::NO_MAGICLINKS)
+    openat2(
+        CWD,
+        path,
+        OFlags::PATH | OFlags::CLOEXEC,
+        Mode::empty(),
+        ResolveFlags::NO_MAGICLINKS,
+    )
 }
 
 #[cfg(test)]
@@ -320,7 +405,11 @@ mod tests {
     #[test]
     fn failures_round_trip() {
         for step in Step::ALL {
-            let failure = Failure { step, index: 3, errno: libc::ENOENT };
+            let failure = Failure {
+                step,
+                index: 3,
+                errno: libc::ENOENT,
+            };
             assert_eq!(Failure::from_bytes(failure.to_bytes()), Some(failure));
         }
         assert_eq!(Failure::from_bytes([200, 0, 0, 0, 0, 0]), None);

@@ -1,7 +1,8 @@
 //! The first process of a PID namespace that all containers of a pod share.
 //!
-//! It keeps the namespace alive and does nothing else. The containers can see it, so it gives up all that it has from the
-//! shim: files, directories, user and capabilities. Nobody can trace it, because the shim is not dumpable.
+//! It keeps the namespace alive and does nothing else. The containers can see it, so it gives up
+//! all that it has from the shim: files, directories, user and capabilities. Nobody can trace it,
+//! because the shim is not dumpable.
 
 use std::io::{self, Read as _};
 use std::os::fd::OwnedFd;
@@ -18,7 +19,10 @@ use crate::runtime::sys::{self, Child, SingleThreaded};
 const USER: u32 = 65535;
 
 /// Returns when the process is ready. It dies with the shim.
-pub(in crate::runtime) fn start_init(proof: &SingleThreaded, mounts: &PodMounts) -> io::Result<Child> {
+pub(in crate::runtime) fn start_init(
+    proof: &SingleThreaded,
+    mounts: &PodMounts,
+) -> io::Result<Child> {
     let (ready, report) = pipe_with(PipeFlags::CLOEXEC)?;
     let flags = libc::CLONE_NEWPID | libc::CLONE_NEWNS;
     let child = mounts.spawn(proof, flags, None, &PidNamespace::New, || idle(&report))?;
@@ -47,8 +51,16 @@ fn give_up_everything(report: &OwnedFd) -> io::Result<()> {
     // Orphans of all containers become its children.
     sys::ignore_ended_children();
     rustix::thread::set_thread_groups(&[])?;
-    rustix::thread::set_thread_res_gid(Gid::from_raw(USER), Gid::from_raw(USER), Gid::from_raw(USER))?;
-    rustix::thread::set_thread_res_uid(Uid::from_raw(USER), Uid::from_raw(USER), Uid::from_raw(USER))?;
+    rustix::thread::set_thread_res_gid(
+        Gid::from_raw(USER),
+        Gid::from_raw(USER),
+        Gid::from_raw(USER),
+    )?;
+    rustix::thread::set_thread_res_uid(
+        Uid::from_raw(USER),
+        Uid::from_raw(USER),
+        Uid::from_raw(USER),
+    )?;
     // After the change of user, which resets it.
     set_parent_process_death_signal(Some(Signal::KILL))?;
     rustix::io::write(report, &[1])?;

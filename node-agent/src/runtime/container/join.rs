@@ -1,10 +1,11 @@
 //! Runs another command in a running container.
 //!
-//! The container is hostile by now: it may watch `/proc` for the new process, trace it, stop it or open its descriptors.
-//! So two processes do the work. The first one joins the container's namespaces and drops all privileges, but stays in
-//! the node's PID namespace, where the container cannot see it. Only then it clones the second one into the
-//! container's: a sibling, so that the shim can wait for it, with nothing left to steal. Nothing here waits for either
-//! process, because the container can stop the second one.
+//! The container is hostile by now: it may watch `/proc` for the new process, trace it, stop it or
+//! open its descriptors. So two processes do the work. The first one joins the container's
+//! namespaces and drops all privileges, but stays in the node's PID namespace, where the container
+//! cannot see it. Only then it clones the second one into the container's: a sibling, so that the
+//! shim can wait for it, with nothing left to steal. Nothing here waits for either process, because
+//! the container can stop the second one.
 
 use std::io;
 use std::os::fd::{AsFd as _, BorrowedFd, OwnedFd};
@@ -17,7 +18,9 @@ use rustix::process::DumpableBehavior;
 use rustix::thread::{ThreadNameSpaceType, move_into_thread_name_spaces};
 
 use super::adjust_oom_score;
-use super::child::{Failure, Outcome, Step, at, drop_privileges, exec, take_stdio, take_terminal, wait_for_release};
+use super::child::{
+    Failure, Outcome, Step, at, drop_privileges, exec, take_stdio, take_terminal, wait_for_release,
+};
 use super::pod_mounts::PodMounts;
 use super::prepare::{PreparedProcess, prepare_process, with_terminal};
 use super::streams::{self, ProcessStreams, Streams};
@@ -59,18 +62,33 @@ pub(in crate::runtime) fn join(
     with_stdin: bool,
     with_tty: bool,
 ) -> Result<Joining, StartError> {
-    let env = if with_tty { with_terminal(target.env.to_vec()) } else { target.env.to_vec() };
+    let env = if with_tty {
+        with_terminal(target.env.to_vec())
+    } else {
+        target.env.to_vec()
+    };
     let process = prepare_process(target.plan, argv, &env)?;
-    let cannot_open = |error: io::Error| StartError::io(Stage::Stdio, "cannot open the standard streams", &error);
+    let cannot_open =
+        |error: io::Error| StartError::io(Stage::Stdio, "cannot open the standard streams", &error);
     let (process_streams, streams) =
         streams::open(with_tty.then_some(target.terminals), with_stdin).map_err(cannot_open)?;
     let owner = target.mounts.owner(target.plan.user.uid);
-    process_streams.give_to(owner).map_err(|error| cannot_open(error.into()))?;
-    let (release, released) = pipe_with(PipeFlags::CLOEXEC).map_err(|error| cannot_open(error.into()))?;
-    let (report, reporting) = pipe_with(PipeFlags::CLOEXEC).map_err(|error| cannot_open(error.into()))?;
+    process_streams
+        .give_to(owner)
+        .map_err(|error| cannot_open(error.into()))?;
+    let (release, released) =
+        pipe_with(PipeFlags::CLOEXEC).map_err(|error| cannot_open(error.into()))?;
+    let (report, reporting) =
+        pipe_with(PipeFlags::CLOEXEC).map_err(|error| cannot_open(error.into()))?;
     rustix::io::ioctl_fionbio(&report, true).map_err(|error| cannot_open(error.into()))?;
-    let ends = JoinEnds { release, report: reporting, streams: process_streams };
-    let in_cgroup = |error: io::Error| StartError::io(Stage::Cgroup, "cannot enter the container's cgroup", &error);
+    let ends = JoinEnds {
+        release,
+        report: reporting,
+        streams: process_streams,
+    };
+    let in_cgroup = |error: io::Error| {
+        StartError::io(Stage::Cgroup, "cannot enter the container's cgroup", &error)
+    };
     let spawn_in = |path: &Path| -> Result<(Child, bool), StartError> {
         let tracker = driver.open_tracker(path).map_err(in_cgroup)?;
         let cgroup = tracker.as_ref().map(|tracker| tracker.as_fd());
@@ -78,8 +96,8 @@ pub(in crate::runtime) fn join(
             .map_err(|error| StartError::io(Stage::Clone, "cannot create a process", &error))?;
         Ok((helper, tracker.is_some()))
     };
-    // A cgroup takes no processes once the container has enabled controllers for children, as systemd and Docker do.
-    // Like runc, fall back to the cgroup of the first process.
+    // A cgroup takes no processes once the container has enabled controllers for children, as
+    // systemd and Docker do. Like runc, fall back to the cgroup of the first process.
     let (helper, is_tracked) = spawn_in(target.cgroup)
         .or_else(|error| spawn_in(&cgroup::child_with(target.cgroup, target.pid).ok_or(error)?))?;
     if let Err(error) = driver.attach(target.cgroup, helper.pid, is_tracked) {
@@ -89,9 +107,14 @@ pub(in crate::runtime) fn join(
     }
     let Child { pid, pidfd } = helper;
     adjust_oom_score(target.plan, pid);
-    rustix::io::write(&released, &[1])
-        .map_err(|error| StartError::io(Stage::Clone, "the process died during setup", &error.into()))?;
-    Ok(Joining { report, streams, helper: pidfd })
+    rustix::io::write(&released, &[1]).map_err(|error| {
+        StartError::io(Stage::Clone, "the process died during setup", &error.into())
+    })?;
+    Ok(Joining {
+        report,
+        streams,
+        helper: pidfd,
+    })
 }
 
 /// What the two processes tell the shim.
@@ -112,7 +135,9 @@ impl Report {
         if let [CLONED, _, pid @ ..] = bytes {
             return Self::Cloned(i32::from_le_bytes(pid));
         }
-        Self::Failed(Failure::from_bytes(bytes).expect("invariant: the child runs the same program"))
+        Self::Failed(
+            Failure::from_bytes(bytes).expect("invariant: the child runs the same program"),
+        )
     }
 }
 
@@ -140,9 +165,16 @@ fn run(target: &Target<'_>, process: &PreparedProcess, ends: &JoinEnds) {
 
 fn enter(target: &Target<'_>, process: &PreparedProcess, ends: &JoinEnds) -> Outcome<i32> {
     at(Step::Release, 0, wait_for_release(&ends.release))?;
-    // Network, IPC and UTS namespaces are the shim's. The PID namespace applies to the second process only.
-    let namespaces = ThreadNameSpaceType::MOUNT | ThreadNameSpaceType::CONTROL_GROUP | ThreadNameSpaceType::PROCESS_ID;
-    at(Step::Join, 0, move_into_thread_name_spaces(target.pidfd, namespaces))?;
+    // Network, IPC and UTS namespaces are the shim's. The PID namespace applies to the second
+    // process only.
+    let namespaces = ThreadNameSpaceType::MOUNT
+        | ThreadNameSpaceType::CONTROL_GROUP
+        | ThreadNameSpaceType::PROCESS_ID;
+    at(
+        Step::Join,
+        0,
+        move_into_thread_name_spaces(target.pidfd, namespaces),
+    )?;
     if let Some(users) = &target.mounts.users {
         at(Step::Join, 1, users.become_root())?;
     }
@@ -155,8 +187,16 @@ fn enter(target: &Target<'_>, process: &PreparedProcess, ends: &JoinEnds) -> Out
     at(Step::Stdio, 1, sys::close_all_but(ends.report.as_fd()))?;
     drop_privileges(target.plan, process)?;
     // The kernel may have made the process traceable again when its user changed.
-    at(Step::User, 3, rustix::process::set_dumpable_behavior(DumpableBehavior::NotDumpable))?;
-    at(Step::Clone, 0, sys::clone_sibling(0, || execute(process, ends)))
+    at(
+        Step::User,
+        3,
+        rustix::process::set_dumpable_behavior(DumpableBehavior::NotDumpable),
+    )?;
+    at(
+        Step::Clone,
+        0,
+        sys::clone_sibling(0, || execute(process, ends)),
+    )
 }
 
 /// The second process.
@@ -170,11 +210,17 @@ fn execute(process: &PreparedProcess, ends: &JoinEnds) {
     let _ = rustix::io::write(&ends.report, &failure.to_bytes());
 }
 
-/// Opens the container's `/dev/null`. The node's would let a container change its mode. Another file in its place,
-/// which takes `CAP_SYS_ADMIN`, is rejected.
+/// Opens the container's `/dev/null`. The node's would let a container change its mode. Another
+/// file in its place, which takes `CAP_SYS_ADMIN`, is rejected.
 fn open_null() -> Result<OwnedFd, Errno> {
     let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::NOCTTY | OFlags::CLOEXEC;
-    let null = openat2(CWD, c"/dev/null", flags, Mode::empty(), ResolveFlags::NO_SYMLINKS)?;
+    let null = openat2(
+        CWD,
+        c"/dev/null",
+        flags,
+        Mode::empty(),
+        ResolveFlags::NO_SYMLINKS,
+    )?;
     let status = rustix::fs::fstat(&null)?;
     let is_null = FileType::from_raw_mode(status.st_mode) == FileType::CharacterDevice
         && status.st_rdev == rustix::fs::makedev(1, 3);
@@ -188,7 +234,11 @@ mod tests {
     #[test]
     fn reports_round_trip() {
         assert_eq!(Report::parse(cloned(70_000)), Report::Cloned(70_000));
-        let failure = Failure { step: Step::Null, index: 1, errno: libc::ENODEV };
+        let failure = Failure {
+            step: Step::Null,
+            index: 1,
+            errno: libc::ENODEV,
+        };
         assert_eq!(Report::parse(failure.to_bytes()), Report::Failed(failure));
     }
 }

@@ -1,12 +1,16 @@
 //! Starts a container with another OCI runtime: runc, crun or youki.
 //!
-//! The runtime only creates the first process. That inherits the pod's namespaces from the shim, which adopts it as
-//! subreaper. From then on, logs, `exec`, signals and removal work as for any container. Runtimes with a kernel of their
-//! own, such as gVisor, cannot work this way.
+//! The runtime only creates the first process. That inherits the pod's namespaces from the shim,
+//! which adopts it as subreaper. From then on, logs, `exec`, signals and removal work as for any
+//! container. Runtimes with a kernel of their own, such as gVisor, cannot work this way.
 //!
-//! The bundle is a tmpfs in a temporary mount namespace, so secrets in the environment never reach a disk.
+//! The bundle is a tmpfs in a temporary mount namespace, so secrets in the environment never reach
+//! a disk.
 
-#![allow(clippy::disallowed_methods, reason = "reads the clock, starts processes and uses the disk")]
+#![allow(
+    clippy::disallowed_methods,
+    reason = "reads the clock, starts processes and uses the disk"
+)]
 
 mod bundle;
 
@@ -36,16 +40,28 @@ pub(super) fn launch(program: &Path, launch: &Launch<'_>) -> Result<Launched, St
     let written = unshare_mounts_of_thread()
         .and_then(|()| hide_unified_controllers())
         .and_then(|()| bundle::write(&bundle, launch, &prepared));
-    let launched =
-        written.map_err(|error| StartError::io(Stage::Mount, "cannot create the bundle", &error)).and_then(|()| {
-            let started = OciRuntime { program, bundle: &bundle }.start(launch, prepared);
-            started.map_err(|error| StartError::new(Stage::Exec, format!("{}: {error}", program.display())))
+    let launched = written
+        .map_err(|error| StartError::io(Stage::Mount, "cannot create the bundle", &error))
+        .and_then(|()| {
+            let started = OciRuntime {
+                program,
+                bundle: &bundle,
+            }
+            .start(launch, prepared);
+            started.map_err(|error| {
+                StartError::new(Stage::Exec, format!("{}: {error}", program.display()))
+            })
         });
-    launch.mounts.node.enter().expect("invariant: the shim can return to its mount namespace");
+    launch
+        .mounts
+        .node
+        .enter()
+        .expect("invariant: the shim can return to its mount namespace");
     launched
 }
 
-/// crun refuses a hybrid machine whose unified hierarchy has any controller, although pods use none of these.
+/// crun refuses a hybrid machine whose unified hierarchy has any controller, although pods use none
+/// of these.
 fn hide_unified_controllers() -> io::Result<()> {
     match rustix::mount::mount_bind("/dev/null", "/sys/fs/cgroup/unified/cgroup.controllers") {
         Err(rustix::io::Errno::NOENT) => Ok(()),
@@ -62,16 +78,34 @@ impl OciRuntime<'_> {
     fn start(&self, launch: &Launch<'_>, prepared: Prepared) -> io::Result<Launched> {
         let plan = launch.plan;
         let streams = self.create(launch)?;
-        let pid: u32 = std::fs::read_to_string(self.bundle.join("pid"))?.trim().parse().map_err(io::Error::other)?;
-        let pidfd =
-            pidfd_open(Pid::from_raw(pid.cast_signed()).ok_or(io::ErrorKind::InvalidData)?, PidfdFlags::empty())?;
+        let pid: u32 = std::fs::read_to_string(self.bundle.join("pid"))?
+            .trim()
+            .parse()
+            .map_err(io::Error::other)?;
+        let pidfd = pidfd_open(
+            Pid::from_raw(pid.cast_signed()).ok_or(io::ErrorKind::InvalidData)?,
+            PidfdFlags::empty(),
+        )?;
         // Some runtimes leave out the unified hierarchy of a hybrid machine.
         launch.driver.attach(launch.cgroup, pid, false)?;
         adjust_oom_score(plan, pid);
         let (theirs, errors) = streams::open(None, false)?;
-        run(self.command("start").arg(&plan.id).stderr(theirs.stderr), &errors)?;
-        let started = Started { pid, started_at: SystemTime::now() };
-        Ok(Launched { started, pidfd, streams, terminals: prepared.pts, env: prepared.env, warnings: Vec::new() })
+        run(
+            self.command("start").arg(&plan.id).stderr(theirs.stderr),
+            &errors,
+        )?;
+        let started = Started {
+            pid,
+            started_at: SystemTime::now(),
+        };
+        Ok(Launched {
+            started,
+            pidfd,
+            streams,
+            terminals: prepared.pts,
+            env: prepared.env,
+            warnings: Vec::new(),
+        })
     }
 
     /// The container inherits the runtime's standard streams, unless it has a terminal.
@@ -79,25 +113,44 @@ impl OciRuntime<'_> {
         let (theirs, ours) = streams::open(None, plan.stdin)?;
         theirs.give_to(plan.user.uid)?;
         let mut create = self.command("create");
-        create.arg("--bundle").arg(self.bundle).arg("--pid-file").arg(self.bundle.join("pid"));
-        create.stdin(theirs.stdin.map_or_else(Stdio::piped, Stdio::from)).stdout(theirs.stdout).stderr(theirs.stderr);
+        create
+            .arg("--bundle")
+            .arg(self.bundle)
+            .arg("--pid-file")
+            .arg(self.bundle.join("pid"));
+        create
+            .stdin(theirs.stdin.map_or_else(Stdio::piped, Stdio::from))
+            .stdout(theirs.stdout)
+            .stderr(theirs.stderr);
         if !plan.tty {
             return run(create.arg(&plan.id), &ours).map(|()| ours);
         }
         // The real path is too long for a socket.
         let directory = open_directory(self.bundle)?;
-        let path = format!("/proc/{}/fd/{}/console", std::process::id(), directory.as_raw_fd());
+        let path = format!(
+            "/proc/{}/fd/{}/console",
+            std::process::id(),
+            directory.as_raw_fd()
+        );
         let console = UnixListener::bind(&path)?;
         console.set_nonblocking(true)?;
         run(create.args(["--console-socket", &path, &plan.id]), &ours)?;
-        let [master] = receive_descriptors(&OwnedFd::from(console.accept()?.0))?.ok_or(io::ErrorKind::UnexpectedEof)?;
+        let [master] = receive_descriptors(&OwnedFd::from(console.accept()?.0))?
+            .ok_or(io::ErrorKind::UnexpectedEof)?;
         rustix::io::ioctl_fionbio(&master, true)?;
-        Ok(Streams { stdin: None, stdout: master, stderr: None })
+        Ok(Streams {
+            stdin: None,
+            stdout: master,
+            stderr: None,
+        })
     }
 
     fn command(&self, operation: &str) -> Command {
         let mut command = Command::new(self.program);
-        command.arg("--root").arg(self.bundle.join("state")).arg(operation);
+        command
+            .arg("--root")
+            .arg(self.bundle.join("state"))
+            .arg(operation);
         command
     }
 }
@@ -106,7 +159,11 @@ impl OciRuntime<'_> {
 fn run(command: &mut Command, streams: &Streams) -> io::Result<()> {
     let mut child = command.spawn()?;
     let pidfd = pidfd_open(Pid::from_child(&child), PidfdFlags::empty())?;
-    if poll(&mut [PollFd::new(&pidfd, PollFlags::IN)], OCI_RUNTIME_TIMEOUT.try_into().ok().as_ref())? == 0 {
+    if poll(
+        &mut [PollFd::new(&pidfd, PollFlags::IN)],
+        OCI_RUNTIME_TIMEOUT.try_into().ok().as_ref(),
+    )? == 0
+    {
         child.kill()?;
     }
     let status = child.wait()?;
@@ -118,5 +175,8 @@ fn run(command: &mut Command, streams: &Streams) -> io::Result<()> {
         // Ends with EAGAIN.
         let _ = File::from(stderr.try_clone()?).read_to_end(&mut message);
     }
-    Err(io::Error::other(format!("{status}: {}", String::from_utf8_lossy(&message).trim())))
+    Err(io::Error::other(format!(
+        "{status}: {}",
+        String::from_utf8_lossy(&message).trim()
+    )))
 }

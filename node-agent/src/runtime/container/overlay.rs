@@ -1,13 +1,14 @@
-//! Mounts image layers with overlayfs. The mount is detached: it never appears in the node's mount table, so none can
-//! leak.
+//! Mounts image layers with overlayfs. The mount is detached: it never appears in the node's mount
+//! table, so none can leak.
 //!
-//! Directories are passed as descriptors through `/proc/self/fd`, which avoids escaping `:`, `,` and `\` and any limit
-//! on path lengths. Since Linux 6.7 each layer is a separate `lowerdir+` option. Older kernels, such as Debian 12's,
-//! need a single option string, of which `fsconfig` accepts only 255 bytes. There the classic `mount(2)` is called in a
-//! private mount namespace, and the mount is cloned and detached at once.
+//! Directories are passed as descriptors through `/proc/self/fd`, which avoids escaping `:`, `,`
+//! and `\` and any limit on path lengths. Since Linux 6.7 each layer is a separate `lowerdir+`
+//! option. Older kernels, such as Debian 12's, need a single option string, of which `fsconfig`
+//! accepts only 255 bytes. There the classic `mount(2)` is called in a private mount namespace, and
+//! the mount is cloned and detached at once.
 //!
-//! `volatile` avoids syncing the whole disk when a container exits. The upper directory cannot be mounted again
-//! afterwards, which never happens: a restart gets a new one.
+//! `volatile` avoids syncing the whole disk when a container exits. The upper directory cannot be
+//! mounted again afterwards, which never happens: a restart gets a new one.
 
 #![allow(clippy::disallowed_methods, reason = "uses the disk")]
 
@@ -18,8 +19,9 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::CWD;
 use rustix::mount::{
-    FsMountFlags, FsOpenFlags, MountAttrFlags, MountFlags, MoveMountFlags, OpenTreeFlags, UnmountFlags,
-    fsconfig_create, fsconfig_set_flag, fsconfig_set_string, fsmount, fsopen, mount, move_mount, open_tree, unmount,
+    FsMountFlags, FsOpenFlags, MountAttrFlags, MountFlags, MoveMountFlags, OpenTreeFlags,
+    UnmountFlags, fsconfig_create, fsconfig_set_flag, fsconfig_set_string, fsmount, fsopen, mount,
+    move_mount, open_tree, unmount,
 };
 use rustix::process::fchdir;
 
@@ -31,15 +33,16 @@ use crate::runtime::sys;
 
 /// Mounts the merged layers read-only. `layers` are lowest first; overlayfs needs at least two.
 ///
-/// Safe in a multi-threaded process: on old kernels, a separate thread with its own mount namespace does the work.
+/// Safe in a multi-threaded process: on old kernels, a separate thread with its own mount namespace
+/// does the work.
 pub(super) fn mount_read_only(layers: &[PathBuf]) -> io::Result<OwnedFd> {
     read_only(MountApi::of_this_kernel(), layers)
 }
 
 /// Mounts the root of a container instance, with its writable layer in the new directory `scratch`.
 ///
-/// Only for the single-threaded shim: on old kernels, and for the users of a pod, it temporarily leaves its mount namespace
-/// `node`.
+/// Only for the single-threaded shim: on old kernels, and for the users of a pod, it temporarily
+/// leaves its mount namespace `node`.
 pub(super) fn mount_writable(
     layers: &[PathBuf],
     scratch: &Path,
@@ -65,7 +68,9 @@ impl MountApi {
     }
 
     fn of_kernel(release: &str) -> Self {
-        let mut numbers = release.split(|character: char| !character.is_ascii_digit()).map(str::parse::<u32>);
+        let mut numbers = release
+            .split(|character: char| !character.is_ascii_digit())
+            .map(str::parse::<u32>);
         match (numbers.next(), numbers.next()) {
             (Some(Ok(major)), Some(Ok(minor))) if (major, minor) >= (6, 7) => Self::Fsconfig,
             _ => Self::Classic,
@@ -74,11 +79,18 @@ impl MountApi {
 }
 
 fn read_only(api: MountApi, layers: &[PathBuf]) -> io::Result<OwnedFd> {
-    let lower_only = || open_topmost_first(layers).map(|lowers| Directories { lowers, upper_and_work: None });
+    let lower_only = || {
+        open_topmost_first(layers).map(|lowers| Directories {
+            lowers,
+            upper_and_work: None,
+        })
+    };
     match (api, layers) {
         (MountApi::Fsconfig, _) => mount_with_fsconfig(&lower_only()?),
         // Opened inside, because overlayfs rejects directories of another mount namespace.
-        (MountApi::Classic, [on, ..]) => in_private_mount_namespace(|| mount_classic(&lower_only()?, on)),
+        (MountApi::Classic, [on, ..]) => {
+            in_private_mount_namespace(|| mount_classic(&lower_only()?, on))
+        }
         (MountApi::Classic, []) => Err(io::ErrorKind::InvalidInput.into()),
     }
 }
@@ -104,7 +116,10 @@ fn writable(
             Some(users) => mapped(layers, scratch, users)?,
             None => open_topmost_first(layers)?,
         };
-        Ok(Directories { lowers, upper_and_work })
+        Ok(Directories {
+            lowers,
+            upper_and_work,
+        })
     };
     if api == MountApi::Fsconfig && users.is_none() {
         return mount_with_fsconfig(&directories()?);
@@ -118,12 +133,17 @@ fn writable(
     mounted
 }
 
-/// The layers, topmost first, with files that belong to the pod's users. Overlayfs cannot translate ids itself, but accepts
-/// mounts that do, if they are attached. That happens on top of `on`, in a mount namespace that is left afterwards. The
-/// writable layer needs no translation: it is never used again.
+/// The layers, topmost first, with files that belong to the pod's users. Overlayfs cannot translate
+/// ids itself, but accepts mounts that do, if they are attached. That happens on top of `on`, in a
+/// mount namespace that is left afterwards. The writable layer needs no translation: it is never
+/// used again.
 fn mapped(layers: &[PathBuf], on: &Path, users: &UserNamespace) -> io::Result<Vec<OwnedFd>> {
     let map = |layer: &PathBuf| {
-        let tree = open_tree(CWD, layer, OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC)?;
+        let tree = open_tree(
+            CWD,
+            layer,
+            OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC,
+        )?;
         users.map(tree.as_fd())?;
         move_mount(&tree, c"", CWD, on, MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH)?;
         Ok(tree)
@@ -139,7 +159,11 @@ struct Directories {
 }
 
 fn open_topmost_first(layers: &[PathBuf]) -> io::Result<Vec<OwnedFd>> {
-    layers.iter().rev().map(|layer| Ok(open_directory(layer)?)).collect()
+    layers
+        .iter()
+        .rev()
+        .map(|layer| Ok(open_directory(layer)?))
+        .collect()
 }
 
 const DESCRIPTORS: &str = "/proc/self/fd";
@@ -158,24 +182,47 @@ fn mount_with_fsconfig(directories: &Directories) -> io::Result<OwnedFd> {
         attributes = MountAttrFlags::empty();
     }
     fsconfig_create(&context)?;
-    Ok(fsmount(&context, FsMountFlags::FSMOUNT_CLOEXEC, attributes)?)
+    Ok(fsmount(
+        &context,
+        FsMountFlags::FSMOUNT_CLOEXEC,
+        attributes,
+    )?)
 }
 
 /// Uses `on` as a temporary mount point, until the mount is cloned.
 fn mount_classic(directories: &Directories, on: &Path) -> io::Result<OwnedFd> {
-    let upper_and_work = directories.upper_and_work.as_ref().map(|(upper, work)| (upper.as_raw_fd(), work.as_raw_fd()));
-    let options = options(directories.lowers.iter().map(|lower| lower.as_raw_fd()), upper_and_work)?;
-    let flags = if upper_and_work.is_none() { MountFlags::RDONLY } else { MountFlags::empty() };
+    let upper_and_work = directories
+        .upper_and_work
+        .as_ref()
+        .map(|(upper, work)| (upper.as_raw_fd(), work.as_raw_fd()));
+    let options = options(
+        directories.lowers.iter().map(|lower| lower.as_raw_fd()),
+        upper_and_work,
+    )?;
+    let flags = if upper_and_work.is_none() {
+        MountFlags::RDONLY
+    } else {
+        MountFlags::empty()
+    };
     let on = std::path::absolute(on)?;
-    within(&open_directory(DESCRIPTORS)?, || Ok(mount("overlay", &on, "overlay", flags, options.as_c_str())?))?;
-    let tree = open_tree(CWD, &on, OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC);
+    within(&open_directory(DESCRIPTORS)?, || {
+        Ok(mount("overlay", &on, "overlay", flags, options.as_c_str())?)
+    })?;
+    let tree = open_tree(
+        CWD,
+        &on,
+        OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC,
+    );
     unmount(&on, UnmountFlags::DETACH)?;
     Ok(tree?)
 }
 
-/// Formats `lowerdir=7:6,upperdir=8,workdir=9,volatile`. The paths are relative to [`DESCRIPTORS`], so that the maximum
-/// number of layers fits into the one page that the kernel reads.
-fn options(lowers: impl Iterator<Item = RawFd>, upper_and_work: Option<(RawFd, RawFd)>) -> io::Result<CString> {
+/// Formats `lowerdir=7:6,upperdir=8,workdir=9,volatile`. The paths are relative to [`DESCRIPTORS`],
+/// so that the maximum number of layers fits into the one page that the kernel reads.
+fn options(
+    lowers: impl Iterator<Item = RawFd>,
+    upper_and_work: Option<(RawFd, RawFd)>,
+) -> io::Result<CString> {
     let lowers: Vec<String> = lowers.map(|lower| lower.to_string()).collect();
     let mut options = format!("lowerdir={}", lowers.join(":"));
     if let Some((upper, work)) = upper_and_work {
@@ -200,7 +247,9 @@ fn within<T>(directory: &OwnedFd, task: impl FnOnce() -> io::Result<T>) -> io::R
 }
 
 /// Runs `task` on a new thread with its own mount namespace and working directory.
-fn in_private_mount_namespace<T: Send>(task: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
+fn in_private_mount_namespace<T: Send>(
+    task: impl FnOnce() -> io::Result<T> + Send,
+) -> io::Result<T> {
     std::thread::scope(|scope| {
         let thread = scope.spawn(|| {
             sys::unshare_mounts_of_thread()?;
@@ -215,7 +264,9 @@ mod tests {
     use std::fs;
     use std::io::Read as _;
 
-    use rustix::fs::{FileType, Mode, OFlags, RawDir, XattrFlags, mkdirat, mknodat, openat, setxattr};
+    use rustix::fs::{
+        FileType, Mode, OFlags, RawDir, XattrFlags, mkdirat, mknodat, openat, setxattr,
+    };
 
     use super::*;
 
@@ -249,10 +300,18 @@ mod tests {
     #[test]
     fn options_that_the_kernel_would_truncate_are_rejected() {
         let text = options([7, 6].into_iter(), Some((8, 9))).unwrap();
-        assert_eq!(text.to_str().unwrap(), "lowerdir=7:6,upperdir=8,workdir=9,volatile");
+        assert_eq!(
+            text.to_str().unwrap(),
+            "lowerdir=7:6,upperdir=8,workdir=9,volatile"
+        );
         // The highest descriptors under the usual limit of open files.
         options((0..LAYERS_MAX).map(|_| 1023), Some((1023, 1023))).unwrap();
-        assert!(options(1000..2000, None).unwrap_err().to_string().contains("1000 layers"));
+        assert!(
+            options(1000..2000, None)
+                .unwrap_err()
+                .to_string()
+                .contains("1000 layers")
+        );
     }
 
     /// Layers whose paths contain every character that is special in mount options.
@@ -263,11 +322,17 @@ mod tests {
 
     impl Image {
         fn new(count: usize) -> Self {
-            let directory = tempfile::Builder::new().prefix("strange \\:,=\"\u{e9}\n").tempdir_in("/var/tmp").unwrap();
+            let directory = tempfile::Builder::new()
+                .prefix("strange \\:,=\"\u{e9}\n")
+                .tempdir_in("/var/tmp")
+                .unwrap();
             let long = "long".repeat(60);
-            let layers: Vec<PathBuf> =
-                (0..count).map(|number| directory.path().join(format!("{number}:,\\{long}/fs"))).collect();
-            layers.iter().for_each(|layer| fs::create_dir_all(layer).unwrap());
+            let layers: Vec<PathBuf> = (0..count)
+                .map(|number| directory.path().join(format!("{number}:,\\{long}/fs")))
+                .collect();
+            layers
+                .iter()
+                .for_each(|layer| fs::create_dir_all(layer).unwrap());
             Self { directory, layers }
         }
 
@@ -303,7 +368,13 @@ mod tests {
     }
 
     fn names(root: &OwnedFd, path: &str) -> Vec<String> {
-        let directory = openat(root, path, OFlags::RDONLY | OFlags::DIRECTORY, Mode::empty()).unwrap();
+        let directory = openat(
+            root,
+            path,
+            OFlags::RDONLY | OFlags::DIRECTORY,
+            Mode::empty(),
+        )
+        .unwrap();
         let mut buffer = vec![std::mem::MaybeUninit::uninit(); 1 << 16];
         let mut entries = RawDir::new(&directory, &mut buffer);
         let mut names = Vec::new();
@@ -315,7 +386,8 @@ mod tests {
         names
     }
 
-    /// Mounts as the shim does, and checks that the mount table and the working directory are unchanged.
+    /// Mounts as the shim does, and checks that the mount table and the working directory are
+    /// unchanged.
     fn mount_as_shim(api: MountApi, image: &Image) -> io::Result<OwnedFd> {
         in_private_mount_namespace(|| {
             rustix::process::chdir(c"/")?;
@@ -351,9 +423,17 @@ mod tests {
         for &api in apis() {
             let image = three_layers();
             let root = mount_as_shim(api, &image).unwrap();
-            assert_eq!(read(&root, "etc/passwd").as_deref(), Some("middle"), "{api:?}");
+            assert_eq!(
+                read(&root, "etc/passwd").as_deref(),
+                Some("middle"),
+                "{api:?}"
+            );
             assert_eq!(names(&root, "etc"), ["passwd"], "a whiteout hides: {api:?}");
-            assert_eq!(names(&root, "opt/old"), ["new"], "an opaque directory hides: {api:?}");
+            assert_eq!(
+                names(&root, "opt/old"),
+                ["new"],
+                "an opaque directory hides: {api:?}"
+            );
         }
     }
 
@@ -367,10 +447,21 @@ mod tests {
             let file = openat(&root, "etc/passwd", flags, Mode::empty()).unwrap();
             rustix::io::write(file.as_fd(), b"changed").unwrap();
             rustix::fs::unlinkat(&root, "opt/old/new", rustix::fs::AtFlags::empty()).unwrap();
-            assert_eq!(read(&root, "etc/passwd").as_deref(), Some("changed"), "{api:?}");
+            assert_eq!(
+                read(&root, "etc/passwd").as_deref(),
+                Some("changed"),
+                "{api:?}"
+            );
             assert!(names(&root, "opt/old").is_empty(), "{api:?}");
-            assert_eq!(fs::read_to_string(image.layers[1].join("etc/passwd")).unwrap(), "middle", "{api:?}");
-            assert!(image.layers[2].join("opt/old/new").exists() && image.scratch().join("upper/made").is_dir());
+            assert_eq!(
+                fs::read_to_string(image.layers[1].join("etc/passwd")).unwrap(),
+                "middle",
+                "{api:?}"
+            );
+            assert!(
+                image.layers[2].join("opt/old/new").exists()
+                    && image.scratch().join("upper/made").is_dir()
+            );
         }
     }
 
@@ -384,7 +475,11 @@ mod tests {
         for &api in apis() {
             let root = read_only(api, &image.layers).unwrap();
             assert_eq!(names(&root, ".").len(), image.layers.len() + 1, "{api:?}");
-            assert_eq!(read(&root, "top").unwrap(), (image.layers.len() - 1).to_string(), "{api:?}");
+            assert_eq!(
+                read(&root, "top").unwrap(),
+                (image.layers.len() - 1).to_string(),
+                "{api:?}"
+            );
             let result = mkdirat(&root, "made", Mode::from_raw_mode(0o755));
             assert_eq!(result, Err(rustix::io::Errno::ROFS), "{api:?}");
         }

@@ -1,15 +1,17 @@
 //! Opens and creates paths inside a container's root.
 //!
-//! Any component may be a symlink that an attacker placed in the image or a volume, and may change at any time.
-//! `openat2` with `RESOLVE_IN_ROOT` lets the kernel confine the resolution, and callers continue with the descriptor
-//! instead of the path (CVE-2021-30465, CVE-2024-45310).
+//! Any component may be a symlink that an attacker placed in the image or a volume, and may change
+//! at any time. `openat2` with `RESOLVE_IN_ROOT` lets the kernel confine the resolution, and
+//! callers continue with the descriptor instead of the path (CVE-2021-30465, CVE-2024-45310).
 
 use std::ffi::{OsStr, OsString};
 use std::os::fd::{AsFd, AsRawFd as _, BorrowedFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Component, Path, PathBuf};
 
-use rustix::fs::{AtFlags, CWD, FileType, Mode, OFlags, ResolveFlags, chmodat, fstat, mkdirat, openat, readlinkat};
+use rustix::fs::{
+    AtFlags, CWD, FileType, Mode, OFlags, ResolveFlags, chmodat, fstat, mkdirat, openat, readlinkat,
+};
 use rustix::io::{Errno, Result};
 
 use crate::io::confined::open_confined;
@@ -26,7 +28,9 @@ impl Target {
     /// Returns `None` if the path is relative or contains `..` or a NUL.
     pub(super) fn parse(path: &Path) -> Option<Self> {
         let path: PathBuf = path.strip_prefix("/").ok()?.components().collect();
-        let is_plain = path.components().all(|part| matches!(part, Component::Normal(_)));
+        let is_plain = path
+            .components()
+            .all(|part| matches!(part, Component::Normal(_)));
         (is_plain && !path.as_os_str().as_bytes().contains(&0)).then_some(Self { path })
     }
 
@@ -45,7 +49,11 @@ impl Target {
     }
 
     pub(super) fn relative(&self) -> &Path {
-        if self.is_root() { Path::new(".") } else { &self.path }
+        if self.is_root() {
+            Path::new(".")
+        } else {
+            &self.path
+        }
     }
 }
 
@@ -57,12 +65,25 @@ impl std::fmt::Display for Target {
 
 /// Opens a directory by a trusted path: of the node, or of the pod's mount namespace.
 pub(super) fn open_directory(path: impl rustix::path::Arg) -> Result<OwnedFd> {
-    rustix::fs::open(path, OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())
+    rustix::fs::open(
+        path,
+        OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC,
+        Mode::empty(),
+    )
 }
 
 /// Opens `path` below `root`, which symlinks cannot leave.
-pub(super) fn open_in(root: BorrowedFd<'_>, path: impl rustix::path::Arg + Copy, flags: OFlags) -> Result<OwnedFd> {
-    open_confined(root, path, flags, ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS)
+pub(super) fn open_in(
+    root: BorrowedFd<'_>,
+    path: impl rustix::path::Arg + Copy,
+    flags: OFlags,
+) -> Result<OwnedFd> {
+    open_confined(
+        root,
+        path,
+        flags,
+        ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS,
+    )
 }
 
 /// Opens `target`, which must exist, with `O_PATH`.
@@ -70,27 +91,49 @@ pub(super) fn find(root: BorrowedFd<'_>, target: &Target) -> Result<OwnedFd> {
     open_in(root, target.relative(), OFlags::PATH)
 }
 
-/// Opens the directory `target`. Missing directories are created with mode 0755, also behind dangling symlinks.
+/// Opens the directory `target`. Missing directories are created with mode 0755, also behind
+/// dangling symlinks.
 pub(super) fn make_directory(root: BorrowedFd<'_>, target: &Target) -> Result<OwnedFd> {
-    make(root, target, FileType::Directory, DANGLING_LINKS_MAX, |_| Ok(()))
+    make(
+        root,
+        target,
+        FileType::Directory,
+        DANGLING_LINKS_MAX,
+        |_| Ok(()),
+    )
 }
 
-/// Opens `target` as a mount point for a file. A missing one is created, also behind dangling symlinks.
+/// Opens `target` as a mount point for a file. A missing one is created, also behind dangling
+/// symlinks.
 pub(super) fn make_file(root: BorrowedFd<'_>, target: &Target) -> Result<OwnedFd> {
-    make(root, target, FileType::RegularFile, DANGLING_LINKS_MAX, |_| Ok(()))
+    make(
+        root,
+        target,
+        FileType::RegularFile,
+        DANGLING_LINKS_MAX,
+        |_| Ok(()),
+    )
 }
 
-/// Opens a directory in a volume. As in the kubelet, a dangling symlink is an error, and missing directories get the
-/// mode of `root`: whoever can write to a volume can write to a new directory in it.
+/// Opens a directory in a volume. As in the kubelet, a dangling symlink is an error, and missing
+/// directories get the mode of `root`: whoever can write to a volume can write to a new directory
+/// in it.
 pub(super) fn make_directory_like(root: BorrowedFd<'_>, target: &Target) -> Result<OwnedFd> {
     let mode = Mode::from_raw_mode(fstat(root)?.st_mode & 0o7777);
     // A descriptor of `O_PATH` has no `fchmod`. Regardless of the umask.
-    let set_mode = |made: &OwnedFd| chmodat(CWD, format!("/proc/self/fd/{}", made.as_raw_fd()), mode, AtFlags::empty());
+    let set_mode = |made: &OwnedFd| {
+        chmodat(
+            CWD,
+            format!("/proc/self/fd/{}", made.as_raw_fd()),
+            mode,
+            AtFlags::empty(),
+        )
+    };
     make(root, target, FileType::Directory, 0, set_mode)
 }
 
-/// The text of a dangling symlink only extends the path, which the kernel resolves from `root` again at every step. So
-/// each entry is created in a directory that was found inside the root.
+/// The text of a dangling symlink only extends the path, which the kernel resolves from `root`
+/// again at every step. So each entry is created in a directory that was found inside the root.
 fn make(
     root: BorrowedFd<'_>,
     target: &Target,
@@ -98,12 +141,19 @@ fn make(
     mut links_left: usize,
     made: impl Fn(&OwnedFd) -> Result<()>,
 ) -> Result<OwnedFd> {
-    let (mut current, mut so_far) = (open_in(root, c".", OFlags::PATH | OFlags::DIRECTORY)?, PathBuf::new());
+    let (mut current, mut so_far) = (
+        open_in(root, c".", OFlags::PATH | OFlags::DIRECTORY)?,
+        PathBuf::new(),
+    );
     // Remaining components, the next one last.
     let mut ahead = Vec::from_iter(reversed(&target.path));
     while let Some(name) = ahead.pop() {
         let is_directory = last == FileType::Directory || !ahead.is_empty();
-        let flags = if is_directory { OFlags::PATH | OFlags::DIRECTORY } else { OFlags::PATH };
+        let flags = if is_directory {
+            OFlags::PATH | OFlags::DIRECTORY
+        } else {
+            OFlags::PATH
+        };
         let path = so_far.join(&name);
         current = match open_in(root, &path, flags) {
             Err(Errno::NOENT) => {
@@ -159,9 +209,17 @@ mod tests {
         std::os::unix::fs::symlink(outside.path(), root.path().join("link")).unwrap();
         let root_fd = open_directory(root.path()).unwrap();
         let target = Target::parse(Path::new("/link/x/y")).unwrap();
-        assert_eq!(make_directory_like(root_fd.as_fd(), &target).unwrap_err(), Errno::NOENT);
+        assert_eq!(
+            make_directory_like(root_fd.as_fd(), &target).unwrap_err(),
+            Errno::NOENT
+        );
         make_directory(root_fd.as_fd(), &target).unwrap();
-        assert!(root.path().join(outside.path().strip_prefix("/").unwrap()).join("x/y").is_dir());
+        assert!(
+            root.path()
+                .join(outside.path().strip_prefix("/").unwrap())
+                .join("x/y")
+                .is_dir()
+        );
         assert_eq!(std::fs::read_dir(outside.path()).unwrap().count(), 0);
     }
 
@@ -177,10 +235,16 @@ mod tests {
             ("up", "../new/../top"),
             ("loop", "gone/../loop"),
         ];
-        links.iter().for_each(|(name, target)| std::os::unix::fs::symlink(target, root.join(name)).unwrap());
+        links.iter().for_each(|(name, target)| {
+            std::os::unix::fs::symlink(target, root.join(name)).unwrap()
+        });
         let root_fd = open_directory(&root).unwrap();
-        let file = |path| make_file(root_fd.as_fd(), &Target::parse(Path::new(path)).unwrap()).map(drop);
-        assert_eq!(["/etc/resolv.conf", "/chain/file", "/loop"].map(file), [Ok(()), Ok(()), Err(Errno::LOOP)]);
+        let file =
+            |path| make_file(root_fd.as_fd(), &Target::parse(Path::new(path)).unwrap()).map(drop);
+        assert_eq!(
+            ["/etc/resolv.conf", "/chain/file", "/loop"].map(file),
+            [Ok(()), Ok(()), Err(Errno::LOOP)]
+        );
         assert!(root.join("usr/run/resolv.conf").is_file() && root.join("top/file").is_file());
         assert_eq!(std::fs::read_dir(parent.path()).unwrap().count(), 1);
     }
@@ -190,7 +254,11 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         let root_fd = open_directory(root.path()).unwrap();
         make_directory(root_fd.as_fd(), &Target::parse(Path::new("/a/b")).unwrap()).unwrap();
-        make_file(root_fd.as_fd(), &Target::parse(Path::new("/a/c/file")).unwrap()).unwrap();
+        make_file(
+            root_fd.as_fd(),
+            &Target::parse(Path::new("/a/c/file")).unwrap(),
+        )
+        .unwrap();
         assert!(root.path().join("a/b").is_dir() && root.path().join("a/c/file").is_file());
     }
 
@@ -199,12 +267,23 @@ mod tests {
         use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
         let root = tempfile::tempdir().unwrap();
         std::fs::create_dir(root.path().join("old")).unwrap();
-        std::fs::set_permissions(root.path().join("old"), std::fs::Permissions::from_mode(0o700)).unwrap();
+        std::fs::set_permissions(
+            root.path().join("old"),
+            std::fs::Permissions::from_mode(0o700),
+        )
+        .unwrap();
         std::fs::set_permissions(root.path(), std::fs::Permissions::from_mode(0o2777)).unwrap();
         let root_fd = open_directory(root.path()).unwrap();
-        make_directory_like(root_fd.as_fd(), &Target::parse(Path::new("/old/a/b")).unwrap()).unwrap();
+        make_directory_like(
+            root_fd.as_fd(),
+            &Target::parse(Path::new("/old/a/b")).unwrap(),
+        )
+        .unwrap();
         let mode = |path: &str| std::fs::metadata(root.path().join(path)).unwrap().mode() & 0o7777;
-        assert_eq!((mode("old"), mode("old/a"), mode("old/a/b")), (0o700, 0o2777, 0o2777));
+        assert_eq!(
+            (mode("old"), mode("old/a"), mode("old/a/b")),
+            (0o700, 0o2777, 0o2777)
+        );
     }
 
     #[test]

@@ -1,9 +1,9 @@
 //! The pod's mount namespace, with the mounts that its containers share and none of the node's.
 //!
-//! The shim stays in the node's mount namespace, because a copy would keep file systems busy that the node has
-//! unmounted. `/dev/shm` and tmpfs volumes are therefore in a second mount namespace, which the shim enters temporarily
-//! and from which containers are cloned. A container that is tricked into resolving a path during setup finds no file
-//! of the node there.
+//! The shim stays in the node's mount namespace, because a copy would keep file systems busy that
+//! the node has unmounted. `/dev/shm` and tmpfs volumes are therefore in a second mount namespace,
+//! which the shim enters temporarily and from which containers are cloned. A container that is
+//! tricked into resolving a path during setup finds no file of the node there.
 
 use std::ffi::CStr;
 use std::io;
@@ -32,20 +32,29 @@ pub(super) struct MountNamespace {
 impl MountNamespace {
     /// That of the calling thread.
     pub(super) fn current() -> io::Result<Self> {
-        Ok(Self { namespace: current_namespace()?, root: open_directory(c"/")? })
+        Ok(Self {
+            namespace: current_namespace()?,
+            root: open_directory(c"/")?,
+        })
     }
 
-    /// Moves the calling thread there. It must not share its root and working directory with other threads.
+    /// Moves the calling thread there. It must not share its root and working directory with other
+    /// threads.
     pub(super) fn enter(&self) -> io::Result<()> {
         move_into_link_name_space(self.namespace.as_fd(), Some(LinkNameSpaceType::Mount))?;
-        // `setns` changes to the namespace's root, which is not the agent's if it was started in a chroot.
+        // `setns` changes to the namespace's root, which is not the agent's if it was started in a
+        // chroot.
         fchdir(&self.root)?;
         Ok(chroot(c".")?)
     }
 }
 
 fn current_namespace() -> io::Result<OwnedFd> {
-    Ok(rustix::fs::open(c"/proc/thread-self/ns/mnt", OFlags::RDONLY | OFlags::CLOEXEC, Mode::empty())?)
+    Ok(rustix::fs::open(
+        c"/proc/thread-self/ns/mnt",
+        OFlags::RDONLY | OFlags::CLOEXEC,
+        Mode::empty(),
+    )?)
 }
 
 /// The two mount namespaces between which a shim switches.
@@ -62,7 +71,8 @@ impl PodMounts {
     pub(super) const SHM: &CStr = c"/shm";
     /// An empty read-only directory that covers masked directories.
     pub(super) const EMPTY: &CStr = c"/empty";
-    /// Where a container mounts its device nodes during setup. Each container has its own copy of this namespace.
+    /// Where a container mounts its device nodes during setup. Each container has its own copy of
+    /// this namespace.
     pub(super) const DEVICES: &CStr = c"/devices";
     /// Where a container mounts its root during setup.
     pub(super) const ROOT: &CStr = c"/root";
@@ -72,31 +82,57 @@ impl PodMounts {
         format!("/volume-{name}")
     }
 
-    /// Creates the pod's mount namespace. `on` is any directory of the node, used as a temporary mount point.
-    pub(in crate::runtime) fn create(plan: &SandboxPlan, on: &Path, users: Option<UserNamespace>) -> io::Result<Self> {
+    /// Creates the pod's mount namespace. `on` is any directory of the node, used as a temporary
+    /// mount point.
+    pub(in crate::runtime) fn create(
+        plan: &SandboxPlan,
+        on: &Path,
+        users: Option<UserNamespace>,
+    ) -> io::Result<Self> {
         let node = MountNamespace::current()?;
         unshare_mounts_of_thread()?;
         let pod = set_up(plan, on);
         node.enter()?;
-        Ok(Self { node, pod: pod?, users })
+        Ok(Self {
+            node,
+            pod: pod?,
+            users,
+        })
     }
 
     /// Fails if the kernel cannot give files on a tmpfs to the pod's users, as before Linux 6.3.
     pub(in crate::runtime) fn check_users(&self) -> io::Result<()> {
-        let Some(users) = &self.users else { return Ok(()) };
-        users.map(tmpfs(&TmpfsPlan { size: Some(EMPTY_SIZE), mode: 0o700, group: None }, false)?.as_fd())
+        let Some(users) = &self.users else {
+            return Ok(());
+        };
+        users.map(
+            tmpfs(
+                &TmpfsPlan {
+                    size: Some(EMPTY_SIZE),
+                    mode: 0o700,
+                    group: None,
+                },
+                false,
+            )?
+            .as_fd(),
+        )
     }
 
     /// The id on the node of a user in the containers.
     pub(super) fn owner(&self, id: u32) -> u32 {
-        self.users.as_ref().and_then(|users| users.on_node(id)).unwrap_or(id)
+        self.users
+            .as_ref()
+            .and_then(|users| users.on_node(id))
+            .unwrap_or(id)
     }
 
     /// Runs `task` in the pod's mount namespace.
     pub(super) fn within<T>(&self, task: impl FnOnce() -> T) -> io::Result<T> {
         self.pod.enter()?;
         let result = task();
-        self.node.enter().expect("invariant: the shim can return to its mount namespace");
+        self.node
+            .enter()
+            .expect("invariant: the shim can return to its mount namespace");
         Ok(result)
     }
 }
@@ -105,13 +141,36 @@ impl PodMounts {
 fn set_up(plan: &SandboxPlan, on: &Path) -> io::Result<MountNamespace> {
     let namespace = current_namespace()?;
     // Open to the users of a pod that has its own.
-    let root = tmpfs(&TmpfsPlan { size: Some(EMPTY_SIZE), mode: 0o711, group: None }, false)?;
+    let root = tmpfs(
+        &TmpfsPlan {
+            size: Some(EMPTY_SIZE),
+            mode: 0o711,
+            group: None,
+        },
+        false,
+    )?;
     move_mount(&root, c"", CWD, on, MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH)?;
     for path in [PodMounts::DEVICES, PodMounts::ROOT] {
         create_directory(root.as_fd(), path)?;
     }
-    mount(root.as_fd(), PodMounts::SHM, &TmpfsPlan { size: Some(plan.shm_size), mode: 0o1777, group: None })?;
-    let empty = mount(root.as_fd(), PodMounts::EMPTY, &TmpfsPlan { size: Some(EMPTY_SIZE), mode: 0o755, group: None })?;
+    mount(
+        root.as_fd(),
+        PodMounts::SHM,
+        &TmpfsPlan {
+            size: Some(plan.shm_size),
+            mode: 0o1777,
+            group: None,
+        },
+    )?;
+    let empty = mount(
+        root.as_fd(),
+        PodMounts::EMPTY,
+        &TmpfsPlan {
+            size: Some(EMPTY_SIZE),
+            mode: 0o755,
+            group: None,
+        },
+    )?;
     for (name, plan) in &plan.tmpfs {
         let path = std::ffi::CString::new(PodMounts::volume(name))?;
         mount(root.as_fd(), &path, plan)?;
@@ -126,17 +185,27 @@ fn set_up(plan: &SandboxPlan, on: &Path) -> io::Result<MountNamespace> {
     pivot_root(c".", c".")?;
     unmount(c".", UnmountFlags::DETACH)?;
     chdir(c"/")?;
-    Ok(MountNamespace { namespace, root: open_directory(c"/")? })
+    Ok(MountNamespace {
+        namespace,
+        root: open_directory(c"/")?,
+    })
 }
 
-/// Mounts `/proc` and `/sys` where the containers cannot reach them. The kernel lets root in a user namespace mount its own
-/// only beside complete ones, so that it cannot see what was hidden from it.
+/// Mounts `/proc` and `/sys` where the containers cannot reach them. The kernel lets root in a user
+/// namespace mount its own only beside complete ones, so that it cannot see what was hidden from
+/// it.
 fn mount_kernel_views(root: BorrowedFd<'_>) -> io::Result<()> {
     mkdirat(root, c"kernel", Mode::RWXU)?;
     for (kind, path) in [(c"proc", c"kernel/proc"), (c"sysfs", c"kernel/sys")] {
         mkdirat(root, path, Mode::RWXU)?;
         let tree = new_mount(kind, &[], NO_SUID_EXEC)?;
-        move_mount(&tree, c"", root, path, MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH)?;
+        move_mount(
+            &tree,
+            c"",
+            root,
+            path,
+            MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH,
+        )?;
     }
     Ok(())
 }
@@ -147,14 +216,20 @@ const EMPTY_SIZE: u64 = 4096;
 fn mount(root: BorrowedFd<'_>, path: &CStr, plan: &TmpfsPlan) -> io::Result<OwnedFd> {
     let name = create_directory(root, path)?;
     let tree = tmpfs(plan, false)?;
-    move_mount(&tree, c"", root, name, MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH)?;
+    move_mount(
+        &tree,
+        c"",
+        root,
+        name,
+        MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH,
+    )?;
     Ok(tree)
 }
 
 /// Creates a directory and returns its path relative to `root`.
 fn create_directory<'a>(root: BorrowedFd<'_>, path: &'a CStr) -> io::Result<&'a CStr> {
-    let name =
-        CStr::from_bytes_with_nul(&path.to_bytes_with_nul()[1..]).expect("invariant: the path starts with a slash");
+    let name = CStr::from_bytes_with_nul(&path.to_bytes_with_nul()[1..])
+        .expect("invariant: the path starts with a slash");
     mkdirat(root, name, Mode::from_raw_mode(0o755))?;
     Ok(name)
 }

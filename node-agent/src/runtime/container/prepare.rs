@@ -1,5 +1,5 @@
-//! Turns a plan into everything the child needs, before it is cloned: NUL-terminated strings, detached mounts, the
-//! seccomp filter. The child then only makes system calls.
+//! Turns a plan into everything the child needs, before it is cloned: NUL-terminated strings,
+//! detached mounts, the seccomp filter. The child then only makes system calls.
 
 use std::ffi::CString;
 use std::io;
@@ -76,8 +76,9 @@ pub(super) fn prepare(
     check_ids(plan, users)?;
     let root = mount_root(plan, pod_mounts)?;
     let env = environment(plan, &root);
-    let cannot_mount =
-        |path: &'static str| move |error| StartError::io(Stage::Mount, format!("cannot mount {path}"), &error);
+    let cannot_mount = |path: &'static str| {
+        move |error| StartError::io(Stage::Mount, format!("cannot mount {path}"), &error)
+    };
     let cgroups = cgroup_mounts(cgroups).map_err(cannot_mount("/sys/fs/cgroup"))?;
     let writable = plan.writable_paths.iter().filter(|_| plan.read_only_root);
     Ok(Prepared {
@@ -92,9 +93,20 @@ pub(super) fn prepare(
             .map(|(index, device)| Ok((node_name(index), target(&device.path)?)))
             .collect::<Result<_, StartError>>()?,
         is_unified: Path::new("/sys/fs/cgroup/cgroup.controllers").exists(),
-        mounts: cgroups.into_iter().chain(mounts(plan, pod_mounts)?).collect(),
-        masked: if plan.privileged { Vec::new() } else { targets(&plan.masked_paths)? },
-        read_only: if plan.privileged { Vec::new() } else { targets(&plan.read_only_paths)? },
+        mounts: cgroups
+            .into_iter()
+            .chain(mounts(plan, pod_mounts)?)
+            .collect(),
+        masked: if plan.privileged {
+            Vec::new()
+        } else {
+            targets(&plan.masked_paths)?
+        },
+        read_only: if plan.privileged {
+            Vec::new()
+        } else {
+            targets(&plan.read_only_paths)?
+        },
         cwd_target: target(cwd(plan))?,
         process: prepare_process(plan, &plan.argv, &env)?,
         env,
@@ -108,7 +120,9 @@ pub(super) fn prepare_process(
     argv: &[String],
     env: &[String],
 ) -> Result<PreparedProcess, StartError> {
-    let argv0 = argv.first().ok_or_else(|| StartError::new(Stage::Plan, "no command specified"))?;
+    let argv0 = argv
+        .first()
+        .ok_or_else(|| StartError::new(Stage::Plan, "no command specified"))?;
     Ok(PreparedProcess {
         rlimits: plan.rlimits.iter().map(rlimit).collect::<Result<_, _>>()?,
         cwd: c_string(cwd(plan).as_os_str().as_bytes())?,
@@ -121,30 +135,46 @@ pub(super) fn prepare_process(
 }
 
 fn cwd(plan: &ContainerPlan) -> &Path {
-    if plan.cwd.as_os_str().is_empty() { Path::new("/") } else { &plan.cwd }
+    if plan.cwd.as_os_str().is_empty() {
+        Path::new("/")
+    } else {
+        &plan.cwd
+    }
 }
 
-/// Rejects id 4294967295, which `setresuid` takes as -1, "no change": the container would keep running as root (compare
-/// CVE-2024-40635), and those that a pod with its own users does not have.
+/// Rejects id 4294967295, which `setresuid` takes as -1, "no change": the container would keep
+/// running as root (compare CVE-2024-40635), and those that a pod with its own users does not have.
 fn check_ids(plan: &ContainerPlan, users: Option<&UserNamespace>) -> Result<(), StartError> {
     let user = &plan.user;
     for id in user.groups.iter().chain([&user.uid, &user.gid]) {
         if *id == u32::MAX {
-            return Err(StartError::new(Stage::Plan, format!("{id} is not a user or group id")));
+            return Err(StartError::new(
+                Stage::Plan,
+                format!("{id} is not a user or group id"),
+            ));
         }
         if users.is_some_and(|users| users.on_node(*id).is_none()) {
-            let message = format!("a pod with hostUsers: false has no user or group {id}: the highest is 65535");
+            let message = format!(
+                "a pod with hostUsers: false has no user or group {id}: the highest is 65535"
+            );
             return Err(StartError::new(Stage::Plan, message));
         }
     }
     Ok(())
 }
 
-/// Adds the primary group to the supplementary ones. Otherwise running a set-group-id program would drop it, and open
-/// files that deny access to that group (CVE-2022-36109, CVE-2023-25173).
+/// Adds the primary group to the supplementary ones. Otherwise running a set-group-id program would
+/// drop it, and open files that deny access to that group (CVE-2022-36109, CVE-2023-25173).
 fn groups(plan: &ContainerPlan) -> Vec<Gid> {
-    let others = plan.user.groups.iter().filter(|group| **group != plan.user.gid);
-    others.chain([&plan.user.gid]).map(|group| Gid::from_raw(*group)).collect()
+    let others = plan
+        .user
+        .groups
+        .iter()
+        .filter(|group| **group != plan.user.gid);
+    others
+        .chain([&plan.user.gid])
+        .map(|group| Gid::from_raw(*group))
+        .collect()
 }
 
 fn devices(plan: &ContainerPlan, users: Option<&UserNamespace>) -> io::Result<Devices> {
@@ -152,7 +182,8 @@ fn devices(plan: &ContainerPlan, users: Option<&UserNamespace>) -> io::Result<De
         // Not recursive.
         let flags = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC;
         let devices = open_tree(CWD, c"/dev", flags)?;
-        // Under systemd, the clone is a peer of the node's `/dev`: the pod's terminals would cover those of the node.
+        // Under systemd, the clone is a peer of the node's `/dev`: the pod's terminals would cover
+        // those of the node.
         set_mount_attributes(devices.as_fd(), MountAttributes::PRIVATE)?;
         return Ok(Devices::Node(devices));
     }
@@ -160,9 +191,15 @@ fn devices(plan: &ContainerPlan, users: Option<&UserNamespace>) -> io::Result<De
 }
 
 fn terminals(users: Option<&UserNamespace>) -> io::Result<OwnedFd> {
-    let group = users.and_then(|users| users.on_node(TTY_GROUP)).unwrap_or(TTY_GROUP);
+    let group = users
+        .and_then(|users| users.on_node(TTY_GROUP))
+        .unwrap_or(TTY_GROUP);
     let group = CString::new(group.to_string())?;
-    Ok(new_mount(c"devpts", &[(c"ptmxmode", c"0666"), (c"mode", c"0620"), (c"gid", &group)], NO_SUID_EXEC)?)
+    Ok(new_mount(
+        c"devpts",
+        &[(c"ptmxmode", c"0666"), (c"mode", c"0620"), (c"gid", &group)],
+        NO_SUID_EXEC,
+    )?)
 }
 
 /// Gives the files of a detached mount to the pod's users, if it has its own.
@@ -176,23 +213,47 @@ pub(super) fn mapped(tree: OwnedFd, users: Option<&UserNamespace>) -> io::Result
 fn mount_root(plan: &ContainerPlan, pod_mounts: &PodMounts) -> Result<OwnedFd, StartError> {
     let scratch = plan.scratch_dir.join(&plan.id);
     let mount = || {
-        let root = overlay::mount_writable(&plan.layers, &scratch, &pod_mounts.node, pod_mounts.users.as_ref())?;
-        let set = if plan.privileged { 0 } else { libc::MOUNT_ATTR_NODEV };
-        set_mount_attributes(root.as_fd(), MountAttributes { set, ..MountAttributes::default() })?;
+        let root = overlay::mount_writable(
+            &plan.layers,
+            &scratch,
+            &pod_mounts.node,
+            pod_mounts.users.as_ref(),
+        )?;
+        let set = if plan.privileged {
+            0
+        } else {
+            libc::MOUNT_ATTR_NODEV
+        };
+        set_mount_attributes(
+            root.as_fd(),
+            MountAttributes {
+                set,
+                ..MountAttributes::default()
+            },
+        )?;
         Ok(root)
     };
-    mount().map_err(|error: io::Error| StartError::io(Stage::Mount, "cannot mount the root file system", &error))
+    mount().map_err(|error: io::Error| {
+        StartError::io(Stage::Mount, "cannot mount the root file system", &error)
+    })
 }
 
 /// Adds `PATH`, `HOME` and, for terminals, `TERM` unless the plan sets them.
 fn environment(plan: &ContainerPlan, root: &OwnedFd) -> Vec<String> {
-    let has = |name: &str| plan.env.iter().any(|entry| entry.split('=').next() == Some(name));
+    let has = |name: &str| {
+        plan.env
+            .iter()
+            .any(|entry| entry.split('=').next() == Some(name))
+    };
     let mut env = plan.env.clone();
     if !has("PATH") {
         env.push(DEFAULT_PATH.to_owned());
     }
     if !has("HOME") {
-        env.push(format!("HOME={}", user::home_of(root.as_fd(), plan.user.uid)));
+        env.push(format!(
+            "HOME={}",
+            user::home_of(root.as_fd(), plan.user.uid)
+        ));
     }
     if plan.tty { with_terminal(env) } else { env }
 }
@@ -205,15 +266,24 @@ pub(super) fn with_terminal(mut env: Vec<String>) -> Vec<String> {
     env
 }
 
-/// The paths that `execvp` would try: the command itself if it contains a slash, else one per directory of `PATH`.
+/// The paths that `execvp` would try: the command itself if it contains a slash, else one per
+/// directory of `PATH`.
 fn candidates(argv0: &str, env: &[String]) -> Result<Vec<CString>, StartError> {
     if argv0.contains('/') {
         return Ok(vec![c_string(&raw_bytes::decode(argv0))?]);
     }
-    let path = env.iter().rev().find_map(|entry| entry.strip_prefix("PATH=")).unwrap_or_default();
-    let absolute = path.split(':').filter(|directory| directory.starts_with('/'));
+    let path = env
+        .iter()
+        .rev()
+        .find_map(|entry| entry.strip_prefix("PATH="))
+        .unwrap_or_default();
+    let absolute = path
+        .split(':')
+        .filter(|directory| directory.starts_with('/'));
     let paths = absolute.map(|directory| format!("{}/{argv0}", directory.trim_end_matches('/')));
-    paths.map(|path| c_string(&raw_bytes::decode(&path))).collect()
+    paths
+        .map(|path| c_string(&raw_bytes::decode(&path)))
+        .collect()
 }
 
 fn rlimit(limit: &crate::runtime::plan::Rlimit) -> Result<(Resource, Rlimit), StartError> {
@@ -235,9 +305,20 @@ fn rlimit(limit: &crate::runtime::plan::Rlimit) -> Result<(Resource, Rlimit), St
         "NICE" => Resource::Nice,
         "RTPRIO" => Resource::Rtprio,
         "RTTIME" => Resource::Rttime,
-        _ => return Err(StartError::new(Stage::Plan, format!("unknown resource limit {:?}", limit.name))),
+        _ => {
+            return Err(StartError::new(
+                Stage::Plan,
+                format!("unknown resource limit {:?}", limit.name),
+            ));
+        }
     };
-    Ok((resource, Rlimit { current: Some(limit.soft), maximum: Some(limit.hard) }))
+    Ok((
+        resource,
+        Rlimit {
+            current: Some(limit.soft),
+            maximum: Some(limit.hard),
+        },
+    ))
 }
 
 fn targets(paths: &[PathBuf]) -> Result<Vec<Target>, StartError> {
@@ -245,16 +326,26 @@ fn targets(paths: &[PathBuf]) -> Result<Vec<Target>, StartError> {
 }
 
 pub(super) fn target(path: &Path) -> Result<Target, StartError> {
-    Target::parse(path)
-        .ok_or_else(|| StartError::new(Stage::Plan, format!("{path:?} must be an absolute path without \"..\"")))
+    Target::parse(path).ok_or_else(|| {
+        StartError::new(
+            Stage::Plan,
+            format!("{path:?} must be an absolute path without \"..\""),
+        )
+    })
 }
 
 fn strings(strings: &[String]) -> Result<StringVector, StartError> {
-    Ok(StringVector::new(strings.iter().map(|string| c_string(&raw_bytes::decode(string))).collect::<Result<_, _>>()?))
+    Ok(StringVector::new(
+        strings
+            .iter()
+            .map(|string| c_string(&raw_bytes::decode(string)))
+            .collect::<Result<_, _>>()?,
+    ))
 }
 
 fn c_string(bytes: &[u8]) -> Result<CString, StartError> {
-    CString::new(bytes).map_err(|error| StartError::new(Stage::Plan, format!("unexpected NUL byte: {error}")))
+    CString::new(bytes)
+        .map_err(|error| StartError::new(Stage::Plan, format!("unexpected NUL byte: {error}")))
 }
 
 #[cfg(test)]
@@ -264,7 +355,10 @@ mod tests {
     #[test]
     fn commands_are_searched_for_in_the_containers_path() {
         let env = ["PATH=/a:/b/:relative".to_owned()];
-        assert_eq!(candidates("x", &env).unwrap(), [c"/a/x".to_owned(), c"/b/x".to_owned()]);
+        assert_eq!(
+            candidates("x", &env).unwrap(),
+            [c"/a/x".to_owned(), c"/b/x".to_owned()]
+        );
         assert_eq!(candidates("./x", &env).unwrap(), [c"./x".to_owned()]);
         assert!(candidates("x\0y", &env).is_err());
     }

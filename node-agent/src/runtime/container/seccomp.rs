@@ -1,9 +1,10 @@
 //! Compiles the default seccomp profile to a BPF program.
 //!
-//! The profile is an allow-list modelled on those of Docker, containerd and Podman. Denied system calls fail with
-//! EPERM. Unknown ones fail with ENOSYS, so that a newer libc uses its fallback. 32-bit programs have the same rules.
-//! Calls of any other ABI, whose numbers would bypass the list, kill the process. For each ABI, the program is a binary
-//! search over ranges of system calls with equal actions, which executes seven or eight comparisons per call.
+//! The profile is an allow-list modelled on those of Docker, containerd and Podman. Denied system
+//! calls fail with EPERM. Unknown ones fail with ENOSYS, so that a newer libc uses its fallback.
+//! 32-bit programs have the same rules. Calls of any other ABI, whose numbers would bypass the
+//! list, kill the process. For each ABI, the program is a binary search over ranges of system calls
+//! with equal actions, which executes seven or eight comparisons per call.
 
 mod abi;
 mod custom;
@@ -25,14 +26,16 @@ enum Action {
     Deny,
     /// Fails with ENOSYS.
     Unknown,
-    /// Denies `CLONE_NEW*` flags: new linux namespaces, above all user namespaces, expose more of the kernel to attack.
+    /// Denies `CLONE_NEW*` flags: new linux namespaces, above all user namespaces, expose more of
+    /// the kernel to attack.
     CloneWithoutNewNamespaces,
     /// Denies personalities that weaken memory protection, such as `ADDR_NO_RANDOMIZE`.
     HarmlessPersonality,
-    /// Denies `TIOCSTI` and `TIOCLINUX`, which inject input into a terminal that a shell outside the container may read
-    /// (CVE-2017-5226).
+    /// Denies `TIOCSTI` and `TIOCLINUX`, which inject input into a terminal that a shell outside
+    /// the container may read (CVE-2017-5226).
     IoctlWithoutTerminalInput,
-    /// Denies [`DANGEROUS_SOCKETS`]. The kernel itself asks for `NET_RAW` before it opens a packet socket.
+    /// Denies [`DANGEROUS_SOCKETS`]. The kernel itself asks for `NET_RAW` before it opens a packet
+    /// socket.
     HarmlessSocket,
 }
 
@@ -54,9 +57,9 @@ pub(super) fn program(plan: &ContainerPlan) -> Result<Option<Vec<libc::sock_filt
         _ if plan.privileged => Ok(None),
         Seccomp::Unconfined => Ok(None),
         Seccomp::RuntimeDefault => Ok(Some(default_program(plan.capabilities))),
-        Seccomp::Custom(json) => {
-            custom::compile(json).map(Some).map_err(|why| format!("invalid seccomp profile: {why}"))
-        }
+        Seccomp::Custom(json) => custom::compile(json)
+            .map(Some)
+            .map_err(|why| format!("invalid seccomp profile: {why}")),
     }
 }
 
@@ -67,21 +70,33 @@ fn default_program(capabilities: CapabilitySet) -> Vec<libc::sock_filter> {
 
 /// The action for each system call that the profile knows, by name.
 fn actions(capabilities: CapabilitySet) -> HashMap<&'static str, Action> {
-    let granted = FOR_CAPABILITY.iter().filter(|(capability, _)| capabilities.contains(capability));
-    let rules = FOR_CAPABILITY.iter().map(|(_, names)| (*names, Action::Deny)).chain([
-        (DENIED, Action::Deny),
-        (ALLOWED, Action::Allow),
-        (ALLOWED_32_BIT, Action::Allow),
-        ("personality", Action::HarmlessPersonality),
-        ("ioctl", Action::IoctlWithoutTerminalInput),
-        ("socket", Action::HarmlessSocket),
-        ("clone", Action::CloneWithoutNewNamespaces),
-        // A filter cannot read its flags, which are behind a pointer. ENOSYS makes libc fall back to `clone`.
-        ("clone3", Action::Unknown),
-    ]);
+    let granted = FOR_CAPABILITY
+        .iter()
+        .filter(|(capability, _)| capabilities.contains(capability));
+    let rules = FOR_CAPABILITY
+        .iter()
+        .map(|(_, names)| (*names, Action::Deny))
+        .chain([
+            (DENIED, Action::Deny),
+            (ALLOWED, Action::Allow),
+            (ALLOWED_32_BIT, Action::Allow),
+            ("personality", Action::HarmlessPersonality),
+            ("ioctl", Action::IoctlWithoutTerminalInput),
+            ("socket", Action::HarmlessSocket),
+            ("clone", Action::CloneWithoutNewNamespaces),
+            // A filter cannot read its flags, which are behind a pointer. ENOSYS makes libc fall
+            // back to `clone`.
+            ("clone3", Action::Unknown),
+        ]);
     // The last rule for a name counts.
     let rules = rules.chain(granted.map(|(_, names)| (*names, Action::Allow)));
-    rules.flat_map(|(names, action)| names.split_ascii_whitespace().map(move |name| (name, action))).collect()
+    rules
+        .flat_map(|(names, action)| {
+            names
+                .split_ascii_whitespace()
+                .map(move |name| (name, action))
+        })
+        .collect()
 }
 
 /// The start of each range with equal actions. Numbers without a call are [`Action::Unknown`].
@@ -89,7 +104,13 @@ fn ranges(abi: &Abi, actions: &HashMap<&str, Action>) -> Vec<(u32, Action)> {
     let mut ranges = vec![(0, Action::Unknown)];
     for (number, name) in (abi.calls)() {
         ranges.pop_if(|(start, _)| *start == number);
-        ranges.extend([(number, actions.get(name).copied().unwrap_or(Action::Unknown)), (number + 1, Action::Unknown)]);
+        ranges.extend([
+            (
+                number,
+                actions.get(name).copied().unwrap_or(Action::Unknown),
+            ),
+            (number + 1, Action::Unknown),
+        ]);
     }
     ranges.dedup_by_key(|(_, action)| *action);
     ranges
@@ -119,28 +140,41 @@ fn skip(instructions: usize) -> libc::sock_filter {
     instruction(JUMP, instructions as u32, 0, 0)
 }
 
-/// Runs the code for the caller's ABI, with the number of the system call loaded. That code must return.
-fn by_abi<'a>(codes: impl Iterator<Item = (&'a Abi, Vec<libc::sock_filter>)>) -> Vec<libc::sock_filter> {
+/// Runs the code for the caller's ABI, with the number of the system call loaded. That code must
+/// return.
+fn by_abi<'a>(
+    codes: impl Iterator<Item = (&'a Abi, Vec<libc::sock_filter>)>,
+) -> Vec<libc::sock_filter> {
     let kill = instruction(RETURN, libc::SECCOMP_RET_KILL_PROCESS, 0, 0);
-    let start = [instruction(LOAD, NUMBER, 0, 0), instruction(JUMP_AT_LEAST, X32_BIT, 0, 1), kill];
+    let start = [
+        instruction(LOAD, NUMBER, 0, 0),
+        instruction(JUMP_AT_LEAST, X32_BIT, 0, 1),
+        kill,
+    ];
     let mut program = vec![instruction(LOAD, ARCHITECTURE, 0, 0)];
     for (abi, code) in codes {
-        program.extend([instruction(JUMP_EQUAL, abi.audit_arch, 1, 0), skip(start.len() + code.len())]);
+        program.extend([
+            instruction(JUMP_EQUAL, abi.audit_arch, 1, 0),
+            skip(start.len() + code.len()),
+        ]);
         program.extend(start.into_iter().chain(code));
     }
     program.push(kill);
     program
 }
 
-/// A binary search over `ranges`. Conditional jumps span at most 255 instructions, so the upper half is reached by an
-/// unconditional one.
+/// A binary search over `ranges`. Conditional jumps span at most 255 instructions, so the upper
+/// half is reached by an unconditional one.
 fn search(ranges: &[(u32, Action)]) -> Vec<libc::sock_filter> {
     if let [(_, action)] = ranges {
         return leaf(*action);
     }
     let (low, high) = ranges.split_at(ranges.len() / 2);
     let (low_code, high_code) = (search(low), search(high));
-    let mut code = vec![instruction(JUMP_AT_LEAST, high[0].0, 0, 1), skip(low_code.len())];
+    let mut code = vec![
+        instruction(JUMP_AT_LEAST, high[0].0, 0, 1),
+        skip(low_code.len()),
+    ];
     code.extend(low_code);
     code.extend(high_code);
     code
@@ -148,7 +182,14 @@ fn search(ranges: &[(u32, Action)]) -> Vec<libc::sock_filter> {
 
 fn leaf(action: Action) -> Vec<libc::sock_filter> {
     let allow = instruction(RETURN, libc::SECCOMP_RET_ALLOW, 0, 0);
-    let error = |errno: i32| instruction(RETURN, libc::SECCOMP_RET_ERRNO | errno.cast_unsigned(), 0, 0);
+    let error = |errno: i32| {
+        instruction(
+            RETURN,
+            libc::SECCOMP_RET_ERRNO | errno.cast_unsigned(),
+            0,
+            0,
+        )
+    };
     let deny = error(libc::EPERM);
     match action {
         Action::Allow => vec![allow],
@@ -163,14 +204,20 @@ fn leaf(action: Action) -> Vec<libc::sock_filter> {
             ]
         }
         Action::HarmlessPersonality => one_of(FIRST_ARGUMENT, HARMLESS_PERSONALITIES, allow, deny),
-        // Compares only the lower 32 bits, as the kernel does: upper bits must not bypass the check (CVE-2019-10063).
+        // Compares only the lower 32 bits, as the kernel does: upper bits must not bypass the check
+        // (CVE-2019-10063).
         Action::IoctlWithoutTerminalInput => one_of(SECOND_ARGUMENT, TERMINAL_INPUT, deny, allow),
         Action::HarmlessSocket => one_of(FIRST_ARGUMENT, DANGEROUS_SOCKETS, deny, allow),
     }
 }
 
 /// Returns `yes` if the argument is one of `values`, otherwise `no`.
-fn one_of(argument: u32, values: &[u32], yes: libc::sock_filter, no: libc::sock_filter) -> Vec<libc::sock_filter> {
+fn one_of(
+    argument: u32,
+    values: &[u32],
+    yes: libc::sock_filter,
+    no: libc::sock_filter,
+) -> Vec<libc::sock_filter> {
     let mut code = vec![instruction(LOAD, argument, 0, 0)];
     for (index, value) in values.iter().enumerate() {
         let to_yes = u8::try_from(values.len() - index).expect("invariant: few values");
@@ -191,7 +238,13 @@ mod tests {
         loop {
             let instruction = program[at];
             at += 1;
-            let jump = |condition: bool| usize::from(if condition { instruction.jt } else { instruction.jf });
+            let jump = |condition: bool| {
+                usize::from(if condition {
+                    instruction.jt
+                } else {
+                    instruction.jf
+                })
+            };
             match instruction.code {
                 LOAD => {
                     accumulator = match instruction.k {
@@ -215,7 +268,9 @@ mod tests {
     fn check(capabilities: CapabilitySet, name: &str, argument: u32, expected: u32) {
         let program = default_program(capabilities);
         let verdict = |abi: &Abi| {
-            let (number, _) = (abi.calls)().into_iter().find(|(_, other)| *other == name)?;
+            let (number, _) = (abi.calls)()
+                .into_iter()
+                .find(|(_, other)| *other == name)?;
             Some(run(&program, number, abi.audit_arch, argument))
         };
         let mut verdicts = Vec::from_iter(ABIS.iter().filter_map(verdict));
@@ -239,7 +294,10 @@ mod tests {
         check(set, "clone3", 0, ENOSYS);
         check(set, "mmap2", 0, ALLOW);
         check(set, "umount2", 0, EPERM);
-        assert_eq!(run(&default_program(set), 5000, ABIS[1].audit_arch, 0), ENOSYS);
+        assert_eq!(
+            run(&default_program(set), 5000, ABIS[1].audit_arch, 0),
+            ENOSYS
+        );
     }
 
     #[test]
@@ -248,8 +306,17 @@ mod tests {
         check(admin, "mount", 0, ALLOW);
         check(admin, "clone3", 0, ALLOW);
         check(admin, "init_module", 0, EPERM);
-        for (capability, name) in [("SYS_ADMIN", "bpf"), ("BPF", "bpf"), ("PERFMON", "perf_event_open")] {
-            check(CapabilitySet::empty().with(capability).unwrap(), name, 0, ALLOW);
+        for (capability, name) in [
+            ("SYS_ADMIN", "bpf"),
+            ("BPF", "bpf"),
+            ("PERFMON", "perf_event_open"),
+        ] {
+            check(
+                CapabilitySet::empty().with(capability).unwrap(),
+                name,
+                0,
+                ALLOW,
+            );
         }
     }
 
@@ -271,19 +338,31 @@ mod tests {
     #[test]
     fn calls_of_other_abis_kill_the_process() {
         let program = default_program(CapabilitySet::all());
-        assert_eq!(run(&program, 0, 0x8000_0016, 0), libc::SECCOMP_RET_KILL_PROCESS);
-        assert_eq!(run(&program, X32_BIT | 1, ABIS[0].audit_arch, 0), libc::SECCOMP_RET_KILL_PROCESS);
+        assert_eq!(
+            run(&program, 0, 0x8000_0016, 0),
+            libc::SECCOMP_RET_KILL_PROCESS
+        );
+        assert_eq!(
+            run(&program, X32_BIT | 1, ABIS[0].audit_arch, 0),
+            libc::SECCOMP_RET_KILL_PROCESS
+        );
     }
 
     #[test]
     #[cfg(target_arch = "x86_64")]
     fn every_name_is_that_of_a_call() {
         let mut unknown = actions(CapabilitySet::all());
-        ABIS.iter().flat_map(|abi| (abi.calls)()).for_each(|(_, name)| _ = unknown.remove(name));
+        ABIS.iter()
+            .flat_map(|abi| (abi.calls)())
+            .for_each(|(_, name)| _ = unknown.remove(name));
         unknown.retain(|name, _| name.parse::<::syscalls::arm::Sysno>().is_err());
         let mut names = Vec::from_iter(unknown.into_keys());
         names.sort_unstable();
-        assert_eq!(names, ["breakpoint", "cacheflush", "set_tls"], "only ARM's private calls are in no table");
+        assert_eq!(
+            names,
+            ["breakpoint", "cacheflush", "set_tls"],
+            "only ARM's private calls are in no table"
+        );
     }
 
     #[test]

@@ -1,4 +1,5 @@
-//! Opens the standard streams of a process: pipes, or a terminal in the container's devpts instance.
+//! Opens the standard streams of a process: pipes, or a terminal in the container's devpts
+//! instance.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -29,7 +30,10 @@ pub(in crate::runtime) struct Streams {
 }
 
 /// Opens a terminal in the devpts instance `terminals`, if given, and pipes otherwise.
-pub(super) fn open(terminals: Option<&OwnedFd>, with_stdin: bool) -> io::Result<(ProcessStreams, Streams)> {
+pub(super) fn open(
+    terminals: Option<&OwnedFd>,
+    with_stdin: bool,
+) -> io::Result<(ProcessStreams, Streams)> {
     if let Some(terminals) = terminals {
         let (master, peer) = open_terminal(terminals)?;
         let process = ProcessStreams {
@@ -38,7 +42,14 @@ pub(super) fn open(terminals: Option<&OwnedFd>, with_stdin: bool) -> io::Result<
             stderr: peer,
             is_terminal: true,
         };
-        return Ok((process, Streams { stdin: None, stdout: master, stderr: None }));
+        return Ok((
+            process,
+            Streams {
+                stdin: None,
+                stdout: master,
+                stderr: None,
+            },
+        ));
     }
     let (stdin, stdin_write) = match with_stdin {
         true => pipe_with(PipeFlags::CLOEXEC).map(|(read, write)| (Some(read), Some(write)))?,
@@ -47,32 +58,53 @@ pub(super) fn open(terminals: Option<&OwnedFd>, with_stdin: bool) -> io::Result<
     let (stdout_read, stdout) = pipe_with(PipeFlags::CLOEXEC)?;
     let (stderr_read, stderr) = pipe_with(PipeFlags::CLOEXEC)?;
     // Only these ends: few programs handle EAGAIN on their standard streams.
-    for ours in [Some(&stdout_read), Some(&stderr_read), stdin_write.as_ref()].into_iter().flatten() {
+    for ours in [Some(&stdout_read), Some(&stderr_read), stdin_write.as_ref()]
+        .into_iter()
+        .flatten()
+    {
         rustix::io::ioctl_fionbio(ours, true)?;
     }
-    let process = ProcessStreams { stdin, stdout, stderr, is_terminal: false };
-    Ok((process, Streams { stdin: stdin_write, stdout: stdout_read, stderr: Some(stderr_read) }))
+    let process = ProcessStreams {
+        stdin,
+        stdout,
+        stderr,
+        is_terminal: false,
+    };
+    Ok((
+        process,
+        Streams {
+            stdin: stdin_write,
+            stdout: stdout_read,
+            stderr: Some(stderr_read),
+        },
+    ))
 }
 
-/// Returns both ends of a new terminal. A container with `CAP_SYS_ADMIN` could mount something else on `ptmx`, which
-/// `NO_XDEV` does not open. TIOCGPTPEER needs no path in the container, which the image could redirect
-/// (CVE-2025-52565).
+/// Returns both ends of a new terminal. A container with `CAP_SYS_ADMIN` could mount something else
+/// on `ptmx`, which `NO_XDEV` does not open. TIOCGPTPEER needs no path in the container, which the
+/// image could redirect (CVE-2025-52565).
 fn open_terminal(terminals: &OwnedFd) -> io::Result<(OwnedFd, OwnedFd)> {
     let flags = OFlags::RDWR | OFlags::NOCTTY | OFlags::CLOEXEC;
     let how = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS | ResolveFlags::NO_XDEV;
     let master = openat2(terminals, c"ptmx", flags, Mode::empty(), how)?;
     rustix::pty::unlockpt(&master)?;
-    let peer = rustix::pty::ioctl_tiocgptpeer(&master, OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC)?;
+    let peer = rustix::pty::ioctl_tiocgptpeer(
+        &master,
+        OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC,
+    )?;
     rustix::io::ioctl_fionbio(&master, true)?;
     Ok((master, peer))
 }
 
 impl ProcessStreams {
-    /// Lets programs that are not root reopen `/dev/stdout` or their terminal. `owner` is an id of the node.
+    /// Lets programs that are not root reopen `/dev/stdout` or their terminal. `owner` is an id of
+    /// the node.
     pub(super) fn give_to(&self, owner: u32) -> rustix::io::Result<()> {
         let streams = [self.stdin.as_ref(), Some(&self.stdout), Some(&self.stderr)];
         let mut streams = streams.into_iter().flatten();
-        streams.try_for_each(|stream| rustix::fs::fchown(stream, Some(Uid::from_raw(owner)), None::<Gid>))
+        streams.try_for_each(|stream| {
+            rustix::fs::fchown(stream, Some(Uid::from_raw(owner)), None::<Gid>)
+        })
     }
 
     /// Makes them the standard streams of the calling process. `null` replaces a missing stdin.

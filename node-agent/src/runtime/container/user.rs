@@ -1,8 +1,9 @@
-//! Resolves an image's `USER` (`name`, `uid`, `name:group`, `uid:gid`) with the image's `passwd` and `group` files.
+//! Resolves an image's `USER` (`name`, `uid`, `name:group`, `uid:gid`) with the image's `passwd`
+//! and `group` files.
 //!
-//! The files are opened with `RESOLVE_IN_ROOT` in a detached read-only overlay of the layers, so a symlink in the image
-//! cannot make the agent read a file of the node (compare CVE-2024-9676). They must be regular and small, because
-//! reading a FIFO would block the agent.
+//! The files are opened with `RESOLVE_IN_ROOT` in a detached read-only overlay of the layers, so a
+//! symlink in the image cannot make the agent read a file of the node (compare CVE-2024-9676). They
+//! must be regular and small, because reading a FIFO would block the agent.
 
 use std::io::{self, Read as _};
 use std::os::fd::{AsFd as _, BorrowedFd, OwnedFd};
@@ -31,25 +32,43 @@ pub enum UserError {
     #[error("unable to find group {0}: no matching entries in group file")]
     UnknownGroup(String),
     #[error("cannot read the image's {file}: {source}")]
-    Io { file: &'static str, source: io::Error },
+    Io {
+        file: &'static str,
+        source: io::Error,
+    },
 }
 
-/// Resolves `spec`, where empty is root, in the image made of `layers`, lowest first. Blocks for about 1 ms.
+/// Resolves `spec`, where empty is root, in the image made of `layers`, lowest first. Blocks for
+/// about 1 ms.
 pub fn lookup_user(layers: &[PathBuf], spec: &str) -> Result<User, UserError> {
-    let root = open_merged(layers).map_err(|source| UserError::Io { file: "layers", source })?;
+    let root = open_merged(layers).map_err(|source| UserError::Io {
+        file: "layers",
+        source,
+    })?;
     let read = |file: &'static str| match &root {
-        Some(root) => read_below(root.as_fd(), file).map_err(|source| UserError::Io { file, source }),
+        Some(root) => {
+            read_below(root.as_fd(), file).map_err(|source| UserError::Io { file, source })
+        }
         None => Ok(None),
     };
-    let (passwd, group) = (read("etc/passwd")?.unwrap_or_default(), read("etc/group")?.unwrap_or_default());
+    let (passwd, group) = (
+        read("etc/passwd")?.unwrap_or_default(),
+        read("etc/group")?.unwrap_or_default(),
+    );
     resolve(&passwd, &group, spec)
 }
 
 /// The home directory of `uid` in a mounted image, by default `/`.
 pub(super) fn home_of(root: BorrowedFd<'_>, uid: u32) -> String {
-    let passwd = read_below(root, "etc/passwd").ok().flatten().unwrap_or_default();
+    let passwd = read_below(root, "etc/passwd")
+        .ok()
+        .flatten()
+        .unwrap_or_default();
     let uid = uid.to_string();
-    let entry = passwd.lines().filter_map(PasswdEntry::parse).find(|entry| entry.matches(&uid));
+    let entry = passwd
+        .lines()
+        .filter_map(PasswdEntry::parse)
+        .find(|entry| entry.matches(&uid));
     entry.map_or("/", |entry| entry.home).to_owned()
 }
 
@@ -65,7 +84,10 @@ fn read_below(root: BorrowedFd<'_>, path: &str) -> io::Result<Option<String>> {
 fn read_small(file: std::fs::File) -> io::Result<String> {
     let metadata = file.metadata()?;
     if !metadata.is_file() || metadata.len() > USER_FILE_SIZE_MAX {
-        return Err(io::Error::new(io::ErrorKind::InvalidData, "not a regular file, or too large"));
+        return Err(io::Error::new(
+            io::ErrorKind::InvalidData,
+            "not a regular file, or too large",
+        ));
     }
     let mut bytes = Vec::new();
     file.take(USER_FILE_SIZE_MAX).read_to_end(&mut bytes)?;
@@ -88,13 +110,21 @@ pub(crate) fn resolve(passwd: &str, group: &str, spec: &str) -> Result<User, Use
         None => (spec, None),
     };
     let user_part = if user_part.is_empty() { "0" } else { user_part };
-    let entry = passwd.lines().filter_map(PasswdEntry::parse).find(|entry| entry.matches(user_part));
+    let entry = passwd
+        .lines()
+        .filter_map(PasswdEntry::parse)
+        .find(|entry| entry.matches(user_part));
     let uid = match (&entry, user_part.parse()) {
         (Some(entry), _) => entry.uid,
         (None, Ok(uid)) => uid,
         (None, Err(_)) => return Err(UserError::UnknownUser(user_part.to_owned())),
     };
-    let mut user = User { uid, gid: 0, groups: Vec::new(), home: entry.as_ref().map(|entry| entry.home.to_owned()) };
+    let mut user = User {
+        uid,
+        gid: 0,
+        groups: Vec::new(),
+        home: entry.as_ref().map(|entry| entry.home.to_owned()),
+    };
     if let Some(entry) = &entry {
         user.gid = entry.gid;
         user.groups = memberships(group, entry.name);
@@ -121,7 +151,12 @@ impl<'a> PasswdEntry<'a> {
         let (name, _password) = (fields.next()?, fields.next()?);
         let (uid, gid) = (fields.next()?.parse().ok()?, fields.next()?.parse().ok()?);
         let (_comment, home) = (fields.next(), fields.next().unwrap_or("/"));
-        Some(Self { name, uid, gid, home: if home.is_empty() { "/" } else { home } })
+        Some(Self {
+            name,
+            uid,
+            gid,
+            home: if home.is_empty() { "/" } else { home },
+        })
     }
 
     fn matches(&self, wanted: &str) -> bool {
@@ -129,16 +164,23 @@ impl<'a> PasswdEntry<'a> {
     }
 }
 
-/// A number is never a name, as in runc. Otherwise an entry `1000:x:0:0` would make `USER 1000` root.
+/// A number is never a name, as in runc. Otherwise an entry `1000:x:0:0` would make `USER 1000`
+/// root.
 fn is_named(name: &str, id: u32, wanted: &str) -> bool {
-    wanted.parse().map_or(name == wanted, |number: u32| number == id)
+    wanted
+        .parse()
+        .map_or(name == wanted, |number: u32| number == id)
 }
 
 /// (name, gid, comma-separated members) of a line of `etc/group`.
 fn parse_group(line: &str) -> Option<(&str, u32, &str)> {
     let mut fields = line.trim().split(':');
     let (name, _password) = (fields.next()?, fields.next()?);
-    Some((name, fields.next()?.parse().ok()?, fields.next().unwrap_or_default()))
+    Some((
+        name,
+        fields.next()?.parse().ok()?,
+        fields.next().unwrap_or_default(),
+    ))
 }
 
 fn memberships(group: &str, user: &str) -> Vec<u32> {
@@ -154,7 +196,10 @@ fn memberships(group: &str, user: &str) -> Vec<u32> {
 }
 
 fn find_group(group: &str, wanted: &str) -> Result<u32, UserError> {
-    let found = group.lines().filter_map(parse_group).find(|(name, gid, _)| is_named(name, *gid, wanted));
+    let found = group
+        .lines()
+        .filter_map(parse_group)
+        .find(|(name, gid, _)| is_named(name, *gid, wanted));
     match (found, wanted.parse()) {
         (Some((_, gid, _)), _) | (None, Ok(gid)) => Ok(gid),
         (None, Err(_)) => Err(UserError::UnknownGroup(wanted.to_owned())),
@@ -165,17 +210,22 @@ fn find_group(group: &str, wanted: &str) -> Result<u32, UserError> {
 mod tests {
     use super::*;
 
-    const PASSWD: &str = "root:x:0:0:root:/root:/bin/sh\nweb:x:33:34:www:/var/www:/bin/false\nbroken\n";
+    const PASSWD: &str =
+        "root:x:0:0:root:/root:/bin/sh\nweb:x:33:34:www:/var/www:/bin/false\nbroken\n";
     const GROUP: &str = "root:x:0:\nweb:x:34:\nlogs:x:40:root,web\nextra:x:41:web\n";
 
     #[test]
     fn users_are_looked_up_in_the_merged_layers() {
         let directory = tempfile::tempdir().unwrap();
-        let layers: Vec<PathBuf> = ["low", "top"].iter().map(|name| directory.path().join(name)).collect();
+        let layers: Vec<PathBuf> = ["low", "top"]
+            .iter()
+            .map(|name| directory.path().join(name))
+            .collect();
         for layer in &layers {
             std::fs::create_dir_all(layer.join("etc")).unwrap();
         }
-        // A symlink in one layer to a file of the other, and a file with a whiteout in the upper layer.
+        // A symlink in one layer to a file of the other, and a file with a whiteout in the upper
+        // layer.
         std::fs::write(layers[0].join("etc/real"), PASSWD).unwrap();
         std::os::unix::fs::symlink("/etc/real", layers[1].join("etc/passwd")).unwrap();
         std::fs::write(layers[0].join("etc/group"), GROUP).unwrap();
@@ -190,12 +240,23 @@ mod tests {
         .unwrap();
         let user = lookup_user(&layers, "web").unwrap();
         assert_eq!((user.uid, user.gid, user.groups), (33, 34, Vec::new()));
-        assert!(matches!(lookup_user(&layers, "web:logs"), Err(UserError::UnknownGroup(name)) if name == "logs"));
+        assert!(
+            matches!(lookup_user(&layers, "web:logs"), Err(UserError::UnknownGroup(name)) if name == "logs")
+        );
     }
 
     fn check(spec: &str, uid: u32, gid: u32, groups: &[u32], home: Option<&str>) {
         let user = resolve(PASSWD, GROUP, spec).unwrap();
-        assert_eq!(user, User { uid, gid, groups: groups.to_vec(), home: home.map(str::to_owned) }, "{spec}");
+        assert_eq!(
+            user,
+            User {
+                uid,
+                gid,
+                groups: groups.to_vec(),
+                home: home.map(str::to_owned)
+            },
+            "{spec}"
+        );
     }
 
     #[test]
@@ -211,12 +272,24 @@ mod tests {
     #[test]
     fn a_number_is_never_a_name() {
         let user = resolve("1000:x:0:0::/root\n", "1001:x:0:\n", "1000:1001").unwrap();
-        assert_eq!(user, User { uid: 1000, gid: 1001, groups: Vec::new(), home: None });
+        assert_eq!(
+            user,
+            User {
+                uid: 1000,
+                gid: 1001,
+                groups: Vec::new(),
+                home: None
+            }
+        );
     }
 
     #[test]
     fn unknown_names_are_errors() {
-        assert!(matches!(resolve(PASSWD, GROUP, "nobody"), Err(UserError::UnknownUser(name)) if name == "nobody"));
-        assert!(matches!(resolve(PASSWD, GROUP, "web:none"), Err(UserError::UnknownGroup(name)) if name == "none"));
+        assert!(
+            matches!(resolve(PASSWD, GROUP, "nobody"), Err(UserError::UnknownUser(name)) if name == "nobody")
+        );
+        assert!(
+            matches!(resolve(PASSWD, GROUP, "web:none"), Err(UserError::UnknownGroup(name)) if name == "none")
+        );
     }
 }

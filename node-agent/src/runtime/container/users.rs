@@ -1,8 +1,10 @@
-//! The user namespace of a pod with `hostUsers: false`: root in its containers is an unprivileged user of the node.
+//! The user namespace of a pod with `hostUsers: false`: root in its containers is an unprivileged
+//! user of the node.
 //!
-//! Each pod has 65536 ids of the node for itself. The shim stays outside. It creates the pod's other namespaces through
-//! a process inside, so that they belong to the user namespace, and makes each container's first process there: only
-//! then the container can mount its own `/proc` and `/sys`. Files keep their ids on disk, and the mounts translate them.
+//! Each pod has 65536 ids of the node for itself. The shim stays outside. It creates the pod's
+//! other namespaces through a process inside, so that they belong to the user namespace, and makes
+//! each container's first process there: only then the container can mount its own `/proc` and
+//! `/sys`. Files keep their ids on disk, and the mounts translate them.
 
 #![allow(clippy::disallowed_methods, reason = "uses the disk")]
 
@@ -34,21 +36,33 @@ pub(in crate::runtime) struct UserNamespace {
 #[derive(Debug)]
 struct IdRange {
     first: u32,
-    /// A name that only one process can have. The kernel releases it when the shim ends, however that happens.
+    /// A name that only one process can have. The kernel releases it when the shim ends, however
+    /// that happens.
     _claim: OwnedFd,
 }
 
 impl IdRange {
-    /// `seed` spreads the pods, so that the first attempt usually succeeds. Must run in the node's network namespace,
-    /// which holds the names.
+    /// `seed` spreads the pods, so that the first attempt usually succeeds. Must run in the node's
+    /// network namespace, which holds the names.
     fn claim(seed: u32) -> io::Result<Self> {
         let count = RANGES.end - RANGES.start;
         for offset in 0..count {
             let number = RANGES.start + seed.wrapping_add(offset) % count;
-            let name = SocketAddrUnix::new_abstract_name(format!("kontiki/users/{number}").as_bytes())?;
-            let claim = rustix::net::socket_with(AddressFamily::UNIX, SocketType::DGRAM, SocketFlags::CLOEXEC, None)?;
+            let name =
+                SocketAddrUnix::new_abstract_name(format!("kontiki/users/{number}").as_bytes())?;
+            let claim = rustix::net::socket_with(
+                AddressFamily::UNIX,
+                SocketType::DGRAM,
+                SocketFlags::CLOEXEC,
+                None,
+            )?;
             match rustix::net::bind(&claim, &name) {
-                Ok(()) => return Ok(Self { first: number * IDS, _claim: claim }),
+                Ok(()) => {
+                    return Ok(Self {
+                        first: number * IDS,
+                        _claim: claim,
+                    });
+                }
                 Err(rustix::io::Errno::ADDRINUSE) => {}
                 Err(error) => return Err(error.into()),
             }
@@ -58,12 +72,18 @@ impl IdRange {
 }
 
 impl UserNamespace {
-    /// Creates a user namespace, and moves the shim into new ones of the types `others` that belong to it.
-    pub(in crate::runtime) fn create(proof: &SingleThreaded, seed: u32, others: UnshareFlags) -> io::Result<Self> {
+    /// Creates a user namespace, and moves the shim into new ones of the types `others` that belong
+    /// to it.
+    pub(in crate::runtime) fn create(
+        proof: &SingleThreaded,
+        seed: u32,
+        others: UnshareFlags,
+    ) -> io::Result<Self> {
         let range = IdRange::claim(seed)?;
         let (hold, held) = pipe_with(PipeFlags::CLOEXEC)?;
         let flags = UnshareFlags::NEWUSER | others;
-        let flags = i32::try_from(flags.bits()).expect("invariant: namespace flags fit into an int");
+        let flags =
+            i32::try_from(flags.bits()).expect("invariant: namespace flags fit into an int");
         // Lives until `held` is closed.
         let holder = sys::clone3(proof, flags, None, || {
             let _ = sys::close_all_but(hold.as_fd());
@@ -76,10 +96,21 @@ impl UserNamespace {
         let namespace = std::fs::File::open(format!("/proc/{}/ns/user", holder.pid))?.into();
         let entered = [
             (UnshareFlags::NEWNET, "net", LinkNameSpaceType::Network),
-            (UnshareFlags::NEWUTS, "uts", LinkNameSpaceType::HostNameAndNISDomainName),
-            (UnshareFlags::NEWIPC, "ipc", LinkNameSpaceType::InterProcessCommunication),
+            (
+                UnshareFlags::NEWUTS,
+                "uts",
+                LinkNameSpaceType::HostNameAndNISDomainName,
+            ),
+            (
+                UnshareFlags::NEWIPC,
+                "ipc",
+                LinkNameSpaceType::InterProcessCommunication,
+            ),
         ];
-        for (_, name, kind) in entered.into_iter().filter(|(flag, ..)| others.contains(*flag)) {
+        for (_, name, kind) in entered
+            .into_iter()
+            .filter(|(flag, ..)| others.contains(*flag))
+        {
             let other = std::fs::File::open(format!("/proc/{}/ns/{name}", holder.pid))?;
             move_into_link_name_space(other.as_fd(), Some(kind))?;
         }
@@ -98,8 +129,8 @@ impl UserNamespace {
         sys::map_users_of_mount(mount, self.namespace.as_fd())
     }
 
-    /// Like [`sys::clone3`], but the child is root in the user namespace, and so are its new namespaces. `pids` is a
-    /// process whose PID namespace it joins.
+    /// Like [`sys::clone3`], but the child is root in the user namespace, and so are its new
+    /// namespaces. `pids` is a process whose PID namespace it joins.
     pub(super) fn clone(
         &self,
         proof: &SingleThreaded,
@@ -109,11 +140,16 @@ impl UserNamespace {
         run: impl FnOnce(),
     ) -> io::Result<Child> {
         let (result, report) = pipe_with(PipeFlags::CLOEXEC)?;
-        // There is no way back out of a user namespace, so another process enters it. It remains in the node's PID
-        // namespace, where its child's pid means the same as here.
+        // There is no way back out of a user namespace, so another process enters it. It remains in
+        // the node's PID namespace, where its child's pid means the same as here.
         let helper = sys::clone3(proof, 0, cgroup, || {
             let cloned = pids
-                .map_or(Ok(()), |pids| Ok(move_into_thread_name_spaces(pids, ThreadNameSpaceType::PROCESS_ID)?))
+                .map_or(Ok(()), |pids| {
+                    Ok(move_into_thread_name_spaces(
+                        pids,
+                        ThreadNameSpaceType::PROCESS_ID,
+                    )?)
+                })
                 .and_then(|()| self.become_root())
                 .and_then(|()| sys::clone_sibling(flags, run));
             let number = cloned.unwrap_or_else(|error| -error.raw_os_error().unwrap_or(libc::EIO));
@@ -129,7 +165,10 @@ impl UserNamespace {
                 let pid = Pid::from_raw(number).expect("invariant: a pid is positive");
                 // Not reaped yet, so the pid still belongs to it.
                 let pidfd = rustix::process::pidfd_open(pid, PidfdFlags::empty())?;
-                Ok(Child { pid: number.unsigned_abs(), pidfd })
+                Ok(Child {
+                    pid: number.unsigned_abs(),
+                    pidfd,
+                })
             }
             error => Err(io::Error::from_raw_os_error(-error)),
         }
@@ -140,10 +179,17 @@ impl UserNamespace {
         move_into_link_name_space(self.namespace.as_fd(), Some(LinkNameSpaceType::User))?;
         rustix::thread::set_thread_groups(&[])?;
         rustix::thread::set_thread_res_gid(Gid::ROOT, Gid::ROOT, Gid::ROOT)?;
-        Ok(rustix::thread::set_thread_res_uid(Uid::ROOT, Uid::ROOT, Uid::ROOT)?)
+        Ok(rustix::thread::set_thread_res_uid(
+            Uid::ROOT,
+            Uid::ROOT,
+            Uid::ROOT,
+        )?)
     }
 }
 
 fn reap(child: &Child) -> io::Result<()> {
-    Ok(rustix::process::waitid(WaitId::PidFd(child.pidfd.as_fd()), WaitIdOptions::EXITED).map(drop)?)
+    Ok(
+        rustix::process::waitid(WaitId::PidFd(child.pidfd.as_fd()), WaitIdOptions::EXITED)
+            .map(drop)?,
+    )
 }

@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{AtFlags, CWD, Mode, OFlags, ResolveFlags, StatxFlags};
 use rustix::mount::{
-    FsMountFlags, FsOpenFlags, MountAttrFlags, MoveMountFlags, OpenTreeFlags, fsconfig_create, fsconfig_set_string,
-    fsmount, fsopen, move_mount, open_tree,
+    FsMountFlags, FsOpenFlags, MountAttrFlags, MoveMountFlags, OpenTreeFlags, fsconfig_create,
+    fsconfig_set_string, fsmount, fsopen, move_mount, open_tree,
 };
 
 use super::overlay;
@@ -31,7 +31,11 @@ pub(super) struct PreparedMount {
 
 impl PreparedMount {
     /// Opens or creates a directory or file at `target`, whichever this mount needs.
-    pub(super) fn make_mount_point(&self, root: BorrowedFd<'_>, target: &Target) -> rustix::io::Result<OwnedFd> {
+    pub(super) fn make_mount_point(
+        &self,
+        root: BorrowedFd<'_>,
+        target: &Target,
+    ) -> rustix::io::Result<OwnedFd> {
         if self.is_directory {
             return paths::make_directory(root, target);
         }
@@ -39,25 +43,40 @@ impl PreparedMount {
     }
 }
 
-/// Opens the symlink itself if `target` is a key in a volume of API objects. The volume's next update deletes the file
-/// behind the link, and would take a mount on that file with it.
+/// Opens the symlink itself if `target` is a key in a volume of API objects. The volume's next
+/// update deletes the file behind the link, and would take a mount on that file with it.
 fn open_key_link(root: BorrowedFd<'_>, target: &Target) -> Option<OwnedFd> {
     let link = paths::open_in(root, target.relative(), OFlags::PATH | OFlags::NOFOLLOW).ok()?;
     let text = rustix::fs::readlinkat(&link, c"", Vec::new()).ok()?;
-    text.to_str().ok()?.split('/').any(|part| part == DATA_LINK).then_some(link)
+    text.to_str()
+        .ok()?
+        .split('/')
+        .any(|part| part == DATA_LINK)
+        .then_some(link)
 }
 
-pub(super) fn mounts(plan: &ContainerPlan, pod_mounts: &PodMounts) -> Result<Vec<PreparedMount>, StartError> {
+pub(super) fn mounts(
+    plan: &ContainerPlan,
+    pod_mounts: &PodMounts,
+) -> Result<Vec<PreparedMount>, StartError> {
     let mut prepared = Vec::new();
     for (index, mount) in plan.mounts.iter().enumerate() {
         let target = target(&mount.destination)?;
         if target.is_root() {
-            return Err(StartError::new(Stage::Plan, "a volume cannot be mounted on /"));
+            return Err(StartError::new(
+                Stage::Plan,
+                "a volume cannot be mounted on /",
+            ));
         }
-        let scratch = plan.scratch_dir.join(&plan.id).join(format!("volume-{index}"));
+        let scratch = plan
+            .scratch_dir
+            .join(&plan.id)
+            .join(format!("volume-{index}"));
         let tree = check_propagation(mount, plan.privileged)
             .and_then(|()| source_tree(&mount.source, &scratch, pod_mounts, plan.privileged))
-            .and_then(|tree| set_volume_attributes(tree, mount.read_only, mount.propagation, plan.privileged))
+            .and_then(|tree| {
+                set_volume_attributes(tree, mount.read_only, mount.propagation, plan.privileged)
+            })
             .map_err(|error| StartError::io(Stage::Mount, describe_mount(mount), &error))?;
         prepared.push(prepared_mount(tree, target)?);
     }
@@ -65,9 +84,15 @@ pub(super) fn mounts(plan: &ContainerPlan, pod_mounts: &PodMounts) -> Result<Vec
         let tree = make_termination_log(&log.host_path)
             .and_then(|()| clone_tree(&log.host_path))
             .and_then(|tree| mapped(tree, pod_mounts.users.as_ref()))
-            .and_then(|tree| set_volume_attributes(tree, false, Propagation::Private, plan.privileged))
+            .and_then(|tree| {
+                set_volume_attributes(tree, false, Propagation::Private, plan.privileged)
+            })
             .map_err(|error| {
-                StartError::io(Stage::Mount, format!("cannot mount {}", log.host_path.display()), &error)
+                StartError::io(
+                    Stage::Mount,
+                    format!("cannot mount {}", log.host_path.display()),
+                    &error,
+                )
             })?;
         prepared.push(prepared_mount(tree, target(&log.container_path)?)?);
     }
@@ -77,15 +102,23 @@ pub(super) fn mounts(plan: &ContainerPlan, pod_mounts: &PodMounts) -> Result<Vec
     Ok(prepared)
 }
 
-/// Creates the mount points that lie in volumes of API objects, to which the container's own mounts cannot write. Other
-/// read-only volumes are the user's data and stay untouched, as with runc. After a failure, the mount reports it.
+/// Creates the mount points that lie in volumes of API objects, to which the container's own mounts
+/// cannot write. Other read-only volumes are the user's data and stay untouched, as with runc.
+/// After a failure, the mount reports it.
 fn make_nested_mount_points(plan: &ContainerPlan, prepared: &[PreparedMount]) {
-    let outers =
-        Vec::from_iter(plan.mounts.iter().filter_map(|mount| Some((Target::parse(&mount.destination)?, mount))));
+    let outers = Vec::from_iter(
+        plan.mounts
+            .iter()
+            .filter_map(|mount| Some((Target::parse(&mount.destination)?, mount))),
+    );
     let mask = rustix::process::umask(Mode::from_raw_mode(0o022));
     for inner in prepared {
-        let enclosing = outers.iter().filter_map(|(target, outer)| Some((inner.target.below(target)?, outer)));
-        let Some((path, outer)) = enclosing.min_by_key(|(path, _)| path.depth()) else { continue };
+        let enclosing = outers
+            .iter()
+            .filter_map(|(target, outer)| Some((inner.target.below(target)?, outer)));
+        let Some((path, outer)) = enclosing.min_by_key(|(path, _)| path.depth()) else {
+            continue;
+        };
         if let Some(volume) = open_object_volume(&outer.source) {
             let _ = inner.make_mount_point(volume.as_fd(), &path);
         }
@@ -98,55 +131,95 @@ fn open_object_volume(source: &MountSource) -> Option<OwnedFd> {
     let (root, sub_path) = match source {
         MountSource::Bind(root) => (root, Path::new(".")),
         MountSource::BindBelow { root, sub_path } => (root, sub_path.as_path()),
-        MountSource::Tmpfs(_) | MountSource::SandboxTmpfs { .. } | MountSource::Image { .. } => return None,
+        MountSource::Tmpfs(_) | MountSource::SandboxTmpfs { .. } | MountSource::Image { .. } => {
+            return None;
+        }
     };
     let root = open_directory(root).ok()?;
     rustix::fs::readlinkat(&root, DATA_LINK, Vec::new()).ok()?;
-    open_confined(&root, sub_path, OFlags::PATH, ResolveFlags::BENEATH | ResolveFlags::NO_MAGICLINKS).ok()
+    open_confined(
+        &root,
+        sub_path,
+        OFlags::PATH,
+        ResolveFlags::BENEATH | ResolveFlags::NO_MAGICLINKS,
+    )
+    .ok()
 }
 
-/// The container's own v1 cgroups in `/sys/fs/cgroup`, read-only. Language runtimes size their heaps and pools by them.
+/// The container's own v1 cgroups in `/sys/fs/cgroup`, read-only. Language runtimes size their
+/// heaps and pools by them.
 pub(super) fn cgroup_mounts(directories: &[(&str, PathBuf)]) -> io::Result<Vec<PreparedMount>> {
     if directories.is_empty() {
         return Ok(Vec::new());
     }
     let read_only = |tree, name: &str| -> io::Result<PreparedMount> {
-        let target = Target::parse(&Path::new("/sys/fs/cgroup").join(name)).expect("invariant: the path is absolute");
+        let target = Target::parse(&Path::new("/sys/fs/cgroup").join(name))
+            .expect("invariant: the path is absolute");
         Ok(PreparedMount {
             tree: set_volume_attributes(tree, true, Propagation::Private, false)?,
             target,
             is_directory: true,
         })
     };
-    let parent = tmpfs(&TmpfsPlan { size: None, mode: 0o755, group: None }, false)?;
-    directories.iter().try_for_each(|(name, _)| rustix::fs::mkdirat(&parent, *name, Mode::RWXU))?;
-    let each = directories.iter().map(|(name, directory)| read_only(clone_tree(directory)?, name));
+    let parent = tmpfs(
+        &TmpfsPlan {
+            size: None,
+            mode: 0o755,
+            group: None,
+        },
+        false,
+    )?;
+    directories
+        .iter()
+        .try_for_each(|(name, _)| rustix::fs::mkdirat(&parent, *name, Mode::RWXU))?;
+    let each = directories
+        .iter()
+        .map(|(name, directory)| read_only(clone_tree(directory)?, name));
     [read_only(parent, "")].into_iter().chain(each).collect()
 }
 
-/// A storage driver whose mounts do not reach the node would leave pods writing to the empty mount point.
+/// A storage driver whose mounts do not reach the node would leave pods writing to the empty mount
+/// point.
 fn check_propagation(mount: &Mount, privileged: bool) -> io::Result<()> {
     if mount.propagation != Propagation::Bidirectional {
         return Ok(());
     }
-    let (MountSource::Bind(path) | MountSource::BindBelow { root: path, .. }, true) = (&mount.source, privileged)
+    let (MountSource::Bind(path) | MountSource::BindBelow { root: path, .. }, true) =
+        (&mount.source, privileged)
     else {
         return Err(io::Error::other(
             "Bidirectional propagation needs a privileged container and a directory of the node",
         ));
     };
-    let id = format!("{} ", rustix::fs::statx(CWD, path, AtFlags::empty(), StatxFlags::MNT_ID)?.stx_mnt_id);
+    let id = format!(
+        "{} ",
+        rustix::fs::statx(CWD, path, AtFlags::empty(), StatxFlags::MNT_ID)?.stx_mnt_id
+    );
     let mounts = std::fs::read_to_string("/proc/self/mountinfo")?;
-    if mounts.lines().any(|line| line.starts_with(&id) && line.contains(" shared:")) {
+    if mounts
+        .lines()
+        .any(|line| line.starts_with(&id) && line.contains(" shared:"))
+    {
         return Ok(());
     }
-    Err(io::Error::other("it is not on a shared mount: run `mount --make-rshared /` on the node"))
+    Err(io::Error::other(
+        "it is not on a shared mount: run `mount --make-rshared /` on the node",
+    ))
 }
 
 fn prepared_mount(tree: OwnedFd, target: Target) -> Result<PreparedMount, StartError> {
-    let is_directory = paths::is_directory(&tree)
-        .map_err(|error| StartError::io(Stage::Mount, "cannot read the type of a volume", &io::Error::from(error)))?;
-    Ok(PreparedMount { tree, target, is_directory })
+    let is_directory = paths::is_directory(&tree).map_err(|error| {
+        StartError::io(
+            Stage::Mount,
+            "cannot read the type of a volume",
+            &io::Error::from(error),
+        )
+    })?;
+    Ok(PreparedMount {
+        tree,
+        target,
+        is_directory,
+    })
 }
 
 fn describe_mount(mount: &Mount) -> String {
@@ -160,9 +233,16 @@ fn describe_mount(mount: &Mount) -> String {
     format!("cannot mount {source} on {}", mount.destination.display())
 }
 
-fn source_tree(source: &MountSource, scratch: &Path, pod_mounts: &PodMounts, privileged: bool) -> io::Result<OwnedFd> {
+fn source_tree(
+    source: &MountSource,
+    scratch: &Path,
+    pod_mounts: &PodMounts,
+    privileged: bool,
+) -> io::Result<OwnedFd> {
     let tree = match source {
-        MountSource::Image { layers, sub_path } => return image_tree(layers, sub_path.as_deref(), scratch, pod_mounts),
+        MountSource::Image { layers, sub_path } => {
+            return image_tree(layers, sub_path.as_deref(), scratch, pod_mounts);
+        }
         MountSource::Bind(path) => clone_tree(path),
         MountSource::BindBelow { root, sub_path } => clone_below(root, sub_path),
         MountSource::Tmpfs(plan) => tmpfs(plan, privileged),
@@ -181,39 +261,63 @@ fn image_tree(
     scratch: &Path,
     pod_mounts: &PodMounts,
 ) -> io::Result<OwnedFd> {
-    let tree = overlay::mount_writable(layers, scratch, &pod_mounts.node, pod_mounts.users.as_ref())?;
+    let tree =
+        overlay::mount_writable(layers, scratch, &pod_mounts.node, pod_mounts.users.as_ref())?;
     // A missing `sub_path` is an error, not a new directory.
-    set_mount_attributes(tree.as_fd(), MountAttributes { set: libc::MOUNT_ATTR_RDONLY, ..MountAttributes::default() })?;
-    let Some(sub_path) = sub_path else { return Ok(tree) };
+    set_mount_attributes(
+        tree.as_fd(),
+        MountAttributes {
+            set: libc::MOUNT_ATTR_RDONLY,
+            ..MountAttributes::default()
+        },
+    )?;
+    let Some(sub_path) = sub_path else {
+        return Ok(tree);
+    };
     // Only an attached mount can be cloned.
     unshare_mounts_of_thread()?;
-    let attached = move_mount(&tree, c"", CWD, scratch, MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH);
-    let part = attached.map_err(io::Error::from).and_then(|()| clone_below(scratch, sub_path));
+    let attached = move_mount(
+        &tree,
+        c"",
+        CWD,
+        scratch,
+        MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH,
+    );
+    let part = attached
+        .map_err(io::Error::from)
+        .and_then(|()| clone_below(scratch, sub_path));
     pod_mounts.node.enter()?;
     part
 }
 
-const CLONE: OpenTreeFlags =
-    OpenTreeFlags::OPEN_TREE_CLONE.union(OpenTreeFlags::OPEN_TREE_CLOEXEC).union(OpenTreeFlags::AT_RECURSIVE);
+const CLONE: OpenTreeFlags = OpenTreeFlags::OPEN_TREE_CLONE
+    .union(OpenTreeFlags::OPEN_TREE_CLOEXEC)
+    .union(OpenTreeFlags::AT_RECURSIVE);
 
 /// A detached recursive clone of the mounts at `path`.
 pub(super) fn clone_tree(path: impl rustix::path::Arg) -> io::Result<OwnedFd> {
     Ok(open_tree(CWD, path, CLONE)?)
 }
 
-/// A detached clone of `sub_path`, resolved beneath `root`. A pod that writes to the volume could otherwise mount any
-/// path of the node by planting a symlink (CVE-2017-1002101), or by swapping one in after a check (CVE-2021-25741).
+/// A detached clone of `sub_path`, resolved beneath `root`. A pod that writes to the volume could
+/// otherwise mount any path of the node by planting a symlink (CVE-2017-1002101), or by swapping
+/// one in after a check (CVE-2021-25741).
 fn clone_below(root: &Path, sub_path: &Path) -> io::Result<OwnedFd> {
     let root = open_directory(root)?;
     let how = ResolveFlags::BENEATH | ResolveFlags::NO_MAGICLINKS;
     let found = match open_confined(&root, sub_path, OFlags::PATH, how) {
         Err(rustix::io::Errno::NOENT) => {
-            let wanted = Target::parse(&Path::new("/").join(sub_path)).ok_or(rustix::io::Errno::INVAL)?;
+            let wanted =
+                Target::parse(&Path::new("/").join(sub_path)).ok_or(rustix::io::Errno::INVAL)?;
             paths::make_directory_like(root.as_fd(), &wanted)?
         }
         result => result?,
     };
-    Ok(open_tree(&found, c"", CLONE | OpenTreeFlags::AT_EMPTY_PATH)?)
+    Ok(open_tree(
+        &found,
+        c"",
+        CLONE | OpenTreeFlags::AT_EMPTY_PATH,
+    )?)
 }
 
 pub(super) fn tmpfs(plan: &TmpfsPlan, privileged: bool) -> io::Result<OwnedFd> {
@@ -233,9 +337,9 @@ pub(super) fn tmpfs(plan: &TmpfsPlan, privileged: bool) -> io::Result<OwnedFd> {
     Ok(fsmount(&context, FsMountFlags::FSMOUNT_CLOEXEC, flags)?)
 }
 
-/// Sets the attributes of a volume. `nodev`, as on the root, keeps a container with `CAP_MKNOD` from opening devices
-/// that it creates, even without device rules in the cgroup. `nosuid` ignores set-user-id programs that others placed
-/// on the volume.
+/// Sets the attributes of a volume. `nodev`, as on the root, keeps a container with `CAP_MKNOD`
+/// from opening devices that it creates, even without device rules in the cgroup. `nosuid` ignores
+/// set-user-id programs that others placed on the volume.
 fn set_volume_attributes(
     tree: OwnedFd,
     read_only: bool,
@@ -247,11 +351,25 @@ fn set_volume_attributes(
         Propagation::HostToContainer => libc::MS_SLAVE,
         Propagation::Bidirectional => libc::MS_SHARED,
     };
-    let set = if privileged { 0 } else { libc::MOUNT_ATTR_NODEV | libc::MOUNT_ATTR_NOSUID };
-    let recursive = MountAttributes { set, propagation, recursive: true };
+    let set = if privileged {
+        0
+    } else {
+        libc::MOUNT_ATTR_NODEV | libc::MOUNT_ATTR_NOSUID
+    };
+    let recursive = MountAttributes {
+        set,
+        propagation,
+        recursive: true,
+    };
     set_mount_attributes(tree.as_fd(), recursive)?;
     if read_only {
-        set_mount_attributes(tree.as_fd(), MountAttributes { recursive: true, ..MountAttributes::READ_ONLY })?;
+        set_mount_attributes(
+            tree.as_fd(),
+            MountAttributes {
+                recursive: true,
+                ..MountAttributes::READ_ONLY
+            },
+        )?;
     }
     Ok(tree)
 }

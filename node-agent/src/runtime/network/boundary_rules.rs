@@ -1,8 +1,8 @@
-//! The rules at the boundary of the pod network: what leaves it gets the node's address, and nobody but nodes gets in
-//! through a tunnel.
+//! The rules at the boundary of the pod network: what leaves it gets the node's address, and nobody
+//! but nodes gets in through a tunnel.
 //!
-//! VXLAN accepts packets from everyone who reaches the port. Pods could send some to another node, behind which they
-//! would have the address of any other pod, and so get past NetworkPolicies.
+//! VXLAN accepts packets from everyone who reaches the port. Pods could send some to another node,
+//! behind which they would have the address of any other pod, and so get past NetworkPolicies.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -13,8 +13,8 @@ use kontiki_rules::network::{Family, Network, Networks, octets};
 use super::netlink::Tunnel;
 use super::nftables::Side::{Destination, Source};
 use super::nftables::{
-    ADDRESS, Element, ElementValue, Expression as E, Hook, Socket, Transaction, Value, Verdict, interface,
-    protocol_and_port,
+    ADDRESS, Element, ElementValue, Expression as E, Hook, Socket, Transaction, Value, Verdict,
+    interface, protocol_and_port,
 };
 use super::tunnels::VXLAN_PORT;
 use super::{sysctls, table_name};
@@ -33,10 +33,17 @@ pub(crate) struct Boundary {
     pub(crate) machines: BTreeSet<IpAddr>,
 }
 
-/// Creates the rules of a node that knows no other. Keeps those of an earlier agent, which may have known more.
+/// Creates the rules of a node that knows no other. Keeps those of an earlier agent, which may have
+/// known more.
 pub(crate) fn create(bridge: &str, own: Networks) -> io::Result<()> {
-    let boundary = Boundary { own, pods: own.iter().collect(), machines: BTreeSet::new() };
-    match write(bridge, &boundary, |transaction| transaction.create_new_table()) {
+    let boundary = Boundary {
+        own,
+        pods: own.iter().collect(),
+        machines: BTreeSet::new(),
+    };
+    match write(bridge, &boundary, |transaction| {
+        transaction.create_new_table()
+    }) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
         result => result,
     }
@@ -50,7 +57,11 @@ pub(crate) fn replace(bridge: &str, boundary: &Boundary) -> io::Result<()> {
     })
 }
 
-fn write(bridge: &str, boundary: &Boundary, create: impl Fn(&mut Transaction<'_>)) -> io::Result<()> {
+fn write(
+    bridge: &str,
+    boundary: &Boundary,
+    create: impl Fn(&mut Transaction<'_>),
+) -> io::Result<()> {
     let (table, name, socket) = (table_name(bridge), interface(bridge), Socket::open()?);
     for own in boundary.own.iter() {
         let mut transaction = Transaction::new(own.family(), &table);
@@ -66,12 +77,20 @@ fn write(bridge: &str, boundary: &Boundary, create: impl Fn(&mut Transaction<'_>
 }
 
 fn element(set: &'static str, key: &[IpAddr]) -> Element {
-    Element { set, key: key.iter().copied().flat_map(octets).collect(), value: ElementValue::Nothing }
+    Element {
+        set,
+        key: key.iter().copied().flat_map(octets).collect(),
+        value: ElementValue::Nothing,
+    }
 }
 
 /// Runs before Services are looked up.
 fn check_addresses(transaction: &mut Transaction<'_>, bridge: &[u8; 16], own: Network) {
-    let arriving = Hook { kind: "filter", point: libc::NF_INET_PRE_ROUTING, priority: libc::NF_IP_PRI_RAW };
+    let arriving = Hook {
+        kind: "filter",
+        point: libc::NF_INET_PRE_ROUTING,
+        priority: libc::NF_IP_PRI_RAW,
+    };
     transaction.create_chain("arriving", Some(&arriving));
     // `rp_filter` would do the same for IPv4, but udev and administrators reset it.
     let mut forbidden = vec![E::Outside(Source, own)];
@@ -80,56 +99,167 @@ fn check_addresses(transaction: &mut Transaction<'_>, bridge: &[u8; 16], own: Ne
         forbidden.push(E::Within(Destination, Network::LOOPBACK));
     }
     for condition in forbidden {
-        transaction.add_rule("arriving", &[from_pods(bridge), [condition, E::Verdict(Verdict::Drop)]].concat());
+        transaction.add_rule(
+            "arriving",
+            &[from_pods(bridge), [condition, E::Verdict(Verdict::Drop)]].concat(),
+        );
     }
 }
 
-fn masquerade(transaction: &mut Transaction<'_>, bridge: &[u8; 16], own: Network, pods: &BTreeSet<Network>) {
+fn masquerade(
+    transaction: &mut Transaction<'_>,
+    bridge: &[u8; 16],
+    own: Network,
+    pods: &BTreeSet<Network>,
+) {
     let (family, width) = (own.family(), transaction.width());
     let ranges = pods.iter().filter(|range| range.family() == family);
-    let keys = ranges.clone().map(|range| element(PODS, &[family.mask(range.prefix_length()), range.first()]));
+    let keys = ranges
+        .clone()
+        .map(|range| element(PODS, &[family.mask(range.prefix_length()), range.first()]));
     transaction.create_set(PODS, &[ADDRESS, ADDRESS], &Value::Nothing);
     transaction.add_elements(&Vec::from_iter(keys));
-    let leaving = Hook { kind: "nat", point: libc::NF_INET_POST_ROUTING, priority: libc::NF_IP_PRI_NAT_SRC };
+    let leaving = Hook {
+        kind: "nat",
+        point: libc::NF_INET_POST_ROUTING,
+        priority: libc::NF_IP_PRI_NAT_SRC,
+    };
     transaction.create_chain("leaving", Some(&leaving));
     // Ranges usually have the same size, so this is one rule however many nodes there are.
-    for length in ranges.map(|range| range.prefix_length()).collect::<BTreeSet<_>>() {
+    for length in ranges
+        .map(|range| range.prefix_length())
+        .collect::<BTreeSet<_>>()
+    {
         let range = [
-            E::Constant { to: 0, value: &octets(family.mask(length)) },
+            E::Constant {
+                to: 0,
+                value: &octets(family.mask(length)),
+            },
             E::Address(Destination, width),
-            E::Prefix { register: width, length },
-            E::Lookup { set: PODS, from: 0, to: None },
+            E::Prefix {
+                register: width,
+                length,
+            },
+            E::Lookup {
+                set: PODS,
+                from: 0,
+                to: None,
+            },
             E::Verdict(Verdict::Accept),
         ];
         transaction.add_rule("leaving", &range);
     }
     let leaves = [E::Within(Source, own), E::Outside(Destination, own)];
-    let elsewhere = [E::Meta { key: libc::NFT_META_OIFNAME, to: 0 }, E::Different { from: 0, value: bridge }];
-    transaction.add_rule("leaving", &[&leaves[..], &elsewhere, &[E::Masquerade]].concat());
+    let elsewhere = [
+        E::Meta {
+            key: libc::NFT_META_OIFNAME,
+            to: 0,
+        },
+        E::Different {
+            from: 0,
+            value: bridge,
+        },
+    ];
+    transaction.add_rule(
+        "leaving",
+        &[&leaves[..], &elsewhere, &[E::Masquerade]].concat(),
+    );
 }
 
-fn guard_tunnels(transaction: &mut Transaction<'_>, bridge: &[u8; 16], own: Network, machines: &BTreeSet<IpAddr>) {
+fn guard_tunnels(
+    transaction: &mut Transaction<'_>,
+    bridge: &[u8; 16],
+    own: Network,
+    machines: &BTreeSet<IpAddr>,
+) {
     transaction.create_set(MACHINES, &[ADDRESS], &Value::Nothing);
-    transaction.add_elements(&Vec::from_iter(machines.iter().map(|machine| element(MACHINES, &[*machine]))));
-    let hook = |point| Hook { kind: "filter", point, priority: libc::NF_IP_PRI_FILTER };
+    transaction.add_elements(&Vec::from_iter(
+        machines
+            .iter()
+            .map(|machine| element(MACHINES, &[*machine])),
+    ));
+    let hook = |point| Hook {
+        kind: "filter",
+        point,
+        priority: libc::NF_IP_PRI_FILTER,
+    };
     let (protocol, port) = (libc::IPPROTO_UDP.to_ne_bytes(), VXLAN_PORT.to_be_bytes());
     let [load_protocol, load_port] = protocol_and_port(0);
-    let is_wrapped =
-        [load_protocol, E::Equal { from: 0, value: &protocol[..1] }, load_port, E::Equal { from: 1, value: &port }];
-    let is_machine = |side| [E::Address(side, 0), E::Lookup { set: MACHINES, from: 0, to: None }];
+    let is_wrapped = [
+        load_protocol,
+        E::Equal {
+            from: 0,
+            value: &protocol[..1],
+        },
+        load_port,
+        E::Equal {
+            from: 1,
+            value: &port,
+        },
+    ];
+    let is_machine = |side| {
+        [
+            E::Address(side, 0),
+            E::Lookup {
+                set: MACHINES,
+                from: 0,
+                to: None,
+            },
+        ]
+    };
     // After Services, which could lead there as well.
     transaction.create_chain("forwarded", Some(&hook(libc::NF_INET_FORWARD)));
-    let forged = [&from_pods(bridge)[..], &is_wrapped, &is_machine(Destination), &[E::Verdict(Verdict::Drop)]];
+    let forged = [
+        &from_pods(bridge)[..],
+        &is_wrapped,
+        &is_machine(Destination),
+        &[E::Verdict(Verdict::Drop)],
+    ];
     transaction.add_rule("forwarded", &forged.concat());
     transaction.create_chain("wrapped", Some(&hook(libc::NF_INET_LOCAL_IN)));
-    // Other agents and programs of the machine share the port, but not the identifier, which follows the UDP header.
+    // Other agents and programs of the machine share the port, but not the identifier, which
+    // follows the UDP header.
     let vni = Tunnel::to(own).vni.to_be_bytes();
-    let load_vni = E::Header { offset: 12, length: 3, to: 0 };
-    let is_for_us = [&is_wrapped[..], &[load_vni, E::Equal { from: 0, value: &vni[1..] }]].concat();
-    transaction.add_rule("wrapped", &[&is_for_us[..], &is_machine(Source), &[E::Verdict(Verdict::Accept)]].concat());
-    transaction.add_rule("wrapped", &[&is_for_us[..], &[E::Verdict(Verdict::Drop)]].concat());
+    let load_vni = E::Header {
+        offset: 12,
+        length: 3,
+        to: 0,
+    };
+    let is_for_us = [
+        &is_wrapped[..],
+        &[
+            load_vni,
+            E::Equal {
+                from: 0,
+                value: &vni[1..],
+            },
+        ],
+    ]
+    .concat();
+    transaction.add_rule(
+        "wrapped",
+        &[
+            &is_for_us[..],
+            &is_machine(Source),
+            &[E::Verdict(Verdict::Accept)],
+        ]
+        .concat(),
+    );
+    transaction.add_rule(
+        "wrapped",
+        &[&is_for_us[..], &[E::Verdict(Verdict::Drop)]].concat(),
+    );
 }
 
 fn from_pods(bridge: &[u8; 16]) -> [E<'_>; 2] {
-    [E::Meta { key: libc::NFT_META_IIFNAME, to: 0 }, E::Equal { from: 0, value: bridge }]
+    [
+        E::Meta {
+            key: libc::NFT_META_IIFNAME,
+            to: 0,
+        },
+        E::Equal {
+            from: 0,
+            value: bridge,
+        },
+    ]
 }

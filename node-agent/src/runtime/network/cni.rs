@@ -1,9 +1,12 @@
 //! Connects pods with CNI plugins instead of the built-in network (specification 0.4 to 1.1).
 //!
-//! The configuration is read for each pod, because a DaemonSet usually installs it after the agent has started. A copy
-//! stays with the pod, so the same plugins disconnect it.
+//! The configuration is read for each pod, because a DaemonSet usually installs it after the agent
+//! has started. A copy stays with the pod, so the same plugins disconnect it.
 
-#![allow(clippy::disallowed_methods, reason = "starts processes and uses the disk")]
+#![allow(
+    clippy::disallowed_methods,
+    reason = "starts processes and uses the disk"
+)]
 
 use std::io;
 use std::net::IpAddr;
@@ -39,15 +42,22 @@ struct Attachment {
 }
 
 impl Cni {
-    /// Connects the shim's network namespace, and returns the pod's addresses. `directory` is the pod's state directory.
+    /// Connects the shim's network namespace, and returns the pod's addresses. `directory` is the
+    /// pod's state directory.
     pub(in crate::runtime) async fn add(
         &self,
         directory: &Path,
-        SandboxPlan { pod_uid, namespace, name, .. }: &SandboxPlan,
+        SandboxPlan {
+            pod_uid,
+            namespace,
+            name,
+            ..
+        }: &SandboxPlan,
         shim_pid: u32,
         ranges: Networks,
     ) -> io::Result<Vec<IpAddr>> {
-        let names = format!("K8S_POD_NAMESPACE={namespace};K8S_POD_NAME={name};K8S_POD_UID={pod_uid}");
+        let names =
+            format!("K8S_POD_NAMESPACE={namespace};K8S_POD_NAME={name};K8S_POD_UID={pod_uid}");
         let mut attachment = Attachment {
             bin_dir: self.bin_dir.clone(),
             pod_uid: pod_uid.clone(),
@@ -57,23 +67,41 @@ impl Cni {
         };
         attachment.save(directory)?;
         for plugin in attachment.plugins.clone() {
-            let output = attachment.call("ADD", &plugin, &format!("/proc/{shim_pid}/ns/net")).await?;
+            let output = attachment
+                .call("ADD", &plugin, &format!("/proc/{shim_pid}/ns/net"))
+                .await?;
             attachment.result = Some(serde_json::from_slice(&output)?);
         }
         attachment.save(directory)?;
-        let ips = attachment.result.iter().filter_map(|result| result["ips"].as_array()).flatten();
-        let mut addresses: Vec<IpAddr> =
-            ips.filter_map(|ip| ip["address"].as_str()?.split('/').next()?.parse().ok()).collect();
+        let ips = attachment
+            .result
+            .iter()
+            .filter_map(|result| result["ips"].as_array())
+            .flatten();
+        let mut addresses: Vec<IpAddr> = ips
+            .filter_map(|ip| ip["address"].as_str()?.split('/').next()?.parse().ok())
+            .collect();
         addresses.sort_by_key(IpAddr::is_ipv6);
         addresses.dedup_by_key(|address| address.is_ipv6());
-        if addresses.is_empty() { Err(io::Error::other("the plugins assigned no address")) } else { Ok(addresses) }
+        if addresses.is_empty() {
+            Err(io::Error::other("the plugins assigned no address"))
+        } else {
+            Ok(addresses)
+        }
     }
 
     /// Undoes [`Cni::add`], if it was called. Without `shim_pid`, the network namespace is gone.
-    pub(in crate::runtime) async fn delete(directory: &Path, shim_pid: Option<u32>) -> io::Result<()> {
-        let Ok(saved) = std::fs::read(directory.join(FILE_NAME)) else { return Ok(()) };
+    pub(in crate::runtime) async fn delete(
+        directory: &Path,
+        shim_pid: Option<u32>,
+    ) -> io::Result<()> {
+        let Ok(saved) = std::fs::read(directory.join(FILE_NAME)) else {
+            return Ok(());
+        };
         let attachment: Attachment = serde_json::from_slice(&saved)?;
-        let namespace = shim_pid.map(|pid| format!("/proc/{pid}/ns/net")).unwrap_or_default();
+        let namespace = shim_pid
+            .map(|pid| format!("/proc/{pid}/ns/net"))
+            .unwrap_or_default();
         let mut outcome = Ok(());
         for plugin in attachment.plugins.iter().rev() {
             outcome = outcome.and(attachment.call("DEL", plugin, &namespace).await.map(drop));
@@ -83,11 +111,23 @@ impl Cni {
 
     /// The first file by name, as other runtimes choose it.
     fn configuration(&self) -> io::Result<Value> {
-        let files = std::fs::read_dir(&self.config_dir).into_iter().flatten().flatten().map(|entry| entry.path());
-        let first =
-            files.filter(|file| file.extension().is_some_and(|kind| kind == "conflist" || kind == "conf")).min();
-        let file =
-            first.ok_or_else(|| io::Error::other(format!("{} has no configuration", self.config_dir.display())))?;
+        let files = std::fs::read_dir(&self.config_dir)
+            .into_iter()
+            .flatten()
+            .flatten()
+            .map(|entry| entry.path());
+        let first = files
+            .filter(|file| {
+                file.extension()
+                    .is_some_and(|kind| kind == "conflist" || kind == "conf")
+            })
+            .min();
+        let file = first.ok_or_else(|| {
+            io::Error::other(format!(
+                "{} has no configuration",
+                self.config_dir.display()
+            ))
+        })?;
         serde_json::from_slice(&std::fs::read(&file)?)
             .map_err(|error| io::Error::other(format!("{}: {error}", file.display())))
     }
@@ -95,14 +135,20 @@ impl Cni {
 
 /// The input of each plugin of a list, or of a single one.
 fn plugins(configuration: &Value, ranges: Networks) -> Vec<Value> {
-    let mut plugins = configuration["plugins"].as_array().cloned().unwrap_or_else(|| vec![configuration.clone()]);
+    let mut plugins = configuration["plugins"]
+        .as_array()
+        .cloned()
+        .unwrap_or_else(|| vec![configuration.clone()]);
     plugins.retain(Value::is_object);
     for plugin in &mut plugins {
         for field in ["name", "cniVersion"] {
             plugin[field] = configuration[field].clone();
         }
         if plugin["capabilities"]["ipRanges"] == true {
-            let ranges: Value = ranges.iter().map(|range| json!([{"subnet": range.to_string()}])).collect();
+            let ranges: Value = ranges
+                .iter()
+                .map(|range| json!([{"subnet": range.to_string()}]))
+                .collect();
             plugin["runtimeConfig"] = json!({"ipRanges": ranges});
         }
     }
@@ -117,26 +163,49 @@ impl Attachment {
     }
 
     async fn call(&self, operation: &str, plugin: &Value, namespace: &str) -> io::Result<Vec<u8>> {
-        let program = self.bin_dir.join(plugin["type"].as_str().unwrap_or_default());
-        let failed = |why: &dyn std::fmt::Display| io::Error::other(format!("{}: {why}", program.display()));
+        let program = self
+            .bin_dir
+            .join(plugin["type"].as_str().unwrap_or_default());
+        let failed =
+            |why: &dyn std::fmt::Display| io::Error::other(format!("{}: {why}", program.display()));
         let mut input = plugin.clone();
         if let Some(result) = &self.result {
             input["prevResult"] = result.clone();
         }
         let mut command = Command::new(&program);
-        command.envs([("CNI_COMMAND", operation), ("CNI_NETNS", namespace), ("CNI_IFNAME", POD_INTERFACE)]);
-        command.env("CNI_CONTAINERID", &self.pod_uid).env("CNI_ARGS", &self.arguments).env("CNI_PATH", &self.bin_dir);
+        command.envs([
+            ("CNI_COMMAND", operation),
+            ("CNI_NETNS", namespace),
+            ("CNI_IFNAME", POD_INTERFACE),
+        ]);
+        command
+            .env("CNI_CONTAINERID", &self.pod_uid)
+            .env("CNI_ARGS", &self.arguments)
+            .env("CNI_PATH", &self.bin_dir);
         let running = async {
-            let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true).spawn()?;
-            child.stdin.take().expect("invariant: stdin is piped").write_all(input.to_string().as_bytes()).await?;
+            let mut child = command
+                .stdin(Stdio::piped())
+                .stdout(Stdio::piped())
+                .kill_on_drop(true)
+                .spawn()?;
+            child
+                .stdin
+                .take()
+                .expect("invariant: stdin is piped")
+                .write_all(input.to_string().as_bytes())
+                .await?;
             child.wait_with_output().await
         };
-        let output = tokio::time::timeout(CNI_TIMEOUT, running).await.map_err(|_| failed(&"timed out"))?;
+        let output = tokio::time::timeout(CNI_TIMEOUT, running)
+            .await
+            .map_err(|_| failed(&"timed out"))?;
         let output = output.map_err(|error| failed(&error))?;
         if output.status.success() {
             return Ok(output.stdout);
         }
         let error: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
-        Err(error["msg"].as_str().map_or_else(|| failed(&output.status), |message| failed(&message)))
+        Err(error["msg"]
+            .as_str()
+            .map_or_else(|| failed(&output.status), |message| failed(&message)))
     }
 }

@@ -1,6 +1,7 @@
 //! Finds the chains of nf_tables that drop packets of pods, and says how to open them.
 //!
-//! The agent does not change them: firewalld owns its table, and a ruleset written by hand is the administrator's policy.
+//! The agent does not change them: firewalld owns its table, and a ruleset written by hand is the
+//! administrator's policy.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -17,8 +18,11 @@ const CHAIN_NAME: u16 = 3;
 const CHAIN_HOOK: [u16; 2] = [4, 1];
 const CHAIN_POLICY: u16 = 5;
 
-const FAMILIES: [(i32, &str); 3] =
-    [(libc::NFPROTO_INET, "inet"), (libc::NFPROTO_IPV4, "ip"), (libc::NFPROTO_IPV6, "ip6")];
+const FAMILIES: [(i32, &str); 3] = [
+    (libc::NFPROTO_INET, "inet"),
+    (libc::NFPROTO_IPV4, "ip"),
+    (libc::NFPROTO_IPV6, "ip6"),
+];
 const FIREWALLD: &str = "firewalld";
 
 /// A chain that sees the packets that the machine forwards or receives.
@@ -40,8 +44,12 @@ impl BaseChain {
             libc::NFPROTO_IPV6 => Family::V6,
             _ => return None,
         };
-        let is_built_in = self.table == "filter" && ["INPUT", "FORWARD"].contains(&self.name.as_str());
-        is_built_in.then_some(Filter { family, backend: Backend::NfTables })
+        let is_built_in =
+            self.table == "filter" && ["INPUT", "FORWARD"].contains(&self.name.as_str());
+        is_built_in.then_some(Filter {
+            family,
+            backend: Backend::NfTables,
+        })
     }
 
     pub(crate) fn is_of_firewalld(&self) -> bool {
@@ -56,37 +64,67 @@ impl BaseChain {
     fn opening(&self, bridge: &str) -> Vec<String> {
         if self.is_of_firewalld() {
             let zone = format!("--zone=trusted --add-interface={bridge}");
-            let policy = ["--add-ingress-zone=ANY", "--add-egress-zone=trusted", "--set-target=ACCEPT"];
+            let policy = [
+                "--add-ingress-zone=ANY",
+                "--add-egress-zone=trusted",
+                "--set-target=ACCEPT",
+            ];
             let policy = policy.map(|setting| format!("--policy=pods {setting}"));
-            let settings = [zone, "--new-policy=pods".to_owned()].into_iter().chain(policy);
+            let settings = [zone, "--new-policy=pods".to_owned()]
+                .into_iter()
+                .chain(policy);
             let permanent = settings.map(|setting| format!("firewall-cmd --permanent {setting}"));
-            return permanent.chain(["firewall-cmd --reload".to_owned()]).collect();
+            return permanent
+                .chain(["firewall-cmd --reload".to_owned()])
+                .collect();
         }
         let matches = if self.is_input {
             vec![format!("iifname {bridge} ct status dnat")]
         } else {
-            vec![format!("iifname {bridge}"), format!("oifname {bridge}"), "ct status dnat".to_owned()]
+            vec![
+                format!("iifname {bridge}"),
+                format!("oifname {bridge}"),
+                "ct status dnat".to_owned(),
+            ]
         };
-        let chain = format!("{} {} {}", self.family.1, escaped(&self.table), escaped(&self.name));
-        matches.into_iter().map(|matches| format!("nft insert rule {chain} {matches} accept")).collect()
+        let chain = format!(
+            "{} {} {}",
+            self.family.1,
+            escaped(&self.table),
+            escaped(&self.name)
+        );
+        matches
+            .into_iter()
+            .map(|matches| format!("nft insert rule {chain} {matches} accept"))
+            .collect()
     }
 }
 
 pub(crate) fn base_chains() -> io::Result<Vec<BaseChain>> {
     let (socket, mut chains) = (Socket::open()?, Vec::new());
     for family in FAMILIES {
-        list(&socket, &dump(libc::NFT_MSG_GETCHAIN, family.0).finish(1), |chain| chains.extend(parse(family, chain)))?;
+        list(
+            &socket,
+            &dump(libc::NFT_MSG_GETCHAIN, family.0).finish(1),
+            |chain| chains.extend(parse(family, chain)),
+        )?;
     }
     Ok(chains)
 }
 
 fn dump(kind: i32, family: i32) -> Encoder {
-    netfilter_message(libc::NFNL_SUBSYS_NFTABLES << 8 | kind, libc::NLM_F_DUMP, family, 0)
+    netfilter_message(
+        libc::NFNL_SUBSYS_NFTABLES << 8 | kind,
+        libc::NLM_F_DUMP,
+        family,
+        0,
+    )
 }
 
 fn parse(family: (i32, &'static str), chain: &[u8]) -> Option<BaseChain> {
     let number = |path: &[u16]| Some(i32::from_be_bytes(find(chain, path)?.try_into().ok()?));
-    let hook = number(&CHAIN_HOOK).filter(|hook| [libc::NF_INET_LOCAL_IN, libc::NF_INET_FORWARD].contains(hook))?;
+    let hook = number(&CHAIN_HOOK)
+        .filter(|hook| [libc::NF_INET_LOCAL_IN, libc::NF_INET_FORWARD].contains(hook))?;
     Some(BaseChain {
         family,
         table: text(find(chain, &[TABLE_NAME])?),
@@ -102,7 +140,9 @@ fn names_interface(chain: &BaseChain, interface: &str) -> io::Result<bool> {
     request.string(TABLE_NAME, &chain.table);
     let (name, mut is_named) = (format!("{interface}\0"), false);
     list(&Socket::open()?, &request.finish(1), |rule| {
-        is_named |= rule.windows(name.len()).any(|bytes| bytes == name.as_bytes());
+        is_named |= rule
+            .windows(name.len())
+            .any(|bytes| bytes == name.as_bytes());
     })?;
     Ok(is_named)
 }
@@ -111,9 +151,14 @@ fn names_interface(chain: &BaseChain, interface: &str) -> io::Result<bool> {
 pub(crate) fn obstacle(chains: &[BaseChain], bridge: &str) -> io::Result<Option<String>> {
     let mut commands = BTreeMap::<String, Vec<String>>::new();
     // firewalld rejects with a last rule.
-    for chain in chains.iter().filter(|chain| chain.has_drop_policy || chain.is_of_firewalld()) {
+    for chain in chains
+        .iter()
+        .filter(|chain| chain.has_drop_policy || chain.is_of_firewalld())
+    {
         if !names_interface(chain, bridge)? {
-            let of_table = commands.entry(format!("{} {}", chain.family.1, escaped(&chain.table))).or_default();
+            let of_table = commands
+                .entry(format!("{} {}", chain.family.1, escaped(&chain.table)))
+                .or_default();
             let opening = chain.opening(bridge);
             if *of_table != opening {
                 of_table.extend(opening);
@@ -126,5 +171,8 @@ pub(crate) fn obstacle(chains: &[BaseChain], bridge: &str) -> io::Result<Option<
             commands.join("; ")
         )
     };
-    Ok(Some(Vec::from_iter(commands.into_iter().map(sentence)).join(". Also, ")).filter(|text| !text.is_empty()))
+    Ok(
+        Some(Vec::from_iter(commands.into_iter().map(sentence)).join(". Also, "))
+            .filter(|text| !text.is_empty()),
+    )
 }

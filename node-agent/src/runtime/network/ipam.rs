@@ -1,8 +1,8 @@
 //! Allocates pod addresses from the node's podCIDR. Pure: the caller passes the time.
 //!
-//! The first address is the bridge's. Allocation is round-robin, and a released address is quarantined, so that late
-//! packets for a removed pod do not reach a new one. Nothing is stored: after a restart the runtime reserves the
-//! addresses found in the shims' journals.
+//! The first address is the bridge's. Allocation is round-robin, and a released address is
+//! quarantined, so that late packets for a removed pod do not reach a new one. Nothing is stored:
+//! after a restart the runtime reserves the addresses found in the shims' journals.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -23,13 +23,19 @@ pub(super) struct Ipam {
 
 impl Ipam {
     pub(super) fn new(network: Network) -> Self {
-        Self { network, taken: BTreeMap::new(), cursor: 2 }
+        Self {
+            network,
+            taken: BTreeMap::new(),
+            cursor: 2,
+        }
     }
 
-    /// Returns the next free address, or the longest released one if only quarantined ones are left.
+    /// Returns the next free address, or the longest released one if only quarantined ones are
+    /// left.
     pub(super) fn allocate(&mut self, now: Duration) -> Option<IpAddr> {
         let is_reusable = |since: Duration| now.saturating_sub(since) >= ADDRESS_REUSE_DELAY;
-        self.taken.retain(|_, released| !released.is_some_and(is_reusable));
+        self.taken
+            .retain(|_, released| !released.is_some_and(is_reusable));
         let usable = 2..self.network.size() - 1;
         let offset = (self.cursor..usable.end)
             .chain(usable.start..self.cursor.min(usable.end))
@@ -41,12 +47,18 @@ impl Ipam {
     }
 
     fn longest_released(&self) -> Option<u128> {
-        let released = self.taken.iter().filter_map(|(offset, since)| Some((*since.as_ref()?, *offset)));
+        let released = self
+            .taken
+            .iter()
+            .filter_map(|(offset, since)| Some((*since.as_ref()?, *offset)));
         released.min().map(|(_, offset)| offset)
     }
 
     pub(super) fn offsets_in_use(&self) -> impl Iterator<Item = u128> {
-        self.taken.iter().filter(|(_, released)| released.is_none()).map(|(offset, _)| *offset)
+        self.taken
+            .iter()
+            .filter(|(_, released)| released.is_none())
+            .map(|(offset, _)| *offset)
     }
 
     /// Marks an address as used.
@@ -106,6 +118,9 @@ mod tests {
     fn reserved_addresses_are_not_allocated() {
         let mut ipam = ipam("10.1.2.0/24");
         ipam.reserve(IpAddr::from([10, 1, 2, 2]));
-        assert_eq!(ipam.allocate(Duration::ZERO), Some(IpAddr::from([10, 1, 2, 3])));
+        assert_eq!(
+            ipam.allocate(Duration::ZERO),
+            Some(IpAddr::from([10, 1, 2, 3]))
+        );
     }
 }

@@ -1,8 +1,8 @@
 //! A minimal synchronous rtnetlink client.
 //!
-//! The agent uses it for the bridge and veth pairs, the shim for the address in its network namespace, and
-//! `kontiki bench` to isolate a member. The shim is single-threaded and has no async executor, which rules out the
-//! usual library.
+//! The agent uses it for the bridge and veth pairs, the shim for the address in its network
+//! namespace, and `kontiki bench` to isolate a member. The shim is single-threaded and has no async
+//! executor, which rules out the usual library.
 
 mod notices;
 mod routes;
@@ -14,7 +14,10 @@ use std::os::fd::{AsRawFd as _, BorrowedFd, OwnedFd};
 use std::time::Duration;
 
 use kontiki_rules::network::{Family, octets};
-use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, netdevice, recv, send, socket_with};
+use rustix::net::{
+    AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, netdevice, recv, send,
+    socket_with,
+};
 
 pub(crate) use self::notices::{Notices, bind_as_agent};
 pub(crate) use self::routes::{Link, PROTOCOL, Route, Tunnel, Via, ip};
@@ -38,9 +41,23 @@ pub struct Netlink {
 impl Netlink {
     pub fn open() -> io::Result<Self> {
         // Protocol 0 is NETLINK_ROUTE.
-        let socket = socket_with(AddressFamily::NETLINK, SocketType::RAW, SocketFlags::CLOEXEC, None)?;
-        let datagram = socket_with(AddressFamily::INET, SocketType::DGRAM, SocketFlags::CLOEXEC, None)?;
-        Ok(Self { socket, datagram, sequence: 0 })
+        let socket = socket_with(
+            AddressFamily::NETLINK,
+            SocketType::RAW,
+            SocketFlags::CLOEXEC,
+            None,
+        )?;
+        let datagram = socket_with(
+            AddressFamily::INET,
+            SocketType::DGRAM,
+            SocketFlags::CLOEXEC,
+            None,
+        )?;
+        Ok(Self {
+            socket,
+            datagram,
+            sequence: 0,
+        })
     }
 
     /// The index of an interface, or `None` if it does not exist.
@@ -52,17 +69,21 @@ impl Netlink {
         }
     }
 
-    /// Sets a fixed `mac`: otherwise it changes with the bridge's ports, and the neighbours' ARP entries become stale.
+    /// Sets a fixed `mac`: otherwise it changes with the bridge's ports, and the neighbours' ARP
+    /// entries become stale.
     pub fn create_bridge(&mut self, name: &str, mac: [u8; 6]) -> io::Result<()> {
         let mut request = Encoder::link(libc::RTM_NEWLINK, CREATE, 0, 0, 0);
         request.string(libc::IFLA_IFNAME, name);
         request.attribute(libc::IFLA_ADDRESS, &mac);
-        request.nested(libc::IFLA_LINKINFO, |info| info.string(IFLA_INFO_KIND, "bridge"));
+        request.nested(libc::IFLA_LINKINFO, |info| {
+            info.string(IFLA_INFO_KIND, "bridge")
+        });
         self.exchange(request)
     }
 
-    /// Creates a veth pair with `name` as a port of `bridge`, and `peer_name` in `peer_namespace`. Both ends are down,
-    /// because the kernel fails slowly when asked to bring them up in the same request.
+    /// Creates a veth pair with `name` as a port of `bridge`, and `peer_name` in `peer_namespace`.
+    /// Both ends are down, because the kernel fails slowly when asked to bring them up in the same
+    /// request.
     pub fn create_veth(
         &mut self,
         name: &str,
@@ -92,7 +113,10 @@ impl Netlink {
                     peer.raw(&[0; 16]);
                     peer.string(libc::IFLA_IFNAME, peer_name);
                     peer.attribute(libc::IFLA_MTU, &mtu.to_ne_bytes());
-                    peer.attribute(libc::IFLA_NET_NS_FD, &peer_namespace.as_raw_fd().to_ne_bytes());
+                    peer.attribute(
+                        libc::IFLA_NET_NS_FD,
+                        &peer_namespace.as_raw_fd().to_ne_bytes(),
+                    );
                 });
             });
         });
@@ -106,7 +130,13 @@ impl Netlink {
 
     /// Packets sent over the interface are then dropped silently.
     pub fn set_down(&mut self, index: u32) -> io::Result<()> {
-        self.exchange(Encoder::link(libc::RTM_NEWLINK, 0, index, 0, libc::IFF_UP.cast_unsigned()))
+        self.exchange(Encoder::link(
+            libc::RTM_NEWLINK,
+            0,
+            index,
+            0,
+            libc::IFF_UP.cast_unsigned(),
+        ))
     }
 
     pub(crate) fn set_bridge(&mut self, port: u32, bridge: u32) -> io::Result<()> {
@@ -126,10 +156,11 @@ impl Netlink {
         request.raw(&port.to_ne_bytes());
         request.raw(&[0; 8]);
         request.nested(libc::IFLA_PROTINFO | NESTED, |port| {
-            // Lets it send packets back to where they came from. Otherwise, the module `br_netfilter` drops what a pod
-            // sends to itself through a Service.
+            // Lets it send packets back to where they came from. Otherwise, the module
+            // `br_netfilter` drops what a pod sends to itself through a Service.
             port.attribute(IFLA_BRPORT_MODE, &[1]);
-            // Pods cannot look for their neighbours, and reach them only through the node with its rules.
+            // Pods cannot look for their neighbours, and reach them only through the node with its
+            // rules.
             port.attribute(IFLA_BRPORT_MCAST_FLOOD, &[0]);
             port.attribute(IFLA_BRPORT_BCAST_FLOOD, &[0]);
             port.attribute(IFLA_BRPORT_ISOLATED, &[is_isolated.into()]);
@@ -147,27 +178,59 @@ impl Netlink {
         self.exchange(Encoder::link(libc::RTM_DELLINK, 0, index, 0, 0))
     }
 
-    pub fn add_address(&mut self, index: u32, address: IpAddr, prefix_length: u8) -> io::Result<()> {
-        self.exchange(address_request((libc::RTM_NEWADDR, CREATE_OR_REPLACE), index, address, prefix_length))
+    pub fn add_address(
+        &mut self,
+        index: u32,
+        address: IpAddr,
+        prefix_length: u8,
+    ) -> io::Result<()> {
+        self.exchange(address_request(
+            (libc::RTM_NEWADDR, CREATE_OR_REPLACE),
+            index,
+            address,
+            prefix_length,
+        ))
     }
 
     /// Adds an IPv4 address without a network, or renews its lifetime.
-    pub(crate) fn add_host_address(&mut self, index: u32, address: IpAddr, lifetime: Duration) -> io::Result<()> {
-        let mut request = address_request((libc::RTM_NEWADDR, CREATE_OR_REPLACE), index, address, IPV4_BITS);
+    pub(crate) fn add_host_address(
+        &mut self,
+        index: u32,
+        address: IpAddr,
+        lifetime: Duration,
+    ) -> io::Result<()> {
+        let mut request = address_request(
+            (libc::RTM_NEWADDR, CREATE_OR_REPLACE),
+            index,
+            address,
+            IPV4_BITS,
+        );
         // `ifa_cacheinfo`: the preferred and the valid lifetime, and two time stamps.
         let seconds = u32::try_from(lifetime.as_secs()).unwrap_or(u32::MAX);
-        request.attribute(libc::IFA_CACHEINFO, [seconds, seconds, 0, 0].map(u32::to_ne_bytes).as_flattened());
+        request.attribute(
+            libc::IFA_CACHEINFO,
+            [seconds, seconds, 0, 0]
+                .map(u32::to_ne_bytes)
+                .as_flattened(),
+        );
         self.exchange(request)
     }
 
     pub(crate) fn delete_host_address(&mut self, index: u32, address: IpAddr) -> io::Result<()> {
-        self.exchange(address_request((libc::RTM_DELADDR, 0), index, address, IPV4_BITS))
+        self.exchange(address_request(
+            (libc::RTM_DELADDR, 0),
+            index,
+            address,
+            IPV4_BITS,
+        ))
     }
 
-    /// Sends everything through a gateway on the link of an interface, even if no address shares a network with it.
+    /// Sends everything through a gateway on the link of an interface, even if no address shares a
+    /// network with it.
     pub(crate) fn add_default_route(&mut self, interface: u32, gateway: IpAddr) -> io::Result<()> {
         let octets = octets(gateway);
-        let bits = u8::try_from(octets.len() * 8).expect("invariant: addresses have at most 128 bits");
+        let bits =
+            u8::try_from(octets.len() * 8).expect("invariant: addresses have at most 128 bits");
         let mut to_gateway = route(gateway, bits, libc::RT_SCOPE_LINK);
         to_gateway.attribute(libc::RTA_DST, &octets);
         to_gateway.attribute(libc::RTA_OIF, &interface.to_ne_bytes());
@@ -193,10 +256,19 @@ impl Netlink {
     }
 }
 
-fn address_request((kind, flags): (u16, i32), index: u32, address: IpAddr, prefix_length: u8) -> Encoder {
+fn address_request(
+    (kind, flags): (u16, i32),
+    index: u32,
+    address: IpAddr,
+    prefix_length: u8,
+) -> Encoder {
     let mut request = Encoder::new(kind, flags);
     // Duplicate address detection would block an IPv6 address for a second.
-    let flags = if address.is_ipv6() { libc::IFA_F_NODAD as u8 } else { 0 };
+    let flags = if address.is_ipv6() {
+        libc::IFA_F_NODAD as u8
+    } else {
+        0
+    };
     request.raw(&[family(address), prefix_length, flags, 0]);
     request.raw(&index.to_ne_bytes());
     request.attribute(libc::IFA_LOCAL, &octets(address));
@@ -207,7 +279,16 @@ fn address_request((kind, flags): (u16, i32), index: u32, address: IpAddr, prefi
 fn route(family_of: IpAddr, destination_bits: u8, scope: u8) -> Encoder {
     let mut request = Encoder::new(libc::RTM_NEWROUTE, CREATE_OR_REPLACE);
     let (table, protocol, kind) = (libc::RT_TABLE_MAIN, libc::RTPROT_BOOT, libc::RTN_UNICAST);
-    request.raw(&[family(family_of), destination_bits, 0, 0, table, protocol, scope, kind]);
+    request.raw(&[
+        family(family_of),
+        destination_bits,
+        0,
+        0,
+        table,
+        protocol,
+        scope,
+        kind,
+    ]);
     request.raw(&0u32.to_ne_bytes());
     request
 }
@@ -218,20 +299,34 @@ fn family(address: IpAddr) -> u8 {
 
 /// `AF_INET` or `AF_INET6`.
 pub(crate) fn code(family: Family) -> u8 {
-    let code = if family == Family::V4 { libc::AF_INET } else { libc::AF_INET6 };
+    let code = if family == Family::V4 {
+        libc::AF_INET
+    } else {
+        libc::AF_INET6
+    };
     u8::try_from(code).expect("invariant: address families are small")
 }
 
 /// Asks for all objects of a kind, and passes on each without its header.
-pub(crate) fn list(socket: &OwnedFd, request: &[u8], mut each: impl FnMut(&[u8])) -> io::Result<()> {
+pub(crate) fn list(
+    socket: &OwnedFd,
+    request: &[u8],
+    mut each: impl FnMut(&[u8]),
+) -> io::Result<()> {
     send(socket, request, SendFlags::empty())?;
     let mut buffer = vec![0; 1 << 15];
     loop {
         let (length, _) = recv(socket, &mut buffer[..], RecvFlags::empty())?;
         for (kind, message) in messages(&buffer[..length]) {
             if [libc::NLMSG_DONE, libc::NLMSG_ERROR].contains(&kind.into()) {
-                let code = message.first_chunk().map_or(0, |code| i32::from_ne_bytes(*code));
-                return if code < 0 { Err(io::Error::from_raw_os_error(-code)) } else { Ok(()) };
+                let code = message
+                    .first_chunk()
+                    .map_or(0, |code| i32::from_ne_bytes(*code));
+                return if code < 0 {
+                    Err(io::Error::from_raw_os_error(-code))
+                } else {
+                    Ok(())
+                };
             }
             each(message);
         }
@@ -270,7 +365,9 @@ pub(crate) fn attributes(mut bytes: &[u8]) -> impl Iterator<Item = (u16, &[u8])>
 
 /// The value of a nested attribute.
 pub(crate) fn find<'a>(bytes: &'a [u8], path: &[u16]) -> Option<&'a [u8]> {
-    path.iter().try_fold(bytes, |bytes, wanted| Some(attributes(bytes).find(|(kind, _)| kind == wanted)?.1))
+    path.iter().try_fold(bytes, |bytes, wanted| {
+        Some(attributes(bytes).find(|(kind, _)| kind == wanted)?.1)
+    })
 }
 
 /// Parses an `NLMSG_ERROR` with this sequence number, in which error 0 is success.
@@ -301,7 +398,8 @@ impl Encoder {
 
     /// A request that the kernel answers only if it fails.
     pub(crate) fn unacknowledged(kind: u16, flags: i32) -> Self {
-        let flags = u16::try_from(libc::NLM_F_REQUEST | flags).expect("invariant: flags are 16 bits");
+        let flags =
+            u16::try_from(libc::NLM_F_REQUEST | flags).expect("invariant: flags are 16 bits");
         let mut bytes = vec![0; 16];
         bytes[4..6].copy_from_slice(&kind.to_ne_bytes());
         bytes[6..8].copy_from_slice(&flags.to_ne_bytes());
@@ -337,7 +435,8 @@ impl Encoder {
         self.raw(&[0; 2]);
         self.raw(&kind.to_ne_bytes());
         fill(self);
-        let length = u16::try_from(self.bytes.len() - start).expect("invariant: requests are small");
+        let length =
+            u16::try_from(self.bytes.len() - start).expect("invariant: requests are small");
         self.bytes[start..start + 2].copy_from_slice(&length.to_ne_bytes());
         self.bytes.resize(self.bytes.len().next_multiple_of(4), 0);
     }
@@ -366,8 +465,15 @@ mod tests {
         assert_eq!(bytes[16..20], [16, 0, 18, 0]);
         assert_eq!(bytes[20..29], *b"\x09\x00\x01\x00veth\0");
         let (kind, value) = attributes(&bytes[16..]).next().unwrap();
-        assert_eq!((kind, attributes(value).collect::<Vec<_>>()), (18, vec![(1, &b"veth\0"[..])]));
-        assert_eq!(attributes(&[9, 0, 1, 0]).count(), 0, "longer than the message");
+        assert_eq!(
+            (kind, attributes(value).collect::<Vec<_>>()),
+            (18, vec![(1, &b"veth\0"[..])])
+        );
+        assert_eq!(
+            attributes(&[9, 0, 1, 0]).count(),
+            0,
+            "longer than the message"
+        );
     }
 
     #[test]
@@ -378,6 +484,12 @@ mod tests {
         assert!(acknowledgement(&bytes, 6).is_none());
         assert!(acknowledgement(&bytes, 7).unwrap().is_ok());
         bytes[16..20].copy_from_slice(&(-libc::EEXIST).to_ne_bytes());
-        assert_eq!(acknowledgement(&bytes, 7).unwrap().unwrap_err().raw_os_error(), Some(libc::EEXIST));
+        assert_eq!(
+            acknowledgement(&bytes, 7)
+                .unwrap()
+                .unwrap_err()
+                .raw_os_error(),
+            Some(libc::EEXIST)
+        );
     }
 }

@@ -10,13 +10,16 @@ use std::os::fd::OwnedFd;
 use kontiki_rules::network::Family;
 use rustix::net::netlink::NETFILTER;
 use rustix::net::sockopt::set_socket_send_buffer_size_force;
-use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, recv, send, socket_with};
+use rustix::net::{
+    AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, recv, send, socket_with,
+};
 
 pub(crate) use self::expression::{Expression, Side, Verdict, interface};
 use self::expression::{encode_verdict, number};
 use super::netlink::{self, Encoder, acknowledgement};
 
-// Numbers of attributes and messages, from linux/netfilter/nf_tables.h. `libc` has only those of values.
+// Numbers of attributes and messages, from linux/netfilter/nf_tables.h. `libc` has only those of
+// values.
 pub(crate) const TABLE_NAME: u16 = 1;
 const LIST_ELEMENT: u16 = 1;
 const DATA_VALUE: u16 = 1;
@@ -99,7 +102,12 @@ pub(crate) struct Transaction<'a> {
 
 impl<'a> Transaction<'a> {
     pub(crate) fn new(family: Family, table: &'a str) -> Self {
-        Self { family, table, messages: Vec::new(), sets: 0 }
+        Self {
+            family,
+            table,
+            messages: Vec::new(),
+            sets: 0,
+        }
     }
 
     /// The registers that an address takes.
@@ -128,7 +136,11 @@ impl<'a> Transaction<'a> {
 
     /// Lets the transaction fail if the table exists.
     pub(crate) fn create_new_table(&mut self) {
-        self.message(libc::NFT_MSG_NEWTABLE, libc::NLM_F_CREATE | libc::NLM_F_EXCL, |_| {});
+        self.message(
+            libc::NFT_MSG_NEWTABLE,
+            libc::NLM_F_CREATE | libc::NLM_F_EXCL,
+            |_| {},
+        );
     }
 
     /// Without a hook, the chain is called only by others.
@@ -154,7 +166,11 @@ impl<'a> Transaction<'a> {
         let family = self.family;
         self.message(NEW_RULE, libc::NLM_F_CREATE | libc::NLM_F_APPEND, |rule| {
             rule.string(2, chain);
-            rule.nested(4, |list| expressions.iter().for_each(|expression| expression.encode(list, family)));
+            rule.nested(4, |list| {
+                expressions
+                    .iter()
+                    .for_each(|expression| expression.encode(list, family))
+            });
         });
     }
 
@@ -162,9 +178,19 @@ impl<'a> Transaction<'a> {
         self.sets += 1;
         let id = self.sets;
         let is_ipv6 = self.family == Family::V6;
-        let sized = |field: &Field| if is_ipv6 && *field == ADDRESS { IPV6_ADDRESS } else { *field };
+        let sized = |field: &Field| {
+            if is_ipv6 && *field == ADDRESS {
+                IPV6_ADDRESS
+            } else {
+                *field
+            }
+        };
         // nft joins the numbers of types with six bits each.
-        let types = |fields: &[Field]| fields.iter().fold(0, |joined, field| joined << 6 | sized(field).0);
+        let types = |fields: &[Field]| {
+            fields
+                .iter()
+                .fold(0, |joined, field| joined << 6 | sized(field).0)
+        };
         let length = |fields: &[Field]| fields.iter().map(|field| sized(field).1).sum();
         self.message(NEW_SET, libc::NLM_F_CREATE, |set| {
             set.string(2, name);
@@ -181,12 +207,19 @@ impl<'a> Transaction<'a> {
                     number(set, 6, types(fields));
                     number(set, 7, length(fields));
                     let is_dynamic = matches!(value, Value::Remembered(_));
-                    libc::NFT_SET_MAP | if is_dynamic { libc::NFT_SET_TIMEOUT | libc::NFT_SET_EVAL } else { 0 }
+                    libc::NFT_SET_MAP
+                        | if is_dynamic {
+                            libc::NFT_SET_TIMEOUT | libc::NFT_SET_EVAL
+                        } else {
+                            0
+                        }
                 }
             };
             number(set, 3, flags.cast_unsigned());
             if matches!(value, Value::Remembered(_)) {
-                set.nested(9, |limits| number(limits, 1, super::super::limits::REMEMBERED_CLIENTS_MAX));
+                set.nested(9, |limits| {
+                    number(limits, 1, super::super::limits::REMEMBERED_CLIENTS_MAX)
+                });
             }
         });
     }
@@ -205,7 +238,11 @@ impl<'a> Transaction<'a> {
         for group in groups.flat_map(|group| group.chunks(ELEMENTS_PER_MESSAGE)) {
             self.message(kind, flags, |message| {
                 message.string(2, group[0].set);
-                message.nested(3, |list| group.iter().for_each(|element| encode_element(list, element)));
+                message.nested(3, |list| {
+                    group
+                        .iter()
+                        .for_each(|element| encode_element(list, element))
+                });
             });
         }
     }
@@ -222,14 +259,16 @@ impl<'a> Transaction<'a> {
 
     /// Returns the messages with the number of the one that the kernel always answers.
     fn encode(self) -> (Vec<u8>, u32) {
-        let boundary = |kind| netfilter_message(kind, 0, libc::AF_UNSPEC, libc::NFNL_SUBSYS_NFTABLES);
+        let boundary =
+            |kind| netfilter_message(kind, 0, libc::AF_UNSPEC, libc::NFNL_SUBSYS_NFTABLES);
         let last = u32::try_from(self.messages.len()).expect("invariant: transactions are small");
         let mut bytes = boundary(libc::NFNL_MSG_BATCH_BEGIN).finish(0);
         for (sequence, message) in (1..).zip(self.messages) {
             let mut message = message.finish(sequence);
             if sequence == last {
                 let flags = libc::NLM_F_REQUEST | libc::NLM_F_ACK;
-                message[6] |= u8::try_from(flags).expect("invariant: both flags are in the first byte");
+                message[6] |=
+                    u8::try_from(flags).expect("invariant: both flags are in the first byte");
             }
             bytes.extend(message);
         }
@@ -256,8 +295,13 @@ pub(crate) fn transact(Socket(socket): &Socket, bytes: &[u8], last: u32) -> io::
     let mut result = Ok(());
     loop {
         let (length, _) = recv(socket, &mut buffer[..], RecvFlags::empty())?;
-        let sequence = buffer.get(8..12).and_then(|bytes| bytes.try_into().ok()).map_or(0, u32::from_ne_bytes);
-        let Some(answer) = acknowledgement(&buffer[..length], sequence) else { continue };
+        let sequence = buffer
+            .get(8..12)
+            .and_then(|bytes| bytes.try_into().ok())
+            .map_or(0, u32::from_ne_bytes);
+        let Some(answer) = acknowledgement(&buffer[..length], sequence) else {
+            continue;
+        };
         // The first failure is the cause of others.
         result = result.and(answer);
         // Errors about a whole transaction refer to its first message.
@@ -268,14 +312,21 @@ pub(crate) fn transact(Socket(socket): &Socket, bytes: &[u8], last: u32) -> io::
 }
 
 /// Asks for all objects of a kind, and passes on the attributes of each.
-pub(crate) fn list(Socket(socket): &Socket, request: &[u8], mut each: impl FnMut(&[u8])) -> io::Result<()> {
+pub(crate) fn list(
+    Socket(socket): &Socket,
+    request: &[u8],
+    mut each: impl FnMut(&[u8]),
+) -> io::Result<()> {
     // They follow a `struct nfgenmsg`.
-    netlink::list(socket, request, |object| each(object.get(4..).unwrap_or_default()))
+    netlink::list(socket, request, |object| {
+        each(object.get(4..).unwrap_or_default())
+    })
 }
 
 /// A message with a `struct nfgenmsg`.
 pub(crate) fn netfilter_message(kind: i32, flags: i32, family: i32, resource: i32) -> Encoder {
-    let small = |value: i32| u16::try_from(value).expect("invariant: netfilter's constants have 16 bits");
+    let small =
+        |value: i32| u16::try_from(value).expect("invariant: netfilter's constants have 16 bits");
     let mut message = Encoder::unacknowledged(small(kind), flags);
     message.raw(&[small(family).to_ne_bytes()[0], 0]);
     message.raw(&small(resource).to_be_bytes());
@@ -294,6 +345,16 @@ fn encode_element(list: &mut Encoder, element: &Element) {
 }
 
 pub(crate) fn protocol_and_port(to: u32) -> [Expression<'static>; 2] {
-    let port = Expression::Header { offset: 2, length: 2, to: to + 1 };
-    [Expression::Meta { key: libc::NFT_META_L4PROTO, to }, port]
+    let port = Expression::Header {
+        offset: 2,
+        length: 2,
+        to: to + 1,
+    };
+    [
+        Expression::Meta {
+            key: libc::NFT_META_L4PROTO,
+            to,
+        },
+        port,
+    ]
 }

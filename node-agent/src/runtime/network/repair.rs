@@ -18,11 +18,20 @@ impl NodeNetwork {
 
     /// Pods keep their interfaces and connections, even if the bridge was deleted.
     pub(crate) fn repair_links(&self) -> io::Result<()> {
-        let Some(networks) = self.networks() else { return Ok(()) };
+        let Some(networks) = self.networks() else {
+            return Ok(());
+        };
         let (bridge, mut netlink) = (make_bridge(&self.bridge, networks)?, Netlink::open()?);
-        let (is_isolated, is_outdated) = (sysctls::ports_need_isolation(), self.is_isolation_outdated());
+        let (is_isolated, is_outdated) = (
+            sysctls::ports_need_isolation(),
+            self.is_isolation_outdated(),
+        );
         let needs_repair = |port: &Link| is_outdated || !port.is_up || port.bridge != Some(bridge);
-        for port in self.own_ports(&mut netlink, bridge)?.into_iter().filter(needs_repair) {
+        for port in self
+            .own_ports(&mut netlink, bridge)?
+            .into_iter()
+            .filter(needs_repair)
+        {
             match attach(&mut netlink, port.index, bridge, is_isolated) {
                 // Its pod has ended meanwhile.
                 Err(error) if error.raw_os_error() == Some(libc::ENODEV) => {}
@@ -31,14 +40,23 @@ impl NodeNetwork {
         }
         *self.are_ports_isolated.lock() = Some(is_isolated);
         // The kernel forgets even permanent neighbours when their interface goes down.
-        let offsets = Vec::from_iter(self.ipam.lock().iter().flat_map(|ipam| ipam.offsets_in_use()));
-        for address in offsets.into_iter().filter_map(|offset| Some(networks.ipv6?.nth(offset))) {
+        let offsets = Vec::from_iter(
+            self.ipam
+                .lock()
+                .iter()
+                .flat_map(|ipam| ipam.offsets_in_use()),
+        );
+        for address in offsets
+            .into_iter()
+            .filter_map(|offset| Some(networks.ipv6?.nth(offset)))
+        {
             netlink.set_neighbour(bridge, address, stable_mac(&address.to_string()))?;
         }
         self.repair_sysctls()
     }
 
-    /// Whether `br_netfilter` has been turned on or off since the last [`repair_links`](Self::repair_links).
+    /// Whether `br_netfilter` has been turned on or off since the last
+    /// [`repair_links`](Self::repair_links).
     pub(crate) fn is_isolation_outdated(&self) -> bool {
         *self.are_ports_isolated.lock() != Some(sysctls::ports_need_isolation())
     }
@@ -48,13 +66,17 @@ impl NodeNetwork {
         // Locked first, or the list could lack a port that is added meanwhile.
         let mut ports = self.ports.lock();
         let mut links = netlink.links()?;
-        links.retain(|link| is_port(&link.name) && (link.bridge == Some(bridge) || ports.contains(&link.index)));
+        links.retain(|link| {
+            is_port(&link.name) && (link.bridge == Some(bridge) || ports.contains(&link.index))
+        });
         *ports = links.iter().map(|link| link.index).collect();
         Ok(links)
     }
 
     pub(crate) fn repair_sysctls(&self) -> io::Result<()> {
-        let Some(networks) = self.networks() else { return Ok(()) };
+        let Some(networks) = self.networks() else {
+            return Ok(());
+        };
         sysctls::forward_ipv4()?;
         if networks.ipv6.is_some() {
             sysctls::forward_ipv6()?;
@@ -65,9 +87,12 @@ impl NodeNetwork {
         sysctls::carry_pods(&self.bridge)
     }
 
-    /// Creates the boundary rules if they are gone. The driver of routes adds what it knows about other nodes.
+    /// Creates the boundary rules if they are gone. The driver of routes adds what it knows about
+    /// other nodes.
     pub(crate) fn repair_rules(&self) -> io::Result<()> {
-        self.networks().map_or(Ok(()), |networks| boundary_rules::create(&self.bridge, networks))
+        self.networks().map_or(Ok(()), |networks| {
+            boundary_rules::create(&self.bridge, networks)
+        })
     }
 }
 

@@ -1,4 +1,5 @@
-//! The sysctls that the pod network needs. Each is written only if it differs, so that they can be checked often.
+//! The sysctls that the pod network needs. Each is written only if it differs, so that they can be
+//! checked often.
 
 use std::io;
 use std::path::Path;
@@ -15,9 +16,11 @@ pub(super) fn forward_ipv6() -> io::Result<()> {
         return Ok(());
     }
     for interface in std::fs::read_dir("/proc/sys/net/ipv6/conf")? {
-        // With forwarding, 1 would ignore router advertisements, and the machine would lose its own default route.
+        // With forwarding, 1 would ignore router advertisements, and the machine would lose its own
+        // default route.
         let interface = interface?.path();
-        let is_host = has(interface.join("accept_ra"), "1") && has(interface.join("forwarding"), "0");
+        let is_host =
+            has(interface.join("accept_ra"), "1") && has(interface.join("forwarding"), "0");
         if is_host && !interface.ends_with("default") {
             std::fs::write(interface.join("accept_ra"), "2")?;
         }
@@ -25,8 +28,8 @@ pub(super) fn forward_ipv6() -> io::Result<()> {
     std::fs::write(ALL, "1")
 }
 
-/// For an interface that carries packets of pods. It ignores router advertisements, with which a pod could become the
-/// node's gateway (CVE-2020-10749).
+/// For an interface that carries packets of pods. It ignores router advertisements, with which a
+/// pod could become the node's gateway (CVE-2020-10749).
 pub(super) fn carry_pods(interface: &str) -> io::Result<()> {
     set("ipv6", interface, "accept_ra", "0")?;
     set("ipv4", interface, "forwarding", "1")
@@ -38,21 +41,26 @@ pub(crate) fn configure_tunnel(interface: &str) -> io::Result<()> {
     set("ipv4", interface, "rp_filter", "2")
 }
 
-/// Lets connections of pods continue to a loopback address of the node when a Service leads there. Safe only together
-/// with the [boundary rules](super::boundary_rules).
+/// Lets connections of pods continue to a loopback address of the node when a Service leads there.
+/// Safe only together with the [boundary rules](super::boundary_rules).
 pub(super) fn route_localnet(bridge: &str) -> io::Result<()> {
     set("ipv4", bridge, "route_localnet", "1")
 }
 
-/// Whether ports must be isolated, or a pod with a packet socket could send frames to a neighbour, past NetworkPolicies.
-/// With `br_netfilter`, the policies see such frames. It also bridges what a Service leads to a neighbour, which
-/// isolation would drop.
+/// Whether ports must be isolated, or a pod with a packet socket could send frames to a neighbour,
+/// past NetworkPolicies. With `br_netfilter`, the policies see such frames. It also bridges what a
+/// Service leads to a neighbour, which isolation would drop.
 pub(super) fn ports_need_isolation() -> bool {
-    !["iptables", "ip6tables"].iter().any(|name| has(format!("/proc/sys/net/bridge/bridge-nf-call-{name}"), "1"))
+    !["iptables", "ip6tables"]
+        .iter()
+        .any(|name| has(format!("/proc/sys/net/bridge/bridge-nf-call-{name}"), "1"))
 }
 
 pub(super) fn set(family: &str, interface: &str, setting: &str, value: &str) -> io::Result<()> {
-    match ensure(&format!("/proc/sys/net/{family}/conf/{interface}/{setting}"), value) {
+    match ensure(
+        &format!("/proc/sys/net/{family}/conf/{interface}/{setting}"),
+        value,
+    ) {
         // The kernel has no IPv6, or the interface does not exist.
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         result => result,
@@ -60,7 +68,11 @@ pub(super) fn set(family: &str, interface: &str, setting: &str, value: &str) -> 
 }
 
 fn ensure(path: &str, value: &str) -> io::Result<()> {
-    if has(path, value) { Ok(()) } else { std::fs::write(path, value) }
+    if has(path, value) {
+        Ok(())
+    } else {
+        std::fs::write(path, value)
+    }
 }
 
 fn has(path: impl AsRef<Path>, value: &str) -> bool {

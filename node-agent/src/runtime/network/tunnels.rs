@@ -1,4 +1,5 @@
-//! The names of an agent's tunnels and routes to other nodes, and their removal. `network::routes` writes them.
+//! The names of an agent's tunnels and routes to other nodes, and their removal. `network::routes`
+//! writes them.
 
 use std::io;
 
@@ -26,11 +27,14 @@ fn companion_name(bridge: &str, suffix: &str) -> String {
         return format!("{bridge}-{suffix}");
     }
     let hash = Sha256::digest(bridge.as_bytes());
-    format!("kt{:08x}-{suffix}", u32::from_be_bytes([hash[0], hash[1], hash[2], hash[3]]))
+    format!(
+        "kt{:08x}-{suffix}",
+        u32::from_be_bytes([hash[0], hash[1], hash[2], hash[3]])
+    )
 }
 
-/// Tells the routes of this machine's agents apart. The kernel prefers the lowest, and goes on to the next one when an
-/// agent removes its routes.
+/// Tells the routes of this machine's agents apart. The kernel prefers the lowest, and goes on to
+/// the next one when an agent removes its routes.
 pub(crate) fn metric(bridge: &str) -> u32 {
     let hash = Sha256::digest(bridge.as_bytes());
     1000 + u32::from(u16::from_be_bytes([hash[0], hash[1]]))
@@ -51,8 +55,15 @@ pub(super) fn remove_all(bridge: &str) -> io::Result<()> {
     Ok(())
 }
 
-pub(crate) fn remove_route(netlink: &mut Netlink, bridge: &str, destination: Network) -> io::Result<()> {
-    match netlink.delete_route(Route { destination, metric: metric(bridge) }) {
+pub(crate) fn remove_route(
+    netlink: &mut Netlink,
+    bridge: &str,
+    destination: Network,
+) -> io::Result<()> {
+    match netlink.delete_route(Route {
+        destination,
+        metric: metric(bridge),
+    }) {
         // The kernel has removed it with its interface.
         Err(error) if error.raw_os_error() == Some(libc::ESRCH) => Ok(()),
         result => result,

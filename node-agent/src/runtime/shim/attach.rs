@@ -1,6 +1,8 @@
-//! Clients attached to containers. Each has its own pipes, into which the shim copies what it writes to the log.
+//! Clients attached to containers. Each has its own pipes, into which the shim copies what it
+//! writes to the log.
 //!
-//! A client that reads slowly slows the container down, as with other runtimes: losing output would be worse.
+//! A client that reads slowly slows the container down, as with other runtimes: losing output would
+//! be worse.
 
 #![allow(clippy::disallowed_methods, reason = "reads the clock")]
 
@@ -32,7 +34,10 @@ pub(super) struct Attachment {
 
 impl Attachment {
     fn is_flushed(&self) -> bool {
-        self.copies.iter().flatten().all(|copy| copy.unsent.is_empty())
+        self.copies
+            .iter()
+            .flatten()
+            .all(|copy| copy.unsent.is_empty())
     }
 }
 
@@ -66,19 +71,29 @@ fn index(output: Output) -> usize {
 }
 
 impl Shim {
-    pub(super) fn attach(&mut self, session: u64, name: &str, with_stdin: bool) -> Result<(), Answer> {
+    pub(super) fn attach(
+        &mut self,
+        session: u64,
+        name: &str,
+        with_stdin: bool,
+    ) -> Result<(), Answer> {
         let failed = |message: String| Answer::NotStarted(StartError::new(Stage::Stdio, message));
         if self.attachments.len() >= ATTACHMENTS_PER_POD_MAX {
-            return Err(failed("too many clients are attached to the pod's containers".to_owned()));
+            return Err(failed(
+                "too many clients are attached to the pod's containers".to_owned(),
+            ));
         }
-        let Some((container, plan)) = self.container(name) else { return Err(self.not_running(name)) };
+        let Some((container, plan)) = self.container(name) else {
+            return Err(self.not_running(name));
+        };
         let (has_terminal, ends_with_stdin) = (plan.tty, plan.tty || !plan.stdin_once);
         let with_stdin = with_stdin && plan.stdin;
         let container = container.key.clone();
         let token = self.next_token;
         self.next_token += 4;
         let opened = self.open_copies(token, has_terminal);
-        let (copies, mut streams) = opened.map_err(|error| failed(format!("cannot open a pipe: {error}")))?;
+        let (copies, mut streams) =
+            opened.map_err(|error| failed(format!("cannot open a pipe: {error}")))?;
         let (first, running) = self
             .running
             .iter_mut()
@@ -86,14 +101,36 @@ impl Shim {
             .expect("invariant: the container was found above");
         if with_stdin {
             let stdin = running.share_stdin(ends_with_stdin);
-            let stdin = stdin.map_err(|error| failed(format!("cannot share the container's stdin: {error}")))?;
-            let kind = if has_terminal { Stream::Terminal } else { Stream::Stdin };
+            let stdin = stdin
+                .map_err(|error| failed(format!("cannot share the container's stdin: {error}")))?;
+            let kind = if has_terminal {
+                Stream::Terminal
+            } else {
+                Stream::Stdin
+            };
             streams.extend(stdin.map(|stdin| (kind, stdin)));
         }
-        self.attachments.insert(token, Attachment { session, container: *first, copies, exit: None });
+        self.attachments.insert(
+            token,
+            Attachment {
+                session,
+                container: *first,
+                copies,
+                exit: None,
+            },
+        );
         let (streams, descriptors) = streams.into_iter().unzip();
-        let answer = Answer::Session { streams, ends_with_stdin };
-        self.send_with(&Message::Reply { number: session, answer }, descriptors);
+        let answer = Answer::Session {
+            streams,
+            ends_with_stdin,
+        };
+        self.send_with(
+            &Message::Reply {
+                number: session,
+                answer,
+            },
+            descriptors,
+        );
         Ok(())
     }
 
@@ -107,8 +144,19 @@ impl Shim {
         let open = |output: Output| {
             let (read, pipe) = pipe_with(PipeFlags::CLOEXEC)?;
             rustix::io::ioctl_fionbio(&pipe, true)?;
-            epoll::add(&self.epoll, &pipe, EventData::new_u64(token + output as u64), EventFlags::empty())?;
-            Ok((Copy { pipe, unsent: Vec::new() }, read))
+            epoll::add(
+                &self.epoll,
+                &pipe,
+                EventData::new_u64(token + output as u64),
+                EventFlags::empty(),
+            )?;
+            Ok((
+                Copy {
+                    pipe,
+                    unsent: Vec::new(),
+                },
+                read,
+            ))
         };
         let (stdout, stdout_read) = open(Output::Stdout)?;
         let mut streams = vec![(Stream::Stdout, stdout_read)];
@@ -123,9 +171,14 @@ impl Shim {
 
     /// Passes output of a container on. Stops reading from it if a client's pipe is full.
     pub(super) fn copy_output(&mut self, container: u64, output: Output, bytes: &[u8]) {
-        let Self { attachments, epoll, .. } = self;
+        let Self {
+            attachments, epoll, ..
+        } = self;
         let mut is_blocked = false;
-        for (token, attachment) in attachments.iter_mut().filter(|(_, attachment)| attachment.container == container) {
+        for (token, attachment) in attachments
+            .iter_mut()
+            .filter(|(_, attachment)| attachment.container == container)
+        {
             let slot = &mut attachment.copies[index(output)];
             if let Some(copy) = slot {
                 copy.unsent.extend_from_slice(bytes);
@@ -140,8 +193,14 @@ impl Shim {
     /// A client's pipe has room again, or the client has closed it.
     pub(super) fn handle_attachment(&mut self, token: u64, flags: EventFlags) {
         let first = token & !3;
-        let output = if token & 3 == Output::Stdout as u64 { Output::Stdout } else { Output::Stderr };
-        let Some(attachment) = self.attachments.get_mut(&first) else { return };
+        let output = if token & 3 == Output::Stdout as u64 {
+            Output::Stdout
+        } else {
+            Output::Stderr
+        };
+        let Some(attachment) = self.attachments.get_mut(&first) else {
+            return;
+        };
         let container = attachment.container;
         let slot = &mut attachment.copies[index(output)];
         if flags.contains(EventFlags::ERR) {
@@ -159,9 +218,15 @@ impl Shim {
 
     /// Reads a container's output again if no client holds it up.
     fn resume(&mut self, container: u64, output: Output) {
-        let mut attachments = self.attachments.values().filter(|attachment| attachment.container == container);
-        let is_blocked = attachments
-            .any(|attachment| attachment.copies[index(output)].as_ref().is_some_and(|copy| !copy.unsent.is_empty()));
+        let mut attachments = self
+            .attachments
+            .values()
+            .filter(|attachment| attachment.container == container);
+        let is_blocked = attachments.any(|attachment| {
+            attachment.copies[index(output)]
+                .as_ref()
+                .is_some_and(|copy| !copy.unsent.is_empty())
+        });
         if !is_blocked && let Some(running) = self.running.get_mut(&container) {
             running.resume(output, &self.epoll, container);
         }
@@ -174,24 +239,39 @@ impl Shim {
     }
 
     fn end_attachment(&mut self, token: u64, exit: Exit) {
-        let Some(mut attachment) = self.attachments.remove(&token) else { return };
-        attachment.copies.iter_mut().for_each(|copy| close(copy, &self.epoll));
+        let Some(mut attachment) = self.attachments.remove(&token) else {
+            return;
+        };
+        attachment
+            .copies
+            .iter_mut()
+            .for_each(|copy| close(copy, &self.epoll));
         for output in [Output::Stdout, Output::Stderr] {
             self.resume(attachment.container, output);
         }
-        self.send(&Message::SessionEnded { session: attachment.session, exit });
+        self.send(&Message::SessionEnded {
+            session: attachment.session,
+            exit,
+        });
     }
 
-    /// Ends the attachments to an exited container. Those that have not read everything follow later.
+    /// Ends the attachments to an exited container. Those that have not read everything follow
+    /// later.
     pub(super) fn end_attachments(&mut self, container: u64, exit: &Exit) {
         let mut ended = Vec::new();
-        for (token, attachment) in self.attachments.iter_mut().filter(|(_, attached)| attached.container == container) {
+        for (token, attachment) in self
+            .attachments
+            .iter_mut()
+            .filter(|(_, attached)| attached.container == container)
+        {
             attachment.exit = Some(exit.clone());
             if attachment.is_flushed() {
                 ended.push(*token);
             }
         }
-        ended.into_iter().for_each(|token| self.end_attachment(token, exit.clone()));
+        ended
+            .into_iter()
+            .for_each(|token| self.end_attachment(token, exit.clone()));
     }
 }
 
@@ -213,7 +293,8 @@ fn settle(slot: &mut Option<Copy>, epoll: &OwnedFd, token: u64) -> bool {
     flags.contains(EventFlags::OUT)
 }
 
-/// Removes the pipe from the epoll set explicitly: a process that is just being cloned may still hold a copy.
+/// Removes the pipe from the epoll set explicitly: a process that is just being cloned may still
+/// hold a copy.
 fn close(slot: &mut Option<Copy>, epoll: &OwnedFd) {
     if let Some(copy) = slot.take() {
         let _ = epoll::delete(epoll, &copy.pipe);

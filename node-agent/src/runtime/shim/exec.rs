@@ -1,6 +1,7 @@
 //! Commands that run in containers next to the first process: probes, hooks and `kubectl exec`.
 //!
-//! The shim waits for their start and their exit in its event loop, because a container can delay both.
+//! The shim waits for their start and their exit in its event loop, because a container can delay
+//! both.
 
 #![allow(clippy::disallowed_methods, reason = "reads the clock")]
 
@@ -55,7 +56,9 @@ struct Process {
 impl Exec {
     /// The pid, which must not be reaped as an orphan. `None` if it is not known yet.
     pub(super) fn pid(&self) -> Option<u32> {
-        self.process.as_ref().map(|process| process.pid.as_raw_nonzero().get().cast_unsigned())
+        self.process
+            .as_ref()
+            .map(|process| process.pid.as_raw_nonzero().get().cast_unsigned())
     }
 
     pub(super) fn deadline(&self) -> Option<Instant> {
@@ -76,8 +79,14 @@ impl Exec {
     pub(super) fn give_up(&mut self) {
         if let Some(start) = &mut self.start {
             start.deadline += EXEC_START_TIMEOUT;
-            let message = format!("exec: {:?}: did not start within {} s", self.argv0, EXEC_START_TIMEOUT.as_secs());
-            start.failure.get_or_insert(StartError::new(Stage::Exec, message));
+            let message = format!(
+                "exec: {:?}: did not start within {} s",
+                self.argv0,
+                EXEC_START_TIMEOUT.as_secs()
+            );
+            start
+                .failure
+                .get_or_insert(StartError::new(Stage::Exec, message));
         }
         self.kill();
     }
@@ -111,10 +120,16 @@ impl Shim {
     ) -> Result<(), Answer> {
         let failed = |message: &str| Answer::NotStarted(StartError::new(Stage::Sandbox, message));
         if self.execs.len() >= EXECS_PER_POD_MAX {
-            return Err(failed("too many commands are running in the pod's containers"));
+            return Err(failed(
+                "too many commands are running in the pod's containers",
+            ));
         }
-        let Some((container, plan)) = self.container(name) else { return Err(self.not_running(name)) };
-        let Some(sandbox) = &self.sandbox else { return Err(failed("the pod has no sandbox")) };
+        let Some((container, plan)) = self.container(name) else {
+            return Err(self.not_running(name));
+        };
+        let Some(sandbox) = &self.sandbox else {
+            return Err(failed("the pod has no sandbox"));
+        };
         let target = Target {
             mounts: &sandbox.mounts,
             plan,
@@ -127,31 +142,62 @@ impl Shim {
         let joining = container::join(&self.proof, self.driver.as_ref(), &target, argv, stdin, tty)
             .map_err(Answer::NotStarted)?;
         let token = self.next_token;
-        if let Err(error) = epoll::add(&self.epoll, &joining.report, EventData::new_u64(token + REPORT), EventFlags::IN)
-        {
+        if let Err(error) = epoll::add(
+            &self.epoll,
+            &joining.report,
+            EventData::new_u64(token + REPORT),
+            EventFlags::IN,
+        ) {
             let _ = sys::signal_pidfd(joining.helper.as_fd(), libc::SIGKILL);
             return Err(failed(&format!("cannot monitor the process: {error}")));
         }
-        let start = Start { joining, inbox: Vec::new(), failure: None, deadline: Instant::now() + EXEC_START_TIMEOUT };
+        let start = Start {
+            joining,
+            inbox: Vec::new(),
+            failure: None,
+            deadline: Instant::now() + EXEC_START_TIMEOUT,
+        };
         let container = container.key.clone();
         let argv0 = argv.first().cloned().unwrap_or_default();
         self.next_token += 4;
-        self.execs.insert(token, Exec { session: Some(session), container, argv0, start: Some(start), process: None });
+        self.execs.insert(
+            token,
+            Exec {
+                session: Some(session),
+                container,
+                argv0,
+                start: Some(start),
+                process: None,
+            },
+        );
         Ok(())
     }
 
     pub(super) fn handle_exec(&mut self, token: u64) -> io::Result<()> {
         let first = token & !3;
-        if token & 3 == PROCESS { self.finish_exec(first) } else { self.follow_start(first) }
+        if token & 3 == PROCESS {
+            self.finish_exec(first)
+        } else {
+            self.follow_start(first)
+        }
     }
 
-    /// Reads what the starting process reports, and answers once it has been executed or has failed.
+    /// Reads what the starting process reports, and answers once it has been executed or has
+    /// failed.
     fn follow_start(&mut self, token: u64) -> io::Result<()> {
         let Self { execs, state, .. } = self;
-        let Some(exec) = execs.get_mut(&token) else { return Ok(()) };
-        let Some(start) = &mut exec.start else { return Ok(()) };
+        let Some(exec) = execs.get_mut(&token) else {
+            return Ok(());
+        };
+        let Some(start) = &mut exec.start else {
+            return Ok(());
+        };
         let is_complete = start.read();
-        let plan = state.containers.iter().find(|record| record.key == exec.container).map(|record| &record.plan);
+        let plan = state
+            .containers
+            .iter()
+            .find(|record| record.key == exec.container)
+            .map(|record| &record.plan);
         while let Some(bytes) = start.inbox.first_chunk::<{ Report::SIZE }>().copied() {
             start.inbox.drain(..Report::SIZE);
             let failure = match Report::parse(bytes) {
@@ -173,24 +219,50 @@ impl Shim {
             };
             start.failure.get_or_insert(failure);
         }
-        if is_complete { self.complete_start(token) } else { Ok(()) }
+        if is_complete {
+            self.complete_start(token)
+        } else {
+            Ok(())
+        }
     }
 
     fn complete_start(&mut self, token: u64) -> io::Result<()> {
-        let Some(exec) = self.execs.get_mut(&token) else { return Ok(()) };
-        let Some(Start { joining, mut failure, .. }) = exec.start.take() else { return Ok(()) };
-        let Joining { report, streams, helper } = joining;
+        let Some(exec) = self.execs.get_mut(&token) else {
+            return Ok(());
+        };
+        let Some(Start {
+            joining,
+            mut failure,
+            ..
+        }) = exec.start.take()
+        else {
+            return Ok(());
+        };
+        let Joining {
+            report,
+            streams,
+            helper,
+        } = joining;
         let _ = epoll::delete(&self.epoll, &report);
         // It has closed its end of the pipe, which it does by exiting.
         rustix::process::waitid(WaitId::PidFd(helper.as_fd()), WaitIdOptions::EXITED)?;
         let watch = |process: &Process| {
-            epoll::add(&self.epoll, &process.pidfd, EventData::new_u64(token + PROCESS), EventFlags::IN)
+            epoll::add(
+                &self.epoll,
+                &process.pidfd,
+                EventData::new_u64(token + PROCESS),
+                EventFlags::IN,
+            )
         };
         // Any container that runs as root can use up the number of watches that root may have.
         if let Some(Err(error)) = exec.process.as_ref().map(watch) {
             exec.kill();
             exec.process = None;
-            failure.get_or_insert(StartError::io(Stage::Clone, "cannot monitor the process", &error.into()));
+            failure.get_or_insert(StartError::io(
+                Stage::Clone,
+                "cannot monitor the process",
+                &error.into(),
+            ));
         }
         let killed = || StartError::new(Stage::Clone, "the process was killed during setup");
         let failure = failure.or_else(|| exec.process.is_none().then(killed));
@@ -203,10 +275,16 @@ impl Shim {
         }
         let Some(number) = session else { return Ok(()) };
         match failure {
-            Some(failure) => self.send(&Message::Reply { number, answer: Answer::NotStarted(failure) }),
+            Some(failure) => self.send(&Message::Reply {
+                number,
+                answer: Answer::NotStarted(failure),
+            }),
             None => {
                 let (streams, descriptors) = named(streams);
-                let answer = Answer::Session { streams, ends_with_stdin: false };
+                let answer = Answer::Session {
+                    streams,
+                    ends_with_stdin: false,
+                };
                 self.send_with(&Message::Reply { number, answer }, descriptors);
             }
         }
@@ -214,8 +292,16 @@ impl Shim {
     }
 
     fn finish_exec(&mut self, token: u64) -> io::Result<()> {
-        let Some(Exec { session, process: Some(process), .. }) = self.execs.remove(&token) else { return Ok(()) };
-        let status = rustix::process::waitid(WaitId::PidFd(process.pidfd.as_fd()), WaitIdOptions::EXITED)?;
+        let Some(Exec {
+            session,
+            process: Some(process),
+            ..
+        }) = self.execs.remove(&token)
+        else {
+            return Ok(());
+        };
+        let status =
+            rustix::process::waitid(WaitId::PidFd(process.pidfd.as_fd()), WaitIdOptions::EXITED)?;
         let status = status.expect("invariant: a readable pidfd means that the process has exited");
         if let Some(session) = session {
             let (code, signal) = (status.exit_status(), status.terminating_signal());
@@ -227,14 +313,29 @@ impl Shim {
 
     /// A running container and its plan.
     pub(super) fn container(&self, name: &str) -> Option<(&super::Running, &ContainerPlan)> {
-        let running = self.running.values().find(|running| running.key.name == name)?;
-        let record = self.state.containers.iter().find(|record| record.key == running.key)?;
+        let running = self
+            .running
+            .values()
+            .find(|running| running.key.name == name)?;
+        let record = self
+            .state
+            .containers
+            .iter()
+            .find(|record| record.key == running.key)?;
         Some((running, &record.plan))
     }
 
     pub(super) fn not_running(&self, name: &str) -> Answer {
-        match self.state.containers.iter().any(|container| container.key.name == name) {
-            true => Answer::NotStarted(StartError::new(Stage::Sandbox, format!("container {name:?} is not running"))),
+        match self
+            .state
+            .containers
+            .iter()
+            .any(|container| container.key.name == name)
+        {
+            true => Answer::NotStarted(StartError::new(
+                Stage::Sandbox,
+                format!("container {name:?} is not running"),
+            )),
             false => Answer::NoContainer,
         }
     }
@@ -245,13 +346,28 @@ impl Process {
     fn open(pid: i32) -> io::Result<Self> {
         let pid = Pid::from_raw(pid).expect("invariant: a pid is positive");
         let pidfd = rustix::process::pidfd_open(pid, PidfdFlags::empty())?;
-        Ok(Self { pid, pidfd, started_at: SystemTime::now() })
+        Ok(Self {
+            pid,
+            pidfd,
+            started_at: SystemTime::now(),
+        })
     }
 }
 
 /// The descriptors to pass to the agent, and what they are.
-fn named(Streams { stdin, stdout, stderr }: Streams) -> (Vec<Stream>, Vec<OwnedFd>) {
-    let Some(stderr) = stderr else { return (vec![Stream::Terminal], vec![stdout]) };
+fn named(
+    Streams {
+        stdin,
+        stdout,
+        stderr,
+    }: Streams,
+) -> (Vec<Stream>, Vec<OwnedFd>) {
+    let Some(stderr) = stderr else {
+        return (vec![Stream::Terminal], vec![stdout]);
+    };
     let stdin = stdin.map(|stdin| (Stream::Stdin, stdin));
-    stdin.into_iter().chain([(Stream::Stdout, stdout), (Stream::Stderr, stderr)]).unzip()
+    stdin
+        .into_iter()
+        .chain([(Stream::Stdout, stdout), (Stream::Stderr, stderr)])
+        .unzip()
 }

@@ -21,15 +21,24 @@ pub(super) struct LeaseWatch {
 impl LeaseWatch {
     pub(super) fn new(path: PathBuf, fence: Fence, pod: FencedPod) -> io::Result<Self> {
         let flags = TimerfdFlags::CLOEXEC | TimerfdFlags::NONBLOCK;
-        Ok(Self { path, fence, pod, timer: rustix::time::timerfd_create(TimerfdClockId::Boottime, flags)? })
+        Ok(Self {
+            path,
+            fence,
+            pod,
+            timer: rustix::time::timerfd_create(TimerfdClockId::Boottime, flags)?,
+        })
     }
 
     /// Whether the pod may go on. Sets the timer for the next look.
     pub(super) fn is_current(&mut self) -> io::Result<bool> {
-        let Some(fence) = self.fence.follow(lease::read(&self.path), lease::now()) else { return Ok(false) };
+        let Some(fence) = self.fence.follow(lease::read(&self.path), lease::now()) else {
+            return Ok(false);
+        };
         self.fence = fence;
-        let once =
-            Itimerspec { it_interval: lease::timespec(Duration::ZERO), it_value: lease::timespec(fence.deadline) };
+        let once = Itimerspec {
+            it_interval: lease::timespec(Duration::ZERO),
+            it_value: lease::timespec(fence.deadline),
+        };
         // Setting a timer also makes it unreadable again.
         rustix::time::timerfd_settime(&self.timer, TimerfdTimerFlags::ABSTIME, &once)?;
         Ok(true)

@@ -1,8 +1,8 @@
 //! Writes a container's log in CRI format: `<time> stdout F text`.
 //!
-//! Formatting is pure and separate from the file. Lines longer than 16 KiB, and a last line without a newline, are
-//! written with the tag `P` (partial). The shim writes synchronously, so a slow disk applies back-pressure to the
-//! program instead of losing lines.
+//! Formatting is pure and separate from the file. Lines longer than 16 KiB, and a last line without
+//! a newline, are written with the tag `P` (partial). The shim writes synchronously, so a slow disk
+//! applies back-pressure to the program instead of losing lines.
 
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
@@ -42,7 +42,10 @@ pub(super) struct LineSplitter {
 
 impl LineSplitter {
     pub(super) fn new(stream: Stream) -> Self {
-        Self { stream, pending: Vec::new() }
+        Self {
+            stream,
+            pending: Vec::new(),
+        }
     }
 
     /// Appends the lines completed by `bytes` to `out`.
@@ -87,8 +90,9 @@ impl LineSplitter {
 const DIRECTORY_MODE: u32 = 0o700;
 const FILE_MODE: u32 = 0o640;
 
-/// The log file of a container instance and its rotated predecessors. They are accessed by name in an open directory,
-/// because a pod that mounts the logs could replace any directory or file by a symlink to one of the node.
+/// The log file of a container instance and its rotated predecessors. They are accessed by name in
+/// an open directory, because a pod that mounts the logs could replace any directory or file by a
+/// symlink to one of the node.
 #[derive(Debug)]
 pub(super) struct LogFile {
     directory: Directory,
@@ -108,7 +112,13 @@ impl LogFile {
         let directory = Directory::open(logs)?.make(parent, DIRECTORY_MODE)?;
         let file = directory.append_to_file(name, FILE_MODE)?;
         let size = file.metadata()?.len();
-        Ok(Self { directory, name: name.to_owned(), limits, file, size })
+        Ok(Self {
+            directory,
+            name: name.to_owned(),
+            limits,
+            file,
+            size,
+        })
     }
 
     /// Writes complete lines, after rotating a full file.
@@ -144,18 +154,37 @@ impl LogFile {
 
 /// Whether `name` is `<log>.<time>`.
 fn is_rotated(name: &OsStr, log: &OsStr) -> bool {
-    name.as_bytes().strip_prefix(log.as_bytes()).is_some_and(|rest| rest.starts_with(b"."))
+    name.as_bytes()
+        .strip_prefix(log.as_bytes())
+        .is_some_and(|rest| rest.starts_with(b"."))
 }
 
 /// `2026-11-23T21:04:05.000000006Z`.
 pub(super) fn rfc3339_nano(time: SystemTime) -> String {
-    let Civil { year, month, day, hour, minute, second, nanosecond } = Civil::from(time);
+    let Civil {
+        year,
+        month,
+        day,
+        hour,
+        minute,
+        second,
+        nanosecond,
+    } = Civil::from(time);
     format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{nanosecond:09}Z")
 }
 
-/// Sorts chronologically. Has nanoseconds because a busy container may rotate several times a second.
+/// Sorts chronologically. Has nanoseconds because a busy container may rotate several times a
+/// second.
 fn rotation_stamp(time: SystemTime) -> String {
-    let Civil { year, month, day, hour, minute, second, nanosecond } = Civil::from(time);
+    let Civil {
+        year,
+        month,
+        day,
+        hour,
+        minute,
+        second,
+        nanosecond,
+    } = Civil::from(time);
     format!("{year:04}{month:02}{day:02}-{hour:02}{minute:02}{second:02}.{nanosecond:09}")
 }
 
@@ -174,12 +203,18 @@ impl From<SystemTime> for Civil {
     fn from(time: SystemTime) -> Self {
         let since = time.duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO);
         let seconds = since.as_secs();
-        let days = i64::try_from(seconds / 86_400).expect("invariant: days since 1970 fit") + 719_468;
+        let days =
+            i64::try_from(seconds / 86_400).expect("invariant: days since 1970 fit") + 719_468;
         let (era, day_of_era) = (days / 146_097, days % 146_097);
-        let year_of_era = (day_of_era - day_of_era / 1460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
+        let year_of_era =
+            (day_of_era - day_of_era / 1460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
         let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
         let shifted_month = (5 * day_of_year + 2) / 153;
-        let month = if shifted_month < 10 { shifted_month + 3 } else { shifted_month - 9 };
+        let month = if shifted_month < 10 {
+            shifted_month + 3
+        } else {
+            shifted_month - 9
+        };
         Self {
             year: year_of_era + era * 400 + i64::from(month <= 2),
             month,
@@ -203,9 +238,18 @@ mod tests {
     #[test]
     fn times_are_rfc3339_with_nanoseconds() {
         assert_eq!(rfc3339_nano(at(0, 5)), "1970-01-01T00:00:00.000000005Z");
-        assert_eq!(rfc3339_nano(at(951_782_399, 0)), "2000-02-28T23:59:59.000000000Z");
-        assert_eq!(rfc3339_nano(at(951_782_400, 0)), "2000-02-29T00:00:00.000000000Z");
-        assert_eq!(rfc3339_nano(at(1_795_468_245, 0)), "2026-11-23T21:10:45.000000000Z");
+        assert_eq!(
+            rfc3339_nano(at(951_782_399, 0)),
+            "2000-02-28T23:59:59.000000000Z"
+        );
+        assert_eq!(
+            rfc3339_nano(at(951_782_400, 0)),
+            "2000-02-29T00:00:00.000000000Z"
+        );
+        assert_eq!(
+            rfc3339_nano(at(1_795_468_245, 0)),
+            "2026-11-23T21:10:45.000000000Z"
+        );
     }
 
     #[test]
@@ -229,12 +273,16 @@ mod tests {
         line.push(b'\n');
         splitter.push(&line, at(0, 0), &mut out);
         let text = String::from_utf8(out).unwrap();
-        let tags: Vec<&str> = text.lines().map(|line| line.split(' ').nth(2).unwrap()).collect();
+        let tags: Vec<&str> = text
+            .lines()
+            .map(|line| line.split(' ').nth(2).unwrap())
+            .collect();
         assert_eq!(tags, ["P", "F"]);
         assert_eq!(text.lines().nth(1).unwrap().split(' ').nth(3), Some("x"));
     }
 
-    /// A pod that mounts the log directory could otherwise redirect the shim's writes to any directory of the node.
+    /// A pod that mounts the log directory could otherwise redirect the shim's writes to any
+    /// directory of the node.
     #[test]
     fn symlinks_on_the_way_to_a_log_are_not_followed() {
         let node = tempfile::tempdir().unwrap();
@@ -255,16 +303,31 @@ mod tests {
     fn rotation_deletes_the_oldest_files() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("c/0.log");
-        let mut log = LogFile::open(&path, LogLimits { file_size_max: 4, files_max: 3 }).unwrap();
+        let mut log = LogFile::open(
+            &path,
+            LogLimits {
+                file_size_max: 4,
+                files_max: 3,
+            },
+        )
+        .unwrap();
         for number in 0..6u64 {
-            log.write(format!("line{number}\n").as_bytes(), at(number, 0)).unwrap();
+            log.write(format!("line{number}\n").as_bytes(), at(number, 0))
+                .unwrap();
         }
         let mut names: Vec<String> = std::fs::read_dir(path.parent().unwrap())
             .unwrap()
             .map(|entry| entry.unwrap().file_name().into_string().unwrap())
             .collect();
         names.sort();
-        assert_eq!(names, ["0.log", "0.log.19700101-000004.000000000", "0.log.19700101-000005.000000000"]);
+        assert_eq!(
+            names,
+            [
+                "0.log",
+                "0.log.19700101-000004.000000000",
+                "0.log.19700101-000005.000000000"
+            ]
+        );
         assert_eq!(std::fs::read_to_string(&path).unwrap(), "line5\n");
     }
 }

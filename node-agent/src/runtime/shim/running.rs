@@ -35,7 +35,11 @@ struct Pipe {
 
 impl Pipe {
     fn new(fd: Option<OwnedFd>, stream: Stream) -> Self {
-        Self { fd, splitter: LineSplitter::new(stream), is_paused: false }
+        Self {
+            fd,
+            splitter: LineSplitter::new(stream),
+            is_paused: false,
+        }
     }
 }
 
@@ -53,7 +57,8 @@ pub(super) struct Running {
     pub(super) terminals: OwnedFd,
     stop_signal: i32,
     has_terminal: bool,
-    /// Open so that the container does not read an end of file. `None` without stdin, or after a client has taken it.
+    /// Open so that the container does not read an end of file. `None` without stdin, or after a
+    /// client has taken it.
     stdin: Option<OwnedFd>,
     stdout: Pipe,
     stderr: Pipe,
@@ -61,9 +66,26 @@ pub(super) struct Running {
 }
 
 impl Running {
-    pub(super) fn new(key: ContainerKey, launched: Launched, log: LogFile, cgroup: PathBuf, stop_signal: i32) -> Self {
-        let Launched { started, pidfd, streams, terminals, env, warnings: _ } = launched;
-        let Streams { stdin, stdout, stderr } = streams;
+    pub(super) fn new(
+        key: ContainerKey,
+        launched: Launched,
+        log: LogFile,
+        cgroup: PathBuf,
+        stop_signal: i32,
+    ) -> Self {
+        let Launched {
+            started,
+            pidfd,
+            streams,
+            terminals,
+            env,
+            warnings: _,
+        } = launched;
+        let Streams {
+            stdin,
+            stdout,
+            stderr,
+        } = streams;
         Self {
             key,
             started,
@@ -82,10 +104,23 @@ impl Running {
     }
 
     pub(super) fn register(&self, epoll: &OwnedFd, token: u64) -> io::Result<()> {
-        epoll::add(epoll, &self.pidfd, EventData::new_u64(token), EventFlags::IN)?;
-        for (output, pipe) in [(Output::Stdout, &self.stdout), (Output::Stderr, &self.stderr)] {
+        epoll::add(
+            epoll,
+            &self.pidfd,
+            EventData::new_u64(token),
+            EventFlags::IN,
+        )?;
+        for (output, pipe) in [
+            (Output::Stdout, &self.stdout),
+            (Output::Stderr, &self.stderr),
+        ] {
             if let Some(fd) = &pipe.fd {
-                epoll::add(epoll, fd, EventData::new_u64(token + output as u64), EventFlags::IN)?;
+                epoll::add(
+                    epoll,
+                    fd,
+                    EventData::new_u64(token + output as u64),
+                    EventFlags::IN,
+                )?;
             }
         }
         Ok(())
@@ -99,7 +134,8 @@ impl Running {
         }
     }
 
-    /// Sends the stop signal and schedules SIGKILL. A second call can only shorten the grace period.
+    /// Sends the stop signal and schedules SIGKILL. A second call can only shorten the grace
+    /// period.
     pub(super) fn stop(&mut self, grace: Duration, driver: &dyn CgroupDriver) -> io::Result<()> {
         if grace.is_zero() {
             return driver.kill(&self.cgroup);
@@ -108,7 +144,10 @@ impl Running {
         if self.kill_at.is_none() {
             self.signal(self.stop_signal)?;
         }
-        self.kill_at = Some(self.kill_at.map_or(deadline, |earlier| earlier.min(deadline)));
+        self.kill_at = Some(
+            self.kill_at
+                .map_or(deadline, |earlier| earlier.min(deadline)),
+        );
         Ok(())
     }
 
@@ -131,13 +170,18 @@ impl Running {
     pub(super) fn resume(&mut self, output: Output, epoll: &OwnedFd, token: u64) {
         let pipe = self.pipe(output);
         if let (Some(fd), true) = (&pipe.fd, pipe.is_paused) {
-            let added = epoll::add(epoll, fd, EventData::new_u64(token + output as u64), EventFlags::IN);
+            let added = epoll::add(
+                epoll,
+                fd,
+                EventData::new_u64(token + output as u64),
+                EventFlags::IN,
+            );
             pipe.is_paused = added.is_err();
         }
     }
 
-    /// The write end of stdin, or the terminal's master. The container reads an end of file when all copies are closed,
-    /// including the shim's unless `keep`.
+    /// The write end of stdin, or the terminal's master. The container reads an end of file when
+    /// all copies are closed, including the shim's unless `keep`.
     pub(super) fn share_stdin(&mut self, keep: bool) -> io::Result<Option<OwnedFd>> {
         match (self.has_terminal, keep) {
             (true, _) => self.stdout.fd.as_ref().map(OwnedFd::try_clone).transpose(),
@@ -146,9 +190,14 @@ impl Running {
         }
     }
 
-    /// Copies one buffer from a pipe to the log and returns its length, or `None` if there is no more. Reading until the
-    /// pipe is empty would let a chatty container starve the others.
-    pub(super) fn pump(&mut self, output: Output, buffer: &mut [u8], time: SystemTime) -> Option<usize> {
+    /// Copies one buffer from a pipe to the log and returns its length, or `None` if there is no
+    /// more. Reading until the pipe is empty would let a chatty container starve the others.
+    pub(super) fn pump(
+        &mut self,
+        output: Output,
+        buffer: &mut [u8],
+        time: SystemTime,
+    ) -> Option<usize> {
         let pipe = self.pipe(output);
         let fd = pipe.fd.as_ref()?;
         let mut lines = Vec::new();
@@ -186,7 +235,11 @@ impl Running {
 
     fn write_log(&mut self, lines: &[u8], time: SystemTime) {
         if let Err(error) = self.log.write(lines, time) {
-            warn(format_args!("{}: lost {} bytes of log: {error}", self.key.name, lines.len()));
+            warn(format_args!(
+                "{}: lost {} bytes of log: {error}",
+                self.key.name,
+                lines.len()
+            ));
         }
     }
 }
@@ -199,10 +252,18 @@ pub(super) fn parse_signal(text: &str) -> i32 {
     let upper = text.to_ascii_uppercase();
     let name = upper.strip_prefix("SIG").unwrap_or(&upper);
     if let Some(offset) = name.strip_prefix("RTMIN") {
-        return libc::SIGRTMIN() + offset.strip_prefix('+').and_then(|offset| offset.parse::<i32>().ok()).unwrap_or(0);
+        return libc::SIGRTMIN()
+            + offset
+                .strip_prefix('+')
+                .and_then(|offset| offset.parse::<i32>().ok())
+                .unwrap_or(0);
     }
     if let Some(offset) = name.strip_prefix("RTMAX") {
-        return libc::SIGRTMAX() - offset.strip_prefix('-').and_then(|offset| offset.parse::<i32>().ok()).unwrap_or(0);
+        return libc::SIGRTMAX()
+            - offset
+                .strip_prefix('-')
+                .and_then(|offset| offset.parse::<i32>().ok())
+                .unwrap_or(0);
     }
     match name {
         "HUP" => libc::SIGHUP,

@@ -37,65 +37,120 @@ pub(super) struct EmptySandbox {
 /// The usual reasons are the kernel's version and `user.max_user_namespaces`.
 const NO_USERS: &str = "hostUsers: false needs user namespaces and Linux 6.3 or later";
 
-/// As in containerd, binding low ports and `ping` need no capability in a pod with its own network namespace.
-const NETWORK_SYSCTLS: [(&str, &str); 2] =
-    [("net.ipv4.ip_unprivileged_port_start", "0"), ("net.ipv4.ping_group_range", "0 2147483647")];
+/// As in containerd, binding low ports and `ping` need no capability in a pod with its own network
+/// namespace.
+const NETWORK_SYSCTLS: [(&str, &str); 2] = [
+    ("net.ipv4.ip_unprivileged_port_start", "0"),
+    ("net.ipv4.ping_group_range", "0 2147483647"),
+];
 
 impl EmptySandbox {
-    /// Moves the shim into new linux namespaces and starts its journal. Returns warnings about sysctls that were not set.
+    /// Moves the shim into new linux namespaces and starts its journal. Returns warnings about
+    /// sysctls that were not set.
     pub(super) fn create(
         proof: &SingleThreaded,
         driver: &dyn CgroupDriver,
         request: &CreateSandbox,
     ) -> Result<(Self, Vec<String>), String> {
-        let CreateSandbox { plan, state_dir, cgroup_parent, .. } = request;
+        let CreateSandbox {
+            plan,
+            state_dir,
+            cgroup_parent,
+            ..
+        } = request;
         let pid = std::process::id();
         let shims = cgroup::shim_path(cgroup_parent);
-        let mut warnings =
-            driver.create(&shims, &Default::default()).map_err(context("cannot enter the shims' cgroup"))?;
-        driver.attach(&shims, pid, false).map_err(context("cannot enter the shims' cgroup"))?;
+        let mut warnings = driver
+            .create(&shims, &Default::default())
+            .map_err(context("cannot enter the shims' cgroup"))?;
+        driver
+            .attach(&shims, pid, false)
+            .map_err(context("cannot enter the shims' cgroup"))?;
         let users = match plan.user_namespace {
-            true => Some(UserNamespace::create(proof, pid, namespaces(plan)).map_err(context(NO_USERS))?),
+            true => Some(
+                UserNamespace::create(proof, pid, namespaces(plan)).map_err(context(NO_USERS))?,
+            ),
             false => {
-                sys::unshare(proof, namespaces(plan)).map_err(context("cannot create namespaces"))?;
+                sys::unshare(proof, namespaces(plan))
+                    .map_err(context("cannot create namespaces"))?;
                 None
             }
         };
-        let mounts =
-            PodMounts::create(plan, state_dir, users).map_err(context("cannot mount the pod's file systems"))?;
+        let mounts = PodMounts::create(plan, state_dir, users)
+            .map_err(context("cannot mount the pod's file systems"))?;
         mounts.check_users().map_err(context(NO_USERS))?;
         if plan.network == NetworkMode::Pod {
-            NETWORK_SYSCTLS.iter().for_each(|(name, value)| warnings.extend(sysctl::set(name, value).err()));
-            // Router advertisements would let a neighbour become this pod's gateway (CVE-2020-10749). Fails without
-            // IPv6.
+            NETWORK_SYSCTLS
+                .iter()
+                .for_each(|(name, value)| warnings.extend(sysctl::set(name, value).err()));
+            // Router advertisements would let a neighbour become this pod's gateway
+            // (CVE-2020-10749). Fails without IPv6.
             let _ = sysctl::set("net.ipv6.conf.default.accept_ra", "0");
         }
         sysctl::check(plan)?;
         for (name, value) in &plan.sysctls {
             sysctl::set(name, value)?;
         }
-        let init = plan.share_pids.then(|| container::start_init(proof, &mounts)).transpose();
+        let init = plan
+            .share_pids
+            .then(|| container::start_init(proof, &mounts))
+            .transpose();
         let init = init.map_err(context("cannot create the shared PID namespace"))?;
-        let journal = Journal::create(&state_dir.join(FILE_NAME)).map_err(context("cannot create the journal"))?;
-        Ok((Self { mounts, init, journal }, warnings))
+        let journal = Journal::create(&state_dir.join(FILE_NAME))
+            .map_err(context("cannot create the journal"))?;
+        Ok((
+            Self {
+                mounts,
+                init,
+                journal,
+            },
+            warnings,
+        ))
     }
 
-    /// Sets the hostname and creates the pod's cgroup. Returns warnings about limits that were not set.
+    /// Sets the hostname and creates the pod's cgroup. Returns warnings about limits that were not
+    /// set.
     pub(super) fn complete(
         self,
         driver: &dyn CgroupDriver,
         request: &CreateSandbox,
     ) -> Result<(ShimSandbox, Vec<String>), String> {
-        let (Self { mounts, init, journal }, CreateSandbox { plan, cgroup_parent, .. }) = (self, request);
+        let (
+            Self {
+                mounts,
+                init,
+                journal,
+            },
+            CreateSandbox {
+                plan,
+                cgroup_parent,
+                ..
+            },
+        ) = (self, request);
         if plan.network == NetworkMode::Pod {
             rustix::system::sethostname(plan.hostname.as_bytes())
                 .map_err(|error| context("cannot set the hostname")(error.into()))?;
         }
         let pod_cgroup = cgroup::pod_path(cgroup_parent, plan.qos, &plan.pod_uid);
-        let limits = CgroupLimits { pids: plan.limits.pids.or(Some(POD_PIDS_MAX)), ..plan.limits };
-        let warnings = driver.create(&pod_cgroup, &limits).map_err(context("cannot create the pod's cgroup"))?;
+        let limits = CgroupLimits {
+            pids: plan.limits.pids.or(Some(POD_PIDS_MAX)),
+            ..plan.limits
+        };
+        let warnings = driver
+            .create(&pod_cgroup, &limits)
+            .map_err(context("cannot create the pod's cgroup"))?;
         let (pod_uid, oci_runtime) = (plan.pod_uid.clone(), plan.oci_runtime.clone());
-        Ok((ShimSandbox { pod_uid, cgroup: pod_cgroup, mounts, init, oci_runtime, journal }, warnings))
+        Ok((
+            ShimSandbox {
+                pod_uid,
+                cgroup: pod_cgroup,
+                mounts,
+                init,
+                oci_runtime,
+                journal,
+            },
+            warnings,
+        ))
     }
 }
 
@@ -113,12 +168,20 @@ impl Shim {
         Ok(Answer::SandboxCreated { warnings })
     }
 
-    pub(super) fn complete_sandbox(&mut self, request: CreateSandbox, sandbox: Sandbox) -> Result<Answer, String> {
+    pub(super) fn complete_sandbox(
+        &mut self,
+        request: CreateSandbox,
+        sandbox: Sandbox,
+    ) -> Result<Answer, String> {
         let empty = self.empty.take().ok_or("this shim has no empty sandbox")?;
         let (complete, warnings) = empty.complete(self.driver.as_ref(), &request)?;
-        self.watch_lease(&request).map_err(context("cannot watch the node's lease"))?;
+        self.watch_lease(&request)
+            .map_err(context("cannot watch the node's lease"))?;
         self.sandbox = Some(complete);
-        self.record(Record::Sandbox { plan: Box::new(request.plan), sandbox });
+        self.record(Record::Sandbox {
+            plan: Box::new(request.plan),
+            sandbox,
+        });
         Ok(Answer::SandboxCreated { warnings })
     }
 }

@@ -1,4 +1,5 @@
-//! The shim's end of the connection to the agent: a non-blocking socket with buffers for both directions.
+//! The shim's end of the connection to the agent: a non-blocking socket with buffers for both
+//! directions.
 
 use std::collections::VecDeque;
 use std::io::IoSlice;
@@ -31,7 +32,12 @@ struct Frame {
 
 impl Session {
     pub(super) fn new(socket: OwnedFd) -> Self {
-        Self { socket, inbox: Vec::new(), outbox: VecDeque::new(), awaits_writable: false }
+        Self {
+            socket,
+            inbox: Vec::new(),
+            outbox: VecDeque::new(),
+            awaits_writable: false,
+        }
     }
 
     /// Appends complete requests to `requests`. Returns false if the connection must be closed.
@@ -66,8 +72,14 @@ impl Session {
     }
 
     pub(super) fn queue(&mut self, message: &Message, descriptors: Vec<OwnedFd>) {
-        assert!(descriptors.len() <= FRAME_DESCRIPTORS_MAX, "invariant: a process has three standard streams");
-        self.outbox.push_back(Frame { bytes: encode(message), descriptors });
+        assert!(
+            descriptors.len() <= FRAME_DESCRIPTORS_MAX,
+            "invariant: a process has three standard streams"
+        );
+        self.outbox.push_back(Frame {
+            bytes: encode(message),
+            descriptors,
+        });
     }
 
     /// Sends as much as the socket accepts. Returns false if the connection must be closed.
@@ -82,7 +94,11 @@ impl Session {
         }
         let is_blocked = !self.outbox.is_empty();
         if is_blocked != self.awaits_writable {
-            let flags = if is_blocked { EventFlags::IN | EventFlags::OUT } else { EventFlags::IN };
+            let flags = if is_blocked {
+                EventFlags::IN | EventFlags::OUT
+            } else {
+                EventFlags::IN
+            };
             if epoll::modify(epoll, &self.socket, EventData::new_u64(token), flags).is_err() {
                 return false;
             }
@@ -94,14 +110,27 @@ impl Session {
 
 impl Frame {
     fn send(&mut self, socket: &OwnedFd) -> Result<(), Errno> {
-        let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(FRAME_DESCRIPTORS_MAX))];
+        let mut space =
+            [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(FRAME_DESCRIPTORS_MAX))];
         let mut control = SendAncillaryBuffer::new(&mut space);
-        let descriptors: Vec<BorrowedFd<'_>> = self.descriptors.iter().map(|descriptor| descriptor.as_fd()).collect();
+        let descriptors: Vec<BorrowedFd<'_>> = self
+            .descriptors
+            .iter()
+            .map(|descriptor| descriptor.as_fd())
+            .collect();
         if !descriptors.is_empty() {
             let fits = control.push(SendAncillaryMessage::ScmRights(&descriptors));
-            assert!(fits, "invariant: the buffer has room for all descriptors of a frame");
+            assert!(
+                fits,
+                "invariant: the buffer has room for all descriptors of a frame"
+            );
         }
-        let sent = sendmsg(socket, &[IoSlice::new(&self.bytes)], &mut control, SendFlags::NOSIGNAL)?;
+        let sent = sendmsg(
+            socket,
+            &[IoSlice::new(&self.bytes)],
+            &mut control,
+            SendFlags::NOSIGNAL,
+        )?;
         drop(self.bytes.drain(..sent));
         self.descriptors.clear();
         Ok(())

@@ -1,7 +1,7 @@
 //! The zygote: one process per agent, from which all its shims are forked.
 //!
-//! They share its relocated data and its libraries. A shim that executed the program would need megabytes and
-//! milliseconds for its own.
+//! They share its relocated data and its libraries. A shim that executed the program would need
+//! megabytes and milliseconds for its own.
 
 use std::io;
 use std::os::fd::AsFd as _;
@@ -14,18 +14,24 @@ use crate::runtime::sys::{self, SingleThreaded};
 
 /// Forks shims until the agent is gone. The program must call it before it starts any thread.
 ///
-/// Descriptor 0 is a socket, on which each message carries the listening socket and the log of a new shim.
+/// Descriptor 0 is a socket, on which each message carries the listening socket and the log of a
+/// new shim.
 pub fn shim_main() -> ! {
     std::process::exit(exit_code(run()))
 }
 
 fn run() -> io::Result<()> {
-    // A container that sees this process or a shim must not ptrace it or open its /proc/<pid>/fd (CVE-2016-9962).
+    // A container that sees this process or a shim must not ptrace it or open its /proc/<pid>/fd
+    // (CVE-2016-9962).
     rustix::process::set_dumpable_behavior(DumpableBehavior::NotDumpable)?;
     let agent = sys::take_stdin()?;
     // Descriptors that the agent inherited without close-on-exec must not reach containers.
     sys::close_all_but(agent.as_fd())?;
-    rustix::stdio::dup2_stdin(rustix::fs::open(c"/dev/null", OFlags::RDWR | OFlags::CLOEXEC, Mode::empty())?)?;
+    rustix::stdio::dup2_stdin(rustix::fs::open(
+        c"/dev/null",
+        OFlags::RDWR | OFlags::CLOEXEC,
+        Mode::empty(),
+    )?)?;
     rustix::process::umask(Mode::from_raw_mode(0o077));
     let _ = rustix::thread::set_name(c"kontiki-zygote");
     let proof = SingleThreaded::check()?;
@@ -41,5 +47,8 @@ fn run() -> io::Result<()> {
 }
 
 fn exit_code(result: io::Result<()>) -> i32 {
-    result.inspect_err(|error| warn(format_args!("{error}"))).is_err().into()
+    result
+        .inspect_err(|error| warn(format_args!("{error}")))
+        .is_err()
+        .into()
 }

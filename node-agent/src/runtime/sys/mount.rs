@@ -34,23 +34,54 @@ pub(in crate::runtime) struct MountAttributes {
 
 impl MountAttributes {
     /// Not recursive.
-    pub(in crate::runtime) const READ_ONLY: Self =
-        Self { set: libc::MOUNT_ATTR_RDONLY, propagation: 0, recursive: false };
+    pub(in crate::runtime) const READ_ONLY: Self = Self {
+        set: libc::MOUNT_ATTR_RDONLY,
+        propagation: 0,
+        recursive: false,
+    };
     /// Recursive: mounts and unmounts do not propagate in either direction.
-    pub(in crate::runtime) const PRIVATE: Self = Self { set: 0, propagation: libc::MS_PRIVATE, recursive: true };
+    pub(in crate::runtime) const PRIVATE: Self = Self {
+        set: 0,
+        propagation: libc::MS_PRIVATE,
+        recursive: true,
+    };
 }
 
 /// `mount_setattr` on the mount that `mount` refers to.
-pub(in crate::runtime) fn set_mount_attributes(mount: BorrowedFd<'_>, attributes: MountAttributes) -> io::Result<()> {
-    let MountAttributes { set, propagation, recursive } = attributes;
-    let argument = libc::mount_attr { attr_set: set, attr_clr: 0, propagation, userns_fd: 0 };
-    change(mount, &argument, if recursive { libc::AT_RECURSIVE } else { 0 })
+pub(in crate::runtime) fn set_mount_attributes(
+    mount: BorrowedFd<'_>,
+    attributes: MountAttributes,
+) -> io::Result<()> {
+    let MountAttributes {
+        set,
+        propagation,
+        recursive,
+    } = attributes;
+    let argument = libc::mount_attr {
+        attr_set: set,
+        attr_clr: 0,
+        propagation,
+        userns_fd: 0,
+    };
+    change(
+        mount,
+        &argument,
+        if recursive { libc::AT_RECURSIVE } else { 0 },
+    )
 }
 
 /// Translates the owners of all files in a detached mount by the ids of a user namespace.
-pub(in crate::runtime) fn map_users_of_mount(mount: BorrowedFd<'_>, users: BorrowedFd<'_>) -> io::Result<()> {
+pub(in crate::runtime) fn map_users_of_mount(
+    mount: BorrowedFd<'_>,
+    users: BorrowedFd<'_>,
+) -> io::Result<()> {
     let userns_fd = u64::from(users.as_raw_fd().cast_unsigned());
-    let argument = libc::mount_attr { attr_set: libc::MOUNT_ATTR_IDMAP, attr_clr: 0, propagation: 0, userns_fd };
+    let argument = libc::mount_attr {
+        attr_set: libc::MOUNT_ATTR_IDMAP,
+        attr_clr: 0,
+        propagation: 0,
+        userns_fd,
+    };
     change(mount, &argument, 0)
 }
 

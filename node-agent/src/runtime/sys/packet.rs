@@ -22,5 +22,6 @@ pub(in crate::runtime) fn bind_packet_socket(
     };
     let length = size_of_val(&address) as libc::socklen_t;
     // SAFETY: `address` is initialised and has `length` bytes. The kernel only reads it.
-    check(unsafe { libc::bind(socket.as_raw_fd(), (&raw const address).cast(), length) }.into()).map(drop)
+    check(unsafe { libc::bind(socket.as_raw_fd(), (&raw const address).cast(), length) }.into())
+        .map(drop)
 }

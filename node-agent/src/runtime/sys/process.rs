@@ -20,7 +20,9 @@ impl SingleThreaded {
     pub(in crate::runtime) fn check() -> io::Result<Self> {
         match std::fs::read_dir("/proc/self/task")?.count() {
             1 => Ok(Self(())),
-            threads => Err(io::Error::other(format!("the shim has {threads} threads, expected one"))),
+            threads => Err(io::Error::other(format!(
+                "the shim has {threads} threads, expected one"
+            ))),
         }
     }
 }
@@ -32,8 +34,8 @@ pub(in crate::runtime) struct Child {
     pub(in crate::runtime) pidfd: OwnedFd,
 }
 
-/// Creates a child with `flags` (`CLONE_NEW…`), directly in `cgroup` if given. The child calls `run`, which should end
-/// in `execve`, and exits with 127 if it returns.
+/// Creates a child with `flags` (`CLONE_NEW…`), directly in `cgroup` if given. The child calls
+/// `run`, which should end in `execve`, and exits with 127 if it returns.
 pub(in crate::runtime) fn clone3(
     _proof: &SingleThreaded,
     flags: c_int,
@@ -51,9 +53,16 @@ pub(in crate::runtime) fn clone3(
         arguments.flags |= CLONE_INTO_CGROUP;
         arguments.cgroup = u64::from(cgroup.as_raw_fd().cast_unsigned());
     }
-    // SAFETY: without CLONE_VM the child has a copy of this memory. The calling thread is the only one, so no lock in
-    // the copy is held by a thread that does not exist there. `arguments` and `pidfd` outlive the call.
-    let result = unsafe { libc::syscall(libc::SYS_clone3, &raw const arguments, size_of::<libc::clone_args>()) };
+    // SAFETY: without CLONE_VM the child has a copy of this memory. The calling thread is the only
+    // one, so no lock in the copy is held by a thread that does not exist there. `arguments` and
+    // `pidfd` outlive the call.
+    let result = unsafe {
+        libc::syscall(
+            libc::SYS_clone3,
+            &raw const arguments,
+            size_of::<libc::clone_args>(),
+        )
+    };
     match check(result)? {
         0 => {
             run();
@@ -62,14 +71,22 @@ pub(in crate::runtime) fn clone3(
         pid => {
             let pid = u32::try_from(pid).expect("invariant: a pid is positive");
             // SAFETY: CLONE_PIDFD stored a new descriptor that nothing else owns.
-            Ok(Child { pid, pidfd: unsafe { OwnedFd::from_raw_fd(pidfd) } })
+            Ok(Child {
+                pid,
+                pidfd: unsafe { OwnedFd::from_raw_fd(pidfd) },
+            })
         }
     }
 }
 
-/// Creates a child that calls `run`, with the default action for SIGCHLD, and exits with its result.
-pub(in crate::runtime) fn fork(_proof: &SingleThreaded, run: impl FnOnce() -> c_int) -> io::Result<()> {
-    // SAFETY: the calling thread is the only one, so no lock in the copy is held by a thread that does not exist there.
+/// Creates a child that calls `run`, with the default action for SIGCHLD, and exits with its
+/// result.
+pub(in crate::runtime) fn fork(
+    _proof: &SingleThreaded,
+    run: impl FnOnce() -> c_int,
+) -> io::Result<()> {
+    // SAFETY: the calling thread is the only one, so no lock in the copy is held by a thread that
+    // does not exist there.
     if check(unsafe { libc::fork() }.into())? == 0 {
         // SAFETY: SIG_DFL installs no handler.
         unsafe { libc::signal(libc::SIGCHLD, libc::SIG_DFL) };
@@ -79,14 +96,23 @@ pub(in crate::runtime) fn fork(_proof: &SingleThreaded, run: impl FnOnce() -> c_
     Ok(())
 }
 
-/// Creates a sibling: a child of the caller's parent, with the caller's privileges and filters. Returns its pid; `flags`
-/// and `run` are as in [`clone3`]. Only for a child of [`clone3`], which is single-threaded like its parent. Uses `clone`,
-/// because the containers' seccomp filters reject `clone3`.
+/// Creates a sibling: a child of the caller's parent, with the caller's privileges and filters.
+/// Returns its pid; `flags` and `run` are as in [`clone3`]. Only for a child of [`clone3`], which
+/// is single-threaded like its parent. Uses `clone`, because the containers' seccomp filters reject
+/// `clone3`.
 pub(in crate::runtime) fn clone_sibling(flags: c_int, run: impl FnOnce()) -> io::Result<i32> {
-    // SAFETY: without CLONE_VM the sibling has a copy of this memory, in which no other thread holds a lock.
+    // SAFETY: without CLONE_VM the sibling has a copy of this memory, in which no other thread
+    // holds a lock.
     let result = unsafe {
         let none = std::ptr::null::<c_char>();
-        libc::syscall(libc::SYS_clone, c_long::from(libc::CLONE_PARENT | flags), none, none, none, none)
+        libc::syscall(
+            libc::SYS_clone,
+            c_long::from(libc::CLONE_PARENT | flags),
+            none,
+            none,
+            none,
+            none,
+        )
     };
     match check(result)? {
         0 => {
@@ -105,19 +131,32 @@ pub(in crate::runtime) struct StringVector {
 
 impl StringVector {
     pub(in crate::runtime) fn new(strings: Vec<CString>) -> Self {
-        let pointers = strings.iter().map(|string| string.as_ptr()).chain([std::ptr::null()]).collect();
+        let pointers = strings
+            .iter()
+            .map(|string| string.as_ptr())
+            .chain([std::ptr::null()])
+            .collect();
         Self { strings, pointers }
     }
 
     fn as_ptr(&self) -> *const *const c_char {
-        assert_eq!(self.pointers.len(), self.strings.len() + 1, "invariant: the vector ends with a null pointer");
+        assert_eq!(
+            self.pointers.len(),
+            self.strings.len() + 1,
+            "invariant: the vector ends with a null pointer"
+        );
         self.pointers.as_ptr()
     }
 }
 
 /// Returns only on failure.
-pub(in crate::runtime) fn execve(path: &CStr, argv: &StringVector, env: &StringVector) -> io::Error {
-    // SAFETY: both vectors end with a null pointer and point to strings that live as long as they do.
+pub(in crate::runtime) fn execve(
+    path: &CStr,
+    argv: &StringVector,
+    env: &StringVector,
+) -> io::Error {
+    // SAFETY: both vectors end with a null pointer and point to strings that live as long as they
+    // do.
     unsafe { libc::execve(path.as_ptr(), argv.as_ptr(), env.as_ptr()) };
     io::Error::last_os_error()
 }
@@ -128,7 +167,8 @@ fn exit_now(code: c_int) -> ! {
     unsafe { libc::_exit(code) }
 }
 
-/// Restores the default dispositions and an empty mask, because ignored and blocked signals survive `execve`.
+/// Restores the default dispositions and an empty mask, because ignored and blocked signals survive
+/// `execve`.
 pub(in crate::runtime) fn reset_signals() {
     // SAFETY: SIG_DFL installs no handler; `sigemptyset` initialises the set.
     unsafe {
@@ -147,25 +187,34 @@ pub(in crate::runtime) fn ignore_ended_children() {
     unsafe { libc::signal(libc::SIGCHLD, libc::SIG_IGN) };
 }
 
-/// Closes all descriptors except the standard streams and `kept`. Only for a process in which no other owned descriptor
-/// is dropped later: one that has just started, or a child of [`clone3`], which ends in `execve` or `_exit`.
+/// Closes all descriptors except the standard streams and `kept`. Only for a process in which no
+/// other owned descriptor is dropped later: one that has just started, or a child of [`clone3`],
+/// which ends in `execve` or `_exit`.
 pub(in crate::runtime) fn close_all_but(kept: BorrowedFd<'_>) -> io::Result<()> {
     const FIRST: u32 = 3;
     let kept = kept.as_raw_fd().cast_unsigned();
     for (first, last) in [(FIRST, kept.saturating_sub(1)), (kept + 1, u32::MAX)] {
         if first <= last {
-            // SAFETY: no memory is involved, and by contract nothing uses these descriptors any more.
+            // SAFETY: no memory is involved, and by contract nothing uses these descriptors any
+            // more.
             check(unsafe { libc::syscall(libc::SYS_close_range, first, last, 0) })?;
         }
     }
     Ok(())
 }
 
-/// Joins a new session keyring: containers must not read the agent's keys. Succeeds if the kernel has no keyrings.
+/// Joins a new session keyring: containers must not read the agent's keys. Succeeds if the kernel
+/// has no keyrings.
 pub(in crate::runtime) fn join_new_session_keyring() -> io::Result<()> {
     const KEYCTL_JOIN_SESSION_KEYRING: c_int = 1;
     // SAFETY: a null name requests an anonymous keyring.
-    let result = unsafe { libc::syscall(libc::SYS_keyctl, KEYCTL_JOIN_SESSION_KEYRING, std::ptr::null::<c_char>()) };
+    let result = unsafe {
+        libc::syscall(
+            libc::SYS_keyctl,
+            KEYCTL_JOIN_SESSION_KEYRING,
+            std::ptr::null::<c_char>(),
+        )
+    };
     match check(result) {
         Err(error) if error.raw_os_error() == Some(libc::ENOSYS) => Ok(()),
         result => result.map(drop),
@@ -176,7 +225,13 @@ pub(in crate::runtime) fn join_new_session_keyring() -> io::Result<()> {
 pub(in crate::runtime) fn signal_pidfd(pidfd: BorrowedFd<'_>, signal: c_int) -> io::Result<()> {
     // SAFETY: a null `siginfo` requests the default.
     let result = unsafe {
-        libc::syscall(libc::SYS_pidfd_send_signal, pidfd.as_raw_fd(), signal, std::ptr::null::<libc::siginfo_t>(), 0)
+        libc::syscall(
+            libc::SYS_pidfd_send_signal,
+            pidfd.as_raw_fd(),
+            signal,
+            std::ptr::null::<libc::siginfo_t>(),
+            0,
+        )
     };
     check(result).map(drop)
 }
@@ -193,7 +248,8 @@ pub(in crate::runtime) fn watch_terminal(terminal: OwnedFd) -> io::Result<AsyncF
     Ok(unsafe { AsyncFd::register(terminal) }?)
 }
 
-/// Kills the process group that `leader` leads. It must be an unreaped child, whose pid cannot have been reused.
+/// Kills the process group that `leader` leads. It must be an unreaped child, whose pid cannot have
+/// been reused.
 pub(in crate::runtime) fn kill_group(leader: i32) {
     if leader > 1 {
         // SAFETY: no memory is involved.

@@ -1,7 +1,7 @@
 //! Expands `$(NAME)` in commands, arguments and values.
 //!
-//! As in Kubernetes, unknown names and an unclosed `$(` stay as written, `$$` escapes a dollar sign, and inserted
-//! values are not expanded again.
+//! As in Kubernetes, unknown names and an unclosed `$(` stay as written, `$$` escapes a dollar
+//! sign, and inserted values are not expanded again.
 
 use crate::limits::EXPANDED_BYTES_MAX;
 
@@ -9,14 +9,19 @@ use crate::limits::EXPANDED_BYTES_MAX;
 #[error("variables expand to more than {EXPANDED_BYTES_MAX} bytes")]
 pub struct TooLarge;
 
-/// Counts the bytes that references insert. Without a limit, forty lines of `A=$(A)$(A)` would take a terabyte.
+/// Counts the bytes that references insert. Without a limit, forty lines of `A=$(A)$(A)` would take
+/// a terabyte.
 #[derive(Debug, Default)]
 pub(crate) struct Budget(usize);
 
 impl Budget {
     pub(crate) fn charge(&mut self, bytes: usize) -> Result<(), TooLarge> {
         self.0 += bytes;
-        if self.0 > EXPANDED_BYTES_MAX { Err(TooLarge) } else { Ok(()) }
+        if self.0 > EXPANDED_BYTES_MAX {
+            Err(TooLarge)
+        } else {
+            Ok(())
+        }
     }
 }
 
@@ -34,7 +39,10 @@ pub(crate) fn expand<'a>(
         if let Some(after) = rest.strip_prefix('$') {
             out.push('$');
             rest = after;
-        } else if let Some((name, after)) = rest.strip_prefix('(').and_then(|inner| inner.split_once(')')) {
+        } else if let Some((name, after)) = rest
+            .strip_prefix('(')
+            .and_then(|inner| inner.split_once(')'))
+        {
             match lookup(name) {
                 Some(value) => {
                     budget.charge(value.len())?;
@@ -66,7 +74,11 @@ mod tests {
             "EMPTY" => Some(""),
             _ => None,
         };
-        assert_eq!(expand(text, lookup, &mut Budget::default()).unwrap(), expected, "{text}");
+        assert_eq!(
+            expand(text, lookup, &mut Budget::default()).unwrap(),
+            expected,
+            "{text}"
+        );
     }
 
     #[test]

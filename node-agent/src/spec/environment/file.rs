@@ -10,10 +10,18 @@ pub(crate) fn lookup<'a>(text: &'a str, key: &str) -> Result<Option<&'a str>, Ma
     let mut rest = text.trim_start();
     while !rest.is_empty() {
         if !rest.starts_with('#') {
-            let (name, quoted) =
-                rest.split_once("='").filter(|(name, _)| !name.contains(['\n', '='])).ok_or(Malformed)?;
+            let (name, quoted) = rest
+                .split_once("='")
+                .filter(|(name, _)| !name.contains(['\n', '=']))
+                .ok_or(Malformed)?;
             let (value, after) = quoted.split_once('\'').ok_or(Malformed)?;
-            if !after.split(['\n', '#']).next().unwrap_or_default().trim().is_empty() {
+            if !after
+                .split(['\n', '#'])
+                .next()
+                .unwrap_or_default()
+                .trim()
+                .is_empty()
+            {
                 return Err(Malformed);
             }
             if name == key {
@@ -21,7 +29,9 @@ pub(crate) fn lookup<'a>(text: &'a str, key: &str) -> Result<Option<&'a str>, Ma
             }
             rest = after;
         }
-        rest = rest.split_once('\n').map_or("", |(_, next)| next.trim_start());
+        rest = rest
+            .split_once('\n')
+            .map_or("", |(_, next)| next.trim_start());
     }
     Ok(None)
 }
@@ -33,7 +43,10 @@ mod tests {
     #[test]
     fn values_are_quoted_and_literal() {
         let text = "# A='0'\n\n  A='$1 #\nB=' # comment\nC=''";
-        assert_eq!(["A", "B", "C"].map(|key| lookup(text, key).unwrap()), [Some("$1 #\nB="), None, Some("")]);
+        assert_eq!(
+            ["A", "B", "C"].map(|key| lookup(text, key).unwrap()),
+            [Some("$1 #\nB="), None, Some("")]
+        );
         for text in ["A=1", "A='1", "A='1'2", "B\nA='1'"] {
             assert_eq!(lookup(text, "A"), Err(Malformed), "{text}");
         }

@@ -1,7 +1,9 @@
-//! Environment variables for Services: `KUBERNETES_SERVICE_HOST`, and Docker links such as `KUBERNETES_PORT`.
+//! Environment variables for Services: `KUBERNETES_SERVICE_HOST`, and Docker links such as
+//! `KUBERNETES_PORT`.
 //!
-//! A pod gets variables for `default/kubernetes` and, with `enableServiceLinks`, for the Services of its namespace.
-//! Headless and ExternalName Services are skipped, because they have no cluster IP.
+//! A pod gets variables for `default/kubernetes` and, with `enableServiceLinks`, for the Services
+//! of its namespace. Headless and ExternalName Services are skipped, because they have no cluster
+//! IP.
 
 use k8s_openapi::api::core::v1::{Service, ServicePort};
 
@@ -13,7 +15,9 @@ pub(crate) fn variables<'a>(
 ) -> Vec<(String, String)> {
     let mut visible: Vec<(&str, &str, &[ServicePort])> = Vec::new();
     for service in services {
-        let (Some((name, ip)), Some(ports)) = (name_and_address(service), ports(service)) else { continue };
+        let (Some((name, ip)), Some(ports)) = (name_and_address(service), ports(service)) else {
+            continue;
+        };
         let of = service.metadata.namespace.as_deref().unwrap_or_default();
         let is_api_server = of == "default" && name == "kubernetes";
         // `default/kubernetes` takes precedence over a Service of that name in the pod's namespace.
@@ -23,16 +27,29 @@ pub(crate) fn variables<'a>(
         }
     }
     visible.sort_unstable_by_key(|(name, ..)| *name);
-    visible.into_iter().flat_map(|(name, ip, ports)| service_variables(name, ip, ports)).collect()
+    visible
+        .into_iter()
+        .flat_map(|(name, ip, ports)| service_variables(name, ip, ports))
+        .collect()
 }
 
 fn name_and_address(service: &Service) -> Option<(&str, &str)> {
-    let ip = service.spec.as_ref()?.cluster_ip.as_deref().filter(|ip| !ip.is_empty() && *ip != "None")?;
+    let ip = service
+        .spec
+        .as_ref()?
+        .cluster_ip
+        .as_deref()
+        .filter(|ip| !ip.is_empty() && *ip != "None")?;
     Some((service.metadata.name.as_deref()?, ip))
 }
 
 fn ports(service: &Service) -> Option<&[ServicePort]> {
-    service.spec.as_ref()?.ports.as_deref().filter(|ports| !ports.is_empty())
+    service
+        .spec
+        .as_ref()?
+        .ports
+        .as_deref()
+        .filter(|ports| !ports.is_empty())
 }
 
 fn service_variables(name: &str, ip: &str, ports: &[ServicePort]) -> Vec<(String, String)> {
@@ -44,7 +61,10 @@ fn service_variables(name: &str, ip: &str, ports: &[ServicePort]) -> Vec<(String
     ];
     for port in ports {
         if let Some(port_name) = port.name.as_deref().filter(|name| !name.is_empty()) {
-            out.push((format!("{prefix}_SERVICE_PORT_{}", variable_name(port_name)), port.port.to_string()));
+            out.push((
+                format!("{prefix}_SERVICE_PORT_{}", variable_name(port_name)),
+                port.port.to_string(),
+            ));
         }
     }
     out.push((format!("{prefix}_PORT"), url(ip, first)));
@@ -60,18 +80,42 @@ fn service_variables(name: &str, ip: &str, ports: &[ServicePort]) -> Vec<(String
 }
 
 fn protocol(port: &ServicePort) -> String {
-    port.protocol.as_deref().filter(|protocol| !protocol.is_empty()).unwrap_or("TCP").to_ascii_uppercase()
+    port.protocol
+        .as_deref()
+        .filter(|protocol| !protocol.is_empty())
+        .unwrap_or("TCP")
+        .to_ascii_uppercase()
 }
 
 fn url(ip: &str, port: &ServicePort) -> String {
-    let host = if ip.contains(':') { format!("[{ip}]") } else { ip.to_owned() };
-    format!("{}://{host}:{}", protocol(port).to_ascii_lowercase(), port.port)
+    let host = if ip.contains(':') {
+        format!("[{ip}]")
+    } else {
+        ip.to_owned()
+    };
+    format!(
+        "{}://{host}:{}",
+        protocol(port).to_ascii_lowercase(),
+        port.port
+    )
 }
 
 fn variable_name(name: &str) -> String {
-    let upper: String =
-        name.chars().map(|c| if matches!(c, '-' | '.') { '_' } else { c.to_ascii_uppercase() }).collect();
-    if upper.starts_with(|c: char| c.is_ascii_digit()) { format!("_{upper}") } else { upper }
+    let upper: String = name
+        .chars()
+        .map(|c| {
+            if matches!(c, '-' | '.') {
+                '_'
+            } else {
+                c.to_ascii_uppercase()
+            }
+        })
+        .collect();
+    if upper.starts_with(|c: char| c.is_ascii_digit()) {
+        format!("_{upper}")
+    } else {
+        upper
+    }
 }
 
 #[cfg(test)]
@@ -88,7 +132,10 @@ mod tests {
     }
 
     fn text(variables: Vec<(String, String)>) -> String {
-        variables.into_iter().map(|(key, value)| format!("{key}={value}\n")).collect()
+        variables
+            .into_iter()
+            .map(|(key, value)| format!("{key}={value}\n"))
+            .collect()
     }
 
     fn kubernetes() -> Service {
@@ -126,11 +173,24 @@ mod tests {
                 serde_json::json!([{"port": 53, "protocol": "UDP"}, {"name": "web-ui", "port": 80}]),
             ),
             service("shop", "headless", "None", serde_json::json!([{"port": 1}])),
-            service("shop", "kubernetes", "10.96.0.9", serde_json::json!([{"port": 2}])),
-            service("other", "secret", "10.96.0.8", serde_json::json!([{"port": 3}])),
+            service(
+                "shop",
+                "kubernetes",
+                "10.96.0.9",
+                serde_json::json!([{"port": 2}]),
+            ),
+            service(
+                "other",
+                "secret",
+                "10.96.0.8",
+                serde_json::json!([{"port": 3}]),
+            ),
         ];
         let seen = text(
-            variables(&services, "shop", true).into_iter().filter(|(key, _)| !key.starts_with("KUBERNETES")).collect(),
+            variables(&services, "shop", true)
+                .into_iter()
+                .filter(|(key, _)| !key.starts_with("KUBERNETES"))
+                .collect(),
         );
         expect![[r#"
             _2ND_DB_MAIN_SERVICE_HOST=10.96.0.7
@@ -147,8 +207,9 @@ mod tests {
             _2ND_DB_MAIN_PORT_80_TCP_ADDR=10.96.0.7
         "#]]
         .assert_eq(&seen);
-        let kubernetes_host =
-            variables(&services, "shop", true).into_iter().find(|(key, _)| key == "KUBERNETES_SERVICE_HOST");
+        let kubernetes_host = variables(&services, "shop", true)
+            .into_iter()
+            .find(|(key, _)| key == "KUBERNETES_SERVICE_HOST");
         assert_eq!(kubernetes_host.unwrap().1, "10.96.0.1");
     }
 }

@@ -1,9 +1,12 @@
 //! Finds the CSI drivers of this node, calls them, and announces them to the cluster.
 //!
-//! A driver's registrar listens on a socket in `plugins_registry`, and tells the driver's name and its own socket. Some
-//! device plugins register this way too.
+//! A driver's registrar listens on a socket in `plugins_registry`, and tells the driver's name and
+//! its own socket. Some device plugins register this way too.
 
-#![allow(clippy::disallowed_methods, reason = "reads the clock and uses the disk")]
+#![allow(
+    clippy::disallowed_methods,
+    reason = "reads the clock and uses the disk"
+)]
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
@@ -24,7 +27,8 @@ use crate::client::recorder::{Note, Recorder};
 use crate::device::Devices;
 use crate::io::grpc;
 use crate::limits::{
-    API_RETRY_MAX, CSI_ANNOUNCE_INTERVAL, CSI_CALL_TIMEOUT, CSI_POLL_INTERVAL, CSI_REGISTRATION_TIMEOUT,
+    API_RETRY_MAX, CSI_ANNOUNCE_INTERVAL, CSI_CALL_TIMEOUT, CSI_POLL_INTERVAL,
+    CSI_REGISTRATION_TIMEOUT,
 };
 use crate::supervision::{Panic, contain_async};
 
@@ -43,34 +47,61 @@ pub(super) struct Driver {
 
 impl Driver {
     async fn connect(socket: PathBuf, plugin: PluginInfo) -> Result<Self, String> {
-        let is_version_1 =
-            plugin.supported_versions.iter().any(|version| version.trim_start_matches('v').starts_with("1."));
+        let is_version_1 = plugin
+            .supported_versions
+            .iter()
+            .any(|version| version.trim_start_matches('v').starts_with("1."));
         if plugin.kind != "CSIPlugin" || !is_version_1 {
-            return Err(format!("{} {:?} is not supported", plugin.kind, plugin.supported_versions));
+            return Err(format!(
+                "{} {:?} is not supported",
+                plugin.kind, plugin.supported_versions
+            ));
         }
         let node = call(&socket, NODE, "NodeGetInfo", ()).await?;
         let Capabilities { capabilities } = call(&socket, NODE, "NodeGetCapabilities", ()).await?;
-        let features = capabilities.into_iter().filter_map(|each| Some(each.rpc?.value)).collect();
-        Ok(Self { name: plugin.name, socket, node, features })
+        let features = capabilities
+            .into_iter()
+            .filter_map(|each| Some(each.rpc?.value))
+            .collect();
+        Ok(Self {
+            name: plugin.name,
+            socket,
+            node,
+            features,
+        })
     }
 
     pub(super) fn has(&self, feature: Feature) -> bool {
         self.features.contains(&(feature as i32))
     }
 
-    pub(super) async fn call(&self, method: &str, request: impl Message + 'static) -> Result<(), String> {
+    pub(super) async fn call(
+        &self,
+        method: &str,
+        request: impl Message + 'static,
+    ) -> Result<(), String> {
         call(&self.socket, NODE, method, request).await
     }
 
     fn topology(&self) -> impl Iterator<Item = (&String, &String)> {
-        self.node.accessible_topology.iter().flat_map(|topology| &topology.segments)
+        self.node
+            .accessible_topology
+            .iter()
+            .flat_map(|topology| &topology.segments)
     }
 }
 
 impl Csi {
     pub(super) fn driver(&self, name: &str) -> Result<Arc<Driver>, String> {
-        let found = self.drivers.lock().values().find(|driver| driver.name == name).cloned();
-        found.ok_or_else(|| format!("driver name {name} not found in the list of registered CSI drivers"))
+        let found = self
+            .drivers
+            .lock()
+            .values()
+            .find(|driver| driver.name == name)
+            .cloned();
+        found.ok_or_else(|| {
+            format!("driver name {name} not found in the list of registered CSI drivers")
+        })
     }
 
     /// Follows the drivers that come and go. Never returns.
@@ -85,11 +116,19 @@ impl Csi {
         let (mut registered, mut errors) = (BTreeSet::new(), BTreeMap::new());
         loop {
             let present = registrars(&self.kubelet_dir.join("plugins_registry"));
-            let gone = self.drivers.lock().extract_if(.., |registrar, _| !present.contains(registrar)).count();
+            let gone = self
+                .drivers
+                .lock()
+                .extract_if(.., |registrar, _| !present.contains(registrar))
+                .count();
             errors.retain(|registrar, _| present.contains(registrar));
             registered.retain(|registrar| present.contains(registrar));
             let mut is_changed = gone > 0;
-            for registrar in Vec::from_iter(present.iter().filter(|registrar| !registered.contains(*registrar))) {
+            for registrar in Vec::from_iter(
+                present
+                    .iter()
+                    .filter(|registrar| !registered.contains(*registrar)),
+            ) {
                 let registering = self.contained(recorder, self.register(registrar, devices));
                 let result = timeout(CSI_REGISTRATION_TIMEOUT, registering).await;
                 match result.unwrap_or_else(|_| Err("timed out".to_owned())) {
@@ -102,7 +141,11 @@ impl Csi {
                 }
             }
             if is_changed || announce_at.is_some_and(|at| at <= Instant::now()) {
-                announce_at = match self.contained(recorder, self.announce()).await.and(self.report_in_use().await) {
+                announce_at = match self
+                    .contained(recorder, self.announce())
+                    .await
+                    .and(self.report_in_use().await)
+                {
                     Ok(()) => (!present.is_empty()).then(|| Instant::now() + CSI_ANNOUNCE_INTERVAL),
                     Err(error) => {
                         warn_unless_outage!(error, "cannot announce the CSI drivers, retrying");
@@ -114,7 +157,8 @@ impl Csi {
         }
     }
 
-    /// A driver may answer anything. A panic over that is an error like any other, and an Event about the Node.
+    /// A driver may answer anything. A panic over that is an error like any other, and an Event
+    /// about the Node.
     async fn contained(
         &self,
         recorder: &Recorder,
@@ -122,7 +166,12 @@ impl Csi {
     ) -> Result<(), String> {
         contain_async(work).await.unwrap_or_else(|panic| {
             let message = format!("CSI drivers: {panic}");
-            let note = Note { is_warning: true, reason: Panic::REASON, message, field_path: None };
+            let note = Note {
+                is_warning: true,
+                reason: Panic::REASON,
+                message,
+                field_path: None,
+            };
             recorder.record_node(&self.node_name, note);
             Err(panic.to_string())
         })
@@ -131,35 +180,55 @@ impl Csi {
     async fn register(&self, registrar: &Registrar, devices: &Arc<Devices>) -> Result<(), String> {
         let socket = &registrar.0;
         let plugin: PluginInfo = call(socket, REGISTRATION, "GetInfo", ()).await?;
-        let endpoint = if plugin.endpoint.is_empty() { socket.clone() } else { plugin.endpoint.clone().into() };
+        let endpoint = if plugin.endpoint.is_empty() {
+            socket.clone()
+        } else {
+            plugin.endpoint.clone().into()
+        };
         let driver = if plugin.kind == "DevicePlugin" {
-            devices.add_plugin(&plugin.name, endpoint, &plugin.supported_versions).await.map(|()| None)
+            devices
+                .add_plugin(&plugin.name, endpoint, &plugin.supported_versions)
+                .await
+                .map(|()| None)
         } else {
             Driver::connect(endpoint, plugin).await.map(Some)
         };
         let error = driver.as_ref().err().cloned().unwrap_or_default();
-        let status = RegistrationStatus { plugin_registered: driver.is_ok(), error };
+        let status = RegistrationStatus {
+            plugin_registered: driver.is_ok(),
+            error,
+        };
         let notified = call(socket, REGISTRATION, "NotifyRegistrationStatus", status).await;
         if let Some(driver) = driver.and_then(|driver| notified.map(|()| driver))? {
             tracing::info!(driver = driver.name, "registered a CSI driver");
-            self.drivers.lock().insert(registrar.clone(), Arc::new(driver));
+            self.drivers
+                .lock()
+                .insert(registrar.clone(), Arc::new(driver));
         }
         Ok(())
     }
 
     /// Writes the CSINode, after the labels that it refers to.
     async fn announce(&self) -> Result<(), String> {
-        let drivers =
-            BTreeMap::from_iter(self.drivers.lock().values().map(|driver| (driver.name.clone(), driver.clone())));
+        let drivers = BTreeMap::from_iter(
+            self.drivers
+                .lock()
+                .values()
+                .map(|driver| (driver.name.clone(), driver.clone())),
+        );
         let labels = BTreeMap::from_iter(drivers.values().flat_map(|driver| driver.topology()));
         let labels = Patch::Merge(json!({"metadata": {"labels": labels}}));
-        let node = Api::<Node>::all(self.client.clone()).patch(&self.node_name, &PatchParams::default(), &labels).await;
+        let node = Api::<Node>::all(self.client.clone())
+            .patch(&self.node_name, &PatchParams::default(), &labels)
+            .await;
         let owner = json!({"apiVersion": "v1", "kind": "Node", "name": self.node_name, "uid": node.map_err(super::message)?.uid()});
         let entries = Vec::from_iter(drivers.values().map(|driver| {
             let keys = Vec::from_iter(driver.topology().map(|(key, _)| key));
-            let mut entry = json!({"name": driver.name, "nodeID": driver.node.node_id, "topologyKeys": keys});
+            let mut entry =
+                json!({"name": driver.name, "nodeID": driver.node.node_id, "topologyKeys": keys});
             if driver.node.max_volumes_per_node > 0 {
-                entry["allocatable"] = json!({"count": driver.node.max_volumes_per_node.min(i32::MAX.into())});
+                entry["allocatable"] =
+                    json!({"count": driver.node.max_volumes_per_node.min(i32::MAX.into())});
             }
             entry
         }));
@@ -169,12 +238,22 @@ impl Csi {
                 "metadata": {"name": self.node_name, "ownerReferences": [owner]}, "spec": {"drivers": entries},
             }));
             let path = Request::new("/apis/storage.k8s.io/v1/csinodes");
-            let request = path.patch(&self.node_name, &PatchParams::apply("kubelet").force(), &object);
-            async { self.client.request_text(request.map_err(kube::Error::BuildRequest)?).await }
+            let request = path.patch(
+                &self.node_name,
+                &PatchParams::apply("kubelet").force(),
+                &object,
+            );
+            async {
+                self.client
+                    .request_text(request.map_err(kube::Error::BuildRequest)?)
+                    .await
+            }
         };
         let applied = match apply(&entries).await {
             // Entries are immutable, so one that has changed must be removed first.
-            Err(kube::Error::Api(status)) if status.code == 422 => apply(&[]).await.and(apply(&entries).await),
+            Err(kube::Error::Api(status)) if status.code == 422 => {
+                apply(&[]).await.and(apply(&entries).await)
+            }
             other => other,
         };
         applied.map(drop).map_err(super::message)
@@ -184,7 +263,10 @@ impl Csi {
 fn registrars(dir: &Path) -> Vec<Registrar> {
     let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
     let sockets = entries.filter_map(|entry| {
-        let socket = entry.metadata().ok().filter(|found| found.file_type().is_socket())?;
+        let socket = entry
+            .metadata()
+            .ok()
+            .filter(|found| found.file_type().is_socket())?;
         Some((entry.path(), socket.ctime(), socket.ctime_nsec()))
     });
     sockets.collect()

@@ -1,4 +1,5 @@
-//! The gRPC messages of plugin registration and of CSI's node service, reduced to the fields that the agent uses.
+//! The gRPC messages of plugin registration and of CSI's node service, reduced to the fields that
+//! the agent uses.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,5 @@
-//! The CSI volumes that may be mounted, on disk. Unmounting must work after a restart, when the pod is gone from the API.
+//! The CSI volumes that may be mounted, on disk. Unmounting must work after a restart, when the pod
+//! is gone from the API.
 
 #![allow(clippy::disallowed_methods, reason = "uses the disk")]
 
@@ -35,11 +36,20 @@ impl Records {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
             bytes => serde_json::from_slice(&bytes?)?,
         };
-        Ok(Self { path, all: Mutex::new(all), writing: Mutex::default() })
+        Ok(Self {
+            path,
+            all: Mutex::new(all),
+            writing: Mutex::default(),
+        })
     }
 
     pub(super) fn find(&self, matches: impl Fn(&Record) -> bool) -> Vec<Record> {
-        self.all.lock().iter().filter(|record| matches(record)).cloned().collect()
+        self.all
+            .lock()
+            .iter()
+            .filter(|record| matches(record))
+            .cloned()
+            .collect()
     }
 
     /// Adds or removes the record of a mount point. Blocks until the change is durable.

@@ -1,6 +1,8 @@
 //! What a pod asks of a CSI driver.
 
-use k8s_openapi::api::core::v1::{CSIPersistentVolumeSource, CSIVolumeSource, Pod, SecretReference};
+use k8s_openapi::api::core::v1::{
+    CSIPersistentVolumeSource, CSIVolumeSource, Pod, SecretReference,
+};
 use k8s_openapi::api::storage::v1::CSIDriverSpec;
 use kontiki_rules::csi::hash;
 use kube::ResourceExt as _;
@@ -28,24 +30,44 @@ impl CsiVolume {
             fs_type: source.fs_type,
             read_only: source.read_only,
             volume_attributes: source.volume_attributes,
-            node_publish_secret_ref: secret
-                .map(|secret| SecretReference { name: Some(secret.name), namespace: pod.namespace() }),
+            node_publish_secret_ref: secret.map(|secret| SecretReference {
+                name: Some(secret.name),
+                namespace: pod.namespace(),
+            }),
             ..CSIPersistentVolumeSource::default()
         };
-        Self { name: name.to_owned(), source, is_inline: true, ..Self::default() }
+        Self {
+            name: name.to_owned(),
+            source,
+            is_inline: true,
+            ..Self::default()
+        }
     }
 
     /// Any user can write the attributes of an inline volume, so a driver must opt in to them.
     pub(super) fn check_mode(&self, driver: &CSIDriverSpec) -> Result<(), String> {
-        let mode = if self.is_inline { "Ephemeral" } else { "Persistent" };
-        if driver.volume_lifecycle_modes.as_ref().map_or(!self.is_inline, |modes| modes.iter().any(|each| each == mode))
+        let mode = if self.is_inline {
+            "Ephemeral"
+        } else {
+            "Persistent"
+        };
+        if driver
+            .volume_lifecycle_modes
+            .as_ref()
+            .map_or(!self.is_inline, |modes| {
+                modes.iter().any(|each| each == mode)
+            })
         {
             return Ok(());
         }
-        Err(format!("volume mode {mode:?} not supported by driver {}", self.source.driver))
+        Err(format!(
+            "volume mode {mode:?} not supported by driver {}",
+            self.source.driver
+        ))
     }
 
-    /// `counts_writers` if the driver tells one pod from several on a node. It applies `group` itself.
+    /// `counts_writers` if the driver tells one pod from several on a node. It applies `group`
+    /// itself.
     pub(super) fn capability(&self, counts_writers: bool, group: Option<u32>) -> VolumeCapability {
         let mode = match self.access_modes.first().map(String::as_str) {
             Some("ReadWriteMany") => AccessMode::MultiNodeMultiWriter,
@@ -59,7 +81,10 @@ impl CsiVolume {
             mount_flags: self.mount_options.clone(),
             volume_mount_group: group.map(|group| group.to_string()).unwrap_or_default(),
         };
-        VolumeCapability { mount: Some(mount), access_mode: Some(Choice { value: mode as i32 }) }
+        VolumeCapability {
+            mount: Some(mount),
+            access_mode: Some(Choice { value: mode as i32 }),
+        }
     }
 
     /// The volume's attributes, and who uses it if the driver wants to know.
@@ -70,7 +95,13 @@ impl CsiVolume {
                 ("pod.name", pod.name_any()),
                 ("pod.namespace", pod.namespace().unwrap_or_default()),
                 ("pod.uid", pod.uid().unwrap_or_default()),
-                ("serviceAccount.name", spec_of(pod).service_account_name.clone().unwrap_or_default()),
+                (
+                    "serviceAccount.name",
+                    spec_of(pod)
+                        .service_account_name
+                        .clone()
+                        .unwrap_or_default(),
+                ),
                 ("ephemeral", self.is_inline.to_string()),
             ];
             context.extend(about.map(|(key, value)| (format!("csi.storage.k8s.io/{key}"), value)));
@@ -80,12 +111,23 @@ impl CsiVolume {
 
     /// Whether the files are to be given to the pod's `fsGroup`.
     pub(super) fn follows_fs_group(&self, driver: &CSIDriverSpec) -> bool {
-        let is_exclusive = self.is_inline || self.access_modes.iter().any(|mode| mode.starts_with("ReadWriteOnce"));
+        let is_exclusive = self.is_inline
+            || self
+                .access_modes
+                .iter()
+                .any(|mode| mode.starts_with("ReadWriteOnce"));
         match driver.fs_group_policy.as_deref() {
             _ if self.source.read_only == Some(true) => false,
             Some("None") => false,
             Some("File") => true,
-            _ => is_exclusive && self.source.fs_type.as_ref().is_some_and(|kind| !kind.is_empty()),
+            _ => {
+                is_exclusive
+                    && self
+                        .source
+                        .fs_type
+                        .as_ref()
+                        .is_some_and(|kind| !kind.is_empty())
+            }
         }
     }
 }

@@ -1,12 +1,14 @@
 //! Updates volumes from ConfigMaps, Secrets and tokens atomically.
 //!
-//! The files are in a directory `..v<number>`, to which the symlink `..data` points. The names that containers use are
-//! symlinks through `..data`. An update writes a new directory and renames a new `..data` over the old one. This is the
-//! kubelet's layout, on which programs rely that watch `..data`.
+//! The files are in a directory `..v<number>`, to which the symlink `..data` points. The names that
+//! containers use are symlinks through `..data`. An update writes a new directory and renames a new
+//! `..data` over the old one. This is the kubelet's layout, on which programs rely that watch
+//! `..data`.
 //!
-//! These volumes are mounted read-only. If a container could write to one nevertheless, planted symlinks must not make
-//! the agent write to or delete files of the node (CVE-2017-1002102). So every access is by descriptor, and unexpected
-//! entries are removed. Only the mount points of other volumes stay.
+//! These volumes are mounted read-only. If a container could write to one nevertheless, planted
+//! symlinks must not make the agent write to or delete files of the node (CVE-2017-1002102). So
+//! every access is by descriptor, and unexpected entries are removed. Only the mount points of
+//! other volumes stay.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{OsStr, OsString};
@@ -37,7 +39,10 @@ pub(crate) fn write_around(
 ) -> io::Result<bool> {
     let volume = open_volume(path)?;
     volume.set_mode(DIRECTORY_MODE)?;
-    let current = volume.read_link(OsStr::new(DATA)).ok().filter(|name| version_number(name).is_some());
+    let current = volume
+        .read_link(OsStr::new(DATA))
+        .ok()
+        .filter(|name| version_number(name).is_some());
     if let Some(current) = current.filter(|current| holds(&volume, current, contents, points)) {
         update_entries(&volume, contents, &current, points)?;
         return Ok(false);
@@ -62,7 +67,12 @@ fn version_number(name: &OsStr) -> Option<u32> {
 
 /// The name of the next version.
 fn next_version(volume: &Directory) -> io::Result<OsString> {
-    let newest = volume.names()?.iter().filter_map(|name| version_number(name)).max().unwrap_or(0);
+    let newest = volume
+        .names()?
+        .iter()
+        .filter_map(|name| version_number(name))
+        .max()
+        .unwrap_or(0);
     Ok(format!("{VERSION_PREFIX}{}", u64::from(newest) + 1).into())
 }
 
@@ -78,16 +88,29 @@ fn write_version(version: &Directory, contents: &Contents, group: Option<u32>) -
     Ok(())
 }
 
-/// Removes everything but the current version, `..data`, mount points and the symlinks for `contents`. Creates missing
-/// symlinks.
+/// Removes everything but the current version, `..data`, mount points and the symlinks for
+/// `contents`. Creates missing symlinks.
 ///
-/// A directory that holds a mount point must outlast the version. So it is a real one, with a symlink for each name.
-fn update_entries(volume: &Directory, contents: &Contents, version: &OsStr, points: &MountPoints) -> io::Result<()> {
-    let parents = BTreeSet::from_iter(points.in_volume.iter().flat_map(|point| point.ancestors().skip(1)));
+/// A directory that holds a mount point must outlast the version. So it is a real one, with a
+/// symlink for each name.
+fn update_entries(
+    volume: &Directory,
+    contents: &Contents,
+    version: &OsStr,
+    points: &MountPoints,
+) -> io::Result<()> {
+    let parents = BTreeSet::from_iter(
+        points
+            .in_volume
+            .iter()
+            .flat_map(|point| point.ancestors().skip(1)),
+    );
     let mut pending = vec![PathBuf::new()];
     while let Some(at) = pending.pop() {
         let directory = volume.make(&at, DIRECTORY_MODE)?;
-        let below = contents.keys().filter_map(|path| Path::new(path).strip_prefix(&at).ok()?.iter().next());
+        let below = contents
+            .keys()
+            .filter_map(|path| Path::new(path).strip_prefix(&at).ok()?.iter().next());
         let mut missing = BTreeSet::from_iter(below);
         let data = PathBuf::from_iter(at.iter().map(|_| "..")).join(DATA);
         for name in directory.names()? {
@@ -95,7 +118,9 @@ fn update_entries(volume: &Directory, contents: &Contents, version: &OsStr, poin
             let is_parent = parents.contains(path.as_path());
             let is_kept = match directory.read_link(&name) {
                 _ if path == Path::new(DATA) || path == Path::new(version) => true,
-                Ok(link) => missing.contains(name.as_os_str()) && !is_parent && link == data.join(&path),
+                Ok(link) => {
+                    missing.contains(name.as_os_str()) && !is_parent && link == data.join(&path)
+                }
                 Err(_) => leads_to(&points.in_volume, &path) || leads_to(&points.in_version, &path),
             };
             if !is_kept {
@@ -125,7 +150,9 @@ fn update_entries(volume: &Directory, contents: &Contents, version: &OsStr, poin
 
 /// Whether a version consists of exactly these files, apart from mount points.
 fn holds(volume: &Directory, version: &OsStr, contents: &Contents, points: &MountPoints) -> bool {
-    let Ok(version) = volume.enter(version) else { return false };
+    let Ok(version) = volume.enter(version) else {
+        return false;
+    };
     let mut listings = BTreeMap::from([(Path::new(""), BTreeSet::new())]);
     for path in contents.keys().flat_map(|path| Path::new(path).ancestors()) {
         if let (Some(parent), Some(name)) = (path.parent(), path.file_name()) {
@@ -133,11 +160,18 @@ fn holds(volume: &Directory, version: &OsStr, contents: &Contents, points: &Moun
         }
     }
     let has_names = |(path, names): (&Path, BTreeSet<OsString>)| {
-        let is_expected = |name: &OsString| names.contains(name) || leads_to(&points.in_version, &path.join(name));
+        let is_expected = |name: &OsString| {
+            names.contains(name) || leads_to(&points.in_version, &path.join(name))
+        };
         // `has_bytes` notices missing ones.
-        version.enter(path).and_then(|directory| directory.names()).is_ok_and(|found| found.iter().all(is_expected))
+        version
+            .enter(path)
+            .and_then(|directory| directory.names())
+            .is_ok_and(|found| found.iter().all(is_expected))
     };
-    let has_bytes = |(path, file): (&String, &FileContent)| is_same(&version, path, &file.bytes).unwrap_or(false);
+    let has_bytes = |(path, file): (&String, &FileContent)| {
+        is_same(&version, path, &file.bytes).unwrap_or(false)
+    };
     listings.into_iter().all(has_names) && contents.iter().all(has_bytes)
 }
 

@@ -18,21 +18,33 @@ pub enum HostPathError {
     Io { path: String, source: io::Error },
 }
 
-/// Checks that `path` has the type `type_`, creating it for the `…OrCreate` types. The empty type checks nothing.
+/// Checks that `path` has the type `type_`, creating it for the `…OrCreate` types. The empty type
+/// checks nothing.
 pub fn prepare(path: &Path, type_: &str) -> Result<(), HostPathError> {
     let text = || path.display().to_string();
     if !path.is_absolute() || path.components().any(|part| part == Component::ParentDir) {
         return Err(HostPathError::Path(text()));
     }
     let made = match type_ {
-        "DirectoryOrCreate" => std::fs::DirBuilder::new().recursive(true).mode(0o755).create(path),
+        "DirectoryOrCreate" => std::fs::DirBuilder::new()
+            .recursive(true)
+            .mode(0o755)
+            .create(path),
         // `create_new`, because an existing path may be a FIFO, on which opening would block.
-        "FileOrCreate" => std::fs::OpenOptions::new().create_new(true).append(true).mode(0o644).open(path).map(drop),
+        "FileOrCreate" => std::fs::OpenOptions::new()
+            .create_new(true)
+            .append(true)
+            .mode(0o644)
+            .open(path)
+            .map(drop),
         _ => Ok(()),
     };
     match made {
         Err(source) if source.kind() != io::ErrorKind::AlreadyExists => {
-            return Err(HostPathError::Io { path: text(), source });
+            return Err(HostPathError::Io {
+                path: text(),
+                source,
+            });
         }
         _ => {}
     }
@@ -47,12 +59,23 @@ pub fn prepare(path: &Path, type_: &str) -> Result<(), HostPathError> {
         "BlockDevice" => (is(&|file| file.is_block_device()), "block device"),
         other => return Err(HostPathError::Unknown(other.to_owned())),
     };
-    if is_fine { Ok(()) } else { Err(HostPathError::Type { path: text(), wanted }) }
+    if is_fine {
+        Ok(())
+    } else {
+        Err(HostPathError::Type {
+            path: text(),
+            wanted,
+        })
+    }
 }
 
 /// Creates a directory where a `hostPath` without a type has nothing, as containerd does.
 pub(crate) fn make_missing(path: &Path) -> Result<(), HostPathError> {
-    if path.exists() { Ok(()) } else { prepare(path, "DirectoryOrCreate") }
+    if path.exists() {
+        Ok(())
+    } else {
+        prepare(path, "DirectoryOrCreate")
+    }
 }
 
 #[cfg(test)]
@@ -65,17 +88,29 @@ mod tests {
         let path = dir.path().join("a/b");
         assert_eq!(
             prepare(&path, "Directory").unwrap_err().to_string(),
-            format!("hostPath type check failed: {} is not a directory", path.display())
+            format!(
+                "hostPath type check failed: {} is not a directory",
+                path.display()
+            )
         );
         prepare(&path, "DirectoryOrCreate").unwrap();
         prepare(&path, "DirectoryOrCreate").unwrap();
         prepare(&path, "Directory").unwrap();
-        assert!(matches!(prepare(&path, "File"), Err(HostPathError::Type { .. })));
-        assert!(matches!(prepare(&path, "FileOrCreate"), Err(HostPathError::Type { .. })));
+        assert!(matches!(
+            prepare(&path, "File"),
+            Err(HostPathError::Type { .. })
+        ));
+        assert!(matches!(
+            prepare(&path, "FileOrCreate"),
+            Err(HostPathError::Type { .. })
+        ));
         prepare(&path.join("f"), "FileOrCreate").unwrap();
         prepare(&path.join("f"), "FileOrCreate").unwrap();
         prepare(&path.join("f"), "File").unwrap();
-        assert!(matches!(prepare(&path.join("f"), "DirectoryOrCreate"), Err(HostPathError::Type { .. })));
+        assert!(matches!(
+            prepare(&path.join("f"), "DirectoryOrCreate"),
+            Err(HostPathError::Type { .. })
+        ));
         prepare(Path::new("/dev/null"), "CharDevice").unwrap();
         prepare(&path.join("none"), "").unwrap();
     }
@@ -93,10 +128,24 @@ mod tests {
     fn planted_fifos_and_symlinks_neither_block_nor_create_files() {
         let dir = tempfile::tempdir().unwrap();
         let (fifo, link) = (dir.path().join("fifo"), dir.path().join("link"));
-        rustix::fs::mknodat(rustix::fs::CWD, &fifo, rustix::fs::FileType::Fifo, rustix::fs::Mode::RWXU, 0).unwrap();
+        rustix::fs::mknodat(
+            rustix::fs::CWD,
+            &fifo,
+            rustix::fs::FileType::Fifo,
+            rustix::fs::Mode::RWXU,
+            0,
+        )
+        .unwrap();
         std::os::unix::fs::symlink(dir.path().join("elsewhere"), &link).unwrap();
         for path in [fifo, link] {
-            assert!(matches!(prepare(&path, "FileOrCreate"), Err(HostPathError::Type { .. })), "{}", path.display());
+            assert!(
+                matches!(
+                    prepare(&path, "FileOrCreate"),
+                    Err(HostPathError::Type { .. })
+                ),
+                "{}",
+                path.display()
+            );
         }
         assert!(!dir.path().join("elsewhere").exists());
     }

@@ -9,26 +9,32 @@ use std::path::{Path, PathBuf};
 
 use crate::io::directory::{Directory, SHARED_DIRECTORY};
 
-/// Checks that a volume is a directory. A new one in `own`, the agent's directory for them, is created, writable by all
-/// users.
+/// Checks that a volume is a directory. A new one in `own`, the agent's directory for them, is
+/// created, writable by all users.
 pub fn make(path: &Path, own: &Path, is_new: bool) -> io::Result<()> {
     match (path.parent(), path.file_name()) {
         (Some(parent), Some(name)) if is_new && parent == own => {
             Directory::open(parent)?.make(name, 0o777)?;
             // Nobody creates it again after a power loss.
-            path.ancestors().take(3).try_for_each(|directory| std::fs::File::open(directory)?.sync_all())
+            path.ancestors()
+                .take(3)
+                .try_for_each(|directory| std::fs::File::open(directory)?.sync_all())
         }
         _ => Directory::open(path).map(drop),
     }
 }
 
-/// Lets a group use everything in the volume at `root`. With `if_needed`, only if the root does not belong to it.
+/// Lets a group use everything in the volume at `root`. With `if_needed`, only if the root does not
+/// belong to it.
 pub fn share(root: &Path, group: u32, if_needed: bool) -> io::Result<()> {
     let (Some(parent), Some(name)) = (root.parent(), root.file_name()) else {
         return Err(io::ErrorKind::InvalidInput.into());
     };
     let metadata = std::fs::metadata(root)?;
-    if if_needed && metadata.gid() == group && metadata.mode() & SHARED_DIRECTORY == SHARED_DIRECTORY {
+    if if_needed
+        && metadata.gid() == group
+        && metadata.mode() & SHARED_DIRECTORY == SHARED_DIRECTORY
+    {
         return Ok(());
     }
     let volume = Directory::open(root)?;
@@ -65,7 +71,10 @@ pub fn link(path: &Path, target: &Path) -> io::Result<()> {
     let (Some(parent), Some(name)) = (path.parent(), path.file_name()) else {
         return Err(io::ErrorKind::InvalidInput.into());
     };
-    DirBuilder::new().recursive(true).mode(0o700).create(parent)?;
+    DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(parent)?;
     let parent = Directory::open(parent)?;
     let mut new = name.to_owned();
     new.push(".new");
@@ -84,9 +93,15 @@ mod tests {
     fn sharing_a_volume_reaches_every_file_in_it_and_nothing_else() {
         let dir = tempfile::tempdir().unwrap();
         let (root, outside) = (dir.path().join("volume"), dir.path().join("outside"));
-        assert!(make(&root, dir.path(), false).is_err(), "only new volumes are created");
+        assert!(
+            make(&root, dir.path(), false).is_err(),
+            "only new volumes are created"
+        );
         make(&root, dir.path(), true).unwrap();
-        assert!(make(&root.join("absent"), dir.path(), true).is_err(), "only the agent's own volumes are created");
+        assert!(
+            make(&root.join("absent"), dir.path(), true).is_err(),
+            "only the agent's own volumes are created"
+        );
         std::fs::create_dir_all(root.join("a/b")).unwrap();
         for path in [&outside, &root.join("a/b/file")] {
             std::fs::write(path, "").unwrap();
@@ -108,7 +123,11 @@ mod tests {
         std::fs::write(root.join("new"), "").unwrap();
         std::fs::set_permissions(root.join("new"), std::fs::Permissions::from_mode(0o600)).unwrap();
         share(&root, 1234, true).unwrap();
-        assert_eq!(state(&root.join("new")).1, 0o600, "the root shows that nothing is needed");
+        assert_eq!(
+            state(&root.join("new")).1,
+            0o600,
+            "the root shows that nothing is needed"
+        );
         share(&root, 1234, false).unwrap();
         assert_eq!(state(&root.join("new")).1, 0o660);
     }

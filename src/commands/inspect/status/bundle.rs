@@ -1,7 +1,7 @@
 //! `kontiki status --bundle`: what a bug report needs from this machine, in one archive.
 //!
-//! It reads no key and no object's contents. Logs and the configuration may quote credentials, so everything passes
-//! [`redacted`]. A part that cannot be collected holds the reason instead.
+//! It reads no key and no object's contents. Logs and the configuration may quote credentials, so
+//! everything passes [`redacted`]. A part that cannot be collected holds the reason instead.
 
 use std::fs::{self, File};
 use std::io::{self, Read as _, Seek as _, SeekFrom};
@@ -33,8 +33,14 @@ const PODS_MAX: u32 = 2000;
 
 /// Files of the archive, and the commands that print them.
 const COMMANDS: [(&str, &str); 7] = [
-    ("journal.log", "journalctl --no-pager --output=short-iso --lines=50000 --unit=kontiki*"),
-    ("kernel.log", "journalctl --no-pager --output=short-iso --lines=2000 --dmesg"),
+    (
+        "journal.log",
+        "journalctl --no-pager --output=short-iso --lines=50000 --unit=kontiki*",
+    ),
+    (
+        "kernel.log",
+        "journalctl --no-pager --output=short-iso --lines=2000 --dmesg",
+    ),
     ("kernel.txt", "uname --all"),
     ("os-release.txt", "cat /etc/os-release"),
     ("disks.txt", "df --local --human-readable --print-type"),
@@ -53,25 +59,46 @@ static CREDENTIALS: LazyLock<Vec<Regex>> = LazyLock::new(|| {
         r"(://)[^/@ \n]+(@)",
         r#"((?i:token|password|passphrase|secret)"?[:=] *"?)[^ \n"]+"#,
     ];
-    patterns.map(|pattern| Regex::new(pattern).expect("the patterns are valid")).into()
+    patterns
+        .map(|pattern| Regex::new(pattern).expect("the patterns are valid"))
+        .into()
 });
 
-pub async fn write(file: &Path, server: &local::Server, report: Result<&Report, &anyhow::Error>) -> Result<()> {
+pub async fn write(
+    file: &Path,
+    server: &local::Server,
+    report: Result<&Report, &anyhow::Error>,
+) -> Result<()> {
     let report = || report.map_err(|error| anyhow::anyhow!("{error:#}"));
     let mut parts: Vec<(String, Result<String>)> = Vec::new();
     let mut add = |name: &str, text| parts.push((name.to_owned(), text));
 
-    add("version.txt", Ok(format!("kontiki {}\n", env!("CARGO_PKG_VERSION"))));
-    add("status.txt", report().map(|report| text::report(report, Timestamp::now())));
-    add("status.json", report().and_then(|report| Ok(serde_json::to_string_pretty(report)?)));
-    add("config.yaml", fs::read_to_string(config_file::DEFAULT_FILE).context(config_file::DEFAULT_FILE));
+    add(
+        "version.txt",
+        Ok(format!("kontiki {}\n", env!("CARGO_PKG_VERSION"))),
+    );
+    add(
+        "status.txt",
+        report().map(|report| text::report(report, Timestamp::now())),
+    );
+    add(
+        "status.json",
+        report().and_then(|report| Ok(serde_json::to_string_pretty(report)?)),
+    );
+    add(
+        "config.yaml",
+        fs::read_to_string(config_file::DEFAULT_FILE).context(config_file::DEFAULT_FILE),
+    );
     add("pods.txt", in_time(pods(server)).await);
     for (name, line) in COMMANDS {
         add(name, in_time(output(line)).await);
     }
 
     let agent_dir = local::agent_beside(&server.data_dir);
-    for (role, dir) in [("server", Some(&server.data_dir)), ("node-agent", agent_dir.as_ref())] {
+    for (role, dir) in [
+        ("server", Some(&server.data_dir)),
+        ("node-agent", agent_dir.as_ref()),
+    ] {
         let Some(dir) = dir else { continue };
         add(&format!("{role}.txt"), describe(dir));
         add(&format!("{role}.log"), redirected_log(dir));
@@ -81,7 +108,12 @@ pub async fn write(file: &Path, server: &local::Server, report: Result<&Report, 
 }
 
 fn pack(file: &Path, parts: Vec<(String, Result<String>)>) -> io::Result<()> {
-    let file = File::options().write(true).create(true).truncate(true).mode(0o600).open(file)?;
+    let file = File::options()
+        .write(true)
+        .create(true)
+        .truncate(true)
+        .mode(0o600)
+        .open(file)?;
     let mut archive = tar::Builder::new(GzEncoder::new(file, Compression::default()));
 
     for (name, text) in parts {
@@ -96,28 +128,51 @@ fn pack(file: &Path, parts: Vec<(String, Result<String>)>) -> io::Result<()> {
 }
 
 fn redacted(text: String) -> String {
-    CREDENTIALS.iter().fold(text, |text, pattern| pattern.replace_all(&text, "${1}REDACTED${2}").into_owned())
+    CREDENTIALS.iter().fold(text, |text, pattern| {
+        pattern.replace_all(&text, "${1}REDACTED${2}").into_owned()
+    })
 }
 
 async fn in_time(part: impl Future<Output = Result<String>>) -> Result<String> {
-    timeout(PART_TIMEOUT, part).await.context("no answer in time")?
+    timeout(PART_TIMEOUT, part)
+        .await
+        .context("no answer in time")?
 }
 
 async fn output(line: &str) -> Result<String> {
     let mut words = line.split(' ');
     let mut command = tokio::process::Command::new(words.next().unwrap_or_default());
-    let output = command.args(words).stdin(Stdio::null()).kill_on_drop(true).output().await.context(line.to_owned())?;
+    let output = command
+        .args(words)
+        .stdin(Stdio::null())
+        .kill_on_drop(true)
+        .output()
+        .await
+        .context(line.to_owned())?;
     Ok(String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
 }
 
 /// Only names and states: a pod's arguments and variables may be secret.
 async fn pods(server: &local::Server) -> Result<String> {
-    let pods = Api::<Pod>::all(server.api().await?).list(&ListParams::default().limit(PODS_MAX)).await?;
+    let pods = Api::<Pod>::all(server.api().await?)
+        .list(&ListParams::default().limit(PODS_MAX))
+        .await?;
 
     let line = |pod: Pod| {
-        let (namespace, name) = (pod.metadata.namespace.unwrap_or_default(), pod.metadata.name.unwrap_or_default());
-        let (node, status) = (pod.spec.and_then(|spec| spec.node_name), pod.status.unwrap_or_default());
-        let restarts: i64 = status.container_statuses.iter().flatten().map(|it| i64::from(it.restart_count)).sum();
+        let (namespace, name) = (
+            pod.metadata.namespace.unwrap_or_default(),
+            pod.metadata.name.unwrap_or_default(),
+        );
+        let (node, status) = (
+            pod.spec.and_then(|spec| spec.node_name),
+            pod.status.unwrap_or_default(),
+        );
+        let restarts: i64 = status
+            .container_statuses
+            .iter()
+            .flatten()
+            .map(|it| i64::from(it.restart_count))
+            .sum();
         let (node, phase) = (node.unwrap_or_default(), status.phase.unwrap_or_default());
         format!("{namespace}/{name} node={node} phase={phase} restarts={restarts}\n")
     };
@@ -127,9 +182,14 @@ async fn pods(server: &local::Server) -> Result<String> {
 /// The identity that a data directory records, and the names and sizes of its files.
 fn describe(dir: &Path) -> Result<String> {
     let mut files = Vec::new();
-    for folder in ["", "member", "member/log", "pki", "backups", "volumes"].map(|name| dir.join(name)) {
+    for folder in
+        ["", "member", "member/log", "pki", "backups", "volumes"].map(|name| dir.join(name))
+    {
         for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
-            files.push((entry.path(), entry.metadata().map_or(0, |about| about.len())));
+            files.push((
+                entry.path(),
+                entry.metadata().map_or(0, |about| about.len()),
+            ));
         }
     }
     files.sort();
@@ -138,8 +198,13 @@ fn describe(dir: &Path) -> Result<String> {
         Ok(identity) => identity.map_or("none".to_owned(), |identity| identity.to_string()),
         Err(error) => error.to_string(),
     };
-    let format = fs::read_to_string(dir.join("format")).with_context(|| format!("no data in {}", dir.display()))?;
-    let lines = String::from_iter(files.iter().map(|(path, size)| format!("{size:12} {path:?}\n")));
+    let format = fs::read_to_string(dir.join("format"))
+        .with_context(|| format!("no data in {}", dir.display()))?;
+    let lines = String::from_iter(
+        files
+            .iter()
+            .map(|(path, size)| format!("{size:12} {path:?}\n")),
+    );
     Ok(format!("cluster {identity}\nformat {format}{lines}"))
 }
 
@@ -149,7 +214,10 @@ fn redirected_log(dir: &Path) -> Result<String> {
     let log = format!("/proc/{}/fd/2", pid.as_raw_pid());
     let about = fs::metadata(&log)?;
     // Reading a pipe or a terminal would take lines away, or block.
-    ensure!(about.is_file(), "it does not log to a file: see journal.log");
+    ensure!(
+        about.is_file(),
+        "it does not log to a file: see journal.log"
+    );
 
     let (mut file, mut tail) = (File::open(log)?, Vec::new());
     file.seek(SeekFrom::Start(about.len().saturating_sub(LOG_BYTES_MAX)))?;
@@ -163,14 +231,29 @@ mod tests {
 
     #[test]
     fn credentials_are_redacted_and_the_rest_stays() {
-        let join = format!("kontiki up --token K1{:064}.abcdef.0123456789abcdef --name a", 0);
+        let join = format!(
+            "kontiki up --token K1{:064}.abcdef.0123456789abcdef --name a",
+            0
+        );
         for (text, expected) in [
             (join.as_str(), "kontiki up --token REDACTED --name a"),
             ("Bearer eyJhbGci.eyJzdWIi.c2ln ok", "Bearer REDACTED ok"),
-            ("a\n-----BEGIN EC PRIVATE KEY-----\nMHc\n-----END EC PRIVATE KEY-----\nb", "a\nREDACTED\nb"),
-            ("proxy https://ann:horse@proxy:3128/a", "proxy https://REDACTED@proxy:3128/a"),
-            ("password: horse\ntoken-file: /etc/token\n", "password: REDACTED\ntoken-file: /etc/token\n"),
-            (r#"{"Secret":"horse","a":1}"#, r#"{"Secret":"REDACTED","a":1}"#),
+            (
+                "a\n-----BEGIN EC PRIVATE KEY-----\nMHc\n-----END EC PRIVATE KEY-----\nb",
+                "a\nREDACTED\nb",
+            ),
+            (
+                "proxy https://ann:horse@proxy:3128/a",
+                "proxy https://REDACTED@proxy:3128/a",
+            ),
+            (
+                "password: horse\ntoken-file: /etc/token\n",
+                "password: REDACTED\ntoken-file: /etc/token\n",
+            ),
+            (
+                r#"{"Secret":"horse","a":1}"#,
+                r#"{"Secret":"REDACTED","a":1}"#,
+            ),
         ] {
             assert_eq!(redacted(text.to_owned()), expected);
         }

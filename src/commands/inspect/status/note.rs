@@ -1,4 +1,5 @@
-//! What a server adds to the overview of its member: release, backups, certificates, and unfinished work.
+//! What a server adds to the overview of its member: release, backups, certificates, and unfinished
+//! work.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -56,11 +57,13 @@ pub struct Findings {
 impl Findings {
     /// Never returns.
     pub async fn follow(&self, control: &Running) {
-        // The control plane has just recorded the identity of the cluster, which the note should have at once.
+        // The control plane has just recorded the identity of the cluster, which the note should
+        // have at once.
         self.undecryptable.send_replace(control.undecryptable());
         loop {
             let now = control.undecryptable();
-            self.undecryptable.send_if_modified(|before| std::mem::replace(before, now) != *before);
+            self.undecryptable
+                .send_if_modified(|before| std::mem::replace(before, now) != *before);
             tokio::time::sleep(INTERVAL).await;
         }
     }
@@ -74,23 +77,41 @@ pub struct Expiry {
 
 /// Keeps the member's note up to date. Never returns.
 pub async fn keep(member: Member, storage: Storage, data_dir: PathBuf, findings: Findings) {
-    let (mut manifests, mut undecryptable) = (findings.manifest_errors.subscribe(), findings.undecryptable.subscribe());
+    let (mut manifests, mut undecryptable) = (
+        findings.manifest_errors.subscribe(),
+        findings.undecryptable.subscribe(),
+    );
     let (started_unix_s, mut rotation) = (Timestamp::now().as_second(), None);
     loop {
         let dir = data_dir.clone();
-        let on_disk = tokio::task::spawn_blocking(move || of_directory(&dir)).await.unwrap_or_default();
+        let on_disk = tokio::task::spawn_blocking(move || of_directory(&dir))
+            .await
+            .unwrap_or_default();
         let manifest_errors = manifests.borrow_and_update().clone();
         let release = env!("CARGO_PKG_VERSION").to_owned();
         let encryption = Some(findings.encryption.clone());
-        let note = Note { release, started_unix_s, rotation, manifest_errors, encryption, ..on_disk };
-        let note = Note { undecryptable: undecryptable.borrow_and_update().clone(), ..note };
+        let note = Note {
+            release,
+            started_unix_s,
+            rotation,
+            manifest_errors,
+            encryption,
+            ..on_disk
+        };
+        let note = Note {
+            undecryptable: undecryptable.borrow_and_update().clone(),
+            ..note
+        };
         member.set_note(serde_json::to_value(note).unwrap_or_default());
         tokio::select! {
             () = tokio::time::sleep(INTERVAL) => {}
             Ok(()) = manifests.changed() => {}
             Ok(()) = undecryptable.changed() => {}
         }
-        rotation = tokio::time::timeout(STORE_TIMEOUT, rotation::in_progress(&storage)).await.ok().flatten();
+        rotation = tokio::time::timeout(STORE_TIMEOUT, rotation::in_progress(&storage))
+            .await
+            .ok()
+            .flatten();
     }
 }
 
@@ -98,7 +119,10 @@ fn of_directory(data_dir: &Path) -> Note {
     let first = |files: &[&str]| {
         let expiry = |file: &&str| {
             let time = pki::expiry(&std::fs::read_to_string(data_dir.join(file)).ok()?).ok()?;
-            Some(Expiry { unix_s: Timestamp::try_from(time).ok()?.as_second(), file: (*file).to_owned() })
+            Some(Expiry {
+                unix_s: Timestamp::try_from(time).ok()?.as_second(),
+                file: (*file).to_owned(),
+            })
         };
         files.iter().filter_map(expiry).min()
     };
@@ -106,7 +130,10 @@ fn of_directory(data_dir: &Path) -> Note {
         backup: kontiki_backup::summary(data_dir),
         certificate: first(&["pki/store-member.pem", "pki/store-client.pem"]),
         authority: first(&["pki/ca.crt", "pki/store-ca.crt"]),
-        cluster: ClusterIdentity::read(data_dir).ok().flatten().map(|identity| identity.to_string()),
+        cluster: ClusterIdentity::read(data_dir)
+            .ok()
+            .flatten()
+            .map(|identity| identity.to_string()),
         disk_free_bytes: ballast::free_bytes(data_dir),
         ..Note::default()
     }

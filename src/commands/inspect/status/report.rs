@@ -1,4 +1,5 @@
-//! Judges a survey: who leads, how many failures the cluster survives, and what needs an operator. Pure.
+//! Judges a survey: who leads, how many failures the cluster survives, and what needs an operator.
+//! Pure.
 
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::jiff::Timestamp;
@@ -9,12 +10,12 @@ use serde::Serialize;
 use super::note::{Expiry, Note};
 use super::survey::{Answer, Asked, newest};
 
-/// Entries that a member may be behind. Under load, answers that are milliseconds apart differ by hundreds.
+/// Entries that a member may be behind. Under load, answers that are milliseconds apart differ by
+/// hundreds.
 const LAG_MAX: u64 = 10_000;
 /// More than a released ballast frees.
 const DISK_WARNING_BYTES: u64 = 128 << 20;
-const JOIN_AGAIN: &str =
-    "run `kontiki reset --server` here, and start with the command of `kontiki token create --role server`";
+const JOIN_AGAIN: &str = "run `kontiki reset --server` here, and start with the command of `kontiki token create --role server`";
 /// Servers renew their certificates months before.
 const CERTIFICATE_WARNING_S: i64 = 30 * DAY_S;
 const AUTHORITY_WARNING_S: i64 = 365 * DAY_S;
@@ -24,8 +25,11 @@ const DAY_S: i64 = 24 * 3600;
 /// Further ones are only counted.
 const NAMES_MAX: usize = 5;
 /// Conditions of a Node, and what it is short of.
-const PRESSURES: [(&str, &str); 3] =
-    [("DiskPressure", "disk space"), ("MemoryPressure", "memory"), ("PIDPressure", "process IDs")];
+const PRESSURES: [(&str, &str); 3] = [
+    ("DiskPressure", "disk space"),
+    ("MemoryPressure", "memory"),
+    ("PIDPressure", "process IDs"),
+];
 /// Shown for a member that has no overview.
 const OLDER: &str = "older";
 
@@ -104,29 +108,45 @@ pub struct Problem {
 }
 
 fn warning(message: impl Into<String>, remedy: impl Into<String>) -> Problem {
-    Problem { severity: Severity::Warning, message: message.into(), remedy: remedy.into() }
+    Problem {
+        severity: Severity::Warning,
+        message: message.into(),
+        remedy: remedy.into(),
+    }
 }
 
 fn critical(message: impl Into<String>, remedy: impl Into<String>) -> Problem {
-    Problem { severity: Severity::Critical, ..warning(message, remedy) }
+    Problem {
+        severity: Severity::Critical,
+        ..warning(message, remedy)
+    }
 }
 
 impl Member {
     pub fn all(asked: &[Asked]) -> Vec<Self> {
-        let committed = asked.iter().filter_map(Asked::overview).map(|overview| overview.committed.0).max();
+        let committed = asked
+            .iter()
+            .filter_map(Asked::overview)
+            .map(|overview| overview.committed.0)
+            .max();
         let row = |one: &Asked| {
             let (listed, overview) = (&one.member, one.overview());
-            let is_voter = newest(asked).map_or(!listed.name.is_empty(), |newest| newest.voters.contains(&listed.id));
+            let is_voter = newest(asked).map_or(!listed.name.is_empty(), |newest| {
+                newest.voters.contains(&listed.id)
+            });
             let state = match overview {
                 _ if listed.name.is_empty() => "unstarted",
                 _ if !one.is_up() => "down",
                 _ if !is_voter => "learner",
-                _ if newest(asked).is_some_and(|newest| newest.leader == Some(listed.id)) => "leader",
+                _ if newest(asked).is_some_and(|newest| newest.leader == Some(listed.id)) => {
+                    "leader"
+                }
                 Some(_) => "follower",
                 None if newest(asked).is_some() => "follower",
                 None => "up",
             };
-            let release = overview.map_or_else(|| OLDER.to_owned(), |overview| Note::of(overview).release);
+            let release =
+                overview.map_or_else(|| OLDER.to_owned(), |overview| Note::of(overview).release);
             Self {
                 name: listed.name.clone(),
                 id: listed.id.to_string(),
@@ -134,7 +154,9 @@ impl Member {
                 state,
                 is_voter,
                 is_up: one.is_up(),
-                lag: overview.zip(committed).map(|(overview, committed)| committed.saturating_sub(overview.applied.0)),
+                lag: overview
+                    .zip(committed)
+                    .map(|(overview, committed)| committed.saturating_sub(overview.applied.0)),
                 term: overview.and_then(|overview| overview.term),
                 release: Some(release).filter(|release| one.is_up() && !release.is_empty()),
                 data_format: overview.map(|overview| overview.format),
@@ -147,42 +169,90 @@ impl Member {
 
     /// What `kontiki member remove` takes.
     pub fn label(&self) -> &str {
-        if self.name.is_empty() { &self.id } else { &self.name }
+        if self.name.is_empty() {
+            &self.id
+        } else {
+            &self.name
+        }
     }
 }
 
 impl Quorum {
     pub fn of(members: &[Member]) -> Self {
         let voters = members.iter().filter(|member| member.is_voter).count();
-        let voters_up = members.iter().filter(|member| member.is_voter && member.is_up).count();
-        let leader = members.iter().find(|member| member.state == "leader").map(|member| member.name.clone());
+        let voters_up = members
+            .iter()
+            .filter(|member| member.is_voter && member.is_up)
+            .count();
+        let leader = members
+            .iter()
+            .find(|member| member.state == "leader")
+            .map(|member| member.name.clone());
         let may_have_leader = leader.is_some() || members.iter().any(|member| member.state == "up");
         let has_quorum = voters_up > voters / 2 && may_have_leader;
-        let survives_failures = if has_quorum { voters_up - (voters / 2 + 1) } else { 0 };
-        Self { has_quorum, leader: leader.filter(|_| has_quorum), voters, voters_up, survives_failures }
+        let survives_failures = if has_quorum {
+            voters_up - (voters / 2 + 1)
+        } else {
+            0
+        };
+        Self {
+            has_quorum,
+            leader: leader.filter(|_| has_quorum),
+            voters,
+            voters_up,
+            survives_failures,
+        }
     }
 
     fn problem(&self) -> Option<Problem> {
-        let Self { voters, voters_up, .. } = *self;
+        let Self {
+            voters, voters_up, ..
+        } = *self;
         if voters_up <= voters / 2 {
-            let message =
-                format!("no quorum: {voters_up} of {voters} servers answer, and writes need {}", voters / 2 + 1);
-            return Some(critical(message, "start the others; if they are lost for good, run `kontiki recover`"));
+            let message = format!(
+                "no quorum: {voters_up} of {voters} servers answer, and writes need {}",
+                voters / 2 + 1
+            );
+            return Some(critical(
+                message,
+                "start the others; if they are lost for good, run `kontiki recover`",
+            ));
         }
         if !self.has_quorum {
-            return Some(critical("the servers have no leader", "run `kontiki check` on each: port 2380 must be open"));
+            return Some(critical(
+                "the servers have no leader",
+                "run `kontiki check` on each: port 2380 must be open",
+            ));
         }
         let remedy = "add a third with the command of `kontiki token create --role server`";
-        (voters == 2).then(|| warning("the cluster has two servers, so the loss of either stops it", remedy))
+        (voters == 2).then(|| {
+            warning(
+                "the cluster has two servers, so the loss of either stops it",
+                remedy,
+            )
+        })
     }
 }
 
 impl Report {
-    pub fn new(asked: &[Asked], nodes: Result<Vec<Node>, String>, local_backup_s: Option<u64>, now: Timestamp) -> Self {
+    pub fn new(
+        asked: &[Asked],
+        nodes: Result<Vec<Node>, String>,
+        local_backup_s: Option<u64>,
+        now: Timestamp,
+    ) -> Self {
         let members = Member::all(asked);
         let quorum = Quorum::of(&members);
-        let notes: Vec<Note> = asked.iter().filter_map(Asked::overview).map(Note::of).collect();
-        let last_backup = notes.iter().filter_map(|note| note.backup.newest_unix_s).chain(local_backup_s).max();
+        let notes: Vec<Note> = asked
+            .iter()
+            .filter_map(Asked::overview)
+            .map(Note::of)
+            .collect();
+        let last_backup = notes
+            .iter()
+            .filter_map(|note| note.backup.newest_unix_s)
+            .chain(local_backup_s)
+            .max();
         let last_backup = last_backup.and_then(|unix_s| i64::try_from(unix_s).ok());
         let nodes = nodes.map(|nodes| nodes.iter().map(NodeRow::of).collect::<Vec<_>>());
 
@@ -193,7 +263,10 @@ impl Report {
         match &nodes {
             Ok(nodes) => problems.extend(unready(nodes).into_iter().chain(under_pressure(nodes))),
             Err(why) if quorum.has_quorum => {
-                problems.push(critical(format!("no API server answers: {why}"), "read the servers' logs"));
+                problems.push(critical(
+                    format!("no API server answers: {why}"),
+                    "read the servers' logs",
+                ));
             }
             Err(_) => {}
         }
@@ -201,16 +274,29 @@ impl Report {
         problems.extend(differing_keys(&notes));
         problems.extend(overdue_backup(&notes, last_backup, now));
         let authority = notes.iter().filter_map(|note| note.authority.clone()).min();
-        problems
-            .extend(authority.iter().filter_map(|it| expiring(it, AUTHORITY_WARNING_S, now, "run `kontiki rotate`")));
+        problems.extend(
+            authority
+                .iter()
+                .filter_map(|it| expiring(it, AUTHORITY_WARNING_S, now, "run `kontiki rotate`")),
+        );
         let rotation = notes.iter().find_map(|note| note.rotation.as_ref());
-        problems.extend(rotation.map(|it| warning(format!("a rotation is unfinished: {it}"), "run `kontiki rotate`")));
+        problems.extend(rotation.map(|it| {
+            warning(
+                format!("a rotation is unfinished: {it}"),
+                "run `kontiki rotate`",
+            )
+        }));
         problems.sort_by_key(|problem| std::cmp::Reverse(problem.severity));
 
         let time = |unix_s: i64| Timestamp::from_second(unix_s).ok();
-        let certificate = notes.iter().filter_map(|note| note.certificate.as_ref()).min();
+        let certificate = notes
+            .iter()
+            .filter_map(|note| note.certificate.as_ref())
+            .min();
         Self {
-            status: problems.first().map_or(Severity::Ok, |problem| problem.severity),
+            status: problems
+                .first()
+                .map_or(Severity::Ok, |problem| problem.severity),
             quorum,
             members,
             nodes: nodes.ok(),
@@ -223,12 +309,20 @@ impl Report {
 
     /// The others may be fine without the server on this machine.
     pub fn add_own_removal(&mut self) {
-        self.problems.push(warning("the server on this machine is no longer a member", JOIN_AGAIN));
+        self.problems.push(warning(
+            "the server on this machine is no longer a member",
+            JOIN_AGAIN,
+        ));
         self.status = self.status.max(Severity::Warning);
     }
 }
 
-fn problems_of_member(member: &Member, answer: &Answer, quorum: &Quorum, now: Timestamp) -> Vec<Problem> {
+fn problems_of_member(
+    member: &Member,
+    answer: &Answer,
+    quorum: &Quorum,
+    now: Timestamp,
+) -> Vec<Problem> {
     let (name, urls) = (member.label(), member.peer_urls.join(","));
     let remove = format!("`kontiki member remove {name}`");
     let overview = match answer {
@@ -239,14 +333,20 @@ fn problems_of_member(member: &Member, answer: &Answer, quorum: &Quorum, now: Ti
             )];
         }
         Answer::Silent(why) => {
-            let or_remove = if quorum.has_quorum { format!("; if it is lost, run {remove}") } else { String::new() };
+            let or_remove = if quorum.has_quorum {
+                format!("; if it is lost, run {remove}")
+            } else {
+                String::new()
+            };
             return vec![warning(
                 format!("server {name} at {urls} does not answer: {why}"),
                 format!("start it{or_remove}"),
             )];
         }
         Answer::Restored => {
-            let message = format!("the cluster was restored on {name} at {urls}, and this server is from before that");
+            let message = format!(
+                "the cluster was restored on {name} at {urls}, and this server is from before that"
+            );
             return vec![critical(
                 message,
                 format!("{JOIN_AGAIN} on {name}; if the restore was a mistake, stop {name}"),
@@ -258,32 +358,67 @@ fn problems_of_member(member: &Member, answer: &Answer, quorum: &Quorum, now: Ti
     let (note, read_log) = (Note::of(overview), format!("read the log of {name}"));
     let mut problems = Vec::new();
     if quorum.has_quorum && overview.leader.is_none() {
-        problems.push(warning(format!("server {name} has no contact with the leader"), "run `kontiki check` there"));
+        problems.push(warning(
+            format!("server {name} has no contact with the leader"),
+            "run `kontiki check` there",
+        ));
     } else if let Some(lag) = member.lag.filter(|lag| *lag > LAG_MAX) {
-        problems.push(warning(format!("server {name} is {lag} entries behind"), "check its disk and network"));
+        problems.push(warning(
+            format!("server {name} is {lag} entries behind"),
+            "check its disk and network",
+        ));
     }
     let make_room = "delete objects, or restart the servers with a larger --quota-backend-bytes";
     for alarm in &overview.alarms {
         let remedy = match alarm.as_str() {
-            "NOSPACE" => format!("{make_room}; writes go on by themselves below {DISARM_BELOW_PERCENT} % of the quota"),
-            _ => format!("{read_log}; if it does not repair itself, run {remove} and let it join again"),
+            "NOSPACE" => format!(
+                "{make_room}; writes go on by themselves below {DISARM_BELOW_PERCENT} % of the quota"
+            ),
+            _ => format!(
+                "{read_log}; if it does not repair itself, run {remove} and let it join again"
+            ),
         };
-        problems.push(critical(format!("server {name} has raised the alarm {alarm}"), remedy));
+        problems.push(critical(
+            format!("server {name} has raised the alarm {alarm}"),
+            remedy,
+        ));
     }
-    let percent = overview.quota_bytes.and_then(|quota| overview.size_bytes.saturating_mul(100).checked_div(quota));
+    let percent = overview
+        .quota_bytes
+        .and_then(|quota| overview.size_bytes.saturating_mul(100).checked_div(quota));
     if let Some(percent) = percent.filter(|percent| *percent >= NEAR_PERCENT) {
-        problems.push(warning(format!("the database of {name} is at {percent} % of its quota"), make_room));
+        problems.push(warning(
+            format!("the database of {name} is at {percent} % of its quota"),
+            make_room,
+        ));
     }
-    if let Some(free) = note.disk_free_bytes.filter(|free| *free < DISK_WARNING_BYTES) {
-        problems
-            .push(warning(format!("the disk of server {name} has only {} free", size(free)), "free disk space there"));
+    if let Some(free) = note
+        .disk_free_bytes
+        .filter(|free| *free < DISK_WARNING_BYTES)
+    {
+        problems.push(warning(
+            format!("the disk of server {name} has only {} free", size(free)),
+            "free disk space there",
+        ));
     }
     let put_back = "put the key back; an object that is lost for good can be deleted by name";
-    problems.extend(note.undecryptable.iter().map(|why| critical(format!("server {name} {why}"), put_back)));
+    problems.extend(
+        note.undecryptable
+            .iter()
+            .map(|why| critical(format!("server {name} {why}"), put_back)),
+    );
     let renew = format!("{read_log}, which could not renew it");
-    problems.extend(note.certificate.iter().filter_map(|it| expiring(it, CERTIFICATE_WARNING_S, now, &renew)));
+    problems.extend(
+        note.certificate
+            .iter()
+            .filter_map(|it| expiring(it, CERTIFICATE_WARNING_S, now, &renew)),
+    );
     let retry = format!("run `kontiki backup save` on {name} once the cause is fixed");
-    problems.extend(note.backup.last_error.map(|why| warning(format!("a backup of {name} has failed: {why}"), retry)));
+    problems.extend(
+        note.backup
+            .last_error
+            .map(|why| warning(format!("a backup of {name} has failed: {why}"), retry)),
+    );
     let manifest = |why: &String| warning(format!("{name} cannot apply {why}"), "correct the file");
     problems.extend(note.manifest_errors.iter().map(manifest));
     problems
@@ -292,9 +427,16 @@ fn problems_of_member(member: &Member, answer: &Answer, quorum: &Quorum, now: Ti
 fn expiring(expiry: &Expiry, warning_s: i64, now: Timestamp, remedy: &str) -> Option<Problem> {
     let left_s = expiry.unix_s - now.as_second();
     if left_s <= 0 {
-        return Some(critical(format!("the certificate {} has expired", expiry.file), remedy));
+        return Some(critical(
+            format!("the certificate {} has expired", expiry.file),
+            remedy,
+        ));
     }
-    let message = format!("the certificate {} expires in {} days", expiry.file, left_s / DAY_S);
+    let message = format!(
+        "the certificate {} expires in {} days",
+        expiry.file,
+        left_s / DAY_S
+    );
     (left_s < warning_s).then(|| warning(message, remedy))
 }
 
@@ -302,28 +444,49 @@ fn differing_keys(notes: &[Note]) -> Option<Problem> {
     let mut digests = notes.iter().filter_map(|note| note.encryption.as_ref());
     let first = digests.next()?;
     let remedy = "restart them with the same file, unless you are in the middle of changing it";
-    digests.any(|other| other != first).then(|| warning("the servers differ in --encryption-provider-config", remedy))
+    digests
+        .any(|other| other != first)
+        .then(|| warning("the servers differ in --encryption-provider-config", remedy))
 }
 
 /// Without a schedule, backups are somebody else's job.
 fn overdue_backup(notes: &[Note], last_s: Option<i64>, now: Timestamp) -> Option<Problem> {
-    let interval_s = notes.iter().filter_map(|note| i64::try_from(note.backup.interval_s?).ok()).min()?;
+    let interval_s = notes
+        .iter()
+        .filter_map(|note| i64::try_from(note.backup.interval_s?).ok())
+        .min()?;
     let started_s = notes.iter().map(|note| note.started_unix_s).min()?;
-    let due_s =
-        last_s.map_or(0, |last| last.saturating_add(interval_s.saturating_mul(2))).max(started_s + FIRST_BACKUP_S);
-    (now.as_second() > due_s).then(|| warning("the scheduled backups are overdue", "run `kontiki backup save`"))
+    let due_s = last_s
+        .map_or(0, |last| last.saturating_add(interval_s.saturating_mul(2)))
+        .max(started_s + FIRST_BACKUP_S);
+    (now.as_second() > due_s).then(|| {
+        warning(
+            "the scheduled backups are overdue",
+            "run `kontiki backup save`",
+        )
+    })
 }
 
 fn unready(nodes: &[NodeRow]) -> Option<Problem> {
-    let names = listed(nodes.iter().filter(|node| !node.is_ready).map(|node| node.name.as_str()))?;
+    let names = listed(
+        nodes
+            .iter()
+            .filter(|node| !node.is_ready)
+            .map(|node| node.name.as_str()),
+    )?;
     let remedy = "start the machine, or run `kontiki check` there; if it is lost, run `kubectl delete node NAME`";
-    Some(warning(format!("nodes that are not ready: {names}"), remedy))
+    Some(warning(
+        format!("nodes that are not ready: {names}"),
+        remedy,
+    ))
 }
 
 fn under_pressure(nodes: &[NodeRow]) -> impl Iterator<Item = Problem> {
     PRESSURES.into_iter().filter_map(|(condition, resource)| {
         // The other conditions of a silent node are stale.
-        let short = nodes.iter().filter(|node| node.is_ready && node.pressures.iter().any(|it| it == condition));
+        let short = nodes
+            .iter()
+            .filter(|node| node.is_ready && node.pressures.iter().any(|it| it == condition));
         let names = listed(short.map(|node| node.name.as_str()))?;
         Some(warning(
             format!("nodes that evict pods for lack of {resource}: {names}"),
@@ -333,41 +496,81 @@ fn under_pressure(nodes: &[NodeRow]) -> impl Iterator<Item = Problem> {
 }
 
 fn skew(members: &[Member], nodes: &[NodeRow]) -> Option<Problem> {
-    let servers = members.iter().filter_map(|member| Some((&member.name, member.release.as_ref()?)));
-    let mut all =
-        Vec::from_iter(servers.chain(nodes.iter().filter_map(|node| Some((&node.name, node.release.as_ref()?)))));
-    let numbers = |release: &str| Vec::from_iter(release.split(['.', '-']).map_while(|part| part.parse::<u64>().ok()));
+    let servers = members
+        .iter()
+        .filter_map(|member| Some((&member.name, member.release.as_ref()?)));
+    let mut all = Vec::from_iter(
+        servers.chain(
+            nodes
+                .iter()
+                .filter_map(|node| Some((&node.name, node.release.as_ref()?))),
+        ),
+    );
+    let numbers = |release: &str| {
+        Vec::from_iter(
+            release
+                .split(['.', '-'])
+                .map_while(|part| part.parse::<u64>().ok()),
+        )
+    };
     // This program may have been installed, but not started yet.
-    let releases = all.iter().map(|(_, release)| release.as_str()).chain([env!("CARGO_PKG_VERSION")]);
+    let releases = all
+        .iter()
+        .map(|(_, release)| release.as_str())
+        .chain([env!("CARGO_PKG_VERSION")]);
     let newest = releases.max_by_key(|release| numbers(release))?;
     all.retain(|(_, release)| release.as_str() != newest);
     all.sort();
     all.dedup_by_key(|(name, _)| *name);
     let names = listed(all.iter().map(|(name, _)| name.as_str()))?;
     let message = format!("version skew: a release before {newest} runs on {names}");
-    Some(warning(message, "install the new release there and restart it, one machine at a time"))
+    Some(warning(
+        message,
+        "install the new release there and restart it, one machine at a time",
+    ))
 }
 
 /// `None` for none.
 fn listed<'a>(names: impl Iterator<Item = &'a str>) -> Option<String> {
     let names = Vec::from_iter(names);
     let (shown, further) = names.split_at(names.len().min(NAMES_MAX));
-    let further = if further.is_empty() { String::new() } else { format!(" and {} more", further.len()) };
+    let further = if further.is_empty() {
+        String::new()
+    } else {
+        format!(" and {} more", further.len())
+    };
     (!shown.is_empty()).then(|| format!("{}{further}", shown.join(", ")))
 }
 
 impl NodeRow {
     fn of(node: &Node) -> Self {
         let status = node.status.as_ref();
-        let mut addresses = status.and_then(|status| status.addresses.as_ref()).into_iter().flatten();
-        let conditions = status.and_then(|status| status.conditions.as_deref()).unwrap_or_default();
-        let holds = |name: &str| conditions.iter().any(|it| it.type_ == name && it.status == "True");
-        let runtime = status.and_then(|status| status.node_info.as_ref()).map(|info| &info.container_runtime_version);
+        let mut addresses = status
+            .and_then(|status| status.addresses.as_ref())
+            .into_iter()
+            .flatten();
+        let conditions = status
+            .and_then(|status| status.conditions.as_deref())
+            .unwrap_or_default();
+        let holds = |name: &str| {
+            conditions
+                .iter()
+                .any(|it| it.type_ == name && it.status == "True")
+        };
+        let runtime = status
+            .and_then(|status| status.node_info.as_ref())
+            .map(|info| &info.container_runtime_version);
         Self {
             name: node.metadata.name.clone().unwrap_or_default(),
-            address: addresses.find(|address| address.type_ == "InternalIP").map(|address| address.address.clone()),
+            address: addresses
+                .find(|address| address.type_ == "InternalIP")
+                .map(|address| address.address.clone()),
             is_ready: holds("Ready"),
-            pressures: PRESSURES.iter().filter(|(name, _)| holds(name)).map(|(name, _)| (*name).to_owned()).collect(),
+            pressures: PRESSURES
+                .iter()
+                .filter(|(name, _)| holds(name))
+                .map(|(name, _)| (*name).to_owned())
+                .collect(),
             release: runtime
                 .and_then(|runtime| runtime.strip_prefix(kontiki_rules::kubelet::AGENT_RUNTIME))
                 .map(str::to_owned),

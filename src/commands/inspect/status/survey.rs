@@ -72,26 +72,52 @@ impl Asked {
 
 /// The overview of the member that has applied the most.
 pub fn newest(members: &[Asked]) -> Option<&Overview> {
-    members.iter().filter_map(Asked::overview).max_by_key(|overview| overview.applied)
+    members
+        .iter()
+        .filter_map(Asked::overview)
+        .max_by_key(|overview| overview.applied)
 }
 
 impl Access {
     /// For a server with the certificates that it has issued itself.
     pub fn of(server: local::Server) -> Self {
-        Self { server, peer_trusted_ca_file: None, peer_cert_file: None, peer_key_file: None }
+        Self {
+            server,
+            peer_trusted_ca_file: None,
+            peer_cert_file: None,
+            peer_key_file: None,
+        }
     }
 
     /// The members, ordered by name.
     pub async fn members(&self) -> Result<Vec<Asked>> {
         let dir = &self.server.data_dir;
-        let absent =
-            || format!("no server's data in {}: run this as root on a server, or set --data-dir", dir.display());
-        let saved = member_file::load(&dir.join("member")).with_context(absent)?.with_context(absent)?;
-        if saved.members.iter().flat_map(|member| &member.peer_urls).any(|url| !url.starts_with("https://")) {
-            bail!("the members tell their state only over mutual TLS, which their peer URLs lack: use etcdctl");
+        let absent = || {
+            format!(
+                "no server's data in {}: run this as root on a server, or set --data-dir",
+                dir.display()
+            )
+        };
+        let saved = member_file::load(&dir.join("member"))
+            .with_context(absent)?
+            .with_context(absent)?;
+        if saved
+            .members
+            .iter()
+            .flat_map(|member| &member.peer_urls)
+            .any(|url| !url.starts_with("https://"))
+        {
+            bail!(
+                "the members tell their state only over mutual TLS, which their peer URLs lack: use etcdctl"
+            );
         }
         let ask_all = async |members: Vec<ListedMember>| {
-            join_all(members.into_iter().map(|member| self.ask(member, saved.cluster))).await
+            join_all(
+                members
+                    .into_iter()
+                    .map(|member| self.ask(member, saved.cluster)),
+            )
+            .await
         };
         let mut asked = ask_all(saved.members.clone()).await;
         // The list on this machine is as old as its server's last contact with the leader.
@@ -109,7 +135,9 @@ impl Access {
         let mut answer = Answer::Silent("it has no address".to_owned());
         for url in &member.peer_urls {
             answer = match tokio::time::timeout(MEMBER_TIMEOUT, self.overview(url)).await {
-                Ok(Ok(Some(overview))) if (overview.id, overview.cluster) != (member.id, cluster) => {
+                Ok(Ok(Some(overview)))
+                    if (overview.id, overview.cluster) != (member.id, cluster) =>
+                {
                     match self.is_succeeded_by(&overview) && overview.cluster != cluster {
                         true => Answer::Restored,
                         false => Answer::Silent("another member has its address".to_owned()),
@@ -129,17 +157,24 @@ impl Access {
 
     fn is_succeeded_by(&self, other: &Overview) -> bool {
         let own = ClusterIdentity::read(&self.server.data_dir).ok().flatten();
-        let other = Note::of(other).cluster.and_then(|text| text.parse::<ClusterIdentity>().ok());
-        own.zip(other).is_some_and(|(own, other)| other.succeeds(&own))
+        let other = Note::of(other)
+            .cluster
+            .and_then(|text| text.parse::<ClusterIdentity>().ok());
+        own.zip(other)
+            .is_some_and(|(own, other)| other.succeeds(&own))
     }
 
     /// Whether the member on this machine is known not to be among `members`.
     pub fn is_removed(&self, members: &[Asked]) -> bool {
         let dir = &self.server.data_dir;
-        let log =
-            std::fs::read_link(dir.join(kontiki_admin::layout::WAL_LINK)).unwrap_or_else(|_| dir.join("member/log"));
+        let log = std::fs::read_link(dir.join(kontiki_admin::layout::WAL_LINK))
+            .unwrap_or_else(|_| dir.join("member/log"));
         let owner = wal::owner(&LocalDisk, &log).ok().flatten();
-        owner.is_some_and(|owner| members.iter().all(|asked| asked.member.id.0 != owner.member))
+        owner.is_some_and(|owner| {
+            members
+                .iter()
+                .all(|asked| asked.member.id.0 != owner.member)
+        })
     }
 
     /// `None` if the member has no such page.
@@ -158,18 +193,24 @@ impl Access {
             "current-context": "",
         }))?;
         let config = kontiki_kubeconfig::direct(kubeconfig, &KubeConfigOptions::default()).await?;
-        match client(config)?.request_text(http::Request::get(OVERVIEW_PATH).body(Vec::new())?).await {
+        match client(config)?
+            .request_text(http::Request::get(OVERVIEW_PATH).body(Vec::new())?)
+            .await
+        {
             Ok(text) => Ok(Some(serde_json::from_str(&text)?)),
             Err(kube::Error::Api(status)) if status.code == 404 => Ok(None),
             Err(error) => Err(error.into()),
         }
     }
 
-    /// From the first API server that answers: that of this machine, or one beside a running member. Their caches
-    /// answer without quorum too.
+    /// From the first API server that answers: that of this machine, or one beside a running
+    /// member. Their caches answer without quorum too.
     pub async fn nodes(&self, members: &[Asked]) -> Result<Vec<Node>, String> {
         let list = async |config: kube::Config| -> Result<Vec<Node>> {
-            Ok(Api::<Node>::all(client(config)?).list(&ListParams::default().match_any()).await?.items)
+            Ok(Api::<Node>::all(client(config)?)
+                .list(&ListParams::default().match_any())
+                .await?
+                .items)
         };
         let first = async {
             let own = self.server.api_config().await?;
@@ -177,16 +218,28 @@ impl Access {
             let beside = |url: &String| {
                 let mut config = own.clone();
                 config.cluster_url =
-                    format!("https://{}:{port}", url.parse::<http::Uri>().ok()?.host()?).parse().ok()?;
+                    format!("https://{}:{port}", url.parse::<http::Uri>().ok()?.host()?)
+                        .parse()
+                        .ok()?;
                 config.tls_server_name = Some(API_SERVER_NAME.to_owned());
                 Some(config)
             };
-            let running = members.iter().filter(|asked| asked.is_up()).flat_map(|asked| &asked.member.peer_urls);
+            let running = members
+                .iter()
+                .filter(|asked| asked.is_up())
+                .flat_map(|asked| &asked.member.peer_urls);
             let others: Vec<kube::Config> = running.filter_map(beside).collect();
             match tokio::time::timeout(MEMBER_TIMEOUT, list(own.clone())).await {
                 Ok(Ok(nodes)) => Ok(nodes),
                 Ok(Err(error)) if others.is_empty() => Err(error),
-                _ => Ok(select_ok(others.into_iter().chain([own]).map(|config| Box::pin(list(config)))).await?.0),
+                _ => Ok(select_ok(
+                    others
+                        .into_iter()
+                        .chain([own])
+                        .map(|config| Box::pin(list(config))),
+                )
+                .await?
+                .0),
             }
         };
         let nodes = tokio::time::timeout(NODES_TIMEOUT, first).await;

@@ -11,23 +11,58 @@ const NODE_ROWS_MAX: usize = 20;
 
 pub fn report(report: &Report, now: Timestamp) -> String {
     let mut parts = vec![members(&report.members)];
-    parts.extend(report.nodes.as_deref().filter(|all| (1..=NODE_ROWS_MAX).contains(&all.len())).map(nodes));
-    let ready = |all: &Vec<NodeRow>| format!("{} of {} ready", all.iter().filter(|it| it.is_ready).count(), all.len());
-    let date = |time: Option<Timestamp>| time.map_or("unknown".to_owned(), |time| time.strftime("%F").to_string());
+    parts.extend(
+        report
+            .nodes
+            .as_deref()
+            .filter(|all| (1..=NODE_ROWS_MAX).contains(&all.len()))
+            .map(nodes),
+    );
+    let ready = |all: &Vec<NodeRow>| {
+        format!(
+            "{} of {} ready",
+            all.iter().filter(|it| it.is_ready).count(),
+            all.len()
+        )
+    };
+    let date = |time: Option<Timestamp>| {
+        time.map_or("unknown".to_owned(), |time| time.strftime("%F").to_string())
+    };
     let ago = |time: Timestamp| format!("{time} ({} ago)", age(now.as_second() - time.as_second()));
-    let expiry =
-        format!("the servers' on {}, the CA's on {}", date(report.certificate_expiry), date(report.authority_expiry));
+    let expiry = format!(
+        "the servers' on {}, the CA's on {}",
+        date(report.certificate_expiry),
+        date(report.authority_expiry)
+    );
     parts.push(table(&[
         ["Servers:".to_owned(), quorum(&report.quorum)],
-        ["Nodes:".to_owned(), report.nodes.as_ref().map_or("unknown".to_owned(), ready)],
-        ["Last backup:".to_owned(), report.last_backup.map_or("none".to_owned(), ago)],
+        [
+            "Nodes:".to_owned(),
+            report.nodes.as_ref().map_or("unknown".to_owned(), ready),
+        ],
+        [
+            "Last backup:".to_owned(),
+            report.last_backup.map_or("none".to_owned(), ago),
+        ],
         ["Certificates expire:".to_owned(), expiry],
     ]));
     let problems = report.problems.iter().map(|problem| {
-        let severity = if problem.severity == Severity::Critical { "CRITICAL" } else { "WARNING" };
-        format!("{severity}: {}\n  Fix: {}\n", escaped(&problem.message), escaped(&problem.remedy))
+        let severity = if problem.severity == Severity::Critical {
+            "CRITICAL"
+        } else {
+            "WARNING"
+        };
+        format!(
+            "{severity}: {}\n  Fix: {}\n",
+            escaped(&problem.message),
+            escaped(&problem.remedy)
+        )
     });
-    parts.push(if report.problems.is_empty() { "No problems.\n".to_owned() } else { problems.collect() });
+    parts.push(if report.problems.is_empty() {
+        "No problems.\n".to_owned()
+    } else {
+        problems.collect()
+    });
     parts.join("\n")
 }
 
@@ -54,15 +89,28 @@ pub fn members(members: &[Member]) -> String {
         ];
         known.map(or_dash)
     };
-    titled_table(["SERVER", "ID", "ADDRESS", "STATE", "LAG", "RELEASE", "DATABASE"], members.iter().map(row))
+    titled_table(
+        [
+            "SERVER", "ID", "ADDRESS", "STATE", "LAG", "RELEASE", "DATABASE",
+        ],
+        members.iter().map(row),
+    )
 }
 
 fn nodes(nodes: &[NodeRow]) -> String {
     let row = |node: &NodeRow| {
         let state = if node.is_ready { "Ready" } else { "NotReady" };
-        [node.name.clone(), or_dash(node.address.clone()), state.to_owned(), or_dash(node.release.clone())]
+        [
+            node.name.clone(),
+            or_dash(node.address.clone()),
+            state.to_owned(),
+            or_dash(node.release.clone()),
+        ]
     };
-    titled_table(["NODE", "ADDRESS", "STATE", "RELEASE"], nodes.iter().map(row))
+    titled_table(
+        ["NODE", "ADDRESS", "STATE", "RELEASE"],
+        nodes.iter().map(row),
+    )
 }
 
 fn or_dash(cell: Option<String>) -> String {

@@ -1,4 +1,5 @@
-//! The flags, files and variables that say how images are pulled, for the agent and for `kontiki image pull`.
+//! The flags, files and variables that say how images are pulled, for the agent and for
+//! `kontiki image pull`.
 
 use std::path::{Path, PathBuf};
 
@@ -14,20 +15,30 @@ const DEFAULT_FILE: &str = "/etc/kontiki/registries.yaml";
 #[derive(clap::Args, Clone, Debug)]
 #[group(skip)]
 pub struct Arguments {
-    /// Mirrors, certificates and credentials of registries [default: /etc/kontiki/registries.yaml, if it exists].
+    /// Mirrors, certificates and credentials of registries [default: /etc/kontiki/registries.yaml,
+    /// if it exists].
     #[arg(long, value_name = "FILE")]
     registries_config: Option<PathBuf>,
     /// Try this mirror before the registry. Repeatable.
     #[arg(long, value_name = "REGISTRY=HOST[:PORT][/PATH]")]
     registry_mirror: Vec<Mirror>,
-    /// Pull images of SCOPE (a registry with an optional path, or `*`) only if cosign has signed them with this key. Repeatable.
+    /// Pull images of SCOPE (a registry with an optional path, or `*`) only if cosign has signed
+    /// them with this key. Repeatable.
     #[arg(long, value_name = "SCOPE=FILE", value_parser = trusted_key)]
     cosign_key: Vec<TrustedKey>,
     /// The kubelet's CredentialProviderConfig, or a directory of them.
-    #[arg(long, value_name = "PATH", requires = "image_credential_provider_bin_dir")]
+    #[arg(
+        long,
+        value_name = "PATH",
+        requires = "image_credential_provider_bin_dir"
+    )]
     image_credential_provider_config: Option<PathBuf>,
     /// Directory of the credential providers' programs.
-    #[arg(long, value_name = "DIR", requires = "image_credential_provider_config")]
+    #[arg(
+        long,
+        value_name = "DIR",
+        requires = "image_credential_provider_config"
+    )]
     image_credential_provider_bin_dir: Option<PathBuf>,
 }
 
@@ -47,23 +58,42 @@ fn trusted_key(argument: &str) -> Result<TrustedKey, String> {
 impl Arguments {
     pub fn read(&self) -> Result<Settings<'_>> {
         let default = Some(Path::new(DEFAULT_FILE)).filter(|path| path.symlink_metadata().is_ok());
-        let registries = self.registries_config.as_deref().or(default).map(Registries::read);
-        let registries = registries.transpose().map_err(Error::msg)?.unwrap_or_default();
-        let providers = match (&self.image_credential_provider_config, &self.image_credential_provider_bin_dir) {
-            (Some(path), Some(bin_dir)) => CredentialProvider::read_all(path, bin_dir).map_err(Error::msg)?,
+        let registries = self
+            .registries_config
+            .as_deref()
+            .or(default)
+            .map(Registries::read);
+        let registries = registries
+            .transpose()
+            .map_err(Error::msg)?
+            .unwrap_or_default();
+        let providers = match (
+            &self.image_credential_provider_config,
+            &self.image_credential_provider_bin_dir,
+        ) {
+            (Some(path), Some(bin_dir)) => {
+                CredentialProvider::read_all(path, bin_dir).map_err(Error::msg)?
+            }
             _ => Vec::new(),
         };
-        Ok(Settings { arguments: self, registries, providers })
+        Ok(Settings {
+            arguments: self,
+            registries,
+            providers,
+        })
     }
 }
 
 impl Settings<'_> {
     pub fn open_store(self, data_dir: &Path) -> Result<PullingStore> {
-        let proxies = Proxies::new(|name| std::env::var_os(name).map(|value| value.to_string_lossy().into_owned()));
+        let proxies = Proxies::new(|name| {
+            std::env::var_os(name).map(|value| value.to_string_lossy().into_owned())
+        });
         for error in proxies.errors() {
             tracing::warn!(%error, "pulls through this proxy will fail");
         }
-        let store = PullingStore::open(&super::store_dir(data_dir)).context("cannot open the image store")?;
+        let store = PullingStore::open(&super::store_dir(data_dir))
+            .context("cannot open the image store")?;
         Ok(store
             .with_registries(self.registries, proxies)
             .with_credential_providers(self.providers)

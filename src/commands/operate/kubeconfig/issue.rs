@@ -23,8 +23,8 @@ const LOCAL_URL: &str = "https://127.0.0.1:6443";
 #[derive(clap::Args, Clone, Debug)]
 #[group(skip)]
 pub struct Arguments {
-    /// Create credentials for this user instead of an administrator. They allow what RBAC grants the user or its
-    /// groups.
+    /// Create credentials for this user instead of an administrator. They allow what RBAC grants
+    /// the user or its groups.
     #[arg(id = "holder", long = "user", value_name = "NAME", value_parser = user)]
     user: Option<String>,
     /// A group of --user. Repeatable.
@@ -33,14 +33,15 @@ pub struct Arguments {
     /// Lifetime of the credentials, such as 90m or 720h.
     #[arg(long, value_name = "DURATION", default_value = "8760h", value_parser = lifetime)]
     ttl: Duration,
-    /// Comma-separated URLs of the API servers; each gets its own cluster and context [default: that of --api-address,
-    /// or else https://127.0.0.1:6443].
+    /// Comma-separated URLs of the API servers; each gets its own cluster and context [default:
+    /// that of --api-address, or else https://127.0.0.1:6443].
     #[arg(long, value_delimiter = ',')]
     servers: Vec<String>,
     /// Create credentials for the node agent of this name instead of an administrator.
     #[arg(long)]
     node: Option<String>,
-    /// Comma-separated addresses of the node, for clients that verify its certificate by address, such as Prometheus.
+    /// Comma-separated addresses of the node, for clients that verify its certificate by address,
+    /// such as Prometheus.
     #[arg(long, requires = "node", value_delimiter = ',')]
     node_addresses: Vec<IpAddr>,
     /// Write to this file, readable only by this user, instead of standard output.
@@ -69,13 +70,19 @@ fn user(text: &str) -> Result<String, &'static str> {
 fn lifetime(text: &str) -> Result<Duration, String> {
     let lifetime = duration::parse(text)?;
     if lifetime < Duration::from_secs(1) || lifetime > CA_LIFETIME {
-        return Err(format!("must be between 1s and {}h, the lifetime of the CA", CA_LIFETIME.as_secs() / 3600));
+        return Err(format!(
+            "must be between 1s and {}h, the lifetime of the CA",
+            CA_LIFETIME.as_secs() / 3600
+        ));
     }
     Ok(lifetime)
 }
 
 pub async fn run(arguments: &Arguments, cluster: &Cluster) -> Result<()> {
-    let login = arguments.user.as_deref().filter(|_| arguments.group.is_empty());
+    let login = arguments
+        .user
+        .as_deref()
+        .filter(|_| arguments.group.is_empty());
     let Some(cluster) = login.and_then(|login| cluster.with_login(login)) else {
         return issue(arguments, cluster).await;
     };
@@ -83,7 +90,14 @@ pub async fn run(arguments: &Arguments, cluster: &Cluster) -> Result<()> {
         "kontiki: warning: --user has a password, so it is taken for --etcd-user; if it is the name of a kubeconfig's \
          user, add --group system:authenticated"
     );
-    issue(&Arguments { user: None, ..arguments.clone() }, &cluster).await
+    issue(
+        &Arguments {
+            user: None,
+            ..arguments.clone()
+        },
+        &cluster,
+    )
+    .await
 }
 
 async fn issue(arguments: &Arguments, cluster: &Cluster) -> Result<()> {
@@ -93,18 +107,27 @@ async fn issue(arguments: &Arguments, cluster: &Cluster) -> Result<()> {
     let keys = cluster.keys().await?;
     let authority = keys.ca_pem();
     let servers = match arguments.servers.as_slice() {
-        [] => vec![cluster.server.shared_url().unwrap_or_else(|| LOCAL_URL.to_owned())],
+        [] => vec![
+            cluster
+                .server
+                .shared_url()
+                .unwrap_or_else(|| LOCAL_URL.to_owned()),
+        ],
         given => given.to_vec(),
     };
     let store = reach(cluster, arguments.node.as_deref()).await;
     let (identity, text) = if let Some(node) = &arguments.node {
         let epoch = store.as_ref().map_or(0, |(_, epoch)| *epoch);
-        let identity = keys.issue_node(node, &arguments.node_addresses, epoch, Some(arguments.ttl))?;
+        let identity =
+            keys.issue_node(node, &arguments.node_addresses, epoch, Some(arguments.ttl))?;
         let text = pki::agent_kubeconfig(authority, node, &identity, &servers);
         (identity, text)
     } else {
         let (user, groups) = match &arguments.user {
-            Some(user) => (user.as_str(), arguments.group.iter().map(String::as_str).collect()),
+            Some(user) => (
+                user.as_str(),
+                arguments.group.iter().map(String::as_str).collect(),
+            ),
             None => (ADMINISTRATOR, vec!["system:masters"]),
         };
         let identity = keys.issue_user(user, &groups, arguments.ttl)?;
@@ -120,17 +143,25 @@ async fn issue(arguments: &Arguments, cluster: &Cluster) -> Result<()> {
         Err(error) => Err(error),
     };
     if let Err(error) = registered {
-        eprintln!("kontiki: warning: this kubeconfig is not listed, so only `revoke --file` can revoke it: {error:#}");
+        eprintln!(
+            "kontiki: warning: this kubeconfig is not listed, so only `revoke --file` can revoke it: {error:#}"
+        );
         if let Some(node) = &arguments.node {
-            eprintln!("kontiki: warning: it will not work if a Node named {node} has ever been deleted");
+            eprintln!(
+                "kontiki: warning: it will not work if a Node named {node} has ever been deleted"
+            );
         }
     }
     match &arguments.out {
         // A rename would replace a pipe, or a link such as /dev/stdout.
-        Some(path) if path.metadata().is_ok_and(|found| !found.is_file()) || is_open_descriptor(path) => {
+        Some(path)
+            if path.metadata().is_ok_and(|found| !found.is_file()) || is_open_descriptor(path) =>
+        {
             std::fs::write(path, &text).with_context(|| format!("cannot write {}", path.display()))
         }
-        Some(path) => write_private(path, &text).with_context(|| format!("cannot write {}", path.display())),
+        Some(path) => {
+            write_private(path, &text).with_context(|| format!("cannot write {}", path.display()))
+        }
         None => {
             print!("{text}");
             Ok(())
@@ -138,9 +169,11 @@ async fn issue(arguments: &Arguments, cluster: &Cluster) -> Result<()> {
     }
 }
 
-/// Whether the path is a link to one of this process's descriptors, which may lead to a regular file.
+/// Whether the path is a link to one of this process's descriptors, which may lead to a regular
+/// file.
 fn is_open_descriptor(path: &Path) -> bool {
-    path.starts_with("/dev/fd") || std::fs::read_link(path).is_ok_and(|target| target.starts_with("/proc/self/fd"))
+    path.starts_with("/dev/fd")
+        || std::fs::read_link(path).is_ok_and(|target| target.starts_with("/proc/self/fd"))
 }
 
 /// The store, and the epoch of the node's name.
@@ -163,22 +196,45 @@ mod tests {
             ("--etcd-servers a --user root:secret", true),
             ("--etcd-servers a --user root --password secret", true),
             ("--etcd-servers a --user ann", false),
-            ("--etcd-servers a --user oidc:ann --etcd-user root:secret", false),
+            (
+                "--etcd-servers a --user oidc:ann --etcd-user root:secret",
+                false,
+            ),
             ("--data-dir d --user oidc:ann", false),
         ] {
-            let command = <super::super::Arguments as clap::Args>::augment_args(clap::Command::new("kubeconfig"));
-            let matches = command.get_matches_from(["kubeconfig"].into_iter().chain(words.split(' ')));
-            let parsed: super::super::Arguments = clap::FromArgMatches::from_arg_matches(&matches).unwrap();
-            assert_eq!(parsed.cluster.with_login(&parsed.issue.user.unwrap()).is_some(), is_login, "{words}");
+            let command = <super::super::Arguments as clap::Args>::augment_args(
+                clap::Command::new("kubeconfig"),
+            );
+            let matches =
+                command.get_matches_from(["kubeconfig"].into_iter().chain(words.split(' ')));
+            let parsed: super::super::Arguments =
+                clap::FromArgMatches::from_arg_matches(&matches).unwrap();
+            assert_eq!(
+                parsed
+                    .cluster
+                    .with_login(&parsed.issue.user.unwrap())
+                    .is_some(),
+                is_login,
+                "{words}"
+            );
         }
     }
 
     #[test]
     fn names_that_could_not_be_revoked_or_printed_are_refused() {
-        for wrong in ["", "a\nb", "system:node:n", "kube-apiserver-kubelet-client", "system:kube-apiserver"] {
+        for wrong in [
+            "",
+            "a\nb",
+            "system:node:n",
+            "kube-apiserver-kubelet-client",
+            "system:kube-apiserver",
+        ] {
             assert!(user(wrong).is_err(), "{wrong:?}");
         }
         assert!(user("zoë@example.com").is_ok());
-        assert_eq!(["0", "1s", "87600h", "87601h"].map(|text| lifetime(text).is_ok()), [false, true, true, false]);
+        assert_eq!(
+            ["0", "1s", "87600h", "87601h"].map(|text| lifetime(text).is_ok()),
+            [false, true, true, false]
+        );
     }
 }

@@ -50,11 +50,26 @@ pub async fn list(cluster: &Cluster) -> Result<()> {
 
 fn table(issued: &[Certificate], state: impl Fn(&Certificate) -> &'static str) -> String {
     let row = |certificate: &Certificate| {
-        let expires = Timestamp::from_second(certificate.expires_s.cast_signed()).unwrap_or(Timestamp::MAX).to_string();
-        let groups = if certificate.groups.is_empty() { "<none>".to_owned() } else { certificate.groups.join(",") };
-        [certificate.id.clone(), state(certificate).to_owned(), expires, certificate.user.clone(), groups]
+        let expires = Timestamp::from_second(certificate.expires_s.cast_signed())
+            .unwrap_or(Timestamp::MAX)
+            .to_string();
+        let groups = if certificate.groups.is_empty() {
+            "<none>".to_owned()
+        } else {
+            certificate.groups.join(",")
+        };
+        [
+            certificate.id.clone(),
+            state(certificate).to_owned(),
+            expires,
+            certificate.user.clone(),
+            groups,
+        ]
     };
-    titled_table(["ID", "STATE", "EXPIRES", "USER", "GROUPS"], issued.iter().map(row))
+    titled_table(
+        ["ID", "STATE", "EXPIRES", "USER", "GROUPS"],
+        issued.iter().map(row),
+    )
 }
 
 pub async fn run(arguments: &Arguments, cluster: &Cluster) -> Result<()> {
@@ -71,39 +86,67 @@ pub async fn run(arguments: &Arguments, cluster: &Cluster) -> Result<()> {
             }
             vec![certificate]
         }
-        None => choose(in_time(records::issued(&store)).await?, &arguments.id, arguments.user.as_deref())?,
+        None => choose(
+            in_time(records::issued(&store)).await?,
+            &arguments.id,
+            arguments.user.as_deref(),
+        )?,
     };
     for certificate in &chosen {
         in_time(records::revoke(&store, certificate)).await?;
-        println!("revoked {} of {}", escaped(&certificate.id), escaped(&certificate.user));
+        println!(
+            "revoked {} of {}",
+            escaped(&certificate.id),
+            escaped(&certificate.user)
+        );
         if let Some(node) = certificate.node_name() {
-            eprintln!("kontiki: `kubectl delete node {}` also revokes the node's other certificates", escaped(node));
+            eprintln!(
+                "kontiki: `kubectl delete node {}` also revokes the node's other certificates",
+                escaped(node)
+            );
         }
     }
     if arguments.user.as_deref() == Some(ADMINISTRATOR) {
-        eprintln!("kontiki: the servers' own admin.kubeconfig files are not listed, and stay valid");
+        eprintln!(
+            "kontiki: the servers' own admin.kubeconfig files are not listed, and stay valid"
+        );
     }
     Ok(())
 }
 
 /// Those of an older release, and of `kontiki control`, have no mark.
 fn is_of_a_server(certificate: &Certificate, own: Option<&Certificate>) -> bool {
-    matches!(certificate.mark, Some(Mark::Member(_))) || own.is_some_and(|own| own.id == certificate.id)
+    matches!(certificate.mark, Some(Mark::Member(_)))
+        || own.is_some_and(|own| own.id == certificate.id)
 }
 
-fn choose(mut issued: Vec<Certificate>, ids: &[String], user: Option<&str>) -> Result<Vec<Certificate>> {
+fn choose(
+    mut issued: Vec<Certificate>,
+    ids: &[String],
+    user: Option<&str>,
+) -> Result<Vec<Certificate>> {
     const HINT: &str = "see `kontiki kubeconfig list`, or pass the kubeconfig with --file";
-    if let Some(unknown) = ids.iter().find(|id| issued.iter().all(|certificate| certificate.id != **id)) {
-        bail!("no kubeconfig has the ID {}, so nothing was revoked: {HINT}", escaped(unknown));
+    if let Some(unknown) = ids
+        .iter()
+        .find(|id| issued.iter().all(|certificate| certificate.id != **id))
+    {
+        bail!(
+            "no kubeconfig has the ID {}, so nothing was revoked: {HINT}",
+            escaped(unknown)
+        );
     }
     issued.retain(|certificate| ids.contains(&certificate.id) || user == Some(&certificate.user));
     if issued.is_empty() {
-        bail!("no kubeconfig of the user {} is listed: {HINT}", escaped(user.unwrap_or_default()));
+        bail!(
+            "no kubeconfig of the user {} is listed: {HINT}",
+            escaped(user.unwrap_or_default())
+        );
     }
     Ok(issued)
 }
 
-/// The certificate in a PEM file, or that of a kubeconfig's only user. Of several, the wrong one might be meant.
+/// The certificate in a PEM file, or that of a kubeconfig's only user. Of several, the wrong one
+/// might be meant.
 fn certificate_in(path: &Path) -> Result<Certificate> {
     let text = std::fs::read(path).and_then(kontiki_encodings::text::decode);
     let text = text.with_context(|| format!("cannot read {}", path.display()))?;
@@ -111,17 +154,33 @@ fn certificate_in(path: &Path) -> Result<Certificate> {
         return Ok(certificate);
     }
     let file = Kubeconfig::from_yaml(&text).ok();
-    let file = file.with_context(|| format!("{} is neither a kubeconfig nor a certificate", path.display()))?;
+    let file = file.with_context(|| {
+        format!(
+            "{} is neither a kubeconfig nor a certificate",
+            path.display()
+        )
+    })?;
     let of_user = |user: AuthInfo| match user.client_certificate_data {
         Some(data) => Certificate::from_pem(&STANDARD.decode(data.trim()).ok()?),
-        None => Certificate::from_pem(&std::fs::read(path.parent()?.join(user.client_certificate?)).ok()?),
+        None => Certificate::from_pem(
+            &std::fs::read(path.parent()?.join(user.client_certificate?)).ok()?,
+        ),
     };
-    let mut found = Vec::from_iter(file.auth_infos.into_iter().filter_map(|user| of_user(user.auth_info?)));
+    let mut found = Vec::from_iter(
+        file.auth_infos
+            .into_iter()
+            .filter_map(|user| of_user(user.auth_info?)),
+    );
     found.dedup();
     if found.len() > 1 {
-        bail!("{} has several users: extract one with `kubectl config view --raw --minify`", path.display());
+        bail!(
+            "{} has several users: extract one with `kubectl config view --raw --minify`",
+            path.display()
+        );
     }
-    found.pop().with_context(|| format!("{} has no client certificate", path.display()))
+    found
+        .pop()
+        .with_context(|| format!("{} has no client certificate", path.display()))
 }
 
 #[cfg(test)]
@@ -129,23 +188,50 @@ mod tests {
     use super::*;
 
     fn certificate(id: &str, user: &str) -> Certificate {
-        Certificate { id: id.into(), user: user.into(), groups: Vec::new(), expires_s: 86_400, mark: None }
+        Certificate {
+            id: id.into(),
+            user: user.into(),
+            groups: Vec::new(),
+            expires_s: 86_400,
+            mark: None,
+        }
     }
 
     #[test]
     fn one_unknown_id_or_user_revokes_nothing() {
-        let issued = || vec![certificate("a", "ann"), certificate("b", "bob"), certificate("c", "ann")];
-        let ids = |ids: &[&str], user| {
-            let chosen = choose(issued(), &Vec::from_iter(ids.iter().map(|id| (*id).to_owned())), user);
-            chosen.ok().map(|chosen| String::from_iter(chosen.into_iter().map(|certificate| certificate.id)))
+        let issued = || {
+            vec![
+                certificate("a", "ann"),
+                certificate("b", "bob"),
+                certificate("c", "ann"),
+            ]
         };
-        assert_eq!([ids(&["b"], None), ids(&[], Some("ann"))], [Some("b".to_owned()), Some("ac".to_owned())]);
-        assert_eq!([ids(&["b", "x"], None), ids(&[], Some("eve"))], [None, None]);
+        let ids = |ids: &[&str], user| {
+            let chosen = choose(
+                issued(),
+                &Vec::from_iter(ids.iter().map(|id| (*id).to_owned())),
+                user,
+            );
+            chosen.ok().map(|chosen| {
+                String::from_iter(chosen.into_iter().map(|certificate| certificate.id))
+            })
+        };
+        assert_eq!(
+            [ids(&["b"], None), ids(&[], Some("ann"))],
+            [Some("b".to_owned()), Some("ac".to_owned())]
+        );
+        assert_eq!(
+            [ids(&["b", "x"], None), ids(&[], Some("eve"))],
+            [None, None]
+        );
     }
 
     #[test]
     fn the_list_has_a_line_for_each_kubeconfig() {
-        let ann = Certificate { groups: vec!["dev".into(), "ops".into()], ..certificate("0123456789abcdef", "ann") };
+        let ann = Certificate {
+            groups: vec!["dev".into(), "ops".into()],
+            ..certificate("0123456789abcdef", "ann")
+        };
         expect_test::expect![[r"
             ID                STATE  EXPIRES               USER    GROUPS
             0123456789abcdef  valid  1970-01-02T00:00:00Z  ann     dev,ops

@@ -13,7 +13,8 @@ use kontiki_control::storage::{Storage, StoreFailure};
 
 /// Is asked on a machine without a server's default directory.
 const LOCAL_STORE: &str = "http://127.0.0.1:2379";
-/// Long enough for an election. An administrator whose cluster is down waits this long for a kubeconfig.
+/// Long enough for an election. An administrator whose cluster is down waits this long for a
+/// kubeconfig.
 const STORE_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(clap::Args, Clone, Debug)]
@@ -23,7 +24,8 @@ const STORE_TIMEOUT: Duration = Duration::from_secs(5);
 pub struct Cluster {
     #[command(flatten)]
     pub server: local::Server,
-    /// Use the store at these comma-separated client URLs instead. The cluster's keys are not written to this machine.
+    /// Use the store at these comma-separated client URLs instead. The cluster's keys are not
+    /// written to this machine.
     #[arg(long, value_delimiter = ',', value_name = "URL")]
     etcd_servers: Vec<String>,
     #[command(flatten)]
@@ -31,7 +33,8 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// The keys on a server's disk, which are there even while the cluster is down, or else those in the store.
+    /// The keys on a server's disk, which are there even while the cluster is down, or else those
+    /// in the store.
     pub async fn keys(&self) -> Result<ClusterPki> {
         if self.is_remote() {
             let pki = ClusterPki::fetch(self.store().await?.kv(), CERTIFICATE_LIFETIME).await;
@@ -50,11 +53,17 @@ impl Cluster {
     pub async fn store(&self) -> Result<Storage> {
         if !self.is_remote() {
             let connecting = tokio::time::timeout(STORE_TIMEOUT, self.server.store()).await;
-            return Ok(Storage::over(connecting.context("the server on this machine does not answer")??));
+            return Ok(Storage::over(
+                connecting.context("the server on this machine does not answer")??,
+            ));
         }
         let Some((last, others)) = self.etcd_servers.split_last() else {
-            let context = format!("no server in {SERVER_DIR}: give its --data-dir, or the store with --etcd-servers");
-            return Ok(Storage::over(self.access.connect(LOCAL_STORE).await.context(context)?));
+            let context = format!(
+                "no server in {SERVER_DIR}: give its --data-dir, or the store with --etcd-servers"
+            );
+            return Ok(Storage::over(
+                self.access.connect(LOCAL_STORE).await.context(context)?,
+            ));
         };
         for endpoint in others {
             if let Ok(connection) = self.access.connect(endpoint.trim()).await {
@@ -64,11 +73,14 @@ impl Cluster {
         Ok(Storage::over(self.access.connect(last.trim()).await?))
     }
 
-    /// The cluster with `user` logged in to its store, if that is what `--user` meant before it named a kubeconfig's
-    /// user.
+    /// The cluster with `user` logged in to its store, if that is what `--user` meant before it
+    /// named a kubeconfig's user.
     pub fn with_login(&self, user: &str) -> Option<Self> {
         let access = self.access.with_login(user).filter(|_| self.is_remote())?;
-        Some(Self { access, ..self.clone() })
+        Some(Self {
+            access,
+            ..self.clone()
+        })
     }
 
     fn is_remote(&self) -> bool {
@@ -80,5 +92,6 @@ impl Cluster {
 /// Gives up on a store without a quorum sooner than an API server would.
 pub async fn in_time<T>(request: impl Future<Output = Result<T, StoreFailure>>) -> Result<T> {
     let answer = tokio::time::timeout(STORE_TIMEOUT, request).await.ok();
-    Ok(answer.context("the store does not answer; `kontiki status` shows whether it has a quorum")??)
+    Ok(answer
+        .context("the store does not answer; `kontiki status` shows whether it has a quorum")??)
 }

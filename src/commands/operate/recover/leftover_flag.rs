@@ -1,7 +1,8 @@
 //! Makes `--force-new-cluster` of `kontiki server` act once, however long it stays in a unit file.
 //!
-//! A file in the data directory says that the flag has been used. A start without the flag removes it, so the flag can
-//! be used again on purpose. `kontiki store` keeps etcd's behaviour, and forces at every start.
+//! A file in the data directory says that the flag has been used. A start without the flag removes
+//! it, so the flag can be used again on purpose. `kontiki store` keeps etcd's behaviour, and forces
+//! at every start.
 
 use std::fs;
 use std::path::Path;
@@ -28,23 +29,33 @@ pub fn force_only_once(values: &mut Values) -> Result<()> {
     if !values.bool(FLAG) {
         return remove(&used);
     }
-    let log =
-        if values.text("wal-dir").is_empty() { data_dir.join("member/log") } else { values.text("wal-dir").into() };
+    let log = if values.text("wal-dir").is_empty() {
+        data_dir.join("member/log")
+    } else {
+        values.text("wal-dir").into()
+    };
     // A server that joins with the flag would expel the others once it leads.
     let is_new = wal::owner(&LocalDisk, &log).is_ok_and(|owner| owner.is_none());
     if !used.exists() && !is_new {
         return mark(&pending);
     }
-    let why = if is_new { "this server has no data yet" } else { "it has been used already" };
+    let why = if is_new {
+        "this server has no data yet"
+    } else {
+        "it has been used already"
+    };
     tracing::warn!(
         "ignoring --{FLAG}, because {why}: remove the flag, and use `kontiki recover` if the quorum is lost"
     );
     let flag = flags::find(FLAG).expect("etcd has this flag");
-    values.set(flag, "false", Origin::CommandLine).expect("it is a boolean");
+    values
+        .set(flag, "false", Origin::CommandLine)
+        .expect("it is a boolean");
     mark(&used)
 }
 
-/// After the member has started, and before servers can join: waits until the flag has had its effect.
+/// After the member has started, and before servers can join: waits until the flag has had its
+/// effect.
 pub async fn record_forcing(member: &Member, data_dir: &Path) {
     if !data_dir.join(PENDING).exists() {
         return;
@@ -59,7 +70,10 @@ pub async fn record_forcing(member: &Member, data_dir: &Path) {
 }
 
 fn mark(file: &Path) -> Result<()> {
-    let written = file.parent().map_or(Ok(()), durable::create_dir).and_then(|()| durable::write(file, b""));
+    let written = file
+        .parent()
+        .map_or(Ok(()), durable::create_dir)
+        .and_then(|()| durable::write(file, b""));
     written.with_context(|| format!("cannot write {}", file.display()))
 }
 
@@ -80,7 +94,9 @@ mod tests {
     fn is_forced(data_dir: &Path, flag: &str) -> bool {
         let mut values = Values::default();
         for (name, text) in [("data-dir", data_dir.to_str().unwrap()), (FLAG, flag)] {
-            values.set(flags::find(name).unwrap(), text, Origin::CommandLine).unwrap();
+            values
+                .set(flags::find(name).unwrap(), text, Origin::CommandLine)
+                .unwrap();
         }
         force_only_once(&mut values).unwrap();
         values.bool(FLAG)
@@ -91,8 +107,22 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let dir = dir.path();
         assert!(!is_forced(dir, "true"), "without data");
-        let peers = [(MemberId(1), Peer { name: "a".into(), peer_urls: vec!["http://127.0.0.1:1".into()] })].into();
-        let member = Member::start(MemberConfig::new(MemberId(1), ClusterId(1), dir.into(), peers)).await.unwrap();
+        let peers = [(
+            MemberId(1),
+            Peer {
+                name: "a".into(),
+                peer_urls: vec!["http://127.0.0.1:1".into()],
+            },
+        )]
+        .into();
+        let member = Member::start(MemberConfig::new(
+            MemberId(1),
+            ClusterId(1),
+            dir.into(),
+            peers,
+        ))
+        .await
+        .unwrap();
         member.ready().await;
         for _ in 0..2 {
             assert!(!is_forced(dir, "true"), "left over");

@@ -1,7 +1,7 @@
 //! Tells what Kontiki has made in a data directory from everything else, which a reset leaves.
 //!
-//! People mount disks and shares at any directory that Kontiki names, and keep their own files beside its files. So it
-//! deletes by a list of its own names, and never inside a mount point.
+//! People mount disks and shares at any directory that Kontiki names, and keep their own files
+//! beside its files. So it deletes by a list of its own names, and never inside a mount point.
 
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
@@ -36,8 +36,16 @@ const OF_SERVER: &[&str] = &[
     "restore.building",
     "restore.ready",
 ];
-const OF_MEMBER: &[&str] =
-    &["duplicate-cluster", "known-peers", "log", "members", "peer-key", "snapshots", "state", "unconfirmed"];
+const OF_MEMBER: &[&str] = &[
+    "duplicate-cluster",
+    "known-peers",
+    "log",
+    "members",
+    "peer-key",
+    "snapshots",
+    "state",
+    "unconfirmed",
+];
 const OF_AGENT: &[&str] = &[
     CREDENTIALS,
     kontiki_backup::FORMER_CREDENTIALS,
@@ -76,15 +84,25 @@ impl Contents {
         }
 
         // An interrupted reset needs these to resume.
-        let last = [identity::FILE, footprint::FILE, kontiki_backup::RECORD, local::BEING_RESET];
-        contents.own.sort_by_key(|path| last.iter().position(|name| *path == dir.join(name)));
+        let last = [
+            identity::FILE,
+            footprint::FILE,
+            kontiki_backup::RECORD,
+            local::BEING_RESET,
+        ];
+        contents
+            .own
+            .sort_by_key(|path| last.iter().position(|name| *path == dir.join(name)));
         contents
     }
 
     fn add_of_server(&mut self, dir: &Path, entry: PathBuf) {
         match name(&entry) {
-            // Also on a disk of their own: a server cannot join again while it has its old store or keys.
-            "member" if is_directory(&entry) => self.descend(entry, |path| is_among(path, OF_MEMBER)),
+            // Also on a disk of their own: a server cannot join again while it has its old store or
+            // keys.
+            "member" if is_directory(&entry) => {
+                self.descend(entry, |path| is_among(path, OF_MEMBER))
+            }
             "pki" => self.own.push(entry),
             "backups" if is_directory(&entry) && !may_be_mount_point(&entry) => {
                 let disposable = kontiki_backup::disposable(dir);
@@ -92,8 +110,9 @@ impl Contents {
                 self.descend(entry, |path| disposable.iter().any(|file| file == path));
             }
             name => {
-                let is_own =
-                    is_among(&entry, OF_SERVER) || is_among(&entry, OF_BOTH) || name.starts_with("before-restore-");
+                let is_own = is_among(&entry, OF_SERVER)
+                    || is_among(&entry, OF_BOTH)
+                    || name.starts_with("before-restore-");
                 self.add(entry, is_own);
             }
         }
@@ -101,8 +120,12 @@ impl Contents {
 
     fn add_of_agent(&mut self, entry: PathBuf) {
         if name(&entry) == "volumes" && is_directory(&entry) && !may_be_mount_point(&entry) {
-            let is_volume = |path: &Path| name(path).starts_with("pvc-") && !may_be_mount_point(path);
-            self.volumes = entries(&entry).into_iter().filter(|path| is_volume(path)).collect();
+            let is_volume =
+                |path: &Path| name(path).starts_with("pvc-") && !may_be_mount_point(path);
+            self.volumes = entries(&entry)
+                .into_iter()
+                .filter(|path| is_volume(path))
+                .collect();
             return self.descend(entry, is_volume);
         }
 
@@ -111,11 +134,17 @@ impl Contents {
     }
 
     fn add(&mut self, entry: PathBuf, is_own: bool) {
-        if is_own && !may_be_mount_point(&entry) { &mut self.own } else { &mut self.kept }.push(entry);
+        if is_own && !may_be_mount_point(&entry) {
+            &mut self.own
+        } else {
+            &mut self.kept
+        }
+        .push(entry);
     }
 
     fn descend(&mut self, folder: PathBuf, is_own: impl Fn(&Path) -> bool) {
-        let (own, kept): (Vec<PathBuf>, Vec<PathBuf>) = entries(&folder).into_iter().partition(|path| is_own(path));
+        let (own, kept): (Vec<PathBuf>, Vec<PathBuf>) =
+            entries(&folder).into_iter().partition(|path| is_own(path));
         self.own.extend(own);
         self.kept.extend(kept);
         self.folders.push(folder);
@@ -128,7 +157,9 @@ fn name(path: &Path) -> &str {
 
 /// A crash during a durable write leaves `NAME.PID.next`.
 fn is_among(path: &Path, names: &[&str]) -> bool {
-    let unfinished = name(path).strip_suffix(".next").and_then(|rest| rest.rsplit_once('.'));
+    let unfinished = name(path)
+        .strip_suffix(".next")
+        .and_then(|rest| rest.rsplit_once('.'));
     names.contains(&unfinished.map_or(name(path), |(name, _)| name))
 }
 

@@ -1,4 +1,5 @@
-//! Takes a running server out of its cluster before it is deleted. Otherwise it would go on counting for the quorum.
+//! Takes a running server out of its cluster before it is deleted. Otherwise it would go on
+//! counting for the quorum.
 
 use std::path::Path;
 
@@ -25,37 +26,61 @@ pub struct Leaving {
 impl Leaving {
     /// `None` unless the server runs in a cluster of several that has a quorum.
     pub async fn prepare(data_dir: &Path, node: Option<&str>) -> Result<Option<Self>> {
-        let server = local::Server { data_dir: data_dir.to_owned() };
+        let server = local::Server {
+            data_dir: data_dir.to_owned(),
+        };
         let survey = async {
             local::holder(data_dir)?;
             let asked = Access::of(server.clone()).members().await.ok()?;
             // A cluster that a restore has left behind needs no quorum any more.
-            if asked.iter().any(|one| matches!(one.answer, Answer::Restored)) {
+            if asked
+                .iter()
+                .any(|one| matches!(one.answer, Answer::Restored))
+            {
                 return None;
             }
             let members = Member::all(&asked);
-            let status = MaintenanceClient::new(server.store().await.ok()?).status(pb::StatusRequest {}).await.ok()?;
+            let status = MaintenanceClient::new(server.store().await.ok()?)
+                .status(pb::StatusRequest {})
+                .await
+                .ok()?;
             let id = MemberId(status.into_inner().header?.member_id).to_string();
             let own = members.iter().position(|member| member.id == id)?;
             (members.len() > 1 && Quorum::of(&members).has_quorum).then_some((members, own))
         };
-        let Some((mut members, own)) = survey.await else { return Ok(None) };
+        let Some((mut members, own)) = survey.await else {
+            return Ok(None);
+        };
         if members[own].is_voter && Quorum::of(&members).voters == 1 {
             return Ok(None);
         }
         member::plan(&members, &members[own]).context("nothing was changed")?;
-        Ok(Some(Self { server, member: members.swap_remove(own), node: node.map(str::to_owned) }))
+        Ok(Some(Self {
+            server,
+            member: members.swap_remove(own),
+            node: node.map(str::to_owned),
+        }))
     }
 
     pub fn plan(&self) -> String {
-        let node = self.node.as_ref().map(|node| format!(" and the Node {node}")).unwrap_or_default();
-        format!("Remove the server {}{node} from the cluster", self.member.label())
+        let node = self
+            .node
+            .as_ref()
+            .map(|node| format!(" and the Node {node}"))
+            .unwrap_or_default();
+        format!(
+            "Remove the server {}{node} from the cluster",
+            self.member.label()
+        )
     }
 
     pub async fn leave(&self) -> Result<()> {
         print("Leaving the cluster\n");
         if let Some(node) = &self.node {
-            match Api::<Node>::all(self.server.api().await?).delete(node, &DeleteParams::default()).await {
+            match Api::<Node>::all(self.server.api().await?)
+                .delete(node, &DeleteParams::default())
+                .await
+            {
                 Err(kube::Error::Api(status)) if status.code == 404 => {}
                 deleted => drop(deleted.with_context(|| format!("cannot delete the Node {node}"))?),
             }

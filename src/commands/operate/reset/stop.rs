@@ -14,13 +14,18 @@ use super::Found;
 /// Time between SIGTERM and SIGKILL.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Returns the locks of the directories. Units would start their processes again, so they are stopped first. They are
-/// also disabled, unless the machine is going to join again: `is_server_only`.
+/// Returns the locks of the directories. Units would start their processes again, so they are
+/// stopped first. They are also disabled, unless the machine is going to join again:
+/// `is_server_only`.
 pub async fn all(found: &Found, is_server_only: bool) -> Result<Vec<File>> {
     print("Stopping Kontiki\n");
     let mut locks = Vec::new();
     // The parent's holder is `kontiki up`, which would restart the others.
-    let dirs = [(&found.root, "kontiki"), (&found.agent, "kontiki-node-agent"), (&found.server, "kontiki-server")];
+    let dirs = [
+        (&found.root, "kontiki"),
+        (&found.agent, "kontiki-node-agent"),
+        (&found.server, "kontiki-server"),
+    ];
     for (dir, unit) in dirs {
         let Some(dir) = dir else { continue };
         if dir.starts_with(kontiki_admin::layout::UP_DIR) || runs_in(unit, dir) {
@@ -33,26 +38,45 @@ pub async fn all(found: &Found, is_server_only: bool) -> Result<Vec<File>> {
 }
 
 fn runs_in(unit: &str, dir: &Path) -> bool {
-    let cgroups =
-        local::holder(dir).and_then(|pid| std::fs::read_to_string(format!("/proc/{}/cgroup", pid.as_raw_pid())).ok());
+    let cgroups = local::holder(dir)
+        .and_then(|pid| std::fs::read_to_string(format!("/proc/{}/cgroup", pid.as_raw_pid())).ok());
     cgroups.is_some_and(|cgroups| cgroups.contains(&format!("/{unit}.service")))
 }
 
 async fn stop_unit(unit: &str, stays_enabled: bool) -> Result<()> {
-    let systemctl =
-        async |words: &[&str]| tokio::process::Command::new("systemctl").args(words).arg(unit).output().await;
-    if !Path::new("/run/systemd/system").is_dir() || !systemctl(&["cat"]).await.is_ok_and(|it| it.status.success()) {
+    let systemctl = async |words: &[&str]| {
+        tokio::process::Command::new("systemctl")
+            .args(words)
+            .arg(unit)
+            .output()
+            .await
+    };
+    if !Path::new("/run/systemd/system").is_dir()
+        || !systemctl(&["cat"])
+            .await
+            .is_ok_and(|it| it.status.success())
+    {
         return Ok(());
     }
-    let words: &[&str] = if stays_enabled { &["stop"] } else { &["disable", "--now"] };
+    let words: &[&str] = if stays_enabled {
+        &["stop"]
+    } else {
+        &["disable", "--now"]
+    };
     let output = systemctl(words).await.context("cannot run systemctl")?;
-    anyhow::ensure!(output.status.success(), "cannot stop {unit}: {}", String::from_utf8_lossy(&output.stderr).trim());
+    anyhow::ensure!(
+        output.status.success(),
+        "cannot stop {unit}: {}",
+        String::from_utf8_lossy(&output.stderr).trim()
+    );
     Ok(())
 }
 
 async fn stop_holder(dir: &Path) {
     for signal in [Signal::TERM, Signal::KILL] {
-        let Some(pid) = local::holder(dir) else { return };
+        let Some(pid) = local::holder(dir) else {
+            return;
+        };
         // If this fails, so does the lock.
         if kill_process(pid, signal).is_err() {
             return;

@@ -38,11 +38,15 @@ pub struct Settings {
 impl Settings {
     /// `None` if auditing is off.
     pub fn open(&self) -> Result<Option<AuditLog>> {
-        let (Some(policy), Some(path)) = (self.audit_policy_file.clone(), &self.audit_log_path) else {
+        let (Some(policy), Some(path)) = (self.audit_policy_file.clone(), &self.audit_log_path)
+        else {
             return Ok(None);
         };
         if path.as_os_str() == "-" {
-            return Ok(Some(AuditLog { policy, sink: Arc::new(Output::Stdout) }));
+            return Ok(Some(AuditLog {
+                policy,
+                sink: Arc::new(Output::Stdout),
+            }));
         }
         let rotation = LogRotation {
             size_max_mb: self.audit_log_maxsize.into(),
@@ -52,10 +56,18 @@ impl Settings {
             compress: self.audit_log_compress,
         };
         // Events may contain Secrets.
-        let created = OpenOptions::new().create(true).append(true).mode(0o600).open(path);
+        let created = OpenOptions::new()
+            .create(true)
+            .append(true)
+            .mode(0o600)
+            .open(path);
         let file = created.and_then(|_| LogFile::open(path, Some(rotation)));
-        let file = file.with_context(|| format!("--audit-log-path: cannot write to {}", path.display()))?;
-        Ok(Some(AuditLog { policy, sink: Arc::new(Output::File(Mutex::new(file))) }))
+        let file =
+            file.with_context(|| format!("--audit-log-path: cannot write to {}", path.display()))?;
+        Ok(Some(AuditLog {
+            policy,
+            sink: Arc::new(Output::File(Mutex::new(file))),
+        }))
     }
 }
 
@@ -69,7 +81,10 @@ impl Sink for Output {
     fn write(&self, line: &[u8]) {
         let written = match self {
             Self::Stdout => std::io::stdout().write_all(line),
-            Self::File(file) => file.lock().unwrap_or_else(PoisonError::into_inner).write_line(line),
+            Self::File(file) => file
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner)
+                .write_line(line),
         };
         if let Err(error) = written {
             tracing::error!(%error, "cannot write to the audit log");

@@ -22,65 +22,91 @@ const HEADING: &str = "For the whole cluster; servers that join adopt them";
 #[derive(clap::Args, Clone, Debug)]
 #[group(skip)]
 pub struct Settings {
-    /// Addresses of all pods. Each node gets 256 of them. Must not contain addresses of machines. For dual stack, add
-    /// an IPv6 network: 10.244.0.0/16,fd00:244::/56 [default: 10.244.0.0/16].
+    /// Addresses of all pods. Each node gets 256 of them. Must not contain addresses of machines.
+    /// For dual stack, add an IPv6 network: 10.244.0.0/16,fd00:244::/56 [default: 10.244.0.0/16].
     #[arg(long, value_name = "RANGE", help_heading = HEADING)]
     pod_network: Option<PodNetwork>,
     /// Cluster IPs of Services, fixed at the first start. For dual stack, add an IPv6 network:
     /// 10.96.0.0/16,fd00:96::/112 [default: 10.96.0.0/16].
     #[arg(long, value_name = "RANGE", help_heading = HEADING)]
     service_network: Option<Networks>,
-    /// Unused IPv4 address on the link of the servers. The leading server holds it, so kubectl reaches the cluster
-    /// there whichever server fails. Not for `kontiki control`.
+    /// Unused IPv4 address on the link of the servers. The leading server holds it, so kubectl
+    /// reaches the cluster there whichever server fails. Not for `kontiki control`.
     #[arg(long, value_name = "IP", help_heading = HEADING)]
     api_address: Option<Ipv4Addr>,
-    /// Unused IPv4 networks on the link of the nodes, such as 192.168.1.224/28. Each Service of type LoadBalancer gets
-    /// one address [default: they share the addresses of the nodes].
+    /// Unused IPv4 networks on the link of the nodes, such as 192.168.1.224/28. Each Service of
+    /// type LoadBalancer gets one address [default: they share the addresses of the nodes].
     #[arg(long, value_name = "RANGE", value_delimiter = ',', value_parser = ipv4_network, help_heading = HEADING)]
     load_balancer_pool: Vec<Network>,
-    /// Seconds without a heartbeat after which a node becomes NotReady. After a start or an outage of the
-    /// servers, nodes get at least 40 to return [default: 4, and up to 40 with more than 100 nodes].
+    /// Seconds without a heartbeat after which a node becomes NotReady. After a start or an outage
+    /// of the servers, nodes get at least 40 to return [default: 4, and up to 40 with more than 100
+    /// nodes].
     #[arg(long, help_heading = HEADING)]
     node_grace: Option<u64>,
-    /// Seconds before pods without their own toleration are evicted from a node that is NotReady. Pods with local
-    /// volumes stay [default: 0 for replicas that another node can take, 300 for all other pods].
+    /// Seconds before pods without their own toleration are evicted from a node that is NotReady.
+    /// Pods with local volumes stay [default: 0 for replicas that another node can take, 300 for
+    /// all other pods].
     #[arg(long, help_heading = HEADING)]
     unreachable_toleration: Option<i64>,
-    /// MiB of the store for the changes that `kontiki history` shows, up to a sixteenth of its quota. 0 keeps none
-    /// [default: 96].
+    /// MiB of the store for the changes that `kontiki history` shows, up to a sixteenth of its
+    /// quota. 0 keeps none [default: 96].
     #[arg(long, value_name = "MIB", help_heading = HEADING)]
     history_size: Option<u16>,
-    /// How long `kontiki history` and `kontiki undo` reach back, if --history-size allows [default: 24h].
+    /// How long `kontiki history` and `kontiki undo` reach back, if --history-size allows [default:
+    /// 24h].
     #[arg(long, value_name = "DURATION", value_parser = retention, help_heading = HEADING)]
     history_retention: Option<Duration>,
 }
 
 fn retention(text: &str) -> Result<Duration, String> {
     match duration::parse(text)? {
-        Duration::ZERO => Err("must be positive; --history-size 0 turns the history off".to_owned()),
+        Duration::ZERO => {
+            Err("must be positive; --history-size 0 turns the history off".to_owned())
+        }
         retention => Ok(retention),
     }
 }
 
 fn ipv4_network(text: &str) -> Result<Network, &'static str> {
-    Network::parse(text).filter(|network| network.first().is_ipv4()).ok_or("not an IPv4 network")
+    Network::parse(text)
+        .filter(|network| network.first().is_ipv4())
+        .ok_or("not an IPv4 network")
 }
 
 impl Settings {
     /// Those that are given.
     pub fn flags(&self) -> Flags {
-        let pool = Vec::from_iter(self.load_balancer_pool.iter().map(ToString::to_string)).join(",");
+        let pool =
+            Vec::from_iter(self.load_balancer_pool.iter().map(ToString::to_string)).join(",");
         let all = [
-            (POD_NETWORK, self.pod_network.map(|network| text_of(network.0))),
+            (
+                POD_NETWORK,
+                self.pod_network.map(|network| text_of(network.0)),
+            ),
             (SERVICE_NETWORK, self.service_network.map(text_of)),
-            (API_ADDRESS, self.api_address.map(|address| address.to_string())),
+            (
+                API_ADDRESS,
+                self.api_address.map(|address| address.to_string()),
+            ),
             (POOL, Some(pool).filter(|pool| !pool.is_empty())),
-            (NODE_GRACE, self.node_grace.map(|seconds| seconds.to_string())),
-            (TOLERATION, self.unreachable_toleration.map(|seconds| seconds.to_string())),
+            (
+                NODE_GRACE,
+                self.node_grace.map(|seconds| seconds.to_string()),
+            ),
+            (
+                TOLERATION,
+                self.unreachable_toleration
+                    .map(|seconds| seconds.to_string()),
+            ),
             (HISTORY_SIZE, self.history_size.map(|size| size.to_string())),
-            (HISTORY_RETENTION, self.history_retention.map(duration::format)),
+            (
+                HISTORY_RETENTION,
+                self.history_retention.map(duration::format),
+            ),
         ];
-        all.into_iter().filter_map(|(flag, value)| Some((flag.to_owned(), value?))).collect()
+        all.into_iter()
+            .filter_map(|(flag, value)| Some((flag.to_owned(), value?)))
+            .collect()
     }
 }
 
@@ -88,24 +114,41 @@ impl Settings {
 pub fn apply(flags: &Flags, config: &mut ControlConfig) -> Result<(), String> {
     let pods: PodNetwork = parse(flags, POD_NETWORK)?.unwrap_or_default();
     let services = parse(flags, SERVICE_NETWORK)?.unwrap_or(config.ranges.services);
-    if pods.0.iter().zip(services.iter()).any(|(pods, services)| pods.overlaps(services)) {
+    if pods
+        .0
+        .iter()
+        .zip(services.iter())
+        .any(|(pods, services)| pods.overlaps(services))
+    {
         let (pods, services) = (text_of(pods.0), text_of(services));
-        return Err(format!("--pod-network and --service-network overlap: {pods} and {services}"));
+        return Err(format!(
+            "--pod-network and --service-network overlap: {pods} and {services}"
+        ));
     }
     if services.ipv6.is_some() && pods.0.ipv6.is_none() {
-        return Err("--service-network has an IPv6 network, so --pod-network needs one too".to_owned());
+        return Err(
+            "--service-network has an IPv6 network, so --pod-network needs one too".to_owned(),
+        );
     }
-    let pool = flags.get(POOL).into_iter().flat_map(|pool| pool.split(',')).map(ipv4_network);
+    let pool = flags
+        .get(POOL)
+        .into_iter()
+        .flat_map(|pool| pool.split(','))
+        .map(ipv4_network);
     let pool: Vec<Network> = pool.collect::<Result<_, _>>().map_err(|_| invalid(POOL))?;
     let grace = Duration::from_secs(parse(flags, NODE_GRACE)?.unwrap_or(NODE_GRACE_S));
     (config.ranges.pods, config.ranges.services) = (Some(pods), services);
     config.ranges.load_balancers.clone_from(&pool);
     config.api_address = parse(flags, API_ADDRESS)?;
     if let Some(address) = config.api_address {
-        check_api_address(address, config).map_err(|reason| format!("--{API_ADDRESS} {address} {reason}"))?;
+        check_api_address(address, config)
+            .map_err(|reason| format!("--{API_ADDRESS} {address} {reason}"))?;
     }
     config.controllers.load_balancer_pool = pool;
-    (config.controllers.node_grace, config.controllers.force_remove_after) = (grace, Some(grace));
+    (
+        config.controllers.node_grace,
+        config.controllers.force_remove_after,
+    ) = (grace, Some(grace));
     config.stretches_heartbeats = !flags.contains_key(NODE_GRACE);
     config.controllers.unreachable_toleration_s = parse(flags, TOLERATION)?;
     if let Some(size) = parse::<u16>(flags, HISTORY_SIZE)? {
@@ -119,13 +162,20 @@ pub fn apply(flags: &Flags, config: &mut ControlConfig) -> Result<(), String> {
 
 fn check_api_address(address: Ipv4Addr, config: &ControlConfig) -> Result<(), &'static str> {
     let pods = config.ranges.pods.unwrap_or_default().0;
-    let mut taken = pods.iter().chain(config.ranges.services.iter()).chain(config.ranges.load_balancers.clone());
+    let mut taken = pods
+        .iter()
+        .chain(config.ranges.services.iter())
+        .chain(config.ranges.load_balancers.clone());
 
     if config.member.is_none() {
         Err("needs `kontiki server` or `kontiki up`, whose leader holds it")
     } else if !config.listen.ip().is_unspecified() {
         Err("needs an --api-listen on all addresses, such as 0.0.0.0:6443")
-    } else if address.is_loopback() || address.is_unspecified() || address.is_multicast() || address.is_broadcast() {
+    } else if address.is_loopback()
+        || address.is_unspecified()
+        || address.is_multicast()
+        || address.is_broadcast()
+    {
         Err("is not the address of a host")
     } else if config.address == address {
         Err("is this machine's own: choose an unused one on its link")
@@ -137,7 +187,10 @@ fn check_api_address(address: Ipv4Addr, config: &ControlConfig) -> Result<(), &'
 }
 
 fn parse<T: FromStr>(flags: &Flags, flag: &str) -> Result<Option<T>, String> {
-    flags.get(flag).map(|text| text.parse().map_err(|_| invalid(flag))).transpose()
+    flags
+        .get(flag)
+        .map(|text| text.parse().map_err(|_| invalid(flag)))
+        .transpose()
 }
 
 fn invalid(flag: &str) -> String {

@@ -1,7 +1,9 @@
-//! An address of this machine at which the pods of a development cluster reach its servers and agents.
+//! An address of this machine at which the pods of a development cluster reach its servers and
+//! agents.
 //!
-//! Users reach those on loopback, but a pod has a loopback interface of its own. The address is on a veth pair whose
-//! peer is in a network namespace that only this process holds, so the kernel removes it even after `kill -9`.
+//! Users reach those on loopback, but a pod has a loopback interface of its own. The address is on
+//! a veth pair whose peer is in a network namespace that only this process holds, so the kernel
+//! removes it even after `kill -9`.
 
 use std::fs::File;
 use std::io;
@@ -19,15 +21,22 @@ pub struct HeldAddress {
 
 impl HeldAddress {
     pub fn add(name: &str, address: IpAddr) -> io::Result<Self> {
-        let create = || unshare_network_of_thread().and_then(|()| File::open("/proc/thread-self/ns/net"));
-        let namespace = std::thread::spawn(create).join().expect("invariant: system calls do not panic")?;
+        let create =
+            || unshare_network_of_thread().and_then(|()| File::open("/proc/thread-self/ns/net"));
+        let namespace = std::thread::spawn(create)
+            .join()
+            .expect("invariant: system calls do not panic")?;
         let mut netlink = Netlink::open()?;
         let no_bridge = 0;
         netlink.create_veth(name, no_bridge, "peer", namespace.as_fd())?;
         let interface = netlink.index(name)?.ok_or(io::ErrorKind::NotFound)?;
         netlink.add_address(interface, address, 32)?;
         netlink.set_up(interface)?;
-        Ok(Self { netlink, interface, _namespace: namespace })
+        Ok(Self {
+            netlink,
+            interface,
+            _namespace: namespace,
+        })
     }
 }
 

@@ -25,19 +25,37 @@ pub struct Child {
 impl Child {
     /// Starts this program again with `arguments`; its output goes to `<logs>/<name>.log`.
     pub fn spawn(name: &str, arguments: &[OsString], logs: &Path) -> Result<Self> {
-        Self::spawn_with(name, arguments, logs, File::options().write(true).truncate(true))
+        Self::spawn_with(
+            name,
+            arguments,
+            logs,
+            File::options().write(true).truncate(true),
+        )
     }
 
     /// Stops it if it runs, and starts it again.
     pub async fn restart(&mut self, logs: &Path) -> Result<()> {
         self.stop().await;
-        *self = Self::spawn_with(&self.name, &self.arguments, logs, File::options().append(true))?;
+        *self = Self::spawn_with(
+            &self.name,
+            &self.arguments,
+            logs,
+            File::options().append(true),
+        )?;
         Ok(())
     }
 
-    fn spawn_with(name: &str, arguments: &[OsString], logs: &Path, mode: &mut OpenOptions) -> Result<Self> {
+    fn spawn_with(
+        name: &str,
+        arguments: &[OsString],
+        logs: &Path,
+        mode: &mut OpenOptions,
+    ) -> Result<Self> {
         let path = logs.join(format!("{name}.log"));
-        let log = mode.create(true).open(&path).with_context(|| format!("cannot create {}", path.display()))?;
+        let log = mode
+            .create(true)
+            .open(&path)
+            .with_context(|| format!("cannot create {}", path.display()))?;
         let errors = log.try_clone().context("cannot share the log file")?;
         let program = std::env::current_exe().context("cannot locate this program's executable")?;
         let process = tokio::process::Command::new(program)
@@ -45,13 +63,21 @@ impl Child {
             .stdin(Stdio::null())
             .stdout(log)
             .stderr(errors)
-            // Its own process group, so that Ctrl-C does not reach the children: they are stopped in order.
+            // Its own process group, so that Ctrl-C does not reach the children: they are stopped
+            // in order.
             .process_group(0)
             .kill_on_drop(true)
             .spawn()
             .with_context(|| format!("cannot start {name}"))?;
         let pid = process.id().context("the process exited at once")?;
-        Ok(Self { name: name.to_owned(), arguments: arguments.to_vec(), pid, process, exit: None, is_paused: false })
+        Ok(Self {
+            name: name.to_owned(),
+            arguments: arguments.to_vec(),
+            pid,
+            process,
+            exit: None,
+            is_paused: false,
+        })
     }
 
     pub fn name(&self) -> &str {
@@ -72,7 +98,11 @@ impl Child {
 
     /// Not after its exit has been seen: the pid may then be another process's.
     pub fn signal(&mut self, signal: Signal) {
-        if let Some(pid) = i32::try_from(self.pid).ok().and_then(Pid::from_raw).filter(|_| self.exit.is_none()) {
+        if let Some(pid) = i32::try_from(self.pid)
+            .ok()
+            .and_then(Pid::from_raw)
+            .filter(|_| self.exit.is_none())
+        {
             // Fails if it has just exited by itself.
             let _ = kill_process(pid, signal);
             self.is_paused = signal == Signal::STOP;
@@ -112,8 +142,14 @@ impl Child {
         }
         self.signal(Signal::TERM);
         self.signal(Signal::CONT);
-        if tokio::time::timeout(STOP_TIMEOUT, self.process.wait()).await.is_err() {
-            eprintln!("kontiki: {} (pid {}) did not stop in time, killing it", self.name, self.pid);
+        if tokio::time::timeout(STOP_TIMEOUT, self.process.wait())
+            .await
+            .is_err()
+        {
+            eprintln!(
+                "kontiki: {} (pid {}) did not stop in time, killing it",
+                self.name, self.pid
+            );
             let _ = self.process.kill().await;
         }
         self.exit = self.process.wait().await.ok();
@@ -127,7 +163,10 @@ impl Child {
             Ok(mut again) => {
                 let how = again.wait().await;
                 if !again.has_succeeded() {
-                    eprintln!("kontiki: {how}; some resources of {} may be left over", self.name);
+                    eprintln!(
+                        "kontiki: {how}; some resources of {} may be left over",
+                        self.name
+                    );
                 }
             }
             Err(error) => eprintln!("kontiki: {error:#}"),

@@ -15,8 +15,9 @@ const MARKER: &str = "kontiki-dev";
 /// Where format 1 cached the cluster's keys.
 const FORMAT_1_KEYS: &str = "pki/pki";
 
-/// Creates a private directory for the cluster, or reuses one of this user that is empty or holds a development cluster.
-/// Rejects any other, since another user may have planted links and files there.
+/// Creates a private directory for the cluster, or reuses one of this user that is empty or holds a
+/// development cluster. Rejects any other, since another user may have planted links and files
+/// there.
 pub fn claim(root: &Path) -> Result<()> {
     let parent = root.parent().unwrap_or(root);
     fs::create_dir_all(parent).with_context(|| format!("cannot create {}", parent.display()))?;
@@ -50,7 +51,8 @@ fn is_reusable(root: &Path, found: &Metadata) -> bool {
     let is_ours = found.is_dir() && found.uid() == rustix::process::geteuid().as_raw();
     let others_may_write = found.mode() & 0o022 != 0;
     let is_empty = || fs::read_dir(root).is_ok_and(|mut entries| entries.next().is_none());
-    is_ours && (root.join(MARKER).is_file() || (!others_may_write && (is_format_1(root) || is_empty())))
+    is_ours
+        && (root.join(MARKER).is_file() || (!others_may_write && (is_format_1(root) || is_empty())))
 }
 
 fn is_format_1(root: &Path) -> bool {
@@ -59,10 +61,13 @@ fn is_format_1(root: &Path) -> bool {
 
 /// The peer URL of a server: the one that the others know it by, or else a new one with `port`.
 pub fn peer_url(root: &Path, name: &str, port: u16) -> String {
-    let stored = member_file::load(&root.join(name).join("member")).ok().flatten();
+    let stored = member_file::load(&root.join(name).join("member"))
+        .ok()
+        .flatten();
     let own = stored.and_then(|list| list.members.into_iter().find(|member| member.name == name));
     let scheme = if is_format_1(root) { "http" } else { "https" };
-    own.and_then(|member| member.peer_urls.into_iter().next()).unwrap_or_else(|| format!("{scheme}://127.0.0.1:{port}"))
+    own.and_then(|member| member.peer_urls.into_iter().next())
+        .unwrap_or_else(|| format!("{scheme}://127.0.0.1:{port}"))
 }
 
 #[cfg(test)]
@@ -76,7 +81,10 @@ mod tests {
         DirBuilder::new().mode(0o755).create(&empty).unwrap();
         for root in [new, empty] {
             claim(&root).unwrap();
-            assert_eq!(fs::metadata(&root).unwrap().permissions().mode() & 0o777, 0o700);
+            assert_eq!(
+                fs::metadata(&root).unwrap().permissions().mode() & 0o777,
+                0o700
+            );
             claim(&root).expect("its own directory can be reused");
         }
     }
@@ -89,7 +97,12 @@ mod tests {
         fs::create_dir_all(open.join(FORMAT_1_KEYS)).unwrap();
         fs::set_permissions(&open, Permissions::from_mode(0o777)).unwrap();
         for root in [&used, &open] {
-            assert!(claim(root).unwrap_err().to_string().contains("is not a development cluster of this user"));
+            assert!(
+                claim(root)
+                    .unwrap_err()
+                    .to_string()
+                    .contains("is not a development cluster of this user")
+            );
         }
         fs::write(open.join(MARKER), "").unwrap();
         std::os::unix::fs::symlink(&open, &link).unwrap();

@@ -1,4 +1,5 @@
-//! Layout of a development cluster: names, ports, directories, bridges, and the arguments of each child process.
+//! Layout of a development cluster: names, ports, directories, bridges, and the arguments of each
+//! child process.
 
 use std::ffi::OsString;
 use std::fs;
@@ -84,7 +85,10 @@ impl Layout {
         let pid = std::process::id();
         let (root, temporary) = match &arguments.data_dir {
             Some(dir) => (std::path::absolute(dir).context("--data-dir")?, false),
-            None => (std::env::temp_dir().join(format!("kontiki-dev-{pid}")), true),
+            None => (
+                std::env::temp_dir().join(format!("kontiki-dev-{pid}")),
+                true,
+            ),
         };
         let ports = Ports::choose(arguments)?;
         directory::claim(&root)?;
@@ -98,7 +102,8 @@ impl Layout {
                 name,
             }
         });
-        // Unique to this process, for development clusters side by side. Bridge names are limited to 15 bytes.
+        // Unique to this process, for development clusters side by side. Bridge names are limited
+        // to 15 bytes.
         let agents = (0..usize::from(arguments.agents)).map(|i| {
             let name = format!("node-{}", i + 1);
             Agent {
@@ -122,25 +127,42 @@ impl Layout {
             agents: agents.collect(),
             root,
         };
-        fs::create_dir_all(layout.logs()).with_context(|| format!("cannot create {}", layout.logs().display()))?;
+        fs::create_dir_all(layout.logs())
+            .with_context(|| format!("cannot create {}", layout.logs().display()))?;
         Ok(layout)
     }
 
     pub fn hold_address(&self) -> Result<Option<HeldAddress>> {
         let name = format!("kt{}-0", std::process::id());
-        let add = |address| HeldAddress::add(&name, address).with_context(|| format!("cannot add {address} to {name}"));
+        let add = |address| {
+            HeldAddress::add(&name, address)
+                .with_context(|| format!("cannot add {address} to {name}"))
+        };
         self.address_for_pods.map(add).transpose()
     }
 
     /// Gives all servers the same keys, and writes the credentials of their clients.
     pub fn write_keys(&self) -> Result<()> {
         let folder = self.root.join("pki");
-        let folders = Vec::from_iter(self.servers.iter().map(|server| server.data_dir.join("pki")));
-        let held = folders.iter().map(|folder| ServerKeys::read(folder)).collect::<Result<Vec<_>, _>>()?;
+        let folders = Vec::from_iter(
+            self.servers
+                .iter()
+                .map(|server| server.data_dir.join("pki")),
+        );
+        let held = folders
+            .iter()
+            .map(|folder| ServerKeys::read(folder))
+            .collect::<Result<Vec<_>, _>>()?;
         // The servers' keys are newer if they have been rotated.
         match held.iter().flatten().next() {
             Some(keys) => keys.write(&folder)?,
-            None if !self.servers.iter().any(|server| server.data_dir.join("member").exists()) => create_key(&folder)?,
+            None if !self
+                .servers
+                .iter()
+                .any(|server| server.data_dir.join("member").exists()) =>
+            {
+                create_key(&folder)?
+            }
             None => {}
         }
         let keys = ServerKeys::open(&folder)?;
@@ -150,26 +172,42 @@ impl Layout {
         let store = StorePki::new(&keys, &folder, CERTIFICATE_LIFETIME)?;
         store.write_client()?;
         etcd::write_environment(&self.etcdctl(), &self.client_urls(), Some(&store.files()))?;
-        let (pki, apis) = (self.pki()?, Vec::from_iter(self.servers.iter().map(Server::api_url)));
-        // No store runs yet. An epoch is the time of a deletion, and the servers have this machine's clock.
-        let epoch = k8s_openapi::jiff::Timestamp::now().as_millisecond().unsigned_abs();
+        let (pki, apis) = (
+            self.pki()?,
+            Vec::from_iter(self.servers.iter().map(Server::api_url)),
+        );
+        // No store runs yet. An epoch is the time of a deletion, and the servers have this
+        // machine's clock.
+        let epoch = k8s_openapi::jiff::Timestamp::now()
+            .as_millisecond()
+            .unsigned_abs();
         for agent in &self.agents {
-            let identity = pki.issue_node(&agent.name, self.address_for_pods.as_slice(), epoch, None)?;
-            let kubeconfig = kontiki_auth::pki::agent_kubeconfig(pki.ca_pem(), &agent.name, &identity, &apis);
+            let identity =
+                pki.issue_node(&agent.name, self.address_for_pods.as_slice(), epoch, None)?;
+            let kubeconfig =
+                kontiki_auth::pki::agent_kubeconfig(pki.ca_pem(), &agent.name, &identity, &apis);
             write_private(&agent.kubeconfig, &kubeconfig)?;
         }
         self.write_kubeconfig(None)
     }
 
-    /// Writes the administrator's kubeconfig: a context for the proxy, which is current, and one for each server.
+    /// Writes the administrator's kubeconfig: a context for the proxy, which is current, and one
+    /// for each server.
     pub fn write_kubeconfig(&self, proxy: Option<SocketAddr>) -> Result<()> {
         let proxy = proxy.map(|address| format!("https://{address}"));
-        let urls: Vec<String> = proxy.into_iter().chain(self.servers.iter().map(Server::api_url)).collect();
-        Ok(write_private(&self.kubeconfig(), &self.pki()?.admin_kubeconfig(&urls)?)?)
+        let urls: Vec<String> = proxy
+            .into_iter()
+            .chain(self.servers.iter().map(Server::api_url))
+            .collect();
+        Ok(write_private(
+            &self.kubeconfig(),
+            &self.pki()?.admin_kubeconfig(&urls)?,
+        )?)
     }
 
     fn pki(&self) -> Result<ClusterPki> {
-        ClusterPki::cached(&self.root.join("pki"), CERTIFICATE_LIFETIME)?.context("the cluster's keys are missing")
+        ClusterPki::cached(&self.root.join("pki"), CERTIFICATE_LIFETIME)?
+            .context("the cluster's keys are missing")
     }
 
     pub fn client_urls(&self) -> Vec<String> {
@@ -200,7 +238,11 @@ impl Layout {
     }
 
     pub fn server_arguments(&self, server: &Server, arguments: &Arguments) -> Vec<OsString> {
-        let cluster: Vec<String> = self.servers.iter().map(|s| format!("{}={}", s.name, s.peer_url)).collect();
+        let cluster: Vec<String> = self
+            .servers
+            .iter()
+            .map(|s| format!("{}={}", s.name, s.peer_url))
+            .collect();
         let mut words = ArgumentList::new("server");
         words.pair("--name", &server.name);
         words.pair("--data-dir", &server.data_dir);
@@ -209,16 +251,30 @@ impl Layout {
         words.pair("--listen-peer-urls", &server.peer_url);
         words.pair("--initial-advertise-peer-urls", &server.peer_url);
         words.pair("--initial-cluster", cluster.join(","));
-        words.pair("--initial-cluster-token", format!("dev-{}", self.root.display()));
+        words.pair(
+            "--initial-cluster-token",
+            format!("dev-{}", self.root.display()),
+        );
         words.pair("--api-listen", format!("127.0.0.1:{}", server.api_port));
         words.pair("--address", "127.0.0.1");
         if let Some(address) = self.address_for_pods {
-            words.pair("--api-listen-for-pods", format!("{address}:{}", server.api_port));
+            words.pair(
+                "--api-listen-for-pods",
+                format!("{address}:{}", server.api_port),
+            );
         }
-        if !arguments.server_flags.iter().any(|flag| flag.as_encoded_bytes().starts_with(b"--pod-network")) {
+        if !arguments
+            .server_flags
+            .iter()
+            .any(|flag| flag.as_encoded_bytes().starts_with(b"--pod-network"))
+        {
             words.pair("--pod-network", &self.pod_network);
         }
-        if !arguments.server_flags.iter().any(|flag| flag.as_encoded_bytes().starts_with(b"--manifests")) {
+        if !arguments
+            .server_flags
+            .iter()
+            .any(|flag| flag.as_encoded_bytes().starts_with(b"--manifests"))
+        {
             // Those of the machine are for its real cluster.
             words.pair("--manifests", self.root.join("manifests"));
         }
@@ -252,8 +308,14 @@ impl Layout {
         }
         match agent.ingress {
             Some(ports) => {
-                words.pair("--ingress-http-address", format!("127.0.0.1:{}", ports.http));
-                words.pair("--ingress-https-address", format!("127.0.0.1:{}", ports.https));
+                words.pair(
+                    "--ingress-http-address",
+                    format!("127.0.0.1:{}", ports.http),
+                );
+                words.pair(
+                    "--ingress-https-address",
+                    format!("127.0.0.1:{}", ports.https),
+                );
             }
             None => words.flag("--no-ingress"),
         }
@@ -274,13 +336,18 @@ impl Layout {
                 let _ = fs::remove_dir(parent);
             }
         }
-        if self.temporary { remove_tree(&self.root) } else { Ok(()) }
+        if self.temporary {
+            remove_tree(&self.root)
+        } else {
+            Ok(())
+        }
     }
 }
 
 /// Stops at mount points: a CSI driver may have left a volume mounted.
 fn remove_tree(dir: &Path) -> Result<()> {
-    kontiki_node_agent::io::removal::remove_tree(dir).with_context(|| format!("cannot remove {}", dir.display()))
+    kontiki_node_agent::io::removal::remove_tree(dir)
+        .with_context(|| format!("cannot remove {}", dir.display()))
 }
 
 struct ArgumentList(Vec<OsString>);
@@ -308,8 +375,16 @@ struct Ports {
 }
 
 /// Tried in this order for Ingresses, before free ports.
-const INGRESS_PORTS: [IngressPorts; 2] =
-    [IngressPorts { http: 80, https: 443 }, IngressPorts { http: 8080, https: 8443 }];
+const INGRESS_PORTS: [IngressPorts; 2] = [
+    IngressPorts {
+        http: 80,
+        https: 443,
+    },
+    IngressPorts {
+        http: 8080,
+        https: 8443,
+    },
+];
 
 impl Ports {
     fn choose(arguments: &Arguments) -> Result<Self> {
@@ -317,18 +392,32 @@ impl Ports {
         // Keeps all ports bound until the end, so that none is chosen twice.
         let mut held = Vec::new();
         let mut any = || -> Result<u16> {
-            let listener = TcpListener::bind(("127.0.0.1", 0)).context("cannot find a free port")?;
-            let port = listener.local_addr().context("cannot find a free port")?.port();
+            let listener =
+                TcpListener::bind(("127.0.0.1", 0)).context("cannot find a free port")?;
+            let port = listener
+                .local_addr()
+                .context("cannot find a free port")?
+                .port();
             held.push(listener);
             Ok(port)
         };
         let is_free = |port: u16| TcpListener::bind(("127.0.0.1", port)).is_ok();
-        let mut usual = INGRESS_PORTS.into_iter().filter(|_| arguments.api_port != 0);
+        let mut usual = INGRESS_PORTS
+            .into_iter()
+            .filter(|_| arguments.api_port != 0);
         let ingress = match usual.find(|ports| is_free(ports.http) && is_free(ports.https)) {
             Some(usual) => usual,
-            None => IngressPorts { http: any()?, https: any()? },
+            None => IngressPorts {
+                http: any()?,
+                https: any()?,
+            },
         };
-        let mut ports = Self { client: Vec::new(), peer: Vec::new(), api: Vec::new(), ingress };
+        let mut ports = Self {
+            client: Vec::new(),
+            peer: Vec::new(),
+            api: Vec::new(),
+            ingress,
+        };
         for i in 0..count {
             let (client, peer) = match arguments.client_port {
                 0 => (any()?, any()?),
@@ -336,7 +425,11 @@ impl Ports {
             };
             ports.client.push(client);
             ports.peer.push(peer);
-            ports.api.push(if arguments.api_port == 0 { any()? } else { arguments.api_port + i });
+            ports.api.push(if arguments.api_port == 0 {
+                any()?
+            } else {
+                arguments.api_port + i
+            });
         }
         Ok(ports)
     }

@@ -26,15 +26,32 @@ pub async fn bind(layout: &Layout, is_usual_port: bool) -> Result<(View, Control
         let mut own = config.clone();
         (own.cluster_url, own.default_retry) = (server.api_url().parse()?, false);
         let api = own.try_into().context("invalid kubeconfig")?;
-        anyhow::Ok(Server { name: server.name.clone(), api, store_url: server.client_url() })
+        anyhow::Ok(Server {
+            name: server.name.clone(),
+            api,
+            store_url: server.client_url(),
+        })
     };
     let servers = layout.servers.iter().map(server).collect::<Result<_>>()?;
-    let (files, (asked, faults), processes) =
-        (layout.store_files(), mpsc::channel(FAULTS_WAITING_MAX), watch::Sender::default());
+    let (files, (asked, faults), processes) = (
+        layout.store_files(),
+        mpsc::channel(FAULTS_WAITING_MAX),
+        watch::Sender::default(),
+    );
     let store = etcd::Access::default().with_certificate(files.authority, files.client);
-    let is_free = is_usual_port && std::net::TcpListener::bind(("127.0.0.1", kontiki_web::DEFAULT_PORT)).is_ok();
+    let is_free = is_usual_port
+        && std::net::TcpListener::bind(("127.0.0.1", kontiki_web::DEFAULT_PORT)).is_ok();
     let drill = Drill::new(servers, store, asked, processes.subscribe());
-    let view = View::bind(if is_free { kontiki_web::DEFAULT_PORT } else { 0 }, config, Some(drill)).await?;
+    let view = View::bind(
+        if is_free {
+            kontiki_web::DEFAULT_PORT
+        } else {
+            0
+        },
+        config,
+        Some(drill),
+    )
+    .await?;
     Ok((view, Controls { faults, processes }))
 }
 
@@ -45,12 +62,19 @@ impl Controls {
             (false, true) => State::Paused,
             (false, false) => State::Running,
         };
-        self.processes.send_replace(children.iter().map(|child| (child.name().to_owned(), state(child))).collect());
+        self.processes.send_replace(
+            children
+                .iter()
+                .map(|child| (child.name().to_owned(), state(child)))
+                .collect(),
+        );
     }
 }
 
 pub async fn carry_out(Fault { process, action }: Fault, children: &mut [Child], layout: &Layout) {
-    let Some(child) = children.iter_mut().find(|child| child.name() == process) else { return };
+    let Some(child) = children.iter_mut().find(|child| child.name() == process) else {
+        return;
+    };
     match action {
         Action::Kill => child.signal(Signal::KILL),
         Action::Pause => child.signal(Signal::STOP),

@@ -8,7 +8,9 @@ use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Context, Result, bail};
 use kontiki_admin::layout::CREDENTIALS;
-use kontiki_auth::pki::{Identity, agent_kubeconfig, expiry, fingerprints, names_address, renewal_time, write_private};
+use kontiki_auth::pki::{
+    Identity, agent_kubeconfig, expiry, fingerprints, names_address, renewal_time, write_private,
+};
 use kontiki_control::join::client::{Agent, JoinError, Joined, join_agent};
 use kontiki_data_dir::identity::{self, ClusterIdentity};
 use kontiki_node_agent::agent::ClusterAccess;
@@ -26,7 +28,8 @@ const REFRESH_INTERVAL_FIRST: Duration = Duration::from_secs(2);
 const REFRESH_INTERVAL_MIN: Duration = Duration::from_millis(500);
 /// An agent whose servers are all silent starts this much later.
 const REVOCATION_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
-/// A restored Node is Ready, and its name taken, until the node controller's grace period has passed.
+/// A restored Node is Ready, and its name taken, until the node controller's grace period has
+/// passed.
 const NAME_RELEASE_TIMEOUT: Duration = Duration::from_secs(120);
 const NAME_RELEASE_INTERVAL: Duration = Duration::from_secs(2);
 const FRONT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -42,29 +45,57 @@ pub struct Credentials {
 
 impl Credentials {
     /// Reads the credentials in `data_dir`, or joins the cluster that `join` names.
-    pub async fn open(data_dir: &Path, join: &Join, node_name: Option<&str>, host_name: &str) -> Result<Self> {
+    pub async fn open(
+        data_dir: &Path,
+        join: &Join,
+        node_name: Option<&str>,
+        host_name: &str,
+    ) -> Result<Self> {
         let is_new = !data_dir.join(CREDENTIALS).exists();
         let mut opened = Self::read_or_fetch(data_dir, join, node_name, host_name).await?;
         opened.front = Front::open(data_dir, join.url());
-        // A unit may name a server that is long gone, so an address that has not answered yet comes last.
-        let servers = opened.front.as_ref().map(|front| front.arrange(opened.joined.servers.clone(), is_new));
+        // A unit may name a server that is long gone, so an address that has not answered yet comes
+        // last.
+        let servers = opened
+            .front
+            .as_ref()
+            .map(|front| front.arrange(opened.joined.servers.clone(), is_new));
         if let Some(servers) = servers.filter(|servers| *servers != opened.joined.servers) {
-            opened.replace(Joined { servers, ..opened.joined.clone() }).await?;
+            opened
+                .replace(Joined {
+                    servers,
+                    ..opened.joined.clone()
+                })
+                .await?;
         }
         Ok(opened)
     }
 
-    async fn read_or_fetch(data_dir: &Path, join: &Join, node_name: Option<&str>, host_name: &str) -> Result<Self> {
+    async fn read_or_fetch(
+        data_dir: &Path,
+        join: &Join,
+        node_name: Option<&str>,
+        host_name: &str,
+    ) -> Result<Self> {
         let file = data_dir.join(CREDENTIALS);
-        let is_new = !file.try_exists().with_context(|| format!("cannot read {}", file.display()))?;
-        let kept = if is_new { None } else { Some(Self::read(&file).await?) };
+        let is_new = !file
+            .try_exists()
+            .with_context(|| format!("cannot read {}", file.display()))?;
+        let kept = if is_new {
+            None
+        } else {
+            Some(Self::read(&file).await?)
+        };
         match kept {
             Some(kept) if kept.is_valid()? => {
                 // The token is no longer needed; its file may be gone.
                 kept.check(join.target().ok().flatten().as_ref(), node_name)?;
                 return Ok(kept.replace_if_revoked(join).await);
             }
-            Some(_) => tracing::warn!("the certificate in {} has expired: joining again", file.display()),
+            Some(_) => tracing::warn!(
+                "the certificate in {} has expired: joining again",
+                file.display()
+            ),
             None => {}
         }
         let target = join.target()?.context(
@@ -75,28 +106,38 @@ server, or --kubeconfig",
             // Deleting the credentials is how an operator moves a node to another cluster.
             let known = data_dir.join(identity::FILE);
             if known.exists() {
-                std::fs::remove_file(&known).with_context(|| format!("cannot remove {}", known.display()))?;
+                std::fs::remove_file(&known)
+                    .with_context(|| format!("cannot remove {}", known.display()))?;
             }
         }
         Self::fetch(file, &target, node_name.unwrap_or(host_name)).await
     }
 
     async fn fetch(file: PathBuf, target: &Target, node_name: &str) -> Result<Self> {
-        let joined = retry(async || join_agent(&target.url, &target.token, node_name).await).await?;
-        file.parent().map(kontiki_admin::local::open_agent_dir).transpose()?;
+        let joined =
+            retry(async || join_agent(&target.url, &target.token, node_name).await).await?;
+        file.parent()
+            .map(kontiki_admin::local::open_agent_dir)
+            .transpose()?;
         write(&file, node_name, &joined)?;
         tracing::info!(node = node_name, "joined the cluster");
         Self::read(&file).await
     }
 
-    /// Joins again if the cluster has revoked the certificate, or has been restored to a time before its CA. Without
-    /// an answer or a valid token, the agent starts with the certificate that it has: only then can it stop its pods,
-    /// should it be locked out.
+    /// Joins again if the cluster has revoked the certificate, or has been restored to a time
+    /// before its CA. Without an answer or a valid token, the agent starts with the certificate
+    /// that it has: only then can it stop its pods, should it be locked out.
     async fn replace_if_revoked(self, join: &Join) -> Self {
-        let Ok(Some(target)) = join.target() else { return self };
-        // All at once: a dead server must not delay the start, or the node would be taken for dead too.
+        let Ok(Some(target)) = join.target() else {
+            return self;
+        };
+        // All at once: a dead server must not delay the start, or the node would be taken for dead
+        // too.
         let asking = self.joined.servers.iter().chain([&target.url]).map(|url| {
-            let joined = Joined { servers: vec![url.clone()], ..self.joined.clone() };
+            let joined = Joined {
+                servers: vec![url.clone()],
+                ..self.joined.clone()
+            };
             let is_target = *url == target.url;
             Box::pin(async move {
                 match Agent(&joined).servers().await {
@@ -104,22 +145,34 @@ server, or --kubeconfig",
                         Ok(Some((error.to_string(), NAME_RELEASE_TIMEOUT)))
                     }
                     // A revoked agent does not wait: it has pods to stop.
-                    Err(JoinError::Refused { code: 401, message }) => Ok(Some((message, Duration::ZERO))),
+                    Err(JoinError::Refused { code: 401, message }) => {
+                        Ok(Some((message, Duration::ZERO)))
+                    }
                     answer => answer.map(|_| None),
                 }
             })
         });
-        let answer = tokio::time::timeout(REVOCATION_CHECK_TIMEOUT, futures::future::select_ok(asking)).await;
-        let Ok(Ok((Some((message, timeout)), _))) = answer else { return self };
+        let answer =
+            tokio::time::timeout(REVOCATION_CHECK_TIMEOUT, futures::future::select_ok(asking))
+                .await;
+        let Ok(Ok((Some((message, timeout)), _))) = answer else {
+            return self;
+        };
         tracing::warn!("{message}: joining again");
         let joined = self.rejoin(&target, timeout).await;
-        joined.inspect_err(|error| tracing::warn!("{error:#}")).unwrap_or(self)
+        joined
+            .inspect_err(|error| tracing::warn!("{error:#}"))
+            .unwrap_or(self)
     }
 
     /// Retries for at most `timeout` while a Ready Node has this node's name.
     async fn rejoin(&self, target: &Target, timeout: Duration) -> Result<Self> {
-        let is_conflict =
-            |error: &anyhow::Error| matches!(error.downcast_ref(), Some(JoinError::Refused { code: 409, .. }));
+        let is_conflict = |error: &anyhow::Error| {
+            matches!(
+                error.downcast_ref(),
+                Some(JoinError::Refused { code: 409, .. })
+            )
+        };
         let deadline = Instant::now() + timeout;
 
         loop {
@@ -134,11 +187,28 @@ server, or --kubeconfig",
 
     async fn read(file: &Path) -> Result<Self> {
         let access = ClusterAccess::from_kubeconfig(file).await?;
-        let user = Kubeconfig::read_from(file)?.auth_infos.into_iter().next().map(|user| user.name);
-        let node_name = user.as_deref().and_then(|name| name.strip_prefix(USER_PREFIX));
-        let node_name = node_name.with_context(|| format!("{} has no node's credentials", file.display()))?.to_owned();
-        let joined = Joined { cluster: known_cluster(file), ..joined_of(&access) };
-        Ok(Self { file: file.to_owned(), node_name, joined, front: None, access: watch::Sender::new(access) })
+        let user = Kubeconfig::read_from(file)?
+            .auth_infos
+            .into_iter()
+            .next()
+            .map(|user| user.name);
+        let node_name = user
+            .as_deref()
+            .and_then(|name| name.strip_prefix(USER_PREFIX));
+        let node_name = node_name
+            .with_context(|| format!("{} has no node's credentials", file.display()))?
+            .to_owned();
+        let joined = Joined {
+            cluster: known_cluster(file),
+            ..joined_of(&access)
+        };
+        Ok(Self {
+            file: file.to_owned(),
+            node_name,
+            joined,
+            front: None,
+            access: watch::Sender::new(access),
+        })
     }
 
     fn is_valid(&self) -> Result<bool> {
@@ -149,17 +219,26 @@ server, or --kubeconfig",
     fn check(&self, target: Option<&Target>, node_name: Option<&str>) -> Result<()> {
         let file = self.file.display();
         if target.is_some_and(|target| !self.knows(&target.token.authority)) {
-            bail!("this node agent belongs to a different cluster than the token: delete {file} to join the new one");
+            bail!(
+                "this node agent belongs to a different cluster than the token: delete {file} to join the new one"
+            );
         }
         if node_name.is_some_and(|name| name != self.node_name) {
-            bail!("this node agent has joined as {}: delete {file} to change its name", self.node_name);
+            bail!(
+                "this node agent has joined as {}: delete {file} to change its name",
+                self.node_name
+            );
         }
         Ok(())
     }
 
     /// The chain also has the CAs that a rotation has replaced.
     fn knows(&self, authority: &[u8]) -> bool {
-        let known = [fingerprints(&self.joined.authority), fingerprints(&self.joined.identity.cert_pem)].concat();
+        let known = [
+            fingerprints(&self.joined.authority),
+            fingerprints(&self.joined.identity.cert_pem),
+        ]
+        .concat();
         known.iter().any(|fingerprint| fingerprint == authority)
     }
 
@@ -167,22 +246,31 @@ server, or --kubeconfig",
         self.access.subscribe()
     }
 
-    /// Renews the certificate in time, and keeps the list of API servers up to date. `address` is the node's.
+    /// Renews the certificate in time, and keeps the list of API servers up to date. `address` is
+    /// the node's.
     pub async fn keep(mut self, address: IpAddr) {
         // Asked for once, since a server that does not see us at this address never grants it.
-        let mut lacks_address = !address.is_loopback() && !names_address(&self.joined.identity.cert_pem, address);
-        // Starts short and backs off: more servers are likely to join while a cluster is being set up.
+        let mut lacks_address =
+            !address.is_loopback() && !names_address(&self.joined.identity.cert_pem, address);
+        // Starts short and backs off: more servers are likely to join while a cluster is being set
+        // up.
         let intervals = Backoff::new(REFRESH_INTERVAL_FIRST, REFRESH_INTERVAL);
         let mut unchanged = 0;
         let mut pause = Duration::ZERO;
         loop {
             tokio::time::sleep(pause).await;
             self.joined.cluster = known_cluster(&self.file);
-            let due = renewal_time(&self.joined.identity.cert_pem).unwrap_or(SystemTime::UNIX_EPOCH);
-            match self.refresh(lacks_address || due <= SystemTime::now(), address).await {
+            let due =
+                renewal_time(&self.joined.identity.cert_pem).unwrap_or(SystemTime::UNIX_EPOCH);
+            match self
+                .refresh(lacks_address || due <= SystemTime::now(), address)
+                .await
+            {
                 Ok(Some(joined)) => {
                     unchanged = 0;
-                    if std::mem::take(&mut lacks_address) && !names_address(&joined.identity.cert_pem, address) {
+                    if std::mem::take(&mut lacks_address)
+                        && !names_address(&joined.identity.cert_pem, address)
+                    {
                         tracing::info!(%address, "the node's certificate is not valid for its address");
                     }
                     if let Err(error) = self.replace(joined).await {
@@ -196,15 +284,23 @@ server, or --kubeconfig",
                 }
                 Err(error) => tracing::debug!(%error, "cannot refresh the list of API servers"),
             }
-            pause = self.pause(SystemTime::now()).min(intervals.delay(unchanged));
+            pause = self
+                .pause(SystemTime::now())
+                .min(intervals.delay(unchanged));
         }
     }
 
     /// Time until the next renewal attempt.
     fn pause(&self, now: SystemTime) -> Duration {
         let certificate = &self.joined.identity.cert_pem;
-        let until = |time: Option<SystemTime>| time.and_then(|time| time.duration_since(now).ok()).unwrap_or_default();
-        let (due, end) = (until(renewal_time(certificate).ok()), until(expiry(certificate).ok()));
+        let until = |time: Option<SystemTime>| {
+            time.and_then(|time| time.duration_since(now).ok())
+                .unwrap_or_default()
+        };
+        let (due, end) = (
+            until(renewal_time(certificate).ok()),
+            until(expiry(certificate).ok()),
+        );
         // Overdue means that the last attempt failed: each retry waits a tenth of the time left.
         let pause = if due.is_zero() { end / 10 } else { due };
         pause.max(REFRESH_INTERVAL_MIN)
@@ -213,19 +309,43 @@ server, or --kubeconfig",
     /// Returns new credentials, or `None` when nothing has changed.
     async fn refresh(&self, is_due: bool, address: IpAddr) -> Result<Option<Joined>, JoinError> {
         let (registered, answering_front) = self.registered().await?;
-        let known = Vec::from_iter(self.joined.servers.iter().map(|url| url.trim_end_matches('/').to_owned()));
+        let known = Vec::from_iter(
+            self.joined
+                .servers
+                .iter()
+                .map(|url| url.trim_end_matches('/').to_owned()),
+        );
         if answering_front.is_some_and(|front| front.is_balancer(&registered)) {
             // Brings a client back that has failed over to a server behind it.
             self.access.send_modify(|_| ());
         }
         // None is registered while a cluster starts.
-        let direct = if registered.is_empty() { known.clone() } else { registered };
-        let arrange = |is_first| self.front.as_ref().map_or(direct.clone(), |it| it.arrange(direct.clone(), is_first));
-        let current = Joined { servers: arrange(answering_front.is_some()), ..self.joined.clone() };
+        let direct = if registered.is_empty() {
+            known.clone()
+        } else {
+            registered
+        };
+        let arrange = |is_first| {
+            self.front
+                .as_ref()
+                .map_or(direct.clone(), |it| it.arrange(direct.clone(), is_first))
+        };
+        let current = Joined {
+            servers: arrange(answering_front.is_some()),
+            ..self.joined.clone()
+        };
         if is_due || Agent(&current).has_old_authority().await {
             // Only a direct connection proves the node's address.
-            let renewed = Agent(&Joined { servers: arrange(false), ..current.clone() }).renew_at(Some(address)).await?;
-            return Ok(Some(Joined { servers: current.servers, ..renewed }));
+            let renewed = Agent(&Joined {
+                servers: arrange(false),
+                ..current.clone()
+            })
+            .renew_at(Some(address))
+            .await?;
+            return Ok(Some(Joined {
+                servers: current.servers,
+                ..renewed
+            }));
         }
         Ok((current.servers != known).then_some(current))
     }
@@ -233,8 +353,13 @@ server, or --kubeconfig",
     /// The servers that the cluster knows, and the front if it has named them.
     async fn registered(&self) -> Result<(Vec<String>, Option<&Front>), JoinError> {
         if let Some(front) = &self.front {
-            let through = Joined { servers: vec![front.0.clone()], ..self.joined.clone() };
-            if let Ok(Ok(servers)) = tokio::time::timeout(FRONT_TIMEOUT, Agent(&through).servers()).await {
+            let through = Joined {
+                servers: vec![front.0.clone()],
+                ..self.joined.clone()
+            };
+            if let Ok(Ok(servers)) =
+                tokio::time::timeout(FRONT_TIMEOUT, Agent(&through).servers()).await
+            {
                 return Ok((servers, Some(front)));
             }
         }
@@ -243,7 +368,8 @@ server, or --kubeconfig",
 
     async fn replace(&mut self, joined: Joined) -> Result<()> {
         write(&self.file, &self.node_name, &joined)?;
-        self.access.send_replace(ClusterAccess::from_kubeconfig(&self.file).await?);
+        self.access
+            .send_replace(ClusterAccess::from_kubeconfig(&self.file).await?);
         self.joined = joined;
         Ok(())
     }
@@ -254,9 +380,16 @@ pub fn joined_of(access: &ClusterAccess) -> Joined {
     let text = |pem: &[u8]| String::from_utf8_lossy(pem).into_owned();
 
     Joined {
-        identity: Identity { cert_pem: text(&access.certificate), key_pem: text(&access.key) },
+        identity: Identity {
+            cert_pem: text(&access.certificate),
+            key_pem: text(&access.key),
+        },
         authority: text(&access.client_authority),
-        servers: access.servers.iter().map(|server| server.cluster_url.to_string()).collect(),
+        servers: access
+            .servers
+            .iter()
+            .map(|server| server.cluster_url.to_string())
+            .collect(),
         cluster: None,
     }
 }
@@ -266,14 +399,27 @@ fn known_cluster(file: &Path) -> Option<ClusterIdentity> {
     ClusterIdentity::read(file.parent()?).ok().flatten()
 }
 
-/// Whether the credentials in `data_dir` come from another cluster than the one with this CA certificate.
+/// Whether the credentials in `data_dir` come from another cluster than the one with this CA
+/// certificate.
 pub async fn are_foreign(data_dir: &Path, ca_pem: &str) -> bool {
-    let Ok(kept) = Credentials::read(&data_dir.join(CREDENTIALS)).await else { return false };
-    !fingerprints(ca_pem).iter().any(|authority| kept.knows(authority))
+    let Ok(kept) = Credentials::read(&data_dir.join(CREDENTIALS)).await else {
+        return false;
+    };
+    !fingerprints(ca_pem)
+        .iter()
+        .any(|authority| kept.knows(authority))
 }
 
 fn write(file: &Path, node_name: &str, joined: &Joined) -> Result<()> {
-    let Joined { identity, authority, servers, cluster: _ } = joined;
-    write_private(file, &agent_kubeconfig(authority, node_name, identity, servers))?;
+    let Joined {
+        identity,
+        authority,
+        servers,
+        cluster: _,
+    } = joined;
+    write_private(
+        file,
+        &agent_kubeconfig(authority, node_name, identity, servers),
+    )?;
     Ok(())
 }

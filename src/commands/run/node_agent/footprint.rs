@@ -1,4 +1,5 @@
-//! What an agent changes on its machine outside of its data directory, recorded there for `kontiki reset`.
+//! What an agent changes on its machine outside of its data directory, recorded there for
+//! `kontiki reset`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -12,7 +13,10 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 pub const FILE: &str = "footprint.json";
-const FORWARDING: [&str; 2] = ["/proc/sys/net/ipv4/ip_forward", "/proc/sys/net/ipv6/conf/all/forwarding"];
+const FORWARDING: [&str; 2] = [
+    "/proc/sys/net/ipv4/ip_forward",
+    "/proc/sys/net/ipv6/conf/all/forwarding",
+];
 
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Footprint {
@@ -38,9 +42,15 @@ pub struct Before {
 impl Footprint {
     /// Call before the agent changes anything.
     pub fn record(config: &AgentConfig) -> Result<()> {
-        let before = Self::read(&config.data_dir).ok().flatten().map_or_else(|| Before::now(config), |old| old.before);
+        let before = Self::read(&config.data_dir)
+            .ok()
+            .flatten()
+            .map_or_else(|| Before::now(config), |old| old.before);
         let run_dir = std::path::absolute(&config.run_dir)?;
-        let text = serde_json::to_vec(&Self { run_dir, ..Self::of(config, before) })?;
+        let text = serde_json::to_vec(&Self {
+            run_dir,
+            ..Self::of(config, before)
+        })?;
         let file = config.data_dir.join(FILE);
         if std::fs::read(&file).is_ok_and(|old| old == text) {
             return Ok(());
@@ -56,15 +66,22 @@ impl Footprint {
             bridge: config.bridge.clone(),
             log_dir: config.log_dir.clone(),
             kubelet_dir: config.kubelet_dir.clone(),
-            cni: (config.network == Mode::Cni).then(|| (config.cni.config_dir.clone(), config.cni.bin_dir.clone())),
+            cni: (config.network == Mode::Cni)
+                .then(|| (config.cni.config_dir.clone(), config.cni.bin_dir.clone())),
             before,
         }
     }
 
     /// That of an agent with default flags, for one that has left no record.
     pub fn assumed(data_dir: &Path) -> Result<Self> {
-        let usual = |dir: &str| (data_dir == Path::new(kontiki_admin::layout::AGENT_DIR)).then(|| dir.into());
-        let mut config = offline_config(&kontiki_admin::net::host_name()?, data_dir, Path::new(super::RUN_DIR));
+        let usual = |dir: &str| {
+            (data_dir == Path::new(kontiki_admin::layout::AGENT_DIR)).then(|| dir.into())
+        };
+        let mut config = offline_config(
+            &kontiki_admin::net::host_name()?,
+            data_dir,
+            Path::new(super::RUN_DIR),
+        );
         config.cgroup_parent = super::CGROUP_PARENT.into();
         (config.log_dir, config.kubelet_dir) = (usual(super::LOG_DIR), usual(super::KUBELET_DIR));
         Ok(Self::of(&config, Before::default()))
@@ -76,7 +93,8 @@ impl Footprint {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             read => read.and_then(|text| Ok(serde_json::from_slice(&text)?)),
         };
-        read.map(Some).with_context(|| format!("cannot read {}", file.display()))
+        read.map(Some)
+            .with_context(|| format!("cannot read {}", file.display()))
     }
 
     /// Enough to remove the agent's pods.
@@ -87,7 +105,8 @@ impl Footprint {
         config.log_dir.clone_from(&self.log_dir);
         config.kubelet_dir.clone_from(&self.kubelet_dir);
         if let Some(dirs) = &self.cni {
-            (config.network, (config.cni.config_dir, config.cni.bin_dir)) = (Mode::Cni, dirs.clone());
+            (config.network, (config.cni.config_dir, config.cni.bin_dir)) =
+                (Mode::Cni, dirs.clone());
         }
         config
     }
@@ -99,8 +118,12 @@ fn offline_config(node_name: &str, data_dir: &Path, run_dir: &Path) -> AgentConf
 
 /// For an agent that contacts no API server.
 pub fn no_access() -> watch::Receiver<ClusterAccess> {
-    let none =
-        ClusterAccess { servers: Vec::new(), certificate: Vec::new(), key: Vec::new(), client_authority: Vec::new() };
+    let none = ClusterAccess {
+        servers: Vec::new(),
+        certificate: Vec::new(),
+        key: Vec::new(),
+        client_authority: Vec::new(),
+    };
     watch::Sender::new(none).subscribe()
 }
 
@@ -114,18 +137,31 @@ impl Before {
         }
     }
 
-    /// Turns forwarding off again, unless there are new links: Docker or a VPN may have come to rely on it.
+    /// Turns forwarding off again, unless there are new links: Docker or a VPN may have come to
+    /// rely on it.
     pub fn restore_forwarding(&self) -> io::Result<()> {
         if !links().is_subset(&self.links) {
             return Ok(());
         }
-        let was_off = |path: &&&str| self.sysctls.get(**path).is_some_and(|value| value.trim() == "0");
-        let is_on = |path: &&&str| std::fs::read_to_string(path).is_ok_and(|value| value.trim() != "0");
-        FORWARDING.iter().filter(was_off).filter(is_on).try_for_each(|path| std::fs::write(path, "0"))
+        let was_off = |path: &&&str| {
+            self.sysctls
+                .get(**path)
+                .is_some_and(|value| value.trim() == "0")
+        };
+        let is_on =
+            |path: &&&str| std::fs::read_to_string(path).is_ok_and(|value| value.trim() != "0");
+        FORWARDING
+            .iter()
+            .filter(was_off)
+            .filter(is_on)
+            .try_for_each(|path| std::fs::write(path, "0"))
     }
 }
 
 fn links() -> BTreeSet<String> {
     let table = std::fs::read_to_string("/proc/net/dev").unwrap_or_default();
-    table.lines().filter_map(|line| Some(line.split_once(':')?.0.trim().to_owned())).collect()
+    table
+        .lines()
+        .filter_map(|line| Some(line.split_once(':')?.0.trim().to_owned()))
+        .collect()
 }

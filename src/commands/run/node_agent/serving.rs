@@ -1,7 +1,8 @@
 //! The server certificate of an agent that runs with `--kubeconfig`.
 //!
-//! Its own certificate may lack its address, which clients such as Prometheus verify. So it asks for one that has it, and
-//! keeps that in memory. Towards the API it stays with the file's, so that revoking the kubeconfig locks it out.
+//! Its own certificate may lack its address, which clients such as Prometheus verify. So it asks
+//! for one that has it, and keeps that in memory. Towards the API it stays with the file's, so that
+//! revoking the kubeconfig locks it out.
 
 use std::net::IpAddr;
 use std::time::{Duration, SystemTime};
@@ -26,19 +27,31 @@ pub async fn keep_address(access: watch::Sender<ClusterAccess>, address: IpAddr)
 
     let (intervals, mut failures) = (Backoff::new(RETRY_INTERVAL_FIRST, RETRY_INTERVAL_MAX), 0);
     loop {
-        let pause = match Agent(&own).renew_at(Some(address)).await.map(|renewed| renewed.identity) {
+        let pause = match Agent(&own)
+            .renew_at(Some(address))
+            .await
+            .map(|renewed| renewed.identity)
+        {
             Ok(Identity { cert_pem, key_pem }) if names_address(&cert_pem, address) => {
                 let due = renewal_time(&cert_pem).unwrap_or(SystemTime::UNIX_EPOCH);
-                access.send_modify(|access| (access.certificate, access.key) = (cert_pem.into(), key_pem.into()));
+                access.send_modify(|access| {
+                    (access.certificate, access.key) = (cert_pem.into(), key_pem.into())
+                });
                 failures = 0;
-                due.duration_since(SystemTime::now()).unwrap_or_default().max(RETRY_INTERVAL_FIRST)
+                due.duration_since(SystemTime::now())
+                    .unwrap_or_default()
+                    .max(RETRY_INTERVAL_FIRST)
             }
             Err(error) if error.is_temporary() => {
                 failures += 1;
                 intervals.delay(failures)
             }
-            Ok(_) => return tracing::info!(%address, "the node's certificate is not valid for its address"),
-            Err(error) => return tracing::info!(%address, %error, "cannot get a certificate for the node's address"),
+            Ok(_) => {
+                return tracing::info!(%address, "the node's certificate is not valid for its address");
+            }
+            Err(error) => {
+                return tracing::info!(%address, %error, "cannot get a certificate for the node's address");
+            }
         };
         tokio::time::sleep(pause).await;
     }

@@ -1,6 +1,7 @@
 //! `--api-address`: the server that leads the store holds a virtual address.
 //!
-//! Raft's election is the only one. A leader without a quorum stops leading, and so gives the address up.
+//! Raft's election is the only one. A leader without a quorum stops leading, and so gives the
+//! address up.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -11,7 +12,9 @@ use tokio::sync::watch;
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 pub async fn hold_while_leading(address: Option<SocketAddr>, mut leads: watch::Receiver<bool>) {
-    let Some(address) = address.map(|address| address.ip()) else { return };
+    let Some(address) = address.map(|address| address.ip()) else {
+        return;
+    };
 
     while leads.wait_for(|leads| *leads).await.is_ok() {
         tracing::info!(%address, "taking over the API's address");

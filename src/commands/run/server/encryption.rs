@@ -1,4 +1,5 @@
-//! What the encryption of Secrets needs from a server: a key for a new cluster, and the data format.
+//! What the encryption of Secrets needs from a server: a key for a new cluster, and the data
+//! format.
 
 use std::fmt;
 use std::path::Path;
@@ -12,8 +13,8 @@ use kontiki_data_dir::format;
 use kontiki_store::member::Member;
 use tokio::sync::watch;
 
-/// Runs before a member starts for the first time. With keys of the cluster's, no older release can be a member, so the
-/// format need not wait for the others.
+/// Runs before a member starts for the first time. With keys of the cluster's, no older release can
+/// be a member, so the format need not wait for the others.
 pub fn prepare(data_dir: &Path, creates_key: bool) -> Result<()> {
     let folder = data_dir.join("pki");
     if creates_key {

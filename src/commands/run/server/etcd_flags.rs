@@ -1,4 +1,5 @@
-//! etcd's flags for `kontiki server`: clap arguments built from the table that `kontiki store` parses itself.
+//! etcd's flags for `kontiki server`: clap arguments built from the table that `kontiki store`
+//! parses itself.
 
 use clap::{Arg, ArgAction, ArgMatches, Command, Error, FromArgMatches};
 use kontiki_store::config::flags::{Class, Flag, Group, Kind, TABLE};
@@ -41,15 +42,25 @@ impl FromArgMatches for Flags {
 
 /// Without `--version`, which clap provides.
 fn accepted() -> impl Iterator<Item = &'static Flag> {
-    TABLE.iter().filter(|flag| !matches!(flag.class, Class::Silent | Class::FileOnly) && flag.name != "version")
+    TABLE.iter().filter(|flag| {
+        !matches!(flag.class, Class::Silent | Class::FileOnly) && flag.name != "version"
+    })
 }
 
 fn argument(flag: &'static Flag) -> Arg {
     let kind = flag.kind;
     let check = move |text: &str| values::check(kind, text).map(|()| text.to_owned());
     let default = super::default_text(flag.name).unwrap_or(flag.default);
-    let default = if default.is_empty() { String::new() } else { format!(" [default: {default}]") };
-    let help = if flag.name == "data-dir" { "Directory for the store, keys and backups." } else { flag.help };
+    let default = if default.is_empty() {
+        String::new()
+    } else {
+        format!(" [default: {default}]")
+    };
+    let help = if flag.name == "data-dir" {
+        "Directory for the store, keys and backups."
+    } else {
+        flag.help
+    };
     let is_common = COMMON.contains(&flag.name);
     let argument = Arg::new(flag.name)
         .long(flag.name)
@@ -62,7 +73,10 @@ fn argument(flag: &'static Flag) -> Arg {
         .value_parser(check)
         .value_name("VALUE");
     match kind {
-        Kind::Bool => argument.num_args(0..=1).require_equals(true).default_missing_value("true"),
+        Kind::Bool => argument
+            .num_args(0..=1)
+            .require_equals(true)
+            .default_missing_value("true"),
         _ => argument.allow_hyphen_values(true),
     }
 }
@@ -76,13 +90,25 @@ mod tests {
     #[test]
     fn clap_parses_etcds_flags() {
         let command = Flags::augment_args(Command::new("server"));
-        let words = ["server", "--name", "a", "--pre-vote=false", "--unsafe-no-fsync", "--quota-backend-bytes", "-1"];
+        let words = [
+            "server",
+            "--name",
+            "a",
+            "--pre-vote=false",
+            "--unsafe-no-fsync",
+            "--quota-backend-bytes",
+            "-1",
+        ];
         let matches = command.clone().try_get_matches_from(words).unwrap();
         let Flags(values) = Flags::from_arg_matches(&matches).unwrap();
         assert_eq!(values.text("name"), "a");
         assert!(!values.bool("pre-vote") && values.bool("unsafe-no-fsync"));
         assert_eq!(values.signed("quota-backend-bytes"), -1);
         assert!(!values.is_given("data-dir"));
-        assert!(command.try_get_matches_from(["server", "--snapshot-count", "x"]).is_err());
+        assert!(
+            command
+                .try_get_matches_from(["server", "--snapshot-count", "x"])
+                .is_err()
+        );
     }
 }

@@ -1,7 +1,7 @@
 //! Keeps a server that has lost its store from founding a cluster.
 //!
-//! A disk that did not mount looks like a first start. Beside the other servers, the new, empty cluster would
-//! acknowledge writes that they never see.
+//! A disk that did not mount looks like a first start. Beside the other servers, the new, empty
+//! cluster would acknowledge writes that they never see.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -14,17 +14,28 @@ use kontiki_data_dir::{durable, identity};
 /// In the data directory of the server that has founded its cluster: its `--initial-cluster-token`.
 pub const TOKEN_FILE: &str = "cluster-token";
 
-/// What a server writes only after its member has started. Keys prove nothing: they may be copied to a new machine.
-const TRACES: [&str; 4] = [local::ETCDCTL_ENV, local::KUBECONFIG, kontiki_backup::RECORD, identity::FILE];
-const MOUNT_MARK: &str = "Kontiki has its data on the disk that is mounted at this name without `.mounted`.
+/// What a server writes only after its member has started. Keys prove nothing: they may be copied
+/// to a new machine.
+const TRACES: [&str; 4] = [
+    local::ETCDCTL_ENV,
+    local::KUBECONFIG,
+    kontiki_backup::RECORD,
+    identity::FILE,
+];
+const MOUNT_MARK: &str =
+    "Kontiki has its data on the disk that is mounted at this name without `.mounted`.
 While this file exists, a missing disk does not look like a first start. `kontiki reset` removes it.
 ";
 
-/// For a server without a log that is not about to join: fails if the machine has been in a cluster.
+/// For a server without a log that is not about to join: fails if the machine has been in a
+/// cluster.
 pub fn ensure_first_start(data_dir: &Path, member_name: &str) -> Result<()> {
     // They outlive `kontiki reset --server`, and a disk that holds the whole server.
-    let credentials = local::agent_beside(data_dir).map(|agent| agent.join(kontiki_admin::layout::CREDENTIALS));
-    let Some(trace) = first_present(own_traces(data_dir).chain(credentials))? else { return Ok(()) };
+    let credentials =
+        local::agent_beside(data_dir).map(|agent| agent.join(kontiki_admin::layout::CREDENTIALS));
+    let Some(trace) = first_present(own_traces(data_dir).chain(credentials))? else {
+        return Ok(());
+    };
 
     let (trace, remedies) = (trace.display(), remedies(member_name));
     bail!(
@@ -32,9 +43,16 @@ pub fn ensure_first_start(data_dir: &Path, member_name: &str) -> Result<()> {
     )
 }
 
-/// The cluster refuses a server that has lost its store for its name or its expired token, which hides the cause.
-pub fn explain_refusal(refusal: anyhow::Error, data_dir: &Path, member_name: &str) -> anyhow::Error {
-    let Ok(Some(trace)) = first_present(own_traces(data_dir)) else { return refusal };
+/// The cluster refuses a server that has lost its store for its name or its expired token, which
+/// hides the cause.
+pub fn explain_refusal(
+    refusal: anyhow::Error,
+    data_dir: &Path,
+    member_name: &str,
+) -> anyhow::Error {
+    let Ok(Some(trace)) = first_present(own_traces(data_dir)) else {
+        return refusal;
+    };
 
     let (trace, remedies) = (trace.display(), remedies(member_name));
     anyhow::anyhow!(
@@ -52,8 +70,9 @@ Then start with the command that `kontiki token create --role server` prints the
     )
 }
 
-/// The store's ids follow from the addresses and this token. A random one keeps a reinstalled machine from founding a
-/// cluster with the ids of its old one. It is kept, because a first start may be interrupted.
+/// The store's ids follow from the addresses and this token. A random one keeps a reinstalled
+/// machine from founding a cluster with the ids of its old one. It is kept, because a first start
+/// may be interrupted.
 pub fn cluster_token(data_dir: &Path, is_founding: bool) -> Result<Option<String>> {
     let file = data_dir.join(TOKEN_FILE);
     let token = match std::fs::read_to_string(&file) {
@@ -84,14 +103,17 @@ pub fn mount_mark(dir: &Path) -> PathBuf {
 
 /// The server's, and that of `kontiki up`.
 pub fn own_directories(data_dir: &Path) -> impl Iterator<Item = &Path> {
-    let parent = data_dir
-        .parent()
-        .filter(|parent| data_dir.ends_with(kontiki_admin::layout::SERVER) && parent.file_name().is_some());
+    let parent = data_dir.parent().filter(|parent| {
+        data_dir.ends_with(kontiki_admin::layout::SERVER) && parent.file_name().is_some()
+    });
     [data_dir].into_iter().chain(parent)
 }
 
 fn own_traces(data_dir: &Path) -> impl Iterator<Item = PathBuf> {
-    TRACES.map(|name| data_dir.join(name)).into_iter().chain(own_directories(data_dir).map(mount_mark))
+    TRACES
+        .map(|name| data_dir.join(name))
+        .into_iter()
+        .chain(own_directories(data_dir).map(mount_mark))
 }
 
 fn first_present(files: impl Iterator<Item = PathBuf>) -> Result<Option<PathBuf>> {
@@ -99,7 +121,10 @@ fn first_present(files: impl Iterator<Item = PathBuf>) -> Result<Option<PathBuf>
         match file.symlink_metadata() {
             Ok(_) => return Ok(Some(file)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            Err(error) => return Err(error).with_context(|| format!("cannot tell whether {} exists", file.display())),
+            Err(error) => {
+                return Err(error)
+                    .with_context(|| format!("cannot tell whether {} exists", file.display()));
+            }
         }
     }
     Ok(None)
@@ -144,7 +169,10 @@ mod tests {
 
             let refusal = ensure_first_start(&root.path().join(data_dir), "first").err();
             assert_eq!(refusal.is_none(), may_found, "{file}");
-            assert!(refusal.is_none_or(|why| why.to_string().contains(file)), "{file}");
+            assert!(
+                refusal.is_none_or(|why| why.to_string().contains(file)),
+                "{file}"
+            );
         }
     }
 }

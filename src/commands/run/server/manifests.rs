@@ -1,8 +1,9 @@
 //! Applies the manifests in a directory, at the start and whenever a file changes.
 //!
-//! Objects are applied on the server side, so fields that a file does not name stay as they are. Nothing is ever
-//! deleted: a file that is missing or half written must not take a database with it. What fails is retried, which also
-//! settles the order of a CustomResourceDefinition and its objects.
+//! Objects are applied on the server side, so fields that a file does not name stay as they are.
+//! Nothing is ever deleted: a file that is missing or half written must not take a database with
+//! it. What fails is retried, which also settles the order of a CustomResourceDefinition and its
+//! objects.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -42,7 +43,10 @@ pub async fn follow(client: kube::Client, dir: PathBuf, errors: watch::Sender<Ve
     let mut files: BTreeMap<PathBuf, File> = BTreeMap::new();
     loop {
         let (root, mut all_errors) = (dir.clone(), Vec::new());
-        let listed = tokio::task::spawn_blocking(move || list(&root, 0)).await.map_err(io::Error::other).flatten();
+        let listed = tokio::task::spawn_blocking(move || list(&root, 0))
+            .await
+            .map_err(io::Error::other)
+            .flatten();
         let listed = listed.unwrap_or_else(|error| {
             all_errors.push(format!("{}: {error}", dir.display()));
             BTreeMap::new()
@@ -52,9 +56,15 @@ pub async fn follow(client: kube::Client, dir: PathBuf, errors: watch::Sender<Ve
             if !files.contains_key(&path) {
                 files.insert(path.clone(), File::read(&path, stamp).await);
             }
-            let Some(file) = files.get_mut(&path) else { continue };
+            let Some(file) = files.get_mut(&path) else {
+                continue;
+            };
             file.apply(&client, &path).await;
-            all_errors.extend(file.errors.iter().map(|error| format!("{}: {error}", path.display())));
+            all_errors.extend(
+                file.errors
+                    .iter()
+                    .map(|error| format!("{}: {error}", path.display())),
+            );
         }
         all_errors.truncate(ERRORS_SHOWN_MAX);
         errors.send_if_modified(|shown| std::mem::replace(shown, all_errors.clone()) != all_errors);
@@ -62,20 +72,29 @@ pub async fn follow(client: kube::Client, dir: PathBuf, errors: watch::Sender<Ve
     }
 }
 
-/// The YAML and JSON files below a directory, which need not exist. Hidden ones are those of editors.
+/// The YAML and JSON files below a directory, which need not exist. Hidden ones are those of
+/// editors.
 fn list(dir: &Path, depth: usize) -> io::Result<BTreeMap<PathBuf, Stamp>> {
     let mut files = BTreeMap::new();
     let entries = match std::fs::read_dir(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(files),
         entries => entries?,
     };
-    for entry in entries.flatten().filter(|entry| !entry.file_name().as_encoded_bytes().starts_with(b".")) {
+    for entry in entries
+        .flatten()
+        .filter(|entry| !entry.file_name().as_encoded_bytes().starts_with(b"."))
+    {
         let path = entry.path();
-        let Ok(found) = std::fs::metadata(&path) else { continue };
+        let Ok(found) = std::fs::metadata(&path) else {
+            continue;
+        };
         if found.is_dir() && depth < DEPTH_MAX {
             files.extend(list(&path, depth + 1)?);
         } else if found.is_file() && manifest::has_extension(&path) {
-            files.insert(path, (found.ino(), found.len(), found.ctime(), found.ctime_nsec()));
+            files.insert(
+                path,
+                (found.ino(), found.len(), found.ctime(), found.ctime_nsec()),
+            );
         }
     }
     Ok(files)
@@ -90,10 +109,20 @@ impl File {
             }
             manifest::parse(&std::fs::read(file).map_err(|error| error.to_string())?)
         };
-        let read = tokio::task::spawn_blocking(read).await.unwrap_or_else(|error| Err(error.to_string()));
-        let read = read.inspect_err(|error| tracing::error!(file = %path.display(), error, "cannot read a manifest"));
+        let read = tokio::task::spawn_blocking(read)
+            .await
+            .unwrap_or_else(|error| Err(error.to_string()));
+        let read = read.inspect_err(
+            |error| tracing::error!(file = %path.display(), error, "cannot read a manifest"),
+        );
         let errors = Vec::from_iter(read.as_ref().err().cloned());
-        Self { stamp, pending: read.unwrap_or_default(), errors, attempts: 0, due: Instant::now() }
+        Self {
+            stamp,
+            pending: read.unwrap_or_default(),
+            errors,
+            attempts: 0,
+            due: Instant::now(),
+        }
     }
 
     async fn apply(&mut self, client: &kube::Client, path: &Path) {
@@ -107,7 +136,8 @@ impl File {
                 self.pending.push(object);
             }
         }
-        self.due = Instant::now() + Backoff::new(POLL_INTERVAL, RETRY_INTERVAL_MAX).delay(self.attempts);
+        self.due =
+            Instant::now() + Backoff::new(POLL_INTERVAL, RETRY_INTERVAL_MAX).delay(self.attempts);
         self.attempts = self.attempts.saturating_add(1);
         if errors.is_empty() {
             tracing::info!(file = %path.display(), "applied a manifest");

@@ -1,4 +1,5 @@
-//! What the control plane of a server takes from its member, besides the store's API: removals, metrics and status.
+//! What the control plane of a server takes from its member, besides the store's API: removals,
+//! metrics and status.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -25,18 +26,24 @@ pub fn serve_metrics(control: &Running, member: &Member, config: &EdgeConfig) {
 
 /// Gives `kontiki ui` the report of `kontiki status`, without the nodes, which it watches itself.
 pub fn serve_status(control: &Running, data_dir: &Path) {
-    let access = Access::of(local::Server { data_dir: data_dir.to_owned() });
+    let access = Access::of(local::Server {
+        data_dir: data_dir.to_owned(),
+    });
     control.set_survey(move || {
         let access = access.clone();
         Box::pin(async move {
-            let members = access.members().await.map_err(|error| format!("{error:#}"))?;
+            let members = access
+                .members()
+                .await
+                .map_err(|error| format!("{error:#}"))?;
             let report = Report::new(&members, Ok(Vec::new()), None, Timestamp::now());
             serde_json::to_value(report).map_err(|error| error.to_string())
         })
     });
 }
 
-/// Revokes the `admin.kubeconfig` of each member that is removed, by whatever client. Never returns.
+/// Revokes the `admin.kubeconfig` of each member that is removed, by whatever client. Never
+/// returns.
 ///
 /// Every server does so, since the leader may be the one that is removed.
 pub async fn lock_out_removed(member: Member, storage: Storage) {
@@ -47,7 +54,13 @@ pub async fn lock_out_removed(member: Member, storage: Storage) {
     let mut done = BTreeSet::new();
     loop {
         changes.mark_unchanged();
-        let removed = Vec::from_iter(member.reader().members().removed().filter(|id| !done.contains(id)));
+        let removed = Vec::from_iter(
+            member
+                .reader()
+                .members()
+                .removed()
+                .filter(|id| !done.contains(id)),
+        );
         for id in removed {
             while let Err(failure) = records::revoke_member(&storage, id.0).await {
                 retry(&failure).await;

@@ -10,8 +10,8 @@ use tokio_util::sync::CancellationToken;
 
 use crate::commands::run::store;
 
-/// Starts the member on its own thread; returns once it has replayed its log and listens. From then on,
-/// the end of the thread cancels `shutdown`.
+/// Starts the member on its own thread; returns once it has replayed its log and listens. From then
+/// on, the end of the thread cancels `shutdown`.
 pub async fn start_store(
     settings: StoreSettings,
     stop: CancellationToken,
@@ -40,7 +40,9 @@ pub async fn start_store(
             }
         })
         .context("cannot start the store's thread")?;
-    let member = starting.await.context("the store's thread ended during startup")??;
+    let member = starting
+        .await
+        .context("the store's thread ended during startup")??;
     Ok((member, thread))
 }
 

@@ -48,18 +48,23 @@ pub struct StoreCertificates {
     due: SystemTime,
 }
 
-/// Finds a server of format 1 that ran without `--data-dir`, and so kept its data where etcd does. Starting an empty
-/// cluster in today's default directory instead would look as if all data were lost.
+/// Finds a server of format 1 that ran without `--data-dir`, and so kept its data where etcd does.
+/// Starting an empty cluster in today's default directory instead would look as if all data were
+/// lost.
 pub fn find_format_1_directory(values: &Values) -> Option<String> {
     let old = format!("{}.etcd", values.text("name"));
     let is_used = !values.is_given("data-dir") && Path::new(&old).join(FORMAT_1_KEYS).is_dir();
-    (is_used && has_log(values, Path::new(kontiki_admin::layout::SERVER_DIR)).is_ok_and(|has| !has)).then_some(old)
+    (is_used && has_log(values, Path::new(kontiki_admin::layout::SERVER_DIR)).is_ok_and(|has| !has))
+        .then_some(old)
 }
 
 /// Founds or joins the cluster, and sets the flags in `values` that depend on it.
 pub async fn establish(
     values: &mut Values,
-    Joining { join, settings: shared }: &Joining<'_>,
+    Joining {
+        join,
+        settings: shared,
+    }: &Joining<'_>,
     host_name: &str,
     address: IpAddr,
     lifetime: Duration,
@@ -76,35 +81,51 @@ pub async fn establish(
     } else {
         if let Some(target) = join.target()? {
             if values.is_given("initial-cluster") {
-                bail!("--join and --initial-cluster exclude each other: the cluster provides its member list");
+                bail!(
+                    "--join and --initial-cluster exclude each other: the cluster provides its member list"
+                );
             }
             let (name, urls) = (values.text("name").to_owned(), urls(values));
-            let grant = retry(async || join_server(&target.url, &target.token, (&name, &urls), shared).await).await;
-            let grant = grant.map_err(|refusal| founding::explain_refusal(refusal, &data_dir, &name))?;
+            let grant = retry(async || {
+                join_server(&target.url, &target.token, (&name, &urls), shared).await
+            })
+            .await;
+            let grant =
+                grant.map_err(|refusal| founding::explain_refusal(refusal, &data_dir, &name))?;
             // First, or a crash would leave the cluster's keys to a server that founds another one.
             private_folder(&folder)?;
             write_private(&invitation, &grant.initial_cluster)?;
             grant.keys.write(&folder)?;
             join.remember(&data_dir);
         }
-        // Resumes an earlier attempt that was admitted but never started its member. Needs no token.
+        // Resumes an earlier attempt that was admitted but never started its member. Needs no
+        // token.
         match fs::read_to_string(&invitation) {
             Ok(cluster) => settings::join_existing(values, &cluster),
             Err(error) if is_absent(&error) => {}
-            Err(error) => return Err(error).with_context(|| format!("cannot read {}", invitation.display())),
+            Err(error) => {
+                return Err(error).with_context(|| format!("cannot read {}", invitation.display()));
+            }
         }
         if values.text("initial-cluster-state") != "existing" {
             founding::ensure_first_start(&data_dir, values.text("name"))?;
         }
     }
-    link_wal_dir(values, &data_dir).with_context(|| format!("--data-dir {}", data_dir.display()))?;
+    link_wal_dir(values, &data_dir)
+        .with_context(|| format!("--data-dir {}", data_dir.display()))?;
     let uncertified = Uncertified::of(values);
     let has_founded = !is_member && !values.is_given("initial-cluster");
     if let Some(token) = founding::cluster_token(&data_dir, has_founded)? {
         settings::default(values, "initial-cluster-token", &token);
     }
     let is_joining = !is_member && invitation.exists();
-    let membership = Membership { data_dir, has_founded, is_joining, store: None, admits_servers: uncertified.peers };
+    let membership = Membership {
+        data_dir,
+        has_founded,
+        is_joining,
+        store: None,
+        admits_servers: uncertified.peers,
+    };
     if !uncertified.any() {
         return Ok(membership);
     }
@@ -121,14 +142,24 @@ the others with --join, or copy {} from one server to all, or set --peer-cert-fi
     uncertified.certify(values, &StoreFiles::in_folder(&folder));
     let (names, addresses) = settings::certificate_names(values, host_name, address);
     let pki = StorePki::new(&keys, &folder, lifetime)?;
-    let mut store = StoreCertificates { pki, names, addresses, due: SystemTime::UNIX_EPOCH };
+    let mut store = StoreCertificates {
+        pki,
+        names,
+        addresses,
+        due: SystemTime::UNIX_EPOCH,
+    };
     store.due = store.write()?;
-    Ok(Membership { store: Some(store), ..membership })
+    Ok(Membership {
+        store: Some(store),
+        ..membership
+    })
 }
 
 /// Otherwise the machine would seem to have joined, and serve a cluster of its own.
 fn refuse_other_cluster(join: &Join, data_dir: &Path) -> Result<()> {
-    if fs::read_to_string(data_dir.join("pki/ca.crt")).is_ok_and(|ca_pem| join.is_foreign(data_dir, &ca_pem)) {
+    if fs::read_to_string(data_dir.join("pki/ca.crt"))
+        .is_ok_and(|ca_pem| join.is_foreign(data_dir, &ca_pem))
+    {
         bail!(
             "this server belongs to a different cluster than the token, perhaps one that it has founded alone: run \
              `kontiki reset` to delete {} and join, or leave out --join to keep it",
@@ -142,7 +173,10 @@ fn refuse_other_cluster(join: &Join, data_dir: &Path) -> Result<()> {
 fn link_wal_dir(values: &Values, data_dir: &Path) -> std::io::Result<()> {
     durable::create_dir(data_dir)?;
     let link = data_dir.join(WAL_LINK);
-    let wanted = Some(values.text("wal-dir")).filter(|dir| !dir.is_empty()).map(std::path::absolute).transpose()?;
+    let wanted = Some(values.text("wal-dir"))
+        .filter(|dir| !dir.is_empty())
+        .map(std::path::absolute)
+        .transpose()?;
     if fs::read_link(&link).ok() == wanted {
         return Ok(());
     }
@@ -167,7 +201,11 @@ impl StoreCertificates {
 }
 
 fn urls(values: &Values) -> Vec<String> {
-    values.urls("initial-advertise-peer-urls").iter().map(ToString::to_string).collect()
+    values
+        .urls("initial-advertise-peer-urls")
+        .iter()
+        .map(ToString::to_string)
+        .collect()
 }
 
 /// Whether a member has run here before.
@@ -181,7 +219,9 @@ fn has_log(values: &Values, data_dir: &Path) -> Result<bool> {
     match LocalDisk.list(&log) {
         Ok(names) => Ok(names.iter().any(|name| wal::is_log_file(name))),
         Err(error) if is_absent(&error) => Ok(false),
-        Err(error) => Err(error).with_context(|| format!("cannot read the store's log in {}", log.display())),
+        Err(error) => {
+            Err(error).with_context(|| format!("cannot read the store's log in {}", log.display()))
+        }
     }
 }
 

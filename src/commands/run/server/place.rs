@@ -1,7 +1,8 @@
 //! The server's address, and its member's peer URLs when that address changes.
 //!
-//! The file `address` in the data directory holds the address and the name under which the cluster knows this server.
-//! Only URLs that were derived from them are changed, never those that an administrator has chosen, as for NAT.
+//! The file `address` in the data directory holds the address and the name under which the cluster
+//! knows this server. Only URLs that were derived from them are changed, never those that an
+//! administrator has chosen, as for NAT.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -16,19 +17,25 @@ use tokio_util::sync::CancellationToken;
 #[derive(clap::Args, Clone, Debug)]
 #[group(skip)]
 pub struct Flags {
-    /// Address at which other machines reach this one [default: source address of connections to --join, or of the
-    /// default route; a change is followed].
+    /// Address at which other machines reach this one [default: source address of connections to
+    /// --join, or of the default route; a change is followed].
     #[arg(long, value_name = "IP")]
     address: Option<IpAddr>,
-    /// DNS name by which other servers, node agents and kubectl reach this server [default: none, they use --address].
+    /// DNS name by which other servers, node agents and kubectl reach this server [default: none,
+    /// they use --address].
     #[arg(long, value_name = "NAME", value_parser = dns_name)]
     advertise_name: Option<String>,
 }
 
 fn dns_name(text: &str) -> Result<String, &'static str> {
     let name = text.trim_end_matches('.').to_lowercase();
-    let is_valid = name.parse::<IpAddr>().is_err() && kontiki_rules::names::dns1123_subdomain(&name).is_none();
-    if is_valid { Ok(name) } else { Err("not a DNS name; an IP address belongs in --address") }
+    let is_valid =
+        name.parse::<IpAddr>().is_err() && kontiki_rules::names::dns1123_subdomain(&name).is_none();
+    if is_valid {
+        Ok(name)
+    } else {
+        Err("not a DNS name; an IP address belongs in --address")
+    }
 }
 
 #[derive(Clone, Debug)]
@@ -43,29 +50,50 @@ pub struct Place {
 
 impl Place {
     /// Also arranges for a restart when the address changes.
-    pub fn find(flags: &Flags, join_url: Option<&str>, data_dir: &Path, shutdown: &CancellationToken) -> Result<Self> {
+    pub fn find(
+        flags: &Flags,
+        join_url: Option<&str>,
+        data_dir: &Path,
+        shutdown: &CancellationToken,
+    ) -> Result<Self> {
         let file = data_dir.join(ADDRESS_FILE);
         let earlier = std::fs::read_to_string(&file).unwrap_or_default();
         let earlier = Vec::from_iter(earlier.split_whitespace().map(str::to_owned));
         // The default route may have moved to a VPN, or may not be there yet.
         let kept = earlier.first().and_then(|address| address.parse().ok());
-        let address = match (flags.address.or(kept.filter(|kept| machine::is_own(*kept))), join_url) {
+        let address = match (
+            flags.address.or(kept.filter(|kept| machine::is_own(*kept))),
+            join_url,
+        ) {
             (Some(address), _) => address,
-            (None, Some(url)) if earlier.is_empty() => machine::address_towards(url).context("--join")?,
-            (None, url) => {
-                url.and_then(|url| machine::address_towards(url).ok()).unwrap_or_else(machine::primary_address)
+            (None, Some(url)) if earlier.is_empty() => {
+                machine::address_towards(url).context("--join")?
             }
+            (None, url) => url
+                .and_then(|url| machine::address_towards(url).ok())
+                .unwrap_or_else(machine::primary_address),
         };
         let join_url = join_url.map(str::to_owned);
         if flags.address.is_none() {
             let url = join_url.clone();
-            let towards_cluster = move || url.as_deref().and_then(|url| machine::address_towards(url).ok());
+            let towards_cluster = move || {
+                url.as_deref()
+                    .and_then(|url| machine::address_towards(url).ok())
+            };
             let find = move || {
-                kept.filter(|kept| machine::is_own(*kept)).or_else(&towards_cluster).or_else(machine::routed_address)
+                kept.filter(|kept| machine::is_own(*kept))
+                    .or_else(&towards_cluster)
+                    .or_else(machine::routed_address)
             };
             crate::process::signals::restart_on_move(address, find, shutdown.clone())?;
         }
-        Ok(Self { address, name: flags.advertise_name.clone(), earlier, file, join_url })
+        Ok(Self {
+            address,
+            name: flags.advertise_name.clone(),
+            earlier,
+            file,
+            join_url,
+        })
     }
 
     /// The host and the port in a URL.
@@ -80,8 +108,16 @@ impl Place {
     pub async fn settle(self, member: Member, wanted: Vec<String>) {
         let listed = member.peer_urls();
         if self.has_moved(&listed, &wanted) {
-            tracing::warn!(old = listed.join(","), new = wanted.join(","), "this server has moved: telling the others");
-            let seed = self.join_url.as_deref().and_then(host).map(|host| format!("https://{host}:{PEER_PORT}"));
+            tracing::warn!(
+                old = listed.join(","),
+                new = wanted.join(","),
+                "this server has moved: telling the others"
+            );
+            let seed = self
+                .join_url
+                .as_deref()
+                .and_then(host)
+                .map(|host| format!("https://{host}:{PEER_PORT}"));
             if let Err(error) = member.move_to(&wanted, seed.as_slice()).await {
                 return tracing::error!(%error, "cannot change this server's peer URLs");
             }
@@ -98,17 +134,25 @@ impl Place {
 
     fn has_moved(&self, listed: &[String], wanted: &[String]) -> bool {
         let bare = |url: &String| host(url).map(|host| host.trim_matches(['[', ']']).to_owned());
-        let is_local = |host: &str| host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback());
-        let is_derived = |host: String| is_local(&host) || self.earlier.contains(&host) || self.name.is_some();
+        let is_local = |host: &str| {
+            host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
+        };
+        let is_derived =
+            |host: String| is_local(&host) || self.earlier.contains(&host) || self.name.is_some();
         let is_reachable = |url: &String| bare(url).is_some_and(|host| !is_local(&host));
         // Nothing is listed before a new member has caught up.
         let differs = !listed.is_empty() && listed != wanted;
-        differs && wanted.iter().all(is_reachable) && listed.iter().all(|url| bare(url).is_some_and(is_derived))
+        differs
+            && wanted.iter().all(is_reachable)
+            && listed.iter().all(|url| bare(url).is_some_and(is_derived))
     }
 }
 
 fn host(url: &str) -> Option<String> {
-    let url = url.parse::<http::Uri>().ok().filter(|url| matches!(url.scheme_str(), Some("http" | "https")))?;
+    let url = url
+        .parse::<http::Uri>()
+        .ok()
+        .filter(|url| matches!(url.scheme_str(), Some("http" | "https")))?;
     url.host().map(str::to_owned)
 }
 
@@ -116,7 +160,13 @@ fn host(url: &str) -> Option<String> {
 impl Place {
     pub fn at(address: &str) -> Self {
         let address = address.parse().unwrap();
-        Self { address, name: None, earlier: Vec::new(), file: PathBuf::new(), join_url: None }
+        Self {
+            address,
+            name: None,
+            earlier: Vec::new(),
+            file: PathBuf::new(),
+            join_url: None,
+        }
     }
 }
 
@@ -126,7 +176,10 @@ mod tests {
 
     #[test]
     fn only_urls_that_came_from_the_earlier_address_follow_it() {
-        let place = Place { earlier: vec!["10.0.0.1".to_owned(), "fd00::1".to_owned()], ..Place::at("10.0.0.2") };
+        let place = Place {
+            earlier: vec!["10.0.0.1".to_owned(), "fd00::1".to_owned()],
+            ..Place::at("10.0.0.2")
+        };
         for (listed, wanted, has_moved) in [
             ("https://10.0.0.1:2380", "https://10.0.0.2:2380", true),
             ("https://[fd00::1]:2380", "https://10.0.0.2:2380", true),
@@ -137,7 +190,11 @@ mod tests {
             ("https://10.0.0.1:2380", "https://127.0.0.1:2380", false),
             ("https://203.0.113.7:2380", "https://10.0.0.2:2380", false),
         ] {
-            assert_eq!(place.has_moved(&[listed.to_owned()], &[wanted.to_owned()]), has_moved, "{listed} {wanted}");
+            assert_eq!(
+                place.has_moved(&[listed.to_owned()], &[wanted.to_owned()]),
+                has_moved,
+                "{listed} {wanted}"
+            );
         }
     }
 }

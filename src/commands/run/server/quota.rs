@@ -1,8 +1,9 @@
-//! Keeps a store near its quota compacted, and ends the alarm NOSPACE once there is room again. With etcd, that takes an
-//! operator and three commands.
+//! Keeps a store near its quota compacted, and ends the alarm NOSPACE once there is room again.
+//! With etcd, that takes an operator and three commands.
 //!
-//! Deleted objects count for the quota until their revisions are compacted, which otherwise takes five to ten minutes.
-//! `kontiki store` does none of this, since its clients may need those revisions.
+//! Deleted objects count for the quota until their revisions are compacted, which otherwise takes
+//! five to ten minutes. `kontiki store` does none of this, since its clients may need those
+//! revisions.
 
 use std::time::{Duration, Instant};
 
@@ -19,7 +20,11 @@ const RETENTION: Duration = Duration::from_secs(10);
 
 /// Never returns. What fails is tried again.
 pub async fn relieve(member: Member, storage: Storage) {
-    let mut compactor = Compactor { storage, sample: None, compacted: 0 };
+    let mut compactor = Compactor {
+        storage,
+        sample: None,
+        compacted: 0,
+    };
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
         if !member.leadership().borrow().is_self {
@@ -30,7 +35,13 @@ pub async fn relieve(member: Member, storage: Storage) {
         alarms.retain(|alarm| alarm.alarm() == pb::AlarmType::Nospace);
         let percent = used_percent(&member);
         if percent >= NEAR_PERCENT {
-            compactor.tick(if alarms.is_empty() { RETENTION } else { Duration::ZERO }).await;
+            compactor
+                .tick(if alarms.is_empty() {
+                    RETENTION
+                } else {
+                    Duration::ZERO
+                })
+                .await;
         }
         if percent < DISARM_BELOW_PERCENT {
             disarm(&member, alarms).await;
@@ -53,7 +64,9 @@ struct Compactor {
 
 impl Compactor {
     async fn tick(&mut self, retention: Duration) {
-        let due = self.sample.take_if(|(taken, _)| taken.elapsed() >= retention);
+        let due = self
+            .sample
+            .take_if(|(taken, _)| taken.elapsed() >= retention);
         if let Some((_, revision)) = due.filter(|(_, revision)| *revision > self.compacted) {
             match self.storage.compact(revision).await {
                 Ok(()) => self.compacted = revision,
@@ -62,7 +75,12 @@ impl Compactor {
         }
 
         if self.sample.is_none() {
-            self.sample = self.storage.revision().await.ok().map(|revision| (Instant::now(), revision));
+            self.sample = self
+                .storage
+                .revision()
+                .await
+                .ok()
+                .map(|revision| (Instant::now(), revision));
         }
     }
 }
@@ -70,7 +88,11 @@ impl Compactor {
 /// Also those of other members, which may be down or removed.
 async fn disarm(member: &Member, alarms: Vec<pb::AlarmMember>) {
     for pb::AlarmMember { member_id, alarm } in alarms {
-        let request = pb::AlarmRequest { action: AlarmAction::Deactivate.into(), member_id, alarm };
+        let request = pb::AlarmRequest {
+            action: AlarmAction::Deactivate.into(),
+            member_id,
+            alarm,
+        };
         if let Err(error) = member.propose(Command::Alarm(request)).await {
             tracing::debug!(%error, "cannot disarm the alarm NOSPACE");
         }

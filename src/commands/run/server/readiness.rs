@@ -23,15 +23,24 @@ pub async fn report_waiting(member: Member) {
 
 /// Waits until the API server is ready, and reports it.
 pub async fn report_ready(client: &kube::Client) {
-    let request = || http::Request::get("/readyz").body(Vec::new()).expect("the path is valid");
+    let request = || {
+        http::Request::get("/readyz")
+            .body(Vec::new())
+            .expect("the path is valid")
+    };
     // A failure would be logged as a warning by `request_text`.
-    while !client.send(request().map(Into::into)).await.is_ok_and(|response| response.status().is_success()) {
+    while !client
+        .send(request().map(Into::into))
+        .await
+        .is_ok_and(|response| response.status().is_success())
+    {
         tokio::time::sleep(POLL_INTERVAL).await;
     }
     State::Ready.send();
 }
 
-/// Returns at `shutdown`, which it causes when the member is removed: the control plane cannot run without it.
+/// Returns at `shutdown`, which it causes when the member is removed: the control plane cannot run
+/// without it.
 pub async fn end_on_removal(member: Member, shutdown: CancellationToken) {
     tokio::select! {
         // The member's thread causes a shutdown too.

@@ -1,8 +1,8 @@
-//! Defaults of `kontiki server`: peers connect at this machine's address, store clients only from this machine, and
-//! both authenticate with certificates of the store's own authority.
+//! Defaults of `kontiki server`: peers connect at this machine's address, store clients only from
+//! this machine, and both authenticate with certificates of the store's own authority.
 //!
-//! Each default is one of etcd's flags, set unless the user gives it; URLs with `http` or own certificates take
-//! precedence.
+//! Each default is one of etcd's flags, set unless the user gives it; URLs with `http` or own
+//! certificates take precedence.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
@@ -20,25 +20,39 @@ const CLIENT_PORT: u16 = 2379;
 pub fn complete(values: &mut Values, host_name: &str, place: &Place) {
     default(values, "data-dir", SERVER_DIR);
     default(values, "name", host_name);
-    default(values, "listen-peer-urls", &format!("https://{}", SocketAddr::new(place.address, PEER_PORT)));
+    default(
+        values,
+        "listen-peer-urls",
+        &format!("https://{}", SocketAddr::new(place.address, PEER_PORT)),
+    );
     let loopback = SocketAddr::new(Ipv4Addr::LOCALHOST.into(), CLIENT_PORT);
     default(values, "listen-client-urls", &format!("https://{loopback}"));
-    for (advertised, listened) in
-        [("initial-advertise-peer-urls", "listen-peer-urls"), ("advertise-client-urls", "listen-client-urls")]
-    {
-        let urls: Vec<String> = values.urls(listened).iter().map(|url| advertised_url(url, place)).collect();
+    for (advertised, listened) in [
+        ("initial-advertise-peer-urls", "listen-peer-urls"),
+        ("advertise-client-urls", "listen-client-urls"),
+    ] {
+        let urls: Vec<String> = values
+            .urls(listened)
+            .iter()
+            .map(|url| advertised_url(url, place))
+            .collect();
         default(values, advertised, &urls.join(","));
     }
 }
 
-/// The URL to advertise for a listen URL: this machine's address, or an unspecified one such as 0.0.0.0, becomes its
-/// name or address.
+/// The URL to advertise for a listen URL: this machine's address, or an unspecified one such as
+/// 0.0.0.0, becomes its name or address.
 fn advertised_url(url: &Url, place: &Place) -> String {
     match url.bind() {
         Ok(Address::Tcp(bound))
-            if bound.ip().is_unspecified() || (bound.ip() == place.address && place.name.is_some()) =>
+            if bound.ip().is_unspecified()
+                || (bound.ip() == place.address && place.name.is_some()) =>
         {
-            format!("{}://{}", url.scheme().name(), place.authority(bound.port()))
+            format!(
+                "{}://{}",
+                url.scheme().name(),
+                place.authority(bound.port())
+            )
         }
         _ => url.to_string(),
     }
@@ -57,7 +71,9 @@ pub fn default_text(flag: &str) -> Option<&'static str> {
         "heartbeat-interval" => "30",
         "election-timeout" => "50 to 160",
         "cert-file" | "key-file" | "trusted-ca-file" => "issued by the server, in --data-dir",
-        "client-cert-auth" | "skip-client-san-verification" => "true with the server's own certificates",
+        "client-cert-auth" | "skip-client-san-verification" => {
+            "true with the server's own certificates"
+        }
         "cert-allowed-cn" => MEMBER_NAME,
         "log-format" => "plain text",
         _ => return None,
@@ -87,9 +103,13 @@ impl Uncertified {
 
     /// Sets the store's own certificates, and requires client certificates.
     pub fn certify(self, values: &mut Values, files: &StoreFiles) {
-        let (member, authority) = (files.member.to_string_lossy(), files.authority.to_string_lossy());
-        for prefix in
-            [("", self.clients), ("peer-", self.peers)].into_iter().filter(|(_, is_uncertified)| *is_uncertified)
+        let (member, authority) = (
+            files.member.to_string_lossy(),
+            files.authority.to_string_lossy(),
+        );
+        for prefix in [("", self.clients), ("peer-", self.peers)]
+            .into_iter()
+            .filter(|(_, is_uncertified)| *is_uncertified)
         {
             let prefix = prefix.0;
             default(values, &format!("{prefix}cert-file"), &member);
@@ -106,10 +126,23 @@ impl Uncertified {
 }
 
 /// The names and addresses for the member's certificate.
-pub fn certificate_names(values: &Values, host_name: &str, address: IpAddr) -> (Vec<String>, Vec<IpAddr>) {
+pub fn certificate_names(
+    values: &Values,
+    host_name: &str,
+    address: IpAddr,
+) -> (Vec<String>, Vec<IpAddr>) {
     let mut names = vec!["localhost".to_owned(), host_name.to_owned()];
-    let mut addresses = vec![Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into(), address];
-    for flag in ["listen-client-urls", "advertise-client-urls", "listen-peer-urls", "initial-advertise-peer-urls"] {
+    let mut addresses = vec![
+        Ipv4Addr::LOCALHOST.into(),
+        Ipv6Addr::LOCALHOST.into(),
+        address,
+    ];
+    for flag in [
+        "listen-client-urls",
+        "advertise-client-urls",
+        "listen-peer-urls",
+        "initial-advertise-peer-urls",
+    ] {
         for url in values.urls(flag) {
             match url.host().parse() {
                 Ok(address) => addresses.push(address),
@@ -127,9 +160,14 @@ pub fn certificate_names(values: &Values, host_name: &str, address: IpAddr) -> (
 
 /// Whether `--initial-cluster` has members other than this one.
 pub fn has_other_members(values: &Values) -> bool {
-    let list = if values.is_given("initial-cluster") { values.list("initial-cluster") } else { Vec::new() };
+    let list = if values.is_given("initial-cluster") {
+        values.list("initial-cluster")
+    } else {
+        Vec::new()
+    };
     let own = values.text("name");
-    list.iter().any(|entry| entry.split_once('=').is_some_and(|(name, _)| name != own))
+    list.iter()
+        .any(|entry| entry.split_once('=').is_some_and(|(name, _)| name != own))
 }
 
 /// Sets the flags of a member that joins an existing cluster.
@@ -156,7 +194,9 @@ mod tests {
     fn completed(given: &[(&str, &str)]) -> Values {
         let mut values = Values::default();
         for (name, text) in given {
-            values.set(flags::find(name).unwrap(), text, Origin::CommandLine).unwrap();
+            values
+                .set(flags::find(name).unwrap(), text, Origin::CommandLine)
+                .unwrap();
         }
         complete(&mut values, "first", &Place::at("10.0.0.1"));
         values
@@ -172,13 +212,25 @@ mod tests {
     fn tls_with_client_certificates_is_the_default() {
         let values = certified(&[]);
         assert_eq!(values.text("listen-peer-urls"), "https://10.0.0.1:2380");
-        assert_eq!(values.text("initial-advertise-peer-urls"), "https://10.0.0.1:2380");
-        assert_eq!(values.text("advertise-client-urls"), "https://127.0.0.1:2379");
-        assert_eq!((values.text("name"), values.text("data-dir")), ("first", SERVER_DIR));
+        assert_eq!(
+            values.text("initial-advertise-peer-urls"),
+            "https://10.0.0.1:2380"
+        );
+        assert_eq!(
+            values.text("advertise-client-urls"),
+            "https://127.0.0.1:2379"
+        );
+        assert_eq!(
+            (values.text("name"), values.text("data-dir")),
+            ("first", SERVER_DIR)
+        );
         assert!(values.bool("client-cert-auth") && values.bool("peer-client-cert-auth"));
         assert_eq!(values.text("peer-trusted-ca-file"), "/p/store-ca.crt");
         assert_eq!(values.text("peer-cert-allowed-cn"), MEMBER_NAME);
-        assert_eq!(certificate_names(&values, "first", "10.0.0.1".parse().unwrap()).0, ["first", "localhost"]);
+        assert_eq!(
+            certificate_names(&values, "first", "10.0.0.1".parse().unwrap()).0,
+            ["first", "localhost"]
+        );
     }
 
     #[test]
@@ -190,7 +242,10 @@ mod tests {
             ("peer-key-file", "/my"),
         ]);
         assert_eq!(values.text("advertise-client-urls"), "http://10.0.0.1:1");
-        assert_eq!(values.text("initial-advertise-peer-urls"), "https://10.0.0.1:2");
+        assert_eq!(
+            values.text("initial-advertise-peer-urls"),
+            "https://10.0.0.1:2"
+        );
         assert!(!values.is_given("cert-file") && !values.bool("peer-client-cert-auth"));
         assert_eq!(values.text("peer-cert-file"), "/mine");
     }
@@ -198,7 +253,11 @@ mod tests {
     #[test]
     fn other_members_of_the_initial_cluster_are_detected() {
         let with = |cluster| completed(&[("initial-cluster", cluster)]);
-        assert!(has_other_members(&with("first=https://a:1,second=https://b:1")));
-        assert!(!has_other_members(&with("first=https://a:1")) && !has_other_members(&completed(&[])));
+        assert!(has_other_members(&with(
+            "first=https://a:1,second=https://b:1"
+        )));
+        assert!(
+            !has_other_members(&with("first=https://a:1")) && !has_other_members(&completed(&[]))
+        );
     }
 }

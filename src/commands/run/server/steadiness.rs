@@ -1,7 +1,8 @@
-//! Knows since which revision the store has served, so that a new leader can tell a quick election from an outage.
+//! Knows since which revision the store has served, so that a new leader can tell a quick election
+//! from an outage.
 //!
-//! Only a member that has watched can know. Nodes find a server again within moments of an outage's end, so their
-//! Leases look the same after both.
+//! Only a member that has watched can know. Nodes find a server again within moments of an outage's
+//! end, so their Leases look the same after both.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,5 @@
-//! Creates the data directory with etcd's permissions, and rejects one of etcd itself or of a newer release.
+//! Creates the data directory with etcd's permissions, and rejects one of etcd itself or of a newer
+//! release.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -10,8 +11,8 @@ use kontiki_data_dir::{durable, format};
 /// Access for the owner only, as in etcd.
 const MODE: u32 = 0o700;
 
-/// Creates a member's directories, and returns whether they already hold a member. `wal_dir` is the log's directory, if
-/// it is separate.
+/// Creates a member's directories, and returns whether they already hold a member. `wal_dir` is the
+/// log's directory, if it is separate.
 pub fn prepare(dir: &Path, wal_dir: Option<&Path>) -> Result<bool> {
     format::check(dir)?;
     let member = dir.join("member");
@@ -61,7 +62,10 @@ mod tests {
         let dir = parent.path().join("a/b.etcd");
         assert!(!prepare(&dir, None).unwrap());
         for made in [&dir, &dir.join("member")] {
-            assert_eq!(fs::metadata(made).unwrap().permissions().mode() & 0o777, 0o700);
+            assert_eq!(
+                fs::metadata(made).unwrap().permissions().mode() & 0o777,
+                0o700
+            );
         }
         assert!(!prepare(&dir, None).unwrap());
     }
@@ -77,14 +81,18 @@ mod tests {
 
     #[test]
     fn a_directory_written_by_etcd_is_rejected() {
-        for file in ["member/wal/0000000000000000-0000000000000000.wal", "member/snap/db"] {
+        for file in [
+            "member/wal/0000000000000000-0000000000000000.wal",
+            "member/snap/db",
+        ] {
             let dir = tempfile::tempdir().unwrap();
             let path = dir.path().join(file);
             fs::create_dir_all(path.parent().unwrap()).unwrap();
             fs::write(&path, "x").unwrap();
             let refused = prepare(dir.path(), None).unwrap_err().to_string();
             assert!(
-                refused.contains("was written by etcd") && refused.contains("kontiki snapshot restore"),
+                refused.contains("was written by etcd")
+                    && refused.contains("kontiki snapshot restore"),
                 "{refused}"
             );
         }

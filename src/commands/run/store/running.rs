@@ -43,9 +43,14 @@ impl Running {
             let socket = listen(&listener.address, settings.socket_reuse_port)?;
             sockets.push((listener, socket));
         }
-        let attributes = (config.member.name.clone(), config.member.client_urls.clone());
+        let attributes = (
+            config.member.name.clone(),
+            config.member.client_urls.clone(),
+        );
         let name = attributes.0.clone();
-        let member = Member::start(config.member).await.with_context(|| format!("member {name}"))?;
+        let member = Member::start(config.member)
+            .await
+            .with_context(|| format!("member {name}"))?;
         let status = member.status();
         tracing::info!(
             name,
@@ -60,28 +65,73 @@ impl Running {
         for (listener, socket) in sockets {
             log_listener(&listener);
             addresses.push(listener.address.to_string());
-            let options = ServeOptions { http2_only: listener.serves == Serves::Grpc, ..config.serve };
-            let acceptor =
-                Acceptor { plaintext: listener.plaintext, tls: certificates.clone().filter(|_| listener.tls) };
+            let options = ServeOptions {
+                http2_only: listener.serves == Serves::Grpc,
+                ..config.serve
+            };
+            let acceptor = Acceptor {
+                plaintext: listener.plaintext,
+                tls: certificates.clone().filter(|_| listener.tls),
+            };
             let (member, edge, stop) = (member.clone(), config.edge.clone(), stop.clone());
             serving.push(tokio::spawn(async move {
                 // Connections wait in the backlog until then, so that no client reads stale data.
                 member.ready().await;
                 match listener.serves {
-                    Serves::GrpcAndHttp => serve(socket, acceptor, edge::surface(member, edge), options, stop).await,
-                    Serves::Grpc => serve(socket, acceptor, edge::grpc_surface(member, edge), options, stop).await,
-                    Serves::Http => serve(socket, acceptor, edge::http_router(member, edge), options, stop).await,
-                    Serves::Metrics => serve(socket, acceptor, edge::metrics_router(member, edge), options, stop).await,
+                    Serves::GrpcAndHttp => {
+                        serve(socket, acceptor, edge::surface(member, edge), options, stop).await
+                    }
+                    Serves::Grpc => {
+                        serve(
+                            socket,
+                            acceptor,
+                            edge::grpc_surface(member, edge),
+                            options,
+                            stop,
+                        )
+                        .await
+                    }
+                    Serves::Http => {
+                        serve(
+                            socket,
+                            acceptor,
+                            edge::http_router(member, edge),
+                            options,
+                            stop,
+                        )
+                        .await
+                    }
+                    Serves::Metrics => {
+                        serve(
+                            socket,
+                            acceptor,
+                            edge::metrics_router(member, edge),
+                            options,
+                            stop,
+                        )
+                        .await
+                    }
                 }
             }));
         }
         let ready = CancellationToken::new();
-        tokio::spawn(log_ready(member.clone(), attributes, addresses, ready.clone()));
-        Ok(Self { member, ready, name, serving, stop })
+        tokio::spawn(log_ready(
+            member.clone(),
+            attributes,
+            addresses,
+            ready.clone(),
+        ));
+        Ok(Self {
+            member,
+            ready,
+            name,
+            serving,
+            stop,
+        })
     }
 
-    /// Serves until `shutdown`, or until this member is removed from its cluster; then transfers leadership,
-    /// disconnects the clients and closes the log.
+    /// Serves until `shutdown`, or until this member is removed from its cluster; then transfers
+    /// leadership, disconnects the clients and closes the log.
     pub async fn until(self, shutdown: CancellationToken) {
         tokio::select! {
             () = shutdown.cancelled() => {}
@@ -104,7 +154,11 @@ impl Running {
 
 /// The certificates of listeners with TLS, if there are any; generated first for `--auto-tls`.
 fn certificates(config: &StoreConfig, data_dir: &Path) -> Result<Option<Arc<Certificates>>> {
-    let secure: Vec<&Listener> = config.listeners.iter().filter(|listener| listener.tls).collect();
+    let secure: Vec<&Listener> = config
+        .listeners
+        .iter()
+        .filter(|listener| listener.tls)
+        .collect();
     if secure.is_empty() {
         return Ok(None);
     }
@@ -114,14 +168,22 @@ fn certificates(config: &StoreConfig, data_dir: &Path) -> Result<Option<Arc<Cert
     };
     let mut hosts: Vec<String> = secure.iter().filter_map(host).collect();
     hosts.push("localhost".to_owned());
-    let settings = tls::self_signed(&config.client_tls, &data_dir.join("fixtures/client"), &hosts)?;
+    let settings = tls::self_signed(
+        &config.client_tls,
+        &data_dir.join("fixtures/client"),
+        &hosts,
+    )?;
     Ok(Some(Certificates::load(settings)?))
 }
 
 fn listen(address: &Address, reuse_port: bool) -> Result<Socket> {
     match address {
-        Address::Tcp(address) => Socket::tcp(*address, reuse_port).map_err(|error| net::cannot_listen(*address, error)),
-        Address::Unix(path) => Socket::unix(path).with_context(|| format!("cannot listen on {}", path.display())),
+        Address::Tcp(address) => {
+            Socket::tcp(*address, reuse_port).map_err(|error| net::cannot_listen(*address, error))
+        }
+        Address::Unix(path) => {
+            Socket::unix(path).with_context(|| format!("cannot listen on {}", path.display()))
+        }
     }
 }
 
@@ -139,7 +201,8 @@ fn log_listener(listener: &Listener) {
     }
 }
 
-/// Logs that the member is ready once its name is published and it serves reads. Tools for etcd wait for these lines.
+/// Logs that the member is ready once its name is published and it serves reads. Tools for etcd
+/// wait for these lines.
 async fn log_ready(
     member: Member,
     attributes: (String, Vec<String>),
@@ -147,7 +210,11 @@ async fn log_ready(
     ready: CancellationToken,
 ) {
     let mut leadership = member.leadership();
-    if leadership.wait_for(|now| now.leader.is_some()).await.is_err() {
+    if leadership
+        .wait_for(|now| now.leader.is_some())
+        .await
+        .is_err()
+    {
         return;
     }
     let status = member.status();
@@ -162,6 +229,9 @@ async fn log_ready(
         name = attributes.0,
         "published local member to cluster through raft"
     );
-    tracing::info!(addresses = addresses.join(","), "ready to serve client requests");
+    tracing::info!(
+        addresses = addresses.join(","),
+        "ready to serve client requests"
+    );
     ready.cancel();
 }

@@ -1,5 +1,5 @@
-//! A child process of `kontiki up`: the server or the node agent. It shares this process's output, and reports its
-//! state as it would to systemd.
+//! A child process of `kontiki up`: the server or the node agent. It shares this process's output,
+//! and reports its state as it would to systemd.
 
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
@@ -44,11 +44,19 @@ impl Part {
         let path = socket_path(Path::new(&short), name);
         // Left by a process that was killed.
         let _ = std::fs::remove_file(&path);
-        let socket =
-            UnixDatagram::bind(&path).with_context(|| format!("cannot create a socket in {}", dir.display()))?;
+        let socket = UnixDatagram::bind(&path)
+            .with_context(|| format!("cannot create a socket in {}", dir.display()))?;
         let program = std::env::current_exe().context("cannot locate this program's executable")?;
         let state = watch::Sender::new(State::Starting);
-        Ok(Self { name, program, socket, socket_path: path, _dir: opened, state, failures: AtomicU32::new(0) })
+        Ok(Self {
+            name,
+            program,
+            socket,
+            socket_path: path,
+            _dir: opened,
+            state,
+            failures: AtomicU32::new(0),
+        })
     }
 
     pub fn state(&self) -> State {
@@ -58,7 +66,10 @@ impl Part {
     /// Waits for this state or a later one, and returns it.
     pub async fn reached(&self, wanted: State) -> State {
         let mut state = self.state.subscribe();
-        *state.wait_for(|state| *state >= wanted).await.expect("`self` holds the sender")
+        *state
+            .wait_for(|state| *state >= wanted)
+            .await
+            .expect("`self` holds the sender")
     }
 
     /// Runs the process until it exits. `None` if it has ended because of `stop`.
@@ -72,11 +83,21 @@ impl Part {
             return Ok(None);
         }
         let mut command = tokio::process::Command::new(&self.program);
-        command.args([self.name, "--end-with-parent"]).args(flags).stdin(Stdio::null());
-        command.env(SOCKET_VARIABLE, &self.socket_path).env(signals::PARENT_VARIABLE, std::process::id().to_string());
-        command.env_remove(joining::TOKEN_VARIABLE).envs(token.map(|token| (joining::TOKEN_VARIABLE, token)));
+        command
+            .args([self.name, "--end-with-parent"])
+            .args(flags)
+            .stdin(Stdio::null());
+        command
+            .env(SOCKET_VARIABLE, &self.socket_path)
+            .env(signals::PARENT_VARIABLE, std::process::id().to_string());
+        command
+            .env_remove(joining::TOKEN_VARIABLE)
+            .envs(token.map(|token| (joining::TOKEN_VARIABLE, token)));
         // Its own process group, so that Ctrl-C does not reach it: the parts are stopped in order.
-        let mut child = command.process_group(0).spawn().with_context(|| format!("cannot start the {}", self.name))?;
+        let mut child = command
+            .process_group(0)
+            .spawn()
+            .with_context(|| format!("cannot start the {}", self.name))?;
         let (begun, mut message) = (Instant::now(), [0; 256]);
         let status = loop {
             tokio::select! {
@@ -105,7 +126,10 @@ impl Part {
     pub async fn pause_after(&self, status: ExitStatus, stop: &CancellationToken) {
         let failures = self.failures.fetch_add(1, Ordering::Relaxed);
         let delay = Backoff::new(RESTART_DELAY_FIRST, RESTART_DELAY_MAX).delay(failures);
-        tracing::error!("the {} has ended ({status}): restarting it in {delay:?}", self.name);
+        tracing::error!(
+            "the {} has ended ({status}): restarting it in {delay:?}",
+            self.name
+        );
         stop.run_until_cancelled(tokio::time::sleep(delay)).await;
     }
 }

@@ -1,25 +1,61 @@
 //! The table of flags. The help lists each group in this order.
 
 use super::Class::{Alias, FileOnly, GateAlias, Ignored, Refused, Served, Silent};
-use super::Group::{Auth, Clustering, Features, Hidden, Logging, Member, Monitoring, Security, Tracing, Unsafe};
+use super::Group::{
+    Auth, Clustering, Features, Hidden, Logging, Member, Monitoring, Security, Tracing, Unsafe,
+};
 use super::Kind::{Bool, Choice, Duration, List, Signed, Text, Unsigned, Unsigned32, Urls};
 use super::{Class, Flag, Group, Kind};
 
-const fn flag(group: Group, name: &'static str, kind: Kind, default: &'static str, help: &'static str) -> Flag {
-    Flag { name, kind, default, class: Served, group, help }
+const fn flag(
+    group: Group,
+    name: &'static str,
+    kind: Kind,
+    default: &'static str,
+    help: &'static str,
+) -> Flag {
+    Flag {
+        name,
+        kind,
+        default,
+        class: Served,
+        group,
+        help,
+    }
 }
 
 /// Listed in the help, but without effect.
-const fn ignored(group: Group, name: &'static str, kind: Kind, default: &'static str, help: &'static str) -> Flag {
-    Flag { name, kind, default, class: Ignored, group, help }
+const fn ignored(
+    group: Group,
+    name: &'static str,
+    kind: Kind,
+    default: &'static str,
+    help: &'static str,
+) -> Flag {
+    Flag {
+        name,
+        kind,
+        default,
+        class: Ignored,
+        group,
+        help,
+    }
 }
 
 const fn hidden(name: &'static str, kind: Kind, default: &'static str, class: Class) -> Flag {
-    Flag { name, kind, default, class, group: Hidden, help: "" }
+    Flag {
+        name,
+        kind,
+        default,
+        class,
+        group: Hidden,
+        help: "",
+    }
 }
 
 const NO_DISCOVERY: &str = "discovery is not supported: list the members in --initial-cluster";
-const NO_V2_DISCOVERY: &str = "v2 discovery was removed from etcd: list the members in --initial-cluster";
+const NO_V2_DISCOVERY: &str =
+    "v2 discovery was removed from etcd: list the members in --initial-cluster";
 const NO_V2_PROXY: &str = "the v2 proxy was removed from etcd";
 
 // One line a flag.

@@ -1,12 +1,13 @@
-//! Builds the settings from flag values. Checks run in etcd's order, so that the same error is reported first.
+//! Builds the settings from flag values. Checks run in etcd's order, so that the same error is
+//! reported first.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use super::{
-    AuthSettings, AutoCompaction, CheckSettings, ClusterSettings, ClusterState, CompactionSettings, HttpSettings,
-    KeepAliveSettings, RaftSettings, RequestSettings, StoreSettings,
+    AuthSettings, AutoCompaction, CheckSettings, ClusterSettings, ClusterState, CompactionSettings,
+    HttpSettings, KeepAliveSettings, RaftSettings, RequestSettings, StoreSettings,
 };
 use crate::config::flags::{Class, Flag};
 use crate::config::listen::{self, Listener};
@@ -45,7 +46,9 @@ impl StoreSettings {
                 "" => PathBuf::from(format!("{}.etcd", values.text("name"))),
                 dir => PathBuf::from(dir),
             },
-            wal_dir: Some(values.text("wal-dir")).filter(|dir| !dir.is_empty()).map(PathBuf::from),
+            wal_dir: Some(values.text("wal-dir"))
+                .filter(|dir| !dir.is_empty())
+                .map(PathBuf::from),
             cluster: cluster(&values),
             raft: raft(&values)?,
             client_listeners: bound.clients,
@@ -74,10 +77,20 @@ impl StoreSettings {
     }
 
     fn check(&self) -> Result<(), ConfigError> {
-        has_hosts("initial-advertise-peer-urls", &self.advertise_peer_urls, "\"host:port\"")?;
-        let forms = "in the format \"host:port\", \"unix:/path/to/socket\" or \"unixs:/path/to/socket\"";
+        has_hosts(
+            "initial-advertise-peer-urls",
+            &self.advertise_peer_urls,
+            "\"host:port\"",
+        )?;
+        let forms =
+            "in the format \"host:port\", \"unix:/path/to/socket\" or \"unixs:/path/to/socket\"";
         has_hosts("advertise-client-urls", &self.advertise_client_urls, forms)?;
-        if self.peer_listen_urls.iter().any(|url| url.scheme().is_secure()) && !self.peer_tls.can_serve() {
+        if self
+            .peer_listen_urls
+            .iter()
+            .any(|url| url.scheme().is_secure())
+            && !self.peer_tls.can_serve()
+        {
             return Err(ConfigError(
                 "TLS key/cert (--peer-cert-file, --peer-key-file) must be provided for --listen-peer-urls with HTTPS \
                  scheme"
@@ -85,7 +98,9 @@ impl StoreSettings {
             ));
         }
         if self.wal_dir.as_ref() == Some(&self.data_dir) {
-            return Err(ConfigError("--wal-dir must not be the same directory as --data-dir".into()));
+            return Err(ConfigError(
+                "--wal-dir must not be the same directory as --data-dir".into(),
+            ));
         }
         Ok(())
     }
@@ -105,7 +120,10 @@ impl StoreSettings {
                 &[],
             ));
         }
-        notices.extend(exposure::warnings(&self.client_listeners, &self.peer_listen_urls));
+        notices.extend(exposure::warnings(
+            &self.client_listeners,
+            &self.peer_listen_urls,
+        ));
         for name in wiring::gates_without_effect(&self.gates) {
             let message = format!("the feature gate {name} is accepted and has no effect");
             notices.push(Notice::warn(message, &[("gate", name)]));
@@ -115,14 +133,24 @@ impl StoreSettings {
 
 /// A deprecated flag for a gate counts as `feature-gates`.
 fn given(values: &Values) -> BTreeSet<&'static str> {
-    let gates = values.given().filter(|(flag, _)| matches!(flag.class, Class::GateAlias(_))).map(|_| "feature-gates");
-    values.given().map(|(flag, _)| flag.name).chain(gates).collect()
+    let gates = values
+        .given()
+        .filter(|(flag, _)| matches!(flag.class, Class::GateAlias(_)))
+        .map(|_| "feature-gates");
+    values
+        .given()
+        .map(|(flag, _)| flag.name)
+        .chain(gates)
+        .collect()
 }
 
 /// Warns about deprecated flags and flags without effect; refuses those that are unsafe to ignore.
 fn say_what_has_no_effect(values: &Values, notices: &mut Vec<Notice>) -> Result<(), ConfigError> {
     let deprecated = |flag: &Flag, instead: String| {
-        Notice::warn(format!("--{} is deprecated, use --{instead} instead", flag.name), &[("flag", flag.name)])
+        Notice::warn(
+            format!("--{} is deprecated, use --{instead} instead", flag.name),
+            &[("flag", flag.name)],
+        )
     };
     for (flag, given) in values.given() {
         match flag.class {
@@ -133,12 +161,18 @@ fn say_what_has_no_effect(values: &Values, notices: &mut Vec<Notice>) -> Result<
             }
             Class::Alias(target) => notices.push(deprecated(flag, target.to_owned())),
             Class::GateAlias(gate) => {
-                notices.push(deprecated(flag, format!("feature-gates={gate}={}", values.bool(flag.name))));
+                notices.push(deprecated(
+                    flag,
+                    format!("feature-gates={gate}={}", values.bool(flag.name)),
+                ));
             }
             Class::Refused(_) if given.text.is_empty() || given.text == flag.default => {}
             // etcd's sample file sets the proxy fallback, which matters only with discovery.
-            Class::Refused(_) if flag.name == "discovery-fallback" && given.origin == Origin::File => {}
-            Class::Refused(reason) => return Err(ConfigError(format!("--{}: {reason}", flag.name))),
+            Class::Refused(_)
+                if flag.name == "discovery-fallback" && given.origin == Origin::File => {}
+            Class::Refused(reason) => {
+                return Err(ConfigError(format!("--{}: {reason}", flag.name)));
+            }
         }
     }
     match values.text("logger") {
@@ -161,7 +195,9 @@ impl Bound {
         for url in &peers {
             url.bind().map_err(ConfigError)?;
             if url.scheme() == Scheme::Unixs {
-                return Err(ConfigError(format!("--listen-peer-urls: members need no TLS on a unix socket ({url})")));
+                return Err(ConfigError(format!(
+                    "--listen-peer-urls: members need no TLS on a unix socket ({url})"
+                )));
             }
         }
         let clients = some(values, "listen-client-urls")?;
@@ -175,26 +211,39 @@ impl Bound {
 
 fn some(values: &Values, flag: &'static str) -> Result<Vec<Url>, ConfigError> {
     let urls = values.urls(flag);
-    if urls.is_empty() { Err(ConfigError(format!("--{flag}: no valid URLs given"))) } else { Ok(urls) }
+    if urls.is_empty() {
+        Err(ConfigError(format!("--{flag}: no valid URLs given")))
+    } else {
+        Ok(urls)
+    }
 }
 
-/// With other listen URLs than the default, clients need advertised URLs that only the operator knows.
+/// With other listen URLs than the default, clients need advertised URLs that only the operator
+/// knows.
 fn advertised_to_clients(values: &Values) -> Result<Vec<Url>, ConfigError> {
-    let in_a_file = values.given().any(|(_, given)| given.origin == Origin::File);
+    let in_a_file = values
+        .given()
+        .any(|(_, given)| given.origin == Origin::File);
     let moved = values.is_given("listen-client-urls") && !in_a_file;
     let urls = values.urls("advertise-client-urls");
     if urls.is_empty() || (moved && !values.is_given("advertise-client-urls")) {
-        let reason = "--advertise-client-urls is required when --listen-client-urls is set explicitly";
+        let reason =
+            "--advertise-client-urls is required when --listen-client-urls is set explicitly";
         return Err(ConfigError(reason.into()));
     }
     Ok(urls)
 }
 
 fn has_hosts(flag: &str, urls: &[Url], forms: &str) -> Result<(), ConfigError> {
-    match urls.iter().find(|url| !url.scheme().is_unix() && url.host().is_empty()) {
+    match urls
+        .iter()
+        .find(|url| !url.scheme().is_unix() && url.host().is_empty())
+    {
         Some(url) => {
             let all = strings(urls).join(",");
-            Err(ConfigError(format!("--{flag} {all:?} must be {forms} (unexpected empty host ({url}))")))
+            Err(ConfigError(format!(
+                "--{flag} {all:?} must be {forms} (unexpected empty host ({url}))"
+            )))
         }
         None => Ok(()),
     }
@@ -203,7 +252,11 @@ fn has_hosts(flag: &str, urls: &[Url], forms: &str) -> Result<(), ConfigError> {
 fn cluster(values: &Values) -> ClusterSettings {
     let given = values.is_given("initial-cluster");
     ClusterSettings {
-        initial_cluster: if given { values.text("initial-cluster").to_owned() } else { String::new() },
+        initial_cluster: if given {
+            values.text("initial-cluster").to_owned()
+        } else {
+            String::new()
+        },
         state: match values.text("initial-cluster-state") {
             "existing" => ClusterState::Existing,
             _ => ClusterState::New,
@@ -216,7 +269,10 @@ fn cluster(values: &Values) -> ClusterSettings {
 }
 
 fn raft(values: &Values) -> Result<RaftSettings, ConfigError> {
-    let (heartbeat_ms, election_ms) = (values.unsigned("heartbeat-interval"), values.unsigned("election-timeout"));
+    let (heartbeat_ms, election_ms) = (
+        values.unsigned("heartbeat-interval"),
+        values.unsigned("election-timeout"),
+    );
     let error = |text: String| Err(ConfigError(text));
     if heartbeat_ms == 0 {
         return error("--heartbeat-interval must be >0 (set to 0ms)".into());
@@ -253,7 +309,10 @@ fn requests(values: &Values, notices: &mut Vec<Notice>) -> Result<RequestSetting
     let quota_backend_bytes = values.signed("quota-backend-bytes");
     if quota_backend_bytes > QUOTA_BYTES_RECOMMENDED {
         let fields = [("quota-size-bytes", &*quota_backend_bytes.to_string())];
-        notices.push(Notice::warn("quota exceeds the maximum that etcd recommends", &fields));
+        notices.push(Notice::warn(
+            "quota exceeds the maximum that etcd recommends",
+            &fields,
+        ));
     }
     if values.unsigned("max-request-bytes") > REQUEST_BYTES_RECOMMENDED {
         let fields = [("max-request-bytes", values.text("max-request-bytes"))];
@@ -261,15 +320,24 @@ fn requests(values: &Values, notices: &mut Vec<Notice>) -> Result<RequestSetting
     }
     let mut progress = values.duration("watch-progress-notify-interval");
     if progress < PROGRESS_INTERVAL_MIN {
-        let fields = [("min-watch-progress-notify-interval", &*duration::format(PROGRESS_INTERVAL_MIN))];
-        notices.push(Notice::warn("adjusting watch progress notify interval to minimum period", &fields));
+        let fields = [(
+            "min-watch-progress-notify-interval",
+            &*duration::format(PROGRESS_INTERVAL_MIN),
+        )];
+        notices.push(Notice::warn(
+            "adjusting watch progress notify interval to minimum period",
+            &fields,
+        ));
         progress = PROGRESS_INTERVAL_MIN;
     }
     Ok(RequestSettings {
         quota_backend_bytes,
         txn_ops_max: size("max-txn-ops")?,
         request_bytes_max: size("max-request-bytes")?,
-        concurrent_streams_max: values.text("max-concurrent-streams").parse().unwrap_or(u32::MAX),
+        concurrent_streams_max: values
+            .text("max-concurrent-streams")
+            .parse()
+            .unwrap_or(u32::MAX),
         watch_progress_notify_interval: progress,
         warning_apply_duration: values.duration("warning-apply-duration"),
         warning_unary_request_duration: values.duration("warning-unary-request-duration"),
@@ -284,22 +352,41 @@ fn keep_alive(values: &Values) -> KeepAliveSettings {
 }
 
 fn compaction(values: &Values) -> Result<CompactionSettings, ConfigError> {
-    let (mode, retention) = (values.text("auto-compaction-mode"), values.text("auto-compaction-retention"));
-    let number: Option<u32> = if retention.is_empty() { Some(0) } else { retention.parse().ok() };
+    let (mode, retention) = (
+        values.text("auto-compaction-mode"),
+        values.text("auto-compaction-retention"),
+    );
+    let number: Option<u32> = if retention.is_empty() {
+        Some(0)
+    } else {
+        retention.parse().ok()
+    };
     let auto = match (mode, number) {
         ("periodic" | "revision", Some(0)) => AutoCompaction::Off,
-        ("periodic", Some(hours)) => AutoCompaction::Periodic(Duration::from_secs(3600 * u64::from(hours))),
+        ("periodic", Some(hours)) => {
+            AutoCompaction::Periodic(Duration::from_secs(3600 * u64::from(hours)))
+        }
         ("revision", Some(revisions)) => AutoCompaction::Revision(i64::from(revisions)),
         ("periodic", None) => match duration::parse(retention) {
             Ok(Duration::ZERO) => AutoCompaction::Off,
             Ok(period) => AutoCompaction::Periodic(period),
-            Err(error) => return Err(ConfigError(format!("error parsing CompactionRetention: {error}"))),
+            Err(error) => {
+                return Err(ConfigError(format!(
+                    "error parsing CompactionRetention: {error}"
+                )));
+            }
         },
         ("revision", None) => {
-            return Err(ConfigError(format!("error parsing CompactionRetention: {retention:?} is not a number")));
+            return Err(ConfigError(format!(
+                "error parsing CompactionRetention: {retention:?} is not a number"
+            )));
         }
         ("", _) => return Err(ConfigError("undefined auto-compaction-mode".into())),
-        (other, _) => return Err(ConfigError(format!("unknown auto-compaction-mode {other:?}"))),
+        (other, _) => {
+            return Err(ConfigError(format!(
+                "unknown auto-compaction-mode {other:?}"
+            )));
+        }
     };
     Ok(CompactionSettings {
         auto,
@@ -317,7 +404,9 @@ fn compaction(values: &Values) -> Result<CompactionSettings, ConfigError> {
 fn checks(values: &Values) -> Result<CheckSettings, ConfigError> {
     let compact_hash_check_time = values.duration("compact-hash-check-time");
     if compact_hash_check_time.is_zero() {
-        return Err(ConfigError("--compact-hash-check-time must be >0 (set to 0s)".into()));
+        return Err(ConfigError(
+            "--compact-hash-check-time must be >0 (set to 0s)".into(),
+        ));
     }
     Ok(CheckSettings {
         corrupt_check_time: values.duration("corrupt-check-time"),
@@ -330,18 +419,27 @@ fn auth(values: &Values, notices: &mut Vec<Notice>) -> Result<AuthSettings, Conf
     let token = values.text("auth-token");
     let kind = token.split(',').next().unwrap_or("");
     if !matches!(kind, "" | "simple" | "jwt") {
-        return Err(ConfigError(format!("auth: invalid auth options (--auth-token {token:?})")));
+        return Err(ConfigError(format!(
+            "auth: invalid auth options (--auth-token {token:?})"
+        )));
     }
     let cost = values.unsigned("bcrypt-cost");
     let bcrypt_cost = match u32::try_from(cost) {
         Ok(fits) if BCRYPT_COSTS.contains(&cost) => fits,
         _ => {
             let fields = [("given-cost", &*cost.to_string())];
-            notices.push(Notice::warn("use default bcrypt cost instead of the invalid given cost", &fields));
+            notices.push(Notice::warn(
+                "use default bcrypt cost instead of the invalid given cost",
+                &fields,
+            ));
             BCRYPT_COST_DEFAULT
         }
     };
-    Ok(AuthSettings { token: token.to_owned(), token_ttl_s: values.unsigned("auth-token-ttl"), bcrypt_cost })
+    Ok(AuthSettings {
+        token: token.to_owned(),
+        token_ttl_s: values.unsigned("auth-token-ttl"),
+        bcrypt_cost,
+    })
 }
 
 fn http(values: &Values) -> HttpSettings {

@@ -1,4 +1,5 @@
-//! Calls every RPC as every kind of caller, over real connections to a member with authentication enabled.
+//! Calls every RPC as every kind of caller, over real connections to a member with authentication
+//! enabled.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -41,7 +42,10 @@ fn every_rpc() -> Vec<Rpc> {
         for service in &file.service {
             for method in &service.method {
                 let path = format!("/{}.{}/{}", file.package(), service.name(), method.name());
-                rpcs.push(Rpc { path, client_streams: method.client_streaming() });
+                rpcs.push(Rpc {
+                    path,
+                    client_streams: method.client_streaming(),
+                });
             }
         }
     }
@@ -53,9 +57,20 @@ fn the_access_table_lists_every_rpc() {
     let rpcs = every_rpc();
     assert!(rpcs.len() > 40, "{rpcs:?}");
     for rpc in rpcs {
-        assert!(needs(&rpc.path).is_some(), "{} is not in the access table", rpc.path);
+        assert!(
+            needs(&rpc.path).is_some(),
+            "{} is not in the access table",
+            rpc.path
+        );
     }
-    for path in ["", "/", "/etcdserverpb.KV", "/etcdserverpb.KV/", "/etcdserverpb.KV/Range/", "/x.KV/Range"] {
+    for path in [
+        "",
+        "/",
+        "/etcdserverpb.KV",
+        "/etcdserverpb.KV/",
+        "/etcdserverpb.KV/Range/",
+        "/x.KV/Range",
+    ] {
         assert_eq!(needs(path), None, "{path}");
     }
 }
@@ -99,28 +114,42 @@ impl Decoder for Raw {
 }
 
 /// Calls an RPC and returns the first message of the response, if any.
-async fn call<T>(channel: T, rpc: &Rpc, token: Option<&str>, message: Bytes) -> Result<Option<Bytes>, Status>
+async fn call<T>(
+    channel: T,
+    rpc: &Rpc,
+    token: Option<&str>,
+    message: Bytes,
+) -> Result<Option<Bytes>, Status>
 where
     T: GrpcService<Body>,
     T::ResponseBody: HttpBody<Data = Bytes> + Send + 'static,
     <T::ResponseBody as HttpBody>::Error: Into<StdError> + Send,
 {
     let mut grpc = Grpc::new(channel);
-    grpc.ready().await.map_err(|error| Status::unavailable(error.into().to_string()))?;
+    grpc.ready()
+        .await
+        .map_err(|error| Status::unavailable(error.into().to_string()))?;
     let once = stream::once(async move { message });
     // Keep the request stream open, because its end would end the call.
-    let messages: Pin<Box<dyn Stream<Item = Bytes> + Send>> =
-        if rpc.client_streams { Box::pin(once.chain(stream::pending())) } else { Box::pin(once) };
+    let messages: Pin<Box<dyn Stream<Item = Bytes> + Send>> = if rpc.client_streams {
+        Box::pin(once.chain(stream::pending()))
+    } else {
+        Box::pin(once)
+    };
     let mut request = Request::new(messages);
     if let Some(token) = token {
-        request.metadata_mut().insert("token", token.parse().unwrap());
+        request
+            .metadata_mut()
+            .insert("token", token.parse().unwrap());
     }
-    let answer = grpc.streaming(request, rpc.path.parse().unwrap(), Raw).await?;
+    let answer = grpc
+        .streaming(request, rpc.path.parse().unwrap(), Raw)
+        .await?;
     answer.into_inner().message().await
 }
 
-/// A running member with authentication enabled and three users: root, alice with read and write access from `k` up to
-/// `l`, and bob without permissions.
+/// A running member with authentication enabled and three users: root, alice with read and write
+/// access from `k` up to `l`, and bob without permissions.
 struct Secured {
     member: Member,
     channel: Channel,
@@ -137,11 +166,21 @@ impl Secured {
         let dir = tempfile::tempdir().unwrap();
         let free = || std::net::SocketAddr::from(([127, 0, 0, 1], kontiki_eventually::free_port()));
         let (peer, id) = (free(), MemberId(1));
-        let peers = [(id, Peer { name: "m1".to_owned(), peer_urls: vec![format!("http://{peer}")] })].into();
+        let peers = [(
+            id,
+            Peer {
+                name: "m1".to_owned(),
+                peer_urls: vec![format!("http://{peer}")],
+            },
+        )]
+        .into();
         let config = MemberConfig {
             peer_listen: vec![Address::Tcp(peer)],
             fsync: false,
-            auth: AuthOptions { bcrypt_cost: 4, ..AuthOptions::default() },
+            auth: AuthOptions {
+                bcrypt_cost: 4,
+                ..AuthOptions::default()
+            },
             ..MemberConfig::new(id, ClusterId(0xc), dir.path().to_owned(), peers)
         };
         let member = Member::start(config).await.unwrap();
@@ -150,9 +189,21 @@ impl Secured {
         let socket = Socket::tcp(address, false).unwrap();
         let stop = CancellationToken::new();
         let surface = edge::surface(member.clone(), EdgeConfig::default());
-        tokio::spawn(serve(socket, Acceptor::plaintext(), surface, ServeOptions::default(), stop.clone()));
+        tokio::spawn(serve(
+            socket,
+            Acceptor::plaintext(),
+            surface,
+            ServeOptions::default(),
+            stop.clone(),
+        ));
         let channel = Endpoint::from_shared(url).unwrap().connect_lazy();
-        let mut secured = Self { member, channel, tokens: BTreeMap::new(), stop, _dir: dir };
+        let mut secured = Self {
+            member,
+            channel,
+            tokens: BTreeMap::new(),
+            stop,
+            _dir: dir,
+        };
         secured.set_up().await;
         secured
     }
@@ -161,19 +212,50 @@ impl Secured {
         let mut auth = AuthClient::new(self.channel.clone());
         for name in ["root", "alice", "bob"] {
             let (name, password) = (name.to_owned(), format!("{name}'s"));
-            auth.user_add(pb::AuthUserAddRequest { name, password, ..Default::default() }).await.unwrap();
+            auth.user_add(pb::AuthUserAddRequest {
+                name,
+                password,
+                ..Default::default()
+            })
+            .await
+            .unwrap();
         }
         for (user, role) in [("root", "root"), ("alice", "r")] {
-            auth.role_add(pb::AuthRoleAddRequest { name: role.to_owned() }).await.unwrap();
-            let grant = pb::AuthUserGrantRoleRequest { user: user.to_owned(), role: role.to_owned() };
+            auth.role_add(pb::AuthRoleAddRequest {
+                name: role.to_owned(),
+            })
+            .await
+            .unwrap();
+            let grant = pb::AuthUserGrantRoleRequest {
+                user: user.to_owned(),
+                role: role.to_owned(),
+            };
             auth.user_grant_role(grant).await.unwrap();
         }
-        let permission = authpb::Permission { perm_type: 2, key: "k".into(), range_end: "l".into() };
-        let permission = pb::AuthRoleGrantPermissionRequest { name: "r".to_owned(), perm: Some(permission) };
+        let permission = authpb::Permission {
+            perm_type: 2,
+            key: "k".into(),
+            range_end: "l".into(),
+        };
+        let permission = pb::AuthRoleGrantPermissionRequest {
+            name: "r".to_owned(),
+            perm: Some(permission),
+        };
         auth.role_grant_permission(permission).await.unwrap();
-        let lease = pb::LeaseGrantRequest { ttl: 600, id: LEASE };
-        self.member.propose(Command::LeaseGrant(lease)).await.unwrap();
-        self.put(pb::PutRequest { key: "k".into(), lease: LEASE, ..Default::default() }).await;
+        let lease = pb::LeaseGrantRequest {
+            ttl: 600,
+            id: LEASE,
+        };
+        self.member
+            .propose(Command::LeaseGrant(lease))
+            .await
+            .unwrap();
+        self.put(pb::PutRequest {
+            key: "k".into(),
+            lease: LEASE,
+            ..Default::default()
+        })
+        .await;
         auth.auth_enable(pb::AuthEnableRequest {}).await.unwrap();
         let expired = self.log_in("alice").await;
         self.member.reader().expire_tokens_in(2 * TTL, TTL);
@@ -186,23 +268,42 @@ impl Secured {
     }
 
     async fn put(&self, request: pb::PutRequest) {
-        KvClient::new(self.channel.clone()).put(request).await.unwrap();
+        KvClient::new(self.channel.clone())
+            .put(request)
+            .await
+            .unwrap();
     }
 
     async fn log_in(&self, name: &str) -> String {
-        let request = pb::AuthenticateRequest { name: name.to_owned(), password: format!("{name}'s") };
-        AuthClient::new(self.channel.clone()).authenticate(request).await.unwrap().into_inner().token
+        let request = pb::AuthenticateRequest {
+            name: name.to_owned(),
+            password: format!("{name}'s"),
+        };
+        AuthClient::new(self.channel.clone())
+            .authenticate(request)
+            .await
+            .unwrap()
+            .into_inner()
+            .token
     }
 
     /// The result of an RPC; a watcher's cancellation counts as an error.
     async fn outcome(&self, rpc: &Rpc, who: &str, message: Bytes) -> Result<(), Status> {
-        let answer = call(self.channel.clone(), rpc, self.tokens.get(who).map(String::as_str), message).await?;
+        let answer = call(
+            self.channel.clone(),
+            rpc,
+            self.tokens.get(who).map(String::as_str),
+            message,
+        )
+        .await?;
         if rpc.path.ends_with(".Watch/Watch") {
             let answer = pb::WatchResponse::decode(answer.unwrap()).unwrap();
             assert!(answer.created, "{answer:?}");
             if answer.canceled {
                 assert_eq!(answer.watch_id, -1, "{answer:?}");
-                let known = AuthError::all().iter().find(|error| error.as_cancel_reason() == answer.cancel_reason);
+                let known = AuthError::all()
+                    .iter()
+                    .find(|error| error.as_cancel_reason() == answer.cancel_reason);
                 return Err((*known.unwrap_or_else(|| panic!("{answer:?}"))).into());
             }
         }
@@ -215,8 +316,8 @@ impl Secured {
     }
 }
 
-/// Expected results for the six callers: no token, an invalid one, an expired one, bob, alice, root. `None` means
-/// permitted.
+/// Expected results for the six callers: no token, an invalid one, an expired one, bob, alice,
+/// root. `None` means permitted.
 type Row = [Option<AuthError>; 6];
 const CALLERS: [&str; 6] = ["anonymous", "invalid", "expired", "bob", "alice", "root"];
 
@@ -235,29 +336,63 @@ fn requests(path: &str) -> Vec<(Bytes, Row)> {
         message.encode_to_vec().into()
     }
     let range = |key: &'static str, end: &'static str| {
-        bytes(&pb::RangeRequest { key: key.into(), range_end: end.into(), ..Default::default() })
+        bytes(&pb::RangeRequest {
+            key: key.into(),
+            range_end: end.into(),
+            ..Default::default()
+        })
     };
     let put = |key: &'static str| {
         // Alice may not use a lease with a key outside her range.
         let lease = if key == "k" { LEASE } else { 0 };
-        pb::PutRequest { key: key.into(), lease, ..Default::default() }
+        pb::PutRequest {
+            key: key.into(),
+            lease,
+            ..Default::default()
+        }
     };
-    let put_op = |key| pb::RequestOp { request: Some(pb::request_op::Request::RequestPut(put(key))) };
+    let put_op = |key| pb::RequestOp {
+        request: Some(pb::request_op::Request::RequestPut(put(key))),
+    };
     let range_op = |key: &'static str| {
-        let range = pb::RangeRequest { key: key.into(), ..Default::default() };
-        pb::RequestOp { request: Some(pb::request_op::Request::RequestRange(range)) }
+        let range = pb::RangeRequest {
+            key: key.into(),
+            ..Default::default()
+        };
+        pb::RequestOp {
+            request: Some(pb::request_op::Request::RequestRange(range)),
+        }
     };
-    let txn = |success, failure| bytes(&pb::TxnRequest { success, failure, ..Default::default() });
-    let delete = |key: &'static str| bytes(&pb::DeleteRangeRequest { key: key.into(), ..Default::default() });
+    let txn = |success, failure| {
+        bytes(&pb::TxnRequest {
+            success,
+            failure,
+            ..Default::default()
+        })
+    };
+    let delete = |key: &'static str| {
+        bytes(&pb::DeleteRangeRequest {
+            key: key.into(),
+            ..Default::default()
+        })
+    };
     let watch = |key: &'static str, range_end: &'static str| {
-        let create = pb::WatchCreateRequest { key: key.into(), range_end: range_end.into(), ..Default::default() };
+        let create = pb::WatchCreateRequest {
+            key: key.into(),
+            range_end: range_end.into(),
+            ..Default::default()
+        };
         let request_union = Some(pb::watch_request::RequestUnion::CreateRequest(create));
         bytes(&pb::WatchRequest { request_union })
     };
     let (method, empty) = (path.rsplit('/').next().unwrap(), Bytes::new());
     match method {
         "Range" | "RangeStream" => {
-            vec![(range("k", ""), ALICE), (range("k", "l"), ALICE), (range("k", "l\0"), ONLY_ROOT)]
+            vec![
+                (range("k", ""), ALICE),
+                (range("k", "l"), ALICE),
+                (range("k", "l\0"), ONLY_ROOT),
+            ]
         }
         "Put" => vec![(bytes(&put("k")), ALICE), (bytes(&put("l")), ONLY_ROOT)],
         "DeleteRange" => vec![(delete("kx"), ALICE), (delete("l"), ONLY_ROOT)],
@@ -267,30 +402,91 @@ fn requests(path: &str) -> Vec<(Bytes, Row)> {
             (txn(vec![range_op("k")], vec![]), ALICE),
             (txn(vec![range_op("k")], vec![range_op("l")]), ONLY_ROOT),
         ],
-        "Watch" => vec![(watch("k", ""), ALICE), (watch("k", "l"), ALICE), (watch("k", "\0"), ONLY_ROOT)],
+        "Watch" => vec![
+            (watch("k", ""), ALICE),
+            (watch("k", "l"), ALICE),
+            (watch("k", "\0"), ONLY_ROOT),
+        ],
         "LeaseKeepAlive" => vec![(bytes(&pb::LeaseKeepAliveRequest { id: LEASE }), ALICE)],
         "LeaseTimeToLive" => vec![
-            (bytes(&pb::LeaseTimeToLiveRequest { id: LEASE, keys: true }), ALICE),
-            (bytes(&pb::LeaseTimeToLiveRequest { id: LEASE, keys: false }), USERS),
+            (
+                bytes(&pb::LeaseTimeToLiveRequest {
+                    id: LEASE,
+                    keys: true,
+                }),
+                ALICE,
+            ),
+            (
+                bytes(&pb::LeaseTimeToLiveRequest {
+                    id: LEASE,
+                    keys: false,
+                }),
+                USERS,
+            ),
         ],
         "LeaseLeases" => vec![(empty, ALICE)],
         "Alarm" => vec![
-            (bytes(&pb::AlarmRequest { action: 0, ..Default::default() }), USERS),
-            (bytes(&pb::AlarmRequest { action: 1, ..Default::default() }), ONLY_ROOT),
-            (bytes(&pb::AlarmRequest { action: 2, ..Default::default() }), ONLY_ROOT),
+            (
+                bytes(&pb::AlarmRequest {
+                    action: 0,
+                    ..Default::default()
+                }),
+                USERS,
+            ),
+            (
+                bytes(&pb::AlarmRequest {
+                    action: 1,
+                    ..Default::default()
+                }),
+                ONLY_ROOT,
+            ),
+            (
+                bytes(&pb::AlarmRequest {
+                    action: 2,
+                    ..Default::default()
+                }),
+                ONLY_ROOT,
+            ),
         ],
         "AuthStatus" => vec![(empty, [None, INVALID, INVALID, None, None, None])],
         "UserGet" => vec![
-            (bytes(&pb::AuthUserGetRequest { name: "alice".to_owned() }), ALICE),
-            (bytes(&pb::AuthUserGetRequest { name: "root".to_owned() }), ONLY_ROOT),
+            (
+                bytes(&pb::AuthUserGetRequest {
+                    name: "alice".to_owned(),
+                }),
+                ALICE,
+            ),
+            (
+                bytes(&pb::AuthUserGetRequest {
+                    name: "root".to_owned(),
+                }),
+                ONLY_ROOT,
+            ),
         ],
         "RoleGet" => vec![
-            (bytes(&pb::AuthRoleGetRequest { role: "r".to_owned() }), ALICE),
-            (bytes(&pb::AuthRoleGetRequest { role: "root".to_owned() }), ONLY_ROOT),
+            (
+                bytes(&pb::AuthRoleGetRequest {
+                    role: "r".to_owned(),
+                }),
+                ALICE,
+            ),
+            (
+                bytes(&pb::AuthRoleGetRequest {
+                    role: "root".to_owned(),
+                }),
+                ONLY_ROOT,
+            ),
         ],
         "UserAdd" => {
             let (name, password) = ("new".to_owned(), "new's".to_owned());
-            vec![(bytes(&pb::AuthUserAddRequest { name, password, ..Default::default() }), ONLY_ROOT)]
+            vec![(
+                bytes(&pb::AuthUserAddRequest {
+                    name,
+                    password,
+                    ..Default::default()
+                }),
+                ONLY_ROOT,
+            )]
         }
         "AuthEnable"
         | "AuthDisable"
@@ -306,35 +502,74 @@ fn requests(path: &str) -> Vec<(Bytes, Row)> {
         | "RoleRevokePermission" => {
             vec![(empty, ONLY_ROOT)]
         }
-        "Lock" | "Unlock" | "Campaign" | "Proclaim" | "Leader" | "Observe" | "Resign" => waiting(method),
+        "Lock" | "Unlock" | "Campaign" | "Proclaim" | "Leader" | "Observe" | "Resign" => {
+            waiting(method)
+        }
         other => panic!("no requests defined for {other}"),
     }
 }
 
-/// Locks and elections with a name that alice may use, and with one that she may not. The second uses a new lease, so
-/// that its key does not affect the first.
+/// Locks and elections with a name that alice may use, and with one that she may not. The second
+/// uses a new lease, so that its key does not affect the first.
 fn waiting(method: &str) -> Vec<(Bytes, Row)> {
     let both = |message: &dyn Fn(&'static str, i64) -> Bytes| {
         vec![(message("kc", LEASE), ALICE), (message("l", 0), ONLY_ROOT)]
     };
-    let leader =
-        |name: &'static str| election::LeaderKey { key: format!("{name}/x").into(), rev: 1, ..Default::default() };
+    let leader = |name: &'static str| election::LeaderKey {
+        key: format!("{name}/x").into(),
+        rev: 1,
+        ..Default::default()
+    };
     match method {
         "Lock" => {
-            // Other names than for elections, whose candidates would block the lock until their leases expire.
-            let lock =
-                |name: &'static str, lease| lock::LockRequest { name: name.into(), lease }.encode_to_vec().into();
+            // Other names than for elections, whose candidates would block the lock until their
+            // leases expire.
+            let lock = |name: &'static str, lease| {
+                lock::LockRequest {
+                    name: name.into(),
+                    lease,
+                }
+                .encode_to_vec()
+                .into()
+            };
             vec![(lock("kd", LEASE), ALICE), (lock("m", 0), ONLY_ROOT)]
         }
-        "Unlock" => both(&|name, _| lock::UnlockRequest { key: format!("{name}/x").into() }.encode_to_vec().into()),
+        "Unlock" => both(&|name, _| {
+            lock::UnlockRequest {
+                key: format!("{name}/x").into(),
+            }
+            .encode_to_vec()
+            .into()
+        }),
         "Campaign" => both(&|name, lease| {
-            election::CampaignRequest { name: name.into(), lease, value: Bytes::new() }.encode_to_vec().into()
+            election::CampaignRequest {
+                name: name.into(),
+                lease,
+                value: Bytes::new(),
+            }
+            .encode_to_vec()
+            .into()
         }),
         "Proclaim" => both(&|name, _| {
-            election::ProclaimRequest { leader: Some(leader(name)), ..Default::default() }.encode_to_vec().into()
+            election::ProclaimRequest {
+                leader: Some(leader(name)),
+                ..Default::default()
+            }
+            .encode_to_vec()
+            .into()
         }),
-        "Resign" => both(&|name, _| election::ResignRequest { leader: Some(leader(name)) }.encode_to_vec().into()),
-        _ => both(&|name, _| election::LeaderRequest { name: name.into() }.encode_to_vec().into()),
+        "Resign" => both(&|name, _| {
+            election::ResignRequest {
+                leader: Some(leader(name)),
+            }
+            .encode_to_vec()
+            .into()
+        }),
+        _ => both(&|name, _| {
+            election::LeaderRequest { name: name.into() }
+                .encode_to_vec()
+                .into()
+        }),
     }
 }
 
@@ -342,7 +577,8 @@ fn rows(path: &str) -> Vec<(Bytes, Row)> {
     match needs(path).unwrap() {
         Needs::Nothing => vec![(Bytes::new(), EVERYBODY)],
         Needs::User if path.ends_with("/LeaseRevoke") => {
-            // Whether the lease's keys may be deleted is checked in apply. Every user may revoke a lease without keys.
+            // Whether the lease's keys may be deleted is checked in apply. Every user may revoke a
+            // lease without keys.
             let revoke = |id| Bytes::from(pb::LeaseRevokeRequest { id }.encode_to_vec());
             vec![(revoke(404), USERS), (revoke(LEASE), ALICE)]
         }
@@ -357,7 +593,12 @@ async fn every_rpc_refuses_exactly_the_callers_without_permission() {
     let secured = Secured::start().await;
     let mut rpcs = every_rpc();
     // These two change what the other RPCs depend on.
-    rpcs.sort_by_key(|rpc| (rpc.path.ends_with("/AuthDisable"), rpc.path.ends_with("/LeaseRevoke")));
+    rpcs.sort_by_key(|rpc| {
+        (
+            rpc.path.ends_with("/AuthDisable"),
+            rpc.path.ends_with("/LeaseRevoke"),
+        )
+    });
     let mut wrong = Vec::new();
     let mut cells = 0;
     for rpc in &rpcs {
@@ -366,23 +607,36 @@ async fn every_rpc_refuses_exactly_the_callers_without_permission() {
                 let outcome = secured.outcome(rpc, who, message.clone()).await;
                 cells += 1;
                 if !as_expected(&outcome, expected) {
-                    wrong.push(format!("{} by {who}: {outcome:?}, expected {expected:?}", rpc.path));
+                    wrong.push(format!(
+                        "{} by {who}: {outcome:?}, expected {expected:?}",
+                        rpc.path
+                    ));
                 }
             }
         }
     }
     assert!(cells > 300, "{cells} cells");
-    assert!(wrong.is_empty(), "{} of {cells} cells:\n{}", wrong.len(), wrong.join("\n"));
+    assert!(
+        wrong.is_empty(),
+        "{} of {cells} cells:\n{}",
+        wrong.len(),
+        wrong.join("\n")
+    );
     secured.stop().await;
 }
 
 fn as_expected(outcome: &Result<(), Status>, expected: Option<AuthError>) -> bool {
     match (outcome, expected) {
         (Ok(()), expected) => expected.is_none(),
-        (Err(status), Some(error)) => status.code() == error.code() && status.message() == error.to_string(),
+        (Err(status), Some(error)) => {
+            status.code() == error.code() && status.message() == error.to_string()
+        }
         (Err(status), None) => {
             let refusals = [EMPTY, INVALID, DENIED, Some(AuthError::OldRevision)];
-            !refusals.iter().flatten().any(|refusal| status.message() == refusal.to_string())
+            !refusals
+                .iter()
+                .flatten()
+                .any(|refusal| status.message() == refusal.to_string())
         }
     }
 }
@@ -390,23 +644,48 @@ fn as_expected(outcome: &Result<(), Status>, expected: Option<AuthError>) -> boo
 #[tokio::test]
 async fn an_rpc_missing_from_the_table_is_refused() {
     let secured = Secured::start().await;
-    let unknown = Rpc { path: "/etcdserverpb.KV/Steal".to_owned(), client_streams: false };
-    let status = secured.outcome(&unknown, "root", Bytes::new()).await.unwrap_err();
-    assert_eq!((status.code(), status.message()), (Code::PermissionDenied, "etcdserver: permission denied"));
-    secured.member.propose_as(&Caller::Internal, Command::Auth(AuthCommand::Disable)).await.unwrap();
-    let status = secured.outcome(&unknown, "root", Bytes::new()).await.unwrap_err();
+    let unknown = Rpc {
+        path: "/etcdserverpb.KV/Steal".to_owned(),
+        client_streams: false,
+    };
+    let status = secured
+        .outcome(&unknown, "root", Bytes::new())
+        .await
+        .unwrap_err();
+    assert_eq!(
+        (status.code(), status.message()),
+        (Code::PermissionDenied, "etcdserver: permission denied")
+    );
+    secured
+        .member
+        .propose_as(&Caller::Internal, Command::Auth(AuthCommand::Disable))
+        .await
+        .unwrap();
+    let status = secured
+        .outcome(&unknown, "root", Bytes::new())
+        .await
+        .unwrap_err();
     assert_eq!(status.code(), Code::Unimplemented);
     secured.stop().await;
 }
 
 fn rpc(path: &str) -> Rpc {
-    Rpc { path: path.to_owned(), client_streams: false }
+    Rpc {
+        path: path.to_owned(),
+        client_streams: false,
+    }
 }
 
 #[tokio::test]
 async fn only_callers_in_the_same_process_need_no_token() {
     let secured = Secured::start().await;
-    let put = Bytes::from(pb::PutRequest { key: "own".into(), ..Default::default() }.encode_to_vec());
+    let put = Bytes::from(
+        pb::PutRequest {
+            key: "own".into(),
+            ..Default::default()
+        }
+        .encode_to_vec(),
+    );
     let (config, rpc) = (EdgeConfig::default(), rpc("/etcdserverpb.KV/Put"));
     let embedded = edge::embedded(secured.member.clone(), config.clone());
     assert!(call(embedded, &rpc, None, put.clone()).await.is_ok());
@@ -421,24 +700,44 @@ async fn a_client_certificate_identifies_the_user_except_through_the_gateway() {
     let secured = Secured::start().await;
     let routes = edge::grpc(secured.member.clone(), EdgeConfig::default());
     let with = |name: &'static str| {
-        routes.clone().map_request(move |mut request: http::Request<Body>| {
-            request.extensions_mut().insert(OverTls { common_name: Some(name.to_owned()) });
-            request
-        })
+        routes
+            .clone()
+            .map_request(move |mut request: http::Request<Body>| {
+                request.extensions_mut().insert(OverTls {
+                    common_name: Some(name.to_owned()),
+                });
+                request
+            })
     };
-    let get = |key: &'static str| pb::RangeRequest { key: key.into(), ..Default::default() };
+    let get = |key: &'static str| pb::RangeRequest {
+        key: key.into(),
+        ..Default::default()
+    };
     assert!(KvClient::new(with("alice")).range(get("k")).await.is_ok());
-    let denied = KvClient::new(with("bob")).range(get("k")).await.unwrap_err();
+    let denied = KvClient::new(with("bob"))
+        .range(get("k"))
+        .await
+        .unwrap_err();
     assert_eq!(denied.code(), Code::PermissionDenied);
     let mut from_gateway = Request::new(get("k"));
-    from_gateway.metadata_mut().insert("grpcgateway-accept", "application/json".parse().unwrap());
-    let nobody = KvClient::new(with("alice")).range(from_gateway).await.unwrap_err();
+    from_gateway
+        .metadata_mut()
+        .insert("grpcgateway-accept", "application/json".parse().unwrap());
+    let nobody = KvClient::new(with("alice"))
+        .range(from_gateway)
+        .await
+        .unwrap_err();
     assert_eq!(nobody.message(), "etcdserver: user name is empty");
     // A token takes precedence, in either of two headers.
     let mut with_token = Request::new(get("k"));
     let bearer = format!("Bearer {}", secured.tokens["bob"]);
-    with_token.metadata_mut().insert("authorization", bearer.parse().unwrap());
-    let denied = KvClient::new(with("alice")).range(with_token).await.unwrap_err();
+    with_token
+        .metadata_mut()
+        .insert("authorization", bearer.parse().unwrap());
+    let denied = KvClient::new(with("alice"))
+        .range(with_token)
+        .await
+        .unwrap_err();
     assert_eq!(denied.code(), Code::PermissionDenied);
     secured.stop().await;
 }
@@ -448,24 +747,61 @@ async fn authentication_fails_with_a_wrong_password_or_user() {
     let secured = Secured::start().await;
     let mut auth = AuthClient::new(secured.channel.clone());
     for (name, password) in [("alice", "bob's"), ("alice", ""), ("nobody", "x"), ("", "")] {
-        let request = pb::AuthenticateRequest { name: name.to_owned(), password: password.to_owned() };
+        let request = pb::AuthenticateRequest {
+            name: name.to_owned(),
+            password: password.to_owned(),
+        };
         let status = auth.authenticate(request).await.unwrap_err();
         let expected = "etcdserver: authentication failed, invalid user ID or password";
-        assert_eq!((status.code(), status.message()), (Code::InvalidArgument, expected), "{name}");
+        assert_eq!(
+            (status.code(), status.message()),
+            (Code::InvalidArgument, expected),
+            "{name}"
+        );
     }
-    let status = auth.auth_status(pb::AuthStatusRequest {}).await.unwrap().into_inner();
+    let status = auth
+        .auth_status(pb::AuthStatusRequest {})
+        .await
+        .unwrap()
+        .into_inner();
     assert!(status.enabled && status.auth_revision > 1, "{status:?}");
-    assert!(status.header.is_some_and(|header| header.member_id == 1 && header.revision == 2), "the header is filled");
+    assert!(
+        status
+            .header
+            .is_some_and(|header| header.member_id == 1 && header.revision == 2),
+        "the header is filled"
+    );
     // Changing a password revokes the user's tokens.
     let name = "alice".to_owned();
-    let change = pb::AuthUserChangePasswordRequest { name, password: "new".to_owned(), ..Default::default() };
+    let change = pb::AuthUserChangePasswordRequest {
+        name,
+        password: "new".to_owned(),
+        ..Default::default()
+    };
     let mut change = Request::new(change);
-    change.metadata_mut().insert("token", secured.tokens["root"].parse().unwrap());
+    change
+        .metadata_mut()
+        .insert("token", secured.tokens["root"].parse().unwrap());
     auth.user_change_password(change).await.unwrap();
-    let get = Bytes::from(pb::RangeRequest { key: "k".into(), ..Default::default() }.encode_to_vec());
-    let status = secured.outcome(&rpc("/etcdserverpb.KV/Range"), "alice", get).await.unwrap_err();
-    assert_eq!((status.code(), status.message()), (Code::Unauthenticated, "etcdserver: invalid auth token"));
-    let new = pb::AuthenticateRequest { name: "alice".to_owned(), password: "new".to_owned() };
+    let get = Bytes::from(
+        pb::RangeRequest {
+            key: "k".into(),
+            ..Default::default()
+        }
+        .encode_to_vec(),
+    );
+    let status = secured
+        .outcome(&rpc("/etcdserverpb.KV/Range"), "alice", get)
+        .await
+        .unwrap_err();
+    assert_eq!(
+        (status.code(), status.message()),
+        (Code::Unauthenticated, "etcdserver: invalid auth token")
+    );
+    let new = pb::AuthenticateRequest {
+        name: "alice".to_owned(),
+        password: "new".to_owned(),
+    };
     assert!(auth.authenticate(new).await.is_ok());
     secured.stop().await;
 }

@@ -9,8 +9,8 @@ const NAME: &[u8] = b":authority";
 const NAME_INDEX: usize = 1;
 const IS_HUFFMAN: u8 = 0x80;
 
-/// The Huffman code is canonical, so the symbols of each length define it (appendix B). No longer code is that of a
-/// character in a host name.
+/// The Huffman code is canonical, so the symbols of each length define it (appendix B). No longer
+/// code is that of a character in a host name.
 const SYMBOLS_BY_LENGTH: [&[u8]; 13] = [
     b"",
     b"",
@@ -27,12 +27,19 @@ const SYMBOLS_BY_LENGTH: [&[u8]; 13] = [
     b"\0$@[]~",
 ];
 
-/// Overwrites an invalid `:authority` with as many plain letters as it has bytes, and tells whether it has.
+/// Overwrites an invalid `:authority` with as many plain letters as it has bytes, and tells whether
+/// it has.
 ///
-/// Clients use the Huffman code only to shorten a value. So our table's entry is no larger than theirs, and outlives it.
+/// Clients use the Huffman code only to shorten a value. So our table's entry is no larger than
+/// theirs, and outlives it.
 pub(super) fn repair_authority(block: &mut [u8]) -> bool {
-    let Some(value) = (Reader { block, at: 0 }).authority() else { return false };
-    if value.decode(block).is_some_and(|text| Authority::try_from(text).is_ok()) {
+    let Some(value) = (Reader { block, at: 0 }).authority() else {
+        return false;
+    };
+    if value
+        .decode(block)
+        .is_some_and(|text| Authority::try_from(text).is_ok())
+    {
         return false;
     }
 
@@ -50,7 +57,11 @@ struct Literal {
 impl Literal {
     fn decode(&self, block: &[u8]) -> Option<Vec<u8>> {
         let bytes = &block[self.bytes.clone()];
-        if block[self.head] & IS_HUFFMAN == 0 { Some(bytes.to_vec()) } else { decode_huffman(bytes) }
+        if block[self.head] & IS_HUFFMAN == 0 {
+            Some(bytes.to_vec())
+        } else {
+            decode_huffman(bytes)
+        }
     }
 }
 
@@ -74,7 +85,11 @@ impl Reader<'_> {
                 continue;
             }
 
-            let name = if index == 0 { self.literal()?.decode(self.block) } else { None };
+            let name = if index == 0 {
+                self.literal()?.decode(self.block)
+            } else {
+                None
+            };
             let value = self.literal()?;
             if index == NAME_INDEX || name.as_deref() == Some(NAME) {
                 return Some(value);
@@ -117,7 +132,9 @@ impl Reader<'_> {
 
 /// `None` if it has a symbol beyond [`SYMBOLS_BY_LENGTH`].
 fn decode_huffman(bytes: &[u8]) -> Option<Vec<u8>> {
-    let bits = bytes.iter().flat_map(|byte| (0..8).rev().map(move |bit| usize::from((byte >> bit) & 1)));
+    let bits = bytes
+        .iter()
+        .flat_map(|byte| (0..8).rev().map(move |bit| usize::from((byte >> bit) & 1)));
     let mut text = Vec::new();
 
     // `rank` is the code's distance from the first one of its length.
@@ -142,9 +159,17 @@ mod tests {
 
     /// Each with its Huffman code, and whether `h2` refuses them.
     const VALUES: [(&str, &[u8], bool); 5] = [
-        ("#initially=[a:1]", b"\xff\xa3\x54\x64\x98\x74\x51\xea\x0f\xfd\x8e\xe0\x7f\xf9", true),
+        (
+            "#initially=[a:1]",
+            b"\xff\xa3\x54\x64\x98\x74\x51\xea\x0f\xfd\x8e\xe0\x7f\xf9",
+            true,
+        ),
         ("http://a:1", b"\x9d\x29\xae\xe3\x0c\x0e\xe0\x7f", true),
-        ("[::1]:2379", b"\xff\xdd\xcb\x81\xff\xe5\xc1\x32\xeb\xff", false),
+        (
+            "[::1]:2379",
+            b"\xff\xdd\xcb\x81\xff\xe5\xc1\x32\xeb\xff",
+            false,
+        ),
         ("localhost", b"\xa0\xe4\x1d\x13\x9d\x09", false),
         ("Az_-~.9", b"\x87\xdc\x4b\x7f\xf5\x77\xff", false),
     ];
@@ -152,14 +177,24 @@ mod tests {
     #[test]
     fn only_invalid_values_are_overwritten() {
         // A size update, `:method: POST` and `:path: /A`, then the name by its index or in full.
-        for name in [&b"\x3f\xe1\x1f\x83\x44\x02/A\x41"[..], b"\x11", b"\x40\x0a:authority"] {
-            let block = |flag: u8, value: &[u8]| [name, &[flag | value.len() as u8], value, b"\x86"].concat();
+        for name in [
+            &b"\x3f\xe1\x1f\x83\x44\x02/A\x41"[..],
+            b"\x11",
+            b"\x40\x0a:authority",
+        ] {
+            let block = |flag: u8, value: &[u8]| {
+                [name, &[flag | value.len() as u8], value, b"\x86"].concat()
+            };
             for (text, code, is_invalid) in VALUES {
                 assert_eq!(decode_huffman(code).unwrap(), text.as_bytes());
                 for (flag, value) in [(IS_HUFFMAN, code), (0, text.as_bytes())] {
                     let mut repaired = block(flag, value);
                     assert_eq!(repair_authority(&mut repaired), is_invalid, "{text}");
-                    let expected = if is_invalid { block(0, &vec![b'x'; value.len()]) } else { block(flag, value) };
+                    let expected = if is_invalid {
+                        block(0, &vec![b'x'; value.len()])
+                    } else {
+                        block(flag, value)
+                    };
                     assert_eq!(repaired, expected, "{text}");
                 }
             }

@@ -1,7 +1,7 @@
 //! etcd's JSON mapping, driven by the descriptors of the `.proto` files.
 //!
-//! Field names are those of the `.proto` files (camel case is accepted too), 64-bit numbers are strings, bytes are
-//! base64, zero values are omitted, and unknown fields are ignored.
+//! Field names are those of the `.proto` files (camel case is accepted too), 64-bit numbers are
+//! strings, bytes are base64, zero values are omitted, and unknown fields are ignored.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use prost::Message;
@@ -13,12 +13,20 @@ use crate::io::offload::offload_if;
 use crate::limits::INLINE_MESSAGE_BYTES;
 
 const INPUT: DeserializeOptions = DeserializeOptions::new().deny_unknown_fields(false);
-const OUTPUT: SerializeOptions = SerializeOptions::new().use_proto_field_name(true).skip_default_fields(true);
+const OUTPUT: SerializeOptions = SerializeOptions::new()
+    .use_proto_field_name(true)
+    .skip_default_fields(true);
 
 /// Translates a request to Protocol Buffers.
-pub(super) async fn to_protobuf(descriptor: &MessageDescriptor, text: Bytes) -> Result<Bytes, Status> {
+pub(super) async fn to_protobuf(
+    descriptor: &MessageDescriptor,
+    text: Bytes,
+) -> Result<Bytes, Status> {
     let (descriptor, is_large) = (descriptor.clone(), text.len() > INLINE_MESSAGE_BYTES);
-    offload_if(is_large, async move { Ok(parse(&descriptor, &text)?.encode_to_vec().into()) }).await
+    offload_if(is_large, async move {
+        Ok(parse(&descriptor, &text)?.encode_to_vec().into())
+    })
+    .await
 }
 
 /// Translates a response to JSON, between the two parts of `frame`.
@@ -29,8 +37,8 @@ pub(super) async fn from_protobuf(
 ) -> Result<Bytes, Status> {
     let (descriptor, is_large) = (descriptor.clone(), encoded.len() > INLINE_MESSAGE_BYTES);
     let translate = async move {
-        let message =
-            DynamicMessage::decode(descriptor, encoded).map_err(|error| Status::internal(error.to_string()))?;
+        let message = DynamicMessage::decode(descriptor, encoded)
+            .map_err(|error| Status::internal(error.to_string()))?;
         let mut text = frame[0].as_bytes().to_vec();
         print(&message, &mut text);
         text.extend_from_slice(frame[1].as_bytes());
@@ -52,10 +60,13 @@ pub(super) fn parse(descriptor: &MessageDescriptor, text: &[u8]) -> Result<Dynam
 /// Appends a message to `text`.
 pub(super) fn print(message: &DynamicMessage, text: &mut Vec<u8>) {
     let mut json = serde_json::Serializer::new(text);
-    message.serialize_with_options(&mut json, &OUTPUT).expect("every message of these services serializes");
+    message
+        .serialize_with_options(&mut json, &OUTPUT)
+        .expect("every message of these services serializes");
 }
 
-/// Splits a body that arrives in chunks into its JSON objects, which may be separated by whitespace.
+/// Splits a body that arrives in chunks into its JSON objects, which may be separated by
+/// whitespace.
 #[derive(Debug)]
 pub(super) struct Splitter {
     buffer: BytesMut,
@@ -69,7 +80,14 @@ pub(super) struct Splitter {
 
 impl Splitter {
     pub(super) fn new(bytes_max: usize) -> Self {
-        Self { buffer: BytesMut::new(), seen: 0, depth: 0, in_string: false, escaped: false, bytes_max }
+        Self {
+            buffer: BytesMut::new(),
+            seen: 0,
+            depth: 0,
+            in_string: false,
+            escaped: false,
+            bytes_max,
+        }
     }
 
     pub(super) fn push(&mut self, piece: &[u8]) {
@@ -82,7 +100,11 @@ impl Splitter {
     /// The value is not an object, or exceeds the limit.
     pub(super) fn next(&mut self) -> Result<Option<Bytes>, Status> {
         if self.depth == 0 {
-            let blank = self.buffer.iter().take_while(|byte| byte.is_ascii_whitespace()).count();
+            let blank = self
+                .buffer
+                .iter()
+                .take_while(|byte| byte.is_ascii_whitespace())
+                .count();
             self.buffer.advance(blank);
             match self.buffer.first() {
                 None => return Ok(None),
@@ -106,7 +128,9 @@ impl Splitter {
         }
         if self.buffer.len() > self.bytes_max {
             let max = self.bytes_max;
-            return Err(Status::resource_exhausted(format!("grpc: received message larger than max ({max})")));
+            return Err(Status::resource_exhausted(format!(
+                "grpc: received message larger than max ({max})"
+            )));
         }
         Ok(None)
     }

@@ -1,7 +1,7 @@
 //! Streaming calls: requests are read as they arrive, and each response is a line.
 //!
-//! Nothing is queued: the RPC pulls the next request, and the client's connection pulls the next response. When the
-//! client disconnects, the body is dropped and the RPC with it.
+//! Nothing is queued: the RPC pulls the next request, and the client's connection pulls the next
+//! response. When the client disconnects, the body is dropped and the RPC with it.
 
 use axum::body::Body;
 use axum::http::{HeaderMap, StatusCode};
@@ -26,7 +26,10 @@ pub(super) async fn over_http(
     headers: &HeaderMap,
     body: Body,
 ) -> Result<Response, Status> {
-    let pieces = body.into_data_stream().map_err(|error| Status::invalid_argument(error.to_string())).boxed();
+    let pieces = body
+        .into_data_stream()
+        .map_err(|error| Status::invalid_argument(error.to_string()))
+        .boxed();
     let mut answers = match open(gateway, call, headers, pieces).await {
         Ok(answers) => answers,
         Err(status) => return Ok(failed(&status)),
@@ -40,7 +43,10 @@ pub(super) async fn over_http(
     let lines = unfold(Some((Some(first), answers)), |state| async move {
         let (first, mut answers) = state?;
         if let Some(first) = first {
-            return Some((Ok::<_, std::convert::Infallible>(first), Some((None, answers))));
+            return Some((
+                Ok::<_, std::convert::Infallible>(first),
+                Some((None, answers)),
+            ));
         }
         match answers.next().await? {
             Ok(line) => Some((Ok(line), Some((None, answers)))),
@@ -62,12 +68,19 @@ pub(super) async fn open(
     headers: &HeaderMap,
     pieces: Pieces,
 ) -> Result<Answers, Status> {
-    let mut requests = Requests { pieces, values: Splitter::new(gateway.request_bytes_max), call: call.clone() };
+    let mut requests = Requests {
+        pieces,
+        values: Splitter::new(gateway.request_bytes_max),
+        call: call.clone(),
+    };
     let first = requests.next().await?;
     let permit = gateway.streams.clone().acquire_owned().await;
     let permit = permit.map_err(|error| Status::unavailable(error.to_string()))?;
     let mut client = gateway.client();
-    client.ready().await.map_err(|error| Status::unknown(error.to_string()))?;
+    client
+        .ready()
+        .await
+        .map_err(|error| Status::unknown(error.to_string()))?;
     let (broken, failure) = oneshot::channel();
     let path = call.path.clone();
     let stream = if call.streams_in {
@@ -75,9 +88,17 @@ pub(super) async fn open(
         client.streaming(request, path, Encoded).await?.into_inner()
     } else {
         let message = first.unwrap_or_default();
-        client.server_streaming(gateway.request(headers, message), path, Encoded).await?.into_inner()
+        client
+            .server_streaming(gateway.request(headers, message), path, Encoded)
+            .await?
+            .into_inner()
     };
-    Ok(Answers { stream, output: call.output.clone(), failure: Some(failure), _permit: permit })
+    Ok(Answers {
+        stream,
+        output: call.output.clone(),
+        failure: Some(failure),
+        _permit: permit,
+    })
 }
 
 /// Parses the requests in a body.
@@ -104,29 +125,32 @@ impl Requests {
         }
     }
 
-    /// Streams `first` and the remaining requests. A malformed request stops the stream and is reported through
-    /// `broken`.
+    /// Streams `first` and the remaining requests. A malformed request stops the stream and is
+    /// reported through `broken`.
     fn stream(
         self,
         first: Option<Bytes>,
         broken: oneshot::Sender<Status>,
     ) -> impl Stream<Item = Bytes> + Send + 'static {
-        unfold((self, first, broken), |(mut requests, first, broken)| async move {
-            if let Some(first) = first {
-                return Some((first, (requests, None, broken)));
-            }
-            match requests.next().await {
-                Ok(Some(request)) => return Some((request, (requests, None, broken))),
-                Ok(None) if requests.call.outlives_requests => {}
-                Ok(None) => return None,
-                Err(status) => {
-                    // Fails if the RPC has ended already.
-                    let _ = broken.send(status);
+        unfold(
+            (self, first, broken),
+            |(mut requests, first, broken)| async move {
+                if let Some(first) = first {
+                    return Some((first, (requests, None, broken)));
                 }
-            }
-            // Never end the stream here, because the RPC could finish successfully.
-            std::future::pending().await
-        })
+                match requests.next().await {
+                    Ok(Some(request)) => return Some((request, (requests, None, broken))),
+                    Ok(None) if requests.call.outlives_requests => {}
+                    Ok(None) => return None,
+                    Err(status) => {
+                        // Fails if the RPC has ended already.
+                        let _ = broken.send(status);
+                    }
+                }
+                // Never end the stream here, because the RPC could finish successfully.
+                std::future::pending().await
+            },
+        )
     }
 }
 
@@ -149,7 +173,9 @@ impl Answers {
 
     async fn next_encoded(&mut self) -> Option<Result<Bytes, Status>> {
         loop {
-            let Some(failure) = &mut self.failure else { return self.stream.message().await.transpose() };
+            let Some(failure) = &mut self.failure else {
+                return self.stream.message().await.transpose();
+            };
             tokio::select! {
                 biased;
                 broken = failure => match broken {

@@ -28,24 +28,80 @@ const ROUTES: &[(&str, &str, &str)] = &[
     ("/v3/lease/grant", "etcdserverpb.Lease", "LeaseGrant"),
     ("/v3/lease/revoke", "etcdserverpb.Lease", "LeaseRevoke"),
     ("/v3/kv/lease/revoke", "etcdserverpb.Lease", "LeaseRevoke"),
-    ("/v3/lease/keepalive", "etcdserverpb.Lease", "LeaseKeepAlive"),
-    ("/v3/lease/timetolive", "etcdserverpb.Lease", "LeaseTimeToLive"),
-    ("/v3/kv/lease/timetolive", "etcdserverpb.Lease", "LeaseTimeToLive"),
+    (
+        "/v3/lease/keepalive",
+        "etcdserverpb.Lease",
+        "LeaseKeepAlive",
+    ),
+    (
+        "/v3/lease/timetolive",
+        "etcdserverpb.Lease",
+        "LeaseTimeToLive",
+    ),
+    (
+        "/v3/kv/lease/timetolive",
+        "etcdserverpb.Lease",
+        "LeaseTimeToLive",
+    ),
     ("/v3/lease/leases", "etcdserverpb.Lease", "LeaseLeases"),
     ("/v3/kv/lease/leases", "etcdserverpb.Lease", "LeaseLeases"),
-    ("/v3/cluster/member/add", "etcdserverpb.Cluster", "MemberAdd"),
-    ("/v3/cluster/member/remove", "etcdserverpb.Cluster", "MemberRemove"),
-    ("/v3/cluster/member/update", "etcdserverpb.Cluster", "MemberUpdate"),
-    ("/v3/cluster/member/list", "etcdserverpb.Cluster", "MemberList"),
-    ("/v3/cluster/member/promote", "etcdserverpb.Cluster", "MemberPromote"),
+    (
+        "/v3/cluster/member/add",
+        "etcdserverpb.Cluster",
+        "MemberAdd",
+    ),
+    (
+        "/v3/cluster/member/remove",
+        "etcdserverpb.Cluster",
+        "MemberRemove",
+    ),
+    (
+        "/v3/cluster/member/update",
+        "etcdserverpb.Cluster",
+        "MemberUpdate",
+    ),
+    (
+        "/v3/cluster/member/list",
+        "etcdserverpb.Cluster",
+        "MemberList",
+    ),
+    (
+        "/v3/cluster/member/promote",
+        "etcdserverpb.Cluster",
+        "MemberPromote",
+    ),
     ("/v3/maintenance/alarm", "etcdserverpb.Maintenance", "Alarm"),
-    ("/v3/maintenance/status", "etcdserverpb.Maintenance", "Status"),
-    ("/v3/maintenance/defragment", "etcdserverpb.Maintenance", "Defragment"),
+    (
+        "/v3/maintenance/status",
+        "etcdserverpb.Maintenance",
+        "Status",
+    ),
+    (
+        "/v3/maintenance/defragment",
+        "etcdserverpb.Maintenance",
+        "Defragment",
+    ),
     ("/v3/maintenance/hash", "etcdserverpb.Maintenance", "Hash"),
-    ("/v3/maintenance/hashkv", "etcdserverpb.Maintenance", "HashKV"),
-    ("/v3/maintenance/snapshot", "etcdserverpb.Maintenance", "Snapshot"),
-    ("/v3/maintenance/transfer-leadership", "etcdserverpb.Maintenance", "MoveLeader"),
-    ("/v3/maintenance/downgrade", "etcdserverpb.Maintenance", "Downgrade"),
+    (
+        "/v3/maintenance/hashkv",
+        "etcdserverpb.Maintenance",
+        "HashKV",
+    ),
+    (
+        "/v3/maintenance/snapshot",
+        "etcdserverpb.Maintenance",
+        "Snapshot",
+    ),
+    (
+        "/v3/maintenance/transfer-leadership",
+        "etcdserverpb.Maintenance",
+        "MoveLeader",
+    ),
+    (
+        "/v3/maintenance/downgrade",
+        "etcdserverpb.Maintenance",
+        "Downgrade",
+    ),
     ("/v3/auth/enable", "etcdserverpb.Auth", "AuthEnable"),
     ("/v3/auth/disable", "etcdserverpb.Auth", "AuthDisable"),
     ("/v3/auth/status", "etcdserverpb.Auth", "AuthStatus"),
@@ -54,15 +110,31 @@ const ROUTES: &[(&str, &str, &str)] = &[
     ("/v3/auth/user/get", "etcdserverpb.Auth", "UserGet"),
     ("/v3/auth/user/list", "etcdserverpb.Auth", "UserList"),
     ("/v3/auth/user/delete", "etcdserverpb.Auth", "UserDelete"),
-    ("/v3/auth/user/changepw", "etcdserverpb.Auth", "UserChangePassword"),
+    (
+        "/v3/auth/user/changepw",
+        "etcdserverpb.Auth",
+        "UserChangePassword",
+    ),
     ("/v3/auth/user/grant", "etcdserverpb.Auth", "UserGrantRole"),
-    ("/v3/auth/user/revoke", "etcdserverpb.Auth", "UserRevokeRole"),
+    (
+        "/v3/auth/user/revoke",
+        "etcdserverpb.Auth",
+        "UserRevokeRole",
+    ),
     ("/v3/auth/role/add", "etcdserverpb.Auth", "RoleAdd"),
     ("/v3/auth/role/get", "etcdserverpb.Auth", "RoleGet"),
     ("/v3/auth/role/list", "etcdserverpb.Auth", "RoleList"),
     ("/v3/auth/role/delete", "etcdserverpb.Auth", "RoleDelete"),
-    ("/v3/auth/role/grant", "etcdserverpb.Auth", "RoleGrantPermission"),
-    ("/v3/auth/role/revoke", "etcdserverpb.Auth", "RoleRevokePermission"),
+    (
+        "/v3/auth/role/grant",
+        "etcdserverpb.Auth",
+        "RoleGrantPermission",
+    ),
+    (
+        "/v3/auth/role/revoke",
+        "etcdserverpb.Auth",
+        "RoleRevokePermission",
+    ),
     ("/v3/election/campaign", "v3electionpb.Election", "Campaign"),
     ("/v3/election/proclaim", "v3electionpb.Election", "Proclaim"),
     ("/v3/election/leader", "v3electionpb.Election", "Leader"),
@@ -76,10 +148,15 @@ const ROUTES: &[(&str, &str, &str)] = &[
 pub(super) fn calls() -> HashMap<&'static str, Call> {
     let pool = DescriptorPool::decode(DESCRIPTORS).expect("the built-in descriptors are valid");
     let call = |(http, service, method): &(&'static str, &str, &str)| {
-        let found = pool.get_service_by_name(service).and_then(|found| found.methods().find(|m| m.name() == *method));
-        let found = found.unwrap_or_else(|| panic!("{service}/{method} is not in the .proto files"));
+        let found = pool
+            .get_service_by_name(service)
+            .and_then(|found| found.methods().find(|m| m.name() == *method));
+        let found =
+            found.unwrap_or_else(|| panic!("{service}/{method} is not in the .proto files"));
         let call = Call {
-            path: format!("/{service}/{method}").parse().expect("service and method names form a path"),
+            path: format!("/{service}/{method}")
+                .parse()
+                .expect("service and method names form a path"),
             input: found.input(),
             output: found.output(),
             streams_in: found.is_client_streaming(),

@@ -1,4 +1,5 @@
-//! The gateway in front of a single member, without a socket, and the JSON mapping against literal texts.
+//! The gateway in front of a single member, without a socket, and the JSON mapping against literal
+//! texts.
 
 use axum::body::Body;
 use axum::http::{Request, StatusCode};
@@ -13,45 +14,90 @@ use crate::edge::{Edge, EdgeConfig, HttpConfig};
 use crate::member::testing::{Alone, run, within};
 
 fn message(name: &str) -> prost_reflect::MessageDescriptor {
-    DescriptorPool::decode(DESCRIPTORS).unwrap().get_message_by_name(name).unwrap()
+    DescriptorPool::decode(DESCRIPTORS)
+        .unwrap()
+        .get_message_by_name(name)
+        .unwrap()
 }
 
 /// Parses `input` and compares the printed result.
 fn check(name: &str, input: &str, expected: &str) {
-    let parsed = json::parse(&message(name), input.as_bytes()).unwrap_or_else(|status| panic!("{input}: {status}"));
+    let parsed = json::parse(&message(name), input.as_bytes())
+        .unwrap_or_else(|status| panic!("{input}: {status}"));
     let mut printed = Vec::new();
     json::print(&parsed, &mut printed);
-    assert_eq!(String::from_utf8(printed).unwrap(), expected, "{name} from {input}");
+    assert_eq!(
+        String::from_utf8(printed).unwrap(),
+        expected,
+        "{name} from {input}"
+    );
 }
 
 #[test]
 fn names_are_printed_as_in_proto_files_and_parsed_in_camel_case_too() {
-    check("etcdserverpb.RangeRequest", r#"{"rangeEnd":"Yg=="}"#, r#"{"range_end":"Yg=="}"#);
-    check("etcdserverpb.RangeRequest", r#"{"range_end":"Yg=="}"#, r#"{"range_end":"Yg=="}"#);
-    check("etcdserverpb.StatusResponse", r#"{"dbSize":5,"raftIndex":"7"}"#, r#"{"dbSize":"5","raftIndex":"7"}"#);
-    check("etcdserverpb.LeaseGrantRequest", r#"{"TTL":5,"ID":"7"}"#, r#"{"TTL":"5","ID":"7"}"#);
+    check(
+        "etcdserverpb.RangeRequest",
+        r#"{"rangeEnd":"Yg=="}"#,
+        r#"{"range_end":"Yg=="}"#,
+    );
+    check(
+        "etcdserverpb.RangeRequest",
+        r#"{"range_end":"Yg=="}"#,
+        r#"{"range_end":"Yg=="}"#,
+    );
+    check(
+        "etcdserverpb.StatusResponse",
+        r#"{"dbSize":5,"raftIndex":"7"}"#,
+        r#"{"dbSize":"5","raftIndex":"7"}"#,
+    );
+    check(
+        "etcdserverpb.LeaseGrantRequest",
+        r#"{"TTL":5,"ID":"7"}"#,
+        r#"{"TTL":"5","ID":"7"}"#,
+    );
     check(
         "etcdserverpb.Member",
         r#"{"ID":"1","peerURLs":["http://a"],"clientURLs":["http://b"],"isLearner":true}"#,
         r#"{"ID":"1","peerURLs":["http://a"],"clientURLs":["http://b"],"isLearner":true}"#,
     );
-    check("etcdserverpb.LeaseTimeToLiveResponse", r#"{"grantedTTL":"9"}"#, r#"{"grantedTTL":"9"}"#);
+    check(
+        "etcdserverpb.LeaseTimeToLiveResponse",
+        r#"{"grantedTTL":"9"}"#,
+        r#"{"grantedTTL":"9"}"#,
+    );
 }
 
 #[test]
 fn numbers_are_strings_if_they_have_64_bits() {
-    check("etcdserverpb.PutRequest", r#"{"lease":-5}"#, r#"{"lease":"-5"}"#);
-    check("etcdserverpb.PutRequest", r#"{"lease":"9223372036854775807"}"#, r#"{"lease":"9223372036854775807"}"#);
+    check(
+        "etcdserverpb.PutRequest",
+        r#"{"lease":-5}"#,
+        r#"{"lease":"-5"}"#,
+    );
+    check(
+        "etcdserverpb.PutRequest",
+        r#"{"lease":"9223372036854775807"}"#,
+        r#"{"lease":"9223372036854775807"}"#,
+    );
     let hash = r#"{"hash":"4294967295","compact_revision":"-1","hash_revision":3}"#;
     let printed = r#"{"hash":4294967295,"compact_revision":"-1","hash_revision":"3"}"#;
     check("etcdserverpb.HashKVResponse", hash, printed);
     let id = r#"{"header":{"member_id":18446744073709551615}}"#;
-    check("etcdserverpb.PutResponse", id, r#"{"header":{"member_id":"18446744073709551615"}}"#);
+    check(
+        "etcdserverpb.PutResponse",
+        id,
+        r#"{"header":{"member_id":"18446744073709551615"}}"#,
+    );
 }
 
 #[test]
 fn bytes_are_base64_in_either_alphabet_with_optional_padding() {
-    for input in [r#"{"key":"+/8="}"#, r#"{"key":"-_8="}"#, r#"{"key":"+/8"}"#, r#"{"key":"-_8"}"#] {
+    for input in [
+        r#"{"key":"+/8="}"#,
+        r#"{"key":"-_8="}"#,
+        r#"{"key":"+/8"}"#,
+        r#"{"key":"-_8"}"#,
+    ] {
         check("etcdserverpb.PutRequest", input, r#"{"key":"+/8="}"#);
     }
     assert!(json::parse(&message("etcdserverpb.PutRequest"), br#"{"key":"***"}"#).is_err());
@@ -61,9 +107,17 @@ fn bytes_are_base64_in_either_alphabet_with_optional_padding() {
 fn enums_are_names_or_numbers_and_zero_is_omitted() {
     for order in ["\"DESCEND\"", "2"] {
         let input = format!("{{\"sort_order\":{order},\"sort_target\":\"KEY\"}}");
-        check("etcdserverpb.RangeRequest", &input, r#"{"sort_order":"DESCEND"}"#);
+        check(
+            "etcdserverpb.RangeRequest",
+            &input,
+            r#"{"sort_order":"DESCEND"}"#,
+        );
     }
-    check("etcdserverpb.AlarmRequest", r#"{"action":"GET","memberID":0,"alarm":"NOSPACE"}"#, r#"{"alarm":"NOSPACE"}"#);
+    check(
+        "etcdserverpb.AlarmRequest",
+        r#"{"action":"GET","memberID":0,"alarm":"NOSPACE"}"#,
+        r#"{"alarm":"NOSPACE"}"#,
+    );
     check(
         "mvccpb.Event",
         r#"{"type":"DELETE","kv":{"key":"Zm9v","mod_revision":"3","version":0}}"#,
@@ -78,7 +132,11 @@ fn unknown_fields_are_ignored_and_the_rest_keeps_its_order() {
         r#"{ "value":"YmFy" , "nothing":{"a":[1,"}"]}, "key":"Zm9v", "prev_kv":false }"#,
         r#"{"key":"Zm9v","value":"YmFy"}"#,
     );
-    check("etcdserverpb.PutRequest", r#"{"key":null,"lease":null}"#, "{}");
+    check(
+        "etcdserverpb.PutRequest",
+        r#"{"key":null,"lease":null}"#,
+        "{}",
+    );
     let txn = concat!(
         r#"{"compare":[{"target":"CREATE","key":"Zm9v","create_revision":"2"}],"#,
         r#""success":[{"requestPut":{"key":"Zm9v","value":"YmFy"}}]}"#
@@ -89,7 +147,11 @@ fn unknown_fields_are_ignored_and_the_rest_keeps_its_order() {
     );
     check("etcdserverpb.TxnRequest", txn, printed);
     // Members of a oneof are printed even if zero.
-    check("etcdserverpb.Compare", r#"{"version":"0"}"#, r#"{"version":"0"}"#);
+    check(
+        "etcdserverpb.Compare",
+        r#"{"version":"0"}"#,
+        r#"{"version":"0"}"#,
+    );
 }
 
 #[test]
@@ -105,7 +167,11 @@ fn values_are_found_regardless_of_chunk_boundaries() {
             }
         }
         splitter.end().unwrap();
-        assert_eq!(found, [r#"{"a":"}\"{"}"#, r#"{"b":[{},{"c":1}]}"#, "{}"], "in pieces of {piece}");
+        assert_eq!(
+            found,
+            [r#"{"a":"}\"{"}"#, r#"{"b":[{},{"c":1}]}"#, "{}"],
+            "in pieces of {piece}"
+        );
     }
 }
 
@@ -114,7 +180,11 @@ fn a_body_that_is_not_an_object_or_too_large_is_refused() {
     let refused = |text: &[u8]| {
         let mut splitter = Splitter::new(20);
         splitter.push(text);
-        splitter.next().and_then(|_| splitter.end()).unwrap_err().code()
+        splitter
+            .next()
+            .and_then(|_| splitter.end())
+            .unwrap_err()
+            .code()
     };
     assert_eq!(refused(b"[1]"), Code::InvalidArgument);
     assert_eq!(refused(b"{\"a\":"), Code::InvalidArgument);
@@ -123,16 +193,23 @@ fn a_body_that_is_not_an_object_or_too_large_is_refused() {
 
 /// Sends one request and reads the whole response.
 async fn post(router: &axum::Router, path: &str, body: &str) -> (StatusCode, String) {
-    let request = Request::post(path).body(Body::from(body.to_owned())).unwrap();
+    let request = Request::post(path)
+        .body(Body::from(body.to_owned()))
+        .unwrap();
     let response = within(router.clone().oneshot(request)).await.unwrap();
     let status = response.status();
-    let body = within(response.into_body().collect()).await.unwrap().to_bytes();
+    let body = within(response.into_body().collect())
+        .await
+        .unwrap()
+        .to_bytes();
     (status, String::from_utf8(body.to_vec()).unwrap())
 }
 
 /// Removes the header, which differs between runs.
 fn bare(text: &str) -> String {
-    let Some(start) = text.find("\"header\":{") else { return text.to_owned() };
+    let Some(start) = text.find("\"header\":{") else {
+        return text.to_owned();
+    };
     let end = start + text[start..].find('}').unwrap() + 1;
     let end = end + usize::from(text[end..].starts_with(','));
     format!("{}{}", &text[..start], &text[end..])
@@ -145,25 +222,49 @@ fn keys_leases_and_members_are_served() {
         let router = Edge::new(alone.member.clone(), EdgeConfig::default()).router();
         let check = async |path: &str, body: &str, expected: &str| {
             let (status, text) = post(&router, path, body).await;
-            assert_eq!((status, bare(&text).as_str()), (StatusCode::OK, expected), "{path} {body}: {text}");
+            assert_eq!(
+                (status, bare(&text).as_str()),
+                (StatusCode::OK, expected),
+                "{path} {body}: {text}"
+            );
         };
         check("/v3/kv/put", r#"{"key":"Zm9v","value":"YmFy"}"#, "{}").await;
-        let (_, put) = post(&router, "/v3/kv/put", r#"{"key":"Zm9v","value":"YmF6","prev_kv":true}"#).await;
+        let (_, put) = post(
+            &router,
+            "/v3/kv/put",
+            r#"{"key":"Zm9v","value":"YmF6","prev_kv":true}"#,
+        )
+        .await;
         let id = alone.member.status().id.0;
-        let header =
-            format!("{{\"header\":{{\"cluster_id\":\"12\",\"member_id\":\"{id}\",\"revision\":\"3\",\"raft_term\":\"");
+        let header = format!(
+            "{{\"header\":{{\"cluster_id\":\"12\",\"member_id\":\"{id}\",\"revision\":\"3\",\"raft_term\":\""
+        );
         assert!(put.starts_with(&header), "{put}");
         let kv = r#""create_revision":"2","mod_revision":"3","version":"2","value":"YmF6"}"#;
-        check("/v3/kv/range", r#"{"key":"Zm9v"}"#, &format!(r#"{{"kvs":[{{"key":"Zm9v",{kv}],"count":"1"}}"#)).await;
-        check("/v3beta/kv/range", r#"{"key":"Zm9v","count_only":true}"#, r#"{"count":"1"}"#).await;
+        check(
+            "/v3/kv/range",
+            r#"{"key":"Zm9v"}"#,
+            &format!(r#"{{"kvs":[{{"key":"Zm9v",{kv}],"count":"1"}}"#),
+        )
+        .await;
+        check(
+            "/v3beta/kv/range",
+            r#"{"key":"Zm9v","count_only":true}"#,
+            r#"{"count":"1"}"#,
+        )
+        .await;
         let txn = r#"{"success":[{"requestDeleteRange":{"key":"Zm9v"}}]}"#;
         let (_, text) = post(&router, "/v3/kv/txn", txn).await;
-        let deleted =
-            r#""succeeded":true,"responses":[{"response_delete_range":{"header":{"revision":"4"},"deleted":"1"}}]}"#;
+        let deleted = r#""succeeded":true,"responses":[{"response_delete_range":{"header":{"revision":"4"},"deleted":"1"}}]}"#;
         assert!(text.ends_with(deleted), "{text}");
         check("/v3/kv/deleterange", r#"{"key":"Zm9v"}"#, "{}").await;
         check("/v3/kv/compaction", r#"{"revision":3}"#, "{}").await;
-        check("/v3/lease/grant", r#"{"TTL":"100","ID":7}"#, r#"{"ID":"7","TTL":"100"}"#).await;
+        check(
+            "/v3/lease/grant",
+            r#"{"TTL":"100","ID":7}"#,
+            r#"{"ID":"7","TTL":"100"}"#,
+        )
+        .await;
         for path in ["/v3/lease/leases", "/v3/kv/lease/leases"] {
             check(path, "", r#"{"leases":[{"ID":"7"}]}"#).await;
         }
@@ -171,19 +272,41 @@ fn keys_leases_and_members_are_served() {
             let (_, text) = post(&router, path, r#"{"ID":7}"#).await;
             assert!(text.ends_with(r#","grantedTTL":"100"}"#), "{text}");
         }
-        check("/v3/lease/keepalive", r#"{"ID":7}"#, "{\"result\":{\"ID\":\"7\",\"TTL\":\"100\"}}\n").await;
+        check(
+            "/v3/lease/keepalive",
+            r#"{"ID":7}"#,
+            "{\"result\":{\"ID\":\"7\",\"TTL\":\"100\"}}\n",
+        )
+        .await;
         check("/v3/kv/lease/revoke", r#"{"ID":7}"#, "{}").await;
         let (_, members) = post(&router, "/v3/cluster/member/list", "{}").await;
-        assert!(members.contains(r#""members":[{"ID":""#) && members.contains(r#""peerURLs":["http://"#), "{members}");
+        assert!(
+            members.contains(r#""members":[{"ID":""#)
+                && members.contains(r#""peerURLs":["http://"#),
+            "{members}"
+        );
         let (_, status) = post(&router, "/v3/maintenance/status", "").await;
-        assert!(status.contains(r#","version":"3.7.4","dbSize":""#), "{status}");
+        assert!(
+            status.contains(r#","version":"3.7.4","dbSize":""#),
+            "{status}"
+        );
         let answered = |text: &str| (StatusCode::OK, text.to_owned());
-        assert_eq!(post(&router, "/v3/maintenance/defragment", "{}").await, answered("{}"));
+        assert_eq!(
+            post(&router, "/v3/maintenance/defragment", "{}").await,
+            answered("{}")
+        );
         let move_leader = format!(r#"{{"targetID":"{id}"}}"#);
-        assert_eq!(post(&router, "/v3/maintenance/transfer-leadership", &move_leader).await, answered("{}"));
+        assert_eq!(
+            post(&router, "/v3/maintenance/transfer-leadership", &move_leader).await,
+            answered("{}")
+        );
         let (_, snapshot) = post(&router, "/v3/maintenance/snapshot", "").await;
         let last = snapshot.lines().last().unwrap();
-        assert!(last.starts_with(r#"{"result":{"blob":""#), "no header before the checksum: {}", &last[..40]);
+        assert!(
+            last.starts_with(r#"{"result":{"blob":""#),
+            "no header before the checksum: {}",
+            &last[..40]
+        );
         alone.member.shutdown().await;
     });
 }
@@ -196,31 +319,68 @@ fn failures_have_the_codes_of_grpc_and_http() {
         let check = async |path: &str, body: &str, status: u16, code: u8, message: &str| {
             let expected = format!(r#"{{"code":{code},"message":"{message}"}}"#);
             let got = post(&router, path, body).await;
-            assert_eq!(got, (StatusCode::from_u16(status).unwrap(), expected), "{path} {body}");
+            assert_eq!(
+                got,
+                (StatusCode::from_u16(status).unwrap(), expected),
+                "{path} {body}"
+            );
         };
         check("/v3/kv/put", "", 400, 3, "etcdserver: key is not provided").await;
         check("/v3/kv/put", r#"{"key":"#, 400, 3, "unexpected EOF").await;
-        check("/v3/kv/put", "key", 400, 3, "invalid character 'k' looking for beginning of value").await;
+        check(
+            "/v3/kv/put",
+            "key",
+            400,
+            3,
+            "invalid character 'k' looking for beginning of value",
+        )
+        .await;
         let future = "etcdserver: mvcc: required revision is a future revision";
-        check("/v3/kv/range", r#"{"key":"Zm9v","revision":"99"}"#, 400, 11, future).await;
-        check("/v3/lease/revoke", r#"{"ID":9}"#, 404, 5, "etcdserver: requested lease not found").await;
+        check(
+            "/v3/kv/range",
+            r#"{"key":"Zm9v","revision":"99"}"#,
+            400,
+            11,
+            future,
+        )
+        .await;
+        check(
+            "/v3/lease/revoke",
+            r#"{"ID":9}"#,
+            404,
+            5,
+            "etcdserver: requested lease not found",
+        )
+        .await;
         check("/v3/kv/nothing", "{}", 404, 5, "Not Found").await;
         let wrong = post(&router, "/v3/kv/put", r#"{"key":5}"#).await;
-        assert!(wrong.0 == StatusCode::BAD_REQUEST && wrong.1.contains(r#""code":3"#), "{wrong:?}");
+        assert!(
+            wrong.0 == StatusCode::BAD_REQUEST && wrong.1.contains(r#""code":3"#),
+            "{wrong:?}"
+        );
         let get = Request::get("/v3/kv/range").body(Body::empty()).unwrap();
         let response = router.clone().oneshot(get).await.unwrap();
         assert_eq!(response.status(), StatusCode::NOT_IMPLEMENTED);
         let large = format!(r#"{{"key":"Zm9v","value":"{}"}}"#, "YWFh".repeat(700_000));
         let (status, text) = post(&router, "/v3/kv/put", &large).await;
         assert_eq!(status, StatusCode::TOO_MANY_REQUESTS);
-        assert!(text.contains("\"code\":8,\"message\":\"grpc: received message larger than max (2100"), "{text}");
+        assert!(
+            text.contains("\"code\":8,\"message\":\"grpc: received message larger than max (2100"),
+            "{text}"
+        );
         let large = format!(r#"{{"key":"Zm9v","value":"{}"}}"#, "YWFh".repeat(600_000));
-        check("/v3/kv/put", &large, 400, 3, "etcdserver: request is too large").await;
+        check(
+            "/v3/kv/put",
+            &large,
+            400,
+            3,
+            "etcdserver: request is too large",
+        )
+        .await;
         // The HTTP status reflects an error of a stream that fails immediately.
         let (status, text) = post(&router, "/v3/lease/keepalive", "[]").await;
         assert_eq!(status, StatusCode::BAD_REQUEST);
-        let expected =
-            "{\"error\":{\"code\":3,\"message\":\"invalid character '[' looking for beginning of value\"}}\n";
+        let expected = "{\"error\":{\"code\":3,\"message\":\"invalid character '[' looking for beginning of value\"}}\n";
         assert_eq!(text, expected);
         alone.member.shutdown().await;
     });
@@ -230,10 +390,23 @@ fn failures_have_the_codes_of_grpc_and_http() {
 fn a_disabled_gateway_is_not_found() {
     run(async {
         let alone = Alone::start().await;
-        let http = HttpConfig { enable_grpc_gateway: false, ..HttpConfig::default() };
-        let router = Edge::new(alone.member.clone(), EdgeConfig { http, ..EdgeConfig::default() }).router();
+        let http = HttpConfig {
+            enable_grpc_gateway: false,
+            ..HttpConfig::default()
+        };
+        let router = Edge::new(
+            alone.member.clone(),
+            EdgeConfig {
+                http,
+                ..EdgeConfig::default()
+            },
+        )
+        .router();
         let got = post(&router, "/v3/kv/range", r#"{"key":"Zm9v"}"#).await;
-        assert_eq!(got, (StatusCode::NOT_FOUND, "404 page not found\n".to_owned()));
+        assert_eq!(
+            got,
+            (StatusCode::NOT_FOUND, "404 page not found\n".to_owned())
+        );
         alone.member.shutdown().await;
     });
 }
@@ -243,7 +416,8 @@ fn a_watch_sends_a_line_per_response_and_ends_with_its_client() {
     run(async {
         let alone = Alone::start().await;
         let router = Edge::new(alone.member.clone(), EdgeConfig::default()).router();
-        let body = r#"{"create_request":{"key":"Zm9v"}} {"create_request":{"key":"YmFy","watch_id":"5"}}"#;
+        let body =
+            r#"{"create_request":{"key":"Zm9v"}} {"create_request":{"key":"YmFy","watch_id":"5"}}"#;
         let request = Request::post("/v3/watch").body(Body::from(body)).unwrap();
         let response = within(router.clone().oneshot(request)).await.unwrap();
         assert_eq!(response.status(), StatusCode::OK);
@@ -253,9 +427,19 @@ fn a_watch_sends_a_line_per_response_and_ends_with_its_client() {
             String::from_utf8(frame.into_data().unwrap().to_vec()).unwrap()
         };
         let created = line().await;
-        assert!(created.starts_with(r#"{"result":{"header":{"cluster_id":"12","#), "{created}");
-        assert!(created.ends_with("\"created\":true}}\n") && !created.contains("watch_id"), "{created}");
-        assert!(line().await.ends_with("\"watch_id\":\"5\",\"created\":true}}\n"));
+        assert!(
+            created.starts_with(r#"{"result":{"header":{"cluster_id":"12","#),
+            "{created}"
+        );
+        assert!(
+            created.ends_with("\"created\":true}}\n") && !created.contains("watch_id"),
+            "{created}"
+        );
+        assert!(
+            line()
+                .await
+                .ends_with("\"watch_id\":\"5\",\"created\":true}}\n")
+        );
         post(&router, "/v3/kv/put", r#"{"key":"Zm9v","value":"YmFy"}"#).await;
         let event = r#","events":[{"kv":{"key":"Zm9v","create_revision":"2","mod_revision":"2","version":"1","value":"YmFy"}}]}}"#;
         let put = line().await;
@@ -268,7 +452,12 @@ fn a_watch_sends_a_line_per_response_and_ends_with_its_client() {
         drop(body);
         assert!(alone.member.reader().nobody_watches());
         let metrics = alone.member.metrics();
-        assert_eq!(metrics.rpc.handled("/etcdserverpb.Watch/Watch", Code::Cancelled), 1);
+        assert_eq!(
+            metrics
+                .rpc
+                .handled("/etcdserverpb.Watch/Watch", Code::Cancelled),
+            1
+        );
         alone.member.shutdown().await;
     });
 }
@@ -277,18 +466,33 @@ fn a_watch_sends_a_line_per_response_and_ends_with_its_client() {
 fn a_call_waits_while_the_stream_limit_is_reached() {
     run(async {
         let alone = Alone::start().await;
-        let router =
-            Edge::new(alone.member.clone(), EdgeConfig { concurrent_streams_max: 2, ..EdgeConfig::default() }).router();
+        let router = Edge::new(
+            alone.member.clone(),
+            EdgeConfig {
+                concurrent_streams_max: 2,
+                ..EdgeConfig::default()
+            },
+        )
+        .router();
         let open = async || {
             let body = Body::from(r#"{"create_request":{"key":"Zm9v"}}"#);
-            within(router.clone().oneshot(Request::post("/v3/watch").body(body).unwrap())).await.unwrap()
+            within(
+                router
+                    .clone()
+                    .oneshot(Request::post("/v3/watch").body(body).unwrap()),
+            )
+            .await
+            .unwrap()
         };
         let streams = [open().await, open().await];
         let waiting = post(&router, "/v3/kv/range", r#"{"key":"Zm9v"}"#);
         tokio::pin!(waiting);
         assert!(futures::poll!(&mut waiting).is_pending());
         // Requests that need no stream are still answered, and the call keeps waiting.
-        assert_eq!(post(&router, "/v3/nothing", "").await.0, StatusCode::NOT_FOUND);
+        assert_eq!(
+            post(&router, "/v3/nothing", "").await.0,
+            StatusCode::NOT_FOUND
+        );
         assert!(futures::poll!(&mut waiting).is_pending());
         drop(streams);
         assert_eq!(waiting.await.0, StatusCode::OK);
@@ -301,10 +505,18 @@ fn a_malformed_request_ends_its_stream_with_an_error() {
     run(async {
         let alone = Alone::start().await;
         let router = Edge::new(alone.member.clone(), EdgeConfig::default()).router();
-        let (status, text) = post(&router, "/v3/watch", r#"{"create_request":{"key":"Zm9v"}} nonsense"#).await;
+        let (status, text) = post(
+            &router,
+            "/v3/watch",
+            r#"{"create_request":{"key":"Zm9v"}} nonsense"#,
+        )
+        .await;
         assert_eq!(status, StatusCode::OK);
         let last = text.lines().last().unwrap();
-        assert!(last.starts_with(r#"{"error":{"code":3,"message":"invalid character 'n'"#), "{text}");
+        assert!(
+            last.starts_with(r#"{"error":{"code":3,"message":"invalid character 'n'"#),
+            "{text}"
+        );
         assert!(alone.member.reader().nobody_watches());
         alone.member.shutdown().await;
     });

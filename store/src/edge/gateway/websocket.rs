@@ -1,4 +1,5 @@
-//! Streaming calls over a WebSocket, one message per request and response. Vitastor watches etcd this way.
+//! Streaming calls over a WebSocket, one message per request and response. Vitastor watches etcd
+//! this way.
 
 use std::sync::Arc;
 
@@ -18,19 +19,28 @@ use super::table::Call;
 use super::{Gateway, answer, stream};
 
 pub(super) fn is_upgrade_request(headers: &HeaderMap) -> bool {
-    headers.get(UPGRADE).is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"websocket"))
+    headers
+        .get(UPGRADE)
+        .is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"websocket"))
 }
 
 pub(super) async fn upgrade(gateway: Arc<Gateway>, call: Call, request: Request) -> Response {
     let (mut parts, _) = request.into_parts();
     let upgrade = match WebSocketUpgrade::from_request_parts(&mut parts, &()).await {
-        Ok(upgrade) => upgrade.protocols(["Bearer"]).max_message_size(gateway.request_bytes_max),
+        Ok(upgrade) => upgrade
+            .protocols(["Bearer"])
+            .max_message_size(gateway.request_bytes_max),
         Err(rejection) => return rejection.into_response(),
     };
     let mut headers = parts.headers;
-    // Browsers cannot set headers on a WebSocket and send `Sec-WebSocket-Protocol: Bearer, <token>` instead.
-    let token = headers.get(SEC_WEBSOCKET_PROTOCOL).and_then(|value| value.to_str().ok()?.strip_prefix("Bearer, "));
-    if let Some(token) = token.and_then(|token| HeaderValue::from_str(&format!("Bearer {token}")).ok()) {
+    // Browsers cannot set headers on a WebSocket and send `Sec-WebSocket-Protocol: Bearer, <token>`
+    // instead.
+    let token = headers
+        .get(SEC_WEBSOCKET_PROTOCOL)
+        .and_then(|value| value.to_str().ok()?.strip_prefix("Bearer, "));
+    if let Some(token) =
+        token.and_then(|token| HeaderValue::from_str(&format!("Bearer {token}")).ok())
+    {
         headers.insert(AUTHORIZATION, token);
     }
     upgrade.on_upgrade(move |socket| run(gateway, call, headers, socket))

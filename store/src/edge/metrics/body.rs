@@ -67,7 +67,11 @@ pub enum Ending<'a> {
 
 impl<B, S: Side> Metered<B, S> {
     pub(super) fn new(inner: B, side: Option<S>) -> Self {
-        Self { inner, meter: Meter::default(), side }
+        Self {
+            inner,
+            meter: Meter::default(),
+            side,
+        }
     }
 }
 
@@ -79,10 +83,15 @@ where
     type Data = Bytes;
     type Error = B::Error;
 
-    fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, B::Error>>> {
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, B::Error>>> {
         let this = &mut *self;
         let frame = ready!(Pin::new(&mut this.inner).poll_frame(context));
-        let Some(side) = &mut this.side else { return Poll::Ready(frame) };
+        let Some(side) = &mut this.side else {
+            return Poll::Ready(frame);
+        };
         match &frame {
             Some(Ok(frame)) => {
                 if let Some(data) = frame.data_ref() {
@@ -159,7 +168,9 @@ mod tests {
         for piece in [1, 2, 5, 6, 64, body.len()] {
             let mut meter = Meter::default();
             let counted = body.chunks(piece).map(|chunk| meter.feed(chunk));
-            let sum = counted.fold((0, 0), |(messages, bytes), (m, b)| (messages + m, bytes + b));
+            let sum = counted.fold((0, 0), |(messages, bytes), (m, b)| {
+                (messages + m, bytes + b)
+            });
             assert_eq!(sum, (4, 310), "in pieces of {piece}");
         }
     }

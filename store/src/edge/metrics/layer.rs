@@ -1,7 +1,8 @@
-//! Counts every RPC: started, handled by code, messages and bytes in each direction. Logs slow calls.
+//! Counts every RPC: started, handled by code, messages and bytes in each direction. Logs slow
+//! calls.
 //!
-//! The status code is in the trailers, or in the headers of a response without a body. A call whose body is dropped
-//! before that was cancelled by the client, which is how most watches end.
+//! The status code is in the trailers, or in the headers of a response without a body. A call whose
+//! body is dropped before that was cancelled by the client, which is how most watches end.
 
 use std::convert::Infallible;
 use std::future::Future;
@@ -34,7 +35,10 @@ impl<S> Layer<S> for Counting {
     type Service = Counted<S>;
 
     fn layer(&self, inner: S) -> Counted<S> {
-        Counted { inner, counting: self.clone() }
+        Counted {
+            inner,
+            counting: self.clone(),
+        }
     }
 }
 
@@ -60,15 +64,31 @@ where
 
     fn call(&mut self, request: Request<B>) -> Self::Future {
         let Some(place) = self.counting.metrics.find(request.uri().path()) else {
-            return Calling::Counted(self.inner.call(request.map(|body| Metered::new(body, None))), None);
+            return Calling::Counted(
+                self.inner
+                    .call(request.map(|body| Metered::new(body, None))),
+                None,
+            );
         };
         let call = Call::start(&self.counting, place);
-        let version = request.headers().get("client-api-version").map_or(&b"unknown"[..], |value| value.as_bytes());
-        if self.counting.metrics.count_client(call.method().is_unary(), version).is_err() {
+        let version = request
+            .headers()
+            .get("client-api-version")
+            .map_or(&b"unknown"[..], |value| value.as_bytes());
+        if self
+            .counting
+            .metrics
+            .count_client(call.method().is_unary(), version)
+            .is_err()
+        {
             let status = Status::invalid_argument("etcdserver: invalid client api version");
             return Calling::Refused(Some((status, call)));
         }
-        let requests = Requests { metrics: self.counting.metrics.clone(), place, broken: call.broken.clone() };
+        let requests = Requests {
+            metrics: self.counting.metrics.clone(),
+            place,
+            broken: call.broken.clone(),
+        };
         let request = request.map(|body| Metered::new(body, Some(requests)));
         Calling::Counted(self.inner.call(request), Some(call))
     }
@@ -106,9 +126,13 @@ where
                 Poll::Ready(Ok(response.map(|body| Metered::new(body, call))))
             }
             Self::Refused(refused) => {
-                let (status, mut call) = refused.take().expect("a future is not polled after it completed");
+                let (status, mut call) = refused
+                    .take()
+                    .expect("a future is not polled after it completed");
                 call.finish(status.code());
-                Poll::Ready(Ok(status.into_http::<R>().map(|body| Metered::new(body, None))))
+                Poll::Ready(Ok(status
+                    .into_http::<R>()
+                    .map(|body| Metered::new(body, None))))
             }
         }
     }
@@ -116,22 +140,36 @@ where
 
 /// The status code in trailers, or in headers of a response without a body.
 pub(super) fn code(headers: &HeaderMap) -> Option<Code> {
-    headers.get("grpc-status").map(|value| Code::from_bytes(value.as_bytes()))
+    headers
+        .get("grpc-status")
+        .map(|value| Code::from_bytes(value.as_bytes()))
 }
 
-/// tonic refuses messages above the size limit before our code runs. Translates its status into grpc-go's, which
-/// clients know.
+/// tonic refuses messages above the size limit before our code runs. Translates its status into
+/// grpc-go's, which clients know.
 fn in_gos_words<R: Default>(response: Response<R>) -> Response<R> {
     if code(response.headers()) != Some(Code::OutOfRange) {
         return response;
     }
-    let Some(status) = Status::from_header_map(response.headers()) else { return response };
-    let Some(sizes) = status.message().strip_prefix("Error, decoded message length too large: found ") else {
+    let Some(status) = Status::from_header_map(response.headers()) else {
         return response;
     };
-    let mut sizes = sizes.split(|c: char| !c.is_ascii_digit()).filter(|number| !number.is_empty());
-    let (Some(size), Some(limit)) = (sizes.next(), sizes.next()) else { return response };
-    Status::resource_exhausted(format!("grpc: received message larger than max ({size} vs. {limit})")).into_http()
+    let Some(sizes) = status
+        .message()
+        .strip_prefix("Error, decoded message length too large: found ")
+    else {
+        return response;
+    };
+    let mut sizes = sizes
+        .split(|c: char| !c.is_ascii_digit())
+        .filter(|number| !number.is_empty());
+    let (Some(size), Some(limit)) = (sizes.next(), sizes.next()) else {
+        return response;
+    };
+    Status::resource_exhausted(format!(
+        "grpc: received message larger than max ({size} vs. {limit})"
+    ))
+    .into_http()
 }
 
 /// An RPC in flight; counts as cancelled if dropped before it finishes.
@@ -142,7 +180,8 @@ pub struct Call {
     warn_unary: Duration,
     since: Stopwatch,
     finished: bool,
-    /// Set when the request stream breaks off: the client is gone, whatever status the call returns.
+    /// Set when the request stream breaks off: the client is gone, whatever status the call
+    /// returns.
     broken: Option<Arc<AtomicBool>>,
 }
 
@@ -155,8 +194,20 @@ impl Call {
         if method.path() == DEFRAGMENT {
             metrics.defragmenting.inc();
         }
-        let Counting { extensive, warn_unary, .. } = *counting;
-        Self { metrics, place, extensive, warn_unary, since: Stopwatch::start(), finished: false, broken }
+        let Counting {
+            extensive,
+            warn_unary,
+            ..
+        } = *counting;
+        Self {
+            metrics,
+            place,
+            extensive,
+            warn_unary,
+            since: Stopwatch::start(),
+            finished: false,
+            broken,
+        }
     }
 
     fn method(&self) -> &Method {
@@ -172,7 +223,10 @@ impl Call {
         if std::mem::replace(&mut self.finished, true) {
             return;
         }
-        let broken = self.broken.as_ref().is_some_and(|broken| broken.load(Ordering::Relaxed));
+        let broken = self
+            .broken
+            .as_ref()
+            .is_some_and(|broken| broken.load(Ordering::Relaxed));
         let code = if broken { Code::Cancelled } else { code };
         let took = self.since.elapsed();
         let method = self.method();

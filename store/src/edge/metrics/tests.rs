@@ -1,4 +1,5 @@
-//! Checks `/metrics` after known requests. `tests/store/gateway.rs` of the program checks that all families exist.
+//! Checks `/metrics` after known requests. `tests/store/gateway.rs` of the program checks that all
+//! families exist.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,11 +25,19 @@ impl Scrape {
             if let Some(family) = line.strip_prefix("# TYPE ") {
                 let (name, kind) = family.split_once(' ').unwrap();
                 assert!(["counter", "gauge", "histogram"].contains(&kind), "{line}");
-                assert!(scrape.families.insert(name.to_owned()), "{name} occurs twice");
+                assert!(
+                    scrape.families.insert(name.to_owned()),
+                    "{name} occurs twice"
+                );
             } else if !line.starts_with('#') {
                 let (name, value) = line.rsplit_once(' ').unwrap();
-                let value = value.parse().unwrap_or_else(|error| panic!("{line}: {error}"));
-                assert!(scrape.samples.insert(name.to_owned(), value).is_none(), "{name} occurs twice");
+                let value = value
+                    .parse()
+                    .unwrap_or_else(|error| panic!("{line}: {error}"));
+                assert!(
+                    scrape.samples.insert(name.to_owned(), value).is_none(),
+                    "{name} occurs twice"
+                );
             }
         }
         scrape
@@ -41,7 +50,11 @@ impl Scrape {
 
     #[track_caller]
     fn positive(&self, name: &str) {
-        assert!(self.samples.get(name).is_some_and(|value| *value > 0.0), "{name}: {:?}", self.samples.get(name));
+        assert!(
+            self.samples.get(name).is_some_and(|value| *value > 0.0),
+            "{name}: {:?}",
+            self.samples.get(name)
+        );
     }
 }
 
@@ -50,8 +63,17 @@ async fn call(router: &axum::Router, path: &str, body: &str) -> String {
         "" => Request::get(path),
         _ => Request::post(path),
     };
-    let response = within(router.clone().oneshot(request.body(Body::from(body.to_owned())).unwrap())).await.unwrap();
-    let body = within(response.into_body().collect()).await.unwrap().to_bytes();
+    let response = within(
+        router
+            .clone()
+            .oneshot(request.body(Body::from(body.to_owned())).unwrap()),
+    )
+    .await
+    .unwrap();
+    let body = within(response.into_body().collect())
+        .await
+        .unwrap()
+        .to_bytes();
     String::from_utf8(body.to_vec()).unwrap()
 }
 
@@ -59,8 +81,18 @@ async fn call(router: &axum::Router, path: &str, body: &str) -> String {
 fn requests_are_counted_under_etcds_names() {
     run(async {
         let alone = Alone::start().await;
-        let http = HttpConfig { extensive_metrics: true, ..HttpConfig::default() };
-        let router = Edge::new(alone.member.clone(), EdgeConfig { http, ..EdgeConfig::default() }).router();
+        let http = HttpConfig {
+            extensive_metrics: true,
+            ..HttpConfig::default()
+        };
+        let router = Edge::new(
+            alone.member.clone(),
+            EdgeConfig {
+                http,
+                ..EdgeConfig::default()
+            },
+        )
+        .router();
         call(&router, "/v3/kv/put", r#"{"key":"Zm9v","value":"YmFy"}"#).await;
         call(&router, "/v3/kv/put", r#"{"key":"Zm9v","value":"YmFy"}"#).await;
         call(&router, "/v3/kv/put", r#"{"key":"b3RoZXI="}"#).await;
@@ -118,36 +150,64 @@ fn counted_operations(scrape: &Scrape) {
     ] {
         scrape.positive(name);
     }
-    scrape.check("etcd_server_apply_duration_seconds_count{op=\"Put\",success=\"true\",version=\"v3\"}", 3.0);
+    scrape.check(
+        "etcd_server_apply_duration_seconds_count{op=\"Put\",success=\"true\",version=\"v3\"}",
+        3.0,
+    );
     scrape.check("etcd_mvcc_hash_rev_duration_seconds_count", 1.0);
-    scrape.check("etcd_server_range_duration_seconds_count{success=\"true\"}", 1.0);
+    scrape.check(
+        "etcd_server_range_duration_seconds_count{success=\"true\"}",
+        1.0,
+    );
 }
 
 fn counted_calls(scrape: &Scrape) {
     let labels = |method: &str, service: &str, kind: &str| {
-        format!("grpc_method=\"{method}\",grpc_service=\"etcdserverpb.{service}\",grpc_type=\"{kind}\"")
+        format!(
+            "grpc_method=\"{method}\",grpc_service=\"etcdserverpb.{service}\",grpc_type=\"{kind}\""
+        )
     };
     let put = labels("Put", "KV", "unary");
     scrape.check(&format!("grpc_server_started_total{{{put}}}"), 5.0);
-    scrape.check(&format!("grpc_server_handled_total{{grpc_code=\"OK\",{put}}}"), 3.0);
-    scrape.check(&format!("grpc_server_handled_total{{grpc_code=\"InvalidArgument\",{put}}}"), 1.0);
+    scrape.check(
+        &format!("grpc_server_handled_total{{grpc_code=\"OK\",{put}}}"),
+        3.0,
+    );
+    scrape.check(
+        &format!("grpc_server_handled_total{{grpc_code=\"InvalidArgument\",{put}}}"),
+        1.0,
+    );
     scrape.check(&format!("grpc_server_msg_received_total{{{put}}}"), 5.0);
     scrape.check(&format!("grpc_server_msg_sent_total{{{put}}}"), 3.0);
     scrape.check(&format!("grpc_server_handling_seconds_count{{{put}}}"), 5.0);
     let alive = labels("LeaseKeepAlive", "Lease", "bidi_stream");
-    scrape.check(&format!("grpc_server_handled_total{{grpc_code=\"OK\",{alive}}}"), 1.0);
+    scrape.check(
+        &format!("grpc_server_handled_total{{grpc_code=\"OK\",{alive}}}"),
+        1.0,
+    );
     scrape.check(&format!("grpc_server_msg_sent_total{{{alive}}}"), 1.0);
     let watch = labels("Watch", "Watch", "bidi_stream");
-    scrape.check(&format!("grpc_server_handled_total{{grpc_code=\"Canceled\",{watch}}}"), 0.0);
-    scrape.check("etcd_server_client_requests_total{client_api_version=\"unknown\",type=\"unary\"}", 12.0);
-    scrape.check("etcd_server_client_requests_total{client_api_version=\"unknown\",type=\"stream\"}", 1.0);
+    scrape.check(
+        &format!("grpc_server_handled_total{{grpc_code=\"Canceled\",{watch}}}"),
+        0.0,
+    );
+    scrape.check(
+        "etcd_server_client_requests_total{client_api_version=\"unknown\",type=\"unary\"}",
+        12.0,
+    );
+    scrape.check(
+        "etcd_server_client_requests_total{client_api_version=\"unknown\",type=\"stream\"}",
+        1.0,
+    );
     scrape.positive("etcd_network_client_grpc_received_bytes_total");
     scrape.positive("etcd_network_client_grpc_sent_bytes_total");
 }
 
 fn counted_requests(scrape: &Scrape) {
     let check = |kind: &str, success: bool, count: f64| {
-        let name = format!("etcd_server_request_duration_seconds_count{{success=\"{success}\",type=\"{kind}\"}}");
+        let name = format!(
+            "etcd_server_request_duration_seconds_count{{success=\"{success}\",type=\"{kind}\"}}"
+        );
         scrape.check(&name, count);
     };
     check("Put", true, 3.0);
@@ -162,7 +222,12 @@ fn counted_requests(scrape: &Scrape) {
     // Proposed by the member itself.
     check("ClusterMemberAttrSet", true, 1.0);
     check("ClusterVersionSet", true, 1.0);
-    assert!(!scrape.samples.keys().any(|name| name.contains("type=\"MemberAdd\"")));
+    assert!(
+        !scrape
+            .samples
+            .keys()
+            .any(|name| name.contains("type=\"MemberAdd\""))
+    );
     scrape.check("promhttp_metric_handler_requests_in_flight", 1.0);
     scrape.check("promhttp_metric_handler_requests_total{code=\"200\"}", 0.0);
     scrape.check("etcd_mvcc_db_open_read_transactions", 0.0);

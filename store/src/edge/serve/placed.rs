@@ -1,7 +1,8 @@
-//! Accounts for the calls of a connection and their memory, and refuses those of connections above the limit.
+//! Accounts for the calls of a connection and their memory, and refuses those of connections above
+//! the limit.
 //!
-//! A full port with only busy clients still admits a few more connections, so that health checks do not report it as
-//! dead.
+//! A full port with only busy clients still admits a few more connections, so that health checks do
+//! not report it as dead.
 
 use std::convert::Infallible;
 use std::future::Future;
@@ -46,15 +47,25 @@ where
         // Count first, so that a busy connection is not evicted to make room for itself.
         let counted = self.place.request();
         if !is_probe(request.uri().path()) && !self.place.may_work() {
-            return Answering { call: None, counted: None, is_grpc };
+            return Answering {
+                call: None,
+                counted: None,
+                is_grpc,
+            };
         }
         let request = request.map(|body| RequestBody::new(body, &counted, is_grpc));
-        Answering { call: Some(self.service.call(request)), counted: Some(counted), is_grpc }
+        Answering {
+            call: Some(self.service.call(request)),
+            counted: Some(counted),
+            is_grpc,
+        }
     }
 }
 
 fn is_probe(path: &str) -> bool {
-    ["/health", "/livez", "/readyz", "/grpc.health.v1.Health/"].iter().any(|probe| path.starts_with(probe))
+    ["/health", "/livez", "/readyz", "/grpc.health.v1.Health/"]
+        .iter()
+        .any(|probe| path.starts_with(probe))
 }
 
 fn refusal(is_grpc: bool, why: Status) -> Response<Refusal> {
@@ -91,12 +102,16 @@ where
             return Poll::Ready(Ok(refusal(*this.is_grpc, full).map(Either::Right)));
         };
         let Ok(response) = ready!(call.poll(context));
-        let counted = this.counted.take().expect("a future is not polled after it completed");
+        let counted = this
+            .counted
+            .take()
+            .expect("a future is not polled after it completed");
         let (parts, body) = response.into_parts();
         Poll::Ready(Ok(match ResponseBody::new(body, counted, context) {
             Ok(body) => Response::from_parts(parts, Either::Left(body)),
             Err(NoMemory) => {
-                let full = Status::resource_exhausted("too many large responses wait for slow clients");
+                let full =
+                    Status::resource_exhausted("too many large responses wait for slow clients");
                 refusal(*this.is_grpc, full).map(Either::Right)
             }
         }))

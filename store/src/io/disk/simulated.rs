@@ -1,7 +1,8 @@
-//! An in-memory disk that takes time, fills up, fails, loses unsynced data, tears writes, and can lie about syncing.
+//! An in-memory disk that takes time, fills up, fails, loses unsynced data, tears writes, and can
+//! lie about syncing.
 //!
-//! No call blocks. In a simulation, each operation is queued behind the earlier ones, and its caller sleeps until
-//! [`SimulatedDisk::busy_until`]. Elsewhere, time stands still.
+//! No call blocks. In a simulation, each operation is queued behind the earlier ones, and its
+//! caller sleeps until [`SimulatedDisk::busy_until`]. Elsewhere, time stands still.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -66,24 +67,47 @@ struct SimulatedFile {
 }
 
 fn now() -> Duration {
-    if simulation::is_running() { simulation::now() } else { Duration::ZERO }
+    if simulation::is_running() {
+        simulation::now()
+    } else {
+        Duration::ZERO
+    }
 }
 
 impl Device {
     fn run(&mut self, operation: Operation) {
-        let is_sync = matches!(operation, Operation::Sync { .. } | Operation::SyncDir { .. });
+        let is_sync = matches!(
+            operation,
+            Operation::Sync { .. } | Operation::SyncDir { .. }
+        );
         if is_sync && self.faults.lies {
             return;
         }
         if simulation::is_running() {
             let sync_time = self.faults.sync_time;
-            let took = if is_sync { simulation::between(sync_time / 2, sync_time * 3 / 2) } else { CALL_TIME };
+            let took = if is_sync {
+                simulation::between(sync_time / 2, sync_time * 3 / 2)
+            } else {
+                CALL_TIME
+            };
             self.busy_until = self.busy_until.max(now()) + took;
         }
-        if let Some(wire) = self.faults.tripwire.as_mut().filter(|wire| !wire.only_names || operation.changes_names()) {
+        if let Some(wire) = self
+            .faults
+            .tripwire
+            .as_mut()
+            .filter(|wire| !wire.only_names || operation.changes_names())
+        {
             match wire.skipped.checked_sub(1) {
                 Some(less) => wire.skipped = less,
-                None => drop(self.faults.tripwire.take().unwrap().done.send(self.busy_until)),
+                None => drop(
+                    self.faults
+                        .tripwire
+                        .take()
+                        .unwrap()
+                        .done
+                        .send(self.busy_until),
+                ),
             }
         }
         self.journal.cached.apply(&operation);
@@ -109,22 +133,33 @@ impl Device {
     }
 
     fn find(&self, path: &Path) -> io::Result<Option<Inode>> {
-        self.journal.cached.names.get(path).copied().ok_or_else(|| io::ErrorKind::NotFound.into())
+        self.journal
+            .cached
+            .names
+            .get(path)
+            .copied()
+            .ok_or_else(|| io::ErrorKind::NotFound.into())
     }
 
     fn inode(&self, path: &Path) -> io::Result<Inode> {
-        self.find(path)?.ok_or_else(|| io::ErrorKind::IsADirectory.into())
+        self.find(path)?
+            .ok_or_else(|| io::ErrorKind::IsADirectory.into())
     }
 }
 
 impl SimulatedDisk {
     fn device(&self) -> io::Result<MutexGuard<'_, Device>> {
-        Some(self.device.lock()).filter(|device| device.mount == self.mount).ok_or_else(|| io::Error::other("killed"))
+        Some(self.device.lock())
+            .filter(|device| device.mount == self.mount)
+            .ok_or_else(|| io::Error::other("killed"))
     }
 
     /// The handle for a new process.
     pub fn mount(&self) -> Self {
-        Self { device: self.device.clone(), mount: self.device.lock().mount }
+        Self {
+            device: self.device.clone(),
+            mount: self.device.lock().mount,
+        }
     }
 
     pub fn set(&self, change: impl FnOnce(&mut Faults)) {
@@ -147,19 +182,32 @@ impl SimulatedDisk {
         (device.mount, device.busy_until) = (device.mount + 1, now());
     }
 
-    /// Each unsynced write is lost, kept or torn, and the last changes of names are lost. Returns the number of writes.
+    /// Each unsynced write is lost, kept or torn, and the last changes of names are lost. Returns
+    /// the number of writes.
     pub fn lose_power(&self) -> usize {
         let mut unsynced = 0;
         self.device.lock().journal.lose_power(now(), |issued| {
-            let (mut kept, writes): (Vec<_>, Vec<_>) = issued.into_iter().partition(Operation::changes_names);
+            let (mut kept, writes): (Vec<_>, Vec<_>) =
+                issued.into_iter().partition(Operation::changes_names);
             kept.truncate(below(kept.len() as u64 + 1) as usize);
             unsynced = writes.len();
             for write in writes {
-                let Operation::Write { file, offset, bytes } = write else { continue };
+                let Operation::Write {
+                    file,
+                    offset,
+                    bytes,
+                } = write
+                else {
+                    continue;
+                };
                 let fate = below(3);
                 for (number, sector) in bytes.chunks(SECTOR).enumerate() {
                     if fate == 0 || (fate == 1 && one_in(2)) {
-                        kept.push(Operation::Write { file, offset: offset + number * SECTOR, bytes: sector.to_vec() });
+                        kept.push(Operation::Write {
+                            file,
+                            offset: offset + number * SECTOR,
+                            bytes: sector.to_vec(),
+                        });
                     }
                 }
             }
@@ -173,28 +221,53 @@ impl SimulatedDisk {
         self.set(|faults| faults.lies = true);
     }
 
-    /// A copy of the disk after a power failure in which only `kept` bytes of each file's last unsynced write reached it.
+    /// A copy of the disk after a power failure in which only `kept` bytes of each file's last
+    /// unsynced write reached it.
     pub fn crash(&self, kept: usize) -> Self {
         let mut journal = self.device.lock().journal.clone();
         journal.lose_power(now(), |issued| {
             let mut last = std::collections::BTreeMap::new();
             for operation in issued {
-                if let Operation::Write { file, offset, mut bytes } = operation {
+                if let Operation::Write {
+                    file,
+                    offset,
+                    mut bytes,
+                } = operation
+                {
                     bytes.truncate(kept);
-                    last.insert(file, Operation::Write { file, offset, bytes });
+                    last.insert(
+                        file,
+                        Operation::Write {
+                            file,
+                            offset,
+                            bytes,
+                        },
+                    );
                 }
             }
             last.into_values().collect()
         });
-        Self { device: Arc::new(Mutex::new(Device { journal, ..Device::default() })), mount: 0 }
+        Self {
+            device: Arc::new(Mutex::new(Device {
+                journal,
+                ..Device::default()
+            })),
+            mount: 0,
+        }
     }
 
     /// The length of the last unsynced write.
     pub fn last_unsynced(&self) -> Option<usize> {
-        self.device.lock().journal.pending.iter().rev().find_map(|(_, operation)| match operation {
-            Operation::Write { bytes, .. } => Some(bytes.len()),
-            _ => None,
-        })
+        self.device
+            .lock()
+            .journal
+            .pending
+            .iter()
+            .rev()
+            .find_map(|(_, operation)| match operation {
+                Operation::Write { bytes, .. } => Some(bytes.len()),
+                _ => None,
+            })
     }
 
     /// Flips one bit of a file.
@@ -216,27 +289,49 @@ impl SimulatedDisk {
     /// The paths of all files, in order.
     pub fn paths(&self) -> Vec<PathBuf> {
         let device = self.device.lock();
-        device.journal.cached.names.iter().filter(|(_, file)| file.is_some()).map(|(path, _)| path.clone()).collect()
+        device
+            .journal
+            .cached
+            .names
+            .iter()
+            .filter(|(_, file)| file.is_some())
+            .map(|(path, _)| path.clone())
+            .collect()
     }
 }
 
 impl Disk for SimulatedDisk {
     fn create_dir(&self, dir: &Path) -> io::Result<()> {
-        let Some(parent) = dir.parent().filter(|_| self.stat(dir).is_err()) else { return Ok(()) };
+        let Some(parent) = dir.parent().filter(|_| self.stat(dir).is_err()) else {
+            return Ok(());
+        };
         self.create_dir(parent)?;
-        self.device()?.run(Operation::Link { path: dir.to_owned(), file: None });
+        self.device()?.run(Operation::Link {
+            path: dir.to_owned(),
+            file: None,
+        });
         self.sync_dir(parent)
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
         let device = self.device()?;
         device.find(dir)?;
-        let inside = device.journal.cached.names.keys().filter(|path| path.parent() == Some(dir));
-        Ok(inside.filter_map(|path| Some(path.file_name()?.to_str()?.to_owned())).collect())
+        let inside = device
+            .journal
+            .cached
+            .names
+            .keys()
+            .filter(|path| path.parent() == Some(dir));
+        Ok(inside
+            .filter_map(|path| Some(path.file_name()?.to_str()?.to_owned()))
+            .collect())
     }
 
     fn open(&self, path: &Path) -> io::Result<Arc<dyn File>> {
-        Ok(Arc::new(SimulatedFile { disk: self.clone(), inode: self.device()?.inode(path)? }))
+        Ok(Arc::new(SimulatedFile {
+            disk: self.clone(),
+            inode: self.device()?.inode(path)?,
+        }))
     }
 
     fn create(&self, path: &Path, size: u64) -> io::Result<Arc<dyn File>> {
@@ -251,14 +346,23 @@ impl Disk for SimulatedDisk {
         let inode = device.journal.cached.files.len();
         device.journal.cached.files.push(vec![0; size as usize]);
         device.journal.durable.files.push(vec![0; size as usize]);
-        device.run(Operation::Link { path: path.to_owned(), file: Some(inode) });
-        Ok(Arc::new(SimulatedFile { disk: self.clone(), inode }))
+        device.run(Operation::Link {
+            path: path.to_owned(),
+            file: Some(inode),
+        });
+        Ok(Arc::new(SimulatedFile {
+            disk: self.clone(),
+            inode,
+        }))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         let mut device = self.device()?;
         device.find(from)?;
-        device.run_on_names(Operation::Rename { from: from.to_owned(), to: to.to_owned() })
+        device.run_on_names(Operation::Rename {
+            from: from.to_owned(),
+            to: to.to_owned(),
+        })
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
@@ -267,12 +371,16 @@ impl Disk for SimulatedDisk {
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
-        self.device()?.run_on_names(Operation::SyncDir { dir: dir.to_owned() })
+        self.device()?.run_on_names(Operation::SyncDir {
+            dir: dir.to_owned(),
+        })
     }
 
     fn stat(&self, path: &Path) -> io::Result<Node> {
         let device = self.device()?;
-        let file = |inode: Inode| Node::File { size: device.journal.cached.files[inode].len() as u64 };
+        let file = |inode: Inode| Node::File {
+            size: device.journal.cached.files[inode].len() as u64,
+        };
         Ok(device.find(path)?.map_or(Node::Dir, file))
     }
 
@@ -294,7 +402,9 @@ impl Disk for SimulatedDisk {
     fn remove_tree(&self, dir: &Path) -> io::Result<()> {
         let mut device = self.device()?;
         if device.find(dir).is_ok() {
-            device.run_on_names(Operation::Remove { tree: dir.to_owned() })?;
+            device.run_on_names(Operation::Remove {
+                tree: dir.to_owned(),
+            })?;
         }
         Ok(())
     }
@@ -313,7 +423,11 @@ impl File for SimulatedFile {
     }
 
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
-        self.disk.device()?.run(Operation::Write { file: self.inode, offset: offset as usize, bytes: bytes.to_vec() });
+        self.disk.device()?.run(Operation::Write {
+            file: self.inode,
+            offset: offset as usize,
+            bytes: bytes.to_vec(),
+        });
         Ok(())
     }
 
@@ -323,8 +437,13 @@ impl File for SimulatedFile {
             // Linux marks the pages as clean: they stay readable, and no later sync writes them.
             let is_sync = |operation: &Operation| matches!(operation, Operation::Sync { file } if *file == self.inode);
             let pending = &mut device.journal.pending;
-            let covered = pending.iter().rposition(|(_, operation)| is_sync(operation)).unwrap_or(0);
-            pending.extract_if(covered.., |(_, operation)| operation.writes(self.inode)).for_each(drop);
+            let covered = pending
+                .iter()
+                .rposition(|(_, operation)| is_sync(operation))
+                .unwrap_or(0);
+            pending
+                .extract_if(covered.., |(_, operation)| operation.writes(self.inode))
+                .for_each(drop);
             return device.fail(io::ErrorKind::Other);
         }
         device.run(Operation::Sync { file: self.inode });

@@ -23,11 +23,18 @@ struct Process {
 
 impl Process {
     fn start(cluster: &Cluster, id: MemberId) -> Self {
-        let runtime =
-            tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().expect("a runtime");
+        let runtime = tokio::runtime::Builder::new_multi_thread()
+            .worker_threads(1)
+            .enable_all()
+            .build()
+            .expect("a runtime");
         let config = cluster.config(id);
-        let member = runtime.block_on(async { tokio::spawn(Member::start(config)).await.unwrap().unwrap() });
-        Self { runtime: Some(runtime), member }
+        let member =
+            runtime.block_on(async { tokio::spawn(Member::start(config)).await.unwrap().unwrap() });
+        Self {
+            runtime: Some(runtime),
+            member,
+        }
     }
 
     /// Stops all tasks immediately: sockets close, nothing is flushed.
@@ -36,34 +43,48 @@ impl Process {
     }
 
     fn runtime(&self) -> &Runtime {
-        self.runtime.as_ref().expect("the runtime exists until the process is dropped")
+        self.runtime
+            .as_ref()
+            .expect("the runtime exists until the process is dropped")
     }
 
     fn put(&self, key: String) {
         let member = self.member.clone();
         let write = async move { within(member.propose(put(&key, "v"))).await.unwrap() };
-        self.runtime().block_on(async { tokio::spawn(write).await.unwrap() });
+        self.runtime()
+            .block_on(async { tokio::spawn(write).await.unwrap() });
     }
 
     fn leader(&self) -> MemberId {
         let mut leadership = self.member.leadership();
-        let leader = async move { leadership.wait_for(|now| now.leader.is_some()).await.unwrap().leader.unwrap() };
+        let leader = async move {
+            leadership
+                .wait_for(|now| now.leader.is_some())
+                .await
+                .unwrap()
+                .leader
+                .unwrap()
+        };
         self.runtime().block_on(within(leader))
     }
 
     fn read_barrier(&self) {
         let member = self.member.clone();
         let barrier = async move { within(member.read_barrier()).await.unwrap() };
-        self.runtime().block_on(async { tokio::spawn(barrier).await.unwrap() });
+        self.runtime()
+            .block_on(async { tokio::spawn(barrier).await.unwrap() });
     }
 }
 
 /// Also runs after a failed assertion, whose message an abort would hide.
 impl Drop for Process {
     fn drop(&mut self) {
-        // A runtime in shutdown rejects blocking work, which looks like a disk failure to Raft. That must not abort the
-        // test process.
-        self.member.shared.stopping.store(true, std::sync::atomic::Ordering::SeqCst);
+        // A runtime in shutdown rejects blocking work, which looks like a disk failure to Raft.
+        // That must not abort the test process.
+        self.member
+            .shared
+            .stopping
+            .store(true, std::sync::atomic::Ordering::SeqCst);
         if let Some(runtime) = self.runtime.take() {
             runtime.shutdown_timeout(Duration::from_secs(10));
         }
@@ -76,8 +97,10 @@ fn no_acknowledged_write_is_lost_when_the_leader_is_killed() {
     let mut cluster = Cluster::layout(3);
     cluster.timing = Timing::default();
     let ids: Vec<MemberId> = cluster.peers.keys().copied().collect();
-    let mut processes: BTreeMap<MemberId, Process> =
-        ids.iter().map(|id| (*id, Process::start(&cluster, *id))).collect();
+    let mut processes: BTreeMap<MemberId, Process> = ids
+        .iter()
+        .map(|id| (*id, Process::start(&cluster, *id)))
+        .collect();
     let mut acknowledged = 0;
     for _round in 0..3 {
         let leader = processes.values().next().unwrap().leader();
@@ -90,7 +113,10 @@ fn no_acknowledged_write_is_lost_when_the_leader_is_killed() {
         let survivor = processes.values().next().unwrap();
         survivor.put(format!("k{acknowledged}"));
         acknowledged += 1;
-        eprintln!("from kill to next acknowledged write: {:?}", killed.elapsed());
+        eprintln!(
+            "from kill to next acknowledged write: {:?}",
+            killed.elapsed()
+        );
         for _ in 0..20 {
             survivor.put(format!("k{acknowledged}"));
             acknowledged += 1;
@@ -100,9 +126,17 @@ fn no_acknowledged_write_is_lost_when_the_leader_is_killed() {
     for process in processes.values() {
         process.read_barrier();
         for number in 0..acknowledged {
-            assert_eq!(get(&process.member, &format!("k{number}")).as_deref(), Some("v"), "write {number}");
+            assert_eq!(
+                get(&process.member, &format!("k{number}")).as_deref(),
+                Some("v"),
+                "write {number}"
+            );
         }
-        assert_eq!(process.member.reader().revision().0, acknowledged + 1, "each write is applied once");
+        assert_eq!(
+            process.member.reader().revision().0,
+            acknowledged + 1,
+            "each write is applied once"
+        );
     }
     for (_, process) in processes {
         process.kill();
@@ -116,8 +150,10 @@ fn forwarded_writes_in_flight_are_applied_exactly_once() {
     let mut cluster = Cluster::layout(3);
     cluster.timing = Timing::default();
     let ids: Vec<MemberId> = cluster.peers.keys().copied().collect();
-    let mut processes: BTreeMap<MemberId, Process> =
-        ids.iter().map(|id| (*id, Process::start(&cluster, *id))).collect();
+    let mut processes: BTreeMap<MemberId, Process> = ids
+        .iter()
+        .map(|id| (*id, Process::start(&cluster, *id)))
+        .collect();
     processes[&ids[0]].put("first".to_owned());
     let leader = processes[&ids[0]].leader();
     let follower = *ids.iter().find(|id| **id != leader).unwrap();
@@ -127,21 +163,33 @@ fn forwarded_writes_in_flight_are_applied_exactly_once() {
             let member = process.member.clone();
             process.runtime().spawn(async move {
                 for number in 0..20 {
-                    within(member.propose(put(&format!("c{client}-{number}"), "v"))).await.unwrap();
+                    within(member.propose(put(&format!("c{client}-{number}"), "v")))
+                        .await
+                        .unwrap();
                 }
             })
         })
         .collect();
     // Kill the leader after some of the writes.
     let mut progress = process.member.shared.progress.clone();
-    process.runtime().block_on(async { within(progress.wait_for(|now| now.next > 300)).await.unwrap() });
+    process.runtime().block_on(async {
+        within(progress.wait_for(|now| now.next > 300))
+            .await
+            .unwrap()
+    });
     processes.remove(&leader).unwrap().kill();
     let process = &processes[&follower];
     for writer in writers {
-        process.runtime().block_on(async { within(writer).await.unwrap() });
+        process
+            .runtime()
+            .block_on(async { within(writer).await.unwrap() });
     }
     process.read_barrier();
-    assert_eq!(process.member.reader().revision().0 as usize, 1 + 1 + CLIENTS * 20, "each write is applied once");
+    assert_eq!(
+        process.member.reader().revision().0 as usize,
+        1 + 1 + CLIENTS * 20,
+        "each write is applied once"
+    );
     for (_, process) in processes {
         process.kill();
     }
@@ -156,13 +204,23 @@ fn a_member_far_behind_catches_up_with_a_snapshot() {
         cluster.stop_member(away).await;
         let ahead = cluster.members[&leader].clone();
         for number in 0..100 {
-            within(ahead.propose(put(&format!("k{number}"), "v"))).await.unwrap();
+            within(ahead.propose(put(&format!("k{number}"), "v")))
+                .await
+                .unwrap();
         }
         let raft = &ahead.shared.raft;
         raft.snapshot().await;
         until(async || raft.snapshot_end() > 90).await;
         raft.purge_log(90).await;
-        until(async || ahead.shared.log.bounds().0.is_some_and(|purged| purged.index >= 90)).await;
+        until(async || {
+            ahead
+                .shared
+                .log
+                .bounds()
+                .0
+                .is_some_and(|purged| purged.index >= 90)
+        })
+        .await;
         // The stopped member's log ends before entry 90.
         for round in 0..2 {
             cluster.start_member(away).await;
@@ -171,10 +229,16 @@ fn a_member_far_behind_catches_up_with_a_snapshot() {
             for number in 0..100 {
                 assert_eq!(get(&back, &format!("k{number}")).as_deref(), Some("v"));
             }
-            within(back.propose(put(&format!("after-{round}"), "v"))).await.unwrap();
+            within(back.propose(put(&format!("after-{round}"), "v")))
+                .await
+                .unwrap();
             assert_eq!(back.reader().revision().0, 102 + round);
             let arrived = &back.metrics().snapshots.received_s;
-            assert_eq!(arrived.get_sample_count() > 0, round == 0, "the second start needs no snapshot");
+            assert_eq!(
+                arrived.get_sample_count() > 0,
+                round == 0,
+                "the second start needs no snapshot"
+            );
             drop(back);
             cluster.stop_member(away).await;
         }
@@ -185,14 +249,22 @@ fn a_member_far_behind_catches_up_with_a_snapshot() {
     });
 }
 
-/// A deposed leader applies its successor's entries before its own disk has replaced the ones that it appended alone.
+/// A deposed leader applies its successor's entries before its own disk has replaced the ones that
+/// it appended alone.
 #[test]
 fn a_member_starts_when_its_state_is_ahead_of_a_superseded_log() {
     run(async {
         let mut cluster = Cluster::start(3).await;
         let old = cluster.leader().await;
-        let others: Vec<MemberId> = cluster.peers.keys().copied().filter(|id| *id != old).collect();
-        within(cluster.members[&old].propose(put("k", "old"))).await.unwrap();
+        let others: Vec<MemberId> = cluster
+            .peers
+            .keys()
+            .copied()
+            .filter(|id| *id != old)
+            .collect();
+        within(cluster.members[&old].propose(put("k", "old")))
+            .await
+            .unwrap();
         cluster.stop_member(old).await;
         // Its log as a crash leaves it: with many entries that reached nobody else.
         let config = cluster.config(old);
@@ -201,14 +273,30 @@ fn a_member_starts_when_its_state_is_ahead_of_a_superseded_log() {
         for file in std::fs::read_dir(&log).unwrap().map(Result::unwrap) {
             std::fs::copy(file.path(), saved.join(file.file_name())).unwrap();
         }
-        let owner = Owner { cluster: config.cluster_id.0, member: old.0 };
+        let owner = Owner {
+            cluster: config.cluster_id.0,
+            member: old.0,
+        };
         let segment_bytes = crate::limits::LOG_SEGMENT_BYTES;
-        let options = WalOptions { dir: saved.clone(), owner, segment_bytes, cache_bytes: 0, fsync: false };
+        let options = WalOptions {
+            dir: saved.clone(),
+            owner,
+            segment_bytes,
+            cache_bytes: 0,
+            fsync: false,
+        };
         let wal = Wal::open(Arc::new(LocalDisk), &SystemRandom, options).unwrap();
         let last = wal.reader().bounds().1.unwrap();
-        let blank = |index| Entry { id: EntryId { index, ..last }, kind: 0, payload: Default::default() };
+        let blank = |index| Entry {
+            id: EntryId { index, ..last },
+            kind: 0,
+            payload: Default::default(),
+        };
         let (done, written) = tokio::sync::oneshot::channel();
-        wal.append((last.index + 1..last.index + 100).map(blank).collect(), Box::new(|| done.send(()).unwrap()));
+        wal.append(
+            (last.index + 1..last.index + 100).map(blank).collect(),
+            Box::new(|| done.send(()).unwrap()),
+        );
         written.await.unwrap();
         drop(wal);
 
@@ -219,8 +307,11 @@ fn a_member_starts_when_its_state_is_ahead_of_a_superseded_log() {
         for id in others.iter().chain([&old]) {
             cluster.start_member(*id).await;
         }
-        within(cluster.members[&old].propose(put("k", "new"))).await.unwrap();
-        // In such a crash, the member has not acknowledged those entries. So no leader may remember that it has here.
+        within(cluster.members[&old].propose(put("k", "new")))
+            .await
+            .unwrap();
+        // In such a crash, the member has not acknowledged those entries. So no leader may remember
+        // that it has here.
         for id in others.iter().chain([&old]) {
             cluster.stop_member(*id).await;
         }
@@ -232,6 +323,8 @@ fn a_member_starts_when_its_state_is_ahead_of_a_superseded_log() {
         for id in &others {
             cluster.start_member(*id).await;
         }
-        within(cluster.members[&old].propose(put("k", "newer"))).await.unwrap();
+        within(cluster.members[&old].propose(put("k", "newer")))
+            .await
+            .unwrap();
     });
 }

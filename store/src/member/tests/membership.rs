@@ -19,7 +19,10 @@ use crate::member::{Member, MemberConfig, Peer, StartError, Tuning, member_file}
 use crate::url::Url;
 
 /// Disables the checks, which require members to be active for five seconds.
-const LAX: MembershipOptions = MembershipOptions { strict_reconfig_check: false, max_learners: 1 };
+const LAX: MembershipOptions = MembershipOptions {
+    strict_reconfig_check: false,
+    max_learners: 1,
+};
 
 fn new_url() -> String {
     format!("http://127.0.0.1:{}", free_ports(1)[0])
@@ -35,15 +38,29 @@ impl Cluster {
         cluster
     }
 
-    /// The configuration of a joining member with `url`. Like on the command line, it has names and URLs but no real
-    /// ids.
+    /// The configuration of a joining member with `url`. Like on the command line, it has names and
+    /// URLs but no real ids.
     fn joining(&self, url: &str) -> MemberConfig {
         let members = self.any().members();
-        let listed = members.into_iter().map(|member| member.peer_ur_ls).enumerate();
+        let listed = members
+            .into_iter()
+            .map(|member| member.peer_ur_ls)
+            .enumerate();
         let name = url.rsplit_once(':').unwrap().1;
-        let peer = |(at, peer_urls)| (MemberId(1000 + at as u64), Peer { name: format!("p{at}"), peer_urls });
+        let peer = |(at, peer_urls)| {
+            (
+                MemberId(1000 + at as u64),
+                Peer {
+                    name: format!("p{at}"),
+                    peer_urls,
+                },
+            )
+        };
         let peers: BTreeMap<MemberId, Peer> = listed.map(peer).collect();
-        let own = peers.iter().find(|(_, peer)| peer.peer_urls == [url]).map(|(id, _)| *id);
+        let own = peers
+            .iter()
+            .find(|(_, peer)| peer.peer_urls == [url])
+            .map(|(id, _)| *id);
         MemberConfig {
             id: own.unwrap_or(MemberId(999)),
             cluster_id: ClusterId(0xbad),
@@ -64,7 +81,12 @@ impl Cluster {
     }
 
     async fn add(&mut self, url: &str, is_learner: bool) -> MemberId {
-        MemberId(within(self.any().add_member(&[url.to_owned()], is_learner)).await.unwrap().id)
+        MemberId(
+            within(self.any().add_member(&[url.to_owned()], is_learner))
+                .await
+                .unwrap()
+                .id,
+        )
     }
 
     /// Waits until `id` is a voter on every running member.
@@ -76,7 +98,13 @@ impl Cluster {
 
     /// Waits until `count` members have published their names.
     async fn await_names(&self, count: usize) {
-        let named = || self.any().members().iter().filter(|member| !member.name.is_empty()).count();
+        let named = || {
+            self.any()
+                .members()
+                .iter()
+                .filter(|member| !member.name.is_empty())
+                .count()
+        };
         wait_until("all names are published", || named() == count).await;
     }
 
@@ -88,7 +116,13 @@ impl Cluster {
 }
 
 fn voters(member: &Member) -> Vec<MemberId> {
-    member.shared.raft.state().committed_membership.voter_ids().collect()
+    member
+        .shared
+        .raft
+        .state()
+        .committed_membership
+        .voter_ids()
+        .collect()
 }
 
 /// Writes sequentially through one member until stopped. Every write must succeed.
@@ -104,7 +138,9 @@ impl Load {
         let writer = tokio::spawn(async move {
             let mut written = 0;
             while !stopped.is_cancelled() {
-                within(member.propose(put(&format!("load-{written}"), "v"))).await.unwrap();
+                within(member.propose(put(&format!("load-{written}"), "v")))
+                    .await
+                    .unwrap();
                 written += 1;
             }
             written
@@ -120,7 +156,11 @@ impl Load {
         for member in members {
             within(member.read_barrier()).await.unwrap();
             for number in 0..written {
-                assert_eq!(get(member, &format!("load-{number}")).as_deref(), Some("v"), "{number} of {written}");
+                assert_eq!(
+                    get(member, &format!("load-{number}")).as_deref(),
+                    Some("v"),
+                    "{number} of {written}"
+                );
             }
         }
     }
@@ -136,26 +176,47 @@ fn a_cluster_grows_to_three_members_and_shrinks_back_under_load() {
         for _ in 0..2 {
             let url = new_url();
             let id = cluster.add(&url, false).await;
-            let listed = cluster.any().members().into_iter().find(|member| member.id == id.0).unwrap();
-            assert_eq!((listed.name.as_str(), listed.is_learner, &listed.peer_ur_ls[0]), ("", false, &url));
+            let listed = cluster
+                .any()
+                .members()
+                .into_iter()
+                .find(|member| member.id == id.0)
+                .unwrap();
+            assert_eq!(
+                (
+                    listed.name.as_str(),
+                    listed.is_learner,
+                    &listed.peer_ur_ls[0]
+                ),
+                ("", false, &url)
+            );
             // The new member does not run yet, but writes still succeed.
-            within(cluster.any().propose(put("while it is away", "v"))).await.unwrap();
+            within(cluster.any().propose(put("while it is away", "v")))
+                .await
+                .unwrap();
             assert_eq!(cluster.join(&url).await, id);
             cluster.await_voter(id).await;
             assert!(!cluster.members[&id].status().is_learner);
             joined.push(id);
         }
         cluster.await_names(3).await;
-        within(cluster.members[&joined[1]].propose(put("through the newest", "v"))).await.unwrap();
+        within(cluster.members[&joined[1]].propose(put("through the newest", "v")))
+            .await
+            .unwrap();
         for id in joined {
-            within(cluster.members[&id].remove_member(id)).await.unwrap();
+            within(cluster.members[&id].remove_member(id))
+                .await
+                .unwrap();
             within(cluster.members[&id].removed()).await;
             cluster.stop_member(id).await;
         }
         assert_eq!(voters(cluster.any()), [first]);
         load.verify(cluster.members.values()).await;
         assert_eq!(cluster.any().members().len(), 1);
-        assert_eq!(cluster.any().remove_member(first).await, Err(StoreError::NotEnoughStartedMembers));
+        assert_eq!(
+            cluster.any().remove_member(first).await,
+            Err(StoreError::NotEnoughStartedMembers)
+        );
         cluster.stop_all().await;
     });
 }
@@ -167,14 +228,22 @@ fn a_removed_leader_transfers_leadership_and_stops() {
         let leader = cluster.leader().await;
         let other = *cluster.members.keys().find(|id| **id != leader).unwrap();
         let load = Load::on(&cluster.members[&other]);
-        within(cluster.members[&other].propose(put("k", "v"))).await.unwrap();
-        within(cluster.members[&leader].remove_member(leader)).await.unwrap();
+        within(cluster.members[&other].propose(put("k", "v")))
+            .await
+            .unwrap();
+        within(cluster.members[&leader].remove_member(leader))
+            .await
+            .unwrap();
         within(cluster.members[&leader].removed()).await;
         cluster.stop_member(leader).await;
         assert!(!voters(&cluster.members[&other]).contains(&leader));
-        assert_eq!(cluster.any().remove_member(leader).await, Err(StoreError::MemberNotFound));
+        assert_eq!(
+            cluster.any().remove_member(leader).await,
+            Err(StoreError::MemberNotFound)
+        );
         load.verify(cluster.members.values()).await;
-        // Started again, the member learns of its removal from its data or, without data, from the other members.
+        // Started again, the member learns of its removal from its data or, without data, from the
+        // other members.
         let back = Member::start(cluster.config(leader)).await.unwrap();
         within(back.removed()).await;
         back.shutdown().await;
@@ -196,19 +265,36 @@ fn a_member_that_was_down_when_it_was_removed_learns_of_it_later() {
         let url = new_url();
         let learner = cluster.add(&url, true).await;
         cluster.join(&url).await;
-        wait_until("the learner joins", || cluster.members[&MemberId(1)].reader().member_attributes(learner).is_some())
-            .await;
+        wait_until("the learner joins", || {
+            cluster.members[&MemberId(1)]
+                .reader()
+                .member_attributes(learner)
+                .is_some()
+        })
+        .await;
         let joining = cluster.joining(&url);
         let voter = MemberId(3);
         for id in [voter, learner] {
             cluster.stop_member(id).await;
             within(cluster.any().remove_member(id)).await.unwrap();
         }
-        let gone =
-            |id| move |member: &Member| member.shared.raft.state().membership.membership().get_node(&id).is_none();
+        let gone = |id| {
+            move |member: &Member| {
+                member
+                    .shared
+                    .raft
+                    .state()
+                    .membership
+                    .membership()
+                    .get_node(&id)
+                    .is_none()
+            }
+        };
         for member in cluster.members.values() {
-            wait_until("both are removed from raft's configuration", || gone(voter)(member) && gone(learner)(member))
-                .await;
+            wait_until("both are removed from raft's configuration", || {
+                gone(voter)(member) && gone(learner)(member)
+            })
+            .await;
         }
         for config in [cluster.config(voter), joining] {
             let back = Member::start(config).await.unwrap();
@@ -224,7 +310,9 @@ fn a_failed_member_can_be_replaced() {
     run(async {
         let mut cluster = Cluster::lax(3).await;
         let dead = cluster.leader().await;
-        within(cluster.members[&dead].propose(put("before", "v"))).await.unwrap();
+        within(cluster.members[&dead].propose(put("before", "v")))
+            .await
+            .unwrap();
         let other = *cluster.members.keys().find(|id| **id != dead).unwrap();
         let load = Load::on(&cluster.members[&other]);
         cluster.stop_member(dead).await;
@@ -237,23 +325,38 @@ fn a_failed_member_can_be_replaced() {
             raft.snapshot().await;
             wait_until("the state is flushed", || raft.snapshot_end() > 3).await;
             raft.purge_log(raft.snapshot_end() - 1).await;
-            wait_until("the log is truncated", || member.shared.log.bounds().0.is_some()).await;
+            wait_until("the log is truncated", || {
+                member.shared.log.bounds().0.is_some()
+            })
+            .await;
         }
         assert_eq!(cluster.join(&url).await, id);
         cluster.await_voter(id).await;
-        within(cluster.members[&id].propose(put("through it", "v"))).await.unwrap();
+        within(cluster.members[&id].propose(put("through it", "v")))
+            .await
+            .unwrap();
         load.verify(cluster.members.values()).await;
         assert_eq!(get(&cluster.members[&id], "before").as_deref(), Some("v"));
         // Started with the flags of its first start, the member takes its ids from its data.
         let again = cluster.joining(&url);
         cluster.stop_member(id).await;
-        let member = Member::start(MemberConfig { existing: false, ..again.clone() }).await.unwrap();
-        assert_eq!((member.status().id, member.status().cluster_id), (id, ClusterId(0xc)));
+        let member = Member::start(MemberConfig {
+            existing: false,
+            ..again.clone()
+        })
+        .await
+        .unwrap();
+        assert_eq!(
+            (member.status().id, member.status().cluster_id),
+            (id, ClusterId(0xc))
+        );
         within(member.read_barrier()).await.unwrap();
         member.shutdown().await;
         // Without its data, it could vote twice.
         std::fs::remove_dir_all(&again.data_dir).unwrap();
-        let Err(StartError::Config(reason)) = Member::start(again).await else { panic!("it started") };
+        let Err(StartError::Config(reason)) = Member::start(again).await else {
+            panic!("it started")
+        };
         assert!(reason.contains("has already been bootstrapped"), "{reason}");
         cluster.stop_all().await;
     });
@@ -267,16 +370,34 @@ fn a_learner_becomes_a_voter_once_it_is_promoted() {
         let url = new_url();
         let id = cluster.add(&url, true).await;
         let leader = cluster.members[&MemberId(1)].clone();
-        assert_eq!(leader.add_member(&[new_url()], true).await, Err(StoreError::TooManyLearners));
-        assert_eq!(leader.add_member(&[new_url(), url.clone()], false).await, Err(StoreError::PeerUrlExists));
-        assert_eq!(leader.promote_member(id).await, Err(StoreError::LearnerNotReady));
-        assert_eq!(leader.promote_member(MemberId(1)).await, Err(StoreError::MemberNotLearner));
-        assert_eq!(leader.promote_member(MemberId(77)).await, Err(StoreError::MemberNotFound));
+        assert_eq!(
+            leader.add_member(&[new_url()], true).await,
+            Err(StoreError::TooManyLearners)
+        );
+        assert_eq!(
+            leader.add_member(&[new_url(), url.clone()], false).await,
+            Err(StoreError::PeerUrlExists)
+        );
+        assert_eq!(
+            leader.promote_member(id).await,
+            Err(StoreError::LearnerNotReady)
+        );
+        assert_eq!(
+            leader.promote_member(MemberId(1)).await,
+            Err(StoreError::MemberNotLearner)
+        );
+        assert_eq!(
+            leader.promote_member(MemberId(77)).await,
+            Err(StoreError::MemberNotFound)
+        );
         assert_eq!(cluster.join(&url).await, id);
         let learner = cluster.members[&id].clone();
         wait_until("the learner has the data", || get(&learner, "k").is_some()).await;
         assert!(learner.status().is_learner);
-        eventually("the learner is in sync", || async { leader.promote_member(id).await.is_ok() }).await;
+        eventually("the learner is in sync", || async {
+            leader.promote_member(id).await.is_ok()
+        })
+        .await;
         wait_until("the learner votes", || voters(&leader).contains(&id)).await;
         wait_until("the promotion is known", || !learner.status().is_learner).await;
         within(learner.read_barrier()).await.unwrap();
@@ -292,23 +413,39 @@ fn a_member_can_move_to_another_address() {
         let (others, url) = (MemberId(1), new_url());
         cluster.await_names(3).await;
         let before = cluster.any().members();
-        let taken = cluster.members[&others].update_member(mover, &before[2].peer_ur_ls).await;
+        let taken = cluster.members[&others]
+            .update_member(mover, &before[2].peer_ur_ls)
+            .await;
         assert_eq!(taken, Err(StoreError::PeerUrlExists));
-        within(cluster.members[&others].update_member(mover, std::slice::from_ref(&url))).await.unwrap();
+        within(cluster.members[&others].update_member(mover, std::slice::from_ref(&url)))
+            .await
+            .unwrap();
         cluster.stop_member(mover).await;
         let address = Url::parse(&url).unwrap().bind().unwrap();
-        let moved = MemberConfig { peer_listen: vec![address], ..cluster.config(mover) };
-        cluster.members.insert(mover, Member::start(moved).await.unwrap());
-        within(cluster.members[&others].propose(put("k", "v"))).await.unwrap();
+        let moved = MemberConfig {
+            peer_listen: vec![address],
+            ..cluster.config(mover)
+        };
+        cluster
+            .members
+            .insert(mover, Member::start(moved).await.unwrap());
+        within(cluster.members[&others].propose(put("k", "v")))
+            .await
+            .unwrap();
         let member = &cluster.members[&mover];
         within(member.read_barrier()).await.unwrap();
         assert_eq!(get(member, "k").as_deref(), Some("v"));
         assert_eq!(member.status().id, mover);
         // Without the third member, a write needs the moved one at its new address.
         cluster.stop_member(MemberId(3)).await;
-        within(cluster.members[&others].propose(put("k", "w"))).await.unwrap();
+        within(cluster.members[&others].propose(put("k", "w")))
+            .await
+            .unwrap();
         let after = cluster.members[&others].members();
-        assert_eq!((&after[1].peer_ur_ls, &after[1].name), (&vec![url], &before[1].name));
+        assert_eq!(
+            (&after[1].peer_ur_ls, &after[1].name),
+            (&vec![url], &before[1].name)
+        );
         cluster.stop_all().await;
     });
 }
@@ -321,11 +458,21 @@ fn a_member_that_has_moved_unannounced_restores_the_quorum() {
         cluster.await_names(2).await;
         cluster.stop_member(mover).await;
         let address = Url::parse(&url).unwrap().bind().unwrap();
-        let moved = MemberConfig { peer_listen: vec![address], ..cluster.config(mover) };
-        cluster.members.insert(mover, Member::start(moved).await.unwrap());
-        within(cluster.members[&mover].move_to(std::slice::from_ref(&url), &[])).await.unwrap();
+        let moved = MemberConfig {
+            peer_listen: vec![address],
+            ..cluster.config(mover)
+        };
+        cluster
+            .members
+            .insert(mover, Member::start(moved).await.unwrap());
+        within(cluster.members[&mover].move_to(std::slice::from_ref(&url), &[]))
+            .await
+            .unwrap();
         let other = &cluster.members[&other];
-        wait_until("the other member knows the address", || other.members()[1].peer_ur_ls == [url.clone()]).await;
+        wait_until("the other member knows the address", || {
+            other.members()[1].peer_ur_ls == [url.clone()]
+        })
+        .await;
         cluster.stop_all().await;
     });
 }
@@ -342,7 +489,10 @@ fn strict_checks_reject_changes_that_endanger_the_quorum() {
         }
         eventually("the cluster counts as healthy", || async {
             let added = within(cluster.members[&MemberId(2)].add_member(&[new_url()], true)).await;
-            assert!(matches!(added, Ok(_) | Err(StoreError::UnhealthyCluster)), "{added:?}");
+            assert!(
+                matches!(added, Ok(_) | Err(StoreError::UnhealthyCluster)),
+                "{added:?}"
+            );
             added.is_ok()
         })
         .await;
@@ -357,8 +507,13 @@ fn strict_checks_reject_changes_that_endanger_the_quorum() {
             View::of(&leading.shared).is_some_and(|view| !view.is_active(down))
         })
         .await;
-        assert_eq!(leading.remove_member(left).await, Err(StoreError::UnhealthyCluster));
-        within(cluster.members[&leader].remove_member(down)).await.unwrap();
+        assert_eq!(
+            leading.remove_member(left).await,
+            Err(StoreError::UnhealthyCluster)
+        );
+        within(cluster.members[&leader].remove_member(down))
+            .await
+            .unwrap();
         cluster.stop_all().await;
     });
 }
@@ -376,7 +531,9 @@ fn the_next_leader_completes_a_membership_change() {
         assert_eq!(cluster.join(&url).await, id);
         cluster.await_voter(id).await;
         cluster.start_member(leader).await;
-        within(cluster.members[&leader].read_barrier()).await.unwrap();
+        within(cluster.members[&leader].read_barrier())
+            .await
+            .unwrap();
         load.verify(cluster.members.values()).await;
         cluster.stop_all().await;
     });
@@ -387,20 +544,35 @@ fn force_new_cluster_turns_one_of_three_members_into_a_cluster() {
     run(async {
         let mut cluster = Cluster::lax(3).await;
         for number in 0..20 {
-            within(cluster.any().propose(put(&format!("k{number}"), "v"))).await.unwrap();
+            within(cluster.any().propose(put(&format!("k{number}"), "v")))
+                .await
+                .unwrap();
         }
         let survivor = MemberId(2);
-        within(cluster.members[&survivor].read_barrier()).await.unwrap();
+        within(cluster.members[&survivor].read_barrier())
+            .await
+            .unwrap();
         for id in [MemberId(1), MemberId(3), survivor] {
             cluster.stop_member(id).await;
         }
-        let forced = MemberConfig { force_new_cluster: true, ..cluster.config(survivor) };
-        cluster.members.insert(survivor, Member::start(forced).await.unwrap());
+        let forced = MemberConfig {
+            force_new_cluster: true,
+            ..cluster.config(survivor)
+        };
+        cluster
+            .members
+            .insert(survivor, Member::start(forced).await.unwrap());
         let member = cluster.members[&survivor].clone();
         within(member.propose(put("after", "v"))).await.unwrap();
         assert_eq!(get(&member, "k19").as_deref(), Some("v"));
-        wait_until("the other members are removed", || member.members().len() == 1).await;
-        assert_eq!((voters(&member), member.members()[0].id), (vec![survivor], survivor.0));
+        wait_until("the other members are removed", || {
+            member.members().len() == 1
+        })
+        .await;
+        assert_eq!(
+            (voters(&member), member.members()[0].id),
+            (vec![survivor], survivor.0)
+        );
         // The cluster can grow again, but the old members cannot rejoin.
         let url = new_url();
         let id = cluster.add(&url, false).await;
@@ -413,7 +585,8 @@ fn force_new_cluster_turns_one_of_three_members_into_a_cluster() {
     });
 }
 
-/// A restart with a log does not ask for the members again, and would reject the leader's key without their ids.
+/// A restart with a log does not ask for the members again, and would reject the leader's key
+/// without their ids.
 #[test]
 fn a_joiner_saves_the_members_before_it_creates_its_log() {
     run(async {
@@ -422,18 +595,33 @@ fn a_joiner_saves_the_members_before_it_creates_its_log() {
         let id = cluster.add(&url, true).await;
         let obstacle = cluster.dir.path().join("a-file");
         std::fs::write(&obstacle, "").unwrap();
-        let tuning = Tuning { log_dir: Some(obstacle.join("log")), ..Tuning::default() };
-        let joining = MemberConfig { tuning, ..cluster.joining(&url) };
+        let tuning = Tuning {
+            log_dir: Some(obstacle.join("log")),
+            ..Tuning::default()
+        };
+        let joining = MemberConfig {
+            tuning,
+            ..cluster.joining(&url)
+        };
         assert!(within(Member::start(joining.clone())).await.is_err());
-        let saved = member_file::load(&joining.data_dir.join("member")).unwrap().unwrap();
-        assert_eq!(Vec::from_iter(saved.members.iter().map(|member| member.id)), [MemberId(1), id]);
+        let saved = member_file::load(&joining.data_dir.join("member"))
+            .unwrap()
+            .unwrap();
+        assert_eq!(
+            Vec::from_iter(saved.members.iter().map(|member| member.id)),
+            [MemberId(1), id]
+        );
         cluster.stop_all().await;
     });
 }
 
 /// Marks a member's state as damaged and starts the member.
 async fn start_damaged(config: MemberConfig) -> Member {
-    engine::mark_damaged(&config.data_dir.join("member/state"), "a checksum was wrong").unwrap();
+    engine::mark_damaged(
+        &config.data_dir.join("member/state"),
+        "a checksum was wrong",
+    )
+    .unwrap();
     within(Member::start(config)).await.unwrap()
 }
 
@@ -444,36 +632,68 @@ fn members_that_joined_or_moved_later_can_rebuild_each_other() {
         let (first, url, moved) = (MemberId(1), new_url(), new_url());
         let id = cluster.add(&url, false).await;
         // The joiner's configuration has wrong names and ids for the members.
-        let elsewhere = Tuning { log_dir: Some(cluster.dir.path().join("a-log")), ..Tuning::default() };
-        let joining = MemberConfig { tuning: elsewhere, ..cluster.joining(&url) };
-        cluster.members.insert(id, Member::start(joining.clone()).await.unwrap());
+        let elsewhere = Tuning {
+            log_dir: Some(cluster.dir.path().join("a-log")),
+            ..Tuning::default()
+        };
+        let joining = MemberConfig {
+            tuning: elsewhere,
+            ..cluster.joining(&url)
+        };
+        cluster
+            .members
+            .insert(id, Member::start(joining.clone()).await.unwrap());
         cluster.await_voter(id).await;
-        within(cluster.members[&first].update_member(first, std::slice::from_ref(&moved))).await.unwrap();
+        within(cluster.members[&first].update_member(first, std::slice::from_ref(&moved)))
+            .await
+            .unwrap();
         let address = Url::parse(&moved).unwrap().bind().unwrap();
-        let at_first = MemberConfig { peer_listen: vec![address], ..cluster.config(first) };
+        let at_first = MemberConfig {
+            peer_listen: vec![address],
+            ..cluster.config(first)
+        };
         cluster.stop_member(first).await;
-        cluster.members.insert(first, Member::start(at_first.clone()).await.unwrap());
-        within(cluster.members[&first].propose(put("k", "v"))).await.unwrap();
+        cluster
+            .members
+            .insert(first, Member::start(at_first.clone()).await.unwrap());
+        within(cluster.members[&first].propose(put("k", "v")))
+            .await
+            .unwrap();
         within(cluster.members[&id].read_barrier()).await.unwrap();
         for (which, config) in [(first, &at_first), (id, &joining)] {
-            let known = || member_file::load(&config.data_dir.join("member")).unwrap().unwrap();
+            let known = || {
+                member_file::load(&config.data_dir.join("member"))
+                    .unwrap()
+                    .unwrap()
+            };
             let there = || {
                 let members = known().members;
-                members.len() == 2 && members.iter().any(|member| member.peer_urls == [moved.clone()])
+                members.len() == 2
+                    && members
+                        .iter()
+                        .any(|member| member.peer_urls == [moved.clone()])
             };
             wait_until("the member list is saved", there).await;
             cluster.stop_member(which).await;
-            // By their configuration, the first member knows only itself, and the joiner only the first one's old
-            // address.
-            cluster.members.insert(which, start_damaged(config.clone()).await);
+            // By their configuration, the first member knows only itself, and the joiner only the
+            // first one's old address.
+            cluster
+                .members
+                .insert(which, start_damaged(config.clone()).await);
             let member = &cluster.members[&which];
             within(member.read_barrier()).await.unwrap();
-            assert_eq!((member.status().id, get(member, "k").as_deref()), (which, Some("v")));
+            assert_eq!(
+                (member.status().id, get(member, "k").as_deref()),
+                (which, Some("v"))
+            );
         }
         // Without the saved list, the configured peers are used.
         cluster.stop_member(id).await;
         std::fs::remove_file(joining.data_dir.join("member/members")).unwrap();
-        let seeded = MemberConfig { peers: cluster.joining(&url).peers, ..joining };
+        let seeded = MemberConfig {
+            peers: cluster.joining(&url).peers,
+            ..joining
+        };
         cluster.members.insert(id, start_damaged(seeded).await);
         within(cluster.members[&id].read_barrier()).await.unwrap();
         assert_eq!(get(&cluster.members[&id], "k").as_deref(), Some("v"));
@@ -501,29 +721,57 @@ fn the_peer_port_reveals_no_ids_to_http_clients() {
         let mut cluster = Cluster::lax(1).await;
         let (member, url) = (MemberId(1), new_url());
         cluster.await_names(1).await;
-        wait_until("the cluster version is decided", || cluster.any().cluster_version().is_some()).await;
+        wait_until("the cluster version is decided", || {
+            cluster.any().cluster_version().is_some()
+        })
+        .await;
         let learner = cluster.add(&url, true).await;
-        let answer =
-            http_to_peer_port(&cluster, member, "GET /members HTTP/1.1\r\nHost: h\r\nConnection: close\r\n\r\n").await;
+        let answer = http_to_peer_port(
+            &cluster,
+            member,
+            "GET /members HTTP/1.1\r\nHost: h\r\nConnection: close\r\n\r\n",
+        )
+        .await;
         let (head, body) = answer.split_once("\r\n\r\n").unwrap();
         assert_eq!(body, "the member list requires mutual TLS\n");
-        assert!(head.starts_with("HTTP/1.1 403 Forbidden\r\n") && !head.contains("cluster-id"), "{head}");
+        assert!(
+            head.starts_with("HTTP/1.1 403 Forbidden\r\n") && !head.contains("cluster-id"),
+            "{head}"
+        );
         // With a certificate, clients get etcd's format.
-        let (peer, client) = (&cluster.peers[&member].peer_urls[0], &cluster.config(member).client_urls[0]);
-        let first = format!(r#"{{"id":1,"peerURLs":["{peer}"],"name":"m1","clientURLs":["{client}"]}}"#);
-        let second = format!(r#"{{"id":{learner},"peerURLs":["{url}"],"isLearner":true}}"#, learner = learner.0);
+        let (peer, client) = (
+            &cluster.peers[&member].peer_urls[0],
+            &cluster.config(member).client_urls[0],
+        );
+        let first =
+            format!(r#"{{"id":1,"peerURLs":["{peer}"],"name":"m1","clientURLs":["{client}"]}}"#);
+        let second = format!(
+            r#"{{"id":{learner},"peerURLs":["{url}"],"isLearner":true}}"#,
+            learner = learner.0
+        );
         let page = cluster.any().shared.page("/members").unwrap();
         assert_eq!(page.body(), &format!("[{first},{second}]\n"));
         assert_eq!(
-            (&page.headers()["x-etcd-cluster-id"], &page.headers()["content-type"]),
+            (
+                &page.headers()["x-etcd-cluster-id"],
+                &page.headers()["content-type"]
+            ),
             (&"c".parse().unwrap(), &"application/json".parse().unwrap())
         );
         // This request is shorter than a handshake.
         let answer = http_to_peer_port(&cluster, member, "GET /version HTTP/1.0\r\n\r\n").await;
-        assert!(answer.ends_with(&crate::version::version_json(cluster.any().cluster_version())), "{answer}");
+        assert!(
+            answer.ends_with(&crate::version::version_json(
+                cluster.any().cluster_version()
+            )),
+            "{answer}"
+        );
         let answer = http_to_peer_port(&cluster, member, "GET /raft HTTP/1.0\r\n\r\n").await;
         assert!(answer.starts_with("HTTP/1.0 404 Not Found\r\n"), "{answer}");
-        assert_eq!(http_to_peer_port(&cluster, member, "POST /members HTTP/1.0\r\n\r\n").await, "");
+        assert_eq!(
+            http_to_peer_port(&cluster, member, "POST /members HTTP/1.0\r\n\r\n").await,
+            ""
+        );
         cluster.stop_all().await;
     });
 }
@@ -536,7 +784,11 @@ fn a_joiner_may_use_host_names_instead_of_addresses() {
         let id = cluster.add(&url, false).await;
         let mut joining = cluster.joining(&url);
         for peer in joining.peers.values_mut() {
-            peer.peer_urls = peer.peer_urls.iter().map(|url| url.replace("127.0.0.1", "localhost")).collect();
+            peer.peer_urls = peer
+                .peer_urls
+                .iter()
+                .map(|url| url.replace("127.0.0.1", "localhost"))
+                .collect();
         }
         let member = within(Member::start(joining)).await.unwrap();
         assert_eq!(member.status().id, id);

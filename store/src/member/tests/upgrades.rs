@@ -14,11 +14,22 @@ const MEMBERS: [MemberId; 3] = [MemberId(1), MemberId(2), MemberId(3)];
 
 async fn upgrade(cluster: &mut Cluster, id: MemberId) {
     cluster.stop_member(id).await;
-    let mut config = MemberConfig { format_max: FUTURE, ..cluster.config(id) };
+    let mut config = MemberConfig {
+        format_max: FUTURE,
+        ..cluster.config(id)
+    };
     config.maintenance.version_check_time = Duration::from_millis(10);
-    cluster.members.insert(id, Member::start(config).await.unwrap());
+    cluster
+        .members
+        .insert(id, Member::start(config).await.unwrap());
     cluster.members[&id].request_format(FUTURE);
-    until(async || cluster.members[&id].propose(put("upgraded", &id.to_string())).await.is_ok()).await;
+    until(async || {
+        cluster.members[&id]
+            .propose(put("upgraded", &id.to_string()))
+            .await
+            .is_ok()
+    })
+    .await;
 }
 
 #[tokio::test]
@@ -27,7 +38,12 @@ async fn a_new_format_waits_for_the_last_member_and_then_shuts_old_releases_out(
     let [first, second, last] = MEMBERS;
     upgrade(&mut cluster, first).await;
     upgrade(&mut cluster, second).await;
-    assert!(cluster.members.values().all(|member| member.format() < FUTURE));
+    assert!(
+        cluster
+            .members
+            .values()
+            .all(|member| member.format() < FUTURE)
+    );
 
     // A rollback.
     cluster.stop_member(second).await;
@@ -35,18 +51,38 @@ async fn a_new_format_waits_for_the_last_member_and_then_shuts_old_releases_out(
     upgrade(&mut cluster, second).await;
 
     upgrade(&mut cluster, last).await;
-    until(async || cluster.members.values().all(|member| member.format() == FUTURE)).await;
+    until(async || {
+        cluster
+            .members
+            .values()
+            .all(|member| member.format() == FUTURE)
+    })
+    .await;
 
     cluster.stop_member(last).await;
-    let Err(refused) = Member::start(cluster.config(last)).await else { panic!("an old release opens new data") };
-    assert!(refused.to_string().contains(&format!("has data format {FUTURE}")), "{refused}");
+    let Err(refused) = Member::start(cluster.config(last)).await else {
+        panic!("an old release opens new data")
+    };
+    assert!(
+        refused
+            .to_string()
+            .contains(&format!("has data format {FUTURE}")),
+        "{refused}"
+    );
 
     // As if it had been rolled back just before it recorded the format.
     kontiki_data_dir::format::set(&cluster.config(last).data_dir, INITIAL).unwrap();
     cluster.start_member(last).await;
-    for (from, to, remedy) in [(last, first, "upgrade this member"), (first, last, "upgrade the peer")] {
-        let client = cluster.members[&from].shared.client(to, Lane::Control).unwrap();
-        let is_refused = |result| matches!(result, Err(PeerError::NotSent(reason)) if reason.ends_with(remedy));
+    for (from, to, remedy) in [
+        (last, first, "upgrade this member"),
+        (first, last, "upgrade the peer"),
+    ] {
+        let client = cluster.members[&from]
+            .shared
+            .client(to, Lane::Control)
+            .unwrap();
+        let is_refused =
+            |result| matches!(result, Err(PeerError::NotSent(reason)) if reason.ends_with(remedy));
         until(async || is_refused(within(client.versions()).await)).await;
     }
 }

@@ -17,15 +17,26 @@ impl Writer<'_> {
     /// Returns the alarms that were queried, raised or cleared.
     pub(super) fn alarm(&mut self, request: &pb::AlarmRequest) -> pb::AlarmResponse {
         let member = MemberId(request.member_id);
-        let mut answer = pb::AlarmResponse { header: self.header(), alarms: Vec::new() };
+        let mut answer = pb::AlarmResponse {
+            header: self.header(),
+            alarms: Vec::new(),
+        };
         match request.action() {
             AlarmAction::Get => {
-                let alarms = self.core.agreed.read().alarms.matching(request.alarm, member);
+                let alarms = self
+                    .core
+                    .agreed
+                    .read()
+                    .alarms
+                    .matching(request.alarm, member);
                 answer.alarms = alarms.into_iter().map(Alarm::to_message).collect();
             }
             AlarmAction::Activate if request.alarm == AlarmType::None as i32 => {}
             AlarmAction::Activate => {
-                let alarm = Alarm { kind: request.alarm, member };
+                let alarm = Alarm {
+                    kind: request.alarm,
+                    member,
+                };
                 self.raise(alarm, Cause::Asked);
                 answer.alarms.push(alarm.to_message());
             }
@@ -33,7 +44,9 @@ impl Writer<'_> {
                 let alarms = self.core.agreed.read().alarms.clone();
                 // A member whose data differs must be rebuilt; clearing the alarm is not enough.
                 let lowered = alarms.matching(request.alarm, member).into_iter();
-                for alarm in lowered.filter(|alarm| alarm.kind != CORRUPT || !alarms.quarantines(alarm.member)) {
+                for alarm in lowered
+                    .filter(|alarm| alarm.kind != CORRUPT || !alarms.quarantines(alarm.member))
+                {
                     self.lower(alarm);
                     answer.alarms.push(alarm.to_message());
                 }

@@ -14,14 +14,32 @@ use crate::ids::LogIndex;
 fn setup() -> Vec<AuthCommand> {
     let user = |name: &str| {
         let (name, hashed_password) = (name.to_owned(), "$2a$".to_owned());
-        AuthCommand::UserAdd(pb::AuthUserAddRequest { name, hashed_password, ..Default::default() })
+        AuthCommand::UserAdd(pb::AuthUserAddRequest {
+            name,
+            hashed_password,
+            ..Default::default()
+        })
     };
-    let role = |name: &str| AuthCommand::RoleAdd(pb::AuthRoleAddRequest { name: name.to_owned() });
+    let role = |name: &str| {
+        AuthCommand::RoleAdd(pb::AuthRoleAddRequest {
+            name: name.to_owned(),
+        })
+    };
     let grant = |user: &str, role: &str| {
-        AuthCommand::UserGrantRole(pb::AuthUserGrantRoleRequest { user: user.to_owned(), role: role.to_owned() })
+        AuthCommand::UserGrantRole(pb::AuthUserGrantRoleRequest {
+            user: user.to_owned(),
+            role: role.to_owned(),
+        })
     };
-    let permission = authpb::Permission { perm_type: Access::Readwrite.into(), key: "k".into(), range_end: "l".into() };
-    let permission = pb::AuthRoleGrantPermissionRequest { name: "r".to_owned(), perm: Some(permission) };
+    let permission = authpb::Permission {
+        perm_type: Access::Readwrite.into(),
+        key: "k".into(),
+        range_end: "l".into(),
+    };
+    let permission = pb::AuthRoleGrantPermissionRequest {
+        name: "r".to_owned(),
+        perm: Some(permission),
+    };
     vec![
         user("root"),
         role("root"),
@@ -35,7 +53,10 @@ fn setup() -> Vec<AuthCommand> {
 }
 
 fn revoke() -> AuthCommand {
-    AuthCommand::UserRevokeRole(pb::AuthUserRevokeRoleRequest { name: "alice".to_owned(), role: "r".to_owned() })
+    AuthCommand::UserRevokeRole(pb::AuthUserRevokeRoleRequest {
+        name: "alice".to_owned(),
+        role: "r".to_owned(),
+    })
 }
 
 impl Harness {
@@ -48,12 +69,21 @@ impl Harness {
     }
 
     fn caller(&self, name: &str) -> Caller {
-        Caller::User { name: name.into(), revision: self.reader().auth().revision() }
+        Caller::User {
+            name: name.into(),
+            revision: self.reader().auth().revision(),
+        }
     }
 
     fn apply_for(&mut self, caller: &Caller, command: &Command) -> Reply {
         let index = LogIndex(self.state.applied().index.0 + 1);
-        self.state.apply_as(&Context { index, caller: caller.clone() }, command)
+        self.state.apply_as(
+            &Context {
+                index,
+                caller: caller.clone(),
+            },
+            command,
+        )
     }
 }
 
@@ -71,14 +101,23 @@ fn permissions_are_checked_again_when_a_command_is_applied() {
         (one.caller("root"), Command::Auth(revoke())),
         (alice.clone(), Command::Put(put("k", "after"))),
         (
-            Caller::User { name: "alice".into(), revision: one.reader().auth().revision() + 1 },
+            Caller::User {
+                name: "alice".into(),
+                revision: one.reader().auth().revision() + 1,
+            },
             Command::Put(put("k", "late")),
         ),
         (Caller::Anonymous, Command::Put(put("k", "nobody"))),
         (Caller::Internal, Command::Put(put("m", "own"))),
     ];
-    let expected =
-        [None, None, Some(AuthError::OldRevision), Some(AuthError::PermissionDenied), Some(AuthError::UserEmpty), None];
+    let expected = [
+        None,
+        None,
+        Some(AuthError::OldRevision),
+        Some(AuthError::PermissionDenied),
+        Some(AuthError::UserEmpty),
+        None,
+    ];
     for ((caller, command), expected) in entries.iter().zip(expected) {
         let reply = one.apply_for(caller, command);
         one.commit();
@@ -101,17 +140,27 @@ fn a_denied_command_uses_no_revision() {
     let revision = harness.revision();
     let reply = harness.apply_for(&harness.caller("alice"), &Command::Put(put("z", "v")));
     harness.commit();
-    assert_eq!((reply, harness.revision()), (denied(AuthError::PermissionDenied), revision));
+    assert_eq!(
+        (reply, harness.revision()),
+        (denied(AuthError::PermissionDenied), revision)
+    );
 }
 
 #[test]
 fn readers_see_auth_changes_after_the_commit() {
     let mut harness = Harness::secured();
     let before = harness.reader().auth();
-    harness.state.apply(&Command::Auth(AuthCommand::Disable)).unwrap();
+    harness
+        .state
+        .apply(&Command::Auth(AuthCommand::Disable))
+        .unwrap();
     assert!(harness.reader().auth_enabled());
     // Later entries of the same batch see the change at once.
-    assert!(harness.apply_for(&Caller::Anonymous, &Command::Put(put("k", "v"))).is_ok());
+    assert!(
+        harness
+            .apply_for(&Caller::Anonymous, &Command::Put(put("k", "v")))
+            .is_ok()
+    );
     harness.commit();
     assert!(!harness.reader().auth_enabled());
     assert_eq!(harness.reader().auth().revision(), before.revision() + 1);
@@ -147,14 +196,21 @@ fn users_roles_and_the_revision_survive_restart_crash_and_checkpoint() {
 fn deleted_users_and_roles_stay_deleted() {
     let mut harness = Harness::secured();
     let deleted = [
-        AuthCommand::UserDelete(pb::AuthUserDeleteRequest { name: "alice".to_owned() }),
-        AuthCommand::RoleDelete(pb::AuthRoleDeleteRequest { role: "r".to_owned() }),
+        AuthCommand::UserDelete(pb::AuthUserDeleteRequest {
+            name: "alice".to_owned(),
+        }),
+        AuthCommand::RoleDelete(pb::AuthRoleDeleteRequest {
+            role: "r".to_owned(),
+        }),
     ];
     for command in deleted {
         harness.run(&Command::Auth(command)).unwrap();
     }
     let auth = harness.reopen().reader().auth();
-    assert_eq!((auth.user_names(), auth.role_names()), (vec!["root".to_owned()], vec!["root".to_owned()]));
+    assert_eq!(
+        (auth.user_names(), auth.role_names()),
+        (vec!["root".to_owned()], vec!["root".to_owned()])
+    );
 }
 
 #[test]
@@ -162,16 +218,29 @@ fn tokens_are_valid_from_the_commit_until_the_password_changes() {
     const TTL: std::time::Duration = std::time::Duration::from_secs(300);
     let mut harness = Harness::secured();
     let revision = harness.reader().auth().revision();
-    let assign = AssignToken { name: "alice".to_owned(), prefix: "letters".to_owned(), revision };
+    let assign = AssignToken {
+        name: "alice".to_owned(),
+        prefix: "letters".to_owned(),
+        revision,
+    };
     let assign = Command::Auth(AuthCommand::AssignToken(assign));
     harness.state.apply(&assign).unwrap();
     let token = format!("letters.{}", harness.state.applied().index.0 + 1);
     assert_eq!(harness.reader().token_user(&token, TTL), None);
     harness.commit();
-    assert_eq!(harness.reader().token_user(&token, TTL).as_deref(), Some("alice"));
+    assert_eq!(
+        harness.reader().token_user(&token, TTL).as_deref(),
+        Some("alice")
+    );
     let name = "alice".to_owned();
-    let change = pb::AuthUserChangePasswordRequest { name, hashed_password: "other".to_owned(), ..Default::default() };
-    harness.run(&Command::Auth(AuthCommand::UserChangePassword(change))).unwrap();
+    let change = pb::AuthUserChangePasswordRequest {
+        name,
+        hashed_password: "other".to_owned(),
+        ..Default::default()
+    };
+    harness
+        .run(&Command::Auth(AuthCommand::UserChangePassword(change)))
+        .unwrap();
     assert_eq!(harness.reader().token_user(&token, TTL), None);
     assert_eq!(harness.run(&assign), denied(AuthError::OldRevision));
 }

@@ -14,13 +14,23 @@ fn stored(harness: &Harness) -> Vec<i64> {
         stored.push(Stamp::from_bytes(key).unwrap().main);
         Ok::<_, std::io::Error>(Step::Next)
     };
-    harness.state.engine.scan(Family::Records, b"", &mut visit).unwrap();
+    harness
+        .state
+        .engine
+        .scan(Family::Records, b"", &mut visit)
+        .unwrap();
     stored
 }
 
 fn at(harness: &Harness, revision: i64) -> Result<String, StoreError> {
-    let request = pb::RangeRequest { revision, ..range("a", "z") };
-    harness.reader().range(&request).map(|response| pairs(&response.kvs).join(" "))
+    let request = pb::RangeRequest {
+        revision,
+        ..range("a", "z")
+    };
+    harness
+        .reader()
+        .range(&request)
+        .map(|response| pairs(&response.kvs).join(" "))
 }
 
 #[test]
@@ -104,7 +114,10 @@ fn sizes_shrink_with_compaction_and_survive_a_restart() {
     harness.compact(11).unwrap();
     harness.compact_physically();
     let after = harness.reader().size();
-    assert!((1000..1100).contains(&(after.total - EMPTY_STORE_BYTES)), "{after:?}");
+    assert!(
+        (1000..1100).contains(&(after.total - EMPTY_STORE_BYTES)),
+        "{after:?}"
+    );
     assert_eq!(harness.reopen().reader().size(), after);
 }
 
@@ -120,7 +133,8 @@ fn the_hash_does_not_depend_on_physical_compaction() {
         harness.put("c", "1");
         harness.compact(4).unwrap();
     }
-    let digest = |harness: &Harness, revision| harness.reader().hash_kv(Revision(revision)).unwrap();
+    let digest =
+        |harness: &Harness, revision| harness.reader().hash_kv(Revision(revision)).unwrap();
     let expected = digest(&a, 0);
     assert_eq!((expected.compact_revision, expected.hash_revision), (4, 6));
     assert_ne!(digest(&a, 5).hash, expected.hash);
@@ -128,36 +142,50 @@ fn the_hash_does_not_depend_on_physical_compaction() {
     assert_eq!(digest(&b, 0), expected);
     assert_eq!(digest(&b.reopen(), 0), expected);
     assert_eq!(a.reader().hash_kv(Revision(3)), Err(StoreError::Compacted));
-    assert_eq!(a.reader().hash_kv(Revision(7)), Err(StoreError::FutureRevision));
+    assert_eq!(
+        a.reader().hash_kv(Revision(7)),
+        Err(StoreError::FutureRevision)
+    );
     a.put("c", "2");
     assert_ne!(digest(&a, 0).hash, expected.hash);
 }
 
 #[tokio::test]
 async fn physical_compaction_can_be_awaited() {
-    let mut harness =
-        Harness::with(crate::state::StateOptions { background_compaction: true, ..crate::state::testing::options() });
+    let mut harness = Harness::with(crate::state::StateOptions {
+        background_compaction: true,
+        ..crate::state::testing::options()
+    });
     for _ in 0..100 {
         harness.put("a", "1");
     }
     harness.compact(101).unwrap();
     let reader = harness.reader();
     let done = reader.compacted_physically(Revision(101));
-    tokio::time::timeout(std::time::Duration::from_secs(10), done).await.expect("in time");
+    tokio::time::timeout(std::time::Duration::from_secs(10), done)
+        .await
+        .expect("in time");
     assert_eq!(stored(&harness), [101]);
 }
 
-/// Twenty keys are rewritten together with the same counter. Every read must find all of them with the same value,
-/// whatever compaction does meanwhile.
+/// Twenty keys are rewritten together with the same counter. Every read must find all of them with
+/// the same value, whatever compaction does meanwhile.
 #[test]
 fn current_reads_are_consistent_during_writes_and_compaction() {
     use std::sync::atomic::{AtomicBool, Ordering};
 
     use crate::state::testing::{put_op, txn};
 
-    let mut harness = Harness::with(crate::state::StateOptions { background_compaction: true, ..uncached() });
+    let mut harness = Harness::with(crate::state::StateOptions {
+        background_compaction: true,
+        ..uncached()
+    });
     let write = |harness: &mut Harness, n: i64| {
-        harness.txn(txn((0..20).map(|key| put_op(&format!("k{key:02}"), &n.to_string())).collect())).unwrap();
+        harness
+            .txn(txn((0..20)
+                .map(|key| put_op(&format!("k{key:02}"), &n.to_string()))
+                .collect()))
+            .unwrap();
     };
     write(&mut harness, 0);
     let reader = harness.reader();
@@ -167,8 +195,12 @@ fn current_reads_are_consistent_during_writes_and_compaction() {
             let mut reads = 0;
             while !stop.load(Ordering::Relaxed) || reads == 0 {
                 let response = reader.range(&range("k", "l")).unwrap();
-                let values: std::collections::BTreeSet<_> = response.kvs.iter().map(|kv| kv.value.clone()).collect();
-                assert_eq!((response.kvs.len(), response.count, values.len()), (20, 20, 1));
+                let values: std::collections::BTreeSet<_> =
+                    response.kvs.iter().map(|kv| kv.value.clone()).collect();
+                assert_eq!(
+                    (response.kvs.len(), response.count, values.len()),
+                    (20, 20, 1)
+                );
                 let _ = reader.hash_kv(Revision(0));
                 reads += 1;
             }

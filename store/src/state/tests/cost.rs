@@ -25,23 +25,51 @@ fn filled() -> Harness {
 #[test]
 fn a_read_is_heavy_by_what_it_visits_and_not_by_what_it_returns() {
     let mut store = filled();
-    let (reader, page) = (store.reader(), pb::RangeRequest { limit: 10, ..range("k", "l") });
+    let (reader, page) = (
+        store.reader(),
+        pb::RangeRequest {
+            limit: 10,
+            ..range("k", "l")
+        },
+    );
     let light = [
         range("k00001", ""),
         page.clone(),
-        pb::RangeRequest { count_only: true, ..range("k", "l") },
-        pb::RangeRequest { keys_only: true, ..range("v", "") },
+        pb::RangeRequest {
+            count_only: true,
+            ..range("k", "l")
+        },
+        pb::RangeRequest {
+            keys_only: true,
+            ..range("v", "")
+        },
     ];
-    light.iter().for_each(|request| assert!(!reader.is_heavy_range(request), "{request:?}"));
+    light
+        .iter()
+        .for_each(|request| assert!(!reader.is_heavy_range(request), "{request:?}"));
     let heavy = [
         range("k", "l"),
         range("v", ""),
-        pb::RangeRequest { sort_order: SortOrder::Descend.into(), ..page.clone() },
-        pb::RangeRequest { min_mod_revision: 5, ..page.clone() },
-        pb::RangeRequest { revision: 5, ..page.clone() },
+        pb::RangeRequest {
+            sort_order: SortOrder::Descend.into(),
+            ..page.clone()
+        },
+        pb::RangeRequest {
+            min_mod_revision: 5,
+            ..page.clone()
+        },
+        pb::RangeRequest {
+            revision: 5,
+            ..page.clone()
+        },
     ];
-    heavy.iter().for_each(|request| assert!(reader.is_heavy_range(request), "{request:?}"));
-    assert!(reader.is_heavy_txn(&txn(vec![range_op(page.clone()); 128])), "pages add up");
+    heavy
+        .iter()
+        .for_each(|request| assert!(reader.is_heavy_range(request), "{request:?}"));
+    assert!(
+        reader.is_heavy_txn(&txn(vec![range_op(page.clone()); 128])),
+        "pages add up"
+    );
     store.delete("k", "l");
     assert!(reader.is_heavy_range(&page), "tombstones are visited too");
 }
@@ -49,21 +77,49 @@ fn a_read_is_heavy_by_what_it_visits_and_not_by_what_it_returns() {
 #[test]
 fn a_command_is_heavy_by_the_keys_that_it_touches() {
     let store = filled();
-    let context = Context { index: LogIndex(0), caller: Caller::Anonymous };
-    let is_heavy = |command: Command| store.state.charge(&context, &command, &mut { Budget::BATCH }).is_err();
-    assert!(!is_heavy(Command::Put(pb::PutRequest { lease: 7, ..put("k", "v") })));
+    let context = Context {
+        index: LogIndex(0),
+        caller: Caller::Anonymous,
+    };
+    let is_heavy = |command: Command| {
+        store
+            .state
+            .charge(&context, &command, &mut { Budget::BATCH })
+            .is_err()
+    };
+    assert!(!is_heavy(Command::Put(pb::PutRequest {
+        lease: 7,
+        ..put("k", "v")
+    })));
     assert!(!is_heavy(Command::DeleteRange(delete("k", "k00010"))));
     assert!(is_heavy(Command::DeleteRange(delete("k", "l"))));
-    assert!(is_heavy(Command::LeaseRevoke(pb::LeaseRevokeRequest { id: 7 })));
-    assert!(is_heavy(Command::Txn(txn(vec![put_op("a", ""), txn_op(txn(vec![range_op(range("k", "l"))]))]))));
-    assert!(is_heavy(Command::Txn(txn(vec![range_op(range("v", "")); 16]))));
+    assert!(is_heavy(Command::LeaseRevoke(pb::LeaseRevokeRequest {
+        id: 7
+    })));
+    assert!(is_heavy(Command::Txn(txn(vec![
+        put_op("a", ""),
+        txn_op(txn(vec![range_op(range("k", "l"))]))
+    ]))));
+    assert!(is_heavy(Command::Txn(txn(vec![
+        range_op(range("v", ""));
+        16
+    ]))));
 }
 
 #[test]
 fn readers_count_the_published_keys_during_a_large_deletion() {
     let mut store = filled();
-    store.state.apply(&Command::DeleteRange(delete("k", "l"))).unwrap();
-    let count = pb::RangeRequest { count_only: true, ..range("k", "l") };
+    store
+        .state
+        .apply(&Command::DeleteRange(delete("k", "l")))
+        .unwrap();
+    let count = pb::RangeRequest {
+        count_only: true,
+        ..range("k", "l")
+    };
     assert!(store.reader().is_heavy_range(&count));
-    assert_eq!(store.reader().range(&count).unwrap().count, INLINE_BATCH_KEYS as i64 + 1);
+    assert_eq!(
+        store.reader().range(&count).unwrap().count,
+        INLINE_BATCH_KEYS as i64 + 1
+    );
 }

@@ -18,7 +18,10 @@ fn committed_changes_survive_a_restart() {
     let mark = harness.state.applied().clone();
     let harness = harness.reopen();
     assert_eq!(everything(&harness), "b=1");
-    assert_eq!((harness.revision(), harness.reader().compact_revision().0), (4, 3));
+    assert_eq!(
+        (harness.revision(), harness.reader().compact_revision().0),
+        (4, 3)
+    );
     assert_eq!(*harness.state.applied(), mark);
     assert_eq!(harness.reader().applied_index(), mark.index);
 }
@@ -34,7 +37,10 @@ fn a_crash_reverts_to_the_last_flush_and_its_position() {
     harness.delete("b", "");
     let crashed = harness.crashed();
     assert_eq!(*crashed.state.applied(), durable);
-    assert_eq!((everything(&crashed).as_str(), crashed.revision()), ("a=1 b=1", 3));
+    assert_eq!(
+        (everything(&crashed).as_str(), crashed.revision()),
+        ("a=1 b=1", 3)
+    );
 }
 
 #[test]
@@ -63,7 +69,10 @@ fn a_crash_at_any_time_keeps_exactly_the_commands_up_to_the_watermark() {
         }
     }
     assert!(marks.is_sorted(), "{marks:?}");
-    assert!(*marks.last().unwrap() > 0, "the database must have flushed on its own: {marks:?}");
+    assert!(
+        *marks.last().unwrap() > 0,
+        "the database must have flushed on its own: {marks:?}"
+    );
 }
 
 #[test]
@@ -72,7 +81,10 @@ fn replaying_the_log_after_a_crash_restores_the_same_state() {
     let commands: Vec<Command> = (0..40)
         .map(|n| match n % 4 {
             3 => Command::DeleteRange(crate::state::testing::delete(&format!("k{}", n % 7), "")),
-            _ => Command::Put(crate::state::testing::put(&format!("k{}", n % 7), &n.to_string())),
+            _ => Command::Put(crate::state::testing::put(
+                &format!("k{}", n % 7),
+                &n.to_string(),
+            )),
         })
         .collect();
     for (n, command) in commands.iter().enumerate() {
@@ -98,7 +110,11 @@ fn a_checkpoint_transfers_the_state_to_another_member() {
     leader.grant(5, 60).unwrap();
     leader.put_leased("a", 5).unwrap();
     leader.put("b", "1");
-    let member = pb::Member { id: 7, name: "m".to_owned(), ..pb::Member::default() };
+    let member = pb::Member {
+        id: 7,
+        name: "m".to_owned(),
+        ..pb::Member::default()
+    };
     leader.run(&Command::PublishMember(member)).unwrap();
     let applied = leader.state.checkpoint(&leader.path("copy")).unwrap();
     assert_eq!(applied, *leader.state.applied());
@@ -112,14 +128,20 @@ fn a_checkpoint_transfers_the_state_to_another_member() {
     assert_eq!(everything(&follower), "a=leased b=1");
     assert_eq!(reader.revision().0, 3);
     assert_eq!(reader.lease_keys(crate::ids::LeaseId(5)).unwrap().1, ["a"]);
-    assert_eq!(reader.member_attributes(MemberId(7)), Some(("m".to_owned(), vec![])));
+    assert_eq!(
+        reader.member_attributes(MemberId(7)),
+        Some(("m".to_owned(), vec![]))
+    );
 
     assert_eq!(follower.put("b", "2"), 4);
     drop(reader);
     let follower = follower.reopen();
     assert_eq!(everything(&follower), "a=leased b=2");
     assert!(follower.path("state").join("db.2").exists());
-    assert!(!follower.path("state").join("db.1").exists(), "the replaced database is removed");
+    assert!(
+        !follower.path("state").join("db.1").exists(),
+        "the replaced database is removed"
+    );
 }
 
 #[test]

@@ -18,8 +18,13 @@ fn revoking_a_lease_deletes_its_keys_in_one_revision() {
         harness.put_leased(key, 5).unwrap();
     }
     assert_eq!(keys(&harness, 5), ["a", "b", "c"]);
-    let Response::LeaseRevoke(response) = harness.revoke(5).unwrap() else { panic!() };
-    assert_eq!((response.header.unwrap().revision, harness.revision()), (5, 5));
+    let Response::LeaseRevoke(response) = harness.revoke(5).unwrap() else {
+        panic!()
+    };
+    assert_eq!(
+        (response.header.unwrap().revision, harness.revision()),
+        (5, 5)
+    );
     assert!(harness.get("a").is_none());
     assert_eq!(harness.reader().lease_keys(LeaseId(5)), None);
 }
@@ -77,7 +82,10 @@ fn leases_and_their_keys_survive_a_restart() {
     harness.put("b", "free");
     harness.delete("c", "");
     let mut harness = harness.reopen();
-    assert_eq!(harness.reader().leases(), [(LeaseId(5), 60), (LeaseId(6), 70)]);
+    assert_eq!(
+        harness.reader().leases(),
+        [(LeaseId(5), 60), (LeaseId(6), 70)]
+    );
     assert_eq!(keys(&harness, 5), ["a"]);
     harness.revoke(5).unwrap();
     assert!(harness.get("a").is_none() && harness.get("b").is_some());
@@ -95,9 +103,21 @@ fn lease_changes_are_reported_incrementally_after_the_first_table() {
     harness.revoke(5).unwrap();
     assert!(woken.has_changed().unwrap());
     let (changes, next) = reader.lease_changes(version);
-    let granted = |id| LeaseChange::Granted { id: LeaseId(id), ttl_s: 60 };
+    let granted = |id| LeaseChange::Granted {
+        id: LeaseId(id),
+        ttl_s: 60,
+    };
     let revoked = LeaseChange::Revoked { id: LeaseId(5) };
-    assert_eq!(changes, LeaseChanges::Changes(vec![granted(5), granted(6), revoked]));
-    assert_eq!(reader.lease_changes(next), (LeaseChanges::Changes(vec![]), next));
-    assert_eq!(reader.lease_changes(0).0, LeaseChanges::Table(vec![(LeaseId(6), 60)]));
+    assert_eq!(
+        changes,
+        LeaseChanges::Changes(vec![granted(5), granted(6), revoked])
+    );
+    assert_eq!(
+        reader.lease_changes(next),
+        (LeaseChanges::Changes(vec![]), next)
+    );
+    assert_eq!(
+        reader.lease_changes(0).0,
+        LeaseChanges::Table(vec![(LeaseId(6), 60)])
+    );
 }

@@ -12,8 +12,16 @@ fn url(id: u64) -> String {
 }
 
 fn add(id: u64, is_learner: bool) -> Command {
-    let member = pb::Member { id, peer_ur_ls: vec![url(id)], is_learner, ..pb::Member::default() };
-    Command::MemberAdd(AddMember { member, max_learners: 1 })
+    let member = pb::Member {
+        id,
+        peer_ur_ls: vec![url(id)],
+        is_learner,
+        ..pb::Member::default()
+    };
+    Command::MemberAdd(AddMember {
+        member,
+        max_learners: 1,
+    })
 }
 
 fn remove(id: u64) -> Command {
@@ -21,11 +29,19 @@ fn remove(id: u64) -> Command {
 }
 
 fn promote(id: u64) -> Command {
-    Command::MemberChange(ChangeMember { id, peer_urls: Vec::new(), promote: true })
+    Command::MemberChange(ChangeMember {
+        id,
+        peer_urls: Vec::new(),
+        promote: true,
+    })
 }
 
 fn publish(id: u64, name: &str) -> Command {
-    Command::PublishMember(pb::Member { id, name: name.to_owned(), ..pb::Member::default() })
+    Command::PublishMember(pb::Member {
+        id,
+        name: name.to_owned(),
+        ..pb::Member::default()
+    })
 }
 
 /// Members as `1=a 2=b?`, where `?` marks a learner, followed by removed ids as `-3`.
@@ -33,17 +49,31 @@ fn table(harness: &Harness) -> String {
     let reader = harness.reader();
     let members = reader.members();
     let mark = |member: &pb::Member| if member.is_learner { "?" } else { "" };
-    let mut words: Vec<String> =
-        members.iter().map(|(id, member)| format!("{id}={}{}", member.name, mark(member))).collect();
-    words.extend((1..10).filter(|id| members.is_removed(MemberId(*id))).map(|id| format!("-{id}")));
+    let mut words: Vec<String> = members
+        .iter()
+        .map(|(id, member)| format!("{id}={}{}", member.name, mark(member)))
+        .collect();
+    words.extend(
+        (1..10)
+            .filter(|id| members.is_removed(MemberId(*id)))
+            .map(|id| format!("-{id}")),
+    );
     words.join(" ")
 }
 
 fn changed(harness: &mut Harness) {
-    harness.state.adopt_members([(MemberId(1), &[url(1)][..])].into_iter());
-    for command in
-        [publish(1, "a"), add(2, false), publish(2, "b"), add(3, true), publish(3, "c"), remove(2), add(4, false)]
-    {
+    harness
+        .state
+        .adopt_members([(MemberId(1), &[url(1)][..])].into_iter());
+    for command in [
+        publish(1, "a"),
+        add(2, false),
+        publish(2, "b"),
+        add(3, true),
+        publish(3, "c"),
+        remove(2),
+        add(4, false),
+    ] {
         harness.run(&command).unwrap();
     }
 }

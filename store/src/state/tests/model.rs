@@ -36,7 +36,10 @@ struct Model {
 
 impl Model {
     fn new() -> Self {
-        Self { revisions: vec![BTreeMap::new(), BTreeMap::new()], floor: -1 }
+        Self {
+            revisions: vec![BTreeMap::new(), BTreeMap::new()],
+            floor: -1,
+        }
     }
 
     fn revision(&self) -> i64 {
@@ -89,7 +92,11 @@ fn name(key: u8) -> String {
 
 /// Some values exceed the cache's limit.
 fn value_of(value: u16) -> String {
-    if value.is_multiple_of(5) { "x".repeat(5000 + usize::from(value)) } else { value.to_string() }
+    if value.is_multiple_of(5) {
+        "x".repeat(5000 + usize::from(value))
+    } else {
+        value.to_string()
+    }
 }
 
 fn change() -> impl Strategy<Value = Step> {
@@ -120,8 +127,12 @@ fn command(step: &Step) -> Command {
     };
     match step {
         Step::Txn(steps) => Command::Txn(txn(steps.iter().map(op).collect())),
-        Step::Put(key, value) => Command::Put(crate::state::testing::put(&name(*key), &value_of(*value))),
-        Step::Delete(from, to) => Command::DeleteRange(crate::state::testing::delete(&name(*from), &name(*to))),
+        Step::Put(key, value) => {
+            Command::Put(crate::state::testing::put(&name(*key), &value_of(*value)))
+        }
+        Step::Delete(from, to) => {
+            Command::DeleteRange(crate::state::testing::delete(&name(*from), &name(*to)))
+        }
         _ => unreachable!("only puts and deletes"),
     }
 }
@@ -132,20 +143,33 @@ fn compare(harness: &Harness, model: &Model) -> Result<(), TestCaseError> {
     prop_assert_eq!(reader.revision(), Revision(model.revision()));
     prop_assert_eq!(reader.compact_revision(), Revision(model.floor));
     for revision in 1..=model.revision() {
-        let all = pb::RangeRequest { revision, ..range("key", "kez") };
+        let all = pb::RangeRequest {
+            revision,
+            ..range("key", "kez")
+        };
         let answer = reader.range(&all);
         if revision < model.floor {
             prop_assert_eq!(answer, Err(StoreError::Compacted));
             continue;
         }
-        let expected: Vec<KeyValue> = model.revisions[usize::try_from(revision).unwrap()].values().cloned().collect();
+        let expected: Vec<KeyValue> = model.revisions[usize::try_from(revision).unwrap()]
+            .values()
+            .cloned()
+            .collect();
         let answer = answer.unwrap();
         prop_assert_eq!(answer.count, i64::try_from(expected.len()).unwrap());
         prop_assert_eq!(&answer.kvs, &expected);
         let (from, to) = (name(u8::try_from(revision % 30).unwrap()), name(25));
-        let part = pb::RangeRequest { revision, limit: 3, ..range(&from, &to) };
+        let part = pb::RangeRequest {
+            revision,
+            limit: 3,
+            ..range(&from, &to)
+        };
         let answer = reader.range(&part).unwrap();
-        let expected: Vec<_> = expected.into_iter().filter(|kv| *from.as_bytes() <= kv.key && kv.key < to).collect();
+        let expected: Vec<_> = expected
+            .into_iter()
+            .filter(|kv| *from.as_bytes() <= kv.key && kv.key < to)
+            .collect();
         prop_assert_eq!(answer.count, i64::try_from(expected.len()).unwrap());
         prop_assert_eq!(answer.more, expected.len() > 3);
         prop_assert_eq!(&answer.kvs[..], &expected[..expected.len().min(3)]);
@@ -179,7 +203,9 @@ impl Run {
             }
             Step::Txn(steps) => {
                 let txn = Step::Txn(steps.clone());
-                let Command::Txn(request) = command(&txn) else { unreachable!() };
+                let Command::Txn(request) = command(&txn) else {
+                    unreachable!()
+                };
                 if crate::state::check::txn(&request, 128).is_ok() {
                     self.harness.state.apply(&Command::Txn(request)).unwrap();
                     self.model.change(&steps);
@@ -187,7 +213,10 @@ impl Run {
             }
             Step::Compact(part) => {
                 let revision = self.model.revision() * i64::from(part) / 256;
-                let request = pb::CompactionRequest { revision, physical: false };
+                let request = pb::CompactionRequest {
+                    revision,
+                    physical: false,
+                };
                 let reply = self.harness.state.apply(&Command::Compact(request));
                 prop_assert_eq!(reply.is_ok(), revision > self.model.floor);
                 self.model.floor = self.model.floor.max(revision);
@@ -206,7 +235,11 @@ impl Run {
             Step::Crash => {
                 self.harness = self.harness.crashed();
                 self.commits = self.harness.state.applied().index.0;
-                self.model = self.marks.get(&self.commits).cloned().unwrap_or_else(Model::new);
+                self.model = self
+                    .marks
+                    .get(&self.commits)
+                    .cloned()
+                    .unwrap_or_else(Model::new);
                 self.committed = self.model.clone();
             }
         }
@@ -215,7 +248,11 @@ impl Run {
 }
 
 fn run(uncached_values: bool, steps: Vec<Step>) -> Result<(), TestCaseError> {
-    let options = if uncached_values { uncached() } else { options() };
+    let options = if uncached_values {
+        uncached()
+    } else {
+        options()
+    };
     let mut run = Run {
         harness: Harness::with(options),
         model: Model::new(),
@@ -232,9 +269,18 @@ fn run(uncached_values: bool, steps: Vec<Step>) -> Result<(), TestCaseError> {
     run.commit();
     compare(&run.harness, &run.committed)?;
     // A transaction sees the same contents.
-    let reply = run.harness.txn(txn(vec![range_op(range("key", "kez"))])).unwrap();
-    let Some(pb::response_op::Response::ResponseRange(answer)) = &reply.responses[0].response else { panic!() };
-    prop_assert_eq!(&answer.kvs, &run.model.now().values().cloned().collect::<Vec<_>>());
+    let reply = run
+        .harness
+        .txn(txn(vec![range_op(range("key", "kez"))]))
+        .unwrap();
+    let Some(pb::response_op::Response::ResponseRange(answer)) = &reply.responses[0].response
+    else {
+        panic!()
+    };
+    prop_assert_eq!(
+        &answer.kvs,
+        &run.model.now().values().cloned().collect::<Vec<_>>()
+    );
     run.harness.compact_physically();
     compare(&run.harness, &run.committed)
 }

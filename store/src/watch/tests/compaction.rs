@@ -9,7 +9,14 @@ use crate::state::testing::{Harness, uncached};
 async fn a_captured_previous_value_survives_compaction() {
     let mut harness = Harness::with(uncached());
     let mut stream = harness.reader().watch().stream();
-    created(&mut stream, pb::WatchCreateRequest { prev_kv: true, ..create("a", "") }).await;
+    created(
+        &mut stream,
+        pb::WatchCreateRequest {
+            prev_kv: true,
+            ..create("a", "")
+        },
+    )
+    .await;
     harness.put("a", "1");
     harness.put("a", "2");
     harness.compact(3).unwrap();
@@ -27,8 +34,18 @@ async fn a_start_below_the_floor_is_created_and_then_cancelled() {
     let mut stream = harness.reader().watch().stream();
     let id = created(&mut stream, from(3, create("a", ""))).await;
     let response = next(&mut stream).await;
-    assert_eq!((response.watch_id, response.canceled, response.compact_revision), (id, true, 4));
-    assert_eq!((revision(&response), response.cancel_reason.as_str()), (0, ""));
+    assert_eq!(
+        (
+            response.watch_id,
+            response.canceled,
+            response.compact_revision
+        ),
+        (id, true, 4)
+    );
+    assert_eq!(
+        (revision(&response), response.cancel_reason.as_str()),
+        (0, "")
+    );
     harness.put("a", "more");
     assert!(rest(&mut stream).is_empty());
 }
@@ -58,7 +75,14 @@ async fn a_slow_watcher_overtaken_by_compaction_is_cancelled() {
     }
     harness.compact(5).unwrap();
     let response = next(&mut stream).await;
-    assert_eq!((response.watch_id, response.canceled, response.compact_revision), (id, true, 5));
+    assert_eq!(
+        (
+            response.watch_id,
+            response.canceled,
+            response.compact_revision
+        ),
+        (id, true, 5)
+    );
 }
 
 #[tokio::test]

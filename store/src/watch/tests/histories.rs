@@ -1,5 +1,5 @@
-//! Every watcher sees the complete history of its range, once and in order, whenever it starts and however fast it
-//! reads.
+//! Every watcher sees the complete history of its range, once and in order, whenever it starts and
+//! however fast it reads.
 
 use proptest::prelude::*;
 
@@ -18,14 +18,23 @@ async fn events_are_delivered_once_and_in_order_during_concurrent_writes() {
 
 async fn watch_a_concurrent_writer(watch_replay_keys: usize) {
     const WRITES: i64 = 4000;
-    let ring = StateOptions { watch_ring_bytes: 20_000, watch_replay_keys, background_compaction: true, ..options() };
+    let ring = StateOptions {
+        watch_ring_bytes: 20_000,
+        watch_replay_keys,
+        background_compaction: true,
+        ..options()
+    };
     let mut harness = Harness::with(ring);
     let reader = harness.reader();
     let writer = std::thread::spawn(move || {
         for n in 0..WRITES {
-            harness.run(&Command::Put(put(&format!("k{}", n % 7), &n.to_string()))).unwrap();
+            harness
+                .run(&Command::Put(put(&format!("k{}", n % 7), &n.to_string())))
+                .unwrap();
             if n % 11 == 0 {
-                harness.run(&Command::DeleteRange(delete("k3", "k5"))).unwrap();
+                harness
+                    .run(&Command::DeleteRange(delete("k3", "k5")))
+                    .unwrap();
             }
         }
         harness.put("k9", "end");

@@ -23,19 +23,47 @@ fn kind(group: &str, resource: &str) -> &'static Kind {
 }
 
 fn why(result: Result<(), ApiError>) -> String {
-    result.map_or_else(|error| error.message.split_once("forbidden: ").unwrap().1.to_owned(), |()| "fine".to_owned())
+    result.map_or_else(
+        |error| {
+            error
+                .message
+                .split_once("forbidden: ")
+                .unwrap()
+                .1
+                .to_owned()
+        },
+        |()| "fine".to_owned(),
+    )
 }
 
 fn created(resource: &str, text: &str) -> String {
-    let group = if resource == "leases" { "coordination.k8s.io" } else { "" };
+    let group = if resource == "leases" {
+        "coordination.k8s.io"
+    } else {
+        ""
+    };
     let uid_of = |node: &str| (node == "a").then(|| "node-1".to_owned());
-    why(check_new(&agent(), kind(group, resource), &object(text), uid_of))
+    why(check_new(
+        &agent(),
+        kind(group, resource),
+        &object(text),
+        uid_of,
+    ))
 }
 
 #[test]
 fn agents_register_only_their_own_node_without_restricted_labels() {
-    assert_eq!(created("nodes", "{metadata: {name: a, labels: {kubernetes.io/os: linux, disk: ssd}}}"), "fine");
-    assert_eq!(created("nodes", "{metadata: {name: b}}"), "node \"a\" is not allowed to modify node \"b\"");
+    assert_eq!(
+        created(
+            "nodes",
+            "{metadata: {name: a, labels: {kubernetes.io/os: linux, disk: ssd}}}"
+        ),
+        "fine"
+    );
+    assert_eq!(
+        created("nodes", "{metadata: {name: b}}"),
+        "node \"a\" is not allowed to modify node \"b\""
+    );
     for (label, is_allowed) in [
         ("kubernetes.io/hostname", true),
         ("topology.kubernetes.io/zone", true),
@@ -54,15 +82,39 @@ fn agents_register_only_their_own_node_without_restricted_labels() {
         } else {
             format!("node \"a\" is not allowed to set the following labels: {label}")
         };
-        assert_eq!(created("nodes", &format!("{{metadata: {{name: a, labels: {{{label}: x}}}}}}")), expected);
+        assert_eq!(
+            created(
+                "nodes",
+                &format!("{{metadata: {{name: a, labels: {{{label}: x}}}}}}")
+            ),
+            expected
+        );
     }
     for range in ["podCIDR: 10.1.2.0/24", "podCIDRs: [10.1.2.0/24]"] {
         let node = format!("{{metadata: {{name: a}}, spec: {{{range}}}}}");
-        assert_eq!(created("nodes", &node), "node \"a\" is not allowed to choose spec.podCIDR");
+        assert_eq!(
+            created("nodes", &node),
+            "node \"a\" is not allowed to choose spec.podCIDR"
+        );
     }
-    assert_eq!(created("leases", "{metadata: {name: a, namespace: kube-node-lease}}"), "fine");
-    assert_ne!(created("leases", "{metadata: {name: b, namespace: kube-node-lease}}"), "fine");
-    assert_ne!(created("leases", "{metadata: {name: a, namespace: default}}"), "fine");
+    assert_eq!(
+        created(
+            "leases",
+            "{metadata: {name: a, namespace: kube-node-lease}}"
+        ),
+        "fine"
+    );
+    assert_ne!(
+        created(
+            "leases",
+            "{metadata: {name: b, namespace: kube-node-lease}}"
+        ),
+        "fine"
+    );
+    assert_ne!(
+        created("leases", "{metadata: {name: a, namespace: default}}"),
+        "fine"
+    );
 }
 
 #[test]
@@ -83,25 +135,56 @@ fn agents_create_only_mirror_pods_without_references() {
     assert_eq!(created("pods", &mirror.to_string()), "fine");
     let owner = |change: Value| {
         let mut owner = mirror["metadata"]["ownerReferences"][0].clone();
-        owner.as_object_mut().unwrap().extend(change.as_object().unwrap().clone());
+        owner
+            .as_object_mut()
+            .unwrap()
+            .extend(change.as_object().unwrap().clone());
         with("/metadata/ownerReferences", json!([owner]))
     };
     let secret = json!([{"name": "s", "secret": {"secretName": "x"}}]);
-    let token = json!([{"name": "s", "projected": {"sources": [{"serviceAccountToken": {"path": "t"}}]}}]);
+    let token =
+        json!([{"name": "s", "projected": {"sources": [{"serviceAccountToken": {"path": "t"}}]}}]);
     let owners = vec![mirror["metadata"]["ownerReferences"][0].clone(); 2];
     for (refusal, part) in [
         (with("/metadata/annotations", json!({})), "mirror pods"),
-        (with("/spec/nodeName", json!("b")), "spec.nodeName set to itself"),
-        (with("/spec/serviceAccountName", json!("robot")), "reference a service account"),
+        (
+            with("/spec/nodeName", json!("b")),
+            "spec.nodeName set to itself",
+        ),
+        (
+            with("/spec/serviceAccountName", json!("robot")),
+            "reference a service account",
+        ),
         (with("/spec/volumes", secret), "reference secrets"),
-        (with("/spec/volumes", token), "reference service account tokens"),
-        (with("/metadata/ownerReferences", json!([])), "an owner reference"),
-        (with("/metadata/ownerReferences", json!(owners)), "single owner reference"),
+        (
+            with("/spec/volumes", token),
+            "reference service account tokens",
+        ),
+        (
+            with("/metadata/ownerReferences", json!([])),
+            "an owner reference",
+        ),
+        (
+            with("/metadata/ownerReferences", json!(owners)),
+            "single owner reference",
+        ),
         (owner(json!({"name": "b"})), "owner reference set to itself"),
-        (owner(json!({"uid": "node-0"})), "UID mismatch: expected node-0 got node-1"),
-        (owner(json!({"kind": "Secret"})), "owner reference set to itself"),
-        (owner(json!({"controller": false})), "a controller owner reference"),
-        (owner(json!({"blockOwnerDeletion": true})), "must not set blockOwnerDeletion"),
+        (
+            owner(json!({"uid": "node-0"})),
+            "UID mismatch: expected node-0 got node-1",
+        ),
+        (
+            owner(json!({"kind": "Secret"})),
+            "owner reference set to itself",
+        ),
+        (
+            owner(json!({"controller": false})),
+            "a controller owner reference",
+        ),
+        (
+            owner(json!({"blockOwnerDeletion": true})),
+            "must not set blockOwnerDeletion",
+        ),
     ] {
         assert!(refusal.contains(part), "{refusal:?} for {part}");
     }
@@ -110,35 +193,69 @@ fn agents_create_only_mirror_pods_without_references() {
 #[test]
 fn agents_update_only_their_own_objects_and_no_taints_or_restricted_labels() {
     let existing = |resource: &str, text: &str| {
-        why(check_existing(&agent(), kind("", resource), &object(text), Operation::Update))
+        why(check_existing(
+            &agent(),
+            kind("", resource),
+            &object(text),
+            Operation::Update,
+        ))
     };
-    assert_eq!(existing("pods", "{metadata: {name: p}, spec: {nodeName: a}}"), "fine");
-    assert_ne!(existing("pods", "{metadata: {name: p}, spec: {nodeName: b}}"), "fine");
+    assert_eq!(
+        existing("pods", "{metadata: {name: p}, spec: {nodeName: a}}"),
+        "fine"
+    );
+    assert_ne!(
+        existing("pods", "{metadata: {name: p}, spec: {nodeName: b}}"),
+        "fine"
+    );
     assert_ne!(existing("pods", "{metadata: {name: p}, spec: {}}"), "fine");
     assert_eq!(existing("nodes", "{metadata: {name: a}}"), "fine");
     assert_ne!(existing("nodes", "{metadata: {name: b}}"), "fine");
 
     let changed = |resource: &str, old: &str, new: &str| {
-        why(check_change(&agent(), kind("", resource), &object(old), &object(new)))
+        why(check_change(
+            &agent(),
+            kind("", resource),
+            &object(old),
+            &object(new),
+        ))
     };
     let node = "{metadata: {name: a, labels: {node-restriction.kubernetes.io/tier: high}}, \
                 spec: {taints: [{key: k, effect: NoExecute}]}}";
     for (new, expected) in [
         (node.to_owned(), "fine"),
-        (node.replace("labels: {", "labels: {kubernetes.io/arch: arm64, "), "fine"),
-        (node.replace("high", "low"), "is not allowed to modify labels: node-restriction.kubernetes.io/tier"),
+        (
+            node.replace("labels: {", "labels: {kubernetes.io/arch: arm64, "),
+            "fine",
+        ),
+        (
+            node.replace("high", "low"),
+            "is not allowed to modify labels: node-restriction.kubernetes.io/tier",
+        ),
         (
             node.replace(", labels: {node-restriction.kubernetes.io/tier: high}", ""),
             "is not allowed to modify labels: node-restriction.kubernetes.io/tier",
         ),
-        (node.replace("NoExecute", "NoSchedule"), "node \"a\" is not allowed to modify taints"),
-        (node.replace("{key: k, effect: NoExecute}", ""), "node \"a\" is not allowed to modify taints"),
-        (node.replace("spec: {", "spec: {podCIDR: 10.1.2.0/24, "), "node \"a\" is not allowed to choose spec.podCIDR"),
+        (
+            node.replace("NoExecute", "NoSchedule"),
+            "node \"a\" is not allowed to modify taints",
+        ),
+        (
+            node.replace("{key: k, effect: NoExecute}", ""),
+            "node \"a\" is not allowed to modify taints",
+        ),
+        (
+            node.replace("spec: {", "spec: {podCIDR: 10.1.2.0/24, "),
+            "node \"a\" is not allowed to choose spec.podCIDR",
+        ),
     ] {
         assert_eq!(changed("nodes", node, &new), expected, "{new}");
     }
     let pod = "{metadata: {name: p, labels: {app: web}}, status: {phase: Pending}}";
-    assert_eq!(changed("pods", pod, &pod.replace("Pending", "Running")), "fine");
+    assert_eq!(
+        changed("pods", pod, &pod.replace("Pending", "Running")),
+        "fine"
+    );
     assert_ne!(changed("pods", pod, &pod.replace("web", "bank")), "fine");
 }
 
@@ -146,7 +263,13 @@ fn agents_update_only_their_own_objects_and_no_taints_or_restricted_labels() {
 fn agents_get_only_tokens_that_their_pods_mount() {
     let asked = |account: &str, spec: Value, pod: Option<&str>| {
         let pod = pod.map(object);
-        why(check_token(&agent(), account, &json!({"spec": spec}), pod.as_ref(), &[]))
+        why(check_token(
+            &agent(),
+            account,
+            &json!({"spec": spec}),
+            pod.as_ref(),
+            &[],
+        ))
     };
     let bound = json!({"apiVersion": "v1", "kind": "Pod", "name": "web", "uid": "u1"});
     let vault = json!({"audiences": ["vault"], "boundObjectRef": bound});
@@ -154,21 +277,40 @@ fn agents_get_only_tokens_that_their_pods_mount() {
     let elsewhere = POD.replace("nodeName: a", "nodeName: b");
     let node = json!({"kind": "Node", "apiVersion": "v1", "name": "a", "uid": "u1"});
     let node = json!({"audiences": ["vault"], "boundObjectRef": node});
-    let without_uid =
-        json!({"audiences": ["vault"], "boundObjectRef": {"apiVersion": "v1", "kind": "Pod", "name": "web"}});
+    let without_uid = json!({"audiences": ["vault"], "boundObjectRef": {"apiVersion": "v1", "kind": "Pod", "name": "web"}});
     for (refusal, part) in [
-        (asked("robot", json!({"audiences": ["vault"]}), None), "not bound to a pod"),
+        (
+            asked("robot", json!({"audiences": ["vault"]}), None),
+            "not bound to a pod",
+        ),
         (asked("robot", node, Some(POD)), "not bound to a pod"),
         (asked("robot", without_uid, Some(POD)), "without a uid"),
-        (asked("robot", vault.clone(), Some(&elsewhere)), "different node"),
-        (asked("keeper", vault, Some(POD)), "different serviceaccount name"),
-        (asked("robot", json!({"boundObjectRef": bound}), Some(POD)), "audience"),
         (
-            asked("robot", json!({"audiences": ["bank"], "boundObjectRef": bound}), Some(POD)),
+            asked("robot", vault.clone(), Some(&elsewhere)),
+            "different node",
+        ),
+        (
+            asked("keeper", vault, Some(POD)),
+            "different serviceaccount name",
+        ),
+        (
+            asked("robot", json!({"boundObjectRef": bound}), Some(POD)),
+            "audience",
+        ),
+        (
+            asked(
+                "robot",
+                json!({"audiences": ["bank"], "boundObjectRef": bound}),
+                Some(POD),
+            ),
             "audience \"bank\" not found",
         ),
         (
-            asked("robot", json!({"audiences": ["vault", "bank"], "boundObjectRef": bound}), Some(POD)),
+            asked(
+                "robot",
+                json!({"audiences": ["vault", "bank"], "boundObjectRef": bound}),
+                Some(POD),
+            ),
             "0 or 1 audiences",
         ),
     ] {
@@ -178,15 +320,30 @@ fn agents_get_only_tokens_that_their_pods_mount() {
 
 #[test]
 fn agents_choose_neither_the_owners_of_their_node_nor_the_claims_of_their_pods() {
-    let changed =
-        |resource, old, new: &str| why(check_change(&agent(), kind("", resource), &object(old), &object(new)));
+    let changed = |resource, old, new: &str| {
+        why(check_change(
+            &agent(),
+            kind("", resource),
+            &object(old),
+            &object(new),
+        ))
+    };
     let owned = "{metadata: {name: a, ownerReferences: [{apiVersion: v1, kind: Node, name: absent, uid: u}]}}";
-    assert_eq!(created("nodes", owned), "node \"a\" is not allowed to set ownerReferences");
-    assert_eq!(changed("nodes", "{metadata: {name: a}}", owned), "node \"a\" is not allowed to modify ownerReferences");
+    assert_eq!(
+        created("nodes", owned),
+        "node \"a\" is not allowed to set ownerReferences"
+    );
+    assert_eq!(
+        changed("nodes", "{metadata: {name: a}}", owned),
+        "node \"a\" is not allowed to modify ownerReferences"
+    );
     assert_eq!(changed("nodes", owned, owned), "fine");
     for field in CLAIM_STATUSES {
         let claimed = format!("{{status: {{{field}: [{{name: gpu}}]}}}}");
-        assert_eq!(changed("pods", "{status: {}}", &claimed), "node \"a\" cannot update resource claim statuses");
+        assert_eq!(
+            changed("pods", "{status: {}}", &claimed),
+            "node \"a\" cannot update resource claim statuses"
+        );
     }
 }
 
@@ -195,8 +352,7 @@ fn a_certificate_is_requested_only_for_an_own_pod_that_mounts_it() {
     let get = |resource: &str, _: Option<&str>, name: &str| {
         let source = json!({"podCertificate": {"signerName": "a.io/pods"}});
         let node = if name == "theirs" { "b" } else { "a" };
-        let spec =
-            json!({"nodeName": node, "serviceAccountName": "robot", "volumes": [{"projected": {"sources": [source]}}]});
+        let spec = json!({"nodeName": node, "serviceAccountName": "robot", "volumes": [{"projected": {"sources": [source]}}]});
         Some(json!({"metadata": {"uid": resource}, "spec": spec}))
     };
     let own = object(
@@ -207,7 +363,10 @@ fn a_certificate_is_requested_only_for_an_own_pod_that_mounts_it() {
     for field in own["spec"].as_object().unwrap().keys() {
         let mut forged = own.clone();
         forged["spec"][field] = "theirs".into();
-        assert!(pod_certificate_error("a", &forged, get).is_some(), "{field}");
+        assert!(
+            pod_certificate_error("a", &forged, get).is_some(),
+            "{field}"
+        );
     }
 }
 
@@ -220,7 +379,9 @@ fn a_node_reports_only_the_expansion_of_a_claim() {
         check_change(&agent(), kind("", "persistentvolumeclaims"), &old, &new).is_ok()
     };
 
-    assert!(is_allowed(json!({"status": {"capacity": {"storage": "2Gi"}, "conditions": []}})));
+    assert!(is_allowed(
+        json!({"status": {"capacity": {"storage": "2Gi"}, "conditions": []}})
+    ));
     assert!(!is_allowed(json!({"status": {"phase": "Lost"}})));
     assert!(!is_allowed(json!({"metadata": {"labels": {"a": "b"}}})));
 }

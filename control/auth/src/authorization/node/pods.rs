@@ -1,7 +1,7 @@
 //! The pods bound to each node, and the objects they refer to.
 //!
-//! A question looks only at the node's pods in one namespace, and parses only those that mention the name. So nothing is
-//! kept per pod, and the size of the cluster does not matter.
+//! A question looks only at the node's pods in one namespace, and parses only those that mention
+//! the name. So nothing is kept per pod, and the size of the cluster does not matter.
 
 use kontiki_kinds::catalog::core::pod::is_mirror;
 use kontiki_kinds::catalog::json_fields::{items, meta, text};
@@ -30,9 +30,14 @@ pub trait BoundPods {
                 Referent::Pod => return pod == name,
                 // The claim of an ephemeral volume is named after its pod.
                 Referent::Claim => name.starts_with(pod) || mentions(json, name),
-                Referent::Secret | Referent::ConfigMap | Referent::ServiceAccount => mentions(json, name),
+                Referent::Secret | Referent::ConfigMap | Referent::ServiceAccount => {
+                    mentions(json, name)
+                }
             };
-            may_refer && references(json).iter().any(|(kind, referred)| *kind == referent && referred == name)
+            may_refer
+                && references(json)
+                    .iter()
+                    .any(|(kind, referred)| *kind == referent && referred == name)
         })
     }
 }
@@ -46,7 +51,8 @@ impl BoundPods for NoPods {
     }
 }
 
-/// Whether an encoded object may refer to a name. JSON escapes none of the characters that names of objects have.
+/// Whether an encoded object may refer to a name. JSON escapes none of the characters that names of
+/// objects have.
 #[must_use]
 pub fn mentions(json: &[u8], name: &str) -> bool {
     str::from_utf8(json).is_ok_and(|json| json.contains(name))
@@ -60,8 +66,8 @@ fn references(json: &[u8]) -> Vec<(Referent, String)> {
     }
 }
 
-/// The first kind of object that the pod's spec refers to, in NodeRestriction's words. Issued tokens and certificates
-/// count.
+/// The first kind of object that the pod's spec refers to, in NodeRestriction's words. Issued
+/// tokens and certificates count.
 #[must_use]
 pub fn first_reference(pod: &Value) -> Option<&'static str> {
     let named = named_by(pod);
@@ -71,7 +77,10 @@ pub fn first_reference(pod: &Value) -> Option<&'static str> {
         (Referent::ConfigMap, "configmaps"),
         (Referent::Claim, "persistentvolumeclaims"),
     ];
-    if let Some((_, what)) = kinds.iter().find(|(kind, _)| named.iter().any(|(referent, _)| referent == kind)) {
+    if let Some((_, what)) = kinds
+        .iter()
+        .find(|(kind, _)| named.iter().any(|(referent, _)| referent == kind))
+    {
         return Some(what);
     }
     let issued = [
@@ -79,8 +88,12 @@ pub fn first_reference(pod: &Value) -> Option<&'static str> {
         ("serviceAccountToken", "service account tokens"),
         ("podCertificate", "pod certificates"),
     ];
-    let mut sources = items(pod, "/spec/volumes").iter().flat_map(|volume| items(volume, "/projected/sources"));
-    sources.find_map(|source| issued.iter().find(|(field, _)| source.get(field).is_some())).map(|(_, what)| *what)
+    let mut sources = items(pod, "/spec/volumes")
+        .iter()
+        .flat_map(|volume| items(volume, "/projected/sources"));
+    sources
+        .find_map(|source| issued.iter().find(|(field, _)| source.get(field).is_some()))
+        .map(|(_, what)| *what)
 }
 
 /// All objects named in a pod's spec.
@@ -93,12 +106,20 @@ fn named_by(pod: &Value) -> Vec<(Referent, String)> {
         }
     };
     add(Referent::ServiceAccount, text(spec, "/serviceAccountName"));
-    items(spec, "/imagePullSecrets").iter().for_each(|secret| add(Referent::Secret, text(secret, "/name")));
+    items(spec, "/imagePullSecrets")
+        .iter()
+        .for_each(|secret| add(Referent::Secret, text(secret, "/name")));
     for list in ["/initContainers", "/containers", "/ephemeralContainers"] {
         for container in items(spec, list) {
             for variable in items(container, "/env") {
-                add(Referent::Secret, text(variable, "/valueFrom/secretKeyRef/name"));
-                add(Referent::ConfigMap, text(variable, "/valueFrom/configMapKeyRef/name"));
+                add(
+                    Referent::Secret,
+                    text(variable, "/valueFrom/secretKeyRef/name"),
+                );
+                add(
+                    Referent::ConfigMap,
+                    text(variable, "/valueFrom/configMapKeyRef/name"),
+                );
             }
             for source in items(container, "/envFrom") {
                 add(Referent::Secret, text(source, "/secretRef/name"));
@@ -127,13 +148,18 @@ const SECRETS_OF_VOLUMES: [&str; 10] = [
 ];
 
 fn volume_references(volume: &Value, pod: &str, add: &mut impl FnMut(Referent, &str)) {
-    SECRETS_OF_VOLUMES.iter().for_each(|place| add(Referent::Secret, text(volume, place)));
+    SECRETS_OF_VOLUMES
+        .iter()
+        .for_each(|place| add(Referent::Secret, text(volume, place)));
     add(Referent::ConfigMap, text(volume, "/configMap/name"));
     for source in items(volume, "/projected/sources") {
         add(Referent::Secret, text(source, "/secret/name"));
         add(Referent::ConfigMap, text(source, "/configMap/name"));
     }
-    add(Referent::Claim, text(volume, "/persistentVolumeClaim/claimName"));
+    add(
+        Referent::Claim,
+        text(volume, "/persistentVolumeClaim/claimName"),
+    );
     if volume["ephemeral"].is_object() {
         add(Referent::Claim, &format!("{pod}-{}", text(volume, "/name")));
     }

@@ -32,11 +32,15 @@ struct Pods(Vec<Value>);
 
 impl BoundPods for Pods {
     fn any(&self, node: &str, namespace: &str, test: &dyn Fn(&str, &[u8]) -> bool) -> bool {
-        let is_there = |pod: &&Value| pod["spec"]["nodeName"] == node && pod["metadata"]["namespace"] == namespace;
-        self.0
-            .iter()
-            .filter(is_there)
-            .any(|pod| test(pod["metadata"]["name"].as_str().unwrap(), pod.to_string().as_bytes()))
+        let is_there = |pod: &&Value| {
+            pod["spec"]["nodeName"] == node && pod["metadata"]["namespace"] == namespace
+        };
+        self.0.iter().filter(is_there).any(|pod| {
+            test(
+                pod["metadata"]["name"].as_str().unwrap(),
+                pod.to_string().as_bytes(),
+            )
+        })
     }
 }
 
@@ -44,8 +48,10 @@ fn pods() -> Pods {
     let mut pods = Pods(Vec::new());
     let mut add = |text: &str| pods.0.push(object(text));
     add(POD);
-    add("{metadata: {name: db, namespace: team}, spec: {nodeName: b, serviceAccountName: keeper,
-          volumes: [{name: s, secret: {secretName: of-b}}]}}");
+    add(
+        "{metadata: {name: db, namespace: team}, spec: {nodeName: b, serviceAccountName: keeper,
+          volumes: [{name: s, secret: {secretName: of-b}}]}}",
+    );
     add("{metadata: {name: image, namespace: team, annotations: {kubernetes.io/config.mirror: x}},
           spec: {nodeName: a, serviceAccountName: stolen, volumes: [{name: s, secret: {secretName: stolen}}]}}");
     pods
@@ -90,19 +96,47 @@ fn agents_read_objects_that_their_pods_refer_to() {
         ("get", ":team:persistentvolumeclaims:web-own", "yes"),
         ("list", ":team:persistentvolumeclaims:disk", "no"),
         ("patch", ":team:persistentvolumeclaims/status:disk", "yes"),
-        ("patch", ":team:persistentvolumeclaims/status:other", "later"),
+        (
+            "patch",
+            ":team:persistentvolumeclaims/status:other",
+            "later",
+        ),
         ("patch", ":team:persistentvolumeclaims:disk", "no"),
         ("get", "::persistentvolumes:any", "no"),
-        ("create", "certificates.k8s.io::certificatesigningrequests:", "yes"),
-        ("update", "certificates.k8s.io::certificatesigningrequests/approval:csr-1", "no"),
+        (
+            "create",
+            "certificates.k8s.io::certificatesigningrequests:",
+            "yes",
+        ),
+        (
+            "update",
+            "certificates.k8s.io::certificatesigningrequests/approval:csr-1",
+            "no",
+        ),
         ("deletecollection", "resource.k8s.io::resourceslices:", "no"),
         ("create", ":team:serviceaccounts/token:robot", "yes"),
         ("create", ":team:serviceaccounts/token:keeper", "later"),
         ("create", ":team:serviceaccounts/token:stolen", "later"),
-        ("create", ":kube-system:serviceaccounts/token:generic-garbage-collector", "later"),
-        ("create", "certificates.k8s.io:team:podcertificaterequests:", "yes"),
-        ("list", "certificates.k8s.io:team:podcertificaterequests:", "no"),
-        ("update", "certificates.k8s.io:team:podcertificaterequests/status:req-1", "no"),
+        (
+            "create",
+            ":kube-system:serviceaccounts/token:generic-garbage-collector",
+            "later",
+        ),
+        (
+            "create",
+            "certificates.k8s.io:team:podcertificaterequests:",
+            "yes",
+        ),
+        (
+            "list",
+            "certificates.k8s.io:team:podcertificaterequests:",
+            "no",
+        ),
+        (
+            "update",
+            "certificates.k8s.io:team:podcertificaterequests/status:req-1",
+            "no",
+        ),
         ("get", ":team:serviceaccounts:robot", "yes"),
         ("get", ":team:serviceaccounts:keeper", "later"),
     ] {
@@ -123,9 +157,21 @@ fn agents_access_only_their_own_node_lease_and_pods() {
         ("patch", "::nodes:b", "no"),
         ("patch", "::nodes/status:b", "no"),
         ("delete", "::nodes:a", "no"),
-        ("update", "coordination.k8s.io:kube-node-lease:leases:a", "yes"),
-        ("create", "coordination.k8s.io:kube-node-lease:leases:", "yes"),
-        ("update", "coordination.k8s.io:kube-node-lease:leases:b", "no"),
+        (
+            "update",
+            "coordination.k8s.io:kube-node-lease:leases:a",
+            "yes",
+        ),
+        (
+            "create",
+            "coordination.k8s.io:kube-node-lease:leases:",
+            "yes",
+        ),
+        (
+            "update",
+            "coordination.k8s.io:kube-node-lease:leases:b",
+            "no",
+        ),
         ("update", "coordination.k8s.io:kube-system:leases:a", "no"),
         ("create", "coordination.k8s.io:kube-system:leases:", "no"),
         ("list", "coordination.k8s.io:kube-node-lease:leases:", "no"),
@@ -157,7 +203,15 @@ fn agents_access_only_their_own_node_lease_and_pods() {
     assert_eq!(answer(&path("get", "/metrics")), "no");
     let stranger = user("system:node:a", &[AUTHENTICATED]);
     assert!(
-        matches!(authorize(&stranger, &on("get", "::nodes:a"), &Policy::default(), &pods()), Decision::Denied(_)),
+        matches!(
+            authorize(
+                &stranger,
+                &on("get", "::nodes:a"),
+                &Policy::default(),
+                &pods()
+            ),
+            Decision::Denied(_)
+        ),
         "not in the group"
     );
 }
@@ -175,8 +229,17 @@ fn agents_list_pods_only_by_their_node_name() {
         let fields = FieldSelector::parse(selector).unwrap();
         for verb in ["list", "watch"] {
             let resource = "pods";
-            let request = ResourceRequest { verb, resource, fields: Some(&fields), ..ResourceRequest::default() };
-            assert_eq!(answer(&Attributes::Resource(request)), expected, "{verb} {selector}");
+            let request = ResourceRequest {
+                verb,
+                resource,
+                fields: Some(&fields),
+                ..ResourceRequest::default()
+            };
+            assert_eq!(
+                answer(&Attributes::Resource(request)),
+                expected,
+                "{verb} {selector}"
+            );
         }
     }
 }

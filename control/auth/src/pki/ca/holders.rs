@@ -1,4 +1,5 @@
-//! Client certificates that can be revoked: those of users, of nodes, and of each server's `admin.kubeconfig`.
+//! Client certificates that can be revoked: those of users, of nodes, and of each server's
+//! `admin.kubeconfig`.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -15,17 +16,27 @@ const ORGANIZATION: [u64; 4] = [2, 5, 4, 10];
 const COMMON_NAME: [u64; 4] = [2, 5, 4, 3];
 
 impl ClusterPki {
-    pub fn issue_user(&self, name: &str, groups: &[&str], lifetime: Duration) -> Result<Identity, PkiError> {
-        self.ca.issue_holder(&client(name, groups), None, Some(lifetime))
+    pub fn issue_user(
+        &self,
+        name: &str,
+        groups: &[&str],
+        lifetime: Duration,
+    ) -> Result<Identity, PkiError> {
+        self.ca
+            .issue_holder(&client(name, groups), None, Some(lifetime))
     }
 
     /// An administrator's certificate that is valid until this member is removed.
     pub fn issue_member_admin(&self, member: u64) -> Result<Identity, PkiError> {
-        self.ca.issue_holder(&client("kubernetes-admin", &[MASTERS]), Some(Mark::Member(member)), None)
+        self.ca.issue_holder(
+            &client("kubernetes-admin", &[MASTERS]),
+            Some(Mark::Member(member)),
+            None,
+        )
     }
 
-    /// A node's certificate that is valid until a later `epoch` of its name begins. It passes for any server at the
-    /// `addresses`.
+    /// A node's certificate that is valid until a later `epoch` of its name begins. It passes for
+    /// any server at the `addresses`.
     pub fn issue_node(
         &self,
         node_name: &str,
@@ -33,7 +44,10 @@ impl ClusterPki {
         epoch: u64,
         lifetime: Option<Duration>,
     ) -> Result<Identity, PkiError> {
-        as_agent(node_name, addresses, |subject| self.ca.issue_holder(subject, Some(Mark::Epoch(epoch)), lifetime))
+        as_agent(node_name, addresses, |subject| {
+            self.ca
+                .issue_holder(subject, Some(Mark::Epoch(epoch)), lifetime)
+        })
     }
 
     /// Like [`Self::issue_node`], for the key of a signing request.
@@ -45,12 +59,20 @@ impl ClusterPki {
         request_pem: &str,
     ) -> Result<String, PkiError> {
         let key = CertificateSigningRequestParams::from_pem(request_pem)?.public_key;
-        as_agent(node_name, addresses, |subject| self.ca.sign_holder(subject, Some(Mark::Epoch(epoch)), None, &key))
+        as_agent(node_name, addresses, |subject| {
+            self.ca
+                .sign_holder(subject, Some(Mark::Epoch(epoch)), None, &key)
+        })
     }
 }
 
 fn client<'a>(name: &'a str, groups: &'a [&'a str]) -> Subject<'a> {
-    Subject { name, groups, usages: &[ExtendedKeyUsagePurpose::ClientAuth], ..Subject::default() }
+    Subject {
+        name,
+        groups,
+        usages: &[ExtendedKeyUsagePurpose::ClientAuth],
+        ..Subject::default()
+    }
 }
 
 impl CertificateAuthority {
@@ -61,7 +83,10 @@ impl CertificateAuthority {
         lifetime: Option<Duration>,
     ) -> Result<Identity, PkiError> {
         let key = KeyPair::generate()?;
-        Ok(Identity { cert_pem: self.sign_holder(subject, mark, lifetime, &key)?, key_pem: key.serialize_pem() })
+        Ok(Identity {
+            cert_pem: self.sign_holder(subject, mark, lifetime, &key)?,
+            key_pem: key.serialize_pem(),
+        })
     }
 
     fn sign_holder(
@@ -88,7 +113,9 @@ fn name_of(subject: &Subject<'_>) -> Vec<u8> {
             for (oid, value) in groups.chain([(COMMON_NAME, subject.name)]) {
                 name.next().write_set(|set| {
                     set.next().write_sequence(|attribute| {
-                        attribute.next().write_oid(&ObjectIdentifier::from_slice(&oid));
+                        attribute
+                            .next()
+                            .write_oid(&ObjectIdentifier::from_slice(&oid));
                         attribute.next().write_utf8string(value);
                     });
                 });

@@ -87,9 +87,14 @@ impl Configuration {
         if parsed.resources.is_empty() {
             return Err("resources: at least one entry is required".to_owned());
         }
-        let mut configuration = Self { file: file.to_owned(), rules: Vec::new() };
+        let mut configuration = Self {
+            file: file.to_owned(),
+            rules: Vec::new(),
+        };
         for (index, entry) in parsed.resources.into_iter().enumerate() {
-            configuration.add(entry).map_err(|why| format!("resources[{index}]: {why}"))?;
+            configuration
+                .add(entry)
+                .map_err(|why| format!("resources[{index}]: {why}"))?;
         }
         Ok(configuration)
     }
@@ -98,17 +103,37 @@ impl Configuration {
         if entry.resources.is_empty() || entry.providers.is_empty() {
             return Err("at least one resource and one provider are required".to_owned());
         }
-        let providers = entry.providers.into_iter().map(Choice::providers).collect::<Result<Vec<_>, _>>()?.concat();
+        let providers = entry
+            .providers
+            .into_iter()
+            .map(Choice::providers)
+            .collect::<Result<Vec<_>, _>>()?
+            .concat();
         for name in &entry.resources {
             let (resource, group) = split(name)?;
-            if let Some(mask) = self.rules.iter().find(|rule| rule.resource == "*" && rule.covers(group, resource)) {
-                return Err(format!("{name:?} is masked by the earlier \"*.{}\"", mask.group));
+            if let Some(mask) = self
+                .rules
+                .iter()
+                .find(|rule| rule.resource == "*" && rule.covers(group, resource))
+            {
+                return Err(format!(
+                    "{name:?} is masked by the earlier \"*.{}\"",
+                    mask.group
+                ));
             }
-            match self.rules.iter_mut().find(|rule| rule.covers(group, resource)) {
+            match self
+                .rules
+                .iter_mut()
+                .find(|rule| rule.covers(group, resource))
+            {
                 Some(rule) => rule.providers.extend(providers.clone()),
                 None => {
                     let (resource, group) = (resource.to_owned(), group.to_owned());
-                    self.rules.push(Rule { resource, group, providers: providers.clone() });
+                    self.rules.push(Rule {
+                        resource,
+                        group,
+                        providers: providers.clone(),
+                    });
                 }
             }
         }
@@ -117,23 +142,46 @@ impl Configuration {
 
     /// `None` for a resource that the file does not mention.
     pub fn providers(&self, group: &str, resource: &str) -> Option<&[Provider]> {
-        self.rules.iter().find(|rule| rule.covers(group, resource)).map(|rule| &rule.providers[..])
+        self.rules
+            .iter()
+            .find(|rule| rule.covers(group, resource))
+            .map(|rule| &rule.providers[..])
     }
 
     pub fn has_keys(&self) -> bool {
-        self.rules.iter().flat_map(|rule| &rule.providers).any(Option::is_some)
+        self.rules
+            .iter()
+            .flat_map(|rule| &rule.providers)
+            .any(Option::is_some)
     }
 }
 
-/// Equal for configurations that encrypt and decrypt alike, however their files are laid out. Empty without one.
+/// Equal for configurations that encrypt and decrypt alike, however their files are laid out. Empty
+/// without one.
 #[must_use]
 pub fn digest(configuration: Option<&Configuration>) -> String {
-    let Some(configuration) = configuration else { return String::new() };
+    let Some(configuration) = configuration else {
+        return String::new();
+    };
 
     let describe = |key: &Key| format!("{key:?}{}", bytes::encode(key.secret()));
-    let mut rules = Vec::from_iter(configuration.rules.iter().map(|Rule { resource, group, providers }| {
-        (resource, group, Vec::from_iter(providers.iter().map(|provider| provider.as_ref().map(describe))))
-    }));
+    let mut rules = Vec::from_iter(configuration.rules.iter().map(
+        |Rule {
+             resource,
+             group,
+             providers,
+         }| {
+            (
+                resource,
+                group,
+                Vec::from_iter(
+                    providers
+                        .iter()
+                        .map(|provider| provider.as_ref().map(describe)),
+                ),
+            )
+        },
+    ));
     rules.sort();
 
     let text = serde_json::to_vec(&rules).expect("strings serialize to JSON");
@@ -142,7 +190,8 @@ pub fn digest(configuration: Option<&Configuration>) -> String {
 
 impl Rule {
     fn covers(&self, group: &str, resource: &str) -> bool {
-        (self.group == "*" || self.group == group) && (self.resource == "*" || self.resource == resource)
+        (self.group == "*" || self.group == group)
+            && (self.resource == "*" || self.resource == resource)
     }
 }
 
@@ -150,7 +199,9 @@ impl Rule {
 fn split(name: &str) -> Result<(&str, &str), String> {
     let (resource, group) = name.split_once('.').unwrap_or((name, ""));
     let why = match (resource, group) {
-        _ if name == "*" => "use \"*.\" for all resources of the core group, or \"*.*\" for all resources",
+        _ if name == "*" => {
+            "use \"*.\" for all resources of the core group, or \"*.*\" for all resources"
+        }
         _ if name.contains(char::is_uppercase) => "names of resources are lower-case and plural",
         ("", _) => "the name of the resource is missing",
         (_, "events.k8s.io") => "these objects are stored as \"events\"",
@@ -163,17 +214,41 @@ fn split(name: &str) -> Result<(&str, &str), String> {
 
 impl Choice {
     fn providers(self) -> Result<Vec<Provider>, String> {
-        let Self { identity, aesgcm, aescbc, secretbox, kms } = self;
+        let Self {
+            identity,
+            aesgcm,
+            aescbc,
+            secretbox,
+            kms,
+        } = self;
         if kms.is_some() {
-            return Err("the provider kms is not supported: use aesgcm, aescbc or secretbox".to_owned());
+            return Err(
+                "the provider kms is not supported: use aesgcm, aescbc or secretbox".to_owned(),
+            );
         }
-        let ciphers = [(Cipher::AesGcm, aesgcm), (Cipher::AesCbc, aescbc), (Cipher::Secretbox, secretbox)];
-        let given = Vec::from_iter(ciphers.into_iter().filter_map(|(cipher, keys)| Some((cipher, keys?.keys))));
+        let ciphers = [
+            (Cipher::AesGcm, aesgcm),
+            (Cipher::AesCbc, aescbc),
+            (Cipher::Secretbox, secretbox),
+        ];
+        let given = Vec::from_iter(
+            ciphers
+                .into_iter()
+                .filter_map(|(cipher, keys)| Some((cipher, keys?.keys))),
+        );
         match (identity, &given[..]) {
             (Some(Identity {}), []) => Ok(vec![None]),
-            (None, [(cipher, keys)]) if keys.is_empty() => Err(format!("{} has no keys", cipher.name())),
-            (None, [(cipher, keys)]) => keys.iter().map(|key| key.decode(*cipher).map(Some)).collect(),
-            _ => Err("each provider is exactly one of `identity: {}`, aesgcm, aescbc and secretbox".to_owned()),
+            (None, [(cipher, keys)]) if keys.is_empty() => {
+                Err(format!("{} has no keys", cipher.name()))
+            }
+            (None, [(cipher, keys)]) => keys
+                .iter()
+                .map(|key| key.decode(*cipher).map(Some))
+                .collect(),
+            _ => Err(
+                "each provider is exactly one of `identity: {}`, aesgcm, aescbc and secretbox"
+                    .to_owned(),
+            ),
         }
     }
 }
@@ -183,7 +258,8 @@ impl NamedSecret {
         if self.name.is_empty() {
             return Err(format!("a key of {} has no name", cipher.name()));
         }
-        let secret = bytes::decode(&self.secret).map_err(|_| format!("the key {:?} is not base64", self.name))?;
+        let secret = bytes::decode(&self.secret)
+            .map_err(|_| format!("the key {:?} is not base64", self.name))?;
         Key::new(cipher, &self.name, secret)
     }
 }

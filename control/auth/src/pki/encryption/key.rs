@@ -1,4 +1,5 @@
-//! A named key, and the values that it makes: `k8s:enc:CIPHER:v1:NAME:`, a nonce, and the ciphertext.
+//! A named key, and the values that it makes: `k8s:enc:CIPHER:v1:NAME:`, a nonce, and the
+//! ciphertext.
 
 #![allow(clippy::disallowed_methods, reason = "draws keys and nonces")]
 
@@ -6,7 +7,8 @@ use std::fmt;
 
 use aes::cipher::block_padding::Pkcs7;
 use aes::cipher::{
-    BlockCipherDecrypt, BlockCipherEncrypt, BlockModeDecrypt as _, BlockModeEncrypt as _, KeyInit, KeyIvInit as _,
+    BlockCipherDecrypt, BlockCipherEncrypt, BlockModeDecrypt as _, BlockModeEncrypt as _, KeyInit,
+    KeyIvInit as _,
 };
 use aes::{Aes128, Aes192, Aes256};
 use crypto_secretbox::XSalsa20Poly1305;
@@ -64,12 +66,21 @@ impl Key {
     pub fn new(cipher: Cipher, name: &str, secret: Vec<u8>) -> Result<Self, String> {
         let (provider, sizes) = (cipher.name(), cipher.key_sizes());
         if !sizes.contains(&secret.len()) {
-            return Err(format!("the key {name:?} has {} bytes, but {provider} takes {sizes:?}", secret.len()));
+            return Err(format!(
+                "the key {name:?} has {} bytes, but {provider} takes {sizes:?}",
+                secret.len()
+            ));
         }
-        Ok(Self { name: name.to_owned(), cipher, secret, prefix: format!("{ENCRYPTED}{provider}:v1:{name}:") })
+        Ok(Self {
+            name: name.to_owned(),
+            cipher,
+            secret,
+            prefix: format!("{ENCRYPTED}{provider}:v1:{name}:"),
+        })
     }
 
-    /// The name is random, so that keys of different clusters, or from before and after a restore, never share one.
+    /// The name is random, so that keys of different clusters, or from before and after a restore,
+    /// never share one.
     pub fn generate() -> Self {
         let name = format!("key-{:08x}", u32::from_le_bytes(random()));
         Self::new(Cipher::AesGcm, &name, random::<32>().to_vec()).expect("a valid size")
@@ -83,14 +94,19 @@ impl Key {
         value.starts_with(self.prefix.as_bytes())
     }
 
-    /// `path` is the value's key in the store. With `aesgcm`, the value is unreadable anywhere else.
+    /// `path` is the value's key in the store. With `aesgcm`, the value is unreadable anywhere
+    /// else.
     pub fn encrypt(&self, path: &[u8], plain: &[u8]) -> Vec<u8> {
         let prefix = self.prefix.as_bytes();
         match self.cipher {
             Cipher::AesGcm => {
                 let (nonce, mut data) = (random::<NONCE_LEN>(), plain.to_vec());
                 self.gcm()
-                    .seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), Aad::from(path), &mut data)
+                    .seal_in_place_append_tag(
+                        Nonce::assume_unique_for_key(nonce),
+                        Aad::from(path),
+                        &mut data,
+                    )
                     .expect("objects are far below GCM's limit");
                 [prefix, &nonce, &data].concat()
             }
@@ -105,7 +121,10 @@ impl Key {
             }
             Cipher::Secretbox => {
                 let nonce = random::<SECRETBOX_NONCE_BYTES>();
-                let sealed = self.secretbox().encrypt(&nonce.into(), plain).expect("there is no associated data");
+                let sealed = self
+                    .secretbox()
+                    .encrypt(&nonce.into(), plain)
+                    .expect("there is no associated data");
                 [prefix, &nonce, &sealed].concat()
             }
         }
@@ -117,7 +136,11 @@ impl Key {
             Cipher::AesGcm => {
                 let (nonce, data) = rest.split_first_chunk()?;
                 let (nonce, mut data) = (Nonce::assume_unique_for_key(*nonce), data.to_vec());
-                let size = self.gcm().open_in_place(nonce, Aad::from(path), &mut data).ok()?.len();
+                let size = self
+                    .gcm()
+                    .open_in_place(nonce, Aad::from(path), &mut data)
+                    .ok()?
+                    .len();
                 data.truncate(size);
                 Some(data)
             }
@@ -138,7 +161,11 @@ impl Key {
     }
 
     fn gcm(&self) -> LessSafeKey {
-        let algorithm = if self.secret.len() == 16 { &AES_128_GCM } else { &AES_256_GCM };
+        let algorithm = if self.secret.len() == 16 {
+            &AES_128_GCM
+        } else {
+            &AES_256_GCM
+        };
         LessSafeKey::new(UnboundKey::new(algorithm, &self.secret).expect(SIZE_IS_CHECKED))
     }
 
@@ -147,8 +174,14 @@ impl Key {
     }
 }
 
-fn encrypt_cbc<C: BlockCipherEncrypt + KeyInit>(secret: &[u8], iv: &[u8; CBC_IV_BYTES], plain: &[u8]) -> Vec<u8> {
-    cbc::Encryptor::<C>::new_from_slices(secret, iv).expect(SIZE_IS_CHECKED).encrypt_padded_vec::<Pkcs7>(plain)
+fn encrypt_cbc<C: BlockCipherEncrypt + KeyInit>(
+    secret: &[u8],
+    iv: &[u8; CBC_IV_BYTES],
+    plain: &[u8],
+) -> Vec<u8> {
+    cbc::Encryptor::<C>::new_from_slices(secret, iv)
+        .expect(SIZE_IS_CHECKED)
+        .encrypt_padded_vec::<Pkcs7>(plain)
 }
 
 fn decrypt_cbc<C: BlockCipherDecrypt + KeyInit>(
@@ -156,11 +189,16 @@ fn decrypt_cbc<C: BlockCipherDecrypt + KeyInit>(
     iv: &[u8; CBC_IV_BYTES],
     data: &[u8],
 ) -> Option<Vec<u8>> {
-    cbc::Decryptor::<C>::new_from_slices(secret, iv).expect(SIZE_IS_CHECKED).decrypt_padded_vec::<Pkcs7>(data).ok()
+    cbc::Decryptor::<C>::new_from_slices(secret, iv)
+        .expect(SIZE_IS_CHECKED)
+        .decrypt_padded_vec::<Pkcs7>(data)
+        .ok()
 }
 
 fn random<const N: usize>() -> [u8; N] {
     let mut bytes = [0; N];
-    SystemRandom::new().fill(&mut bytes).expect("the kernel provides random numbers");
+    SystemRandom::new()
+        .fill(&mut bytes)
+        .expect("the kernel provides random numbers");
     bytes
 }

@@ -1,7 +1,8 @@
 //! The keys that Kontiki manages for Secrets, in a server's `pki` folder.
 //!
-//! They are kept twice. An operator who puts a lost `encryption.yaml` back overwrites the key that the server has made
-//! in the meantime, and the copy saves the Secrets that were written with that one.
+//! They are kept twice. An operator who puts a lost `encryption.yaml` back overwrites the key that
+//! the server has made in the meantime, and the copy saves the Secrets that were written with that
+//! one.
 
 #![allow(clippy::disallowed_methods, reason = "uses the disk")]
 
@@ -29,7 +30,10 @@ pub struct Keyring {
 impl Keyring {
     /// The keys of both files.
     pub fn read(folder: &Path) -> Result<Self, PkiError> {
-        let (mut keyring, copy) = (Self::read_file(&folder.join(FILE))?, Self::read_file(&folder.join(COPY))?);
+        let (mut keyring, copy) = (
+            Self::read_file(&folder.join(FILE))?,
+            Self::read_file(&folder.join(COPY))?,
+        );
         keyring.primary = keyring.primary.or(copy.primary);
         keyring.add(copy.keys);
         Ok(keyring)
@@ -39,7 +43,10 @@ impl Keyring {
         let parse = |text: String| Self::parse(&text).map_err(io::Error::other);
         match std::fs::read(path).and_then(text::decode).and_then(parse) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Self::default()),
-            read => read.map_err(|source| PkiError::File { path: path.to_owned(), source }),
+            read => read.map_err(|source| PkiError::File {
+                path: path.to_owned(),
+                source,
+            }),
         }
     }
 
@@ -85,7 +92,13 @@ impl Keyring {
     pub fn providers(&self) -> Vec<Provider> {
         let mut providers = Vec::from_iter(self.keys.iter().cloned().map(Some).chain([None]));
         let name = |provider: &Provider| provider.as_ref().map(|key| key.name.clone());
-        providers.sort_by_key(|provider| (name(provider) != self.primary, provider.is_none(), name(provider)));
+        providers.sort_by_key(|provider| {
+            (
+                name(provider) != self.primary,
+                provider.is_none(),
+                name(provider),
+            )
+        });
         providers
     }
 

@@ -1,4 +1,5 @@
-//! Replaces the store's CA in one server's folder. Each step can be repeated, also after a crash in its middle.
+//! Replaces the store's CA in one server's folder. Each step can be repeated, also after a crash in
+//! its middle.
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -25,7 +26,10 @@ pub struct StoreAuthority {
 
 impl StoreAuthority {
     pub fn new(folder: &Path, lifetime: Duration) -> Self {
-        Self { folder: folder.to_owned(), lifetime }
+        Self {
+            folder: folder.to_owned(),
+            lifetime,
+        }
     }
 
     /// Makes the next CA, and returns its name.
@@ -46,18 +50,32 @@ impl StoreAuthority {
 
     pub fn trust(&self, name: &str) -> Result<(), PkiError> {
         let (trusted, new) = (self.files()?.cert, self.find(name)?.cert);
-        if trusted.contains(&new) { Ok(()) } else { self.update(STORE_CA_CERT, &(trusted + &new)) }
+        if trusted.contains(&new) {
+            Ok(())
+        } else {
+            self.update(STORE_CA_CERT, &(trusted + &new))
+        }
     }
 
-    /// Reissues the certificates of the member and of clients. Connections stay open, so there is no election.
+    /// Reissues the certificates of the member and of clients. Connections stay open, so there is
+    /// no election.
     pub fn issue_with(&self, name: &str) -> Result<(), PkiError> {
         let new = self.find(name)?;
         self.update(STORE_CA_KEY, &new.key)?;
         let files = StoreFiles::in_folder(&self.folder);
         let text = |path: &Path| {
-            std::fs::read_to_string(path).map_err(|source| PkiError::File { path: path.to_owned(), source })
+            std::fs::read_to_string(path).map_err(|source| PkiError::File {
+                path: path.to_owned(),
+                source,
+            })
         };
-        let (pki, member) = (StorePki { folder: self.folder.clone(), lifetime: self.lifetime }, text(&files.member)?);
+        let (pki, member) = (
+            StorePki {
+                folder: self.folder.clone(),
+                lifetime: self.lifetime,
+            },
+            text(&files.member)?,
+        );
         // Each chain ends with its CA.
         if !member.contains(&new.cert) {
             let (names, addresses) = alternative_names(&member).ok_or(PkiError::Unreadable)?;
@@ -85,9 +103,15 @@ impl StoreAuthority {
     }
 
     fn find(&self, name: &str) -> Result<CaKeyPair, PkiError> {
-        let next = read(&self.folder, NEXT)?.and_then(|text| <[String; 2]>::try_from(pem::blocks(&text)).ok());
-        let mut pairs = next.map(|[cert, key]| CaKeyPair { cert, key }).into_iter().chain([self.issuing()?]);
-        pairs.find(|pair| pem::id(&pair.cert) == name).ok_or(PkiError::Incomplete(NEXT))
+        let next = read(&self.folder, NEXT)?
+            .and_then(|text| <[String; 2]>::try_from(pem::blocks(&text)).ok());
+        let mut pairs = next
+            .map(|[cert, key]| CaKeyPair { cert, key })
+            .into_iter()
+            .chain([self.issuing()?]);
+        pairs
+            .find(|pair| pem::id(&pair.cert) == name)
+            .ok_or(PkiError::Incomplete(NEXT))
     }
 
     fn update(&self, file: &str, text: &str) -> Result<(), PkiError> {
@@ -102,12 +126,20 @@ fn alternative_names(cert_pem: &str) -> Option<(Vec<String>, Vec<IpAddr>)> {
     let (_, pem) = parse_x509_pem(cert_pem.as_bytes()).ok()?;
     let certificate = pem.parse_x509().ok()?;
     let (mut names, mut addresses) = (Vec::new(), Vec::new());
-    for name in &certificate.subject_alternative_name().ok()??.value.general_names {
+    for name in &certificate
+        .subject_alternative_name()
+        .ok()??
+        .value
+        .general_names
+    {
         match name {
             GeneralName::DNSName(name) => names.push((*name).to_owned()),
             GeneralName::IPAddress(octets) => {
                 let v4 = <[u8; 4]>::try_from(*octets).map(IpAddr::from);
-                addresses.push(v4.or_else(|_| <[u8; 16]>::try_from(*octets).map(IpAddr::from)).ok()?);
+                addresses.push(
+                    v4.or_else(|_| <[u8; 16]>::try_from(*octets).map(IpAddr::from))
+                        .ok()?,
+                );
             }
             _ => {}
         }

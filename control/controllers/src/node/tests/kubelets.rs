@@ -15,8 +15,13 @@ fn run(timeline: &mut Timeline, end: i64, agents: &[&str], kubelets: &[&str]) {
     }
 }
 
-/// The seconds at which `failed` stops being ready and starts to cost pods, if only these kubelets report after 21.
-fn verdicts(agents: &[&str], kubelets: &[&str], still_heard: &[&str]) -> (Option<i64>, Option<i64>) {
+/// The seconds at which `failed` stops being ready and starts to cost pods, if only these kubelets
+/// report after 21.
+fn verdicts(
+    agents: &[&str],
+    kubelets: &[&str],
+    still_heard: &[&str],
+) -> (Option<i64>, Option<i64>) {
     let mut timeline = Timeline::of(&[agents, kubelets].concat());
     run(&mut timeline, 21, agents, kubelets);
 
@@ -32,12 +37,18 @@ fn verdicts(agents: &[&str], kubelets: &[&str], still_heard: &[&str]) -> (Option
 
 #[test]
 fn a_kubelet_is_judged_by_its_lease() {
-    assert_eq!(verdicts(&[], &["failed", "a", "b"], &["a", "b"]), (Some(61), Some(61)));
+    assert_eq!(
+        verdicts(&[], &["failed", "a", "b"], &["a", "b"]),
+        (Some(61), Some(61))
+    );
 }
 
 #[test]
 fn an_agent_among_kubelets_keeps_its_grace_and_loses_pods_once_another_is_heard() {
-    assert_eq!(verdicts(&["failed"], &["a", "b"], &["a", "b"]), (Some(25), Some(31)));
+    assert_eq!(
+        verdicts(&["failed"], &["a", "b"], &["a", "b"]),
+        (Some(25), Some(31))
+    );
 }
 
 #[test]

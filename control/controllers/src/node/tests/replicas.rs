@@ -20,7 +20,8 @@ fn replica(name: &str, change: Value) -> Value {
 }
 
 fn marked() -> Value {
-    let condition = json!({"type": "DisruptionTarget", "status": "True", "reason": "DeletionByTaintManager"});
+    let condition =
+        json!({"type": "DisruptionTarget", "status": "True", "reason": "DeletionByTaintManager"});
     json!({"status": {"conditions": [condition]}})
 }
 
@@ -42,19 +43,52 @@ fn only_interchangeable_pods_without_a_wish_of_their_own_move() {
     let controlled_by = |kind| json!({"metadata": {"ownerReferences": owner(kind)}});
     let table = [
         ("ReplicaSet", json!({}), json!({}), "p"),
-        ("ReplicationController", json!({}), controlled_by("ReplicationController"), "p"),
+        (
+            "ReplicationController",
+            json!({}),
+            controlled_by("ReplicationController"),
+            "p",
+        ),
         ("ReplicationController", json!({}), json!({}), ""),
         ("ReplicaSet", json!({}), controlled_by("Job"), ""),
         ("ReplicaSet", json!({}), controlled_by("StatefulSet"), ""),
-        ("ReplicaSet", json!({}), json!({"metadata": {"ownerReferences": null}}), ""),
-        ("ReplicaSet", json!({}), json!({"spec": {"volumes": claim}}), ""),
-        ("ReplicaSet", json!({}), json!({"spec": {"tolerations": tolerating(Some(60))}}), ""),
-        ("ReplicaSet", json!({"tolerations": pod(json!({}))["spec"]["tolerations"]}), json!({}), ""),
+        (
+            "ReplicaSet",
+            json!({}),
+            json!({"metadata": {"ownerReferences": null}}),
+            "",
+        ),
+        (
+            "ReplicaSet",
+            json!({}),
+            json!({"spec": {"volumes": claim}}),
+            "",
+        ),
+        (
+            "ReplicaSet",
+            json!({}),
+            json!({"spec": {"tolerations": tolerating(Some(60))}}),
+            "",
+        ),
+        (
+            "ReplicaSet",
+            json!({"tolerations": pod(json!({}))["spec"]["tolerations"]}),
+            json!({}),
+            "",
+        ),
         ("ReplicaSet", json!({"nodeName": "failed"}), json!({}), ""),
-        ("ReplicaSet", json!({}), json!({"spec": {"nodeSelector": {"host": "failed"}}}), ""),
+        (
+            "ReplicaSet",
+            json!({}),
+            json!({"spec": {"nodeSelector": {"host": "failed"}}}),
+            "",
+        ),
     ];
     for (kind, template, change, expected) in table {
-        let timeline = Timeline::with_failed_node([set(kind, 1, template.clone()), replica("p", change.clone())]);
+        let timeline = Timeline::with_failed_node([
+            set(kind, 1, template.clone()),
+            replica("p", change.clone()),
+        ]);
         assert_eq!(timeline.moved(), expected, "{kind} {template} {change}");
     }
 }
@@ -62,28 +96,58 @@ fn only_interchangeable_pods_without_a_wish_of_their_own_move() {
 #[test]
 fn room_is_not_promised_twice() {
     let moved = |first: Value, more: &[Value]| {
-        let objects =
-            [set("ReplicaSet", 3, json!({})), replica("p", first), replica("q", json!({})), replica("r", json!({}))];
+        let objects = [
+            set("ReplicaSet", 3, json!({})),
+            replica("p", first),
+            replica("q", json!({})),
+            replica("r", json!({})),
+        ];
         Timeline::with_failed_node(objects.into_iter().chain(more.iter().cloned())).moved()
     };
     let deleted = json!({"metadata": {"deletionTimestamp": stamp(35)}});
     assert_eq!(moved(json!({}), &[]), "pq");
     assert_eq!(moved(marked(), &[]), "q");
-    assert_eq!(moved(deleted.clone(), &[]), "q", "the replacement has yet to be created");
+    assert_eq!(
+        moved(deleted.clone(), &[]),
+        "q",
+        "the replacement has yet to be created"
+    );
     for node in [Value::Null, json!("alive")] {
-        assert_eq!(moved(deleted.clone(), &[replica("s", json!({"spec": {"nodeName": node}}))]), "q", "{node}");
+        assert_eq!(
+            moved(
+                deleted.clone(),
+                &[replica("s", json!({"spec": {"nodeName": node}}))]
+            ),
+            "q",
+            "{node}"
+        );
     }
 }
 
 #[test]
 fn a_replica_without_a_place_stays_until_there_is_one_or_for_the_default_time() {
     let term = json!({"topologyKey": "host", "labelSelector": {"matchLabels": {"app": "web"}}});
-    let affinity = json!({"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term]}});
-    let on = |name, node: &str| replica(name, json!({"spec": {"nodeName": node, "affinity": affinity}}));
-    let mut timeline =
-        Timeline::with_failed_node([set("ReplicaSet", 2, json!({})), on("p", "failed"), on("q", "alive")]);
+    let affinity =
+        json!({"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term]}});
+    let on = |name, node: &str| {
+        replica(
+            name,
+            json!({"spec": {"nodeName": node, "affinity": affinity}}),
+        )
+    };
+    let mut timeline = Timeline::with_failed_node([
+        set("ReplicaSet", 2, json!({})),
+        on("p", "failed"),
+        on("q", "alive"),
+    ]);
     let plan = timeline.plan(&StrandedReplicas::new(&config()), &Key::cluster("replicas"));
-    assert_eq!(plan, Plan { wake_at: Some(at(7)), ..Plan::nothing() });
+    assert_eq!(
+        plan,
+        Plan {
+            wake_at: Some(at(7)),
+            ..Plan::nothing()
+        }
+    );
     assert_eq!(timeline.clone().deleted_at(), Some(305));
     assert_eq!(timeline.put(node("new", "True", Value::Null)).moved(), "p");
     assert_eq!(timeline.until(20, &[]).moved(), "", "not during an outage");
@@ -92,6 +156,12 @@ fn a_replica_without_a_place_stays_until_there_is_one_or_for_the_default_time() 
 #[test]
 fn a_marked_replica_is_deleted_unless_its_node_has_returned() {
     let mut timeline = Timeline::with_failed_node([replica("p", marked())]);
-    assert_eq!(timeline.eviction(), ["event TaintManagerEviction", "delete None"]);
-    assert_eq!(timeline.put(node("failed", "True", Value::Null)).eviction(), ["DisruptionTarget=False()"]);
+    assert_eq!(
+        timeline.eviction(),
+        ["event TaintManagerEviction", "delete None"]
+    );
+    assert_eq!(
+        timeline.put(node("failed", "True", Value::Null)).eviction(),
+        ["DisruptionTarget=False()"]
+    );
 }

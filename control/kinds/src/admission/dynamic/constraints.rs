@@ -1,4 +1,5 @@
-//! Whether a webhook or a policy applies to a write: rules, and selectors of namespaces and objects.
+//! Whether a webhook or a policy applies to a write: rules, and selectors of namespaces and
+//! objects.
 
 use std::sync::Arc;
 
@@ -12,7 +13,8 @@ use crate::catalog::selector::LabelSelector;
 
 const GROUP: &str = "admissionregistration.k8s.io";
 
-/// Objects that configure admission are exempt from it. Otherwise, a broken webhook could not be removed.
+/// Objects that configure admission are exempt from it. Otherwise, a broken webhook could not be
+/// removed.
 #[must_use]
 pub fn is_exempt(kind: &Kind) -> bool {
     kind.group == GROUP
@@ -51,10 +53,14 @@ struct Rule {
 impl Constraints {
     #[must_use]
     pub fn of_webhook(webhook: &Value) -> Self {
-        Self { rules: Some(rules(webhook, "/rules")), ..Self::of_policy(webhook) }
+        Self {
+            rules: Some(rules(webhook, "/rules")),
+            ..Self::of_policy(webhook)
+        }
     }
 
-    /// Takes the `matchConstraints` of a policy, or the `matchResources` of a binding, which may have no rules.
+    /// Takes the `matchConstraints` of a policy, or the `matchResources` of a binding, which may
+    /// have no rules.
     #[must_use]
     pub fn of_policy(constraints: &Value) -> Self {
         Self {
@@ -66,29 +72,53 @@ impl Constraints {
         }
     }
 
-    /// `None` unless the rules cover the write. `versions` are all served versions of the written kind.
+    /// `None` unless the rules cover the write. `versions` are all served versions of the written
+    /// kind.
     #[must_use]
-    pub fn covers<'a>(&self, write: &Attributes<'_>, versions: &'a [Arc<Kind>]) -> Option<SeenAs<'a>> {
-        let seen = self.rules.as_ref().map_or(Some(SeenAs::Written), |rules| self.covered(rules, write, versions))?;
-        self.covered(&self.excluded, write, versions).is_none().then_some(seen)
+    pub fn covers<'a>(
+        &self,
+        write: &Attributes<'_>,
+        versions: &'a [Arc<Kind>],
+    ) -> Option<SeenAs<'a>> {
+        let seen = self.rules.as_ref().map_or(Some(SeenAs::Written), |rules| {
+            self.covered(rules, write, versions)
+        })?;
+        self.covered(&self.excluded, write, versions)
+            .is_none()
+            .then_some(seen)
     }
 
-    /// Whether the labels of the namespace and of the object match. Earlier hooks may have changed the latter.
+    /// Whether the labels of the namespace and of the object match. Earlier hooks may have changed
+    /// the latter.
     #[must_use]
     pub fn selects(&self, write: &Attributes<'_>, object: &Value, view: &dyn View) -> bool {
-        self.namespaces.as_ref().is_none_or(|selector| selects_namespace(selector, write, object, view))
-            && self.objects.as_ref().is_none_or(|selector| selects_object(selector, write, object))
+        self.namespaces
+            .as_ref()
+            .is_none_or(|selector| selects_namespace(selector, write, object, view))
+            && self
+                .objects
+                .as_ref()
+                .is_none_or(|selector| selects_object(selector, write, object))
     }
 
-    /// The version that one of the rules covers. Other versions than the written one count unless the match is `Exact`.
-    fn covered<'a>(&self, rules: &[Rule], write: &Attributes<'_>, versions: &'a [Arc<Kind>]) -> Option<SeenAs<'a>> {
+    /// The version that one of the rules covers. Other versions than the written one count unless
+    /// the match is `Exact`.
+    fn covered<'a>(
+        &self,
+        rules: &[Rule],
+        write: &Attributes<'_>,
+        versions: &'a [Arc<Kind>],
+    ) -> Option<SeenAs<'a>> {
         if rules.iter().any(|rule| rule.covers(write, write.kind)) {
             return Some(SeenAs::Written);
         }
         if self.is_exact {
             return None;
         }
-        rules.iter().find_map(|rule| versions.iter().find(|kind| rule.covers(write, kind))).map(SeenAs::Equivalent)
+        rules
+            .iter()
+            .find_map(|rule| versions.iter().find(|kind| rule.covers(write, kind)))
+            .map(SeenAs::Equivalent)
     }
 }
 
@@ -110,13 +140,16 @@ fn rules(constraints: &Value, pointer: &str) -> Vec<Rule> {
 impl Rule {
     fn of(rule: &Value) -> Self {
         let list = |pointer| Vec::from_iter(strings(rule, pointer).into_iter().map(str::to_owned));
-        let resources =
-            strings(rule, "/resources").into_iter().map(|entry| entry.split_once('/').unwrap_or((entry, "")));
+        let resources = strings(rule, "/resources")
+            .into_iter()
+            .map(|entry| entry.split_once('/').unwrap_or((entry, "")));
         Self {
             operations: list("/operations"),
             groups: list("/apiGroups"),
             versions: list("/apiVersions"),
-            resources: resources.map(|(resource, part)| (resource.to_owned(), part.to_owned())).collect(),
+            resources: resources
+                .map(|(resource, part)| (resource.to_owned(), part.to_owned()))
+                .collect(),
             names: list("/resourceNames"),
             is_namespaced: match text(rule, "/scope") {
                 "Cluster" => Some(false),
@@ -130,8 +163,12 @@ impl Rule {
     fn covers(&self, write: &Attributes<'_>, kind: &Kind) -> bool {
         let is = |entry: &str, wanted: &str| entry == "*" || entry == wanted;
         let has = |list: &[String], wanted: &str| list.iter().any(|entry| is(entry, wanted));
-        self.resources.iter().any(|(resource, part)| is(resource, &kind.resource) && is(part, write.subresource))
-            && self.is_namespaced.is_none_or(|is_namespaced| is_namespaced == write.namespace.is_some())
+        self.resources
+            .iter()
+            .any(|(resource, part)| is(resource, &kind.resource) && is(part, write.subresource))
+            && self
+                .is_namespaced
+                .is_none_or(|is_namespaced| is_namespaced == write.namespace.is_some())
             && has(&self.operations, operation(write.operation))
             && has(&self.groups, &kind.group)
             && has(&self.versions, &kind.version)
@@ -144,16 +181,28 @@ fn selector(value: &Value) -> Option<LabelSelector> {
 }
 
 fn has_labels(selector: &LabelSelector, object: &Value) -> bool {
-    selector.matches(|key| object["metadata"]["labels"].get(key).and_then(Value::as_str))
+    selector.matches(|key| {
+        object["metadata"]["labels"]
+            .get(key)
+            .and_then(Value::as_str)
+    })
 }
 
-/// Matches the labels of the object's namespace. A Namespace matches by its own labels, other cluster-scoped objects always.
-fn selects_namespace(selector: &LabelSelector, write: &Attributes<'_>, object: &Value, view: &dyn View) -> bool {
+/// Matches the labels of the object's namespace. A Namespace matches by its own labels, other
+/// cluster-scoped objects always.
+fn selects_namespace(
+    selector: &LabelSelector,
+    write: &Attributes<'_>,
+    object: &Value,
+    view: &dyn View,
+) -> bool {
     let is_namespace = write.kind.group.is_empty() && write.kind.resource == "namespaces";
     match write.namespace {
         _ if is_namespace => has_labels(selector, object),
         None => true,
-        Some(name) => view.get_shared("", "namespaces", None, name).is_some_and(|found| has_labels(selector, &found)),
+        Some(name) => view
+            .get_shared("", "namespaces", None, name)
+            .is_some_and(|found| has_labels(selector, &found)),
     }
 }
 
@@ -182,11 +231,20 @@ mod tests {
             (json!(["services"]), "", false),
         ] {
             let rule = Rule::of(&rule(resources.clone()));
-            let is_covered = write("", "pods", |write| rule.covers(&Attributes { subresource, ..*write }, write.kind));
+            let is_covered = write("", "pods", |write| {
+                rule.covers(
+                    &Attributes {
+                        subresource,
+                        ..*write
+                    },
+                    write.kind,
+                )
+            });
             assert_eq!(is_covered, expected, "{resources} {subresource}");
         }
         let scope = json!({"scope": "Cluster", "operations": ["*"], "apiGroups": ["*"], "apiVersions": ["*"], "resources": ["*"]});
-        assert!(!write("", "pods", |write| Rule::of(&scope).covers(write, write.kind)));
+        assert!(!write("", "pods", |write| Rule::of(&scope)
+            .covers(write, write.kind)));
     }
 
     #[test]
@@ -199,15 +257,24 @@ mod tests {
             let webhook = json!({"rules": [rule], "matchPolicy": policy});
             write("autoscaling", "horizontalpodautoscalers", |write| {
                 let is_same = |kind: &&Arc<Kind>| kind.storage_prefix == write.kind.storage_prefix;
-                let versions: Vec<Arc<Kind>> = crate::catalog::kinds().iter().filter(is_same).cloned().collect();
-                Constraints::of_webhook(&webhook).covers(write, &versions).map(|seen| match seen {
-                    SeenAs::Written => "as written".to_owned(),
-                    SeenAs::Equivalent(kind) => kind.version.clone(),
-                })
+                let versions: Vec<Arc<Kind>> = crate::catalog::kinds()
+                    .iter()
+                    .filter(is_same)
+                    .cloned()
+                    .collect();
+                Constraints::of_webhook(&webhook)
+                    .covers(write, &versions)
+                    .map(|seen| match seen {
+                        SeenAs::Written => "as written".to_owned(),
+                        SeenAs::Equivalent(kind) => kind.version.clone(),
+                    })
             })
         };
         assert_eq!(seen(&["v2"], "Exact").as_deref(), Some("as written"));
-        assert_eq!(seen(&["v1", "v2"], "Equivalent").as_deref(), Some("as written"));
+        assert_eq!(
+            seen(&["v1", "v2"], "Equivalent").as_deref(),
+            Some("as written")
+        );
         assert_eq!(seen(&["v1"], "Equivalent").as_deref(), Some("v1"));
         assert_eq!(seen(&["v1"], "Exact"), None);
         assert_eq!(seen(&["v3"], "Equivalent"), None);
@@ -219,13 +286,21 @@ mod tests {
         let cluster = Cluster::with([namespace]);
         let selects = |constraints: Value| {
             let pod = json!({"metadata": {"labels": {"app": "web"}}});
-            write("", "pods", |write| Constraints::of_policy(&constraints).selects(write, &pod, &cluster))
+            write("", "pods", |write| {
+                Constraints::of_policy(&constraints).selects(write, &pod, &cluster)
+            })
         };
-        assert!(selects(json!({"namespaceSelector": {"matchLabels": {"env": "prod"}}})));
+        assert!(selects(
+            json!({"namespaceSelector": {"matchLabels": {"env": "prod"}}})
+        ));
         assert!(!selects(
             json!({"namespaceSelector": {"matchExpressions": [{"key": "env", "operator": "DoesNotExist"}]}})
         ));
-        assert!(selects(json!({"objectSelector": {"matchLabels": {"app": "web"}}})));
-        assert!(!selects(json!({"objectSelector": {"matchLabels": {"app": "db"}}})));
+        assert!(selects(
+            json!({"objectSelector": {"matchLabels": {"app": "web"}}})
+        ));
+        assert!(!selects(
+            json!({"objectSelector": {"matchLabels": {"app": "db"}}})
+        ));
     }
 }

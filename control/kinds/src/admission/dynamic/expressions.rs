@@ -49,11 +49,24 @@ impl Programs {
 
 impl Expression {
     fn compile(text: &str, place: Place) -> Result<Self, String> {
-        let dynamic = ["object", "oldObject", "request", "namespaceObject", "params", "variables"];
+        let dynamic = [
+            "object",
+            "oldObject",
+            "request",
+            "namespaceObject",
+            "params",
+            "variables",
+        ];
         let mut types = Vec::from(dynamic.map(|name| (name, Type::Dyn)));
         types.push(("authorizer", Type::AUTHORIZER));
-        let program = Program::compile(text, &types, place).map_err(|error| error.to_string())?.program;
-        Ok(Self { reads_request: program.reads("request"), reads_authorizer: program.reads("authorizer"), program })
+        let program = Program::compile(text, &types, place)
+            .map_err(|error| error.to_string())?
+            .program;
+        Ok(Self {
+            reads_request: program.reads("request"),
+            reads_authorizer: program.reads("authorizer"),
+            program,
+        })
     }
 }
 
@@ -73,12 +86,20 @@ pub struct Scope<'a> {
 
 impl<'a> Scope<'a> {
     #[must_use]
-    pub fn new(programs: &'a Programs, review: &Review<'a>, view: &dyn View, authorizer: Authorizer<'a>) -> Self {
+    pub fn new(
+        programs: &'a Programs,
+        review: &Review<'a>,
+        view: &dyn View,
+        authorizer: Authorizer<'a>,
+    ) -> Self {
         Self {
             programs,
             review: *review,
             request: OnceCell::new(),
-            namespace: review.write.namespace.and_then(|name| view.get_shared("", "namespaces", None, name)),
+            namespace: review
+                .write
+                .namespace
+                .and_then(|name| view.get_shared("", "namespaces", None, name)),
             params: &Value::Null,
             authorizer,
             variables: json!({}),
@@ -97,20 +118,40 @@ impl<'a> Scope<'a> {
     /// Why it has no value.
     pub fn run(&self, text: &str, place: Place, budget: &mut Budget) -> Result<Value, String> {
         let expression = self.programs.get(text, place)?;
-        let Expression { program, reads_request, reads_authorizer } = &*expression;
+        let Expression {
+            program,
+            reads_request,
+            reads_authorizer,
+        } = &*expression;
         let Review { write, object, .. } = &self.review;
-        let request = if *reads_request { self.request.get_or_init(|| self.review.request("")) } else { &Value::Null };
-        let question = if *reads_authorizer { question(write) } else { Question::default() };
+        let request = if *reads_request {
+            self.request.get_or_init(|| self.review.request(""))
+        } else {
+            &Value::Null
+        };
+        let question = if *reads_authorizer {
+            question(write)
+        } else {
+            Question::default()
+        };
         let values: [(&str, CelValue<'_>); 7] = [
             ("object", (*object).into()),
             ("oldObject", write.old.unwrap_or(&Value::Null).into()),
             ("request", request.into()),
-            ("namespaceObject", self.namespace.as_deref().unwrap_or(&Value::Null).into()),
+            (
+                "namespaceObject",
+                self.namespace.as_deref().unwrap_or(&Value::Null).into(),
+            ),
             ("params", self.params.into()),
             ("variables", (&self.variables).into()),
-            ("authorizer", CelValue::authorizer(self.authorizer, question)),
+            (
+                "authorizer",
+                CelValue::authorizer(self.authorizer, question),
+            ),
         ];
-        let value = program.run(&values, budget).map_err(|error| self.explain(error.to_string()))?;
+        let value = program
+            .run(&values, budget)
+            .map_err(|error| self.explain(error.to_string()))?;
         value.to_json().map_err(|error| error.to_string())
     }
 
@@ -126,15 +167,17 @@ impl<'a> Scope<'a> {
                 Ok(Value::Bool(true)) => {}
                 Ok(_) => return Ok(false),
                 Err(error) => {
-                    failure.get_or_insert_with(|| format!("expression '{expression}' resulted in error: {error}"));
+                    failure.get_or_insert_with(|| {
+                        format!("expression '{expression}' resulted in error: {error}")
+                    });
                 }
             }
         }
         failure.map_or(Ok(true), Err)
     }
 
-    /// Evaluates the `variables` of a policy in order. Each may read the earlier ones. Upstream evaluates them lazily, so
-    /// an error only counts when an expression reads the variable.
+    /// Evaluates the `variables` of a policy in order. Each may read the earlier ones. Upstream
+    /// evaluates them lazily, so an error only counts when an expression reads the variable.
     pub fn define_variables(&mut self, policy: &Value, place: Place, budget: &mut Budget) {
         for variable in items(policy, "/spec/variables") {
             let name = text(variable, "/name");
@@ -147,8 +190,13 @@ impl<'a> Scope<'a> {
 
     /// Replaces the error of reading a failed variable with its cause.
     fn explain(&self, error: String) -> String {
-        let failed = self.failed.iter().find(|(name, _)| error.strip_prefix("no such key: ") == Some(name));
-        failed.map_or(error, |(name, cause)| format!("composited variable {name:?} fails to evaluate: {cause}"))
+        let failed = self
+            .failed
+            .iter()
+            .find(|(name, _)| error.strip_prefix("no such key: ") == Some(name));
+        failed.map_or(error, |(name, cause)| {
+            format!("composited variable {name:?} fails to evaluate: {cause}")
+        })
     }
 }
 
@@ -176,11 +224,18 @@ mod tests {
         let run = |size: u8| {
             let (object, authorizer) = (&json!({"size": size}), |_: &Question| Decision::default());
             let value = write("", "pods", |write| {
-                let review = Review { write: *write, object, requested: write.kind };
+                let review = Review {
+                    write: *write,
+                    object,
+                    requested: write.kind,
+                };
                 let scope = Scope::new(&programs, &review, &Cluster::default(), &authorizer);
                 scope.run(TEXT, Place::Validation, &mut Budget::default())
             });
-            (value.unwrap(), programs.validations.read()[TEXT].clone().unwrap())
+            (
+                value.unwrap(),
+                programs.validations.read()[TEXT].clone().unwrap(),
+            )
         };
         let (first, second) = (run(1), run(2));
         assert_eq!([first.0, second.0], ["ann1", "ann2"]);

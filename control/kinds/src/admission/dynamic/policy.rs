@@ -45,7 +45,8 @@ impl BoundPolicy<'_> {
     /// If it denies the write.
     pub fn validate(&self, review: &Review<'_>) -> Result<(), ApiError> {
         for params in self.params(&review.write)? {
-            let scope = Scope::new(self.programs, review, self.view, self.authorizer).with_params(&params);
+            let scope =
+                Scope::new(self.programs, review, self.view, self.authorizer).with_params(&params);
             for violation in self.evaluate(&review.write, scope) {
                 self.enforce(&review.write, &violation)?;
             }
@@ -61,7 +62,9 @@ impl BoundPolicy<'_> {
         let mut object = review.object.clone();
         for params in self.params(&review.write)? {
             match self.mutate_with(review, &params, &mut object) {
-                Err(why) if fails_closed(&self.policy["spec"]) => return Err(self.denial(&review.write, &why, "")),
+                Err(why) if fails_closed(&self.policy["spec"]) => {
+                    return Err(self.denial(&review.write, &why, ""));
+                }
                 Ok(()) | Err(_) => {}
             }
         }
@@ -80,8 +83,13 @@ impl BoundPolicy<'_> {
     fn evaluate(&self, write: &Attributes<'_>, mut scope: Scope<'_>) -> Vec<Violation> {
         let (policy, mut budget) = (self.policy, Budget::default());
         // An error counts as a violation, unless the policy ignores failures.
-        let failure =
-            |index, message| fails_closed(&policy["spec"]).then(|| Violation { index, message, reason: String::new() });
+        let failure = |index, message| {
+            fails_closed(&policy["spec"]).then(|| Violation {
+                index,
+                message,
+                reason: String::new(),
+            })
+        };
         match scope.matches(items(policy, "/spec/matchConditions"), &mut budget) {
             Ok(true) => {}
             Ok(false) => return Vec::new(),
@@ -97,8 +105,15 @@ impl BoundPolicy<'_> {
             match run(text(validation, "/expression")) {
                 Ok(Value::Bool(true)) => {}
                 Ok(_) => {
-                    let message = message(validation, run(text(validation, "/messageExpression")).ok().as_ref());
-                    violations.push(Violation { index, message, reason: text(validation, "/reason").to_owned() });
+                    let message = message(
+                        validation,
+                        run(text(validation, "/messageExpression")).ok().as_ref(),
+                    );
+                    violations.push(Violation {
+                        index,
+                        message,
+                        reason: text(validation, "/reason").to_owned(),
+                    });
                 }
                 Err(why) => violations.extend(failure(index, why)),
             }
@@ -117,7 +132,11 @@ impl BoundPolicy<'_> {
     }
 
     fn enforce(&self, write: &Attributes<'_>, violation: &Violation) -> Result<(), ApiError> {
-        let Violation { index, message, reason } = violation;
+        let Violation {
+            index,
+            message,
+            reason,
+        } = violation;
         let (policy, binding) = (meta(self.policy, "name"), meta(self.binding, "name"));
         let actions = items(self.binding, "/spec/validationActions");
         let has = |wanted: &str| actions.iter().any(|action| action == wanted);
@@ -131,9 +150,16 @@ impl BoundPolicy<'_> {
                 "message": message, "policy": policy, "binding": binding,
                 "expressionIndex": index, "validationActions": actions,
             });
-            write.audit.append("validation.policy.admission.k8s.io/validation_failure", failure);
+            write.audit.append(
+                "validation.policy.admission.k8s.io/validation_failure",
+                failure,
+            );
         }
-        if has("Deny") { Err(self.denial(write, message, reason)) } else { Ok(()) }
+        if has("Deny") {
+            Err(self.denial(write, message, reason))
+        } else {
+            Ok(())
+        }
     }
 
     fn denial(&self, write: &Attributes<'_>, why: &str, reason: &str) -> ApiError {
@@ -142,19 +168,33 @@ impl BoundPolicy<'_> {
             "MutatingAdmissionPolicy" => "policy",
             kind => kind,
         };
-        denied(write, &format!("{kind} '{policy}' with binding '{binding}' denied request: {why}"), reason)
+        denied(
+            write,
+            &format!("{kind} '{policy}' with binding '{binding}' denied request: {why}"),
+            reason,
+        )
     }
 
     /// The conditions are checked once: the first mutation often makes them false.
-    fn mutate_with(&self, review: &Review<'_>, params: &Value, object: &mut Value) -> Result<(), String> {
+    fn mutate_with(
+        &self,
+        review: &Review<'_>,
+        params: &Value,
+        object: &mut Value,
+    ) -> Result<(), String> {
         for (index, mutation) in items(self.policy, "/spec/mutations").iter().enumerate() {
             let (review, mut budget) = (Review { object, ..*review }, Budget::default());
-            let mut scope = Scope::new(self.programs, &review, self.view, self.authorizer).with_params(params);
-            if index == 0 && !scope.matches(items(self.policy, "/spec/matchConditions"), &mut budget)? {
+            let mut scope =
+                Scope::new(self.programs, &review, self.view, self.authorizer).with_params(params);
+            if index == 0
+                && !scope.matches(items(self.policy, "/spec/matchConditions"), &mut budget)?
+            {
                 break;
             }
             scope.define_variables(self.policy, Place::Mutation, &mut budget);
-            *object = mutated(&review, mutation, |expression| scope.run(expression, Place::Mutation, &mut budget))?;
+            *object = mutated(&review, mutation, |expression| {
+                scope.run(expression, Place::Mutation, &mut budget)
+            })?;
         }
         Ok(())
     }
@@ -177,8 +217,15 @@ fn mutated(
     }
     // Merged like a forced server-side apply, but the fields stay with the writer.
     let api_version = kind.api_version();
-    let writer = Writer { manager: "policy", api_version: &api_version, subresource: "", now: "", resets: &[] };
-    let mut merged = apply(kind.type_ref(), Some(object), &configuration, &writer, true).map_err(failed)?;
+    let writer = Writer {
+        manager: "policy",
+        api_version: &api_version,
+        subresource: "",
+        now: "",
+        resets: &[],
+    };
+    let mut merged =
+        apply(kind.type_ref(), Some(object), &configuration, &writer, true).map_err(failed)?;
     merged["metadata"]["managedFields"] = object["metadata"]["managedFields"].clone();
     review.decoded(merged)
 }
@@ -187,19 +234,29 @@ fn mutated(
 #[must_use]
 pub fn param_resource<'a>(policy: &'a Value, view: &dyn View) -> Option<(&'a str, String, bool)> {
     let kind = policy["spec"].get("paramKind")?;
-    let (group, _) = text(kind, "/apiVersion").rsplit_once('/').unwrap_or_default();
+    let (group, _) = text(kind, "/apiVersion")
+        .rsplit_once('/')
+        .unwrap_or_default();
     let (resource, is_namespaced) = view.resource(group, text(kind, "/kind"))?;
     Some((group, resource, is_namespaced))
 }
 
 /// The parameters of a binding; a single `null` if the policy takes none.
-fn params(policy: &Value, binding: &Value, write: &Attributes<'_>, view: &dyn View) -> Result<Vec<Arc<Value>>, String> {
+fn params(
+    policy: &Value,
+    binding: &Value,
+    write: &Attributes<'_>,
+    view: &dyn View,
+) -> Result<Vec<Arc<Value>>, String> {
     let (kind, reference) = (&policy["spec"]["paramKind"], &binding["spec"]["paramRef"]);
     if kind.is_null() || reference.is_null() {
         return Ok(vec![Arc::default()]);
     }
     let Some((group, resource, is_namespaced)) = param_resource(policy, view) else {
-        return Err(format!("failed to find resource referenced by paramKind: '{}'", kind["kind"]));
+        return Err(format!(
+            "failed to find resource referenced by paramKind: '{}'",
+            kind["kind"]
+        ));
     };
     let namespace = match text(reference, "/namespace") {
         _ if !is_namespaced => None,
@@ -214,24 +271,42 @@ fn params(policy: &Value, binding: &Value, write: &Attributes<'_>, view: &dyn Vi
         "" => {
             let selector = LabelSelector::of_object(&reference["selector"]).unwrap_or_default();
             let has_labels = |object: &Arc<Value>| {
-                selector.matches(|key| object["metadata"]["labels"].get(key).and_then(Value::as_str))
+                selector.matches(|key| {
+                    object["metadata"]["labels"]
+                        .get(key)
+                        .and_then(Value::as_str)
+                })
             };
-            view.list_shared(group, &resource, namespace).into_iter().filter(has_labels).collect()
+            view.list_shared(group, &resource, namespace)
+                .into_iter()
+                .filter(has_labels)
+                .collect()
         }
-        name => view.get_shared(group, &resource, namespace, name).into_iter().collect(),
+        name => view
+            .get_shared(group, &resource, namespace, name)
+            .into_iter()
+            .collect(),
     };
     if found.is_empty() && reference["parameterNotFoundAction"] != "Allow" {
-        return Err("no params found for policy binding with `Deny` parameterNotFoundAction".to_owned());
+        return Err(
+            "no params found for policy binding with `Deny` parameterNotFoundAction".to_owned(),
+        );
     }
     Ok(found)
 }
 
 fn message(validation: &Value, own: Option<&Value>) -> String {
-    let own = own.and_then(Value::as_str).map(str::trim).unwrap_or_default();
+    let own = own
+        .and_then(Value::as_str)
+        .map(str::trim)
+        .unwrap_or_default();
     let is_usable = !own.is_empty() && own.len() <= MESSAGE_SIZE_MAX && !own.contains('\n');
     match text(validation, "/message").trim() {
         _ if is_usable => own.to_owned(),
-        "" => format!("failed expression: {}", text(validation, "/expression").trim()),
+        "" => format!(
+            "failed expression: {}",
+            text(validation, "/expression").trim()
+        ),
         message => message.to_owned(),
     }
 }
@@ -252,8 +327,7 @@ mod tests {
     }
 
     fn validated(policy: Value, binding: Value) -> Result<(), String> {
-        let limit =
-            json!({"kind": "ConfigMap", "metadata": {"name": "limit", "namespace": "default"}, "data": {"max": "2"}});
+        let limit = json!({"kind": "ConfigMap", "metadata": {"name": "limit", "namespace": "default"}, "data": {"max": "2"}});
         let cluster = Cluster::with([limit]);
         let bound = BoundPolicy {
             policy: &policy,
@@ -263,21 +337,34 @@ mod tests {
             authorizer: &|_| Decision::default(),
         };
         let pod = json!({"kind": "Pod", "metadata": {"name": "a", "labels": {"size": "3"}}});
-        write("", "pods", |write| bound.validate(&Review { write: *write, object: &pod, requested: write.kind }))
-            .map_err(|error| error.message)
+        write("", "pods", |write| {
+            bound.validate(&Review {
+                write: *write,
+                object: &pod,
+                requested: write.kind,
+            })
+        })
+        .map_err(|error| error.message)
     }
 
     #[test]
     fn a_violated_policy_denies_the_write() {
         let validations = json!([{"expression": "int(object.metadata.labels.size) <= variables.max", "messageExpression": "'at most ' + string(variables.max)"}]);
-        let spec = json!({"variables": [{"name": "max", "expression": "2"}], "validations": validations});
-        let deny = binding("Validating", json!({"policyName": "p", "validationActions": ["Deny"]}));
+        let spec =
+            json!({"variables": [{"name": "max", "expression": "2"}], "validations": validations});
+        let deny = binding(
+            "Validating",
+            json!({"policyName": "p", "validationActions": ["Deny"]}),
+        );
         assert_eq!(
             validated(policy("Validating", spec.clone()), deny),
             Err("pods \"a\" is forbidden: ValidatingAdmissionPolicy 'p' with binding 'b' denied request: at most 2"
                 .to_owned())
         );
-        let warn = binding("Validating", json!({"policyName": "p", "validationActions": ["Warn"]}));
+        let warn = binding(
+            "Validating",
+            json!({"policyName": "p", "validationActions": ["Warn"]}),
+        );
         assert_eq!(validated(policy("Validating", spec), warn), Ok(()));
     }
 
@@ -304,7 +391,10 @@ mod tests {
             {"patchType": "ApplyConfiguration", "applyConfiguration": {"expression": "Object{metadata: Object.metadata{labels: {'a': 'b'}}}"}},
             {"patchType": "JSONPatch", "jsonPatch": {"expression": "[JSONPatch{op: 'add', path: '/metadata/labels/c', value: object.metadata.labels.a}]"}},
         ]});
-        let (policy, binding) = (&policy("Mutating", spec), &binding("Mutating", json!({"policyName": "p"})));
+        let (policy, binding) = (
+            &policy("Mutating", spec),
+            &binding("Mutating", json!({"policyName": "p"})),
+        );
         let bound = BoundPolicy {
             policy,
             programs: &Programs::default(),
@@ -313,20 +403,36 @@ mod tests {
             authorizer: &|_| Decision::default(),
         };
         let object = &json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "a"}});
-        let pod =
-            write("", "pods", |write| bound.mutate(&Review { write: *write, object, requested: write.kind })).unwrap();
+        let pod = write("", "pods", |write| {
+            bound.mutate(&Review {
+                write: *write,
+                object,
+                requested: write.kind,
+            })
+        })
+        .unwrap();
         assert_eq!(pod["metadata"]["labels"], json!({"a": "b", "c": "b"}));
     }
 
     #[test]
     fn a_failing_variable_only_counts_when_it_is_read() {
         let check = |expression: &str| {
-            let variables = json!([{"name": "owner", "expression": "object.metadata.annotations.owner"}]);
+            let variables =
+                json!([{"name": "owner", "expression": "object.metadata.annotations.owner"}]);
             let spec = json!({"variables": variables, "validations": [{"expression": expression}]});
-            validated(policy("Validating", spec), binding("Validating", json!({"validationActions": ["Deny"]})))
+            validated(
+                policy("Validating", spec),
+                binding("Validating", json!({"validationActions": ["Deny"]})),
+            )
         };
-        assert_eq!(check("!has(object.metadata.annotations) || variables.owner != ''"), Ok(()));
+        assert_eq!(
+            check("!has(object.metadata.annotations) || variables.owner != ''"),
+            Ok(())
+        );
         let error = check("variables.owner != ''").unwrap_err();
-        assert!(error.ends_with("variable \"owner\" fails to evaluate: no such key: annotations"), "{error}");
+        assert!(
+            error.ends_with("variable \"owner\" fails to evaluate: no such key: annotations"),
+            "{error}"
+        );
     }
 }

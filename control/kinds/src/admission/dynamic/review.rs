@@ -40,10 +40,22 @@ impl Review<'_> {
     /// The request without its objects, as expressions see it.
     #[must_use]
     pub fn request(&self, uid: &str) -> Value {
-        let Attributes { kind, user, subresource, name, namespace, dry_run, .. } = self.write;
+        let Attributes {
+            kind,
+            user,
+            subresource,
+            name,
+            namespace,
+            dry_run,
+            ..
+        } = self.write;
         let resource = |kind: &Kind| json!({"group": kind.group, "version": kind.version, "resource": kind.resource});
         let gvk = |kind: &Kind| {
-            let Gvk { group, version, kind } = self.body_kind(kind).unwrap_or_else(|| kind.gvk());
+            let Gvk {
+                group,
+                version,
+                kind,
+            } = self.body_kind(kind).unwrap_or_else(|| kind.gvk());
             json!({"group": group, "version": version, "kind": kind})
         };
         let mut request = json!({
@@ -99,7 +111,8 @@ impl Review<'_> {
         self.decoded(patch::json(self.object, operations).map_err(|error| error.message)?)
     }
 
-    /// Treats a changed object like the body of a request, so that nothing is stored that clients cannot read.
+    /// Treats a changed object like the body of a request, so that nothing is stored that clients
+    /// cannot read.
     pub(super) fn decoded(&self, mut new: Value) -> Result<Value, String> {
         if new == *self.object {
             return Ok(new);
@@ -114,7 +127,9 @@ impl Review<'_> {
 
     /// The kind of a subresource that has its own, such as Scale.
     fn body_kind(&self, kind: &Kind) -> Option<Gvk> {
-        let body = kind.subresource(self.write.subresource).filter(|body| body.kind != kind.kind)?;
+        let body = kind
+            .subresource(self.write.subresource)
+            .filter(|body| body.kind != kind.kind)?;
         Some(Gvk::new(&body.group, &body.version, &body.kind))
     }
 }
@@ -122,7 +137,9 @@ impl Review<'_> {
 /// The first version of `AdmissionReview` that both the webhook and this server speak.
 #[must_use]
 pub fn api_version(webhook: &Value) -> &'static str {
-    let mut versions = items(webhook, "/admissionReviewVersions").iter().filter_map(Value::as_str);
+    let mut versions = items(webhook, "/admissionReviewVersions")
+        .iter()
+        .filter_map(Value::as_str);
     match versions.find(|version| matches!(*version, "v1" | "v1beta1")) {
         Some("v1beta1") => "admission.k8s.io/v1beta1",
         _ => V1,
@@ -134,16 +151,28 @@ pub fn api_version(webhook: &Value) -> &'static str {
 /// # Errors
 /// Why the response is invalid.
 pub fn answer(webhook: &Value, uid: &str, review: &Value) -> Result<Answer, String> {
-    let response = review.get("response").ok_or("webhook response was absent")?;
+    let response = review
+        .get("response")
+        .ok_or("webhook response was absent")?;
     // Responses of v1beta1 need not repeat their type, the uid or the type of their patch.
     if api_version(webhook) == V1 {
         check_envelope(uid, review)?;
     }
-    let patch = response["patch"].as_str().filter(|patch| !patch.is_empty()).map(|patch| STANDARD.decode(patch));
+    let patch = response["patch"]
+        .as_str()
+        .filter(|patch| !patch.is_empty())
+        .map(|patch| STANDARD.decode(patch));
     Ok(Answer {
-        denial: (response["allowed"] != true).then(|| denial(text(webhook, "/name"), &response["status"])),
-        patch: patch.transpose().map_err(|error| format!("response.patch is not base64: {error}"))?,
-        warnings: items(response, "/warnings").iter().filter_map(Value::as_str).map(str::to_owned).collect(),
+        denial: (response["allowed"] != true)
+            .then(|| denial(text(webhook, "/name"), &response["status"])),
+        patch: patch
+            .transpose()
+            .map_err(|error| format!("response.patch is not base64: {error}"))?,
+        warnings: items(response, "/warnings")
+            .iter()
+            .filter_map(Value::as_str)
+            .map(str::to_owned)
+            .collect(),
         audit: serde_json::from_value(response["auditAnnotations"].clone()).unwrap_or_default(),
     })
 }
@@ -151,12 +180,20 @@ pub fn answer(webhook: &Value, uid: &str, review: &Value) -> Result<Answer, Stri
 fn check_envelope(uid: &str, review: &Value) -> Result<(), String> {
     let (api_version, kind) = (text(review, "/apiVersion"), text(review, "/kind"));
     if (api_version, kind) != (V1, "AdmissionReview") {
-        return Err(format!("expected webhook response of {V1}, Kind=AdmissionReview, got {api_version}, Kind={kind}"));
+        return Err(format!(
+            "expected webhook response of {V1}, Kind=AdmissionReview, got {api_version}, Kind={kind}"
+        ));
     }
     if text(review, "/response/uid") != uid {
-        return Err(format!("expected response.uid={uid:?}, got {:?}", text(review, "/response/uid")));
+        return Err(format!(
+            "expected response.uid={uid:?}, got {:?}",
+            text(review, "/response/uid")
+        ));
     }
-    match (text(review, "/response/patch"), text(review, "/response/patchType")) {
+    match (
+        text(review, "/response/patch"),
+        text(review, "/response/patchType"),
+    ) {
         ("", _) | (_, "JSONPatch") => Ok(()),
         (_, other) => Err(format!("unsupported patch type {other:?}")),
     }
@@ -169,7 +206,10 @@ fn denial(name: &str, status: &Value) -> ApiError {
         ("", reason) => format!("{denied}: {reason}"),
         (message, _) => format!("{denied}: {message}"),
     };
-    let code = status["code"].as_u64().and_then(|code| u16::try_from(code).ok()).filter(|code| *code >= 400);
+    let code = status["code"]
+        .as_u64()
+        .and_then(|code| u16::try_from(code).ok())
+        .filter(|code| *code >= 400);
     let reason = match text(status, "/reason") {
         "Forbidden" => "Forbidden",
         "Invalid" => "Invalid",
@@ -178,7 +218,10 @@ fn denial(name: &str, status: &Value) -> ApiError {
         _ => "",
     };
     // kubectl prints the causes of an `Invalid` status instead of its message.
-    ApiError { details: status.get("details").cloned(), ..ApiError::new(code.unwrap_or(400), reason, message) }
+    ApiError {
+        details: status.get("details").cloned(),
+        ..ApiError::new(code.unwrap_or(400), reason, message)
+    }
 }
 
 #[cfg(test)]
@@ -195,16 +238,22 @@ mod tests {
 
     #[test]
     fn responses_allow_patch_or_deny() {
-        let patched =
-            read(json!({"uid": "u", "allowed": true, "patchType": "JSONPatch", "patch": "W10=", "warnings": ["w"]}));
+        let patched = read(
+            json!({"uid": "u", "allowed": true, "patchType": "JSONPatch", "patch": "W10=", "warnings": ["w"]}),
+        );
         assert_eq!(
             patched,
-            Ok(Answer { patch: Some(b"[]".to_vec()), warnings: vec!["w".to_owned()], ..Answer::default() })
+            Ok(Answer {
+                patch: Some(b"[]".to_vec()),
+                warnings: vec!["w".to_owned()],
+                ..Answer::default()
+            })
         );
-        let denied = read(json!({"uid": "u", "allowed": false, "status": {"message": "no", "code": 403}}))
-            .unwrap()
-            .denial
-            .unwrap();
+        let denied =
+            read(json!({"uid": "u", "allowed": false, "status": {"message": "no", "code": 403}}))
+                .unwrap()
+                .denial
+                .unwrap();
         assert_eq!(
             (denied.code, denied.message.as_str()),
             (403, "admission webhook \"hook.io\" denied the request: no")
@@ -216,7 +265,17 @@ mod tests {
     #[test]
     fn webhooks_of_v1beta1_may_omit_the_envelope() {
         let bare = json!({"response": {"allowed": true}});
-        assert_eq!(answer(&json!({"admissionReviewVersions": ["v1beta1"]}), "u", &bare), Ok(Answer::default()));
-        assert!(answer(&json!({"admissionReviewVersions": ["v1", "v1beta1"]}), "u", &bare).is_err());
+        assert_eq!(
+            answer(&json!({"admissionReviewVersions": ["v1beta1"]}), "u", &bare),
+            Ok(Answer::default())
+        );
+        assert!(
+            answer(
+                &json!({"admissionReviewVersions": ["v1", "v1beta1"]}),
+                "u",
+                &bare
+            )
+            .is_err()
+        );
     }
 }

@@ -16,14 +16,23 @@ impl Cluster {
 }
 
 impl View for Cluster {
-    fn get(&self, group: &str, resource: &str, namespace: Option<&str>, name: &str) -> Option<Value> {
-        self.list(group, resource, namespace).into_iter().find(|object| meta(object, "name") == name)
+    fn get(
+        &self,
+        group: &str,
+        resource: &str,
+        namespace: Option<&str>,
+        name: &str,
+    ) -> Option<Value> {
+        self.list(group, resource, namespace)
+            .into_iter()
+            .find(|object| meta(object, "name") == name)
     }
 
     fn list(&self, group: &str, resource: &str, namespace: Option<&str>) -> Vec<Value> {
         let kind = kind(group, resource);
         let is_in = |object: &&Value| {
-            object["kind"] == kind.kind && namespace.is_none_or(|wanted| meta(object, "namespace") == wanted)
+            object["kind"] == kind.kind
+                && namespace.is_none_or(|wanted| meta(object, "namespace") == wanted)
         };
         self.0.iter().filter(is_in).cloned().collect()
     }
@@ -31,7 +40,10 @@ impl View for Cluster {
 
 /// Creates an object `a` in the namespace `default`.
 pub(crate) fn write<T>(group: &str, resource: &str, then: impl FnOnce(&Attributes<'_>) -> T) -> T {
-    let kind = kinds().iter().find(|kind| kind.group == group && kind.resource == resource).expect("a built-in kind");
+    let kind = kinds()
+        .iter()
+        .find(|kind| kind.group == group && kind.resource == resource)
+        .expect("a built-in kind");
     let user = User::new("ann", vec!["dev".to_owned()]);
     then(&Attributes {
         operation: Operation::Create,

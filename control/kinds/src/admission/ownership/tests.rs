@@ -12,8 +12,16 @@ impl Plugin for Ownership {
         "Ownership"
     }
 
-    fn validate(&self, write: &Attributes<'_>, object: &Value, view: &dyn View) -> Result<(), ApiError> {
-        let ranges = Ranges { load_balancers: vec![Network::ipv4([192, 0, 2, 224], 28)], ..Ranges::default() };
+    fn validate(
+        &self,
+        write: &Attributes<'_>,
+        object: &Value,
+        view: &dyn View,
+    ) -> Result<(), ApiError> {
+        let ranges = Ranges {
+            load_balancers: vec![Network::ipv4([192, 0, 2, 224], 28)],
+            ..Ranges::default()
+        };
         check(write, object, view, &ranges)
     }
 }
@@ -21,12 +29,21 @@ impl Plugin for Ownership {
 /// `expected` is a part of the refusal, or empty if there is none.
 #[track_caller]
 fn assert_outcome(outcome: &str, expected: &str) {
-    assert_eq!(outcome.starts_with("403 "), !expected.is_empty(), "{outcome}\nexpected: {expected}");
-    assert!(outcome.contains(expected), "{outcome}\nexpected: {expected}");
+    assert_eq!(
+        outcome.starts_with("403 "),
+        !expected.is_empty(),
+        "{outcome}\nexpected: {expected}"
+    );
+    assert!(
+        outcome.contains(expected),
+        "{outcome}\nexpected: {expected}"
+    );
 }
 
 fn service(namespace: &str, address: &str, port: u16) -> String {
-    let spec = format!("{{externalIPs: ['{address}'], ports: [{{port: {port}, protocol: TCP, nodePort: 30080}}]}}");
+    let spec = format!(
+        "{{externalIPs: ['{address}'], ports: [{{port: {port}, protocol: TCP, nodePort: 30080}}]}}"
+    );
     format!("{{metadata: {{name: s, namespace: {namespace}}}, spec: {spec}}}")
 }
 
@@ -59,22 +76,55 @@ fn an_external_ip_takes_nothing_from_its_owner() {
         ("", "192.0.2.51", 80, ""),
         ("", "192.0.2.60", 80, ""),
         ("", "192.0.2.1", 81, ""),
-        ("", "192.0.2.1", 80, "port 80/TCP of 192.0.2.1 belongs to a server, a node agent or the Ingress proxy"),
+        (
+            "",
+            "192.0.2.1",
+            80,
+            "port 80/TCP of 192.0.2.1 belongs to a server, a node agent or the Ingress proxy",
+        ),
         ("", "192.0.2.1", 10250, "belongs to a server"),
         ("", "192.0.2.1", 6443, "belongs to a server"),
         ("", "192.0.2.2", 6443, "belongs to a server"),
         ("", "192.0.2.2", 2380, "belongs to a server"),
-        ("", "192.0.2.1", 8080, "port 8080/TCP of 192.0.2.1 belongs to a Service of another namespace"),
-        ("", "192.0.2.1", 30080, "belongs to a Service of another namespace"),
-        ("", "192.0.2.50", 81, "192.0.2.50 belongs to another namespace; an administrator can"),
+        (
+            "",
+            "192.0.2.1",
+            8080,
+            "port 8080/TCP of 192.0.2.1 belongs to a Service of another namespace",
+        ),
+        (
+            "",
+            "192.0.2.1",
+            30080,
+            "belongs to a Service of another namespace",
+        ),
+        (
+            "",
+            "192.0.2.50",
+            81,
+            "192.0.2.50 belongs to another namespace; an administrator can",
+        ),
         ("", "192.0.2.225", 81, "is in the pool"),
         ("10.0.0.1, 192.0.2.50", "192.0.2.50", 81, ""),
         ("0.0.0.0/0", "192.0.2.225", 81, ""),
-        ("0.0.0.0/0", "192.0.2.50", 80, "belongs to a Service of another namespace"),
+        (
+            "0.0.0.0/0",
+            "192.0.2.50",
+            80,
+            "belongs to a Service of another namespace",
+        ),
         ("0.0.0.0/0", "10.96.0.1", 443, "range for pods or Services"),
         ("0.0.0.0/0", "10.244.3.4", 443, "range for pods or Services"),
     ] {
-        assert_outcome(&admitted(&Ownership, &cluster(shared), "services", &service("team", address, port)), expected);
+        assert_outcome(
+            &admitted(
+                &Ownership,
+                &cluster(shared),
+                "services",
+                &service("team", address, port),
+            ),
+            expected,
+        );
     }
 }
 
@@ -82,24 +132,50 @@ fn an_external_ip_takes_nothing_from_its_owner() {
 fn an_update_of_a_service_is_judged_by_what_it_adds() {
     let update = |old: &str, new: &str| updated(&Ownership, &cluster(""), "services", old, new);
     assert_outcome(&update(&balancer("team", 81), &balancer("team", 82)), "");
-    assert_outcome(&update(&balancer("team", 81), &balancer("team", 8080)), "belongs to a Service");
+    assert_outcome(
+        &update(&balancer("team", 81), &balancer("team", 8080)),
+        "belongs to a Service",
+    );
     let conflicting = service("team", "192.0.2.50", 80);
-    assert_outcome(&update(&conflicting, &conflicting.replace("spec: {", "spec: {selector: {a: b}, ")), "");
-    assert_outcome(&update(&service("team", "192.0.2.60", 80), &conflicting), "belongs to a Service");
+    assert_outcome(
+        &update(
+            &conflicting,
+            &conflicting.replace("spec: {", "spec: {selector: {a: b}, "),
+        ),
+        "",
+    );
+    assert_outcome(
+        &update(&service("team", "192.0.2.60", 80), &conflicting),
+        "belongs to a Service",
+    );
 }
 
 #[test]
 fn an_ingress_takes_no_host_from_another_namespace() {
     let ingress = |namespace: &str, class: &str, spec: &str| {
-        format!("{{metadata: {{name: i, namespace: {namespace}}}, spec: {{ingressClassName: {class}, {spec}}}}}")
+        format!(
+            "{{metadata: {{name: i, namespace: {namespace}}}, spec: {{ingressClassName: {class}, {spec}}}}}"
+        )
     };
     let cluster = |shared: &str| {
         let metadata = format!("{{name: own, annotations: {{kontiki/shared-hosts: '{shared}'}}}}");
-        Cluster::with("ingressclasses", &format!("{{metadata: {metadata}, spec: {{controller: kontiki/ingress}}}}"))
-            .and("ingresses", &ingress("shop", "own", "rules: [{host: shop.org}]"))
-            .and("ingresses", &ingress("shop", "nginx", "rules: [{host: nginx.org}]"))
+        Cluster::with(
+            "ingressclasses",
+            &format!("{{metadata: {metadata}, spec: {{controller: kontiki/ingress}}}}"),
+        )
+        .and(
+            "ingresses",
+            &ingress("shop", "own", "rules: [{host: shop.org}]"),
+        )
+        .and(
+            "ingresses",
+            &ingress("shop", "nginx", "rules: [{host: nginx.org}]"),
+        )
     };
-    let (taken, refusal) = ("rules: [{host: shop.org}]", "overlaps with one of another namespace");
+    let (taken, refusal) = (
+        "rules: [{host: shop.org}]",
+        "overlaps with one of another namespace",
+    );
     for (shared, class, spec, expected) in [
         ("", "own", taken, refusal),
         ("", "own", "tls: [{hosts: [shop.org]}]", refusal),
@@ -107,10 +183,31 @@ fn an_ingress_takes_no_host_from_another_namespace() {
         ("", "nginx", taken, ""),
         ("shop.org", "own", taken, ""),
     ] {
-        assert_outcome(&admitted(&Ownership, &cluster(shared), "ingresses", &ingress("team", class, spec)), expected);
+        assert_outcome(
+            &admitted(
+                &Ownership,
+                &cluster(shared),
+                "ingresses",
+                &ingress("team", class, spec),
+            ),
+            expected,
+        );
     }
     let new = ingress("team", "own", "rules: [{host: shop.org}, {host: team.org}]");
-    for (class, spec, expected) in [("own", taken, ""), ("nginx", taken, refusal), ("own", "rules: [{}]", refusal)] {
-        assert_outcome(&updated(&Ownership, &cluster(""), "ingresses", &ingress("team", class, spec), &new), expected);
+    for (class, spec, expected) in [
+        ("own", taken, ""),
+        ("nginx", taken, refusal),
+        ("own", "rules: [{}]", refusal),
+    ] {
+        assert_outcome(
+            &updated(
+                &Ownership,
+                &cluster(""),
+                "ingresses",
+                &ingress("team", class, spec),
+                &new,
+            ),
+            expected,
+        );
     }
 }

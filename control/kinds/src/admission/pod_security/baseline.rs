@@ -23,8 +23,13 @@ const CAPABILITIES: [&str; 13] = [
     "SETUID",
     "SYS_CHROOT",
 ];
-const SELINUX_TYPES: [(&str, u32); 5] =
-    [("", 0), ("container_t", 0), ("container_init_t", 0), ("container_kvm_t", 0), ("container_engine_t", 31)];
+const SELINUX_TYPES: [(&str, u32); 5] = [
+    ("", 0),
+    ("container_t", 0),
+    ("container_init_t", 0),
+    ("container_kvm_t", 0),
+    ("container_engine_t", 31),
+];
 const APP_ARMOR_PREFIX: &str = "container.apparmor.security.beta.kubernetes.io/";
 const SECCOMP_POD: &str = "seccomp.security.alpha.kubernetes.io/pod";
 const SECCOMP_PREFIX: &str = "container.seccomp.security.alpha.kubernetes.io/";
@@ -37,7 +42,9 @@ pub(super) fn app_armor(pod: Subject<'_>) -> Option<Violation> {
     let mut values = BTreeSet::new();
     let mut setters: Vec<String> = pod
         .setters(|context| {
-            let kind = context.get("appArmorProfile").map(|profile| text(profile, "/type"));
+            let kind = context
+                .get("appArmorProfile")
+                .map(|profile| text(profile, "/type"));
             let unsafe_kind = kind.filter(|kind| !is_safe_profile(kind));
             values.extend(unsafe_kind);
             unsafe_kind.is_some()
@@ -45,11 +52,15 @@ pub(super) fn app_armor(pod: Subject<'_>) -> Option<Violation> {
         .into_iter()
         .collect();
     let mut values: Vec<String> = values.into_iter().map(str::to_owned).collect();
-    let is_bad = |value: &str| !matches!(value, "" | "runtime/default") && !value.starts_with("localhost/");
-    let annotations = entries(pod.annotations, "").filter(|(key, _)| key.starts_with(APP_ARMOR_PREFIX));
+    let is_bad =
+        |value: &str| !matches!(value, "" | "runtime/default") && !value.starts_with("localhost/");
+    let annotations =
+        entries(pod.annotations, "").filter(|(key, _)| key.starts_with(APP_ARMOR_PREFIX));
     let annotations = annotations.filter_map(|(key, value)| Some((key, value.as_str()?)));
-    let mut annotations: Vec<String> =
-        annotations.filter(|(_, value)| is_bad(value)).map(|(key, value)| format!("{key}={value:?}")).collect();
+    let mut annotations: Vec<String> = annotations
+        .filter(|(_, value)| is_bad(value))
+        .map(|(key, value)| format!("{key}={value:?}"))
+        .collect();
     if !annotations.is_empty() {
         annotations.sort();
         setters.push(plural(annotations.len(), "annotation", "annotations").to_owned());
@@ -58,45 +69,78 @@ pub(super) fn app_armor(pod: Subject<'_>) -> Option<Violation> {
     if setters.is_empty() {
         return None;
     }
-    let reason = plural(values.len(), "forbidden AppArmor profile", "forbidden AppArmor profiles");
+    let reason = plural(
+        values.len(),
+        "forbidden AppArmor profile",
+        "forbidden AppArmor profiles",
+    );
     let values = quoted(values.iter().map(String::as_str));
-    Some(Violation::new(reason, format!("{} must not set AppArmor profile type to {values}", setters.join(" and "))))
+    Some(Violation::new(
+        reason,
+        format!(
+            "{} must not set AppArmor profile type to {values}",
+            setters.join(" and ")
+        ),
+    ))
 }
 
 pub(super) fn capabilities(pod: Subject<'_>) -> Option<Violation> {
     let mut added = BTreeSet::new();
     let containers = pod.containers_that(|container| {
-        let more = items(container, "/securityContext/capabilities/add").iter().filter_map(Value::as_str);
-        let more: Vec<&str> = more.filter(|capability| !CAPABILITIES.contains(capability)).collect();
+        let more = items(container, "/securityContext/capabilities/add")
+            .iter()
+            .filter_map(Value::as_str);
+        let more: Vec<&str> = more
+            .filter(|capability| !CAPABILITIES.contains(capability))
+            .collect();
         added.extend(&more);
         !more.is_empty()
     });
     (!containers.is_empty()).then(|| {
         let detail = "in securityContext.capabilities.add";
-        let detail = format!("{} must not include {} {detail}", named(&containers), quoted_set(&added));
+        let detail = format!(
+            "{} must not include {} {detail}",
+            named(&containers),
+            quoted_set(&added)
+        );
         Violation::new("non-default capabilities", detail)
     })
 }
 
 pub(super) fn host_namespaces(pod: Subject<'_>) -> Option<Violation> {
     let fields = ["hostNetwork", "hostPID", "hostIPC"].into_iter();
-    let shared: Vec<String> =
-        fields.filter(|field| flag(pod.spec, &format!("/{field}"))).map(|field| format!("{field}=true")).collect();
+    let shared: Vec<String> = fields
+        .filter(|field| flag(pod.spec, &format!("/{field}")))
+        .map(|field| format!("{field}=true"))
+        .collect();
     (!shared.is_empty()).then(|| Violation::new("host namespaces", shared.join(", ")))
 }
 
 pub(super) fn host_paths(pod: Subject<'_>) -> Option<Violation> {
-    let volumes = items(pod.spec, "/volumes").iter().filter(|volume| volume.get("hostPath").is_some());
+    let volumes = items(pod.spec, "/volumes")
+        .iter()
+        .filter(|volume| volume.get("hostPath").is_some());
     let names: Vec<&str> = volumes.map(|volume| text(volume, "/name")).collect();
-    let detail = || format!("{} {}", plural(names.len(), "volume", "volumes"), quoted(names.iter().copied()));
+    let detail = || {
+        format!(
+            "{} {}",
+            plural(names.len(), "volume", "volumes"),
+            quoted(names.iter().copied())
+        )
+    };
     (!names.is_empty()).then(|| Violation::new("hostPath volumes", detail()))
 }
 
 pub(super) fn host_ports(pod: Subject<'_>) -> Option<Violation> {
     let mut ports = BTreeSet::new();
     let containers = pod.containers_that(|container| {
-        let used = items(container, "/ports").iter().filter_map(|port| integer(port, "/hostPort"));
-        let used: Vec<String> = used.filter(|port| *port != 0).map(|port| port.to_string()).collect();
+        let used = items(container, "/ports")
+            .iter()
+            .filter_map(|port| integer(port, "/hostPort"));
+        let used: Vec<String> = used
+            .filter(|port| *port != 0)
+            .map(|port| port.to_string())
+            .collect();
         let is_bad = !used.is_empty();
         ports.extend(used);
         is_bad
@@ -105,67 +149,112 @@ pub(super) fn host_ports(pod: Subject<'_>) -> Option<Violation> {
         let uses = plural(containers.len(), "uses", "use");
         let what = plural(ports.len(), "hostPort", "hostPorts");
         let ports = ports.into_iter().collect::<Vec<_>>().join(", ");
-        Violation::new("hostPort", format!("{} {uses} {what} {ports}", named(&containers)))
+        Violation::new(
+            "hostPort",
+            format!("{} {uses} {what} {ports}", named(&containers)),
+        )
     })
 }
 
 /// Probes could reach hosts that the pod cannot.
 pub(super) fn probe_hosts(pod: Subject<'_>) -> Option<Violation> {
-    const HANDLERS: [&str; 5] =
-        ["/livenessProbe", "/readinessProbe", "/startupProbe", "/lifecycle/postStart", "/lifecycle/preStop"];
+    const HANDLERS: [&str; 5] = [
+        "/livenessProbe",
+        "/readinessProbe",
+        "/startupProbe",
+        "/lifecycle/postStart",
+        "/lifecycle/preStop",
+    ];
     if pod.minor < 34 {
         return None;
     }
     let mut hosts = BTreeSet::new();
     let containers = pod.containers_that(|container| {
-        let actions = HANDLERS.into_iter().flat_map(|handler| ["httpGet", "tcpSocket"].map(|action| (handler, action)));
-        let found = actions.map(|(handler, action)| text(container, &format!("{handler}/{action}/host")));
+        let actions = HANDLERS
+            .into_iter()
+            .flat_map(|handler| ["httpGet", "tcpSocket"].map(|action| (handler, action)));
+        let found =
+            actions.map(|(handler, action)| text(container, &format!("{handler}/{action}/host")));
         let found: Vec<&str> = found.filter(|host| !host.is_empty()).collect();
         hosts.extend(&found);
         !found.is_empty()
     });
     (!containers.is_empty()).then(|| {
         let uses = plural(containers.len(), "uses", "use");
-        let what = plural(hosts.len(), "probe or lifecycle host", "probe or lifecycle hosts");
+        let what = plural(
+            hosts.len(),
+            "probe or lifecycle host",
+            "probe or lifecycle hosts",
+        );
         let mut containers = containers;
         containers.sort_unstable();
         Violation::new(
             "probe or lifecycle host",
-            format!("{} {uses} {what} {}", named(&containers), quoted_set(&hosts)),
+            format!(
+                "{} {uses} {what} {}",
+                named(&containers),
+                quoted_set(&hosts)
+            ),
         )
     })
 }
 
 pub(super) fn privileged(pod: Subject<'_>) -> Option<Violation> {
-    let containers = pod.containers_that(|container| flag(container, "/securityContext/privileged"));
-    let detail = || format!("{} must not set securityContext.privileged=true", named(&containers));
+    let containers =
+        pod.containers_that(|container| flag(container, "/securityContext/privileged"));
+    let detail = || {
+        format!(
+            "{} must not set securityContext.privileged=true",
+            named(&containers)
+        )
+    };
     (!containers.is_empty()).then(|| Violation::new("privileged", detail()))
 }
 
 pub(super) fn proc_mount(pod: Subject<'_>) -> Option<Violation> {
-    if pod.has_own_users() { None } else { any_proc_mount(pod) }
+    if pod.has_own_users() {
+        None
+    } else {
+        any_proc_mount(pod)
+    }
 }
 
 pub(super) fn any_proc_mount(pod: Subject<'_>) -> Option<Violation> {
     let mut types = BTreeSet::new();
-    let containers = pod.containers_that(|container| match text(container, "/securityContext/procMount") {
-        "" | "Default" => false,
-        other => {
-            types.insert(other);
-            true
-        }
-    });
-    let detail = || format!("{} must not set securityContext.procMount to {}", named(&containers), quoted_set(&types));
+    let containers =
+        pod.containers_that(
+            |container| match text(container, "/securityContext/procMount") {
+                "" | "Default" => false,
+                other => {
+                    types.insert(other);
+                    true
+                }
+            },
+        );
+    let detail = || {
+        format!(
+            "{} must not set securityContext.procMount to {}",
+            named(&containers),
+            quoted_set(&types)
+        )
+    };
     (!containers.is_empty()).then(|| Violation::new("procMount", detail()))
 }
 
 pub(super) fn selinux(pod: Subject<'_>) -> Option<Violation> {
     let (mut types, mut has_user, mut has_role) = (BTreeSet::new(), false, false);
     let setters = pod.setters(|context| {
-        let Some(options) = context.get("seLinuxOptions") else { return false };
+        let Some(options) = context.get("seLinuxOptions") else {
+            return false;
+        };
         let kind = text(options, "/type");
-        let is_allowed = SELINUX_TYPES.iter().any(|(name, since)| *name == kind && *since <= pod.minor);
-        let (user, role) = (!text(options, "/user").is_empty(), !text(options, "/role").is_empty());
+        let is_allowed = SELINUX_TYPES
+            .iter()
+            .any(|(name, since)| *name == kind && *since <= pod.minor);
+        let (user, role) = (
+            !text(options, "/user").is_empty(),
+            !text(options, "/role").is_empty(),
+        );
         if !is_allowed {
             types.insert(kind);
         }
@@ -175,14 +264,21 @@ pub(super) fn selinux(pod: Subject<'_>) -> Option<Violation> {
     })?;
     let mut data = Vec::new();
     if !types.is_empty() {
-        data.push(format!("{} {}", plural(types.len(), "type", "types"), quoted_set(&types)));
+        data.push(format!(
+            "{} {}",
+            plural(types.len(), "type", "types"),
+            quoted_set(&types)
+        ));
     }
     for (is_set, field) in [(has_user, "user"), (has_role, "role")] {
         if is_set {
             data.push(format!("{field} may not be set"));
         }
     }
-    let detail = format!("{setters} set forbidden securityContext.seLinuxOptions: {}", data.join("; "));
+    let detail = format!(
+        "{setters} set forbidden securityContext.seLinuxOptions: {}",
+        data.join("; ")
+    );
     Some(Violation::new("seLinuxOptions", detail))
 }
 
@@ -192,23 +288,34 @@ pub(super) fn seccomp(pod: Subject<'_>) -> Option<Violation> {
     }
     let mut types = BTreeSet::new();
     let setters = pod.setters(|context| {
-        let kind = context.get("seccompProfile").map(|profile| text(profile, "/type"));
+        let kind = context
+            .get("seccompProfile")
+            .map(|profile| text(profile, "/type"));
         let unsafe_kind = kind.filter(|kind| !is_safe_profile(kind));
         types.extend(unsafe_kind);
         unsafe_kind.is_some()
     })?;
-    let detail = format!("{setters} must not set securityContext.seccompProfile.type to {}", quoted_set(&types));
+    let detail = format!(
+        "{setters} must not set securityContext.seccompProfile.type to {}",
+        quoted_set(&types)
+    );
     Some(Violation::new("seccompProfile", detail))
 }
 
 fn seccomp_annotations(pod: Subject<'_>) -> Option<Violation> {
-    let keys = pod.containers().map(|container| format!("{SECCOMP_PREFIX}{}", text(container, "/name")));
-    let is_bad =
-        |value: &str| !matches!(value, "runtime/default" | "docker/default") && !value.starts_with("localhost/");
-    let values =
-        keys.chain([SECCOMP_POD.to_owned()]).filter_map(|key| Some((pod.annotations.get(&key)?.as_str()?, key)));
-    let bad: BTreeSet<String> =
-        values.filter(|(value, _)| is_bad(value)).map(|(value, key)| format!("{key}={value:?}")).collect();
+    let keys = pod
+        .containers()
+        .map(|container| format!("{SECCOMP_PREFIX}{}", text(container, "/name")));
+    let is_bad = |value: &str| {
+        !matches!(value, "runtime/default" | "docker/default") && !value.starts_with("localhost/")
+    };
+    let values = keys
+        .chain([SECCOMP_POD.to_owned()])
+        .filter_map(|key| Some((pod.annotations.get(&key)?.as_str()?, key)));
+    let bad: BTreeSet<String> = values
+        .filter(|(value, _)| is_bad(value))
+        .map(|(value, key)| format!("{key}={value:?}"))
+        .collect();
     (!bad.is_empty()).then(|| {
         let what = plural(bad.len(), "annotation", "annotations");
         let bad = bad.into_iter().collect::<Vec<_>>().join(", ");
@@ -217,8 +324,14 @@ fn seccomp_annotations(pod: Subject<'_>) -> Option<Violation> {
 }
 
 pub(super) fn sysctls(pod: Subject<'_>) -> Option<Violation> {
-    let is_allowed = |name: &str| SAFE_SYSCTLS.iter().any(|(safe, since)| *safe == name && *since <= pod.minor);
-    let set = items(pod.spec, "/securityContext/sysctls").iter().map(|sysctl| text(sysctl, "/name"));
+    let is_allowed = |name: &str| {
+        SAFE_SYSCTLS
+            .iter()
+            .any(|(safe, since)| *safe == name && *since <= pod.minor)
+    };
+    let set = items(pod.spec, "/securityContext/sysctls")
+        .iter()
+        .map(|sysctl| text(sysctl, "/name"));
     let forbidden: Vec<&str> = set.filter(|name| !is_allowed(name)).collect();
     (!forbidden.is_empty()).then(|| Violation::new("forbidden sysctls", forbidden.join(", ")))
 }

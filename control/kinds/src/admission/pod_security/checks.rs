@@ -16,7 +16,10 @@ pub(super) struct Violation {
 
 impl Violation {
     pub(super) fn new(reason: impl Into<String>, detail: impl Into<String>) -> Self {
-        Self { reason: reason.into(), detail: detail.into() }
+        Self {
+            reason: reason.into(),
+            detail: detail.into(),
+        }
     }
 }
 
@@ -57,30 +60,46 @@ const RESTRICTED: [Check; 7] = [
 
 pub(super) fn evaluate(standard: Standard, pod: &Value) -> Vec<Violation> {
     let minor = standard.minor.unwrap_or(u32::MAX);
-    let subject = Subject { annotations: &pod["metadata"]["annotations"], spec: &pod["spec"], minor };
+    let subject = Subject {
+        annotations: &pod["metadata"]["annotations"],
+        spec: &pod["spec"],
+        minor,
+    };
     let is_restricted = standard.level == Level::Restricted;
-    let is_replaced = |since: Option<u32>| is_restricted && since.is_some_and(|since| minor >= since);
-    let baseline = BASELINE.iter().filter(|(_, replaced)| !is_replaced(*replaced)).map(|(check, _)| check);
+    let is_replaced =
+        |since: Option<u32>| is_restricted && since.is_some_and(|since| minor >= since);
+    let baseline = BASELINE
+        .iter()
+        .filter(|(_, replaced)| !is_replaced(*replaced))
+        .map(|(check, _)| check);
     let restricted = RESTRICTED.iter().filter(|_| is_restricted);
     match standard.level {
         Level::Privileged => Vec::new(),
-        Level::Baseline | Level::Restricted => baseline.chain(restricted).filter_map(|check| check(subject)).collect(),
+        Level::Baseline | Level::Restricted => baseline
+            .chain(restricted)
+            .filter_map(|check| check(subject))
+            .collect(),
     }
 }
 
 impl<'a> Subject<'a> {
     pub(super) fn containers(self) -> impl Iterator<Item = &'a Value> {
         let lists = ["/initContainers", "/containers", "/ephemeralContainers"];
-        lists.into_iter().flat_map(move |list| items(self.spec, list))
+        lists
+            .into_iter()
+            .flat_map(move |list| items(self.spec, list))
     }
 
     /// Names of the containers for which this holds.
     pub(super) fn containers_that(self, is_bad: impl FnMut(&&'a Value) -> bool) -> Vec<&'a str> {
-        self.containers().filter(is_bad).map(|container| text(container, "/name")).collect()
+        self.containers()
+            .filter(is_bad)
+            .map(|container| text(container, "/name"))
+            .collect()
     }
 
-    /// The pod, if its own security context is bad, and the containers with a bad one: `pod and container "a"`. `None` if
-    /// there are none.
+    /// The pod, if its own security context is bad, and the containers with a bad one:
+    /// `pod and container "a"`. `None` if there are none.
     pub(super) fn setters(self, mut is_bad: impl FnMut(&'a Value) -> bool) -> Option<String> {
         let mut setters = Vec::new();
         if is_bad(&self.spec["securityContext"]) {
@@ -105,11 +124,19 @@ impl<'a> Subject<'a> {
 
 /// `container "a"` or `containers "a", "b"`.
 pub(super) fn named(containers: &[&str]) -> String {
-    format!("{} {}", plural(containers.len(), "container", "containers"), quoted(containers.iter().copied()))
+    format!(
+        "{} {}",
+        plural(containers.len(), "container", "containers"),
+        quoted(containers.iter().copied())
+    )
 }
 
 pub(super) fn quoted<'a>(items: impl IntoIterator<Item = &'a str>) -> String {
-    items.into_iter().map(|item| format!("\"{item}\"")).collect::<Vec<_>>().join(", ")
+    items
+        .into_iter()
+        .map(|item| format!("\"{item}\""))
+        .collect::<Vec<_>>()
+        .join(", ")
 }
 
 pub(super) fn quoted_set(items: &BTreeSet<&str>) -> String {

@@ -32,7 +32,12 @@ pub(super) fn privilege_escalation(pod: Subject<'_>) -> Option<Violation> {
     let containers = pod.containers_that(|container| {
         container["securityContext"].get("allowPrivilegeEscalation") != Some(&Value::Bool(false))
     });
-    let detail = || format!("{} must set securityContext.allowPrivilegeEscalation=false", named(&containers));
+    let detail = || {
+        format!(
+            "{} must set securityContext.allowPrivilegeEscalation=false",
+            named(&containers)
+        )
+    };
     (!containers.is_empty()).then(|| Violation::new("allowPrivilegeEscalation != false", detail()))
 }
 
@@ -42,12 +47,21 @@ pub(super) fn capabilities(pod: Subject<'_>) -> Option<Violation> {
     }
     let list = |container: &Value, list: &str| -> Vec<String> {
         let list = items(container, &format!("/securityContext/capabilities/{list}"));
-        list.iter().filter_map(Value::as_str).map(str::to_owned).collect()
+        list.iter()
+            .filter_map(Value::as_str)
+            .map(str::to_owned)
+            .collect()
     };
-    let keeping = pod.containers_that(|container| !list(container, "drop").iter().any(|dropped| dropped == "ALL"));
+    let keeping = pod.containers_that(|container| {
+        !list(container, "drop")
+            .iter()
+            .any(|dropped| dropped == "ALL")
+    });
     let mut added = BTreeSet::new();
     let adding = pod.containers_that(|container| {
-        let more = list(container, "add").into_iter().filter(|capability| capability != "NET_BIND_SERVICE");
+        let more = list(container, "add")
+            .into_iter()
+            .filter(|capability| capability != "NET_BIND_SERVICE");
         let more: Vec<String> = more.collect();
         let is_bad = !more.is_empty();
         added.extend(more);
@@ -55,26 +69,45 @@ pub(super) fn capabilities(pod: Subject<'_>) -> Option<Violation> {
     });
     let mut details = Vec::new();
     if !keeping.is_empty() {
-        details.push(format!("{} must set securityContext.capabilities.drop=[\"ALL\"]", named(&keeping)));
+        details.push(format!(
+            "{} must set securityContext.capabilities.drop=[\"ALL\"]",
+            named(&keeping)
+        ));
     }
     if !adding.is_empty() {
         let added = quoted(added.iter().map(String::as_str));
-        details.push(format!("{} must not include {added} in securityContext.capabilities.add", named(&adding)));
+        details.push(format!(
+            "{} must not include {added} in securityContext.capabilities.add",
+            named(&adding)
+        ));
     }
     (!details.is_empty()).then(|| Violation::new("unrestricted capabilities", details.join("; ")))
 }
 
 pub(super) fn proc_mount(pod: Subject<'_>) -> Option<Violation> {
-    if pod.minor < 35 { None } else { any_proc_mount(pod) }
+    if pod.minor < 35 {
+        None
+    } else {
+        any_proc_mount(pod)
+    }
 }
 
 pub(super) fn volumes(pod: Subject<'_>) -> Option<Violation> {
     let source = |volume: &Value| {
-        let mut keys = volume.as_object().into_iter().flat_map(|volume| volume.keys());
-        keys.find(|key| *key != "name").cloned().unwrap_or_else(|| "unknown".to_owned())
+        let mut keys = volume
+            .as_object()
+            .into_iter()
+            .flat_map(|volume| volume.keys());
+        keys.find(|key| *key != "name")
+            .cloned()
+            .unwrap_or_else(|| "unknown".to_owned())
     };
-    let all = items(pod.spec, "/volumes").iter().map(|volume| (text(volume, "/name"), source(volume)));
-    let bad: Vec<(&str, String)> = all.filter(|(_, source)| !VOLUMES.contains(&source.as_str())).collect();
+    let all = items(pod.spec, "/volumes")
+        .iter()
+        .map(|volume| (text(volume, "/name"), source(volume)));
+    let bad: Vec<(&str, String)> = all
+        .filter(|(_, source)| !VOLUMES.contains(&source.as_str()))
+        .collect();
     if bad.is_empty() {
         return None;
     }
@@ -84,7 +117,11 @@ pub(super) fn volumes(pod: Subject<'_>) -> Option<Violation> {
         plural(bad.len(), "volume", "volumes"),
         quoted(bad.iter().map(|(name, _)| *name)),
         plural(bad.len(), "uses", "use"),
-        plural(types.len(), "restricted volume type", "restricted volume types"),
+        plural(
+            types.len(),
+            "restricted volume type",
+            "restricted volume types"
+        ),
         quoted_set(&types),
     );
     Some(Violation::new("restricted volume types", detail))
@@ -95,12 +132,23 @@ pub(super) fn non_root(pod: Subject<'_>) -> Option<Violation> {
         return None;
     }
     let reason = "runAsNonRoot != true";
-    if let Some(setters) = pod.setters(|context| context.get("runAsNonRoot") == Some(&Value::Bool(false))) {
-        return Some(Violation::new(reason, format!("{setters} must not set securityContext.runAsNonRoot=false")));
+    if let Some(setters) =
+        pod.setters(|context| context.get("runAsNonRoot") == Some(&Value::Bool(false)))
+    {
+        return Some(Violation::new(
+            reason,
+            format!("{setters} must not set securityContext.runAsNonRoot=false"),
+        ));
     }
     let is_set = flag(pod.spec, "/securityContext/runAsNonRoot");
-    let containers = pod.containers_that(|container| !is_set && !flag(container, "/securityContext/runAsNonRoot"));
-    let detail = || format!("pod or {} must set securityContext.runAsNonRoot=true", named(&containers));
+    let containers = pod
+        .containers_that(|container| !is_set && !flag(container, "/securityContext/runAsNonRoot"));
+    let detail = || {
+        format!(
+            "pod or {} must set securityContext.runAsNonRoot=true",
+            named(&containers)
+        )
+    };
     (!containers.is_empty()).then(|| Violation::new(reason, detail()))
 }
 
@@ -109,7 +157,10 @@ pub(super) fn run_as_user(pod: Subject<'_>) -> Option<Violation> {
         return None;
     }
     let setters = pod.setters(|context| integer(context, "/runAsUser") == Some(0))?;
-    Some(Violation::new("runAsUser=0", format!("{setters} must not set runAsUser=0")))
+    Some(Violation::new(
+        "runAsUser=0",
+        format!("{setters} must not set runAsUser=0"),
+    ))
 }
 
 pub(super) fn seccomp(pod: Subject<'_>) -> Option<Violation> {
@@ -121,9 +172,14 @@ pub(super) fn seccomp(pod: Subject<'_>) -> Option<Violation> {
     }
     let kind = |context: &Value| is_safe_profile(text(context, "/seccompProfile/type"));
     let is_set = kind(&pod.spec["securityContext"]);
-    let containers = pod.containers_that(|container| !is_set && !kind(&container["securityContext"]));
+    let containers =
+        pod.containers_that(|container| !is_set && !kind(&container["securityContext"]));
     (!containers.is_empty()).then(|| {
-        let what = "must set securityContext.seccompProfile.type to \"RuntimeDefault\" or \"Localhost\"";
-        Violation::new("seccompProfile", format!("pod or {} {what}", named(&containers)))
+        let what =
+            "must set securityContext.seccompProfile.type to \"RuntimeDefault\" or \"Localhost\"";
+        Violation::new(
+            "seccompProfile",
+            format!("pod or {} {what}", named(&containers)),
+        )
     })
 }

@@ -9,9 +9,16 @@ fn namespace(labels: &str) -> String {
 }
 
 fn enforced(level: &str, pod: &str) -> String {
-    let cluster = Cluster::with("namespaces", &namespace(&format!("pod-security.kubernetes.io/enforce: {level}")));
+    let cluster = Cluster::with(
+        "namespaces",
+        &namespace(&format!("pod-security.kubernetes.io/enforce: {level}")),
+    );
     let result = admitted(&PodSecurity, &cluster, "pods", pod);
-    if result.starts_with("metadata:") { String::new() } else { result }
+    if result.starts_with("metadata:") {
+        String::new()
+    } else {
+        result
+    }
 }
 
 const HARDENED: &str =
@@ -30,7 +37,12 @@ fn a_plain_pod_meets_the_baseline_but_is_not_restricted() {
 /// Each pod breaks one rule of the baseline.
 #[test]
 fn the_baseline_forbids_ways_to_take_over_the_node() {
-    let pod = |spec: &str| enforced("baseline", &format!("{{metadata: {{name: p}}, spec: {{{spec}}}}}"));
+    let pod = |spec: &str| {
+        enforced(
+            "baseline",
+            &format!("{{metadata: {{name: p}}, spec: {{{spec}}}}}"),
+        )
+    };
     let container = |fields: &str| pod(&format!("containers: [{{name: a, {fields}}}]"));
     let context = |fields: &str| container(&format!("securityContext: {{{fields}}}"));
     let all = [
@@ -48,7 +60,10 @@ fn the_baseline_forbids_ways_to_take_over_the_node() {
         context("appArmorProfile: {type: Unconfined}"),
     ];
     let prefix = "403 pods \"p\" is forbidden: violates PodSecurity \"baseline:latest\": ";
-    let all: Vec<&str> = all.iter().map(|why| why.strip_prefix(prefix).unwrap_or(why)).collect();
+    let all: Vec<&str> = all
+        .iter()
+        .map(|why| why.strip_prefix(prefix).unwrap_or(why))
+        .collect();
     expect![[r#"
         host namespaces (hostNetwork=true, hostPID=true)
         hostPath volumes (volume "v")
@@ -67,8 +82,10 @@ fn the_baseline_forbids_ways_to_take_over_the_node() {
 
 #[test]
 fn the_restricted_standard_replaces_rules_of_the_baseline() {
-    let pod =
-        HARDENED.replace("containers:", "volumes: [{name: v, hostPath: {path: /}}, {name: w, nfs: {}}], containers:");
+    let pod = HARDENED.replace(
+        "containers:",
+        "volumes: [{name: v, hostPath: {path: /}}, {name: w, nfs: {}}], containers:",
+    );
     expect![[r#"403 pods "p" is forbidden: violates PodSecurity "restricted:latest": restricted volume types (volumes "v", "w" use restricted volume types "hostPath", "nfs")"#]].assert_eq(&enforced("restricted", &pod));
 }
 
@@ -82,20 +99,25 @@ fn older_versions_of_a_standard_can_be_chosen() {
     };
     let pod = HARDENED.replace("runAsNonRoot: true", "runAsNonRoot: true, runAsUser: 0");
     assert!(admitted(&PodSecurity, &cluster("v1.22"), "pods", &pod).starts_with("metadata:"));
-    assert!(admitted(&PodSecurity, &cluster("v1.23"), "pods", &pod).contains("\"restricted:v1.23\": runAsUser=0"));
+    assert!(
+        admitted(&PodSecurity, &cluster("v1.23"), "pods", &pod)
+            .contains("\"restricted:v1.23\": runAsUser=0")
+    );
 }
 
 #[test]
 fn workloads_only_cause_warnings() {
-    let cluster = Cluster::with("namespaces", &namespace("pod-security.kubernetes.io/enforce: baseline"));
+    let cluster = Cluster::with(
+        "namespaces",
+        &namespace("pod-security.kubernetes.io/enforce: baseline"),
+    );
     let deployment = "{metadata: {name: d}, spec: {template: {spec: {hostPID: true}}}}";
-    expect![[r#"would violate PodSecurity "baseline:latest": host namespaces (hostPID=true)"#]].assert_eq(&warnings(
-        &PodSecurity,
-        &cluster,
-        "deployments",
-        deployment,
-    ));
-    assert_eq!(warnings(&PodSecurity, &Cluster::default(), "deployments", deployment), "");
+    expect![[r#"would violate PodSecurity "baseline:latest": host namespaces (hostPID=true)"#]]
+        .assert_eq(&warnings(&PodSecurity, &cluster, "deployments", deployment));
+    assert_eq!(
+        warnings(&PodSecurity, &Cluster::default(), "deployments", deployment),
+        ""
+    );
 }
 
 #[test]
@@ -110,7 +132,9 @@ fn labels_of_namespaces_are_validated() {
 
 #[test]
 fn a_stricter_namespace_reports_its_pods() {
-    let pod = |name: &str| format!("{{metadata: {{name: {name}, namespace: team}}, spec: {{hostPID: true}}}}");
+    let pod = |name: &str| {
+        format!("{{metadata: {{name: {name}, namespace: team}}, spec: {{hostPID: true}}}}")
+    };
     let cluster = Cluster::with("pods", &pod("b")).and("pods", &pod("a"));
     let strict = namespace("pod-security.kubernetes.io/enforce: baseline");
     expect![[r#"
@@ -126,10 +150,22 @@ fn a_stricter_namespace_reports_its_pods() {
 
 #[test]
 fn pods_that_run_may_be_updated() {
-    let cluster = Cluster::with("namespaces", &namespace("pod-security.kubernetes.io/enforce: baseline"));
+    let cluster = Cluster::with(
+        "namespaces",
+        &namespace("pod-security.kubernetes.io/enforce: baseline"),
+    );
     let pod = "{metadata: {name: p}, spec: {hostPID: true, containers: [{name: a, image: i}]}}";
     assert!(updated(&PodSecurity, &cluster, "pods", pod, pod).starts_with("metadata:"));
-    assert!(updated(&PodSecurity, &cluster, "pods", pod, &pod.replace(": i", ": j")).starts_with("403"));
+    assert!(
+        updated(
+            &PodSecurity,
+            &cluster,
+            "pods",
+            pod,
+            &pod.replace(": i", ": j")
+        )
+        .starts_with("403")
+    );
 }
 
 /// A cluster that enforces the baseline by default.
@@ -138,23 +174,38 @@ fn configured(labels: &str, exemptions: &str) -> Cluster {
         "{{apiVersion: pod-security.admission.config.k8s.io/v1, kind: PodSecurityConfiguration,
           defaults: {{enforce: baseline, enforce-version: v1.30}}, exemptions: {{{exemptions}}}}}"
     );
-    Cluster::with("namespaces", &namespace(labels)).securing(Settings::read(&object(&file)).unwrap())
+    Cluster::with("namespaces", &namespace(labels))
+        .securing(Settings::read(&object(&file)).unwrap())
 }
 
-const SANDBOXED: &str = "{metadata: {name: p, namespace: team}, spec: {hostPID: true, runtimeClassName: kata}}";
+const SANDBOXED: &str =
+    "{metadata: {name: p, namespace: team}, spec: {hostPID: true, runtimeClassName: kata}}";
 
 #[test]
 fn defaults_hold_unless_a_label_or_an_exemption_says_otherwise() {
     let restricted = "pod-security.kubernetes.io/enforce: restricted";
     for (labels, exemptions, expected) in [
         ("", "", "baseline:v1.30"),
-        ("", "namespaces: [other], runtimeClasses: [other], usernames: [other]", "baseline:v1.30"),
+        (
+            "",
+            "namespaces: [other], runtimeClasses: [other], usernames: [other]",
+            "baseline:v1.30",
+        ),
         (restricted, "", "restricted:v1.30"),
-        ("pod-security.kubernetes.io/enforce: privileged", "", "metadata:"),
+        (
+            "pod-security.kubernetes.io/enforce: privileged",
+            "",
+            "metadata:",
+        ),
         (restricted, "namespaces: [team]", "metadata:"),
         (restricted, "runtimeClasses: [kata]", "metadata:"),
     ] {
-        let result = admitted(&PodSecurity, &configured(labels, exemptions), "pods", SANDBOXED);
+        let result = admitted(
+            &PodSecurity,
+            &configured(labels, exemptions),
+            "pods",
+            SANDBOXED,
+        );
         assert!(result.contains(expected), "{labels} {exemptions}: {result}");
     }
 }
@@ -167,5 +218,14 @@ fn labelling_a_namespace_respects_exemptions() {
     ]]
     .assert_eq(&warnings(&PodSecurity, &configured("", "namespaces: [team]"), "namespaces", &strict));
     let cluster = configured("", "runtimeClasses: [kata]").and("pods", SANDBOXED);
-    assert!(updated(&PodSecurity, &cluster, "namespaces", &namespace(""), &strict).starts_with("metadata:"));
+    assert!(
+        updated(
+            &PodSecurity,
+            &cluster,
+            "namespaces",
+            &namespace(""),
+            &strict
+        )
+        .starts_with("metadata:")
+    );
 }

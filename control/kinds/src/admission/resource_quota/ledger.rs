@@ -1,6 +1,7 @@
 //! What the objects of one kind use in one namespace, summed up as they come and go.
 //!
-//! It does not depend on the quotas: sums are kept per combination of scopes, and each quota adds up those it selects.
+//! It does not depend on the quotas: sums are kept per combination of scopes, and each quota adds
+//! up those it selects.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::hash::{Hash, Hasher};
@@ -24,20 +25,28 @@ impl Usage {
     #[must_use]
     pub fn of(kind: &Kind, object: &Value) -> Self {
         let amounts = usage::of_object(&kind.group, &kind.resource, object);
-        Self { scopes: Scopes::of(&kind.resource, object), amounts }
+        Self {
+            scopes: Scopes::of(&kind.resource, object),
+            amounts,
+        }
     }
 
     /// Whether quotas only count the objects of a kind, whatever is in them.
     #[must_use]
     pub fn is_constant(kind: &Kind) -> bool {
-        !matches!(kind.resource.as_str(), "pods" | "persistentvolumeclaims" | "services")
+        !matches!(
+            kind.resource.as_str(),
+            "pods" | "persistentvolumeclaims" | "services"
+        )
     }
 }
 
 impl Hash for Usage {
     fn hash<H: Hasher>(&self, state: &mut H) {
         self.scopes.hash(state);
-        self.amounts.iter().for_each(|(name, amount)| (name, amount.nanos).hash(state));
+        self.amounts
+            .iter()
+            .for_each(|(name, amount)| (name, amount.nanos).hash(state));
     }
 }
 
@@ -47,11 +56,16 @@ pub struct Totals(BTreeMap<Scopes, Amounts>);
 
 impl Totals {
     pub fn add(&mut self, usage: &Usage) {
-        add(self.0.entry(usage.scopes.clone()).or_default(), &usage.amounts);
+        add(
+            self.0.entry(usage.scopes.clone()).or_default(),
+            &usage.amounts,
+        );
     }
 
     fn subtract(&mut self, usage: &Usage) {
-        let Some(sum) = self.0.get_mut(&usage.scopes) else { return };
+        let Some(sum) = self.0.get_mut(&usage.scopes) else {
+            return;
+        };
         sum.retain(|name, total| {
             total.nanos -= usage.amounts.get(name).map_or(0, |amount| amount.nanos);
             total.nanos != 0
@@ -63,7 +77,10 @@ impl Totals {
 
     /// The sums that count for a quota.
     pub(super) fn within<'a>(&'a self, quota: &'a Value) -> impl Iterator<Item = &'a Amounts> {
-        self.0.iter().filter(|(scopes, _)| scopes.match_all(quota)).map(|(_, sum)| sum)
+        self.0
+            .iter()
+            .filter(|(scopes, _)| scopes.match_all(quota))
+            .map(|(_, sum)| sum)
     }
 }
 
@@ -88,7 +105,11 @@ impl Ledger {
         }
         let Some(usage) = usage else { return };
         self.totals.add(&usage);
-        let shared = self.distinct.get(&usage).cloned().unwrap_or_else(|| Arc::new(usage));
+        let shared = self
+            .distinct
+            .get(&usage)
+            .cloned()
+            .unwrap_or_else(|| Arc::new(usage));
         self.distinct.insert(shared.clone());
         self.objects.insert(name, shared);
     }
@@ -113,7 +134,10 @@ mod tests {
 
     fn pod(cpu: &str, class: &str) -> Usage {
         let containers = json!([{"name": "a", "resources": {"requests": {"cpu": cpu}}}]);
-        Usage::of(kind("", "pods"), &json!({"spec": {"containers": containers, "priorityClassName": class}}))
+        Usage::of(
+            kind("", "pods"),
+            &json!({"spec": {"containers": containers, "priorityClassName": class}}),
+        )
     }
 
     #[test]
@@ -131,7 +155,9 @@ mod tests {
             ledger.set(name.into(), usage);
         }
         let mut expected = Totals::default();
-        [pod("1", ""), pod("1", ""), pod("250m", "silver")].iter().for_each(|usage| expected.add(usage));
+        [pod("1", ""), pod("1", ""), pod("250m", "silver")]
+            .iter()
+            .for_each(|usage| expected.add(usage));
         assert_eq!(ledger.totals(), &expected);
         assert_eq!((ledger.object_count(), ledger.distinct.len()), (3, 2));
     }

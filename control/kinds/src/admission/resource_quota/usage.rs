@@ -10,7 +10,12 @@ use crate::catalog::json_fields::{integer, is_set, items, text};
 use crate::catalog::pod_resources::{Amounts, amounts, of_running_pod};
 
 /// Kinds that quotas can name without `count/`.
-const COUNTED: [&str; 4] = ["configmaps", "replicationcontrollers", "resourcequotas", "secrets"];
+const COUNTED: [&str; 4] = [
+    "configmaps",
+    "replicationcontrollers",
+    "resourcequotas",
+    "secrets",
+];
 const COMPUTE: [&str; 9] = [
     "cpu",
     "memory",
@@ -23,7 +28,14 @@ const COMPUTE: [&str; 9] = [
     "limits.ephemeral-storage",
 ];
 /// Containers must say how much of these they need, if a quota limits them.
-const MANDATORY: [&str; 6] = ["cpu", "memory", "requests.cpu", "requests.memory", "limits.cpu", "limits.memory"];
+const MANDATORY: [&str; 6] = [
+    "cpu",
+    "memory",
+    "requests.cpu",
+    "requests.memory",
+    "limits.cpu",
+    "limits.memory",
+];
 const BY_CLASS: &str = ".storageclass.storage.k8s.io/";
 
 /// Whether objects of the kind can use the resource.
@@ -33,15 +45,23 @@ pub(super) fn concerns(name: &str, group: &str, resource: &str) -> bool {
     }
     match (group, resource) {
         ("", "pods") => {
-            let extended = name.strip_prefix("requests.").is_some_and(|name| name.contains('/'));
+            let extended = name
+                .strip_prefix("requests.")
+                .is_some_and(|name| name.contains('/'));
             let is_huge = name.starts_with("hugepages-") || name.starts_with("requests.hugepages-");
-            name == "pods" || COMPUTE.contains(&name) || is_huge || (extended && !name.contains(BY_CLASS))
+            name == "pods"
+                || COMPUTE.contains(&name)
+                || is_huge
+                || (extended && !name.contains(BY_CLASS))
         }
         ("", "persistentvolumeclaims") => {
             let name = name.split_once(BY_CLASS).map_or(name, |(_, name)| name);
             matches!(name, "persistentvolumeclaims" | "requests.storage")
         }
-        ("", "services") => matches!(name, "services" | "services.nodeports" | "services.loadbalancers"),
+        ("", "services") => matches!(
+            name,
+            "services" | "services.nodeports" | "services.loadbalancers"
+        ),
         ("", _) => COUNTED.contains(&resource) && name == resource,
         _ => false,
     }
@@ -50,10 +70,16 @@ pub(super) fn concerns(name: &str, group: &str, resource: &str) -> bool {
 /// What one object uses.
 #[must_use]
 pub(crate) fn of_object(group: &str, resource: &str, object: &Value) -> Amounts {
-    let mut usage = Amounts::from([(format!("count/{}", qualified_resource(group, resource)), count(1))]);
+    let mut usage = Amounts::from([(
+        format!("count/{}", qualified_resource(group, resource)),
+        count(1),
+    )]);
     match (group, resource) {
         ("", "pods") if !matches!(text(object, "/status/phase"), "Succeeded" | "Failed") => {
-            usage.extend(compute(&of_running_pod(object, "requests"), &of_running_pod(object, "limits")));
+            usage.extend(compute(
+                &of_running_pod(object, "requests"),
+                &of_running_pod(object, "limits"),
+            ));
         }
         ("", "persistentvolumeclaims") => usage.extend(storage(object)),
         ("", "services") => usage.extend(ports(object)),
@@ -67,7 +93,9 @@ pub(crate) fn of_object(group: &str, resource: &str, object: &Value) -> Amounts 
 
 fn count(number: usize) -> Quantity {
     Quantity {
-        nanos: i128::try_from(number).unwrap_or(i128::MAX).saturating_mul(1_000_000_000),
+        nanos: i128::try_from(number)
+            .unwrap_or(i128::MAX)
+            .saturating_mul(1_000_000_000),
         format: Format::DecimalSi,
     }
 }
@@ -75,8 +103,8 @@ fn count(number: usize) -> Quantity {
 fn compute(requests: &Amounts, limits: &Amounts) -> Amounts {
     let mut usage = Amounts::from([("pods".to_owned(), count(1))]);
     for (name, amount) in requests {
-        let is_basic =
-            matches!(name.as_str(), "cpu" | "memory" | "ephemeral-storage") || name.starts_with("hugepages-");
+        let is_basic = matches!(name.as_str(), "cpu" | "memory" | "ephemeral-storage")
+            || name.starts_with("hugepages-");
         if is_basic {
             usage.insert(name.clone(), *amount);
         }
@@ -84,7 +112,9 @@ fn compute(requests: &Amounts, limits: &Amounts) -> Amounts {
             usage.insert(format!("requests.{name}"), *amount);
         }
     }
-    let limits = limits.iter().filter(|(name, _)| matches!(name.as_str(), "cpu" | "memory" | "ephemeral-storage"));
+    let limits = limits
+        .iter()
+        .filter(|(name, _)| matches!(name.as_str(), "cpu" | "memory" | "ephemeral-storage"));
     usage.extend(limits.map(|(name, amount)| (format!("limits.{name}"), *amount)));
     usage
 }
@@ -96,8 +126,10 @@ fn storage(claim: &Value) -> Amounts {
     }
     let class = text(claim, "/spec/storageClassName");
     if !class.is_empty() {
-        let by_class: Amounts =
-            usage.iter().map(|(name, amount)| (format!("{class}{BY_CLASS}{name}"), *amount)).collect();
+        let by_class: Amounts = usage
+            .iter()
+            .map(|(name, amount)| (format!("{class}{BY_CLASS}{name}"), *amount))
+            .collect();
         usage.extend(by_class);
     }
     usage
@@ -105,8 +137,12 @@ fn storage(claim: &Value) -> Amounts {
 
 fn ports(service: &Value) -> Amounts {
     let (kind, ports) = (text(service, "/spec/type"), items(service, "/spec/ports"));
-    let chosen = ports.iter().filter(|port| integer(port, "/nodePort").unwrap_or(0) != 0).count();
-    let allocates = service["spec"].get("allocateLoadBalancerNodePorts") != Some(&Value::Bool(false));
+    let chosen = ports
+        .iter()
+        .filter(|port| integer(port, "/nodePort").unwrap_or(0) != 0)
+        .count();
+    let allocates =
+        service["spec"].get("allocateLoadBalancerNodePorts") != Some(&Value::Bool(false));
     let node_ports = match kind {
         "NodePort" => ports.len(),
         "LoadBalancer" => {
@@ -121,7 +157,10 @@ fn ports(service: &Value) -> Amounts {
     Amounts::from([
         ("services".to_owned(), count(1)),
         ("services.nodeports".to_owned(), count(node_ports)),
-        ("services.loadbalancers".to_owned(), count(usize::from(kind == "LoadBalancer"))),
+        (
+            "services.loadbalancers".to_owned(),
+            count(usize::from(kind == "LoadBalancer")),
+        ),
     ])
 }
 
@@ -131,16 +170,31 @@ pub(super) fn unspecified(spec: &Value, limited: &Amounts) -> Option<String> {
         return None;
     }
     let mut missing: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
-    for container in items(spec, "/containers").iter().chain(items(spec, "/initContainers")) {
+    for container in items(spec, "/containers")
+        .iter()
+        .chain(items(spec, "/initContainers"))
+    {
         let resources = &container["resources"];
-        let specified = compute(&amounts(&resources["requests"]), &amounts(&resources["limits"]));
-        let mandatory = limited.keys().map(String::as_str).filter(|name| MANDATORY.contains(name));
+        let specified = compute(
+            &amounts(&resources["requests"]),
+            &amounts(&resources["limits"]),
+        );
+        let mandatory = limited
+            .keys()
+            .map(String::as_str)
+            .filter(|name| MANDATORY.contains(name));
         for name in mandatory.filter(|name| !specified.contains_key(*name)) {
-            missing.entry(name).or_default().insert(text(container, "/name"));
+            missing
+                .entry(name)
+                .or_default()
+                .insert(text(container, "/name"));
         }
     }
     let describe = |(name, containers): (&str, BTreeSet<&str>)| {
-        format!("{name} for: {}", containers.into_iter().collect::<Vec<_>>().join(","))
+        format!(
+            "{name} for: {}",
+            containers.into_iter().collect::<Vec<_>>().join(",")
+        )
     };
     let missing: Vec<String> = missing.into_iter().map(describe).collect();
     (!missing.is_empty()).then(|| format!("must specify {}", missing.join("; ")))

@@ -46,7 +46,9 @@ pub(crate) struct Policy {
 
 impl Strategy for Policy {
     fn default(&self, object: &mut Value) {
-        let Some(spec) = object_mut(object, "spec") else { return };
+        let Some(spec) = object_mut(object, "spec") else {
+            return;
+        };
         set_default(spec, "failurePolicy", "Fail");
         rules::default_match_resources(spec, "matchConstraints");
     }
@@ -61,7 +63,13 @@ impl Strategy for Policy {
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
         let (mut errors, spec) = (Vec::new(), &object["spec"]);
-        checks::optional_one_of(spec, "failurePolicy", &FAILURE_POLICIES, "spec", &mut errors);
+        checks::optional_one_of(
+            spec,
+            "failurePolicy",
+            &FAILURE_POLICIES,
+            "spec",
+            &mut errors,
+        );
         if let Some(kind) = spec.get("paramKind").filter(|kind| kind.is_object()) {
             param_kind(kind, &mut errors);
         }
@@ -69,7 +77,10 @@ impl Strategy for Policy {
         if constraints.is_object() {
             rules::match_resources(constraints, "spec.matchConstraints", &mut errors);
             if !is_set(constraints, "/resourceRules") {
-                errors.push(FieldError::required("spec.matchConstraints.resourceRules", ""));
+                errors.push(FieldError::required(
+                    "spec.matchConstraints.resourceRules",
+                    "",
+                ));
             }
         } else {
             errors.push(FieldError::required("spec.matchConstraints", ""));
@@ -78,8 +89,18 @@ impl Strategy for Policy {
         if spec["paramKind"].is_object() {
             scope = scope.with("params", Type::Dyn);
         }
-        rules::match_conditions(items(spec, "/matchConditions"), &scope, "spec.matchConditions", &mut errors);
-        let scope = variables(items(spec, "/variables"), scope, self.is_mutating, &mut errors);
+        rules::match_conditions(
+            items(spec, "/matchConditions"),
+            &scope,
+            "spec.matchConditions",
+            &mut errors,
+        );
+        let scope = variables(
+            items(spec, "/variables"),
+            scope,
+            self.is_mutating,
+            &mut errors,
+        );
         if self.is_mutating {
             rules::mutating_operations(constraints, "spec.matchConstraints", &mut errors);
             mutations(spec, &scope.mutating(), &mut errors);
@@ -90,16 +111,29 @@ impl Strategy for Policy {
     }
 
     fn columns(&self) -> &[Column] {
-        published(if self.is_mutating { "MutatingAdmissionPolicy" } else { "ValidatingAdmissionPolicy" })
+        published(if self.is_mutating {
+            "MutatingAdmissionPolicy"
+        } else {
+            "ValidatingAdmissionPolicy"
+        })
     }
 
     fn cells(&self, object: &Value, now: &str) -> Vec<Value> {
-        let list = if self.is_mutating { "/spec/mutations" } else { "/spec/validations" };
+        let list = if self.is_mutating {
+            "/spec/mutations"
+        } else {
+            "/spec/validations"
+        };
         let parameters = match object["spec"].get("paramKind") {
             Some(kind) => format!("{}/{}", text(kind, "/apiVersion"), text(kind, "/kind")),
             None => "<unset>".to_owned(),
         };
-        vec![name_cell(object), items(object, list).len().into(), parameters.into(), age_cell(object, now)]
+        vec![
+            name_cell(object),
+            items(object, list).len().into(),
+            parameters.into(),
+            age_cell(object, now),
+        ]
     }
 }
 
@@ -122,16 +156,27 @@ fn param_kind(kind: &Value, errors: &mut Vec<FieldError>) {
         errors.push(FieldError::required("spec.paramKind.kind", ""));
     } else if let Some(message) = names::dns1035_label(&name.to_lowercase()) {
         let detail = format!("may have mixed case, but should otherwise match: {message}");
-        errors.push(FieldError::invalid("spec.paramKind.kind", &json!(name), &detail));
+        errors.push(FieldError::invalid(
+            "spec.paramKind.kind",
+            &json!(name),
+            &detail,
+        ));
     }
 }
 
 /// Validates the variables, each of which can read those before it, and adds them to the scope.
-fn variables(variables: &[Value], scope: Scope, is_mutating: bool, errors: &mut Vec<FieldError>) -> Scope {
+fn variables(
+    variables: &[Value],
+    scope: Scope,
+    is_mutating: bool,
+    errors: &mut Vec<FieldError>,
+) -> Scope {
     let mut known: Vec<(String, Type<'static>)> = Vec::new();
     let with = |known: &[(String, Type<'static>)]| match known {
         [] if !is_mutating => scope.clone(),
-        known => scope.clone().with("variables", Type::Variables(known.into())),
+        known => scope
+            .clone()
+            .with("variables", Type::Variables(known.into())),
     };
     for (index, variable) in variables.iter().enumerate() {
         let path = format!("spec.variables[{index}]");
@@ -145,11 +190,23 @@ fn variables(variables: &[Value], scope: Scope, is_mutating: bool, errors: &mut 
 
 fn variable_name(variable: &Value, path: &str, errors: &mut Vec<FieldError>) {
     let name = text(variable, "/name");
-    let is_word = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
+    let is_word = name
+        .bytes()
+        .all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
     if name.trim().is_empty() {
-        errors.push(FieldError::required(format!("{path}.name"), "name is not specified"));
-    } else if !is_word || name.starts_with(|c: char| c.is_ascii_digit()) || RESERVED_WORDS.contains(&name) {
-        errors.push(FieldError::invalid(format!("{path}.name"), &json!(name), "must be a valid CEL identifier"));
+        errors.push(FieldError::required(
+            format!("{path}.name"),
+            "name is not specified",
+        ));
+    } else if !is_word
+        || name.starts_with(|c: char| c.is_ascii_digit())
+        || RESERVED_WORDS.contains(&name)
+    {
+        errors.push(FieldError::invalid(
+            format!("{path}.name"),
+            &json!(name),
+            "must be a valid CEL identifier",
+        ));
     }
 }
 
@@ -170,7 +227,10 @@ fn expression(
 }
 
 fn validations(policy: &Value, scope: &Scope, errors: &mut Vec<FieldError>) {
-    let (validations, annotations) = (items(policy, "/spec/validations"), items(policy, "/spec/auditAnnotations"));
+    let (validations, annotations) = (
+        items(policy, "/spec/validations"),
+        items(policy, "/spec/auditAnnotations"),
+    );
     if validations.is_empty() && annotations.is_empty() {
         let detail = "validations or auditAnnotations must contain at least one item";
         errors.push(FieldError::required("spec.validations", detail));
@@ -181,35 +241,67 @@ fn validations(policy: &Value, scope: &Scope, errors: &mut Vec<FieldError>) {
         expression(validation, scope, &[Type::Bool], &path, errors);
         let message = text(validation, "/messageExpression");
         if !message.trim().is_empty() {
-            expressions::compiled(message, scope, &[Type::String], format!("{path}.messageExpression"), errors);
+            expressions::compiled(
+                message,
+                scope,
+                &[Type::String],
+                format!("{path}.messageExpression"),
+                errors,
+            );
         }
         for field in ["messageExpression", "message"] {
             let message = text(validation, &format!("/{field}"));
             if !message.is_empty() && message.trim().is_empty() {
                 let detail = "must be non-empty if specified";
-                errors.push(FieldError::invalid(format!("{path}.{field}"), &json!(message), detail));
+                errors.push(FieldError::invalid(
+                    format!("{path}.{field}"),
+                    &json!(message),
+                    detail,
+                ));
             } else if field == "message" && message.trim().contains(['\n', '\r']) {
                 let detail = "must not contain line breaks";
-                errors.push(FieldError::invalid(format!("{path}.message"), &json!(message), detail));
+                errors.push(FieldError::invalid(
+                    format!("{path}.message"),
+                    &json!(message),
+                    detail,
+                ));
             }
         }
         checks::optional_one_of(validation, "reason", &REASONS, &path, errors);
     }
     if annotations.len() > ANNOTATIONS_MAX {
         let detail = format!("must not have more than {ANNOTATIONS_MAX} auditAnnotations");
-        errors.push(FieldError::invalid("spec.auditAnnotations", &json!(annotations), &detail));
+        errors.push(FieldError::invalid(
+            "spec.auditAnnotations",
+            &json!(annotations),
+            &detail,
+        ));
     }
     let mut seen = HashSet::new();
     for (index, annotation) in annotations.iter().enumerate() {
-        let (path, key) = (format!("spec.auditAnnotations[{index}]"), text(annotation, "/key"));
+        let (path, key) = (
+            format!("spec.auditAnnotations[{index}]"),
+            text(annotation, "/key"),
+        );
         let full_key = format!("{}/{key}", text(policy, "/metadata/name"));
-        checks::named(names::qualified_name_errors, &full_key, format!("{path}.key"), errors);
+        checks::named(
+            names::qualified_name_errors,
+            &full_key,
+            format!("{path}.key"),
+            errors,
+        );
         if !seen.insert(key) {
             errors.push(FieldError::duplicate(format!("{path}.key"), &json!(key)));
         }
-        let (value, path) = (text(annotation, "/valueExpression"), format!("{path}.valueExpression"));
+        let (value, path) = (
+            text(annotation, "/valueExpression"),
+            format!("{path}.valueExpression"),
+        );
         if value.trim().is_empty() {
-            errors.push(FieldError::required(path, "valueExpression is not specified"));
+            errors.push(FieldError::required(
+                path,
+                "valueExpression is not specified",
+            ));
         } else {
             expressions::compiled(value, scope, &[Type::String, Type::Null], path, errors);
         }
@@ -219,7 +311,10 @@ fn validations(policy: &Value, scope: &Scope, errors: &mut Vec<FieldError>) {
 fn mutations(spec: &Value, scope: &Scope, errors: &mut Vec<FieldError>) {
     let mutations = items(spec, "/mutations");
     if mutations.is_empty() {
-        errors.push(FieldError::required("spec.mutations", "mutations must contain at least one item"));
+        errors.push(FieldError::required(
+            "spec.mutations",
+            "mutations must contain at least one item",
+        ));
     }
     for (index, mutation) in mutations.iter().enumerate() {
         let path = format!("spec.mutations[{index}]");
@@ -232,7 +327,11 @@ fn mutations(spec: &Value, scope: &Scope, errors: &mut Vec<FieldError>) {
             }
             unknown => {
                 let types = ["ApplyConfiguration", "JSONPatch"];
-                errors.push(FieldError::not_supported(format!("{path}.patchType"), unknown, &types));
+                errors.push(FieldError::not_supported(
+                    format!("{path}.patchType"),
+                    unknown,
+                    &types,
+                ));
                 continue;
             }
         };
@@ -243,7 +342,10 @@ fn mutations(spec: &Value, scope: &Scope, errors: &mut Vec<FieldError>) {
                 errors.push(FieldError::required(format!("{path}.{wanted}"), &detail));
             }
             Some(patch) if text(patch, "/expression").trim().is_empty() => {
-                errors.push(FieldError::required(format!("{path}.{wanted}.expression"), ""));
+                errors.push(FieldError::required(
+                    format!("{path}.{wanted}.expression"),
+                    "",
+                ));
             }
             Some(patch) => {
                 let path = format!("{path}.{wanted}.expression");
@@ -252,12 +354,21 @@ fn mutations(spec: &Value, scope: &Scope, errors: &mut Vec<FieldError>) {
         }
         if mutation.get(other).is_some() {
             let detail = format!("must not be specified when patchType is {patch_type}");
-            errors.push(FieldError::invalid(format!("{path}.{other}"), &json!(format!("{{{other}}}")), &detail));
+            errors.push(FieldError::invalid(
+                format!("{path}.{other}"),
+                &json!(format!("{{{other}}}")),
+                &detail,
+            ));
         }
     }
     match text(spec, "/reinvocationPolicy") {
         "" => errors.push(FieldError::required("spec.reinvocationPolicy", "")),
-        policy => checks::one_of(policy, &REINVOCATION_POLICIES, "spec.reinvocationPolicy", errors),
+        policy => checks::one_of(
+            policy,
+            &REINVOCATION_POLICIES,
+            "spec.reinvocationPolicy",
+            errors,
+        ),
     }
 }
 
@@ -274,8 +385,9 @@ mod tests {
     #[test]
     fn a_validating_policy_needs_rules_and_expressions() {
         let kind = kind(GROUP, "validatingadmissionpolicies");
-        let valid =
-            format!("{{metadata: {{name: a}}, spec: {{{CONSTRAINTS}, validations: [{{expression: 'true'}}]}}}}");
+        let valid = format!(
+            "{{metadata: {{name: a}}, spec: {{{CONSTRAINTS}, validations: [{{expression: 'true'}}]}}}}"
+        );
         assert_eq!(invalid(kind, &valid), "");
         assert_eq!(row(kind, &valid), "a | 1 | <unset> | <unknown>");
         expect![[r#"
@@ -302,9 +414,18 @@ mod tests {
     #[test]
     fn a_mutating_policy_needs_one_patch_for_each_mutation() {
         let kind = kind(GROUP, "mutatingadmissionpolicies");
-        let with =
-            |mutation: &str| format!("{{spec: {{{CONSTRAINTS}, reinvocationPolicy: Never, mutations: [{mutation}]}}}}");
-        assert_eq!(invalid(kind, &with("{patchType: JSONPatch, jsonPatch: {expression: '[]'}}")), "");
+        let with = |mutation: &str| {
+            format!(
+                "{{spec: {{{CONSTRAINTS}, reinvocationPolicy: Never, mutations: [{mutation}]}}}}"
+            )
+        };
+        assert_eq!(
+            invalid(
+                kind,
+                &with("{patchType: JSONPatch, jsonPatch: {expression: '[]'}}")
+            ),
+            ""
+        );
         expect![[r#"
             spec.mutations[0].jsonPatch: Required value: must be specified when patchType is JSONPatch
             spec.mutations[0].applyConfiguration: Invalid value: "{applyConfiguration}": must not be specified when patchType is JSONPatch"#]]

@@ -1,4 +1,5 @@
-//! ValidatingAdmissionPolicyBinding and MutatingAdmissionPolicyBinding: where a policy applies, and with which parameters.
+//! ValidatingAdmissionPolicyBinding and MutatingAdmissionPolicyBinding: where a policy applies, and
+//! with which parameters.
 
 use std::collections::HashSet;
 
@@ -30,8 +31,16 @@ impl Strategy for PolicyBinding {
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
         let (mut errors, spec) = (Vec::new(), &object["spec"]);
-        checks::required_name(names::dns1123_subdomain, text(spec, "/policyName"), "spec.policyName", &mut errors);
-        if let Some(reference) = spec.get("paramRef").filter(|reference| reference.is_object()) {
+        checks::required_name(
+            names::dns1123_subdomain,
+            text(spec, "/policyName"),
+            "spec.policyName",
+            &mut errors,
+        );
+        if let Some(reference) = spec
+            .get("paramRef")
+            .filter(|reference| reference.is_object())
+        {
             param_ref(reference, &mut errors);
         }
         rules::match_resources(&spec["matchResources"], "spec.matchResources", &mut errors);
@@ -44,41 +53,70 @@ impl Strategy for PolicyBinding {
     }
 
     fn columns(&self) -> &[Column] {
-        published(if self.is_mutating { "MutatingAdmissionPolicyBinding" } else { "ValidatingAdmissionPolicyBinding" })
+        published(if self.is_mutating {
+            "MutatingAdmissionPolicyBinding"
+        } else {
+            "ValidatingAdmissionPolicyBinding"
+        })
     }
 
     fn cells(&self, object: &Value, now: &str) -> Vec<Value> {
         let reference = &object["spec"]["paramRef"];
         let parameters = match (text(reference, "/namespace"), text(reference, "/name")) {
-            (_, "") if reference.get("selector").is_some() => label_selector::shown(&reference["selector"]),
+            (_, "") if reference.get("selector").is_some() => {
+                label_selector::shown(&reference["selector"])
+            }
             (_, "") => "<unset>".to_owned(),
             ("", name) => format!("*/{name}"),
             (namespace, name) => format!("{namespace}/{name}"),
         };
-        vec![name_cell(object), text(object, "/spec/policyName").into(), parameters.into(), age_cell(object, now)]
+        vec![
+            name_cell(object),
+            text(object, "/spec/policyName").into(),
+            parameters.into(),
+            age_cell(object, now),
+        ]
     }
 }
 
 fn param_ref(reference: &Value, errors: &mut Vec<FieldError>) {
     let (path, name) = ("spec.paramRef", text(reference, "/name"));
-    let selector = reference.get("selector").filter(|selector| selector.is_object());
+    let selector = reference
+        .get("selector")
+        .filter(|selector| selector.is_object());
     checks::named(names::path_segment, name, format!("{path}.name"), errors);
     if let Some(selector) = selector {
-        errors.extend(label_selector::errors(selector, &format!("{path}.selector")));
+        errors.extend(label_selector::errors(
+            selector,
+            &format!("{path}.selector"),
+        ));
     }
     match (name.is_empty(), selector) {
         (false, Some(_)) => {
             for field in ["name", "selector"] {
-                errors
-                    .push(FieldError::forbidden(format!("{path}.{field}"), "name and selector are mutually exclusive"));
+                errors.push(FieldError::forbidden(
+                    format!("{path}.{field}"),
+                    "name and selector are mutually exclusive",
+                ));
             }
         }
-        (true, None) => errors.push(FieldError::required(path, "one of name or selector must be specified")),
+        (true, None) => errors.push(FieldError::required(
+            path,
+            "one of name or selector must be specified",
+        )),
         _ => {}
     }
     match text(reference, "/parameterNotFoundAction") {
-        "" => errors.push(FieldError::required(format!("{path}.parameterNotFoundAction"), "")),
-        action => checks::one_of(action, &["Deny", "Allow"], format!("{path}.parameterNotFoundAction"), errors),
+        "" => errors.push(FieldError::required(
+            format!("{path}.parameterNotFoundAction"),
+            "",
+        )),
+        action => checks::one_of(
+            action,
+            &["Deny", "Allow"],
+            format!("{path}.parameterNotFoundAction"),
+            errors,
+        ),
     }
 }
 
@@ -91,7 +129,10 @@ fn actions(actions: &[&str], errors: &mut Vec<FieldError>) {
     for (index, action) in actions.iter().enumerate() {
         checks::one_of(action, &ACTIONS, format!("{path}[{index}]"), errors);
         if !seen.insert(action) {
-            errors.push(FieldError::duplicate(format!("{path}[{index}]"), &json!(action)));
+            errors.push(FieldError::duplicate(
+                format!("{path}[{index}]"),
+                &json!(action),
+            ));
         }
     }
     if actions.contains(&"Deny") && actions.contains(&"Warn") {
@@ -110,14 +151,26 @@ mod tests {
 
     #[test]
     fn actions_and_parameters_are_validated() {
-        let kind = kind("admissionregistration.k8s.io", "validatingadmissionpolicybindings");
-        assert_eq!(invalid(kind, "{spec: {policyName: p, validationActions: [Deny, Audit]}}"), "");
+        let kind = kind(
+            "admissionregistration.k8s.io",
+            "validatingadmissionpolicybindings",
+        );
+        assert_eq!(
+            invalid(
+                kind,
+                "{spec: {policyName: p, validationActions: [Deny, Audit]}}"
+            ),
+            ""
+        );
         expect![[r#"
             spec.policyName: Required value
             spec.paramRef: Required value: one of name or selector must be specified
             spec.paramRef.parameterNotFoundAction: Required value
             spec.validationActions[1]: Duplicate value: "Warn""#]]
-        .assert_eq(&invalid(kind, "{spec: {paramRef: {}, validationActions: [Warn, Warn]}}"));
+        .assert_eq(&invalid(
+            kind,
+            "{spec: {paramRef: {}, validationActions: [Warn, Warn]}}",
+        ));
         let binding = "{metadata: {name: a}, spec: {policyName: p, paramRef: {name: n1}}}";
         assert_eq!(row(kind, binding), "a | p | */n1 | <unknown>");
     }

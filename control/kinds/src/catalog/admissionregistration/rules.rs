@@ -47,7 +47,10 @@ pub(super) fn default_match_resources(spec: &mut Value, field: &str) {
 pub(super) fn match_resources(resources: &Value, path: &str, errors: &mut Vec<FieldError>) {
     checks::optional_one_of(resources, "matchPolicy", &MATCH_POLICIES, path, errors);
     for selector in ["namespaceSelector", "objectSelector"] {
-        errors.extend(label_selector::errors(&resources[selector], &format!("{path}.{selector}")));
+        errors.extend(label_selector::errors(
+            &resources[selector],
+            &format!("{path}.{selector}"),
+        ));
     }
     for list in ["resourceRules", "excludeResourceRules"] {
         for (index, item) in items(resources, &format!("/{list}")).iter().enumerate() {
@@ -68,8 +71,16 @@ pub(super) fn match_resources(resources: &Value, path: &str, errors: &mut Vec<Fi
 
 /// Policies that change objects cannot match deletions.
 pub(super) fn mutating_operations(resources: &Value, path: &str, errors: &mut Vec<FieldError>) {
-    for operation in items(resources, "/resourceRules").iter().flat_map(|rule| checks::strings(rule, "/operations")) {
-        checks::one_of(operation, &MUTATING_OPERATIONS, format!("{path}.resourceRules.operations"), errors);
+    for operation in items(resources, "/resourceRules")
+        .iter()
+        .flat_map(|rule| checks::strings(rule, "/operations"))
+    {
+        checks::one_of(
+            operation,
+            &MUTATING_OPERATIONS,
+            format!("{path}.resourceRules.operations"),
+            errors,
+        );
     }
 }
 
@@ -78,25 +89,57 @@ pub(super) fn rule(rule: &Value, path: &str, errors: &mut Vec<FieldError>) {
     let operations = checks::strings(rule, "/operations");
     wildcard_alone(&operations, "operations", "operations", path, errors);
     for (index, operation) in operations.into_iter().enumerate() {
-        checks::one_of(operation, &OPERATIONS, format!("{path}.operations[{index}]"), errors);
+        checks::one_of(
+            operation,
+            &OPERATIONS,
+            format!("{path}.operations[{index}]"),
+            errors,
+        );
     }
-    wildcard_alone(&checks::strings(rule, "/apiGroups"), "apiGroups", "API groups", path, errors);
+    wildcard_alone(
+        &checks::strings(rule, "/apiGroups"),
+        "apiGroups",
+        "API groups",
+        path,
+        errors,
+    );
     let versions = checks::strings(rule, "/apiVersions");
     wildcard_alone(&versions, "apiVersions", "API versions", path, errors);
-    for (index, _) in versions.iter().enumerate().filter(|(_, version)| version.is_empty()) {
-        errors.push(FieldError::required(format!("{path}.apiVersions[{index}]"), ""));
+    for (index, _) in versions
+        .iter()
+        .enumerate()
+        .filter(|(_, version)| version.is_empty())
+    {
+        errors.push(FieldError::required(
+            format!("{path}.apiVersions[{index}]"),
+            "",
+        ));
     }
-    resources(&checks::strings(rule, "/resources"), &format!("{path}.resources"), errors);
+    resources(
+        &checks::strings(rule, "/resources"),
+        &format!("{path}.resources"),
+        errors,
+    );
     checks::optional_one_of(rule, "scope", &SCOPES, path, errors);
 }
 
 /// The list must not be empty, and `*` must be its only item.
-fn wildcard_alone(list: &[&str], field: &str, what: &str, path: &str, errors: &mut Vec<FieldError>) {
+fn wildcard_alone(
+    list: &[&str],
+    field: &str,
+    what: &str,
+    path: &str,
+    errors: &mut Vec<FieldError>,
+) {
     if list.is_empty() {
         errors.push(FieldError::required(format!("{path}.{field}"), ""));
     } else if list.len() > 1 && list.contains(&"*") {
         let detail = format!("if '*' is present, must not specify other {what}");
-        errors.push(FieldError::invalid(format!("{path}.{field}"), &json!(list), &detail));
+        errors.push(FieldError::invalid(
+            format!("{path}.{field}"),
+            &json!(list),
+            &detail,
+        ));
     }
 }
 
@@ -112,7 +155,9 @@ fn resources(list: &[&str], path: &str, errors: &mut Vec<FieldError>) {
             errors.push(FieldError::required(path, ""));
             continue;
         }
-        let Some((resource, subresource)) = item.split_once('/') else { continue };
+        let Some((resource, subresource)) = item.split_once('/') else {
+            continue;
+        };
         for wildcard in [format!("{resource}/*"), format!("*/{subresource}")] {
             if seen.contains(wildcard.as_str()) {
                 let detail = format!("if '{wildcard}' is present, must not specify {item}");
@@ -125,14 +170,23 @@ fn resources(list: &[&str], path: &str, errors: &mut Vec<FieldError>) {
         let detail = "if '*/*' is present, must not specify other resources";
         errors.push(FieldError::invalid(path, &json!(list), detail));
     }
-    if list.contains(&"*") && list.iter().any(|item| *item != "*" && !item.is_empty() && !item.contains('/')) {
+    if list.contains(&"*")
+        && list
+            .iter()
+            .any(|item| *item != "*" && !item.is_empty() && !item.contains('/'))
+    {
         let detail = "if '*' is present, must not specify other resources without subresources";
         errors.push(FieldError::invalid(path, &json!(list), detail));
     }
 }
 
 /// CEL expressions that must all hold.
-pub(super) fn match_conditions(conditions: &[Value], scope: &Scope, path: &str, errors: &mut Vec<FieldError>) {
+pub(super) fn match_conditions(
+    conditions: &[Value],
+    scope: &Scope,
+    path: &str,
+    errors: &mut Vec<FieldError>,
+) {
     if conditions.len() > CONDITIONS_MAX {
         errors.push(FieldError::too_many(path, conditions.len(), CONDITIONS_MAX));
     }
@@ -140,11 +194,24 @@ pub(super) fn match_conditions(conditions: &[Value], scope: &Scope, path: &str, 
     for (index, condition) in conditions.iter().enumerate() {
         let path = format!("{path}[{index}]");
         match text(condition, "/expression") {
-            blank if blank.trim().is_empty() => errors.push(FieldError::required(format!("{path}.expression"), "")),
-            text => drop(expressions::compiled(text, scope, &[Type::Bool], format!("{path}.expression"), errors)),
+            blank if blank.trim().is_empty() => {
+                errors.push(FieldError::required(format!("{path}.expression"), ""))
+            }
+            text => drop(expressions::compiled(
+                text,
+                scope,
+                &[Type::Bool],
+                format!("{path}.expression"),
+                errors,
+            )),
         }
         let name = text(condition, "/name");
-        checks::required_name(names::qualified_name_errors, name, format!("{path}.name"), errors);
+        checks::required_name(
+            names::qualified_name_errors,
+            name,
+            format!("{path}.name"),
+            errors,
+        );
         if !name.is_empty() && !seen.insert(name) {
             errors.push(FieldError::duplicate(format!("{path}.name"), &json!(name)));
         }

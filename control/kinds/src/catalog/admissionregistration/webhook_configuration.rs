@@ -1,4 +1,5 @@
-//! MutatingWebhookConfiguration and ValidatingWebhookConfiguration: HTTP servers that take part in admission.
+//! MutatingWebhookConfiguration and ValidatingWebhookConfiguration: HTTP servers that take part in
+//! admission.
 
 use std::collections::HashSet;
 
@@ -9,7 +10,9 @@ use serde_json::{Value, json};
 use super::rules::{self, FAILURE_POLICIES, MATCH_POLICIES, REINVOCATION_POLICIES};
 use crate::catalog::expressions::Scope;
 use crate::catalog::json_fields::{integer, items, items_mut, set_default, text};
-use crate::catalog::{Column, Strategy, age_cell, checks, field_rules, label_selector, name_cell, published};
+use crate::catalog::{
+    Column, Strategy, age_cell, checks, field_rules, label_selector, name_cell, published,
+};
 
 const REVIEW_VERSIONS: [&str; 2] = ["v1", "v1beta1"];
 const SIDE_EFFECTS: [&str; 2] = ["None", "NoneOnDryRun"];
@@ -50,7 +53,11 @@ impl Strategy for WebhookConfiguration {
         for (index, webhook) in webhooks.iter().enumerate() {
             let (path, name) = (format!("webhooks[{index}]"), text(webhook, "/name"));
             self.webhook(webhook, &path, &mut errors);
-            review_versions(&checks::strings(webhook, "/admissionReviewVersions"), &path, &mut errors);
+            review_versions(
+                &checks::strings(webhook, "/admissionReviewVersions"),
+                &path,
+                &mut errors,
+            );
             if !name.is_empty() && !seen.insert(name) {
                 errors.push(FieldError::duplicate(format!("{path}.name"), &json!(name)));
             }
@@ -59,21 +66,38 @@ impl Strategy for WebhookConfiguration {
     }
 
     fn columns(&self) -> &[Column] {
-        published(if self.is_mutating { "MutatingWebhookConfiguration" } else { "ValidatingWebhookConfiguration" })
+        published(if self.is_mutating {
+            "MutatingWebhookConfiguration"
+        } else {
+            "ValidatingWebhookConfiguration"
+        })
     }
 
     fn cells(&self, object: &Value, now: &str) -> Vec<Value> {
-        vec![name_cell(object), items(object, "/webhooks").len().into(), age_cell(object, now)]
+        vec![
+            name_cell(object),
+            items(object, "/webhooks").len().into(),
+            age_cell(object, now),
+        ]
     }
 }
 
 impl WebhookConfiguration {
     fn webhook(&self, webhook: &Value, path: &str, errors: &mut Vec<FieldError>) {
         let name = text(webhook, "/name");
-        checks::required_name(names::dns1123_subdomain, name, format!("{path}.name"), errors);
+        checks::required_name(
+            names::dns1123_subdomain,
+            name,
+            format!("{path}.name"),
+            errors,
+        );
         if names::dns1123_subdomain(name).is_none() && name.split('.').count() < 3 {
             let detail = "should be a domain with at least three segments separated by dots";
-            errors.push(FieldError::invalid(format!("{path}.name"), &json!(name), detail));
+            errors.push(FieldError::invalid(
+                format!("{path}.name"),
+                &json!(name),
+                detail,
+            ));
         }
         for (index, rule) in items(webhook, "/rules").iter().enumerate() {
             rules::rule(rule, &format!("{path}.rules[{index}]"), errors);
@@ -81,25 +105,54 @@ impl WebhookConfiguration {
         checks::optional_one_of(webhook, "failurePolicy", &FAILURE_POLICIES, path, errors);
         checks::optional_one_of(webhook, "matchPolicy", &MATCH_POLICIES, path, errors);
         match webhook.get("sideEffects").and_then(Value::as_str) {
-            Some(effects) => checks::one_of(effects, &SIDE_EFFECTS, format!("{path}.sideEffects"), errors),
+            Some(effects) => checks::one_of(
+                effects,
+                &SIDE_EFFECTS,
+                format!("{path}.sideEffects"),
+                errors,
+            ),
             None => {
                 let detail = format!("must specify one of {}", SIDE_EFFECTS.join(", "));
                 errors.push(FieldError::required(format!("{path}.sideEffects"), &detail));
             }
         }
-        if let Some(timeout_s) = integer(webhook, "/timeoutSeconds").filter(|s| !(1..=30).contains(s)) {
+        if let Some(timeout_s) =
+            integer(webhook, "/timeoutSeconds").filter(|s| !(1..=30).contains(s))
+        {
             let detail = "the timeout value must be between 1 and 30 seconds";
-            errors.push(FieldError::invalid(format!("{path}.timeoutSeconds"), &json!(timeout_s), detail));
+            errors.push(FieldError::invalid(
+                format!("{path}.timeoutSeconds"),
+                &json!(timeout_s),
+                detail,
+            ));
         }
         for selector in ["namespaceSelector", "objectSelector"] {
-            errors.extend(label_selector::errors(&webhook[selector], &format!("{path}.{selector}")));
+            errors.extend(label_selector::errors(
+                &webhook[selector],
+                &format!("{path}.{selector}"),
+            ));
         }
         if self.is_mutating {
-            checks::optional_one_of(webhook, "reinvocationPolicy", &REINVOCATION_POLICIES, path, errors);
+            checks::optional_one_of(
+                webhook,
+                "reinvocationPolicy",
+                &REINVOCATION_POLICIES,
+                path,
+                errors,
+            );
         }
-        client(&webhook["clientConfig"], &format!("{path}.clientConfig"), errors);
+        client(
+            &webhook["clientConfig"],
+            &format!("{path}.clientConfig"),
+            errors,
+        );
         let conditions = items(webhook, "/matchConditions");
-        rules::match_conditions(conditions, &Scope::admission(), &format!("{path}.matchConditions"), errors);
+        rules::match_conditions(
+            conditions,
+            &Scope::admission(),
+            &format!("{path}.matchConditions"),
+            errors,
+        );
     }
 }
 
@@ -107,18 +160,33 @@ fn review_versions(versions: &[&str], path: &str, errors: &mut Vec<FieldError>) 
     let path = format!("{path}.admissionReviewVersions");
     let known = REVIEW_VERSIONS.join(", ");
     if versions.is_empty() {
-        errors.push(FieldError::required(path, &format!("must specify one of {known}")));
+        errors.push(FieldError::required(
+            path,
+            &format!("must specify one of {known}"),
+        ));
         return;
     }
     let mut seen = HashSet::new();
     for (index, version) in versions.iter().enumerate() {
         if !seen.insert(version) {
-            errors.push(FieldError::invalid(format!("{path}[{index}]"), &json!(version), "duplicate version"));
+            errors.push(FieldError::invalid(
+                format!("{path}[{index}]"),
+                &json!(version),
+                "duplicate version",
+            ));
         } else {
-            checks::named(names::dns1035_label, version, format!("{path}[{index}]"), errors);
+            checks::named(
+                names::dns1035_label,
+                version,
+                format!("{path}[{index}]"),
+                errors,
+            );
         }
     }
-    if !versions.iter().any(|version| REVIEW_VERSIONS.contains(version)) {
+    if !versions
+        .iter()
+        .any(|version| REVIEW_VERSIONS.contains(version))
+    {
         let detail = format!("must include at least one of {known}");
         errors.push(FieldError::invalid(path, &json!(versions), &detail));
     }
@@ -129,15 +197,22 @@ fn client(client: &Value, path: &str, errors: &mut Vec<FieldError>) {
     match (client.get("url").and_then(Value::as_str), service) {
         (Some(address), None) => url(address, &format!("{path}.url"), errors),
         (None, Some(target)) => self::service(target, &format!("{path}.service"), errors),
-        _ => errors.push(FieldError::required(path, "exactly one of url or service is required")),
+        _ => errors.push(FieldError::required(
+            path,
+            "exactly one of url or service is required",
+        )),
     }
 }
 
 fn url(url: &str, path: &str, errors: &mut Vec<FieldError>) {
-    let mut invalid = |value: &str, detail: &str| errors.push(FieldError::invalid(path, &json!(value), detail));
+    let mut invalid =
+        |value: &str, detail: &str| errors.push(FieldError::invalid(path, &json!(value), detail));
     let (scheme, rest) = url.split_once("://").unwrap_or(("", url));
     if scheme != "https" {
-        invalid(scheme, &format!("'https' is the only allowed URL scheme{URL_FORM}"));
+        invalid(
+            scheme,
+            &format!("'https' is the only allowed URL scheme{URL_FORM}"),
+        );
     }
     let (rest, fragment) = rest.split_once('#').unwrap_or((rest, ""));
     let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
@@ -146,7 +221,11 @@ fn url(url: &str, path: &str, errors: &mut Vec<FieldError>) {
     if host.is_empty() || scheme.is_empty() {
         invalid("", &format!("host must be specified{URL_FORM}"));
     }
-    for (part, what) in [(user, "user information is"), (fragment, "fragments are"), (query, "query parameters are")] {
+    for (part, what) in [
+        (user, "user information is"),
+        (fragment, "fragments are"),
+        (query, "query parameters are"),
+    ] {
         if !part.is_empty() {
             invalid(part, &format!("{what} not permitted in the URL"));
         }
@@ -160,18 +239,33 @@ fn service(service: &Value, path: &str, errors: &mut Vec<FieldError>) {
     let port = integer(service, "/port").unwrap_or(0);
     if !(1..=65_535).contains(&port) {
         let detail = "port is not valid: must be between 1 and 65535, inclusive";
-        errors.push(FieldError::invalid(format!("{path}.port"), &json!(port), detail));
+        errors.push(FieldError::invalid(
+            format!("{path}.port"),
+            &json!(port),
+            detail,
+        ));
     }
     let url_path = text(service, "/path");
     if matches!(url_path, "" | "/") {
         return;
     }
-    let mut invalid = |detail: &str| errors.push(FieldError::invalid(format!("{path}.path"), &json!(url_path), detail));
+    let mut invalid = |detail: &str| {
+        errors.push(FieldError::invalid(
+            format!("{path}.path"),
+            &json!(url_path),
+            detail,
+        ))
+    };
     if !url_path.starts_with('/') {
         invalid("must start with a '/'");
     }
     let relative = url_path.strip_prefix('/').unwrap_or(url_path);
-    for (index, segment) in relative.strip_suffix('/').unwrap_or(relative).split('/').enumerate() {
+    for (index, segment) in relative
+        .strip_suffix('/')
+        .unwrap_or(relative)
+        .split('/')
+        .enumerate()
+    {
         if segment.is_empty() {
             invalid(&format!("segment[{index}] may not be empty"));
         } else if let Some(message) = names::dns1123_subdomain(segment) {
@@ -264,6 +358,12 @@ mod tests {
     #[test]
     fn the_row_counts_webhooks() {
         let configuration = format!("{{metadata: {{name: a}}, webhooks: [{WEBHOOK}]}}");
-        assert_eq!(row(kind(GROUP, "validatingwebhookconfigurations"), &configuration), "a | 1 | <unknown>");
+        assert_eq!(
+            row(
+                kind(GROUP, "validatingwebhookconfigurations"),
+                &configuration
+            ),
+            "a | 1 | <unknown>"
+        );
     }
 }

@@ -53,7 +53,15 @@ impl Strategy for CustomResourceDefinition {
             finalizers.push(CLEANUP.into());
             set_meta(object, "finalizers", Some(finalizers.into()));
         }
-        let message = "CustomResourceDefinition marked for deletion; CustomResource deletion will begin soon";
-        conditions::set(object, "Terminating", "True", "InstanceDeletionPending", message, &ctx.now);
+        let message =
+            "CustomResourceDefinition marked for deletion; CustomResource deletion will begin soon";
+        conditions::set(
+            object,
+            "Terminating",
+            "True",
+            "InstanceDeletionPending",
+            message,
+            &ctx.now,
+        );
     }
 }

@@ -1,4 +1,5 @@
-//! APIService: a version of an API group, and the Service in the cluster that serves it, if not this server.
+//! APIService: a version of an API group, and the Service in the cluster that serves it, if not
+//! this server.
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -11,21 +12,28 @@ use super::priority::Priority;
 use crate::catalog::json_fields::{flag, integer, is_set, items, set_default, text};
 use crate::catalog::strategy::keep_all_but_status;
 use crate::catalog::{
-    AGE_COLUMN, Column, Context, NAME_COLUMN, Strategy, age_cell, checks, field_rules, kinds, name_cell,
+    AGE_COLUMN, Column, Context, NAME_COLUMN, Strategy, age_cell, checks, field_rules, kinds,
+    name_cell,
 };
 
 static COLUMNS: [Column; 4] = [
     NAME_COLUMN,
-    Column::text("Service", "The reference to the service that hosts this API endpoint."),
+    Column::text(
+        "Service",
+        "The reference to the service that hosts this API endpoint.",
+    ),
     Column::text("Available", "Whether this service is available."),
     AGE_COLUMN,
 ];
 
-/// The APIServices that list the built-in groups as `Local`. `metrics.k8s.io` has none, because the chart of
-/// metrics-server refuses to replace one.
+/// The APIServices that list the built-in groups as `Local`. `metrics.k8s.io` has none, because the
+/// chart of metrics-server refuses to replace one.
 #[must_use]
 pub fn built_in() -> Vec<Value> {
-    let group_versions: BTreeSet<_> = kinds().iter().map(|kind| (&kind.group, &kind.version)).collect();
+    let group_versions: BTreeSet<_> = kinds()
+        .iter()
+        .map(|kind| (&kind.group, &kind.version))
+        .collect();
     let service = |(group, version): (&String, &String)| {
         let priority = Priority::of_local(group, version);
         json!({
@@ -53,9 +61,14 @@ impl Strategy for ApiService {
 
     /// What this server serves itself is always available.
     fn prepare_for_create(&self, object: &mut Value, ctx: &Context) {
-        let Some(map) = object.as_object_mut() else { return };
+        let Some(map) = object.as_object_mut() else {
+            return;
+        };
         map.shift_remove("status");
-        if !map.get("spec").is_some_and(|spec| spec["service"].is_object()) {
+        if !map
+            .get("spec")
+            .is_some_and(|spec| spec["service"].is_object())
+        {
             let condition = json!({
                 "type": "Available", "status": "True", "lastTransitionTime": ctx.now, "reason": "Local",
                 "message": "Local APIServices are always available",
@@ -99,7 +112,11 @@ impl Strategy for ApiService {
             let priority = integer(spec, &format!("/{field}")).unwrap_or(0);
             if !(1..=max).contains(&priority) {
                 let detail = format!("must be positive and less than {max}");
-                errors.push(FieldError::invalid(format!("spec.{field}"), &json!(priority), &detail));
+                errors.push(FieldError::invalid(
+                    format!("spec.{field}"),
+                    &json!(priority),
+                    &detail,
+                ));
             }
         }
         server(spec, &mut errors);
@@ -123,12 +140,20 @@ impl Strategy for ApiService {
                 (status, reason) => Cow::Owned(format!("{status} ({reason})")),
             },
         };
-        vec![name_cell(object), service.into(), available.into(), age_cell(object, now)]
+        vec![
+            name_cell(object),
+            service.into(),
+            available.into(),
+            age_cell(object, now),
+        ]
     }
 }
 
 fn server(spec: &Value, errors: &mut Vec<FieldError>) {
-    let (is_insecure, path) = (flag(spec, "/insecureSkipTLSVerify"), "spec.insecureSkipTLSVerify");
+    let (is_insecure, path) = (
+        flag(spec, "/insecureSkipTLSVerify"),
+        "spec.insecureSkipTLSVerify",
+    );
     let Some(service) = spec.get("service").filter(|service| service.is_object()) else {
         if is_set(spec, "/caBundle") {
             let size = format!("{} bytes", text(spec, "/caBundle").len() / 4 * 3);
@@ -147,10 +172,18 @@ fn server(spec: &Value, errors: &mut Vec<FieldError>) {
     let port = integer(service, "/port").unwrap_or(0);
     if !(1..=65_535).contains(&port) {
         let detail = "port is not valid: must be between 1 and 65535, inclusive";
-        errors.push(FieldError::invalid("spec.service.port", &json!(port), detail));
+        errors.push(FieldError::invalid(
+            "spec.service.port",
+            &json!(port),
+            detail,
+        ));
     }
     if is_insecure && is_set(spec, "/caBundle") {
-        errors.push(FieldError::invalid(path, &json!(true), "may not be true if caBundle is present"));
+        errors.push(FieldError::invalid(
+            path,
+            &json!(true),
+            "may not be true if caBundle is present",
+        ));
     }
 }
 
@@ -203,8 +236,12 @@ mod tests {
 
     #[test]
     fn the_row_explains_why_a_service_is_unavailable() {
-        let status = "status: {conditions: [{type: Available, status: 'False', reason: MissingEndpoints}]}";
-        let service = format!("{}, {status}}}", METRICS.strip_suffix('}').expect("an object"));
+        let status =
+            "status: {conditions: [{type: Available, status: 'False', reason: MissingEndpoints}]}";
+        let service = format!(
+            "{}, {status}}}",
+            METRICS.strip_suffix('}').expect("an object")
+        );
         assert_eq!(
             row(kind("apiregistration.k8s.io", "apiservices"), &service),
             "v1beta1.metrics.k8s.io | kube-system/metrics-server | False (MissingEndpoints) | <unknown>"

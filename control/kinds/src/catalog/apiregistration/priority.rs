@@ -1,4 +1,5 @@
-//! The order of groups and versions in discovery, which decides what an ambiguous name means to kubectl.
+//! The order of groups and versions in discovery, which decides what an ambiguous name means to
+//! kubectl.
 
 use serde_json::Value;
 
@@ -18,10 +19,14 @@ impl Priority {
     #[must_use]
     pub fn of_spec(spec: &Value) -> Self {
         let field = |pointer| integer(spec, pointer).unwrap_or(0);
-        Self { group: field("/groupPriorityMinimum"), version: field("/versionPriority") }
+        Self {
+            group: field("/groupPriorityMinimum"),
+            version: field("/versionPriority"),
+        }
     }
 
-    /// Of a group-version that this server serves. Upstream's values, because other APIServices are placed by them.
+    /// Of a group-version that this server serves. Upstream's values, because other APIServices are
+    /// placed by them.
     #[must_use]
     pub fn of_local(group: &str, version: &str) -> Self {
         let (group, version) = match group {

@@ -10,7 +10,10 @@ use crate::catalog::{AGE_COLUMN, Column, Context, NAME_COLUMN, Strategy, age_cel
 static COLUMNS: [Column; 4] = [
     NAME_COLUMN,
     Column::text("Controller", "Controller of the object"),
-    Column::text("Revision", "Revision indicates the revision of the state represented by Data."),
+    Column::text(
+        "Revision",
+        "Revision indicates the revision of the state represented by Data.",
+    ),
     AGE_COLUMN,
 ];
 
@@ -48,7 +51,11 @@ impl Strategy for ControllerRevision {
         if new["data"] == old["data"] {
             return Vec::new();
         }
-        vec![FieldError::invalid("data", &new["data"], "field is immutable")]
+        vec![FieldError::invalid(
+            "data",
+            &new["data"],
+            "field is immutable",
+        )]
     }
 
     fn columns(&self) -> &'static [Column] {
@@ -56,16 +63,30 @@ impl Strategy for ControllerRevision {
     }
 
     fn cells(&self, object: &Value, now: &str) -> Vec<Value> {
-        vec![name_cell(object), controller(object).into(), count(object, "/revision"), age_cell(object, now)]
+        vec![
+            name_cell(object),
+            controller(object).into(),
+            count(object, "/revision"),
+            age_cell(object, now),
+        ]
     }
 }
 
 /// `statefulset.apps/db`, or `<none>`.
 fn controller(object: &Value) -> String {
     let owners = items(object, "/metadata/ownerReferences");
-    let Some(owner) = owners.iter().find(|owner| flag(owner, "/controller")) else { return "<none>".to_owned() };
-    let group = text(owner, "/apiVersion").split_once('/').map(|(group, _)| format!(".{group}")).unwrap_or_default();
-    format!("{}{group}/{}", text(owner, "/kind").to_lowercase(), text(owner, "/name"))
+    let Some(owner) = owners.iter().find(|owner| flag(owner, "/controller")) else {
+        return "<none>".to_owned();
+    };
+    let group = text(owner, "/apiVersion")
+        .split_once('/')
+        .map(|(group, _)| format!(".{group}"))
+        .unwrap_or_default();
+    format!(
+        "{}{group}/{}",
+        text(owner, "/kind").to_lowercase(),
+        text(owner, "/name")
+    )
 }
 
 #[cfg(test)]
@@ -77,8 +98,14 @@ mod tests {
     fn revisions_are_immutable_objects() {
         let revisions = kind("apps", "controllerrevisions");
         assert_eq!(invalid(revisions, "{data: {a: b}, revision: 1}"), "");
-        assert_eq!(invalid(revisions, "{}"), "data: Required value: data is mandatory");
-        assert_eq!(invalid(revisions, "{data: 3}"), "data: Required value: data must be a valid JSON object");
+        assert_eq!(
+            invalid(revisions, "{}"),
+            "data: Required value: data is mandatory"
+        );
+        assert_eq!(
+            invalid(revisions, "{data: 3}"),
+            "data: Required value: data must be a valid JSON object"
+        );
         assert_eq!(
             invalid_update(revisions, "{data: {a: c}}", "{data: {a: b}}"),
             r#"data: Invalid value: {"a":"c"}: field is immutable"#
@@ -89,6 +116,9 @@ mod tests {
     fn the_row_names_the_controller() {
         let revision = "{metadata: {name: db-1, ownerReferences: [{apiVersion: apps/v1, kind: StatefulSet, name: db,
                          controller: true}]}, revision: 3}";
-        assert_eq!(row(kind("apps", "controllerrevisions"), revision), "db-1 | statefulset.apps/db | 3 | <unknown>");
+        assert_eq!(
+            row(kind("apps", "controllerrevisions"), revision),
+            "db-1 | statefulset.apps/db | 3 | <unknown>"
+        );
     }
 }

@@ -18,15 +18,27 @@ const TEMPLATE_GENERATION: &str = "deprecated.daemonset.template.generation";
 static COLUMNS: [Column; 11] = [
     NAME_COLUMN,
     Column::number("Desired", "The number of nodes that should run the pod."),
-    Column::number("Current", "The number of nodes that run the pod and should."),
+    Column::number(
+        "Current",
+        "The number of nodes that run the pod and should.",
+    ),
     Column::number("Ready", "The number of nodes on which the pod is ready."),
-    Column::number("Up-to-date", "The number of nodes that run the updated pod."),
-    Column::number("Available", "The number of nodes on which the pod has been ready for at least minReadySeconds."),
+    Column::number(
+        "Up-to-date",
+        "The number of nodes that run the updated pod.",
+    ),
+    Column::number(
+        "Available",
+        "The number of nodes on which the pod has been ready for at least minReadySeconds.",
+    ),
     Column::text("Node Selector", "Labels that a node must have."),
     AGE_COLUMN,
     pod_template::CONTAINERS_COLUMN,
     pod_template::IMAGES_COLUMN,
-    Column::wide("Selector", "A label query over pods that are managed by the daemon set."),
+    Column::wide(
+        "Selector",
+        "A label query over pods that are managed by the daemon set.",
+    ),
 ];
 
 #[derive(Debug)]
@@ -36,10 +48,14 @@ impl Strategy for DaemonSet {
     fn default(&self, object: &mut Value) {
         // Here already, so that it has a manager.
         set_template_generation(object, template_generation(object));
-        let Some(spec) = object_mut(object, "spec") else { return };
+        let Some(spec) = object_mut(object, "spec") else {
+            return;
+        };
         pod_template::default(spec);
         set_default(spec, "revisionHistoryLimit", 10);
-        let Some(strategy) = object_mut(spec, "updateStrategy") else { return };
+        let Some(strategy) = object_mut(spec, "updateStrategy") else {
+            return;
+        };
         set_default_zero(strategy, "type", "RollingUpdate");
         if strategy["type"] == "RollingUpdate"
             && let Some(rolling) = object_mut(strategy, "rollingUpdate")
@@ -61,7 +77,10 @@ impl Strategy for DaemonSet {
         keep_field(new, old, "status");
         self.default(new);
         let changed = !same(&new["spec"]["template"], &old["spec"]["template"]);
-        set_template_generation(new, template_generation(old).saturating_add(i64::from(changed)));
+        set_template_generation(
+            new,
+            template_generation(old).saturating_add(i64::from(changed)),
+        );
     }
 
     fn prepare_for_status_update(&self, new: &mut Value, old: &Value, _ctx: &Context) {
@@ -71,7 +90,13 @@ impl Strategy for DaemonSet {
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
         let (mut errors, spec) = (Vec::new(), &object["spec"]);
-        workload::pods(spec, &spec["template"], "DaemonSet", "daemonset", &mut errors);
+        workload::pods(
+            spec,
+            &spec["template"],
+            "DaemonSet",
+            "daemonset",
+            &mut errors,
+        );
         not_negative(object, "minReadySeconds", &mut errors);
         update_strategy(&spec["updateStrategy"], &mut errors);
         not_negative(object, "revisionHistoryLimit", &mut errors);
@@ -86,7 +111,12 @@ impl Strategy for DaemonSet {
         pod_template::warnings(&object["spec"]["template"], "spec.template")
     }
 
-    fn validate_subresource_update(&self, new: &Value, old: &Value, _subresource: &str) -> Vec<FieldError> {
+    fn validate_subresource_update(
+        &self,
+        new: &Value,
+        old: &Value,
+        _subresource: &str,
+    ) -> Vec<FieldError> {
         let mut errors = Vec::new();
         for field in [
             "currentNumberScheduled",
@@ -127,9 +157,12 @@ impl Strategy for DaemonSet {
     }
 }
 
-/// The annotation stands for a field of the spec, so whoever asks for metadata only does not get it.
+/// The annotation stands for a field of the spec, so whoever asks for metadata only does not get
+/// it.
 pub(crate) fn hide_template_generation(metadata: &mut Value) {
-    let Some(annotations) = metadata.get_mut("annotations") else { return };
+    let Some(annotations) = metadata.get_mut("annotations") else {
+        return;
+    };
     remove(annotations, TEMPLATE_GENERATION);
     if !is_set(annotations, "") {
         remove(metadata, "annotations");
@@ -137,17 +170,25 @@ pub(crate) fn hide_template_generation(metadata: &mut Value) {
 }
 
 fn template_generation(object: &Value) -> i64 {
-    object["metadata"]["annotations"][TEMPLATE_GENERATION].as_str().and_then(|text| text.parse().ok()).unwrap_or(0)
+    object["metadata"]["annotations"][TEMPLATE_GENERATION]
+        .as_str()
+        .and_then(|text| text.parse().ok())
+        .unwrap_or(0)
 }
 
 fn set_template_generation(object: &mut Value, generation: i64) {
-    if let Some(annotations) = object_mut(object, "metadata").and_then(|metadata| object_mut(metadata, "annotations")) {
+    if let Some(annotations) =
+        object_mut(object, "metadata").and_then(|metadata| object_mut(metadata, "annotations"))
+    {
         annotations[TEMPLATE_GENERATION] = generation.to_string().into();
     }
 }
 
 fn update_strategy(strategy: &Value, errors: &mut Vec<FieldError>) {
-    let (rolling, path) = (&strategy["rollingUpdate"], "spec.updateStrategy.rollingUpdate");
+    let (rolling, path) = (
+        &strategy["rollingUpdate"],
+        "spec.updateStrategy.rollingUpdate",
+    );
     match text(strategy, "/type") {
         "OnDelete" => {}
         "RollingUpdate" => {
@@ -156,21 +197,35 @@ fn update_strategy(strategy: &Value, errors: &mut Vec<FieldError>) {
                 int_or_percent::validate(value, &format!("{path}.{field}"), errors);
                 int_or_percent::at_most_all(value, &format!("{path}.{field}"), errors);
             }
-            match (int_or_percent::is_zero(unavailable), int_or_percent::is_zero(surge)) {
+            match (
+                int_or_percent::is_zero(unavailable),
+                int_or_percent::is_zero(surge),
+            ) {
                 (false, false) => {
                     let detail = "may not be set when maxUnavailable is non-zero";
-                    errors.push(FieldError::invalid(format!("{path}.maxSurge"), surge, detail));
+                    errors.push(FieldError::invalid(
+                        format!("{path}.maxSurge"),
+                        surge,
+                        detail,
+                    ));
                 }
                 (true, true) => {
                     let detail = "cannot be 0 when maxSurge is 0";
-                    errors.push(FieldError::required(format!("{path}.maxUnavailable"), detail));
+                    errors.push(FieldError::required(
+                        format!("{path}.maxUnavailable"),
+                        detail,
+                    ));
                 }
                 _ => {}
             }
         }
         other => {
             let shown = json!({"Type": other, "RollingUpdate": rolling});
-            errors.push(field_rules::unsupported("spec.updateStrategy", &shown, &["RollingUpdate", "OnDelete"]));
+            errors.push(field_rules::unsupported(
+                "spec.updateStrategy",
+                &shown,
+                &["RollingUpdate", "OnDelete"],
+            ));
         }
     }
 }
@@ -207,7 +262,10 @@ mod tests {
             new["metadata"]["annotations"]["deprecated.daemonset.template.generation"].clone()
         };
         assert_eq!(generation(LOG), "1");
-        assert_eq!(generation(&LOG.replace("spec: {selector", "spec: {minReadySeconds: 3, selector")), "1");
+        assert_eq!(
+            generation(&LOG.replace("spec: {selector", "spec: {minReadySeconds: 3, selector")),
+            "1"
+        );
         assert_eq!(generation(&LOG.replace("b:1", "b:2")), "2");
     }
 
@@ -216,13 +274,28 @@ mod tests {
         assert_eq!(invalid(kind("apps", "daemonsets"), LOG), "");
         for (rolling, expected) in [
             ("{maxSurge: 1, maxUnavailable: 0}", ""),
-            ("{maxSurge: 1}", "maxSurge: Invalid value: 1: may not be set when maxUnavailable is non-zero"),
-            ("{maxUnavailable: 0}", "maxUnavailable: Required value: cannot be 0 when maxSurge is 0"),
-            ("{maxUnavailable: 101%}", "maxUnavailable: Invalid value: \"101%\": must not be greater than 100%"),
+            (
+                "{maxSurge: 1}",
+                "maxSurge: Invalid value: 1: may not be set when maxUnavailable is non-zero",
+            ),
+            (
+                "{maxUnavailable: 0}",
+                "maxUnavailable: Required value: cannot be 0 when maxSurge is 0",
+            ),
+            (
+                "{maxUnavailable: 101%}",
+                "maxUnavailable: Invalid value: \"101%\": must not be greater than 100%",
+            ),
         ] {
             let strategy = format!("updateStrategy: {{rollingUpdate: {rolling}}}, selector:");
-            let errors = invalid(kind("apps", "daemonsets"), &LOG.replace("selector:", &strategy));
-            assert_eq!(errors.trim_start_matches("spec.updateStrategy.rollingUpdate."), expected);
+            let errors = invalid(
+                kind("apps", "daemonsets"),
+                &LOG.replace("selector:", &strategy),
+            );
+            assert_eq!(
+                errors.trim_start_matches("spec.updateStrategy.rollingUpdate."),
+                expected
+            );
         }
     }
 

@@ -6,15 +6,23 @@ use serde_json::{Value, json};
 use super::workload::{self, count};
 use crate::catalog::core::pod_template;
 use crate::catalog::field_rules::{self, immutable, not_negative};
-use crate::catalog::json_fields::{integer, keep_field, object_mut, same, set_default, set_default_zero, text};
+use crate::catalog::json_fields::{
+    integer, keep_field, object_mut, same, set_default, set_default_zero, text,
+};
 use crate::catalog::{AGE_COLUMN, Column, Context, NAME_COLUMN, Strategy};
 use crate::catalog::{age_cell, int_or_percent, label_selector, name_cell, scale};
 
 static COLUMNS: [Column; 8] = [
     NAME_COLUMN,
     Column::text("Ready", "Number of the pod with ready state"),
-    Column::text("Up-to-date", "Number of pods that have the current template."),
-    Column::text("Available", "Number of pods that have been ready for at least minReadySeconds."),
+    Column::text(
+        "Up-to-date",
+        "Number of pods that have the current template.",
+    ),
+    Column::text(
+        "Available",
+        "Number of pods that have been ready for at least minReadySeconds.",
+    ),
     AGE_COLUMN,
     pod_template::CONTAINERS_COLUMN,
     pod_template::IMAGES_COLUMN,
@@ -26,12 +34,16 @@ pub(crate) struct Deployment;
 
 impl Strategy for Deployment {
     fn default(&self, object: &mut Value) {
-        let Some(spec) = object_mut(object, "spec") else { return };
+        let Some(spec) = object_mut(object, "spec") else {
+            return;
+        };
         pod_template::default(spec);
         set_default(spec, "replicas", 1);
         set_default(spec, "revisionHistoryLimit", 10);
         set_default(spec, "progressDeadlineSeconds", 600);
-        let Some(strategy) = object_mut(spec, "strategy") else { return };
+        let Some(strategy) = object_mut(spec, "strategy") else {
+            return;
+        };
         set_default_zero(strategy, "type", "RollingUpdate");
         if strategy["type"] == "RollingUpdate"
             && let Some(rolling) = object_mut(strategy, "rollingUpdate")
@@ -47,13 +59,23 @@ impl Strategy for Deployment {
     }
 
     fn bumps_generation(&self, new: &Value, old: &Value) -> bool {
-        new.get("spec") != old.get("spec") || !same(&new["metadata"]["annotations"], &old["metadata"]["annotations"])
+        new.get("spec") != old.get("spec")
+            || !same(
+                &new["metadata"]["annotations"],
+                &old["metadata"]["annotations"],
+            )
     }
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
         let (mut errors, spec) = (Vec::new(), &object["spec"]);
         not_negative(object, "replicas", &mut errors);
-        workload::pods(spec, &spec["template"], "ReplicaSet", "deployment", &mut errors);
+        workload::pods(
+            spec,
+            &spec["template"],
+            "ReplicaSet",
+            "deployment",
+            &mut errors,
+        );
         update_strategy(&spec["strategy"], &mut errors);
         not_negative(object, "minReadySeconds", &mut errors);
         not_negative(object, "revisionHistoryLimit", &mut errors);
@@ -62,7 +84,11 @@ impl Strategy for Deployment {
             && deadline <= integer(spec, "/minReadySeconds").unwrap_or(0)
         {
             let detail = "must be greater than minReadySeconds";
-            errors.push(FieldError::invalid("spec.progressDeadlineSeconds", &deadline.into(), detail));
+            errors.push(FieldError::invalid(
+                "spec.progressDeadlineSeconds",
+                &deadline.into(),
+                detail,
+            ));
         }
         errors
     }
@@ -71,7 +97,12 @@ impl Strategy for Deployment {
         immutable(new, old, &["selector"])
     }
 
-    fn validate_subresource_update(&self, new: &Value, old: &Value, _subresource: &str) -> Vec<FieldError> {
+    fn validate_subresource_update(
+        &self,
+        new: &Value,
+        old: &Value,
+        _subresource: &str,
+    ) -> Vec<FieldError> {
         let counters = [
             "observedGeneration",
             "replicas",
@@ -96,7 +127,10 @@ impl Strategy for Deployment {
     }
 
     fn scale(&self, object: &Value) -> Option<Value> {
-        Some(scale::of(object, &label_selector::syntax(&object["spec"]["selector"])))
+        Some(scale::of(
+            object,
+            &label_selector::syntax(&object["spec"]["selector"]),
+        ))
     }
 
     fn apply_scale(&self, object: &mut Value, scale: &Value) -> Result<(), ApiError> {
@@ -127,7 +161,10 @@ fn update_strategy(strategy: &Value, errors: &mut Vec<FieldError>) {
     let rolling = &strategy["rollingUpdate"];
     match text(strategy, "/type") {
         "Recreate" if rolling.is_object() => {
-            errors.push(FieldError::forbidden(path, "may not be specified when strategy `type` is 'Recreate'"));
+            errors.push(FieldError::forbidden(
+                path,
+                "may not be specified when strategy `type` is 'Recreate'",
+            ));
         }
         "Recreate" => {}
         "RollingUpdate" => {
@@ -136,13 +173,21 @@ fn update_strategy(strategy: &Value, errors: &mut Vec<FieldError>) {
             int_or_percent::validate(surge, &format!("{path}.maxSurge"), errors);
             if int_or_percent::is_zero(unavailable) && int_or_percent::is_zero(surge) {
                 let detail = "may not be 0 when `maxSurge` is 0";
-                errors.push(FieldError::invalid(format!("{path}.maxUnavailable"), unavailable, detail));
+                errors.push(FieldError::invalid(
+                    format!("{path}.maxUnavailable"),
+                    unavailable,
+                    detail,
+                ));
             }
             int_or_percent::at_most_all(unavailable, &format!("{path}.maxUnavailable"), errors);
         }
         other => {
             let shown = json!({"Type": other, "RollingUpdate": rolling});
-            errors.push(field_rules::unsupported("spec.strategy", &shown, &["Recreate", "RollingUpdate"]));
+            errors.push(field_rules::unsupported(
+                "spec.strategy",
+                &shown,
+                &["Recreate", "RollingUpdate"],
+            ));
         }
     }
 }
@@ -152,9 +197,12 @@ mod tests {
     use expect_test::expect;
 
     use crate::catalog::kind;
-    use crate::catalog::testing::{created, invalid, invalid_status_update, invalid_update, object, row};
+    use crate::catalog::testing::{
+        created, invalid, invalid_status_update, invalid_update, object, row,
+    };
 
-    const WEB: &str = "{metadata: {name: web}, spec: {selector: {matchLabels: {app: web}}, template: {
+    const WEB: &str =
+        "{metadata: {name: web}, spec: {selector: {matchLabels: {app: web}}, template: {
         metadata: {labels: {app: web}}, spec: {containers: [{name: a, image: 'b:1'}]}}}}";
 
     #[test]
@@ -268,9 +316,13 @@ mod tests {
 
     #[test]
     fn the_row_counts_pods() {
-        let web = WEB
-            .replace("selector:", "replicas: 3, selector:")
-            .replace("metadata: {name: web}", "metadata: {name: web}, status: {readyReplicas: 1, updatedReplicas: 2}");
-        assert_eq!(row(kind("apps", "deployments"), &web), "web | 1/3 | 2 | 0 | <unknown> | a | b:1 | app=web");
+        let web = WEB.replace("selector:", "replicas: 3, selector:").replace(
+            "metadata: {name: web}",
+            "metadata: {name: web}, status: {readyReplicas: 1, updatedReplicas: 2}",
+        );
+        assert_eq!(
+            row(kind("apps", "deployments"), &web),
+            "web | 1/3 | 2 | 0 | <unknown> | a | b:1 | app=web"
+        );
     }
 }

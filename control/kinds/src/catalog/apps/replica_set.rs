@@ -18,7 +18,10 @@ static COLUMNS: [Column; 8] = [
     AGE_COLUMN,
     pod_template::CONTAINERS_COLUMN,
     pod_template::IMAGES_COLUMN,
-    Column::wide("Selector", "A label query over pods that should match the replica count."),
+    Column::wide(
+        "Selector",
+        "A label query over pods that should match the replica count.",
+    ),
 ];
 
 #[derive(Debug)]
@@ -26,7 +29,9 @@ pub(crate) struct ReplicaSet;
 
 impl Strategy for ReplicaSet {
     fn default(&self, object: &mut Value) {
-        let Some(spec) = object_mut(object, "spec") else { return };
+        let Some(spec) = object_mut(object, "spec") else {
+            return;
+        };
         pod_template::default(spec);
         set_default(spec, "replicas", 1);
     }
@@ -40,7 +45,13 @@ impl Strategy for ReplicaSet {
         not_negative(object, "replicas", &mut errors);
         not_negative(object, "minReadySeconds", &mut errors);
         // Upstream's message names the wrong kind.
-        workload::pods(spec, &spec["template"], "ReplicaSet", "deployment", &mut errors);
+        workload::pods(
+            spec,
+            &spec["template"],
+            "ReplicaSet",
+            "deployment",
+            &mut errors,
+        );
         errors
     }
 
@@ -48,9 +59,21 @@ impl Strategy for ReplicaSet {
         immutable(new, old, &["selector"])
     }
 
-    fn validate_subresource_update(&self, new: &Value, _old: &Value, _subresource: &str) -> Vec<FieldError> {
+    fn validate_subresource_update(
+        &self,
+        new: &Value,
+        _old: &Value,
+        _subresource: &str,
+    ) -> Vec<FieldError> {
         let parts = ["fullyLabeledReplicas", "readyReplicas", "availableReplicas"];
-        let counters = ["replicas", parts[0], parts[1], parts[2], "observedGeneration", "terminatingReplicas"];
+        let counters = [
+            "replicas",
+            parts[0],
+            parts[1],
+            parts[2],
+            "observedGeneration",
+            "terminatingReplicas",
+        ];
         let mut errors = workload::replica_counts(&new["status"], &counters, &parts);
         workload::available_are_ready(&new["status"], "readyReplicas", &mut errors);
         errors
@@ -63,7 +86,10 @@ impl Strategy for ReplicaSet {
     }
 
     fn scale(&self, object: &Value) -> Option<Value> {
-        Some(scale::of(object, &label_selector::syntax(&object["spec"]["selector"])))
+        Some(scale::of(
+            object,
+            &label_selector::syntax(&object["spec"]["selector"]),
+        ))
     }
 
     fn apply_scale(&self, object: &mut Value, scale: &Value) -> Result<(), ApiError> {
@@ -96,13 +122,17 @@ mod tests {
     use crate::catalog::kind;
     use crate::catalog::testing::{created_value, invalid, invalid_update, row, yaml};
 
-    const WEB: &str = "{metadata: {name: web}, spec: {selector: {matchLabels: {app: web}}, template: {
+    const WEB: &str =
+        "{metadata: {name: web}, spec: {selector: {matchLabels: {app: web}}, template: {
         metadata: {labels: {app: web}}, spec: {containers: [{name: a, image: 'b:1'}]}}}}";
 
     #[test]
     fn there_is_one_pod_by_default() {
         let made = created_value(kind("apps", "replicasets"), WEB);
-        assert_eq!((&made["spec"]["replicas"], &made["status"]["replicas"]), (&1.into(), &0.into()));
+        assert_eq!(
+            (&made["spec"]["replicas"], &made["status"]["replicas"]),
+            (&1.into(), &0.into())
+        );
         assert_eq!(made["spec"]["template"]["spec"]["restartPolicy"], "Always");
     }
 
@@ -114,7 +144,10 @@ mod tests {
             invalid(kind("apps", "replicasets"), &other),
             r#"spec.template.metadata.labels: Invalid value: {"app":"web"}: `selector` does not match template `labels`"#
         );
-        assert!(invalid_update(kind("apps", "replicasets"), &other, WEB).ends_with("field is immutable"));
+        assert!(
+            invalid_update(kind("apps", "replicasets"), &other, WEB)
+                .ends_with("field is immutable")
+        );
     }
 
     #[test]
@@ -131,7 +164,12 @@ mod tests {
               replicas: 0
               selector: app=web
         "]]
-        .assert_eq(&yaml(&kind("apps", "replicasets").strategy.scale(&web).unwrap()));
-        assert_eq!(row(kind("apps", "replicasets"), &yaml(&web)), "web | 1 | 0 | 0 | <unknown> | a | b:1 | app=web");
+        .assert_eq(&yaml(
+            &kind("apps", "replicasets").strategy.scale(&web).unwrap(),
+        ));
+        assert_eq!(
+            row(kind("apps", "replicasets"), &yaml(&web)),
+            "web | 1 | 0 | 0 | <unknown> | a | b:1 | app=web"
+        );
     }
 }

@@ -7,7 +7,9 @@ use serde_json::{Value, json};
 use super::workload;
 use crate::catalog::core::{persistent_volume_claim as claim, pod_template};
 use crate::catalog::field_rules::{immutable, not_negative, not_negative_at};
-use crate::catalog::json_fields::{integer, items, items_mut, object_mut, remove, set_default, set_default_zero, text};
+use crate::catalog::json_fields::{
+    integer, items, items_mut, object_mut, remove, set_default, set_default_zero, text,
+};
 use crate::catalog::{AGE_COLUMN, Column, Context, NAME_COLUMN, Strategy};
 use crate::catalog::{age_cell, int_or_percent, label_selector, name_cell, scale};
 
@@ -24,7 +26,9 @@ pub(crate) struct StatefulSet;
 
 impl Strategy for StatefulSet {
     fn default(&self, object: &mut Value) {
-        let Some(spec) = object_mut(object, "spec") else { return };
+        let Some(spec) = object_mut(object, "spec") else {
+            return;
+        };
         pod_template::default(spec);
         set_default_zero(spec, "podManagementPolicy", "OrderedReady");
         set_default(spec, "replicas", 1);
@@ -38,7 +42,9 @@ impl Strategy for StatefulSet {
             template["kind"] = "PersistentVolumeClaim".into();
             claim::default(template);
         }
-        let Some(strategy) = object_mut(spec, "updateStrategy") else { return };
+        let Some(strategy) = object_mut(spec, "updateStrategy") else {
+            return;
+        };
         if text(strategy, "/type").is_empty() {
             strategy["type"] = "RollingUpdate".into();
             set_default(strategy, "rollingUpdate", json!({}));
@@ -64,44 +70,99 @@ impl Strategy for StatefulSet {
         let policy = &spec["podManagementPolicy"];
         if !matches!(policy.as_str(), Some("OrderedReady" | "Parallel")) {
             let detail = "must be 'OrderedReady' or 'Parallel'";
-            errors.push(FieldError::invalid("spec.podManagementPolicy", policy, detail));
+            errors.push(FieldError::invalid(
+                "spec.podManagementPolicy",
+                policy,
+                detail,
+            ));
         }
         update_strategy(&spec["updateStrategy"], &mut errors);
         for field in ["whenDeleted", "whenScaled"] {
             let path = format!("spec.persistentVolumeClaimRetentionPolicy.{field}");
-            match text(&spec["persistentVolumeClaimRetentionPolicy"], &format!("/{field}")) {
+            match text(
+                &spec["persistentVolumeClaimRetentionPolicy"],
+                &format!("/{field}"),
+            ) {
                 "Retain" | "Delete" => {}
-                other => errors.push(FieldError::not_supported(path, other, &["Retain", "Delete"])),
+                other => errors.push(FieldError::not_supported(
+                    path,
+                    other,
+                    &["Retain", "Delete"],
+                )),
             }
         }
         not_negative(object, "replicas", &mut errors);
         not_negative(object, "minReadySeconds", &mut errors);
         not_negative_at(&spec["ordinals"], "spec.ordinals", "start", &mut errors);
-        workload::pods(spec, &with_claims(spec), "StatefulSet", "statefulset", &mut errors);
+        workload::pods(
+            spec,
+            &with_claims(spec),
+            "StatefulSet",
+            "statefulset",
+            &mut errors,
+        );
         errors
     }
 
     fn validate_create(&self, object: &Value) -> Vec<FieldError> {
         let mut errors = Vec::new();
-        for (index, template) in items(object, "/spec/volumeClaimTemplates").iter().enumerate() {
-            claim::spec(&template["spec"], &format!("spec.volumeClaimTemplates[{index}].spec"), &mut errors);
+        for (index, template) in items(object, "/spec/volumeClaimTemplates")
+            .iter()
+            .enumerate()
+        {
+            claim::spec(
+                &template["spec"],
+                &format!("spec.volumeClaimTemplates[{index}].spec"),
+                &mut errors,
+            );
         }
         let service = text(object, "/spec/serviceName");
         if !service.is_empty()
             && let Some(message) = names::dns1123_label(service)
         {
-            errors.push(FieldError::invalid("spec.serviceName", &service.into(), &message));
+            errors.push(FieldError::invalid(
+                "spec.serviceName",
+                &service.into(),
+                &message,
+            ));
         }
         errors
     }
 
     fn validate_update(&self, new: &Value, old: &Value) -> Vec<FieldError> {
-        immutable(new, old, &["selector", "volumeClaimTemplates", "serviceName", "podManagementPolicy"])
+        immutable(
+            new,
+            old,
+            &[
+                "selector",
+                "volumeClaimTemplates",
+                "serviceName",
+                "podManagementPolicy",
+            ],
+        )
     }
 
-    fn validate_subresource_update(&self, new: &Value, old: &Value, _subresource: &str) -> Vec<FieldError> {
-        let parts = ["readyReplicas", "currentReplicas", "updatedReplicas", "availableReplicas"];
-        let counters = ["replicas", parts[0], parts[1], parts[2], parts[3], "observedGeneration", "collisionCount"];
+    fn validate_subresource_update(
+        &self,
+        new: &Value,
+        old: &Value,
+        _subresource: &str,
+    ) -> Vec<FieldError> {
+        let parts = [
+            "readyReplicas",
+            "currentReplicas",
+            "updatedReplicas",
+            "availableReplicas",
+        ];
+        let counters = [
+            "replicas",
+            parts[0],
+            parts[1],
+            parts[2],
+            parts[3],
+            "observedGeneration",
+            "collisionCount",
+        ];
         let mut errors = workload::replica_counts(&new["status"], &counters, &parts);
         workload::available_are_ready(&new["status"], "status.readyReplicas", &mut errors);
         workload::collisions(new, old, &mut errors);
@@ -118,7 +179,10 @@ impl Strategy for StatefulSet {
     }
 
     fn scale(&self, object: &Value) -> Option<Value> {
-        Some(scale::of(object, &label_selector::syntax(&object["spec"]["selector"])))
+        Some(scale::of(
+            object,
+            &label_selector::syntax(&object["spec"]["selector"]),
+        ))
     }
 
     fn apply_scale(&self, object: &mut Value, scale: &Value) -> Result<(), ApiError> {
@@ -141,23 +205,36 @@ impl Strategy for StatefulSet {
     }
 }
 
-/// The template as the controller completes it: each claim becomes a volume, and the controller sets the host name.
+/// The template as the controller completes it: each claim becomes a volume, and the controller
+/// sets the host name.
 fn with_claims(spec: &Value) -> Value {
     let mut template = spec["template"].clone();
-    let Some(pod) = template.get_mut("spec").filter(|pod| pod.is_object()) else { return template };
+    let Some(pod) = template.get_mut("spec").filter(|pod| pod.is_object()) else {
+        return template;
+    };
     remove(pod, "hostname");
     remove(pod, "subdomain");
-    let claims = items(spec, "/volumeClaimTemplates").iter().map(|template| text(template, "/metadata/name"));
+    let claims = items(spec, "/volumeClaimTemplates")
+        .iter()
+        .map(|template| text(template, "/metadata/name"));
     let claims: std::collections::BTreeSet<&str> = claims.collect();
-    let own = items(pod, "/volumes").iter().filter(|volume| !claims.contains(text(volume, "/name"))).cloned();
-    let claimed = claims.iter().map(|name| json!({"name": name, "persistentVolumeClaim": {"claimName": name}}));
+    let own = items(pod, "/volumes")
+        .iter()
+        .filter(|volume| !claims.contains(text(volume, "/name")))
+        .cloned();
+    let claimed = claims
+        .iter()
+        .map(|name| json!({"name": name, "persistentVolumeClaim": {"claimName": name}}));
     let volumes: Vec<Value> = claimed.chain(own).collect();
     pod["volumes"] = volumes.into();
     template
 }
 
 fn update_strategy(strategy: &Value, errors: &mut Vec<FieldError>) {
-    let (rolling, path) = (&strategy["rollingUpdate"], "spec.updateStrategy.rollingUpdate");
+    let (rolling, path) = (
+        &strategy["rollingUpdate"],
+        "spec.updateStrategy.rollingUpdate",
+    );
     match text(strategy, "/type") {
         "OnDelete" | "Recreate" => {
             if rolling.is_object() {
@@ -261,18 +338,39 @@ mod tests {
 
     #[test]
     fn claims_and_the_service_are_immutable() {
-        assert_eq!(invalid_update(kind("apps", "statefulsets"), &DB.replace("'b:1'", "'b:2'"), DB), "");
         assert_eq!(
-            invalid_update(kind("apps", "statefulsets"), &DB.replace("serviceName: db", "serviceName: x"), DB),
+            invalid_update(
+                kind("apps", "statefulsets"),
+                &DB.replace("'b:1'", "'b:2'"),
+                DB
+            ),
+            ""
+        );
+        assert_eq!(
+            invalid_update(
+                kind("apps", "statefulsets"),
+                &DB.replace("serviceName: db", "serviceName: x"),
+                DB
+            ),
             r#"spec.serviceName: Invalid value: "x": field is immutable"#
         );
-        let larger = invalid_update(kind("apps", "statefulsets"), &DB.replace("1024Mi", "2Gi"), DB);
-        assert!(larger.starts_with("spec.volumeClaimTemplates: Invalid value: "), "{larger}");
+        let larger = invalid_update(
+            kind("apps", "statefulsets"),
+            &DB.replace("1024Mi", "2Gi"),
+            DB,
+        );
+        assert!(
+            larger.starts_with("spec.volumeClaimTemplates: Invalid value: "),
+            "{larger}"
+        );
     }
 
     #[test]
     fn the_row_counts_ready_pods() {
         let db = "{metadata: {name: db}, spec: {replicas: 3}, status: {readyReplicas: 2}}";
-        assert_eq!(row(kind("apps", "statefulsets"), db), "db | 2/3 | <unknown> |  | ");
+        assert_eq!(
+            row(kind("apps", "statefulsets"), db),
+            "db | 2/3 | <unknown> |  | "
+        );
     }
 }

@@ -1,7 +1,7 @@
 //! HorizontalPodAutoscaler: sets the replicas of a workload according to metrics.
 //!
-//! The store has objects of version 2. Version 1 knows only one metric and keeps the rest in annotations ([`v1`]); its
-//! objects pass all rules as objects of version 2.
+//! The store has objects of version 2. Version 1 knows only one metric and keeps the rest in
+//! annotations ([`v1`]); its objects pass all rules as objects of version 2.
 
 use kontiki_schema::status::FieldError;
 use serde_json::{Value, json};
@@ -18,11 +18,23 @@ const DEFAULT_CPU_PERCENT: i64 = 80;
 
 static COLUMNS: [Column; 7] = [
     NAME_COLUMN,
-    Column::text("Reference", "scaleTargetRef points to the target resource to scale."),
+    Column::text(
+        "Reference",
+        "scaleTargetRef points to the target resource to scale.",
+    ),
     Column::text("Targets", "Current and wanted value of each metric."),
-    Column::text("MinPods", "minReplicas is the lower limit for the number of replicas."),
-    Column::text("MaxPods", "maxReplicas is the upper limit for the number of replicas."),
-    Column::text("Replicas", "currentReplicas is current number of replicas of pods managed by this autoscaler."),
+    Column::text(
+        "MinPods",
+        "minReplicas is the lower limit for the number of replicas.",
+    ),
+    Column::text(
+        "MaxPods",
+        "maxReplicas is the upper limit for the number of replicas.",
+    ),
+    Column::text(
+        "Replicas",
+        "currentReplicas is current number of replicas of pods managed by this autoscaler.",
+    ),
     AGE_COLUMN,
 ];
 
@@ -35,7 +47,9 @@ pub(crate) struct HorizontalPodAutoscaler {
 impl HorizontalPodAutoscaler {
     #[must_use]
     pub(crate) fn new(version: &str) -> Self {
-        Self { is_v1: version == "v1" }
+        Self {
+            is_v1: version == "v1",
+        }
     }
 
     /// Runs `change` on the object in version 2.
@@ -63,7 +77,9 @@ impl Strategy for HorizontalPodAutoscaler {
     }
 
     fn prepare_for_create(&self, object: &mut Value, _ctx: &Context) {
-        self.in_v2(object, |object| object["status"] = json!({"desiredReplicas": 0}));
+        self.in_v2(object, |object| {
+            object["status"] = json!({"desiredReplicas": 0})
+        });
     }
 
     fn prepare_for_update(&self, new: &mut Value, old: &Value, _ctx: &Context) {
@@ -84,12 +100,23 @@ impl Strategy for HorizontalPodAutoscaler {
 
     /// A stored target may keep its wrong version, but only together with its kind.
     fn validate_update(&self, new: &Value, old: &Value) -> Vec<FieldError> {
-        let (new, old) = (&new["spec"]["scaleTargetRef"], &old["spec"]["scaleTargetRef"]);
-        let kept = validate::target_version(new).filter(|error| validate::target_version(old).as_ref() == Some(error));
-        kept.filter(|_| new["kind"] != old["kind"]).into_iter().collect()
+        let (new, old) = (
+            &new["spec"]["scaleTargetRef"],
+            &old["spec"]["scaleTargetRef"],
+        );
+        let kept = validate::target_version(new)
+            .filter(|error| validate::target_version(old).as_ref() == Some(error));
+        kept.filter(|_| new["kind"] != old["kind"])
+            .into_iter()
+            .collect()
     }
 
-    fn validate_subresource_update(&self, new: &Value, _old: &Value, _subresource: &str) -> Vec<FieldError> {
+    fn validate_subresource_update(
+        &self,
+        new: &Value,
+        _old: &Value,
+        _subresource: &str,
+    ) -> Vec<FieldError> {
         let mut errors = Vec::new();
         for field in ["currentReplicas", "desiredReplicas"] {
             not_negative_at(&new["status"], "status", field, &mut errors);
@@ -120,27 +147,40 @@ impl Strategy for HorizontalPodAutoscaler {
     fn cells(&self, object: &Value, now: &str) -> Vec<Value> {
         let object = &self.as_v2(object);
         let target = &object["spec"]["scaleTargetRef"];
-        let least =
-            integer(object, "/spec/minReplicas").map_or_else(|| "<unset>".to_owned(), |least| least.to_string());
+        let least = integer(object, "/spec/minReplicas")
+            .map_or_else(|| "<unset>".to_owned(), |least| least.to_string());
         vec![
             name_cell(object),
             format!("{}/{}", text(target, "/kind"), text(target, "/name")).into(),
             metrics::cell(object),
             least.into(),
             integer(object, "/spec/maxReplicas").unwrap_or(0).into(),
-            integer(object, "/status/currentReplicas").unwrap_or(0).into(),
+            integer(object, "/status/currentReplicas")
+                .unwrap_or(0)
+                .into(),
             age_cell(object, now),
         ]
     }
 }
 
 fn default(object: &mut Value) {
-    let Some(spec) = object_mut(object, "spec") else { return };
+    let Some(spec) = object_mut(object, "spec") else {
+        return;
+    };
     set_default(spec, "minReplicas", 1);
-    if spec.get("metrics").and_then(Value::as_array).is_none_or(Vec::is_empty) {
+    if spec
+        .get("metrics")
+        .and_then(Value::as_array)
+        .is_none_or(Vec::is_empty)
+    {
         spec["metrics"] = json!([metrics::cpu(DEFAULT_CPU_PERCENT)]);
     }
-    let Some(behavior) = spec.get_mut("behavior").filter(|behavior| behavior.is_object()) else { return };
+    let Some(behavior) = spec
+        .get_mut("behavior")
+        .filter(|behavior| behavior.is_object())
+    else {
+        return;
+    };
     let by_percent = json!({"type": "Percent", "value": 100, "periodSeconds": 15});
     let by_pods = json!({"type": "Pods", "value": 4, "periodSeconds": 15});
     if let Some(up) = object_mut(behavior, "scaleUp") {
@@ -166,7 +206,9 @@ mod tests {
     use crate::catalog::{Kind, kinds};
 
     fn kind(version: &str) -> &'static Arc<Kind> {
-        let found = kinds().iter().find(|kind| kind.resource == "horizontalpodautoscalers" && kind.version == version);
+        let found = kinds()
+            .iter()
+            .find(|kind| kind.resource == "horizontalpodautoscalers" && kind.version == version);
         found.expect("a served version")
     }
 

@@ -9,15 +9,22 @@ use serde_json::Value;
 use super::{job, job_spec, schedule};
 use crate::catalog::core::pod_template::{self, name_warning};
 use crate::catalog::field_rules::not_negative;
-use crate::catalog::json_fields::{flag, items, object_mut, or_none, set_default, set_default_zero, text};
-use crate::catalog::{AGE_COLUMN, Column, NAME_COLUMN, Strategy, age, age_cell, label_selector, name_cell};
+use crate::catalog::json_fields::{
+    flag, items, object_mut, or_none, set_default, set_default_zero, text,
+};
+use crate::catalog::{
+    AGE_COLUMN, Column, NAME_COLUMN, Strategy, age, age_cell, label_selector, name_cell,
+};
 
 /// The controller appends 11 characters for the names of the jobs.
 const NAME_SIZE_MAX: usize = 52;
 
 static COLUMNS: [Column; 10] = [
     NAME_COLUMN,
-    Column::text("Schedule", "The schedule in Cron format, see https://en.wikipedia.org/wiki/Cron."),
+    Column::text(
+        "Schedule",
+        "The schedule in Cron format, see https://en.wikipedia.org/wiki/Cron.",
+    ),
     Column::text("Timezone", "The time zone name for the given schedule."),
     Column {
         name: Cow::Borrowed("Suspend"),
@@ -27,11 +34,17 @@ static COLUMNS: [Column; 10] = [
         priority: 0,
     },
     Column::number("Active", "The number of currently running jobs."),
-    Column::text("Last Schedule", "Information when was the last time the job was successfully scheduled."),
+    Column::text(
+        "Last Schedule",
+        "Information when was the last time the job was successfully scheduled.",
+    ),
     AGE_COLUMN,
     pod_template::CONTAINERS_COLUMN,
     pod_template::IMAGES_COLUMN,
-    Column::wide("Selector", "A label query over pods that should match the pod count."),
+    Column::wide(
+        "Selector",
+        "A label query over pods that should match the pod count.",
+    ),
 ];
 
 #[derive(Debug)]
@@ -39,12 +52,16 @@ pub(crate) struct CronJob;
 
 impl Strategy for CronJob {
     fn default(&self, object: &mut Value) {
-        let Some(spec) = object_mut(object, "spec") else { return };
+        let Some(spec) = object_mut(object, "spec") else {
+            return;
+        };
         set_default_zero(spec, "concurrencyPolicy", "Allow");
         set_default(spec, "suspend", false);
         set_default(spec, "successfulJobsHistoryLimit", 3);
         set_default(spec, "failedJobsHistoryLimit", 1);
-        if let Some(job) = object_mut(spec, "jobTemplate").and_then(|template| object_mut(template, "spec")) {
+        if let Some(job) =
+            object_mut(spec, "jobTemplate").and_then(|template| object_mut(template, "spec"))
+        {
             pod_template::default(job);
             job::default_conditions(job);
         }
@@ -66,19 +83,34 @@ impl Strategy for CronJob {
         if let Some(zone) = spec.get("timeZone").and_then(Value::as_str) {
             errors.extend(time_zone(zone));
         }
-        let (policy, policies) = (text(spec, "/concurrencyPolicy"), ["Allow", "Forbid", "Replace"]);
+        let (policy, policies) = (
+            text(spec, "/concurrencyPolicy"),
+            ["Allow", "Forbid", "Replace"],
+        );
         if !policies.contains(&policy) {
-            errors.push(FieldError::not_supported("spec.concurrencyPolicy", policy, &policies));
+            errors.push(FieldError::not_supported(
+                "spec.concurrencyPolicy",
+                policy,
+                &policies,
+            ));
         }
         let (job, path) = (&spec["jobTemplate"]["spec"], "spec.jobTemplate.spec");
         job_spec::validate(job, path, &mut errors);
         if let Some(selector) = job.get("selector") {
             let detail = "`selector` will be auto-generated";
-            errors.push(FieldError::invalid(format!("{path}.selector"), selector, detail));
+            errors.push(FieldError::invalid(
+                format!("{path}.selector"),
+                selector,
+                detail,
+            ));
         }
         if flag(job, "/manualSelector") {
             let path = format!("{path}.manualSelector");
-            errors.push(crate::catalog::field_rules::unsupported(&path, &true.into(), &["nil", "false"]));
+            errors.push(crate::catalog::field_rules::unsupported(
+                &path,
+                &true.into(),
+                &["nil", "false"],
+            ));
         }
         not_negative(object, "successfulJobsHistoryLimit", &mut errors);
         not_negative(object, "failedJobsHistoryLimit", &mut errors);
@@ -98,12 +130,18 @@ impl Strategy for CronJob {
 
     fn validate_update(&self, new: &Value, old: &Value) -> Vec<FieldError> {
         let kept = text(old, "/spec/schedule").contains("TZ");
-        zone_in_schedule(new).filter(|_| !kept).into_iter().collect()
+        zone_in_schedule(new)
+            .filter(|_| !kept)
+            .into_iter()
+            .collect()
     }
 
     fn warnings(&self, object: &Value) -> Vec<String> {
         let mut warnings: Vec<String> = name_warning(object).into_iter().collect();
-        warnings.extend(job_spec::warnings(&object["spec"]["jobTemplate"]["spec"], "spec.jobTemplate.spec"));
+        warnings.extend(job_spec::warnings(
+            &object["spec"]["jobTemplate"]["spec"],
+            "spec.jobTemplate.spec",
+        ));
         warnings
     }
 
@@ -140,14 +178,17 @@ impl Strategy for CronJob {
 fn zone_in_schedule(object: &Value) -> Option<FieldError> {
     let schedule = text(object, "/spec/schedule");
     let detail = "cannot use TZ or CRON_TZ in schedule, use timeZone field instead";
-    schedule.contains("TZ").then(|| FieldError::invalid("spec.schedule", &schedule.into(), detail))
+    schedule
+        .contains("TZ")
+        .then(|| FieldError::invalid("spec.schedule", &schedule.into(), detail))
 }
 
 fn time_zone(zone: &str) -> Option<FieldError> {
     let detail = if zone.is_empty() {
         "timeZone must be nil or non-empty string".to_owned()
     } else if zone.eq_ignore_ascii_case("local") {
-        "timeZone must be an explicit time zone as defined in https://www.iana.org/time-zones".to_owned()
+        "timeZone must be an explicit time zone as defined in https://www.iana.org/time-zones"
+            .to_owned()
     } else if TimeZone::get(zone).is_err() {
         format!("unknown time zone {zone}")
     } else {
@@ -170,8 +211,17 @@ mod tests {
     #[test]
     fn the_job_template_gets_only_pod_defaults() {
         let made = created_value(kind("batch", "cronjobs"), BACKUP);
-        assert_eq!(made["spec"]["jobTemplate"]["spec"].as_object().unwrap().len(), 1);
-        assert_eq!(made["spec"]["jobTemplate"]["spec"]["template"]["spec"]["dnsPolicy"], "ClusterFirst");
+        assert_eq!(
+            made["spec"]["jobTemplate"]["spec"]
+                .as_object()
+                .unwrap()
+                .len(),
+            1
+        );
+        assert_eq!(
+            made["spec"]["jobTemplate"]["spec"]["template"]["spec"]["dnsPolicy"],
+            "ClusterFirst"
+        );
         let mut spec = made["spec"].clone();
         crate::catalog::json_fields::remove(&mut spec, "jobTemplate");
         expect![[r"
@@ -188,7 +238,10 @@ mod tests {
     fn the_spec_is_validated() {
         assert_eq!(invalid(kind("batch", "cronjobs"), BACKUP), "");
         let changed = BACKUP
-            .replace("'0 3 * * *'", "'0 25 * * *', timeZone: Local, concurrencyPolicy: Some")
+            .replace(
+                "'0 3 * * *'",
+                "'0 25 * * *', timeZone: Local, concurrencyPolicy: Some",
+            )
             .replace("template:", "selector: {}, manualSelector: true, template:")
             .replace("Never", "Always");
         expect![[r#"
@@ -199,16 +252,26 @@ mod tests {
             spec.jobTemplate.spec.selector: Invalid value: {}: `selector` will be auto-generated
             spec.jobTemplate.spec.manualSelector: Unsupported value: true: supported values: "nil", "false""#]]
         .assert_eq(&invalid(kind("batch", "cronjobs"), &changed));
-        let zoned = BACKUP.replace("'0 3", "'TZ=UTC 0 3").replace("name: backup", &format!("name: {}", "a".repeat(53)));
+        let zoned = BACKUP
+            .replace("'0 3", "'TZ=UTC 0 3")
+            .replace("name: backup", &format!("name: {}", "a".repeat(53)));
         let errors = invalid(kind("batch", "cronjobs"), &zoned);
-        assert!(errors.contains("cannot use TZ or CRON_TZ in schedule, use timeZone field instead"), "{errors}");
-        assert!(errors.ends_with("must be no more than 52 characters"), "{errors}");
+        assert!(
+            errors.contains("cannot use TZ or CRON_TZ in schedule, use timeZone field instead"),
+            "{errors}"
+        );
+        assert!(
+            errors.ends_with("must be no more than 52 characters"),
+            "{errors}"
+        );
     }
 
     #[test]
     fn the_row_shows_the_schedule() {
-        let backup = BACKUP
-            .replace("metadata:", "status: {active: [{name: x}], lastScheduleTime: '2026-01-01T00:00:00Z'}, metadata:");
+        let backup = BACKUP.replace(
+            "metadata:",
+            "status: {active: [{name: x}], lastScheduleTime: '2026-01-01T00:00:00Z'}, metadata:",
+        );
         assert_eq!(
             row(kind("batch", "cronjobs"), &backup),
             "backup | 0 3 * * * | <none> | <unset> | 1 | 5m | <unknown> | a | b:1 | <none>"

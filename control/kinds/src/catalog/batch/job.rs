@@ -11,7 +11,8 @@ use crate::catalog::core::pod_template::{self, name_warning};
 use crate::catalog::field_rules::{immutable, not_negative_at};
 use crate::catalog::json_fields::{flag, integer, is_set, items, keep_field, same, set_meta, text};
 use crate::catalog::{
-    AGE_COLUMN, Column, Context, NAME_COLUMN, Strategy, age, age_cell, json_fields, label_selector, name_cell,
+    AGE_COLUMN, Column, Context, NAME_COLUMN, Strategy, age, age_cell, json_fields, label_selector,
+    name_cell,
 };
 
 const UID_LABEL: &str = "batch.kubernetes.io/controller-uid";
@@ -23,12 +24,18 @@ const OLD_NAME_LABEL: &str = "job-name";
 static COLUMNS: [Column; 8] = [
     NAME_COLUMN,
     Column::text("Status", "Status of the job."),
-    Column::text("Completions", "The number of pods which reached phase Succeeded, and the desired number."),
+    Column::text(
+        "Completions",
+        "The number of pods which reached phase Succeeded, and the desired number.",
+    ),
     Column::text("Duration", "Time required to complete the job."),
     AGE_COLUMN,
     pod_template::CONTAINERS_COLUMN,
     pod_template::IMAGES_COLUMN,
-    Column::wide("Selector", "A label query over pods that should match the pod count."),
+    Column::wide(
+        "Selector",
+        "A label query over pods that should match the pod count.",
+    ),
 ];
 
 #[derive(Debug)]
@@ -37,7 +44,9 @@ pub(crate) struct Job;
 impl Strategy for Job {
     fn default(&self, object: &mut Value) {
         pod_template::default_labels(object);
-        let Some(spec) = json_fields::object_mut(object, "spec") else { return };
+        let Some(spec) = json_fields::object_mut(object, "spec") else {
+            return;
+        };
         pod_template::default(spec);
         if !is_set(spec, "/completions") && !is_set(spec, "/parallelism") {
             json_fields::set_default(spec, "completions", 1);
@@ -48,7 +57,11 @@ impl Strategy for Job {
         json_fields::set_default(spec, "completionMode", "NonIndexed");
         json_fields::set_default(spec, "suspend", false);
         json_fields::set_default(spec, "manualSelector", false);
-        let replacement = if spec["podFailurePolicy"].is_object() { "Failed" } else { "TerminatingOrFailed" };
+        let replacement = if spec["podFailurePolicy"].is_object() {
+            "Failed"
+        } else {
+            "TerminatingOrFailed"
+        };
         json_fields::set_default(spec, "podReplacementPolicy", replacement);
         default_conditions(spec);
     }
@@ -56,7 +69,8 @@ impl Strategy for Job {
     fn prepare_for_create(&self, object: &mut Value, ctx: &Context) {
         object["status"] = json!({});
         if !flag(object, "/spec/manualSelector") {
-            let is_labelled_alike = object["metadata"]["labels"] == object["spec"]["template"]["metadata"]["labels"];
+            let is_labelled_alike =
+                object["metadata"]["labels"] == object["spec"]["template"]["metadata"]["labels"];
             generate_selector(object, &ctx.uid);
             if is_labelled_alike {
                 let labels = object["spec"]["template"]["metadata"]["labels"].clone();
@@ -72,7 +86,8 @@ impl Strategy for Job {
         if !spec["selector"].is_object() {
             errors.push(FieldError::required("spec.selector", ""));
         }
-        if malformed.is_empty() && !label_selector::matches(&spec["selector"], &spec["template"]["metadata"]["labels"])
+        if malformed.is_empty()
+            && !label_selector::matches(&spec["selector"], &spec["template"]["metadata"]["labels"])
         {
             errors.push(pod_template::not_selected(&spec["template"]));
         }
@@ -96,26 +111,48 @@ impl Strategy for Job {
             && new_spec["completions"] != new_spec["parallelism"]
         {
             let detail = "can only be modified in tandem with spec.parallelism";
-            errors.push(FieldError::invalid("spec.completions", &new_spec["completions"], detail));
+            errors.push(FieldError::invalid(
+                "spec.completions",
+                &new_spec["completions"],
+                detail,
+            ));
         }
         errors.extend(immutable(new, old, &["selector"]));
         errors.extend(template_change(new, old));
         errors.extend(immutable(
             new,
             old,
-            &["completionMode", "podFailurePolicy", "backoffLimitPerIndex", "managedBy", "successPolicy"],
+            &[
+                "completionMode",
+                "podFailurePolicy",
+                "backoffLimitPerIndex",
+                "managedBy",
+                "successPolicy",
+            ],
         ));
         errors
     }
 
-    fn validate_subresource_update(&self, new: &Value, old: &Value, _subresource: &str) -> Vec<FieldError> {
+    fn validate_subresource_update(
+        &self,
+        new: &Value,
+        old: &Value,
+        _subresource: &str,
+    ) -> Vec<FieldError> {
         let (mut errors, status) = (Vec::new(), &new["status"]);
         for field in ["active", "succeeded", "failed", "ready", "terminating"] {
             not_negative_at(status, "status", field, &mut errors);
         }
-        let (active, ready) = (integer(status, "/active").unwrap_or(0), integer(status, "/ready").unwrap_or(0));
+        let (active, ready) = (
+            integer(status, "/active").unwrap_or(0),
+            integer(status, "/ready").unwrap_or(0),
+        );
         if ready > active {
-            errors.push(FieldError::invalid("status.ready", &ready.into(), "cannot set more ready pods than active"));
+            errors.push(FieldError::invalid(
+                "status.ready",
+                &ready.into(),
+                "cannot set more ready pods than active",
+            ));
         }
         let (start, started) = (&status["startTime"], &old["status"]["startTime"]);
         if !started.is_null() && start != started && !flag(new, "/spec/suspend") {
@@ -160,7 +197,12 @@ impl Strategy for Job {
     }
 
     fn selectable_fields(&self, object: &Value) -> Vec<(Cow<'static, str>, String)> {
-        vec![("status.successful".into(), integer(object, "/status/succeeded").unwrap_or(0).to_string())]
+        vec![(
+            "status.successful".into(),
+            integer(object, "/status/succeeded")
+                .unwrap_or(0)
+                .to_string(),
+        )]
     }
 
     fn selected_paths(&self) -> Vec<Cow<'static, str>> {
@@ -171,9 +213,11 @@ impl Strategy for Job {
 /// Labels the pods with the name and uid of the job, and selects them by uid.
 fn generate_selector(job: &mut Value, uid: &str) {
     let name = text(job, "/metadata/name").to_owned();
-    let Some(spec) = json_fields::object_mut(job, "spec") else { return };
-    let selected =
-        json_fields::object_mut(spec, "selector").and_then(|selector| json_fields::object_mut(selector, "matchLabels"));
+    let Some(spec) = json_fields::object_mut(job, "spec") else {
+        return;
+    };
+    let selected = json_fields::object_mut(spec, "selector")
+        .and_then(|selector| json_fields::object_mut(selector, "matchLabels"));
     if let Some(selected) = selected {
         json_fields::set_default(selected, UID_LABEL, uid);
     }
@@ -181,7 +225,12 @@ fn generate_selector(job: &mut Value, uid: &str) {
         .and_then(|template| json_fields::object_mut(template, "metadata"))
         .and_then(|metadata| json_fields::object_mut(metadata, "labels"));
     if let Some(labels) = labels {
-        for (label, value) in [(UID_LABEL, uid), (OLD_UID_LABEL, uid), (NAME_LABEL, &*name), (OLD_NAME_LABEL, &*name)] {
+        for (label, value) in [
+            (UID_LABEL, uid),
+            (OLD_UID_LABEL, uid),
+            (NAME_LABEL, &*name),
+            (OLD_NAME_LABEL, &*name),
+        ] {
             json_fields::set_default(labels, label, value);
         }
     }
@@ -190,7 +239,10 @@ fn generate_selector(job: &mut Value, uid: &str) {
 /// Pods of an indexed job are also host names.
 fn host_names(job: &Value) -> Option<FieldError> {
     let completions = integer(job, "/spec/completions").filter(|completions| *completions > 0)?;
-    let (name, indexed) = (text(job, "/metadata/name"), text(job, "/spec/completionMode") == "Indexed");
+    let (name, indexed) = (
+        text(job, "/metadata/name"),
+        text(job, "/spec/completionMode") == "Indexed",
+    );
     let last = format!("{name}-{}", completions - 1);
     (indexed && names::dns1123_label(&last).is_some()).then(|| {
         let detail = format!("will not able to create pod with invalid DNS label: {last}");
@@ -198,28 +250,46 @@ fn host_names(job: &Value) -> Option<FieldError> {
     })
 }
 
-/// A job must not count the pods of other owners, so only `manualSelector` permits a selector that was not generated.
+/// A job must not count the pods of other owners, so only `manualSelector` permits a selector that
+/// was not generated.
 fn generated_selector(job: &Value, errors: &mut Vec<FieldError>) {
     let selector = &job["spec"]["selector"];
     if flag(job, "/spec/manualSelector") || !selector.is_object() {
         return;
     }
     let (uid, name) = (text(job, "/metadata/uid"), text(job, "/metadata/name"));
-    let expected = [(OLD_UID_LABEL, uid), (OLD_NAME_LABEL, name), (UID_LABEL, uid), (NAME_LABEL, name)];
+    let expected = [
+        (OLD_UID_LABEL, uid),
+        (OLD_NAME_LABEL, name),
+        (UID_LABEL, uid),
+        (NAME_LABEL, name),
+    ];
     let labels = &job["spec"]["template"]["metadata"]["labels"];
     for (label, value) in expected {
         if labels.get(label).and_then(Value::as_str) != Some(value) {
             let path = format!("spec.template.metadata.labels[{label}]");
-            errors.push(FieldError::invalid(path, labels, &format!("must be '{value}'")));
+            errors.push(FieldError::invalid(
+                path,
+                labels,
+                &format!("must be '{value}'"),
+            ));
         }
     }
-    let generated: Value = expected.into_iter().map(|(label, value)| (label.to_owned(), Value::from(value))).collect();
+    let generated: Value = expected
+        .into_iter()
+        .map(|(label, value)| (label.to_owned(), Value::from(value)))
+        .collect();
     if !label_selector::matches(selector, &generated) {
-        errors.push(FieldError::invalid("spec.selector", selector, "`selector` not auto-generated"));
+        errors.push(FieldError::invalid(
+            "spec.selector",
+            selector,
+            "`selector` not auto-generated",
+        ));
     }
 }
 
-/// The template is immutable, except for scheduling and resources while a suspended job has no pods.
+/// The template is immutable, except for scheduling and resources while a suspended job has no
+/// pods.
 fn template_change(new: &Value, old: &Value) -> Option<FieldError> {
     let suspended = flag(old, "/spec/suspend")
         && (!is_set(old, "/status/startTime") || has(old, "Suspended"))
@@ -231,7 +301,11 @@ fn template_change(new: &Value, old: &Value) -> Option<FieldError> {
     if same(template, &allowed) {
         return None;
     }
-    let (path, shown) = if suspended { ("spec.template.spec", &template["spec"]) } else { ("spec.template", template) };
+    let (path, shown) = if suspended {
+        ("spec.template.spec", &template["spec"])
+    } else {
+        ("spec.template", template)
+    };
     Some(FieldError::invalid(path, shown, "field is immutable"))
 }
 
@@ -242,7 +316,9 @@ fn keep_scheduling(allowed: &mut Value, new: &Value) {
             keep_field(metadata, &new["metadata"], field);
         }
     }
-    let Some(spec) = json_fields::object_mut(allowed, "spec") else { return };
+    let Some(spec) = json_fields::object_mut(allowed, "spec") else {
+        return;
+    };
     for field in ["nodeSelector", "tolerations", "schedulingGates"] {
         keep_field(spec, &new["spec"], field);
     }
@@ -261,7 +337,9 @@ fn keep_scheduling(allowed: &mut Value, new: &Value) {
 
 /// Pod conditions of a failure policy match `True` by default.
 pub(super) fn default_conditions(spec: &mut Value) {
-    let Some(policy) = spec.get_mut("podFailurePolicy") else { return };
+    let Some(policy) = spec.get_mut("podFailurePolicy") else {
+        return;
+    };
     for rule in json_fields::items_mut(policy, "rules") {
         for condition in json_fields::items_mut(rule, "onPodConditions") {
             json_fields::set_default_zero(condition, "status", "True");
@@ -270,7 +348,9 @@ pub(super) fn default_conditions(spec: &mut Value) {
 }
 
 fn has(job: &Value, condition: &str) -> bool {
-    items(job, "/status/conditions").iter().any(|c| c["type"] == condition && c["status"] == "True")
+    items(job, "/status/conditions")
+        .iter()
+        .any(|c| c["type"] == condition && c["status"] == "True")
 }
 
 fn state(job: &Value) -> &'static str {
@@ -293,7 +373,10 @@ fn state(job: &Value) -> &'static str {
 
 fn completions(job: &Value) -> String {
     let succeeded = integer(job, "/status/succeeded").unwrap_or(0);
-    match (integer(job, "/spec/completions"), integer(job, "/spec/parallelism").unwrap_or(0)) {
+    match (
+        integer(job, "/spec/completions"),
+        integer(job, "/spec/parallelism").unwrap_or(0),
+    ) {
         (Some(wanted), _) => format!("{succeeded}/{wanted}"),
         (None, parallelism @ 2..) => format!("{succeeded}/1 of {parallelism}"),
         (None, _) => format!("{succeeded}/1"),
@@ -383,7 +466,10 @@ mod tests {
             ("{completions: 4}", json!(4), json!(1)),
             ("{parallelism: 4}", Value::Null, json!(4)),
         ] {
-            let job = created_value(kind("batch", "jobs"), &format!("{{metadata: {{name: j}}, spec: {spec}}}"));
+            let job = created_value(
+                kind("batch", "jobs"),
+                &format!("{{metadata: {{name: j}}, spec: {spec}}}"),
+            );
             assert_eq!(
                 (&job["spec"]["completions"], &job["spec"]["parallelism"]),
                 (&completions, &parallelism),
@@ -412,13 +498,32 @@ mod tests {
                 "{{spec: {{suspend: {suspend}, template: {{spec: {{nodeSelector: {{a: {node}}}, containers: [{{name: a, image: {image}}}]}}}}}}}}"
             )
         };
-        assert_eq!(invalid_update(kind("batch", "jobs"), &job(false, "y", "b"), &job(true, "x", "b")), "");
-        let refused = invalid_update(kind("batch", "jobs"), &job(false, "y", "b"), &job(false, "x", "b"));
+        assert_eq!(
+            invalid_update(
+                kind("batch", "jobs"),
+                &job(false, "y", "b"),
+                &job(true, "x", "b")
+            ),
+            ""
+        );
+        let refused = invalid_update(
+            kind("batch", "jobs"),
+            &job(false, "y", "b"),
+            &job(false, "x", "b"),
+        );
         assert!(
-            refused.starts_with("spec.template: Invalid value") && refused.ends_with("field is immutable"),
+            refused.starts_with("spec.template: Invalid value")
+                && refused.ends_with("field is immutable"),
             "{refused}"
         );
-        assert!(!invalid_update(kind("batch", "jobs"), &job(true, "x", "c"), &job(true, "x", "b")).is_empty());
+        assert!(
+            !invalid_update(
+                kind("batch", "jobs"),
+                &job(true, "x", "c"),
+                &job(true, "x", "b")
+            )
+            .is_empty()
+        );
     }
 
     #[test]
@@ -428,13 +533,29 @@ mod tests {
                 kind("batch", "jobs"),
                 &format!("{{metadata: {{name: j}}, spec: {{{spec}}}, status: {{{status}}}}}"),
             );
-            row.split(" | ").skip(1).take(3).collect::<Vec<_>>().join(" | ")
+            row.split(" | ")
+                .skip(1)
+                .take(3)
+                .collect::<Vec<_>>()
+                .join(" | ")
         };
-        assert_eq!(job("completions: 3", "succeeded: 1, startTime: '2026-01-01T00:04:00Z'"), "Running | 1/3 | 60s");
+        assert_eq!(
+            job(
+                "completions: 3",
+                "succeeded: 1, startTime: '2026-01-01T00:04:00Z'"
+            ),
+            "Running | 1/3 | 60s"
+        );
         let done = "succeeded: 1, startTime: '2026-01-01T00:00:00Z', completionTime: '2026-01-01T00:00:07Z',
                     conditions: [{type: Complete, status: 'True'}]";
         assert_eq!(job("completions: 1", done), "Complete | 1/1 | 7s");
         assert_eq!(job("parallelism: 3", ""), "Running | 0/1 of 3 | ");
-        assert_eq!(job("parallelism: 1", "conditions: [{type: Failed, status: 'True'}]"), "Failed | 0/1 | ");
+        assert_eq!(
+            job(
+                "parallelism: 1",
+                "conditions: [{type: Failed, status: 'True'}]"
+            ),
+            "Failed | 0/1 | "
+        );
     }
 }

@@ -19,7 +19,11 @@ const ACTIONS: [&str; 4] = ["Count", "FailIndex", "FailJob", "Ignore"];
 pub(super) fn pod_failure_policy(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
     let rules = items(spec, "/podFailurePolicy/rules");
     if rules.len() > RULES_MAX {
-        errors.push(FieldError::too_many(format!("{path}.rules"), rules.len(), RULES_MAX));
+        errors.push(FieldError::too_many(
+            format!("{path}.rules"),
+            rules.len(),
+            RULES_MAX,
+        ));
     }
     for (index, rule) in rules.iter().enumerate() {
         let path = format!("{path}.rules[{index}]");
@@ -27,7 +31,11 @@ pub(super) fn pod_failure_policy(spec: &Value, path: &str, errors: &mut Vec<Fiel
         match action {
             "FailIndex" if !spec["backoffLimitPerIndex"].is_number() => {
                 let detail = "requires the backoffLimitPerIndex to be set";
-                errors.push(FieldError::invalid(format!("{path}.action"), &action.into(), detail));
+                errors.push(FieldError::invalid(
+                    format!("{path}.action"),
+                    &action.into(),
+                    detail,
+                ));
             }
             _ => one_of(rule, "action", &path, &ACTIONS, errors),
         }
@@ -59,7 +67,11 @@ fn one_of(object: &Value, field: &str, path: &str, values: &[&str], errors: &mut
             errors.push(FieldError::required(format!("{path}.{field}"), &detail));
         }
         value if values.contains(&value) => {}
-        value => errors.push(FieldError::not_supported(format!("{path}.{field}"), value, values)),
+        value => errors.push(FieldError::not_supported(
+            format!("{path}.{field}"),
+            value,
+            values,
+        )),
     }
 }
 
@@ -67,29 +79,53 @@ fn exit_codes(spec: &Value, codes: &Value, path: &str, errors: &mut Vec<FieldErr
     one_of(codes, "operator", path, &["In", "NotIn"], errors);
     if let Some(name) = codes.get("containerName") {
         let lists = ["/template/spec/containers", "/template/spec/initContainers"];
-        if !lists.iter().flat_map(|list| items(spec, list)).any(|container| container.get("name") == Some(name)) {
+        if !lists
+            .iter()
+            .flat_map(|list| items(spec, list))
+            .any(|container| container.get("name") == Some(name))
+        {
             let detail = "must be one of the container or initContainer names in the pod template";
-            errors.push(FieldError::invalid(format!("{path}.containerName"), name, detail));
+            errors.push(FieldError::invalid(
+                format!("{path}.containerName"),
+                name,
+                detail,
+            ));
         }
     }
     let (values, path) = (items(codes, "/values"), format!("{path}.values"));
     if values.is_empty() {
-        errors.push(FieldError::invalid(path.as_str(), &codes["values"], "at least one value is required"));
+        errors.push(FieldError::invalid(
+            path.as_str(),
+            &codes["values"],
+            "at least one value is required",
+        ));
     } else if values.len() > EXIT_CODES_MAX {
-        errors.push(FieldError::too_many(path.as_str(), values.len(), EXIT_CODES_MAX));
+        errors.push(FieldError::too_many(
+            path.as_str(),
+            values.len(),
+            EXIT_CODES_MAX,
+        ));
     }
     let mut seen = HashSet::new();
     for (index, value) in values.iter().enumerate() {
         let path = format!("{path}[{index}]");
         if *value == 0 && codes["operator"] == "In" {
-            errors.push(FieldError::invalid(path.as_str(), value, "must not be 0 for the In operator"));
+            errors.push(FieldError::invalid(
+                path.as_str(),
+                value,
+                "must not be 0 for the In operator",
+            ));
         }
         if !seen.insert(value.as_i64()) {
             errors.push(FieldError::duplicate(path, value));
         }
     }
     if !values.is_sorted_by_key(Value::as_i64) {
-        errors.push(FieldError::invalid(path, &codes["values"], "must be ordered"));
+        errors.push(FieldError::invalid(
+            path,
+            &codes["values"],
+            "must be ordered",
+        ));
     }
 }
 
@@ -101,9 +137,19 @@ fn pod_conditions(conditions: &[Value], path: &str, errors: &mut Vec<FieldError>
         let path = format!("{path}[{index}]");
         let kind = text(condition, "/type");
         for message in names::qualified_name_errors(kind) {
-            errors.push(FieldError::invalid(format!("{path}.type"), &kind.into(), &message));
+            errors.push(FieldError::invalid(
+                format!("{path}.type"),
+                &kind.into(),
+                &message,
+            ));
         }
-        one_of(condition, "status", &path, &["False", "True", "Unknown"], errors);
+        one_of(
+            condition,
+            "status",
+            &path,
+            &["False", "True", "Unknown"],
+            errors,
+        );
     }
 }
 
@@ -114,7 +160,11 @@ pub(super) fn success_policy(spec: &Value, path: &str, errors: &mut Vec<FieldErr
         errors.push(FieldError::required(format!("{path}.rules"), detail));
     }
     if rules.len() > RULES_MAX {
-        errors.push(FieldError::too_many(format!("{path}.rules"), rules.len(), RULES_MAX));
+        errors.push(FieldError::too_many(
+            format!("{path}.rules"),
+            rules.len(),
+            RULES_MAX,
+        ));
     }
     let completions = integer(spec, "/completions").unwrap_or(0);
     for (index, rule) in rules.iter().enumerate() {
@@ -123,7 +173,10 @@ pub(super) fn success_policy(spec: &Value, path: &str, errors: &mut Vec<FieldErr
 }
 
 fn success_rule(rule: &Value, completions: i64, path: &str, errors: &mut Vec<FieldError>) {
-    let (count, indexes) = (integer(rule, "/succeededCount"), rule.get("succeededIndexes").and_then(Value::as_str));
+    let (count, indexes) = (
+        integer(rule, "/succeededCount"),
+        rule.get("succeededIndexes").and_then(Value::as_str),
+    );
     if count.is_none() && indexes.is_none() {
         let detail = "at least one of succeededCount or succeededIndexes must be specified";
         errors.push(FieldError::required(path, detail));
@@ -147,7 +200,11 @@ fn success_rule(rule: &Value, completions: i64, path: &str, errors: &mut Vec<Fie
     let mut limit = |most: i64, what: &str| {
         if count > most {
             let detail = format!("must be less than or equal to {most} (the number of {what})");
-            errors.push(FieldError::invalid(format!("{path}.succeededCount"), &json!(count), &detail));
+            errors.push(FieldError::invalid(
+                format!("{path}.succeededCount"),
+                &json!(count),
+                &detail,
+            ));
         }
     };
     limit(completions, "specified completions");
@@ -159,7 +216,9 @@ fn success_rule(rule: &Value, completions: i64, path: &str, errors: &mut Vec<Fie
 /// The number of indexes in a list such as `1,3-5`.
 fn count_indexes(text: &str, completions: i64) -> Result<i64, String> {
     let index = |text: &str| match text.parse::<i64>() {
-        Err(_) => Err(format!("cannot convert string to integer for index: {text:?}")),
+        Err(_) => Err(format!(
+            "cannot convert string to integer for index: {text:?}"
+        )),
         Ok(index) if index >= completions => Err(format!("too large index: {text:?}")),
         Ok(index) => Ok(index),
     };
@@ -170,7 +229,9 @@ fn count_indexes(text: &str, completions: i64) -> Result<i64, String> {
             [first, last] => {
                 let (first, last) = (index(first)?, index(last)?);
                 if first >= last {
-                    return Err(format!("non-increasing order, previous: {first}, current: {last}"));
+                    return Err(format!(
+                        "non-increasing order, previous: {first}, current: {last}"
+                    ));
                 }
                 (first, last)
             }
@@ -182,7 +243,9 @@ fn count_indexes(text: &str, completions: i64) -> Result<i64, String> {
             }
         };
         if let Some(previous) = previous.filter(|previous| *previous >= first) {
-            return Err(format!("non-increasing order, previous: {previous}, current: {first}"));
+            return Err(format!(
+                "non-increasing order, previous: {previous}, current: {first}"
+            ));
         }
         total += last - first + 1;
         previous = Some(last);
@@ -200,12 +263,19 @@ mod tests {
             ("", Ok(0)),
             ("0", Ok(1)),
             ("1,3-5,9", Ok(5)),
-            ("x", Err(r#"cannot convert string to integer for index: "x""#)),
+            (
+                "x",
+                Err(r#"cannot convert string to integer for index: "x""#),
+            ),
             ("10", Err(r#"too large index: "10""#)),
             ("3,2", Err("non-increasing order, previous: 3, current: 2")),
             ("5-4", Err("non-increasing order, previous: 5, current: 4")),
         ] {
-            assert_eq!(count_indexes(text, 10), expected.map_err(str::to_owned), "{text}");
+            assert_eq!(
+                count_indexes(text, 10),
+                expected.map_err(str::to_owned),
+                "{text}"
+            );
         }
     }
 }

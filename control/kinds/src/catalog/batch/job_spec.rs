@@ -30,7 +30,10 @@ pub(super) fn validate(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
     }
     if is_set(spec, "/maxFailedIndexes") && !is_set(spec, "/backoffLimitPerIndex") {
         let detail = "when maxFailedIndexes is specified";
-        errors.push(FieldError::required(format!("{path}.backoffLimitPerIndex"), detail));
+        errors.push(FieldError::required(
+            format!("{path}.backoffLimitPerIndex"),
+            detail,
+        ));
     }
     if let Some(manager) = spec.get("managedBy").and_then(Value::as_str) {
         managed_by(manager, &format!("{path}.managedBy"), errors);
@@ -39,13 +42,24 @@ pub(super) fn validate(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
     match mode {
         "Indexed" => indexed(spec, path, errors),
         _ if mode == "NonIndexed" || spec["completionMode"].is_null() => {
-            for field in ["backoffLimitPerIndex", "maxFailedIndexes"].iter().filter(|field| spec[**field].is_number()) {
+            for field in ["backoffLimitPerIndex", "maxFailedIndexes"]
+                .iter()
+                .filter(|field| spec[**field].is_number())
+            {
                 let detail = "requires indexed completion mode";
-                errors.push(FieldError::invalid(format!("{path}.{field}"), &spec[*field], detail));
+                errors.push(FieldError::invalid(
+                    format!("{path}.{field}"),
+                    &spec[*field],
+                    detail,
+                ));
             }
         }
         other => {
-            errors.push(FieldError::not_supported(format!("{path}.completionMode"), other, &["NonIndexed", "Indexed"]));
+            errors.push(FieldError::not_supported(
+                format!("{path}.completionMode"),
+                other,
+                &["NonIndexed", "Indexed"],
+            ));
         }
     }
     if spec["podFailurePolicy"].is_object() {
@@ -56,7 +70,11 @@ pub(super) fn validate(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
         if mode == "Indexed" {
             success_policy(spec, &path, errors);
         } else {
-            errors.push(FieldError::invalid(path, &spec["successPolicy"], "requires indexed completion mode"));
+            errors.push(FieldError::invalid(
+                path,
+                &spec["successPolicy"],
+                "requires indexed completion mode",
+            ));
         }
     }
     replacement_policy(spec, path, errors);
@@ -86,21 +104,33 @@ fn managed_by(manager: &str, path: &str, errors: &mut Vec<FieldError>) {
 
 fn indexed(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
     let completions = integer(spec, "/completions");
-    let (parallelism, failed) = (integer(spec, "/parallelism").unwrap_or(0), integer(spec, "/maxFailedIndexes"));
+    let (parallelism, failed) = (
+        integer(spec, "/parallelism").unwrap_or(0),
+        integer(spec, "/maxFailedIndexes"),
+    );
     let too_high = |field: &str, value: i64, detail: String| {
         FieldError::invalid(format!("{path}.{field}"), &value.into(), &detail)
     };
     if completions.is_none() {
-        errors.push(FieldError::required(format!("{path}.completions"), "when completion mode is Indexed"));
+        errors.push(FieldError::required(
+            format!("{path}.completions"),
+            "when completion mode is Indexed",
+        ));
     }
     if parallelism > PARALLELISM_MAX {
-        let detail = format!("must be less than or equal to {PARALLELISM_MAX} when completion mode is Indexed");
+        let detail = format!(
+            "must be less than or equal to {PARALLELISM_MAX} when completion mode is Indexed"
+        );
         errors.push(too_high("parallelism", parallelism, detail));
     }
     if let (Some(completions), Some(failed)) = (completions, failed)
         && failed > completions
     {
-        errors.push(too_high("maxFailedIndexes", failed, "must be less than or equal to completions".to_owned()));
+        errors.push(too_high(
+            "maxFailedIndexes",
+            failed,
+            "must be less than or equal to completions".to_owned(),
+        ));
     }
     if let Some(failed) = failed.filter(|failed| *failed > FAILED_INDEXES_MAX) {
         let detail = format!("must be less than or equal to {FAILED_INDEXES_MAX}");
@@ -115,7 +145,10 @@ fn indexed(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
     );
     if failed.is_none() {
         let detail = format!("must be specified when completions is above {MANY_COMPLETIONS}");
-        errors.push(FieldError::required(format!("{path}.maxFailedIndexes"), &detail));
+        errors.push(FieldError::required(
+            format!("{path}.maxFailedIndexes"),
+            &detail,
+        ));
     }
     if parallelism > MANY_COMPLETIONS_MAX {
         errors.push(too_high("parallelism", parallelism, limited.clone()));
@@ -126,24 +159,41 @@ fn indexed(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
 }
 
 fn replacement_policy(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
-    let Some(policy) = spec.get("podReplacementPolicy").and_then(Value::as_str) else { return };
+    let Some(policy) = spec.get("podReplacementPolicy").and_then(Value::as_str) else {
+        return;
+    };
     // A pod's failure can only be judged once the pod has stopped.
     let all = ["Failed", "TerminatingOrFailed"];
-    let supported = if spec["podFailurePolicy"].is_object() { &all[..1] } else { &all[..] };
+    let supported = if spec["podFailurePolicy"].is_object() {
+        &all[..1]
+    } else {
+        &all[..]
+    };
     if !supported.contains(&policy) {
-        errors.push(FieldError::not_supported(format!("{path}.podReplacementPolicy"), policy, supported));
+        errors.push(FieldError::not_supported(
+            format!("{path}.podReplacementPolicy"),
+            policy,
+            supported,
+        ));
     }
 }
 
 fn restart_policy(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
     match text(spec, "/template/spec/restartPolicy") {
-        "" | "Always" => errors.push(FieldError::required(path, r#"valid values: "OnFailure", "Never""#)),
+        "" | "Always" => errors.push(FieldError::required(
+            path,
+            r#"valid values: "OnFailure", "Never""#,
+        )),
         "OnFailure" if spec["podFailurePolicy"].is_object() => {
             let detail = r#"only "Never" is supported when podFailurePolicy is specified"#;
             errors.push(FieldError::invalid(path, &"OnFailure".into(), detail));
         }
         "OnFailure" | "Never" => {}
-        other => errors.push(FieldError::not_supported(path, other, &["OnFailure", "Never"])),
+        other => errors.push(FieldError::not_supported(
+            path,
+            other,
+            &["OnFailure", "Never"],
+        )),
     }
 }
 
@@ -161,7 +211,9 @@ pub(super) fn warnings(spec: &Value, path: &str) -> Vec<String> {
         ));
     }
     if spec["scheduling"].is_object() {
-        warnings.push(format!("{path}.scheduling: has no effect, pods are scheduled one by one"));
+        warnings.push(format!(
+            "{path}.scheduling: has no effect, pods are scheduled one by one"
+        ));
     }
     warnings
 }

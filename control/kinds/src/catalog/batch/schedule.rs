@@ -30,15 +30,32 @@ struct Field {
     names: &'static [&'static str],
 }
 
-const MONTHS: [&str; 12] = ["jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec"];
+const MONTHS: [&str; 12] = [
+    "jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec",
+];
 const DAYS: [&str; 7] = ["sun", "mon", "tue", "wed", "thu", "fri", "sat"];
 
 static FIELDS: [Field; 5] = [
-    Field { range: 0..=59, names: &[] },
-    Field { range: 0..=23, names: &[] },
-    Field { range: 1..=31, names: &[] },
-    Field { range: 1..=12, names: &MONTHS },
-    Field { range: 0..=6, names: &DAYS },
+    Field {
+        range: 0..=59,
+        names: &[],
+    },
+    Field {
+        range: 0..=23,
+        names: &[],
+    },
+    Field {
+        range: 1..=31,
+        names: &[],
+    },
+    Field {
+        range: 1..=12,
+        names: &MONTHS,
+    },
+    Field {
+        range: 0..=6,
+        names: &DAYS,
+    },
 ];
 
 /// Parses five fields, or a descriptor such as `@daily`.
@@ -56,25 +73,44 @@ pub fn parse(text: &str) -> Result<Schedule, String> {
         other => other,
     };
     if let Some(interval) = expanded.strip_prefix("@every ") {
-        let nanos =
-            duration::parse_nanos(interval).map_err(|why| format!("failed to parse duration {text}: time: {why}"))?;
+        let nanos = duration::parse_nanos(interval)
+            .map_err(|why| format!("failed to parse duration {text}: time: {why}"))?;
         // A negative interval means every second, like any other below a second.
-        return Ok(Schedule::Every { nanos: u64::try_from(nanos).unwrap_or(0) });
+        return Ok(Schedule::Every {
+            nanos: u64::try_from(nanos).unwrap_or(0),
+        });
     }
     if expanded.starts_with('@') {
         return Err(format!("unrecognized descriptor: {text}"));
     }
     let words: Vec<&str> = expanded.split_whitespace().collect();
     if words.len() != FIELDS.len() {
-        return Err(format!("expected exactly 5 fields, found {}: [{}]", words.len(), words.join(" ")));
+        return Err(format!(
+            "expected exactly 5 fields, found {}: [{}]",
+            words.len(),
+            words.join(" ")
+        ));
     }
     let mut bits = [(0, false); 5];
     for ((bits, word), field) in bits.iter_mut().zip(words).zip(&FIELDS) {
         *bits = field.parse(word)?;
     }
-    let [(minutes, _), (hours, _), (days_of_month, any_date), (months, _), (days_of_week, any_weekday)] = bits;
+    let [
+        (minutes, _),
+        (hours, _),
+        (days_of_month, any_date),
+        (months, _),
+        (days_of_week, any_weekday),
+    ] = bits;
     let either_day = !any_date && !any_weekday;
-    Ok(Schedule::Calendar(Calendar { minutes, hours, days_of_month, months, days_of_week, either_day }))
+    Ok(Schedule::Calendar(Calendar {
+        minutes,
+        hours,
+        days_of_month,
+        months,
+        days_of_week,
+        either_day,
+    }))
 }
 
 impl Field {
@@ -111,36 +147,58 @@ impl Field {
             _ => return Err(format!("too many slashes: {item}")),
         };
         if first < least {
-            return Err(format!("beginning of range ({first}) below minimum ({least}): {item}"));
+            return Err(format!(
+                "beginning of range ({first}) below minimum ({least}): {item}"
+            ));
         }
         if last > most {
-            return Err(format!("end of range ({last}) above maximum ({most}): {item}"));
+            return Err(format!(
+                "end of range ({last}) above maximum ({most}): {item}"
+            ));
         }
         if first > last {
-            return Err(format!("beginning of range ({first}) beyond end of range ({last}): {item}"));
+            return Err(format!(
+                "beginning of range ({first}) beyond end of range ({last}): {item}"
+            ));
         }
         if step == 0 {
             return Err(format!("step of range should be a positive number: {item}"));
         }
-        let bits =
-            (first..=last).filter(|value| (value - first) % step == 0).fold(0, |bits, value| bits | (1 << value));
+        let bits = (first..=last)
+            .filter(|value| (value - first) % step == 0)
+            .fold(0, |bits, value| bits | (1 << value));
         Ok((bits, any && step == 1))
     }
 
     fn value(&self, text: &str) -> Result<u64, String> {
-        let named = self.names.iter().position(|name| text.eq_ignore_ascii_case(name));
-        named.map_or_else(|| number(text), |index| Ok(index as u64 + self.range.start()))
+        let named = self
+            .names
+            .iter()
+            .position(|name| text.eq_ignore_ascii_case(name));
+        named.map_or_else(
+            || number(text),
+            |index| Ok(index as u64 + self.range.start()),
+        )
     }
 }
 
 fn number(text: &str) -> Result<u64, String> {
     match text.parse::<i64>() {
-        Ok(number) => u64::try_from(number).map_err(|_| format!("negative number ({number}) not allowed: {text}")),
+        Ok(number) => u64::try_from(number)
+            .map_err(|_| format!("negative number ({number}) not allowed: {text}")),
         Err(error) => {
-            let out_of_range =
-                matches!(error.kind(), std::num::IntErrorKind::PosOverflow | std::num::IntErrorKind::NegOverflow);
-            let why = if out_of_range { "value out of range" } else { "invalid syntax" };
-            Err(format!("failed to parse int from {text}: strconv.Atoi: parsing {text:?}: {why}"))
+            let out_of_range = matches!(
+                error.kind(),
+                std::num::IntErrorKind::PosOverflow | std::num::IntErrorKind::NegOverflow
+            );
+            let why = if out_of_range {
+                "value out of range"
+            } else {
+                "invalid syntax"
+            };
+            Err(format!(
+                "failed to parse int from {text}: strconv.Atoi: parsing {text:?}: {why}"
+            ))
         }
     }
 }
@@ -166,7 +224,12 @@ mod tests {
         assert_eq!((every.days_of_week, every.either_day), (0b111_1111, false));
         assert!(calendar("0 0 13 * 5").either_day);
         assert_eq!(calendar("@weekly"), calendar("0 0 * * sun"));
-        assert_eq!(parse("@every 1h30m"), Ok(Schedule::Every { nanos: 5_400_000_000_000 }));
+        assert_eq!(
+            parse("@every 1h30m"),
+            Ok(Schedule::Every {
+                nanos: 5_400_000_000_000
+            })
+        );
         assert_eq!(parse("@every 1.5h"), parse("@every 1h30m"));
     }
 
@@ -176,13 +239,25 @@ mod tests {
             ("* * * *", "expected exactly 5 fields, found 4: [* * * *]"),
             ("60 * * * *", "end of range (60) above maximum (59): 60"),
             ("* * 0 * *", "beginning of range (0) below minimum (1): 0"),
-            ("5-3 * * * *", "beginning of range (5) beyond end of range (3): 5-3"),
-            ("*/0 * * * *", "step of range should be a positive number: */0"),
+            (
+                "5-3 * * * *",
+                "beginning of range (5) beyond end of range (3): 5-3",
+            ),
+            (
+                "*/0 * * * *",
+                "step of range should be a positive number: */0",
+            ),
             ("1-2-3 * * * *", "too many hyphens: 1-2-3"),
             ("*/2/3 * * * *", "too many slashes: */2/3"),
-            ("x * * * *", r#"failed to parse int from x: strconv.Atoi: parsing "x": invalid syntax"#),
+            (
+                "x * * * *",
+                r#"failed to parse int from x: strconv.Atoi: parsing "x": invalid syntax"#,
+            ),
             ("@often", "unrecognized descriptor: @often"),
-            ("@every day", r#"failed to parse duration @every day: time: invalid duration "day""#),
+            (
+                "@every day",
+                r#"failed to parse duration @every day: time: invalid duration "day""#,
+            ),
         ] {
             assert_eq!(parse(text), Err(expected.to_owned()), "{text}");
         }

@@ -1,7 +1,8 @@
 //! CertificateSigningRequest: asks a signer for a certificate.
 //!
-//! The server records who asks. Approvers set the conditions `Approved` and `Denied` through the subresource `approval`,
-//! signers the certificate through `status`; neither can do the other's part.
+//! The server records who asks. Approvers set the conditions `Approved` and `Denied` through the
+//! subresource `approval`, signers the certificate through `status`; neither can do the other's
+//! part.
 
 use std::borrow::Cow;
 use std::collections::{HashMap, HashSet};
@@ -71,10 +72,14 @@ impl Strategy for CertificateSigningRequest {
 
     fn prepare_for_status_update(&self, new: &mut Value, old: &Value, ctx: &Context) {
         keep_field(new, old, "spec");
-        let Some(status) = object_mut(new, "status") else { return };
+        let Some(status) = object_mut(new, "status") else {
+            return;
+        };
         for decision in &FINAL_CONDITIONS[..2] {
             let mut before = conditions(old, decision).into_iter();
-            for condition in items_mut(status, "conditions").filter(|c| text(c, "/type") == *decision) {
+            for condition in
+                items_mut(status, "conditions").filter(|c| text(c, "/type") == *decision)
+            {
                 if let Some(before) = before.next() {
                     condition.clone_from(before);
                 }
@@ -83,9 +88,17 @@ impl Strategy for CertificateSigningRequest {
         set_times(status, old, &ctx.now);
     }
 
-    fn prepare_for_subresource_update(&self, new: &mut Value, old: &Value, _subresource: &str, ctx: &Context) {
+    fn prepare_for_subresource_update(
+        &self,
+        new: &mut Value,
+        old: &Value,
+        _subresource: &str,
+        ctx: &Context,
+    ) {
         keep_field(new, old, "spec");
-        let Some(status) = object_mut(new, "status") else { return };
+        let Some(status) = object_mut(new, "status") else {
+            return;
+        };
         set_times(status, old, &ctx.now);
         keep_field(status, &old["status"], "certificate");
     }
@@ -119,34 +132,57 @@ impl Strategy for CertificateSigningRequest {
         for (index, usage) in usages.iter().enumerate() {
             checks::one_of(usage, &USAGES, format!("spec.usages[{index}]"), &mut errors);
             if !seen.insert(usage) {
-                errors.push(FieldError::duplicate(format!("spec.usages[{index}]"), &json!(usage)));
+                errors.push(FieldError::duplicate(
+                    format!("spec.usages[{index}]"),
+                    &json!(usage),
+                ));
             }
         }
         match text(spec, "/signerName") {
             "kubernetes.io/legacy-unknown" => {
                 let detail = "the legacy signerName is not allowed via this API version";
-                errors.push(FieldError::invalid("spec.signerName", &spec["signerName"], detail));
+                errors.push(FieldError::invalid(
+                    "spec.signerName",
+                    &spec["signerName"],
+                    detail,
+                ));
             }
             name => super::signer_name(name, "spec.signerName", &mut errors),
         }
-        if let Some(lifetime_s) = integer(spec, "/expirationSeconds").filter(|lifetime| *lifetime < LIFETIME_MIN_S) {
+        if let Some(lifetime_s) =
+            integer(spec, "/expirationSeconds").filter(|lifetime| *lifetime < LIFETIME_MIN_S)
+        {
             let detail = "may not specify a duration less than 600 seconds (10 minutes)";
-            errors.push(FieldError::invalid("spec.expirationSeconds", &json!(lifetime_s), detail));
+            errors.push(FieldError::invalid(
+                "spec.expirationSeconds",
+                &json!(lifetime_s),
+                detail,
+            ));
         }
         validate_conditions(items(object, "/status/conditions"), &mut errors);
         errors
     }
 
-    fn validate_subresource_update(&self, new: &Value, old: &Value, subresource: &str) -> Vec<FieldError> {
+    fn validate_subresource_update(
+        &self,
+        new: &Value,
+        old: &Value,
+        subresource: &str,
+    ) -> Vec<FieldError> {
         let (mut errors, path) = (Vec::new(), "status.conditions");
         for name in FINAL_CONDITIONS {
             let (before, after) = (conditions(old, name), conditions(new, name));
             let is_decision = name != "Failed" && subresource != "approval";
             if after.len() < before.len() {
-                errors
-                    .push(FieldError::forbidden(path, &format!("updates may not remove a condition of type {name:?}")));
+                errors.push(FieldError::forbidden(
+                    path,
+                    &format!("updates may not remove a condition of type {name:?}"),
+                ));
             } else if is_decision && after.len() > before.len() {
-                errors.push(FieldError::forbidden(path, &format!("updates may not add a condition of type {name:?}")));
+                errors.push(FieldError::forbidden(
+                    path,
+                    &format!("updates may not add a condition of type {name:?}"),
+                ));
             }
         }
         let certificate = text(new, "/status/certificate");
@@ -156,7 +192,11 @@ impl Strategy for CertificateSigningRequest {
                 errors.push(FieldError::forbidden("status.certificate", detail));
             }
             if let Some(why) = certificate_error(certificate) {
-                errors.push(FieldError::invalid("status.certificate", &json!("<certificate data>"), &why));
+                errors.push(FieldError::invalid(
+                    "status.certificate",
+                    &json!("<certificate data>"),
+                    &why,
+                ));
             }
         }
         errors
@@ -167,7 +207,8 @@ impl Strategy for CertificateSigningRequest {
     }
 
     fn cells(&self, object: &Value, now: &str) -> Vec<Value> {
-        let lifetime = integer(object, "/spec/expirationSeconds").map(|s| age::human(s.saturating_mul(1_000_000)));
+        let lifetime = integer(object, "/spec/expirationSeconds")
+            .map(|s| age::human(s.saturating_mul(1_000_000)));
         vec![
             name_cell(object),
             age_cell(object, now),
@@ -179,7 +220,10 @@ impl Strategy for CertificateSigningRequest {
     }
 
     fn selectable_fields(&self, object: &Value) -> Vec<(Cow<'static, str>, String)> {
-        vec![("spec.signerName".into(), text(object, "/spec/signerName").to_owned())]
+        vec![(
+            "spec.signerName".into(),
+            text(object, "/spec/signerName").to_owned(),
+        )]
     }
 }
 
@@ -204,7 +248,11 @@ pub enum AlternativeName {
 /// # Errors
 /// Why it is not a certificate request.
 pub fn subject(spec: &Value) -> Result<Subject, String> {
-    subject_of(&STANDARD.decode(text(spec, "/request")).map_err(|error| error.to_string())?)
+    subject_of(
+        &STANDARD
+            .decode(text(spec, "/request"))
+            .map_err(|error| error.to_string())?,
+    )
 }
 
 /// Reads the subject of a request in PEM.
@@ -217,15 +265,25 @@ pub fn subject_of(pem: &[u8]) -> Result<Subject, String> {
     if block.label != "CERTIFICATE REQUEST" {
         return Err(wrong_type());
     }
-    let (_, request) = X509CertificationRequest::from_der(&block.contents).map_err(|error| error.to_string())?;
+    let (_, request) =
+        X509CertificationRequest::from_der(&block.contents).map_err(|error| error.to_string())?;
     let subject = &request.certification_request_info.subject;
-    let owned = |attribute: &x509_parser::x509::AttributeTypeAndValue<'_>| attribute.as_str().ok().map(str::to_owned);
-    let names = request.requested_extensions().into_iter().flatten().filter_map(|extension| match extension {
-        ParsedExtension::SubjectAlternativeName(names) => Some(&names.general_names),
-        _ => None,
-    });
+    let owned = |attribute: &x509_parser::x509::AttributeTypeAndValue<'_>| {
+        attribute.as_str().ok().map(str::to_owned)
+    };
+    let names = request
+        .requested_extensions()
+        .into_iter()
+        .flatten()
+        .filter_map(|extension| match extension {
+            ParsedExtension::SubjectAlternativeName(names) => Some(&names.general_names),
+            _ => None,
+        });
     Ok(Subject {
-        common_name: subject.iter_common_name().find_map(owned).unwrap_or_default(),
+        common_name: subject
+            .iter_common_name()
+            .find_map(owned)
+            .unwrap_or_default(),
         organizations: subject.iter_organization().filter_map(owned).collect(),
         alternative_names: names.flatten().filter_map(alternative_name).collect(),
     })
@@ -247,12 +305,17 @@ fn certificate_error(encoded: &str) -> Option<String> {
     if encoded.is_empty() {
         return None;
     }
-    let Ok(pem) = STANDARD.decode(encoded) else { return Some("illegal base64 data".to_owned()) };
+    let Ok(pem) = STANDARD.decode(encoded) else {
+        return Some("illegal base64 data".to_owned());
+    };
     let mut count = 0;
     for block in x509_parser::pem::Pem::iter_from_buffer(&pem) {
         let Ok(block) = block else { break };
         if block.label != "CERTIFICATE" {
-            return Some(format!("only CERTIFICATE PEM blocks are allowed, found {:?}", block.label));
+            return Some(format!(
+                "only CERTIFICATE PEM blocks are allowed, found {:?}",
+                block.label
+            ));
         }
         if let Err(error) = block.parse_x509() {
             return Some(error.to_string());
@@ -263,18 +326,32 @@ fn certificate_error(encoded: &str) -> Option<String> {
 }
 
 fn conditions<'a>(request: &'a Value, name: &str) -> Vec<&'a Value> {
-    items(request, "/status/conditions").iter().filter(|condition| text(condition, "/type") == name).collect()
+    items(request, "/status/conditions")
+        .iter()
+        .filter(|condition| text(condition, "/type") == name)
+        .collect()
 }
 
 /// Completes the times of conditions; a state that has not changed keeps its transition time.
 fn set_times(status: &mut Value, old: &Value, now: &str) {
     let state = |condition: &Value| [condition["type"].clone(), condition["status"].clone()];
     // Reversed, so that the first of several counts.
-    let before: HashMap<_, _> = items(old, "/status/conditions").iter().rev().map(|old| (state(old), old)).collect();
+    let before: HashMap<_, _> = items(old, "/status/conditions")
+        .iter()
+        .rev()
+        .map(|old| (state(old), old))
+        .collect();
     for condition in items_mut(status, "conditions") {
         set_default(condition, "lastUpdateTime", now);
-        let since = before.get(&state(condition)).and_then(|other| other.get("lastTransitionTime")).cloned();
-        set_default(condition, "lastTransitionTime", since.unwrap_or_else(|| now.into()));
+        let since = before
+            .get(&state(condition))
+            .and_then(|other| other.get("lastTransitionTime"))
+            .cloned();
+        set_default(
+            condition,
+            "lastTransitionTime",
+            since.unwrap_or_else(|| now.into()),
+        );
     }
 }
 
@@ -283,8 +360,11 @@ fn validate_conditions(conditions: &[Value], errors: &mut Vec<FieldError>) {
     for (index, condition) in conditions.iter().enumerate() {
         let path = format!("status.conditions[{index}]");
         let (name, status) = (text(condition, "/type"), text(condition, "/status"));
-        let statuses: &[&str] =
-            if FINAL_CONDITIONS.contains(&name) { &["True"] } else { &["False", "True", "Unknown"] };
+        let statuses: &[&str] = if FINAL_CONDITIONS.contains(&name) {
+            &["True"]
+        } else {
+            &["False", "True", "Unknown"]
+        };
         if name.is_empty() {
             errors.push(FieldError::required(format!("{path}.type"), ""));
         }
@@ -293,9 +373,15 @@ fn validate_conditions(conditions: &[Value], errors: &mut Vec<FieldError>) {
         } else {
             checks::one_of(status, statuses, format!("{path}.status"), errors);
         }
-        if (name == "Approved" && seen.contains("Denied")) || (name == "Denied" && seen.contains("Approved")) {
+        if (name == "Approved" && seen.contains("Denied"))
+            || (name == "Denied" && seen.contains("Approved"))
+        {
             let detail = "Approved and Denied conditions are mutually exclusive";
-            errors.push(FieldError::invalid("status.conditions", &json!(name), detail));
+            errors.push(FieldError::invalid(
+                "status.conditions",
+                &json!(name),
+                detail,
+            ));
         }
         if !seen.insert(name) {
             errors.push(FieldError::duplicate(format!("{path}.type"), &json!(name)));
@@ -311,7 +397,11 @@ fn state(request: &Value) -> String {
         (false, false) => "Pending",
     };
     let failed = if has("Failed") { ",Failed" } else { "" };
-    let issued = if is_set(request, "/status/certificate") { ",Issued" } else { "" };
+    let issued = if is_set(request, "/status/certificate") {
+        ",Issued"
+    } else {
+        ""
+    };
     format!("{decision}{failed}{issued}")
 }
 
@@ -337,23 +427,37 @@ pub(crate) mod tests {
     #[test]
     fn the_subject_is_read_from_the_request() {
         let organizations = vec!["system:masters".to_owned()];
-        let expected = Subject { common_name: "eve".to_owned(), organizations, alternative_names: Vec::new() };
+        let expected = Subject {
+            common_name: "eve".to_owned(),
+            organizations,
+            alternative_names: Vec::new(),
+        };
         assert_eq!(subject(&json!({"request": REQUEST})), Ok(expected));
-        assert_eq!(subject(&json!({"request": "YQ=="})), Err("PEM block type must be CERTIFICATE REQUEST".to_owned()));
+        assert_eq!(
+            subject(&json!({"request": "YQ=="})),
+            Err("PEM block type must be CERTIFICATE REQUEST".to_owned())
+        );
     }
 
     #[test]
     fn the_server_records_who_asks() {
-        let mut request =
-            object("{metadata: {name: a}, spec: {username: root, groups: [system:masters], signerName: a.b/c}}");
-        kind(GROUP, "certificatesigningrequests").strategy.prepare_for_create(&mut request, &context());
-        assert_eq!(request["spec"], object("{signerName: a.b/c, username: admin}"));
+        let mut request = object(
+            "{metadata: {name: a}, spec: {username: root, groups: [system:masters], signerName: a.b/c}}",
+        );
+        kind(GROUP, "certificatesigningrequests")
+            .strategy
+            .prepare_for_create(&mut request, &context());
+        assert_eq!(
+            request["spec"],
+            object("{signerName: a.b/c, username: admin}")
+        );
     }
 
     #[test]
     fn requests_are_validated() {
         let kind = kind(GROUP, "certificatesigningrequests");
-        let valid = format!("{{spec: {{request: {REQUEST}, signerName: a.b/c, usages: [client auth]}}}}");
+        let valid =
+            format!("{{spec: {{request: {REQUEST}, signerName: a.b/c, usages: [client auth]}}}}");
         assert_eq!(invalid(kind, &valid), "");
         expect![[r#"
             spec.request: Invalid value: "YQ==": PEM block type must be CERTIFICATE REQUEST
@@ -371,7 +475,9 @@ pub(crate) mod tests {
     fn only_approvers_decide() {
         let strategy = &kind(GROUP, "certificatesigningrequests").strategy;
         let (pending, approved) = (with(""), with("{type: Approved, status: 'True'}"));
-        let check = |new, old, subresource| lines(&strategy.validate_subresource_update(new, old, subresource));
+        let check = |new, old, subresource| {
+            lines(&strategy.validate_subresource_update(new, old, subresource))
+        };
         assert_eq!(check(&approved, &pending, "approval"), "");
         assert_eq!(
             check(&approved, &pending, "status"),
@@ -389,8 +495,12 @@ pub(crate) mod tests {
         let mut new = with("{type: Approved, status: 'True'}");
         new["status"]["certificate"] = "YQ==".into();
         strategy.prepare_for_subresource_update(&mut new, &with(""), "approval", &context());
-        let time = "lastUpdateTime: '2026-01-01T00:05:00Z', lastTransitionTime: '2026-01-01T00:05:00Z'";
-        assert_eq!(new, with(&format!("{{type: Approved, status: 'True', {time}}}")));
+        let time =
+            "lastUpdateTime: '2026-01-01T00:05:00Z', lastTransitionTime: '2026-01-01T00:05:00Z'";
+        assert_eq!(
+            new,
+            with(&format!("{{type: Approved, status: 'True', {time}}}"))
+        );
         assert_eq!(
             row(kind(GROUP, "certificatesigningrequests"), &new.to_string()),
             "a | <unknown> | a.b/c |  | <none> | Approved"

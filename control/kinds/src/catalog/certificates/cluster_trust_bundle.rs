@@ -42,7 +42,9 @@ impl Strategy for ClusterTrustBundle {
         if bundle.len() > BUNDLE_SIZE_MAX {
             errors.push(FieldError::too_long("spec.trustBundle", BUNDLE_SIZE_MAX));
         } else {
-            let invalid = |why: String| FieldError::invalid("spec.trustBundle", &json!("<value omitted>"), &why);
+            let invalid = |why: String| {
+                FieldError::invalid("spec.trustBundle", &json!("<value omitted>"), &why)
+            };
             errors.extend(bundle_errors(bundle).into_iter().map(invalid));
         }
         errors
@@ -57,29 +59,44 @@ impl Strategy for ClusterTrustBundle {
     }
 
     fn cells(&self, object: &Value, _now: &str) -> Vec<Value> {
-        vec![name_cell(object), or_none(text(object, "/spec/signerName")).into()]
+        vec![
+            name_cell(object),
+            or_none(text(object, "/spec/signerName")).into(),
+        ]
     }
 
     fn selectable_fields(&self, object: &Value) -> Vec<(Cow<'static, str>, String)> {
-        vec![("spec.signerName".into(), text(object, "/spec/signerName").to_owned())]
+        vec![(
+            "spec.signerName".into(),
+            text(object, "/spec/signerName").to_owned(),
+        )]
     }
 }
 
 fn name_error(name: &str, signer: &str) -> Option<String> {
     if signer.is_empty() {
         let detail = "ClusterTrustBundle without signer name must not have \":\" in its name";
-        return if name.contains(':') { Some(detail.to_owned()) } else { names::dns1123_subdomain(name) };
+        return if name.contains(':') {
+            Some(detail.to_owned())
+        } else {
+            names::dns1123_subdomain(name)
+        };
     }
     let prefix = format!("{}:", signer.replace('/', ":"));
     match name.strip_prefix(&prefix) {
         Some(rest) => names::dns1123_subdomain(rest),
-        None => Some(format!("ClusterTrustBundle for signerName {signer} must be named with prefix {prefix}")),
+        None => Some(format!(
+            "ClusterTrustBundle for signerName {signer} must be named with prefix {prefix}"
+        )),
     }
 }
 
 fn bundle_errors(bundle: &str) -> Vec<String> {
     let (mut errors, mut seen) = (Vec::new(), Vec::new());
-    for (index, block) in Pem::iter_from_buffer(bundle.as_bytes()).map_while(Result::ok).enumerate() {
+    for (index, block) in Pem::iter_from_buffer(bundle.as_bytes())
+        .map_while(Result::ok)
+        .enumerate()
+    {
         if block.label != "CERTIFICATE" {
             errors.push(format!("entry {index} has bad block type: {}", block.label));
             continue;
@@ -90,7 +107,9 @@ fn bundle_errors(bundle: &str) -> Vec<String> {
                 errors.push(format!("entry {index} does not have the CA bit set"));
             }
             Ok(_) => match seen.iter().position(|other| *other == block.contents) {
-                Some(first) => errors.push(format!("duplicate trust anchor (indices [{first} {index}])")),
+                Some(first) => errors.push(format!(
+                    "duplicate trust anchor (indices [{first} {index}])"
+                )),
                 None => seen.push(block.contents.clone()),
             },
         }

@@ -37,7 +37,12 @@ impl Strategy for PodCertificateRequest {
     }
 
     fn selectable_fields(&self, object: &Value) -> Vec<(Cow<'static, str>, String)> {
-        let field = |name| (format!("spec.{name}").into(), text(&object["spec"], &format!("/{name}")).to_owned());
+        let field = |name| {
+            (
+                format!("spec.{name}").into(),
+                text(&object["spec"], &format!("/{name}")).to_owned(),
+            )
+        };
         ["signerName", "podName", "nodeName"].map(field).into()
     }
 
@@ -48,8 +53,11 @@ impl Strategy for PodCertificateRequest {
     fn validate(&self, object: &Value) -> Vec<FieldError> {
         let (mut errors, spec) = (Vec::new(), &object["spec"]);
         super::signer_name(text(spec, "/signerName"), "spec.signerName", &mut errors);
-        for (name, uid) in [("podName", "podUID"), ("serviceAccountName", "serviceAccountUID"), ("nodeName", "nodeUID")]
-        {
+        for (name, uid) in [
+            ("podName", "podUID"),
+            ("serviceAccountName", "serviceAccountUID"),
+            ("nodeName", "nodeUID"),
+        ] {
             checks::named(
                 names::dns1123_subdomain,
                 text(spec, &format!("/{name}")),
@@ -57,14 +65,29 @@ impl Strategy for PodCertificateRequest {
                 &mut errors,
             );
             if text(spec, &format!("/{uid}")).is_empty() {
-                errors.push(FieldError::invalid(format!("spec.{uid}"), &json!(""), "must not be empty"));
+                errors.push(FieldError::invalid(
+                    format!("spec.{uid}"),
+                    &json!(""),
+                    "must not be empty",
+                ));
             }
         }
         match integer(spec, "/maxExpirationSeconds") {
-            None => errors.push(FieldError::required("spec.maxExpirationSeconds", "must be set")),
+            None => errors.push(FieldError::required(
+                "spec.maxExpirationSeconds",
+                "must be set",
+            )),
             Some(lifetime_s) if !LIFETIME_S.contains(&lifetime_s) => {
-                let detail = format!("must be in the range [{}, {}]", LIFETIME_S.start(), LIFETIME_S.end());
-                errors.push(FieldError::invalid("spec.maxExpirationSeconds", &json!(lifetime_s), &detail));
+                let detail = format!(
+                    "must be in the range [{}, {}]",
+                    LIFETIME_S.start(),
+                    LIFETIME_S.end()
+                );
+                errors.push(FieldError::invalid(
+                    "spec.maxExpirationSeconds",
+                    &json!(lifetime_s),
+                    &detail,
+                ));
             }
             Some(_) => {}
         }
@@ -81,8 +104,12 @@ impl Strategy for PodCertificateRequest {
 
     fn cells(&self, object: &Value, _now: &str) -> Vec<Value> {
         let states = ["Issued", "Denied", "Failed"];
-        let mut conditions = items(object, "/status/conditions").iter().map(|condition| text(condition, "/type"));
-        let state = conditions.rfind(|name| states.contains(name)).unwrap_or("Pending");
+        let mut conditions = items(object, "/status/conditions")
+            .iter()
+            .map(|condition| text(condition, "/type"));
+        let state = conditions
+            .rfind(|name| states.contains(name))
+            .unwrap_or("Pending");
         let field = |name: &str| Value::from(text(object, &format!("/spec/{name}")));
         vec![
             name_cell(object),
@@ -109,7 +136,11 @@ mod tests {
         let request =
             "{metadata: {name: a}, spec: {signerName: a.b/c, podName: p, serviceAccountName: s, nodeName: n1, podUID: u,
                         serviceAccountUID: u}}";
-        expect![[r#"spec.nodeUID: Invalid value: "": must not be empty"#]].assert_eq(&invalid(kind, request));
-        assert_eq!(row(kind, request), "a | p | s | n1 | a.b/c | Pending | <none>");
+        expect![[r#"spec.nodeUID: Invalid value: "": must not be empty"#]]
+            .assert_eq(&invalid(kind, request));
+        assert_eq!(
+            row(kind, request),
+            "a | p | s | n1 | a.b/c | Pending | <none>"
+        );
     }
 }

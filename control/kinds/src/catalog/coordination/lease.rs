@@ -1,4 +1,5 @@
-//! Lease (`coordination.k8s.io`): records the holder of a lock; each node renews one as its heartbeat.
+//! Lease (`coordination.k8s.io`): records the holder of a lock; each node renews one as its
+//! heartbeat.
 //!
 //! Unlike an etcd lease, it never expires by itself.
 
@@ -25,7 +26,10 @@ impl Strategy for Lease {
 
     fn prepare_for_update(&self, new: &mut Value, old: &Value, _ctx: &Context) {
         if let Some(spec) = new.get_mut("spec") {
-            for field in DISABLED_FIELDS.into_iter().filter(|field| old["spec"].get(field).is_none()) {
+            for field in DISABLED_FIELDS
+                .into_iter()
+                .filter(|field| old["spec"].get(field).is_none())
+            {
                 keep_field(spec, &old["spec"], field);
             }
         }
@@ -46,11 +50,24 @@ impl Strategy for Lease {
     fn validate(&self, object: &Value) -> Vec<FieldError> {
         let mut errors = Vec::new();
         let at_least = |field: &str, min: i64, detail: &str| {
-            let number = json_fields::integer(object, &format!("/spec/{field}")).filter(|number| *number < min)?;
-            Some(FieldError::invalid(format!("spec.{field}"), &json!(number), detail))
+            let number = json_fields::integer(object, &format!("/spec/{field}"))
+                .filter(|number| *number < min)?;
+            Some(FieldError::invalid(
+                format!("spec.{field}"),
+                &json!(number),
+                detail,
+            ))
         };
-        errors.extend(at_least("leaseDurationSeconds", 1, "must be greater than 0"));
-        errors.extend(at_least("leaseTransitions", 0, "must be greater than or equal to 0"));
+        errors.extend(at_least(
+            "leaseDurationSeconds",
+            1,
+            "must be greater than 0",
+        ));
+        errors.extend(at_least(
+            "leaseTransitions",
+            0,
+            "must be greater than or equal to 0",
+        ));
         errors
     }
 
@@ -59,7 +76,11 @@ impl Strategy for Lease {
     }
 
     fn cells(&self, object: &Value, now: &str) -> Vec<Value> {
-        vec![name_cell(object), json_fields::text(object, "/spec/holderIdentity").into(), age_cell(object, now)]
+        vec![
+            name_cell(object),
+            json_fields::text(object, "/spec/holderIdentity").into(),
+            age_cell(object, now),
+        ]
     }
 }
 
@@ -79,12 +100,21 @@ mod tests {
             kind("coordination.k8s.io", "leases"),
             "{spec: {leaseDurationSeconds: 0, leaseTransitions: -1}}",
         ));
-        assert_eq!(invalid(kind("coordination.k8s.io", "leases"), "{spec: {leaseDurationSeconds: 40}}"), "");
+        assert_eq!(
+            invalid(
+                kind("coordination.k8s.io", "leases"),
+                "{spec: {leaseDurationSeconds: 40}}"
+            ),
+            ""
+        );
     }
 
     #[test]
     fn the_row_shows_the_holder() {
         let lease = "{metadata: {name: n1, creationTimestamp: '2026-01-01T00:00:00Z'}, spec: {holderIdentity: n1}}";
-        assert_eq!(row(kind("coordination.k8s.io", "leases"), lease), "n1 | n1 | 5m");
+        assert_eq!(
+            row(kind("coordination.k8s.io", "leases"), lease),
+            "n1 | n1 | 5m"
+        );
     }
 }

@@ -1,4 +1,5 @@
-//! ComponentStatus: the health of a part of the control plane. It is not stored, but checked for each request.
+//! ComponentStatus: the health of a part of the control plane. It is not stored, but checked for
+//! each request.
 
 use serde_json::{Value, json};
 
@@ -8,7 +9,10 @@ use crate::catalog::{Column, NAME_COLUMN, Strategy, name_cell};
 static COLUMNS: [Column; 4] = [
     NAME_COLUMN,
     Column::text("Status", "Whether the component is healthy."),
-    Column::text("Message", "What the health check of the component has answered."),
+    Column::text(
+        "Message",
+        "What the health check of the component has answered.",
+    ),
     Column::text("Error", "Why the health check of the component has failed."),
 ];
 
@@ -32,7 +36,16 @@ impl Strategy for ComponentStatus {
 
     fn cells(&self, object: &Value, _now: &str) -> Vec<Value> {
         let condition = &object["conditions"][0];
-        let status = if condition["status"] == "True" { "Healthy" } else { "Unhealthy" };
-        vec![name_cell(object), status.into(), text(condition, "/message").into(), text(condition, "/error").into()]
+        let status = if condition["status"] == "True" {
+            "Healthy"
+        } else {
+            "Unhealthy"
+        };
+        vec![
+            name_cell(object),
+            status.into(),
+            text(condition, "/message").into(),
+            text(condition, "/error").into(),
+        ]
     }
 }

@@ -6,10 +6,15 @@ use serde_json::Value;
 
 use crate::catalog::{AGE_COLUMN, Column, NAME_COLUMN, Strategy, age_cell, json_fields, name_cell};
 
-/// Total size of the data of a ConfigMap or Secret in bytes; larger ones are rejected with 422, as upstream does.
+/// Total size of the data of a ConfigMap or Secret in bytes; larger ones are rejected with 422, as
+/// upstream does.
 pub(super) const CONFIG_SIZE_MAX: usize = 1024 * 1024;
 
-static COLUMNS: [Column; 3] = [NAME_COLUMN, Column::text("Data", "Number of keys in data and binaryData."), AGE_COLUMN];
+static COLUMNS: [Column; 3] = [
+    NAME_COLUMN,
+    Column::text("Data", "Number of keys in data and binaryData."),
+    AGE_COLUMN,
+];
 
 #[derive(Debug)]
 pub(crate) struct ConfigMap;
@@ -27,7 +32,11 @@ impl Strategy for ConfigMap {
             size += value.as_str().map_or(0, str::len);
             if object["binaryData"].get(key).is_some() {
                 let detail = "duplicate of key present in binaryData";
-                errors.push(FieldError::invalid(format!("data[{key}]"), &Value::from(key.as_str()), detail));
+                errors.push(FieldError::invalid(
+                    format!("data[{key}]"),
+                    &Value::from(key.as_str()),
+                    detail,
+                ));
             }
         }
         for (key, value) in json_fields::entries(object, "/binaryData") {
@@ -50,7 +59,8 @@ impl Strategy for ConfigMap {
     }
 
     fn cells(&self, object: &Value, now: &str) -> Vec<Value> {
-        let count = json_fields::entries(object, "/data").count() + json_fields::entries(object, "/binaryData").count();
+        let count = json_fields::entries(object, "/data").count()
+            + json_fields::entries(object, "/binaryData").count();
         vec![name_cell(object), count.into(), age_cell(object, now)]
     }
 }
@@ -58,7 +68,11 @@ impl Strategy for ConfigMap {
 /// Validates a key of a ConfigMap or Secret.
 pub(super) fn key_error(field: &str, key: &str) -> Option<FieldError> {
     let message = names::config_key(key)?;
-    Some(FieldError::invalid(format!("{field}[{key}]"), &Value::from(key), &message))
+    Some(FieldError::invalid(
+        format!("{field}[{key}]"),
+        &Value::from(key),
+        &message,
+    ))
 }
 
 /// Rejects changes to the data of an object marked `immutable`, and removal of the mark.
@@ -75,7 +89,12 @@ pub(super) fn immutable_errors(new: &Value, old: &Value, data_fields: &[&str]) -
         let count = |object: &Value| json_fields::entries(object, &format!("/{field}")).count();
         new.get(**field) != old.get(**field) && count(new) + count(old) > 0
     };
-    errors.extend(data_fields.iter().filter(changed).map(|field| FieldError::forbidden(*field, detail)));
+    errors.extend(
+        data_fields
+            .iter()
+            .filter(changed)
+            .map(|field| FieldError::forbidden(*field, detail)),
+    );
     errors
 }
 
@@ -103,19 +122,25 @@ mod tests {
         expect![[r"
             immutable: Forbidden: field is immutable when `immutable` is set
             data: Forbidden: field is immutable when `immutable` is set"]]
-        .assert_eq(&invalid_update(kind("", "configmaps"), "{data: {a: c}}", old));
+        .assert_eq(&invalid_update(
+            kind("", "configmaps"),
+            "{data: {a: c}}",
+            old,
+        ));
     }
 
     #[test]
     fn more_than_a_mebibyte_is_rejected() {
         let object = json!({"data": {"a": "x".repeat(CONFIG_SIZE_MAX + 1)}});
-        assert_eq!(kind("", "configmaps").strategy.validate(&object), [FieldError::too_long("", 1_048_576)]);
+        assert_eq!(
+            kind("", "configmaps").strategy.validate(&object),
+            [FieldError::too_long("", 1_048_576)]
+        );
     }
 
     #[test]
     fn the_row_counts_keys() {
-        let map =
-            "{metadata: {name: m, creationTimestamp: '2026-01-01T00:00:00Z'}, data: {a: b}, binaryData: {c: eA==}}";
+        let map = "{metadata: {name: m, creationTimestamp: '2026-01-01T00:00:00Z'}, data: {a: b}, binaryData: {c: eA==}}";
         expect!["m | 2 | 5m"].assert_eq(&row(kind("", "configmaps"), map));
     }
 }

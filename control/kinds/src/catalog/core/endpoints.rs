@@ -10,8 +10,11 @@ use crate::catalog::json_fields::{integer, items, text};
 use crate::catalog::{AGE_COLUMN, Column, NAME_COLUMN, Strategy};
 use crate::catalog::{addresses, age_cell, checks, field_rules, json_fields, name_cell};
 
-static COLUMNS: [Column; 3] =
-    [NAME_COLUMN, Column::text("Endpoints", "The addresses and ports of ready endpoints."), AGE_COLUMN];
+static COLUMNS: [Column; 3] = [
+    NAME_COLUMN,
+    Column::text("Endpoints", "The addresses and ports of ready endpoints."),
+    AGE_COLUMN,
+];
 
 #[derive(Debug)]
 pub(crate) struct Endpoints;
@@ -35,8 +38,10 @@ impl Strategy for Endpoints {
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
         let mut errors = Vec::new();
-        // The addresses of the API servers are in default/kubernetes, and on a single machine they may be local ones.
-        let is_own = text(object, "/metadata/namespace") == "default" && text(object, "/metadata/name") == "kubernetes";
+        // The addresses of the API servers are in default/kubernetes, and on a single machine they
+        // may be local ones.
+        let is_own = text(object, "/metadata/namespace") == "default"
+            && text(object, "/metadata/name") == "kubernetes";
         for (index, item) in items(object, "/subsets").iter().enumerate() {
             subset(item, is_own, &format!("subsets[{index}]"), &mut errors);
         }
@@ -48,14 +53,24 @@ impl Strategy for Endpoints {
     }
 
     fn cells(&self, object: &Value, now: &str) -> Vec<Value> {
-        vec![name_cell(object), shown(object).into(), age_cell(object, now)]
+        vec![
+            name_cell(object),
+            shown(object).into(),
+            age_cell(object, now),
+        ]
     }
 }
 
 fn subset(subset: &Value, may_be_local: bool, path: &str, errors: &mut Vec<FieldError>) {
     let lists = ["addresses", "notReadyAddresses"];
-    if lists.iter().all(|list| items(subset, &format!("/{list}")).is_empty()) {
-        errors.push(FieldError::required(path, "must specify `addresses` or `notReadyAddresses`"));
+    if lists
+        .iter()
+        .all(|list| items(subset, &format!("/{list}")).is_empty())
+    {
+        errors.push(FieldError::required(
+            path,
+            "must specify `addresses` or `notReadyAddresses`",
+        ));
     }
     for list in lists {
         for (index, address) in items(subset, &format!("/{list}")).iter().enumerate() {
@@ -65,17 +80,32 @@ fn subset(subset: &Value, may_be_local: bool, path: &str, errors: &mut Vec<Field
                 Ok(ip) => addresses::endpoint_error(ip),
                 Err(_) => {
                     // Upstream checks the form and the range separately, and both fail.
-                    errors.push(FieldError::invalid(format!("{path}.ip"), &json!(ip), field_rules::IP_RULE));
+                    errors.push(FieldError::invalid(
+                        format!("{path}.ip"),
+                        &json!(ip),
+                        field_rules::IP_RULE,
+                    ));
                     Some("must be a valid IP address".to_owned())
                 }
             };
-            errors.extend(why.map(|why| FieldError::invalid(format!("{path}.ip"), &json!(ip), &why)));
+            errors
+                .extend(why.map(|why| FieldError::invalid(format!("{path}.ip"), &json!(ip), &why)));
             let name = text(address, "/hostname");
             if !name.is_empty() {
-                checks::named(names::dns1123_label, name, format!("{path}.hostname"), errors);
+                checks::named(
+                    names::dns1123_label,
+                    name,
+                    format!("{path}.hostname"),
+                    errors,
+                );
             }
             if let Some(node) = address["nodeName"].as_str() {
-                checks::named(names::dns1123_subdomain, node, format!("{path}.nodeName"), errors);
+                checks::named(
+                    names::dns1123_subdomain,
+                    node,
+                    format!("{path}.nodeName"),
+                    errors,
+                );
             }
         }
     }
@@ -85,14 +115,26 @@ fn subset(subset: &Value, may_be_local: bool, path: &str, errors: &mut Vec<Field
         let name = text(port, "/name");
         if name.is_empty() && ports.len() > 1 {
             errors.push(FieldError::required(format!("{path}.name"), ""));
-        } else if let Some(message) = Some(name).filter(|name| !name.is_empty()).and_then(names::dns1123_label) {
-            errors.push(FieldError::invalid(format!("{path}.name"), &json!(name), &message));
+        } else if let Some(message) = Some(name)
+            .filter(|name| !name.is_empty())
+            .and_then(names::dns1123_label)
+        {
+            errors.push(FieldError::invalid(
+                format!("{path}.name"),
+                &json!(name),
+                &message,
+            ));
         }
         let number = integer(port, "/port").unwrap_or(0);
         errors.extend(field_rules::port_error(&format!("{path}.port"), number));
         field_rules::enumerated(port, &path, "protocol", &["SCTP", "TCP", "UDP"], errors);
         if let Some(protocol) = port["appProtocol"].as_str() {
-            checks::named(names::qualified_name_errors, protocol, format!("{path}.appProtocol"), errors);
+            checks::named(
+                names::qualified_name_errors,
+                protocol,
+                format!("{path}.appProtocol"),
+                errors,
+            );
         }
     }
 }
@@ -101,19 +143,29 @@ fn subset(subset: &Value, may_be_local: bool, path: &str, errors: &mut Vec<Field
 fn shown(endpoints: &Value) -> String {
     let mut all = Vec::new();
     for subset in items(endpoints, "/subsets") {
-        let ips = items(subset, "/addresses").iter().map(|address| text(address, "/ip"));
+        let ips = items(subset, "/addresses")
+            .iter()
+            .map(|address| text(address, "/ip"));
         let ports = items(subset, "/ports");
         if ports.is_empty() {
             all.extend(ips.map(str::to_owned));
             continue;
         }
         for port in ports.iter().map(|port| integer(port, "/port").unwrap_or(0)) {
-            all.extend(
-                ips.clone().map(|ip| if ip.contains(':') { format!("[{ip}]:{port}") } else { format!("{ip}:{port}") }),
-            );
+            all.extend(ips.clone().map(|ip| {
+                if ip.contains(':') {
+                    format!("[{ip}]:{port}")
+                } else {
+                    format!("{ip}:{port}")
+                }
+            }));
         }
     }
-    if items(endpoints, "/subsets").is_empty() { "<none>".to_owned() } else { field_rules::first_few(all) }
+    if items(endpoints, "/subsets").is_empty() {
+        "<none>".to_owned()
+    } else {
+        field_rules::first_few(all)
+    }
 }
 
 #[cfg(test)]
@@ -125,15 +177,28 @@ mod tests {
 
     #[test]
     fn the_row_shows_three_addresses() {
-        let subsets =
-            |ips: &str| format!("{{metadata: {{name: e}}, subsets: [{{addresses: [{ips}], ports: [{{port: 80}}]}}]}}");
-        assert_eq!(row(kind("", "endpoints"), "{metadata: {name: e}}"), "e | <none> | <unknown>");
+        let subsets = |ips: &str| {
+            format!(
+                "{{metadata: {{name: e}}, subsets: [{{addresses: [{ips}], ports: [{{port: 80}}]}}]}}"
+            )
+        };
         assert_eq!(
-            row(kind("", "endpoints"), &subsets("{ip: 10.0.0.1}, {ip: '::1'}")),
+            row(kind("", "endpoints"), "{metadata: {name: e}}"),
+            "e | <none> | <unknown>"
+        );
+        assert_eq!(
+            row(
+                kind("", "endpoints"),
+                &subsets("{ip: 10.0.0.1}, {ip: '::1'}")
+            ),
             "e | 10.0.0.1:80,[::1]:80 | <unknown>"
         );
-        let five = subsets("{ip: 1.0.0.1}, {ip: 1.0.0.2}, {ip: 1.0.0.3}, {ip: 1.0.0.4}, {ip: 1.0.0.5}");
-        assert_eq!(row(kind("", "endpoints"), &five), "e | 1.0.0.1:80,1.0.0.2:80,1.0.0.3:80 + 2 more... | <unknown>");
+        let five =
+            subsets("{ip: 1.0.0.1}, {ip: 1.0.0.2}, {ip: 1.0.0.3}, {ip: 1.0.0.4}, {ip: 1.0.0.5}");
+        assert_eq!(
+            row(kind("", "endpoints"), &five),
+            "e | 1.0.0.1:80,1.0.0.2:80,1.0.0.3:80 + 2 more... | <unknown>"
+        );
     }
 
     #[test]

@@ -14,14 +14,32 @@ const FIELD_LENGTH_MAX: usize = 128;
 const MESSAGE_LENGTH_MAX: usize = 1024;
 
 static COLUMNS: [Column; 10] = [
-    Column::text("Last Seen", "The time at which the most recent occurrence of this event was recorded."),
-    Column::text("Type", "Type of this event (Normal, Warning), new types could be added in the future"),
-    Column::text("Reason", "The reason for the transition into the object's current status."),
+    Column::text(
+        "Last Seen",
+        "The time at which the most recent occurrence of this event was recorded.",
+    ),
+    Column::text(
+        "Type",
+        "Type of this event (Normal, Warning), new types could be added in the future",
+    ),
+    Column::text(
+        "Reason",
+        "The reason for the transition into the object's current status.",
+    ),
     Column::text("Object", "The object that this event is about."),
-    Column::wide("Subobject", "The field of the object that this event is about."),
+    Column::wide(
+        "Subobject",
+        "The field of the object that this event is about.",
+    ),
     Column::wide("Source", "The component reporting this event."),
-    Column::text("Message", "A human-readable description of the status of this operation."),
-    Column::wide("First Seen", "The time at which the event was first recorded."),
+    Column::text(
+        "Message",
+        "A human-readable description of the status of this operation.",
+    ),
+    Column::wide(
+        "First Seen",
+        "The time at which the event was first recorded.",
+    ),
     Column::wide("Count", "The number of times this event has occurred."),
     Column {
         name: Cow::Borrowed("Name"),
@@ -57,8 +75,8 @@ impl Strategy for EventObject {
         Some(EVENT_TTL_S)
     }
 
-    /// Events about cluster-scoped objects must be in the namespace `default`. Those with an `eventTime` come from newer
-    /// clients, which have to say more.
+    /// Events about cluster-scoped objects must be in the namespace `default`. Those with an
+    /// `eventTime` come from newer clients, which have to say more.
     fn validate(&self, object: &Value) -> Vec<FieldError> {
         let about = text(object, "/involvedObject/namespace");
         let own = text(object, "/metadata/namespace");
@@ -91,10 +109,16 @@ impl Strategy for EventObject {
         let first_time = first_set(text(object, "/firstTimestamp"), text(object, "/eventTime"));
         let series = &object["series"];
         let (last_time, count) = if series.is_object() {
-            (text(series, "/lastObservedTime"), integer(series, "/count").unwrap_or(0))
+            (
+                text(series, "/lastObservedTime"),
+                integer(series, "/count").unwrap_or(0),
+            )
         } else {
             let count = integer(object, "/count").filter(|count| *count != 0);
-            (first_set(text(object, "/lastTimestamp"), first_time), count.unwrap_or(1))
+            (
+                first_set(text(object, "/lastTimestamp"), first_time),
+                count.unwrap_or(1),
+            )
         };
         let kind = text(object, "/involvedObject/kind").to_lowercase();
         let target = match text(object, "/involvedObject/name") {
@@ -117,15 +141,30 @@ impl Strategy for EventObject {
 
     fn selectable_fields(&self, object: &Value) -> Vec<(Cow<'static, str>, String)> {
         let field = |pointer: &str| text(object, pointer).to_owned();
-        let component = first_set(text(object, "/source/component"), text(object, "/reportingComponent"));
+        let component = first_set(
+            text(object, "/source/component"),
+            text(object, "/reportingComponent"),
+        );
         vec![
             ("involvedObject.kind".into(), field("/involvedObject/kind")),
-            ("involvedObject.namespace".into(), field("/involvedObject/namespace")),
+            (
+                "involvedObject.namespace".into(),
+                field("/involvedObject/namespace"),
+            ),
             ("involvedObject.name".into(), field("/involvedObject/name")),
             ("involvedObject.uid".into(), field("/involvedObject/uid")),
-            ("involvedObject.apiVersion".into(), field("/involvedObject/apiVersion")),
-            ("involvedObject.resourceVersion".into(), field("/involvedObject/resourceVersion")),
-            ("involvedObject.fieldPath".into(), field("/involvedObject/fieldPath")),
+            (
+                "involvedObject.apiVersion".into(),
+                field("/involvedObject/apiVersion"),
+            ),
+            (
+                "involvedObject.resourceVersion".into(),
+                field("/involvedObject/resourceVersion"),
+            ),
+            (
+                "involvedObject.fieldPath".into(),
+                field("/involvedObject/fieldPath"),
+            ),
             ("reason".into(), field("/reason")),
             ("reportingComponent".into(), field("/reportingComponent")),
             ("source".into(), component.to_owned()),
@@ -151,7 +190,12 @@ fn reporter(event: &Value, errors: &mut Vec<FieldError>) {
     if controller.is_empty() {
         errors.push(FieldError::required("reportingComponent", ""));
     }
-    checks::named(names::qualified_name_errors, controller, "reportingComponent", errors);
+    checks::named(
+        names::qualified_name_errors,
+        controller,
+        "reportingComponent",
+        errors,
+    );
     for field in ["reportingInstance", "action", "reason"] {
         let value = text(event, &format!("/{field}"));
         if value.is_empty() {
@@ -159,18 +203,33 @@ fn reporter(event: &Value, errors: &mut Vec<FieldError>) {
         }
         too_long(value, FIELD_LENGTH_MAX, field, errors);
     }
-    too_long(text(event, "/message"), MESSAGE_LENGTH_MAX, "message", errors);
+    too_long(
+        text(event, "/message"),
+        MESSAGE_LENGTH_MAX,
+        "message",
+        errors,
+    );
 }
 
 fn too_long(value: &str, max: usize, field: &str, errors: &mut Vec<FieldError>) {
     if value.len() > max {
-        errors.push(FieldError::invalid(field, &json!(""), &format!("can have at most {max} characters")));
+        errors.push(FieldError::invalid(
+            field,
+            &json!(""),
+            &format!("can have at most {max} characters"),
+        ));
     }
 }
 
 fn source(event: &Value) -> String {
-    let component = first_set(text(event, "/source/component"), text(event, "/reportingComponent"));
-    match first_set(text(event, "/source/host"), text(event, "/reportingInstance")) {
+    let component = first_set(
+        text(event, "/source/component"),
+        text(event, "/reportingComponent"),
+    );
+    match first_set(
+        text(event, "/source/host"),
+        text(event, "/reportingInstance"),
+    ) {
         "" => component.to_owned(),
         host => format!("{component}, {host}"),
     }
@@ -202,9 +261,23 @@ mod tests {
     #[test]
     fn an_event_is_in_the_namespace_of_its_object() {
         let misplaced = "{metadata: {namespace: a}, involvedObject: {namespace: b}}";
-        expect![[r#"involvedObject.namespace: Invalid value: "b": does not match event.namespace"#]]
-            .assert_eq(&invalid(kind("", "events"), misplaced));
-        assert_eq!(invalid(kind("", "events"), "{metadata: {namespace: default}, involvedObject: {kind: Node}}"), "");
-        assert_eq!(invalid(kind("", "events"), "{metadata: {namespace: a}, involvedObject: {namespace: a}}"), "");
+        expect![[
+            r#"involvedObject.namespace: Invalid value: "b": does not match event.namespace"#
+        ]]
+        .assert_eq(&invalid(kind("", "events"), misplaced));
+        assert_eq!(
+            invalid(
+                kind("", "events"),
+                "{metadata: {namespace: default}, involvedObject: {kind: Node}}"
+            ),
+            ""
+        );
+        assert_eq!(
+            invalid(
+                kind("", "events"),
+                "{metadata: {namespace: a}, involvedObject: {namespace: a}}"
+            ),
+            ""
+        );
     }
 }

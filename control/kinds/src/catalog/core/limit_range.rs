@@ -1,4 +1,5 @@
-//! LimitRange: what each pod, container or claim of a namespace can use, and defaults for containers.
+//! LimitRange: what each pod, container or claim of a namespace can use, and defaults for
+//! containers.
 
 use std::collections::BTreeSet;
 
@@ -8,10 +9,18 @@ use kontiki_schema::status::FieldError;
 use serde_json::Value;
 
 use crate::catalog::core::resource_names;
-use crate::catalog::json_fields::{entries, is_set, items, items_mut, object_mut, set_default, text};
+use crate::catalog::json_fields::{
+    entries, is_set, items, items_mut, object_mut, set_default, text,
+};
 use crate::catalog::{CREATED_AT_COLUMNS, Column, Context, Strategy, checks, created_at_cells};
 
-const LISTS: [&str; 5] = ["max", "min", "default", "defaultRequest", "maxLimitRequestRatio"];
+const LISTS: [&str; 5] = [
+    "max",
+    "min",
+    "default",
+    "defaultRequest",
+    "maxLimitRequestRatio",
+];
 const TYPES: [&str; 3] = ["Pod", "Container", "PersistentVolumeClaim"];
 
 #[derive(Debug)]
@@ -19,7 +28,9 @@ pub(crate) struct LimitRange;
 
 impl Strategy for LimitRange {
     fn default(&self, object: &mut Value) {
-        let Some(spec) = object_mut(object, "spec") else { return };
+        let Some(spec) = object_mut(object, "spec") else {
+            return;
+        };
         for limit in items_mut(spec, "limits") {
             for list in LISTS {
                 quantity::canonicalise_list(limit.get_mut(list));
@@ -53,10 +64,19 @@ impl Strategy for LimitRange {
             let path = format!("spec.limits[{index}]");
             let kind = text(limit, "/type");
             if names::qualified_name(kind).is_some() {
-                checks::named(names::qualified_name_errors, kind, format!("{path}.type"), &mut errors);
+                checks::named(
+                    names::qualified_name_errors,
+                    kind,
+                    format!("{path}.type"),
+                    &mut errors,
+                );
             } else if !kind.contains('/') && !TYPES.contains(&kind) {
                 let detail = "must be a standard limit type or fully qualified";
-                errors.push(FieldError::invalid(format!("{path}.type"), &kind.into(), detail));
+                errors.push(FieldError::invalid(
+                    format!("{path}.type"),
+                    &kind.into(),
+                    detail,
+                ));
             }
             if !seen.insert(kind) {
                 errors.push(FieldError::duplicate(format!("{path}.type"), &kind.into()));
@@ -77,12 +97,15 @@ impl Strategy for LimitRange {
 
 /// Copies the amounts of `from` that are missing in `list`.
 fn fill(limit: &mut Value, list: &str, from: &str) {
-    let source: Vec<(String, Value)> =
-        entries(limit, &format!("/{from}")).map(|(name, value)| (name.clone(), value.clone())).collect();
+    let source: Vec<(String, Value)> = entries(limit, &format!("/{from}"))
+        .map(|(name, value)| (name.clone(), value.clone()))
+        .collect();
     if source.is_empty() {
         return;
     }
-    let Some(list) = object_mut(limit, list) else { return };
+    let Some(list) = object_mut(limit, list) else {
+        return;
+    };
     for (name, value) in source {
         set_default(list, &name, value);
     }
@@ -108,9 +131,12 @@ fn item(limit: &Value, kind: &str, path: &str, errors: &mut Vec<FieldError>) {
             names.insert(name);
         }
     }
-    if kind == "PersistentVolumeClaim" && limit["min"].get("storage").is_none() && limit["max"].get("storage").is_none()
+    if kind == "PersistentVolumeClaim"
+        && limit["min"].get("storage").is_none()
+        && limit["max"].get("storage").is_none()
     {
-        let detail = "either minimum or maximum storage value is required, but neither was provided";
+        let detail =
+            "either minimum or maximum storage value is required, but neither was provided";
         errors.push(FieldError::required(format!("{path}.limits"), detail));
     }
     for name in names {
@@ -122,37 +148,76 @@ fn item(limit: &Value, kind: &str, path: &str, errors: &mut Vec<FieldError>) {
 fn amounts(limit: &Value, name: &str, path: &str, errors: &mut Vec<FieldError>) {
     let amount = |list: &str| {
         let unused = limit["type"] == "Pod" && list.starts_with("default");
-        limit[list].get(name).filter(|_| !unused).and_then(|value| Quantity::from_json(value).ok())
+        limit[list]
+            .get(name)
+            .filter(|_| !unused)
+            .and_then(|value| Quantity::from_json(value).ok())
     };
     let ordered = [
         ("min", "min", "min value", "max", "max value"),
-        ("defaultRequest", "min", "min value", "defaultRequest", "default request value"),
-        ("defaultRequest", "defaultRequest", "default request value", "max", "max value"),
-        ("defaultRequest", "defaultRequest", "default request value", "default", "default limit value"),
+        (
+            "defaultRequest",
+            "min",
+            "min value",
+            "defaultRequest",
+            "default request value",
+        ),
+        (
+            "defaultRequest",
+            "defaultRequest",
+            "default request value",
+            "max",
+            "max value",
+        ),
+        (
+            "defaultRequest",
+            "defaultRequest",
+            "default request value",
+            "default",
+            "default limit value",
+        ),
         ("default", "min", "min value", "default", "default value"),
         ("default", "default", "default value", "max", "max value"),
     ];
     for (field, smaller, smaller_words, larger, larger_words) in ordered {
-        let (Some(small), Some(large)) = (amount(smaller), amount(larger)) else { continue };
+        let (Some(small), Some(large)) = (amount(smaller), amount(larger)) else {
+            continue;
+        };
         if small.nanos > large.nanos {
             let detail = format!("{smaller_words} {small} is greater than {larger_words} {large}");
             // Upstream shows the bound that a default breaks.
-            let shown =
-                [smaller, larger].into_iter().find(|list| field == "default" && *list != field).unwrap_or(field);
-            errors.push(FieldError::invalid(format!("{path}.{field}[{name}]"), &limit[shown][name], &detail));
+            let shown = [smaller, larger]
+                .into_iter()
+                .find(|list| field == "default" && *list != field)
+                .unwrap_or(field);
+            errors.push(FieldError::invalid(
+                format!("{path}.{field}[{name}]"),
+                &limit[shown][name],
+                &detail,
+            ));
         }
     }
     let mut invalid = |list: &str, detail: String| {
-        errors.push(FieldError::invalid(format!("{path}.{list}[{name}]"), &limit[list][name], &detail));
+        errors.push(FieldError::invalid(
+            format!("{path}.{list}[{name}]"),
+            &limit[list][name],
+            &detail,
+        ));
     };
     if let Some(ratio) = amount("maxLimitRequestRatio") {
         if ratio.nanos < 1_000_000_000 {
-            invalid("maxLimitRequestRatio", format!("ratio {ratio} is less than 1"));
+            invalid(
+                "maxLimitRequestRatio",
+                format!("ratio {ratio} is less than 1"),
+            );
         }
         if let (Some(min), Some(max)) = (amount("min"), amount("max")) {
             let widest = max.nanos as f64 / min.nanos as f64;
             if ratio.nanos as f64 / 1e9 > widest {
-                invalid("maxLimitRequestRatio", format!("ratio {ratio} is greater than max/min = {widest:.6}"));
+                invalid(
+                    "maxLimitRequestRatio",
+                    format!("ratio {ratio} is greater than max/min = {widest:.6}"),
+                );
             }
         }
     }
@@ -164,7 +229,9 @@ fn amounts(limit: &Value, name: &str, path: &str, errors: &mut Vec<FieldError>) 
     {
         invalid(
             "defaultRequest",
-            format!("default value {default} must equal to defaultRequest value {request} in {name}"),
+            format!(
+                "default value {default} must equal to defaultRequest value {request} in {name}"
+            ),
         );
     }
 }
@@ -225,13 +292,15 @@ mod tests {
     #[test]
     fn the_row_shows_the_creation_time() {
         let range = "{metadata: {name: r, creationTimestamp: '2026-01-01T00:00:00Z'}}";
-        assert_eq!(row(kind("", "limitranges"), range), "r | 2026-01-01T00:00:00Z");
+        assert_eq!(
+            row(kind("", "limitranges"), range),
+            "r | 2026-01-01T00:00:00Z"
+        );
     }
 
     #[test]
     fn the_defaults_of_a_device_must_be_equal() {
-        let limit =
-            "{type: Container, default: {example.com/gpu: 2, cpu: 2}, defaultRequest: {example.com/gpu: 1, cpu: 1}}";
+        let limit = "{type: Container, default: {example.com/gpu: 2, cpu: 2}, defaultRequest: {example.com/gpu: 1, cpu: 1}}";
         expect![[r#"spec.limits[0].defaultRequest[example.com/gpu]: Invalid value: "1": default value 2 must equal to defaultRequest value 1 in example.com/gpu"#]]
             .assert_eq(&invalid(kind("", "limitranges"), &format!("{{spec: {{limits: [{limit}]}}}}")));
     }

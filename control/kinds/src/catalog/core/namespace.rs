@@ -1,7 +1,8 @@
 //! Namespace: the scope of most objects.
 //!
-//! A delete only marks a namespace as Terminating. It remains until `spec.finalizers` is empty: the namespace
-//! controller deletes the content, and then removes the finalizer `kubernetes` through the `finalize` subresource.
+//! A delete only marks a namespace as Terminating. It remains until `spec.finalizers` is empty: the
+//! namespace controller deletes the content, and then removes the finalizer `kubernetes` through
+//! the `finalize` subresource.
 
 use std::borrow::Cow;
 
@@ -19,7 +20,11 @@ pub const PROTECTED: [&str; 3] = ["default", "kube-system", "kube-public"];
 /// Label with the name of the namespace, for namespace selectors.
 const NAME_LABEL: &str = "kubernetes.io/metadata.name";
 
-static COLUMNS: [Column; 3] = [NAME_COLUMN, Column::text("Status", "The status of the namespace"), AGE_COLUMN];
+static COLUMNS: [Column; 3] = [
+    NAME_COLUMN,
+    Column::text("Status", "The status of the namespace"),
+    AGE_COLUMN,
+];
 
 #[derive(Debug)]
 pub struct Namespace;
@@ -27,8 +32,8 @@ pub struct Namespace;
 impl Strategy for Namespace {
     fn default(&self, object: &mut Value) {
         let name = object["metadata"]["name"].clone();
-        if let Some(labels) =
-            json_fields::object_mut(object, "metadata").and_then(|m| json_fields::object_mut(m, "labels"))
+        if let Some(labels) = json_fields::object_mut(object, "metadata")
+            .and_then(|m| json_fields::object_mut(m, "labels"))
             && name.as_str().is_some_and(|n| !n.is_empty())
         {
             labels[NAME_LABEL] = name;
@@ -86,7 +91,12 @@ impl Strategy for Namespace {
     fn check_delete(&self, object: &Value) -> Result<(), ApiError> {
         let name = json_fields::text(object, "/metadata/name");
         if PROTECTED.contains(&name) {
-            return Err(ApiError::forbidden("", "namespaces", name, "this namespace may not be deleted"));
+            return Err(ApiError::forbidden(
+                "",
+                "namespaces",
+                name,
+                "this namespace may not be deleted",
+            ));
         }
         Ok(())
     }
@@ -96,11 +106,18 @@ impl Strategy for Namespace {
     }
 
     fn cells(&self, object: &Value, now: &str) -> Vec<Value> {
-        vec![name_cell(object), json_fields::text(object, "/status/phase").into(), age_cell(object, now)]
+        vec![
+            name_cell(object),
+            json_fields::text(object, "/status/phase").into(),
+            age_cell(object, now),
+        ]
     }
 
     fn selectable_fields(&self, object: &Value) -> Vec<(Cow<'static, str>, String)> {
-        vec![("status.phase".into(), json_fields::text(object, "/status/phase").to_owned())]
+        vec![(
+            "status.phase".into(),
+            json_fields::text(object, "/status/phase").to_owned(),
+        )]
     }
 }
 
@@ -113,7 +130,12 @@ pub fn finalize(body: &Value, old: &Value) -> Value {
 }
 
 fn finalizer(name: &str, errors: &mut Vec<FieldError>) {
-    checks::named(names::qualified_name_errors, name, "spec.finalizers", errors);
+    checks::named(
+        names::qualified_name_errors,
+        name,
+        "spec.finalizers",
+        errors,
+    );
     if name != "kubernetes" && !name.contains('/') {
         let detail = "name is neither a standard finalizer name nor is it fully qualified";
         errors.push(FieldError::invalid("spec.finalizers", &name.into(), detail));
@@ -141,31 +163,45 @@ mod tests {
               finalizers:
               - kubernetes
         "]]
-        .assert_eq(&created(kind("", "namespaces"), "{metadata: {name: team}, status: {phase: Lost}}"));
+        .assert_eq(&created(
+            kind("", "namespaces"),
+            "{metadata: {name: team}, status: {phase: Lost}}",
+        ));
     }
 
     #[test]
     fn the_last_finalizer_blocks_removal() {
-        let old = object("{metadata: {name: team, resourceVersion: '3'}, spec: {finalizers: [kubernetes]}}");
+        let old = object(
+            "{metadata: {name: team, resourceVersion: '3'}, spec: {finalizers: [kubernetes]}}",
+        );
         assert!(kind("", "namespaces").strategy.holds_deletion(&old));
-        let new = finalize(&object("{metadata: {name: team, labels: {a: b}}, spec: {finalizers: []}}"), &old);
+        let new = finalize(
+            &object("{metadata: {name: team, labels: {a: b}}, spec: {finalizers: []}}"),
+            &old,
+        );
         assert!(!kind("", "namespaces").strategy.holds_deletion(&new));
         assert_eq!(new["metadata"]["labels"]["a"], "b");
     }
 
     #[test]
     fn system_namespaces_cannot_be_deleted() {
-        let error =
-            kind("", "namespaces").strategy.check_delete(&object("{metadata: {name: kube-system}}")).unwrap_err();
+        let error = kind("", "namespaces")
+            .strategy
+            .check_delete(&object("{metadata: {name: kube-system}}"))
+            .unwrap_err();
         expect![[r#"namespaces "kube-system" is forbidden: this namespace may not be deleted"#]]
             .assert_eq(&error.message);
-        assert!(kind("", "namespaces").strategy.check_delete(&object("{metadata: {name: team}}")).is_ok());
+        assert!(
+            kind("", "namespaces")
+                .strategy
+                .check_delete(&object("{metadata: {name: team}}"))
+                .is_ok()
+        );
     }
 
     #[test]
     fn the_row_shows_the_phase() {
-        let namespace =
-            "{metadata: {name: team, creationTimestamp: '2026-01-01T00:00:00Z'}, status: {phase: Terminating}}";
+        let namespace = "{metadata: {name: team, creationTimestamp: '2026-01-01T00:00:00Z'}, status: {phase: Terminating}}";
         expect!["team | Terminating | 5m"].assert_eq(&row(kind("", "namespaces"), namespace));
     }
 }

@@ -16,7 +16,8 @@ use crate::catalog::{age_cell, checks, field_rules, json_fields, name_cell};
 const ROLE_PREFIX: &str = "node-role.kubernetes.io/";
 const EFFECTS: [&str; 3] = ["NoSchedule", "PreferNoSchedule", "NoExecute"];
 
-pub(super) const CIDR_RULE: &str = "must be a valid CIDR value, (e.g. 10.9.8.0/24 or 2001:db8::/64)";
+pub(super) const CIDR_RULE: &str =
+    "must be a valid CIDR value, (e.g. 10.9.8.0/24 or 2001:db8::/64)";
 
 static COLUMNS: [Column; 10] = [
     NAME_COLUMN,
@@ -28,7 +29,10 @@ static COLUMNS: [Column; 10] = [
     Column::wide("External-IP", "The external IP address of the node."),
     Column::wide("OS-Image", "OS Image reported by the node."),
     Column::wide("Kernel-Version", "Kernel Version reported by the node."),
-    Column::wide("Container-Runtime", "Container runtime and its version reported by the node."),
+    Column::wide(
+        "Container-Runtime",
+        "Container runtime and its version reported by the node.",
+    ),
 ];
 
 #[derive(Debug)]
@@ -36,7 +40,10 @@ pub(crate) struct Node;
 
 impl Strategy for Node {
     fn default(&self, object: &mut Value) {
-        match (is_set(object, "/spec/podCIDR"), items(object, "/spec/podCIDRs").first().cloned()) {
+        match (
+            is_set(object, "/spec/podCIDR"),
+            items(object, "/spec/podCIDRs").first().cloned(),
+        ) {
             // Clients that do not know the list only set the first block.
             (true, first) if first.as_ref() != Some(&object["spec"]["podCIDR"]) => {
                 object["spec"]["podCIDRs"] = json!([object["spec"]["podCIDR"]])
@@ -44,7 +51,9 @@ impl Strategy for Node {
             (false, Some(first)) => object["spec"]["podCIDR"] = first,
             _ => {}
         }
-        let Some(status) = object.get_mut("status").filter(|status| status.is_object()) else { return };
+        let Some(status) = object.get_mut("status").filter(|status| status.is_object()) else {
+            return;
+        };
         if !is_set(status, "/allocatable")
             && let Some(capacity) = status.get("capacity").cloned()
         {
@@ -67,21 +76,32 @@ impl Strategy for Node {
         taints(items(object, "/spec/taints"), &mut errors);
         for list in ["capacity", "allocatable"] {
             for (name, value) in entries(object, &format!("/status/{list}")) {
-                field_rules::resource_amount(name, value, &format!("status.{list}[{name}]"), &mut errors);
+                field_rules::resource_amount(
+                    name,
+                    value,
+                    &format!("status.{list}[{name}]"),
+                    &mut errors,
+                );
             }
         }
         pod_blocks(&object["spec"], &mut errors);
         let mut seen = HashSet::new();
         for (index, address) in items(object, "/status/addresses").iter().enumerate() {
             if !seen.insert(address) {
-                errors.push(FieldError::duplicate(format!("status.addresses[{index}]"), address));
+                errors.push(FieldError::duplicate(
+                    format!("status.addresses[{index}]"),
+                    address,
+                ));
             }
         }
         errors
     }
 
     fn validate_update(&self, new: &Value, old: &Value) -> Vec<FieldError> {
-        let fixed = [("podCIDR", "spec.podCIDRs"), ("providerID", "spec.providerID")];
+        let fixed = [
+            ("podCIDR", "spec.podCIDRs"),
+            ("providerID", "spec.providerID"),
+        ];
         let changed = |field: &str| {
             let pointer = format!("/spec/{field}");
             is_set(old, &pointer) && text(old, &pointer) != text(new, &pointer)
@@ -90,7 +110,8 @@ impl Strategy for Node {
             .into_iter()
             .filter(|(field, _)| changed(field))
             .map(|(field, path)| {
-                let detail = format!("node updates may not change {field} except from \"\" to valid");
+                let detail =
+                    format!("node updates may not change {field} except from \"\" to valid");
                 FieldError::forbidden(path, &detail)
             })
             .collect()
@@ -101,10 +122,16 @@ impl Strategy for Node {
     }
 
     fn claims(&self, object: &Value) -> Vec<Claim> {
-        let ranges = checks::strings(object, "/spec/podCIDRs").into_iter().chain([text(object, "/spec/podCIDR")]);
-        let addresses =
-            items(object, "/status/addresses").iter().filter_map(|entry| text(entry, "/address").parse().ok());
-        let claims = ranges.filter_map(Network::parse).map(Claim::PodRange).chain(addresses.map(Claim::NodeAddress));
+        let ranges = checks::strings(object, "/spec/podCIDRs")
+            .into_iter()
+            .chain([text(object, "/spec/podCIDR")]);
+        let addresses = items(object, "/status/addresses")
+            .iter()
+            .filter_map(|entry| text(entry, "/address").parse().ok());
+        let claims = ranges
+            .filter_map(Network::parse)
+            .map(Claim::PodRange)
+            .chain(addresses.map(Claim::NodeAddress));
         BTreeSet::from_iter(claims).into_iter().collect()
     }
 
@@ -125,7 +152,9 @@ impl Strategy for Node {
         _ctx: &Context,
     ) -> Result<(), ApiError> {
         // Without a range, the node still joins, and its agent reports what is missing.
-        let Some(free) = ranges.pods.and_then(|network| network.free_around(taken)) else { return Ok(()) };
+        let Some(free) = ranges.pods.and_then(|network| network.free_around(taken)) else {
+            return Ok(());
+        };
         if object["spec"].is_null() {
             object["spec"] = json!({});
         }
@@ -158,7 +187,10 @@ impl Strategy for Node {
     }
 
     fn selectable_fields(&self, object: &Value) -> Vec<(Cow<'static, str>, String)> {
-        vec![("spec.unschedulable".into(), flag(object, "/spec/unschedulable").to_string())]
+        vec![(
+            "spec.unschedulable".into(),
+            flag(object, "/spec/unschedulable").to_string(),
+        )]
     }
 }
 
@@ -166,21 +198,39 @@ fn taints(taints: &[Value], errors: &mut Vec<FieldError>) {
     let mut seen = HashSet::new();
     for (index, taint) in taints.iter().enumerate() {
         let path = format!("spec.taints[{index}]");
-        let (key, value, effect) = (text(taint, "/key"), text(taint, "/value"), text(taint, "/effect"));
+        let (key, value, effect) = (
+            text(taint, "/key"),
+            text(taint, "/value"),
+            text(taint, "/effect"),
+        );
         for message in names::qualified_name_errors(key) {
-            errors.push(FieldError::invalid(format!("{path}.key"), &json!(key), &message));
+            errors.push(FieldError::invalid(
+                format!("{path}.key"),
+                &json!(key),
+                &message,
+            ));
         }
         if let Some(message) = names::label_value(value) {
-            errors.push(FieldError::invalid(format!("{path}.value"), &json!(value), &message));
+            errors.push(FieldError::invalid(
+                format!("{path}.value"),
+                &json!(value),
+                &message,
+            ));
         }
         if effect.is_empty() {
             errors.push(FieldError::required(format!("{path}.effect"), ""));
         } else if !EFFECTS.contains(&effect) {
-            errors.push(FieldError::not_supported(format!("{path}.effect"), effect, &EFFECTS));
+            errors.push(FieldError::not_supported(
+                format!("{path}.effect"),
+                effect,
+                &EFFECTS,
+            ));
         }
         if !seen.insert((key, effect)) {
             let mut error = FieldError::duplicate(path, taint);
-            error.message.push_str(": taints must be unique by key and effect pair");
+            error
+                .message
+                .push_str(": taints must be unique by key and effect pair");
             errors.push(error);
         }
     }
@@ -188,8 +238,16 @@ fn taints(taints: &[Value], errors: &mut Vec<FieldError>) {
 
 fn pod_blocks(spec: &Value, errors: &mut Vec<FieldError>) {
     let blocks = checks::strings(spec, "/podCIDRs");
-    for (index, block) in blocks.iter().enumerate().filter(|(_, block)| !is_cidr(block)) {
-        errors.push(FieldError::invalid(format!("spec.podCIDRs[{index}]"), &json!(block), CIDR_RULE));
+    for (index, block) in blocks
+        .iter()
+        .enumerate()
+        .filter(|(_, block)| !is_cidr(block))
+    {
+        errors.push(FieldError::invalid(
+            format!("spec.podCIDRs[{index}]"),
+            &json!(block),
+            CIDR_RULE,
+        ));
     }
     let is_v6 = |block: &&str| block.contains(':');
     if blocks.len() > 2 || blocks.len() == 2 && is_v6(&blocks[0]) == is_v6(&blocks[1]) {
@@ -200,7 +258,9 @@ fn pod_blocks(spec: &Value, errors: &mut Vec<FieldError>) {
 
 /// Whether the text is an address block, whose address may have more bits than the prefix.
 pub(super) fn is_cidr(text: &str) -> bool {
-    let Some((address, length)) = text.split_once('/') else { return false };
+    let Some((address, length)) = text.split_once('/') else {
+        return false;
+    };
     let bits = match address.parse::<std::net::IpAddr>() {
         Ok(std::net::IpAddr::V4(_)) => 32,
         Ok(std::net::IpAddr::V6(_)) => 128,
@@ -211,13 +271,19 @@ pub(super) fn is_cidr(text: &str) -> bool {
 
 /// `Ready`, `NotReady` or `Unknown`, with `SchedulingDisabled` when cordoned.
 fn status(node: &Value) -> String {
-    let ready = items(node, "/status/conditions").iter().find(|condition| condition["type"] == "Ready");
+    let ready = items(node, "/status/conditions")
+        .iter()
+        .find(|condition| condition["type"] == "Ready");
     let state = match ready.map(|condition| condition["status"] == "True") {
         Some(true) => "Ready",
         Some(false) => "NotReady",
         None => "Unknown",
     };
-    let cordoned = if flag(node, "/spec/unschedulable") { ",SchedulingDisabled" } else { "" };
+    let cordoned = if flag(node, "/spec/unschedulable") {
+        ",SchedulingDisabled"
+    } else {
+        ""
+    };
     format!("{state}{cordoned}")
 }
 
@@ -227,13 +293,17 @@ fn roles(node: &Value) -> String {
         None if key == "kubernetes.io/role" => value.as_str().map(str::to_owned),
         None => None,
     };
-    let roles: BTreeSet<String> =
-        entries(node, "/metadata/labels").filter_map(role).filter(|role| !role.is_empty()).collect();
+    let roles: BTreeSet<String> = entries(node, "/metadata/labels")
+        .filter_map(role)
+        .filter(|role| !role.is_empty())
+        .collect();
     or_none(&roles.into_iter().collect::<Vec<_>>().join(",")).to_owned()
 }
 
 fn address<'a>(node: &'a Value, kind: &str) -> &'a str {
-    let found = items(node, "/status/addresses").iter().find(|address| address["type"] == kind);
+    let found = items(node, "/status/addresses")
+        .iter()
+        .find(|address| address["type"] == kind);
     or_none(found.map_or("", |address| json_fields::text(address, "/address")))
 }
 
@@ -300,8 +370,17 @@ mod tests {
               conditions: [{type: Ready, status: 'True'}], addresses: [{type: InternalIP, address: 10.0.0.1}],
               nodeInfo: {kubeletVersion: v1.33.0, osImage: Debian, kernelVersion: '6.1'}}}",
         ));
-        assert_eq!(row(kind("", "nodes"), "{metadata: {name: node-1}}").split(" | ").nth(1), Some("Unknown"));
-        let unknown = "{metadata: {name: node-1}, status: {conditions: [{type: Ready, status: Unknown}]}}";
-        assert_eq!(row(kind("", "nodes"), unknown).split(" | ").nth(1), Some("NotReady"));
+        assert_eq!(
+            row(kind("", "nodes"), "{metadata: {name: node-1}}")
+                .split(" | ")
+                .nth(1),
+            Some("Unknown")
+        );
+        let unknown =
+            "{metadata: {name: node-1}, status: {conditions: [{type: Ready, status: Unknown}]}}";
+        assert_eq!(
+            row(kind("", "nodes"), unknown).split(" | ").nth(1),
+            Some("NotReady")
+        );
     }
 }

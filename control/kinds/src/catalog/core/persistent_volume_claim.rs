@@ -20,9 +20,18 @@ pub(super) const CLASS_ANNOTATION: &str = "volume.beta.kubernetes.io/storage-cla
 
 static COLUMNS: [Column; 9] = [
     NAME_COLUMN,
-    Column::text("Status", "phase represents the current phase of PersistentVolumeClaim."),
-    Column::text("Volume", "volumeName is the binding reference to the PersistentVolume backing this claim."),
-    Column::text("Capacity", "capacity represents the actual resources of the underlying volume."),
+    Column::text(
+        "Status",
+        "phase represents the current phase of PersistentVolumeClaim.",
+    ),
+    Column::text(
+        "Volume",
+        "volumeName is the binding reference to the PersistentVolume backing this claim.",
+    ),
+    Column::text(
+        "Capacity",
+        "capacity represents the actual resources of the underlying volume.",
+    ),
     Column::text("Access Modes", "The actual access modes of the volume."),
     Column::text("StorageClass", "StorageClass of the pvc"),
     Column::text("VolumeAttributesClass", "VolumeAttributesClass of the pvc"),
@@ -46,7 +55,10 @@ pub(crate) fn default(claim: &mut Value) {
 pub(crate) fn default_spec(spec: &mut Value) {
     set_default(spec, "volumeMode", "Filesystem");
     for list in ["limits", "requests"] {
-        quantity::canonicalise_list(spec.get_mut("resources").and_then(|resources| resources.get_mut(list)));
+        quantity::canonicalise_list(
+            spec.get_mut("resources")
+                .and_then(|resources| resources.get_mut(list)),
+        );
     }
 }
 
@@ -91,27 +103,46 @@ impl Strategy for PersistentVolumeClaim {
             errors.push(FieldError::forbidden("spec", &detail));
         }
         let size = |value: Option<&Value>| {
-            value.and_then(|value| Quantity::from_json(value).ok()).map_or(0, |quantity| quantity.nanos)
+            value
+                .and_then(|value| Quantity::from_json(value).ok())
+                .map_or(0, |quantity| quantity.nanos)
         };
         let requested = |claim: &Value| size(claim.pointer("/spec/resources/requests/storage"));
         // A failed expansion can be reduced again, but not below what the volume has.
-        if requested(new) < requested(old) && requested(new) <= size(old.pointer("/status/capacity/storage")) {
+        if requested(new) < requested(old)
+            && requested(new) <= size(old.pointer("/status/capacity/storage"))
+        {
             let detail = "field can not be less than status.capacity";
-            errors.push(FieldError::forbidden("spec.resources.requests.storage", detail));
+            errors.push(FieldError::forbidden(
+                "spec.resources.requests.storage",
+                detail,
+            ));
         }
         if !same(&changed["volumeMode"], &old["spec"]["volumeMode"]) {
-            errors.push(FieldError::invalid("volumeMode", &changed["volumeMode"], "field is immutable"));
+            errors.push(FieldError::invalid(
+                "volumeMode",
+                &changed["volumeMode"],
+                "field is immutable",
+            ));
         }
-        if is_set(old, "/status/currentVolumeAttributesClassName") && !is_set(changed, "/volumeAttributesClassName") {
+        if is_set(old, "/status/currentVolumeAttributesClassName")
+            && !is_set(changed, "/volumeAttributesClassName")
+        {
             let detail = "update to nil is forbidden when status.currentVolumeAttributesClassName is not nil";
-            errors.push(FieldError::forbidden("spec.volumeAttributesClassName", detail));
+            errors.push(FieldError::forbidden(
+                "spec.volumeAttributesClassName",
+                detail,
+            ));
         }
         errors
     }
 
     fn warnings(&self, object: &Value) -> Vec<String> {
         let mut warnings = Vec::new();
-        if object["metadata"]["annotations"].get(CLASS_ANNOTATION).is_some() {
+        if object["metadata"]["annotations"]
+            .get(CLASS_ANNOTATION)
+            .is_some()
+        {
             warnings.push(format!(
                 "metadata.annotations[{CLASS_ANNOTATION}]: deprecated since v1.8; use \"storageClassName\" attribute instead"
             ));
@@ -130,11 +161,19 @@ impl Strategy for PersistentVolumeClaim {
         let (capacity, modes) = if volume.is_empty() {
             (Value::from(""), Value::from(""))
         } else {
-            (quantity_cell(&object["status"]["capacity"]["storage"]), access_modes_cell(&object["status"]))
+            (
+                quantity_cell(&object["status"]["capacity"]["storage"]),
+                access_modes_cell(&object["status"]),
+            )
         };
         vec![
             name_cell(object),
-            if deleted { "Terminating" } else { text(object, "/status/phase") }.into(),
+            if deleted {
+                "Terminating"
+            } else {
+                text(object, "/status/phase")
+            }
+            .into(),
             volume.into(),
             capacity,
             modes,
@@ -147,22 +186,41 @@ impl Strategy for PersistentVolumeClaim {
 }
 
 pub(super) fn or_unset(object: &Value, pointer: &str) -> Value {
-    object.pointer(pointer).and_then(Value::as_str).unwrap_or("<unset>").into()
+    object
+        .pointer(pointer)
+        .and_then(Value::as_str)
+        .unwrap_or("<unset>")
+        .into()
 }
 
 /// Validates the claim spec at `path`, which may be in a template.
 pub(crate) fn spec(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
     if !is_set(spec, "/accessModes") {
-        errors.push(FieldError::required(format!("{path}.accessModes"), "at least 1 access mode is required"));
+        errors.push(FieldError::required(
+            format!("{path}.accessModes"),
+            "at least 1 access mode is required",
+        ));
     }
-    errors.extend(label_selector::errors(&spec["selector"], &format!("{path}.selector")));
+    errors.extend(label_selector::errors(
+        &spec["selector"],
+        &format!("{path}.selector"),
+    ));
     access_modes(spec, path, errors);
     let storage = format!("{path}.resources[storage]");
-    match spec.pointer("/resources/requests/storage").map(|value| (value, Quantity::from_json(value))) {
+    match spec
+        .pointer("/resources/requests/storage")
+        .map(|value| (value, Quantity::from_json(value)))
+    {
         None => errors.push(FieldError::required(storage, "")),
-        Some((value, Err(error))) => errors.push(FieldError::invalid(storage, value, &error.to_string())),
+        Some((value, Err(error))) => {
+            errors.push(FieldError::invalid(storage, value, &error.to_string()))
+        }
         Some((value, Ok(size))) if size.nanos <= 0 => {
-            errors.push(FieldError::invalid(storage, value, "must be greater than zero"));
+            errors.push(FieldError::invalid(
+                storage,
+                value,
+                "must be greater than zero",
+            ));
         }
         Some((_, Ok(_))) => {}
     }
@@ -171,7 +229,11 @@ pub(crate) fn spec(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
         if !name.is_empty()
             && let Some(message) = names::dns1123_subdomain(name)
         {
-            errors.push(FieldError::invalid(format!("{path}.{field}"), &name.into(), &message));
+            errors.push(FieldError::invalid(
+                format!("{path}.{field}"),
+                &name.into(),
+                &message,
+            ));
         }
     }
     volume_mode(spec, path, errors);
@@ -183,7 +245,9 @@ pub(crate) fn spec(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
     }
     if source.is_object() && reference.is_object() {
         let elsewhere = is_set(reference, "/namespace");
-        let equal = ["apiGroup", "kind", "name"].iter().all(|field| same(&source[field], &reference[field]));
+        let equal = ["apiGroup", "kind", "name"]
+            .iter()
+            .all(|field| same(&source[field], &reference[field]));
         if elsewhere || !equal {
             let detail = if elsewhere {
                 "may not be specified when dataSourceRef.namespace is specified"
@@ -202,12 +266,20 @@ fn source_reference(source: &Value, path: &str, errors: &mut Vec<FieldError>) {
     let group = text(source, "/apiGroup");
     if group.is_empty() && source["kind"] != "PersistentVolumeClaim" {
         let detail = "must be 'PersistentVolumeClaim' when referencing the default apiGroup";
-        errors.push(FieldError::invalid(path, &text(source, "/kind").into(), detail));
+        errors.push(FieldError::invalid(
+            path,
+            &text(source, "/kind").into(),
+            detail,
+        ));
     }
     if !group.is_empty()
         && let Some(message) = names::dns1123_subdomain(group)
     {
-        errors.push(FieldError::invalid(format!("{path}.apiGroup"), &group.into(), &message));
+        errors.push(FieldError::invalid(
+            format!("{path}.apiGroup"),
+            &group.into(),
+            &message,
+        ));
     }
 }
 
@@ -215,20 +287,33 @@ fn source_reference(source: &Value, path: &str, errors: &mut Vec<FieldError>) {
 pub(super) fn fractional_sizes(spec: &Value, path: &str) -> Vec<String> {
     let fractional = |list: &str| {
         let value = spec.pointer(&format!("/resources/{list}/storage"))?;
-        let quantity = Quantity::from_json(value).ok().filter(|quantity| quantity.nanos % 1_000_000_000 != 0)?;
+        let quantity = Quantity::from_json(value)
+            .ok()
+            .filter(|quantity| quantity.nanos % 1_000_000_000 != 0)?;
         let field = format!("{path}.resources.{list}[storage]");
-        Some(format!("{field}: fractional byte value \"{quantity}\" is invalid, must be an integer"))
+        Some(format!(
+            "{field}: fractional byte value \"{quantity}\" is invalid, must be an integer"
+        ))
     };
-    ["requests", "limits"].into_iter().filter_map(fractional).collect()
+    ["requests", "limits"]
+        .into_iter()
+        .filter_map(fractional)
+        .collect()
 }
 
-/// `dataSource` and `dataSourceRef` mean the same, so both are set. Old API versions ignored data sources of other kinds
-/// than claims and snapshots in the first one, and so does a new claim.
+/// `dataSource` and `dataSourceRef` mean the same, so both are set. Old API versions ignored data
+/// sources of other kinds than claims and snapshots in the first one, and so does a new claim.
 fn data_source(spec: &mut Value, old: Option<&Value>) {
     let in_use = old.is_some_and(|old| is_set(old, "/dataSource") || is_set(old, "/dataSourceRef"));
     if !in_use && !is_set(spec, "/dataSourceRef") {
-        let known = [("", "PersistentVolumeClaim"), ("snapshot.storage.k8s.io", "VolumeSnapshot")];
-        if !known.contains(&(text(spec, "/dataSource/apiGroup"), text(spec, "/dataSource/kind"))) {
+        let known = [
+            ("", "PersistentVolumeClaim"),
+            ("snapshot.storage.k8s.io", "VolumeSnapshot"),
+        ];
+        if !known.contains(&(
+            text(spec, "/dataSource/apiGroup"),
+            text(spec, "/dataSource/kind"),
+        )) {
             remove(spec, "dataSource");
         }
     }
@@ -271,8 +356,7 @@ mod tests {
     use crate::catalog::kind;
     use crate::catalog::testing::{created, invalid, invalid_update, row};
 
-    const DATA: &str =
-        "{metadata: {name: data}, spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}}";
+    const DATA: &str = "{metadata: {name: data}, spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}}";
 
     #[test]
     fn a_new_claim_is_pending() {
@@ -294,8 +378,10 @@ mod tests {
 
     #[test]
     fn data_sources_are_set_in_both_fields() {
-        let made =
-            created(kind("", "persistentvolumeclaims"), "{spec: {dataSource: {kind: PersistentVolumeClaim, name: a}}}");
+        let made = created(
+            kind("", "persistentvolumeclaims"),
+            "{spec: {dataSource: {kind: PersistentVolumeClaim, name: a}}}",
+        );
         expect![[r#"
             spec:
               dataSource:
@@ -310,7 +396,10 @@ mod tests {
               phase: Pending
         "#]]
         .assert_eq(&made);
-        let made = created(kind("", "persistentvolumeclaims"), "{spec: {dataSource: {kind: Secret, name: a}}}");
+        let made = created(
+            kind("", "persistentvolumeclaims"),
+            "{spec: {dataSource: {kind: Secret, name: a}}}",
+        );
         assert!(!made.contains("Secret"), "{made}");
     }
 
@@ -338,7 +427,10 @@ mod tests {
     fn only_bound_claims_can_grow() {
         let larger = DATA.replace("1Gi", "2Gi");
         let bound = |claim: &str, size: &str| {
-            claim.replace("metadata:", &format!("status: {{phase: Bound, capacity: {{storage: {size}}}}}, metadata:"))
+            claim.replace(
+                "metadata:",
+                &format!("status: {{phase: Bound, capacity: {{storage: {size}}}}}, metadata:"),
+            )
         };
         let claims = kind("", "persistentvolumeclaims");
         expect![[r#"
@@ -347,12 +439,18 @@ mod tests {
             + resources.requests.storage: "2Gi"
         "#]]
         .assert_eq(&invalid_update(claims, &larger, DATA));
-        assert_eq!(invalid_update(claims, &bound(&larger, "1Gi"), &bound(DATA, "1Gi")), "");
+        assert_eq!(
+            invalid_update(claims, &bound(&larger, "1Gi"), &bound(DATA, "1Gi")),
+            ""
+        );
         assert_eq!(
             invalid_update(claims, &bound(DATA, "2Gi"), &bound(&larger, "2Gi")),
             "spec.resources.requests.storage: Forbidden: field can not be less than status.capacity"
         );
-        let named = DATA.replace("accessModes", "volumeName: pv-1, storageClassName: fast, accessModes");
+        let named = DATA.replace(
+            "accessModes",
+            "volumeName: pv-1, storageClassName: fast, accessModes",
+        );
         assert_eq!(invalid_update(claims, &named, DATA), "");
     }
 

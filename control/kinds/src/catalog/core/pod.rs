@@ -1,6 +1,7 @@
 //! Pod: containers that run together on one node.
 //!
-//! [`defaults`] also applies to the pod templates of other kinds, and [`binding`] is how schedulers assign pods to nodes.
+//! [`defaults`] also applies to the pod templates of other kinds, and [`binding`] is how schedulers
+//! assign pods to nodes.
 
 use std::borrow::Cow;
 
@@ -43,7 +44,9 @@ impl Strategy for Pod {
         }
         if let Some(status) = json_fields::object_mut(object, "status") {
             // Validation takes `podIP` where the two disagree.
-            if ["/podIP", "/podIPs"].iter().all(|field| json_fields::is_set(status, field))
+            if ["/podIP", "/podIPs"]
+                .iter()
+                .all(|field| json_fields::is_set(status, field))
                 && status["podIP"] != status["podIPs"][0]["ip"]
             {
                 status["podIPs"] = json!([{"ip": status["podIP"]}]);
@@ -78,21 +81,37 @@ impl Strategy for Pod {
     fn prepare_for_status_update(&self, new: &mut Value, old: &Value, _ctx: &Context) {
         keep_field(new, old, "spec");
         if let Some(metadata) = new.get_mut("metadata") {
-            for field in ["ownerReferences", "deletionTimestamp", "deletionGracePeriodSeconds"] {
+            for field in [
+                "ownerReferences",
+                "deletionTimestamp",
+                "deletionGracePeriodSeconds",
+            ] {
                 keep_field(metadata, &old["metadata"], field);
             }
         }
         if let Some(status) = json_fields::object_mut(new, "status") {
-            json_fields::set_default_zero(status, "qosClass", json_fields::text(old, "/status/qosClass"));
+            json_fields::set_default_zero(
+                status,
+                "qosClass",
+                json_fields::text(old, "/status/qosClass"),
+            );
         }
     }
 
-    fn prepare_for_subresource_update(&self, new: &mut Value, old: &Value, subresource: &str, _ctx: &Context) {
+    fn prepare_for_subresource_update(
+        &self,
+        new: &mut Value,
+        old: &Value,
+        subresource: &str,
+        _ctx: &Context,
+    ) {
         let sent = std::mem::replace(new, old.clone());
         // Records who has changed what.
         keep_field(&mut new["metadata"], &sent["metadata"], "managedFields");
         match subresource {
-            "ephemeralcontainers" => keep_field(&mut new["spec"], &sent["spec"], "ephemeralContainers"),
+            "ephemeralcontainers" => {
+                keep_field(&mut new["spec"], &sent["spec"], "ephemeralContainers")
+            }
             "resize" => resize::replace(&mut new["spec"], &sent["spec"]),
             _ => {}
         }
@@ -100,7 +119,8 @@ impl Strategy for Pod {
 
     /// A binding is no change of what the user asked for.
     fn bumps_generation(&self, new: &Value, old: &Value) -> bool {
-        !json::equal(&new["spec"], &old["spec"]) && new["spec"]["nodeName"] == old["spec"]["nodeName"]
+        !json::equal(&new["spec"], &old["spec"])
+            && new["spec"]["nodeName"] == old["spec"]["nodeName"]
     }
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
@@ -115,7 +135,12 @@ impl Strategy for Pod {
         validate::pod_update(new, old)
     }
 
-    fn validate_subresource_update(&self, new: &Value, old: &Value, subresource: &str) -> Vec<FieldError> {
+    fn validate_subresource_update(
+        &self,
+        new: &Value,
+        old: &Value,
+        subresource: &str,
+    ) -> Vec<FieldError> {
         match subresource {
             "ephemeralcontainers" => ephemeral::validate_change(new, old),
             "resize" => resize::validate_change(new, old),
@@ -128,12 +153,16 @@ impl Strategy for Pod {
     }
 
     fn grace_period_s(&self, object: &Value, requested: Option<i64>) -> i64 {
-        let finished = matches!(json_fields::text(object, "/status/phase"), "Succeeded" | "Failed");
+        let finished = matches!(
+            json_fields::text(object, "/status/phase"),
+            "Succeeded" | "Failed"
+        );
         if finished || json_fields::text(object, "/spec/nodeName").is_empty() {
             return 0;
         }
-        let period =
-            requested.or_else(|| json_fields::integer(object, "/spec/terminationGracePeriodSeconds")).unwrap_or(0);
+        let period = requested
+            .or_else(|| json_fields::integer(object, "/spec/terminationGracePeriodSeconds"))
+            .unwrap_or(0);
         if period < 0 { 1 } else { period }
     }
 
@@ -160,18 +189,29 @@ impl Strategy for Pod {
 
     fn selectable_fields(&self, object: &Value) -> Vec<(Cow<'static, str>, String)> {
         let text = |pointer| json_fields::text(object, pointer).to_owned();
-        let ips: Vec<&str> =
-            json_fields::items(object, "/status/podIPs").iter().map(|ip| json_fields::text(ip, "/ip")).collect();
+        let ips: Vec<&str> = json_fields::items(object, "/status/podIPs")
+            .iter()
+            .map(|ip| json_fields::text(ip, "/ip"))
+            .collect();
         vec![
             ("spec.nodeName".into(), text("/spec/nodeName")),
             ("spec.restartPolicy".into(), text("/spec/restartPolicy")),
             ("spec.schedulerName".into(), text("/spec/schedulerName")),
-            ("spec.serviceAccountName".into(), text("/spec/serviceAccountName")),
-            ("spec.hostNetwork".into(), json_fields::flag(object, "/spec/hostNetwork").to_string()),
+            (
+                "spec.serviceAccountName".into(),
+                text("/spec/serviceAccountName"),
+            ),
+            (
+                "spec.hostNetwork".into(),
+                json_fields::flag(object, "/spec/hostNetwork").to_string(),
+            ),
             ("status.phase".into(), text("/status/phase")),
             ("status.podIP".into(), text("/status/podIP")),
             ("status.podIPs".into(), ips.join(",")),
-            ("status.nominatedNodeName".into(), text("/status/nominatedNodeName")),
+            (
+                "status.nominatedNodeName".into(),
+                text("/status/nominatedNodeName"),
+            ),
         ]
     }
 }
@@ -184,16 +224,38 @@ mod tests {
     #[test]
     fn the_grace_period_is_requested_or_from_the_spec() {
         let table = [
-            ("{spec: {nodeName: node-1, terminationGracePeriodSeconds: 30}}", None, 30),
-            ("{spec: {nodeName: node-1, terminationGracePeriodSeconds: 30}}", Some(5), 5),
-            ("{spec: {nodeName: node-1, terminationGracePeriodSeconds: 30}}", Some(0), 0),
-            ("{spec: {nodeName: node-1, terminationGracePeriodSeconds: -3}}", None, 1),
+            (
+                "{spec: {nodeName: node-1, terminationGracePeriodSeconds: 30}}",
+                None,
+                30,
+            ),
+            (
+                "{spec: {nodeName: node-1, terminationGracePeriodSeconds: 30}}",
+                Some(5),
+                5,
+            ),
+            (
+                "{spec: {nodeName: node-1, terminationGracePeriodSeconds: 30}}",
+                Some(0),
+                0,
+            ),
+            (
+                "{spec: {nodeName: node-1, terminationGracePeriodSeconds: -3}}",
+                None,
+                1,
+            ),
             ("{spec: {terminationGracePeriodSeconds: 30}}", None, 0),
-            ("{spec: {nodeName: node-1, terminationGracePeriodSeconds: 30}, status: {phase: Failed}}", Some(9), 0),
+            (
+                "{spec: {nodeName: node-1, terminationGracePeriodSeconds: 30}, status: {phase: Failed}}",
+                Some(9),
+                0,
+            ),
         ];
         for (pod, requested, expected) in table {
             assert_eq!(
-                kind("", "pods").strategy.grace_period_s(&object(pod), requested),
+                kind("", "pods")
+                    .strategy
+                    .grace_period_s(&object(pod), requested),
                 expected,
                 "{pod} {requested:?}"
             );
@@ -205,8 +267,11 @@ mod tests {
         let old = object(
             "{metadata: {name: p, ownerReferences: [{uid: u}]}, spec: {nodeName: node-1}, status: {qosClass: Burstable}}",
         );
-        let mut new = object("{metadata: {name: p, labels: {a: b}}, spec: {}, status: {phase: Running}}");
-        kind("", "pods").strategy.prepare_for_status_update(&mut new, &old, &context());
+        let mut new =
+            object("{metadata: {name: p, labels: {a: b}}, spec: {}, status: {phase: Running}}");
+        kind("", "pods")
+            .strategy
+            .prepare_for_status_update(&mut new, &old, &context());
         assert_eq!(
             new,
             object(
@@ -219,13 +284,23 @@ mod tests {
     #[test]
     fn the_status_has_one_valid_address_for_each_family() {
         let table = [
-            ("{podIP: 10.1.0.9, podIPs: [{ip: 10.1.0.9}, {ip: 'fd00::9'}]}", ""),
-            ("{podIPs: [{ip: 10.1.0.9}, {ip: 10.1.0.8}]}", "status.podIPs"),
-            ("{podIP: here, podIPs: [{ip: 10.1.0.9}]}", "status.podIPs[0]"),
+            (
+                "{podIP: 10.1.0.9, podIPs: [{ip: 10.1.0.9}, {ip: 'fd00::9'}]}",
+                "",
+            ),
+            (
+                "{podIPs: [{ip: 10.1.0.9}, {ip: 10.1.0.8}]}",
+                "status.podIPs",
+            ),
+            (
+                "{podIP: here, podIPs: [{ip: 10.1.0.9}]}",
+                "status.podIPs[0]",
+            ),
             ("{conditions: [{type: -a}]}", "status.conditions[0].Type"),
         ];
         for (status, field) in table {
-            let errors = invalid_status_update(kind("", "pods"), &format!("{{status: {status}}}"), "{}");
+            let errors =
+                invalid_status_update(kind("", "pods"), &format!("{{status: {status}}}"), "{}");
             assert_eq!(errors.split(": ").next(), Some(field), "{status}");
         }
     }

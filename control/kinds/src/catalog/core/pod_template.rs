@@ -8,19 +8,28 @@ use crate::catalog::core::pod;
 use crate::catalog::json_fields::{entries, is_set, items, object_mut, text};
 use crate::catalog::{Column, field_rules};
 
-pub(crate) const CONTAINERS_COLUMN: Column = Column::wide("Containers", "Names of each container in the template.");
-pub(crate) const IMAGES_COLUMN: Column = Column::wide("Images", "Images referenced by each container in the template.");
+pub(crate) const CONTAINERS_COLUMN: Column =
+    Column::wide("Containers", "Names of each container in the template.");
+pub(crate) const IMAGES_COLUMN: Column = Column::wide(
+    "Images",
+    "Images referenced by each container in the template.",
+);
 
 /// Defaults the pod spec of `owner.template`.
 pub(crate) fn default(owner: &mut Value) {
-    if let Some(spec) = object_mut(owner, "template").and_then(|template| object_mut(template, "spec")) {
+    if let Some(spec) =
+        object_mut(owner, "template").and_then(|template| object_mut(template, "spec"))
+    {
         pod::defaults::pod_spec(spec);
     }
 }
 
 /// Copies the labels of the template to an object without labels.
 pub(crate) fn default_labels(object: &mut Value) {
-    let labels = object.pointer("/spec/template/metadata/labels").cloned().unwrap_or(Value::Null);
+    let labels = object
+        .pointer("/spec/template/metadata/labels")
+        .cloned()
+        .unwrap_or(Value::Null);
     if labels.is_object()
         && !is_set(object, "/metadata/labels")
         && let Some(metadata) = object_mut(object, "metadata")
@@ -31,16 +40,27 @@ pub(crate) fn default_labels(object: &mut Value) {
 
 /// Validates the template at `path`.
 pub(crate) fn validate(template: &Value, path: &str, errors: &mut Vec<FieldError>) {
-    field_rules::labels(template.pointer("/metadata/labels"), &format!("{path}.labels"), errors);
+    field_rules::labels(
+        template.pointer("/metadata/labels"),
+        &format!("{path}.labels"),
+        errors,
+    );
     for (key, _) in entries(template, "/metadata/annotations") {
         for message in names::qualified_name_errors(&key.to_lowercase()) {
-            errors.push(FieldError::invalid(format!("{path}.annotations"), &Value::from(key.as_str()), &message));
+            errors.push(FieldError::invalid(
+                format!("{path}.annotations"),
+                &Value::from(key.as_str()),
+                &message,
+            ));
         }
     }
     pod::validate::pod_spec(&template["spec"], &format!("{path}.spec"), errors);
     if is_set(template, "/spec/ephemeralContainers") {
         let detail = "ephemeral containers not allowed in pod template";
-        errors.push(FieldError::forbidden(format!("{path}.spec.ephemeralContainers"), detail));
+        errors.push(FieldError::forbidden(
+            format!("{path}.spec.ephemeralContainers"),
+            detail,
+        ));
     }
 }
 
@@ -48,18 +68,28 @@ pub(crate) fn validate(template: &Value, path: &str, errors: &mut Vec<FieldError
 pub(crate) fn runs_forever(template: &Value, controller: &str, errors: &mut Vec<FieldError>) {
     let policy = text(template, "/spec/restartPolicy");
     if policy != "Always" {
-        errors.push(FieldError::not_supported("spec.template.spec.restartPolicy", policy, &["Always"]));
+        errors.push(FieldError::not_supported(
+            "spec.template.spec.restartPolicy",
+            policy,
+            &["Always"],
+        ));
     }
     if is_set(template, "/spec/activeDeadlineSeconds") {
         let detail = format!("activeDeadlineSeconds in {controller} is not Supported");
-        errors.push(FieldError::forbidden("spec.template.spec.activeDeadlineSeconds", &detail));
+        errors.push(FieldError::forbidden(
+            "spec.template.spec.activeDeadlineSeconds",
+            &detail,
+        ));
     }
 }
 
 /// The error of a selector that does not select the pods of the template.
 #[must_use]
 pub(crate) fn not_selected(template: &Value) -> FieldError {
-    let mut labels = template.pointer("/metadata/labels").cloned().unwrap_or(Value::Null);
+    let mut labels = template
+        .pointer("/metadata/labels")
+        .cloned()
+        .unwrap_or(Value::Null);
     if let Value::Object(labels) = &mut labels {
         labels.sort_keys();
     }
@@ -72,8 +102,15 @@ pub(crate) fn not_selected(template: &Value) -> FieldError {
 pub(crate) fn warnings(template: &Value, path: &str) -> Vec<String> {
     let (spec, path) = (&template["spec"], format!("{path}.spec"));
     let refusals = pod::validate::new_pod_spec(spec, &path).into_iter();
-    let refusals = refusals.map(|error| format!("its pods will be refused: {}: {}", error.field, error.message));
-    refusals.chain(pod::warnings::pod_spec(spec, &path)).collect()
+    let refusals = refusals.map(|error| {
+        format!(
+            "its pods will be refused: {}: {}",
+            error.field, error.message
+        )
+    });
+    refusals
+        .chain(pod::warnings::pod_spec(spec, &path))
+        .collect()
 }
 
 /// Pods are named after the object, and their names are also host names.
@@ -100,5 +137,10 @@ pub(crate) fn images_cell(template: &Value) -> Value {
 
 fn joined(template: &Value, pointer: &str) -> Value {
     let containers = items(template, "/spec/containers");
-    containers.iter().map(|container| text(container, pointer)).collect::<Vec<_>>().join(",").into()
+    containers
+        .iter()
+        .map(|container| text(container, pointer))
+        .collect::<Vec<_>>()
+        .join(",")
+        .into()
 }

@@ -15,11 +15,17 @@ static COLUMNS: [Column; 8] = [
     NAME_COLUMN,
     Column::number("Desired", "The number of desired replicas."),
     Column::number("Current", "The most recently observed number of replicas."),
-    Column::number("Ready", "The number of ready replicas for this replication controller."),
+    Column::number(
+        "Ready",
+        "The number of ready replicas for this replication controller.",
+    ),
     AGE_COLUMN,
     pod_template::CONTAINERS_COLUMN,
     pod_template::IMAGES_COLUMN,
-    Column::wide("Selector", "A label query over pods that should match the replicas count."),
+    Column::wide(
+        "Selector",
+        "A label query over pods that should match the replicas count.",
+    ),
 ];
 
 #[derive(Debug)]
@@ -29,7 +35,9 @@ impl Strategy for ReplicationController {
     fn default(&self, object: &mut Value) {
         let labels = object.pointer("/spec/template/metadata/labels").cloned();
         pod_template::default_labels(object);
-        let Some(spec) = json_fields::object_mut(object, "spec") else { return };
+        let Some(spec) = json_fields::object_mut(object, "spec") else {
+            return;
+        };
         if spec["template"].is_object() {
             pod_template::default(spec);
         }
@@ -66,10 +74,21 @@ impl Strategy for ReplicationController {
         errors
     }
 
-    fn validate_subresource_update(&self, new: &Value, _old: &Value, _subresource: &str) -> Vec<FieldError> {
+    fn validate_subresource_update(
+        &self,
+        new: &Value,
+        _old: &Value,
+        _subresource: &str,
+    ) -> Vec<FieldError> {
         let status = &new["status"];
         let parts = ["fullyLabeledReplicas", "readyReplicas", "availableReplicas"];
-        let counters = ["replicas", parts[0], parts[1], parts[2], "observedGeneration"];
+        let counters = [
+            "replicas",
+            parts[0],
+            parts[1],
+            parts[2],
+            "observedGeneration",
+        ];
         let mut errors = replica_counts(status, &counters, &parts);
         available_are_ready(status, "readyReplicas", &mut errors);
         errors
@@ -84,7 +103,8 @@ impl Strategy for ReplicationController {
     }
 
     fn scale(&self, object: &Value) -> Option<Value> {
-        let selector = entries(object, "/spec/selector").map(|(key, value)| format!("{key}={}", text(value, "")));
+        let selector = entries(object, "/spec/selector")
+            .map(|(key, value)| format!("{key}={}", text(value, "")));
         let mut selector: Vec<String> = selector.collect();
         selector.sort();
         Some(scale::of(object, &selector.join(",")))
@@ -113,7 +133,10 @@ impl Strategy for ReplicationController {
     }
 
     fn selectable_fields(&self, object: &Value) -> Vec<(Cow<'static, str>, String)> {
-        vec![("status.replicas".into(), integer(object, "/status/replicas").unwrap_or(0).to_string())]
+        vec![(
+            "status.replicas".into(),
+            integer(object, "/status/replicas").unwrap_or(0).to_string(),
+        )]
     }
 }
 
@@ -199,7 +222,12 @@ mod tests {
               replicas: 0
               selector: app=web
         "#]]
-        .assert_eq(&yaml(&kind("", "replicationcontrollers").strategy.scale(&controller).unwrap()));
+        .assert_eq(&yaml(
+            &kind("", "replicationcontrollers")
+                .strategy
+                .scale(&controller)
+                .unwrap(),
+        ));
         kind("", "replicationcontrollers")
             .strategy
             .apply_scale(&mut controller, &json!({"spec": {"replicas": 5}}))

@@ -45,7 +45,11 @@ pub(crate) fn is_quota(name: &str) -> bool {
 pub(crate) fn quota(name: &str, path: &str, errors: &mut Vec<FieldError>) {
     any(name, path, errors);
     if !name.contains('/') && !is_quota(name) {
-        errors.push(FieldError::invalid(path, &name.into(), "must be a standard resource for quota"));
+        errors.push(FieldError::invalid(
+            path,
+            &name.into(),
+            "must be a standard resource for quota",
+        ));
     }
 }
 
@@ -62,9 +66,14 @@ pub(crate) fn any(name: &str, path: &str, errors: &mut Vec<FieldError>) {
 /// Validates the name of a resource of containers.
 pub(crate) fn container(name: &str, path: &str, errors: &mut Vec<FieldError>) {
     any(name, path, errors);
-    let standard = matches!(name, "cpu" | "memory" | "ephemeral-storage") || name.starts_with("hugepages-");
+    let standard =
+        matches!(name, "cpu" | "memory" | "ephemeral-storage") || name.starts_with("hugepages-");
     if !name.contains('/') && !standard {
-        errors.push(FieldError::invalid(path, &name.into(), "must be a standard resource for containers"));
+        errors.push(FieldError::invalid(
+            path,
+            &name.into(),
+            "must be a standard resource for containers",
+        ));
     }
 }
 

@@ -48,8 +48,17 @@ impl Strategy for ResourceQuota {
         let scopes = items(spec, "/scopes");
         // Each check reads all of `hard`.
         let mut checked = HashSet::new();
-        for scope in scopes.iter().filter(|scope| checked.insert(text(scope, ""))) {
-            scope_errors(spec, text(scope, ""), "spec.scopes", &spec["scopes"], &mut errors);
+        for scope in scopes
+            .iter()
+            .filter(|scope| checked.insert(text(scope, "")))
+        {
+            scope_errors(
+                spec,
+                text(scope, ""),
+                "spec.scopes",
+                &spec["scopes"],
+                &mut errors,
+            );
         }
         let names: Vec<&str> = scopes.iter().filter_map(Value::as_str).collect();
         conflicts(&names, "spec.scopes", &spec["scopes"], &mut errors);
@@ -59,28 +68,48 @@ impl Strategy for ResourceQuota {
         for requirement in selected {
             let scope = text(requirement, "/scopeName");
             if !SCOPES.contains(&scope) {
-                errors.push(FieldError::invalid(format!("{path}.scopeName"), &scope.into(), "unsupported scope"));
+                errors.push(FieldError::invalid(
+                    format!("{path}.scopeName"),
+                    &scope.into(),
+                    "unsupported scope",
+                ));
             } else if checked.insert(scope) {
                 scope_errors(spec, scope, path, &spec["scopeSelector"], &mut errors);
             }
             scope_operator(requirement, scope, path, &mut errors);
         }
-        let names: Vec<&str> = selected.iter().map(|requirement| text(requirement, "/scopeName")).collect();
+        let names: Vec<&str> = selected
+            .iter()
+            .map(|requirement| text(requirement, "/scopeName"))
+            .collect();
         conflicts(&names, path, &spec["scopes"], &mut errors);
         errors
     }
 
     fn validate_update(&self, new: &Value, old: &Value) -> Vec<FieldError> {
         let scopes = |object: &Value| -> std::collections::BTreeSet<String> {
-            items(object, "/spec/scopes").iter().filter_map(Value::as_str).map(str::to_owned).collect()
+            items(object, "/spec/scopes")
+                .iter()
+                .filter_map(Value::as_str)
+                .map(str::to_owned)
+                .collect()
         };
         if scopes(new) == scopes(old) {
             return Vec::new();
         }
-        vec![FieldError::invalid("spec.scopes", &new["spec"]["scopes"], "field is immutable")]
+        vec![FieldError::invalid(
+            "spec.scopes",
+            &new["spec"]["scopes"],
+            "field is immutable",
+        )]
     }
 
-    fn validate_subresource_update(&self, new: &Value, _old: &Value, _subresource: &str) -> Vec<FieldError> {
+    fn validate_subresource_update(
+        &self,
+        new: &Value,
+        _old: &Value,
+        _subresource: &str,
+    ) -> Vec<FieldError> {
         let mut errors = Vec::new();
         amounts(&new["status"], "/hard", "status.hard", &mut errors);
         amounts(&new["status"], "/used", "status.used", &mut errors);
@@ -90,15 +119,22 @@ impl Strategy for ResourceQuota {
     fn warnings(&self, object: &Value) -> Vec<String> {
         let hard = &object["spec"]["hard"];
         let amount = |name: &str| Quantity::from_json(hard.get(name)?).ok();
-        let checked = ["cpu", "memory", "ephemeral-storage"].into_iter().filter_map(|resource| {
-            let prefixed = format!("requests.{resource}");
-            let short = (resource != "ephemeral-storage").then(|| resource.to_owned());
-            let name = [Some(prefixed), short].into_iter().flatten().find(|name| hard.get(name).is_some())?;
-            let limited = format!("limits.{resource}");
-            let (request, limit) = (amount(&name)?, amount(&limited)?);
-            let warning = format!("ResourceQuota {name} ({request}) should be less than {limited} ({limit})");
-            (request.nanos > limit.nanos).then_some(warning)
-        });
+        let checked = ["cpu", "memory", "ephemeral-storage"]
+            .into_iter()
+            .filter_map(|resource| {
+                let prefixed = format!("requests.{resource}");
+                let short = (resource != "ephemeral-storage").then(|| resource.to_owned());
+                let name = [Some(prefixed), short]
+                    .into_iter()
+                    .flatten()
+                    .find(|name| hard.get(name).is_some())?;
+                let limited = format!("limits.{resource}");
+                let (request, limit) = (amount(&name)?, amount(&limited)?);
+                let warning = format!(
+                    "ResourceQuota {name} ({request}) should be less than {limited} ({limit})"
+                );
+                (request.nanos > limit.nanos).then_some(warning)
+            });
         checked.collect()
     }
 
@@ -107,10 +143,13 @@ impl Strategy for ResourceQuota {
     }
 
     fn cells(&self, object: &Value, now: &str) -> Vec<Value> {
-        let mut names: Vec<&String> = entries(object, "/status/hard").map(|(name, _)| name).collect();
+        let mut names: Vec<&String> = entries(object, "/status/hard")
+            .map(|(name, _)| name)
+            .collect();
         names.sort();
-        let (limits, requests): (Vec<&String>, Vec<&String>) =
-            names.into_iter().partition(|name| name.starts_with("limits."));
+        let (limits, requests): (Vec<&String>, Vec<&String>) = names
+            .into_iter()
+            .partition(|name| name.starts_with("limits."));
         let shown = |names: Vec<&String>| {
             let amount = |list: &str, name: &str| quantity_cell(&object["status"][list][name]);
             let one = |name: &&String| {
@@ -119,7 +158,12 @@ impl Strategy for ResourceQuota {
             };
             Value::from(names.iter().map(one).collect::<Vec<_>>().join(", "))
         };
-        vec![name_cell(object), shown(requests), shown(limits), age_cell(object, now)]
+        vec![
+            name_cell(object),
+            shown(requests),
+            shown(limits),
+            age_cell(object, now),
+        ]
     }
 }
 
@@ -132,49 +176,91 @@ fn amounts(owner: &Value, pointer: &str, path: &str, errors: &mut Vec<FieldError
 }
 
 /// Scopes select pods or claims, so they only apply to what these use.
-fn scope_errors(spec: &Value, scope: &str, path: &str, shown: &Value, errors: &mut Vec<FieldError>) {
+fn scope_errors(
+    spec: &Value,
+    scope: &str,
+    path: &str,
+    shown: &Value,
+    errors: &mut Vec<FieldError>,
+) {
     if !SCOPES.contains(&scope) {
         errors.push(FieldError::invalid(path, shown, "unsupported scope"));
         return;
     }
-    let pods = ["cpu", "memory", "limits.cpu", "limits.memory", "requests.cpu", "requests.memory"];
+    let pods = [
+        "cpu",
+        "memory",
+        "limits.cpu",
+        "limits.memory",
+        "requests.cpu",
+        "requests.memory",
+    ];
     let applies = |name: &str| match scope {
         "BestEffort" => name == "pods",
         "VolumeAttributesClass" => matches!(name, "persistentvolumeclaims" | "requests.storage"),
         _ => name == "pods" || pods.contains(&name),
     };
-    for _ in entries(spec, "/hard").filter(|(name, _)| resource_names::is_quota(name) && !applies(name)) {
-        errors.push(FieldError::invalid(path, shown, "unsupported scope applied to resource"));
+    for _ in
+        entries(spec, "/hard").filter(|(name, _)| resource_names::is_quota(name) && !applies(name))
+    {
+        errors.push(FieldError::invalid(
+            path,
+            shown,
+            "unsupported scope applied to resource",
+        ));
     }
 }
 
 fn scope_operator(requirement: &Value, scope: &str, path: &str, errors: &mut Vec<FieldError>) {
-    let (operator, values) = (text(requirement, "/operator"), items(requirement, "/values"));
-    if SCOPES.contains(&scope) && !matches!(scope, "PriorityClass" | "VolumeAttributesClass") && operator != "Exists" {
+    let (operator, values) = (
+        text(requirement, "/operator"),
+        items(requirement, "/values"),
+    );
+    if SCOPES.contains(&scope)
+        && !matches!(scope, "PriorityClass" | "VolumeAttributesClass")
+        && operator != "Exists"
+    {
         let detail = "must be 'Exists' when scope is any of ResourceQuotaScopeTerminating, \
                       ResourceQuotaScopeNotTerminating, ResourceQuotaScopeBestEffort, ResourceQuotaScopeNotBestEffort or \
                       ResourceQuotaScopeCrossNamespacePodAffinity";
-        errors.push(FieldError::invalid(format!("{path}.operator"), &operator.into(), detail));
+        errors.push(FieldError::invalid(
+            format!("{path}.operator"),
+            &operator.into(),
+            detail,
+        ));
     }
     match operator {
         "In" | "NotIn" if values.is_empty() => {
-            let detail = "must be at least one value when `operator` is 'In' or 'NotIn' for scope selector";
+            let detail =
+                "must be at least one value when `operator` is 'In' or 'NotIn' for scope selector";
             errors.push(FieldError::required(format!("{path}.values"), detail));
         }
         "Exists" | "DoesNotExist" if !values.is_empty() => {
-            let detail = "must be no value when `operator` is 'Exist' or 'DoesNotExist' for scope selector";
-            errors.push(FieldError::invalid(format!("{path}.values"), &requirement["values"], detail));
+            let detail =
+                "must be no value when `operator` is 'Exist' or 'DoesNotExist' for scope selector";
+            errors.push(FieldError::invalid(
+                format!("{path}.values"),
+                &requirement["values"],
+                detail,
+            ));
         }
         "In" | "NotIn" | "Exists" | "DoesNotExist" => {}
         other => {
             let detail = "not a valid selector operator";
-            errors.push(FieldError::invalid(format!("{path}.operator"), &other.into(), detail));
+            errors.push(FieldError::invalid(
+                format!("{path}.operator"),
+                &other.into(),
+                detail,
+            ));
         }
     }
 }
 
 fn conflicts(scopes: &[&str], path: &str, shown: &Value, errors: &mut Vec<FieldError>) {
-    for pair in [["BestEffort", "NotBestEffort"], ["Terminating", "NotTerminating"]] {
+    for pair in [
+        ["BestEffort", "NotBestEffort"],
+        ["Terminating", "NotTerminating"],
+    ] {
         if pair.iter().all(|scope| scopes.contains(scope)) {
             errors.push(FieldError::invalid(path, shown, "conflicting scopes"));
         }

@@ -9,13 +9,18 @@ use serde_json::{Map, Value, json};
 
 use crate::catalog::core::config_map::{CONFIG_SIZE_MAX, immutable_errors, key_error};
 use crate::catalog::json_fields::{entries, text};
-use crate::catalog::{AGE_COLUMN, Column, Context, NAME_COLUMN, Strategy, age_cell, json_fields, name_cell};
+use crate::catalog::{
+    AGE_COLUMN, Column, Context, NAME_COLUMN, Strategy, age_cell, json_fields, name_cell,
+};
 
 const ACCOUNT_ANNOTATION: &str = "kubernetes.io/service-account.name";
 
 static COLUMNS: [Column; 4] = [
     NAME_COLUMN,
-    Column::text("Type", "Used to facilitate programmatic handling of secret data."),
+    Column::text(
+        "Type",
+        "Used to facilitate programmatic handling of secret data.",
+    ),
     Column::text("Data", "Number of keys in data."),
     AGE_COLUMN,
 ];
@@ -32,7 +37,12 @@ impl Strategy for Secret {
         {
             let encoded: Map<String, Value> = plain
                 .into_iter()
-                .map(|(key, value)| (key, STANDARD.encode(value.as_str().unwrap_or_default()).into()))
+                .map(|(key, value)| {
+                    (
+                        key,
+                        STANDARD.encode(value.as_str().unwrap_or_default()).into(),
+                    )
+                })
                 .collect();
             if let Some(Value::Object(data)) = json_fields::object_mut(object, "data") {
                 data.extend(encoded);
@@ -60,7 +70,11 @@ impl Strategy for Secret {
                 Ok(bytes) => size += bytes.len(),
                 Err(_) => {
                     let hidden = json!("<secret contents redacted>");
-                    errors.push(FieldError::invalid(format!("data[{key}]"), &hidden, "illegal base64 data"));
+                    errors.push(FieldError::invalid(
+                        format!("data[{key}]"),
+                        &hidden,
+                        "illegal base64 data",
+                    ));
                 }
             }
         }
@@ -75,7 +89,11 @@ impl Strategy for Secret {
     fn validate_update(&self, new: &Value, old: &Value) -> Vec<FieldError> {
         let mut errors = Vec::new();
         if new["type"] != old["type"] {
-            errors.push(FieldError::invalid("type", &new["type"], "field is immutable"));
+            errors.push(FieldError::invalid(
+                "type",
+                &new["type"],
+                "field is immutable",
+            ));
         }
         errors.extend(immutable_errors(new, old, &["data"]));
         errors
@@ -83,7 +101,12 @@ impl Strategy for Secret {
 
     fn warnings(&self, object: &Value) -> Vec<String> {
         let is_tls = object["type"] == "kubernetes.io/tls";
-        is_tls.then(|| key_pair_error(object)).flatten().map(|why| format!("tls: {why}")).into_iter().collect()
+        is_tls
+            .then(|| key_pair_error(object))
+            .flatten()
+            .map(|why| format!("tls: {why}"))
+            .into_iter()
+            .collect()
     }
 
     fn columns(&self) -> &'static [Column] {
@@ -92,7 +115,12 @@ impl Strategy for Secret {
 
     fn cells(&self, object: &Value, now: &str) -> Vec<Value> {
         let count = entries(object, "/data").count();
-        vec![name_cell(object), text(object, "/type").into(), count.into(), age_cell(object, now)]
+        vec![
+            name_cell(object),
+            text(object, "/type").into(),
+            count.into(),
+            age_cell(object, now),
+        ]
     }
 
     fn selectable_fields(&self, object: &Value) -> Vec<(Cow<'static, str>, String)> {
@@ -103,9 +131,21 @@ impl Strategy for Secret {
 /// Whether certificate or key is missing in its PEM text, in the words of Go's `tls.X509KeyPair`.
 fn key_pair_error(secret: &Value) -> Option<&'static str> {
     let labels = |key: &str| -> Vec<String> {
-        let pem = STANDARD.decode(text(&secret["data"][key], "")).unwrap_or_default();
-        let label = |line: &str| Some(line.trim_end().strip_prefix("-----BEGIN ")?.strip_suffix("-----")?.to_owned());
-        String::from_utf8_lossy(&pem).lines().filter_map(label).collect()
+        let pem = STANDARD
+            .decode(text(&secret["data"][key], ""))
+            .unwrap_or_default();
+        let label = |line: &str| {
+            Some(
+                line.trim_end()
+                    .strip_prefix("-----BEGIN ")?
+                    .strip_suffix("-----")?
+                    .to_owned(),
+            )
+        };
+        String::from_utf8_lossy(&pem)
+            .lines()
+            .filter_map(label)
+            .collect()
     };
     let has_certificate = |labels: &[String]| labels.iter().any(|label| label == "CERTIFICATE");
     let has_key = |labels: &[String]| labels.iter().any(|label| label.ends_with("PRIVATE KEY"));
@@ -119,7 +159,9 @@ fn key_pair_error(secret: &Value) -> Option<&'static str> {
         }
         (false, _) => "failed to find \"CERTIFICATE\" PEM block in certificate input",
         _ if key.is_empty() => "failed to find any PEM data in key input",
-        _ if has_certificate(&key) => "found a certificate rather than a key in the PEM for the private key",
+        _ if has_certificate(&key) => {
+            "found a certificate rather than a key in the PEM for the private key"
+        }
         _ => "failed to find PEM block with type ending in \"PRIVATE KEY\" in key input",
     })
 }
@@ -131,10 +173,19 @@ fn registry_logins(secret: &Value, errors: &mut Vec<FieldError>) {
         "kubernetes.io/dockerconfigjson" => ".dockerconfigjson",
         _ => return,
     };
-    let Some(Ok(login)) = secret["data"][key].as_str().map(|login| STANDARD.decode(login)) else { return };
+    let Some(Ok(login)) = secret["data"][key]
+        .as_str()
+        .map(|login| STANDARD.decode(login))
+    else {
+        return;
+    };
     if let Err(why) = serde_json::from_slice::<Map<String, Value>>(&login) {
         let hidden = json!("<secret contents redacted>");
-        errors.push(FieldError::invalid(format!("data[{key}]"), &hidden, &why.to_string()));
+        errors.push(FieldError::invalid(
+            format!("data[{key}]"),
+            &hidden,
+            &why.to_string(),
+        ));
     }
 }
 
@@ -147,16 +198,26 @@ fn required_keys(secret: &Value, errors: &mut Vec<FieldError>) {
         "kubernetes.io/dockerconfigjson" => &[".dockerconfigjson"],
         "kubernetes.io/ssh-auth" => &["ssh-privatekey"],
         "kubernetes.io/tls" => &["tls.crt", "tls.key"],
-        "kubernetes.io/basic-auth" if !has("username") && !has("password") => &["username", "password"],
+        "kubernetes.io/basic-auth" if !has("username") && !has("password") => {
+            &["username", "password"]
+        }
         "kubernetes.io/service-account-token" => {
             if text(&secret["metadata"]["annotations"][ACCOUNT_ANNOTATION], "").is_empty() {
-                errors.push(FieldError::required(format!("metadata.annotations[{ACCOUNT_ANNOTATION}]"), ""));
+                errors.push(FieldError::required(
+                    format!("metadata.annotations[{ACCOUNT_ANNOTATION}]"),
+                    "",
+                ));
             }
             &[]
         }
         _ => &[],
     };
-    errors.extend(all_of.iter().filter(|key| !has(key)).map(|key| missing(key)));
+    errors.extend(
+        all_of
+            .iter()
+            .filter(|key| !has(key))
+            .map(|key| missing(key)),
+    );
 }
 
 #[cfg(test)]
@@ -194,16 +255,32 @@ mod tests {
     #[test]
     fn well_known_types_need_their_keys() {
         for (type_, expected) in [
-            ("kubernetes.io/tls", "data[tls.crt]: Required value\ndata[tls.key]: Required value"),
-            ("kubernetes.io/dockerconfigjson", "data[.dockerconfigjson]: Required value"),
-            ("kubernetes.io/basic-auth", "data[username]: Required value\ndata[password]: Required value"),
+            (
+                "kubernetes.io/tls",
+                "data[tls.crt]: Required value\ndata[tls.key]: Required value",
+            ),
+            (
+                "kubernetes.io/dockerconfigjson",
+                "data[.dockerconfigjson]: Required value",
+            ),
+            (
+                "kubernetes.io/basic-auth",
+                "data[username]: Required value\ndata[password]: Required value",
+            ),
             (
                 "kubernetes.io/service-account-token",
                 "metadata.annotations[kubernetes.io/service-account.name]: Required value",
             ),
             ("example.com/own", ""),
         ] {
-            assert_eq!(invalid(kind("", "secrets"), &format!("{{type: {type_}, data: {{}}}}")), expected, "{type_}");
+            assert_eq!(
+                invalid(
+                    kind("", "secrets"),
+                    &format!("{{type: {type_}, data: {{}}}}")
+                ),
+                expected,
+                "{type_}"
+            );
         }
     }
 
@@ -218,7 +295,10 @@ mod tests {
     #[test]
     fn the_row_counts_keys() {
         assert_eq!(
-            row(kind("", "secrets"), "{metadata: {name: s}, type: Opaque, data: {a: YQ==}}"),
+            row(
+                kind("", "secrets"),
+                "{metadata: {name: s}, type: Opaque, data: {a: YQ==}}"
+            ),
             "s | Opaque | 1 | <unknown>"
         );
     }
@@ -226,8 +306,11 @@ mod tests {
     #[test]
     fn a_key_pair_without_certificate_or_key_gets_a_warning() {
         let warnings = |chain: &str, key: &str| {
-            let pem =
-                |label: &str| STANDARD.encode(format!("-----BEGIN {label}-----\r\nAA==\r\n-----END {label}-----\r\n"));
+            let pem = |label: &str| {
+                STANDARD.encode(format!(
+                    "-----BEGIN {label}-----\r\nAA==\r\n-----END {label}-----\r\n"
+                ))
+            };
             Secret
                 .warnings(&json!({"type": "kubernetes.io/tls", "data": {"tls.crt": pem(chain), "tls.key": pem(key)}}))
                 .concat()

@@ -18,11 +18,23 @@ pub(crate) use allocate::external_ips;
 static COLUMNS: [Column; 7] = [
     NAME_COLUMN,
     Column::text("Type", "Type determines how the Service is exposed."),
-    Column::text("Cluster-IP", "The IP address of the service inside the cluster, or None."),
-    Column::text("External-IP", "Addresses of the service outside the cluster."),
-    Column::text("Port(s)", "The list of ports that are exposed by this service."),
+    Column::text(
+        "Cluster-IP",
+        "The IP address of the service inside the cluster, or None.",
+    ),
+    Column::text(
+        "External-IP",
+        "Addresses of the service outside the cluster.",
+    ),
+    Column::text(
+        "Port(s)",
+        "The list of ports that are exposed by this service.",
+    ),
     AGE_COLUMN,
-    Column::wide("Selector", "Traffic is routed to pods with labels matching this selector."),
+    Column::wide(
+        "Selector",
+        "Traffic is routed to pods with labels matching this selector.",
+    ),
 ];
 
 #[derive(Debug)]
@@ -30,7 +42,9 @@ pub(crate) struct Service;
 
 impl Strategy for Service {
     fn default(&self, object: &mut Value) {
-        let Some(spec) = json_fields::object_mut(object, "spec") else { return };
+        let Some(spec) = json_fields::object_mut(object, "spec") else {
+            return;
+        };
         json_fields::set_default_zero(spec, "type", "ClusterIP");
         json_fields::set_default_zero(spec, "sessionAffinity", "None");
         if text(spec, "/sessionAffinity") == "ClientIP"
@@ -58,11 +72,21 @@ impl Strategy for Service {
     }
 
     fn choose_unset(&self, object: &mut Value) {
-        let Some(spec) = object.get_mut("spec") else { return };
+        let Some(spec) = object.get_mut("spec") else {
+            return;
+        };
         allocate::pair_cluster_ips(spec);
         if needs_cluster_ip(spec) {
-            let family = if text(spec, "/clusterIP").contains(':') { "IPv6" } else { "IPv4" };
-            let policy = if is_only_a_name(spec) { "RequireDualStack" } else { "SingleStack" };
+            let family = if text(spec, "/clusterIP").contains(':') {
+                "IPv6"
+            } else {
+                "IPv4"
+            };
+            let policy = if is_only_a_name(spec) {
+                "RequireDualStack"
+            } else {
+                "SingleStack"
+            };
             json_fields::set_default(spec, "ipFamilyPolicy", policy);
             json_fields::set_default(spec, "ipFamilies", json!([family]));
         }
@@ -98,10 +122,19 @@ impl Strategy for Service {
     }
 
     fn validate_update(&self, new: &Value, old: &Value) -> Vec<FieldError> {
-        [validate::service_update(new, old), checks::introduced(validate::new_service, new, old)].concat()
+        [
+            validate::service_update(new, old),
+            checks::introduced(validate::new_service, new, old),
+        ]
+        .concat()
     }
 
-    fn validate_subresource_update(&self, new: &Value, _old: &Value, _subresource: &str) -> Vec<FieldError> {
+    fn validate_subresource_update(
+        &self,
+        new: &Value,
+        _old: &Value,
+        _subresource: &str,
+    ) -> Vec<FieldError> {
         validate::service_status(new)
     }
 
@@ -153,13 +186,19 @@ impl Strategy for Service {
 
     fn selectable_fields(&self, object: &Value) -> Vec<(Cow<'static, str>, String)> {
         let field = |pointer: &str| text(object, pointer).to_owned();
-        vec![("spec.clusterIP".into(), field("/spec/clusterIP")), ("spec.type".into(), field("/spec/type"))]
+        vec![
+            ("spec.clusterIP".into(), field("/spec/clusterIP")),
+            ("spec.type".into(), field("/spec/type")),
+        ]
     }
 }
 
 /// Whether Services of this type have a cluster IP.
 pub(super) fn needs_cluster_ip(spec: &Value) -> bool {
-    matches!(text(spec, "/type"), "ClusterIP" | "NodePort" | "LoadBalancer")
+    matches!(
+        text(spec, "/type"),
+        "ClusterIP" | "NodePort" | "LoadBalancer"
+    )
 }
 
 /// Whether Services of this type have node ports.
@@ -167,8 +206,8 @@ pub(super) fn needs_node_port(spec: &Value) -> bool {
     matches!(text(spec, "/type"), "NodePort" | "LoadBalancer")
 }
 
-/// Whether the Service has neither an address nor a selector. Its endpoints may then be of any family, also of one that
-/// the cluster lacks.
+/// Whether the Service has neither an address nor a selector. Its endpoints may then be of any
+/// family, also of one that the cluster lacks.
 fn is_only_a_name(spec: &Value) -> bool {
     spec["clusterIP"] == "None" && !is_set(spec, "/selector")
 }
@@ -179,7 +218,10 @@ fn is_external(spec: &Value) -> bool {
 }
 
 fn external_addresses(service: &Value) -> String {
-    let mut addresses: Vec<&str> = items(service, "/spec/externalIPs").iter().filter_map(Value::as_str).collect();
+    let mut addresses: Vec<&str> = items(service, "/spec/externalIPs")
+        .iter()
+        .filter_map(Value::as_str)
+        .collect();
     match text(service, "/spec/type") {
         "ExternalName" => return text(service, "/spec/externalName").to_owned(),
         "LoadBalancer" => {
@@ -268,7 +310,10 @@ mod tests {
             status:
               loadBalancer: {}
         "#]]
-        .assert_eq(&created(kind("", "services"), "{metadata: {name: s}, spec: {clusterIP: None, type: NodePort}}"));
+        .assert_eq(&created(
+            kind("", "services"),
+            "{metadata: {name: s}, spec: {clusterIP: None, type: NodePort}}",
+        ));
     }
 
     #[test]
@@ -278,10 +323,14 @@ mod tests {
             "{metadata: {name: s}, spec: {type: NodePort, clusterIP: 10.96.0.9, ports: [{port: 80, nodePort: 30080}]}}",
         );
         let mut new = object("{metadata: {name: s}, spec: {type: NodePort, ports: [{port: 80}]}}");
-        kind("", "services").strategy.prepare_for_update(&mut new, &old, &context());
+        kind("", "services")
+            .strategy
+            .prepare_for_update(&mut new, &old, &context());
         assert_eq!(new, old);
         let mut new = object("{metadata: {name: s}, spec: {ports: [{port: 80}]}}");
-        kind("", "services").strategy.prepare_for_update(&mut new, &old, &context());
+        kind("", "services")
+            .strategy
+            .prepare_for_update(&mut new, &old, &context());
         assert_eq!(new["spec"]["clusterIP"], "10.96.0.9");
     }
 
@@ -306,7 +355,13 @@ mod tests {
             ),
         ];
         for (spec, expected) in table {
-            assert_eq!(row(kind("", "services"), &format!("{{metadata: {{name: s}}, spec: {{{spec}}}}}")), expected);
+            assert_eq!(
+                row(
+                    kind("", "services"),
+                    &format!("{{metadata: {{name: s}}, spec: {{{spec}}}}}")
+                ),
+                expected
+            );
         }
     }
 }

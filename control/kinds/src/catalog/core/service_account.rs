@@ -24,7 +24,10 @@ impl Strategy for ServiceAccount {
     }
 
     fn warnings(&self, object: &Value) -> Vec<String> {
-        if object["metadata"]["annotations"].get(MOUNTABLE_SECRETS).is_none() {
+        if object["metadata"]["annotations"]
+            .get(MOUNTABLE_SECRETS)
+            .is_none()
+        {
             return Vec::new();
         }
         vec![format!(
@@ -37,7 +40,9 @@ impl Strategy for ServiceAccount {
 /// Secrets are in the namespace of the account, so only their names matter.
 fn keep_names(object: &mut Value) {
     for secret in items_mut(object, "secrets") {
-        *secret = secret.get("name").map_or_else(|| json!({}), |name| json!({"name": name}));
+        *secret = secret
+            .get("name")
+            .map_or_else(|| json!({}), |name| json!({"name": name}));
     }
 }
 
@@ -48,14 +53,18 @@ mod tests {
 
     #[test]
     fn only_the_names_of_secrets_are_kept() {
-        let made = created_value(kind("", "serviceaccounts"), "{secrets: [{name: a, namespace: b, kind: Secret}]}");
+        let made = created_value(
+            kind("", "serviceaccounts"),
+            "{secrets: [{name: a, namespace: b, kind: Secret}]}",
+        );
         assert_eq!(made["secrets"], object("[{name: a}]"));
     }
 
     #[test]
     fn a_deprecated_annotation_causes_a_warning() {
         let strategy = &kind("", "serviceaccounts").strategy;
-        let noted = object("{metadata: {annotations: {kubernetes.io/enforce-mountable-secrets: 'true'}}}");
+        let noted =
+            object("{metadata: {annotations: {kubernetes.io/enforce-mountable-secrets: 'true'}}}");
         assert_eq!(strategy.warnings(&noted).len(), 1);
         assert_eq!(strategy.warnings(&object("{}")).len(), 0);
     }

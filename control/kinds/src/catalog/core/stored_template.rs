@@ -10,7 +10,10 @@ use crate::catalog::{Column, Context, NAME_COLUMN, Strategy, name_cell};
 static COLUMNS: [Column; 4] = [
     NAME_COLUMN,
     Column::text("Containers", "Names of each container in the template."),
-    Column::text("Images", "Images referenced by each container in the template."),
+    Column::text(
+        "Images",
+        "Images referenced by each container in the template.",
+    ),
     Column::text("Pod Labels", "The labels for the pod template."),
 ];
 
@@ -64,7 +67,13 @@ mod tests {
         let made = created_value(kind("", "podtemplates"), web);
         assert_eq!(made["template"]["spec"]["restartPolicy"], "Always");
         assert_eq!(invalid(kind("", "podtemplates"), web), "");
-        assert_eq!(invalid(kind("", "podtemplates"), "{}"), "template.spec.containers: Required value");
-        assert_eq!(row(kind("", "podtemplates"), &yaml(&made)), "web | c | i | a=b");
+        assert_eq!(
+            invalid(kind("", "podtemplates"), "{}"),
+            "template.spec.containers: Required value"
+        );
+        assert_eq!(
+            row(kind("", "podtemplates"), &yaml(&made)),
+            "web | c | i | a=b"
+        );
     }
 }

@@ -13,13 +13,24 @@ pub fn is_true(definition: &Value, condition: &str) -> bool {
 /// A condition by its type.
 #[must_use]
 pub fn find<'a>(definition: &'a Value, condition: &str) -> Option<&'a Value> {
-    items(definition, "/status/conditions").iter().find(|found| found["type"] == condition)
+    items(definition, "/status/conditions")
+        .iter()
+        .find(|found| found["type"] == condition)
 }
 
 /// Sets a condition. The time of the last transition only changes with the status.
-pub fn set(definition: &mut Value, condition: &str, status: &str, reason: &str, message: &str, now: &str) {
+pub fn set(
+    definition: &mut Value,
+    condition: &str,
+    status: &str,
+    reason: &str,
+    message: &str,
+    now: &str,
+) {
     let found = find(definition, condition);
-    let since = found.filter(|found| found["status"] == status).map_or(now.into(), |f| f["lastTransitionTime"].clone());
+    let since = found
+        .filter(|found| found["status"] == status)
+        .map_or(now.into(), |f| f["lastTransitionTime"].clone());
     let new = json!({
         "lastTransitionTime": since, "message": message, "reason": reason, "status": status, "type": condition,
     });
@@ -28,7 +39,10 @@ pub fn set(definition: &mut Value, condition: &str, status: &str, reason: &str, 
         *conditions = json!([]);
     }
     let conditions = conditions.as_array_mut().expect("just made a list");
-    match conditions.iter_mut().find(|found| found["type"] == condition) {
+    match conditions
+        .iter_mut()
+        .find(|found| found["type"] == condition)
+    {
         Some(found) => *found = new,
         None => conditions.push(new),
     }

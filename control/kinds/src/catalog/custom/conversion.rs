@@ -1,5 +1,5 @@
-//! Conversion between the versions of a custom resource by a webhook: `ConversionReview` requests, and the checks of its
-//! answers. The API server sends them.
+//! Conversion between the versions of a custom resource by a webhook: `ConversionReview` requests,
+//! and the checks of its answers. The API server sends them.
 
 use serde_json::{Value, json};
 
@@ -20,9 +20,14 @@ impl ConversionWebhook {
     pub(super) fn of(definition: &Value) -> Option<Self> {
         let conversion = &definition["spec"]["conversion"];
         let known = |version: &Value| ["v1", "v1beta1"].into_iter().find(|known| version == known);
-        let review_version = items(conversion, "/webhook/conversionReviewVersions").iter().find_map(known)?;
+        let review_version = items(conversion, "/webhook/conversionReviewVersions")
+            .iter()
+            .find_map(known)?;
         let client_config = conversion["webhook"]["clientConfig"].clone();
-        (conversion["strategy"] == "Webhook").then_some(Self { client_config, review_version })
+        (conversion["strategy"] == "Webhook").then_some(Self {
+            client_config,
+            review_version,
+        })
     }
 
     /// The body of a request.
@@ -46,16 +51,31 @@ impl ConversionWebhook {
         objects: &[&Value],
         answer: Value,
     ) -> Result<Vec<Value>, String> {
-        let mut response = self.successful(uid, answer).map_err(|why| format!("failed: {why}"))?;
-        let converted = response["convertedObjects"].as_array_mut().map(std::mem::take).unwrap_or_default();
+        let mut response = self
+            .successful(uid, answer)
+            .map_err(|why| format!("failed: {why}"))?;
+        let converted = response["convertedObjects"]
+            .as_array_mut()
+            .map(std::mem::take)
+            .unwrap_or_default();
         if converted.len() != objects.len() {
-            return Err(format!("returned {} objects, expected {}", converted.len(), objects.len()));
+            return Err(format!(
+                "returned {} objects, expected {}",
+                converted.len(),
+                objects.len()
+            ));
         }
-        let checked = converted.into_iter().zip(objects).enumerate().map(|(at, (new, old))| {
-            check(&new, old, api_version)
-                .and_then(|()| with_metadata(new, old))
-                .map_err(|why| format!("returned invalid converted object at index {at}: {why}"))
-        });
+        let checked = converted
+            .into_iter()
+            .zip(objects)
+            .enumerate()
+            .map(|(at, (new, old))| {
+                check(&new, old, api_version)
+                    .and_then(|()| with_metadata(new, old))
+                    .map_err(|why| {
+                        format!("returned invalid converted object at index {at}: {why}")
+                    })
+            });
         checked.collect()
     }
 
@@ -80,11 +100,19 @@ impl ConversionWebhook {
             return Err("no response provided".to_owned());
         }
         if is_strict && text(&response, "/uid") != uid {
-            return Err(format!("expected response.uid={uid:?}, got {:?}", text(&response, "/uid")));
+            return Err(format!(
+                "expected response.uid={uid:?}, got {:?}",
+                text(&response, "/uid")
+            ));
         }
-        match (text(&response, "/result/status"), text(&response, "/result/message")) {
+        match (
+            text(&response, "/result/status"),
+            text(&response, "/result/message"),
+        ) {
             ("Success", _) => Ok(response),
-            (status, "") => Err(format!("response.result.status was '{status}', not 'Success'")),
+            (status, "") => Err(format!(
+                "response.result.status was '{status}', not 'Success'"
+            )),
             (_, message) => Err(message.to_owned()),
         }
     }
@@ -93,11 +121,15 @@ impl ConversionWebhook {
 fn check(new: &Value, old: &Value, api_version: &str) -> Result<(), String> {
     let found = text(new, "/apiVersion");
     if found != api_version {
-        return Err(format!("invalid groupVersion (expected {api_version}, received {found})"));
+        return Err(format!(
+            "invalid groupVersion (expected {api_version}, received {found})"
+        ));
     }
     if new["kind"] != old["kind"] {
         let (expected, found) = (text(old, "/kind"), text(new, "/kind"));
-        return Err(format!("invalid kind (expected {expected}, received {found})"));
+        return Err(format!(
+            "invalid kind (expected {expected}, received {found})"
+        ));
     }
     for (field, name) in [("name", "name"), ("namespace", "namespace"), ("uid", "UID")] {
         let (before, after) = (meta(old, field), meta(new, field));
@@ -112,10 +144,16 @@ fn check(new: &Value, old: &Value, api_version: &str) -> Result<(), String> {
 fn with_metadata(mut new: Value, old: &Value) -> Result<Value, String> {
     let changed = std::mem::replace(&mut new["metadata"], old["metadata"].clone());
     for field in ["labels", "annotations"] {
-        set_meta(&mut new, field, changed.get(field).filter(|value| !value.is_null()).cloned());
+        set_meta(
+            &mut new,
+            field,
+            changed.get(field).filter(|value| !value.is_null()).cloned(),
+        );
     }
     let errors = metadata::validate_texts(&new["metadata"]);
-    let error = errors.first().map(|error| format!("{}: {}", error.field, error.message));
+    let error = errors
+        .first()
+        .map(|error| format!("{}: {}", error.field, error.message));
     error.map_or(Ok(new), Err)
 }
 
@@ -127,7 +165,10 @@ mod tests {
 
     fn webhook(version: &str) -> ConversionWebhook {
         let webhook = json!({"clientConfig": {"url": "https://hook"}, "conversionReviewVersions": ["v2", version]});
-        ConversionWebhook::of(&json!({"spec": {"conversion": {"strategy": "Webhook", "webhook": webhook}}})).unwrap()
+        ConversionWebhook::of(
+            &json!({"spec": {"conversion": {"strategy": "Webhook", "webhook": webhook}}}),
+        )
+        .unwrap()
     }
 
     fn old() -> Value {
@@ -136,13 +177,18 @@ mod tests {
     }
 
     fn answer(object: &Value) -> Value {
-        let response = json!({"uid": "u", "result": {"status": "Success"}, "convertedObjects": [object]});
+        let response =
+            json!({"uid": "u", "result": {"status": "Success"}, "convertedObjects": [object]});
         json!({"apiVersion": "apiextensions.k8s.io/v1", "kind": "ConversionReview", "response": response})
     }
 
     fn converted(answer: Value) -> String {
         match webhook("v1").converted("u", "test.io/v2", &[&old()], answer) {
-            Ok(objects) => objects.iter().map(Value::to_string).collect::<Vec<_>>().join("\n"),
+            Ok(objects) => objects
+                .iter()
+                .map(Value::to_string)
+                .collect::<Vec<_>>()
+                .join("\n"),
             Err(why) => why,
         }
     }
@@ -164,7 +210,12 @@ mod tests {
             "metadata": {"name": "w", "namespace": "a", "uid": "1", "generation": 3, "annotations": {"b": "2"}},
             "spec": {"size": 1},
         });
-        let result = webhook("v1").converted("u", "test.io/v2", &[&old()], answer(&with("/metadata", metadata)));
+        let result = webhook("v1").converted(
+            "u",
+            "test.io/v2",
+            &[&old()],
+            answer(&with("/metadata", metadata)),
+        );
         assert_eq!(result, Ok(vec![expected]));
     }
 
@@ -202,14 +253,23 @@ mod tests {
             returned invalid converted object at index 0: metadata.labels.a: Invalid value: must be a string"#]]
         .assert_eq(&results.map(converted).join("\n"));
         let label = converted(answer(&with("/metadata/labels", json!({"a": "not valid"}))));
-        assert!(label.contains("metadata.labels: Invalid value: \"not valid\""), "{label}");
+        assert!(
+            label.contains("metadata.labels: Invalid value: \"not valid\""),
+            "{label}"
+        );
     }
 
     #[test]
     fn old_webhooks_answer_in_their_own_version() {
         let webhook = webhook("v1beta1");
-        assert_eq!(webhook.review("u", "test.io/v2", &[])["apiVersion"], "apiextensions.k8s.io/v1beta1");
+        assert_eq!(
+            webhook.review("u", "test.io/v2", &[])["apiVersion"],
+            "apiextensions.k8s.io/v1beta1"
+        );
         let response = json!({"result": {"status": "Success"}, "convertedObjects": []});
-        assert_eq!(webhook.converted("u", "test.io/v2", &[], json!({"response": response})), Ok(Vec::new()));
+        assert_eq!(
+            webhook.converted("u", "test.io/v2", &[], json!({"response": response})),
+            Ok(Vec::new())
+        );
     }
 }

@@ -20,7 +20,16 @@ pub(super) struct Definition {
     pub(super) stored: Option<Arc<Kind>>,
 }
 
-const VERBS: [&str; 8] = ["delete", "deletecollection", "get", "list", "patch", "create", "update", "watch"];
+const VERBS: [&str; 8] = [
+    "delete",
+    "deletecollection",
+    "get",
+    "list",
+    "patch",
+    "create",
+    "update",
+    "watch",
+];
 /// While the definition is being deleted.
 const FINAL_VERBS: [&str; 5] = ["delete", "deletecollection", "get", "list", "watch"];
 
@@ -28,14 +37,24 @@ impl Definition {
     /// `before` is the previous state. What has not changed since is reused.
     pub(super) fn new(revision: i64, json: &Bytes, before: Option<&Self>) -> Self {
         let mut head: Value = serde_json::from_slice(json).expect("definitions are served as JSON");
-        let versions = head["spec"].as_object_mut().and_then(|spec| spec.shift_remove("versions")).unwrap_or_default();
-        let mut definition = Self { revision, head, kinds: Vec::new(), stored: None };
+        let versions = head["spec"]
+            .as_object_mut()
+            .and_then(|spec| spec.shift_remove("versions"))
+            .unwrap_or_default();
+        let mut definition = Self {
+            revision,
+            head,
+            kinds: Vec::new(),
+            stored: None,
+        };
         if !is_true(&definition.head, "Established") {
             return definition;
         }
         let before = before.filter(|before| before.identity() == definition.identity());
         let versions = versions.as_array().map_or(&[][..], Vec::as_slice);
-        let Some(storage) = versions.iter().find(|version| flag(version, "/storage")) else { return definition };
+        let Some(storage) = versions.iter().find(|version| flag(version, "/storage")) else {
+            return definition;
+        };
         for version in versions {
             let name = text(version, "/name");
             let known = before.and_then(|before| before.kind(name));
@@ -60,31 +79,65 @@ impl Definition {
 
     pub(super) fn needs_cleanup(&self) -> bool {
         let finalizers = items(&self.head, "/metadata/finalizers");
-        self.head["metadata"].get("deletionTimestamp").is_some() && finalizers.iter().any(|name| name == CLEANUP)
+        self.head["metadata"].get("deletionTimestamp").is_some()
+            && finalizers.iter().any(|name| name == CLEANUP)
     }
 
     /// Changes with the spec.
     fn identity(&self) -> (&Value, &Value) {
-        (&self.head["metadata"]["uid"], &self.head["metadata"]["generation"])
+        (
+            &self.head["metadata"]["uid"],
+            &self.head["metadata"]["generation"],
+        )
     }
 
     fn kind(&self, version: &str) -> Option<&Arc<Kind>> {
-        self.kinds.iter().chain(&self.stored).find(|kind| kind.version == version)
+        self.kinds
+            .iter()
+            .chain(&self.stored)
+            .find(|kind| kind.version == version)
     }
 
-    fn make_kind(&self, version: &Value, storage: &str, json: &Bytes, known: Option<&Arc<Kind>>) -> Kind {
+    fn make_kind(
+        &self,
+        version: &Value,
+        storage: &str,
+        json: &Bytes,
+        known: Option<&Arc<Kind>>,
+    ) -> Kind {
         let names = &self.head["status"]["acceptedNames"];
         let group = self.group();
-        let (name, kind, resource) = (text(version, "/name"), text(names, "/kind"), text(names, "/plural"));
-        let list = |pointer| items(names, pointer).iter().filter_map(Value::as_str).map(str::to_owned).collect();
-        let verbs = if is_true(&self.head, "Terminating") { &FINAL_VERBS[..] } else { &VERBS[..] };
+        let (name, kind, resource) = (
+            text(version, "/name"),
+            text(names, "/kind"),
+            text(names, "/plural"),
+        );
+        let list = |pointer| {
+            items(names, pointer)
+                .iter()
+                .filter_map(Value::as_str)
+                .map(str::to_owned)
+                .collect()
+        };
+        let verbs = if is_true(&self.head, "Terminating") {
+            &FINAL_VERBS[..]
+        } else {
+            &VERBS[..]
+        };
         let strategy: Arc<dyn Strategy> = match known {
             Some(known) => known.strategy.clone(),
             None => {
                 let (uid, generation) = self.identity();
                 let identity = format!("{uid} {generation}");
                 let webhook = ConversionWebhook::of(&self.head);
-                Arc::new(CustomResource::new(group, name, storage, identity, webhook, json.clone()))
+                Arc::new(CustomResource::new(
+                    group,
+                    name,
+                    storage,
+                    identity,
+                    webhook,
+                    json.clone(),
+                ))
             }
         };
         let subresource = |name: &str, group: &str, version: &str, kind: &str| Subresource {

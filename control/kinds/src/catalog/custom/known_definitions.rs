@@ -21,16 +21,23 @@ impl KnownDefinitions {
     /// The revision at which a definition was last seen.
     #[must_use]
     pub fn revision(&self, name: &str) -> Option<i64> {
-        self.definitions.get(name).map(|definition| definition.revision)
+        self.definitions
+            .get(name)
+            .map(|definition| definition.revision)
     }
 
-    /// Takes in the state of a definition. `json` is the object as it is served. Returns whether the served kinds have
-    /// changed.
+    /// Takes in the state of a definition. `json` is the object as it is served. Returns whether
+    /// the served kinds have changed.
     pub fn insert(&mut self, name: &str, revision: i64, json: &Bytes) -> bool {
         let before = self.definitions.remove(name);
         let new = Definition::new(revision, json, before.as_ref());
         let is_same = |old: &Definition| {
-            old.kinds.len() == new.kinds.len() && old.kinds.iter().zip(&new.kinds).all(|(a, b)| Arc::ptr_eq(a, b))
+            old.kinds.len() == new.kinds.len()
+                && old
+                    .kinds
+                    .iter()
+                    .zip(&new.kinds)
+                    .all(|(a, b)| Arc::ptr_eq(a, b))
         };
         let has_changed = !before.as_ref().map_or(new.kinds.is_empty(), is_same);
         self.definitions.insert(name.to_owned(), new);
@@ -51,10 +58,17 @@ impl KnownDefinitions {
     /// The served kinds, in discovery order: the preferred version of a group first.
     #[must_use]
     pub fn kinds(&self) -> Vec<Arc<Kind>> {
-        let mut kinds: Vec<Arc<Kind>> = self.definitions.values().flat_map(|d| d.kinds.iter().cloned()).collect();
+        let mut kinds: Vec<Arc<Kind>> = self
+            .definitions
+            .values()
+            .flat_map(|d| d.kinds.iter().cloned())
+            .collect();
         kinds.sort_by(|a, b| {
             let by_version = || version::by_preference(&a.version, &b.version);
-            a.group.cmp(&b.group).then_with(by_version).then_with(|| a.resource.cmp(&b.resource))
+            a.group
+                .cmp(&b.group)
+                .then_with(by_version)
+                .then_with(|| a.resource.cmp(&b.resource))
         });
         kinds
     }
@@ -64,9 +78,14 @@ impl KnownDefinitions {
     pub fn unsettled(&self) -> Vec<String> {
         let mut used: BTreeMap<&str, UsedNames> = BTreeMap::new();
         let mut unsettled = Vec::new();
-        for (name, definition) in self.definitions.iter().filter(|(_, definition)| !names::is_settled(&definition.head))
+        for (name, definition) in self
+            .definitions
+            .iter()
+            .filter(|(_, definition)| !names::is_settled(&definition.head))
         {
-            let used = used.entry(definition.group()).or_insert_with(|| self.used_names(definition.group()));
+            let used = used
+                .entry(definition.group())
+                .or_insert_with(|| self.used_names(definition.group()));
             let mut head = definition.head.clone();
             names::accept(&mut head, used, "");
             if head != definition.head {
@@ -79,14 +98,21 @@ impl KnownDefinitions {
     /// The names that the definitions of a group have.
     #[must_use]
     pub fn used_names(&self, group: &str) -> UsedNames {
-        let in_group = self.definitions.values().filter(|definition| definition.group() == group);
+        let in_group = self
+            .definitions
+            .values()
+            .filter(|definition| definition.group() == group);
         UsedNames::of(in_group.map(|definition| &definition.head["status"]["acceptedNames"]))
     }
 
     /// The definitions that are being deleted and still have to be cleaned up.
     #[must_use]
     pub fn deleted(&self) -> Vec<String> {
-        self.definitions.iter().filter(|(_, d)| d.needs_cleanup()).map(|(name, _)| name.clone()).collect()
+        self.definitions
+            .iter()
+            .filter(|(_, d)| d.needs_cleanup())
+            .map(|(name, _)| name.clone())
+            .collect()
     }
 
     /// The kind in which the objects of a definition are stored, even if it is not served.
@@ -98,7 +124,9 @@ impl KnownDefinitions {
     /// Parts of a definition: `metadata`, `spec` without versions, and `status`.
     #[must_use]
     pub fn head(&self, name: &str) -> Option<&Value> {
-        self.definitions.get(name).map(|definition| &definition.head)
+        self.definitions
+            .get(name)
+            .map(|definition| &definition.head)
     }
 }
 
@@ -120,7 +148,8 @@ mod tests {
                 ],
             },
         });
-        definition["status"] = json!({"acceptedNames": {"plural": "", "kind": ""}, "conditions": null});
+        definition["status"] =
+            json!({"acceptedNames": {"plural": "", "kind": ""}, "conditions": null});
         definition
     }
 
@@ -130,7 +159,11 @@ mod tests {
     }
 
     fn accepted(known: &KnownDefinitions, mut definition: Value) -> Value {
-        names::accept(&mut definition, &known.used_names("test.io"), "2026-01-01T00:00:00Z");
+        names::accept(
+            &mut definition,
+            &known.used_names("test.io"),
+            "2026-01-01T00:00:00Z",
+        );
         definition
     }
 
@@ -144,7 +177,13 @@ mod tests {
         assert!(insert(&mut known, 2, &established));
         assert!(known.unsettled().is_empty());
         let kinds = known.kinds();
-        assert_eq!(kinds.iter().map(|kind| kind.version.as_str()).collect::<Vec<_>>(), ["v1", "v1beta1"]);
+        assert_eq!(
+            kinds
+                .iter()
+                .map(|kind| kind.version.as_str())
+                .collect::<Vec<_>>(),
+            ["v1", "v1beta1"]
+        );
         // A change of the status alone must not end watches.
         established["status"]["storedVersions"] = json!(["v1"]);
         assert!(!insert(&mut known, 3, &established));
@@ -161,7 +200,10 @@ mod tests {
         let second = definition("gadgets", "Widget");
         insert(&mut known, 2, &second);
         let refused = accepted(&known, second);
-        assert_eq!(refused["status"]["conditions"][0]["message"], "\"WidgetList\" is already in use");
+        assert_eq!(
+            refused["status"]["conditions"][0]["message"],
+            "\"WidgetList\" is already in use"
+        );
         assert_eq!(refused["status"]["conditions"][1]["reason"], "NotAccepted");
         insert(&mut known, 3, &refused);
         assert!(known.unsettled().is_empty());

@@ -20,9 +20,16 @@ impl UsedNames {
     pub fn of<'a>(accepted: impl Iterator<Item = &'a Value>) -> Self {
         let mut used = Self::default();
         for names in accepted {
-            used.resources.extend([text(names, "/plural"), text(names, "/singular")].map(str::to_owned));
-            used.resources.extend(items(names, "/shortNames").iter().filter_map(Value::as_str).map(str::to_owned));
-            used.kinds.extend([text(names, "/kind"), text(names, "/listKind")].map(str::to_owned));
+            used.resources
+                .extend([text(names, "/plural"), text(names, "/singular")].map(str::to_owned));
+            used.resources.extend(
+                items(names, "/shortNames")
+                    .iter()
+                    .filter_map(Value::as_str)
+                    .map(str::to_owned),
+            );
+            used.kinds
+                .extend([text(names, "/kind"), text(names, "/listKind")].map(str::to_owned));
         }
         used
     }
@@ -36,7 +43,8 @@ pub fn is_settled(definition: &Value) -> bool {
         && is_true(definition, "Established")
 }
 
-/// Accepts the requested names that are free, and sets the conditions `NamesAccepted` and `Established`.
+/// Accepts the requested names that are free, and sets the conditions `NamesAccepted` and
+/// `Established`.
 pub fn accept(definition: &mut Value, used: &UsedNames, now: &str) {
     let requested = definition["spec"]["names"].clone();
     let accepted = definition["status"]["acceptedNames"].clone();
@@ -58,16 +66,37 @@ pub fn accept(definition: &mut Value, used: &UsedNames, now: &str) {
     copy(&requested, "categories", &mut names);
     definition["status"]["acceptedNames"] = Value::Object(names);
     let Some((reason, message)) = conflict else {
-        conditions::set(definition, "NamesAccepted", "True", "NoConflicts", "no conflicts found", now);
+        conditions::set(
+            definition,
+            "NamesAccepted",
+            "True",
+            "NoConflicts",
+            "no conflicts found",
+            now,
+        );
         if !is_true(definition, "Established") {
             let message = "the initial names have been accepted";
-            conditions::set(definition, "Established", "True", "InitialNamesAccepted", message, now);
+            conditions::set(
+                definition,
+                "Established",
+                "True",
+                "InitialNamesAccepted",
+                message,
+                now,
+            );
         }
         return;
     };
     conditions::set(definition, "NamesAccepted", "False", reason, &message, now);
     if conditions::find(definition, "Established").is_none() {
-        conditions::set(definition, "Established", "False", "NotAccepted", "not all names are accepted", now);
+        conditions::set(
+            definition,
+            "Established",
+            "False",
+            "NotAccepted",
+            "not all names are accepted",
+            now,
+        );
     }
 }
 
@@ -83,10 +112,21 @@ fn in_use(requested: &Value, accepted: &Value, used: &BTreeSet<String>) -> Optio
     if requested == accepted {
         return None;
     }
-    let is_own = |name: &str| accepted.as_array().is_some_and(|own| own.iter().any(|own| own == name));
-    let names = requested.as_array().map_or(std::slice::from_ref(requested), Vec::as_slice);
-    let taken = names.iter().filter_map(Value::as_str).filter(|name| !is_own(name) && used.contains(*name));
-    let messages: Vec<String> = taken.map(|name| format!("{name:?} is already in use")).collect();
+    let is_own = |name: &str| {
+        accepted
+            .as_array()
+            .is_some_and(|own| own.iter().any(|own| own == name))
+    };
+    let names = requested
+        .as_array()
+        .map_or(std::slice::from_ref(requested), Vec::as_slice);
+    let taken = names
+        .iter()
+        .filter_map(Value::as_str)
+        .filter(|name| !is_own(name) && used.contains(*name));
+    let messages: Vec<String> = taken
+        .map(|name| format!("{name:?} is already in use"))
+        .collect();
     match messages.as_slice() {
         [] => None,
         [one] => Some(one.clone()),

@@ -10,9 +10,12 @@ use serde_json::Value;
 
 use super::ConversionWebhook;
 use crate::catalog::json_fields::{drop_status, flag, items, keep_field, text};
-use crate::catalog::{Column, Context, NAME_COLUMN, Strategy, Target, age, group_version, name_cell};
+use crate::catalog::{
+    Column, Context, NAME_COLUMN, Strategy, Target, age, group_version, name_cell,
+};
 
-/// A version of a custom resource. The schema is compiled when it is first needed, because many are never used.
+/// A version of a custom resource. The schema is compiled when it is first needed, because many are
+/// never used.
 #[derive(Debug)]
 pub struct CustomResource {
     /// `test.io/v1`.
@@ -63,7 +66,8 @@ impl CustomResource {
         }
     }
 
-    /// Brings the body of a request into the form of the schema. Returns its strict decoding errors.
+    /// Brings the body of a request into the form of the schema. Returns its strict decoding
+    /// errors.
     ///
     /// # Errors
     /// The message for malformed metadata.
@@ -97,9 +101,14 @@ impl CustomResource {
     /// The entry of this version in `spec.versions`.
     #[must_use]
     pub fn version(&self) -> Value {
-        let definition: Value = serde_json::from_slice(&self.definition).expect("definitions are JSON");
+        let definition: Value =
+            serde_json::from_slice(&self.definition).expect("definitions are JSON");
         let versions = items(&definition, "/spec/versions");
-        versions.iter().find(|version| version["name"] == self.version.as_str()).cloned().unwrap_or_default()
+        versions
+            .iter()
+            .find(|version| version["name"] == self.version.as_str())
+            .cloned()
+            .unwrap_or_default()
     }
 
     /// Warning for each request to a deprecated version.
@@ -115,9 +124,20 @@ impl CustomResource {
         self.compiled.get_or_init(|| Compiled::new(&self.version()))
     }
 
-    /// Validates an object, or the update of `old`, and returns all errors. Its metadata has `errors`.
-    pub(crate) fn validate_all(&self, errors: Vec<FieldError>, object: &Value, old: Option<&Value>) -> Vec<FieldError> {
-        let Compiled { schema, rules, scale, .. } = self.compiled();
+    /// Validates an object, or the update of `old`, and returns all errors. Its metadata has
+    /// `errors`.
+    pub(crate) fn validate_all(
+        &self,
+        errors: Vec<FieldError>,
+        object: &Value,
+        old: Option<&Value>,
+    ) -> Vec<FieldError> {
+        let Compiled {
+            schema,
+            rules,
+            scale,
+            ..
+        } = self.compiled();
         structural::validate_further(errors, object, schema, rules, scale.as_ref(), old)
     }
 }
@@ -134,8 +154,12 @@ impl Compiled {
             scale: ScalePaths::new(version),
             columns: std::iter::once(NAME_COLUMN).chain(columns).collect(),
             cells,
-            selectable: items(version, "/selectableFields").iter().map(|f| text(f, "/jsonPath").to_owned()).collect(),
-            deprecation: flag(version, "/deprecated").then(|| text(version, "/deprecationWarning").to_owned()),
+            selectable: items(version, "/selectableFields")
+                .iter()
+                .map(|f| text(f, "/jsonPath").to_owned())
+                .collect(),
+            deprecation: flag(version, "/deprecated")
+                .then(|| text(version, "/deprecationWarning").to_owned()),
             schema,
         }
     }
@@ -148,7 +172,10 @@ fn column(definition: &Value) -> Column {
         kind: text("/type"),
         format: text("/format"),
         description: text("/description"),
-        priority: definition["priority"].as_i64().and_then(|priority| priority.try_into().ok()).unwrap_or_default(),
+        priority: definition["priority"]
+            .as_i64()
+            .and_then(|priority| priority.try_into().ok())
+            .unwrap_or_default(),
     }
 }
 
@@ -175,7 +202,9 @@ impl Strategy for CustomResource {
 
     fn prepare_for_status_update(&self, new: &mut Value, old: &Value, _ctx: &Context) {
         let managed_fields = new["metadata"].get("managedFields").cloned();
-        let status = std::mem::replace(new, old.clone()).get_mut("status").map(Value::take);
+        let status = std::mem::replace(new, old.clone())
+            .get_mut("status")
+            .map(Value::take);
         crate::catalog::json_fields::set_meta(new, "managedFields", managed_fields);
         match (status, new.as_object_mut()) {
             (Some(status), Some(new)) => new.insert("status".to_owned(), status),
@@ -192,7 +221,8 @@ impl Strategy for CustomResource {
         self.validate_all(Vec::new(), new, Some(old))
     }
 
-    /// Any change outside the metadata counts. The status has been restored before, if it has its own endpoint.
+    /// Any change outside the metadata counts. The status has been restored before, if it has its
+    /// own endpoint.
     fn bumps_generation(&self, new: &Value, old: &Value) -> bool {
         let parts = |object: &Value| {
             let mut parts = object.as_object().cloned().unwrap_or_default();
@@ -236,14 +266,20 @@ impl Strategy for CustomResource {
 
     fn cells(&self, object: &Value, now: &str) -> Vec<Value> {
         let mut cells = vec![name_cell(object)];
-        cells.extend(self.compiled().cells.cells(object, |then| age::since(then, now)));
+        cells.extend(
+            self.compiled()
+                .cells
+                .cells(object, |then| age::since(then, now)),
+        );
         cells
     }
 
     fn selectable_fields(&self, object: &Value) -> Vec<(Cow<'static, str>, String)> {
         let field = |path: &String| {
             let name = path.trim_start_matches('.');
-            let value = name.split('.').try_fold(object, |value, name| value.get(name));
+            let value = name
+                .split('.')
+                .try_fold(object, |value, name| value.get(name));
             let shown = match value {
                 None | Some(Value::Null) => String::new(),
                 Some(Value::String(text)) => text.clone(),

@@ -22,9 +22,16 @@ enum Maturity {
 
 fn parse(version: &str) -> Option<(Maturity, u64, u64)> {
     let rest = version.strip_prefix('v')?;
-    let digits = rest.find(|c: char| !c.is_ascii_digit()).unwrap_or(rest.len());
+    let digits = rest
+        .find(|c: char| !c.is_ascii_digit())
+        .unwrap_or(rest.len());
     let (major, rest) = rest.split_at(digits);
-    let number = |digits: &str| digits.parse().ok().filter(|_| !digits.starts_with(['0', '+']));
+    let number = |digits: &str| {
+        digits
+            .parse()
+            .ok()
+            .filter(|_| !digits.starts_with(['0', '+']))
+    };
     let major = number(major)?;
     if rest.is_empty() {
         return Some((Maturity::Stable, major, 0));
@@ -41,8 +48,31 @@ mod tests {
 
     #[test]
     fn stable_versions_come_first() {
-        let mut versions = ["v1alpha1", "foo1", "v1", "v10", "v2beta1", "v1beta2", "v2", "v11alpha2", "foo10"];
+        let mut versions = [
+            "v1alpha1",
+            "foo1",
+            "v1",
+            "v10",
+            "v2beta1",
+            "v1beta2",
+            "v2",
+            "v11alpha2",
+            "foo10",
+        ];
         versions.sort_by(|a, b| by_preference(a, b));
-        assert_eq!(versions, ["v10", "v2", "v1", "v2beta1", "v1beta2", "v11alpha2", "v1alpha1", "foo1", "foo10"]);
+        assert_eq!(
+            versions,
+            [
+                "v10",
+                "v2",
+                "v1",
+                "v2beta1",
+                "v1beta2",
+                "v11alpha2",
+                "v1alpha1",
+                "foo1",
+                "foo10"
+            ]
+        );
     }
 }

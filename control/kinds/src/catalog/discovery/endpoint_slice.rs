@@ -9,7 +9,9 @@ use serde_json::{Value, json};
 
 use crate::catalog::field_rules::first_few;
 use crate::catalog::json_fields::{integer, items, remove, text};
-use crate::catalog::{Column, Context, Strategy, addresses, age_cell, checks, json_fields, name_cell, published};
+use crate::catalog::{
+    Column, Context, Strategy, addresses, age_cell, checks, json_fields, name_cell, published,
+};
 
 const ADDRESS_TYPES: [&str; 3] = ["FQDN", "IPv4", "IPv6"];
 const ENDPOINTS_MAX: usize = 1000;
@@ -58,13 +60,20 @@ impl Strategy for EndpointSlice {
             self::ports(ports, &mut errors);
         }
         if endpoints.len() > ENDPOINTS_MAX {
-            errors.push(FieldError::too_many("endpoints", endpoints.len(), ENDPOINTS_MAX));
+            errors.push(FieldError::too_many(
+                "endpoints",
+                endpoints.len(),
+                ENDPOINTS_MAX,
+            ));
             return errors;
         }
         // The agents lead only this Service to a node's own loopback addresses.
         let is_api_server = text(object, "/metadata/namespace") == "default"
             && text(object, "/metadata/labels/kubernetes.io~1service-name") == "kubernetes";
-        let allowed = Allowed { address_type, loopback: is_api_server };
+        let allowed = Allowed {
+            address_type,
+            loopback: is_api_server,
+        };
         for (index, item) in endpoints.iter().enumerate() {
             endpoint(item, &allowed, &format!("endpoints[{index}]"), &mut errors);
         }
@@ -80,11 +89,21 @@ impl Strategy for EndpointSlice {
     }
 
     fn cells(&self, object: &Value, now: &str) -> Vec<Value> {
-        let port = |port: &Value| integer(port, "/port").map_or_else(|| "*".to_owned(), |number| number.to_string());
+        let port = |port: &Value| {
+            integer(port, "/port").map_or_else(|| "*".to_owned(), |number| number.to_string())
+        };
         let ports: Vec<String> = items(object, "/ports").iter().map(port).collect();
-        let all = items(object, "/endpoints").iter().flat_map(|endpoint| items(endpoint, "/addresses"));
+        let all = items(object, "/endpoints")
+            .iter()
+            .flat_map(|endpoint| items(endpoint, "/addresses"));
         let all: Vec<String> = all.filter_map(Value::as_str).map(str::to_owned).collect();
-        vec![name_cell(object), text(object, "/addressType").into(), cell(ports), cell(all), age_cell(object, now)]
+        vec![
+            name_cell(object),
+            text(object, "/addressType").into(),
+            cell(ports),
+            cell(all),
+            age_cell(object, now),
+        ]
     }
 }
 
@@ -107,7 +126,12 @@ fn ports(ports: &[Value], errors: &mut Vec<FieldError>) {
         }
         checks::optional_one_of(port, "protocol", &["SCTP", "TCP", "UDP"], &path, errors);
         if let Some(protocol) = port.get("appProtocol").and_then(Value::as_str) {
-            checks::named(names::qualified_name_errors, protocol, format!("{path}.appProtocol"), errors);
+            checks::named(
+                names::qualified_name_errors,
+                protocol,
+                format!("{path}.appProtocol"),
+                errors,
+            );
         }
     }
 }
@@ -124,7 +148,11 @@ fn endpoint(endpoint: &Value, allowed: &Allowed<'_>, path: &str, errors: &mut Ve
     if addresses.is_empty() {
         errors.push(FieldError::required(format!("{path}.addresses"), ""));
     } else if addresses.len() > ADDRESSES_MAX {
-        errors.push(FieldError::too_many(format!("{path}.addresses"), addresses.len(), ADDRESSES_MAX));
+        errors.push(FieldError::too_many(
+            format!("{path}.addresses"),
+            addresses.len(),
+            ADDRESSES_MAX,
+        ));
     }
     for (index, address) in addresses.into_iter().enumerate() {
         let list = format!("{path}.addresses");
@@ -135,13 +163,29 @@ fn endpoint(endpoint: &Value, allowed: &Allowed<'_>, path: &str, errors: &mut Ve
         }
     }
     if let Some(node) = endpoint.get("nodeName").and_then(Value::as_str) {
-        checks::named(names::dns1123_subdomain, node, format!("{path}.nodeName"), errors);
+        checks::named(
+            names::dns1123_subdomain,
+            node,
+            format!("{path}.nodeName"),
+            errors,
+        );
     }
     if let Some(host) = endpoint.get("hostname").and_then(Value::as_str) {
-        checks::named(names::dns1123_label, host, format!("{path}.hostname"), errors);
+        checks::named(
+            names::dns1123_label,
+            host,
+            format!("{path}.hostname"),
+            errors,
+        );
     }
-    for (list, rule) in [("forZones", names::label_value as fn(&str) -> _), ("forNodes", names::dns1123_subdomain)] {
-        let (path, hints) = (format!("{path}.hints.{list}"), items(endpoint, &format!("/hints/{list}")));
+    for (list, rule) in [
+        ("forZones", names::label_value as fn(&str) -> _),
+        ("forNodes", names::dns1123_subdomain),
+    ] {
+        let (path, hints) = (
+            format!("{path}.hints.{list}"),
+            items(endpoint, &format!("/hints/{list}")),
+        );
         if hints.len() > HINTS_MAX {
             errors.push(FieldError::too_many(path, hints.len(), HINTS_MAX));
             continue;
@@ -150,7 +194,10 @@ fn endpoint(endpoint: &Value, allowed: &Allowed<'_>, path: &str, errors: &mut Ve
         for (index, hint) in hints.iter().enumerate() {
             let name = text(hint, "/name");
             if !seen.insert(name) {
-                errors.push(FieldError::duplicate(format!("{path}[{index}].name"), &json!(name)));
+                errors.push(FieldError::duplicate(
+                    format!("{path}[{index}].name"),
+                    &json!(name),
+                ));
             }
             checks::named(rule, name, format!("{path}[{index}].name"), errors);
         }
@@ -166,7 +213,13 @@ fn domain(address: &str, path: &str, errors: &mut Vec<FieldError>) {
     }
 }
 
-fn ip_address(address: &str, allowed: &Allowed<'_>, list: &str, index: usize, errors: &mut Vec<FieldError>) {
+fn ip_address(
+    address: &str,
+    allowed: &Allowed<'_>,
+    list: &str,
+    index: usize,
+    errors: &mut Vec<FieldError>,
+) {
     let (path, address_type) = (format!("{list}[{index}]"), allowed.address_type);
     let error = match address_type {
         "IPv6" => addresses::canonical_address_error(address),
@@ -176,17 +229,29 @@ fn ip_address(address: &str, allowed: &Allowed<'_>, list: &str, index: usize, er
         errors.push(FieldError::invalid(path, &json!(address), &error));
         return;
     }
-    let Ok(parsed) = address.parse::<IpAddr>() else { return };
+    let Ok(parsed) = address.parse::<IpAddr>() else {
+        return;
+    };
     if parsed.is_ipv4() != (address_type == "IPv4") {
-        errors.push(FieldError::invalid(list, &json!(address), &format!("must be an {address_type} address")));
+        errors.push(FieldError::invalid(
+            list,
+            &json!(address),
+            &format!("must be an {address_type} address"),
+        ));
     }
-    if let Some(why) = addresses::endpoint_error(parsed).filter(|_| !(allowed.loopback && parsed.is_loopback())) {
+    if let Some(why) =
+        addresses::endpoint_error(parsed).filter(|_| !(allowed.loopback && parsed.is_loopback()))
+    {
         errors.push(FieldError::invalid(path, &json!(address), &why));
     }
 }
 
 fn cell(all: Vec<String>) -> Value {
-    if all.is_empty() { "<unset>".into() } else { first_few(all).into() }
+    if all.is_empty() {
+        "<unset>".into()
+    } else {
+        first_few(all).into()
+    }
 }
 
 #[cfg(test)]
@@ -209,13 +274,16 @@ mod tests {
         ));
         let own = "{metadata: {namespace: default, labels: {kubernetes.io/service-name: kubernetes}}, addressType: IPv4, endpoints: [{addresses: [127.0.0.1]}]}";
         assert_eq!(invalid(kind("discovery.k8s.io", "endpointslices"), own), "");
-        let named =
-            "{addressType: FQDN, endpoints: [{addresses: [a.b., c], hints: {forZones: [{name: z}, {name: z}]}}]}";
+        let named = "{addressType: FQDN, endpoints: [{addresses: [a.b., c], hints: {forZones: [{name: z}, {name: z}]}}]}";
         expect![[r#"
             endpoints[0].addresses[1]: Invalid value: "c": should be a domain with at least two segments separated by dots
             endpoints[0].hints.forZones[1].name: Duplicate value: "z""#]].assert_eq(&invalid(kind("discovery.k8s.io", "endpointslices"), named));
         assert_eq!(
-            invalid_update(kind("discovery.k8s.io", "endpointslices"), "{addressType: IPv6}", "{addressType: IPv4}"),
+            invalid_update(
+                kind("discovery.k8s.io", "endpointslices"),
+                "{addressType: IPv6}",
+                "{addressType: IPv4}"
+            ),
             "addressType: Invalid value: \"IPv6\": field is immutable"
         );
     }
@@ -229,7 +297,10 @@ mod tests {
             "s | IPv4 | 80,* | 1.1.1.1,1.1.1.2,1.1.1.3 + 1 more... | <unknown>"
         );
         assert_eq!(
-            row(kind("discovery.k8s.io", "endpointslices"), "{metadata: {name: s}, addressType: IPv4}"),
+            row(
+                kind("discovery.k8s.io", "endpointslices"),
+                "{metadata: {name: s}, addressType: IPv4}"
+            ),
             "s | IPv4 | <unset> | <unset> | <unknown>"
         );
     }

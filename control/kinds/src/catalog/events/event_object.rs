@@ -1,4 +1,5 @@
-//! Event in `events.k8s.io/v1`: the same stored objects as in `v1`, with other names for some fields and stricter rules.
+//! Event in `events.k8s.io/v1`: the same stored objects as in `v1`, with other names for some
+//! fields and stricter rules.
 
 use std::borrow::Cow;
 
@@ -92,7 +93,10 @@ impl Strategy for EventObject {
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
         let mut errors = core::event_object::EventObject.validate(&Self::stored(object));
-        for error in errors.iter_mut().filter(|error| error.field == "reportingComponent") {
+        for error in errors
+            .iter_mut()
+            .filter(|error| error.field == "reportingComponent")
+        {
             error.field = "reportingController".to_owned();
         }
         errors
@@ -105,10 +109,19 @@ impl Strategy for EventObject {
         }
         let kind = text(object, "/type");
         if !matches!(kind, "Normal" | "Warning") {
-            errors.push(FieldError::invalid("type", &json!(""), &format!("has invalid value: {kind}")));
+            errors.push(FieldError::invalid(
+                "type",
+                &json!(""),
+                &format!("has invalid value: {kind}"),
+            ));
         }
-        for (here, field) in RENAMED.into_iter().filter(|(here, _)| here.starts_with("deprecated")) {
-            let is_zero = object.get(here).is_some_and(|value| value.as_i64() == Some(0));
+        for (here, field) in RENAMED
+            .into_iter()
+            .filter(|(here, _)| here.starts_with("deprecated"))
+        {
+            let is_zero = object
+                .get(here)
+                .is_some_and(|value| value.as_i64() == Some(0));
             if is_set(object, &format!("/{here}")) && !is_zero {
                 errors.push(FieldError::invalid(field, &json!(""), "needs to be unset"));
             }
@@ -118,12 +131,20 @@ impl Strategy for EventObject {
 
     /// Only the series may grow.
     fn validate_update(&self, new: &Value, old: &Value) -> Vec<FieldError> {
-        let mut errors = if new["series"] == old["series"] { Vec::new() } else { series(new) };
+        let mut errors = if new["series"] == old["series"] {
+            Vec::new()
+        } else {
+            series(new)
+        };
         for (here, field) in IMMUTABLE {
-            errors.extend(checks::immutable(new, old, &[here]).into_iter().map(|mut error| {
-                error.field = field.to_owned();
-                error
-            }));
+            errors.extend(
+                checks::immutable(new, old, &[here])
+                    .into_iter()
+                    .map(|mut error| {
+                        error.field = field.to_owned();
+                        error
+                    }),
+            );
         }
         errors
     }
@@ -139,9 +160,12 @@ impl Strategy for EventObject {
     /// By the names of both versions.
     fn selectable_fields(&self, object: &Value) -> Vec<(Cow<'static, str>, String)> {
         let mut fields = core::event_object::EventObject.selectable_fields(&Self::stored(object));
-        let renamed = |(name, value): &(Cow<'static, str>, String)| match name.strip_prefix("involvedObject.") {
+        let renamed = |(name, value): &(Cow<'static, str>, String)| match name
+            .strip_prefix("involvedObject.")
+        {
             Some(field) => Some((format!("regarding.{field}").into(), value.clone())),
-            None => (name == "reportingComponent").then(|| ("reportingController".into(), value.clone())),
+            None => (name == "reportingComponent")
+                .then(|| ("reportingController".into(), value.clone())),
         };
         fields.extend(Vec::from_iter(fields.iter().filter_map(renamed)));
         fields
@@ -152,7 +176,11 @@ fn series(event: &Value) -> Vec<FieldError> {
     let (mut errors, series) = (Vec::new(), &event["series"]);
     if series.is_object() {
         if integer(series, "/count").unwrap_or(0) < 2 {
-            errors.push(FieldError::invalid("series.count", &json!(""), "should be at least 2"));
+            errors.push(FieldError::invalid(
+                "series.count",
+                &json!(""),
+                "should be at least 2",
+            ));
         }
         if !is_set(series, "/lastObservedTime") {
             errors.push(FieldError::required("series.lastObservedTime", ""));
@@ -177,16 +205,28 @@ mod tests {
         let strategy = &kind("events.k8s.io", "events").strategy;
         let mut event = object(EVENT);
         strategy.convert_to_storage(&mut event);
-        assert_eq!((&event["apiVersion"], &event["message"]), (&"v1".into(), &"hello".into()));
-        assert_eq!(row(kind("", "events"), &event.to_string()), row(kind("events.k8s.io", "events"), EVENT));
+        assert_eq!(
+            (&event["apiVersion"], &event["message"]),
+            (&"v1".into(), &"hello".into())
+        );
+        assert_eq!(
+            row(kind("", "events"), &event.to_string()),
+            row(kind("events.k8s.io", "events"), EVENT)
+        );
         strategy.convert_from_storage(&mut event);
         assert_eq!(event, object(EVENT));
     }
 
     #[test]
     fn events_are_selected_by_the_fields_of_this_version() {
-        let fields = kind("events.k8s.io", "events").strategy.selectable_fields(&object(EVENT));
-        for (name, value) in [("regarding.name", "p"), ("reportingController", "a.b/c"), ("reason", "Started")] {
+        let fields = kind("events.k8s.io", "events")
+            .strategy
+            .selectable_fields(&object(EVENT));
+        for (name, value) in [
+            ("regarding.name", "p"),
+            ("reportingController", "a.b/c"),
+            ("reason", "Started"),
+        ] {
             assert!(fields.contains(&(name.into(), value.to_owned())), "{name}");
         }
     }
@@ -201,7 +241,9 @@ mod tests {
             eventTime: Required value
             type: Invalid value: "": has invalid value: 
             count: Invalid value: "": needs to be unset"#]]
-        .assert_eq(&lines(&strategy.validate_create(&object("{deprecatedCount: 1, series: {}}"))));
+        .assert_eq(&lines(
+            &strategy.validate_create(&object("{deprecatedCount: 1, series: {}}")),
+        ));
     }
 
     #[test]

@@ -5,14 +5,30 @@ use kontiki_schema::status::FieldError;
 use serde_json::{Value, json};
 
 use crate::catalog::field_rules::unsupported;
-use crate::catalog::json_fields::{flag, integer, items, object_mut, or_none, set_default_zero, text};
+use crate::catalog::json_fields::{
+    flag, integer, items, object_mut, or_none, set_default_zero, text,
+};
 use crate::catalog::strategy::keep_all_but_status;
 use crate::catalog::{Column, Context, Strategy, age_cell, checks, name_cell, published};
 
 const PRECEDENCE_MAX: i64 = 10_000;
-const VERBS: [&str; 9] = ["create", "delete", "deletecollection", "get", "list", "patch", "proxy", "update", "watch"];
+const VERBS: [&str; 9] = [
+    "create",
+    "delete",
+    "deletecollection",
+    "get",
+    "list",
+    "patch",
+    "proxy",
+    "update",
+    "watch",
+];
 /// Kinds of subjects, and the field that describes each.
-const SUBJECTS: [(&str, &str); 3] = [("Group", "group"), ("ServiceAccount", "serviceAccount"), ("User", "user")];
+const SUBJECTS: [(&str, &str); 3] = [
+    ("Group", "group"),
+    ("ServiceAccount", "serviceAccount"),
+    ("User", "user"),
+];
 
 #[derive(Debug)]
 pub(crate) struct FlowSchema;
@@ -32,7 +48,11 @@ impl Strategy for FlowSchema {
         let (mut errors, spec) = (Vec::new(), &object["spec"]);
         let precedence = integer(spec, "/matchingPrecedence").unwrap_or(0);
         let mut invalid = |detail: &str| {
-            errors.push(FieldError::invalid("spec.matchingPrecedence", &json!(precedence), detail));
+            errors.push(FieldError::invalid(
+                "spec.matchingPrecedence",
+                &json!(precedence),
+                detail,
+            ));
         };
         match precedence {
             ..=0 => invalid("must be a positive value"),
@@ -44,11 +64,18 @@ impl Strategy for FlowSchema {
         }
         let (method, methods) = (&spec["distinguisherMethod"], ["ByNamespace", "ByUser"]);
         if method.is_object() && !methods.contains(&text(method, "/type")) {
-            errors.push(unsupported("spec.distinguisherMethod.type", method, &methods));
+            errors.push(unsupported(
+                "spec.distinguisherMethod.type",
+                method,
+                &methods,
+            ));
         }
         let path = "spec.priorityLevelConfiguration.name";
         match text(spec, "/priorityLevelConfiguration/name") {
-            "" => errors.push(FieldError::required(path, "must reference a priority level")),
+            "" => errors.push(FieldError::required(
+                path,
+                "must reference a priority level",
+            )),
             name => checks::named(names::dns1123_subdomain, name, path, &mut errors),
         }
         for (index, rule) in items(spec, "/rules").iter().enumerate() {
@@ -68,10 +95,14 @@ impl Strategy for FlowSchema {
         vec![
             name_cell(object),
             text(object, "/spec/priorityLevelConfiguration/name").into(),
-            integer(object, "/spec/matchingPrecedence").unwrap_or(0).into(),
+            integer(object, "/spec/matchingPrecedence")
+                .unwrap_or(0)
+                .into(),
             or_none(text(object, "/spec/distinguisherMethod/type")).into(),
             age_cell(object, now),
-            dangling.map_or("?", |condition| text(condition, "/status")).into(),
+            dangling
+                .map_or("?", |condition| text(condition, "/status"))
+                .into(),
         ]
     }
 }
@@ -79,12 +110,18 @@ impl Strategy for FlowSchema {
 fn rule(rule: &Value, path: &str, errors: &mut Vec<FieldError>) {
     let subjects = items(rule, "/subjects");
     if subjects.is_empty() {
-        errors.push(FieldError::required(format!("{path}.subjects"), "subjects must contain at least one value"));
+        errors.push(FieldError::required(
+            format!("{path}.subjects"),
+            "subjects must contain at least one value",
+        ));
     }
     for (index, subject) in subjects.iter().enumerate() {
         self::subject(subject, &format!("{path}.subjects[{index}]"), errors);
     }
-    let (resource_rules, other_rules) = (items(rule, "/resourceRules"), items(rule, "/nonResourceRules"));
+    let (resource_rules, other_rules) = (
+        items(rule, "/resourceRules"),
+        items(rule, "/nonResourceRules"),
+    );
     if resource_rules.is_empty() && other_rules.is_empty() {
         let detail = "at least one of resourceRules and nonResourceRules has to be non-empty";
         errors.push(FieldError::required(path, detail));
@@ -92,15 +129,35 @@ fn rule(rule: &Value, path: &str, errors: &mut Vec<FieldError>) {
     for (index, rule) in resource_rules.iter().enumerate() {
         let path = format!("{path}.resourceRules[{index}]");
         verbs(rule, &path, errors);
-        list(rule, "apiGroups", "resource rules must supply at least one api group", "api groups", &path, errors);
-        list(rule, "resources", "resource rules must supply at least one resource", "resources", &path, errors);
+        list(
+            rule,
+            "apiGroups",
+            "resource rules must supply at least one api group",
+            "api groups",
+            &path,
+            errors,
+        );
+        list(
+            rule,
+            "resources",
+            "resource rules must supply at least one resource",
+            "resources",
+            &path,
+            errors,
+        );
         if !flag(rule, "/clusterScope") || !items(rule, "/namespaces").is_empty() {
-            let missing = "resource rules that are not cluster scoped must supply at least one namespace";
+            let missing =
+                "resource rules that are not cluster scoped must supply at least one namespace";
             list(rule, "namespaces", missing, "namespaces", &path, errors);
             for (index, namespace) in checks::strings(rule, "/namespaces").into_iter().enumerate() {
                 if let Some(why) = names::dns1123_label(namespace).filter(|_| namespace != "*") {
-                    let detail = format!("each member of this list must be '*' or a DNS-1123 label; {why}");
-                    errors.push(FieldError::invalid(format!("{path}.namespaces[{index}]"), &json!(namespace), &detail));
+                    let detail =
+                        format!("each member of this list must be '*' or a DNS-1123 label; {why}");
+                    errors.push(FieldError::invalid(
+                        format!("{path}.namespaces[{index}]"),
+                        &json!(namespace),
+                        &detail,
+                    ));
                 }
             }
         }
@@ -109,33 +166,72 @@ fn rule(rule: &Value, path: &str, errors: &mut Vec<FieldError>) {
         let path = format!("{path}.nonResourceRules[{index}]");
         verbs(rule, &path, errors);
         let missing = "nonResourceURLs must contain at least one value";
-        list(rule, "nonResourceURLs", missing, "non-resource URLs", &path, errors);
-        for (index, url) in checks::strings(rule, "/nonResourceURLs").into_iter().enumerate() {
+        list(
+            rule,
+            "nonResourceURLs",
+            missing,
+            "non-resource URLs",
+            &path,
+            errors,
+        );
+        for (index, url) in checks::strings(rule, "/nonResourceURLs")
+            .into_iter()
+            .enumerate()
+        {
             let detail = match url {
                 "" => "must not be empty",
                 url if url != "*" && !url.starts_with('/') => "must start with slash",
                 _ => continue,
             };
-            errors.push(FieldError::invalid(format!("{path}.nonResourceURLs[{index}]"), &json!(url), detail));
+            errors.push(FieldError::invalid(
+                format!("{path}.nonResourceURLs[{index}]"),
+                &json!(url),
+                detail,
+            ));
         }
     }
 }
 
 fn verbs(rule: &Value, path: &str, errors: &mut Vec<FieldError>) {
-    list(rule, "verbs", "verbs must contain at least one value", "verbs", path, errors);
-    if checks::strings(rule, "/verbs").iter().any(|verb| *verb != "*" && !VERBS.contains(verb)) {
-        errors.push(unsupported(&format!("{path}.verbs"), &rule["verbs"], &VERBS));
+    list(
+        rule,
+        "verbs",
+        "verbs must contain at least one value",
+        "verbs",
+        path,
+        errors,
+    );
+    if checks::strings(rule, "/verbs")
+        .iter()
+        .any(|verb| *verb != "*" && !VERBS.contains(verb))
+    {
+        errors.push(unsupported(
+            &format!("{path}.verbs"),
+            &rule["verbs"],
+            &VERBS,
+        ));
     }
 }
 
 /// The list must not be empty, and `*` must be its only item.
-fn list(rule: &Value, field: &str, missing: &str, what: &str, path: &str, errors: &mut Vec<FieldError>) {
+fn list(
+    rule: &Value,
+    field: &str,
+    missing: &str,
+    what: &str,
+    path: &str,
+    errors: &mut Vec<FieldError>,
+) {
     let values = checks::strings(rule, &format!("/{field}"));
     if values.is_empty() {
         errors.push(FieldError::required(format!("{path}.{field}"), missing));
     } else if values.len() > 1 && values.contains(&"*") {
         let detail = format!("if '*' is present, must not specify other {what}");
-        errors.push(FieldError::invalid(format!("{path}.{field}"), &json!(values), &detail));
+        errors.push(FieldError::invalid(
+            format!("{path}.{field}"),
+            &json!(values),
+            &detail,
+        ));
     }
 }
 
@@ -143,7 +239,11 @@ fn subject(subject: &Value, path: &str, errors: &mut Vec<FieldError>) {
     let kind = text(subject, "/kind");
     if !SUBJECTS.iter().any(|(name, _)| *name == kind) {
         let kinds = SUBJECTS.map(|(name, _)| name);
-        errors.push(FieldError::not_supported(format!("{path}.kind"), kind, &kinds));
+        errors.push(FieldError::not_supported(
+            format!("{path}.kind"),
+            kind,
+            &kinds,
+        ));
         return;
     }
     for (name, field) in SUBJECTS {
@@ -162,14 +262,24 @@ fn subject(subject: &Value, path: &str, errors: &mut Vec<FieldError>) {
                 if account.is_empty() {
                     errors.push(FieldError::required(format!("{path}.name"), ""));
                 } else if name == "ServiceAccount" && account != "*" {
-                    checks::named(names::dns1123_subdomain, account, format!("{path}.name"), errors);
+                    checks::named(
+                        names::dns1123_subdomain,
+                        account,
+                        format!("{path}.name"),
+                        errors,
+                    );
                 }
                 let namespace = text(details, "/namespace");
                 if name == "ServiceAccount" && namespace.is_empty() {
                     let detail = "must specify namespace for service account";
                     errors.push(FieldError::required(format!("{path}.namespace"), detail));
                 } else if name == "ServiceAccount" {
-                    checks::named(names::dns1123_label, namespace, format!("{path}.namespace"), errors);
+                    checks::named(
+                        names::dns1123_label,
+                        namespace,
+                        format!("{path}.namespace"),
+                        errors,
+                    );
                 }
             }
             None => {}

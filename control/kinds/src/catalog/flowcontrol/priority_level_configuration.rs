@@ -1,4 +1,5 @@
-//! PriorityLevelConfiguration: how many requests of a priority level run at the same time, and how the others wait.
+//! PriorityLevelConfiguration: how many requests of a priority level run at the same time, and how
+//! the others wait.
 
 use kontiki_schema::status::FieldError;
 use serde_json::{Value, json};
@@ -38,12 +39,24 @@ impl Strategy for PriorityLevelConfiguration {
             let detail = "must be 'Exempt' if and only if `name` is 'exempt'";
             errors.push(FieldError::invalid("spec.type", &json!(kind), detail));
         }
-        union(spec, &["Exempt", "Limited"], &[("Exempt", "exempt"), ("Limited", "limited")], "spec", &mut errors);
+        union(
+            spec,
+            &["Exempt", "Limited"],
+            &[("Exempt", "exempt"), ("Limited", "limited")],
+            "spec",
+            &mut errors,
+        );
         shares(&spec["exempt"], "spec.exempt", &mut errors);
         if let Some(limited) = spec.get("limited") {
             shares(limited, "spec.limited", &mut errors);
             let (response, path) = (&limited["limitResponse"], "spec.limited.limitResponse");
-            union(response, &["Queue", "Reject"], &[("Queue", "queuing")], path, &mut errors);
+            union(
+                response,
+                &["Queue", "Reject"],
+                &[("Queue", "queuing")],
+                path,
+                &mut errors,
+            );
             if let Some(queuing) = response.get("queuing") {
                 self::queuing(queuing, &format!("{path}.queuing"), &mut errors);
             }
@@ -57,7 +70,8 @@ impl Strategy for PriorityLevelConfiguration {
     }
 
     fn cells(&self, object: &Value, now: &str) -> Vec<Value> {
-        let number = |pointer: &str| integer(object, pointer).map_or_else(|| "<none>".into(), Value::from);
+        let number =
+            |pointer: &str| integer(object, pointer).map_or_else(|| "<none>".into(), Value::from);
         let queuing = |field: &str| number(&format!("/spec/limited/limitResponse/queuing/{field}"));
         vec![
             name_cell(object),
@@ -73,19 +87,44 @@ impl Strategy for PriorityLevelConfiguration {
 
 fn shares(part: &Value, path: &str, errors: &mut Vec<FieldError>) {
     let rules = [
-        ("nominalConcurrencyShares", i64::MAX, "must be a non-negative integer"),
-        ("lendablePercent", 100, "must be between 0 and 100, inclusive"),
-        ("borrowingLimitPercent", i64::MAX, "if specified, must be a non-negative integer"),
+        (
+            "nominalConcurrencyShares",
+            i64::MAX,
+            "must be a non-negative integer",
+        ),
+        (
+            "lendablePercent",
+            100,
+            "must be between 0 and 100, inclusive",
+        ),
+        (
+            "borrowingLimitPercent",
+            i64::MAX,
+            "if specified, must be a non-negative integer",
+        ),
     ];
     for (field, max, detail) in rules {
-        if let Some(number) = integer(part, &format!("/{field}")).filter(|number| !(0..=max).contains(number)) {
-            errors.push(FieldError::invalid(format!("{path}.{field}"), &json!(number), detail));
+        if let Some(number) =
+            integer(part, &format!("/{field}")).filter(|number| !(0..=max).contains(number))
+        {
+            errors.push(FieldError::invalid(
+                format!("{path}.{field}"),
+                &json!(number),
+                detail,
+            ));
         }
     }
 }
 
-/// Validates `type`, and that the object has the field of that type and of no other. `members` are types and their fields.
-fn union(object: &Value, types: &[&str], members: &[(&str, &str)], path: &str, errors: &mut Vec<FieldError>) {
+/// Validates `type`, and that the object has the field of that type and of no other. `members` are
+/// types and their fields.
+fn union(
+    object: &Value,
+    types: &[&str],
+    members: &[(&str, &str)],
+    path: &str,
+    errors: &mut Vec<FieldError>,
+) {
     let kind = text(object, "/type");
     if !kind.is_empty() {
         checks::one_of(kind, types, format!("{path}.type"), errors);
@@ -95,9 +134,10 @@ fn union(object: &Value, types: &[&str], members: &[(&str, &str)], path: &str, e
         match (*member == kind, object[*field].is_object()) {
             // An exempt level needs no settings.
             (true, false) if kind != "Exempt" => errors.push(FieldError::required(path, "")),
-            (false, true) => {
-                errors.push(FieldError { message: "Forbidden".to_owned(), ..FieldError::forbidden(path, "") })
-            }
+            (false, true) => errors.push(FieldError {
+                message: "Forbidden".to_owned(),
+                ..FieldError::forbidden(path, "")
+            }),
             _ => {}
         }
     }
@@ -110,7 +150,11 @@ fn queuing(queuing: &Value, path: &str, errors: &mut Vec<FieldError>) {
     let number = |field: &str| integer(queuing, &format!("/{field}")).unwrap_or(0);
     let (queues, hand_size) = (number("queues"), number("handSize"));
     let mut invalid = |field: &str, detail: &str| {
-        errors.push(FieldError::invalid(format!("{path}.{field}"), &json!(number(field)), detail));
+        errors.push(FieldError::invalid(
+            format!("{path}.{field}"),
+            &json!(number(field)),
+            detail,
+        ));
     };
     for field in ["queueLengthLimit", "queues", "handSize"] {
         if number(field) <= 0 {
@@ -121,7 +165,10 @@ fn queuing(queuing: &Value, path: &str, errors: &mut Vec<FieldError>) {
         invalid("queues", &format!("must not be greater than {QUEUES_MAX}"));
     }
     if hand_size > queues {
-        invalid("handSize", &format!("should not be greater than queues ({queues})"));
+        invalid(
+            "handSize",
+            &format!("should not be greater than queues ({queues})"),
+        );
     }
 }
 
@@ -134,17 +181,25 @@ mod tests {
 
     #[test]
     fn queues_have_defaults() {
-        let kind = kind("flowcontrol.apiserver.k8s.io", "prioritylevelconfigurations");
-        let level =
-            "{metadata: {name: a}, spec: {type: Limited, limited: {limitResponse: {type: Queue, queuing: {}}}}}";
+        let kind = kind(
+            "flowcontrol.apiserver.k8s.io",
+            "prioritylevelconfigurations",
+        );
+        let level = "{metadata: {name: a}, spec: {type: Limited, limited: {limitResponse: {type: Queue, queuing: {}}}}}";
         assert_eq!(invalid(kind, level), "");
         let created = created_value(kind, level).to_string();
-        assert_eq!(row(kind, &created), "a | Limited | 30 | 64 | 8 | 50 | <unknown>");
+        assert_eq!(
+            row(kind, &created),
+            "a | Limited | 30 | 64 | 8 | 50 | <unknown>"
+        );
     }
 
     #[test]
     fn levels_are_validated() {
-        let kind = kind("flowcontrol.apiserver.k8s.io", "prioritylevelconfigurations");
+        let kind = kind(
+            "flowcontrol.apiserver.k8s.io",
+            "prioritylevelconfigurations",
+        );
         expect![[r#"
             spec.type: Invalid value: "Exempt": must be 'Exempt' if and only if `name` is 'exempt'"#]]
         .assert_eq(&invalid(kind, "{metadata: {name: a}, spec: {type: Exempt}}"));

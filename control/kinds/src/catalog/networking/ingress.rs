@@ -1,4 +1,5 @@
-//! Ingress: routes HTTP requests from outside to Services, by host and path. The node agents serve it, or another controller.
+//! Ingress: routes HTTP requests from outside to Services, by host and path. The node agents serve
+//! it, or another controller.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -11,7 +12,9 @@ use kontiki_schema::status::FieldError;
 use serde_json::{Value, json};
 
 use crate::catalog::json_fields::{first_set, integer, items, or_none, text};
-use crate::catalog::{Claim, Column, Strategy, addresses, age_cell, checks, field_rules, name_cell, published};
+use crate::catalog::{
+    Claim, Column, Strategy, addresses, age_cell, checks, field_rules, name_cell, published,
+};
 
 const PATH_TYPES: [&str; 3] = ["Exact", "ImplementationSpecific", "Prefix"];
 const HOSTS_SHOWN_MAX: usize = 3;
@@ -23,10 +26,16 @@ impl Strategy for Ingress {
     fn validate(&self, object: &Value) -> Vec<FieldError> {
         let (mut errors, spec) = (Vec::new(), &object["spec"]);
         let rules = items(spec, "/rules");
-        let default_backend = spec.get("defaultBackend").filter(|backend| backend.is_object());
+        let default_backend = spec
+            .get("defaultBackend")
+            .filter(|backend| backend.is_object());
         if rules.is_empty() && default_backend.is_none() {
             let detail = "either `defaultBackend` or `rules` must be specified";
-            errors.push(FieldError::invalid("spec", spec.get("rules").unwrap_or(&Value::Null), detail));
+            errors.push(FieldError::invalid(
+                "spec",
+                spec.get("rules").unwrap_or(&Value::Null),
+                detail,
+            ));
         }
         if let Some(default) = default_backend {
             backend(default, "spec.defaultBackend", &mut errors);
@@ -38,20 +47,33 @@ impl Strategy for Ingress {
             tls(item, &format!("spec.tls[{index}]"), &mut errors);
         }
         if let Some(class) = spec.get("ingressClassName").and_then(Value::as_str) {
-            checks::named(names::dns1123_subdomain, class, "spec.ingressClassName", &mut errors);
+            checks::named(
+                names::dns1123_subdomain,
+                class,
+                "spec.ingressClassName",
+                &mut errors,
+            );
         }
         errors
     }
 
     fn validate_create(&self, object: &Value) -> Vec<FieldError> {
-        let annotation = object["metadata"]["annotations"].get(CLASS_ANNOTATION).and_then(Value::as_str);
-        let class = object["spec"].get("ingressClassName").and_then(Value::as_str);
+        let annotation = object["metadata"]["annotations"]
+            .get(CLASS_ANNOTATION)
+            .and_then(Value::as_str);
+        let class = object["spec"]
+            .get("ingressClassName")
+            .and_then(Value::as_str);
         let mut errors = size(object);
         if let (Some(annotation), Some(class)) = (annotation, class)
             && annotation != class
         {
             let detail = "must match `ingressClassName` when both are specified";
-            errors.push(FieldError::invalid(format!("annotations.{CLASS_ANNOTATION}"), &json!(annotation), detail));
+            errors.push(FieldError::invalid(
+                format!("annotations.{CLASS_ANNOTATION}"),
+                &json!(annotation),
+                detail,
+            ));
         }
         errors
     }
@@ -60,16 +82,29 @@ impl Strategy for Ingress {
         checks::introduced(size, new, old)
     }
 
-    fn validate_subresource_update(&self, new: &Value, _old: &Value, _subresource: &str) -> Vec<FieldError> {
+    fn validate_subresource_update(
+        &self,
+        new: &Value,
+        _old: &Value,
+        _subresource: &str,
+    ) -> Vec<FieldError> {
         let mut errors = Vec::new();
-        for (index, point) in items(new, "/status/loadBalancer/ingress").iter().enumerate() {
+        for (index, point) in items(new, "/status/loadBalancer/ingress")
+            .iter()
+            .enumerate()
+        {
             let path = format!("status.loadBalancer.ingress[{index}]");
             let (ip, host) = (text(point, "/ip"), text(point, "/hostname"));
             if let Some(why) = addresses::address_error(ip).filter(|_| !ip.is_empty()) {
                 errors.push(FieldError::invalid(format!("{path}.ip"), &json!(ip), why));
             }
             if !host.is_empty() {
-                checks::named(names::dns1123_subdomain, host, format!("{path}.hostname"), &mut errors);
+                checks::named(
+                    names::dns1123_subdomain,
+                    host,
+                    format!("{path}.hostname"),
+                    &mut errors,
+                );
                 not_an_address(host, &format!("{path}.hostname"), &mut errors);
             }
         }
@@ -78,27 +113,45 @@ impl Strategy for Ingress {
 
     fn warnings(&self, object: &Value) -> Vec<String> {
         let (mut warnings, class) = (Vec::new(), object["spec"].get("ingressClassName"));
-        if object["metadata"]["annotations"].get(CLASS_ANNOTATION).is_some() && class.is_none() {
+        if object["metadata"]["annotations"]
+            .get(CLASS_ANNOTATION)
+            .is_some()
+            && class.is_none()
+        {
             let replacement = "please use 'spec.ingressClassName' instead";
-            warnings.push(format!("annotation {CLASS_ANNOTATION:?} is deprecated, {replacement}"));
+            warnings.push(format!(
+                "annotation {CLASS_ANNOTATION:?} is deprecated, {replacement}"
+            ));
         }
         // Other controllers may know such backends.
         let has_resource = |backend: &Value| backend["resource"].is_object();
-        let paths = items(object, "/spec/rules").iter().flat_map(|rule| items(rule, "/http/paths"));
+        let paths = items(object, "/spec/rules")
+            .iter()
+            .flat_map(|rule| items(rule, "/http/paths"));
         if class.is_some_and(|class| *class == CLASS)
             && (has_resource(&object["spec"]["defaultBackend"])
                 || paths.into_iter().any(|path| has_resource(&path["backend"])))
         {
-            warnings.push("a backend with a resource has no effect yet: only Services get requests".to_owned());
+            warnings.push(
+                "a backend with a resource has no effect yet: only Services get requests"
+                    .to_owned(),
+            );
         }
         warnings
     }
 
     fn claims(&self, object: &Value) -> Vec<Claim> {
-        let of_rules = items(object, "/spec/rules").iter().map(|rule| text(rule, "/host"));
-        let of_tls = items(object, "/spec/tls").iter().flat_map(|tls| checks::strings(tls, "/hosts"));
+        let of_rules = items(object, "/spec/rules")
+            .iter()
+            .map(|rule| text(rule, "/host"));
+        let of_tls = items(object, "/spec/tls")
+            .iter()
+            .flat_map(|tls| checks::strings(tls, "/hosts"));
         let hosts = BTreeSet::from_iter(of_rules.chain(of_tls).filter(|host| !host.is_empty()));
-        hosts.into_iter().flat_map(|host| [Claim::Host(host.into()), Claim::Below(wildcard(host))]).collect()
+        hosts
+            .into_iter()
+            .flat_map(|host| [Claim::Host(host.into()), Claim::Below(wildcard(host))])
+            .collect()
     }
 
     fn columns(&self) -> &[Column] {
@@ -107,10 +160,18 @@ impl Strategy for Ingress {
 
     fn cells(&self, object: &Value, now: &str) -> Vec<Value> {
         let points = items(object, "/status/loadBalancer/ingress").iter();
-        let points: BTreeSet<&str> =
-            points.map(|point| first_set(text(point, "/ip"), text(point, "/hostname"))).collect();
-        let points: Vec<&str> = points.into_iter().filter(|point| !point.is_empty()).collect();
-        let ports = if items(object, "/spec/tls").is_empty() { "80" } else { "80, 443" };
+        let points: BTreeSet<&str> = points
+            .map(|point| first_set(text(point, "/ip"), text(point, "/hostname")))
+            .collect();
+        let points: Vec<&str> = points
+            .into_iter()
+            .filter(|point| !point.is_empty())
+            .collect();
+        let ports = if items(object, "/spec/tls").is_empty() {
+            "80"
+        } else {
+            "80, 443"
+        };
         vec![
             name_cell(object),
             or_none(text(object, "/spec/ingressClassName")).into(),
@@ -123,7 +184,12 @@ impl Strategy for Ingress {
 }
 
 fn size(ingress: &Value) -> Vec<FieldError> {
-    Vec::from_iter(checks::at_most(items(ingress, "/spec/tls").len(), INGRESS_CERTIFICATES_MAX, "items", "spec.tls"))
+    Vec::from_iter(checks::at_most(
+        items(ingress, "/spec/tls").len(),
+        INGRESS_CERTIFICATES_MAX,
+        "items",
+        "spec.tls",
+    ))
 }
 
 fn rule(rule: &Value, path: &str, errors: &mut Vec<FieldError>) {
@@ -132,7 +198,9 @@ fn rule(rule: &Value, path: &str, errors: &mut Vec<FieldError>) {
         not_an_address(host, &format!("{path}.host"), errors);
         host_name(host, format!("{path}.host"), errors);
     }
-    let Some(http) = rule.get("http").filter(|http| http.is_object()) else { return };
+    let Some(http) = rule.get("http").filter(|http| http.is_object()) else {
+        return;
+    };
     let paths = items(http, "/paths");
     if paths.is_empty() {
         errors.push(FieldError::required(format!("{path}.http.paths"), ""));
@@ -144,33 +212,57 @@ fn rule(rule: &Value, path: &str, errors: &mut Vec<FieldError>) {
 
 /// The wildcard that covers a host. That of a wildcard is itself.
 pub(crate) fn wildcard(host: &str) -> Box<str> {
-    format!("*.{}", host.split_once('.').map_or("", |(_, parent)| parent)).into()
+    format!(
+        "*.{}",
+        host.split_once('.').map_or("", |(_, parent)| parent)
+    )
+    .into()
 }
 
 fn host_name(host: &str, path: String, errors: &mut Vec<FieldError>) {
-    let rule = if host.contains('*') { names::wildcard_dns1123_subdomain } else { names::dns1123_subdomain };
+    let rule = if host.contains('*') {
+        names::wildcard_dns1123_subdomain
+    } else {
+        names::dns1123_subdomain
+    };
     checks::named(rule, host, path, errors);
 }
 
 fn not_an_address(host: &str, path: &str, errors: &mut Vec<FieldError>) {
     if host.parse::<IpAddr>().is_ok() {
-        errors.push(FieldError::invalid(path, &json!(host), "must be a DNS name, not an IP address"));
+        errors.push(FieldError::invalid(
+            path,
+            &json!(host),
+            "must be a DNS name, not an IP address",
+        ));
     }
 }
 
 fn http_path(item: &Value, path: &str, errors: &mut Vec<FieldError>) {
     let Some(path_type) = item.get("pathType").and_then(Value::as_str) else {
-        errors.push(FieldError::required(format!("{path}.pathType"), "pathType must be specified"));
+        errors.push(FieldError::required(
+            format!("{path}.pathType"),
+            "pathType must be specified",
+        ));
         return;
     };
     let url = text(item, "/path");
-    let mut invalid = |detail: &str| errors.push(FieldError::invalid(format!("{path}.path"), &json!(url), detail));
+    let mut invalid = |detail: &str| {
+        errors.push(FieldError::invalid(
+            format!("{path}.path"),
+            &json!(url),
+            detail,
+        ))
+    };
     match path_type {
         "Exact" | "Prefix" => {
             if !url.starts_with('/') {
                 invalid("must be an absolute path");
             }
-            for part in ["//", "/./", "/../", "%2f", "%2F"].into_iter().filter(|part| url.contains(part)) {
+            for part in ["//", "/./", "/../", "%2f", "%2F"]
+                .into_iter()
+                .filter(|part| url.contains(part))
+            {
                 invalid(&format!("must not contain '{part}'"));
             }
             for end in ["/..", "/."].into_iter().filter(|end| url.ends_with(end)) {
@@ -182,7 +274,11 @@ fn http_path(item: &Value, path: &str, errors: &mut Vec<FieldError>) {
                 invalid("must be an absolute path");
             }
         }
-        other => errors.push(FieldError::not_supported(format!("{path}.pathType"), other, &PATH_TYPES)),
+        other => errors.push(FieldError::not_supported(
+            format!("{path}.pathType"),
+            other,
+            &PATH_TYPES,
+        )),
     }
     backend(&item["backend"], &format!("{path}.backend"), errors);
 }
@@ -193,17 +289,42 @@ fn backend(backend: &Value, path: &str, errors: &mut Vec<FieldError>) {
     match (part("resource"), part("service")) {
         (Some(_), Some(_)) => invalid("cannot set both resource and service backends"),
         (None, None) => invalid("resource or service backend is required"),
-        (Some(resource), None) => checks::typed_reference(resource, &format!("{path}.resource"), errors),
+        (Some(resource), None) => {
+            checks::typed_reference(resource, &format!("{path}.resource"), errors)
+        }
         (None, Some(service)) => {
             let name = text(service, "/name");
-            checks::required_name(names::dns1123_label, name, format!("{path}.service.name"), errors);
-            let (port, number) = (text(service, "/port/name"), integer(service, "/port/number").unwrap_or(0));
+            checks::required_name(
+                names::dns1123_label,
+                name,
+                format!("{path}.service.name"),
+                errors,
+            );
+            let (port, number) = (
+                text(service, "/port/name"),
+                integer(service, "/port/number").unwrap_or(0),
+            );
             match (port.is_empty(), number) {
-                (true, 0) => errors.push(FieldError::required(path, "port name or number is required")),
-                (true, _) => errors.extend(field_rules::port_error(&format!("{path}.service.port.number"), number)),
-                (false, 0) => checks::named(names::port_name_errors, port, format!("{path}.service.port.name"), errors),
+                (true, 0) => errors.push(FieldError::required(
+                    path,
+                    "port name or number is required",
+                )),
+                (true, _) => errors.extend(field_rules::port_error(
+                    &format!("{path}.service.port.number"),
+                    number,
+                )),
+                (false, 0) => checks::named(
+                    names::port_name_errors,
+                    port,
+                    format!("{path}.service.port.name"),
+                    errors,
+                ),
                 (false, _) => {
-                    errors.push(FieldError::invalid(path, &json!(""), "cannot set both port name & port number"));
+                    errors.push(FieldError::invalid(
+                        path,
+                        &json!(""),
+                        "cannot set both port name & port number",
+                    ));
                 }
             }
         }
@@ -216,12 +337,21 @@ fn tls(tls: &Value, path: &str, errors: &mut Vec<FieldError>) {
     }
     let secret = text(tls, "/secretName");
     if !secret.is_empty() {
-        checks::named(names::dns1123_subdomain, secret, format!("{path}.secretName"), errors);
+        checks::named(
+            names::dns1123_subdomain,
+            secret,
+            format!("{path}.secretName"),
+            errors,
+        );
     }
 }
 
 fn hosts(rules: &[Value]) -> String {
-    let all: Vec<&str> = rules.iter().map(|rule| text(rule, "/host")).filter(|host| !host.is_empty()).collect();
+    let all: Vec<&str> = rules
+        .iter()
+        .map(|rule| text(rule, "/host"))
+        .filter(|host| !host.is_empty())
+        .collect();
     if all.is_empty() {
         return "*".to_owned();
     }
@@ -272,14 +402,21 @@ mod tests {
         let ingress = "{metadata: {annotations: {kubernetes.io/ingress.class: a}}, spec: {ingressClassName: b}}";
         let strategy = &kind(GROUP, "ingresses").strategy;
         assert_eq!(strategy.validate_create(&object(ingress)).len(), 1);
-        assert!(strategy.validate_create(&object(&ingress.replace(": b", ": a"))).is_empty());
+        assert!(
+            strategy
+                .validate_create(&object(&ingress.replace(": b", ": a")))
+                .is_empty()
+        );
         assert!(strategy.warnings(&object(ingress)).is_empty());
-        let annotated = object("{metadata: {annotations: {kubernetes.io/ingress.class: a}}, spec: {}}");
+        let annotated =
+            object("{metadata: {annotations: {kubernetes.io/ingress.class: a}}, spec: {}}");
         assert_eq!(strategy.warnings(&annotated).len(), 1);
         let bucket = |class: &str| {
             let backend = "{resource: {kind: Bucket, name: b}}";
             strategy
-                .warnings(&object(&format!("{{spec: {{ingressClassName: {class}, defaultBackend: {backend}}}}}")))
+                .warnings(&object(&format!(
+                    "{{spec: {{ingressClassName: {class}, defaultBackend: {backend}}}}}"
+                )))
                 .len()
         };
         assert_eq!((bucket("kontiki"), bucket("nginx")), (1, 0));
@@ -296,12 +433,18 @@ mod tests {
             row(kind(GROUP, "ingresses"), &ingress),
             "i | nginx | a,b,c + 1 more... | 10.0.0.2,a.b | 80, 443 | <unknown>"
         );
-        assert_eq!(row(kind(GROUP, "ingresses"), "{metadata: {name: i}}"), "i | <none> | * |  | 80 | <unknown>");
+        assert_eq!(
+            row(kind(GROUP, "ingresses"), "{metadata: {name: i}}"),
+            "i | <none> | * |  | 80 | <unknown>"
+        );
     }
 
     #[test]
     fn certificates_are_limited() {
-        let ingress = format!("{{spec: {{rules: [{{host: a}}], tls: [{}]}}}}", ["{}"; 1001].join(","));
+        let ingress = format!(
+            "{{spec: {{rules: [{{host: a}}], tls: [{}]}}}}",
+            ["{}"; 1001].join(",")
+        );
         assert_eq!(
             invalid(kind(GROUP, "ingresses"), &ingress),
             "spec.tls: Too many: 1001: must have at most 1000 items"

@@ -24,10 +24,16 @@ impl Strategy for IngressClass {
         let mut errors = Vec::new();
         let controller = text(object, "/spec/controller");
         if controller.len() > CONTROLLER_LENGTH_MAX {
-            errors.push(FieldError::too_long("spec.controller", CONTROLLER_LENGTH_MAX));
+            errors.push(FieldError::too_long(
+                "spec.controller",
+                CONTROLLER_LENGTH_MAX,
+            ));
         }
         domain_prefixed_path(controller, "spec.controller", &mut errors);
-        if let Some(parameters) = object["spec"].get("parameters").filter(|parameters| parameters.is_object()) {
+        if let Some(parameters) = object["spec"]
+            .get("parameters")
+            .filter(|parameters| parameters.is_object())
+        {
             checks::typed_reference(parameters, "spec.parameters", &mut errors);
             scope(parameters, &mut errors);
         }
@@ -44,16 +50,29 @@ impl Strategy for IngressClass {
 
     fn cells(&self, object: &Value, now: &str) -> Vec<Value> {
         let is_default = object["metadata"]["annotations"][DEFAULT_ANNOTATION] == "true";
-        let name = format!("{}{}", text(object, "/metadata/name"), if is_default { " (default)" } else { "" });
+        let name = format!(
+            "{}{}",
+            text(object, "/metadata/name"),
+            if is_default { " (default)" } else { "" }
+        );
         let parameters = match object["spec"].get("parameters") {
             Some(reference) => {
                 let group = reference.get("apiGroup").and_then(Value::as_str);
                 let group = group.map(|group| format!(".{group}")).unwrap_or_default();
-                format!("{}{group}/{}", text(reference, "/kind"), text(reference, "/name"))
+                format!(
+                    "{}{group}/{}",
+                    text(reference, "/kind"),
+                    text(reference, "/name")
+                )
             }
             None => "<none>".to_owned(),
         };
-        vec![name.into(), text(object, "/spec/controller").into(), parameters.into(), age_cell(object, now)]
+        vec![
+            name.into(),
+            text(object, "/spec/controller").into(),
+            parameters.into(),
+            age_cell(object, now),
+        ]
     }
 }
 
@@ -62,13 +81,25 @@ fn scope(parameters: &Value, errors: &mut Vec<FieldError>) {
     let path = "spec.parameters.namespace";
     match (text(parameters, "/scope"), namespace) {
         ("Namespace", None) => {
-            errors.push(FieldError::required(path, "`parameters.scope` is set to 'Namespace'"));
+            errors.push(FieldError::required(
+                path,
+                "`parameters.scope` is set to 'Namespace'",
+            ));
         }
-        ("Namespace", Some(namespace)) => checks::named(names::dns1123_label, namespace, path, errors),
-        ("Cluster", Some(_)) => errors.push(FieldError::forbidden(path, "`parameters.scope` is set to 'Cluster'")),
+        ("Namespace", Some(namespace)) => {
+            checks::named(names::dns1123_label, namespace, path, errors)
+        }
+        ("Cluster", Some(_)) => errors.push(FieldError::forbidden(
+            path,
+            "`parameters.scope` is set to 'Cluster'",
+        )),
         ("Cluster", None) => {}
         (other, _) => {
-            errors.push(FieldError::not_supported("spec.parameters.scope", other, &["Cluster", "Namespace"]));
+            errors.push(FieldError::not_supported(
+                "spec.parameters.scope",
+                other,
+                &["Cluster", "Namespace"],
+            ));
         }
     }
 }
@@ -79,15 +110,21 @@ fn domain_prefixed_path(value: &str, path: &str, errors: &mut Vec<FieldError>) {
         errors.push(FieldError::required(path, ""));
         return;
     }
-    let Some((domain, rest)) = value.split_once('/').filter(|(domain, rest)| !domain.is_empty() && !rest.is_empty())
+    let Some((domain, rest)) = value
+        .split_once('/')
+        .filter(|(domain, rest)| !domain.is_empty() && !rest.is_empty())
     else {
         let detail = "must be a domain-prefixed path (such as \"acme.io/foo\")";
         errors.push(FieldError::invalid(path, &json!(value), detail));
         return;
     };
     checks::named(names::dns1123_subdomain, domain, path, errors);
-    if !rest.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"/-._~%!$&'()*+,;=:".contains(&byte)) {
-        let detail = r"Invalid path (regex used for validation is '[A-Za-z0-9/\-._~%!$&'()*+,;=:]+')";
+    if !rest
+        .bytes()
+        .all(|byte| byte.is_ascii_alphanumeric() || b"/-._~%!$&'()*+,;=:".contains(&byte))
+    {
+        let detail =
+            r"Invalid path (regex used for validation is '[A-Za-z0-9/\-._~%!$&'()*+,;=:]+')";
         errors.push(FieldError::invalid(path, &json!(rest), detail));
     }
 }
@@ -112,13 +149,22 @@ mod tests {
             ),
         ] {
             assert_eq!(
-                invalid(kind(GROUP, "ingressclasses"), &format!("{{spec: {{controller: {controller}}}}}")),
+                invalid(
+                    kind(GROUP, "ingressclasses"),
+                    &format!("{{spec: {{controller: {controller}}}}}")
+                ),
                 expected
             );
         }
-        let changed =
-            invalid_update(kind(GROUP, "ingressclasses"), "{spec: {controller: a.b/c}}", "{spec: {controller: a.b/d}}");
-        assert_eq!(changed, "spec.controller: Invalid value: \"a.b/c\": field is immutable");
+        let changed = invalid_update(
+            kind(GROUP, "ingressclasses"),
+            "{spec: {controller: a.b/c}}",
+            "{spec: {controller: a.b/d}}",
+        );
+        assert_eq!(
+            changed,
+            "spec.controller: Invalid value: \"a.b/c\": field is immutable"
+        );
     }
 
     #[test]
@@ -136,6 +182,9 @@ mod tests {
     fn the_row_marks_the_default_class() {
         let class = "{metadata: {name: a, annotations: {ingressclass.kubernetes.io/is-default-class: 'true'}},
                       spec: {controller: a.b/c, parameters: {apiGroup: g, kind: K, name: n1}}}";
-        assert_eq!(row(kind(GROUP, "ingressclasses"), class), "a (default) | a.b/c | K.g/n1 | <unknown>");
+        assert_eq!(
+            row(kind(GROUP, "ingressclasses"), class),
+            "a (default) | a.b/c | K.g/n1 | <unknown>"
+        );
     }
 }

@@ -21,16 +21,39 @@ impl Strategy for IpAddress {
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
         let mut errors = Vec::new();
-        let Some(parent) = object["spec"].get("parentRef").filter(|parent| parent.is_object()) else {
+        let Some(parent) = object["spec"]
+            .get("parentRef")
+            .filter(|parent| parent.is_object())
+        else {
             return vec![FieldError::required("spec.parentRef", "")];
         };
         let field = |name: &str| text(parent, &format!("/{name}"));
         if !field("group").is_empty() {
-            checks::named(names::dns1123_subdomain, field("group"), "spec.parentRef.group", &mut errors);
+            checks::named(
+                names::dns1123_subdomain,
+                field("group"),
+                "spec.parentRef.group",
+                &mut errors,
+            );
         }
-        checks::required_name(names::path_segment, field("resource"), "spec.parentRef.resource", &mut errors);
-        checks::required_name(names::path_segment, field("name"), "spec.parentRef.name", &mut errors);
-        checks::named(names::path_segment, field("namespace"), "spec.parentRef.namespace", &mut errors);
+        checks::required_name(
+            names::path_segment,
+            field("resource"),
+            "spec.parentRef.resource",
+            &mut errors,
+        );
+        checks::required_name(
+            names::path_segment,
+            field("name"),
+            "spec.parentRef.name",
+            &mut errors,
+        );
+        checks::named(
+            names::path_segment,
+            field("namespace"),
+            "spec.parentRef.namespace",
+            &mut errors,
+        );
         errors
     }
 
@@ -47,12 +70,20 @@ impl Strategy for IpAddress {
             None => "<none>".to_owned(),
             Some(parent) => {
                 let (group, resource) = (text(parent, "/group"), text(parent, "/resource"));
-                let group = if group.is_empty() { String::new() } else { format!(".{group}") };
+                let group = if group.is_empty() {
+                    String::new()
+                } else {
+                    format!(".{group}")
+                };
                 let namespace = match text(parent, "/namespace") {
                     "" => String::new(),
                     namespace => format!("/{namespace}"),
                 };
-                format!("{}{namespace}/{}", format!("{resource}{group}").to_lowercase(), text(parent, "/name"))
+                format!(
+                    "{}{namespace}/{}",
+                    format!("{resource}{group}").to_lowercase(),
+                    text(parent, "/name")
+                )
             }
         };
         vec![name_cell(object), parent.into()]
@@ -69,12 +100,18 @@ mod tests {
         let addresses = kind("networking.k8s.io", "ipaddresses");
         assert_eq!(addresses.strategy.validate_name("10.96.0.1"), None);
         assert!(addresses.strategy.validate_name("kubernetes").is_some());
-        assert_eq!(invalid(addresses, "{spec: {}}"), "spec.parentRef: Required value");
+        assert_eq!(
+            invalid(addresses, "{spec: {}}"),
+            "spec.parentRef: Required value"
+        );
     }
 
     #[test]
     fn the_row_shows_the_owner() {
         let address = "{metadata: {name: 10.96.0.1}, spec: {parentRef: {resource: services, namespace: default, name: kubernetes}}}";
-        assert_eq!(row(kind("networking.k8s.io", "ipaddresses"), address), "10.96.0.1 | services/default/kubernetes");
+        assert_eq!(
+            row(kind("networking.k8s.io", "ipaddresses"), address),
+            "10.96.0.1 | services/default/kubernetes"
+        );
     }
 }

@@ -7,7 +7,9 @@ use serde_json::{Value, json};
 
 use crate::catalog::addresses::Block;
 use crate::catalog::json_fields::{is_set, items, items_mut, object_mut, set_default, text};
-use crate::catalog::{Column, Strategy, age_cell, checks, field_rules, label_selector, name_cell, published};
+use crate::catalog::{
+    Column, Strategy, age_cell, checks, field_rules, label_selector, name_cell, published,
+};
 
 const PROTOCOLS: [&str; 3] = ["TCP", "UDP", "SCTP"];
 const TYPES: [&str; 2] = ["Ingress", "Egress"];
@@ -17,7 +19,9 @@ pub(crate) struct NetworkPolicy;
 
 impl Strategy for NetworkPolicy {
     fn default(&self, object: &mut Value) {
-        let Some(spec) = object_mut(object, "spec") else { return };
+        let Some(spec) = object_mut(object, "spec") else {
+            return;
+        };
         set_default(spec, "podSelector", json!({}));
         for direction in ["ingress", "egress"] {
             for rule in items_mut(spec, direction) {
@@ -27,14 +31,21 @@ impl Strategy for NetworkPolicy {
             }
         }
         if !is_set(spec, "/policyTypes") {
-            let types = if is_set(spec, "/egress") { &TYPES[..] } else { &TYPES[..1] };
+            let types = if is_set(spec, "/egress") {
+                &TYPES[..]
+            } else {
+                &TYPES[..1]
+            };
             spec["policyTypes"] = json!(types);
         }
     }
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
         let (mut errors, spec) = (Vec::new(), &object["spec"]);
-        errors.extend(label_selector::errors(&spec["podSelector"], "spec.podSelector"));
+        errors.extend(label_selector::errors(
+            &spec["podSelector"],
+            "spec.podSelector",
+        ));
         for (direction, peers) in [("ingress", "from"), ("egress", "to")] {
             for (index, rule) in items(spec, &format!("/{direction}")).iter().enumerate() {
                 let path = format!("spec.{direction}[{index}]");
@@ -49,11 +60,20 @@ impl Strategy for NetworkPolicy {
         let types = checks::strings(spec, "/policyTypes");
         if types.len() > TYPES.len() {
             let detail = "may not specify more than two policyTypes";
-            errors.push(FieldError::invalid("spec.policyTypes", &json!(types), detail));
+            errors.push(FieldError::invalid(
+                "spec.policyTypes",
+                &json!(types),
+                detail,
+            ));
             return errors;
         }
         for (index, name) in types.into_iter().enumerate() {
-            checks::one_of(name, &TYPES, format!("spec.policyTypes[{index}]"), &mut errors);
+            checks::one_of(
+                name,
+                &TYPES,
+                format!("spec.policyTypes[{index}]"),
+                &mut errors,
+            );
         }
         errors
     }
@@ -71,18 +91,33 @@ impl Strategy for NetworkPolicy {
     }
 
     fn cells(&self, object: &Value, now: &str) -> Vec<Value> {
-        vec![name_cell(object), label_selector::shown(&object["spec"]["podSelector"]).into(), age_cell(object, now)]
+        vec![
+            name_cell(object),
+            label_selector::shown(&object["spec"]["podSelector"]).into(),
+            age_cell(object, now),
+        ]
     }
 }
 
 fn size(policy: &Value) -> Vec<FieldError> {
-    let rules = || items(policy, "/spec/ingress").iter().chain(items(policy, "/spec/egress"));
+    let rules = || {
+        items(policy, "/spec/ingress")
+            .iter()
+            .chain(items(policy, "/spec/egress"))
+    };
     let peers = rules().flat_map(|rule| items(rule, "/from").iter().chain(items(rule, "/to")));
     let entries = peers.map(|peer| 1 + items(peer, "/ipBlock/except").len());
-    let entries = entries.chain(rules().map(|rule| items(rule, "/ports").len())).sum();
+    let entries = entries
+        .chain(rules().map(|rule| items(rule, "/ports").len()))
+        .sum();
     let errors = [
         checks::at_most(rules().count(), POLICY_RULES_MAX, "rules", "spec"),
-        checks::at_most(entries, POLICY_ENTRIES_MAX, "peers, ports and exceptions", "spec"),
+        checks::at_most(
+            entries,
+            POLICY_ENTRIES_MAX,
+            "peers, ports and exceptions",
+            "spec",
+        ),
     ];
     errors.into_iter().flatten().collect()
 }
@@ -91,7 +126,11 @@ fn port(port: &Value, path: &str, errors: &mut Vec<FieldError>) {
     checks::optional_one_of(port, "protocol", &PROTOCOLS, path, errors);
     let end = port.get("endPort").and_then(Value::as_i64);
     let mut invalid_end = |end: i64, detail: &str| {
-        errors.push(FieldError::invalid(format!("{path}.endPort"), &json!(end), detail));
+        errors.push(FieldError::invalid(
+            format!("{path}.endPort"),
+            &json!(end),
+            detail,
+        ));
     };
     match (port.get("port"), end) {
         (Some(Value::Number(number)), end) => {
@@ -100,13 +139,20 @@ fn port(port: &Value, path: &str, errors: &mut Vec<FieldError>) {
                 invalid_end(end, "must be greater than or equal to `port`");
             }
             errors.extend(field_rules::port_error(&format!("{path}.port"), number));
-            errors.extend(end.and_then(|end| field_rules::port_error(&format!("{path}.endPort"), end)));
+            errors.extend(
+                end.and_then(|end| field_rules::port_error(&format!("{path}.endPort"), end)),
+            );
         }
         (Some(Value::String(name)), end) => {
             if let Some(end) = end {
                 invalid_end(end, "may not be specified when `port` is non-numeric");
             }
-            checks::named(names::port_name_errors, name, format!("{path}.port"), errors);
+            checks::named(
+                names::port_name_errors,
+                name,
+                format!("{path}.port"),
+                errors,
+            );
         }
         (_, Some(end)) => invalid_end(end, "may not be specified when `port` is not specified"),
         (_, None) => {}
@@ -126,7 +172,10 @@ fn peer(peer: &Value, path: &str, errors: &mut Vec<FieldError>) {
         Some(block) => {
             ip_block(block, &format!("{path}.ipBlock"), errors);
             if selectors > 0 {
-                errors.push(FieldError::forbidden(path, "may not specify both ipBlock and another peer"));
+                errors.push(FieldError::forbidden(
+                    path,
+                    "may not specify both ipBlock and another peer",
+                ));
             }
         }
         None if selectors == 0 => errors.push(FieldError::required(path, "must specify a peer")),
@@ -141,14 +190,24 @@ fn ip_block(block: &Value, path: &str, errors: &mut Vec<FieldError>) {
         return;
     }
     let whole = Block::parse(cidr);
-    errors.extend(whole.err().map(|why| FieldError::invalid(format!("{path}.cidr"), &json!(cidr), why)));
+    errors.extend(
+        whole
+            .err()
+            .map(|why| FieldError::invalid(format!("{path}.cidr"), &json!(cidr), why)),
+    );
     for (index, except) in checks::strings(block, "/except").into_iter().enumerate() {
         let why = match (whole, Block::parse(except)) {
             (_, Err(why)) => why,
-            (Ok(whole), Ok(except)) if !whole.strictly_contains(except) => "must be a strict subset of `cidr`",
+            (Ok(whole), Ok(except)) if !whole.strictly_contains(except) => {
+                "must be a strict subset of `cidr`"
+            }
             _ => continue,
         };
-        errors.push(FieldError::invalid(format!("{path}.except[{index}]"), &json!(except), why));
+        errors.push(FieldError::invalid(
+            format!("{path}.except[{index}]"),
+            &json!(except),
+            why,
+        ));
     }
 }
 
@@ -202,20 +261,34 @@ mod tests {
     #[test]
     fn the_row_shows_the_selector() {
         let policy = "{metadata: {name: a}, spec: {podSelector: {matchLabels: {a: b}}}}";
-        assert_eq!(row(kind(GROUP, "networkpolicies"), policy), "a | a=b | <unknown>");
+        assert_eq!(
+            row(kind(GROUP, "networkpolicies"), policy),
+            "a | a=b | <unknown>"
+        );
     }
 
     #[test]
     fn a_policy_cannot_grow_past_a_limit() {
         let policies = kind(GROUP, "networkpolicies");
-        let rules = |count| format!("{{spec: {{ingress: [{{}}], egress: [{}]}}}}", vec!["{}"; count].join(","));
+        let rules = |count| {
+            format!(
+                "{{spec: {{ingress: [{{}}], egress: [{}]}}}}",
+                vec!["{}"; count].join(",")
+            )
+        };
         assert_eq!(invalid(policies, &rules(499)), "");
-        assert_eq!(invalid(policies, &rules(500)), "spec: Too many: 501: must have at most 500 rules");
+        assert_eq!(
+            invalid(policies, &rules(500)),
+            "spec: Too many: 501: must have at most 500 rules"
+        );
         assert_eq!(invalid_update(policies, &rules(500), &rules(500)), "");
         assert_ne!(invalid_update(policies, &rules(500), &rules(499)), "");
         let block = serde_json::json!({"ipBlock": {"except": vec![""; 19_999]}});
         let large = serde_json::json!({"spec": {"egress": [{"to": [block], "ports": [{}]}]}});
         let expected = "Too many: 20001: must have at most 20000 peers, ports and exceptions";
-        assert_eq!(policies.strategy.validate_create(&large)[0].message, expected);
+        assert_eq!(
+            policies.strategy.validate_create(&large)[0].message,
+            expected
+        );
     }
 }

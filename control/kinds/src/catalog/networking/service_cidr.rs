@@ -6,7 +6,9 @@ use kontiki_schema::status::FieldError;
 use serde_json::Value;
 
 use crate::catalog::strategy::keep_all_but_status;
-use crate::catalog::{Column, Context, Strategy, addresses, age_cell, checks, name_cell, published};
+use crate::catalog::{
+    Column, Context, Strategy, addresses, age_cell, checks, name_cell, published,
+};
 
 const PATH: &str = "spec.cidrs";
 
@@ -31,10 +33,17 @@ impl Strategy for ServiceCidr {
                     addresses::canonical_block(block, &format!("{PATH}[{index}]"), &mut errors);
                 }
             }
-            _ => errors.push(FieldError::invalid(PATH, &object["spec"], "may only hold up to 2 values")),
+            _ => errors.push(FieldError::invalid(
+                PATH,
+                &object["spec"],
+                "may only hold up to 2 values",
+            )),
         }
-        let is_v4 =
-            |text: &str| text.split_once('/').and_then(|(ip, _)| ip.parse().ok()).map(|ip: IpAddr| ip.is_ipv4());
+        let is_v4 = |text: &str| {
+            text.split_once('/')
+                .and_then(|(ip, _)| ip.parse().ok())
+                .map(|ip: IpAddr| ip.is_ipv4())
+        };
         if let [first, second] = blocks.as_slice()
             && is_v4(first).is_some()
             && is_v4(first) == is_v4(second)
@@ -47,15 +56,37 @@ impl Strategy for ServiceCidr {
 
     /// A second block may be added, but none can change.
     fn validate_update(&self, new: &Value, old: &Value) -> Vec<FieldError> {
-        let (new_blocks, old_blocks) = (checks::strings(new, "/spec/cidrs"), checks::strings(old, "/spec/cidrs"));
-        if new_blocks.len() < old_blocks.len() || (old_blocks.is_empty() && !new_blocks.is_empty()) {
-            return vec![FieldError::invalid(PATH, &new["spec"]["cidrs"], "field is immutable")];
+        let (new_blocks, old_blocks) = (
+            checks::strings(new, "/spec/cidrs"),
+            checks::strings(old, "/spec/cidrs"),
+        );
+        if new_blocks.len() < old_blocks.len() || (old_blocks.is_empty() && !new_blocks.is_empty())
+        {
+            return vec![FieldError::invalid(
+                PATH,
+                &new["spec"]["cidrs"],
+                "field is immutable",
+            )];
         }
-        let pairs = new_blocks.into_iter().zip(old_blocks).enumerate().filter(|(_, (new, old))| new != old);
+        let pairs = new_blocks
+            .into_iter()
+            .zip(old_blocks)
+            .enumerate()
+            .filter(|(_, (new, old))| new != old);
         let changes: Vec<FieldError> = pairs
-            .map(|(index, (new, _))| FieldError::invalid(format!("{PATH}[{index}]"), &new.into(), "field is immutable"))
+            .map(|(index, (new, _))| {
+                FieldError::invalid(
+                    format!("{PATH}[{index}]"),
+                    &new.into(),
+                    "field is immutable",
+                )
+            })
             .collect();
-        if changes.is_empty() { self.validate_create(new) } else { changes }
+        if changes.is_empty() {
+            self.validate_create(new)
+        } else {
+            changes
+        }
     }
 
     fn columns(&self) -> &[Column] {
@@ -63,7 +94,11 @@ impl Strategy for ServiceCidr {
     }
 
     fn cells(&self, object: &Value, now: &str) -> Vec<Value> {
-        vec![name_cell(object), checks::strings(object, "/spec/cidrs").join(",").into(), age_cell(object, now)]
+        vec![
+            name_cell(object),
+            checks::strings(object, "/spec/cidrs").join(",").into(),
+            age_cell(object, now),
+        ]
     }
 }
 
@@ -82,7 +117,10 @@ mod tests {
     fn there_is_one_block_for_each_family() {
         let kind = kind("networking.k8s.io", "servicecidrs");
         assert_eq!(invalid(kind, &cidrs("10.0.0.0/16, 'fd00::/64'")), "");
-        assert_eq!(invalid(kind, &cidrs("")), "spec.cidrs: Required value: at least one CIDR required");
+        assert_eq!(
+            invalid(kind, &cidrs("")),
+            "spec.cidrs: Required value: at least one CIDR required"
+        );
         expect![[r#"
             spec.cidrs[1]: Invalid value: "10.1.0.1/16": must not have bits set beyond the prefix length
             spec.cidrs: Invalid value: ["10.0.0.0/16","10.1.0.1/16"]: may specify no more than one IP for each IP family, i.e 192.168.0.0/24 and 2001:db8::/64"#]]
@@ -93,7 +131,10 @@ mod tests {
     fn blocks_can_only_be_added() {
         let kind = kind("networking.k8s.io", "servicecidrs");
         let old = cidrs("10.0.0.0/16");
-        assert_eq!(invalid_update(kind, &cidrs("10.0.0.0/16, 'fd00::/64'"), &old), "");
+        assert_eq!(
+            invalid_update(kind, &cidrs("10.0.0.0/16, 'fd00::/64'"), &old),
+            ""
+        );
         assert_eq!(
             invalid_update(kind, &cidrs("10.1.0.0/16"), &old),
             "spec.cidrs[0]: Invalid value: \"10.1.0.0/16\": field is immutable"

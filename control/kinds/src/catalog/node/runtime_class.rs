@@ -33,17 +33,34 @@ impl Strategy for RuntimeClass {
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
         let mut errors = Vec::new();
-        checks::required_name(names::dns1123_label, text(object, "/handler"), "handler", &mut errors);
+        checks::required_name(
+            names::dns1123_label,
+            text(object, "/handler"),
+            "handler",
+            &mut errors,
+        );
         for (name, amount) in entries(object, "/overhead/podFixed") {
-            field_rules::resource_amount(name, amount, &format!("overhead.limits[{name}]"), &mut errors);
+            field_rules::resource_amount(
+                name,
+                amount,
+                &format!("overhead.limits[{name}]"),
+                &mut errors,
+            );
         }
-        field_rules::labels(object["scheduling"].get("nodeSelector"), "scheduling.nodeSelector", &mut errors);
+        field_rules::labels(
+            object["scheduling"].get("nodeSelector"),
+            "scheduling.nodeSelector",
+            &mut errors,
+        );
         let tolerations = items(object, "/scheduling/tolerations");
         pod::validate::tolerations(tolerations, "scheduling.tolerations", &mut errors);
         let mut seen = HashSet::new();
         for (index, toleration) in tolerations.iter().enumerate() {
             if !seen.insert(toleration) {
-                errors.push(FieldError::duplicate(format!("scheduling.tolerations[{index}]"), toleration));
+                errors.push(FieldError::duplicate(
+                    format!("scheduling.tolerations[{index}]"),
+                    toleration,
+                ));
             }
         }
         errors
@@ -58,7 +75,11 @@ impl Strategy for RuntimeClass {
     }
 
     fn cells(&self, object: &Value, now: &str) -> Vec<Value> {
-        vec![name_cell(object), text(object, "/handler").into(), age_cell(object, now)]
+        vec![
+            name_cell(object),
+            text(object, "/handler").into(),
+            age_cell(object, now),
+        ]
     }
 }
 
@@ -75,6 +96,9 @@ mod tests {
             invalid_update(kind, "{handler: a}", "{handler: b}"),
             "handler: Invalid value: \"a\": field is immutable"
         );
-        assert_eq!(row(kind, "{metadata: {name: a}, handler: runc}"), "a | runc | <unknown>");
+        assert_eq!(
+            row(kind, "{metadata: {name: a}, handler: runc}"),
+            "a | runc | <unknown>"
+        );
     }
 }

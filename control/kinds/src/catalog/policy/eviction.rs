@@ -7,7 +7,8 @@ use crate::catalog::Context;
 use crate::catalog::json_fields::{integer, meta, text};
 use crate::catalog::selector::LabelSelector;
 
-/// Pending evictions of one budget; further ones are refused until the controller has confirmed some.
+/// Pending evictions of one budget; further ones are refused until the controller has confirmed
+/// some.
 const DISRUPTED_PODS_MAX: usize = 2000;
 
 /// How a pod may be evicted.
@@ -34,16 +35,23 @@ pub fn decide<'a>(pod: &Value, budgets: &'a [Value]) -> Result<Eviction<'a>, Api
         _ => {}
     }
     let mut covering = budgets.iter().filter(|budget| covers(budget, pod));
-    let Some(budget) = covering.next() else { return Ok(Eviction::Free) };
+    let Some(budget) = covering.next() else {
+        return Ok(Eviction::Free);
+    };
     if covering.next().is_some() {
         let why = "This pod has more than one PodDisruptionBudget, which the eviction subresource does not support.";
         return Err(ApiError::new(500, "", why));
     }
-    let (current, desired) = (integer(budget, "/status/currentHealthy"), integer(budget, "/status/desiredHealthy"));
+    let (current, desired) = (
+        integer(budget, "/status/currentHealthy"),
+        integer(budget, "/status/desiredHealthy"),
+    );
     let is_unprotected = text(budget, "/spec/unhealthyPodEvictionPolicy") == "AlwaysAllow"
         || (current >= desired && desired.unwrap_or(0) > 0);
     match !is_ready(pod) && is_unprotected {
-        true => Ok(Eviction::IfUnchanged { budget: Some(budget) }),
+        true => Ok(Eviction::IfUnchanged {
+            budget: Some(budget),
+        }),
         false => Ok(Eviction::Budgeted(budget)),
     }
 }
@@ -58,7 +66,10 @@ fn covers(budget: &Value, pod: &Value) -> bool {
 
 fn is_ready(pod: &Value) -> bool {
     let conditions = pod["status"]["conditions"].as_array();
-    conditions.into_iter().flatten().any(|condition| condition["type"] == "Ready" && condition["status"] == "True")
+    conditions
+        .into_iter()
+        .flatten()
+        .any(|condition| condition["type"] == "Ready" && condition["status"] == "True")
 }
 
 /// The budget after the eviction of a pod.
@@ -74,15 +85,26 @@ pub fn spend(budget: &Value, pod: &str, ctx: &Context) -> Result<Value, ApiError
     }
     let refused = |why: &str, detail: &str| {
         let error = ApiError::forbidden("policy", "poddisruptionbudget", name, why);
-        caused(error, &format!("The disruption budget {name} does not allow evicting pods currently: {detail}"))
+        caused(
+            error,
+            &format!(
+                "The disruption budget {name} does not allow evicting pods currently: {detail}"
+            ),
+        )
     };
     if number("disruptionsAllowed") < 0 {
         let why = "pdb disruptions allowed is negative";
         return Err(refused(why, why));
     }
-    if status["disruptedPods"].as_object().is_some_and(|pods| pods.len() > DISRUPTED_PODS_MAX) {
+    if status["disruptedPods"]
+        .as_object()
+        .is_some_and(|pods| pods.len() > DISRUPTED_PODS_MAX)
+    {
         let why = "DisruptedPods map too big - too many evictions not confirmed by PDB controller";
-        return Err(refused(why, "too many pending evictions not confirmed by PDB controller"));
+        return Err(refused(
+            why,
+            "too many pending evictions not confirmed by PDB controller",
+        ));
     }
     if number("disruptionsAllowed") == 0 {
         return Err(caused(violated(0), &explanation(budget)));
@@ -104,7 +126,10 @@ pub fn spend(budget: &Value, pod: &str, ctx: &Context) -> Result<Value, ApiError
 fn explanation(budget: &Value) -> String {
     let (name, status) = (meta(budget, "name"), &budget["status"]);
     let conditions = status["conditions"].as_array();
-    let condition = conditions.into_iter().flatten().find(|condition| condition["type"] == "DisruptionAllowed");
+    let condition = conditions
+        .into_iter()
+        .flatten()
+        .find(|condition| condition["type"] == "DisruptionAllowed");
     let (reason, message) = match condition.filter(|condition| condition["status"] == "False") {
         Some(condition) => (text(condition, "/reason"), text(condition, "/message")),
         None => ("", ""),
@@ -113,9 +138,13 @@ fn explanation(budget: &Value) -> String {
     let (current, desired) = (number("currentHealthy"), number("desiredHealthy"));
     let refusal = format!("The disruption budget {name} does not allow evicting pods currently");
     match (reason, message) {
-        ("SyncFailed", message) if !message.is_empty() => format!("{refusal} because it failed sync: {message}"),
+        ("SyncFailed", message) if !message.is_empty() => {
+            format!("{refusal} because it failed sync: {message}")
+        }
         _ if current <= desired => {
-            format!("The disruption budget {name} needs {desired} healthy pods and has {current} currently")
+            format!(
+                "The disruption budget {name} needs {desired} healthy pods and has {current} currently"
+            )
         }
         (_, "") => refusal,
         (reason, message) => format!("{refusal} ({reason}): {message}"),
@@ -125,13 +154,23 @@ fn explanation(budget: &Value) -> String {
 /// The controller has not caught up with the budget, or the pod has changed meanwhile.
 #[must_use]
 pub fn try_again(budget: &str) -> ApiError {
-    caused(violated(10), &format!("The disruption budget {budget} is still being processed by the server."))
+    caused(
+        violated(10),
+        &format!("The disruption budget {budget} is still being processed by the server."),
+    )
 }
 
 fn violated(retry_after_s: u32) -> ApiError {
     let message = "Cannot evict pod as it would violate the pod's disruption budget.";
-    let details = if retry_after_s > 0 { json!({"retryAfterSeconds": retry_after_s}) } else { json!({}) };
-    ApiError { details: Some(details), ..ApiError::new(429, "TooManyRequests", message) }
+    let details = if retry_after_s > 0 {
+        json!({"retryAfterSeconds": retry_after_s})
+    } else {
+        json!({})
+    };
+    ApiError {
+        details: Some(details),
+        ..ApiError::new(429, "TooManyRequests", message)
+    }
 }
 
 fn caused(mut error: ApiError, message: &str) -> ApiError {
@@ -164,13 +203,30 @@ mod tests {
     fn only_running_pods_need_a_budget() {
         let exhausted = [budget(&json!({"currentHealthy": 1, "desiredHealthy": 2}))];
         let satisfied = [budget(&json!({"currentHealthy": 2, "desiredHealthy": 2}))];
-        assert_eq!(decide(&pod("Succeeded", "False"), &exhausted), Ok(Eviction::Free));
-        assert_eq!(decide(&pod("Pending", "False"), &exhausted), Ok(Eviction::IfUnchanged { budget: None }));
+        assert_eq!(
+            decide(&pod("Succeeded", "False"), &exhausted),
+            Ok(Eviction::Free)
+        );
+        assert_eq!(
+            decide(&pod("Pending", "False"), &exhausted),
+            Ok(Eviction::IfUnchanged { budget: None })
+        );
         assert_eq!(decide(&pod("Running", "True"), &[]), Ok(Eviction::Free));
-        assert_eq!(decide(&pod("Running", "True"), &satisfied), Ok(Eviction::Budgeted(&satisfied[0])));
-        assert_eq!(decide(&pod("Running", "False"), &exhausted), Ok(Eviction::Budgeted(&exhausted[0])));
+        assert_eq!(
+            decide(&pod("Running", "True"), &satisfied),
+            Ok(Eviction::Budgeted(&satisfied[0]))
+        );
+        assert_eq!(
+            decide(&pod("Running", "False"), &exhausted),
+            Ok(Eviction::Budgeted(&exhausted[0]))
+        );
         let unready = decide(&pod("Running", "False"), &satisfied);
-        assert_eq!(unready, Ok(Eviction::IfUnchanged { budget: Some(&satisfied[0]) }));
+        assert_eq!(
+            unready,
+            Ok(Eviction::IfUnchanged {
+                budget: Some(&satisfied[0])
+            })
+        );
         let two = [exhausted[0].clone(), satisfied[0].clone()];
         assert_eq!(decide(&pod("Running", "True"), &two).unwrap_err().code, 500);
     }
@@ -202,7 +258,10 @@ mod tests {
         ] {
             let error = spend(&budget(&status), "p", &ctx).unwrap_err();
             let cause = &error.details.as_ref().unwrap()["causes"][0];
-            assert_eq!((error.code, &cause["reason"]), (code, &json!("DisruptionBudget")));
+            assert_eq!(
+                (error.code, &cause["reason"]),
+                (code, &json!("DisruptionBudget"))
+            );
             assert_eq!(cause["message"], expected);
         }
     }

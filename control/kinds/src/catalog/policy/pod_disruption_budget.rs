@@ -11,20 +11,37 @@ use crate::catalog::{age_cell, checks, int_or_percent, label_selector, name_cell
 
 static COLUMNS: [Column; 5] = [
     NAME_COLUMN,
-    Column::text("Min Available", "The minimum number of pods that must be available."),
-    Column::text("Max Unavailable", "The maximum number of pods that may be unavailable."),
-    Column::number("Allowed Disruptions", "Calculated number of pods that may be disrupted at this time."),
+    Column::text(
+        "Min Available",
+        "The minimum number of pods that must be available.",
+    ),
+    Column::text(
+        "Max Unavailable",
+        "The maximum number of pods that may be unavailable.",
+    ),
+    Column::number(
+        "Allowed Disruptions",
+        "Calculated number of pods that may be disrupted at this time.",
+    ),
     AGE_COLUMN,
 ];
 
-const COUNTERS: [&str; 4] = ["disruptionsAllowed", "currentHealthy", "desiredHealthy", "expectedPods"];
+const COUNTERS: [&str; 4] = [
+    "disruptionsAllowed",
+    "currentHealthy",
+    "desiredHealthy",
+    "expectedPods",
+];
 
 #[derive(Debug)]
 pub(crate) struct PodDisruptionBudget;
 
 impl Strategy for PodDisruptionBudget {
     fn prepare_for_create(&self, object: &mut Value, _ctx: &Context) {
-        object["status"] = COUNTERS.iter().map(|field| ((*field).to_owned(), json!(0))).collect();
+        object["status"] = COUNTERS
+            .iter()
+            .map(|field| ((*field).to_owned(), json!(0)))
+            .collect();
     }
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
@@ -39,11 +56,22 @@ impl Strategy for PodDisruptionBudget {
         }
         errors.extend(label_selector::errors(&spec["selector"], "spec.selector"));
         let policies = ["AlwaysAllow", "IfHealthyBudget"];
-        checks::optional_one_of(spec, "unhealthyPodEvictionPolicy", &policies, "spec", &mut errors);
+        checks::optional_one_of(
+            spec,
+            "unhealthyPodEvictionPolicy",
+            &policies,
+            "spec",
+            &mut errors,
+        );
         errors
     }
 
-    fn validate_subresource_update(&self, new: &Value, _old: &Value, _subresource: &str) -> Vec<FieldError> {
+    fn validate_subresource_update(
+        &self,
+        new: &Value,
+        _old: &Value,
+        _subresource: &str,
+    ) -> Vec<FieldError> {
         let mut errors = Vec::new();
         for field in COUNTERS {
             not_negative_at(&new["status"], "status", field, &mut errors);
@@ -69,7 +97,9 @@ impl Strategy for PodDisruptionBudget {
             name_cell(object),
             int_or_percent::shown(&object["spec"]["minAvailable"], "N/A").into(),
             int_or_percent::shown(&object["spec"]["maxUnavailable"], "N/A").into(),
-            integer(object, "/status/disruptionsAllowed").unwrap_or(0).into(),
+            integer(object, "/status/disruptionsAllowed")
+                .unwrap_or(0)
+                .into(),
             age_cell(object, now),
         ]
     }
@@ -95,12 +125,21 @@ mod tests {
               desiredHealthy: 0
               expectedPods: 0
         "]]
-        .assert_eq(&created(kind("policy", "poddisruptionbudgets"), "{metadata: {name: db}, spec: {minAvailable: 2}}"));
+        .assert_eq(&created(
+            kind("policy", "poddisruptionbudgets"),
+            "{metadata: {name: db}, spec: {minAvailable: 2}}",
+        ));
     }
 
     #[test]
     fn the_spec_is_validated() {
-        assert_eq!(invalid(kind("policy", "poddisruptionbudgets"), "{spec: {maxUnavailable: 50%, selector: {}}}"), "");
+        assert_eq!(
+            invalid(
+                kind("policy", "poddisruptionbudgets"),
+                "{spec: {maxUnavailable: 50%, selector: {}}}"
+            ),
+            ""
+        );
         expect![[r#"
             spec: Invalid value: {"minAvailable":-1,"maxUnavailable":"101%","unhealthyPodEvictionPolicy":"Never"}: minAvailable and maxUnavailable cannot be both set
             spec.minAvailable: Invalid value: -1: must be greater than or equal to 0
@@ -114,7 +153,11 @@ mod tests {
 
     #[test]
     fn the_row_shows_the_limits() {
-        let budget = "{metadata: {name: db}, spec: {maxUnavailable: 30%}, status: {disruptionsAllowed: 1}}";
-        assert_eq!(row(kind("policy", "poddisruptionbudgets"), budget), "db | N/A | 30% | 1 | <unknown>");
+        let budget =
+            "{metadata: {name: db}, spec: {maxUnavailable: 30%}, status: {disruptionsAllowed: 1}}";
+        assert_eq!(
+            row(kind("policy", "poddisruptionbudgets"), budget),
+            "db | N/A | 30% | 1 | <unknown>"
+        );
     }
 }

@@ -34,11 +34,15 @@ impl Strategy for Role {
             let path = "aggregationRule.clusterRoleSelectors";
             let selectors = items(object, "/aggregationRule/clusterRoleSelectors");
             if selectors.is_empty() {
-                let detail = "at least one clusterRoleSelector required if aggregationRule is non-nil";
+                let detail =
+                    "at least one clusterRoleSelector required if aggregationRule is non-nil";
                 errors.push(FieldError::required(path, detail));
             }
             for (index, selector) in selectors.iter().enumerate() {
-                errors.extend(label_selector::errors(selector, &format!("{path}[{index}]")));
+                errors.extend(label_selector::errors(
+                    selector,
+                    &format!("{path}[{index}]"),
+                ));
             }
         }
         errors
@@ -60,12 +64,19 @@ impl Role {
         }
         if is_set(rule, "/nonResourceURLs") {
             let mut invalid = |detail: &str| {
-                errors.push(FieldError::invalid(format!("{path}.nonResourceURLs"), &rule["nonResourceURLs"], detail));
+                errors.push(FieldError::invalid(
+                    format!("{path}.nonResourceURLs"),
+                    &rule["nonResourceURLs"],
+                    detail,
+                ));
             };
             if !self.is_cluster_role {
                 invalid("namespaced rules cannot apply to non-resource URLs");
             }
-            if ["/apiGroups", "/resources", "/resourceNames"].into_iter().any(|field| is_set(rule, field)) {
+            if ["/apiGroups", "/resources", "/resourceNames"]
+                .into_iter()
+                .any(|field| is_set(rule, field))
+            {
                 invalid("rules cannot apply to both regular resources and non-resource URLs");
             }
             return;
@@ -111,7 +122,10 @@ mod tests {
     fn names_may_contain_colons_but_no_slashes() {
         let strategy = &kind(GROUP, "clusterroles").strategy;
         assert_eq!(strategy.validate_name("system:node"), None);
-        assert_eq!(strategy.validate_name("a/b").as_deref(), Some("may not contain '/'"));
+        assert_eq!(
+            strategy.validate_name("a/b").as_deref(),
+            Some("may not contain '/'")
+        );
     }
 
     #[test]

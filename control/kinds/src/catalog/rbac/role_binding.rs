@@ -39,10 +39,29 @@ impl Strategy for RoleBinding {
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
         let mut errors = Vec::new();
-        let kinds: &[&str] = if self.is_cluster_role_binding { &["ClusterRole"] } else { &["Role", "ClusterRole"] };
-        checks::one_of(text(object, "/roleRef/apiGroup"), &[GROUP], "roleRef.apiGroup", &mut errors);
-        checks::one_of(text(object, "/roleRef/kind"), kinds, "roleRef.kind", &mut errors);
-        checks::required_name(names::path_segment, text(object, "/roleRef/name"), "roleRef.name", &mut errors);
+        let kinds: &[&str] = if self.is_cluster_role_binding {
+            &["ClusterRole"]
+        } else {
+            &["Role", "ClusterRole"]
+        };
+        checks::one_of(
+            text(object, "/roleRef/apiGroup"),
+            &[GROUP],
+            "roleRef.apiGroup",
+            &mut errors,
+        );
+        checks::one_of(
+            text(object, "/roleRef/kind"),
+            kinds,
+            "roleRef.kind",
+            &mut errors,
+        );
+        checks::required_name(
+            names::path_segment,
+            text(object, "/roleRef/name"),
+            "roleRef.name",
+            &mut errors,
+        );
         for (index, subject) in items(object, "/subjects").iter().enumerate() {
             self.subject(subject, &format!("subjects[{index}]"), &mut errors);
         }
@@ -54,17 +73,28 @@ impl Strategy for RoleBinding {
     }
 
     fn columns(&self) -> &[Column] {
-        published(if self.is_cluster_role_binding { "ClusterRoleBinding" } else { "RoleBinding" })
+        published(if self.is_cluster_role_binding {
+            "ClusterRoleBinding"
+        } else {
+            "RoleBinding"
+        })
     }
 
     fn cells(&self, object: &Value, now: &str) -> Vec<Value> {
-        let role = format!("{}/{}", text(object, "/roleRef/kind"), text(object, "/roleRef/name"));
+        let role = format!(
+            "{}/{}",
+            text(object, "/roleRef/kind"),
+            text(object, "/roleRef/name")
+        );
         let names = |kind: &str, name: fn(&Value) -> String| {
-            let subjects = items(object, "/subjects").iter().filter(|subject| text(subject, "/kind") == kind);
+            let subjects = items(object, "/subjects")
+                .iter()
+                .filter(|subject| text(subject, "/kind") == kind);
             Value::from(subjects.map(name).collect::<Vec<_>>().join(", "))
         };
         let plain = |subject: &Value| text(subject, "/name").to_owned();
-        let account = |subject: &Value| format!("{}/{}", text(subject, "/namespace"), text(subject, "/name"));
+        let account =
+            |subject: &Value| format!("{}/{}", text(subject, "/namespace"), text(subject, "/name"));
         vec![
             name_cell(object),
             role.into(),
@@ -85,7 +115,12 @@ impl RoleBinding {
         match text(subject, "/kind") {
             "ServiceAccount" => {
                 if !name.is_empty() {
-                    checks::named(names::dns1123_subdomain, name, format!("{path}.name"), errors);
+                    checks::named(
+                        names::dns1123_subdomain,
+                        name,
+                        format!("{path}.name"),
+                        errors,
+                    );
                 }
                 checks::one_of(group, &[""], format!("{path}.apiGroup"), errors);
                 if self.is_cluster_role_binding && text(subject, "/namespace").is_empty() {
@@ -95,7 +130,11 @@ impl RoleBinding {
             "User" | "Group" => checks::one_of(group, &[GROUP], format!("{path}.apiGroup"), errors),
             other => {
                 let kinds = ["ServiceAccount", "User", "Group"];
-                errors.push(FieldError::not_supported(format!("{path}.kind"), other, &kinds));
+                errors.push(FieldError::not_supported(
+                    format!("{path}.kind"),
+                    other,
+                    &kinds,
+                ));
             }
         }
     }
@@ -156,6 +195,9 @@ mod tests {
     fn the_row_lists_the_subjects() {
         let binding = "{metadata: {name: a}, roleRef: {kind: Role, name: r}, subjects: [{kind: User, name: u}, {kind: User, name: v},
                         {kind: Group, name: g}, {kind: ServiceAccount, name: s, namespace: n1}]}";
-        assert_eq!(row(kind(GROUP, "rolebindings"), binding), "a | Role/r | <unknown> | u, v | g | n1/s");
+        assert_eq!(
+            row(kind(GROUP, "rolebindings"), binding),
+            "a | Role/r | <unknown> | u, v | g | n1/s"
+        );
     }
 }

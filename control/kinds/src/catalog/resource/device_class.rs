@@ -14,7 +14,11 @@ pub(crate) struct DeviceClass;
 impl Strategy for DeviceClass {
     fn validate(&self, object: &Value) -> Vec<FieldError> {
         let mut errors = Vec::new();
-        selectors(items(object, "/spec/selectors"), "spec.selectors", &mut errors);
+        selectors(
+            items(object, "/spec/selectors"),
+            "spec.selectors",
+            &mut errors,
+        );
         for (index, config) in items(object, "/spec/config").iter().enumerate() {
             driver_config(config, &format!("spec.config[{index}]"), &mut errors);
         }
@@ -24,7 +28,12 @@ impl Strategy for DeviceClass {
                 let detail = "a name must be a domain-prefixed path, such as 'example.com/my-prop'";
                 errors.push(FieldError::invalid(path, &json!(name), detail));
             }
-            checks::named(|name| names::qualified_name_errors(name).pop(), name, path, &mut errors);
+            checks::named(
+                |name| names::qualified_name_errors(name).pop(),
+                name,
+                path,
+                &mut errors,
+            );
         }
         errors
     }

@@ -42,7 +42,10 @@ impl Strategy for DeviceTaintRule {
         let (mut errors, taint) = (Vec::new(), &object["spec"]["taint"]);
         let selector = &object["spec"]["deviceSelector"];
         for (field, rule) in [
-            ("driver", names::dns1123_subdomain as fn(&str) -> Option<String>),
+            (
+                "driver",
+                names::dns1123_subdomain as fn(&str) -> Option<String>,
+            ),
             ("pool", names::dns1123_subdomain),
             ("device", names::dns1123_label),
         ] {
@@ -53,8 +56,18 @@ impl Strategy for DeviceTaintRule {
                 None => {}
             }
         }
-        checks::named(names::qualified_name_errors, text(taint, "/key"), "spec.taint.key", &mut errors);
-        checks::named(names::label_value, text(taint, "/value"), "spec.taint.value", &mut errors);
+        checks::named(
+            names::qualified_name_errors,
+            text(taint, "/key"),
+            "spec.taint.key",
+            &mut errors,
+        );
+        checks::named(
+            names::label_value,
+            text(taint, "/value"),
+            "spec.taint.value",
+            &mut errors,
+        );
         match text(taint, "/effect") {
             "" => errors.push(FieldError::required("spec.taint.effect", "")),
             effect => checks::one_of(effect, &EFFECTS, "spec.taint.effect", &mut errors),
@@ -93,7 +106,13 @@ mod tests {
         let kind = kind("resource.k8s.io", "devicetaintrules");
         let rule = "{metadata: {name: a}, spec: {taint: {key: k, value: v, effect: NoSchedule}}}";
         assert_eq!(invalid(kind, rule), "");
-        assert_eq!(row(kind, &created_value(kind, rule).to_string()), "a | k | v | NoSchedule | 0s | <unknown>");
-        assert_eq!(invalid(kind, "{spec: {taint: {key: k}}}"), "spec.taint.effect: Required value");
+        assert_eq!(
+            row(kind, &created_value(kind, rule).to_string()),
+            "a | k | v | NoSchedule | 0s | <unknown>"
+        );
+        assert_eq!(
+            invalid(kind, "{spec: {taint: {key: k}}}"),
+            "spec.taint.effect: Required value"
+        );
     }
 }

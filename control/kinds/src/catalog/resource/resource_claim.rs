@@ -24,7 +24,9 @@ pub(crate) struct ResourceClaim {
 
 impl Strategy for ResourceClaim {
     fn default(&self, object: &mut Value) {
-        let Some(devices) = object.pointer_mut(&format!("{}/devices", self.spec())) else { return };
+        let Some(devices) = object.pointer_mut(&format!("{}/devices", self.spec())) else {
+            return;
+        };
         for request in items_mut(devices, "requests") {
             if let Some(exactly) = request.get_mut("exactly") {
                 default_count(exactly);
@@ -47,11 +49,20 @@ impl Strategy for ResourceClaim {
     /// The spec is immutable.
     fn validate_create(&self, object: &Value) -> Vec<FieldError> {
         let (mut errors, pointer) = (Vec::new(), format!("{}/devices", self.spec()));
-        let (devices, devices_path) =
-            (object.pointer(&pointer).unwrap_or(&Value::Null), pointer[1..].replace('/', "."));
-        let (requests, path) = (items(devices, "/requests"), format!("{devices_path}.requests"));
+        let (devices, devices_path) = (
+            object.pointer(&pointer).unwrap_or(&Value::Null),
+            pointer[1..].replace('/', "."),
+        );
+        let (requests, path) = (
+            items(devices, "/requests"),
+            format!("{devices_path}.requests"),
+        );
         if requests.len() > REQUESTS_MAX {
-            errors.push(FieldError::too_many(path.as_str(), requests.len(), REQUESTS_MAX));
+            errors.push(FieldError::too_many(
+                path.as_str(),
+                requests.len(),
+                REQUESTS_MAX,
+            ));
         }
         let mut seen = HashSet::new();
         for (index, request) in requests.iter().enumerate() {
@@ -62,7 +73,12 @@ impl Strategy for ResourceClaim {
             }
         }
         for (index, constraint) in items(devices, "/constraints").iter().enumerate() {
-            self::constraint(constraint, requests, &format!("{devices_path}.constraints[{index}]"), &mut errors);
+            self::constraint(
+                constraint,
+                requests,
+                &format!("{devices_path}.constraints[{index}]"),
+                &mut errors,
+            );
         }
         for (index, config) in items(devices, "/config").iter().enumerate() {
             let path = format!("{devices_path}.config[{index}]");
@@ -70,20 +86,31 @@ impl Strategy for ResourceClaim {
             driver_config(config, &path, &mut errors);
         }
         if self.is_template {
-            let (labels, path) = (object.pointer("/spec/metadata/labels"), "spec.metadata.labels");
+            let (labels, path) = (
+                object.pointer("/spec/metadata/labels"),
+                "spec.metadata.labels",
+            );
             field_rules::labels(labels, path, &mut errors);
         }
         errors
     }
 
     fn validate_update(&self, new: &Value, old: &Value) -> Vec<FieldError> {
-        let mut errors = if self.is_template { self.validate_create(new) } else { Vec::new() };
+        let mut errors = if self.is_template {
+            self.validate_create(new)
+        } else {
+            Vec::new()
+        };
         errors.extend(checks::immutable(new, old, &["spec"]));
         errors
     }
 
     fn columns(&self) -> &[Column] {
-        if self.is_template { &DEFAULT_COLUMNS } else { published("ResourceClaim") }
+        if self.is_template {
+            &DEFAULT_COLUMNS
+        } else {
+            published("ResourceClaim")
+        }
     }
 
     fn cells(&self, object: &Value, now: &str) -> Vec<Value> {
@@ -97,7 +124,11 @@ impl Strategy for ResourceClaim {
 
 impl ResourceClaim {
     fn spec(&self) -> &'static str {
-        if self.is_template { "/spec/spec" } else { "/spec" }
+        if self.is_template {
+            "/spec/spec"
+        } else {
+            "/spec"
+        }
     }
 }
 
@@ -109,10 +140,18 @@ fn default_count(request: &mut Value) {
 }
 
 fn request(request: &Value, path: &str, errors: &mut Vec<FieldError>) {
-    checks::named(names::dns1123_label, text(request, "/name"), format!("{path}.name"), errors);
+    checks::named(
+        names::dns1123_label,
+        text(request, "/name"),
+        format!("{path}.name"),
+        errors,
+    );
     let alternatives = items(request, "/firstAvailable");
     let detail = "exactly one of `exactly` or `firstAvailable` is required";
-    match (request.get("exactly").filter(|exactly| exactly.is_object()), alternatives.is_empty()) {
+    match (
+        request.get("exactly").filter(|exactly| exactly.is_object()),
+        alternatives.is_empty(),
+    ) {
         (None, true) => errors.push(FieldError::required(path, detail)),
         (Some(_), false) => {
             let detail = format!("{detail}, but multiple fields are set");
@@ -123,7 +162,12 @@ fn request(request: &Value, path: &str, errors: &mut Vec<FieldError>) {
             let mut seen = HashSet::new();
             for (index, alternative) in alternatives.iter().enumerate() {
                 let path = format!("{path}.firstAvailable[{index}]");
-                checks::named(names::dns1123_label, text(alternative, "/name"), format!("{path}.name"), errors);
+                checks::named(
+                    names::dns1123_label,
+                    text(alternative, "/name"),
+                    format!("{path}.name"),
+                    errors,
+                );
                 if !seen.insert(text(alternative, "/name")) {
                     errors.push(FieldError::duplicate(path.as_str(), alternative));
                 }
@@ -136,13 +180,21 @@ fn request(request: &Value, path: &str, errors: &mut Vec<FieldError>) {
 /// Devices that must have an attribute in common, or must differ in it.
 fn constraint(constraint: &Value, requests: &[Value], path: &str, errors: &mut Vec<FieldError>) {
     request_names(constraint, requests, path, errors);
-    let given: Vec<&str> =
-        ["matchAttribute", "distinctAttribute"].into_iter().filter(|field| constraint[*field].is_string()).collect();
+    let given: Vec<&str> = ["matchAttribute", "distinctAttribute"]
+        .into_iter()
+        .filter(|field| constraint[*field].is_string())
+        .collect();
     if given.is_empty() {
-        errors.push(FieldError::required(path, "exactly one of `matchAttribute` or `distinctAttribute` is required"));
+        errors.push(FieldError::required(
+            path,
+            "exactly one of `matchAttribute` or `distinctAttribute` is required",
+        ));
     }
     for field in given {
-        let (value, path) = (text(constraint, &format!("/{field}")), format!("{path}.{field}"));
+        let (value, path) = (
+            text(constraint, &format!("/{field}")),
+            format!("{path}.{field}"),
+        );
         let (domain, name) = value.split_once('/').unwrap_or(("", value));
         checks::named(names::c_identifier, name, path.as_str(), errors);
         if domain.is_empty() {
@@ -158,19 +210,23 @@ fn constraint(constraint: &Value, requests: &[Value], path: &str, errors: &mut V
 fn request_names(object: &Value, requests: &[Value], path: &str, errors: &mut Vec<FieldError>) {
     for (index, full_name) in checks::strings(object, "/requests").into_iter().enumerate() {
         let path = format!("{path}.requests[{index}]");
-        let (name, alternative) =
-            full_name.split_once('/').map_or((full_name, None), |(name, rest)| (name, Some(rest)));
+        let (name, alternative) = full_name
+            .split_once('/')
+            .map_or((full_name, None), |(name, rest)| (name, Some(rest)));
         for part in [Some(name), alternative].into_iter().flatten() {
             checks::named(names::dns1123_label, part, path.as_str(), errors);
         }
-        let request = requests.iter().find(|request| text(request, "/name") == name);
+        let request = requests
+            .iter()
+            .find(|request| text(request, "/name") == name);
         let is_known = request.is_some_and(|request| match alternative {
             None => !name.is_empty(),
-            Some(name) => items(request, "/firstAvailable").iter().any(|other| text(other, "/name") == name),
+            Some(name) => items(request, "/firstAvailable")
+                .iter()
+                .any(|other| text(other, "/name") == name),
         });
         if !is_known {
-            let detail =
-                "must be the name of a request in the claim or the name of a request and a subrequest separated by '/'";
+            let detail = "must be the name of a request in the claim or the name of a request and a subrequest separated by '/'";
             errors.push(FieldError::invalid(path, &json!(full_name), detail));
         }
     }
@@ -183,7 +239,12 @@ pub(super) fn driver_config(config: &Value, path: &str, errors: &mut Vec<FieldEr
         errors.push(FieldError::required(path, ""));
         return;
     }
-    checks::required_name(names::mixed_case_subdomain, text(opaque, "/driver"), format!("{path}.driver"), errors);
+    checks::required_name(
+        names::mixed_case_subdomain,
+        text(opaque, "/driver"),
+        format!("{path}.driver"),
+        errors,
+    );
     match &opaque["parameters"] {
         Value::Null => errors.push(FieldError::required(format!("{path}.parameters"), "")),
         Value::Object(_) => {}
@@ -197,8 +258,17 @@ pub(super) fn driver_config(config: &Value, path: &str, errors: &mut Vec<FieldEr
 
 fn devices(request: &Value, path: &str, errors: &mut Vec<FieldError>) {
     let class = text(request, "/deviceClassName");
-    checks::required_name(names::dns1123_subdomain, class, format!("{path}.deviceClassName"), errors);
-    selectors(items(request, "/selectors"), &format!("{path}.selectors"), errors);
+    checks::required_name(
+        names::dns1123_subdomain,
+        class,
+        format!("{path}.deviceClassName"),
+        errors,
+    );
+    selectors(
+        items(request, "/selectors"),
+        &format!("{path}.selectors"),
+        errors,
+    );
     let count = integer(request, "/count").unwrap_or(0);
     let detail = match text(request, "/allocationMode") {
         "All" if count != 0 => "must not be specified when allocationMode is 'All'",
@@ -206,11 +276,19 @@ fn devices(request: &Value, path: &str, errors: &mut Vec<FieldError>) {
         "All" | "ExactCount" => return,
         other => {
             let path = format!("{path}.allocationMode");
-            errors.push(FieldError::not_supported(path, other, &["All", "ExactCount"]));
+            errors.push(FieldError::not_supported(
+                path,
+                other,
+                &["All", "ExactCount"],
+            ));
             return;
         }
     };
-    errors.push(FieldError::invalid(format!("{path}.count"), &json!(count), detail));
+    errors.push(FieldError::invalid(
+        format!("{path}.count"),
+        &json!(count),
+        detail,
+    ));
 }
 
 /// CEL expressions that select devices.
@@ -224,7 +302,10 @@ pub(super) fn selectors(selectors: &[Value], path: &str, errors: &mut Vec<FieldE
             errors.push(FieldError::required(path, ""));
             continue;
         }
-        let (expression, path) = (text(selector, "/cel/expression"), format!("{path}.expression"));
+        let (expression, path) = (
+            text(selector, "/cel/expression"),
+            format!("{path}.expression"),
+        );
         if expression.len() > EXPRESSION_SIZE_MAX {
             errors.push(FieldError::too_long(path, EXPRESSION_SIZE_MAX));
         } else {
@@ -235,7 +316,11 @@ pub(super) fn selectors(selectors: &[Value], path: &str, errors: &mut Vec<FieldE
 
 fn state(claim: &Value) -> &'static str {
     let is_deleted = is_set(claim, "/metadata/deletionTimestamp");
-    match (is_set(claim, "/status/allocation"), is_set(claim, "/status/reservedFor"), is_deleted) {
+    match (
+        is_set(claim, "/status/allocation"),
+        is_set(claim, "/status/reservedFor"),
+        is_deleted,
+    ) {
         (false, _, false) => "pending",
         (false, _, true) => "deleted",
         (true, false, false) => "allocated",
@@ -255,11 +340,20 @@ mod tests {
     #[test]
     fn one_device_is_requested_by_default() {
         let request = "{devices: {requests: [{name: gpu, exactly: {deviceClassName: gpu}}]}}";
-        let claim = created_value(kind("resource.k8s.io", "resourceclaims"), &format!("{{spec: {request}}}"));
-        assert_eq!(claim["spec"]["devices"]["requests"][0]["exactly"]["count"], 1);
+        let claim = created_value(
+            kind("resource.k8s.io", "resourceclaims"),
+            &format!("{{spec: {request}}}"),
+        );
+        assert_eq!(
+            claim["spec"]["devices"]["requests"][0]["exactly"]["count"],
+            1
+        );
         let template = format!("{{spec: {{spec: {request}}}}}");
         let template = created_value(kind("resource.k8s.io", "resourceclaimtemplates"), &template);
-        assert_eq!(template["spec"]["spec"]["devices"]["requests"][0]["exactly"]["allocationMode"], "ExactCount");
+        assert_eq!(
+            template["spec"]["spec"]["devices"]["requests"][0]["exactly"]["allocationMode"],
+            "ExactCount"
+        );
     }
 
     #[test]
@@ -278,7 +372,10 @@ mod tests {
     #[test]
     fn the_row_shows_the_state() {
         let claim = "{metadata: {name: a}, status: {allocation: {nodeSelector: {a: b}}, reservedFor: [{name: p}]}}";
-        assert_eq!(row(kind("resource.k8s.io", "resourceclaims"), claim), "a | allocated,reserved | <unknown>");
+        assert_eq!(
+            row(kind("resource.k8s.io", "resourceclaims"), claim),
+            "a | allocated,reserved | <unknown>"
+        );
     }
 
     #[test]

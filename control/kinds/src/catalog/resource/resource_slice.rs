@@ -8,7 +8,9 @@ use kontiki_schema::cel::is_semver;
 use kontiki_schema::status::FieldError;
 use serde_json::{Value, json};
 
-use crate::catalog::json_fields::{entries, flag, integer, is_set, items, items_mut, set_default, text};
+use crate::catalog::json_fields::{
+    entries, flag, integer, is_set, items, items_mut, set_default, text,
+};
 use crate::catalog::{Column, Context, Strategy, age_cell, checks, name_cell, published};
 
 const DEVICES_MAX: usize = 128;
@@ -18,7 +20,9 @@ pub(crate) struct ResourceSlice;
 
 impl Strategy for ResourceSlice {
     fn prepare_for_create(&self, object: &mut Value, ctx: &Context) {
-        let Some(spec) = object.get_mut("spec") else { return };
+        let Some(spec) = object.get_mut("spec") else {
+            return;
+        };
         for device in items_mut(spec, "devices") {
             for taint in items_mut(device, "taints") {
                 set_default(taint, "timeAdded", ctx.now.as_str());
@@ -28,7 +32,12 @@ impl Strategy for ResourceSlice {
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
         let (mut errors, spec) = (Vec::new(), &object["spec"]);
-        checks::required_name(names::dns1123_subdomain, text(spec, "/driver"), "spec.driver", &mut errors);
+        checks::required_name(
+            names::dns1123_subdomain,
+            text(spec, "/driver"),
+            "spec.driver",
+            &mut errors,
+        );
         if let Some(node) = spec["nodeName"].as_str() {
             match node {
                 "" => {
@@ -57,17 +66,27 @@ impl Strategy for ResourceSlice {
         }
         let devices = items(spec, "/devices");
         if devices.len() > DEVICES_MAX {
-            errors.push(FieldError::too_many("spec.devices", devices.len(), DEVICES_MAX));
+            errors.push(FieldError::too_many(
+                "spec.devices",
+                devices.len(),
+                DEVICES_MAX,
+            ));
         }
         let mut seen = HashSet::new();
         for (index, device) in devices.iter().enumerate() {
             let (path, name) = (format!("spec.devices[{index}].name"), text(device, "/name"));
             checks::named(names::dns1123_label, name, path.as_str(), &mut errors);
             if !seen.insert(name) {
-                errors.push(FieldError::duplicate(format!("spec.devices[{index}]"), &json!(name)));
+                errors.push(FieldError::duplicate(
+                    format!("spec.devices[{index}]"),
+                    &json!(name),
+                ));
             }
             for (attribute, value) in entries(device, "/attributes") {
-                if let Some(version) = value["version"].as_str().filter(|version| !is_semver(version)) {
+                if let Some(version) = value["version"]
+                    .as_str()
+                    .filter(|version| !is_semver(version))
+                {
                     let path = format!("spec.devices[{index}].attributes[{attribute}].version");
                     let detail = "must be a string compatible with semver.org spec 2.0.0";
                     errors.push(FieldError::invalid(path, &json!(version), detail));
@@ -78,7 +97,11 @@ impl Strategy for ResourceSlice {
     }
 
     fn validate_update(&self, new: &Value, old: &Value) -> Vec<FieldError> {
-        checks::immutable(new, old, &["spec.driver", "spec.pool.name", "spec.nodeName"])
+        checks::immutable(
+            new,
+            old,
+            &["spec.driver", "spec.pool.name", "spec.nodeName"],
+        )
     }
 
     fn columns(&self) -> &[Column] {
@@ -97,9 +120,18 @@ impl Strategy for ResourceSlice {
 
     fn selectable_fields(&self, object: &Value) -> Vec<(Cow<'static, str>, String)> {
         vec![
-            ("spec.nodeName".into(), text(object, "/spec/nodeName").to_owned()),
-            ("spec.driver".into(), text(object, "/spec/driver").to_owned()),
-            ("spec.pool.name".into(), text(object, "/spec/pool/name").to_owned()),
+            (
+                "spec.nodeName".into(),
+                text(object, "/spec/nodeName").to_owned(),
+            ),
+            (
+                "spec.driver".into(),
+                text(object, "/spec/driver").to_owned(),
+            ),
+            (
+                "spec.pool.name".into(),
+                text(object, "/spec/pool/name").to_owned(),
+            ),
         ]
     }
 }
@@ -113,10 +145,16 @@ fn pool(pool: &Value, errors: &mut Vec<FieldError>) {
             }
         }
     }
-    let (count, generation) =
-        (integer(pool, "/resourceSliceCount").unwrap_or(0), integer(pool, "/generation").unwrap_or(0));
+    let (count, generation) = (
+        integer(pool, "/resourceSliceCount").unwrap_or(0),
+        integer(pool, "/generation").unwrap_or(0),
+    );
     if count <= 0 {
-        errors.push(FieldError::invalid("spec.pool.resourceSliceCount", &count.into(), "must be greater than zero"));
+        errors.push(FieldError::invalid(
+            "spec.pool.resourceSliceCount",
+            &count.into(),
+            "must be greater than zero",
+        ));
     }
     if generation < 0 {
         errors.push(FieldError::invalid(

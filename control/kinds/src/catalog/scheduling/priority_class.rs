@@ -7,8 +7,10 @@ use crate::catalog::json_fields::{flag, integer, set_default, text};
 use crate::catalog::{Column, Strategy, age_cell, checks, name_cell, published};
 
 /// The classes that every cluster has, and that only the system creates.
-pub const SYSTEM_CLASSES: [(&str, i64); 2] =
-    [("system-node-critical", 2_000_001_000), ("system-cluster-critical", 2_000_000_000)];
+pub const SYSTEM_CLASSES: [(&str, i64); 2] = [
+    ("system-node-critical", 2_000_001_000),
+    ("system-cluster-critical", 2_000_000_000),
+];
 pub(crate) const PREEMPTION_POLICIES: [&str; 2] = ["PreemptLowerPriority", "Never"];
 const VALUE_MAX: i64 = 1_000_000_000;
 
@@ -24,11 +26,18 @@ impl Strategy for PriorityClass {
 
     fn validate_create(&self, object: &Value) -> Vec<FieldError> {
         let (mut errors, path) = (Vec::new(), "preemptionPolicy");
-        let (name, value) = (text(object, "/metadata/name"), integer(object, "/value").unwrap_or(0));
+        let (name, value) = (
+            text(object, "/metadata/name"),
+            integer(object, "/value").unwrap_or(0),
+        );
         if name.starts_with("system-") {
             if let Some(error) = system_class_error(name, value, flag(object, "/globalDefault")) {
-                let detail = "priority class names with 'system-' prefix are reserved for system use only";
-                errors.push(FieldError::forbidden("metadata.name", &format!("{detail}. error: {error}")));
+                let detail =
+                    "priority class names with 'system-' prefix are reserved for system use only";
+                errors.push(FieldError::forbidden(
+                    "metadata.name",
+                    &format!("{detail}. error: {error}"),
+                ));
             }
         } else if value > VALUE_MAX {
             let detail = format!("maximum allowed value of a user defined priority is {VALUE_MAX}");
@@ -44,7 +53,10 @@ impl Strategy for PriorityClass {
     fn validate_update(&self, new: &Value, old: &Value) -> Vec<FieldError> {
         let mut errors = Vec::new();
         if new.get("value") != old.get("value") {
-            errors.push(FieldError::forbidden("value", "may not be changed in an update."));
+            errors.push(FieldError::forbidden(
+                "value",
+                "may not be changed in an update.",
+            ));
         }
         errors.extend(checks::immutable(new, old, &["preemptionPolicy"]));
         errors
@@ -68,8 +80,12 @@ impl Strategy for PriorityClass {
 fn system_class_error(name: &str, value: i64, is_default: bool) -> Option<String> {
     match SYSTEM_CLASSES.iter().find(|(system, _)| *system == name) {
         None => Some(format!("{name} is not a known system priority class")),
-        Some((_, wanted)) if *wanted != value => Some(format!("value of {name} PriorityClass must be {wanted}")),
-        Some(_) if is_default => Some(format!("globalDefault of {name} PriorityClass must be false")),
+        Some((_, wanted)) if *wanted != value => {
+            Some(format!("value of {name} PriorityClass must be {wanted}"))
+        }
+        Some(_) if is_default => Some(format!(
+            "globalDefault of {name} PriorityClass must be false"
+        )),
         Some(_) => None,
     }
 }
@@ -87,7 +103,10 @@ mod tests {
                 "{metadata: {name: a}, value: 1000000001}",
                 "value: Forbidden: maximum allowed value of a user defined priority is 1000000000",
             ),
-            ("{metadata: {name: system-node-critical}, value: 2000001000}", ""),
+            (
+                "{metadata: {name: system-node-critical}, value: 2000001000}",
+                "",
+            ),
             (
                 "{metadata: {name: system-a}, value: 1}",
                 "metadata.name: Forbidden: priority class names with 'system-' prefix are reserved for system use only. \
@@ -95,7 +114,11 @@ mod tests {
             ),
         ];
         for (class, expected) in table {
-            assert_eq!(invalid(kind("scheduling.k8s.io", "priorityclasses"), class), expected, "{class}");
+            assert_eq!(
+                invalid(kind("scheduling.k8s.io", "priorityclasses"), class),
+                expected,
+                "{class}"
+            );
         }
     }
 
@@ -106,6 +129,9 @@ mod tests {
             invalid_update(kind, "{value: 2}", "{value: 1}"),
             "value: Forbidden: may not be changed in an update."
         );
-        assert_eq!(row(kind, "{metadata: {name: a}, value: 7}"), "a | 7 | false | <unknown> | ");
+        assert_eq!(
+            row(kind, "{metadata: {name: a}, value: 7}"),
+            "a | 7 | false | <unknown> | "
+        );
     }
 }

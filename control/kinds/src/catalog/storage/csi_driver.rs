@@ -4,7 +4,9 @@ use kontiki_schema::status::FieldError;
 use serde_json::{Value, json};
 
 use super::duplicates;
-use crate::catalog::json_fields::{flag, integer, is_set, items, object_mut, or_none, set_default, text};
+use crate::catalog::json_fields::{
+    flag, integer, is_set, items, object_mut, or_none, set_default, text,
+};
 use crate::catalog::{Column, Strategy, age_cell, checks, name_cell, published};
 
 const TOKEN_LIFETIME_MIN_S: i64 = 600;
@@ -15,12 +17,18 @@ pub(crate) struct CsiDriver;
 
 impl Strategy for CsiDriver {
     fn default(&self, object: &mut Value) {
-        let Some(spec) = object_mut(object, "spec") else { return };
+        let Some(spec) = object_mut(object, "spec") else {
+            return;
+        };
         set_default(spec, "attachRequired", true);
         set_default(spec, "fsGroupPolicy", "ReadWriteOnceWithFSType");
-        for field in
-            ["podInfoOnMount", "storageCapacity", "requiresRepublish", "seLinuxMount", "preventPodSchedulingIfMissing"]
-        {
+        for field in [
+            "podInfoOnMount",
+            "storageCapacity",
+            "requiresRepublish",
+            "seLinuxMount",
+            "preventPodSchedulingIfMissing",
+        ] {
             set_default(spec, field, false);
         }
         if !is_set(spec, "/volumeLifecycleModes") {
@@ -42,40 +50,69 @@ impl Strategy for CsiDriver {
         checks::optional_one_of(spec, "fsGroupPolicy", &policies, "spec", &mut errors);
         token_requests(items(spec, "/tokenRequests"), &mut errors);
         for mode in checks::strings(spec, "/volumeLifecycleModes") {
-            checks::one_of(mode, &["Persistent", "Ephemeral"], "spec.volumeLifecycleModes", &mut errors);
+            checks::one_of(
+                mode,
+                &["Persistent", "Ephemeral"],
+                "spec.volumeLifecycleModes",
+                &mut errors,
+            );
         }
-        if let Some(period) = integer(spec, "/nodeAllocatableUpdatePeriodSeconds").filter(|period| *period < 10) {
+        if let Some(period) =
+            integer(spec, "/nodeAllocatableUpdatePeriodSeconds").filter(|period| *period < 10)
+        {
             let detail = "must be greater than or equal to 10 seconds";
-            errors.push(FieldError::invalid("spec.nodeAllocatableUpdatePeriodSeconds", &json!(period), detail));
+            errors.push(FieldError::invalid(
+                "spec.nodeAllocatableUpdatePeriodSeconds",
+                &json!(period),
+                detail,
+            ));
         }
         if let Some(in_secrets) = spec.get("serviceAccountTokenInSecrets")
             && !is_set(spec, "/tokenRequests")
         {
             let detail = "serviceAccountTokenInSecrets is set but no tokenRequests are specified";
-            errors.push(FieldError::invalid("spec.serviceAccountTokenInSecrets", in_secrets, detail));
+            errors.push(FieldError::invalid(
+                "spec.serviceAccountTokenInSecrets",
+                in_secrets,
+                detail,
+            ));
         }
         errors
     }
 
     fn validate_update(&self, new: &Value, old: &Value) -> Vec<FieldError> {
-        let mut errors = checks::immutable(new, old, &["spec.attachRequired", "spec.volumeLifecycleModes"]);
+        let mut errors = checks::immutable(
+            new,
+            old,
+            &["spec.attachRequired", "spec.volumeLifecycleModes"],
+        );
         // Upstream misspells this one.
-        for error in errors.iter_mut().filter(|error| error.field == "spec.attachRequired") {
+        for error in errors
+            .iter_mut()
+            .filter(|error| error.field == "spec.attachRequired")
+        {
             error.field = "spec.attachedRequired".to_owned();
         }
         errors
     }
 
     fn warnings(&self, object: &Value) -> Vec<String> {
-        let logs_tokens =
-            is_set(object, "/spec/tokenRequests") && object["spec"]["serviceAccountTokenInSecrets"].is_null();
+        let logs_tokens = is_set(object, "/spec/tokenRequests")
+            && object["spec"]["serviceAccountTokenInSecrets"].is_null();
         let warning = "spec.serviceAccountTokenInSecrets is unset; if supported by this CSI driver, set to true to \
                        prevent possible logging of tokens in volume attributes";
-        logs_tokens.then(|| warning.to_owned()).into_iter().collect()
+        logs_tokens
+            .then(|| warning.to_owned())
+            .into_iter()
+            .collect()
     }
 
     fn update_warnings(&self, new: &Value, old: &Value) -> Vec<String> {
-        if new["spec"]["tokenRequests"] == old["spec"]["tokenRequests"] { Vec::new() } else { self.warnings(new) }
+        if new["spec"]["tokenRequests"] == old["spec"]["tokenRequests"] {
+            Vec::new()
+        } else {
+            self.warnings(new)
+        }
     }
 
     fn columns(&self) -> &[Column] {
@@ -84,8 +121,15 @@ impl Strategy for CsiDriver {
 
     fn cells(&self, object: &Value, now: &str) -> Vec<Value> {
         let spec = &object["spec"];
-        let audiences: Vec<&str> = items(spec, "/tokenRequests").iter().map(|token| text(token, "/audience")).collect();
-        let tokens = if spec.get("tokenRequests").is_some() { audiences.join(",") } else { "<unset>".to_owned() };
+        let audiences: Vec<&str> = items(spec, "/tokenRequests")
+            .iter()
+            .map(|token| text(token, "/audience"))
+            .collect();
+        let tokens = if spec.get("tokenRequests").is_some() {
+            audiences.join(",")
+        } else {
+            "<unset>".to_owned()
+        };
         vec![
             name_cell(object),
             (spec.get("attachRequired") != Some(&Value::Bool(false))).into(),
@@ -100,12 +144,20 @@ impl Strategy for CsiDriver {
 }
 
 fn token_requests(tokens: &[Value], errors: &mut Vec<FieldError>) {
-    let audiences: Vec<&str> = tokens.iter().map(|token| text(token, "/audience")).collect();
+    let audiences: Vec<&str> = tokens
+        .iter()
+        .map(|token| text(token, "/audience"))
+        .collect();
     for (index, audience) in duplicates(&audiences) {
-        errors.push(FieldError::duplicate(format!("spec.tokenRequests[{index}].audience"), &json!(audience)));
+        errors.push(FieldError::duplicate(
+            format!("spec.tokenRequests[{index}].audience"),
+            &json!(audience),
+        ));
     }
     for (index, token) in tokens.iter().enumerate() {
-        let Some(lifetime_s) = integer(token, "/expirationSeconds") else { continue };
+        let Some(lifetime_s) = integer(token, "/expirationSeconds") else {
+            continue;
+        };
         let detail = if lifetime_s < TOKEN_LIFETIME_MIN_S {
             "may not specify a duration less than 10 minutes"
         } else if lifetime_s > TOKEN_LIFETIME_MAX_S {
@@ -141,7 +193,10 @@ mod tests {
               volumeLifecycleModes:
               - Persistent
         "#]]
-        .assert_eq(&created(kind("storage.k8s.io", "csidrivers"), "{metadata: {name: a}}"));
+        .assert_eq(&created(
+            kind("storage.k8s.io", "csidrivers"),
+            "{metadata: {name: a}}",
+        ));
     }
 
     #[test]

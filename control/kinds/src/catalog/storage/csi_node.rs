@@ -37,7 +37,10 @@ impl Strategy for CsiNode {
         }
         let all: Vec<&str> = drivers.iter().map(|driver| text(driver, "/name")).collect();
         for (index, name) in duplicates(&all) {
-            errors.push(FieldError::duplicate(format!("spec.drivers[{index}].name"), &json!(name)));
+            errors.push(FieldError::duplicate(
+                format!("spec.drivers[{index}].name"),
+                &json!(name),
+            ));
         }
         errors
     }
@@ -49,11 +52,22 @@ impl Strategy for CsiNode {
             remove(&mut driver, "allocatable");
             driver
         };
-        let before: HashMap<_, _> =
-            items(old, "/spec/drivers").iter().map(|driver| (&driver["name"], fixed(driver))).collect();
-        let is_changed = |after: &Value| before.get(&after["name"]).is_some_and(|before| before != after);
-        let changed = items(new, "/spec/drivers").iter().map(fixed).filter(is_changed);
-        changed.map(|after| FieldError::invalid("spec.drivers", &after, "field is immutable")).collect()
+        let before: HashMap<_, _> = items(old, "/spec/drivers")
+            .iter()
+            .map(|driver| (&driver["name"], fixed(driver)))
+            .collect();
+        let is_changed = |after: &Value| {
+            before
+                .get(&after["name"])
+                .is_some_and(|before| before != after)
+        };
+        let changed = items(new, "/spec/drivers")
+            .iter()
+            .map(fixed)
+            .filter(is_changed);
+        changed
+            .map(|after| FieldError::invalid("spec.drivers", &after, "field is immutable"))
+            .collect()
     }
 
     fn columns(&self) -> &[Column] {
@@ -61,7 +75,11 @@ impl Strategy for CsiNode {
     }
 
     fn cells(&self, object: &Value, now: &str) -> Vec<Value> {
-        vec![name_cell(object), items(object, "/spec/drivers").len().into(), age_cell(object, now)]
+        vec![
+            name_cell(object),
+            items(object, "/spec/drivers").len().into(),
+            age_cell(object, now),
+        ]
     }
 }
 
@@ -71,13 +89,21 @@ fn driver(driver: &Value, path: &str, errors: &mut Vec<FieldError>) {
         "" => errors.push(FieldError::required(format!("{path}.nodeID"), "")),
         id if id.len() > NODE_ID_LENGTH_MAX => {
             let detail = format!("must be {NODE_ID_LENGTH_MAX} characters or less");
-            errors.push(FieldError::invalid(format!("{path}.nodeID"), &json!(id), &detail));
+            errors.push(FieldError::invalid(
+                format!("{path}.nodeID"),
+                &json!(id),
+                &detail,
+            ));
         }
         _ => {}
     }
     if let Some(count) = integer(driver, "/allocatable/count").filter(|count| *count < 0) {
         let detail = "must be greater than or equal to 0";
-        errors.push(FieldError::invalid(format!("{path}.allocatable.count"), &json!(count), detail));
+        errors.push(FieldError::invalid(
+            format!("{path}.allocatable.count"),
+            &json!(count),
+            detail,
+        ));
     }
     let keys = checks::strings(driver, "/topologyKeys");
     for key in &keys {

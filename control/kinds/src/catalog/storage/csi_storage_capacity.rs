@@ -6,7 +6,9 @@ use kontiki_schema::status::FieldError;
 use serde_json::Value;
 
 use crate::catalog::json_fields::text;
-use crate::catalog::{CREATED_AT_COLUMNS, Column, Strategy, checks, created_at_cells, field_rules, label_selector};
+use crate::catalog::{
+    CREATED_AT_COLUMNS, Column, Strategy, checks, created_at_cells, field_rules, label_selector,
+};
 
 #[derive(Debug)]
 pub(crate) struct CsiStorageCapacity;
@@ -32,8 +34,16 @@ impl Strategy for CsiStorageCapacity {
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
         let mut errors = Vec::new();
-        errors.extend(label_selector::errors(&object["nodeTopology"], "nodeTopology"));
-        checks::named(names::dns1123_subdomain, text(object, "/storageClassName"), "storageClassName", &mut errors);
+        errors.extend(label_selector::errors(
+            &object["nodeTopology"],
+            "nodeTopology",
+        ));
+        checks::named(
+            names::dns1123_subdomain,
+            text(object, "/storageClassName"),
+            "storageClassName",
+            &mut errors,
+        );
         if let Some(capacity) = object.get("capacity") {
             field_rules::resource_amount("storage", capacity, "capacity", &mut errors);
         }
@@ -62,11 +72,17 @@ mod tests {
     fn the_class_is_fixed_and_the_capacity_is_not() {
         let kind = kind("storage.k8s.io", "csistoragecapacities");
         let old = "{storageClassName: a, capacity: 1Gi}";
-        assert_eq!(invalid_update(kind, "{storageClassName: a, capacity: 2Gi}", old), "");
+        assert_eq!(
+            invalid_update(kind, "{storageClassName: a, capacity: 2Gi}", old),
+            ""
+        );
         assert_eq!(
             invalid_update(kind, "{storageClassName: b, capacity: 1Gi}", old),
             "storageClassName: Invalid value: \"b\": field is immutable"
         );
-        assert!(invalid(kind, "{storageClassName: a, capacity: -1}").starts_with("capacity: Invalid value"));
+        assert!(
+            invalid(kind, "{storageClassName: a, capacity: -1}")
+                .starts_with("capacity: Invalid value")
+        );
     }
 }

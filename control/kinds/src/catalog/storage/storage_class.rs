@@ -38,16 +38,35 @@ impl Strategy for StorageClass {
         super::provisioner(text(object, "/provisioner"), "provisioner", &mut errors);
         super::parameters(object, &mut errors);
         if object["reclaimPolicy"] != "" {
-            checks::one_of(text(object, "/reclaimPolicy"), &["Delete", "Retain"], "reclaimPolicy", &mut errors);
+            checks::one_of(
+                text(object, "/reclaimPolicy"),
+                &["Delete", "Retain"],
+                "reclaimPolicy",
+                &mut errors,
+            );
         }
         let modes = ["Immediate", "WaitForFirstConsumer"];
-        checks::one_of(text(object, "/volumeBindingMode"), &modes, "volumeBindingMode", &mut errors);
+        checks::one_of(
+            text(object, "/volumeBindingMode"),
+            &modes,
+            "volumeBindingMode",
+            &mut errors,
+        );
         topologies(items(object, "/allowedTopologies"), &mut errors);
         errors
     }
 
     fn validate_update(&self, new: &Value, old: &Value) -> Vec<FieldError> {
-        checks::immutable(new, old, &["parameters", "provisioner", "reclaimPolicy", "volumeBindingMode"])
+        checks::immutable(
+            new,
+            old,
+            &[
+                "parameters",
+                "provisioner",
+                "reclaimPolicy",
+                "volumeBindingMode",
+            ],
+        )
     }
 
     fn columns(&self) -> &[Column] {
@@ -55,7 +74,11 @@ impl Strategy for StorageClass {
     }
 
     fn cells(&self, object: &Value, now: &str) -> Vec<Value> {
-        let name = format!("{}{}", text(object, "/metadata/name"), if is_default(object) { " (default)" } else { "" });
+        let name = format!(
+            "{}{}",
+            text(object, "/metadata/name"),
+            if is_default(object) { " (default)" } else { "" }
+        );
         vec![
             name.into(),
             text(object, "/provisioner").into(),
@@ -73,19 +96,33 @@ fn topologies(terms: &[Value], errors: &mut Vec<FieldError>) {
     for (index, term) in terms.iter().enumerate() {
         let path = format!("allowedTopologies[{index}].matchLabelExpressions");
         let requirements = items(term, "/matchLabelExpressions");
-        let keys: Vec<&str> = requirements.iter().map(|requirement| text(requirement, "/key")).collect();
+        let keys: Vec<&str> = requirements
+            .iter()
+            .map(|requirement| text(requirement, "/key"))
+            .collect();
         for (index, requirement) in requirements.iter().enumerate() {
             let values = checks::strings(requirement, "/values");
             if values.is_empty() {
                 errors.push(FieldError::required(format!("{path}[{index}].values"), ""));
             }
             for (at, value) in duplicates(&values) {
-                errors.push(FieldError::duplicate(format!("{path}[{index}].values[{at}]"), &value.into()));
+                errors.push(FieldError::duplicate(
+                    format!("{path}[{index}].values[{at}]"),
+                    &value.into(),
+                ));
             }
-            checks::named(names::qualified_name_errors, keys[index], format!("{path}[{index}].key"), errors);
+            checks::named(
+                names::qualified_name_errors,
+                keys[index],
+                format!("{path}[{index}].key"),
+                errors,
+            );
         }
         for (index, key) in duplicates(&keys) {
-            errors.push(FieldError::duplicate(format!("{path}[{index}].key"), &key.into()));
+            errors.push(FieldError::duplicate(
+                format!("{path}[{index}].key"),
+                &key.into(),
+            ));
         }
         if !seen.insert(requirements) {
             errors.push(FieldError::duplicate(path, &"".into()));
@@ -111,7 +148,10 @@ mod tests {
             reclaimPolicy: Delete
             volumeBindingMode: Immediate
         "#]]
-        .assert_eq(&created(kind(GROUP, "storageclasses"), "{metadata: {name: a}, provisioner: p}"));
+        .assert_eq(&created(
+            kind(GROUP, "storageclasses"),
+            "{metadata: {name: a}, provisioner: p}",
+        ));
     }
 
     #[test]
@@ -143,7 +183,11 @@ mod tests {
             ""
         );
         assert_eq!(
-            invalid_update(kind(GROUP, "storageclasses"), "{provisioner: q, parameters: {a: b}}", old),
+            invalid_update(
+                kind(GROUP, "storageclasses"),
+                "{provisioner: q, parameters: {a: b}}",
+                old
+            ),
             "provisioner: Invalid value: \"q\": field is immutable"
         );
     }

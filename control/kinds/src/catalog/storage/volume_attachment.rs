@@ -36,22 +36,39 @@ impl Strategy for VolumeAttachment {
             (None, Some(name)) => {
                 let path = "spec.source.persistentVolumeName";
                 if name.is_empty() {
-                    errors.push(FieldError::required(path, "must specify non empty persistentVolumeName"));
+                    errors.push(FieldError::required(
+                        path,
+                        "must specify non empty persistentVolumeName",
+                    ));
                 }
                 checks::named(names::dns1123_subdomain, name, path, &mut errors);
             }
             (Some(_), None) => {}
         }
-        checks::named(names::dns1123_subdomain, text(object, "/spec/nodeName"), "spec.nodeName", &mut errors);
+        checks::named(
+            names::dns1123_subdomain,
+            text(object, "/spec/nodeName"),
+            "spec.nodeName",
+            &mut errors,
+        );
         super::driver_name(text(object, "/spec/attacher"), "spec.attacher", &mut errors);
         for failure in ["attachError", "detachError"] {
             let path = format!("status.{failure}");
             if text(object, &format!("/status/{failure}/message")).len() > ERROR_LENGTH_MAX {
-                errors.push(FieldError::too_long(format!("{path}.message"), ERROR_LENGTH_MAX));
+                errors.push(FieldError::too_long(
+                    format!("{path}.message"),
+                    ERROR_LENGTH_MAX,
+                ));
             }
-            if let Some(code) = integer(object, &format!("/status/{failure}/errorCode")).filter(|code| *code < 0) {
+            if let Some(code) =
+                integer(object, &format!("/status/{failure}/errorCode")).filter(|code| *code < 0)
+            {
                 let detail = "must be between 0 and 2147483647, inclusive";
-                errors.push(FieldError::invalid(format!("{path}.errorCode"), &code.into(), detail));
+                errors.push(FieldError::invalid(
+                    format!("{path}.errorCode"),
+                    &code.into(),
+                    detail,
+                ));
             }
         }
         errors
@@ -84,8 +101,7 @@ mod tests {
     use crate::catalog::kind;
     use crate::catalog::testing::{context, invalid, invalid_update, object, row};
 
-    const ATTACHMENT: &str =
-        "{metadata: {name: a, labels: {x: w}}, spec: {attacher: d, nodeName: n1, source: {persistentVolumeName: v}}}";
+    const ATTACHMENT: &str = "{metadata: {name: a, labels: {x: w}}, spec: {attacher: d, nodeName: n1, source: {persistentVolumeName: v}}}";
 
     #[test]
     fn exactly_one_volume_is_attached() {
@@ -95,15 +111,22 @@ mod tests {
             spec.source: Required value: must specify exactly one of inlineVolumeSpec and persistentVolumeName
             spec.attacher: Required value"#]]
         .assert_eq(&invalid(kind, "{spec: {nodeName: n1}}"));
-        assert!(invalid_update(kind, &ATTACHMENT.replace(": v", ": w"), ATTACHMENT).ends_with("field is immutable"));
+        assert!(
+            invalid_update(kind, &ATTACHMENT.replace(": v", ": w"), ATTACHMENT)
+                .ends_with("field is immutable")
+        );
     }
 
     #[test]
     fn a_status_update_keeps_labels() {
         let kind = kind("storage.k8s.io", "volumeattachments");
         let mut new = object("{metadata: {name: a, labels: {z: z}}, status: {attached: true}}");
-        kind.strategy.prepare_for_status_update(&mut new, &object(ATTACHMENT), &context());
+        kind.strategy
+            .prepare_for_status_update(&mut new, &object(ATTACHMENT), &context());
         assert_eq!(new["metadata"]["labels"], object("{x: w}"));
-        assert_eq!(row(kind, &new.to_string()), "a | d | v | n1 | true | <unknown>");
+        assert_eq!(
+            row(kind, &new.to_string()),
+            "a | d | v | n1 | true | <unknown>"
+        );
     }
 }

@@ -1,4 +1,5 @@
-//! VolumeAttributesClass: parameters of volumes that can change during their life, such as throughput.
+//! VolumeAttributesClass: parameters of volumes that can change during their life, such as
+//! throughput.
 
 use kontiki_schema::status::FieldError;
 use serde_json::Value;
@@ -19,14 +20,23 @@ impl Strategy for VolumeAttributesClass {
         super::provisioner(text(object, "/driverName"), "driverName", &mut errors);
         super::parameters(object, &mut errors);
         if !is_set(object, "/parameters") {
-            errors.push(FieldError::required("parameters", "must contain at least one key/value pair"));
+            errors.push(FieldError::required(
+                "parameters",
+                "must contain at least one key/value pair",
+            ));
         }
         errors
     }
 
     fn validate_update(&self, new: &Value, old: &Value) -> Vec<FieldError> {
-        let changed = ["driverName", "parameters"].into_iter().filter(|field| new.get(field) != old.get(field));
-        changed.map(|field| FieldError::forbidden(field, &format!("updates to {field} are forbidden."))).collect()
+        let changed = ["driverName", "parameters"]
+            .into_iter()
+            .filter(|field| new.get(field) != old.get(field));
+        changed
+            .map(|field| {
+                FieldError::forbidden(field, &format!("updates to {field} are forbidden."))
+            })
+            .collect()
     }
 
     fn columns(&self) -> &[Column] {
@@ -34,7 +44,11 @@ impl Strategy for VolumeAttributesClass {
     }
 
     fn cells(&self, object: &Value, now: &str) -> Vec<Value> {
-        vec![name_cell(object), text(object, "/driverName").into(), age_cell(object, now)]
+        vec![
+            name_cell(object),
+            text(object, "/driverName").into(),
+            age_cell(object, now),
+        ]
     }
 }
 
@@ -51,9 +65,16 @@ mod tests {
             "parameters: Required value: must contain at least one key/value pair"
         );
         assert_eq!(
-            invalid_update(kind, "{driverName: d, parameters: {a: b}}", "{driverName: d, parameters: {a: c}}"),
+            invalid_update(
+                kind,
+                "{driverName: d, parameters: {a: b}}",
+                "{driverName: d, parameters: {a: c}}"
+            ),
             "parameters: Forbidden: updates to parameters are forbidden."
         );
-        assert_eq!(row(kind, "{metadata: {name: a}, driverName: d}"), "a | d | <unknown>");
+        assert_eq!(
+            row(kind, "{metadata: {name: a}, driverName: d}"),
+            "a | d | <unknown>"
+        );
     }
 }

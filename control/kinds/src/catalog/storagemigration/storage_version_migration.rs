@@ -1,4 +1,5 @@
-//! StorageVersionMigration: asks to rewrite all objects of a resource in the current storage version.
+//! StorageVersionMigration: asks to rewrite all objects of a resource in the current storage
+//! version.
 
 use kontiki_rules::names;
 use kontiki_schema::status::{FieldError, qualified_resource};
@@ -26,14 +27,30 @@ impl Strategy for StorageVersionMigration {
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
         let mut errors = Vec::new();
-        let (resource, group) = (text(object, "/spec/resource/resource"), text(object, "/spec/resource/group"));
+        let (resource, group) = (
+            text(object, "/spec/resource/resource"),
+            text(object, "/spec/resource/group"),
+        );
         if resource.is_empty() {
-            errors.push(FieldError::required("spec.resource.resource", "resource is required to be set"));
+            errors.push(FieldError::required(
+                "spec.resource.resource",
+                "resource is required to be set",
+            ));
         } else {
-            checks::named(names::dns1035_label, resource, "spec.resource.resource", &mut errors);
+            checks::named(
+                names::dns1035_label,
+                resource,
+                "spec.resource.resource",
+                &mut errors,
+            );
         }
         if !group.is_empty() {
-            checks::named(names::dns1123_subdomain, group, "spec.resource.group", &mut errors);
+            checks::named(
+                names::dns1123_subdomain,
+                group,
+                "spec.resource.group",
+                &mut errors,
+            );
         }
         errors
     }
@@ -47,10 +64,17 @@ impl Strategy for StorageVersionMigration {
     }
 
     fn cells(&self, object: &Value, _now: &str) -> Vec<Value> {
-        let resource =
-            qualified_resource(text(object, "/spec/resource/group"), text(object, "/spec/resource/resource"));
-        let conditions = items(object, "/status/conditions").iter().filter(|c| text(c, "/status") == "True");
-        let state = conditions.map(|condition| text(condition, "/type")).next_back().unwrap_or("Unknown");
+        let resource = qualified_resource(
+            text(object, "/spec/resource/group"),
+            text(object, "/spec/resource/resource"),
+        );
+        let conditions = items(object, "/status/conditions")
+            .iter()
+            .filter(|c| text(c, "/status") == "True");
+        let state = conditions
+            .map(|condition| text(condition, "/type"))
+            .next_back()
+            .unwrap_or("Unknown");
         vec![name_cell(object), resource.into(), state.into()]
     }
 }

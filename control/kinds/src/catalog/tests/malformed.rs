@@ -1,5 +1,5 @@
-//! No client can make a strategy panic. Replaces every part of a complete object of each kind by junk of every JSON
-//! type, and calls all methods with the result.
+//! No client can make a strategy panic. Replaces every part of a complete object of each kind by
+//! junk of every JSON type, and calls all methods with the result.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -73,7 +73,9 @@ fn complete_object(kind: &Kind) -> Value {
 
 /// An object with a value in every field, down to a depth at which real objects have their lists.
 fn generated(kind: &Kind) -> Value {
-    let message = Table::get().kind(&kind.gvk()).unwrap_or_else(|| panic!("{} has no schema", kind.kind));
+    let message = Table::get()
+        .kind(&kind.gvk())
+        .unwrap_or_else(|| panic!("{} has no schema", kind.kind));
     let mut object = filled(message, 0);
     object["metadata"] = json!({"name": "x", "namespace": "d", "uid": "u"});
     object
@@ -95,7 +97,11 @@ fn filled(message: &Message, depth: usize) -> Value {
         Shape::Map => json!({"a": element(field.element)}),
         Shape::MapOfLists => json!({"a": [element(field.element)]}),
     };
-    message.fields().iter().map(|each| (each.name.to_owned(), field(each))).collect()
+    message
+        .fields()
+        .iter()
+        .map(|each| (each.name.to_owned(), field(each)))
+        .collect()
 }
 
 fn pointers(value: &Value, at: &str, found: &mut Vec<String>) {
@@ -163,18 +169,33 @@ fn exercise(kind: &Kind, sent: &Value, stored: &Value) {
 #[test]
 fn malformed_objects_never_cause_a_panic() {
     let next = AtomicUsize::new(0);
-    let work = || std::iter::from_fn(|| kinds().get(next.fetch_add(1, Ordering::Relaxed))).flat_map(panics).collect();
+    let work = || {
+        std::iter::from_fn(|| kinds().get(next.fetch_add(1, Ordering::Relaxed)))
+            .flat_map(panics)
+            .collect()
+    };
     let panicked: Vec<String> = std::thread::scope(|scope| {
         let threads = std::thread::available_parallelism().map_or(1, usize::from);
-        let running: Vec<_> = (0..threads).map(|_| scope.spawn(|| -> Vec<String> { work() })).collect();
-        running.into_iter().flat_map(|thread| thread.join().unwrap()).collect()
+        let running: Vec<_> = (0..threads)
+            .map(|_| scope.spawn(|| -> Vec<String> { work() }))
+            .collect();
+        running
+            .into_iter()
+            .flat_map(|thread| thread.join().unwrap())
+            .collect()
     });
     assert!(panicked.is_empty(), "{panicked:#?}");
 }
 
 /// The malformed objects of a kind that cause a panic.
 fn panics(kind: &Arc<Kind>) -> Vec<String> {
-    let junk = [json!(null), json!("x"), json!(-1), json!(["x"]), json!({"x": 1})];
+    let junk = [
+        json!(null),
+        json!("x"),
+        json!(-1),
+        json!(["x"]),
+        json!({"x": 1}),
+    ];
     let mut panicked = Vec::new();
     let stored = complete_object(kind);
     let mut all = Vec::new();
@@ -198,15 +219,33 @@ fn panics(kind: &Arc<Kind>) -> Vec<String> {
 fn kinds_are_unique_and_always_list_the_same_selectable_fields() {
     for (index, kind) in kinds().iter().enumerate() {
         let same = |other: &&Arc<Kind>| {
-            other.api_version() == kind.api_version() && (other.resource == kind.resource || other.kind == kind.kind)
+            other.api_version() == kind.api_version()
+                && (other.resource == kind.resource || other.kind == kind.kind)
         };
         assert_eq!(kinds().iter().filter(same).count(), 1, "{}", &kind.kind);
         // Only versions of the same resource share their objects.
-        let apart = |other: &Arc<Kind>| other.storage_prefix != kind.storage_prefix || other.resource == kind.resource;
-        assert!(kinds()[..index].iter().all(|other| !kind.is_stored() || apart(other)), "{}", &kind.kind);
-        let names = |object: &Value| {
-            kind.strategy.selectable_fields(object).iter().map(|(name, _)| name.clone()).collect::<Vec<_>>()
+        let apart = |other: &Arc<Kind>| {
+            other.storage_prefix != kind.storage_prefix || other.resource == kind.resource
         };
-        assert_eq!(names(&Value::Null), names(&complete_object(kind)), "{}", &kind.kind);
+        assert!(
+            kinds()[..index]
+                .iter()
+                .all(|other| !kind.is_stored() || apart(other)),
+            "{}",
+            &kind.kind
+        );
+        let names = |object: &Value| {
+            kind.strategy
+                .selectable_fields(object)
+                .iter()
+                .map(|(name, _)| name.clone())
+                .collect::<Vec<_>>()
+        };
+        assert_eq!(
+            names(&Value::Null),
+            names(&complete_object(kind)),
+            "{}",
+            &kind.kind
+        );
     }
 }

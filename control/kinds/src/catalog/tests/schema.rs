@@ -1,4 +1,5 @@
-//! Stored objects match the schema of their kind: converting them to the typed object and back changes nothing.
+//! Stored objects match the schema of their kind: converting them to the typed object and back
+//! changes nothing.
 
 use k8s_openapi::api::{batch::v1 as batch, core::v1 as core};
 use serde::Serialize;
@@ -12,8 +13,11 @@ use crate::verbs;
 
 fn stored(kind: &Kind, manifest: &str) -> Value {
     let namespace = kind.namespaced.then_some("default");
-    let mut made = verbs::create(kind, namespace, object(manifest), &context()).expect("a valid manifest");
-    kind.strategy.allocate(&mut made, &[], &Ranges::default(), &context()).expect("nothing is allocated yet");
+    let mut made =
+        verbs::create(kind, namespace, object(manifest), &context()).expect("a valid manifest");
+    kind.strategy
+        .allocate(&mut made, &[], &Ranges::default(), &context())
+        .expect("nothing is allocated yet");
     verbs::drop_absent(kind, &mut made);
     made
 }
@@ -32,14 +36,25 @@ const CONTAINER: &str = "{name: a, image: b, ports: [{containerPort: 80}], resou
 #[test]
 fn stored_objects_match_their_schema() {
     let template = |policy: &str| {
-        format!("{{metadata: {{labels: {{app: a}}}}, spec: {{restartPolicy: {policy}, containers: [{CONTAINER}]}}}}")
+        format!(
+            "{{metadata: {{labels: {{app: a}}}}, spec: {{restartPolicy: {policy}, containers: [{CONTAINER}]}}}}"
+        )
     };
     let volumes = "[{name: e}, {name: s, secret: {secretName: s}}, {name: h, hostPath: {path: /x}}, {name: p, projected: {sources:
       [{serviceAccountToken: {path: t}}, {downwardAPI: {items: [{path: p, fieldRef: {fieldPath: metadata.name}}]}}]}}]";
-    survives::<core::ConfigMap>(kind("", "configmaps"), "{metadata: {name: a}, data: {k: v}}");
-    survives::<core::Secret>(kind("", "secrets"), "{metadata: {name: a}, stringData: {k: v}}");
+    survives::<core::ConfigMap>(
+        kind("", "configmaps"),
+        "{metadata: {name: a}, data: {k: v}}",
+    );
+    survives::<core::Secret>(
+        kind("", "secrets"),
+        "{metadata: {name: a}, stringData: {k: v}}",
+    );
     survives::<core::Namespace>(kind("", "namespaces"), "{metadata: {name: a}}");
-    survives::<core::Node>(kind("", "nodes"), "{metadata: {name: a}, status: {capacity: {cpu: 2000m}}}");
+    survives::<core::Node>(
+        kind("", "nodes"),
+        "{metadata: {name: a}, status: {capacity: {cpu: 2000m}}}",
+    );
     survives::<core::Pod>(
         kind("", "pods"),
         &format!(
@@ -52,11 +67,17 @@ fn stored_objects_match_their_schema() {
     );
     survives::<batch::Job>(
         kind("batch", "jobs"),
-        &format!("{{metadata: {{name: a}}, spec: {{template: {}}}}}", template("Never")),
+        &format!(
+            "{{metadata: {{name: a}}, spec: {{template: {}}}}}",
+            template("Never")
+        ),
     );
     survives::<core::ReplicationController>(
         kind("", "replicationcontrollers"),
-        &format!("{{metadata: {{name: a}}, spec: {{template: {}}}}}", template("Always")),
+        &format!(
+            "{{metadata: {{name: a}}, spec: {{template: {}}}}}",
+            template("Always")
+        ),
     );
 }
 
@@ -65,6 +86,7 @@ fn the_token_volume_matches_its_schema() {
     let mut spec = object("{containers: [{name: a, image: b}]}");
     crate::admission::service_account::mount_token(&mut spec, "x7k2p");
     pod::defaults::pod_spec(&mut spec);
-    let typed: core::PodSpec = serde_json::from_value(spec.clone()).expect("a spec of the schema's types");
+    let typed: core::PodSpec =
+        serde_json::from_value(spec.clone()).expect("a spec of the schema's types");
     assert_eq!(serde_json::to_value(typed).expect("JSON"), spec);
 }

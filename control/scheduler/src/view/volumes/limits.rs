@@ -11,16 +11,22 @@ use crate::refusal::Refusal;
 use crate::view::node::NodeView;
 
 impl Storage {
-    /// Refuses a pod that would bring a node above a limit. A claim counts once, however many pods share it.
+    /// Refuses a pod that would bring a node above a limit. A claim counts once, however many pods
+    /// share it.
     #[must_use]
     pub fn limit_refusal(&self, pod: &Pod, node: &NodeView) -> Option<Refusal> {
         volumes::claims_of(pod).next()?;
         let drivers = &self.csi_nodes.get(&Key::cluster(&node.name))?.spec.drivers;
         let present: BTreeSet<&Key> = node.pods().flat_map(|placed| &placed.claims).collect();
-        let added: BTreeSet<Key> =
-            volumes::claims_of(pod).map(|(_, key)| key).filter(|key| !present.contains(key)).collect();
+        let added: BTreeSet<Key> = volumes::claims_of(pod)
+            .map(|(_, key)| key)
+            .filter(|key| !present.contains(key))
+            .collect();
         let mut limits = drivers.iter().filter_map(|driver| {
-            Some((driver.name.as_str(), usize::try_from(driver.allocatable.as_ref()?.count?).ok()?))
+            Some((
+                driver.name.as_str(),
+                usize::try_from(driver.allocatable.as_ref()?.count?).ok()?,
+            ))
         });
         let is_exceeded = limits.any(|(driver, limit)| {
             let is_counted = |claim: &&Key| self.driver_of(claim) == Some(driver);

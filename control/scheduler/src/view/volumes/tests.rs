@@ -16,32 +16,43 @@ fn node(name: &str) -> Arc<Node> {
 /// Two nodes, `a` and `b`, and these objects.
 fn view(objects: impl IntoIterator<Item = Value>) -> ClusterView {
     let mut view = ClusterView::default();
-    ["a", "b"].into_iter().for_each(|name| view.set_node(node(name)));
+    ["a", "b"]
+        .into_iter()
+        .for_each(|name| view.set_node(node(name)));
     let classes = [
         ("later", "example.org/p", "WaitForFirstConsumer"),
         ("by-hand", volumes::NO_PROVISIONER, "WaitForFirstConsumer"),
         ("now", "example.org/p", "Immediate"),
     ];
     for (name, provisioner, mode) in classes {
-        let class =
-            json!({"metadata": {"name": name, "uid": name}, "provisioner": provisioner, "volumeBindingMode": mode});
-        view.storage.classes.feed(WatchEvent::Apply(Arc::new(serde_json::from_value(class).unwrap())));
+        let class = json!({"metadata": {"name": name, "uid": name}, "provisioner": provisioner, "volumeBindingMode": mode});
+        view.storage.classes.feed(WatchEvent::Apply(Arc::new(
+            serde_json::from_value(class).unwrap(),
+        )));
     }
     for mut object in objects {
         let name = object["metadata"]["name"].as_str().unwrap().to_owned();
         object["metadata"]["uid"] = format!("uid-{name}").into();
         object["metadata"]["resourceVersion"] = "1".into();
         if object["spec"].get("capacity").is_some() {
-            view.storage.volumes.feed(WatchEvent::Apply(Arc::new(serde_json::from_value(object).unwrap())));
+            view.storage.volumes.feed(WatchEvent::Apply(Arc::new(
+                serde_json::from_value(object).unwrap(),
+            )));
         } else {
-            view.storage.claims.feed(WatchEvent::Apply(Arc::new(serde_json::from_value(object).unwrap())));
+            view.storage.claims.feed(WatchEvent::Apply(Arc::new(
+                serde_json::from_value(object).unwrap(),
+            )));
         }
     }
     view
 }
 
 fn claim(class: &str, volume: &str) -> Value {
-    let annotations = if volume.is_empty() { json!({}) } else { json!({volumes::BIND_COMPLETED: "yes"}) };
+    let annotations = if volume.is_empty() {
+        json!({})
+    } else {
+        json!({volumes::BIND_COMPLETED: "yes"})
+    };
     json!({
         "metadata": {"name": "data", "namespace": "default", "annotations": annotations},
         "spec": {"accessModes": ["ReadWriteOnce"], "storageClassName": class, "volumeName": volume},
@@ -62,7 +73,10 @@ fn pod(name: &str) -> Arc<Pod> {
     let volume = json!({"name": "v", "persistentVolumeClaim": {"claimName": "data"}});
     let metadata = json!({"name": name, "namespace": "default", "uid": name});
     Arc::new(
-        serde_json::from_value(json!({"metadata": metadata, "spec": {"containers": [], "volumes": [volume]}})).unwrap(),
+        serde_json::from_value(
+            json!({"metadata": metadata, "spec": {"containers": [], "volumes": [volume]}}),
+        )
+        .unwrap(),
     )
 }
 
@@ -83,7 +97,10 @@ fn a_pod_runs_where_its_volumes_are() {
     let table = [
         (vec![claim("now", "disk"), volume("disk", "b", "now")], "b"),
         (vec![claim("later", "")], "a"),
-        (vec![claim("by-hand", ""), volume("disk", "b", "by-hand")], "b"),
+        (
+            vec![claim("by-hand", ""), volume("disk", "b", "by-hand")],
+            "b",
+        ),
         (
             vec![claim("now", "disk"), volume("disk", "c", "now")],
             "0/2 nodes are available: 2 node(s) didn't match PersistentVolume's node affinity.",
@@ -96,14 +113,24 @@ fn a_pod_runs_where_its_volumes_are() {
             vec![claim("now", "gone")],
             "0/2 nodes are available: 2 node(s) unavailable due to one or more pvc(s) bound to non-existent pv(s).",
         ),
-        (vec![], "0/2 nodes are available: persistentvolumeclaim \"data\" not found."),
-        (vec![claim("now", "")], "0/2 nodes are available: pod has unbound immediate PersistentVolumeClaims."),
         (
-            vec![changed(&|claim| claim["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z".into())],
+            vec![],
+            "0/2 nodes are available: persistentvolumeclaim \"data\" not found.",
+        ),
+        (
+            vec![claim("now", "")],
+            "0/2 nodes are available: pod has unbound immediate PersistentVolumeClaims.",
+        ),
+        (
+            vec![changed(&|claim| {
+                claim["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z".into()
+            })],
             "0/2 nodes are available: persistentvolumeclaim \"data\" is being deleted.",
         ),
         (
-            vec![changed(&|claim| claim["metadata"]["annotations"] = json!({volumes::SELECTED_NODE: "b"}))],
+            vec![changed(&|claim| {
+                claim["metadata"]["annotations"] = json!({volumes::SELECTED_NODE: "b"})
+            })],
             "0/2 nodes are available: pod has unbound immediate PersistentVolumeClaims.",
         ),
     ];
@@ -146,16 +173,24 @@ fn waiting_claims_are_bound_before_the_pod() {
         let describe = |action| match action {
             Action::Patch { target, patch, .. } => format!(
                 "{} {} {}",
-                target.resource.kind, patch["metadata"]["annotations"], patch["spec"]["claimRef"]["name"]
+                target.resource.kind,
+                patch["metadata"]["annotations"],
+                patch["spec"]["claimRef"]["name"]
             ),
             other => panic!("unexpected {other:?}"),
         };
         actions.into_iter().map(describe).collect()
     };
     let mut provisioned = view([claim("later", "")]);
-    assert_eq!(writes(&provisioned), [r#"PersistentVolumeClaim {"volume.kubernetes.io/selected-node":"b"} null"#]);
+    assert_eq!(
+        writes(&provisioned),
+        [r#"PersistentVolumeClaim {"volume.kubernetes.io/selected-node":"b"} null"#]
+    );
     let existing = view([claim("later", ""), volume("disk", "b", "later")]);
-    assert_eq!(writes(&existing), [r#"PersistentVolume {"pv.kubernetes.io/bound-by-controller":"yes"} "data""#]);
+    assert_eq!(
+        writes(&existing),
+        [r#"PersistentVolume {"pv.kubernetes.io/bound-by-controller":"yes"} "data""#]
+    );
 
     let mut progress = |change: Value, node_name: &str| {
         let old = provisioned.storage.claims.iter().next().unwrap();
@@ -164,27 +199,56 @@ fn waiting_claims_are_bound_before_the_pod() {
         new["metadata"]["annotations"] = change["annotations"].clone();
         new["spec"]["volumeName"] = change["volumeName"].clone();
         new["metadata"]["resourceVersion"] = version.to_string().into();
-        provisioned.storage.claims.feed(WatchEvent::Apply(Arc::new(serde_json::from_value(new).unwrap())));
+        provisioned.storage.claims.feed(WatchEvent::Apply(Arc::new(
+            serde_json::from_value(new).unwrap(),
+        )));
         provisioned.storage.progress(&pod("p"), &node(node_name))
     };
     let selected = json!({volumes::SELECTED_NODE: "b"});
-    assert_eq!(progress(json!({"annotations": selected}), "b"), Progress::Pending);
-    assert_eq!(progress(json!({"annotations": selected}), "a"), Progress::Undone);
-    assert_eq!(progress(json!({"annotations": {}}), "b"), Progress::Undone, "the provisioner gave up");
+    assert_eq!(
+        progress(json!({"annotations": selected}), "b"),
+        Progress::Pending
+    );
+    assert_eq!(
+        progress(json!({"annotations": selected}), "a"),
+        Progress::Undone
+    );
+    assert_eq!(
+        progress(json!({"annotations": {}}), "b"),
+        Progress::Undone,
+        "the provisioner gave up"
+    );
     let bound = json!({volumes::SELECTED_NODE: "b", volumes::BIND_COMPLETED: "yes"});
     // The volume's own event may come later.
-    assert_eq!(progress(json!({"annotations": bound, "volumeName": "disk"}), "b"), Progress::Pending);
+    assert_eq!(
+        progress(json!({"annotations": bound, "volumeName": "disk"}), "b"),
+        Progress::Pending
+    );
     let mut disk = volume("disk", "b", "later");
     disk["metadata"]["uid"] = "uid-disk".into();
-    provisioned.storage.volumes.feed(WatchEvent::Apply(Arc::new(serde_json::from_value(disk).unwrap())));
-    assert_eq!(provisioned.storage.progress(&pod("p"), &node("b")), Progress::Bound);
-    assert_eq!(provisioned.storage.progress(&pod("p"), &node("a")), Progress::Undone);
+    provisioned.storage.volumes.feed(WatchEvent::Apply(Arc::new(
+        serde_json::from_value(disk).unwrap(),
+    )));
+    assert_eq!(
+        provisioned.storage.progress(&pod("p"), &node("b")),
+        Progress::Bound
+    );
+    assert_eq!(
+        provisioned.storage.progress(&pod("p"), &node("a")),
+        Progress::Undone
+    );
 }
 
 #[test]
 fn only_an_unknown_claim_is_looked_up() {
-    assert_eq!(view([]).storage.missing_claim(&pod("p")), Some(Key::new("default", "data")));
-    assert_eq!(view([claim("now", "")]).storage.missing_claim(&pod("p")), None);
+    assert_eq!(
+        view([]).storage.missing_claim(&pod("p")),
+        Some(Key::new("default", "data"))
+    );
+    assert_eq!(
+        view([claim("now", "")]).storage.missing_claim(&pod("p")),
+        None
+    );
 }
 
 #[test]
@@ -193,9 +257,15 @@ fn a_node_takes_no_more_volumes_than_its_driver_allows() {
     for name in ["a", "b"] {
         let driver = json!({"name": "example.org/p", "nodeID": name, "allocatable": {"count": 0}});
         let node = json!({"metadata": {"name": name, "uid": name}, "spec": {"drivers": [driver]}});
-        view.storage.csi_nodes.feed(WatchEvent::Apply(serde_json::from_value(node).unwrap()));
+        view.storage
+            .csi_nodes
+            .feed(WatchEvent::Apply(serde_json::from_value(node).unwrap()));
     }
-    assert!(decided(&view).contains("2 node(s) exceed max volume count"), "{}", decided(&view));
+    assert!(
+        decided(&view).contains("2 node(s) exceed max volume count"),
+        "{}",
+        decided(&view)
+    );
     view.place(&pod("other"), "b");
     assert_eq!(decided(&view), "b", "the volume is already there");
 }

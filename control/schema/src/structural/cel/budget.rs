@@ -1,7 +1,8 @@
 //! Limits how long expressions run and how much memory they take.
 //!
-//! Each step costs one unit, and what handles text or lists costs more the longer these are. A unit is roughly a tenth of a
-//! microsecond or a few bytes, so that no expression runs for longer than about a second.
+//! Each step costs one unit, and what handles text or lists costs more the longer these are. A unit
+//! is roughly a tenth of a microsecond or a few bytes, so that no expression runs for longer than
+//! about a second.
 
 use crate::limits;
 
@@ -39,7 +40,10 @@ impl Default for Budget {
 impl Budget {
     #[must_use]
     pub fn new(cost_max: u64) -> Self {
-        Self { left: cost_max, call: 0 }
+        Self {
+            left: cost_max,
+            call: 0,
+        }
     }
 
     /// Whether no expression can run any more.

@@ -1,4 +1,5 @@
-//! Infers the type of an expression, and reports unknown names, unknown fields and calls that cannot succeed.
+//! Infers the type of an expression, and reports unknown names, unknown fields and calls that
+//! cannot succeed.
 
 use std::collections::HashMap;
 
@@ -47,24 +48,46 @@ impl<'s> Check<'s> {
         match &node.expr {
             Expr::Literal(literal) => literal_type(literal),
             Expr::Name(name) => self.name(node.at, name),
-            Expr::Select { operand, field, is_optional } => {
+            Expr::Select {
+                operand,
+                field,
+                is_optional,
+            } => {
                 let operand = self.node(operand);
                 let type_ = self.field(node.at, &operand, field);
-                if *is_optional { as_optional(type_) } else { type_ }
+                if *is_optional {
+                    as_optional(type_)
+                } else {
+                    type_
+                }
             }
             Expr::Has { operand, field } => {
                 let operand = self.node(operand);
                 self.field(node.at, &operand, field);
                 Type::Bool
             }
-            Expr::Index { operand, index, is_optional } => {
+            Expr::Index {
+                operand,
+                index,
+                is_optional,
+            } => {
                 let args = vec![self.node(operand), self.node(index)];
                 let type_ = self.overload(node.at, "_[_]", false, &args);
-                if *is_optional { as_optional(type_) } else { type_ }
+                if *is_optional {
+                    as_optional(type_)
+                } else {
+                    type_
+                }
             }
-            Expr::Call { function, is_method, args } => self.call(node.at, function, *is_method, args),
+            Expr::Call {
+                function,
+                is_method,
+                args,
+            } => self.call(node.at, function, *is_method, args),
             Expr::And(operands) | Expr::Or(operands) => {
-                operands.iter().for_each(|operand| self.expect_bool(operand));
+                operands
+                    .iter()
+                    .for_each(|operand| self.expect_bool(operand));
                 Type::Bool
             }
             Expr::Conditional(parts) => {
@@ -80,12 +103,20 @@ impl<'s> Check<'s> {
                 more_general(then, otherwise)
             }
             Expr::List(items) => {
-                let item = self.same_type(items.iter().map(|(item, is_optional)| (item, *is_optional)));
+                let item =
+                    self.same_type(items.iter().map(|(item, is_optional)| (item, *is_optional)));
                 Type::list(item)
             }
             Expr::Map(entries) => {
                 let key = self.same_type(entries.iter().map(|(key, _, _)| (key, false)));
-                Type::map(key, self.same_type(entries.iter().map(|(_, value, is_optional)| (value, *is_optional))))
+                Type::map(
+                    key,
+                    self.same_type(
+                        entries
+                            .iter()
+                            .map(|(_, value, is_optional)| (value, *is_optional)),
+                    ),
+                )
             }
             Expr::Object { type_, fields } => {
                 for (_, field) in fields {
@@ -93,11 +124,19 @@ impl<'s> Check<'s> {
                 }
                 let root = type_.split('.').next().unwrap_or_default();
                 if !self.is_mutation || !matches!(root, "Object" | "JSONPatch") {
-                    return self.report(node.at, format!("undeclared reference to '{type_}' (in container '')"));
+                    return self.report(
+                        node.at,
+                        format!("undeclared reference to '{type_}' (in container '')"),
+                    );
                 }
                 Type::Dyn
             }
-            Expr::Macro { macro_, target, variables, args } => self.macro_(*macro_, target, variables, args),
+            Expr::Macro {
+                macro_,
+                target,
+                variables,
+                args,
+            } => self.macro_(*macro_, target, variables, args),
         }
     }
 
@@ -114,7 +153,10 @@ impl<'s> Check<'s> {
                 Some(common) if is_assignable(&common, &type_) => more_general(common, type_),
                 Some(_) if self.is_in_format => Type::Dyn,
                 Some(common) => {
-                    self.report(item.at, format!("expected type '{common}' but found '{type_}'"));
+                    self.report(
+                        item.at,
+                        format!("expected type '{common}' but found '{type_}'"),
+                    );
                     common
                 }
             });
@@ -129,13 +171,18 @@ impl<'s> Check<'s> {
         if TYPE_NAMES.contains(&name) {
             return Type::Type;
         }
-        self.report(at, format!("undeclared reference to '{name}' (in container '')"))
+        self.report(
+            at,
+            format!("undeclared reference to '{name}' (in container '')"),
+        )
     }
 
     fn field(&mut self, at: usize, operand: &Type<'s>, field: &str) -> Type<'s> {
         match operand {
             Type::Dyn => Type::Dyn,
-            Type::Kubernetes("authorizer") if field == "requestResource" => Type::Kubernetes("resourcecheck"),
+            Type::Kubernetes("authorizer") if field == "requestResource" => {
+                Type::Kubernetes("resourcecheck")
+            }
             Type::Optional(value) => as_optional(self.field(at, value, field)),
             Type::Map(entry) => entry.1.clone(),
             Type::Object(object) => match field_type(*object, field) {
@@ -146,12 +193,17 @@ impl<'s> Check<'s> {
                 Some((_, type_)) => type_.clone(),
                 None => self.report(at, format!("undefined field '{field}'")),
             },
-            other => self.report(at, format!("type '{other}' does not support field selection")),
+            other => self.report(
+                at,
+                format!("type '{other}' does not support field selection"),
+            ),
         }
     }
 
     fn call(&mut self, at: usize, function: &str, is_method: bool, args: &[Node]) -> Type<'s> {
-        if is_method && let Some(function) = qualified(function, &args[0], |name| self.is_variable(name)) {
+        if is_method
+            && let Some(function) = qualified(function, &args[0], |name| self.is_variable(name))
+        {
             let args: Vec<Type<'s>> = args[1..].iter().map(|arg| self.node(arg)).collect();
             return self.overload(at, &function, false, &args);
         }
@@ -169,7 +221,14 @@ impl<'s> Check<'s> {
 
     /// Literals that a function would refuse each time.
     fn check_literal(&mut self, function: &str, args: &[Node]) {
-        let Some(Node { at, expr: Expr::Literal(Literal::String(text)), .. }) = args.last() else { return };
+        let Some(Node {
+            at,
+            expr: Expr::Literal(Literal::String(text)),
+            ..
+        }) = args.last()
+        else {
+            return;
+        };
         let is_valid = match function {
             "matches" => pattern::compile(text).is_ok(),
             "duration" => super::functions::parse_duration(text).is_some(),
@@ -181,27 +240,67 @@ impl<'s> Check<'s> {
         }
     }
 
-    fn overload(&mut self, at: usize, function: &str, is_method: bool, args: &[Type<'s>]) -> Type<'s> {
+    fn overload(
+        &mut self,
+        at: usize,
+        function: &str,
+        is_method: bool,
+        args: &[Type<'s>],
+    ) -> Type<'s> {
         let Some(overloads) = overloads(function) else {
-            return self.report(at, format!("undeclared reference to '{function}' (in container '')"));
+            return self.report(
+                at,
+                format!("undeclared reference to '{function}' (in container '')"),
+            );
         };
-        let fits = |overload: &&Overload| if is_method { overload.is_method } else { overload.is_function };
-        let mut results = overloads.iter().filter(fits).filter_map(|overload| result(overload, args));
+        let fits = |overload: &&Overload| {
+            if is_method {
+                overload.is_method
+            } else {
+                overload.is_function
+            }
+        };
+        let mut results = overloads
+            .iter()
+            .filter(fits)
+            .filter_map(|overload| result(overload, args));
         let Some(first) = results.next() else {
-            let shown = |args: &[Type<'s>]| args.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
+            let shown = |args: &[Type<'s>]| {
+                args.iter()
+                    .map(ToString::to_string)
+                    .collect::<Vec<_>>()
+                    .join(", ")
+            };
             let signature = match is_method {
                 true => format!("{}.({})", args[0], shown(&args[1..])),
                 false => format!("({})", shown(args)),
             };
-            return self.report(at, format!("found no matching overload for '{function}' applied to '{signature}'"));
+            return self.report(
+                at,
+                format!("found no matching overload for '{function}' applied to '{signature}'"),
+            );
         };
-        results.fold(first, |common, next| if is_same(&common, &next) { common } else { Type::Dyn })
+        results.fold(first, |common, next| {
+            if is_same(&common, &next) {
+                common
+            } else {
+                Type::Dyn
+            }
+        })
     }
 
-    fn macro_(&mut self, macro_: Macro, target: &Node, variables: &[String], args: &[Node]) -> Type<'s> {
+    fn macro_(
+        &mut self,
+        macro_: Macro,
+        target: &Node,
+        variables: &[String],
+        args: &[Node],
+    ) -> Type<'s> {
         let target_type = self.node(target);
         let (key, value) = match (&target_type, macro_) {
-            (Type::Optional(value), Macro::OptMap | Macro::OptFlatMap) => (Type::Dyn, value.as_ref().clone()),
+            (Type::Optional(value), Macro::OptMap | Macro::OptFlatMap) => {
+                (Type::Dyn, value.as_ref().clone())
+            }
             (Type::List(item), _) => (Type::Int, item.as_ref().clone()),
             (Type::Map(entry), _) => (entry.0.clone(), entry.1.clone()),
             (Type::Dyn | Type::Object(_), _) => (Type::Dyn, Type::Dyn),
@@ -214,8 +313,12 @@ impl<'s> Check<'s> {
         let before = self.variables.len();
         let is_map = matches!(target_type, Type::Map(_));
         match variables {
-            [one] => self.variables.push((one.clone(), if is_map { key } else { value })),
-            [first, second, ..] => self.variables.extend([(first.clone(), key), (second.clone(), value)]),
+            [one] => self
+                .variables
+                .push((one.clone(), if is_map { key } else { value })),
+            [first, second, ..] => self
+                .variables
+                .extend([(first.clone(), key), (second.clone(), value)]),
             [] => {}
         }
         let result = self.macro_result(macro_, target_type, args);
@@ -224,8 +327,12 @@ impl<'s> Check<'s> {
     }
 
     fn macro_result(&mut self, macro_: Macro, target: Type<'s>, args: &[Node]) -> Type<'s> {
-        let [conditions @ .., last] = args else { return Type::Dyn };
-        conditions.iter().for_each(|condition| self.expect_bool(condition));
+        let [conditions @ .., last] = args else {
+            return Type::Dyn;
+        };
+        conditions
+            .iter()
+            .for_each(|condition| self.expect_bool(condition));
         match macro_ {
             Macro::All | Macro::Exists | Macro::ExistsOne => {
                 self.expect_bool(last);
@@ -241,7 +348,11 @@ impl<'s> Check<'s> {
             Macro::Map | Macro::TransformList => Type::list(self.node(last)),
             Macro::TransformMap => {
                 let value = self.node(last);
-                let key = if let Type::Map(entry) = &target { entry.0.clone() } else { Type::Int };
+                let key = if let Type::Map(entry) = &target {
+                    entry.0.clone()
+                } else {
+                    Type::Int
+                };
                 Type::map(key, value)
             }
             Macro::TransformMapEntry => self.node(last),
@@ -255,9 +366,16 @@ impl<'s> Check<'s> {
     }
 }
 
-/// The full name of a function in a namespace, such as `ip.isCanonical`, whose target is not a value.
-pub(super) fn qualified(function: &str, target: &Node, is_variable: impl Fn(&str) -> bool) -> Option<String> {
-    let Expr::Name(namespace) = &target.expr else { return None };
+/// The full name of a function in a namespace, such as `ip.isCanonical`, whose target is not a
+/// value.
+pub(super) fn qualified(
+    function: &str,
+    target: &Node,
+    is_variable: impl Fn(&str) -> bool,
+) -> Option<String> {
+    let Expr::Name(namespace) = &target.expr else {
+        return None;
+    };
     let name = format!("{namespace}.{function}");
     (!is_variable(namespace) && overloads(&name).is_some()).then_some(name)
 }
@@ -275,7 +393,11 @@ fn literal_type(literal: &Literal) -> Type<'static> {
 }
 
 fn as_optional(type_: Type<'_>) -> Type<'_> {
-    if let Type::Optional(_) = type_ { type_ } else { Type::optional(type_) }
+    if let Type::Optional(_) = type_ {
+        type_
+    } else {
+        Type::optional(type_)
+    }
 }
 
 fn field_type<'s>(object: Object<'s>, field: &str) -> Option<Type<'s>> {
@@ -284,7 +406,10 @@ fn field_type<'s>(object: Object<'s>, field: &str) -> Option<Type<'s>> {
         match &*name {
             "apiVersion" | "kind" => return Some(Type::String),
             "metadata" => {
-                return Some(Type::Object(Object { schema: super::value::metadata_schema(), is_resource: false }));
+                return Some(Type::Object(Object {
+                    schema: super::value::metadata_schema(),
+                    is_resource: false,
+                }));
             }
             _ => {}
         }
@@ -299,7 +424,11 @@ fn result<'s>(overload: &Overload, args: &[Type<'s>]) -> Option<Type<'s>> {
         return None;
     }
     let mut bound: [Option<Type<'s>>; 2] = [None, None];
-    let fits = overload.parameters.iter().zip(args).all(|(parameter, arg)| bind(parameter, arg, &mut bound));
+    let fits = overload
+        .parameters
+        .iter()
+        .zip(args)
+        .all(|(parameter, arg)| bind(parameter, arg, &mut bound));
     fits.then(|| substitute(&overload.result, &bound))
 }
 
@@ -311,16 +440,19 @@ fn bind<'s>(parameter: &Type<'static>, arg: &Type<'s>, bound: &mut [Option<Type<
                 None => *slot = Some(arg.clone()),
                 Some(before) => {
                     let is_assignable = is_assignable(&before, arg);
-                    *slot = Some(if is_assignable { more_general(before, arg.clone()) } else { before });
+                    *slot = Some(if is_assignable {
+                        more_general(before, arg.clone())
+                    } else {
+                        before
+                    });
                     return is_assignable;
                 }
             }
             true
         }
         (_, Type::Dyn) => true,
-        (Type::List(parameter), Type::List(arg)) | (Type::Optional(parameter), Type::Optional(arg)) => {
-            bind(parameter, arg, bound)
-        }
+        (Type::List(parameter), Type::List(arg))
+        | (Type::Optional(parameter), Type::Optional(arg)) => bind(parameter, arg, bound),
         (Type::Map(parameter), Type::Map(arg)) => {
             bind(&parameter.0, &arg.0, bound) && bind(&parameter.1, &arg.1, bound)
         }
@@ -341,12 +473,21 @@ fn substitute<'s>(type_: &Type<'static>, bound: &[Option<Type<'s>>; 2]) -> Type<
 /// Whether both can be the same type. Dynamic types can be any.
 pub(super) fn is_assignable(a: &Type<'_>, b: &Type<'_>) -> bool {
     let is_nullable = |type_: &Type<'_>| {
-        matches!(type_, Type::Object(_) | Type::Kubernetes(_) | Type::Optional(_) | Type::Duration | Type::Timestamp)
+        matches!(
+            type_,
+            Type::Object(_)
+                | Type::Kubernetes(_)
+                | Type::Optional(_)
+                | Type::Duration
+                | Type::Timestamp
+        )
     };
     match (a, b) {
         (Type::Dyn, _) | (_, Type::Dyn) => true,
         (Type::Null, other) | (other, Type::Null) if is_nullable(other) => true,
-        (Type::List(a), Type::List(b)) | (Type::Optional(a), Type::Optional(b)) => is_assignable(a, b),
+        (Type::List(a), Type::List(b)) | (Type::Optional(a), Type::Optional(b)) => {
+            is_assignable(a, b)
+        }
         (Type::Map(a), Type::Map(b)) => is_assignable(&a.0, &b.0) && is_assignable(&a.1, &b.1),
         (Type::Object(a), Type::Object(b)) => std::ptr::eq(a.schema, b.schema),
         (Type::Kubernetes(a), Type::Kubernetes(b)) => a == b,
@@ -356,14 +497,19 @@ pub(super) fn is_assignable(a: &Type<'_>, b: &Type<'_>) -> bool {
 
 fn is_same(a: &Type<'_>, b: &Type<'_>) -> bool {
     matches!((a, b), (Type::Dyn, Type::Dyn))
-        || (!matches!(a, Type::Dyn) && !matches!(b, Type::Dyn) && is_assignable(a, b) && a.to_string() == b.to_string())
+        || (!matches!(a, Type::Dyn)
+            && !matches!(b, Type::Dyn)
+            && is_assignable(a, b)
+            && a.to_string() == b.to_string())
 }
 
 fn more_general<'s>(a: Type<'s>, b: Type<'s>) -> Type<'s> {
     match (&a, &b) {
         (Type::Dyn, _) | (_, Type::Dyn) => Type::Dyn,
         (Type::Null, _) => b,
-        (Type::List(x), Type::List(y)) => Type::list(more_general(x.as_ref().clone(), y.as_ref().clone())),
+        (Type::List(x), Type::List(y)) => {
+            Type::list(more_general(x.as_ref().clone(), y.as_ref().clone()))
+        }
         _ => a,
     }
 }

@@ -41,7 +41,10 @@ impl<'v> List<'v> {
 
     pub(super) fn get(&self, at: usize) -> Option<Result<Value<'v>, Error>> {
         match self {
-            Self::Json(items, schema) => Some(Value::of_part(items.get(at)?, schema.and_then(Schema::item))),
+            Self::Json(items, schema) => Some(Value::of_part(
+                items.get(at)?,
+                schema.and_then(Schema::item),
+            )),
             Self::Owned(items) => items.get(at).cloned().map(Ok),
         }
     }
@@ -54,7 +57,8 @@ impl<'v> List<'v> {
         self.iter().collect()
     }
 
-    /// The items as JSON text. Comparing lists without order by these takes less than quadratic time.
+    /// The items as JSON text. Comparing lists without order by these takes less than quadratic
+    /// time.
     fn sorted_texts(&self) -> Result<Vec<String>, Error> {
         let text = |item: Result<Value<'v>, Error>| {
             let mut json = item?.to_json()?;
@@ -68,7 +72,9 @@ impl<'v> List<'v> {
 
     /// The schema of a list whose order does not count.
     pub(super) fn unordered(&self) -> Option<&'v Schema> {
-        let Self::Json(_, Some(schema)) = self else { return None };
+        let Self::Json(_, Some(schema)) = self else {
+            return None;
+        };
         matches!(schema.list_type(), Some(ListType::Set | ListType::Map)).then_some(*schema)
     }
 }
@@ -84,7 +90,9 @@ impl PartialEq for List<'_> {
                 _ => false,
             };
         }
-        self.iter().zip(other.iter()).all(|pair| matches!(pair, (Ok(a), Ok(b)) if a == b))
+        self.iter()
+            .zip(other.iter())
+            .all(|pair| matches!(pair, (Ok(a), Ok(b)) if a == b))
     }
 }
 
@@ -99,9 +107,14 @@ impl<'v> Map<'v> {
     pub(super) fn get(&self, key: &Value<'v>) -> Option<Result<Value<'v>, Error>> {
         match self {
             Self::Json(map, schema) => {
-                let Value::String(name) = key else { return None };
+                let Value::String(name) = key else {
+                    return None;
+                };
                 let json = map.get(&**name)?;
-                Some(Value::of_part(json, schema.and_then(|schema| schema.field(name))))
+                Some(Value::of_part(
+                    json,
+                    schema.and_then(|schema| schema.field(name)),
+                ))
             }
             Self::Owned(map) => map.get(&Key::new(key)?).cloned().map(Ok),
         }
@@ -118,7 +131,10 @@ impl<'v> Map<'v> {
 
     pub(super) fn keys(&self) -> Vec<Value<'v>> {
         match self {
-            Self::Json(map, _) => map.keys().map(|name| Value::String(Text::Borrowed(name))).collect(),
+            Self::Json(map, _) => map
+                .keys()
+                .map(|name| Value::String(Text::Borrowed(name)))
+                .collect(),
             Self::Owned(map) => map.keys().map(Key::to_value).collect(),
         }
     }
@@ -141,7 +157,9 @@ impl Key {
             Value::Bool(flag) => Self::Bool(*flag),
             Value::Int(number) => Self::Int(*number),
             Value::Uint(number) => i64::try_from(*number).map_or(Self::Uint(*number), Self::Int),
-            Value::Double(number) if number.fract() == 0.0 && number.abs() < 9e15 => Self::Int(*number as i64),
+            Value::Double(number) if number.fract() == 0.0 && number.abs() < 9e15 => {
+                Self::Int(*number as i64)
+            }
             Value::String(Text::Owned(text)) => Self::String(text.clone()),
             Value::String(text) => Self::String((**text).into()),
             _ => return None,

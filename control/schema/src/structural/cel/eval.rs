@@ -24,7 +24,11 @@ impl<'v> Run<'_, 'v> {
         match &node.expr {
             Expr::Literal(literal) => Ok(literal_value(literal)),
             Expr::Name(name) => self.name(name),
-            Expr::Select { operand, field, is_optional } => {
+            Expr::Select {
+                operand,
+                field,
+                is_optional,
+            } => {
                 let operand = self.node(operand)?;
                 select(operand, field, *is_optional)
             }
@@ -32,12 +36,20 @@ impl<'v> Run<'_, 'v> {
                 let operand = self.node(operand)?;
                 Ok(Value::Bool(has(&operand, field)?))
             }
-            Expr::Index { operand, index, is_optional } => {
+            Expr::Index {
+                operand,
+                index,
+                is_optional,
+            } => {
                 let operand = self.node(operand)?;
                 let key = self.node(index)?;
                 index_value(operand, &key, *is_optional)
             }
-            Expr::Call { function, is_method, args } => self.call(function, *is_method, args),
+            Expr::Call {
+                function,
+                is_method,
+                args,
+            } => self.call(function, *is_method, args),
             Expr::And(operands) => self.logical(operands, false),
             Expr::Or(operands) => self.logical(operands, true),
             Expr::Conditional(parts) => match self.node(&parts[0])? {
@@ -48,10 +60,17 @@ impl<'v> Run<'_, 'v> {
             Expr::List(items) => self.list(items),
             Expr::Map(entries) => self.map(entries),
             Expr::Object { fields, .. } => {
-                let fields = fields.iter().map(|(name, field)| Ok((name.clone(), self.node(field)?)));
+                let fields = fields
+                    .iter()
+                    .map(|(name, field)| Ok((name.clone(), self.node(field)?)));
                 Ok(Value::map(fields.collect::<Result<Vec<_>, Error>>()?))
             }
-            Expr::Macro { macro_, target, variables, args } => {
+            Expr::Macro {
+                macro_,
+                target,
+                variables,
+                args,
+            } => {
                 let target = self.node(target)?;
                 self.macro_(*macro_, target, variables, args)
             }
@@ -59,19 +78,41 @@ impl<'v> Run<'_, 'v> {
     }
 
     fn name(&self, name: &str) -> Evaluated<'v> {
-        if let Some((_, value)) = self.variables.iter().rev().find(|(known, _)| *known == name) {
+        if let Some((_, value)) = self
+            .variables
+            .iter()
+            .rev()
+            .find(|(known, _)| *known == name)
+        {
             return Ok(value.clone());
         }
         let type_ = TYPE_NAMES.into_iter().find(|type_| *type_ == name);
-        type_.map(Value::Type).ok_or_else(|| Error::failed(format!("no such attribute(s): {name}")))
+        type_
+            .map(Value::Type)
+            .ok_or_else(|| Error::failed(format!("no such attribute(s): {name}")))
     }
 
     fn call(&mut self, function: &str, is_method: bool, args: &'v [Node]) -> Evaluated<'v> {
         let is_variable = |name: &str| self.variables.iter().any(|(known, _)| *known == name);
-        let namespaced = if is_method { qualified(function, &args[0], is_variable) } else { None };
-        let args = if namespaced.is_some() { &args[1..] } else { args };
-        let args = args.iter().map(|arg| self.node(arg)).collect::<Result<Vec<_>, _>>()?;
-        functions::call(namespaced.as_deref().unwrap_or(function), &args, self.budget)
+        let namespaced = if is_method {
+            qualified(function, &args[0], is_variable)
+        } else {
+            None
+        };
+        let args = if namespaced.is_some() {
+            &args[1..]
+        } else {
+            args
+        };
+        let args = args
+            .iter()
+            .map(|arg| self.node(arg))
+            .collect::<Result<Vec<_>, _>>()?;
+        functions::call(
+            namespaced.as_deref().unwrap_or(function),
+            &args,
+            self.budget,
+        )
     }
 
     /// `&&` and `||` ignore errors if another operand decides the result.
@@ -106,19 +147,35 @@ impl<'v> Run<'_, 'v> {
             let key = key_of(&self.node(key)?)?;
             match (self.node(value)?, is_optional) {
                 (Value::Optional(None), true) => {}
-                (Value::Optional(Some(value)), true) => _ = map.insert(key, Rc::unwrap_or_clone(value)),
+                (Value::Optional(Some(value)), true) => {
+                    _ = map.insert(key, Rc::unwrap_or_clone(value))
+                }
                 (value, _) => _ = map.insert(key, value),
             }
         }
         Ok(Value::Map(Map::Owned(Rc::new(map))))
     }
 
-    fn macro_(&mut self, macro_: Macro, target: Value<'v>, names: &'v [String], args: &'v [Node]) -> Evaluated<'v> {
+    fn macro_(
+        &mut self,
+        macro_: Macro,
+        target: Value<'v>,
+        names: &'v [String],
+        args: &'v [Node],
+    ) -> Evaluated<'v> {
         if let Macro::OptMap | Macro::OptFlatMap = macro_ {
-            let Value::Optional(target) = target else { return Err(no_overload()) };
-            let Some(value) = target else { return Ok(Value::Optional(None)) };
+            let Value::Optional(target) = target else {
+                return Err(no_overload());
+            };
+            let Some(value) = target else {
+                return Ok(Value::Optional(None));
+            };
             let result = self.with(names, vec![Rc::unwrap_or_clone(value)], &args[0])?;
-            return Ok(if macro_ == Macro::OptMap { Value::Optional(Some(Rc::new(result))) } else { result });
+            return Ok(if macro_ == Macro::OptMap {
+                Value::Optional(Some(Rc::new(result)))
+            } else {
+                result
+            });
         }
         let items = entries(&target, names.len())?;
         match macro_ {
@@ -201,12 +258,19 @@ impl<'v> Run<'_, 'v> {
             }
         }
         match macro_ {
-            Macro::TransformMap | Macro::TransformMapEntry => Ok(Value::Map(Map::Owned(Rc::new(map)))),
+            Macro::TransformMap | Macro::TransformMapEntry => {
+                Ok(Value::Map(Map::Owned(Rc::new(map))))
+            }
             _ => Ok(list.into_iter().collect()),
         }
     }
 
-    fn holds(&mut self, names: &'v [String], values: Vec<Value<'v>>, condition: &'v Node) -> Result<bool, Error> {
+    fn holds(
+        &mut self,
+        names: &'v [String],
+        values: Vec<Value<'v>>,
+        condition: &'v Node,
+    ) -> Result<bool, Error> {
         match self.with(names, values, condition)? {
             Value::Bool(flag) => Ok(flag),
             _ => Err(no_overload()),
@@ -214,9 +278,15 @@ impl<'v> Run<'_, 'v> {
     }
 
     /// Evaluates `node` with more variables.
-    fn with(&mut self, names: &'v [String], values: Vec<Value<'v>>, node: &'v Node) -> Evaluated<'v> {
+    fn with(
+        &mut self,
+        names: &'v [String],
+        values: Vec<Value<'v>>,
+        node: &'v Node,
+    ) -> Evaluated<'v> {
         let before = self.variables.len();
-        self.variables.extend(names.iter().map(String::as_str).zip(values));
+        self.variables
+            .extend(names.iter().map(String::as_str).zip(values));
         let result = self.node(node);
         self.variables.truncate(before);
         result
@@ -228,7 +298,8 @@ pub(super) fn no_overload() -> Error {
 }
 
 fn key_of(value: &Value<'_>) -> Result<Key, Error> {
-    Key::new(value).ok_or_else(|| Error::failed(format!("unsupported key type: {}", value.type_name())))
+    Key::new(value)
+        .ok_or_else(|| Error::failed(format!("unsupported key type: {}", value.type_name())))
 }
 
 fn literal_value(literal: &Literal) -> Value<'_> {
@@ -270,13 +341,21 @@ fn select<'v>(operand: Value<'v>, field: &'v str, is_optional: bool) -> Evaluate
     match operand {
         Value::Optional(None) => Ok(Value::Optional(None)),
         Value::Optional(Some(value)) => select(Rc::unwrap_or_clone(value), field, true),
-        Value::Access(access) if field == "requestResource" => Ok(Value::Access(Rc::new(access.request_resource()))),
-        Value::Map(map) => found(map.field(field), is_optional, || format!("no such key: {field}")),
+        Value::Access(access) if field == "requestResource" => {
+            Ok(Value::Access(Rc::new(access.request_resource())))
+        }
+        Value::Map(map) => found(map.field(field), is_optional, || {
+            format!("no such key: {field}")
+        }),
         _ => Err(no_overload()),
     }
 }
 
-fn found<'v>(value: Option<Evaluated<'v>>, is_optional: bool, missing: impl FnOnce() -> String) -> Evaluated<'v> {
+fn found<'v>(
+    value: Option<Evaluated<'v>>,
+    is_optional: bool,
+    missing: impl FnOnce() -> String,
+) -> Evaluated<'v> {
     match (value, is_optional) {
         (Some(value), true) => Ok(Value::Optional(Some(Rc::new(value?)))),
         (None, true) => Ok(Value::Optional(None)),
@@ -302,10 +381,14 @@ fn index_value<'v>(operand: Value<'v>, key: &Value<'v>, is_optional: bool) -> Ev
         Value::Optional(Some(value)) => index_value(Rc::unwrap_or_clone(value), key, true),
         Value::Map(map) => {
             let shown = || functions::to_text(key).unwrap_or_default();
-            found(map.get(key), is_optional, || format!("no such key: {}", shown()))
+            found(map.get(key), is_optional, || {
+                format!("no such key: {}", shown())
+            })
         }
         Value::List(list) => {
-            let Some(Key::Int(at)) = Key::new(key) else { return Err(no_overload()) };
+            let Some(Key::Int(at)) = Key::new(key) else {
+                return Err(no_overload());
+            };
             let item = usize::try_from(at).ok().and_then(|at| list.get(at));
             found(item, is_optional, || format!("index out of bounds: {at}"))
         }

@@ -34,7 +34,11 @@ use super::value::Value;
 /// `None` if the function has no such overload here.
 type Called<'v> = Option<Result<Value<'v>, Error>>;
 
-pub(super) fn call<'v>(function: &str, args: &[Value<'v>], budget: &mut Budget) -> Result<Value<'v>, Error> {
+pub(super) fn call<'v>(
+    function: &str,
+    args: &[Value<'v>],
+    budget: &mut Budget,
+) -> Result<Value<'v>, Error> {
     let modules = [
         operators::call,
         conversions::call,
@@ -45,7 +49,9 @@ pub(super) fn call<'v>(function: &str, args: &[Value<'v>], budget: &mut Budget) 
         network::call,
         access::call,
     ];
-    let called = modules.into_iter().find_map(|module| module(function, args, budget));
+    let called = modules
+        .into_iter()
+        .find_map(|module| module(function, args, budget));
     called.unwrap_or_else(|| Err(no_overload()))
 }
 

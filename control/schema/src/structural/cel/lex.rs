@@ -18,8 +18,8 @@ pub(super) enum Token {
 
 /// Longest first.
 const SYMBOLS: [&str; 24] = [
-    "==", "!=", "<=", ">=", "&&", "||", "<", ">", "+", "-", "*", "/", "%", "!", "?", ":", ".", ",", "(", ")", "[", "]",
-    "{", "}",
+    "==", "!=", "<=", ">=", "&&", "||", "<", ">", "+", "-", "*", "/", "%", "!", "?", ":", ".", ",",
+    "(", ")", "[", "]", "{", "}",
 ];
 
 /// Tokens with their places, in characters, and the text that they span.
@@ -63,29 +63,47 @@ impl<'t> Lexer<'t> {
     }
 
     fn unrecognized(&self, text: &str) -> Issue {
-        Issue::new(self.at, format!("Syntax error: token recognition error at: '{text}'"))
+        Issue::new(
+            self.at,
+            format!("Syntax error: token recognition error at: '{text}'"),
+        )
     }
 
     fn token(&mut self) -> Result<Token, Issue> {
-        let Some(first) = self.rest.chars().next() else { return Ok(Token::End) };
+        let Some(first) = self.rest.chars().next() else {
+            return Ok(Token::End);
+        };
         let second = self.rest[first.len_utf8()..].chars().next();
         let is_fraction = first == '.' && second.is_some_and(|c| c.is_ascii_digit());
         if first.is_ascii_digit() || is_fraction {
             return self.number();
         }
-        let prefix = self.rest.bytes().take(2).take_while(|b| b"rRbB".contains(b)).count();
+        let prefix = self
+            .rest
+            .bytes()
+            .take(2)
+            .take_while(|b| b"rRbB".contains(b))
+            .count();
         if self.rest[prefix..].starts_with(['"', '\'']) {
             return self.text(prefix);
         }
         if first == '`' {
-            let end = self.rest[1..].find('`').ok_or_else(|| self.unrecognized(self.rest))?;
+            let end = self.rest[1..]
+                .find('`')
+                .ok_or_else(|| self.unrecognized(self.rest))?;
             return Ok(Token::Name(self.skip(end + 2).trim_matches('`').to_owned()));
         }
         if first.is_ascii_alphabetic() || first == '_' {
-            let end = self.rest.find(|c: char| !c.is_ascii_alphanumeric() && c != '_').unwrap_or(self.rest.len());
+            let end = self
+                .rest
+                .find(|c: char| !c.is_ascii_alphanumeric() && c != '_')
+                .unwrap_or(self.rest.len());
             return Ok(Token::Name(self.skip(end).to_owned()));
         }
-        match SYMBOLS.iter().find(|symbol| self.rest.starts_with(**symbol)) {
+        match SYMBOLS
+            .iter()
+            .find(|symbol| self.rest.starts_with(**symbol))
+        {
             Some(symbol) => {
                 self.skip(symbol.len());
                 Ok(Token::Symbol(symbol))
@@ -97,15 +115,20 @@ impl<'t> Lexer<'t> {
     fn number(&mut self) -> Result<Token, Issue> {
         let text = self.rest;
         let digits = |from: usize, is_digit: fn(char) -> bool| {
-            from + text[from..].find(|c| !is_digit(c)).unwrap_or(text.len() - from)
+            from + text[from..]
+                .find(|c| !is_digit(c))
+                .unwrap_or(text.len() - from)
         };
-        let (radix, start, end) = match text.strip_prefix("0x").or_else(|| text.strip_prefix("0X")) {
+        let (radix, start, end) = match text.strip_prefix("0x").or_else(|| text.strip_prefix("0X"))
+        {
             Some(_) => (16, 2, digits(2, |c| c.is_ascii_hexdigit())),
             None => (10, 0, digits(0, |c| c.is_ascii_digit())),
         };
         let mut float_end = end;
         if radix == 10 {
-            if text[end..].starts_with('.') && text[end + 1..].starts_with(|c: char| c.is_ascii_digit()) {
+            if text[end..].starts_with('.')
+                && text[end + 1..].starts_with(|c: char| c.is_ascii_digit())
+            {
                 float_end = digits(end + 1, |c| c.is_ascii_digit());
             }
             if let Some(exponent) = text[float_end..].strip_prefix(['e', 'E']) {
@@ -119,13 +142,17 @@ impl<'t> Lexer<'t> {
         let at = self.at;
         if float_end > end {
             let number = self.skip(float_end).parse();
-            return number.map(Token::Double).map_err(|_| Issue::new(at, "invalid double literal".to_owned()));
+            return number
+                .map(Token::Double)
+                .map_err(|_| Issue::new(at, "invalid double literal".to_owned()));
         }
         let magnitude = u64::from_str_radix(&text[start..end], radix);
         self.skip(end);
         if self.rest.starts_with(['u', 'U']) {
             self.skip(1);
-            return magnitude.map(Token::Uint).map_err(|_| Issue::new(at, "invalid uint literal".to_owned()));
+            return magnitude
+                .map(Token::Uint)
+                .map_err(|_| Issue::new(at, "invalid uint literal".to_owned()));
         }
         match magnitude {
             Ok(magnitude) if magnitude == i64::MIN.unsigned_abs() => Ok(Token::IntMin),
@@ -140,7 +167,11 @@ impl<'t> Lexer<'t> {
         let (is_raw, is_bytes) = (letters.contains('r'), letters.contains('b'));
         let quoted = &self.rest[prefix..];
         let one = &quoted[..1];
-        let quote = if quoted.starts_with(&one.repeat(3)) { one.repeat(3) } else { one.to_owned() };
+        let quote = if quoted.starts_with(&one.repeat(3)) {
+            one.repeat(3)
+        } else {
+            one.to_owned()
+        };
         let mut escaped = Vec::new();
         let mut rest = &quoted[quote.len()..];
         loop {
@@ -155,7 +186,11 @@ impl<'t> Lexer<'t> {
                         .map_err(|_| Issue::new(at, "invalid string literal".to_owned())),
                 };
             }
-            let Some(c) = rest.chars().next().filter(|c| quote.len() == 3 || !matches!(c, '\n' | '\r')) else {
+            let Some(c) = rest
+                .chars()
+                .next()
+                .filter(|c| quote.len() == 3 || !matches!(c, '\n' | '\r'))
+            else {
                 return Err(self.unrecognized(self.rest.lines().next().unwrap_or_default()));
             };
             rest = &rest[c.len_utf8()..];
@@ -163,8 +198,12 @@ impl<'t> Lexer<'t> {
                 escaped.extend(c.encode_utf8(&mut [0; 4]).bytes());
                 continue;
             }
-            let (bytes, length) = escape(rest, is_bytes)
-                .ok_or_else(|| Issue::new(self.at, "Syntax error: invalid escape sequence in string".to_owned()))?;
+            let (bytes, length) = escape(rest, is_bytes).ok_or_else(|| {
+                Issue::new(
+                    self.at,
+                    "Syntax error: invalid escape sequence in string".to_owned(),
+                )
+            })?;
             escaped.extend(bytes);
             rest = &rest[length..];
         }
@@ -191,6 +230,10 @@ fn escape(text: &str, is_bytes: bool) -> Option<(Vec<u8>, usize)> {
         _ => return None,
     };
     let code = u32::from_str_radix(text.get(start..start + length)?, radix).ok()?;
-    let bytes = if is_bytes { vec![u8::try_from(code).ok()?] } else { char::from_u32(code)?.to_string().into_bytes() };
+    let bytes = if is_bytes {
+        vec![u8::try_from(code).ok()?]
+    } else {
+        char::from_u32(code)?.to_string().into_bytes()
+    };
     Some((bytes, start + length))
 }

@@ -11,13 +11,26 @@ const OPERAND: &str = "{'[', '{', '(', '.', '-', '!', 'true', 'false', 'null', N
 
 pub(super) fn parse(text: &str) -> Result<Node, Issue> {
     if text.len() > limits::CEL_EXPRESSION_SIZE_MAX {
-        return Err(Issue::new(0, format!("expression exceeds {} bytes", limits::CEL_EXPRESSION_SIZE_MAX)));
+        return Err(Issue::new(
+            0,
+            format!(
+                "expression exceeds {} bytes",
+                limits::CEL_EXPRESSION_SIZE_MAX
+            ),
+        ));
     }
-    let mut parser = Parser { tokens: tokens(text)?, next: 0, depth: 0 };
+    let mut parser = Parser {
+        tokens: tokens(text)?,
+        next: 0,
+        depth: 0,
+    };
     let node = parser.expression()?;
     match parser.peek() {
         Token::End => Ok(node),
-        _ => Err(parser.issue(&format!("extraneous input '{}' expecting <EOF>", parser.shown()))),
+        _ => Err(parser.issue(&format!(
+            "extraneous input '{}' expecting <EOF>",
+            parser.shown()
+        ))),
     }
 }
 
@@ -30,7 +43,11 @@ struct Parser {
 type Parsed = Result<Node, Issue>;
 
 /// Operators by precedence, loosest first; `&&`, `||` and `?:` are handled apart.
-const BINARY: [&[&str]; 3] = [&["<", "<=", ">=", ">", "==", "!=", "in"], &["+", "-"], &["*", "/", "%"]];
+const BINARY: [&[&str]; 3] = [
+    &["<", "<=", ">=", ">", "==", "!=", "in"],
+    &["+", "-"],
+    &["*", "/", "%"],
+];
 
 impl Parser {
     fn peek(&self) -> &Token {
@@ -84,7 +101,10 @@ impl Parser {
     fn deepen(&mut self) -> Result<(), Issue> {
         self.depth += 1;
         match self.depth > limits::CEL_DEPTH_MAX {
-            true => Err(self.issue(&format!("expression recursion limit exceeded: {}", limits::CEL_DEPTH_MAX))),
+            true => Err(self.issue(&format!(
+                "expression recursion limit exceeded: {}",
+                limits::CEL_DEPTH_MAX
+            ))),
             false => Ok(()),
         }
     }
@@ -98,14 +118,21 @@ impl Parser {
             let then = self.logical("||")?;
             self.expect(":")?;
             let otherwise = self.expression()?;
-            Node::new(at, Expr::Conditional(Box::new([condition, then, otherwise])))
+            Node::new(
+                at,
+                Expr::Conditional(Box::new([condition, then, otherwise])),
+            )
         } else {
             condition
         };
         self.depth = depth - 1;
-        // A chain deepens its first operand after that has been parsed, so the count above does not bound the tree.
+        // A chain deepens its first operand after that has been parsed, so the count above does not
+        // bound the tree.
         if node.height > limits::CEL_TREE_HEIGHT_MAX {
-            return Err(self.issue(&format!("expression recursion limit exceeded: {}", limits::CEL_TREE_HEIGHT_MAX)));
+            return Err(self.issue(&format!(
+                "expression recursion limit exceeded: {}",
+                limits::CEL_TREE_HEIGHT_MAX
+            )));
         }
         Ok(node)
     }
@@ -113,7 +140,13 @@ impl Parser {
     /// Chains of `||` or `&&`, each as one node.
     fn logical(&mut self, operator: &str) -> Parsed {
         let is_or = operator == "||";
-        let operand = |parser: &mut Self| if is_or { parser.logical("&&") } else { parser.binary(0) };
+        let operand = |parser: &mut Self| {
+            if is_or {
+                parser.logical("&&")
+            } else {
+                parser.binary(0)
+            }
+        };
         let first = operand(self)?;
         let at = self.at();
         if !self.take(operator) {
@@ -123,11 +156,20 @@ impl Parser {
         while self.take(operator) {
             operands.push(operand(self)?);
         }
-        Ok(Node::new(at, if is_or { Expr::Or(operands) } else { Expr::And(operands) }))
+        Ok(Node::new(
+            at,
+            if is_or {
+                Expr::Or(operands)
+            } else {
+                Expr::And(operands)
+            },
+        ))
     }
 
     fn binary(&mut self, level: usize) -> Parsed {
-        let Some(operators) = BINARY.get(level) else { return self.unary() };
+        let Some(operators) = BINARY.get(level) else {
+            return self.unary();
+        };
         let depth = self.depth;
         let mut left = self.binary(level + 1)?;
         loop {
@@ -138,8 +180,19 @@ impl Parser {
             };
             self.deepen()?;
             let right = self.binary(level + 1)?;
-            let function = if *operator == "in" { "@in".to_owned() } else { format!("_{operator}_") };
-            left = Node::new(at, Expr::Call { function, is_method: false, args: vec![left, right] });
+            let function = if *operator == "in" {
+                "@in".to_owned()
+            } else {
+                format!("_{operator}_")
+            };
+            left = Node::new(
+                at,
+                Expr::Call {
+                    function,
+                    is_method: false,
+                    args: vec![left, right],
+                },
+            );
         }
     }
 
@@ -164,7 +217,14 @@ impl Parser {
         self.deepen()?;
         let operand = self.unary()?;
         self.depth -= 1;
-        Ok(Node::new(at, Expr::Call { function: function.to_owned(), is_method: false, args: vec![operand] }))
+        Ok(Node::new(
+            at,
+            Expr::Call {
+                function: function.to_owned(),
+                is_method: false,
+                args: vec![operand],
+            },
+        ))
     }
 
     fn member(&mut self) -> Parsed {
@@ -181,7 +241,10 @@ impl Parser {
                 self.deepen()?;
                 let is_optional = self.take("?");
                 let Token::Name(field) = self.peek().clone() else {
-                    return Err(self.issue(&format!("mismatched input '{}' expecting IDENTIFIER", self.shown())));
+                    return Err(self.issue(&format!(
+                        "mismatched input '{}' expecting IDENTIFIER",
+                        self.shown()
+                    )));
                 };
                 self.advance();
                 let paren = self.at();
@@ -189,18 +252,38 @@ impl Parser {
                     let args = self.arguments(")")?;
                     method(node, field, args, paren)?
                 } else {
-                    Node::new(at, Expr::Select { operand: Box::new(node), field, is_optional })
+                    Node::new(
+                        at,
+                        Expr::Select {
+                            operand: Box::new(node),
+                            field,
+                            is_optional,
+                        },
+                    )
                 };
             } else if self.take("[") {
                 self.deepen()?;
                 let is_optional = self.take("?");
                 let index = Box::new(self.expression()?);
                 self.expect("]")?;
-                node = Node::new(at, Expr::Index { operand: Box::new(node), index, is_optional });
+                node = Node::new(
+                    at,
+                    Expr::Index {
+                        operand: Box::new(node),
+                        index,
+                        is_optional,
+                    },
+                );
             } else if matches!(self.peek(), Token::Symbol("{")) && type_name(&node).is_some() {
                 let type_ = type_name(&node).unwrap_or_default();
                 self.advance();
-                node = Node::new(at, Expr::Object { type_, fields: self.object_fields()? });
+                node = Node::new(
+                    at,
+                    Expr::Object {
+                        type_,
+                        fields: self.object_fields()?,
+                    },
+                );
             } else {
                 self.depth = depth;
                 return Ok(node);
@@ -223,7 +306,9 @@ impl Parser {
     fn object_fields(&mut self) -> Result<Vec<(String, Node)>, Issue> {
         let mut fields = Vec::new();
         while !self.take("}") {
-            let Token::Name(name) = self.advance() else { return Err(self.issue("expecting a field name")) };
+            let Token::Name(name) = self.advance() else {
+                return Err(self.issue("expecting a field name"));
+            };
             self.expect(":")?;
             fields.push((name, self.expression()?));
             if !self.take(",") {
@@ -247,7 +332,9 @@ impl Parser {
                 "true" => Literal::Bool(true),
                 "false" => Literal::Bool(false),
                 "null" => Literal::Null,
-                "in" => return Err(self.issue(&format!("mismatched input 'in' expecting {OPERAND}"))),
+                "in" => {
+                    return Err(self.issue(&format!("mismatched input 'in' expecting {OPERAND}")));
+                }
                 _ => {
                     self.advance();
                     return self.name_or_call(at, name);
@@ -275,7 +362,12 @@ impl Parser {
                 self.depth -= 1;
                 return Ok(named);
             }
-            _ => return Err(self.issue(&format!("mismatched input '{}' expecting {OPERAND}", self.shown()))),
+            _ => {
+                return Err(self.issue(&format!(
+                    "mismatched input '{}' expecting {OPERAND}",
+                    self.shown()
+                )));
+            }
         };
         self.advance();
         Ok(Node::new(at, Expr::Literal(literal)))
@@ -289,13 +381,24 @@ impl Parser {
         let args = self.arguments(")")?;
         if name == "has" && args.len() == 1 {
             return match args.into_iter().next() {
-                Some(Node { expr: Expr::Select { operand, field, .. }, .. }) => {
-                    Ok(Node::new(paren, Expr::Has { operand, field }))
-                }
-                _ => Err(Issue::new(paren, "invalid argument to has() macro".to_owned())),
+                Some(Node {
+                    expr: Expr::Select { operand, field, .. },
+                    ..
+                }) => Ok(Node::new(paren, Expr::Has { operand, field })),
+                _ => Err(Issue::new(
+                    paren,
+                    "invalid argument to has() macro".to_owned(),
+                )),
             };
         }
-        Ok(Node::new(paren, Expr::Call { function: name, is_method: false, args }))
+        Ok(Node::new(
+            paren,
+            Expr::Call {
+                function: name,
+                is_method: false,
+                args,
+            },
+        ))
     }
 
     fn list(&mut self, at: usize) -> Parsed {
@@ -330,22 +433,44 @@ impl Parser {
 fn method(target: Node, function: String, mut args: Vec<Node>, at: usize) -> Parsed {
     let Some((macro_, variables)) = Macro::named(&function, args.len()) else {
         args.insert(0, target);
-        return Ok(Node::new(at, Expr::Call { function, is_method: true, args }));
+        return Ok(Node::new(
+            at,
+            Expr::Call {
+                function,
+                is_method: true,
+                args,
+            },
+        ));
     };
     let rest = args.split_off(variables);
     let variables = args.into_iter().map(|arg| match arg.expr {
         Expr::Name(name) => Ok(name),
-        _ => Err(Issue::new(arg.at, "argument must be a simple name".to_owned())),
+        _ => Err(Issue::new(
+            arg.at,
+            "argument must be a simple name".to_owned(),
+        )),
     });
     let variables = variables.collect::<Result<_, _>>()?;
-    Ok(Node::new(at, Expr::Macro { macro_, target: Box::new(target), variables, args: rest }))
+    Ok(Node::new(
+        at,
+        Expr::Macro {
+            macro_,
+            target: Box::new(target),
+            variables,
+            args: rest,
+        },
+    ))
 }
 
 /// `Object.spec` as the name of a type.
 fn type_name(node: &Node) -> Option<String> {
     match &node.expr {
         Expr::Name(name) => Some(name.clone()),
-        Expr::Select { operand, field, is_optional: false } => Some(format!("{}.{field}", type_name(operand)?)),
+        Expr::Select {
+            operand,
+            field,
+            is_optional: false,
+        } => Some(format!("{}.{field}", type_name(operand)?)),
         _ => None,
     }
 }

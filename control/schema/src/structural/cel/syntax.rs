@@ -1,7 +1,8 @@
 //! The syntax tree of an expression.
 
-/// A node and its place in the text, in characters. For operators, selections and calls, that is the place of the
-/// operator, the dot or the parenthesis, because that is what error messages point to.
+/// A node and its place in the text, in characters. For operators, selections and calls, that is
+/// the place of the operator, the dot or the parenthesis, because that is what error messages point
+/// to.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Node {
     pub(super) at: usize,
@@ -60,8 +61,20 @@ pub(super) enum Expr {
 
 impl Node {
     pub(super) fn new(at: usize, expr: Expr) -> Self {
-        let node = Self { at, expr, height: 0 };
-        Self { height: 1 + node.parts().iter().map(|part| part.height).max().unwrap_or(0), ..node }
+        let node = Self {
+            at,
+            expr,
+            height: 0,
+        };
+        Self {
+            height: 1 + node
+                .parts()
+                .iter()
+                .map(|part| part.height)
+                .max()
+                .unwrap_or(0),
+            ..node
+        }
     }
 
     fn parts(&self) -> Vec<&Self> {
@@ -72,7 +85,10 @@ impl Node {
             Expr::Call { args, .. } | Expr::And(args) | Expr::Or(args) => args.iter().collect(),
             Expr::Conditional(parts) => parts.iter().collect(),
             Expr::List(items) => items.iter().map(|(item, _)| item).collect(),
-            Expr::Map(entries) => entries.iter().flat_map(|(key, value, _)| [key, value]).collect(),
+            Expr::Map(entries) => entries
+                .iter()
+                .flat_map(|(key, value, _)| [key, value])
+                .collect(),
             Expr::Object { fields, .. } => fields.iter().map(|(_, field)| field).collect(),
             Expr::Macro { target, args, .. } => args.iter().chain([target.as_ref()]).collect(),
         }
@@ -114,7 +130,8 @@ pub(super) enum Macro {
 }
 
 impl Macro {
-    /// The macro that a call is, if the number of its arguments fits, and how many of them name variables.
+    /// The macro that a call is, if the number of its arguments fits, and how many of them name
+    /// variables.
     pub(super) fn named(function: &str, args: usize) -> Option<(Self, usize)> {
         Some(match (function, args) {
             ("all", 2 | 3) => (Self::All, args - 1),

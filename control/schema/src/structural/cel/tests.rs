@@ -1,4 +1,5 @@
-//! Compares with the answers of Kubernetes' own code, which `control/schema/oracle/structural` recorded, and tests the limits.
+//! Compares with the answers of Kubernetes' own code, which `control/schema/oracle/structural`
+//! recorded, and tests the limits.
 
 use serde_json::{Value as Json, json};
 
@@ -7,8 +8,12 @@ use super::*;
 const ANSWERS: &str = include_str!("../../../oracle/structural/answers.json");
 
 fn run(text: &str) -> Result<Json, String> {
-    let compiled = Program::compile(text, &[], Place::Validation).map_err(|error| error.to_string())?;
-    let value = compiled.program.run(&[], &mut Budget::default()).map_err(|error| error.to_string())?;
+    let compiled =
+        Program::compile(text, &[], Place::Validation).map_err(|error| error.to_string())?;
+    let value = compiled
+        .program
+        .run(&[], &mut Budget::default())
+        .map_err(|error| error.to_string())?;
     value.to_json().map_err(|error| error.to_string())
 }
 
@@ -16,9 +21,13 @@ fn run(text: &str) -> Result<Json, String> {
 fn is_equal(ours: &Json, theirs: &Json) -> bool {
     match (ours, theirs) {
         (Json::Number(a), Json::Number(b)) => a.as_f64() == b.as_f64(),
-        (Json::Array(a), Json::Array(b)) => a.len() == b.len() && a.iter().zip(b).all(|(a, b)| is_equal(a, b)),
+        (Json::Array(a), Json::Array(b)) => {
+            a.len() == b.len() && a.iter().zip(b).all(|(a, b)| is_equal(a, b))
+        }
         (Json::Object(a), Json::Object(b)) => {
-            a.len() == b.len() && a.iter().all(|(name, a)| b.get(name).is_some_and(|b| is_equal(a, b)))
+            a.len() == b.len()
+                && a.iter()
+                    .all(|(name, a)| b.get(name).is_some_and(|b| is_equal(a, b)))
         }
         _ => ours == theirs,
     }
@@ -56,13 +65,23 @@ fn an_expression_cannot_run_forever() {
          .map(a, [a, a]).map(a, [a, a]).map(a, [a, a]).map(a, [a, a]).map(a, [a, a]).map(a, [a, a]).map(a, [a, a])\
          .map(a, [a, a]).map(a, [a, a]).map(a, [a, a]).map(a, [a, a]).map(a, [a, a]).map(a, [a, a]).map(a, [a, a])",
     ] {
-        assert_eq!(run(text), Err("operation cancelled: actual cost limit exceeded".to_owned()), "{text}");
+        assert_eq!(
+            run(text),
+            Err("operation cancelled: actual cost limit exceeded".to_owned()),
+            "{text}"
+        );
     }
 }
 
 #[test]
 fn a_deep_expression_does_not_compile() {
-    for text in ["(".repeat(10_000), "-a".repeat(5_000), "a.b".repeat(5_000), "[".repeat(10_000), "!".repeat(10_000)] {
+    for text in [
+        "(".repeat(10_000),
+        "-a".repeat(5_000),
+        "a.b".repeat(5_000),
+        "[".repeat(10_000),
+        "!".repeat(10_000),
+    ] {
         assert!(run(&text).is_err());
     }
     let chain = vec!["true"; 10_000].join(" && ");
@@ -71,11 +90,22 @@ fn a_deep_expression_does_not_compile() {
 
 #[test]
 fn nested_chains_and_leading_dots_cannot_overflow_the_stack() {
-    let nested = |levels: usize, link: &str| "(".repeat(levels) + "1" + &(link.repeat(40) + ")").repeat(levels);
+    let nested = |levels: usize, link: &str| {
+        "(".repeat(levels) + "1" + &(link.repeat(40) + ")").repeat(levels)
+    };
     assert_eq!(run(&nested(6, "+1")), Ok(json!(241)));
-    for text in [nested(50, "+1"), nested(50, ".a"), nested(50, "[0]"), nested(7, ".size()"), ".".repeat(50_000) + "a"]
-    {
-        assert!(run(&text).unwrap_err().contains("recursion limit exceeded"), "{}", &text[..80]);
+    for text in [
+        nested(50, "+1"),
+        nested(50, ".a"),
+        nested(50, "[0]"),
+        nested(7, ".size()"),
+        ".".repeat(50_000) + "a",
+    ] {
+        assert!(
+            run(&text).unwrap_err().contains("recursion limit exceeded"),
+            "{}",
+            &text[..80]
+        );
     }
 }
 
@@ -83,7 +113,9 @@ fn nested_chains_and_leading_dots_cannot_overflow_the_stack() {
 fn variables_without_a_type_are_read_from_json() {
     let object = json!({"spec": {"replicas": 3, "x-y": "a"}, "items": [{"n": 1}, {"n": 2}]});
     let text = "object.spec.replicas == 3 && object.spec.x__dash__y == 'a' && object.items.exists(i, i.n > 1)";
-    let program = Program::compile(text, &[("object", Type::Dyn)], Place::Validation).unwrap().program;
+    let program = Program::compile(text, &[("object", Type::Dyn)], Place::Validation)
+        .unwrap()
+        .program;
     let result = program.run(&[("object", Value::from(&object))], &mut Budget::default());
     assert_eq!(result, Ok(Value::Bool(true)));
 }
@@ -91,19 +123,47 @@ fn variables_without_a_type_are_read_from_json() {
 #[test]
 fn policies_ask_the_authorizer() {
     let ask = |question: &Question| Decision {
-        is_allowed: question.verb == "get" && question.resource == "pods" && question.namespace == "a",
+        is_allowed: question.verb == "get"
+            && question.resource == "pods"
+            && question.namespace == "a",
         ..Decision::default()
     };
-    let request = Question { resource: "pods".into(), namespace: "a".into(), ..Question::default() };
+    let request = Question {
+        resource: "pods".into(),
+        namespace: "a".into(),
+        ..Question::default()
+    };
     let authorizer = Value::authorizer(ask, request);
     for (text, expected) in [
-        ("authorizer.group('').resource('pods').namespace('a').check('get').allowed()", Ok(Value::Bool(true))),
-        ("authorizer.requestResource.check('get').allowed()", Ok(Value::Bool(true))),
-        ("authorizer.path('/healthz').check('get').allowed()", Ok(Value::Bool(false))),
-        ("[1, 2, 3].all(x, authorizer.requestResource.check('get').allowed())", Err(Error::OutOfBudget)),
+        (
+            "authorizer.group('').resource('pods').namespace('a').check('get').allowed()",
+            Ok(Value::Bool(true)),
+        ),
+        (
+            "authorizer.requestResource.check('get').allowed()",
+            Ok(Value::Bool(true)),
+        ),
+        (
+            "authorizer.path('/healthz').check('get').allowed()",
+            Ok(Value::Bool(false)),
+        ),
+        (
+            "[1, 2, 3].all(x, authorizer.requestResource.check('get').allowed())",
+            Err(Error::OutOfBudget),
+        ),
     ] {
-        let program = Program::compile(text, &[("authorizer", Type::AUTHORIZER)], Place::Validation).unwrap().program;
-        assert_eq!(program.run(&[("authorizer", authorizer.clone())], &mut Budget::default()), expected, "{text}");
+        let program =
+            Program::compile(text, &[("authorizer", Type::AUTHORIZER)], Place::Validation)
+                .unwrap()
+                .program;
+        assert_eq!(
+            program.run(
+                &[("authorizer", authorizer.clone())],
+                &mut Budget::default()
+            ),
+            expected,
+            "{text}"
+        );
     }
 }
 
@@ -111,14 +171,27 @@ fn policies_ask_the_authorizer() {
 #[test]
 fn a_long_rule_on_a_large_schema_is_estimated_at_once() {
     let names: Vec<String> = (0..10_000).map(|n| format!("p{n:04}")).collect();
-    let properties: serde_json::Map<_, _> =
-        names.iter().map(|name| (name.clone(), json!({"type": "integer"}))).collect();
+    let properties: serde_json::Map<_, _> = names
+        .iter()
+        .map(|name| (name.clone(), json!({"type": "integer"})))
+        .collect();
     let list = json!({"type": "array", "items": {"type": "object", "required": names, "properties": properties}});
     let schema = crate::structural::Schema::parse(&list).unwrap();
     let rule = vec!["self == self"; 5_000].join(" && ");
-    let compiled = Program::compile(&rule, &[("self", Type::of(&schema, false).unwrap())], Place::Validation).unwrap();
+    let compiled = Program::compile(
+        &rule,
+        &[("self", Type::of(&schema, false).unwrap())],
+        Place::Validation,
+    )
+    .unwrap();
     // 31 items fit into a request, so each term costs two reads and a comparison of four units.
-    assert_eq!(compiled.estimated_cost(Object { schema: &schema, is_resource: false }), 5_000 * 6);
+    assert_eq!(
+        compiled.estimated_cost(Object {
+            schema: &schema,
+            is_resource: false
+        }),
+        5_000 * 6
+    );
 }
 
 #[test]
@@ -127,6 +200,8 @@ fn the_errors_of_an_expression_have_a_limited_size() {
     assert!(many.len() < 10_000 && many.ends_with("\n9900 more errors were truncated"));
     // Each step doubles the type that the error would show.
     let doubling = format!("[1]{} == 1", ".map(a, {a: a})".repeat(20));
-    let error = Program::compile(&doubling, &[], Place::Validation).unwrap_err().to_string();
+    let error = Program::compile(&doubling, &[], Place::Validation)
+        .unwrap_err()
+        .to_string();
     assert!(error.len() < 10_000, "{}", error.len());
 }

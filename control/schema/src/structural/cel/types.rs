@@ -60,8 +60,13 @@ impl<'s> Type<'s> {
                 Self::List(Arc::new(Self::of(item, item.is_embedded_resource)?))
             }
             (SchemaType::Object, _) => match schema.additional_schema() {
-                Some(value) => Self::map(Self::String, Self::of(value, value.is_embedded_resource)?),
-                None => Self::Object(Object { schema, is_resource }),
+                Some(value) => {
+                    Self::map(Self::String, Self::of(value, value.is_embedded_resource)?)
+                }
+                None => Self::Object(Object {
+                    schema,
+                    is_resource,
+                }),
             },
             (SchemaType::String, "byte") => Self::Bytes,
             (SchemaType::String, "duration") => Self::Duration,
@@ -123,7 +128,9 @@ impl fmt::Display for Type<'_> {
             Self::Kubernetes("authorizer") => f.write_str("kubernetes.authorization.Authorizer"),
             Self::Kubernetes("pathcheck") => f.write_str("kubernetes.authorization.PathCheck"),
             Self::Kubernetes("groupcheck") => f.write_str("kubernetes.authorization.GroupCheck"),
-            Self::Kubernetes("resourcecheck") => f.write_str("kubernetes.authorization.ResourceCheck"),
+            Self::Kubernetes("resourcecheck") => {
+                f.write_str("kubernetes.authorization.ResourceCheck")
+            }
             Self::Kubernetes(_) => f.write_str("kubernetes.authorization.Decision"),
         }
     }
@@ -140,7 +147,10 @@ pub(super) struct Overload {
 
 static FUNCTIONS: LazyLock<HashMap<&'static str, Vec<Overload>>> = LazyLock::new(|| {
     let mut functions: HashMap<_, Vec<_>> = HashMap::new();
-    for line in include_str!("functions.txt").lines().filter(|line| !line.starts_with('#')) {
+    for line in include_str!("functions.txt")
+        .lines()
+        .filter(|line| !line.starts_with('#'))
+    {
         let (name, types) = line.split_once(' ').expect("functions have a result");
         let mut parameters: Vec<Type<'_>> = types.split(' ').map(declared).collect();
         let overload = Overload {
@@ -149,21 +159,35 @@ static FUNCTIONS: LazyLock<HashMap<&'static str, Vec<Overload>>> = LazyLock::new
             is_method: !name.starts_with("::"),
             is_function: !name.starts_with('.'),
         };
-        functions.entry(name.trim_start_matches([':', '.'])).or_default().push(overload);
+        functions
+            .entry(name.trim_start_matches([':', '.']))
+            .or_default()
+            .push(overload);
     }
     let ordered = ["bool", "string", "bytes", "timestamp", "duration"].map(|type_| (type_, type_));
     let numbers = ["int", "uint", "double"];
-    let mixed = numbers.into_iter().flat_map(|a| numbers.into_iter().map(move |b| (a, b)));
+    let mixed = numbers
+        .into_iter()
+        .flat_map(|a| numbers.into_iter().map(move |b| (a, b)));
     for (a, b) in ordered.into_iter().chain(mixed) {
         for name in ["_<_", "_<=_", "_>_", "_>=_"] {
             let parameters = vec![declared(a), declared(b)];
-            let overload = Overload { parameters, result: Type::Bool, is_method: true, is_function: true };
+            let overload = Overload {
+                parameters,
+                result: Type::Bool,
+                is_method: true,
+                is_function: true,
+            };
             functions.entry(name).or_default().push(overload);
         }
     }
     for name in super::functions::FORMATS {
-        let overload =
-            Overload { parameters: vec![], result: Type::Kubernetes("format"), is_method: false, is_function: true };
+        let overload = Overload {
+            parameters: vec![],
+            result: Type::Kubernetes("format"),
+            is_method: false,
+            is_function: true,
+        };
         functions.entry(name).or_default().push(overload);
     }
     functions
@@ -175,7 +199,10 @@ pub(super) fn overloads(function: &str) -> Option<&'static [Overload]> {
 
 /// Reads a type of `functions.txt`.
 fn declared(text: &'static str) -> Type<'static> {
-    let inner = |prefix: &str| text.strip_prefix(prefix).and_then(|text| text.strip_suffix(')'));
+    let inner = |prefix: &str| {
+        text.strip_prefix(prefix)
+            .and_then(|text| text.strip_suffix(')'))
+    };
     if let Some(item) = inner("list(") {
         return Type::list(declared(item));
     }
@@ -199,7 +226,9 @@ fn declared(text: &'static str) -> Type<'static> {
         "A" => Type::Parameter(0),
         "B" => Type::Parameter(1),
         "quantity" | "ip" | "cidr" | "url" | "semver" | "format" => Type::Kubernetes(text),
-        "authorizer" | "pathcheck" | "groupcheck" | "resourcecheck" | "decision" => Type::Kubernetes(text),
+        "authorizer" | "pathcheck" | "groupcheck" | "resourcecheck" | "decision" => {
+            Type::Kubernetes(text)
+        }
         other => panic!("unknown type {other} in functions.txt"),
     }
 }

@@ -55,8 +55,19 @@ pub enum Text<'v> {
 }
 
 /// Names that stand for types.
-pub(super) const TYPE_NAMES: [&str; 11] =
-    ["bool", "int", "uint", "double", "string", "bytes", "list", "map", "null_type", "type", "optional_type"];
+pub(super) const TYPE_NAMES: [&str; 11] = [
+    "bool",
+    "int",
+    "uint",
+    "double",
+    "string",
+    "bytes",
+    "list",
+    "map",
+    "null_type",
+    "type",
+    "optional_type",
+];
 
 impl Deref for Text<'_> {
     type Target = str;
@@ -99,30 +110,47 @@ impl<'v> FromIterator<Value<'v>> for Value<'v> {
 }
 
 impl<'v> Value<'v> {
-    /// A value with the type of its schema: times and durations are no strings, and `1` may be a double.
+    /// A value with the type of its schema: times and durations are no strings, and `1` may be a
+    /// double.
     pub fn typed(json: &'v Json, schema: &'v Schema) -> Result<Self, Error> {
         let format = schema.limits.as_ref().map_or("", |limits| &*limits.format);
         let invalid = |what: &str, text: &str| Error::failed(format!("Invalid {what} {text}"));
         Ok(match (schema.type_, json) {
             (_, Json::Null) if schema.is_nullable => Self::Null,
             (SchemaType::Any, _) => Self::from(json),
-            (_, Json::Null) => return Err(Error::failed("invalid data, got null for schema with nullable=false")),
+            (_, Json::Null) => {
+                return Err(Error::failed(
+                    "invalid data, got null for schema with nullable=false",
+                ));
+            }
             (SchemaType::Object, Json::Object(map)) => Self::Map(Map::Json(map, Some(schema))),
             (SchemaType::Array, Json::Array(items)) => Self::List(List::Json(items, Some(schema))),
-            (SchemaType::Number, Json::Number(number)) => Self::Double(number.as_f64().unwrap_or(f64::NAN)),
-            (SchemaType::Integer, Json::Number(number)) => {
-                Self::Int(number.as_i64().unwrap_or_else(|| number.as_f64().unwrap_or_default() as i64))
+            (SchemaType::Number, Json::Number(number)) => {
+                Self::Double(number.as_f64().unwrap_or(f64::NAN))
             }
+            (SchemaType::Integer, Json::Number(number)) => Self::Int(
+                number
+                    .as_i64()
+                    .unwrap_or_else(|| number.as_f64().unwrap_or_default() as i64),
+            ),
             (SchemaType::String, Json::String(text)) => match format {
-                "duration" => Self::Duration(parse_duration(text).ok_or_else(|| invalid("duration", text))?),
-                "date-time" => Self::Timestamp(text.parse().map_err(|_| invalid("date-time formatted string", text))?),
+                "duration" => {
+                    Self::Duration(parse_duration(text).ok_or_else(|| invalid("duration", text))?)
+                }
+                "date-time" => Self::Timestamp(
+                    text.parse()
+                        .map_err(|_| invalid("date-time formatted string", text))?,
+                ),
                 "date" => {
                     let time = format!("{text}T00:00:00Z").parse();
                     Self::Timestamp(time.map_err(|_| invalid("date formatted string", text))?)
                 }
-                "byte" => {
-                    Self::Bytes(STANDARD.decode(text).map_err(|_| invalid("byte formatted string", text))?.into())
-                }
+                "byte" => Self::Bytes(
+                    STANDARD
+                        .decode(text)
+                        .map_err(|_| invalid("byte formatted string", text))?
+                        .into(),
+                ),
                 _ => Self::from(json),
             },
             (SchemaType::Boolean, Json::Bool(_)) => Self::from(json),
@@ -136,7 +164,9 @@ impl<'v> Value<'v> {
 
     /// A map with text keys, such as `variables` of a policy.
     pub fn map(entries: impl IntoIterator<Item = (String, Self)>) -> Self {
-        let entries = entries.into_iter().map(|(name, value)| (Key::String(name.into()), value));
+        let entries = entries
+            .into_iter()
+            .map(|(name, value)| (Key::String(name.into()), value));
         Self::Map(Map::Owned(Rc::new(entries.collect())))
     }
 
@@ -176,10 +206,13 @@ impl<'v> Value<'v> {
             Self::Double(number) => json!(number),
             Self::Optional(Some(value)) => value.to_json()?,
             Self::List(List::Json(items, _)) => Json::Array(items.to_vec()),
-            Self::List(List::Owned(items)) => Json::Array(items.iter().map(Value::to_json).collect::<Result<_, _>>()?),
+            Self::List(List::Owned(items)) => {
+                Json::Array(items.iter().map(Value::to_json).collect::<Result<_, _>>()?)
+            }
             Self::Map(Map::Json(map, _)) => Json::Object((*map).clone()),
             Self::Map(Map::Owned(map)) => {
-                let entry = |(key, value): (&Key, &Value<'_>)| Ok((key.to_string(), value.to_json()?));
+                let entry =
+                    |(key, value): (&Key, &Value<'_>)| Ok((key.to_string(), value.to_json()?));
                 Json::Object(map.iter().map(entry).collect::<Result<_, Error>>()?)
             }
             Self::Bytes(bytes) => STANDARD.encode(bytes).into(),
@@ -189,8 +222,8 @@ impl<'v> Value<'v> {
         })
     }
 
-    /// About how many bytes and parts it has, at most [`limits::CEL_VALUE_SIZE_MAX`]. Parts that occur repeatedly count
-    /// repeatedly.
+    /// About how many bytes and parts it has, at most [`limits::CEL_VALUE_SIZE_MAX`]. Parts that
+    /// occur repeatedly count repeatedly.
     pub(super) fn size(&self) -> usize {
         let mut left = limits::CEL_VALUE_SIZE_MAX;
         self.measure(&mut left);
@@ -205,8 +238,12 @@ impl<'v> Value<'v> {
         };
         *left = left.saturating_sub(own + 1);
         match self {
-            Self::List(List::Json(items, _)) => items.iter().for_each(|item| measure_json(item, left)),
-            Self::Map(Map::Json(map, _)) => map.values().for_each(|value| measure_json(value, left)),
+            Self::List(List::Json(items, _)) => {
+                items.iter().for_each(|item| measure_json(item, left))
+            }
+            Self::Map(Map::Json(map, _)) => {
+                map.values().for_each(|value| measure_json(value, left))
+            }
             Self::List(List::Owned(items)) => {
                 for item in items.iter() {
                     if *left == 0 {
@@ -285,12 +322,20 @@ fn wrong_data(expected: SchemaType, json: &Json) -> Error {
         SchemaType::Boolean => "bool",
         SchemaType::String | SchemaType::Any => "string",
     };
-    let got = if expected.starts_with('a') { String::new() } else { format!(", got {}", go_type(json)) };
+    let got = if expected.starts_with('a') {
+        String::new()
+    } else {
+        format!(", got {}", go_type(json))
+    };
     Error::failed(format!("invalid data, expected {expected}{got}"))
 }
 
 fn measure_json(json: &Json, left: &mut usize) {
-    let own = if let Json::String(text) = json { text.len() } else { 1 };
+    let own = if let Json::String(text) = json {
+        text.len()
+    } else {
+        1
+    };
     *left = left.saturating_sub(own + 1);
     match json {
         Json::Array(items) if *left > 0 => items.iter().for_each(|item| measure_json(item, left)),
@@ -300,7 +345,8 @@ fn measure_json(json: &Json, left: &mut usize) {
 }
 
 impl PartialEq for Value<'_> {
-    /// Values of different types are unequal, except for numbers. So are values that cannot be read.
+    /// Values of different types are unequal, except for numbers. So are values that cannot be
+    /// read.
     fn eq(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::Null, Self::Null) => true,
@@ -309,7 +355,9 @@ impl PartialEq for Value<'_> {
             (Self::Optional(a), Self::Optional(b)) => a == b,
             (Self::Type(a), Self::Type(b)) | (Self::Format(a), Self::Format(b)) => a == b,
             (Self::Ip(a), Self::Ip(b)) => a == b,
-            (Self::Cidr(a, length), Self::Cidr(b, other_length)) => a == b && length == other_length,
+            (Self::Cidr(a, length), Self::Cidr(b, other_length)) => {
+                a == b && length == other_length
+            }
             (Self::Url(a), Self::Url(b)) => a == b,
             (Self::Semver(a), Self::Semver(b)) => a == b,
             _ => self.compare(other) == Some(Ordering::Equal),
@@ -327,7 +375,8 @@ pub(super) fn metadata_schema() -> &'static Schema {
     &METADATA
 }
 
-/// Turns the name of a field in an expression into the actual one: `x__dash__y` into `x-y`, `__in__` into `in`.
+/// Turns the name of a field in an expression into the actual one: `x__dash__y` into `x-y`,
+/// `__in__` into `in`.
 pub(super) fn unescaped(name: &str) -> Cow<'_, str> {
     const RESERVED: [&str; 21] = [
         "true",
@@ -355,7 +404,9 @@ pub(super) fn unescaped(name: &str) -> Cow<'_, str> {
     if !name.contains("__") {
         return Cow::Borrowed(name);
     }
-    let inner = name.strip_prefix("__").and_then(|name| name.strip_suffix("__"));
+    let inner = name
+        .strip_prefix("__")
+        .and_then(|name| name.strip_suffix("__"));
     if let Some(inner) = inner.filter(|inner| RESERVED.contains(inner)) {
         return Cow::Owned(inner.to_owned());
     }
@@ -363,8 +414,15 @@ pub(super) fn unescaped(name: &str) -> Cow<'_, str> {
     let mut rest = name;
     while let Some((before, after)) = rest.split_once("__") {
         found.push_str(before);
-        let escapes = [("underscores__", "__"), ("dot__", "."), ("dash__", "-"), ("slash__", "/")];
-        let escape = escapes.iter().find_map(|(escape, c)| Some((after.strip_prefix(escape)?, *c)));
+        let escapes = [
+            ("underscores__", "__"),
+            ("dot__", "."),
+            ("dash__", "-"),
+            ("slash__", "/"),
+        ];
+        let escape = escapes
+            .iter()
+            .find_map(|(escape, c)| Some((after.strip_prefix(escape)?, *c)));
         let (after, c) = escape.unwrap_or((after, "__"));
         found.push_str(c);
         rest = after;

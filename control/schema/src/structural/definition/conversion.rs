@@ -15,7 +15,12 @@ pub(super) fn check(conversion: &Value, errors: &mut Vec<FieldError>) {
     if conversion.is_null() {
         return;
     }
-    check_choice("spec.conversion.strategy", &conversion["strategy"], &["None", "Webhook"], errors);
+    check_choice(
+        "spec.conversion.strategy",
+        &conversion["strategy"],
+        &["None", "Webhook"],
+        errors,
+    );
     let client = &conversion["webhook"]["clientConfig"];
     let reviews = &conversion["webhook"]["conversionReviewVersions"];
     if conversion["strategy"] == "Webhook" {
@@ -28,19 +33,28 @@ pub(super) fn check(conversion: &Value, errors: &mut Vec<FieldError>) {
         errors.push(FieldError::forbidden(CLIENT, why));
     }
     if !list(reviews).is_empty() {
-        errors.push(FieldError::forbidden("spec.conversion.conversionReviewVersions", why));
+        errors.push(FieldError::forbidden(
+            "spec.conversion.conversionReviewVersions",
+            why,
+        ));
     }
 }
 
 fn check_client(client: &Value, errors: &mut Vec<FieldError>) {
     if client.is_null() {
-        errors.push(FieldError::required(CLIENT, "required when strategy is set to Webhook"));
+        errors.push(FieldError::required(
+            CLIENT,
+            "required when strategy is set to Webhook",
+        ));
         return;
     }
     match (client["url"].as_str(), client["service"].is_object()) {
         (Some(url), false) => check_url(url, &format!("{CLIENT}.url"), errors),
         (None, true) => check_service(&client["service"], &format!("{CLIENT}.service"), errors),
-        _ => errors.push(FieldError::required(CLIENT, "exactly one of url or service is required")),
+        _ => errors.push(FieldError::required(
+            CLIENT,
+            "exactly one of url or service is required",
+        )),
     }
 }
 
@@ -48,19 +62,30 @@ fn check_client(client: &Value, errors: &mut Vec<FieldError>) {
 fn check_url(url: &str, field: &str, errors: &mut Vec<FieldError>) {
     let form = "; desired format: https://host[/path]";
     let (scheme, rest) = url.split_once("://").unwrap_or(("", url));
-    let mut refuse = |value: &str, why: String| errors.push(errors::invalid(field, &value.into(), &why));
+    let mut refuse =
+        |value: &str, why: String| errors.push(errors::invalid(field, &value.into(), &why));
     if scheme != "https" {
-        refuse(scheme, format!("'https' is the only allowed URL scheme{form}"));
+        refuse(
+            scheme,
+            format!("'https' is the only allowed URL scheme{form}"),
+        );
     }
     let (rest, fragment) = rest.split_once('#').unwrap_or((rest, ""));
     let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
-    let authority = if scheme.is_empty() { "" } else { rest.split('/').next().unwrap_or_default() };
+    let authority = if scheme.is_empty() {
+        ""
+    } else {
+        rest.split('/').next().unwrap_or_default()
+    };
     let (user, host) = authority.rsplit_once('@').unwrap_or(("", authority));
     if host.is_empty() {
         refuse(host, format!("host must be specified{form}"));
     }
-    for (part, called) in [(user, "user information is"), (fragment, "fragments are"), (query, "query parameters are")]
-    {
+    for (part, called) in [
+        (user, "user information is"),
+        (fragment, "fragments are"),
+        (query, "query parameters are"),
+    ] {
         if !part.is_empty() {
             refuse(part, format!("{called} not permitted in the URL"));
         }
@@ -74,12 +99,17 @@ fn check_service(service: &Value, field: &str, errors: &mut Vec<FieldError>) {
         }
     }
     let port = &service["port"];
-    if !port.is_null() && !port.as_i64().is_some_and(|port| (1..=65535).contains(&port)) {
+    if !port.is_null()
+        && !port
+            .as_i64()
+            .is_some_and(|port| (1..=65535).contains(&port))
+    {
         let why = "port is not valid: must be between 1 and 65535, inclusive";
         errors.push(errors::invalid(format!("{field}.port"), port, why));
     }
     let path = text(&service["path"]);
-    let mut refuse = |why: String| errors.push(errors::invalid(format!("{field}.path"), &path.into(), &why));
+    let mut refuse =
+        |why: String| errors.push(errors::invalid(format!("{field}.path"), &path.into(), &why));
     if path.is_empty() || path == "/" {
         return;
     }
@@ -90,7 +120,12 @@ fn check_service(service: &Value, field: &str, errors: &mut Vec<FieldError>) {
     let mut segments = path.chars();
     segments.next();
     let segments = segments.as_str();
-    for (at, segment) in segments.strip_suffix('/').unwrap_or(segments).split('/').enumerate() {
+    for (at, segment) in segments
+        .strip_suffix('/')
+        .unwrap_or(segments)
+        .split('/')
+        .enumerate()
+    {
         if segment.is_empty() {
             refuse(format!("segment[{at}] may not be empty"));
         } else if let Some(why) = dns1123_subdomain(segment) {
@@ -109,12 +144,23 @@ fn check_review_versions(versions: &Value, errors: &mut Vec<FieldError>) {
     let mut seen = HashSet::new();
     for (at, name) in names.iter().enumerate() {
         if !seen.insert(name) {
-            errors.push(errors::invalid(format!("{field}[{at}]"), name, "duplicate version"));
+            errors.push(errors::invalid(
+                format!("{field}[{at}]"),
+                name,
+                "duplicate version",
+            ));
         } else if let Some(why) = dns1035_label(text(name)) {
             errors.push(errors::invalid(format!("{field}[{at}]"), name, &why));
         }
     }
-    if !names.iter().any(|name| matches!(text(name), "v1" | "v1beta1")) {
-        errors.push(errors::invalid(field, versions, "must include at least one of v1, v1beta1"));
+    if !names
+        .iter()
+        .any(|name| matches!(text(name), "v1" | "v1beta1"))
+    {
+        errors.push(errors::invalid(
+            field,
+            versions,
+            "must include at least one of v1, v1beta1",
+        ));
     }
 }

@@ -15,7 +15,8 @@ pub(super) fn check(schema: &Schema, path: &Path<'_>, errors: &mut Vec<FieldErro
     check_node(schema, path, true, None, errors);
 }
 
-/// `in_metadata` is the way from the enclosing resource, if the node describes a part of its metadata.
+/// `in_metadata` is the way from the enclosing resource, if the node describes a part of its
+/// metadata.
 fn check_node(
     schema: &Schema,
     path: &Path<'_>,
@@ -36,7 +37,13 @@ fn check_node(
         errors.extend(invalid);
     }
     if let Some(item) = schema.item() {
-        check_node(item, &path.field("items"), item.is_embedded_resource, in_metadata, errors);
+        check_node(
+            item,
+            &path.field("items"),
+            item.is_embedded_resource,
+            in_metadata,
+            errors,
+        );
     }
     let properties = path.field("properties");
     for (name, property) in schema.properties() {
@@ -46,13 +53,23 @@ fn check_node(
         };
         let way = way.filter(|_| !property.is_embedded_resource);
         let path = properties.key(name);
-        check_node(property, &path, property.is_embedded_resource, way.as_deref(), errors);
+        check_node(
+            property,
+            &path,
+            property.is_embedded_resource,
+            way.as_deref(),
+            errors,
+        );
     }
 }
 
 fn check_default(default: &Value, schema: &Schema, field: &Path<'_>, errors: &mut Vec<FieldError>) {
     if has_unknown_fields(default, schema) {
-        errors.push(errors::invalid(field, default, "must not have unknown fields"));
+        errors.push(errors::invalid(
+            field,
+            default,
+            "must not have unknown fields",
+        ));
     }
     match metadata::coerce_embedded(&mut default.clone(), schema, Origin::Request) {
         Err(why) => errors.push(errors::invalid(field, default, &why)),
@@ -61,13 +78,23 @@ fn check_default(default: &Value, schema: &Schema, field: &Path<'_>, errors: &mu
 }
 
 /// Puts the default into a resource that is otherwise empty, and checks that.
-fn check_in_metadata(default: &Value, way: &[&str], field: &Path<'_>, errors: &mut Vec<FieldError>) {
-    let around = way
-        .iter()
-        .rev()
-        .fold(default.clone(), |inner, name| Value::Object(Map::from_iter([((*name).to_owned(), inner)])));
-    let Value::Object(mut object) = around else { return };
+fn check_in_metadata(
+    default: &Value,
+    way: &[&str],
+    field: &Path<'_>,
+    errors: &mut Vec<FieldError>,
+) {
+    let around = way.iter().rev().fold(default.clone(), |inner, name| {
+        Value::Object(Map::from_iter([((*name).to_owned(), inner)]))
+    });
+    let Value::Object(mut object) = around else {
+        return;
+    };
     if let Err(why) = metadata::coerce_metadata(&mut object, &Path::Root, Origin::Request) {
-        errors.push(errors::invalid(field, default, &format!("must result in valid metadata: {why}")));
+        errors.push(errors::invalid(
+            field,
+            default,
+            &format!("must result in valid metadata: {why}"),
+        ));
     }
 }

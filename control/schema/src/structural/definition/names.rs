@@ -13,19 +13,37 @@ pub(super) fn check_group(spec: &Value, errors: &mut Vec<FieldError>) {
     } else if let Some(why) = dns1123_subdomain(group) {
         errors.push(errors::invalid("spec.group", &group.into(), &why));
     } else if !group.contains('.') {
-        errors.push(errors::invalid("spec.group", &group.into(), "should be a domain with at least one dot"));
+        errors.push(errors::invalid(
+            "spec.group",
+            &group.into(),
+            "should be a domain with at least one dot",
+        ));
     }
 }
 
 pub(super) fn check_scope(spec: &Value, errors: &mut Vec<FieldError>) {
-    check_choice("spec.scope", &spec["scope"], &["Cluster", "Namespaced"], errors);
+    check_choice(
+        "spec.scope",
+        &spec["scope"],
+        &["Cluster", "Namespaced"],
+        errors,
+    );
 }
 
-pub(super) fn check_choice(field: &str, value: &Value, choices: &[&str], errors: &mut Vec<FieldError>) {
+pub(super) fn check_choice(
+    field: &str,
+    value: &Value,
+    choices: &[&str],
+    errors: &mut Vec<FieldError>,
+) {
     match text(value) {
         "" => errors.push(FieldError::required(field, "")),
         chosen if choices.contains(&chosen) => {}
-        _ => errors.push(errors::unsupported(field, value, &choices.iter().map(|c| (*c).into()).collect::<Vec<_>>())),
+        _ => errors.push(errors::unsupported(
+            field,
+            value,
+            &choices.iter().map(|c| (*c).into()).collect::<Vec<_>>(),
+        )),
     }
 }
 
@@ -52,14 +70,25 @@ pub(super) fn check(names: &Value, path: &str, errors: &mut Vec<FieldError>) {
     };
     for name in ["plural", "singular", "kind", "listKind"] {
         if !text(&names[name]).is_empty() {
-            check(name.to_owned(), &names[name], matches!(name, "kind" | "listKind"));
+            check(
+                name.to_owned(),
+                &names[name],
+                matches!(name, "kind" | "listKind"),
+            );
         }
     }
     for name in ["shortNames", "categories"] {
-        list(&names[name]).iter().enumerate().for_each(|(at, value)| check(format!("{name}[{at}]"), value, false));
+        list(&names[name])
+            .iter()
+            .enumerate()
+            .for_each(|(at, value)| check(format!("{name}[{at}]"), value, false));
     }
     if !text(&names["kind"]).is_empty() && names["kind"] == names["listKind"] {
         let why = "kind and listKind may not be the same";
-        errors.push(errors::invalid(format!("{path}.listKind"), &names["listKind"], why));
+        errors.push(errors::invalid(
+            format!("{path}.listKind"),
+            &names["listKind"],
+            why,
+        ));
     }
 }

@@ -16,16 +16,37 @@ use crate::structural::schema::{Additional, ListType, Rule, Schema, Type};
 const BLAMED_MAX: usize = 4;
 
 pub(super) fn check(schema: &Schema, path: &Path<'_>, errors: &mut Vec<FieldError>) {
-    let mut walk = Walk { errors, costs: Vec::new() };
-    walk.node(schema, path, Place { is_resource: true, uncorrelated: None, occurrences: Some(1) });
+    let mut walk = Walk {
+        errors,
+        costs: Vec::new(),
+    };
+    walk.node(
+        schema,
+        path,
+        Place {
+            is_resource: true,
+            uncorrelated: None,
+            occurrences: Some(1),
+        },
+    );
     let mut costs = walk.costs;
-    let total = costs.iter().fold(0_u64, |total, (_, cost)| total.saturating_add(*cost));
+    let total = costs
+        .iter()
+        .fold(0_u64, |total, (_, cost)| total.saturating_add(*cost));
     let what = "x-kubernetes-validations estimated rule cost total for entire OpenAPIv3 schema";
-    let Some(why) = over_budget(what, total, CEL_ESTIMATED_SCHEMA_COST_MAX) else { return };
+    let Some(why) = over_budget(what, total, CEL_ESTIMATED_SCHEMA_COST_MAX) else {
+        return;
+    };
     costs.retain(|(_, cost)| *cost >= CEL_ESTIMATED_SCHEMA_COST_MAX / 100);
     costs.sort_by_key(|(_, cost)| Reverse(*cost));
-    let blame = "contributed to estimated rule cost total exceeding cost limit for entire OpenAPIv3 schema";
-    errors.extend(costs.into_iter().take(BLAMED_MAX).map(|(field, _)| FieldError::forbidden(field, blame)));
+    let blame =
+        "contributed to estimated rule cost total exceeding cost limit for entire OpenAPIv3 schema";
+    errors.extend(
+        costs
+            .into_iter()
+            .take(BLAMED_MAX)
+            .map(|(field, _)| FieldError::forbidden(field, blame)),
+    );
     errors.push(FieldError::forbidden(path, &why));
 }
 
@@ -34,7 +55,8 @@ struct Place<'p> {
     is_resource: bool,
     /// The list around the node whose items have no previous values.
     uncorrelated: Option<&'p Path<'p>>,
-    /// How many values of one object the node describes, if the lists and maps around it have limits.
+    /// How many values of one object the node describes, if the lists and maps around it have
+    /// limits.
     occurrences: Option<u64>,
 }
 
@@ -48,17 +70,36 @@ impl Walk<'_> {
     fn node<'p>(&mut self, schema: &Schema, path: &'p Path<'p>, place: Place<'p>) {
         let rules = path.field("x-kubernetes-validations");
         for (at, rule) in schema.rules.iter().enumerate() {
-            let (compiled, path) = (CompiledRule::new(rule, schema, place.is_resource), rules.index(at));
+            let (compiled, path) = (
+                CompiledRule::new(rule, schema, place.is_resource),
+                rules.index(at),
+            );
             let occurrences = place.occurrences.unwrap_or_else(|| occurrences_max(schema));
             self.charge(&path, "rule", compiled.cost.saturating_mul(occurrences));
             self.charge(&path, "messageExpression", compiled.message_cost);
             check_rule(rule, &compiled, &path, place.uncorrelated, self.errors);
         }
-        let occurrences = place.occurrences.zip(elements_max(schema)).map(|(outer, inner)| outer.saturating_mul(inner));
-        let inside = |part: &Schema| Place { is_resource: part.is_embedded_resource, occurrences, ..place };
+        let occurrences = place
+            .occurrences
+            .zip(elements_max(schema))
+            .map(|(outer, inner)| outer.saturating_mul(inner));
+        let inside = |part: &Schema| Place {
+            is_resource: part.is_embedded_resource,
+            occurrences,
+            ..place
+        };
         if let Some(item) = schema.item() {
-            let uncorrelated = place.uncorrelated.or((schema.list_type() != Some(ListType::Map)).then_some(path));
-            self.node(item, &path.field("items"), Place { uncorrelated, ..inside(item) });
+            let uncorrelated = place
+                .uncorrelated
+                .or((schema.list_type() != Some(ListType::Map)).then_some(path));
+            self.node(
+                item,
+                &path.field("items"),
+                Place {
+                    uncorrelated,
+                    ..inside(item)
+                },
+            );
         }
         if let Some(value) = schema.additional_schema() {
             self.node(value, &path.field("additionalProperties"), inside(value));
@@ -71,7 +112,11 @@ impl Walk<'_> {
 
     fn charge(&mut self, rule: &Path<'_>, name: &str, cost: u64) {
         let field = rule.field(name).to_string();
-        if let Some(why) = over_budget(&format!("estimated {name} cost"), cost, CEL_ESTIMATED_RULE_COST_MAX) {
+        if let Some(why) = over_budget(
+            &format!("estimated {name} cost"),
+            cost,
+            CEL_ESTIMATED_RULE_COST_MAX,
+        ) {
             self.errors.push(FieldError::forbidden(&field, &why));
         }
         self.costs.push((field, cost));
@@ -111,17 +156,30 @@ fn check_rule(
     let (error, message_error) = compiled.error();
     for (name, why) in [("rule", error), ("messageExpression", message_error)] {
         if let Some(why) = why {
-            errors.push(errors::invalid_without_value(&path.field(name), &format!("{}: {why}", go_text(rule))));
+            errors.push(errors::invalid_without_value(
+                &path.field(name),
+                &format!("{}: {why}", go_text(rule)),
+            ));
         }
     }
     if compiled.reads_old_self {
         if let Some(list) = uncorrelated {
-            let why = format!("oldSelf cannot be used on the uncorrelatable portion of the schema within {list}");
-            errors.push(errors::invalid(&path.field("rule"), &rule.rule.as_str().into(), &why));
+            let why = format!(
+                "oldSelf cannot be used on the uncorrelatable portion of the schema within {list}"
+            );
+            errors.push(errors::invalid(
+                &path.field("rule"),
+                &rule.rule.as_str().into(),
+                &why,
+            ));
         }
     } else if let Some(is_optional) = rule.optional_old_self {
         let why = "may not be set if oldSelf is not used in rule";
-        errors.push(errors::invalid(&path.field("optionalOldSelf"), &is_optional.into(), why));
+        errors.push(errors::invalid(
+            &path.field("optionalOldSelf"),
+            &is_optional.into(),
+            why,
+        ));
     }
 }
 
@@ -135,6 +193,11 @@ fn go_text(rule: &Rule) -> String {
         ("FieldPath", json!(rule.field_path)),
         ("OptionalOldSelf", json!(rule.optional_old_self)),
     ];
-    let fields = fields.map(|(name, value)| format!("\"{name}\":{value}")).join(",");
-    format!("{{{fields}}}").replace('<', "\\u003c").replace('>', "\\u003e").replace('&', "\\u0026")
+    let fields = fields
+        .map(|(name, value)| format!("\"{name}\":{value}"))
+        .join(",");
+    format!("{{{fields}}}")
+        .replace('<', "\\u003c")
+        .replace('>', "\\u003e")
+        .replace('&', "\\u0026")
 }

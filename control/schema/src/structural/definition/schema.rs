@@ -13,7 +13,9 @@ use crate::structural::schema::{Props, Schema};
 
 /// `path` is that of the schema, `spec.validation.openAPIV3Schema`.
 pub(super) fn check(schema: &Value, has_status: bool, path: &str, errors: &mut Vec<FieldError>) {
-    let Some(props) = schema.as_object().map(Props) else { return };
+    let Some(props) = schema.as_object().map(Props) else {
+        return;
+    };
     let before = errors.len();
     let root = Path::Root;
     let path = root.field(path);
@@ -21,7 +23,10 @@ pub(super) fn check(schema: &Value, has_status: bool, path: &str, errors: &mut V
         check_root(props, &path, errors);
     }
     if props.flag("nullable") {
-        errors.push(FieldError::forbidden(&path.field("nullable"), "nullable cannot be true at the root"));
+        errors.push(FieldError::forbidden(
+            &path.field("nullable"),
+            "nullable cannot be true at the root",
+        ));
     }
     let parsed = Schema::parse(schema);
     if parsed.is_ok() {
@@ -32,7 +37,15 @@ pub(super) fn check(schema: &Value, has_status: bool, path: &str, errors: &mut V
             defaults::check(schema, &path, errors);
         }
     }
-    check_node(props, &path, Place { is_root: true, ..Place::default() }, errors);
+    check_node(
+        props,
+        &path,
+        Place {
+            is_root: true,
+            ..Place::default()
+        },
+        errors,
+    );
     if errors.len() == before {
         match &parsed {
             Ok(schema) => rules::check(schema, &path, errors),
@@ -48,28 +61,38 @@ fn check_root(props: Props<'_>, path: &Path<'_>, errors: &mut Vec<FieldError>) {
                            ExternalDocs Example XPreserveUnknownFields XValidations]";
     let type_ = props.text("type");
     if !matches!(type_, "" | "object") {
-        let why =
-            r#"only "object" is allowed as the type at the root of the schema if the status subresource is enabled"#;
+        let why = r#"only "object" is allowed as the type at the root of the schema if the status subresource is enabled"#;
         errors.push(errors::invalid(&path.field("type"), &type_.into(), why));
         return;
     }
     let is_allowed = |(name, value): (&String, &Value)| {
         let extension = name.strip_prefix("x-kubernetes-");
-        let go_name = extension.map_or_else(|| capitalized(name), |name| format!("X{}", go_extension(name)));
-        ALLOWED.trim_matches(['[', ']']).split(' ').any(|allowed| allowed == go_name)
+        let go_name = extension.map_or_else(
+            || capitalized(name),
+            |name| format!("X{}", go_extension(name)),
+        );
+        ALLOWED
+            .trim_matches(['[', ']'])
+            .split(' ')
+            .any(|allowed| allowed == go_name)
             || value.is_null()
             || *value == false
             || value == ""
     };
     if !props.0.iter().all(is_allowed) {
-        let why =
-            format!("only {ALLOWED} fields are allowed at the root of the schema if the status subresource is enabled");
+        let why = format!(
+            "only {ALLOWED} fields are allowed at the root of the schema if the status subresource is enabled"
+        );
         errors.push(errors::invalid_without_value(path, &why));
     }
 }
 
 fn capitalized(name: &str) -> String {
-    name.chars().take(1).map(|c| c.to_ascii_uppercase()).chain(name.chars().skip(1)).collect()
+    name.chars()
+        .take(1)
+        .map(|c| c.to_ascii_uppercase())
+        .chain(name.chars().skip(1))
+        .collect()
 }
 
 fn go_extension(name: &str) -> String {
@@ -87,23 +110,45 @@ struct Place<'p> {
 
 fn check_node(schema: Props<'_>, path: &Path<'_>, place: Place<'_>, errors: &mut Vec<FieldError>) {
     check_supported(schema, path, place, errors);
-    let inner = Place { is_root: false, ..place };
+    let inner = Place {
+        is_root: false,
+        ..place
+    };
     if let Some(additional) = schema.get("additionalProperties") {
         let field = path.field("additionalProperties");
         if schema.nested_by_name("properties").next().is_some() && *additional != true {
-            errors.push(FieldError::forbidden(&field, "additionalProperties and properties are mutual exclusive"));
+            errors.push(FieldError::forbidden(
+                &field,
+                "additionalProperties and properties are mutual exclusive",
+            ));
         }
         let why = "inside additionalProperties applying to object metadata";
-        let no_default = if place.is_inside_metadata { Some(why) } else { place.no_default };
+        let no_default = if place.is_inside_metadata {
+            Some(why)
+        } else {
+            place.no_default
+        };
         if let Some(schema) = schema.nested("additionalProperties") {
-            check_node(schema, &field, Place { no_default, ..inner }, errors);
+            check_node(
+                schema,
+                &field,
+                Place {
+                    no_default,
+                    ..inner
+                },
+                errors,
+            );
         }
     }
     let properties = path.field("properties");
     for (name, property) in schema.nested_by_name("properties") {
-        let is_metadata = is_type_or_metadata(name) && (place.is_root || schema.flag("x-kubernetes-embedded-resource"));
+        let is_metadata = is_type_or_metadata(name)
+            && (place.is_root || schema.flag("x-kubernetes-embedded-resource"));
         let why = format!("in top-level {name}");
-        let mut inner = Place { is_inside_metadata: inner.is_inside_metadata || is_metadata, ..inner };
+        let mut inner = Place {
+            is_inside_metadata: inner.is_inside_metadata || is_metadata,
+            ..inner
+        };
         if is_metadata && place.is_root {
             inner.no_default = Some(&why);
         }
@@ -125,7 +170,11 @@ fn check_node(schema: Props<'_>, path: &Path<'_>, place: Place<'_>, errors: &mut
     }
     if schema.get("x-kubernetes-preserve-unknown-fields") == Some(&Value::Bool(false)) {
         let field = path.field("x-kubernetes-preserve-unknown-fields");
-        errors.push(errors::invalid(&field, &false.into(), "must be true or undefined"));
+        errors.push(errors::invalid(
+            &field,
+            &false.into(),
+            "must be true or undefined",
+        ));
     }
     check_map_type(schema, path, errors);
     check_list_type(schema, path, errors);
@@ -133,21 +182,44 @@ fn check_node(schema: Props<'_>, path: &Path<'_>, place: Place<'_>, errors: &mut
     check_rules(schema, path, errors);
 }
 
-fn check_supported(schema: Props<'_>, path: &Path<'_>, place: Place<'_>, errors: &mut Vec<FieldError>) {
+fn check_supported(
+    schema: Props<'_>,
+    path: &Path<'_>,
+    place: Place<'_>,
+    errors: &mut Vec<FieldError>,
+) {
     let types = ["array", "boolean", "integer", "number", "object", "string"];
     let type_ = schema.text("type");
     if !type_.is_empty() && !types.contains(&type_) {
-        errors.push(errors::unsupported(&path.field("type"), &type_.into(), &types.map(Value::from)));
+        errors.push(errors::unsupported(
+            &path.field("type"),
+            &type_.into(),
+            &types.map(Value::from),
+        ));
     }
     if let Some(why) = place.no_default
         && schema.get("default").is_some()
     {
-        errors.push(FieldError::forbidden(&path.field("default"), &format!("must not be set {why}")));
+        errors.push(FieldError::forbidden(
+            &path.field("default"),
+            &format!("must not be set {why}"),
+        ));
     }
-    for name in ["id", "additionalItems", "patternProperties", "definitions", "dependencies", "$ref"] {
-        let is_empty = |value: &Value| value == "" || value.as_object().is_some_and(serde_json::Map::is_empty);
+    for name in [
+        "id",
+        "additionalItems",
+        "patternProperties",
+        "definitions",
+        "dependencies",
+        "$ref",
+    ] {
+        let is_empty =
+            |value: &Value| value == "" || value.as_object().is_some_and(serde_json::Map::is_empty);
         if schema.get(name).is_some_and(|value| !is_empty(value)) {
-            errors.push(FieldError::forbidden(&path.field(name), &format!("{name} is not supported")));
+            errors.push(FieldError::forbidden(
+                &path.field(name),
+                &format!("{name} is not supported"),
+            ));
         }
     }
     if type_ == "null" {
@@ -160,24 +232,40 @@ fn check_supported(schema: Props<'_>, path: &Path<'_>, place: Place<'_>, errors:
     }
     if place.is_inside_metadata && schema.flag("x-kubernetes-embedded-resource") {
         let field = path.field("x-kubernetes-embedded-resource");
-        errors.push(FieldError::forbidden(&field, "must not be used inside of resource meta"));
+        errors.push(FieldError::forbidden(
+            &field,
+            "must not be used inside of resource meta",
+        ));
     }
     if schema.flag("uniqueItems") {
-        let why = "uniqueItems cannot be set to true since the runtime complexity becomes quadratic";
+        let why =
+            "uniqueItems cannot be set to true since the runtime complexity becomes quadratic";
         errors.push(FieldError::forbidden(&path.field("uniqueItems"), why));
     }
 }
 
 fn check_map_type(schema: Props<'_>, path: &Path<'_>, errors: &mut Vec<FieldError>) {
-    let Some(map_type) = schema.get("x-kubernetes-map-type") else { return };
+    let Some(map_type) = schema.get("x-kubernetes-map-type") else {
+        return;
+    };
     check_type(schema, "object", "x-kubernetes-map-type", path, errors);
     if !matches!(text(map_type), "atomic" | "granular") {
         let field = path.field("x-kubernetes-map-type");
-        errors.push(errors::unsupported(&field, map_type, &["atomic".into(), "granular".into()]));
+        errors.push(errors::unsupported(
+            &field,
+            map_type,
+            &["atomic".into(), "granular".into()],
+        ));
     }
 }
 
-fn check_type(schema: Props<'_>, expected: &str, extension: &str, path: &Path<'_>, errors: &mut Vec<FieldError>) {
+fn check_type(
+    schema: Props<'_>,
+    expected: &str,
+    extension: &str,
+    path: &Path<'_>,
+    errors: &mut Vec<FieldError>,
+) {
     let type_ = schema.text("type");
     let why = format!("must be {expected} if {extension} is specified");
     match type_ {
@@ -204,25 +292,42 @@ fn check_list_type(schema: Props<'_>, path: &Path<'_>, errors: &mut Vec<FieldErr
         && let Some(item) = schema.nested("items")
     {
         let extension = match item.text("type") {
-            "array" if !matches!(item.text("x-kubernetes-list-type"), "" | "atomic") => "x-kubernetes-list-type",
+            "array" if !matches!(item.text("x-kubernetes-list-type"), "" | "atomic") => {
+                "x-kubernetes-list-type"
+            }
             "object" if item.text("x-kubernetes-map-type") != "atomic" => "x-kubernetes-map-type",
             _ => "",
         };
         if !extension.is_empty() {
             let shown = item.get("x-kubernetes-list-type").unwrap_or(&Value::Null);
             let why = "must be atomic as item of a list with x-kubernetes-list-type=set";
-            errors.push(errors::invalid(&path.field("items").field(extension), shown, why));
+            errors.push(errors::invalid(
+                &path.field("items").field(extension),
+                shown,
+                why,
+            ));
         }
     }
     if !matches!(list_type, "atomic" | "set" | "map") {
-        errors.push(errors::unsupported(&field, value, &["atomic".into(), "set".into(), "map".into()]));
+        errors.push(errors::unsupported(
+            &field,
+            value,
+            &["atomic".into(), "set".into(), "map".into()],
+        ));
     }
     if has_keys && list_type != "map" {
         errors.push(errors::invalid(&field, value, why));
     }
-    if matches!(list_type, "set" | "map") && schema.nested("items").is_some_and(|item| item.flag("nullable")) {
+    if matches!(list_type, "set" | "map")
+        && schema
+            .nested("items")
+            .is_some_and(|item| item.flag("nullable"))
+    {
         let why = format!("cannot be nullable when x-kubernetes-list-type is {list_type}");
-        errors.push(FieldError::forbidden(&path.field("items").field("nullable"), &why));
+        errors.push(FieldError::forbidden(
+            &path.field("items").field("nullable"),
+            &why,
+        ));
     }
 }
 
@@ -245,24 +350,48 @@ fn check_map_list(schema: Props<'_>, path: &Path<'_>, errors: &mut Vec<FieldErro
     };
     if item.text("type") != "object" {
         let why = "must be object if parent array's x-kubernetes-list-type is map";
-        errors.push(errors::invalid(&items.field("type"), &item.text("type").into(), why));
+        errors.push(errors::invalid(
+            &items.field("type"),
+            &item.text("type").into(),
+            why,
+        ));
         return;
     }
-    let shown = schema.get("x-kubernetes-list-map-keys").unwrap_or(&Value::Null);
+    let shown = schema
+        .get("x-kubernetes-list-map-keys")
+        .unwrap_or(&Value::Null);
     let properties = items.field("properties");
-    let (mut seen, required) = (HashSet::new(), HashSet::<&Value>::from_iter(item.list("required")));
+    let (mut seen, required) = (
+        HashSet::new(),
+        HashSet::<&Value>::from_iter(item.list("required")),
+    );
     for key in keys {
         if !seen.insert(key) {
-            errors.push(errors::invalid(&keys_field, shown, "must not contain duplicate entries"));
+            errors.push(errors::invalid(
+                &keys_field,
+                shown,
+                "must not contain duplicate entries",
+            ));
         }
-        let Some((name, property)) = key.as_str().and_then(|name| Some((name, item.property(name)?))) else {
-            errors.push(errors::invalid(&keys_field, shown, "entries must all be names of item properties"));
+        let Some((name, property)) = key
+            .as_str()
+            .and_then(|name| Some((name, item.property(name)?)))
+        else {
+            errors.push(errors::invalid(
+                &keys_field,
+                shown,
+                "entries must all be names of item properties",
+            ));
             continue;
         };
         let field = properties.key(name);
         if matches!(property.text("type"), "array" | "object") {
             let why = "must be a scalar type if parent array's x-kubernetes-list-type is map";
-            errors.push(errors::invalid(&field.field("type"), &item.text("type").into(), why));
+            errors.push(errors::invalid(
+                &field.field("type"),
+                &item.text("type").into(),
+                why,
+            ));
         }
         let this = "this property is in x-kubernetes-list-map-keys, so it";
         if !required.contains(key) && property.get("default").is_none() {
@@ -270,7 +399,10 @@ fn check_map_list(schema: Props<'_>, path: &Path<'_>, errors: &mut Vec<FieldErro
             errors.push(FieldError::required(&field.field("default"), &why));
         }
         if property.flag("nullable") {
-            errors.push(FieldError::forbidden(&field.field("nullable"), &format!("{this} cannot be nullable")));
+            errors.push(FieldError::forbidden(
+                &field.field("nullable"),
+                &format!("{this} cannot be nullable"),
+            ));
         }
     }
 }
@@ -278,21 +410,42 @@ fn check_map_list(schema: Props<'_>, path: &Path<'_>, errors: &mut Vec<FieldErro
 /// `x-kubernetes-validations`, except for the expressions.
 fn check_rules(schema: Props<'_>, path: &Path<'_>, errors: &mut Vec<FieldError>) {
     let rules = path.field("x-kubernetes-validations");
-    let has_field_paths =
-        schema.list("x-kubernetes-validations").iter().any(|rule| !text(&rule["fieldPath"]).is_empty());
-    let parsed = has_field_paths.then(|| Schema::parse(&Value::Object(schema.0.clone())).ok()).flatten();
-    for (at, rule) in schema.list("x-kubernetes-validations").iter().filter_map(Value::as_object).enumerate() {
+    let has_field_paths = schema
+        .list("x-kubernetes-validations")
+        .iter()
+        .any(|rule| !text(&rule["fieldPath"]).is_empty());
+    let parsed = has_field_paths
+        .then(|| Schema::parse(&Value::Object(schema.0.clone())).ok())
+        .flatten();
+    for (at, rule) in schema
+        .list("x-kubernetes-validations")
+        .iter()
+        .filter_map(Value::as_object)
+        .enumerate()
+    {
         let rule = Props(rule);
         let path = rules.index(at);
-        let is_blank = |name: &str| !rule.text(name).is_empty() && rule.text(name).trim().is_empty();
+        let is_blank =
+            |name: &str| !rule.text(name).is_empty() && rule.text(name).trim().is_empty();
         let has_breaks = |text: &str| text.contains(['\n', '\r']);
         let message = rule.text("message");
         if rule.text("rule").trim().is_empty() {
-            errors.push(FieldError::required(&path.field("rule"), "rule is not specified"));
+            errors.push(FieldError::required(
+                &path.field("rule"),
+                "rule is not specified",
+            ));
         } else if is_blank("message") {
-            errors.push(errors::invalid(&path.field("message"), &message.into(), "must be non-empty if specified"));
+            errors.push(errors::invalid(
+                &path.field("message"),
+                &message.into(),
+                "must be non-empty if specified",
+            ));
         } else if has_breaks(message.trim()) {
-            errors.push(errors::invalid(&path.field("message"), &message.into(), "must not contain line breaks"));
+            errors.push(errors::invalid(
+                &path.field("message"),
+                &message.into(),
+                "must not contain line breaks",
+            ));
         } else if has_breaks(rule.text("rule").trim()) && message.is_empty() {
             let why = "message must be specified if rule contains line breaks";
             errors.push(FieldError::required(&path.field("message"), why));
@@ -301,12 +454,30 @@ fn check_rules(schema: Props<'_>, path: &Path<'_>, errors: &mut Vec<FieldError>)
             let why = "messageExpression must be non-empty if specified";
             errors.push(FieldError::required(&path.field("messageExpression"), why));
         }
-        let reasons = ["FieldValueDuplicate", "FieldValueForbidden", "FieldValueInvalid", "FieldValueRequired"];
-        if let Some(reason) = rule.get("reason").filter(|reason| !reasons.contains(&text(reason))) {
-            errors.push(errors::unsupported(&path.field("reason"), reason, &reasons.map(Value::from)));
+        let reasons = [
+            "FieldValueDuplicate",
+            "FieldValueForbidden",
+            "FieldValueInvalid",
+            "FieldValueRequired",
+        ];
+        if let Some(reason) = rule
+            .get("reason")
+            .filter(|reason| !reasons.contains(&text(reason)))
+        {
+            errors.push(errors::unsupported(
+                &path.field("reason"),
+                reason,
+                &reasons.map(Value::from),
+            ));
         }
         let field_path = rule.text("fieldPath");
-        let mut refuse = |why: &str| errors.push(errors::invalid(&path.field("fieldPath"), &field_path.into(), why));
+        let mut refuse = |why: &str| {
+            errors.push(errors::invalid(
+                &path.field("fieldPath"),
+                &field_path.into(),
+                why,
+            ))
+        };
         if is_blank("fieldPath") {
             refuse("must be non-empty if specified");
         }

@@ -1,5 +1,5 @@
-//! Whether a schema is structural: each value has a type outside of `allOf`, `anyOf`, `oneOf` and `not`, and these only
-//! restrict what is specified outside.
+//! Whether a schema is structural: each value has a type outside of `allOf`, `anyOf`, `oneOf` and
+//! `not`, and these only restrict what is specified outside.
 
 use serde_json::{Value, json};
 
@@ -29,7 +29,10 @@ fn check_node(schema: Props<'_>, level: Level, path: &Path<'_>, errors: &mut Vec
     let type_ = schema.text("type");
     match schema.nested("items") {
         Some(item) => check_node(item, Level::Item, &path.field("items"), errors),
-        None if type_ == "array" => errors.push(FieldError::required(&path.field("items"), "must be specified")),
+        None if type_ == "array" => errors.push(FieldError::required(
+            &path.field("items"),
+            "must be specified",
+        )),
         None => {}
     }
     let properties = path.field("properties");
@@ -46,18 +49,28 @@ fn check_node(schema: Props<'_>, level: Level, path: &Path<'_>, errors: &mut Vec
             check_node(schema, Level::Field, &path, errors);
         }
         if is_embedded {
-            errors.push(FieldError::forbidden(&path, "must not be used if x-kubernetes-embedded-resource is set"));
+            errors.push(FieldError::forbidden(
+                &path,
+                "must not be used if x-kubernetes-embedded-resource is set",
+            ));
         }
     }
     if schema.flag("x-kubernetes-int-or-string") {
-        for name in ["x-kubernetes-preserve-unknown-fields", "x-kubernetes-embedded-resource"] {
+        for name in [
+            "x-kubernetes-preserve-unknown-fields",
+            "x-kubernetes-embedded-resource",
+        ] {
             if schema.flag(name) {
                 let why = "must be false if x-kubernetes-int-or-string is true";
                 errors.push(errors::invalid(&path.field(name), &true.into(), why));
             }
         }
     }
-    let all_of = schema.list("allOf").first().and_then(Value::as_object).map(Props);
+    let all_of = schema
+        .list("allOf")
+        .first()
+        .and_then(Value::as_object)
+        .map(Props);
     let skips = Skips {
         any_of: is_int_or_string(schema.list("anyOf")),
         first_all_of: all_of.is_some_and(|all_of| is_int_or_string(all_of.list("anyOf"))),
@@ -66,12 +79,18 @@ fn check_node(schema: Props<'_>, level: Level, path: &Path<'_>, errors: &mut Vec
     check_type(schema, level, path, errors);
     if level == Level::Root || is_embedded {
         for name in ["kind", "apiVersion"] {
-            if let Some((_, property)) = schema.nested_by_name("properties").find(|(known, _)| *known == name)
+            if let Some((_, property)) = schema
+                .nested_by_name("properties")
+                .find(|(known, _)| *known == name)
                 && property.text("type") != "string"
             {
                 let field = path.field("properties");
                 let field = field.key(name);
-                errors.push(errors::invalid(&field.field("type"), &property.text("type").into(), "must be string"));
+                errors.push(errors::invalid(
+                    &field.field("type"),
+                    &property.text("type").into(),
+                    "must be string",
+                ));
             }
         }
     }
@@ -102,25 +121,44 @@ fn check_type(schema: Props<'_>, level: Level, path: &Path<'_>, errors: &mut Vec
             Level::Item => "for specified array items",
             Level::Field => "for specified object fields",
         };
-        errors.push(FieldError::required(&field, &format!("must not be empty {place}")));
+        errors.push(FieldError::required(
+            &field,
+            &format!("must not be empty {place}"),
+        ));
     }
     if level == Level::Root && !matches!(type_, "" | "object") {
-        errors.push(errors::invalid(&field, &type_.into(), "must be object at the root"));
+        errors.push(errors::invalid(
+            &field,
+            &type_.into(),
+            "must be object at the root",
+        ));
     }
 }
 
 /// The schema may only restrict the names of objects.
 fn check_metadata(schema: Props<'_>, level: Level, path: &Path<'_>, errors: &mut Vec<FieldError>) {
-    let Some((_, metadata)) = schema.nested_by_name("properties").find(|(name, _)| *name == "metadata") else { return };
+    let Some((_, metadata)) = schema
+        .nested_by_name("properties")
+        .find(|(name, _)| *name == "metadata")
+    else {
+        return;
+    };
     let properties = path.field("properties");
     let field = properties.key("metadata");
     let type_ = metadata.text("type");
-    if (level == Level::Root || schema.flag("x-kubernetes-embedded-resource")) && type_ != "object" {
-        errors.push(errors::invalid(&field.field("type"), &type_.into(), "must be object"));
+    if (level == Level::Root || schema.flag("x-kubernetes-embedded-resource")) && type_ != "object"
+    {
+        errors.push(errors::invalid(
+            &field.field("type"),
+            &type_.into(),
+            "must be object",
+        ));
     }
     let is_allowed = |(name, value): (&String, &Value)| match name.as_str() {
         "type" | "default" => true,
-        "properties" => metadata.nested_by_name("properties").all(|(name, _)| matches!(name, "name" | "generateName")),
+        "properties" => metadata
+            .nested_by_name("properties")
+            .all(|(name, _)| matches!(name, "name" | "generateName")),
         _ => value.is_null() || *value == false || value == "" || *value == json!([]),
     };
     if level == Level::Root && !metadata.0.iter().all(is_allowed) {
@@ -142,12 +180,23 @@ struct Skips {
 }
 
 fn check_values(schema: Props<'_>, skips: Skips, path: &Path<'_>, errors: &mut Vec<FieldError>) {
-    for name in ["anyOf", "allOf", "oneOf"].into_iter().filter(|name| *name != "anyOf" || !skips.any_of) {
+    for name in ["anyOf", "allOf", "oneOf"]
+        .into_iter()
+        .filter(|name| *name != "anyOf" || !skips.any_of)
+    {
         let field = path.field(name);
         for (at, nested) in schema.list(name).iter().enumerate() {
             let any_of = name == "allOf" && at == 0 && skips.first_all_of;
             if let Some(nested) = nested.as_object() {
-                check_nested(Props(nested), Skips { any_of, ..Skips::default() }, &field.index(at), errors);
+                check_nested(
+                    Props(nested),
+                    Skips {
+                        any_of,
+                        ..Skips::default()
+                    },
+                    &field.index(at),
+                    errors,
+                );
             }
         }
     }
@@ -159,7 +208,11 @@ fn check_values(schema: Props<'_>, skips: Skips, path: &Path<'_>, errors: &mut V
         && let Err(error) = pattern::compile(pattern)
     {
         let why = format!("must be a valid regular expression, but isn't: {error}");
-        errors.push(errors::invalid(&path.field("pattern"), &pattern.into(), &why));
+        errors.push(errors::invalid(
+            &path.field("pattern"),
+            &pattern.into(),
+            &why,
+        ));
     }
 }
 
@@ -172,7 +225,10 @@ fn check_nested(schema: Props<'_>, skips: Skips, path: &Path<'_>, errors: &mut V
     for (name, property) in schema.nested_by_name("properties") {
         check_nested(property, Skips::default(), &properties.key(name), errors);
         if name == "metadata" {
-            errors.push(FieldError::forbidden(&properties.key(name), "must not be specified in a nested context"));
+            errors.push(FieldError::forbidden(
+                &properties.key(name),
+                "must not be specified in a nested context",
+            ));
         }
     }
     let is_set = |name: &str| match schema.get(name) {
@@ -197,12 +253,16 @@ fn check_nested(schema: Props<'_>, skips: Skips, path: &Path<'_>, errors: &mut V
         ("x-kubernetes-validations", "empty"),
     ] {
         if is_set(name) || (name == "additionalProperties" && schema.get(name).is_some()) {
-            errors.push(FieldError::forbidden(&path.field(name), &format!("must be {must_be} to be structural")));
+            errors.push(FieldError::forbidden(
+                &path.field(name),
+                &format!("must be {must_be} to be structural"),
+            ));
         }
     }
 }
 
-/// What the alternatives of `values` mention must also be specified outside of them, in `schema` at `path`.
+/// What the alternatives of `values` mention must also be specified outside of them, in `schema` at
+/// `path`.
 fn check_alternatives(
     values: Props<'_>,
     schema: Props<'_>,
@@ -217,7 +277,13 @@ fn check_alternatives(
         let values_path = values_path.field(name);
         for (at, nested) in values.list(name).iter().enumerate() {
             if let Some(nested) = nested.as_object() {
-                check_completeness(Props(nested), Some(schema), path, &values_path.index(at), errors);
+                check_completeness(
+                    Props(nested),
+                    Some(schema),
+                    path,
+                    &values_path.index(at),
+                    errors,
+                );
             }
         }
     }
@@ -231,17 +297,33 @@ fn check_completeness(
     errors: &mut Vec<FieldError>,
 ) {
     let Some(schema) = schema else {
-        errors.push(FieldError::required(path, &format!("because it is defined in {nested_path}")));
+        errors.push(FieldError::required(
+            path,
+            &format!("because it is defined in {nested_path}"),
+        ));
         return;
     };
     check_alternatives(nested, schema, path, nested_path, errors);
     if let Some(items) = nested.nested("items") {
         let nested_path = nested_path.field("items");
-        check_completeness(items, schema.nested("items"), &path.field("items"), &nested_path, errors);
+        check_completeness(
+            items,
+            schema.nested("items"),
+            &path.field("items"),
+            &nested_path,
+            errors,
+        );
     }
-    let (properties, nested_properties) = (path.field("properties"), nested_path.field("properties"));
+    let (properties, nested_properties) =
+        (path.field("properties"), nested_path.field("properties"));
     for (name, property) in nested.nested_by_name("properties") {
         let specified = schema.property(name);
-        check_completeness(property, specified, &properties.key(name), &nested_properties.key(name), errors);
+        check_completeness(
+            property,
+            specified,
+            &properties.key(name),
+            &nested_properties.key(name),
+            errors,
+        );
     }
 }

@@ -21,7 +21,10 @@ fn check(change: impl FnOnce(&mut Value), expected: &[&str]) {
     change(&mut changed);
     default_definition(&mut changed);
     let errors = validate_definition(&changed, None);
-    let texts: Vec<String> = errors.iter().map(|e| format!("{}: {}", e.field, e.message)).collect();
+    let texts: Vec<String> = errors
+        .iter()
+        .map(|e| format!("{}: {}", e.field, e.message))
+        .collect();
     assert_eq!(texts, expected);
 }
 
@@ -30,8 +33,14 @@ fn defaults_are_those_of_kubernetes() {
     let mut definition = definition();
     default_definition(&mut definition);
     let names = &definition["spec"]["names"];
-    assert_eq!((&names["singular"], &names["listKind"]), (&json!("crontab"), &json!("CronTabList")));
-    assert_eq!(definition["spec"]["conversion"], json!({"strategy": "None"}));
+    assert_eq!(
+        (&names["singular"], &names["listKind"]),
+        (&json!("crontab"), &json!("CronTabList"))
+    );
+    assert_eq!(
+        definition["spec"]["conversion"],
+        json!({"strategy": "None"})
+    );
     assert_eq!(definition["status"]["storedVersions"], json!(["v1"]));
     assert_eq!(validate_definition(&definition, None), []);
 }
@@ -39,7 +48,10 @@ fn defaults_are_those_of_kubernetes() {
 #[test]
 fn schemas_must_be_structural() {
     check(
-        |d| d["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["properties"]["spec"] = json!({"properties": {}}),
+        |d| {
+            d["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["properties"]["spec"] =
+                json!({"properties": {}})
+        },
         &[
             "spec.validation.openAPIV3Schema.properties[spec].type: Required value: must not be empty for specified object \
            fields",
@@ -51,7 +63,9 @@ fn schemas_must_be_structural() {
 fn the_name_follows_from_the_spec() {
     check(
         |d| d["metadata"]["name"] = json!("x.example.com"),
-        &[r#"metadata.name: Invalid value: "x.example.com": must be spec.names.plural+"."+spec.group"#],
+        &[
+            r#"metadata.name: Invalid value: "x.example.com": must be spec.names.plural+"."+spec.group"#,
+        ],
     );
 }
 
@@ -65,5 +79,8 @@ fn an_established_definition_keeps_its_scope() {
     old["status"]["conditions"] = json!([{"type": "Established", "status": "True"}]);
     let errors = validate_definition(&new, Some(&old));
     assert_eq!(errors[0].field, "spec.scope");
-    assert_eq!(errors[0].message, r#"Invalid value: "Cluster": field is immutable"#);
+    assert_eq!(
+        errors[0].message,
+        r#"Invalid value: "Cluster": field is immutable"#
+    );
 }

@@ -50,12 +50,21 @@ fn walk(schema: Props<'_>, warnings: &mut Vec<String>) {
         }
         walk(item, warnings);
     }
-    schema.nested_by_name("properties").for_each(|(_, property)| walk(property, warnings));
+    schema
+        .nested_by_name("properties")
+        .for_each(|(_, property)| walk(property, warnings));
     for name in ["not", "additionalProperties"] {
-        schema.nested(name).into_iter().for_each(|schema| walk(schema, warnings));
+        schema
+            .nested(name)
+            .into_iter()
+            .for_each(|schema| walk(schema, warnings));
     }
     for name in ["allOf", "anyOf", "oneOf"] {
-        schema.list(name).iter().filter_map(Value::as_object).for_each(|schema| walk(Props(schema), warnings));
+        schema
+            .list(name)
+            .iter()
+            .filter_map(Value::as_object)
+            .for_each(|schema| walk(Props(schema), warnings));
     }
 }
 
@@ -75,7 +84,10 @@ mod tests {
             }}}}]}})
         };
         let odd = definition("color");
-        assert_eq!(definition_warnings(&odd, None), ["unrecognized format \"color\""]);
+        assert_eq!(
+            definition_warnings(&odd, None),
+            ["unrecognized format \"color\""]
+        );
         assert!(definition_warnings(&odd, Some(&odd)).is_empty());
         assert!(definition_warnings(&definition("uuid"), None).is_empty());
     }

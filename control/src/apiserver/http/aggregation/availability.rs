@@ -1,7 +1,8 @@
-//! Follows the APIServices, fetches what their servers publish, and keeps the condition `Available` up to date.
+//! Follows the APIServices, fetches what their servers publish, and keeps the condition `Available`
+//! up to date.
 //!
-//! Every API server does so, because each serves discovery. Each APIService has a task of its own, so a server that hangs
-//! delays no other.
+//! Every API server does so, because each serves discovery. Each APIService has a task of its own,
+//! so a server that hangs delays no other.
 
 #![allow(clippy::disallowed_methods, reason = "spawns tasks")]
 
@@ -35,7 +36,9 @@ fn api_service_kind() -> &'static Arc<Kind> {
 impl Aggregator {
     /// Runs until the server shuts down.
     pub(crate) async fn watch_availability(self: Arc<Self>) {
-        self.shutdown.run_until_cancelled(self.follow_api_services()).await;
+        self.shutdown
+            .run_until_cancelled(self.follow_api_services())
+            .await;
     }
 
     async fn follow_api_services(self: &Arc<Self>) {
@@ -43,8 +46,12 @@ impl Aggregator {
         while cache.wait_ready().await.is_err() {}
         let mut checks = BTreeMap::new();
         loop {
-            let (mut watcher, entries) =
-                Watcher::from_now(cache.clone(), None, LabelSelector::default(), FieldSelector::default());
+            let (mut watcher, entries) = Watcher::from_now(
+                cache.clone(),
+                None,
+                LabelSelector::default(),
+                FieldSelector::default(),
+            );
             for (name, service) in self.register(&entries) {
                 checks.remove(&name);
                 if service.is_remote() {
@@ -59,18 +66,35 @@ impl Aggregator {
 
     /// Replaces the known APIServices. Returns those that are new or have another spec.
     fn register(&self, entries: &[Arc<Entry>]) -> ApiServices {
-        let specs = entries.iter().map(|entry| (entry.name.to_string(), entry.object()["spec"].take()));
+        let specs = entries
+            .iter()
+            .map(|entry| (entry.name.to_string(), entry.object()["spec"].take()));
         let specs: BTreeMap<String, Value> = specs.collect();
         let mut known = self.api_services.write();
         known.retain(|name, service| specs.get(name) == Some(&service.spec));
-        let new = specs.into_iter().filter(|(name, _)| !known.contains_key(name));
-        let new: ApiServices = new.map(|(name, spec)| (name, Arc::new(ApiService { spec, checked: None }))).collect();
+        let new = specs
+            .into_iter()
+            .filter(|(name, _)| !known.contains_key(name));
+        let new: ApiServices = new
+            .map(|(name, spec)| {
+                (
+                    name,
+                    Arc::new(ApiService {
+                        spec,
+                        checked: None,
+                    }),
+                )
+            })
+            .collect();
         known.extend(new.clone());
         new
     }
 
     async fn keep_checking(self: Arc<Self>, name: String, service: Arc<ApiService>) {
-        let mut backoff = Backoff::new(limits::AVAILABILITY_RETRY_MIN, limits::AVAILABILITY_INTERVAL);
+        let mut backoff = Backoff::new(
+            limits::AVAILABILITY_RETRY_MIN,
+            limits::AVAILABILITY_INTERVAL,
+        );
         loop {
             let mut endpoints = self.watch_endpoints(&service.spec["service"]);
             let checked = contained_async(self.fetch_published(&service)).await;
@@ -82,9 +106,14 @@ impl Aggregator {
             {
                 let is_lost = failure.is_some() && !matches!(known.checked, Some(Err(_)));
                 super::FAILED_CHECKS.add([&name], f64::from(u8::from(is_lost)));
-                *known = Arc::new(ApiService { spec: service.spec.clone(), checked: Some(checked) });
+                *known = Arc::new(ApiService {
+                    spec: service.spec.clone(),
+                    checked: Some(checked),
+                });
             }
-            if let Some(Err(error)) = contained_async(self.report_availability(&name, failure.as_deref())).await {
+            if let Some(Err(error)) =
+                contained_async(self.report_availability(&name, failure.as_deref())).await
+            {
                 tracing::debug!(%error, name, "cannot update the status of an APIService");
             }
             let pause = if failure.is_some() {
@@ -93,7 +122,10 @@ impl Aggregator {
                 backoff.reset();
                 limits::AVAILABILITY_INTERVAL
             };
-            if tokio::time::timeout(pause, changed(&mut endpoints)).await.is_ok() {
+            if tokio::time::timeout(pause, changed(&mut endpoints))
+                .await
+                .is_ok()
+            {
                 // A server that has only just become ready often fails its first check.
                 backoff.reset();
             }
@@ -102,9 +134,18 @@ impl Aggregator {
 
     fn watch_endpoints(&self, reference: &Value) -> Watcher {
         let slices = self.api.cache(kind("discovery.k8s.io", "endpointslices"));
-        let labels = LabelSelector::parse(&format!("{SERVICE_NAME_LABEL}={}", text(reference, "/name")));
+        let labels = LabelSelector::parse(&format!(
+            "{SERVICE_NAME_LABEL}={}",
+            text(reference, "/name")
+        ));
         let namespace = text(reference, "/namespace").to_owned();
-        Watcher::from_now(slices, Some(namespace), labels.unwrap_or_default(), FieldSelector::default()).0
+        Watcher::from_now(
+            slices,
+            Some(namespace),
+            labels.unwrap_or_default(),
+            FieldSelector::default(),
+        )
+        .0
     }
 
     async fn fetch_published(&self, service: &ApiService) -> Result<Published, String> {
@@ -113,23 +154,40 @@ impl Aggregator {
         // A server without OpenAPI is available all the same.
         let index = self.fetch(service, "/openapi/v3").await.unwrap_or_default();
         // Only the hash is taken over, so that the server cannot send our clients elsewhere.
-        let openapi_url = index["paths"][&path]["serverRelativeURL"].as_str().map(|url| match url.split_once('?') {
-            Some((_, query)) => format!("/openapi/v3/{path}?{query}"),
-            None => format!("/openapi/v3/{path}"),
-        });
-        Ok(Published { resources, openapi_url })
+        let openapi_url = index["paths"][&path]["serverRelativeURL"]
+            .as_str()
+            .map(|url| match url.split_once('?') {
+                Some((_, query)) => format!("/openapi/v3/{path}?{query}"),
+                None => format!("/openapi/v3/{path}"),
+            });
+        Ok(Published {
+            resources,
+            openapi_url,
+        })
     }
 
     async fn fetch(&self, service: &ApiService, path: &str) -> Result<Value, String> {
-        let mut request = Request::get(path).body(Body::empty()).map_err(|error| error.to_string())?;
-        name_user(request.headers_mut(), &User::new(APISERVER, vec![MASTERS.to_owned()]));
+        let mut request = Request::get(path)
+            .body(Body::empty())
+            .map_err(|error| error.to_string())?;
+        name_user(
+            request.headers_mut(),
+            &User::new(APISERVER, vec![MASTERS.to_owned()]),
+        );
         let fetching = async {
-            let response = self.backends.send_out(&service.destination()?, request).await?;
+            let response = self
+                .backends
+                .send_out(&service.destination()?, request)
+                .await?;
             if response.status() != StatusCode::OK {
                 return Err(format!("bad status from {path}: {}", response.status()));
             }
             let limited = Limited::new(response.into_body(), limits::REQUEST_BODY_SIZE_MAX);
-            let bytes = limited.collect().await.map_err(|error| error.to_string())?.to_bytes();
+            let bytes = limited
+                .collect()
+                .await
+                .map_err(|error| error.to_string())?
+                .to_bytes();
             serde_json::from_slice(&bytes).map_err(|error| error.to_string())
         };
         let fetched = tokio::time::timeout(limits::AGGREGATED_DISCOVERY_TIMEOUT, fetching).await;
@@ -139,30 +197,49 @@ impl Aggregator {
     async fn report_availability(&self, name: &str, failure: Option<&str>) -> Result<(), ApiError> {
         let (status, reason, message) = match failure {
             None => ("True", "Passed", "all checks passed".to_owned()),
-            Some(why) => ("False", "FailedDiscoveryCheck", format!("failing or missing response: {why}")),
+            Some(why) => (
+                "False",
+                "FailedDiscoveryCheck",
+                format!("failing or missing response: {why}"),
+            ),
         };
-        let key = ObjectKey { kind: api_service_kind(), namespace: None, name };
+        let key = ObjectKey {
+            kind: api_service_kind(),
+            namespace: None,
+            name,
+        };
         let cached = self.api.get(key, true).await?;
-        if available(&cached).is_some_and(|now| now["status"] == status && now["message"] == message.as_str()) {
+        if available(&cached)
+            .is_some_and(|now| now["status"] == status && now["message"] == message.as_str())
+        {
             return Ok(());
         }
-        let options =
-            WriteOptions { subresource: "status".to_owned(), ..WriteOptions::of(User::new(APISERVER, Vec::new())) };
+        let options = WriteOptions {
+            subresource: "status".to_owned(),
+            ..WriteOptions::of(User::new(APISERVER, Vec::new()))
+        };
         let edit = |old: &Value, ctx: &Context| {
             let unchanged = available(old).filter(|before| before["status"] == status);
-            let since = unchanged.and_then(|before| before["lastTransitionTime"].as_str()).unwrap_or(&ctx.now);
+            let since = unchanged
+                .and_then(|before| before["lastTransitionTime"].as_str())
+                .unwrap_or(&ctx.now);
             let mut new = old.clone();
             new["status"] = json!({"conditions": [{
                 "type": "Available", "status": status, "reason": reason, "message": message, "lastTransitionTime": since,
             }]});
             Ok(new)
         };
-        self.api.modify(key, Target::Status, &options, edit).await.map(drop)
+        self.api
+            .modify(key, Target::Status, &options, edit)
+            .await
+            .map(drop)
     }
 }
 
 fn available(service: &Value) -> Option<&Value> {
-    items(service, "/status/conditions").iter().find(|condition| condition["type"] == "Available")
+    items(service, "/status/conditions")
+        .iter()
+        .find(|condition| condition["type"] == "Available")
 }
 
 /// Waits until the watched objects may have changed.

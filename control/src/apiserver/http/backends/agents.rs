@@ -25,14 +25,15 @@ use crate::http_client::send_once;
 use crate::limits;
 
 /// Unlike upstream, the servers verify a kubelet's certificate.
-const KUBELET_REMEDY: &str =
-    "; a kubelet needs `serverTLSBootstrap: true`, and the approval of its request in `kubectl get csr`";
+const KUBELET_REMEDY: &str = "; a kubelet needs `serverTLSBootstrap: true`, and the approval of its request in `kubectl get csr`";
 
 /// Limits connections to node agents, which share the process' file descriptors with the listeners.
-static AGENTS: LazyLock<Arc<Semaphore>> = LazyLock::new(|| Arc::new(Semaphore::new(Limits::of_process().open_max)));
+static AGENTS: LazyLock<Arc<Semaphore>> =
+    LazyLock::new(|| Arc::new(Semaphore::new(Limits::of_process().open_max)));
 
 impl Backends {
-    /// Sends a request to the agent of a node. The URI is a path with a query. The response may upgrade the connection.
+    /// Sends a request to the agent of a node. The URI is a path with a query. The response may
+    /// upgrade the connection.
     pub(crate) async fn ask_agent(
         &self,
         node_name: &str,
@@ -41,19 +42,41 @@ impl Backends {
         let address = self.find_agent(node_name).await?;
         let host = HeaderValue::from_str(&address.to_string()).map_err(ApiError::internal)?;
         request.headers_mut().insert(HOST, host);
-        // Each request needs a connection to an agent, while a client can send any number on one connection.
-        let permit = AGENTS.clone().try_acquire_owned().map_err(|_| ApiError::too_many_requests(1))?;
-        let what = format!("{} \"https://{address}{}\"", request.method(), request.uri());
+        // Each request needs a connection to an agent, while a client can send any number on one
+        // connection.
+        let permit = AGENTS
+            .clone()
+            .try_acquire_owned()
+            .map_err(|_| ApiError::too_many_requests(1))?;
+        let what = format!(
+            "{} \"https://{address}{}\"",
+            request.method(),
+            request.uri()
+        );
         let sending = self.send_to_agent(node_name, address, request, permit);
         tokio::time::timeout(limits::AGENT_TIMEOUT, sending)
             .await
-            .map_err(|_| ApiError::internal(format!("node {node_name} at {address} did not answer in time")))?
+            .map_err(|_| {
+                ApiError::internal(format!(
+                    "node {node_name} at {address} did not answer in time"
+                ))
+            })?
             .map_err(|error| ApiError::internal(format!("{what}: {error}")))
     }
 
     pub(crate) async fn find_agent(&self, node_name: &str) -> Result<SocketAddr, ApiError> {
-        let key = ObjectKey { kind: core_kind("nodes"), namespace: None, name: node_name };
-        let missing = || ApiError::new(500, "", format!("node {node_name} has not published the address of its agent"));
+        let key = ObjectKey {
+            kind: core_kind("nodes"),
+            namespace: None,
+            name: node_name,
+        };
+        let missing = || {
+            ApiError::new(
+                500,
+                "",
+                format!("node {node_name} has not published the address of its agent"),
+            )
+        };
         agent_address(&self.api.get(key, false).await?).ok_or_else(missing)
     }
 
@@ -69,9 +92,14 @@ impl Backends {
         let stream = GuardedIo::new(stream, permit);
         // The certificate is for the node's name, not its address.
         let name = ServerName::try_from(agent_server_name(node_name))?;
-        let tls = TlsConnector::from(self.agent_tls.get()).connect(name, stream).await;
+        let tls = TlsConnector::from(self.agent_tls.get())
+            .connect(name, stream)
+            .await;
         let tls = tls.map_err(|error| {
-            let is_kubelet = self.api.cached("nodes", "", node_name).is_some_and(|node| is_kubelet(&node));
+            let is_kubelet = self
+                .api
+                .cached("nodes", "", node_name)
+                .is_some_and(|node| is_kubelet(&node));
             format!("{error}{}", if is_kubelet { KUBELET_REMEDY } else { "" })
         })?;
 
@@ -86,7 +114,8 @@ pub(crate) fn is_kubelet(node: &Value) -> bool {
 /// Address of a node agent's HTTPS server.
 pub(crate) fn agent_address(node: &Value) -> Option<SocketAddr> {
     let status = &node["status"];
-    let port = u16::try_from(status["daemonEndpoints"]["kubeletEndpoint"]["Port"].as_u64()?).ok()?;
+    let port =
+        u16::try_from(status["daemonEndpoints"]["kubeletEndpoint"]["Port"].as_u64()?).ok()?;
     let addresses = status["addresses"].as_array()?;
     let ip = addresses
         .iter()
@@ -121,7 +150,10 @@ mod tests {
             "addresses": [{"type": "Hostname", "address": "n1"}, {"type": "InternalIP", "address": "10.0.0.1"}],
             "daemonEndpoints": {"kubeletEndpoint": {"Port": 10250}},
         }});
-        assert_eq!(agent_address(&node), Some("10.0.0.1:10250".parse().unwrap()));
+        assert_eq!(
+            agent_address(&node),
+            Some("10.0.0.1:10250".parse().unwrap())
+        );
         assert_eq!(agent_address(&json!({})), None);
     }
 }

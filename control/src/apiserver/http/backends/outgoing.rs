@@ -46,8 +46,15 @@ pub(crate) struct Destination {
 
 #[derive(Debug)]
 enum Place {
-    Url { host: String, port: u16 },
-    Service { namespace: String, name: String, port: u16 },
+    Url {
+        host: String,
+        port: u16,
+    },
+    Service {
+        namespace: String,
+        name: String,
+        port: u16,
+    },
 }
 
 impl Destination {
@@ -56,38 +63,84 @@ impl Destination {
     /// # Errors
     /// As [`Self::new`].
     pub(crate) fn aggregated(config: &Value, is_verified: bool) -> Result<Self, String> {
-        let Self { place, host, path, trust } = Self::new(config)?;
-        Ok(Self { place, host, path, trust: Trust { is_verified, names_us: true, ..trust } })
+        let Self {
+            place,
+            host,
+            path,
+            trust,
+        } = Self::new(config)?;
+        Ok(Self {
+            place,
+            host,
+            path,
+            trust: Trust {
+                is_verified,
+                names_us: true,
+                ..trust
+            },
+        })
     }
 
     /// # Errors
     /// Why the configuration names no server.
     pub(crate) fn new(config: &Value) -> Result<Self, String> {
-        let authority = STANDARD.decode(text(config, "/caBundle")).map_err(|error| format!("caBundle: {error}"))?;
-        let trust = Trust { authority, is_verified: true, names_us: false };
+        let authority = STANDARD
+            .decode(text(config, "/caBundle"))
+            .map_err(|error| format!("caBundle: {error}"))?;
+        let trust = Trust {
+            authority,
+            is_verified: true,
+            names_us: false,
+        };
         let service = &config["service"];
         if service.is_object() {
             let (namespace, name) = (text(service, "/namespace"), text(service, "/name"));
             let place = Place::Service {
                 namespace: namespace.to_owned(),
                 name: name.to_owned(),
-                port: service["port"].as_u64().and_then(|port| port.try_into().ok()).unwrap_or(443),
+                port: service["port"]
+                    .as_u64()
+                    .and_then(|port| port.try_into().ok())
+                    .unwrap_or(443),
             };
             let path = text(service, "/path").to_owned();
             let host = format!("{name}.{namespace}.svc");
-            return Ok(Self { place, host, path, trust });
+            return Ok(Self {
+                place,
+                host,
+                path,
+                trust,
+            });
         }
-        let url: Uri = text(config, "/url").parse().map_err(|error| format!("url: {error}"))?;
-        let host = url.host().filter(|_| url.scheme_str() == Some("https")).ok_or("url: must be https://host/path")?;
-        let place = Place::Url { host: host.to_owned(), port: url.port_u16().unwrap_or(443) };
-        let path = url.path_and_query().map_or("/", |path| path.as_str()).to_owned();
-        Ok(Self { place, host: host.to_owned(), path, trust })
+        let url: Uri = text(config, "/url")
+            .parse()
+            .map_err(|error| format!("url: {error}"))?;
+        let host = url
+            .host()
+            .filter(|_| url.scheme_str() == Some("https"))
+            .ok_or("url: must be https://host/path")?;
+        let place = Place::Url {
+            host: host.to_owned(),
+            port: url.port_u16().unwrap_or(443),
+        };
+        let path = url
+            .path_and_query()
+            .map_or("/", |path| path.as_str())
+            .to_owned();
+        Ok(Self {
+            place,
+            host: host.to_owned(),
+            path,
+            trust,
+        })
     }
 
     /// `identity` has the client certificate.
     fn tls(&self, identity: Option<&ClientConfig>) -> Result<ClientConfig, String> {
         let mut tls = if self.trust.is_verified {
-            ClientConfig::builder().with_root_certificates(self.roots()?).with_no_client_auth()
+            ClientConfig::builder()
+                .with_root_certificates(self.roots()?)
+                .with_no_client_auth()
         } else {
             unverified_tls::config().map_err(|error| error.to_string())?
         };
@@ -100,12 +153,19 @@ impl Destination {
     fn roots(&self) -> Result<RootCertStore, String> {
         let mut roots = RootCertStore::empty();
         if self.trust.authority.is_empty() {
-            let (added, _) = roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-            return if added > 0 { Ok(roots) } else { Err("this machine trusts no authorities".to_owned()) };
+            let (added, _) =
+                roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+            return if added > 0 {
+                Ok(roots)
+            } else {
+                Err("this machine trusts no authorities".to_owned())
+            };
         }
         for certificate in CertificateDer::pem_slice_iter(&self.trust.authority) {
             let certificate = certificate.map_err(|error| format!("caBundle: {error}"))?;
-            roots.add(certificate).map_err(|error| format!("caBundle: {error}"))?;
+            roots
+                .add(certificate)
+                .map_err(|error| format!("caBundle: {error}"))?;
         }
         Ok(roots)
     }
@@ -120,16 +180,23 @@ impl Backends {
     ) -> Result<Response<Incoming>, String> {
         let is_read = request.method() == Method::GET && !request.headers().contains_key(UPGRADE);
         if is_read && request.body().is_end_stream() {
-            return self.send_repeatable(destination, request.map(|_| Bytes::new())).await;
+            return self
+                .send_repeatable(destination, request.map(|_| Bytes::new()))
+                .await;
         }
-        // Anything else must not be sent twice, so it gets a connection that cannot have been closed while it was idle.
+        // Anything else must not be sent twice, so it gets a connection that cannot have been
+        // closed while it was idle.
         let remote = self.remote(destination).await?;
-        self.connect_to(destination, &remote).await?.send_request(to(destination, request)).await.map_err(text_of)
+        self.connect_to(destination, &remote)
+            .await?
+            .send_request(to(destination, request))
+            .await
+            .map_err(text_of)
     }
 
-    /// Uses an idle connection if there is one. Its server may be closing it at this moment, and nobody can tell whether
-    /// the request has arrived. So it is then sent again, on a new connection. Reviews allow that: a write that meets a
-    /// conflict repeats them too.
+    /// Uses an idle connection if there is one. Its server may be closing it at this moment, and
+    /// nobody can tell whether the request has arrived. So it is then sent again, on a new
+    /// connection. Reviews allow that: a write that meets a conflict repeats them too.
     async fn send_repeatable(
         &self,
         destination: &Destination,
@@ -138,7 +205,10 @@ impl Backends {
         let (pool, request) = (&self.pool, to(destination, request));
         let remote = self.remote(destination).await?;
         if let Some(mut sender) = pool.take(&remote) {
-            let unanswered = Unanswered { pool, remote: &remote };
+            let unanswered = Unanswered {
+                pool,
+                remote: &remote,
+            };
             if let Ok(response) = sender.send_request(request.clone().map(Body::from)).await {
                 std::mem::forget(unanswered);
                 pool.keep(remote, sender);
@@ -146,7 +216,10 @@ impl Backends {
             }
         }
         let mut sender = self.connect_to(destination, &remote).await?;
-        let response = sender.send_request(request.map(Body::from)).await.map_err(text_of)?;
+        let response = sender
+            .send_request(request.map(Body::from))
+            .await
+            .map_err(text_of)?;
         pool.keep(remote, sender);
         Ok(response)
     }
@@ -155,42 +228,102 @@ impl Backends {
     async fn remote(&self, destination: &Destination) -> Result<Remote, String> {
         let (server, port) = match &destination.place {
             Place::Url { host, port } => (Server::Host(host.clone()), *port),
-            Place::Service { namespace, name, port } => {
-                let key = ObjectKey { kind: core_kind("services"), namespace: Some(namespace), name };
-                self.server_of_service(key, *port).await.map_err(|error| error.message)?
+            Place::Service {
+                namespace,
+                name,
+                port,
+            } => {
+                let key = ObjectKey {
+                    kind: core_kind("services"),
+                    namespace: Some(namespace),
+                    name,
+                };
+                self.server_of_service(key, *port)
+                    .await
+                    .map_err(|error| error.message)?
             }
         };
         let identity = destination.trust.names_us.then(|| self.agent_tls.get());
-        let tls = self.pool.tls(&destination.trust, identity, Instant::now(), |identity| destination.tls(identity))?;
-        Ok(Remote { tls, host: destination.host.clone(), server, port })
+        let tls = self
+            .pool
+            .tls(&destination.trust, identity, Instant::now(), |identity| {
+                destination.tls(identity)
+            })?;
+        Ok(Remote {
+            tls,
+            host: destination.host.clone(),
+            server,
+            port,
+        })
     }
 
-    async fn connect_to(&self, destination: &Destination, remote: &Remote) -> Result<SendRequest<Body>, String> {
+    async fn connect_to(
+        &self,
+        destination: &Destination,
+        remote: &Remote,
+    ) -> Result<SendRequest<Body>, String> {
         let stream: Box<dyn Stream> = match &remote.server {
             Server::Host(host) => dial(host, remote.port).await?,
             Server::Pod(name) => {
-                let Place::Service { namespace, .. } = &destination.place else { unreachable!("a URL names no pod") };
-                let key = ObjectKey { kind: core_kind("pods"), namespace: Some(namespace), name };
-                let pod = self.api.get(key, false).await.map_err(|error| error.message)?;
-                let opened = self.pod_stream(text(&pod, "/spec/nodeName"), namespace, name, remote.port).await;
+                let Place::Service { namespace, .. } = &destination.place else {
+                    unreachable!("a URL names no pod")
+                };
+                let key = ObjectKey {
+                    kind: core_kind("pods"),
+                    namespace: Some(namespace),
+                    name,
+                };
+                let pod = self
+                    .api
+                    .get(key, false)
+                    .await
+                    .map_err(|error| error.message)?;
+                let opened = self
+                    .pod_stream(text(&pod, "/spec/nodeName"), namespace, name, remote.port)
+                    .await;
                 opened.map_err(|error| error.message)?
             }
         };
         let name = ServerName::try_from(remote.host.clone()).map_err(text_of)?;
-        let tls = TlsConnector::from(remote.tls.clone()).connect(name, stream).await;
-        handshake(tls.map_err(|error| format!("tls: {error}"))?, "a configured server").await.map_err(text_of)
+        let tls = TlsConnector::from(remote.tls.clone())
+            .connect(name, stream)
+            .await;
+        handshake(
+            tls.map_err(|error| format!("tls: {error}"))?,
+            "a configured server",
+        )
+        .await
+        .map_err(text_of)
     }
 
-    /// Reads a JSON document at an HTTPS URL. `authority` is a PEM bundle; empty for the system's authorities.
-    pub(crate) async fn get_json(&self, url: &str, authority: &str, size_max: usize) -> Result<Value, String> {
-        let destination = Destination::new(&json!({"url": url, "caBundle": STANDARD.encode(authority)}))?;
-        let request = Request::get(&destination.path).body(Body::empty()).map_err(|error| error.to_string())?;
+    /// Reads a JSON document at an HTTPS URL. `authority` is a PEM bundle; empty for the system's
+    /// authorities.
+    pub(crate) async fn get_json(
+        &self,
+        url: &str,
+        authority: &str,
+        size_max: usize,
+    ) -> Result<Value, String> {
+        let destination =
+            Destination::new(&json!({"url": url, "caBundle": STANDARD.encode(authority)}))?;
+        let request = Request::get(&destination.path)
+            .body(Body::empty())
+            .map_err(|error| error.to_string())?;
         json_of(self.send_out(&destination, request).await?, size_max).await
     }
 
-    async fn post_review(&self, config: &Value, body: &Value, timeout: Duration) -> Result<Value, String> {
+    async fn post_review(
+        &self,
+        config: &Value,
+        body: &Value,
+        timeout: Duration,
+    ) -> Result<Value, String> {
         let destination = Destination::new(config)?;
-        let path = if destination.path.is_empty() { "/" } else { &destination.path };
+        let path = if destination.path.is_empty() {
+            "/"
+        } else {
+            &destination.path
+        };
         let path = format!("{path}?timeout={}s", timeout.as_secs());
         let body = body.to_string();
         // Conversions return as many objects as they are sent.
@@ -199,15 +332,27 @@ impl Backends {
             .header(CONTENT_TYPE, "application/json")
             .body(Bytes::from(body))
             .map_err(|error| error.to_string())?;
-        let exchange = async { json_of(self.send_repeatable(&destination, request).await?, answer_size_max).await };
-        tokio::time::timeout(timeout, exchange).await.unwrap_or_else(|_| {
-            let (Place::Url { port, .. } | Place::Service { port, .. }) = destination.place;
-            Err(format!("Post \"https://{}:{port}{path}\": context deadline exceeded", destination.host))
-        })
+        let exchange = async {
+            json_of(
+                self.send_repeatable(&destination, request).await?,
+                answer_size_max,
+            )
+            .await
+        };
+        tokio::time::timeout(timeout, exchange)
+            .await
+            .unwrap_or_else(|_| {
+                let (Place::Url { port, .. } | Place::Service { port, .. }) = destination.place;
+                Err(format!(
+                    "Post \"https://{}:{port}{path}\": context deadline exceeded",
+                    destination.host
+                ))
+            })
     }
 }
 
-/// Dropped if a reused connection fails or times out. The server's other idle ones would cost a request each.
+/// Dropped if a reused connection fails or times out. The server's other idle ones would cost a
+/// request each.
 struct Unanswered<'a> {
     pool: &'a Pool,
     remote: &'a Remote,
@@ -232,16 +377,27 @@ fn text_of(error: impl std::fmt::Display) -> String {
 
 async fn dial(host: &str, port: u16) -> Result<Box<dyn Stream>, String> {
     let connecting = tokio::net::TcpStream::connect((host, port));
-    let connected = connecting.await.and_then(|stream| stream.set_nodelay(true).map(|()| stream));
-    Ok(Box::new(connected.map_err(|error| format!("dial tcp {host}:{port}: {error}"))?))
+    let connected = connecting
+        .await
+        .and_then(|stream| stream.set_nodelay(true).map(|()| stream));
+    Ok(Box::new(connected.map_err(|error| {
+        format!("dial tcp {host}:{port}: {error}")
+    })?))
 }
 
 async fn json_of(response: Response<Incoming>, size_max: usize) -> Result<Value, String> {
     let status = response.status();
     let limited = Limited::new(response.into_body(), size_max);
-    let bytes = limited.collect().await.map_err(|error| error.to_string())?.to_bytes();
+    let bytes = limited
+        .collect()
+        .await
+        .map_err(|error| error.to_string())?
+        .to_bytes();
     if !status.is_success() {
-        return Err(format!("the server responded with status {status}: {}", String::from_utf8_lossy(&bytes)));
+        return Err(format!(
+            "the server responded with status {status}: {}",
+            String::from_utf8_lossy(&bytes)
+        ));
     }
     serde_json::from_slice(&bytes).map_err(|error| format!("the response is not JSON: {error}"))
 }

@@ -1,10 +1,15 @@
-//! Keeps the connections to webhooks and aggregated API servers for their next requests, and their TLS settings.
+//! Keeps the connections to webhooks and aggregated API servers for their next requests, and their
+//! TLS settings.
 //!
-//! A connection is reused only for the same server with the same settings. So a new `caBundle`, URL or endpoint takes
-//! effect with the next request, and the old connections expire. It returns to the pool when its response has been read
-//! to the end; one whose request failed or timed out never does.
+//! A connection is reused only for the same server with the same settings. So a new `caBundle`, URL
+//! or endpoint takes effect with the next request, and the old connections expire. It returns to
+//! the pool when its response has been read to the end; one whose request failed or timed out never
+//! does.
 
-#![allow(clippy::disallowed_methods, reason = "reads the clock and spawns tasks")]
+#![allow(
+    clippy::disallowed_methods,
+    reason = "reads the clock and spawns tasks"
+)]
 
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
@@ -59,8 +64,9 @@ struct Idle {
 }
 
 impl Pool {
-    /// The settings for a trust, which `make` builds if necessary. They expire, and their connections with them, so that a
-    /// change of the system's authorities or of DNS is noticed, and so is a certificate that has expired.
+    /// The settings for a trust, which `make` builds if necessary. They expire, and their
+    /// connections with them, so that a change of the system's authorities or of DNS is noticed,
+    /// and so is a certificate that has expired.
     pub(crate) fn tls(
         &self,
         trust: &Trust,
@@ -69,16 +75,27 @@ impl Pool {
         make: impl FnOnce(Option<&ClientConfig>) -> Result<ClientConfig, String>,
     ) -> Result<Arc<ClientConfig>, String> {
         let is_recent = |settings: &Settings| now - settings.made < limits::OUTGOING_TLS_AGE_MAX;
-        let is_ours =
-            |settings: &Settings| settings.identity.as_ref().map(Arc::as_ptr) == identity.as_ref().map(Arc::as_ptr);
+        let is_ours = |settings: &Settings| {
+            settings.identity.as_ref().map(Arc::as_ptr) == identity.as_ref().map(Arc::as_ptr)
+        };
         // Held while `make` runs: requests with settings of their own could not share connections.
         let mut all = self.settings.lock();
-        if let Some(settings) = all.get(trust).filter(|settings| is_recent(settings) && is_ours(settings)) {
+        if let Some(settings) = all
+            .get(trust)
+            .filter(|settings| is_recent(settings) && is_ours(settings))
+        {
             return Ok(settings.tls.clone());
         }
         let tls = Arc::new(make(identity.as_deref())?);
         all.retain(|_, settings| is_recent(settings));
-        all.insert(trust.clone(), Settings { tls: tls.clone(), identity, made: now });
+        all.insert(
+            trust.clone(),
+            Settings {
+                tls: tls.clone(),
+                identity,
+                made: now,
+            },
+        );
         Ok(tls)
     }
 
@@ -86,20 +103,30 @@ impl Pool {
     pub(crate) fn take(&self, remote: &Remote) -> Option<SendRequest<Body>> {
         let connections = &mut self.idle.lock().connections;
         connections.retain(|(_, sender, _)| !sender.is_closed());
-        let at = connections.iter().rposition(|(other, ..)| other.is(remote))?;
+        let at = connections
+            .iter()
+            .rposition(|(other, ..)| other.is(remote))?;
         Some(connections.remove(at).1)
     }
 
-    /// Closes the idle connections to a server that has failed to answer on one: they are probably dead too.
+    /// Closes the idle connections to a server that has failed to answer on one: they are probably
+    /// dead too.
     pub(crate) fn forget(&self, remote: &Remote) {
-        self.idle.lock().connections.retain(|(other, ..)| !other.is(remote));
+        self.idle
+            .lock()
+            .connections
+            .retain(|(other, ..)| !other.is(remote));
     }
 
     /// Keeps a connection, once its current response has ended.
     pub(crate) fn keep(&self, remote: Remote, mut sender: SendRequest<Body>) {
         let idle = Arc::downgrade(&self.idle);
         tokio::spawn(async move {
-            if sender.ready().await.is_ok() && idle.upgrade().is_some_and(|idle| idle.lock().push(remote, sender)) {
+            if sender.ready().await.is_ok()
+                && idle
+                    .upgrade()
+                    .is_some_and(|idle| idle.lock().push(remote, sender))
+            {
                 sweep(idle).await;
             }
         });
@@ -108,8 +135,14 @@ impl Pool {
 
 impl Remote {
     fn is(&self, other: &Self) -> bool {
-        let Self { tls, host, server, port } = self;
-        Arc::ptr_eq(tls, &other.tls) && (port, server, host) == (&other.port, &other.server, &other.host)
+        let Self {
+            tls,
+            host,
+            server,
+            port,
+        } = self;
+        Arc::ptr_eq(tls, &other.tls)
+            && (port, server, host) == (&other.port, &other.server, &other.host)
     }
 }
 
@@ -125,15 +158,21 @@ impl Idle {
 
     /// Closes the expired connections, and returns when the next expires.
     fn expire(&mut self, now: Instant) -> Option<Instant> {
-        self.connections.retain(|(.., used)| now - *used < limits::OUTGOING_IDLE_TIMEOUT);
+        self.connections
+            .retain(|(.., used)| now - *used < limits::OUTGOING_IDLE_TIMEOUT);
         self.is_swept = !self.connections.is_empty();
-        self.connections.first().map(|(.., used)| *used + limits::OUTGOING_IDLE_TIMEOUT)
+        self.connections
+            .first()
+            .map(|(.., used)| *used + limits::OUTGOING_IDLE_TIMEOUT)
     }
 }
 
 /// Runs while there are idle connections.
 async fn sweep(idle: Weak<Mutex<Idle>>) {
-    while let Some(next) = idle.upgrade().and_then(|idle| idle.lock().expire(Instant::now())) {
+    while let Some(next) = idle
+        .upgrade()
+        .and_then(|idle| idle.lock().expire(Instant::now()))
+    {
         tokio::time::sleep_until(next).await;
     }
 }
@@ -149,7 +188,11 @@ mod tests {
     use crate::http_client::handshake;
 
     fn trust(authority: &str) -> Trust {
-        Trust { authority: authority.into(), is_verified: true, names_us: false }
+        Trust {
+            authority: authority.into(),
+            is_verified: true,
+            names_us: false,
+        }
     }
 
     #[test]
@@ -164,7 +207,10 @@ mod tests {
             built.get()
         };
         let start = Instant::now();
-        assert_eq!(["a", "a", "b", "a"].map(|authority| count(authority, start)), [1, 1, 2, 2]);
+        assert_eq!(
+            ["a", "a", "b", "a"].map(|authority| count(authority, start)),
+            [1, 1, 2, 2]
+        );
         assert_eq!(count("a", start + limits::OUTGOING_TLS_AGE_MAX), 3);
         assert_eq!(pool.settings.lock().len(), 1);
     }
@@ -172,7 +218,12 @@ mod tests {
     #[tokio::test]
     async fn idle_connections_are_bounded_and_expire() {
         let (pool, tls) = (Pool::default(), Arc::new(unverified_tls::config().unwrap()));
-        let remote = |port| Remote { tls: tls.clone(), host: "a".into(), server: Server::Pod("a".into()), port };
+        let remote = |port| Remote {
+            tls: tls.clone(),
+            host: "a".into(),
+            server: Server::Pod("a".into()),
+            port,
+        };
         let mut servers = Vec::new();
         for _ in 0..=limits::OUTGOING_IDLE_MAX {
             let (client, server) = tokio::io::duplex(64);
@@ -180,11 +231,20 @@ mod tests {
             pool.idle.lock().push(remote(1), connection);
             servers.push(server);
         }
-        assert_eq!(pool.idle.lock().connections.len(), limits::OUTGOING_IDLE_MAX);
+        assert_eq!(
+            pool.idle.lock().connections.len(),
+            limits::OUTGOING_IDLE_MAX
+        );
         assert!(pool.take(&remote(2)).is_none() && pool.take(&remote(1)).is_some());
-        assert_eq!(pool.idle.lock().expire(Instant::now() + limits::OUTGOING_IDLE_TIMEOUT), None);
+        assert_eq!(
+            pool.idle
+                .lock()
+                .expire(Instant::now() + limits::OUTGOING_IDLE_TIMEOUT),
+            None
+        );
         for mut server in servers {
-            let closed = tokio::time::timeout(limits::OUTGOING_IDLE_TIMEOUT, server.read(&mut [0])).await;
+            let closed =
+                tokio::time::timeout(limits::OUTGOING_IDLE_TIMEOUT, server.read(&mut [0])).await;
             assert_eq!(closed.unwrap().unwrap(), 0);
         }
     }

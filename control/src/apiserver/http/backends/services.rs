@@ -1,8 +1,9 @@
 //! Finds a server behind a Service, for proxies, webhooks and aggregated APIs.
 //!
-//! Anybody who may write a Service or its endpoints can make them name any host. So [`Backends::pod_of_service`], which
-//! `services/proxy` uses, leads only to pods. [`Backends::server_of_service`] leads anywhere, but only administrators
-//! can configure what uses it.
+//! Anybody who may write a Service or its endpoints can make them name any host. So
+//! [`Backends::pod_of_service`], which `services/proxy` uses, leads only to pods.
+//! [`Backends::server_of_service`] leads anywhere, but only administrators can configure what uses
+//! it.
 
 #![allow(clippy::disallowed_methods, reason = "draws random numbers")]
 
@@ -32,23 +33,51 @@ pub(crate) enum Server {
 }
 
 impl Backends {
-    /// A random ready pod of a Service, and its port. `port` is the name or the number of the Service's.
-    pub(crate) async fn pod_of_service(&self, key: ObjectKey<'_>, port: &str) -> Result<(Value, u16), ApiError> {
+    /// A random ready pod of a Service, and its port. `port` is the name or the number of the
+    /// Service's.
+    pub(crate) async fn pod_of_service(
+        &self,
+        key: ObjectKey<'_>,
+        port: &str,
+    ) -> Result<(Value, u16), ApiError> {
         let service = self.api.get(key, false).await?;
-        let pods = self.endpoints(&service, port).await?.into_iter().filter_map(|(server, port)| match server {
-            Server::Pod(name) => Some((name, port)),
-            Server::Host(_) => None,
-        });
+        let pods = self
+            .endpoints(&service, port)
+            .await?
+            .into_iter()
+            .filter_map(|(server, port)| match server {
+                Server::Pod(name) => Some((name, port)),
+                Server::Host(_) => None,
+            });
         let (name, port) = random(&pods.collect::<Vec<_>>(), key.name)?;
-        Ok((self.api.get(ObjectKey { kind: core_kind("pods"), name: &name, ..key }, false).await?, port))
+        Ok((
+            self.api
+                .get(
+                    ObjectKey {
+                        kind: core_kind("pods"),
+                        name: &name,
+                        ..key
+                    },
+                    false,
+                )
+                .await?,
+            port,
+        ))
     }
 
     /// The external name or a random ready endpoint of a Service, and its port.
-    pub(crate) async fn server_of_service(&self, key: ObjectKey<'_>, port: u16) -> Result<(Server, u16), ApiError> {
+    pub(crate) async fn server_of_service(
+        &self,
+        key: ObjectKey<'_>,
+        port: u16,
+    ) -> Result<(Server, u16), ApiError> {
         // The cache may be stale, so only the store can refuse.
         let cache = self.api.cache(key.kind);
-        if let Some(entry) = cache.get(&format!("{}/{}", key.namespace.unwrap_or_default(), key.name))
-            && let Ok(found) = self.server_of(&cache.parsed(&entry), port).await
+        if let Some(entry) = cache.get(&format!(
+            "{}/{}",
+            key.namespace.unwrap_or_default(),
+            key.name
+        )) && let Ok(found) = self.server_of(&cache.parsed(&entry), port).await
         {
             return Ok(found);
         }
@@ -57,9 +86,15 @@ impl Backends {
 
     async fn server_of(&self, service: &Value, port: u16) -> Result<(Server, u16), ApiError> {
         if text(service, "/spec/type") == "ExternalName" {
-            return Ok((Server::Host(text(service, "/spec/externalName").to_owned()), port));
+            return Ok((
+                Server::Host(text(service, "/spec/externalName").to_owned()),
+                port,
+            ));
         }
-        random(&self.endpoints(service, &port.to_string()).await?, meta(service, "name"))
+        random(
+            &self.endpoints(service, &port.to_string()).await?,
+            meta(service, "name"),
+        )
     }
 
     async fn endpoints(&self, service: &Value, port: &str) -> Result<Vec<(Server, u16)>, ApiError> {
@@ -67,33 +102,60 @@ impl Backends {
         let port_name = match port.parse::<i64>() {
             Err(_) => port,
             Ok(number) => {
-                let found = items(service, "/spec/ports").iter().find(|port| port["port"] == number);
-                let why = || unavailable(format!("no service port {number} found for service {name:?}"));
+                let found = items(service, "/spec/ports")
+                    .iter()
+                    .find(|port| port["port"] == number);
+                let why = || {
+                    unavailable(format!(
+                        "no service port {number} found for service {name:?}"
+                    ))
+                };
                 text(found.ok_or_else(why)?, "/name")
             }
         };
         let cache = self.api.cache(kind("discovery.k8s.io", "endpointslices"));
         cache.wait_ready().await?;
         let labels = LabelSelector::parse(&format!("{SERVICE_NAME_LABEL}={name}"))?;
-        let filter = Filter { namespace: Some(namespace), labels: &labels, fields: &FieldSelector::default() };
+        let filter = Filter {
+            namespace: Some(namespace),
+            labels: &labels,
+            fields: &FieldSelector::default(),
+        };
         let slices = cache.snapshot(&filter, "", 0).items;
-        Ok(slices.iter().flat_map(|slice| ready_endpoints(&cache.parsed(slice), port_name)).collect())
+        Ok(slices
+            .iter()
+            .flat_map(|slice| ready_endpoints(&cache.parsed(slice), port_name))
+            .collect())
     }
 }
 
 fn ready_endpoints(slice: &Value, port_name: &str) -> Vec<(Server, u16)> {
-    let port = items(slice, "/ports").iter().find(|port| text(port, "/name") == port_name);
-    let Some(port) = port.and_then(|port| u16::try_from(integer(port, "/port")?).ok()) else { return Vec::new() };
+    let port = items(slice, "/ports")
+        .iter()
+        .find(|port| text(port, "/name") == port_name);
+    let Some(port) = port.and_then(|port| u16::try_from(integer(port, "/port")?).ok()) else {
+        return Vec::new();
+    };
     let server = |endpoint: &Value| {
         let target = &endpoint["targetRef"];
-        if target["kind"] == "Pod" && ["", meta(slice, "namespace")].contains(&text(target, "/namespace")) {
+        if target["kind"] == "Pod"
+            && ["", meta(slice, "namespace")].contains(&text(target, "/namespace"))
+        {
             return Some(Server::Pod(text(target, "/name").to_owned()));
         }
         // Services do not route to the names in slices of the type FQDN either.
-        text(endpoint, "/addresses/0").parse().ok().map(|address: IpAddr| Server::Host(address.to_string()))
+        text(endpoint, "/addresses/0")
+            .parse()
+            .ok()
+            .map(|address: IpAddr| Server::Host(address.to_string()))
     };
-    let ready = items(slice, "/endpoints").iter().filter(|endpoint| endpoint["conditions"]["ready"] != false);
-    ready.filter_map(server).map(|server| (server, port)).collect()
+    let ready = items(slice, "/endpoints")
+        .iter()
+        .filter(|endpoint| endpoint["conditions"]["ready"] != false);
+    ready
+        .filter_map(server)
+        .map(|server| (server, port))
+        .collect()
 }
 
 fn random<T: Clone>(endpoints: &[T], service: &str) -> Result<T, ApiError> {
@@ -124,7 +186,10 @@ mod tests {
                 {"addresses": ["localhost.example"]},
             ],
         });
-        let expected = [(Server::Pod("web".to_owned()), 443), (Server::Host("10.0.0.2".to_owned()), 443)];
+        let expected = [
+            (Server::Pod("web".to_owned()), 443),
+            (Server::Host("10.0.0.2".to_owned()), 443),
+        ];
         assert_eq!(ready_endpoints(&slice, "https"), expected);
         assert_eq!(ready_endpoints(&slice, ""), []);
     }

@@ -21,8 +21,14 @@ use crate::apiserver::watch_cache::{Entry, Filter};
 use crate::limits;
 
 impl Backends {
-    /// Lists or gets NodeMetrics and PodMetrics. Objects whose agent does not answer in time are left out.
-    pub(crate) async fn usage(&self, call: &Call, kind: &Arc<Kind>, path: &ResourcePath) -> HandlerResult {
+    /// Lists or gets NodeMetrics and PodMetrics. Objects whose agent does not answer in time are
+    /// left out.
+    pub(crate) async fn usage(
+        &self,
+        call: &Call,
+        kind: &Arc<Kind>,
+        path: &ResourcePath,
+    ) -> HandlerResult {
         let format = response_format(call)?;
         let options = ListOptions::parse(kind, &call.query)?;
         let (namespace, name) = (path.namespace.as_deref(), path.name.as_deref());
@@ -31,50 +37,91 @@ impl Backends {
         }
         let cache = self.api.cache(core_kind(&kind.resource));
         cache.wait_ready().await?;
-        let filter = Filter { namespace, labels: &options.labels, fields: &options.fields };
+        let filter = Filter {
+            namespace,
+            labels: &options.labels,
+            fields: &options.fields,
+        };
         let wanted = cache.snapshot(&filter, "", 0).items.into_iter();
-        let wanted: Vec<Value> =
-            wanted.filter(|entry| name.is_none_or(|name| &*entry.name == name)).map(|entry| entry.object()).collect();
+        let wanted: Vec<Value> = wanted
+            .filter(|entry| name.is_none_or(|name| &*entry.name == name))
+            .map(|entry| entry.object())
+            .collect();
         let found = self.measure(kind, &wanted).await;
         let Some(name) = name else {
-            let items = found.iter().map(|object| Arc::new(Entry::new(kind, object, 0))).collect();
-            let list = List { revision: 0, items, continue_token: None, remaining: None };
+            let items = found
+                .iter()
+                .map(|object| Arc::new(Entry::new(kind, object, 0)))
+                .collect();
+            let list = List {
+                revision: 0,
+                items,
+                continue_token: None,
+                remaining: None,
+            };
             return Ok(respond::list(kind, &list, format));
         };
-        let object = found.first().ok_or_else(|| metrics::not_found(kind, namespace, name))?;
+        let object = found
+            .first()
+            .ok_or_else(|| metrics::not_found(kind, namespace, name))?;
         Ok(respond::object(StatusCode::OK, kind, object, format))
     }
 
     async fn measure(&self, kind: &Kind, objects: &[Value]) -> Vec<Value> {
         let is_node = kind.resource == "nodes";
         let node_of = |object: &Value| {
-            let name = if is_node { &object["metadata"]["name"] } else { &object["spec"]["nodeName"] };
+            let name = if is_node {
+                &object["metadata"]["name"]
+            } else {
+                &object["spec"]["nodeName"]
+            };
             name.as_str().unwrap_or_default().to_owned()
         };
-        let nodes: HashSet<String> = objects.iter().map(node_of).filter(|name| !name.is_empty()).collect();
+        let nodes: HashSet<String> = objects
+            .iter()
+            .map(node_of)
+            .filter(|name| !name.is_empty())
+            .collect();
         let asked = stream::iter(nodes).map(async |name| (self.usage_of_node(&name).await, name));
-        let answers: Vec<_> = asked.buffer_unordered(limits::AGENTS_ASKED_AT_ONCE_MAX).collect().await;
+        let answers: Vec<_> = asked
+            .buffer_unordered(limits::AGENTS_ASKED_AT_ONCE_MAX)
+            .collect()
+            .await;
         let mut summaries = HashMap::new();
         for (answer, name) in answers {
             match answer {
                 Ok(summary) => drop(summaries.insert(name, summary)),
-                Err(error) => tracing::debug!(name, %error, "a node does not tell its resource usage"),
+                Err(error) => {
+                    tracing::debug!(name, %error, "a node does not tell its resource usage")
+                }
             }
         }
-        let metrics = if is_node { metrics::of_node } else { metrics::of_pod };
-        objects.iter().filter_map(|object| metrics(object, summaries.get(&node_of(object))?)).collect()
+        let metrics = if is_node {
+            metrics::of_node
+        } else {
+            metrics::of_pod
+        };
+        objects
+            .iter()
+            .filter_map(|object| metrics(object, summaries.get(&node_of(object))?))
+            .collect()
     }
 
     async fn usage_of_node(&self, name: &str) -> Result<Value, ApiError> {
-        let request =
-            Request::get("/stats/summary?only_cpu_and_memory=true").body(Body::empty()).map_err(ApiError::internal)?;
+        let request = Request::get("/stats/summary?only_cpu_and_memory=true")
+            .body(Body::empty())
+            .map_err(ApiError::internal)?;
         let asked = async {
             let response = self.ask_agent(name, request).await?;
             if response.status() != StatusCode::OK {
-                return Err(ApiError::internal(format!("the agent answered {}", response.status())));
+                return Err(ApiError::internal(format!(
+                    "the agent answered {}",
+                    response.status()
+                )));
             }
             let body = Limited::new(response.into_body(), limits::USAGE_SUMMARY_SIZE_MAX).collect();
-            serde_json::from_slice(&body.await.map_err(ApiError::internal)?.to_bytes()).map_err(ApiError::internal)
+            serde_json::from_slice(&body.await.map_err(ApiError::internal)?.to_bytes())
+                .map_err(ApiError::internal)
         };
         let answer = tokio::time::timeout(limits::USAGE_TIMEOUT, asked).await;
         answer.unwrap_or_else(|_| Err(ApiError::internal("timed out")))

@@ -1,8 +1,8 @@
 //! Authenticates and authorizes requests, using the watch caches for the state of the cluster.
 //!
-//! A cache may lag behind the store. A positive decision stands, but a denial because of a missing object is rechecked
-//! once the cache has caught up. A node agent can therefore read the secret of a pod that was bound a millisecond ago,
-//! while valid requests rarely wait for the store.
+//! A cache may lag behind the store. A positive decision stands, but a denial because of a missing
+//! object is rechecked once the cache has caught up. A node agent can therefore read the secret of
+//! a pod that was bound a millisecond ago, while valid requests rarely wait for the store.
 
 use std::sync::Arc;
 
@@ -12,7 +12,9 @@ use kontiki_auth::authentication::token::ISSUER;
 use kontiki_auth::authentication::{Credentials, bearer_token, user};
 use kontiki_auth::authorization::chain::Authorizer;
 use kontiki_auth::authorization::node::NoPods;
-use kontiki_auth::authorization::{Attributes, Decision, ResourceRequest, authorize, denial, impersonation};
+use kontiki_auth::authorization::{
+    Attributes, Decision, ResourceRequest, authorize, denial, impersonation,
+};
 use kontiki_auth::join_token;
 use kontiki_kinds::catalog::{User, kind};
 use kontiki_schema::status::ApiError;
@@ -36,36 +38,64 @@ impl Gate {
         let headers = &*headers;
 
         // The certificate has been parsed with the connection.
-        if let Peer::Tls { certificates, leaf, .. } = peer
+        if let Peer::Tls {
+            certificates, leaf, ..
+        } = peer
             && !certificates.is_empty()
         {
             self.check_certificate(peer)?;
             let credentials = Credentials::of_certificate(leaf.as_deref())?;
             let mut user = User::new(&credentials.name, credentials.groups.clone());
-            user.extra.extend(leaf.as_deref().and_then(Certificate::epoch_extra));
+            user.extra
+                .extend(leaf.as_deref().and_then(Certificate::epoch_extra));
             return Ok((user, credentials));
         }
 
         adopted?;
         let token = bearer_token(headers)?.unwrap_or_default();
-        let authenticate = || self.authenticator.authenticate(headers, &[], clock::unix_s());
-        let credentials = match self.outside_credentials(token).await.transpose().unwrap_or_else(authenticate) {
+        let authenticate = || {
+            self.authenticator
+                .authenticate(headers, &[], clock::unix_s())
+        };
+        let credentials = match self
+            .outside_credentials(token)
+            .await
+            .transpose()
+            .unwrap_or_else(authenticate)
+        {
             Ok(credentials) => credentials,
             Err(refused) => return self.authenticate_by_webhook(token).await.ok_or(refused),
         };
-        let user = self.user_of(&credentials).await?.ok_or_else(ApiError::unauthorized)?;
+        let user = self
+            .user_of(&credentials)
+            .await?
+            .ok_or_else(ApiError::unauthorized)?;
         Ok((user, credentials))
     }
 
-    /// The identity in a token that is not a ServiceAccount's: a bootstrap token, or that of a provider.
-    pub(crate) async fn outside_credentials(&self, token: &str) -> Result<Option<Credentials>, ApiError> {
-        let Some((id, secret)) = join_token::parts(token) else { return self.foreign_credentials(token).await };
+    /// The identity in a token that is not a ServiceAccount's: a bootstrap token, or that of a
+    /// provider.
+    pub(crate) async fn outside_credentials(
+        &self,
+        token: &str,
+    ) -> Result<Option<Credentials>, ApiError> {
+        let Some((id, secret)) = join_token::parts(token) else {
+            return self.foreign_credentials(token).await;
+        };
 
-        self.bootstrap_credentials(id, secret).await?.map(Some).ok_or_else(ApiError::unauthorized)
+        self.bootstrap_credentials(id, secret)
+            .await?
+            .map(Some)
+            .ok_or_else(ApiError::unauthorized)
     }
 
-    /// Who a kubelet is while it asks for its first certificate with a join token. `None` if the token is not valid.
-    pub(crate) async fn bootstrap_credentials(&self, id: &str, secret: &str) -> Result<Option<Credentials>, ApiError> {
+    /// Who a kubelet is while it asks for its first certificate with a join token. `None` if the
+    /// token is not valid.
+    pub(crate) async fn bootstrap_credentials(
+        &self,
+        id: &str,
+        secret: &str,
+    ) -> Result<Option<Credentials>, ApiError> {
         let object = self.token_secret(id).await?;
         Ok(object.and_then(|object| join_token::credentials(&object, secret, clock::timestamp())))
     }
@@ -73,7 +103,11 @@ impl Gate {
     /// Reads from the store, so that revocation takes effect at once on all servers.
     pub(crate) async fn token_secret(&self, id: &str) -> Result<Option<Value>, ApiError> {
         let name = join_token::object_name(id);
-        let key = ObjectKey { kind: core_kind("secrets"), namespace: Some(join_token::NAMESPACE), name: &name };
+        let key = ObjectKey {
+            kind: core_kind("secrets"),
+            namespace: Some(join_token::NAMESPACE),
+            name: &name,
+        };
 
         match self.api.get(key, false).await {
             Ok(object) => Ok(Some(object)),
@@ -84,14 +118,22 @@ impl Gate {
 
     /// The webhook comes last, so its failure affects no other credentials.
     async fn authenticate_by_webhook(&self, token: &str) -> Option<(User, Credentials)> {
-        let Self { token_webhook, authenticator, .. } = self;
+        let Self {
+            token_webhook,
+            authenticator,
+            ..
+        } = self;
         let webhook = token_webhook.as_ref()?;
         // It could use a valid token that this cluster has issued for another audience.
         if token.is_empty() || authenticator.read_token(token, clock::unix_s()).is_ok() {
             return None;
         }
         let user = webhook.ask(token, &[ISSUER]).await.ok()??.user;
-        let credentials = Credentials { name: user.name.clone(), groups: user.groups.clone(), token: None };
+        let credentials = Credentials {
+            name: user.name.clone(),
+            groups: user.groups.clone(),
+            token: None,
+        };
         Some((user, credentials))
     }
 
@@ -99,8 +141,14 @@ impl Gate {
     ///
     /// # Errors
     /// 403 if the caller may not.
-    pub(crate) async fn impersonate(&self, caller: &User, headers: &HeaderMap) -> Result<Option<User>, ApiError> {
-        let Some(impersonation) = impersonation(headers)? else { return Ok(None) };
+    pub(crate) async fn impersonate(
+        &self,
+        caller: &User,
+        headers: &HeaderMap,
+    ) -> Result<Option<User>, ApiError> {
+        let Some(impersonation) = impersonation(headers)? else {
+            return Ok(None);
+        };
         for request in impersonation.requests() {
             self.authorize(caller, &request).await?;
         }
@@ -108,12 +156,18 @@ impl Gate {
     }
 
     /// The user of these credentials; `None` if the token's account or bound object was deleted.
-    pub(crate) async fn user_of(&self, credentials: &Credentials) -> Result<Option<User>, ApiError> {
+    pub(crate) async fn user_of(
+        &self,
+        credentials: &Credentials,
+    ) -> Result<Option<User>, ApiError> {
         if let Some(user) = self.cached_user(credentials) {
             return Ok(Some(user));
         }
         for required in credentials.token.iter().flat_map(|claims| claims.objects()) {
-            self.api.cache(core_kind(required.resource)).wait_for_latest().await?;
+            self.api
+                .cache(core_kind(required.resource))
+                .wait_for_latest()
+                .await?;
         }
         Ok(self.cached_user(credentials))
     }
@@ -122,13 +176,19 @@ impl Gate {
     pub(crate) fn cached_user(&self, credentials: &Credentials) -> Option<User> {
         credentials.user(clock::unix_s(), |resource, namespace, name| {
             let cache = self.api.cache(core_kind(resource));
-            cache.get(&cache_key(namespace, name)).map(|entry| cache.parsed(&entry))
+            cache
+                .get(&cache_key(namespace, name))
+                .map(|entry| cache.parsed(&entry))
         })
     }
 
     /// # Errors
     /// 401 or 403 if the user is not authorized.
-    pub(crate) async fn authorize(&self, user: &User, request: &Attributes<'_>) -> Result<(), ApiError> {
+    pub(crate) async fn authorize(
+        &self,
+        user: &User,
+        request: &Attributes<'_>,
+    ) -> Result<(), ApiError> {
         match self.decide(user, request).await? {
             Decision::Allowed => Ok(()),
             Decision::Denied(why) | Decision::Unrelated(why) => Err(denial(user, request, &why)),
@@ -137,13 +197,21 @@ impl Gate {
 
     /// # Errors
     /// 503 or 504 if the decision depends on an unavailable store.
-    pub(crate) async fn decide(&self, user: &User, request: &Attributes<'_>) -> Result<Decision, ApiError> {
+    pub(crate) async fn decide(
+        &self,
+        user: &User,
+        request: &Attributes<'_>,
+    ) -> Result<Decision, ApiError> {
         let mut decision = Decision::Denied(String::new());
         let is_node = user::node_name(user).is_some();
         for authorizer in self.authorizers.iter() {
             match authorizer {
-                Authorizer::Node if is_node => decision = self.decide_built_in(user, request).await?,
-                Authorizer::Rbac if !is_node => decision = self.decide_built_in(user, request).await?,
+                Authorizer::Node if is_node => {
+                    decision = self.decide_built_in(user, request).await?
+                }
+                Authorizer::Rbac if !is_node => {
+                    decision = self.decide_built_in(user, request).await?
+                }
                 // No webhook can lock administrators out.
                 Authorizer::Webhook(webhook) if !user::is_in(user, user::MASTERS) => {
                     if let Some(verdict) = webhook.ask(user, request).await {
@@ -160,13 +228,23 @@ impl Gate {
     }
 
     /// Decides by roles and, for node agents, by the pods on their node.
-    async fn decide_built_in(&self, user: &User, request: &Attributes<'_>) -> Result<Decision, ApiError> {
+    async fn decide_built_in(
+        &self,
+        user: &User,
+        request: &Attributes<'_>,
+    ) -> Result<Decision, ApiError> {
         let policy = self.api.admission().policy();
         let decide = || match user::node_name(user) {
-            Some(_) if lists_peers(request) && self.network_policies().object_count() > 0 => Decision::Allowed,
+            Some(_) if lists_peers(request) && self.network_policies().object_count() > 0 => {
+                Decision::Allowed
+            }
             Some(node) => match authorize(user, request, policy, &*self.bound_pods) {
                 Decision::Allowed => Decision::Allowed,
-                _ if self.reads_ingress_secret(request) || self.reads_own_storage(node, request) => Decision::Allowed,
+                _ if self.reads_ingress_secret(request)
+                    || self.reads_own_storage(node, request) =>
+                {
+                    Decision::Allowed
+                }
                 denied => denied,
             },
             None => authorize(user, request, policy, &NoPods),
@@ -195,11 +273,22 @@ impl Gate {
     }
 }
 
-/// Whether the request is for all pods or namespaces. NetworkPolicies refer to them by their labels, so agents may make it
-/// while there is a policy, and only then.
+/// Whether the request is for all pods or namespaces. NetworkPolicies refer to them by their
+/// labels, so agents may make it while there is a policy, and only then.
 fn lists_peers(request: &Attributes<'_>) -> bool {
-    let Attributes::Resource(resource) = request else { return false };
-    let ResourceRequest { verb, group, resource, subresource, namespace, name, .. } = *resource;
-    let is_all = group.is_empty() && subresource.is_empty() && namespace.is_empty() && name.is_empty();
+    let Attributes::Resource(resource) = request else {
+        return false;
+    };
+    let ResourceRequest {
+        verb,
+        group,
+        resource,
+        subresource,
+        namespace,
+        name,
+        ..
+    } = *resource;
+    let is_all =
+        group.is_empty() && subresource.is_empty() && namespace.is_empty() && name.is_empty();
     is_all && matches!(verb, "list" | "watch") && matches!(resource, "pods" | "namespaces")
 }

@@ -55,7 +55,9 @@ impl Gate {
     /// # Errors
     /// 401 if the client's certificate is no longer valid.
     pub(crate) fn check_certificate(&self, peer: &Peer) -> Result<(), ApiError> {
-        let Some(certificate) = peer.certificate() else { return Ok(()) };
+        let Some(certificate) = peer.certificate() else {
+            return Ok(());
+        };
         let now_s = clock::unix_s();
         self.revocations.check(certificate, now_s)?;
         let left_s = (certificate.expires_s - now_s) as f64;
@@ -66,32 +68,52 @@ impl Gate {
         Ok(())
     }
 
-    /// Asks the store, after a renewal has been signed. A Node that was deleted a moment ago would otherwise get a
-    /// certificate of the next epoch, from a server that has not heard of the deletion yet.
+    /// Asks the store, after a renewal has been signed. A Node that was deleted a moment ago would
+    /// otherwise get a certificate of the next epoch, from a server that has not heard of the
+    /// deletion yet.
     pub(crate) async fn confirm_certificate(&self, peer: &Peer) -> Result<(), ApiError> {
-        let Some(certificate) = peer.certificate() else { return Ok(()) };
-        records::covering(self.api.storage(), certificate).await?.check(certificate)
+        let Some(certificate) = peer.certificate() else {
+            return Ok(());
+        };
+        records::covering(self.api.storage(), certificate)
+            .await?
+            .check(certificate)
     }
 
-    /// Waits until the client's connection has to be closed: its certificate is revoked or expired, or its CA retired.
+    /// Waits until the client's connection has to be closed: its certificate is revoked or expired,
+    /// or its CA retired.
     pub(crate) async fn certificate_ended(&self, peer: &Peer) {
-        let Peer::Tls { certificates, leaf: Some(leaf), .. } = peer else { return std::future::pending().await };
+        let Peer::Tls {
+            certificates,
+            leaf: Some(leaf),
+            ..
+        } = peer
+        else {
+            return std::future::pending().await;
+        };
         tokio::select! {
             () = self.revocations.ended(leaf) => {}
             () = self.pki.distrusted(certificates) => {}
         }
     }
 
-    /// `POST review`: a node agent asks about the certificate of one of its clients, given as base64 of DER.
+    /// `POST review`: a node agent asks about the certificate of one of its clients, given as
+    /// base64 of DER.
     pub(crate) fn review_certificate(&self, caller: &User, body: &[u8]) -> HandlerResult {
         if !user::is_in(caller, user::AUTHENTICATED) {
             return Err(ApiError::unauthorized());
         }
         let review: Value = serde_json::from_slice(body).unwrap_or_default();
-        let der = review["certificate"].as_str().and_then(|text| STANDARD.decode(text).ok());
+        let der = review["certificate"]
+            .as_str()
+            .and_then(|text| STANDARD.decode(text).ok());
         let certificate = der.and_then(|der| Certificate::from_der(&der));
-        let certificate = certificate.ok_or_else(|| ApiError::bad_request("the review has no certificate"))?;
+        let certificate =
+            certificate.ok_or_else(|| ApiError::bad_request("the review has no certificate"))?;
         let refusal = self.revocations.check(&certificate, clock::unix_s()).err();
-        Ok(respond::json(StatusCode::OK, &json!({"refusal": refusal.map(|error| error.message)})))
+        Ok(respond::json(
+            StatusCode::OK,
+            &json!({"refusal": refusal.map(|error| error.message)}),
+        ))
     }
 }

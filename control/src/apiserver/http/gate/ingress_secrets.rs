@@ -1,4 +1,5 @@
-//! The certificates and passwords of Ingresses, which all node agents may read because any of them serves requests.
+//! The certificates and passwords of Ingresses, which all node agents may read because any of them
+//! serves requests.
 
 use kontiki_auth::authorization::node::mentions;
 use kontiki_auth::authorization::{Attributes, ResourceRequest};
@@ -29,18 +30,33 @@ pub(crate) fn secret_of<'a>(request: &Attributes<'a>) -> Option<(&'a str, &'a st
 }
 
 impl Gate {
-    /// Whether the request reads a Secret that an Ingress of the agents names in `spec.tls` or for basic authentication.
+    /// Whether the request reads a Secret that an Ingress of the agents names in `spec.tls` or for
+    /// basic authentication.
     pub(crate) fn reads_ingress_secret(&self, request: &Attributes<'_>) -> bool {
-        let Some((namespace, secret)) = secret_of(request) else { return false };
+        let Some((namespace, secret)) = secret_of(request) else {
+            return false;
+        };
         let ingresses = self.api.cache(kind(GROUP, "ingresses"));
-        // Every node asks for every such Secret. Ingresses that do not mention its name are not parsed.
-        let named = ingresses.within(Some(namespace), None).into_iter().filter(|entry| mentions(&entry.json, secret));
-        let mut named = named.map(|entry| ingresses.parsed(&entry)).filter(|ingress| names(ingress, secret)).peekable();
+        // Every node asks for every such Secret. Ingresses that do not mention its name are not
+        // parsed.
+        let named = ingresses
+            .within(Some(namespace), None)
+            .into_iter()
+            .filter(|entry| mentions(&entry.json, secret));
+        let mut named = named
+            .map(|entry| ingresses.parsed(&entry))
+            .filter(|ingress| names(ingress, secret))
+            .peekable();
         if named.peek().is_none() {
             return false;
         }
-        let classes: Vec<Value> =
-            self.api.cache(kind(GROUP, "ingressclasses")).all().iter().map(|entry| entry.object()).collect();
+        let classes: Vec<Value> = self
+            .api
+            .cache(kind(GROUP, "ingressclasses"))
+            .all()
+            .iter()
+            .map(|entry| entry.object())
+            .collect();
         let classes = OwnClasses::new(classes.iter().map(|class| Class {
             name: text(class, "/metadata/name"),
             controller: text(class, "/spec/controller"),
@@ -55,17 +71,26 @@ impl Gate {
     /// Waits until a decision of [`Self::reads_ingress_secret`] is up to date.
     pub(crate) async fn wait_for_ingresses(&self) -> Result<(), ApiError> {
         for resource in ["ingresses", "ingressclasses"] {
-            self.api.cache(kind(GROUP, resource)).wait_for_latest().await?;
+            self.api
+                .cache(kind(GROUP, resource))
+                .wait_for_latest()
+                .await?;
         }
         Ok(())
     }
 }
 
 fn names(ingress: &Value, secret: &str) -> bool {
-    items(ingress, "/spec/tls").iter().any(|tls| text(tls, "/secretName") == secret) || has_users_in(ingress, secret)
+    items(ingress, "/spec/tls")
+        .iter()
+        .any(|tls| text(tls, "/secretName") == secret)
+        || has_users_in(ingress, secret)
 }
 
 fn has_users_in(ingress: &Value, secret: &str) -> bool {
     let ingress = serde_json::from_value(json!({"metadata": ingress["metadata"]}));
-    ingress.ok().and_then(|ingress| Access::of(&ingress).basic).is_some_and(|auth| auth.secret.1 == secret)
+    ingress
+        .ok()
+        .and_then(|ingress| Access::of(&ingress).basic)
+        .is_some_and(|auth| auth.secret.1 == secret)
 }

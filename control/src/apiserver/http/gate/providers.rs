@@ -19,13 +19,18 @@ use crate::{clock, limits};
 pub(crate) struct KnownProvider {
     provider: Provider,
     keys: Mutex<Arc<Keys>>,
-    /// When the keys were last requested. Its lock makes sure that only one request does so at a time.
+    /// When the keys were last requested. Its lock makes sure that only one request does so at a
+    /// time.
     requested: tokio::sync::Mutex<Option<Instant>>,
 }
 
 impl KnownProvider {
     pub(crate) fn new(provider: Provider) -> Self {
-        Self { provider, keys: Mutex::default(), requested: tokio::sync::Mutex::default() }
+        Self {
+            provider,
+            keys: Mutex::default(),
+            requested: tokio::sync::Mutex::default(),
+        }
     }
 
     fn verify(&self, token: &str) -> Option<Value> {
@@ -39,13 +44,19 @@ impl Gate {
     ///
     /// # Errors
     /// 401 if the token is not valid.
-    pub(crate) async fn foreign_credentials(&self, token: &str) -> Result<Option<Credentials>, ApiError> {
+    pub(crate) async fn foreign_credentials(
+        &self,
+        token: &str,
+    ) -> Result<Option<Credentials>, ApiError> {
         let providers = &self.providers;
         if providers.is_empty() {
             return Ok(None);
         }
         let issuer = jwks::claimed_issuer(token);
-        let Some(known) = providers.iter().find(|known| Some(&known.provider.issuer.url) == issuer.as_ref()) else {
+        let Some(known) = providers
+            .iter()
+            .find(|known| Some(&known.provider.issuer.url) == issuer.as_ref())
+        else {
             return Ok(None);
         };
         let claims = match known.verify(token) {
@@ -55,11 +66,18 @@ impl Gate {
                 known.verify(token).ok_or_else(ApiError::unauthorized)?
             }
         };
-        let user = known.provider.user(&claims, clock::unix_s()).map_err(|why| {
-            tracing::info!(issuer = known.provider.issuer.url, why, "refused a token");
-            ApiError::unauthorized()
-        })?;
-        Ok(Some(Credentials { name: user.name, groups: user.groups, token: None }))
+        let user = known
+            .provider
+            .user(&claims, clock::unix_s())
+            .map_err(|why| {
+                tracing::info!(issuer = known.provider.issuer.url, why, "refused a token");
+                ApiError::unauthorized()
+            })?;
+        Ok(Some(Credentials {
+            name: user.name,
+            groups: user.groups,
+            token: None,
+        }))
     }
 
     /// Fetches the provider's keys, unless another request has just done so.
@@ -69,26 +87,50 @@ impl Gate {
         if is_recent || known.verify(token).is_some() {
             return;
         }
-        let fetched = tokio::time::timeout(limits::PROVIDER_TIMEOUT, self.fetch_keys(&known.provider.issuer)).await;
+        let fetched = tokio::time::timeout(
+            limits::PROVIDER_TIMEOUT,
+            self.fetch_keys(&known.provider.issuer),
+        )
+        .await;
         *requested = Some(Instant::now());
         match fetched.unwrap_or_else(|_| Err("no answer in time".to_owned())) {
             Ok(keys) => *known.keys.lock() = Arc::new(keys),
-            Err(error) => tracing::warn!(issuer = known.provider.issuer.url, error, "cannot get the provider's keys"),
+            Err(error) => tracing::warn!(
+                issuer = known.provider.issuer.url,
+                error,
+                "cannot get the provider's keys"
+            ),
         }
     }
 
     async fn fetch_keys(&self, issuer: &Issuer) -> Result<Keys, String> {
         let get = |url: String| async move {
-            let answer =
-                self.backends.get_json(&url, &issuer.certificate_authority, limits::PROVIDER_ANSWER_SIZE_MAX).await;
+            let answer = self
+                .backends
+                .get_json(
+                    &url,
+                    &issuer.certificate_authority,
+                    limits::PROVIDER_ANSWER_SIZE_MAX,
+                )
+                .await;
             answer.map_err(|error| format!("{url}: {error}"))
         };
-        let well_known = || format!("{}/.well-known/openid-configuration", issuer.url.trim_end_matches('/'));
+        let well_known = || {
+            format!(
+                "{}/.well-known/openid-configuration",
+                issuer.url.trim_end_matches('/')
+            )
+        };
         let configuration = get(issuer.discovery_url.clone().unwrap_or_else(well_known)).await?;
         if configuration["issuer"] != *issuer.url {
-            return Err(format!("the provider calls itself {}", configuration["issuer"]));
+            return Err(format!(
+                "the provider calls itself {}",
+                configuration["issuer"]
+            ));
         }
-        let keys = configuration["jwks_uri"].as_str().ok_or("the provider names no jwks_uri")?;
+        let keys = configuration["jwks_uri"]
+            .as_str()
+            .ok_or("the provider names no jwks_uri")?;
         Ok(Keys::new(&get(keys.to_owned()).await?))
     }
 }

@@ -1,4 +1,5 @@
-//! Answers token and access reviews, with the same functions that authenticate and authorize requests.
+//! Answers token and access reviews, with the same functions that authenticate and authorize
+//! requests.
 
 use axum::body::Body;
 use http::StatusCode;
@@ -17,31 +18,51 @@ use crate::clock;
 
 impl Gate {
     /// Handles a POST to a resource that is not stored: a review, otherwise 404.
-    pub(crate) async fn review(&self, call: &Call, kind: &Kind, path: &ResourcePath, body: Body) -> HandlerResult {
+    pub(crate) async fn review(
+        &self,
+        call: &Call,
+        kind: &Kind,
+        path: &ResourcePath,
+        body: Body,
+    ) -> HandlerResult {
         negotiate::refuse_table(&call.headers)?;
         let review = body::created(call, kind, body).await?;
         let spec = &review["spec"];
-        let (kind, status) = match (path.group.as_str(), path.resource.as_str(), path.namespace.as_deref()) {
+        let (kind, status) = match (
+            path.group.as_str(),
+            path.resource.as_str(),
+            path.namespace.as_deref(),
+        ) {
             ("authentication.k8s.io", "selfsubjectreviews", None) => {
                 ("SelfSubjectReview", json!({"userInfo": call.user.info()}))
             }
-            ("authentication.k8s.io", "tokenreviews", None) => ("TokenReview", self.review_token(spec).await?),
-            ("authorization.k8s.io", "selfsubjectaccessreviews", None) => {
-                ("SelfSubjectAccessReview", self.review_access(&call.user, spec).await?)
+            ("authentication.k8s.io", "tokenreviews", None) => {
+                ("TokenReview", self.review_token(spec).await?)
             }
+            ("authorization.k8s.io", "selfsubjectaccessreviews", None) => (
+                "SelfSubjectAccessReview",
+                self.review_access(&call.user, spec).await?,
+            ),
             ("authorization.k8s.io", "selfsubjectrulesreviews", None) => {
                 let namespace = spec["namespace"].as_str().unwrap_or_default();
                 if namespace.is_empty() {
                     return Err(ApiError::bad_request("no namespace on request"));
                 }
-                ("SelfSubjectRulesReview", review::rules(&call.user, namespace, self.api.admission().policy()))
+                (
+                    "SelfSubjectRulesReview",
+                    review::rules(&call.user, namespace, self.api.admission().policy()),
+                )
             }
-            ("authorization.k8s.io", "subjectaccessreviews", None) => {
-                ("SubjectAccessReview", self.review_access(&review::subject(spec)?, spec).await?)
-            }
+            ("authorization.k8s.io", "subjectaccessreviews", None) => (
+                "SubjectAccessReview",
+                self.review_access(&review::subject(spec)?, spec).await?,
+            ),
             ("authorization.k8s.io", "localsubjectaccessreviews", Some(namespace)) => {
                 review::check(spec, Some(namespace))?;
-                ("LocalSubjectAccessReview", self.review_access(&review::subject(spec)?, spec).await?)
+                (
+                    "LocalSubjectAccessReview",
+                    self.review_access(&review::subject(spec)?, spec).await?,
+                )
             }
             _ => return Err(ApiError::unknown_resource()),
         };
@@ -69,33 +90,54 @@ impl Gate {
                 Some(reason) => json!({"allowed": true, "reason": reason}),
                 None => json!({"allowed": true}),
             },
-            Decision::Denied(why) | Decision::Unrelated(why) if why.is_empty() => json!({"allowed": false}),
-            Decision::Denied(why) | Decision::Unrelated(why) => json!({"allowed": false, "reason": why}),
+            Decision::Denied(why) | Decision::Unrelated(why) if why.is_empty() => {
+                json!({"allowed": false})
+            }
+            Decision::Denied(why) | Decision::Unrelated(why) => {
+                json!({"allowed": false, "reason": why})
+            }
         })
     }
 
     async fn review_token(&self, spec: &Value) -> Result<Value, ApiError> {
         let token = spec["token"].as_str().unwrap_or_default();
         if token.is_empty() {
-            return Err(ApiError::bad_request("token is required for TokenReview in authentication"));
+            return Err(ApiError::bad_request(
+                "token is required for TokenReview in authentication",
+            ));
         }
         let ours = || {
             let credentials = self.authenticator.read_token(token, clock::unix_s());
-            credentials.map_err(|_| "the token is malformed, expired or not of this cluster".to_owned())
+            credentials
+                .map_err(|_| "the token is malformed, expired or not of this cluster".to_owned())
         };
-        let foreign = self.outside_credentials(token).await.map_err(|error| error.message);
-        let error = match (foreign.transpose().unwrap_or_else(ours), &self.token_webhook) {
+        let foreign = self
+            .outside_credentials(token)
+            .await
+            .map_err(|error| error.message);
+        let error = match (
+            foreign.transpose().unwrap_or_else(ours),
+            &self.token_webhook,
+        ) {
             (Ok(credentials), _) => {
-                return Ok(token_review::status(spec, &credentials, self.user_of(&credentials).await?));
+                return Ok(token_review::status(
+                    spec,
+                    &credentials,
+                    self.user_of(&credentials).await?,
+                ));
             }
             (Err(error), None) => error,
-            (Err(_), Some(webhook)) => match webhook.ask(token, &token_review::audiences(spec)).await {
-                Ok(Some(Accepted { user, audiences })) => {
-                    return Ok(json!({"authenticated": true, "user": user.info(), "audiences": audiences}));
+            (Err(_), Some(webhook)) => {
+                match webhook.ask(token, &token_review::audiences(spec)).await {
+                    Ok(Some(Accepted { user, audiences })) => {
+                        return Ok(
+                            json!({"authenticated": true, "user": user.info(), "audiences": audiences}),
+                        );
+                    }
+                    Ok(None) => "invalid bearer token".to_owned(),
+                    Err(error) => format!("the authentication webhook failed: {error}"),
                 }
-                Ok(None) => "invalid bearer token".to_owned(),
-                Err(error) => format!("the authentication webhook failed: {error}"),
-            },
+            }
         };
         Ok(json!({"user": {}, "error": error}))
     }

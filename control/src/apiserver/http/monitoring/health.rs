@@ -1,5 +1,5 @@
-//! `/livez`, `/readyz` and `/healthz`: named checks, with the responses of Kubernetes' `healthz` package.
-//! ComponentStatuses are an older view of the same.
+//! `/livez`, `/readyz` and `/healthz`: named checks, with the responses of Kubernetes' `healthz`
+//! package. ComponentStatuses are an older view of the same.
 
 #![allow(clippy::disallowed_methods, reason = "reads the clock")]
 
@@ -27,10 +27,12 @@ const INFORMER_SYNC: &str = "informer-sync";
 const ROLES: &str = "poststarthook/rbac/bootstrap-roles";
 const SHUTDOWN: &str = "shutdown";
 
-/// Upstream's names. Controllers and scheduler run in the server that leads the store, so they share its health.
+/// Upstream's names. Controllers and scheduler run in the server that leads the store, so they
+/// share its health.
 const COMPONENTS: [&str; 3] = ["controller-manager", "etcd-0", "scheduler"];
 
-/// Upstream's names for the steps of its start, which scripts wait for. Here, all pass when the server has started.
+/// Upstream's names for the steps of its start, which scripts wait for. Here, all pass when the
+/// server has started.
 const START: [&str; 18] = [
     "poststarthook/start-apiserver-admission-initializer",
     "poststarthook/generic-apiserver-start-informers",
@@ -55,7 +57,12 @@ const START: [&str; 18] = [
 /// The checks of an endpoint. `log` cannot fail, since logging drops lines rather than block.
 fn checks(endpoint: &str) -> Vec<&'static str> {
     match endpoint {
-        "readyz" => [&["ping", "log", ETCD, INFORMER_SYNC, ROLES][..], &START, &[CONTROLLERS, SHUTDOWN]].concat(),
+        "readyz" => [
+            &["ping", "log", ETCD, INFORMER_SYNC, ROLES][..],
+            &START,
+            &[CONTROLLERS, SHUTDOWN],
+        ]
+        .concat(),
         _ => [&["ping", "log", ETCD, ROLES][..], &START].concat(),
     }
 }
@@ -66,39 +73,85 @@ impl Monitoring {
         let (endpoint, check) = path.split_once('/').unwrap_or((path, ""));
         let (code, text) = if check.is_empty() {
             let values = |name: &str| {
-                call.query.iter().filter(|(key, _)| key == name).map(|(_, value)| value.as_str()).collect::<Vec<_>>()
+                call.query
+                    .iter()
+                    .filter(|(key, _)| key == name)
+                    .map(|(_, value)| value.as_str())
+                    .collect::<Vec<_>>()
             };
             let excluded = values("exclude");
             let mut results = Vec::new();
             for name in checks(endpoint) {
-                let result = if excluded.contains(&name) { None } else { Some(self.check(name).await) };
+                let result = if excluded.contains(&name) {
+                    None
+                } else {
+                    Some(self.check(name).await)
+                };
                 results.push((name, result));
             }
             report(endpoint, &results, &excluded, !values("verbose").is_empty())
         } else if checks(endpoint).contains(&check) {
             match self.check(check).await {
                 Ok(()) => (StatusCode::OK, "ok".to_owned()),
-                Err(why) => (StatusCode::INTERNAL_SERVER_ERROR, format!("internal server error: {why}\n")),
+                Err(why) => (
+                    StatusCode::INTERNAL_SERVER_ERROR,
+                    format!("internal server error: {why}\n"),
+                ),
             }
         } else {
             (StatusCode::NOT_FOUND, "404 page not found\n".to_owned())
         };
         let mut response = respond::text(code, text);
-        response.headers_mut().insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+        response
+            .headers_mut()
+            .insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
         response
     }
 
-    pub(crate) async fn component_statuses(&self, call: &Call, kind: &Kind, name: Option<&str>) -> HandlerResult {
-        let (format, options) = (response_format(call)?, ListOptions::parse(kind, &call.query)?);
+    pub(crate) async fn component_statuses(
+        &self,
+        call: &Call,
+        kind: &Kind,
+        name: Option<&str>,
+    ) -> HandlerResult {
+        let (format, options) = (
+            response_format(call)?,
+            ListOptions::parse(kind, &call.query)?,
+        );
         let health = self.check(ETCD).await;
         match name {
-            Some(name) if !COMPONENTS.contains(&name) => Err(ApiError::not_found("", "componentstatus", name)),
-            Some(name) => Ok(respond::object(StatusCode::OK, kind, &component_status::of(name, &health), format)),
+            Some(name) if !COMPONENTS.contains(&name) => {
+                Err(ApiError::not_found("", "componentstatus", name))
+            }
+            Some(name) => Ok(respond::object(
+                StatusCode::OK,
+                kind,
+                &component_status::of(name, &health),
+                format,
+            )),
             None => {
-                let filter = Filter { namespace: None, labels: &options.labels, fields: &options.fields };
-                let all = COMPONENTS.iter().map(|name| Entry::new(kind, &component_status::of(name, &health), 0));
-                let items = all.filter(|entry| filter.accepts(entry)).map(Arc::new).collect();
-                Ok(respond::list(kind, &List { revision: 0, items, continue_token: None, remaining: None }, format))
+                let filter = Filter {
+                    namespace: None,
+                    labels: &options.labels,
+                    fields: &options.fields,
+                };
+                let all = COMPONENTS
+                    .iter()
+                    .map(|name| Entry::new(kind, &component_status::of(name, &health), 0));
+                let items = all
+                    .filter(|entry| filter.accepts(entry))
+                    .map(Arc::new)
+                    .collect();
+                Ok(respond::list(
+                    kind,
+                    &List {
+                        revision: 0,
+                        items,
+                        continue_token: None,
+                        remaining: None,
+                    },
+                    format,
+                ))
             }
         }
     }
@@ -106,17 +159,23 @@ impl Monitoring {
     async fn check(&self, name: &str) -> Result<(), String> {
         let api = &self.api;
         match name {
-            ETCD => match tokio::time::timeout(limits::HEALTH_CHECK_TIMEOUT, api.storage().revision()).await {
-                Ok(Ok(_)) => Ok(()),
-                Ok(Err(error)) => Err(format!("etcd failed: {error}")),
-                Err(_) => Err("etcd did not answer in time".to_owned()),
-            },
+            ETCD => {
+                match tokio::time::timeout(limits::HEALTH_CHECK_TIMEOUT, api.storage().revision())
+                    .await
+                {
+                    Ok(Ok(_)) => Ok(()),
+                    Ok(Err(error)) => Err(format!("etcd failed: {error}")),
+                    Err(_) => Err("etcd did not answer in time".to_owned()),
+                }
+            }
             INFORMER_SYNC => match api.caches().not_ready() {
                 Some(resource) => Err(format!("informer not started yet: {resource}")),
                 None => Ok(()),
             },
             // Storing the roles takes the longest.
-            _ if (name == ROLES || START.contains(&name)) && !api.admission().has_default_roles() => {
+            _ if (name == ROLES || START.contains(&name))
+                && !api.admission().has_default_roles() =>
+            {
                 Err("not finished".to_owned())
             }
             CONTROLLERS => self.controllers.check(Instant::now()),
@@ -126,7 +185,8 @@ impl Monitoring {
     }
 }
 
-/// The response of an endpoint. `None` is a check that was excluded. Reasons are withheld, because everyone may ask.
+/// The response of an endpoint. `None` is a check that was excluded. Reasons are withheld, because
+/// everyone may ask.
 fn report(
     endpoint: &str,
     results: &[(&str, Option<Result<(), String>>)],
@@ -141,18 +201,40 @@ fn report(
             Some(Err(_)) => format!("[-]{name} failed: reason withheld\n"),
         });
     }
-    let mut unknown: Vec<&str> =
-        excluded.iter().copied().filter(|name| results.iter().all(|(known, _)| known != name)).collect();
+    let mut unknown: Vec<&str> = excluded
+        .iter()
+        .copied()
+        .filter(|name| results.iter().all(|(known, _)| known != name))
+        .collect();
     unknown.sort_unstable();
     unknown.dedup();
     if !unknown.is_empty() {
-        let unknown = unknown.iter().map(|name| format!("{name:?}")).collect::<Vec<_>>().join(",");
-        text.push_str(&format!("warn: some health checks cannot be excluded: no matches for {unknown}\n"));
+        let unknown = unknown
+            .iter()
+            .map(|name| format!("{name:?}"))
+            .collect::<Vec<_>>()
+            .join(",");
+        text.push_str(&format!(
+            "warn: some health checks cannot be excluded: no matches for {unknown}\n"
+        ));
     }
-    if results.iter().any(|(_, result)| matches!(result, Some(Err(_)))) {
-        return (StatusCode::INTERNAL_SERVER_ERROR, format!("{text}{endpoint} check failed\n"));
+    if results
+        .iter()
+        .any(|(_, result)| matches!(result, Some(Err(_))))
+    {
+        return (
+            StatusCode::INTERNAL_SERVER_ERROR,
+            format!("{text}{endpoint} check failed\n"),
+        );
     }
-    (StatusCode::OK, if is_verbose { format!("{text}{endpoint} check passed\n") } else { "ok".to_owned() })
+    (
+        StatusCode::OK,
+        if is_verbose {
+            format!("{text}{endpoint} check passed\n")
+        } else {
+            "ok".to_owned()
+        },
+    )
 }
 
 #[cfg(test)]
@@ -162,7 +244,10 @@ mod tests {
     #[test]
     fn responses_match_upstreams() {
         let (good, bad) = (|| Some(Ok(())), || Some(Err("a secret".to_owned())));
-        let check = |results: &[(&str, Option<Result<(), String>>)], excluded: &[&str], is_verbose, expected| {
+        let check = |results: &[(&str, Option<Result<(), String>>)],
+                     excluded: &[&str],
+                     is_verbose,
+                     expected| {
             let (code, text) = report("readyz", results, excluded, is_verbose);
             assert_eq!((code.as_u16(), text.as_str()), expected);
         };
@@ -170,9 +255,29 @@ mod tests {
         let failed = "[+]ping ok\n[-]etcd failed: reason withheld\nreadyz check failed\n";
         let excluded = "[+]ping ok\n[+]etcd excluded: ok\n\
                         warn: some health checks cannot be excluded: no matches for \"a\",\"b\"\nreadyz check passed\n";
-        check(&[("ping", good()), ("etcd", good())], &[], false, (200, "ok"));
-        check(&[("ping", good()), ("etcd", good())], &[], true, (200, passed));
-        check(&[("ping", good()), ("etcd", bad())], &[], false, (500, failed));
-        check(&[("ping", good()), ("etcd", None)], &["etcd", "b", "a"], true, (200, excluded));
+        check(
+            &[("ping", good()), ("etcd", good())],
+            &[],
+            false,
+            (200, "ok"),
+        );
+        check(
+            &[("ping", good()), ("etcd", good())],
+            &[],
+            true,
+            (200, passed),
+        );
+        check(
+            &[("ping", good()), ("etcd", bad())],
+            &[],
+            false,
+            (500, failed),
+        );
+        check(
+            &[("ping", good()), ("etcd", None)],
+            &["etcd", "b", "a"],
+            true,
+            (200, excluded),
+        );
     }
 }

@@ -1,4 +1,5 @@
-//! `/kontiki/v1/status`: the members as this server finds them, and how long a write takes right now.
+//! `/kontiki/v1/status`: the members as this server finds them, and how long a write takes right
+//! now.
 
 #![allow(clippy::disallowed_methods, reason = "reads the clock")]
 
@@ -27,11 +28,15 @@ impl Monitoring {
     pub(crate) async fn overview(&self) -> HandlerResult {
         let survey = self.survey.lock().clone();
         let probe = tokio::time::timeout(limits::HEALTH_CHECK_TIMEOUT, self.probe());
-        let (report, probe) = tokio::join!(OptionFuture::from(survey.map(|survey| survey())), probe);
-        let report = report.unwrap_or_else(|| Err("this API server runs without a store member".to_owned()));
-        let (report, error) = report.map_or_else(|error| (None, Some(error)), |report| (Some(report), None));
+        let (report, probe) =
+            tokio::join!(OptionFuture::from(survey.map(|survey| survey())), probe);
+        let report =
+            report.unwrap_or_else(|| Err("this API server runs without a store member".to_owned()));
+        let (report, error) =
+            report.map_or_else(|error| (None, Some(error)), |report| (Some(report), None));
         let (write_ms, watch_ms) = probe.ok().flatten().unzip();
-        let answer = json!({"report": report, "error": error, "writeMs": write_ms, "watchMs": watch_ms});
+        let answer =
+            json!({"report": report, "error": error, "writeMs": write_ms, "watchMs": watch_ms});
         Ok(respond::json(StatusCode::OK, &answer))
     }
 
@@ -42,8 +47,13 @@ impl Monitoring {
         watch.next().await.ok()?;
         let started = Instant::now();
         let elapsed_ms = || started.elapsed().as_secs_f64() * 1000.0;
-        let written =
-            async { storage.put_all(&[], vec![(PROBE.to_owned(), Bytes::new())]).await.ok().map(|()| elapsed_ms()) };
+        let written = async {
+            storage
+                .put_all(&[], vec![(PROBE.to_owned(), Bytes::new())])
+                .await
+                .ok()
+                .map(|()| elapsed_ms())
+        };
         let watched = async {
             while watch.next().await.ok()?.events.is_empty() {}
             Some(elapsed_ms())

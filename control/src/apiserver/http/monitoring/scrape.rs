@@ -28,7 +28,10 @@ impl Monitoring {
     pub(crate) fn metrics(&self) -> Response<Body> {
         let mut page = Page::default();
         self.requests.write(&mut page);
-        page.family("apiserver_storage_objects", "Stored objects by resource, of those that are in use.");
+        page.family(
+            "apiserver_storage_objects",
+            "Stored objects by resource, of those that are in use.",
+        );
         for (resource, count) in &self.api.caches().object_counts() {
             page.add(&[("resource", resource)], *count as f64);
         }
@@ -49,9 +52,14 @@ impl Monitoring {
     }
 
     fn write_authority(&self, page: &mut Page) {
-        page.family("kontiki_ca_expiration_timestamp_seconds", "When the cluster's CA expires, in Unix time.");
+        page.family(
+            "kontiki_ca_expiration_timestamp_seconds",
+            "When the cluster's CA expires, in Unix time.",
+        );
         let authority = self.pki.ca_pem();
-        if let Some(expires) = pki::expiry(authority).ok().and_then(|at| at.duration_since(std::time::UNIX_EPOCH).ok())
+        if let Some(expires) = pki::expiry(authority)
+            .ok()
+            .and_then(|at| at.duration_since(std::time::UNIX_EPOCH).ok())
         {
             page.add(&[], expires.as_secs_f64());
         }
@@ -60,13 +68,27 @@ impl Monitoring {
     /// So that alerts about nodes need neither kube-state-metrics nor a scrape of each node.
     fn write_nodes(&self, page: &mut Page) {
         let nodes = self.api.cache(core_kind("nodes")).all();
-        page.family("kontiki_node_condition", "1 if a condition of a Node is True, 0 if it is False or Unknown.");
+        page.family(
+            "kontiki_node_condition",
+            "1 if a condition of a Node is True, 0 if it is False or Unknown.",
+        );
         for entry in nodes {
             let node = entry.object();
             let conditions = items(&node, "/status/conditions");
-            for name in ["Ready", "DiskPressure", "MemoryPressure", "PIDPressure", "NetworkUnavailable"] {
-                let is_true = conditions.iter().any(|one| one["type"] == name && one["status"] == "True");
-                page.add(&[("condition", name), ("node", &entry.name)], f64::from(u8::from(is_true)));
+            for name in [
+                "Ready",
+                "DiskPressure",
+                "MemoryPressure",
+                "PIDPressure",
+                "NetworkUnavailable",
+            ] {
+                let is_true = conditions
+                    .iter()
+                    .any(|one| one["type"] == name && one["status"] == "True");
+                page.add(
+                    &[("condition", name), ("node", &entry.name)],
+                    f64::from(u8::from(is_true)),
+                );
             }
         }
     }

@@ -20,9 +20,18 @@ pub(crate) const MEDIA_TYPE: &str = "application/apply-patch+yaml";
 
 impl Resources {
     /// Applies a configuration to an object or its status, and creates a missing object.
-    pub(crate) async fn apply(&self, call: &Call, key: ObjectKey<'_>, target: Target, body: Body) -> HandlerResult {
+    pub(crate) async fn apply(
+        &self,
+        call: &Call,
+        key: ObjectKey<'_>,
+        target: Target,
+        body: Body,
+    ) -> HandlerResult {
         let subresource = target.subresource();
-        let options = WriteOptions { is_apply: true, ..write_options(call, subresource)? };
+        let options = WriteOptions {
+            is_apply: true,
+            ..write_options(call, subresource)?
+        };
         let (force, format) = (flag(&call.query, "force"), response_format(call)?);
         let raw = body::read(call, body).await?;
         let applied = configuration(call, key, &key.kind.gvk(), &raw)?;
@@ -33,11 +42,18 @@ impl Resources {
                 None => refuse_uid(key, &applied)?,
             }
             let writer = options.writer(key.kind, &api_version, &ctx.now);
-            body::blocking(raw.len(), || apply::apply(key.kind.type_ref(), live, &applied, &writer, force))
+            body::blocking(raw.len(), || {
+                apply::apply(key.kind.type_ref(), live, &applied, &writer, force)
+            })
         };
         let (code, object) = match target {
             Target::Main => self.modify_or_create(call, key, &options, &merge).await?,
-            _ => (StatusCode::OK, self.api.modify(key, target, &options, |old, ctx| merge(Some(old), ctx)).await?),
+            _ => (
+                StatusCode::OK,
+                self.api
+                    .modify(key, target, &options, |old, ctx| merge(Some(old), ctx))
+                    .await?,
+            ),
         };
         Ok(respond::object(code, key.kind, &object, format))
     }
@@ -49,42 +65,75 @@ fn refuse_uid(key: ObjectKey<'_>, applied: &Value) -> Result<(), ApiError> {
     if uid.is_empty() {
         return Ok(());
     }
-    let why = format!("uid mismatch: the provided object specified uid {uid}, and no existing object was found");
-    Err(ApiError::conflict(&kind.group, &kind.resource, key.name, &why))
+    let why = format!(
+        "uid mismatch: the provided object specified uid {uid}, and no existing object was found"
+    );
+    Err(ApiError::conflict(
+        &kind.group,
+        &kind.resource,
+        key.name,
+        &why,
+    ))
 }
 
 fn require_manager(call: &Call) -> Result<(), ApiError> {
-    if call.query.param("fieldManager").is_some_and(|manager| !manager.is_empty()) {
+    if call
+        .query
+        .param("fieldManager")
+        .is_some_and(|manager| !manager.is_empty())
+    {
         return Ok(());
     }
     let error = FieldError::required("fieldManager", "is required for apply patch");
-    Err(ApiError::invalid("meta.k8s.io", "PatchOptions", "", &[error]))
+    Err(ApiError::invalid(
+        "meta.k8s.io",
+        "PatchOptions",
+        "",
+        &[error],
+    ))
 }
 
-/// Decodes the body, which is YAML or JSON, as the object's kind or that of a subresource. Its name follows from the path.
-pub(crate) fn configuration(call: &Call, key: ObjectKey<'_>, gvk: &Gvk, raw: &[u8]) -> Result<Value, ApiError> {
+/// Decodes the body, which is YAML or JSON, as the object's kind or that of a subresource. Its name
+/// follows from the path.
+pub(crate) fn configuration(
+    call: &Call,
+    key: ObjectKey<'_>,
+    gvk: &Gvk,
+    raw: &[u8],
+) -> Result<Value, ApiError> {
     require_manager(call)?;
     let validation = FieldValidation::parse(&call.query, "PatchOptions")?;
     let api_version = group_version(&gvk.group, &gvk.version);
     let decoded = body::blocking(raw.len(), || strict::check_json_or_yaml(gvk, raw))?;
     let (mut applied, mut errors) = (decoded.value, decoded.strict_errors);
     if key.kind.strategy.custom().is_some() && *gvk == key.kind.gvk() {
-        errors.extend(structural::decode_configuration(&mut applied).map_err(|why| strict::decoding_error(gvk, &why))?);
+        errors.extend(
+            structural::decode_configuration(&mut applied)
+                .map_err(|why| strict::decoding_error(gvk, &why))?,
+        );
     }
     check_type(&api_version, &gvk.kind, &applied)?;
-    // Dropping a field would take it from its other owners, so the field validation does not matter.
-    let unknown = errors.iter().find_map(|error| error.strip_prefix("unknown field \"")?.strip_suffix('"'));
+    // Dropping a field would take it from its other owners, so the field validation does not
+    // matter.
+    let unknown = errors
+        .iter()
+        .find_map(|error| error.strip_prefix("unknown field \"")?.strip_suffix('"'));
     if let Some(field) = unknown {
         let (namespace, name) = (meta(&applied, "namespace"), meta(&applied, "name"));
         let what = format!("{namespace}/{name}; {api_version}, Kind={}", gvk.kind);
-        let why = format!("failed to create typed patch object ({what}): .{field}: field not declared in schema");
+        let why = format!(
+            "failed to create typed patch object ({what}): .{field}: field not declared in schema"
+        );
         return Err(ApiError::new(500, "", why));
     }
     call.warnings.extend(validation.enforce(gvk, errors)?);
     match meta(&applied, "name") {
         "" => set_meta(&mut applied, "name", Some(key.name.into())),
         name if name != key.name => {
-            let why = format!("the name of the object ({name}) does not match the name on the URL ({})", key.name);
+            let why = format!(
+                "the name of the object ({name}) does not match the name on the URL ({})",
+                key.name
+            );
             return Err(ApiError::bad_request(why));
         }
         _ => {}
@@ -95,9 +144,15 @@ pub(crate) fn configuration(call: &Call, key: ObjectKey<'_>, gvk: &Gvk, raw: &[u
 fn check_type(api_version: &str, kind: &str, applied: &Value) -> Result<(), ApiError> {
     for (field, expected) in [("apiVersion", api_version), ("kind", kind)] {
         match applied[field].as_str().unwrap_or_default() {
-            "" => return Err(ApiError::bad_request(format!("the applied configuration has no {field}"))),
+            "" => {
+                return Err(ApiError::bad_request(format!(
+                    "the applied configuration has no {field}"
+                )));
+            }
             found if found != expected => {
-                let why = format!("the applied configuration has {field} {found}, not {expected} as in the URL");
+                let why = format!(
+                    "the applied configuration has {field} {found}, not {expected} as in the URL"
+                );
                 return Err(ApiError::bad_request(why));
             }
             _ => {}

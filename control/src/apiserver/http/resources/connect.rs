@@ -1,12 +1,14 @@
-//! `pods/exec`, `pods/attach` and `pods/portforward`: hands the client's connection to the node agent.
+//! `pods/exec`, `pods/attach` and `pods/portforward`: hands the client's connection to the node
+//! agent.
 //!
-//! The agent speaks the protocols. This server only passes on the request, and then bytes: see [`splice`].
+//! The agent speaks the protocols. This server only passes on the request, and then bytes: see
+//! [`splice`].
 
 use axum::body::Body;
 use http::Request;
 use http::header::{
-    CONNECTION, HeaderMap, HeaderName, HeaderValue, SEC_WEBSOCKET_KEY, SEC_WEBSOCKET_PROTOCOL, SEC_WEBSOCKET_VERSION,
-    UPGRADE,
+    CONNECTION, HeaderMap, HeaderName, HeaderValue, SEC_WEBSOCKET_KEY, SEC_WEBSOCKET_PROTOCOL,
+    SEC_WEBSOCKET_VERSION, UPGRADE,
 };
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
@@ -34,21 +36,33 @@ static UPGRADE_HEADERS: [HeaderName; 6] = [
 ];
 
 impl Resources {
-    pub(crate) async fn connect(&self, call: &Call, key: ObjectKey<'_>, subresource: &str) -> HandlerResult {
+    pub(crate) async fn connect(
+        &self,
+        call: &Call,
+        key: ObjectKey<'_>,
+        subresource: &str,
+    ) -> HandlerResult {
         self.authorize_connect(call, key, subresource).await?;
         let mut options = options(&call.query);
-        self.admit_request(call, Operation::Connect, key, subresource, &mut options).await?;
+        self.admit_request(call, Operation::Connect, key, subresource, &mut options)
+            .await?;
 
         let pod = self.api.get(key, false).await?;
         let place = format!("{}/{}", key.namespace.unwrap_or_default(), key.name);
         let path = match subresource {
             "portforward" => format!("/portForward/{place}"),
-            _ => format!("/{subresource}/{place}/{}", log::container(&pod, text(&options, "/container"))?),
+            _ => format!(
+                "/{subresource}/{place}/{}",
+                log::container(&pod, text(&options, "/container"))?
+            ),
         };
 
         let node_name = pod["spec"]["nodeName"].as_str().unwrap_or_default();
         if node_name.is_empty() {
-            return Err(ApiError::bad_request(format!("pod {} does not have a host assigned", key.name)));
+            return Err(ApiError::bad_request(format!(
+                "pod {} does not have a host assigned",
+                key.name
+            )));
         }
         if !is_upgrade(&call.headers) {
             // As upstream, this is the last of all reasons to refuse.
@@ -56,18 +70,29 @@ impl Resources {
             return Err(ApiError::bad_request("Upgrade request required"));
         }
 
-        let mut request = Request::builder().method(&call.method).uri(format!("{path}?{}", agent_query(&options)));
+        let mut request = Request::builder()
+            .method(&call.method)
+            .uri(format!("{path}?{}", agent_query(&options)));
         if let Some(headers) = request.headers_mut() {
             *headers = upgrade_headers(&call.headers);
         }
         let request = request.body(Body::empty()).map_err(ApiError::internal)?;
         // Errors, too, reach the client as the agent words them.
-        Ok(self.backends.ask_agent(node_name, request).await?.map(Body::new))
+        Ok(self
+            .backends
+            .ask_agent(node_name, request)
+            .await?
+            .map(Body::new))
     }
 
-    /// WebSocket clients send GET, which needs only `get`. Since 1.35, Kubernetes requires `create` from them as well,
-    /// as from those that send POST.
-    async fn authorize_connect(&self, call: &Call, key: ObjectKey<'_>, subresource: &str) -> Result<(), ApiError> {
+    /// WebSocket clients send GET, which needs only `get`. Since 1.35, Kubernetes requires `create`
+    /// from them as well, as from those that send POST.
+    async fn authorize_connect(
+        &self,
+        call: &Call,
+        key: ObjectKey<'_>,
+        subresource: &str,
+    ) -> Result<(), ApiError> {
         let request = ResourceRequest {
             verb: "create",
             group: &key.kind.group,
@@ -78,28 +103,51 @@ impl Resources {
             name: key.name,
             fields: None,
         };
-        self.gate.authorize(&call.user, &Attributes::Resource(request)).await
+        self.gate
+            .authorize(&call.user, &Attributes::Resource(request))
+            .await
     }
 }
 
 pub(crate) fn is_upgrade(headers: &HeaderMap) -> bool {
-    let mut values = headers.get_all(CONNECTION).iter().filter_map(|value| value.to_str().ok());
+    let mut values = headers
+        .get_all(CONNECTION)
+        .iter()
+        .filter_map(|value| value.to_str().ok());
     values.any(|value| value.to_ascii_lowercase().contains("upgrade"))
 }
 
 fn upgrade_headers(headers: &HeaderMap) -> HeaderMap {
     let is_kept = |(name, _): &(&HeaderName, &HeaderValue)| UPGRADE_HEADERS.contains(name);
-    headers.iter().filter(is_kept).map(|(name, value)| (name.clone(), value.clone())).collect()
+    headers
+        .iter()
+        .filter(is_kept)
+        .map(|(name, value)| (name.clone(), value.clone()))
+        .collect()
 }
 
 /// Flags of `exec` and `attach`, and the kubelet's names for them.
-const FLAGS: [(&str, &str); 4] = [("stdin", "input"), ("stdout", "output"), ("stderr", "error"), ("tty", "tty")];
+const FLAGS: [(&str, &str); 4] = [
+    ("stdin", "input"),
+    ("stdout", "output"),
+    ("stderr", "error"),
+    ("tty", "tty"),
+];
 
-/// The query as `PodExecOptions`, `PodAttachOptions` or `PodPortForwardOptions`, which admission sees and may change.
+/// The query as `PodExecOptions`, `PodAttachOptions` or `PodPortForwardOptions`, which admission
+/// sees and may change.
 fn options(query: &Vec<(String, String)>) -> Value {
-    let values = |name: &'static str| query.iter().filter(move |(key, _)| key == name).map(|(_, value)| value.as_str());
+    let values = |name: &'static str| {
+        query
+            .iter()
+            .filter(move |(key, _)| key == name)
+            .map(|(_, value)| value.as_str())
+    };
     // The agent rejects a port that is not a number.
-    let port = |port: &str| port.parse::<u16>().map_or_else(|_| json!(port), Value::from);
+    let port = |port: &str| {
+        port.parse::<u16>()
+            .map_or_else(|_| json!(port), Value::from)
+    };
     let mut options = json!({});
     for (name, _) in FLAGS.into_iter().filter(|(name, _)| flag(query, name)) {
         options[name] = true.into();
@@ -111,21 +159,31 @@ fn options(query: &Vec<(String, String)>) -> Value {
         options["command"] = values("command").collect();
     }
     if query.param("ports").is_some() {
-        options["ports"] = values("ports").flat_map(|list| list.split(',')).map(port).collect();
+        options["ports"] = values("ports")
+            .flat_map(|list| list.split(','))
+            .map(port)
+            .collect();
     }
     options
 }
 
 /// The options in the kubelet's words.
 fn agent_query(options: &Value) -> String {
-    let flags = FLAGS.into_iter().filter(|(name, _)| options[name] == true).map(|(_, flag)| format!("{flag}=1"));
+    let flags = FLAGS
+        .into_iter()
+        .filter(|(name, _)| options[name] == true)
+        .map(|(_, flag)| format!("{flag}=1"));
     let values = |field: &str, name: &'static str| {
         items(options, field).iter().map(move |value| match value {
             Value::String(text) => format!("{name}={}", escaped(text)),
             number => format!("{name}={}", escaped(&number.to_string())),
         })
     };
-    flags.chain(values("/command", "command")).chain(values("/ports", "port")).collect::<Vec<_>>().join("&")
+    flags
+        .chain(values("/command", "command"))
+        .chain(values("/ports", "port"))
+        .collect::<Vec<_>>()
+        .join("&")
 }
 
 /// Copies between two upgraded connections until either side ends, or until `shutdown`.
@@ -157,7 +215,9 @@ mod tests {
         ];
         for (query, expected) in table {
             let uri = format!("/?{}", query.replace(' ', "+")).parse().unwrap();
-            let query = axum::extract::Query::<Vec<(String, String)>>::try_from_uri(&uri).unwrap().0;
+            let query = axum::extract::Query::<Vec<(String, String)>>::try_from_uri(&uri)
+                .unwrap()
+                .0;
             assert_eq!(agent_query(&options(&query)), expected);
         }
     }

@@ -20,42 +20,76 @@ impl Resources {
     pub(crate) async fn evict(&self, call: &Call, key: ObjectKey<'_>, body: Body) -> HandlerResult {
         let mut eviction = body::plain(&call.headers, &body::read(call, body).await?)?;
         if meta(&eviction, "name") != key.name {
-            return Err(ApiError::bad_request("name in URL does not match name in Eviction object"));
+            return Err(ApiError::bad_request(
+                "name in URL does not match name in Eviction object",
+            ));
         }
-        let write = self.admit_request(call, Operation::Create, key, "eviction", &mut eviction).await?;
+        let write = self
+            .admit_request(call, Operation::Create, key, "eviction", &mut eviction)
+            .await?;
         let mut options = DeleteOptions::from_body(&eviction["deleteOptions"])?;
         options.dry_run |= write.dry_run;
-        let cache = self.api.cache(catalog::kind("policy", "poddisruptionbudgets"));
+        let cache = self
+            .api
+            .cache(catalog::kind("policy", "poddisruptionbudgets"));
         for _ in 0..limits::CONFLICT_RETRIES_MAX {
             let pod = self.api.get(key, false).await?;
             cache.wait_for_latest().await?;
-            let budgets: Vec<Value> = cache.within(key.namespace, None).iter().map(|entry| entry.object()).collect();
+            let budgets: Vec<Value> = cache
+                .within(key.namespace, None)
+                .iter()
+                .map(|entry| entry.object())
+                .collect();
             let mut attempt = options.clone();
             match eviction::decide(&pod, &budgets)? {
                 Eviction::Free => {}
                 Eviction::IfUnchanged { .. } => {
-                    attempt.resource_version.get_or_insert_with(|| meta(&pod, "resourceVersion").to_owned());
+                    attempt
+                        .resource_version
+                        .get_or_insert_with(|| meta(&pod, "resourceVersion").to_owned());
                 }
-                Eviction::Budgeted(budget) => self.spend(call, meta(budget, "name"), key, options.dry_run).await?,
+                Eviction::Budgeted(budget) => {
+                    self.spend(call, meta(budget, "name"), key, options.dry_run)
+                        .await?
+                }
             }
             // A conflict with the client's own preconditions is final.
             let may_retry = attempt.resource_version != options.resource_version
-                && options.uid.as_deref().is_none_or(|uid| uid == meta(&pod, "uid"));
+                && options
+                    .uid
+                    .as_deref()
+                    .is_none_or(|uid| uid == meta(&pod, "uid"));
             match self.delete_evicted(&write, key, attempt).await {
                 // The pod may have become healthy, so that its budget counts now.
                 Err(error) if error.code == 409 && may_retry => {}
-                deleted => return deleted.map(|()| respond::json(StatusCode::CREATED, &respond::success(201))),
+                deleted => {
+                    return deleted
+                        .map(|()| respond::json(StatusCode::CREATED, &respond::success(201)));
+                }
             }
         }
         Err(ApiError::too_many_requests(1))
     }
 
-    async fn spend(&self, call: &Call, budget: &str, pod: ObjectKey<'_>, dry_run: bool) -> Result<(), ApiError> {
-        let key = ObjectKey { kind: catalog::kind("policy", "poddisruptionbudgets"), name: budget, ..pod };
+    async fn spend(
+        &self,
+        call: &Call,
+        budget: &str,
+        pod: ObjectKey<'_>,
+        dry_run: bool,
+    ) -> Result<(), ApiError> {
+        let key = ObjectKey {
+            kind: catalog::kind("policy", "poddisruptionbudgets"),
+            name: budget,
+            ..pod
+        };
         let mut write = write_options(call, "status")?;
         write.dry_run |= dry_run;
         let edit = |old: &Value, ctx: &Context| eviction::spend(old, pod.name, ctx);
-        self.api.modify(key, Target::Status, &write, edit).await.map(drop)
+        self.api
+            .modify(key, Target::Status, &write, edit)
+            .await
+            .map(drop)
     }
 
     /// Tells the pod's owner why it ends, and deletes it.
@@ -67,13 +101,20 @@ impl Resources {
     ) -> Result<(), ApiError> {
         if !options.dry_run {
             let edit = |old: &Value, ctx: &Context| {
-                let differs = |wanted: &Option<String>, field| wanted.as_ref().is_some_and(|w| w != meta(old, field));
-                if differs(&options.uid, "uid") || differs(&options.resource_version, "resourceVersion") {
+                let differs = |wanted: &Option<String>, field| {
+                    wanted.as_ref().is_some_and(|w| w != meta(old, field))
+                };
+                if differs(&options.uid, "uid")
+                    || differs(&options.resource_version, "resourceVersion")
+                {
                     return Err(ApiError::stale("", "pods", key.name));
                 }
                 Ok(with_condition(old, &ctx.now))
             };
-            let status = WriteOptions { subresource: "status".to_owned(), ..write.clone() };
+            let status = WriteOptions {
+                subresource: "status".to_owned(),
+                ..write.clone()
+            };
             let pod = self.api.modify(key, Target::Status, &status, edit).await?;
             if let Some(version) = &mut options.resource_version {
                 meta(&pod, "resourceVersion").clone_into(version);
@@ -85,7 +126,10 @@ impl Resources {
 
 fn with_condition(pod: &Value, now: &str) -> Value {
     let mut pod = pod.clone();
-    let mut conditions = pod["status"]["conditions"].as_array().cloned().unwrap_or_default();
+    let mut conditions = pod["status"]["conditions"]
+        .as_array()
+        .cloned()
+        .unwrap_or_default();
     conditions.retain(|condition| condition["type"] != "DisruptionTarget");
     conditions.push(json!({
         "type": "DisruptionTarget", "status": "True", "lastProbeTime": null, "lastTransitionTime": now,

@@ -19,8 +19,15 @@ use crate::apiserver::http::{Call, HandlerResult, respond};
 const DEFAULT_CONTAINER: &str = "kubectl.kubernetes.io/default-container";
 
 /// Query parameters that are passed to the agent unchanged.
-const FORWARDED_PARAMETERS: [&str; 7] =
-    ["follow", "previous", "tailLines", "sinceSeconds", "sinceTime", "timestamps", "limitBytes"];
+const FORWARDED_PARAMETERS: [&str; 7] = [
+    "follow",
+    "previous",
+    "tailLines",
+    "sinceSeconds",
+    "sinceTime",
+    "timestamps",
+    "limitBytes",
+];
 
 impl Resources {
     pub(crate) async fn log(&self, call: &Call, key: ObjectKey<'_>) -> HandlerResult {
@@ -32,7 +39,11 @@ impl Resources {
             // The pod is not scheduled yet, so it has no output.
             return Ok(respond::text(StatusCode::OK, ""));
         }
-        let mut uri = format!("/containerLogs/{}/{}/{container}", key.namespace.unwrap_or_default(), key.name);
+        let mut uri = format!(
+            "/containerLogs/{}/{}/{container}",
+            key.namespace.unwrap_or_default(),
+            key.name
+        );
         let mut separator = '?';
         for name in FORWARDED_PARAMETERS {
             if let Some(value) = call.query.param(name) {
@@ -44,13 +55,17 @@ impl Resources {
 
         // A kubelet serves no WebSocket here.
         let handshake = Handshake::of_log(&call.headers)?;
-        let request = Request::get(uri).body(Body::empty()).map_err(ApiError::internal)?;
+        let request = Request::get(uri)
+            .body(Body::empty())
+            .map_err(ApiError::internal)?;
         let response = self.backends.ask_agent(node_name, request).await?;
         if response.status() != StatusCode::OK {
             return Err(agent_error(response).await);
         }
         let mut answer = Response::new(Body::new(response.into_body()));
-        answer.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("text/plain"));
+        answer
+            .headers_mut()
+            .insert(CONTENT_TYPE, HeaderValue::from_static("text/plain"));
 
         Ok(match handshake {
             Some(handshake) => handshake.accept(answer),
@@ -66,14 +81,23 @@ fn check_options(query: &impl Query, pod: &str) -> Result<(), ApiError> {
         ("limitBytes", 1, "must be greater than 0"),
         ("sinceSeconds", 1, "must be greater than 0"),
     ] {
-        let Some(value) = number::<i64>(query, name)? else { continue };
+        let Some(value) = number::<i64>(query, name)? else {
+            continue;
+        };
         if name == "sinceSeconds" && query.param("sinceTime").is_some() {
-            errors.push(FieldError::forbidden("[]", "at most one of `sinceTime` or `sinceSeconds` may be specified"));
+            errors.push(FieldError::forbidden(
+                "[]",
+                "at most one of `sinceTime` or `sinceSeconds` may be specified",
+            ));
         } else if value < min {
             errors.push(FieldError::invalid(name, &value.into(), why));
         }
     }
-    if errors.is_empty() { Ok(()) } else { Err(ApiError::invalid("", "PodLogOptions", pod, &errors)) }
+    if errors.is_empty() {
+        Ok(())
+    } else {
+        Err(ApiError::invalid("", "PodLogOptions", pod, &errors))
+    }
 }
 
 /// The requested container, or the default one.
@@ -81,14 +105,28 @@ pub(crate) fn container(pod: &Value, requested: &str) -> Result<String, ApiError
     let name = meta(pod, "name");
     let names = |list: &str| -> Vec<String> {
         let containers = pod["spec"][list].as_array().map_or(&[][..], Vec::as_slice);
-        containers.iter().filter_map(|c| c["name"].as_str().map(str::to_owned)).collect()
+        containers
+            .iter()
+            .filter_map(|c| c["name"].as_str().map(str::to_owned))
+            .collect()
     };
-    let (main, init, ephemeral) = (names("containers"), names("initContainers"), names("ephemeralContainers"));
+    let (main, init, ephemeral) = (
+        names("containers"),
+        names("initContainers"),
+        names("ephemeralContainers"),
+    );
     if !requested.is_empty() {
-        if main.iter().chain(&init).chain(&ephemeral).any(|n| n == requested) {
+        if main
+            .iter()
+            .chain(&init)
+            .chain(&ephemeral)
+            .any(|n| n == requested)
+        {
             return Ok(requested.to_owned());
         }
-        return Err(ApiError::bad_request(format!("container {requested} is not valid for pod {name}")));
+        return Err(ApiError::bad_request(format!(
+            "container {requested} is not valid for pod {name}"
+        )));
     }
     if let Some(default) = pod["metadata"]["annotations"][DEFAULT_CONTAINER].as_str()
         && main.iter().any(|n| n == default)
@@ -99,7 +137,9 @@ pub(crate) fn container(pod: &Value, requested: &str) -> Result<String, ApiError
         [one] => Ok(one.clone()),
         several => {
             let all = [init.as_slice(), several, &ephemeral].concat().join(" ");
-            let why = format!("a container name must be specified for pod {name}, choose one of: [{all}]");
+            let why = format!(
+                "a container name must be specified for pod {name}, choose one of: [{all}]"
+            );
             Err(ApiError::bad_request(why))
         }
     }
@@ -133,8 +173,14 @@ mod tests {
     fn the_container_must_be_unambiguous() {
         let pod = json!({"metadata": {"name": "p"}, "spec": {"containers": [{"name": "a"}, {"name": "b"}]}});
         assert_eq!(container(&pod, "b").unwrap(), "b");
-        assert_eq!(container(&pod, "c").unwrap_err().message, "container c is not valid for pod p");
+        assert_eq!(
+            container(&pod, "c").unwrap_err().message,
+            "container c is not valid for pod p"
+        );
         let several = container(&pod, "").unwrap_err().message;
-        assert_eq!(several, "a container name must be specified for pod p, choose one of: [a b]");
+        assert_eq!(
+            several,
+            "a container name must be specified for pod p, choose one of: [a b]"
+        );
     }
 }

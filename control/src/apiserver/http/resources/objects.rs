@@ -25,8 +25,18 @@ use crate::{clock, limits};
 type EditOrCreate<'a> = &'a (dyn Fn(Option<&Value>, &Context) -> Result<Value, ApiError> + Sync);
 
 impl Resources {
-    pub(crate) async fn resource(&self, call: Call, path: &ResourcePath, verb: &str, body: Body) -> HandlerResult {
-        let kind = &self.api.caches().kind(&path.group, &path.version, &path.resource).await?;
+    pub(crate) async fn resource(
+        &self,
+        call: Call,
+        path: &ResourcePath,
+        verb: &str,
+        body: Body,
+    ) -> HandlerResult {
+        let kind = &self
+            .api
+            .caches()
+            .kind(&path.group, &path.version, &path.resource)
+            .await?;
         if !kind.namespaced && path.namespace.is_some() {
             return Err(ApiError::unknown_resource());
         }
@@ -41,11 +51,23 @@ impl Resources {
         if kind.group == metrics::GROUP && path.subresource.is_none() {
             return self.backends.usage(&call, kind, path).await;
         }
-        if kind.group.is_empty() && kind.resource == "componentstatuses" && path.subresource.is_none() {
-            return self.monitoring.component_statuses(&call, kind, path.name.as_deref()).await;
+        if kind.group.is_empty()
+            && kind.resource == "componentstatuses"
+            && path.subresource.is_none()
+        {
+            return self
+                .monitoring
+                .component_statuses(&call, kind, path.name.as_deref())
+                .await;
         }
-        if kind.group.is_empty() && kind.resource == "bindings" && path.namespace.is_some() && path.name.is_none() {
-            return self.bind(&call, path.namespace.as_deref(), None, body).await;
+        if kind.group.is_empty()
+            && kind.resource == "bindings"
+            && path.namespace.is_some()
+            && path.name.is_none()
+        {
+            return self
+                .bind(&call, path.namespace.as_deref(), None, body)
+                .await;
         }
         if !kind.is_stored() {
             return self.gate.review(&call, kind, path, body).await;
@@ -59,7 +81,11 @@ impl Resources {
             return Err(ApiError::unknown_resource());
         }
 
-        let key = ObjectKey { kind, namespace, name };
+        let key = ObjectKey {
+            kind,
+            namespace,
+            name,
+        };
         match path.subresource.as_deref() {
             None => self.item(call, key, verb, body).await,
             Some(subresource) => self.subresource(call, key, subresource, verb, body).await,
@@ -78,10 +104,14 @@ impl Resources {
             "list" => {
                 let options = ListOptions::parse(kind, &call.query)?;
                 let format = response_format(&call)?;
-                let list = self.api.list(kind, namespace, &options, call.undecryptable(kind)).await?;
+                let list = self
+                    .api
+                    .list(kind, namespace, &options, call.undecryptable(kind))
+                    .await?;
                 // With a selector, the client may be authorized for some of the objects only.
                 if options.fields.is_empty() && options.labels.is_empty() {
-                    call.warnings.extend(self.api.unreadable_warning(kind, namespace));
+                    call.warnings
+                        .extend(self.api.unreadable_warning(kind, namespace));
                 }
                 Ok(respond::list(kind, &list, format))
             }
@@ -94,7 +124,13 @@ impl Resources {
         }
     }
 
-    async fn create(&self, call: Call, kind: &Arc<Kind>, namespace: Option<&str>, body: Body) -> HandlerResult {
+    async fn create(
+        &self,
+        call: Call,
+        kind: &Arc<Kind>,
+        namespace: Option<&str>,
+        body: Body,
+    ) -> HandlerResult {
         let options = write_options(&call, "")?;
         let format = response_format(&call)?;
         let validation = FieldValidation::parse(&call.query, options_kind(&call.method))?;
@@ -115,11 +151,18 @@ impl Resources {
         let write = write_options(&call, "")?;
         let options = delete_options(&call, kind, body).await?;
         let list_options = ListOptions::parse(kind, &call.query)?;
-        let mut list = self.api.list(kind, namespace, &list_options, call.undecryptable(kind)).await?;
+        let mut list = self
+            .api
+            .list(kind, namespace, &list_options, call.undecryptable(kind))
+            .await?;
 
         for entry in &list.items {
             let namespace = kind.namespaced.then_some(&*entry.namespace);
-            let key = ObjectKey { kind, namespace, name: &entry.name };
+            let key = ObjectKey {
+                kind,
+                namespace,
+                name: &entry.name,
+            };
             match self.api.delete(key, &options, &write).await {
                 Err(error) if error.code != 404 => return Err(error),
                 _ => {}
@@ -133,7 +176,10 @@ impl Resources {
     async fn item(&self, call: Call, key: ObjectKey<'_>, verb: &str, body: Body) -> HandlerResult {
         match verb {
             "get" => self.get(&call, key).await,
-            "watch" => self.watch(&call, key.kind, key.namespace, Some(key.name)).await,
+            "watch" => {
+                self.watch(&call, key.kind, key.namespace, Some(key.name))
+                    .await
+            }
             "update" => self.replace(&call, key, Target::Main, body).await,
             "patch" => self.patch(&call, key, Target::Main, body).await,
             "delete" => self.delete(&call, key, body).await,
@@ -141,22 +187,38 @@ impl Resources {
         }
     }
 
-    /// GET of an object or its status. With a `resourceVersion`, the watch cache answers as soon as it has reached that.
+    /// GET of an object or its status. With a `resourceVersion`, the watch cache answers as soon as
+    /// it has reached that.
     pub(crate) async fn get(&self, call: &Call, key: ObjectKey<'_>) -> HandlerResult {
         let (api, format) = (&self.api, response_format(call)?);
         let revision = oldest_revision(&call.query)?;
         match revision {
             None if matches!(format, negotiate::Format::Json) => {
-                return Ok(respond::bytes(StatusCode::OK, respond::JSON, api.get_encoded(key).await?));
+                return Ok(respond::bytes(
+                    StatusCode::OK,
+                    respond::JSON,
+                    api.get_encoded(key).await?,
+                ));
             }
             None | Some(0) => {}
             Some(revision) => api.cache(key.kind).wait_for(revision).await?,
         }
-        Ok(respond::object(StatusCode::OK, key.kind, &api.get(key, revision.is_some()).await?, format))
+        Ok(respond::object(
+            StatusCode::OK,
+            key.kind,
+            &api.get(key, revision.is_some()).await?,
+            format,
+        ))
     }
 
     /// PUT of an object or its status.
-    pub(crate) async fn replace(&self, call: &Call, key: ObjectKey<'_>, target: Target, body: Body) -> HandlerResult {
+    pub(crate) async fn replace(
+        &self,
+        call: &Call,
+        key: ObjectKey<'_>,
+        target: Target,
+        body: Body,
+    ) -> HandlerResult {
         let options = write_options(call, target.subresource())?;
         let format = response_format(call)?;
         let kind = key.kind;
@@ -169,19 +231,29 @@ impl Resources {
         // Also if there is no object of either name.
         let name = meta(&object, "name");
         if !name.is_empty() && name != key.name {
-            let why = format!("the name of the object ({name}) does not match the name on the URL ({})", key.name);
+            let why = format!(
+                "the name of the object ({name}) does not match the name on the URL ({})",
+                key.name
+            );
             return Err(ApiError::bad_request(why));
         }
 
         let (code, object) = if target == Target::Main && kind.strategy.allows_create_on_update() {
-            self.modify_or_create(call, key, &options, &|_, _| Ok(object.clone())).await?
+            self.modify_or_create(call, key, &options, &|_, _| Ok(object.clone()))
+                .await?
         } else {
-            (StatusCode::OK, self.api.modify(key, target, &options, |_, _| Ok(object.clone())).await?)
+            (
+                StatusCode::OK,
+                self.api
+                    .modify(key, target, &options, |_, _| Ok(object.clone()))
+                    .await?,
+            )
         };
         Ok(respond::object(code, kind, &object, format))
     }
 
-    /// Updates an object, or creates it if it is missing. If someone else creates it first, theirs is updated.
+    /// Updates an object, or creates it if it is missing. If someone else creates it first, theirs
+    /// is updated.
     pub(crate) async fn modify_or_create(
         &self,
         call: &Call,
@@ -190,7 +262,11 @@ impl Resources {
         edit: EditOrCreate<'_>,
     ) -> Result<(StatusCode, Value), ApiError> {
         for _ in 0..limits::CONFLICT_RETRIES_MAX {
-            match self.api.modify(key, Target::Main, options, |old, ctx| edit(Some(old), ctx)).await {
+            match self
+                .api
+                .modify(key, Target::Main, options, |old, ctx| edit(Some(old), ctx))
+                .await
+            {
                 Err(error) if error.code == 404 => {}
                 changed => return Ok((StatusCode::OK, changed?)),
             }
@@ -202,7 +278,11 @@ impl Resources {
                 made => return Ok((StatusCode::CREATED, made?)),
             }
         }
-        Err(ApiError::stale(&key.kind.group, &key.kind.resource, key.name))
+        Err(ApiError::stale(
+            &key.kind.group,
+            &key.kind.resource,
+            key.name,
+        ))
     }
 
     /// A PUT or an apply that creates an object also requires the `create` permission.
@@ -216,7 +296,9 @@ impl Resources {
             name: key.name,
             ..ResourceRequest::default()
         };
-        self.gate.authorize(&call.user, &Attributes::Resource(request)).await
+        self.gate
+            .authorize(&call.user, &Attributes::Resource(request))
+            .await
     }
 
     async fn delete(&self, call: &Call, key: ObjectKey<'_>, body: Body) -> HandlerResult {
@@ -227,7 +309,9 @@ impl Resources {
             Removed::Deleted(last) if key.kind.returns_deleted => {
                 respond::object(StatusCode::OK, key.kind, &last, format)
             }
-            Removed::Deleted(last) => respond::json(StatusCode::OK, &respond::deleted(key.kind, &last)),
+            Removed::Deleted(last) => {
+                respond::json(StatusCode::OK, &respond::deleted(key.kind, &last))
+            }
             Removed::Marked(object) => respond::object(StatusCode::OK, key.kind, &object, format),
         })
     }
@@ -250,15 +334,25 @@ fn check_verb(kind: &Kind, verb: &str) -> Result<(), ApiError> {
 /// Merges the delete options in body and query, and warns of a default that may surprise.
 async fn delete_options(call: &Call, kind: &Kind, body: Body) -> Result<DeleteOptions, ApiError> {
     let document = body::plain(&call.headers, &body::read(call, body).await?)?;
-    if let Some(other) = document["kind"].as_str().filter(|kind| !matches!(*kind, "" | "DeleteOptions")) {
+    if let Some(other) = document["kind"]
+        .as_str()
+        .filter(|kind| !matches!(*kind, "" | "DeleteOptions"))
+    {
         let version = document["apiVersion"].as_str().unwrap_or("meta.k8s.io/v1");
-        return Err(ApiError::bad_request(format!("no kind {other:?} is registered for version {version:?}")));
+        return Err(ApiError::bad_request(format!(
+            "no kind {other:?} is registered for version {version:?}"
+        )));
     }
     let mut options = DeleteOptions::from_body(&document)?;
     options.grace_period_s = number(&call.query, "gracePeriodSeconds")?.or(options.grace_period_s);
-    let orphan = call.query.param("orphanDependents").map(|_| flag(&call.query, "orphanDependents"));
+    let orphan = call
+        .query
+        .param("orphanDependents")
+        .map(|_| flag(&call.query, "orphanDependents"));
     let query = json!({"propagationPolicy": call.query.param("propagationPolicy"), "orphanDependents": orphan});
-    options.propagation = DeleteOptions::from_body(&query)?.propagation.or(options.propagation);
+    options.propagation = DeleteOptions::from_body(&query)?
+        .propagation
+        .or(options.propagation);
     options.dry_run |= dry_run(call)?;
     if options.propagation.is_none()
         && let Some(warning) = kind.strategy.delete_warning()
@@ -276,8 +370,16 @@ pub(crate) fn dry_run(call: &Call) -> Result<bool, ApiError> {
         other => {
             let mut error = FieldError::not_supported("dryRun", other, &["All"]);
             // Upstream prints the whole list of values.
-            error.message = error.message.replacen(&format!("{other:?}"), &format!("[{other:?}]"), 1);
-            Err(ApiError::invalid("meta.k8s.io", options_kind(&call.method), "", &[error]))
+            error.message =
+                error
+                    .message
+                    .replacen(&format!("{other:?}"), &format!("[{other:?}]"), 1);
+            Err(ApiError::invalid(
+                "meta.k8s.io",
+                options_kind(&call.method),
+                "",
+                &[error],
+            ))
         }
     }
 }
@@ -294,17 +396,30 @@ fn options_kind(method: &Method) -> &'static str {
 
 /// The requested response format.
 pub(crate) fn response_format(call: &Call) -> Result<negotiate::Format, ApiError> {
-    negotiate::response_format(&call.headers, Include::parse(call.query.param("includeObject").unwrap_or_default())?)
+    negotiate::response_format(
+        &call.headers,
+        Include::parse(call.query.param("includeObject").unwrap_or_default())?,
+    )
 }
 
-/// The name under which managedFields records the write: the client's choice, or the start of its user agent.
+/// The name under which managedFields records the write: the client's choice, or the start of its
+/// user agent.
 fn manager(call: &Call) -> Result<String, ApiError> {
     let chosen = call.query.param("fieldManager").unwrap_or_default();
     if chosen.len() > limits::FIELD_MANAGER_SIZE_MAX {
         let error = FieldError::too_long("fieldManager", limits::FIELD_MANAGER_SIZE_MAX);
-        return Err(ApiError::invalid("meta.k8s.io", options_kind(&call.method), "", &[error]));
+        return Err(ApiError::invalid(
+            "meta.k8s.io",
+            options_kind(&call.method),
+            "",
+            &[error],
+        ));
     }
-    let agent = call.headers.get(USER_AGENT).and_then(|agent| agent.to_str().ok()).unwrap_or_default();
+    let agent = call
+        .headers
+        .get(USER_AGENT)
+        .and_then(|agent| agent.to_str().ok())
+        .unwrap_or_default();
     let agent = agent.split('/').next().unwrap_or_default();
     let agent = &agent[..agent.floor_char_boundary(limits::FIELD_MANAGER_SIZE_MAX)];
     Ok(if chosen.is_empty() { agent } else { chosen }.to_owned())
@@ -318,15 +433,29 @@ pub(crate) fn write_options(call: &Call, subresource: &str) -> Result<WriteOptio
             given[name] = value.into();
         }
     }
-    Ok(WriteOptions { manager: manager(call)?, dry_run: dry_run(call)?, given, ..call.write_options(subresource) })
+    Ok(WriteOptions {
+        manager: manager(call)?,
+        dry_run: dry_run(call)?,
+        given,
+        ..call.write_options(subresource)
+    })
 }
 
 /// Watch options. Legacy `/watch/` paths may pin the watch to one object, `name`.
-pub(crate) fn watch_options(call: &Call, kind: &Kind, name: Option<&str>) -> Result<WatchOptions, ApiError> {
-    let Some(name) = name else { return WatchOptions::parse(kind, &call.query) };
+pub(crate) fn watch_options(
+    call: &Call,
+    kind: &Kind,
+    name: Option<&str>,
+) -> Result<WatchOptions, ApiError> {
+    let Some(name) = name else {
+        return WatchOptions::parse(kind, &call.query);
+    };
     // Keep the client's selector, on which the authorization may depend.
     let own = call.query.param("fieldSelector").unwrap_or_default();
     let mut query = call.query.clone();
-    query.push(("fieldSelector".into(), format!("metadata.name={name},{own}")));
+    query.push((
+        "fieldSelector".into(),
+        format!("metadata.name={name},{own}"),
+    ));
     WatchOptions::parse(kind, &query)
 }

@@ -1,4 +1,5 @@
-//! PATCH with a JSON patch, a merge patch or a strategic merge patch. Server-side apply is in [`apply`].
+//! PATCH with a JSON patch, a merge patch or a strategic merge patch. Server-side apply is in
+//! [`apply`].
 
 use axum::body::Body;
 use http::StatusCode;
@@ -22,7 +23,13 @@ const MERGE_PATCH: &str = "application/merge-patch+json";
 
 impl Resources {
     /// PATCH of an object or its status.
-    pub(crate) async fn patch(&self, call: &Call, key: ObjectKey<'_>, target: Target, body: Body) -> HandlerResult {
+    pub(crate) async fn patch(
+        &self,
+        call: &Call,
+        key: ObjectKey<'_>,
+        target: Target,
+        body: Body,
+    ) -> HandlerResult {
         if media_type(&call.headers) == apply::MEDIA_TYPE {
             return self.apply(call, key, target, body).await;
         }
@@ -44,7 +51,8 @@ impl Resources {
         let edit = |old: &Value, _: &Context| {
             body::blocking(raw.len(), || {
                 let mut new = patch.apply(old, &gvk)?;
-                call.warnings.extend(decode(&mut new, old).map_err(|error| undecodable(&raw, error))?);
+                call.warnings
+                    .extend(decode(&mut new, old).map_err(|error| undecodable(&raw, error))?);
                 verbs::check_patched_uid(key.kind, &new, old)?;
                 Ok(new)
             })
@@ -59,7 +67,12 @@ fn reject_force(call: &Call) -> Result<(), ApiError> {
         return Ok(());
     }
     let error = FieldError::forbidden("force", "may not be specified for non-apply patch");
-    Err(ApiError::invalid("meta.k8s.io", "PatchOptions", "", &[error]))
+    Err(ApiError::invalid(
+        "meta.k8s.io",
+        "PatchOptions",
+        "",
+        &[error],
+    ))
 }
 
 /// Custom resources have no strategic merge patch.
@@ -74,13 +87,19 @@ fn check_media_type(kind: &Kind, media_type: &str) -> Result<(), ApiError> {
     )))
 }
 
-/// A result that cannot be decoded makes the patch invalid, although the request itself is well-formed.
+/// A result that cannot be decoded makes the patch invalid, although the request itself is
+/// well-formed.
 fn undecodable(patch: &[u8], error: ApiError) -> ApiError {
     if error.code != 400 {
         return error;
     }
     let patch = Value::from(String::from_utf8_lossy(patch));
-    ApiError::invalid("", "", "", &[FieldError::invalid("patch", &patch, &error.message)])
+    ApiError::invalid(
+        "",
+        "",
+        "",
+        &[FieldError::invalid("patch", &patch, &error.message)],
+    )
 }
 
 /// A patch in one of the supported formats.
@@ -96,23 +115,37 @@ impl<'a> Patch<'a> {
     pub(crate) fn parse(media_type: &str, raw: &'a [u8]) -> Result<Self, ApiError> {
         let document = || match body::blocking(raw.len(), || serde_json::from_slice(raw)) {
             Ok(document @ Value::Object(_)) => Ok(document),
-            Ok(_) => Err(ApiError::bad_request("error decoding patch: it must be a JSON object")),
-            Err(error) => Err(ApiError::bad_request(format!("error decoding patch: {error}"))),
+            Ok(_) => Err(ApiError::bad_request(
+                "error decoding patch: it must be a JSON object",
+            )),
+            Err(error) => Err(ApiError::bad_request(format!(
+                "error decoding patch: {error}"
+            ))),
         };
         match media_type {
             JSON_PATCH => Ok(Self::Json(raw)),
             MERGE_PATCH => Ok(Self::Merge(document()?)),
             "application/strategic-merge-patch+json" => Ok(Self::Strategic(document()?)),
-            _ => Err(ApiError::unsupported_media_type("415: Unsupported Media Type")),
+            _ => Err(ApiError::unsupported_media_type(
+                "415: Unsupported Media Type",
+            )),
         }
     }
 
     pub(crate) fn apply(&self, old: &Value, gvk: &Gvk) -> Result<Value, ApiError> {
         let copy = |patch: &Value| {
-            let mut named = patch["metadata"].as_object().into_iter().flatten().map(|(name, _)| name);
+            let mut named = patch["metadata"]
+                .as_object()
+                .into_iter()
+                .flatten()
+                .map(|(name, _)| name);
             // Also as part of a directive.
             let edits_managers = named.any(|name| name.ends_with("managedFields"));
-            if edits_managers { old.clone() } else { without_managed_fields(old) }
+            if edits_managers {
+                old.clone()
+            } else {
+                without_managed_fields(old)
+            }
         };
         match self {
             Self::Json(ops) => patch::json(old, ops),

@@ -7,8 +7,8 @@ mod location;
 
 use axum::body::Body;
 use http::header::{
-    ACCEPT_ENCODING, AUTHORIZATION, CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, HOST, HeaderMap, HeaderName, HeaderValue,
-    LOCATION, TE, TRAILER, TRANSFER_ENCODING, UPGRADE,
+    ACCEPT_ENCODING, AUTHORIZATION, CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, HOST, HeaderMap,
+    HeaderName, HeaderValue, LOCATION, TE, TRAILER, TRANSFER_ENCODING, UPGRADE,
 };
 use http::uri::PathAndQuery;
 use http::{Method, Request, Response, StatusCode};
@@ -46,9 +46,7 @@ static HOP_HEADERS: [HeaderName; 7] = [
 /// A server in the cluster.
 enum Backend {
     /// The agent of a node itself.
-    Agent {
-        node: String,
-    },
+    Agent { node: String },
     Node {
         address: std::net::SocketAddr,
         is_https: bool,
@@ -70,51 +68,107 @@ impl Resources {
             return redirect(prefix, call.uri.query());
         }
         let mut options = json!({"path": path});
-        self.admit_request(call, Operation::Connect, key, "proxy", &mut options).await?;
+        self.admit_request(call, Operation::Connect, key, "proxy", &mut options)
+            .await?;
         let backend = self.backend(key).await?;
-        let path = options["path"].as_str().filter(|path| !path.is_empty()).unwrap_or("/");
-        let uri = call.uri.query().map_or_else(|| path.to_owned(), |query| format!("{path}?{query}"));
-        let uri: PathAndQuery = uri.parse().map_err(|error| ApiError::bad_request(format!("invalid path: {error}")))?;
+        let path = options["path"]
+            .as_str()
+            .filter(|path| !path.is_empty())
+            .unwrap_or("/");
+        let uri = call
+            .uri
+            .query()
+            .map_or_else(|| path.to_owned(), |query| format!("{path}?{query}"));
+        let uri: PathAndQuery = uri
+            .parse()
+            .map_err(|error| ApiError::bad_request(format!("invalid path: {error}")))?;
         let host = call.host();
-        let mut request = Request::builder().method(&call.method).uri(uri).body(body).map_err(ApiError::internal)?;
-        *request.headers_mut() = forwarded(&call.headers, host, &format!("{prefix}{path}"), is_upgrade);
+        let mut request = Request::builder()
+            .method(&call.method)
+            .uri(uri)
+            .body(body)
+            .map_err(ApiError::internal)?;
+        *request.headers_mut() =
+            forwarded(&call.headers, host, &format!("{prefix}{path}"), is_upgrade);
         let (response, address) = self.send(backend, request).await?;
-        let links = Links { prefix: prefix.to_owned(), hosts: vec![address, host.to_owned()] };
+        let links = Links {
+            prefix: prefix.to_owned(),
+            hosts: vec![address, host.to_owned()],
+        };
         respond(response, &links).await
     }
 
-    async fn send(&self, backend: Backend, request: Request<Body>) -> Result<(Response<Incoming>, String), ApiError> {
+    async fn send(
+        &self,
+        backend: Backend,
+        request: Request<Body>,
+    ) -> Result<(Response<Incoming>, String), ApiError> {
         match backend {
-            Backend::Agent { node } => Ok((self.backends.ask_agent(&node, request).await?, String::new())),
+            Backend::Agent { node } => Ok((
+                self.backends.ask_agent(&node, request).await?,
+                String::new(),
+            )),
             Backend::Node { address, is_https } => {
-                let connecting = tokio::time::timeout(limits::AGENT_TIMEOUT, tokio::net::TcpStream::connect(address));
-                let stream = connecting.await.map_err(unreachable)?.map_err(unreachable)?;
-                Ok((exchange(stream, is_https, request).await?, address.to_string()))
+                let connecting = tokio::time::timeout(
+                    limits::AGENT_TIMEOUT,
+                    tokio::net::TcpStream::connect(address),
+                );
+                let stream = connecting
+                    .await
+                    .map_err(unreachable)?
+                    .map_err(unreachable)?;
+                Ok((
+                    exchange(stream, is_https, request).await?,
+                    address.to_string(),
+                ))
             }
-            Backend::Pod { node, namespace, name, port, is_https } => {
-                let stream = self.backends.pod_stream(&node, &namespace, &name, port).await?;
-                Ok((exchange(stream, is_https, request).await?, format!("{name}:{port}")))
+            Backend::Pod {
+                node,
+                namespace,
+                name,
+                port,
+                is_https,
+            } => {
+                let stream = self
+                    .backends
+                    .pod_stream(&node, &namespace, &name, port)
+                    .await?;
+                Ok((
+                    exchange(stream, is_https, request).await?,
+                    format!("{name}:{port}"),
+                ))
             }
         }
     }
 
     async fn backend(&self, key: ObjectKey<'_>) -> Result<Backend, ApiError> {
         let singular = &key.kind.singular;
-        let invalid = || ApiError::bad_request(format!("invalid {singular} request {:?}", key.name));
+        let invalid =
+            || ApiError::bad_request(format!("invalid {singular} request {:?}", key.name));
         let target = Target::parse(key.name).ok_or_else(invalid)?;
-        let named = ObjectKey { name: target.name, ..key };
+        let named = ObjectKey {
+            name: target.name,
+            ..key
+        };
         match key.kind.resource.as_str() {
             "nodes" => {
                 let node = self.api.get(named, false).await?;
-                let agent =
-                    agents::agent_address(&node).ok_or_else(|| ApiError::bad_request("no addresses for hostname"))?;
+                let agent = agents::agent_address(&node)
+                    .ok_or_else(|| ApiError::bad_request("no addresses for hostname"))?;
                 match target.port {
-                    "" => Ok(Backend::Agent { node: target.name.to_owned() }),
-                    port if port == agent.port().to_string() => Ok(Backend::Agent { node: target.name.to_owned() }),
+                    "" => Ok(Backend::Agent {
+                        node: target.name.to_owned(),
+                    }),
+                    port if port == agent.port().to_string() => Ok(Backend::Agent {
+                        node: target.name.to_owned(),
+                    }),
                     port => {
                         let port = port.parse().map_err(|_| invalid())?;
                         let address = std::net::SocketAddr::new(agent.ip(), port);
-                        Ok(Backend::Node { address, is_https: target.is_https })
+                        Ok(Backend::Node {
+                            address,
+                            is_https: target.is_https,
+                        })
                     }
                 }
             }
@@ -136,16 +190,25 @@ impl Resources {
 
 fn first_port(pod: &Value) -> Option<u16> {
     let containers = pod["spec"]["containers"].as_array()?;
-    let port = containers.iter().find_map(|container| container["ports"][0]["containerPort"].as_u64())?;
+    let port = containers
+        .iter()
+        .find_map(|container| container["ports"][0]["containerPort"].as_u64())?;
     u16::try_from(port).ok()
 }
 
 fn pod_backend(pod: &Value, port: u16, is_https: bool) -> Result<Backend, ApiError> {
-    if pod["status"]["podIP"].as_str().unwrap_or_default().is_empty() {
+    if pod["status"]["podIP"]
+        .as_str()
+        .unwrap_or_default()
+        .is_empty()
+    {
         return Err(ApiError::bad_request("address not allowed"));
     }
     Ok(Backend::Pod {
-        node: pod["spec"]["nodeName"].as_str().unwrap_or_default().to_owned(),
+        node: pod["spec"]["nodeName"]
+            .as_str()
+            .unwrap_or_default()
+            .to_owned(),
         namespace: meta(pod, "namespace").to_owned(),
         name: meta(pod, "name").to_owned(),
         port,
@@ -155,24 +218,41 @@ fn pod_backend(pod: &Value, port: u16, is_https: bool) -> Result<Backend, ApiErr
 
 /// Relative links of a page need the slash.
 fn redirect(prefix: &str, query: Option<&str>) -> HandlerResult {
-    let to = query.map_or_else(|| format!("{prefix}/"), |query| format!("{prefix}/?{query}"));
-    let response = Response::builder().status(StatusCode::MOVED_PERMANENTLY).header(LOCATION, to);
+    let to = query.map_or_else(
+        || format!("{prefix}/"),
+        |query| format!("{prefix}/?{query}"),
+    );
+    let response = Response::builder()
+        .status(StatusCode::MOVED_PERMANENTLY)
+        .header(LOCATION, to);
     response.body(Body::empty()).map_err(ApiError::internal)
 }
 
-/// The request's headers without what is meant for this server: the connection and the user's credentials.
+/// The request's headers without what is meant for this server: the connection and the user's
+/// credentials.
 fn forwarded(headers: &HeaderMap, host: &str, uri: &str, is_upgrade: bool) -> HeaderMap {
     let mut headers = headers.clone();
     // Otherwise a page might arrive compressed, and its links could not be rewritten.
     headers.remove(ACCEPT_ENCODING);
     headers.remove(AUTHORIZATION);
-    let impersonation: Vec<HeaderName> =
-        headers.keys().filter(|name| name.as_str().starts_with("impersonate-")).cloned().collect();
-    impersonation.iter().for_each(|name| drop(headers.remove(name)));
-    for name in HOP_HEADERS.iter().filter(|name| !is_upgrade || !matches!(**name, CONNECTION | UPGRADE)) {
+    let impersonation: Vec<HeaderName> = headers
+        .keys()
+        .filter(|name| name.as_str().starts_with("impersonate-"))
+        .cloned()
+        .collect();
+    impersonation
+        .iter()
+        .for_each(|name| drop(headers.remove(name)));
+    for name in HOP_HEADERS
+        .iter()
+        .filter(|name| !is_upgrade || !matches!(**name, CONNECTION | UPGRADE))
+    {
         headers.remove(name);
     }
-    for (name, value) in [(HOST, host), (HeaderName::from_static("x-forwarded-uri"), uri)] {
+    for (name, value) in [
+        (HOST, host),
+        (HeaderName::from_static("x-forwarded-uri"), uri),
+    ] {
         if let Ok(value) = HeaderValue::from_str(value) {
             headers.insert(name, value);
         }
@@ -186,14 +266,20 @@ async fn exchange(
     is_https: bool,
     request: Request<Body>,
 ) -> Result<Response<Incoming>, ApiError> {
-    // As in Kubernetes, certificates are not verified: no authority signs them for an address in the cluster. Servers
-    // get no name, as from a client that knows only their address.
+    // As in Kubernetes, certificates are not verified: no authority signs them for an address in
+    // the cluster. Servers get no name, as from a client that knows only their address.
     let name = ServerName::IpAddress(std::net::Ipv4Addr::LOCALHOST.into());
     let stream = match is_https {
-        true => tokio_util::either::Either::Left(unverified_tls::connect(stream, name).await.map_err(unreachable)?),
+        true => tokio_util::either::Either::Left(
+            unverified_tls::connect(stream, name)
+                .await
+                .map_err(unreachable)?,
+        ),
         false => tokio_util::either::Either::Right(stream),
     };
-    send_once(stream, "a proxied server", request).await.map_err(unreachable)
+    send_once(stream, "a proxied server", request)
+        .await
+        .map_err(unreachable)
 }
 
 /// The backend's response, with links that lead through the proxy.
@@ -202,20 +288,35 @@ async fn respond(response: Response<Incoming>, links: &Links) -> HandlerResult {
         return Ok(response.map(Body::new));
     }
     let (mut parts, body) = response.into_parts();
-    HOP_HEADERS.iter().for_each(|name| drop(parts.headers.remove(name)));
+    HOP_HEADERS
+        .iter()
+        .for_each(|name| drop(parts.headers.remove(name)));
     if let Some(to) = parts.headers.get(LOCATION).and_then(|to| to.to_str().ok())
         && let Ok(to) = HeaderValue::from_str(&links.rewrite(to))
     {
         parts.headers.insert(LOCATION, to);
         return Ok(Response::from_parts(parts, Body::new(body)));
     }
-    let header = |name| parts.headers.get(name).and_then(|value: &HeaderValue| value.to_str().ok()).unwrap_or_default();
-    let is_page = header(CONTENT_TYPE).split(';').next().is_some_and(|kind| kind.trim() == "text/html");
+    let header = |name| {
+        parts
+            .headers
+            .get(name)
+            .and_then(|value: &HeaderValue| value.to_str().ok())
+            .unwrap_or_default()
+    };
+    let is_page = header(CONTENT_TYPE)
+        .split(';')
+        .next()
+        .is_some_and(|kind| kind.trim() == "text/html");
     let length = header(CONTENT_LENGTH).parse().unwrap_or(0);
     if !is_page || length > limits::PROXIED_PAGE_SIZE_MAX {
         return Ok(Response::from_parts(parts, Body::new(body)));
     }
-    let page = Limited::new(body, limits::PROXIED_PAGE_SIZE_MAX).collect().await.map_err(unreachable)?.to_bytes();
+    let page = Limited::new(body, limits::PROXIED_PAGE_SIZE_MAX)
+        .collect()
+        .await
+        .map_err(unreachable)?
+        .to_bytes();
     let page = match std::str::from_utf8(&page) {
         Ok(text) => html::rewrite(text, |link| links.rewrite(link)).into(),
         Err(_) => page,

@@ -27,30 +27,56 @@ enum Change<'a> {
 }
 
 impl Resources {
-    pub(crate) async fn scale(&self, call: &Call, key: ObjectKey<'_>, verb: &str, body: Body) -> HandlerResult {
+    pub(crate) async fn scale(
+        &self,
+        call: &Call,
+        key: ObjectKey<'_>,
+        verb: &str,
+        body: Body,
+    ) -> HandlerResult {
         let object = match verb {
             "get" => self.api.get(key, false).await?,
-            _ => self.write_scale(call, key, verb, &body::read(call, body).await?).await?,
+            _ => {
+                self.write_scale(call, key, verb, &body::read(call, body).await?)
+                    .await?
+            }
         };
         Ok(respond::json(StatusCode::OK, &scale_of(key.kind, &object)?))
     }
 
     /// Returns the scaled object.
-    async fn write_scale(&self, call: &Call, key: ObjectKey<'_>, verb: &str, raw: &[u8]) -> Result<Value, ApiError> {
+    async fn write_scale(
+        &self,
+        call: &Call,
+        key: ObjectKey<'_>,
+        verb: &str,
+        raw: &[u8],
+    ) -> Result<Value, ApiError> {
         let gvk = Gvk::new("autoscaling", "v1", "Scale");
         let change = match (verb, media_type(&call.headers)) {
-            ("patch", apply::MEDIA_TYPE) => Change::Apply(apply::configuration(call, key, &gvk, raw)?),
+            ("patch", apply::MEDIA_TYPE) => {
+                Change::Apply(apply::configuration(call, key, &gvk, raw)?)
+            }
             ("patch", format) => Change::Patch(Patch::parse(format, raw)?),
             _ => Change::Replace(body::plain(&call.headers, raw)?),
         };
-        let options = WriteOptions { is_apply: matches!(change, Change::Apply(_)), ..write_options(call, "scale")? };
+        let options = WriteOptions {
+            is_apply: matches!(change, Change::Apply(_)),
+            ..write_options(call, "scale")?
+        };
         for _ in 0..limits::CONFLICT_RETRIES_MAX {
             let mut object = self.api.get(key, false).await?;
             let present = scale_of(key.kind, &object)?;
             let mut wanted = match &change {
                 Change::Replace(scale) => scale.clone(),
                 Change::Patch(patch) => patch.apply(&present, &gvk)?,
-                Change::Apply(applied) => merge(key.kind, &mut object, applied, &options, flag(&call.query, "force"))?,
+                Change::Apply(applied) => merge(
+                    key.kind,
+                    &mut object,
+                    applied,
+                    &options,
+                    flag(&call.query, "force"),
+                )?,
             };
             check_type_of("autoscaling", "v1", "Scale", &mut wanted)?;
             if !["", meta(&object, "resourceVersion")].contains(&meta(&wanted, "resourceVersion")) {
@@ -59,21 +85,37 @@ impl Resources {
             let options = self
                 .api
                 .admission()
-                .admit(Operation::Update, key, options.clone(), Some(&present), &mut wanted)
+                .admit(
+                    Operation::Update,
+                    key,
+                    options.clone(),
+                    Some(&present),
+                    &mut wanted,
+                )
                 .await?;
             key.kind.strategy.apply_scale(&mut object, &wanted)?;
-            // The object keeps its resource version, so this fails if admission has seen an outdated Scale.
-            match self.api.modify(key, Target::Main, &options, |_, _| Ok(object.clone())).await {
+            // The object keeps its resource version, so this fails if admission has seen an
+            // outdated Scale.
+            match self
+                .api
+                .modify(key, Target::Main, &options, |_, _| Ok(object.clone()))
+                .await
+            {
                 Err(error) if error.code == 409 => {}
                 written => return written,
             }
         }
-        Err(ApiError::stale(&key.kind.group, &key.kind.resource, key.name))
+        Err(ApiError::stale(
+            &key.kind.group,
+            &key.kind.resource,
+            key.name,
+        ))
     }
 }
 
-/// Applies a Scale as a configuration of the object that has nothing but replicas, so that its managers compete with those of
-/// the object. Updates the object's managed fields, and returns the new Scale.
+/// Applies a Scale as a configuration of the object that has nothing but replicas, so that its
+/// managers compete with those of the object. Updates the object's managed fields, and returns the
+/// new Scale.
 fn merge(
     kind: &Kind,
     object: &mut Value,
@@ -82,18 +124,30 @@ fn merge(
     force: bool,
 ) -> Result<Value, ApiError> {
     let (api_version, now) = (kind.api_version(), clock::context(&options.user).now);
-    let mut configuration =
-        json!({"apiVersion": api_version, "kind": kind.kind, "metadata": {"name": meta(object, "name")}});
+    let mut configuration = json!({"apiVersion": api_version, "kind": kind.kind, "metadata": {"name": meta(object, "name")}});
     if !applied["spec"]["replicas"].is_null() {
         configuration["spec"] = json!({});
         kind.strategy.apply_scale(&mut configuration, applied)?;
     }
     let writer = options.writer(kind, &api_version, &now);
-    let merged = kontiki_schema::apply::apply(kind.type_ref(), Some(object), &configuration, &writer, force)?;
-    set_meta(object, "managedFields", merged["metadata"].get("managedFields").cloned());
+    let merged = kontiki_schema::apply::apply(
+        kind.type_ref(),
+        Some(object),
+        &configuration,
+        &writer,
+        force,
+    )?;
+    set_meta(
+        object,
+        "managedFields",
+        merged["metadata"].get("managedFields").cloned(),
+    );
     let mut scale = scale_of(kind, object)?;
     // Replicas that their last owner gives up are gone, which for a Scale means zero.
-    scale["spec"]["replicas"] = kind.strategy.scale(&merged).map_or(json!(0), |new| new["spec"]["replicas"].clone());
+    scale["spec"]["replicas"] = kind
+        .strategy
+        .scale(&merged)
+        .map_or(json!(0), |new| new["spec"]["replicas"].clone());
     if let Some(version) = applied["metadata"].get("resourceVersion") {
         set_meta(&mut scale, "resourceVersion", Some(version.clone()));
     }
@@ -101,5 +155,7 @@ fn merge(
 }
 
 fn scale_of(kind: &Kind, object: &Value) -> Result<Value, ApiError> {
-    kind.strategy.scale(object).ok_or_else(|| ApiError::internal(format!("{} has no scale", kind.kind)))
+    kind.strategy
+        .scale(object)
+        .ok_or_else(|| ApiError::internal(format!("{} has no scale", kind.kind)))
 }

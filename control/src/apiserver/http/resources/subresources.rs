@@ -27,7 +27,9 @@ impl Resources {
         body: Body,
     ) -> HandlerResult {
         let kind = key.kind;
-        let served = kind.subresource(subresource).ok_or_else(ApiError::unknown_resource)?;
+        let served = kind
+            .subresource(subresource)
+            .ok_or_else(ApiError::unknown_resource)?;
         if subresource != "proxy" && !served.verbs.iter().any(|served| served == verb) {
             return Err(ApiError::method_not_allowed());
         }
@@ -53,11 +55,24 @@ impl Resources {
 
     async fn finalize(&self, call: &Call, key: ObjectKey<'_>, body: Body) -> HandlerResult {
         let validation = body::FieldValidation::parse(&call.query, "UpdateOptions")?;
-        let (document, warnings) = body::object(&call.headers, key.kind, &body::read(call, body).await?, validation)?;
+        let (document, warnings) = body::object(
+            &call.headers,
+            key.kind,
+            &body::read(call, body).await?,
+            validation,
+        )?;
         call.warnings.extend(warnings);
         let edit = |old: &Value, _: &Context| Ok(namespace::finalize(&document, old));
-        let object = self.api.modify(key, Target::Exact, &write_options(call, "finalize")?, edit).await?;
-        Ok(respond::object(StatusCode::OK, key.kind, &object, response_format(call)?))
+        let object = self
+            .api
+            .modify(key, Target::Exact, &write_options(call, "finalize")?, edit)
+            .await?;
+        Ok(respond::object(
+            StatusCode::OK,
+            key.kind,
+            &object,
+            response_format(call)?,
+        ))
     }
 
     /// Runs policies and webhooks on the body or the options of a request to a subresource.
@@ -69,10 +84,18 @@ impl Resources {
         subresource: &str,
         request: &mut Value,
     ) -> Result<WriteOptions, ApiError> {
-        let served = key.kind.subresource(subresource).ok_or_else(ApiError::unknown_resource)?;
-        let fields = request.as_object_mut().ok_or_else(|| ApiError::bad_request("the body must be an object"))?;
+        let served = key
+            .kind
+            .subresource(subresource)
+            .ok_or_else(ApiError::unknown_resource)?;
+        let fields = request
+            .as_object_mut()
+            .ok_or_else(|| ApiError::bad_request("the body must be an object"))?;
         fields.insert("kind".to_owned(), served.kind.as_str().into());
-        fields.insert("apiVersion".to_owned(), group_version(&served.group, &served.version).into());
+        fields.insert(
+            "apiVersion".to_owned(),
+            group_version(&served.group, &served.version).into(),
+        );
         if operation != Operation::Connect
             && let Value::Object(metadata) = fields.entry("metadata").or_insert(json!({}))
         {
@@ -84,7 +107,10 @@ impl Resources {
             Operation::Connect => call.write_options(subresource),
             _ => write_options(call, subresource)?,
         };
-        self.api.admission().admit(operation, key, options, None, request).await
+        self.api
+            .admission()
+            .admit(operation, key, options, None, request)
+            .await
     }
 
     /// Binds a pod to a node. Without a `name`, the Binding names the pod.
@@ -97,8 +123,14 @@ impl Resources {
     ) -> HandlerResult {
         let mut binding = body::created(call, core_kind("bindings"), body).await?;
         let name = &name.unwrap_or(meta(&binding, "name")).to_owned();
-        let key = ObjectKey { kind: core_kind("pods"), namespace, name };
-        let options = self.admit_request(call, Operation::Create, key, "binding", &mut binding).await?;
+        let key = ObjectKey {
+            kind: core_kind("pods"),
+            namespace,
+            name,
+        };
+        let options = self
+            .admit_request(call, Operation::Create, key, "binding", &mut binding)
+            .await?;
         pod_topology_labels::copy_labels(&mut binding, "/target/name", self.api.admission());
         let edit = |old: &Value, ctx: &Context| pod::binding::bind(old, &binding, ctx);
         self.api.modify(key, Target::Exact, &options, edit).await?;
@@ -107,15 +139,32 @@ impl Resources {
 
     async fn token(&self, call: &Call, key: ObjectKey<'_>, body: Body) -> HandlerResult {
         let mut request = body::plain(&call.headers, &body::read(call, body).await?)?;
-        self.admit_request(call, Operation::Create, key, "token", &mut request).await?;
+        self.admit_request(call, Operation::Create, key, "token", &mut request)
+            .await?;
         let namespace = key.namespace.unwrap_or_default();
         let reference = &request["spec"]["boundObjectRef"];
-        let (account, bound) = tokio::join!(self.api.get(key, false), self.bound_object(namespace, reference));
+        let (account, bound) = tokio::join!(
+            self.api.get(key, false),
+            self.bound_object(namespace, reference)
+        );
         let (account, bound) = (account?, bound?);
-        let node = bound.as_ref().and_then(|pod| self.api.cached("nodes", "", pod["spec"]["nodeName"].as_str()?));
-        let node = node.as_ref().map(|node| (meta(node, "name"), meta(node, "uid")));
-        let subject = token_request::Subject { namespace, name: key.name, uid: meta(&account, "uid"), node };
-        let audiences = bound.as_ref().map(|pod| self.gate.driver_audiences(pod)).unwrap_or_default();
+        let node = bound.as_ref().and_then(|pod| {
+            self.api
+                .cached("nodes", "", pod["spec"]["nodeName"].as_str()?)
+        });
+        let node = node
+            .as_ref()
+            .map(|node| (meta(node, "name"), meta(node, "uid")));
+        let subject = token_request::Subject {
+            namespace,
+            name: key.name,
+            uid: meta(&account, "uid"),
+            node,
+        };
+        let audiences = bound
+            .as_ref()
+            .map(|pod| self.gate.driver_audiences(pod))
+            .unwrap_or_default();
         node_restriction::check_token(&call.user, key.name, &request, bound.as_ref(), &audiences)?;
         token_request::check_account(key.name, reference, bound.as_ref())?;
         let bound = bound.map(|object| meta(&object, "uid").to_owned());
@@ -132,7 +181,11 @@ impl Resources {
     }
 
     /// The object to which a token is bound.
-    async fn bound_object(&self, namespace: &str, reference: &Value) -> Result<Option<Value>, ApiError> {
+    async fn bound_object(
+        &self,
+        namespace: &str,
+        reference: &Value,
+    ) -> Result<Option<Value>, ApiError> {
         let (resource, namespace) = match reference["kind"].as_str() {
             Some("Pod") => ("pods", Some(namespace)),
             Some("Secret") => ("secrets", Some(namespace)),
@@ -140,6 +193,16 @@ impl Resources {
             _ => return Ok(None),
         };
         let name = reference["name"].as_str().unwrap_or_default();
-        self.api.get(ObjectKey { kind: core_kind(resource), namespace, name }, false).await.map(Some)
+        self.api
+            .get(
+                ObjectKey {
+                    kind: core_kind(resource),
+                    namespace,
+                    name,
+                },
+                false,
+            )
+            .await
+            .map(Some)
     }
 }

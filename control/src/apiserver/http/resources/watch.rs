@@ -77,10 +77,17 @@ impl Resources {
     ) -> HandlerResult {
         let options = watch_options(call, kind, name)?;
         let format = response_format(call)?;
-        let start = match self.api.watch(kind, namespace, &options, call.undecryptable(kind)).await {
+        let start = match self
+            .api
+            .watch(kind, namespace, &options, call.undecryptable(kind))
+            .await
+        {
             Ok(start) => start,
-            // Clients expect these errors as events: their resource version is too old, or too large.
-            Err(error) if matches!(error.code, 410 | 504) => return Ok(streamed(Body::from(error_event(&error)))),
+            // Clients expect these errors as events: their resource version is too old, or too
+            // large.
+            Err(error) if matches!(error.code, 410 | 504) => {
+                return Ok(streamed(Body::from(error_event(&error))));
+            }
             Err(error) => return Err(error),
         };
         let mut initial = start.initial;
@@ -90,7 +97,10 @@ impl Resources {
             interval.reset();
             interval
         });
-        let token = call.credentials.clone().filter(|credentials| credentials.token.is_some());
+        let token = call
+            .credentials
+            .clone()
+            .filter(|credentials| credentials.token.is_some());
         let response = WatchResponse {
             kind: kind.clone(),
             format,
@@ -106,21 +116,27 @@ impl Resources {
             done: false,
         };
         let mut response = streamed(Body::from_stream(chunks(response)));
-        let age_ms = u64::try_from(self.api.cache(kind).window_age().as_millis()).unwrap_or(u64::MAX);
-        response.headers_mut().insert(kontiki_rules::HISTORY_AGE_HEADER, age_ms.into());
+        let age_ms =
+            u64::try_from(self.api.cache(kind).window_age().as_millis()).unwrap_or(u64::MAX);
+        response
+            .headers_mut()
+            .insert(kontiki_rules::HISTORY_AGE_HEADER, age_ms.into());
         Ok(response)
     }
 }
 
 fn timeout(options: &WatchOptions) -> Duration {
-    let spread = || rand::random_range(limits::WATCH_TIMEOUT_MIN_S..limits::WATCH_TIMEOUT_MIN_S * 2);
+    let spread =
+        || rand::random_range(limits::WATCH_TIMEOUT_MIN_S..limits::WATCH_TIMEOUT_MIN_S * 2);
     Duration::from_secs(options.timeout_s.filter(|s| *s > 0).unwrap_or_else(spread))
 }
 
 fn streamed(body: Body) -> Response<Body> {
     let mut response = Response::new(body);
     *response.status_mut() = StatusCode::OK;
-    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+    response
+        .headers_mut()
+        .insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
     response.extensions_mut().insert(IsWatch);
     response
 }
@@ -135,7 +151,9 @@ fn chunks(response: WatchResponse) -> impl Stream<Item = Result<Bytes, std::conv
 
 impl WatchResponse {
     fn is_authenticated(&self) -> bool {
-        self.token.as_ref().is_none_or(|(gate, credentials)| gate.cached_user(credentials).is_some())
+        self.token
+            .as_ref()
+            .is_none_or(|(gate, credentials)| gate.cached_user(credentials).is_some())
     }
 
     /// Encodes the next events. `None` at the end of the watch.
@@ -145,7 +163,13 @@ impl WatchResponse {
         }
         let mut out = BytesMut::new();
         for entry in self.initial.by_ref() {
-            let object = encode_object(&self.kind, self.format, &entry, entry.revision, &mut self.columns_sent);
+            let object = encode_object(
+                &self.kind,
+                self.format,
+                &entry,
+                entry.revision,
+                &mut self.columns_sent,
+            );
             write_event(&mut out, "ADDED", &object);
             if out.len() >= limits::WATCH_CHUNK_SIZE {
                 return Some(out.freeze());
@@ -196,7 +220,13 @@ impl WatchResponse {
             WatchEvent::Modified(entry) => ("MODIFIED", entry, entry.revision),
             WatchEvent::Deleted(entry, revision) => ("DELETED", entry, *revision),
         };
-        let object = encode_object(&self.kind, self.format, entry, revision, &mut self.columns_sent);
+        let object = encode_object(
+            &self.kind,
+            self.format,
+            entry,
+            revision,
+            &mut self.columns_sent,
+        );
         write_event(out, kind, &object);
     }
 
@@ -207,7 +237,8 @@ impl WatchResponse {
             return false;
         }
         self.last_bookmark = revision;
-        let mut metadata = json!({"resourceVersion": revision.to_string(), "creationTimestamp": null});
+        let mut metadata =
+            json!({"resourceVersion": revision.to_string(), "creationTimestamp": null});
         if initial_end {
             metadata["annotations"] = json!({"k8s.io/initial-events-end": "true"});
         }
@@ -227,12 +258,20 @@ async fn tick(interval: &mut Option<Interval>) {
     }
 }
 
-fn encode_object(kind: &Kind, format: Format, entry: &Entry, revision: i64, columns_sent: &mut bool) -> Bytes {
+fn encode_object(
+    kind: &Kind,
+    format: Format,
+    entry: &Entry,
+    revision: i64,
+    columns_sent: &mut bool,
+) -> Bytes {
     let json = entry.json_at(revision);
     match format {
         Format::Json | Format::Yaml => json,
         Format::Partial(version, _) if table::shows_all_metadata(kind) => {
-            let head = format!(r#"{{"kind":"PartialObjectMetadata","apiVersion":"meta.k8s.io/{version}","metadata":"#);
+            let head = format!(
+                r#"{{"kind":"PartialObjectMetadata","apiVersion":"meta.k8s.io/{version}","metadata":"#
+            );
             [&head, metadata_of(&json), "}"].concat().into()
         }
         Format::Partial(..) | Format::Table(..) => {

@@ -1,4 +1,5 @@
-//! Decodes the protobuf document with gnostic's field numbers, and compares it with the JSON document.
+//! Decodes the protobuf document with gnostic's field numbers, and compares it with the JSON
+//! document.
 
 use std::collections::HashMap;
 
@@ -8,8 +9,8 @@ use serde_json::{Map, Value, json};
 
 use crate::apiserver::openapi::{DocumentId, Encoding, OpenApi};
 
-/// The used part of `OpenAPIv2.proto`: `<json key>=<field number>[s][:<message>]`. `s` marks a list, key `*` the
-/// entries of a map, `x-` extensions, and `~` a message that only wraps a value.
+/// The used part of `OpenAPIv2.proto`: `<json key>=<field number>[s][:<message>]`. `s` marks a
+/// list, key `*` the entries of a map, `x-` extensions, and `~` a message that only wraps a value.
 const MESSAGES: &str = "
 Document swagger=1 info=2:Info paths=8:Paths definitions=9:Definitions x-=16
 Info title=1 version=2 x-=7
@@ -48,12 +49,23 @@ type Messages = HashMap<&'static str, HashMap<u32, Field>>;
 fn messages() -> Messages {
     let field = |text: &'static str| {
         let (key, rest) = text.split_once('=').unwrap();
-        let (number, message) = rest.split_once(':').map_or((rest, None), |(number, message)| (number, Some(message)));
+        let (number, message) = rest
+            .split_once(':')
+            .map_or((rest, None), |(number, message)| (number, Some(message)));
         let is_list = number.ends_with('s');
-        (number.trim_end_matches('s').parse().unwrap(), Field { key, is_list, message })
+        (
+            number.trim_end_matches('s').parse().unwrap(),
+            Field {
+                key,
+                is_list,
+                message,
+            },
+        )
     };
     let lines = MESSAGES.lines().filter_map(|line| line.split_once(' '));
-    lines.map(|(name, fields)| (name, fields.split(' ').map(field).collect())).collect()
+    lines
+        .map(|(name, fields)| (name, fields.split(' ').map(field).collect()))
+        .collect()
 }
 
 /// A field's value on the wire.
@@ -81,7 +93,11 @@ fn decode(messages: &Messages, name: &str, mut rest: &[u8]) -> Value {
     let mut object = Map::new();
     while !rest.is_empty() {
         let (number, wire) = next(&mut rest);
-        let Field { key, is_list, message } = messages[name][&number];
+        let Field {
+            key,
+            is_list,
+            message,
+        } = messages[name][&number];
         if let ("*" | "x-", Wire::Bytes(bytes)) = (key, &wire) {
             let (key, value) = entry(messages, message, bytes);
             object.insert(key, value);
@@ -97,9 +113,17 @@ fn decode(messages: &Messages, name: &str, mut rest: &[u8]) -> Value {
             return value;
         }
         if is_list {
-            object.entry(key).or_insert_with(|| json!([])).as_array_mut().unwrap().push(value);
+            object
+                .entry(key)
+                .or_insert_with(|| json!([]))
+                .as_array_mut()
+                .unwrap()
+                .push(value);
         } else {
-            assert!(object.insert(key.into(), value).is_none(), "{name}.{key} twice");
+            assert!(
+                object.insert(key.into(), value).is_none(),
+                "{name}.{key} twice"
+            );
         }
     }
     Value::Object(object)
@@ -112,10 +136,14 @@ fn entry(messages: &Messages, message: Option<&str>, mut rest: &[u8]) -> (String
         let value = serde_json::from_str(named["value"]["yaml"].as_str().unwrap()).unwrap();
         return (named["name"].as_str().unwrap().to_owned(), value);
     };
-    let ((1, Wire::Bytes(name)), (2, Wire::Bytes(value))) = (next(&mut rest), next(&mut rest)) else {
+    let ((1, Wire::Bytes(name)), (2, Wire::Bytes(value))) = (next(&mut rest), next(&mut rest))
+    else {
         panic!("{message}")
     };
-    (String::from_utf8(name.to_vec()).unwrap(), decode(messages, message, value))
+    (
+        String::from_utf8(name.to_vec()).unwrap(),
+        decode(messages, message, value),
+    )
 }
 
 /// Where two documents differ; they are too large to print.
@@ -124,8 +152,10 @@ fn difference(a: &Value, b: &Value) -> Option<String> {
         (Value::Object(a), Value::Object(b)) => {
             let keys = a.keys().chain(b.keys());
             let null = Value::Null;
-            let inner = |key: &String| difference(a.get(key).unwrap_or(&null), b.get(key).unwrap_or(&null));
-            keys.into_iter().find_map(|key| Some(format!("{key} > {}", inner(key)?)))
+            let inner =
+                |key: &String| difference(a.get(key).unwrap_or(&null), b.get(key).unwrap_or(&null));
+            keys.into_iter()
+                .find_map(|key| Some(format!("{key} > {}", inner(key)?)))
         }
         (a, b) => (a != b).then(|| format!("{a} is not {b}")),
     }
@@ -134,8 +164,14 @@ fn difference(a: &Value, b: &Value) -> Option<String> {
 #[test]
 fn protobuf_and_json_documents_are_equal() {
     let documents = OpenApi::new(catalog::kinds());
-    let json = documents.document(&DocumentId::V2(Encoding::Json)).unwrap().plain();
-    let message = documents.document(&DocumentId::V2(Encoding::Protobuf)).unwrap().plain();
+    let json = documents
+        .document(&DocumentId::V2(Encoding::Json))
+        .unwrap()
+        .plain();
+    let message = documents
+        .document(&DocumentId::V2(Encoding::Protobuf))
+        .unwrap()
+        .plain();
     let decoded = decode(&messages(), "Document", &message);
     let expected: Value = serde_json::from_slice(&json).unwrap();
     assert_eq!(difference(&decoded, &expected), None);

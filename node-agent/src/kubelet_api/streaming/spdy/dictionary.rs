@@ -79,7 +79,11 @@ const TEXT: &str = "100101201202205206300302303304305306307402405406407408409410
 pub(crate) fn dictionary() -> Vec<u8> {
     let mut out = Vec::with_capacity(1423);
     for word in WORDS {
-        out.extend(u32::try_from(word.len()).expect("words are short").to_be_bytes());
+        out.extend(
+            u32::try_from(word.len())
+                .expect("words are short")
+                .to_be_bytes(),
+        );
         out.extend(word.as_bytes());
     }
     out.extend(TEXT.as_bytes());

@@ -10,15 +10,16 @@ pub(crate) type Headers = Vec<(String, String)>;
 
 /// Decompresses the header blocks of one connection.
 ///
-/// flate2 has no dictionaries without C, so the dictionary is fed as an uncompressed block, which has the same effect:
-/// later blocks can refer to it.
+/// flate2 has no dictionaries without C, so the dictionary is fed as an uncompressed block, which
+/// has the same effect: later blocks can refer to it.
 #[derive(Debug)]
 pub(crate) struct HeaderReader {
     inflate: Decompress,
     started: bool,
 }
 
-/// The zlib header is two bytes, and four more identify the dictionary if this bit of the second is set.
+/// The zlib header is two bytes, and four more identify the dictionary if this bit of the second is
+/// set.
 const HAS_DICTIONARY: u8 = 0x20;
 
 impl Default for HeaderReader {
@@ -27,14 +28,24 @@ impl Default for HeaderReader {
         let dictionary = dictionary();
         let mut out = Vec::with_capacity(dictionary.len() + 1);
         let loaded = inflate.decompress_vec(&stored(&dictionary), &mut out, FlushDecompress::Sync);
-        assert!(loaded.is_ok() && out == dictionary, "an uncompressed block is valid");
-        Self { inflate, started: false }
+        assert!(
+            loaded.is_ok() && out == dictionary,
+            "an uncompressed block is valid"
+        );
+        Self {
+            inflate,
+            started: false,
+        }
     }
 }
 
 impl HeaderReader {
     pub(crate) fn read(&mut self, block: &[u8]) -> Result<Headers, SpdyError> {
-        let block = if self.started { block } else { without_zlib_header(block)? };
+        let block = if self.started {
+            block
+        } else {
+            without_zlib_header(block)?
+        };
         self.started = true;
         parse(&self.decompress(block)?).ok_or(SpdyError::Headers)
     }
@@ -43,7 +54,9 @@ impl HeaderReader {
         let mut out = Vec::with_capacity(1024);
         loop {
             let before = (self.inflate.total_in(), out.len());
-            let status = self.inflate.decompress_vec(block, &mut out, FlushDecompress::Sync);
+            let status = self
+                .inflate
+                .decompress_vec(block, &mut out, FlushDecompress::Sync);
             let read = usize::try_from(self.inflate.total_in() - before.0).unwrap_or(block.len());
             block = &block[read..];
             match status {
@@ -114,12 +127,18 @@ mod tests {
     use super::*;
 
     fn hex(text: &str) -> Vec<u8> {
-        (0..text.len()).step_by(2).map(|at| u8::from_str_radix(&text[at..at + 2], 16).unwrap()).collect()
+        (0..text.len())
+            .step_by(2)
+            .map(|at| u8::from_str_radix(&text[at..at + 2], 16).unwrap())
+            .collect()
     }
 
     /// Written by Go's zlib with the dictionary, one after the other.
     const GO_BLOCKS: &[(&str, &str)] = &[
-        ("78f9e3c6a7c26260606004a7b392a2d4c45c6851c29a0a0a6800000000ffff", "error"),
+        (
+            "78f9e3c6a7c26260606004a7b392a2d4c45c6851c29a0a0a6800000000ffff",
+            "error",
+        ),
         ("c22e555c92929907000000ffff", "stdin"),
         ("c22ac5565c92925f5a02000000ffff", "stdout"),
         ("c22e57945a9c59950a000000ffff", "resize"),
@@ -129,7 +148,10 @@ mod tests {
     fn blocks_of_go_clients_are_read() {
         let mut reader = HeaderReader::default();
         for (block, expected) in GO_BLOCKS {
-            assert_eq!(reader.read(&hex(block)).unwrap(), [("streamtype".to_owned(), (*expected).to_owned())]);
+            assert_eq!(
+                reader.read(&hex(block)).unwrap(),
+                [("streamtype".to_owned(), (*expected).to_owned())]
+            );
         }
     }
 
@@ -137,9 +159,23 @@ mod tests {
     fn bombs_and_garbage_are_refused() {
         let mut bomb = flate2::write::ZlibEncoder::new(Vec::new(), flate2::Compression::best());
         std::io::Write::write_all(&mut bomb, &vec![0; 10 * SPDY_HEADERS_BYTES_MAX]).unwrap();
-        assert!(matches!(HeaderReader::default().read(&bomb.finish().unwrap()), Err(SpdyError::TooLarge)));
-        for garbage in [&[][..], &[0x78], &[0x78, 0x01, 0xff, 0xff, 0xff], &[0x78, 0x01, 0, 1, 0, 0xfe, 0xff, 9]] {
-            assert!(matches!(HeaderReader::default().read(garbage), Err(SpdyError::Headers)), "{garbage:?}");
+        assert!(matches!(
+            HeaderReader::default().read(&bomb.finish().unwrap()),
+            Err(SpdyError::TooLarge)
+        ));
+        for garbage in [
+            &[][..],
+            &[0x78],
+            &[0x78, 0x01, 0xff, 0xff, 0xff],
+            &[0x78, 0x01, 0, 1, 0, 0xfe, 0xff, 9],
+        ] {
+            assert!(
+                matches!(
+                    HeaderReader::default().read(garbage),
+                    Err(SpdyError::Headers)
+                ),
+                "{garbage:?}"
+            );
         }
     }
 

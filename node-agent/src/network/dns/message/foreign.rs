@@ -17,7 +17,10 @@ impl Foreign {
     pub(crate) fn parse(bytes: Vec<u8>, query: &[u8]) -> Option<Self> {
         let end = skip_name(query, HEADER_SIZE)? + 4;
         let is_answer = number(&bytes, 2)? & 0x8000 != 0 && bytes[..2] == query[..2];
-        let same = is_answer && bytes.get(HEADER_SIZE..end)?.eq_ignore_ascii_case(&query[HEADER_SIZE..end]);
+        let same = is_answer
+            && bytes
+                .get(HEADER_SIZE..end)?
+                .eq_ignore_ascii_case(&query[HEADER_SIZE..end]);
         let records = records(&bytes).filter(|_| same)?;
         Some(Self { bytes, records })
     }
@@ -63,10 +66,17 @@ impl Foreign {
     }
 
     fn lifetimes(&self) -> impl Iterator<Item = usize> {
-        self.records.iter().filter(|record| record.kind != OPT).map(|record| record.ttl_at)
+        self.records
+            .iter()
+            .filter(|record| record.kind != OPT)
+            .map(|record| record.ttl_at)
     }
 
     fn ttl_at(&self, at: usize) -> u32 {
-        u32::from_be_bytes(self.bytes[at..at + 4].try_into().expect("invariant: four bytes"))
+        u32::from_be_bytes(
+            self.bytes[at..at + 4]
+                .try_into()
+                .expect("invariant: four bytes"),
+        )
     }
 }

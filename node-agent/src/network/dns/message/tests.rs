@@ -14,54 +14,108 @@ fn query(name: &str, kind: u16, more: &[u8]) -> Vec<u8> {
 const EXTENDED: [u8; 11] = [0, 0, 41, 16, 0, 0, 0, 0, 0, 0, 0];
 
 fn addresses(count: u8) -> Sections {
-    let record = |last| Record { name: Name::new("a.b"), ttl_s: 30, data: Data::Address([10, 0, 0, last].into()) };
-    Sections { answers: (0..count).map(record).collect(), ..Sections::default() }
+    let record = |last| Record {
+        name: Name::new("a.b"),
+        ttl_s: 30,
+        data: Data::Address([10, 0, 0, last].into()),
+    };
+    Sections {
+        answers: (0..count).map(record).collect(),
+        ..Sections::default()
+    }
 }
 
 #[test]
 fn an_answer_repeats_the_question() {
     let bytes = query("A.b", A, &[]);
     let parsed = Query::parse(&bytes).unwrap();
-    assert_eq!((parsed.name.as_str(), parsed.kind, parsed.datagram_size()), ("a.b", A, 512));
+    assert_eq!(
+        (parsed.name.as_str(), parsed.kind, parsed.datagram_size()),
+        ("a.b", A, 512)
+    );
     let answer = parsed.answer(Code::Success, &addresses(2), 512);
     assert_eq!(answer[12..bytes.len()], bytes[12..]);
     let read = Foreign::parse(answer, &bytes).unwrap();
     let found: Vec<_> = read.addresses().collect();
-    assert_eq!(found, [([10, 0, 0, 0].into(), 30), ([10, 0, 0, 1].into(), 30)]);
-    assert_eq!(Foreign::parse(read.aged(1, 0), &bytes).map(|_| ()), None, "the id differs");
+    assert_eq!(
+        found,
+        [([10, 0, 0, 0].into(), 30), ([10, 0, 0, 1].into(), 30)]
+    );
+    assert_eq!(
+        Foreign::parse(read.aged(1, 0), &bytes).map(|_| ()),
+        None,
+        "the id differs"
+    );
 }
 
 #[test]
 fn long_answers_need_another_transport_or_a_larger_datagram() {
     let bytes = query("a.b", A, &[]);
     let plain = Query::parse(&bytes).unwrap();
-    let answer = Foreign::parse(plain.answer(Code::Success, &addresses(60), plain.datagram_size()), &bytes).unwrap();
+    let answer = Foreign::parse(
+        plain.answer(Code::Success, &addresses(60), plain.datagram_size()),
+        &bytes,
+    )
+    .unwrap();
     // After 21 bytes of header and question, each address takes 16.
-    assert_eq!((answer.is_truncated(), answer.addresses().count(), answer.bytes.len()), (true, 30, 501));
+    assert_eq!(
+        (
+            answer.is_truncated(),
+            answer.addresses().count(),
+            answer.bytes.len()
+        ),
+        (true, 30, 501)
+    );
     let bytes = query("a.b", A, &EXTENDED);
     let extended = Query::parse(&bytes).unwrap();
     assert_eq!(extended.datagram_size(), 1232);
-    let answer = Foreign::parse(extended.answer(Code::Success, &addresses(60), 1232), &bytes).unwrap();
+    let answer =
+        Foreign::parse(extended.answer(Code::Success, &addresses(60), 1232), &bytes).unwrap();
     assert!(!answer.is_truncated() && answer.addresses().count() == 60);
-    let answer = Foreign::parse(extended.answer(Code::Success, &addresses(99), 1232), &bytes).unwrap();
-    assert_eq!((answer.is_truncated(), answer.addresses().count(), answer.bytes.len()), (true, 75, 1232));
+    let answer =
+        Foreign::parse(extended.answer(Code::Success, &addresses(99), 1232), &bytes).unwrap();
+    assert_eq!(
+        (
+            answer.is_truncated(),
+            answer.addresses().count(),
+            answer.bytes.len()
+        ),
+        (true, 75, 1232)
+    );
 }
 
 #[test]
 fn the_target_of_an_alias_is_written_once() {
     let bytes = query("q", A, &[]);
     let mut sections = addresses(2);
-    sections.answers.insert(0, Record { name: Name::new("q"), ttl_s: 30, data: Data::Alias(Name::new("a.b")) });
-    let answer = Query::parse(&bytes).unwrap().answer(Code::Success, &sections, 512);
+    sections.answers.insert(
+        0,
+        Record {
+            name: Name::new("q"),
+            ttl_s: 30,
+            data: Data::Alias(Name::new("a.b")),
+        },
+    );
+    let answer = Query::parse(&bytes)
+        .unwrap()
+        .answer(Code::Success, &sections, 512);
     let target = bytes.len() + 12;
-    assert_eq!(answer[target..target + 7], [1, b'a', 1, b'b', 0, 0xc0, target as u8]);
-    assert_eq!(Foreign::parse(answer, &bytes).unwrap().addresses().count(), 2);
+    assert_eq!(
+        answer[target..target + 7],
+        [1, b'a', 1, b'b', 0, 0xc0, target as u8]
+    );
+    assert_eq!(
+        Foreign::parse(answer, &bytes).unwrap().addresses().count(),
+        2
+    );
 }
 
 #[test]
 fn lifetimes_pass() {
     let bytes = query("a.b", A, &EXTENDED);
-    let answer = Query::parse(&bytes).unwrap().answer(Code::Success, &addresses(1), 512);
+    let answer = Query::parse(&bytes)
+        .unwrap()
+        .answer(Code::Success, &addresses(1), 512);
     let mut cache = super::super::cache::Cache::default();
     let at = std::time::Duration::from_secs;
     cache.insert(&bytes, Foreign::parse(answer, &bytes).unwrap(), at(100));

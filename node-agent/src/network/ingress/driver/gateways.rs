@@ -1,6 +1,7 @@
 //! Serves the cluster's Gateways on this node.
 //!
-//! Each port of a Gateway gets a free port on the bridge, to which the rules of the Gateway's Service lead.
+//! Each port of a Gateway gets a free port on the bridge, to which the rules of the Gateway's
+//! Service lead.
 
 #![allow(clippy::disallowed_methods, reason = "spawns tasks")]
 
@@ -35,8 +36,10 @@ struct Open {
 /// Never returns. `address` is that of the bridge.
 pub(crate) async fn serve(client: Client, address: IpAddr, services: Arc<Services>) {
     services.complete().await;
-    let (secrets, changes) =
-        mirror(Api::<Secret>::namespaced(for_watcher(&client), SECRET_NAMESPACE), &format!("type={SECRET_TYPE}"));
+    let (secrets, changes) = mirror(
+        Api::<Secret>::namespaced(for_watcher(&client), SECRET_NAMESPACE),
+        &format!("type={SECRET_TYPE}"),
+    );
     let mut changes = std::pin::pin!(changes.ready_chunks(SERVICE_EVENTS_AT_ONCE));
     let (mut ports, mut has_failed) = (BTreeMap::<(ServiceName, u16), Open>::new(), false);
     loop {
@@ -46,10 +49,15 @@ pub(crate) async fn serve(client: Client, address: IpAddr, services: Arc<Service
         }
         let mut old = std::mem::take(&mut ports);
         has_failed = false;
-        for (key, rules) in
-            secrets.state().iter().flat_map(|secret| contain(|| read(secret)).unwrap_or_default()).collect::<Vec<_>>()
+        for (key, rules) in secrets
+            .state()
+            .iter()
+            .flat_map(|secret| contain(|| read(secret)).unwrap_or_default())
+            .collect::<Vec<_>>()
         {
-            let kept = old.remove(&key).filter(|open| open.rules.borrow().is_encrypted() == rules.is_encrypted());
+            let kept = old
+                .remove(&key)
+                .filter(|open| open.rules.borrow().is_encrypted() == rules.is_encrypted());
             match listen(kept, address, rules, &services).await {
                 Ok(open) => drop(ports.insert(key, open)),
                 Err(error) => {
@@ -58,37 +66,70 @@ pub(crate) async fn serve(client: Client, address: IpAddr, services: Arc<Service
                 }
             }
         }
-        services.gateways.send_replace(ports.iter().map(|(key, open)| (key.clone(), open.backend)).collect());
+        services.gateways.send_replace(
+            ports
+                .iter()
+                .map(|(key, open)| (key.clone(), open.backend))
+                .collect(),
+        );
     }
 }
 
 fn read(secret: &Secret) -> Vec<((ServiceName, u16), GatewayPort)> {
-    let json = secret.data.as_ref().and_then(|data| data.get(SECRET_KEY)).map_or(&[][..], |json| &json.0);
-    let warn =
-        |error: &serde_json::Error| tracing::warn!(%error, secret = secret.metadata.name, "cannot read a Gateway");
-    let Ok(Gateway { service: (namespace, name), ports }) = serde_json::from_slice(json).inspect_err(warn) else {
+    let json = secret
+        .data
+        .as_ref()
+        .and_then(|data| data.get(SECRET_KEY))
+        .map_or(&[][..], |json| &json.0);
+    let warn = |error: &serde_json::Error| tracing::warn!(%error, secret = secret.metadata.name, "cannot read a Gateway");
+    let Ok(Gateway {
+        service: (namespace, name),
+        ports,
+    }) = serde_json::from_slice(json).inspect_err(warn)
+    else {
         return Vec::new();
     };
     let service = ServiceName { namespace, name };
     ports
         .into_iter()
-        .map(|(number, listeners)| ((service.clone(), number), GatewayPort::new(number, listeners)))
+        .map(|(number, listeners)| {
+            (
+                (service.clone(), number),
+                GatewayPort::new(number, listeners),
+            )
+        })
         .collect()
 }
 
 /// A port that is `kept` gets the new rules, and its connections go on.
-async fn listen(kept: Option<Open>, address: IpAddr, rules: GatewayPort, services: &Arc<Services>) -> io::Result<Open> {
+async fn listen(
+    kept: Option<Open>,
+    address: IpAddr,
+    rules: GatewayPort,
+    services: &Arc<Services>,
+) -> io::Result<Open> {
     if let Some(open) = kept {
         open.rules.send_replace(rules);
         return Ok(open);
     }
     let listener = TcpListener::bind((address, 0)).await?;
-    let backend = Backend { address, port: listener.local_addr()?.port() };
+    let backend = Backend {
+        address,
+        port: listener.local_addr()?.port(),
+    };
     let (is_encrypted, shutdown) = (rules.is_encrypted(), CancellationToken::new());
     let rules = watch::Sender::new(rules);
     let tls = is_encrypted.then(|| gateway_tls(rules.subscribe()));
-    let proxy = Proxy::new(Rules::Gateway(rules.subscribe()), services.clone(), shutdown.clone());
+    let proxy = Proxy::new(
+        Rules::Gateway(rules.subscribe()),
+        services.clone(),
+        shutdown.clone(),
+    );
     let serving = essential("Gateway port", server::serve(listener, tls, proxy));
     tokio::spawn(shutdown.clone().run_until_cancelled_owned(serving));
-    Ok(Open { backend, rules, _ends_connections: shutdown.drop_guard() })
+    Ok(Open {
+        backend,
+        rules,
+        _ends_connections: shutdown.drop_guard(),
+    })
 }

@@ -1,4 +1,5 @@
-//! Keeps the users of basic authentication current, and tells an Ingress what is wrong with its Secret.
+//! Keeps the users of basic authentication current, and tells an Ingress what is wrong with its
+//! Secret.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -20,26 +21,46 @@ pub(super) async fn keep(
     mut problems: Problems,
 ) {
     let names = |served: &Served| {
-        served.ingresses.iter().filter_map(|ingress| Access::of(ingress).basic).map(|auth| auth.secret).collect()
+        served
+            .ingresses
+            .iter()
+            .filter_map(|ingress| Access::of(ingress).basic)
+            .map(|auth| auth.secret)
+            .collect()
     };
     let publish = |served: &Served, secrets: &Secrets<UserLists>| {
         published.send_replace(secrets.known.clone());
         for ingress in &served.ingresses {
-            let problem = Access::of(ingress).basic.and_then(|auth| problem(&auth, secrets));
+            let problem = Access::of(ingress)
+                .basic
+                .and_then(|auth| problem(&auth, secrets));
             problems.set(&ingress.object_ref(&()), Vec::from_iter(problem));
         }
-        let uids =
-            HashSet::<_>::from_iter(served.ingresses.iter().filter_map(|ingress| ingress.metadata.uid.as_deref()));
+        let uids = HashSet::<_>::from_iter(
+            served
+                .ingresses
+                .iter()
+                .filter_map(|ingress| ingress.metadata.uid.as_deref()),
+        );
         problems.retain(|uid| uids.contains(uid));
     };
-    Keeper::new(client, |secret| Ok(UserLists::new(secret))).keep(served, names, publish).await;
+    Keeper::new(client, |secret| Ok(UserLists::new(secret)))
+        .keep(served, names, publish)
+        .await;
 }
 
 fn problem(auth: &BasicAuth, secrets: &Secrets<UserLists>) -> Option<Problem> {
-    let why = match secrets.known.get(&auth.secret).map(|lists| lists.users(auth)) {
+    let why = match secrets
+        .known
+        .get(&auth.secret)
+        .map(|lists| lists.users(auth))
+    {
         None => secrets.problems.get(&auth.secret)?,
         Some(None) => "it has no key auth",
         Some(Some(users)) => users.problem.as_deref()?,
     };
-    Some(Problem { reason: "InvalidAuthSecret", message: format!("auth-secret {}: {why}", auth.secret.1) })
+    Some(Problem {
+        reason: "InvalidAuthSecret",
+        message: format!("auth-secret {}: {why}", auth.secret.1),
+    })
 }

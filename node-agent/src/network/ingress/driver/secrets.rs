@@ -34,7 +34,14 @@ pub(super) struct Secrets<T> {
 
 impl<T> Keeper<T> {
     pub(super) fn new(client: Client, parse: Parse<T>) -> Self {
-        Self { client, parse, secrets: Secrets { known: BTreeMap::new(), problems: BTreeMap::new() } }
+        Self {
+            client,
+            parse,
+            secrets: Secrets {
+                known: BTreeMap::new(),
+                problems: BTreeMap::new(),
+            },
+        }
     }
 
     /// Never returns.
@@ -54,14 +61,25 @@ impl<T> Keeper<T> {
             if is_refresh {
                 refresh_at = Instant::now() + INGRESS_SECRET_REFRESH;
             }
-            let wanted: Vec<SecretName> =
-                names.into_iter().filter(|name| is_refresh || !self.secrets.known.contains_key(name)).collect();
+            let wanted: Vec<SecretName> = names
+                .into_iter()
+                .filter(|name| is_refresh || !self.secrets.known.contains_key(name))
+                .collect();
             let fetched = stream::iter(wanted).map(|name| fetch(&self.client, name, self.parse));
-            let fetched: Vec<_> = fetched.buffer_unordered(INGRESS_SECRETS_AT_ONCE).collect().await;
-            fetched.into_iter().for_each(|(name, result)| self.secrets.apply(name, result));
+            let fetched: Vec<_> = fetched
+                .buffer_unordered(INGRESS_SECRETS_AT_ONCE)
+                .collect()
+                .await;
+            fetched
+                .into_iter()
+                .for_each(|(name, result)| self.secrets.apply(name, result));
             publish(&current, &self.secrets);
             let retry_at = Instant::now() + INGRESS_SECRET_RETRY;
-            let next = if self.secrets.problems.is_empty() { refresh_at } else { refresh_at.min(retry_at) };
+            let next = if self.secrets.problems.is_empty() {
+                refresh_at
+            } else {
+                refresh_at.min(retry_at)
+            };
             tokio::select! {
                 _ = served.changed() => {}
                 () = sleep_until(next) => {}
@@ -86,7 +104,12 @@ impl<T> Secrets<T> {
         };
         if self.problems.get(&name) != Some(&problem) {
             let (namespace, secret) = &name;
-            tracing::warn!(namespace, secret, problem, "cannot use a Secret of an Ingress");
+            tracing::warn!(
+                namespace,
+                secret,
+                problem,
+                "cannot use a Secret of an Ingress"
+            );
             self.problems.insert(name, problem);
         }
     }
@@ -98,12 +121,18 @@ enum Problem {
     Unusable(String),
 }
 
-async fn fetch<T>(client: &Client, name: SecretName, parse: Parse<T>) -> (SecretName, Result<T, Problem>) {
-    let secret = Api::<Secret>::namespaced(client.clone(), &name.0).get_opt(&name.1).await;
+async fn fetch<T>(
+    client: &Client,
+    name: SecretName,
+    parse: Parse<T>,
+) -> (SecretName, Result<T, Problem>) {
+    let secret = Api::<Secret>::namespaced(client.clone(), &name.0)
+        .get_opt(&name.1)
+        .await;
     let content = match secret {
-        Ok(Some(secret)) => {
-            contain(|| parse(&secret)).unwrap_or_else(|panic| Err(panic.to_string())).map_err(Problem::Unusable)
-        }
+        Ok(Some(secret)) => contain(|| parse(&secret))
+            .unwrap_or_else(|panic| Err(panic.to_string()))
+            .map_err(Problem::Unusable),
         Ok(None) => Err(Problem::Unusable("the Secret does not exist".to_owned())),
         Err(error) => Err(Problem::Unavailable(error.to_string())),
     };

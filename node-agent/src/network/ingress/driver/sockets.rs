@@ -1,7 +1,10 @@
-//! Opens the proxy's ports while they are needed, and reports them in the Node, from which the cluster sets the status of
-//! Ingresses.
+//! Opens the proxy's ports while they are needed, and reports them in the Node, from which the
+//! cluster sets the status of Ingresses.
 
-#![allow(clippy::disallowed_methods, reason = "reads the clock and spawns tasks")]
+#![allow(
+    clippy::disallowed_methods,
+    reason = "reads the clock and spawns tasks"
+)]
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -58,9 +61,18 @@ impl Sockets {
         tls: TlsAcceptor,
         recorder: Recorder,
     ) -> Self {
-        let port =
-            |address: Option<SocketAddr>, tls| address.map(|address| Port { address, tls, open: None, failure: None });
-        let ports = [port(config.ingress_http, None), port(config.ingress_https, Some(tls))];
+        let port = |address: Option<SocketAddr>, tls| {
+            address.map(|address| Port {
+                address,
+                tls,
+                open: None,
+                failure: None,
+            })
+        };
+        let ports = [
+            port(config.ingress_http, None),
+            port(config.ingress_https, Some(tls)),
+        ];
         let (node_name, node_address) = (config.node_name.clone(), config.address);
         Self {
             client,
@@ -89,8 +101,16 @@ impl Sockets {
             }
             self.tell_failures(&current);
             let is_reported = self.report().await;
-            let is_done = is_reported && self.ports.iter().all(|port| port.open.is_some() == is_needed);
-            let pause = if is_done { INGRESS_REPORT_INTERVAL } else { INGRESS_LISTEN_RETRY };
+            let is_done = is_reported
+                && self
+                    .ports
+                    .iter()
+                    .all(|port| port.open.is_some() == is_needed);
+            let pause = if is_done {
+                INGRESS_REPORT_INTERVAL
+            } else {
+                INGRESS_LISTEN_RETRY
+            };
             tokio::select! {
                 _ = served.changed() => {}
                 () = tokio::time::sleep(pause) => {}
@@ -101,21 +121,40 @@ impl Sockets {
     fn tell_failures(&mut self, served: &Served) {
         let failure = |port: &Port| {
             let why = port.failure.as_ref()?;
-            Some(Problem::conflict(format!("the proxy cannot listen on {}: {why}", port.address)))
+            Some(Problem::conflict(format!(
+                "the proxy cannot listen on {}: {why}",
+                port.address
+            )))
         };
         let failures = Vec::from_iter(self.ports.iter().filter_map(failure));
         let ingresses = by_age(served.ingresses.iter().map(|ingress| &**ingress));
         let told = &ingresses[..ingresses.len().min(INGRESS_EVENTS_MAX)];
-        told.iter().for_each(|ingress| self.problems.set(&ingress.object_ref(&()), failures.clone()));
-        self.problems.retain(|uid| told.iter().any(|ingress| ingress.metadata.uid.as_deref() == Some(uid)));
+        told.iter().for_each(|ingress| {
+            self.problems
+                .set(&ingress.object_ref(&()), failures.clone())
+        });
+        self.problems.retain(|uid| {
+            told.iter()
+                .any(|ingress| ingress.metadata.uid.as_deref() == Some(uid))
+        });
     }
 
     /// Writes the open sockets to the Node, unless it has them. Returns whether it has them now.
     async fn report(&mut self) -> bool {
         let open = self.ports.iter().filter_map(|port| port.open.as_ref());
-        let sockets: Vec<String> = open.map(|open| reachable(open.address, self.node_address).to_string()).collect();
-        let sockets = if sockets.is_empty() { None } else { Some(sockets.join(",")) };
-        if self.reported.as_ref().is_some_and(|(old, at)| *old == sockets && at.elapsed() < INGRESS_REPORT_INTERVAL) {
+        let sockets: Vec<String> = open
+            .map(|open| reachable(open.address, self.node_address).to_string())
+            .collect();
+        let sockets = if sockets.is_empty() {
+            None
+        } else {
+            Some(sockets.join(","))
+        };
+        if self
+            .reported
+            .as_ref()
+            .is_some_and(|(old, at)| *old == sockets && at.elapsed() < INGRESS_REPORT_INTERVAL)
+        {
             return true;
         }
         match annotate(&self.client, &self.node_name, sockets.as_deref()).await {
@@ -133,13 +172,23 @@ impl Sockets {
 pub(super) async fn withdraw(client: &Client, node: &Node) {
     if node.annotations().contains_key(SOCKETS_ANNOTATION) {
         let name = node.name_any();
-        retry("report that Ingresses are not served", || annotate(client, &name, None)).await;
+        retry("report that Ingresses are not served", || {
+            annotate(client, &name, None)
+        })
+        .await;
     }
 }
 
-async fn annotate(client: &Client, node_name: &str, sockets: Option<&str>) -> Result<(), kube::Error> {
+async fn annotate(
+    client: &Client,
+    node_name: &str,
+    sockets: Option<&str>,
+) -> Result<(), kube::Error> {
     let patch = Patch::Merge(json!({"metadata": {"annotations": {SOCKETS_ANNOTATION: sockets}}}));
-    Api::<Node>::all(client.clone()).patch_metadata(node_name, &PatchParams::default(), &patch).await.map(drop)
+    Api::<Node>::all(client.clone())
+        .patch_metadata(node_name, &PatchParams::default(), &patch)
+        .await
+        .map(drop)
 }
 
 impl Port {
@@ -151,9 +200,14 @@ impl Port {
         match listener.and_then(|listener| Ok((listener.local_addr()?, listener))) {
             Ok((address, listener)) => {
                 tracing::info!(%address, "serving Ingresses");
-                let serving =
-                    tokio::spawn(essential("Ingress port", server::serve(listener, self.tls.clone(), proxy.clone())));
-                self.open = Some(Open { address, _serving: AbortOnDropHandle::new(serving) });
+                let serving = tokio::spawn(essential(
+                    "Ingress port",
+                    server::serve(listener, self.tls.clone(), proxy.clone()),
+                ));
+                self.open = Some(Open {
+                    address,
+                    _serving: AbortOnDropHandle::new(serving),
+                });
                 self.failure = None;
             }
             Err(error) => {
@@ -173,6 +227,10 @@ impl Port {
 
 /// Where clients find a socket that may be open on all addresses.
 fn reachable(listening: SocketAddr, node: IpAddr) -> SocketAddr {
-    let address = if listening.ip().is_unspecified() { node } else { listening.ip() };
+    let address = if listening.ip().is_unspecified() {
+        node
+    } else {
+        listening.ip()
+    };
     SocketAddr::new(address, listening.port())
 }

@@ -17,7 +17,8 @@ use crate::network::ingress::endpoints::{Endpoints, Protocol, Unavailable, endpo
 use crate::network::ingress::{Backend, Reply, TOO_LARGE, aliases};
 use crate::network::services::driver::Services;
 
-/// Counts how often a request has left the cluster, since a name may lead back to the proxy (RFC 8586).
+/// Counts how often a request has left the cluster, since a name may lead back to the proxy (RFC
+/// 8586).
 const LOOP_HEADER: &str = "cdn-loop";
 const LOOP_MARK: &str = "kontiki";
 
@@ -37,12 +38,18 @@ pub(super) struct Destination {
 
 impl Backends {
     pub(super) fn new(services: Arc<Services>) -> Self {
-        Self { services, names: Names::new(), pods: Pods::default() }
+        Self {
+            services,
+            names: Names::new(),
+            pods: Pods::default(),
+        }
     }
 
     /// Follows ExternalNames and the names of Services.
     pub(super) fn follow(&self, backend: &Backend, cluster_domain: &str) -> Result<Backend, Reply> {
-        self.services.read(|objects| aliases::follow(objects, backend, cluster_domain)).map_err(unavailable)
+        self.services
+            .read(|objects| aliases::follow(objects, backend, cluster_domain))
+            .map_err(unavailable)
     }
 
     pub(super) async fn locate(
@@ -53,18 +60,42 @@ impl Backends {
     ) -> Result<Destination, Reply> {
         let (found, name) = if let Backend::Host { name, port } = backend {
             let addresses = aliases::reachable(self.names.resolve(name, *port).await);
-            (addresses.map(|addresses| Endpoints { addresses, protocol: Protocol::Http1 }), Some(name.clone()))
+            (
+                addresses.map(|addresses| Endpoints {
+                    addresses,
+                    protocol: Protocol::Http1,
+                }),
+                Some(name.clone()),
+            )
         } else {
-            (self.services.read(|objects| endpoints(objects, backend, client, rand::random())), None)
+            (
+                self.services
+                    .read(|objects| endpoints(objects, backend, client, rand::random())),
+                None,
+            )
         };
-        let Endpoints { addresses, protocol } = found.map_err(unavailable)?;
+        let Endpoints {
+            addresses,
+            protocol,
+        } = found.map_err(unavailable)?;
         let is_outside = name.is_some();
         let link = Link {
-            protocol: if upstream.is_grpc { Protocol::Http2 } else { protocol },
-            tls: upstream.is_encrypted.then_some(Tls { name, is_verified: false }),
+            protocol: if upstream.is_grpc {
+                Protocol::Http2
+            } else {
+                protocol
+            },
+            tls: upstream.is_encrypted.then_some(Tls {
+                name,
+                is_verified: false,
+            }),
             timeouts: upstream.timeouts,
         };
-        Ok(Destination { addresses, link, is_outside })
+        Ok(Destination {
+            addresses,
+            link,
+            is_outside,
+        })
     }
 
     /// Also returns who has answered.
@@ -75,29 +106,44 @@ impl Backends {
         body: RequestBody,
     ) -> Result<(Response<Incoming>, SocketAddr), Reply> {
         if to.is_outside {
-            let marks = request.headers.get_all(LOOP_HEADER).iter().filter(|mark| *mark == LOOP_MARK);
+            let marks = request
+                .headers
+                .get_all(LOOP_HEADER)
+                .iter()
+                .filter(|mark| *mark == LOOP_MARK);
             if marks.count() >= INGRESS_PASSES_MAX {
-                return Err(Reply::Refuse(StatusCode::LOOP_DETECTED, "the backend's name leads back to this proxy"));
+                return Err(Reply::Refuse(
+                    StatusCode::LOOP_DETECTED,
+                    "the backend's name leads back to this proxy",
+                ));
             }
-            request.headers.append(LOOP_HEADER, HeaderValue::from_static(LOOP_MARK));
+            request
+                .headers
+                .append(LOOP_HEADER, HeaderValue::from_static(LOOP_MARK));
         }
         if to.link.tls.is_some() && request.uri.scheme().is_some() {
             let mut uri = request.uri.into_parts();
             uri.scheme = Some(Scheme::HTTPS);
             request.uri = Uri::from_parts(uri).expect("invariant: only the scheme has changed");
         }
-        self.pods.send(&to.addresses, &to.link, Request::from_parts(request, body)).await.map_err(|failure| {
-            tracing::debug!(%failure, ?to, "a request to an Ingress failed");
-            if failure.is_too_large() {
-                TOO_LARGE
-            } else if failure.is_timeout() {
-                Reply::Refuse(StatusCode::GATEWAY_TIMEOUT, "the backend takes too long")
-            } else if failure.is_tls() {
-                Reply::Refuse(StatusCode::BAD_GATEWAY, "the backend has no TLS, or no trusted certificate")
-            } else {
-                Reply::Refuse(StatusCode::BAD_GATEWAY, "the backend does not answer")
-            }
-        })
+        self.pods
+            .send(&to.addresses, &to.link, Request::from_parts(request, body))
+            .await
+            .map_err(|failure| {
+                tracing::debug!(%failure, ?to, "a request to an Ingress failed");
+                if failure.is_too_large() {
+                    TOO_LARGE
+                } else if failure.is_timeout() {
+                    Reply::Refuse(StatusCode::GATEWAY_TIMEOUT, "the backend takes too long")
+                } else if failure.is_tls() {
+                    Reply::Refuse(
+                        StatusCode::BAD_GATEWAY,
+                        "the backend has no TLS, or no trusted certificate",
+                    )
+                } else {
+                    Reply::Refuse(StatusCode::BAD_GATEWAY, "the backend does not answer")
+                }
+            })
     }
 }
 

@@ -18,12 +18,20 @@ pub(super) struct Escaping<I> {
 
 impl<I> Escaping<I> {
     pub(super) fn new(io: I) -> Self {
-        Self { io, scanner: Scanner::default(), pending: Bytes::new() }
+        Self {
+            io,
+            scanner: Scanner::default(),
+            pending: Bytes::new(),
+        }
     }
 }
 
 impl<I: AsyncRead + Unpin> AsyncRead for Escaping<I> {
-    fn poll_read(mut self: Pin<&mut Self>, context: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
         if self.pending.is_empty() {
             let start = buf.filled().len();
             ready!(Pin::new(&mut self.io).poll_read(context, buf))?;
@@ -41,7 +49,11 @@ impl<I: AsyncRead + Unpin> AsyncRead for Escaping<I> {
 }
 
 impl<I: AsyncWrite + Unpin> AsyncWrite for Escaping<I> {
-    fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buf: &[u8],
+    ) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.io).poll_write(context, buf)
     }
 

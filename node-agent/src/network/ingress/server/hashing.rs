@@ -1,7 +1,8 @@
 //! Checks passwords without blocking the threads that move requests.
 //!
-//! Browsers send the password with every request, so a correct one is remembered. Each namespace has one check in the
-//! queue at a time, so guessing at one Ingress does not lock out the users of another.
+//! Browsers send the password with every request, so a correct one is remembered. Each namespace
+//! has one check in the queue at a time, so guessing at one Ingress does not lock out the users of
+//! another.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -25,16 +26,36 @@ pub(super) struct Hashing {
 impl Hashing {
     pub(super) fn new() -> Self {
         let threads = Arc::new(Semaphore::new(INGRESS_HASHES_AT_ONCE));
-        Self { threads, turns: Mutex::default(), correct: Mutex::default(), salt: rand::random() }
+        Self {
+            threads,
+            turns: Mutex::default(),
+            correct: Mutex::default(),
+            salt: rand::random(),
+        }
     }
 
     /// `None` if too many others wait.
-    pub(super) async fn verify(&self, namespace: &str, hash: Hash, password: Vec<u8>) -> Option<bool> {
-        let key = (hash.clone(), Sha256::new().chain_update(self.salt).chain_update(&password).finalize().into());
+    pub(super) async fn verify(
+        &self,
+        namespace: &str,
+        hash: Hash,
+        password: Vec<u8>,
+    ) -> Option<bool> {
+        let key = (
+            hash.clone(),
+            Sha256::new()
+                .chain_update(self.salt)
+                .chain_update(&password)
+                .finalize()
+                .into(),
+        );
         if self.correct.lock().contains(&key) {
             return Some(true);
         }
-        let turn = tokio::time::timeout(INGRESS_HASH_WAIT, self.turn(namespace).acquire_owned()).await.ok()?.ok()?;
+        let turn = tokio::time::timeout(INGRESS_HASH_WAIT, self.turn(namespace).acquire_owned())
+            .await
+            .ok()?
+            .ok()?;
         // A page's requests arrive together.
         if self.correct.lock().contains(&key) {
             return Some(true);
@@ -56,6 +77,9 @@ impl Hashing {
     fn turn(&self, namespace: &str) -> Arc<Semaphore> {
         let mut turns = self.turns.lock();
         turns.retain(|_, turn| Arc::strong_count(turn) > 1);
-        turns.entry(namespace.to_owned()).or_insert_with(|| Arc::new(Semaphore::new(1))).clone()
+        turns
+            .entry(namespace.to_owned())
+            .or_insert_with(|| Arc::new(Semaphore::new(1)))
+            .clone()
     }
 }

@@ -1,4 +1,5 @@
-//! Takes a request through the steps that its Ingress asks for: redirects, checks of access, the backend.
+//! Takes a request through the steps that its Ingress asks for: redirects, checks of access, the
+//! backend.
 
 use std::sync::Arc;
 
@@ -36,17 +37,44 @@ impl Ingresses {
         trusted: TrustedProxies,
         cluster_domain: &str,
     ) -> Self {
-        Self { table, passwords, trusted, cluster_domain: cluster_domain.to_owned(), hashing: Hashing::new() }
+        Self {
+            table,
+            passwords,
+            trusted,
+            cluster_domain: cluster_domain.to_owned(),
+            hashing: Hashing::new(),
+        }
     }
 
-    pub(super) async fn answer(&self, backends: &Backends, mut arrival: Arrival) -> Result<Response<Body>, Reply> {
-        arrival.client = self.trusted.client(arrival.client, &arrival.request.headers);
+    pub(super) async fn answer(
+        &self,
+        backends: &Backends,
+        mut arrival: Arrival,
+    ) -> Result<Response<Body>, Reply> {
+        arrival.client = self
+            .trusted
+            .client(arrival.client, &arrival.request.headers);
         let table = self.table.borrow().clone();
-        let visit = Visit::new(&table, arrival.authority.as_ref(), &arrival.request, arrival.client)?;
-        let (settings, origin) = (&visit.rule.settings, arrival.request.headers.get(ORIGIN).cloned());
+        let visit = Visit::new(
+            &table,
+            arrival.authority.as_ref(),
+            &arrival.request,
+            arrival.client,
+        )?;
+        let (settings, origin) = (
+            &visit.rule.settings,
+            arrival.request.headers.get(ORIGIN).cloned(),
+        );
         let mut additions = Additions::default();
-        let mut response = self.forward(backends, &visit, arrival, &mut additions).await.unwrap_or_else(Response::from);
-        let always_sets_cookie = settings.access.external.as_ref().is_some_and(|auth| auth.always_sets_cookie);
+        let mut response = self
+            .forward(backends, &visit, arrival, &mut additions)
+            .await
+            .unwrap_or_else(Response::from);
+        let always_sets_cookie = settings
+            .access
+            .external
+            .as_ref()
+            .is_some_and(|auth| auth.always_sets_cookie);
         if always_sets_cookie || response.status() < StatusCode::BAD_REQUEST {
             for cookie in additions.cookies {
                 response.headers_mut().append(SET_COOKIE, cookie);
@@ -62,17 +90,29 @@ impl Ingresses {
         &self,
         backends: &Backends,
         visit: &Visit,
-        Arrival { mut request, body, authority, client }: Arrival,
+        Arrival {
+            mut request,
+            body,
+            authority,
+            client,
+        }: Arrival,
         additions: &mut Additions,
     ) -> Result<Response<Body>, Reply> {
         let settings = &visit.rule.settings;
         request.uri = visit.direct(&request.headers)?;
-        self.admit(backends, visit, &request.headers, additions).await?;
+        self.admit(backends, visit, &request.headers, additions)
+            .await?;
         let mut to = self.locate(backends, visit).await?;
         let affinity = settings.affinity.as_ref();
-        let known = affinity.and_then(|cookie| affinity::prefer(cookie, &request.headers, &mut to.addresses));
+        let known = affinity
+            .and_then(|cookie| affinity::prefer(cookie, &request.headers, &mut to.addresses));
         let host = settings.upstream.host.as_ref();
-        forwarding::prepare(&mut request, host.or(authority.as_ref()), client, to.link.protocol);
+        forwarding::prepare(
+            &mut request,
+            host.or(authority.as_ref()),
+            client,
+            to.link.protocol,
+        );
         let headers = &mut request.headers;
         if let Some(named) = host.and_then(|_| visit.value(Variable::HttpHost).try_into().ok()) {
             headers.insert("x-forwarded-host", named);
@@ -81,12 +121,22 @@ impl Ingresses {
             headers.remove(AUTHORIZATION);
         }
         // Also if the service was not asked, or has not sent them.
-        for name in settings.access.external.iter().flat_map(|auth| &auth.response_headers) {
+        for name in settings
+            .access
+            .external
+            .iter()
+            .flat_map(|auth| &auth.response_headers)
+        {
             remove_all_spellings(headers, name);
         }
         headers.extend(std::mem::take(&mut additions.for_backend));
-        let size_max = settings.body_size_max.and_then(|size| size.try_into().ok()).unwrap_or(usize::MAX);
-        let (response, pod) = backends.send(&to, request, Either::Left(Limited::new(body, size_max))).await?;
+        let size_max = settings
+            .body_size_max
+            .and_then(|size| size.try_into().ok())
+            .unwrap_or(usize::MAX);
+        let (response, pod) = backends
+            .send(&to, request, Either::Left(Limited::new(body, size_max)))
+            .await?;
         let mut response = pass_back(response);
         let moved = affinity.filter(|_| known != Some(pod));
         if let Some(cookie) = moved.and_then(|cookie| affinity::set_cookie(cookie, visit, pod)) {
@@ -97,7 +147,13 @@ impl Ingresses {
 
     async fn locate(&self, backends: &Backends, visit: &Visit) -> Result<Destination, Reply> {
         let backend = backends.follow(&visit.rule.backend, &self.cluster_domain)?;
-        backends.locate(&backend, &visit.rule.settings.upstream, visit.client.address).await
+        backends
+            .locate(
+                &backend,
+                &visit.rule.settings.upstream,
+                visit.client.address,
+            )
+            .await
     }
 
     /// Checks the address, then the password, then asks the authentication service.
@@ -111,10 +167,15 @@ impl Ingresses {
         let (access, address) = (&visit.rule.settings.access, visit.client.address);
         match access.verdict(address) {
             Verdict::Admitted => return Ok(()),
-            Verdict::MustAuthenticate if visit.is_acme_challenge() && access.admits(address) => return Ok(()),
+            Verdict::MustAuthenticate if visit.is_acme_challenge() && access.admits(address) => {
+                return Ok(());
+            }
             Verdict::MustAuthenticate => {}
             Verdict::Refused => {
-                return Err(Reply::Refuse(StatusCode::FORBIDDEN, "the Ingress does not admit this client's address"));
+                return Err(Reply::Refuse(
+                    StatusCode::FORBIDDEN,
+                    "the Ingress does not admit this client's address",
+                ));
             }
         }
         let mut challenge = None;
@@ -127,10 +188,18 @@ impl Ingresses {
                 false => return Err(unauthorized([&basic.challenge])),
             }
         }
-        let auth = access.external.as_ref().expect("invariant: one of the two authenticates");
+        let auth = access
+            .external
+            .as_ref()
+            .expect("invariant: one of the two authenticates");
         // Boxed, so that requests to other Ingresses do not carry its state.
-        let asking = Box::pin(tokio::time::timeout(INGRESS_AUTH_TIMEOUT, self.ask(backends, auth, visit, headers)));
-        let answer = asking.await.unwrap_or(Err(Reply::Undecided("the service takes too long")));
+        let asking = Box::pin(tokio::time::timeout(
+            INGRESS_AUTH_TIMEOUT,
+            self.ask(backends, auth, visit, headers),
+        ));
+        let answer = asking
+            .await
+            .unwrap_or(Err(Reply::Undecided("the service takes too long")));
         let (status, answer) = answer.map_err(|reply| match reply {
             Reply::Refuse(_, why) | Reply::Undecided(why) => Reply::Undecided(why),
             Reply::Empty(..) => Reply::Undecided("the path of auth-url is redirected"),
@@ -142,8 +211,12 @@ impl Ingresses {
         let unavailable = |why| Reply::Refuse(StatusCode::SERVICE_UNAVAILABLE, why);
         let lists = self.passwords.borrow().get(&auth.secret).cloned();
         let users = lists.as_ref().and_then(|lists| lists.users(auth));
-        let users = users.ok_or(unavailable("the users of the Ingress are not known; its Events say why"))?;
-        let Some((hash, password)) = users.claim(headers) else { return Ok(false) };
+        let users = users.ok_or(unavailable(
+            "the users of the Ingress are not known; its Events say why",
+        ))?;
+        let Some((hash, password)) = users.claim(headers) else {
+            return Ok(false);
+        };
         let is_correct = self.hashing.verify(&auth.secret.0, hash, password).await;
         is_correct.ok_or(unavailable("too many passwords wait to be checked"))
     }
@@ -158,41 +231,74 @@ impl Ingresses {
         let visit = visit.normalised();
         let mut request = external_auth::request(auth, &visit, headers)?;
         let (to, authority) = match &auth.service {
-            AuthService::SameHost => self.locate_on_same_host(backends, &visit, &mut request).await?,
-            AuthService::At { authority, is_encrypted } => {
+            AuthService::SameHost => {
+                self.locate_on_same_host(backends, &visit, &mut request)
+                    .await?
+            }
+            AuthService::At {
+                authority,
+                is_encrypted,
+            } => {
                 let name = authority.host().trim_matches(['[', ']']).to_owned();
-                let port = authority.port_u16().unwrap_or(if *is_encrypted { 443 } else { 80 });
-                let backend = backends.follow(&Backend::Host { name, port }, &self.cluster_domain)?;
-                let upstream = Upstream { is_encrypted: *is_encrypted, ..Upstream::default() };
-                let mut to = backends.locate(&backend, &upstream, visit.client.address).await?;
+                let port = authority
+                    .port_u16()
+                    .unwrap_or(if *is_encrypted { 443 } else { 80 });
+                let backend =
+                    backends.follow(&Backend::Host { name, port }, &self.cluster_domain)?;
+                let upstream = Upstream {
+                    is_encrypted: *is_encrypted,
+                    ..Upstream::default()
+                };
+                let mut to = backends
+                    .locate(&backend, &upstream, visit.client.address)
+                    .await?;
                 // Whoever could pose as the service would decide who gets in.
-                to.link.tls.iter_mut().for_each(|tls| tls.is_verified = to.is_outside);
+                to.link
+                    .tls
+                    .iter_mut()
+                    .for_each(|tls| tls.is_verified = to.is_outside);
                 (to, authority.clone())
             }
         };
-        forwarding::prepare(&mut request, Some(&authority), visit.client, to.link.protocol);
+        forwarding::prepare(
+            &mut request,
+            Some(&authority),
+            visit.client,
+            to.link.protocol,
+        );
         external_auth::describe(auth, &visit, &mut request.headers);
-        let (response, _) = backends.send(&to, request, Either::Right(Empty::new())).await?;
+        let (response, _) = backends
+            .send(&to, request, Either::Right(Empty::new()))
+            .await?;
         let (response, body) = response.into_parts();
         // Only then can the connection be used again.
         let _ = Limited::new(body, INGRESS_AUTH_BODY_MAX).collect().await;
         Ok((response.status, response.headers))
     }
 
-    /// Finds `$host` in the proxy's own rules. By DNS, the request might leave the cluster, or never find back to it.
+    /// Finds `$host` in the proxy's own rules. By DNS, the request might leave the cluster, or
+    /// never find back to it.
     async fn locate_on_same_host(
         &self,
         backends: &Backends,
         visit: &Visit,
         request: &mut Parts,
     ) -> Result<(Destination, Authority), Reply> {
-        let authority: Authority = visit.value(Variable::HttpHost).parse().or(Err(INVALID_URL))?;
+        let authority: Authority = visit
+            .value(Variable::HttpHost)
+            .parse()
+            .or(Err(INVALID_URL))?;
         // This request crosses no network, so it needs no redirect to HTTPS.
-        let client = forwarding::Client { is_encrypted: true, ..visit.client };
+        let client = forwarding::Client {
+            is_encrypted: true,
+            ..visit.client
+        };
         let table = self.table.borrow().clone();
         let inner = Visit::new(&table, Some(&authority), request, client)?;
         if inner.rule.settings.access.verdict(client.address) != Verdict::Admitted {
-            return Err(Reply::Undecided("the path of auth-url is itself restricted"));
+            return Err(Reply::Undecided(
+                "the path of auth-url is itself restricted",
+            ));
         }
         request.uri = inner.direct(&request.headers)?;
         Ok((self.locate(backends, &inner).await?, authority))

@@ -21,17 +21,25 @@ pub(super) struct Names {
 
 impl Names {
     pub(super) fn new() -> Self {
-        Self { threads: Arc::new(Semaphore::new(INGRESS_LOOKUPS_AT_ONCE)), answers: Mutex::default() }
+        Self {
+            threads: Arc::new(Semaphore::new(INGRESS_LOOKUPS_AT_ONCE)),
+            answers: Mutex::default(),
+        }
     }
 
     /// Empty if the name has no address, or the resolver does not answer.
     pub(super) async fn resolve(&self, host: &str, port: u16) -> Vec<SocketAddr> {
         let answer = self.answer(host);
         let addresses = answer.get_or_init(async || {
-            let found = tokio::time::timeout(INGRESS_LOOKUP_TIMEOUT, self.look_up(host.to_owned())).await;
+            let found =
+                tokio::time::timeout(INGRESS_LOOKUP_TIMEOUT, self.look_up(host.to_owned())).await;
             found.ok().flatten().unwrap_or_default()
         });
-        addresses.await.iter().map(|address| SocketAddr::new(*address, port)).collect()
+        addresses
+            .await
+            .iter()
+            .map(|address| SocketAddr::new(*address, port))
+            .collect()
     }
 
     fn answer(&self, host: &str) -> Answer {
@@ -52,6 +60,13 @@ impl Names {
             let _thread = thread;
             (host.as_str(), 0).to_socket_addrs()
         });
-        Some(found.await.ok()?.ok()?.map(|address| address.ip()).collect())
+        Some(
+            found
+                .await
+                .ok()?
+                .ok()?
+                .map(|address| address.ip())
+                .collect(),
+        )
     }
 }

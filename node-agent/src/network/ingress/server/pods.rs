@@ -1,10 +1,13 @@
 //! Connections of the Ingress proxy to pods.
 //!
-//! They are kept for the next request. If a pod cannot be reached, the next one is tried. A request that a pod may have seen
-//! is repeated only if it does no harm twice, and only after the pod has closed a kept connection or has become
-//! unreachable: a machine that loses power closes nothing.
+//! They are kept for the next request. If a pod cannot be reached, the next one is tried. A request
+//! that a pod may have seen is repeated only if it does no harm twice, and only after the pod has
+//! closed a kept connection or has become unreachable: a machine that loses power closes nothing.
 
-#![allow(clippy::disallowed_methods, reason = "reads the clock and spawns tasks")]
+#![allow(
+    clippy::disallowed_methods,
+    reason = "reads the clock and spawns tasks"
+)]
 
 use std::collections::HashMap;
 use std::error::Error as _;
@@ -23,8 +26,8 @@ use parking_lot::Mutex;
 
 use super::link::Link;
 use crate::limits::{
-    INGRESS_ATTEMPTS_MAX, INGRESS_CHECK_AFTER, INGRESS_KEEP_ALIVE, INGRESS_KEPT_FOR, INGRESS_KEPT_MAX,
-    INGRESS_SUSPECT_FOR,
+    INGRESS_ATTEMPTS_MAX, INGRESS_CHECK_AFTER, INGRESS_KEEP_ALIVE, INGRESS_KEPT_FOR,
+    INGRESS_KEPT_MAX, INGRESS_SUSPECT_FOR,
 };
 use crate::network::ingress::endpoints::Protocol;
 
@@ -96,7 +99,10 @@ impl Pods {
         let order = self.in_order(addresses);
         for (attempt, address) in order.iter().enumerate() {
             let has_other = attempt + 1 < order.len();
-            match self.send_to(&(*address, link.clone()), request, has_other).await {
+            match self
+                .send_to(&(*address, link.clone()), request, has_other)
+                .await
+            {
                 Ok(response) => return Ok((response, *address)),
                 Err((failure, Some(unsent))) => (last, request) = (failure, unsent),
                 Err((failure, None)) => return Err(failure),
@@ -111,14 +117,28 @@ impl Pods {
     /// The pods to try, suspects last.
     fn in_order(&self, addresses: &[SocketAddr]) -> Vec<SocketAddr> {
         let mut kept = self.0.lock();
-        kept.suspects.retain(|_, since| since.elapsed() < INGRESS_SUSPECT_FOR);
+        kept.suspects
+            .retain(|_, since| since.elapsed() < INGRESS_SUSPECT_FOR);
 
         let suspects = &kept.suspects;
-        let only = |is_suspect| addresses.iter().filter(move |address| suspects.contains_key(address) == is_suspect);
-        only(false).chain(only(true)).take(INGRESS_ATTEMPTS_MAX).copied().collect()
+        let only = |is_suspect| {
+            addresses
+                .iter()
+                .filter(move |address| suspects.contains_key(address) == is_suspect)
+        };
+        only(false)
+            .chain(only(true))
+            .take(INGRESS_ATTEMPTS_MAX)
+            .copied()
+            .collect()
     }
 
-    async fn send_to(&self, key: &Key, mut request: Request<RequestBody>, has_other: bool) -> Attempt {
+    async fn send_to(
+        &self,
+        key: &Key,
+        mut request: Request<RequestBody>,
+        has_other: bool,
+    ) -> Attempt {
         while let Some(connection) = self.take(key) {
             let copy = repeatable(&request);
             let sent = tokio::select! {
@@ -132,7 +152,8 @@ impl Pods {
             match sent {
                 Ok(response) => return Ok(response),
                 // The pod may close a connection at the moment of the next request.
-                Err((error, unsent)) => match unsent.or_else(|| copy.filter(|_| is_closed(&error))) {
+                Err((error, unsent)) => match unsent.or_else(|| copy.filter(|_| is_closed(&error)))
+                {
                     Some(again) => request = again,
                     None => return Err((Failure::Broken(error), None)),
                 },
@@ -149,7 +170,12 @@ impl Pods {
         result.map_err(|(error, unsent)| (Failure::Broken(error), unsent))
     }
 
-    async fn send_on(&self, mut connection: Connection, key: &Key, request: Request<RequestBody>) -> Sent {
+    async fn send_on(
+        &self,
+        mut connection: Connection,
+        key: &Key,
+        request: Request<RequestBody>,
+    ) -> Sent {
         let sent = connection.send(request).await;
         match (&sent, &connection) {
             (Ok(_), Connection::Http1(_)) => self.keep(key, connection),
@@ -163,8 +189,9 @@ impl Pods {
     fn take(&self, key: &Key) -> Option<Connection> {
         let mut kept = self.0.lock();
         let connections = kept.connections.get_mut(key)?;
-        let is_usable =
-            |(connection, since): &(Connection, Instant)| connection.is_ready() && since.elapsed() < INGRESS_KEPT_FOR;
+        let is_usable = |(connection, since): &(Connection, Instant)| {
+            connection.is_ready() && since.elapsed() < INGRESS_KEPT_FOR
+        };
         let at = connections.iter().rposition(is_usable)?;
         if let (Connection::Http2(sender), since) = &mut connections[at] {
             *since = Instant::now();
@@ -177,7 +204,10 @@ impl Pods {
     fn keep(&self, key: &Key, connection: Connection) {
         let (mut kept, now) = (self.0.lock(), Instant::now());
         let kept = &mut *kept;
-        if kept.swept.is_none_or(|swept| now - swept > INGRESS_KEPT_FOR) {
+        if kept
+            .swept
+            .is_none_or(|swept| now - swept > INGRESS_KEPT_FOR)
+        {
             kept.swept = Some(now);
             kept.connections.retain(|_, connections| {
                 connections.retain(|(_, since)| now - *since < INGRESS_KEPT_FOR);
@@ -231,7 +261,8 @@ impl Connection {
     }
 }
 
-/// Returns only if the pod's machine does not answer. A pod that refuses is there, and may be finishing its requests.
+/// Returns only if the pod's machine does not answer. A pod that refuses is there, and may be
+/// finishing its requests.
 async fn unreachable((address, link): &Key) -> io::Error {
     tokio::time::sleep(INGRESS_CHECK_AFTER).await;
     match link.connect(*address).await.map(drop) {
@@ -241,7 +272,10 @@ async fn unreachable((address, link): &Key) -> io::Error {
 }
 
 fn is_silent(error: &io::Error) -> bool {
-    matches!(error.kind(), io::ErrorKind::TimedOut | io::ErrorKind::HostUnreachable)
+    matches!(
+        error.kind(),
+        io::ErrorKind::TimedOut | io::ErrorKind::HostUnreachable
+    )
 }
 
 /// A copy of a request that does no harm when a pod gets it twice.
@@ -258,10 +292,16 @@ fn repeatable(request: &Request<RequestBody>) -> Option<Request<RequestBody>> {
 }
 
 fn is_closed(error: &hyper::Error) -> bool {
-    let is_reset = matches!(io_kind(error), Some(io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe));
+    let is_reset = matches!(
+        io_kind(error),
+        Some(io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe)
+    );
     error.is_incomplete_message() || is_reset
 }
 
 fn io_kind(error: &hyper::Error) -> Option<io::ErrorKind> {
-    error.source()?.downcast_ref::<io::Error>().map(io::Error::kind)
+    error
+        .source()?
+        .downcast_ref::<io::Error>()
+        .map(io::Error::kind)
 }

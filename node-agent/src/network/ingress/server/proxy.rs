@@ -1,6 +1,9 @@
 //! Answers one request: has the rules of its port pass it on, and returns the response.
 
-#![allow(clippy::disallowed_methods, reason = "draws random numbers and spawns tasks")]
+#![allow(
+    clippy::disallowed_methods,
+    reason = "draws random numbers and spawns tasks"
+)]
 
 use std::future::poll_fn;
 use std::net::IpAddr;
@@ -55,10 +58,19 @@ pub(crate) struct Proxy {
 
 impl Proxy {
     #[must_use]
-    pub(crate) fn new(rules: Rules, services: Arc<Services>, shutdown: CancellationToken) -> Arc<Self> {
+    pub(crate) fn new(
+        rules: Rules,
+        services: Arc<Services>,
+        shutdown: CancellationToken,
+    ) -> Arc<Self> {
         // The limits are those of the process, however many ports it serves.
         static GATE: LazyLock<Arc<Gate>> = LazyLock::new(|| Gate::new(Limits::of_process()));
-        Arc::new(Self { rules, backends: Backends::new(services), gate: GATE.clone(), shutdown })
+        Arc::new(Self {
+            rules,
+            backends: Backends::new(services),
+            gate: GATE.clone(),
+            shutdown,
+        })
     }
 
     pub(super) fn trusts(&self, peer: IpAddr) -> bool {
@@ -74,11 +86,16 @@ impl Proxy {
         let counted = place.request();
         let is_http1 = request.version() < Version::HTTP_2;
         let response = match place.may_work() {
-            true => self.forward(request, client, &place).await.unwrap_or_else(Response::from),
+            true => self
+                .forward(request, client, &place)
+                .await
+                .unwrap_or_else(Response::from),
             false => {
                 let mut response = refuse(StatusCode::SERVICE_UNAVAILABLE, "too many connections");
                 if is_http1 {
-                    response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+                    response
+                        .headers_mut()
+                        .insert(CONNECTION, HeaderValue::from_static("close"));
                 }
                 response
             }
@@ -86,8 +103,13 @@ impl Proxy {
         match count(response, counted).await {
             Ok(response) => response,
             Err(NoMemory) => {
-                let response = refuse(StatusCode::SERVICE_UNAVAILABLE, "too many clients do not read their responses");
-                count(response, place.request()).await.expect("invariant: a short response needs no memory")
+                let response = refuse(
+                    StatusCode::SERVICE_UNAVAILABLE,
+                    "too many clients do not read their responses",
+                );
+                count(response, place.request())
+                    .await
+                    .expect("invariant: a short response needs no memory")
             }
         }
     }
@@ -99,18 +121,31 @@ impl Proxy {
         place: &Arc<Place>,
     ) -> Result<Response<Body>, Reply> {
         if request.method() == Method::CONNECT {
-            return Err(Reply::Refuse(StatusCode::METHOD_NOT_ALLOWED, "this is no forward proxy"));
+            return Err(Reply::Refuse(
+                StatusCode::METHOD_NOT_ALLOWED,
+                "this is no forward proxy",
+            ));
         }
         let upgraded_client = hyper::upgrade::on(&mut request);
         let (request, body) = request.into_parts();
-        let authority = forwarding::authority(&request).map_err(|why| Reply::Refuse(StatusCode::BAD_REQUEST, why))?;
-        let arrival = Arrival { request, body, authority, client };
+        let authority = forwarding::authority(&request)
+            .map_err(|why| Reply::Refuse(StatusCode::BAD_REQUEST, why))?;
+        let arrival = Arrival {
+            request,
+            body,
+            authority,
+            client,
+        };
         let mut response = match &self.rules {
             Rules::Ingresses(ingresses) => ingresses.answer(&self.backends, arrival).await?,
             Rules::Gateway(port) => self.answer_for_gateway(port, arrival).await?,
         };
         if response.status() == StatusCode::SWITCHING_PROTOCOLS {
-            let copying = copy(upgraded_client, hyper::upgrade::on(&mut response), place.request());
+            let copying = copy(
+                upgraded_client,
+                hyper::upgrade::on(&mut response),
+                place.request(),
+            );
             tokio::spawn(self.shutdown.clone().run_until_cancelled_owned(copying));
         }
         Ok(response)
@@ -119,19 +154,58 @@ impl Proxy {
     async fn answer_for_gateway(
         &self,
         port: &watch::Receiver<GatewayPort>,
-        Arrival { mut request, body, authority, client }: Arrival,
+        Arrival {
+            mut request,
+            body,
+            authority,
+            client,
+        }: Arrival,
     ) -> Result<Response<Body>, Reply> {
         let host = authority.as_ref().map_or("", Authority::host);
-        let Forward { backend, host, filters, is_grpc, timeout } =
-            port.borrow().route(host, &mut request, rand::random())?;
-        let to = self.backends.locate(&backend, &Upstream { is_grpc, ..Upstream::default() }, client.address).await?;
-        forwarding::prepare(&mut request, host.or(authority).as_ref(), client, to.link.protocol);
-        change_headers(&mut request.headers, filters.iter().flat_map(|filter| &filter.request_header_modifier));
-        let sending = self.backends.send(&to, request, Either::Left(Limited::new(body, usize::MAX)));
+        let Forward {
+            backend,
+            host,
+            filters,
+            is_grpc,
+            timeout,
+        } = port.borrow().route(host, &mut request, rand::random())?;
+        let to = self
+            .backends
+            .locate(
+                &backend,
+                &Upstream {
+                    is_grpc,
+                    ..Upstream::default()
+                },
+                client.address,
+            )
+            .await?;
+        forwarding::prepare(
+            &mut request,
+            host.or(authority).as_ref(),
+            client,
+            to.link.protocol,
+        );
+        change_headers(
+            &mut request.headers,
+            filters
+                .iter()
+                .flat_map(|filter| &filter.request_header_modifier),
+        );
+        let sending =
+            self.backends
+                .send(&to, request, Either::Left(Limited::new(body, usize::MAX)));
         let sent = tokio::time::timeout(timeout.unwrap_or(Duration::MAX), sending).await;
-        let (mut response, _) =
-            sent.or(Err(Reply::Refuse(StatusCode::GATEWAY_TIMEOUT, "the route's timeout has passed")))??;
-        change_headers(response.headers_mut(), filters.iter().flat_map(|filter| &filter.response_header_modifier));
+        let (mut response, _) = sent.or(Err(Reply::Refuse(
+            StatusCode::GATEWAY_TIMEOUT,
+            "the route's timeout has passed",
+        )))??;
+        change_headers(
+            response.headers_mut(),
+            filters
+                .iter()
+                .flat_map(|filter| &filter.response_header_modifier),
+        );
         Ok(pass_back(response))
     }
 }
@@ -142,7 +216,10 @@ pub(super) fn pass_back(mut response: Response<Incoming>) -> Response<Body> {
     let protocol = response.headers().get(UPGRADE).cloned();
     forwarding::remove_hop_by_hop(response.headers_mut());
     if response.status() == StatusCode::SWITCHING_PROTOCOLS {
-        let (headers, protocol) = (response.headers_mut(), protocol.unwrap_or(HeaderValue::from_static("")));
+        let (headers, protocol) = (
+            response.headers_mut(),
+            protocol.unwrap_or(HeaderValue::from_static("")),
+        );
         headers.insert(CONNECTION, HeaderValue::from_static("upgrade"));
         headers.insert(UPGRADE, protocol);
     }
@@ -153,7 +230,10 @@ impl From<Reply> for Response<Body> {
     fn from(reply: Reply) -> Self {
         match reply {
             Reply::Refuse(status, why) => refuse(status, why),
-            Reply::Undecided(why) => refuse(StatusCode::INTERNAL_SERVER_ERROR, &format!("auth-url has failed: {why}")),
+            Reply::Undecided(why) => refuse(
+                StatusCode::INTERNAL_SERVER_ERROR,
+                &format!("auth-url has failed: {why}"),
+            ),
             Reply::Empty(status, headers) => {
                 let mut response = Self::new(Either::Right(Full::default()));
                 (*response.status_mut(), *response.headers_mut()) = (status, *headers);
@@ -165,7 +245,9 @@ impl From<Reply> for Response<Body> {
 
 /// Moves bytes between a client and a pod that have switched to another protocol.
 async fn copy(client: OnUpgrade, pod: OnUpgrade, _counted: RequestGuard) {
-    let (Ok(client), Ok(pod)) = tokio::join!(client, pod) else { return };
+    let (Ok(client), Ok(pod)) = tokio::join!(client, pod) else {
+        return;
+    };
     let (mut client, mut pod) = (TokioIo::new(client), TokioIo::new(pod));
     if let Err(error) = tokio::io::copy_bidirectional(&mut client, &mut pod).await {
         tracing::debug!(%error, "an upgraded connection to an Ingress failed");
@@ -176,12 +258,18 @@ fn refuse(status: StatusCode, why: &str) -> Response<Body> {
     let text = format!("{status}: {why}\n");
     let mut response = Response::new(Either::Right(Full::from(text)));
     *response.status_mut() = status;
-    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
+    response.headers_mut().insert(
+        CONTENT_TYPE,
+        HeaderValue::from_static("text/plain; charset=utf-8"),
+    );
     response
 }
 
 /// Counts the request as active until its response has been sent.
-async fn count(response: Response<Body>, request: RequestGuard) -> Result<Response<ResponseBody<Body>>, NoMemory> {
+async fn count(
+    response: Response<Body>,
+    request: RequestGuard,
+) -> Result<Response<ResponseBody<Body>>, NoMemory> {
     let (parts, body) = response.into_parts();
     let mut body = Some((body, request));
     let counted = poll_fn(|context| {

@@ -10,7 +10,8 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep};
 
-/// Limits all that can stall: a pod that does not answer, a client that does not read or send, an abandoned WebSocket.
+/// Limits all that can stall: a pod that does not answer, a client that does not read or send, an
+/// abandoned WebSocket.
 #[derive(Debug)]
 pub(crate) struct Watched<I> {
     io: I,
@@ -26,15 +27,31 @@ pub(crate) struct Watched<I> {
 impl<I> Watched<I> {
     pub(crate) fn new(io: I, read_max: Duration, write_max: Duration) -> Self {
         let timer = Box::pin(sleep(read_max));
-        Self { io, read_max, write_max, is_write_blocked: false, last: Instant::now(), timer }
+        Self {
+            io,
+            read_max,
+            write_max,
+            is_write_blocked: false,
+            last: Instant::now(),
+            timer,
+        }
     }
 
-    fn check<T>(&mut self, context: &mut Context<'_>, polled: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
+    fn check<T>(
+        &mut self,
+        context: &mut Context<'_>,
+        polled: Poll<io::Result<T>>,
+    ) -> Poll<io::Result<T>> {
         if polled.is_ready() {
             self.last = Instant::now();
             return polled;
         }
-        let end = self.last + if self.is_write_blocked { self.write_max } else { self.read_max };
+        let end = self.last
+            + if self.is_write_blocked {
+                self.write_max
+            } else {
+                self.read_max
+            };
         if end < self.timer.deadline() {
             self.timer.as_mut().reset(end);
         }
@@ -49,14 +66,22 @@ impl<I> Watched<I> {
 }
 
 impl<I: AsyncRead + Unpin> AsyncRead for Watched<I> {
-    fn poll_read(mut self: Pin<&mut Self>, context: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
         let polled = Pin::new(&mut self.io).poll_read(context, buf);
         self.check(context, polled)
     }
 }
 
 impl<I: AsyncWrite + Unpin> AsyncWrite for Watched<I> {
-    fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buf: &[u8],
+    ) -> Poll<io::Result<usize>> {
         let polled = Pin::new(&mut self.io).poll_write(context, buf);
         self.is_write_blocked = polled.is_pending();
         self.check(context, polled)
@@ -114,7 +139,9 @@ mod tests {
     async fn a_blocked_write_has_its_own_limit() {
         let (near, _far) = duplex(1);
         let mut near = Watched::new(near, Duration::from_secs(3600), Duration::from_millis(1));
-        let written = tokio::time::timeout(Duration::from_secs(30), near.write_all(b"xy")).await.unwrap();
+        let written = tokio::time::timeout(Duration::from_secs(30), near.write_all(b"xy"))
+            .await
+            .unwrap();
         assert_eq!(written.unwrap_err().kind(), io::ErrorKind::TimedOut);
     }
 }

@@ -56,22 +56,52 @@ impl World {
         }))
         .unwrap();
         let certificate = certificate("shop.org");
-        let secrets = BTreeMap::from([(("default".to_owned(), "shop".to_owned()), certificate.clone())]);
-        let certificates =
-            Certificates::new([&ingress], &Default::default(), &secrets, fallback_certificate().unwrap());
+        let secrets = BTreeMap::from([(
+            ("default".to_owned(), "shop".to_owned()),
+            certificate.clone(),
+        )]);
+        let certificates = Certificates::new(
+            [&ingress],
+            &Default::default(),
+            &secrets,
+            fallback_certificate().unwrap(),
+        );
         let table = watch::Sender::new(Arc::new(Table::new([&ingress], &Default::default())));
         let services = Services::of(objects(port, pods, app_protocol));
-        let (passwords, trusted) = (watch::Sender::default(), TrustedProxies(vec![Network::ipv4(TRUSTED, 32)]));
-        let ingresses = Ingresses::new(table.subscribe(), passwords.subscribe(), trusted, "cluster.local");
-        let proxy = Proxy::new(Rules::Ingresses(Box::new(ingresses)), services, CancellationToken::new());
+        let (passwords, trusted) = (
+            watch::Sender::default(),
+            TrustedProxies(vec![Network::ipv4(TRUSTED, 32)]),
+        );
+        let ingresses = Ingresses::new(
+            table.subscribe(),
+            passwords.subscribe(),
+            trusted,
+            "cluster.local",
+        );
+        let proxy = Proxy::new(
+            Rules::Ingresses(Box::new(ingresses)),
+            services,
+            CancellationToken::new(),
+        );
         let tls = tls(watch::Sender::new(Arc::new(certificates)).subscribe());
         let (mut addresses, mut serving) = (Vec::new(), Vec::new());
         for tls in [None, Some(tls)] {
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
             addresses.push(listener.local_addr().unwrap());
-            serving.push(AbortOnDropHandle::new(tokio::spawn(serve(listener, tls, proxy.clone()))));
+            serving.push(AbortOnDropHandle::new(tokio::spawn(serve(
+                listener,
+                tls,
+                proxy.clone(),
+            ))));
         }
-        Self { http: addresses[0], https: addresses[1], table, passwords, certificate, serving }
+        Self {
+            http: addresses[0],
+            https: addresses[1],
+            table,
+            passwords,
+            certificate,
+            serving,
+        }
     }
 
     /// Sends one request as text, and returns the response as text.
@@ -86,15 +116,23 @@ impl World {
         socket.connect(self.http).await.unwrap()
     }
 
-    async fn connect_tls(&self, host: &str, protocol: &str) -> std::io::Result<TlsStream<TcpStream>> {
+    async fn connect_tls(
+        &self,
+        host: &str,
+        protocol: &str,
+    ) -> std::io::Result<TlsStream<TcpStream>> {
         let mut roots = RootCertStore::empty();
         roots.add(self.certificate.cert[0].clone()).unwrap();
         let provider = Arc::new(default_provider());
-        let config = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions().unwrap();
+        let config = ClientConfig::builder_with_provider(provider)
+            .with_safe_default_protocol_versions()
+            .unwrap();
         let mut config = config.with_root_certificates(roots).with_no_client_auth();
         config.alpn_protocols = vec![protocol.into()];
         let stream = TcpStream::connect(self.https).await.unwrap();
-        TlsConnector::from(Arc::new(config)).connect(ServerName::try_from(host.to_owned()).unwrap(), stream).await
+        TlsConnector::from(Arc::new(config))
+            .connect(ServerName::try_from(host.to_owned()).unwrap(), stream)
+            .await
     }
 }
 
@@ -110,28 +148,43 @@ fn objects(port: u16, pods: &[u8], app_protocol: Option<&str>) -> Objects {
         "metadata": {"name": "kubernetes", "namespace": "default"},
         "spec": {"clusterIP": "10.0.0.1", "ports": [{"port": 80, "appProtocol": app_protocol}]},
     });
-    let endpoints: Vec<Value> = pods.iter().map(|pod| json!({"addresses": [format!("127.0.0.{pod}")]})).collect();
+    let endpoints: Vec<Value> = pods
+        .iter()
+        .map(|pod| json!({"addresses": [format!("127.0.0.{pod}")]}))
+        .collect();
     let slice = json!({
         "metadata": {"name": "a", "namespace": "default", "labels": {"kubernetes.io/service-name": "kubernetes"}},
         "addressType": "IPv4", "ports": [{"port": port}], "endpoints": endpoints,
     });
     let (mut objects, mut changed) = (Objects::default(), BTreeSet::new());
-    objects.apply_service(Event::Apply(serde_json::from_value(service).unwrap()), &mut changed);
-    objects.apply_slice(Event::Apply(serde_json::from_value(slice).unwrap()), &mut changed);
+    objects.apply_service(
+        Event::Apply(serde_json::from_value(service).unwrap()),
+        &mut changed,
+    );
+    objects.apply_slice(
+        Event::Apply(serde_json::from_value(slice).unwrap()),
+        &mut changed,
+    );
     objects
 }
 
 async fn ask(stream: &mut (impl AsyncRead + AsyncWrite + Unpin), request: &str) -> String {
-    stream.write_all(request.replace('\n', "\r\n").as_bytes()).await.unwrap();
+    stream
+        .write_all(request.replace('\n', "\r\n").as_bytes())
+        .await
+        .unwrap();
     let mut response = Vec::new();
     // Without `close_notify`, the end of a TLS connection is an error.
-    let _ = tokio::time::timeout(TIMEOUT, stream.read_to_end(&mut response)).await.unwrap();
+    let _ = tokio::time::timeout(TIMEOUT, stream.read_to_end(&mut response))
+        .await
+        .unwrap();
     String::from_utf8(response).unwrap().replace('\r', "")
 }
 
 type Reply = Response<BoxBody<Bytes, Infallible>>;
 
-/// A pod at 127.0.0.1 that describes each request. At `/login`, the cookie is its status. Returns its port.
+/// A pod at 127.0.0.1 that describes each request. At `/login`, the cookie is its status. Returns
+/// its port.
 async fn pod() -> u16 {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = listener.local_addr().unwrap().port();
@@ -140,7 +193,9 @@ async fn pod() -> u16 {
             tokio::spawn(async move {
                 let builder = auto::Builder::new(TokioExecutor::new());
                 let service = service_fn(async |request| Ok::<_, Infallible>(reply(request).await));
-                let _ = builder.serve_connection_with_upgrades(TokioIo::new(stream), service).await;
+                let _ = builder
+                    .serve_connection_with_upgrades(TokioIo::new(stream), service)
+                    .await;
             });
         }
     });
@@ -151,16 +206,30 @@ async fn reply(mut request: Request<Incoming>) -> Reply {
     if request.headers().contains_key("upgrade") {
         let upgraded = hyper::upgrade::on(&mut request);
         tokio::spawn(async move {
-            let (mut reading, mut writing) = tokio::io::split(TokioIo::new(upgraded.await.unwrap()));
+            let (mut reading, mut writing) =
+                tokio::io::split(TokioIo::new(upgraded.await.unwrap()));
             tokio::io::copy(&mut reading, &mut writing).await
         });
-        let response = Response::builder().status(101).header("connection", "upgrade").header("upgrade", "echo");
+        let response = Response::builder()
+            .status(101)
+            .header("connection", "upgrade")
+            .header("upgrade", "echo");
         return response.body(Empty::new().boxed()).unwrap();
     }
-    let header = |name: &str| request.headers().get(name).map_or("-", |value| value.to_str().unwrap()).to_owned();
+    let header = |name: &str| {
+        request
+            .headers()
+            .get(name)
+            .map_or("-", |value| value.to_str().unwrap())
+            .to_owned()
+    };
     if request.uri().path() == "/login" {
         let response = Response::builder().status(header("cookie").as_str());
-        return response.header("x-user", "ann").header("set-cookie", "renewed").body(Empty::new().boxed()).unwrap();
+        return response
+            .header("x-user", "ann")
+            .header("set-cookie", "renewed")
+            .body(Empty::new().boxed())
+            .unwrap();
     }
     let mut response = Response::builder();
     for (name, value) in request.headers() {
@@ -181,7 +250,9 @@ async fn reply(mut request: Request<Incoming>) -> Reply {
     trailers.insert("grpc-status", "0".parse().unwrap());
     if seen.contains("HTTP/2.0") {
         let frames = [Frame::data(text), Frame::trailers(trailers)].map(Ok::<_, Infallible>);
-        return response.body(StreamBody::new(futures::stream::iter(frames)).boxed()).unwrap();
+        return response
+            .body(StreamBody::new(futures::stream::iter(frames)).boxed())
+            .unwrap();
     }
     response.body(Full::new(text).boxed()).unwrap()
 }
@@ -198,13 +269,26 @@ async fn requests_reach_pods() {
     let world = World::start(pod().await, &[1, 2], None).await;
     let seen = "by http to shop.org";
     for _ in 0..8 {
-        let response = world.ask("GET /a?b HTTP/1.1\nHost: shop.org\nConnection: close\n\n").await;
-        assert_eq!(summary(&response), format!("200 GET /a HTTP/1.1 from 127.0.0.1 {seen}: \n"));
+        let response = world
+            .ask("GET /a?b HTTP/1.1\nHost: shop.org\nConnection: close\n\n")
+            .await;
+        assert_eq!(
+            summary(&response),
+            format!("200 GET /a HTTP/1.1 from 127.0.0.1 {seen}: \n")
+        );
     }
     let post = "POST / HTTP/1.1\nHost: shop.org\nConnection: close\nTransfer-Encoding: chunked\n\n5\nhello\n0\n\n";
-    assert_eq!(summary(&world.ask(post).await), format!("200 POST / HTTP/1.1 from 127.0.0.1 {seen}: hello\n"));
-    let head = world.ask("HEAD / HTTP/1.1\nHost: shop.org\nConnection: close\n\n").await;
-    assert!(head.contains("content-length: ") && head.ends_with("\n\n"), "{head}");
+    assert_eq!(
+        summary(&world.ask(post).await),
+        format!("200 POST / HTTP/1.1 from 127.0.0.1 {seen}: hello\n")
+    );
+    let head = world
+        .ask("HEAD / HTTP/1.1\nHost: shop.org\nConnection: close\n\n")
+        .await;
+    assert!(
+        head.contains("content-length: ") && head.ends_with("\n\n"),
+        "{head}"
+    );
 }
 
 #[tokio::test]
@@ -213,15 +297,45 @@ async fn failures_are_explained() {
     let dead = World::start(1, &[1], None).await;
     let idle = World::start(1, &[], None).await;
     for (world, request, expected) in [
-        (&world, "GET / HTTP/1.1\nHost: else.org", "404 Not Found: no Ingress has a rule for this host and path"),
-        (&world, "GET /../x HTTP/1.1\nHost: shop.org", "400 Bad Request: the path leads above the root"),
-        (&world, "GET / HTTP/1.1", "400 Bad Request: the request names no host"),
-        (&world, "CONNECT shop.org:80 HTTP/1.1\nHost: shop.org", "405 Method Not Allowed: this is no forward proxy"),
-        (&dead, "GET / HTTP/1.1\nHost: shop.org", "502 Bad Gateway: the backend does not answer"),
-        (&idle, "GET / HTTP/1.1\nHost: shop.org", "503 Service Unavailable: the Service has no ready endpoint"),
+        (
+            &world,
+            "GET / HTTP/1.1\nHost: else.org",
+            "404 Not Found: no Ingress has a rule for this host and path",
+        ),
+        (
+            &world,
+            "GET /../x HTTP/1.1\nHost: shop.org",
+            "400 Bad Request: the path leads above the root",
+        ),
+        (
+            &world,
+            "GET / HTTP/1.1",
+            "400 Bad Request: the request names no host",
+        ),
+        (
+            &world,
+            "CONNECT shop.org:80 HTTP/1.1\nHost: shop.org",
+            "405 Method Not Allowed: this is no forward proxy",
+        ),
+        (
+            &dead,
+            "GET / HTTP/1.1\nHost: shop.org",
+            "502 Bad Gateway: the backend does not answer",
+        ),
+        (
+            &idle,
+            "GET / HTTP/1.1\nHost: shop.org",
+            "503 Service Unavailable: the Service has no ready endpoint",
+        ),
     ] {
-        let response = world.ask(&format!("{request}\nConnection: close\n\n")).await;
-        assert_eq!(response.split_once("\n\n").unwrap().1, format!("{expected}\n"), "{request}");
+        let response = world
+            .ask(&format!("{request}\nConnection: close\n\n"))
+            .await;
+        assert_eq!(
+            response.split_once("\n\n").unwrap().1,
+            format!("{expected}\n"),
+            "{request}"
+        );
     }
 }
 
@@ -229,8 +343,15 @@ async fn failures_are_explained() {
 async fn the_certificate_belongs_to_the_host() {
     let world = World::start(pod().await, &[1], None).await;
     let mut stream = world.connect_tls("shop.org", "http/1.1").await.unwrap();
-    let response = ask(&mut stream, "GET / HTTP/1.1\nHost: shop.org\nConnection: close\n\n").await;
-    assert_eq!(summary(&response), "200 GET / HTTP/1.1 from 127.0.0.1 by https to shop.org: \n");
+    let response = ask(
+        &mut stream,
+        "GET / HTTP/1.1\nHost: shop.org\nConnection: close\n\n",
+    )
+    .await;
+    assert_eq!(
+        summary(&response),
+        "200 GET / HTTP/1.1 from 127.0.0.1 by https to shop.org: \n"
+    );
     let error = world.connect_tls("else.org", "http/1.1").await.unwrap_err();
     assert!(error.to_string().contains("certificate"), "{error}");
 }
@@ -240,15 +361,21 @@ async fn grpc_passes_with_its_trailers() {
     let world = World::start(pod().await, &[1], Some("kubernetes.io/h2c")).await;
     let stream = world.connect_tls("shop.org", "h2").await.unwrap();
     let (mut client, connection) =
-        hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await.unwrap();
+        hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(stream))
+            .await
+            .unwrap();
     tokio::spawn(connection);
     for _ in 0..2 {
         let request = Request::post("https://shop.org/pkg.Service/Call").header("te", "trailers");
-        let response = client.send_request(request.body(Full::new(Bytes::from("ping"))).unwrap()).await.unwrap();
+        let response = client
+            .send_request(request.body(Full::new(Bytes::from("ping"))).unwrap())
+            .await
+            .unwrap();
         assert_eq!(response.status(), StatusCode::OK);
         let body = response.into_body().collect().await.unwrap();
         assert_eq!(body.trailers().unwrap()["grpc-status"], "0");
-        let expected = "POST /pkg.Service/Call HTTP/2.0 from 127.0.0.1 by https to shop.org: ping\n";
+        let expected =
+            "POST /pkg.Service/Call HTTP/2.0 from 127.0.0.1 by https to shop.org: ping\n";
         assert_eq!(body.to_bytes(), expected);
     }
 }
@@ -257,20 +384,27 @@ async fn grpc_passes_with_its_trailers() {
 async fn an_upgraded_connection_survives_the_end_of_its_ingress() {
     let mut world = World::start(pod().await, &[1], None).await;
     let mut stream = world.connect_tls("shop.org", "http/1.1").await.unwrap();
-    let request = "GET / HTTP/1.1\r\nHost: shop.org\r\nConnection: Upgrade\r\nUpgrade: echo\r\n\r\n";
+    let request =
+        "GET / HTTP/1.1\r\nHost: shop.org\r\nConnection: Upgrade\r\nUpgrade: echo\r\n\r\n";
     stream.write_all(request.as_bytes()).await.unwrap();
     let mut head = Vec::new();
     while !head.ends_with(b"\r\n\r\n") {
         head.push(stream.read_u8().await.unwrap());
     }
     let head = String::from_utf8(head).unwrap();
-    assert!(head.starts_with("HTTP/1.1 101 ") && head.contains("upgrade: echo\r\n"), "{head}");
+    assert!(
+        head.starts_with("HTTP/1.1 101 ") && head.contains("upgrade: echo\r\n"),
+        "{head}"
+    );
     world.table.send_replace(Arc::default());
     world.serving.clear();
     for word in [b"one", b"two"] {
         let mut echo = [0; 3];
         stream.write_all(word).await.unwrap();
-        tokio::time::timeout(TIMEOUT, stream.read_exact(&mut echo)).await.unwrap().unwrap();
+        tokio::time::timeout(TIMEOUT, stream.read_exact(&mut echo))
+            .await
+            .unwrap()
+            .unwrap();
         assert_eq!(&echo, word);
     }
 }
@@ -283,7 +417,9 @@ async fn forgetful_pod() -> u16 {
         while let Ok((mut stream, _)) = listener.accept().await {
             let mut buffer = [0; 4096];
             let _ = stream.read(&mut buffer).await;
-            let _ = stream.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok").await;
+            let _ = stream
+                .write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok")
+                .await;
             let _ = stream.read(&mut buffer).await;
         }
     });
@@ -292,7 +428,10 @@ async fn forgetful_pod() -> u16 {
 
 #[tokio::test]
 async fn only_harmless_requests_are_repeated() {
-    for (method, second) in [("GET", "200 ok"), ("POST", "502 502 Bad Gateway: the backend does not answer\n")] {
+    for (method, second) in [
+        ("GET", "200 ok"),
+        ("POST", "502 502 Bad Gateway: the backend does not answer\n"),
+    ] {
         let world = World::start(forgetful_pod().await, &[1], None).await;
         let request = format!("{method} / HTTP/1.1\nHost: shop.org\nConnection: close\n\n");
         assert_eq!(summary(&world.ask(&request).await), "200 ok");
@@ -300,8 +439,12 @@ async fn only_harmless_requests_are_repeated() {
     }
 }
 
-/// Answers one request, and then neither that connection nor a new one, whose SYN finds the backlog full.
-async fn pod_that_loses_power(address: SocketAddr, lost: tokio::sync::oneshot::Sender<()>) -> AbortOnDropHandle<()> {
+/// Answers one request, and then neither that connection nor a new one, whose SYN finds the backlog
+/// full.
+async fn pod_that_loses_power(
+    address: SocketAddr,
+    lost: tokio::sync::oneshot::Sender<()>,
+) -> AbortOnDropHandle<()> {
     let socket = tokio::net::TcpSocket::new_v4().unwrap();
     socket.bind(address).unwrap();
     let listener = socket.listen(0).unwrap();
@@ -309,7 +452,10 @@ async fn pod_that_loses_power(address: SocketAddr, lost: tokio::sync::oneshot::S
         let (mut stream, _) = listener.accept().await.unwrap();
         let _in_backlog = TcpStream::connect(address).await.unwrap();
         let _ = stream.read(&mut [0; 4096]).await;
-        stream.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 4\r\n\r\nlast").await.unwrap();
+        stream
+            .write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 4\r\n\r\nlast")
+            .await
+            .unwrap();
         let _ = stream.read(&mut [0; 4096]).await;
         lost.send(()).unwrap();
         std::future::pending::<()>().await;
@@ -324,7 +470,9 @@ async fn a_request_on_a_kept_connection_to_a_dead_machine_goes_to_another_pod() 
     let world = World::start(port, &[1, 2], None).await;
 
     for _ in 0..100 {
-        let response = world.ask("GET / HTTP/1.1\nHost: shop.org\nConnection: close\n\n").await;
+        let response = world
+            .ask("GET / HTTP/1.1\nHost: shop.org\nConnection: close\n\n")
+            .await;
         assert!(summary(&response).starts_with("200 "), "{response}");
         if has_lost_a_request.try_recv().is_ok() {
             return;
@@ -346,8 +494,15 @@ async fn restrictions_of_access_hold() {
             "spec": {"defaultBackend": {"service": {"name": "kubernetes", "port": {"number": 80}}}},
         }))
         .unwrap();
-        world.table.send_replace(Arc::new(Table::new([&ingress], &Default::default())));
-        let response = world.ask("GET / HTTP/1.1\nHost: a\nX-Forwarded-For: 192.0.2.1\nConnection: close\n\n").await;
-        assert!(summary(&response).starts_with(expected), "{name}: {response}");
+        world
+            .table
+            .send_replace(Arc::new(Table::new([&ingress], &Default::default())));
+        let response = world
+            .ask("GET / HTTP/1.1\nHost: a\nX-Forwarded-For: 192.0.2.1\nConnection: close\n\n")
+            .await;
+        assert!(
+            summary(&response).starts_with(expected),
+            "{name}: {response}"
+        );
     }
 }

@@ -6,12 +6,26 @@ use super::*;
 /// An Ingress with rules as `host path type service`, where `-` means none.
 fn ingress(name: &str, created: &str, default: Option<&str>, rules: &str) -> Ingress {
     let backend = |service: &str| json!({"service": {"name": service, "port": {"number": 80}}});
-    let given = |word: &str| if word == "-" { Value::Null } else { word.into() };
-    let rules = rules.lines().map(str::trim).filter(|line| !line.is_empty()).map(|line| {
-        let [host, path, path_type, service] = *line.split_whitespace().collect::<Vec<_>>() else { panic!("{line}") };
-        let path = json!({"path": given(path), "pathType": path_type, "backend": backend(service)});
-        json!({"host": given(host), "http": {"paths": [path]}})
-    });
+    let given = |word: &str| {
+        if word == "-" {
+            Value::Null
+        } else {
+            word.into()
+        }
+    };
+    let rules = rules
+        .lines()
+        .map(str::trim)
+        .filter(|line| !line.is_empty())
+        .map(|line| {
+            let [host, path, path_type, service] = *line.split_whitespace().collect::<Vec<_>>()
+            else {
+                panic!("{line}")
+            };
+            let path =
+                json!({"path": given(path), "pathType": path_type, "backend": backend(service)});
+            json!({"host": given(host), "http": {"paths": [path]}})
+        });
     let rules: Vec<Value> = rules.collect();
     serde_json::from_value(json!({
         "metadata": {"name": name, "namespace": "shop", "creationTimestamp": created},
@@ -30,7 +44,10 @@ const NEW: &str = "2026-02-02T00:00:00Z";
 /// The Service for a URL without its scheme.
 fn answer(table: &Table, url: &str) -> String {
     let (host, path) = url.split_at(url.find('/').unwrap());
-    match table.find(host, path).map(|target| target.map(|target| &target.backend)) {
+    match table
+        .find(host, path)
+        .map(|target| target.map(|target| &target.backend))
+    {
         Ok(Some(Backend::Service { name, .. })) => name.name.clone(),
         Ok(Some(other)) => format!("{other:?}"),
         Ok(None) => "404".to_owned(),
@@ -123,7 +140,12 @@ fn encoded_paths_do_not_get_around_a_rule() {
 
 #[test]
 fn default_backends_get_what_no_rule_matches() {
-    let shop = ingress("shop", NEW, Some("shop-default"), "shop.org /api Prefix api");
+    let shop = ingress(
+        "shop",
+        NEW,
+        Some("shop-default"),
+        "shop.org /api Prefix api",
+    );
     let fallback = ingress("fallback", OLD, Some("fallback"), "");
     let expected = "
         shop.org/api   api
@@ -136,8 +158,9 @@ fn default_backends_get_what_no_rule_matches() {
 
 #[test]
 fn the_oldest_of_equal_rules_wins() {
-    let [new, old] = [("a", NEW, "thief"), ("b", OLD, "owner")]
-        .map(|(name, created, service)| ingress(name, created, None, &format!("a.org / Prefix {service}")));
+    let [new, old] = [("a", NEW, "thief"), ("b", OLD, "owner")].map(|(name, created, service)| {
+        ingress(name, created, None, &format!("a.org / Prefix {service}"))
+    });
     check(&table(&[new, old]), "a.org/x owner");
 }
 
@@ -150,17 +173,34 @@ fn another_namespace_gets_no_requests_for_a_host_unless_it_is_shared() {
     ";
     let mut other = ingress("other", NEW, Some("default"), rules);
     other.metadata.namespace = Some("other".to_owned());
-    let all = [ingress("shop", OLD, None, "shop.org /api Prefix api \n - /own Prefix own"), other];
+    let all = [
+        ingress(
+            "shop",
+            OLD,
+            None,
+            "shop.org /api Prefix api \n - /own Prefix own",
+        ),
+        other,
+    ];
     let answers = |shared| {
         let table = Table::new(&all, &HostOwners::new(&all, [shared]));
-        ["api/login", "wild", "any", "else", "own"].map(|path| answer(&table, &format!("shop.org/{path}")))
+        ["api/login", "wild", "any", "else", "own"]
+            .map(|path| answer(&table, &format!("shop.org/{path}")))
     };
     assert_eq!(answers(""), ["api", "404", "404", "404", "own"]);
-    assert_eq!(answers("shop.org"), ["longer", "wildcard", "any", "default", "own"]);
+    assert_eq!(
+        answers("shop.org"),
+        ["longer", "wildcard", "any", "default", "own"]
+    );
 }
 
 fn annotated(mut ingress: Ingress, annotations: &[(&str, &str)]) -> Ingress {
-    let full = |(name, value): &(&str, &str)| (format!("nginx.ingress.kubernetes.io/{name}"), (*value).to_owned());
+    let full = |(name, value): &(&str, &str)| {
+        (
+            format!("nginx.ingress.kubernetes.io/{name}"),
+            (*value).to_owned(),
+        )
+    };
     ingress.metadata.annotations = Some(annotations.iter().map(full).collect());
     ingress
 }
@@ -181,7 +221,10 @@ fn the_longest_regular_expression_that_matches_wins() {
         a.org/api/v1/xy  api
         a.org/b/api/     web
         a.org/broken     web";
-    check(&table(&[annotated(ingress("a", OLD, None, rules), &[REGEX])]), expected);
+    check(
+        &table(&[annotated(ingress("a", OLD, None, rules), &[REGEX])]),
+        expected,
+    );
 }
 
 #[test]
@@ -190,8 +233,16 @@ fn no_spelling_of_a_closed_path_reaches_an_open_rule() {
         a.org /admin(/|$)   ImplementationSpecific closed
         b.org /admins?(?!x) Prefix                 closed
     ";
-    let closed = annotated(ingress("closed", NEW, None, rules), &[("auth-type", "digest"), REGEX]);
-    let open = ingress("open", OLD, None, "a.org / Prefix open\n b.org / Prefix open");
+    let closed = annotated(
+        ingress("closed", NEW, None, rules),
+        &[("auth-type", "digest"), REGEX],
+    );
+    let open = ingress(
+        "open",
+        OLD,
+        None,
+        "a.org / Prefix open\n b.org / Prefix open",
+    );
     let expected = "
         a.org/admin/users  closed
         a.org//ADMIN       closed
@@ -211,8 +262,19 @@ fn a_restriction_covers_all_that_it_does_in_ingress_nginx() {
     ";
     let all = [
         annotated(ingress("office", NEW, None, rules), &[OFFICE]),
-        annotated(ingress("regex", OLD, None, "b.org /(.*) ImplementationSpecific open"), &[REGEX]),
-        annotated(ingress("canary", OLD, None, "c.org / Prefix canary"), &[("canary", "true")]),
+        annotated(
+            ingress(
+                "regex",
+                OLD,
+                None,
+                "b.org /(.*) ImplementationSpecific open",
+            ),
+            &[REGEX],
+        ),
+        annotated(
+            ingress("canary", OLD, None, "c.org / Prefix canary"),
+            &[("canary", "true")],
+        ),
     ];
     let expected = "
         a.org/admin.php  office

@@ -6,9 +6,12 @@ use serde_json::json;
 
 use super::*;
 
-/// One path of `shop.org`, which has a certificate, and of `plain.org`. They lead to the Service `kubernetes`.
+/// One path of `shop.org`, which has a certificate, and of `plain.org`. They lead to the Service
+/// `kubernetes`.
 pub(in crate::network::ingress) fn ingress(path: &str, annotations: &[(&str, &str)]) -> Ingress {
-    let annotations = annotations.iter().map(|(name, value)| (format!("nginx.ingress.kubernetes.io/{name}"), *value));
+    let annotations = annotations
+        .iter()
+        .map(|(name, value)| (format!("nginx.ingress.kubernetes.io/{name}"), *value));
     let backend = json!({"service": {"name": "kubernetes", "port": {"number": 80}}});
     let http = json!({"paths": [{"path": path, "pathType": "ImplementationSpecific", "backend": backend}]});
     serde_json::from_value(json!({
@@ -24,18 +27,35 @@ pub(in crate::network::ingress) fn ingress(path: &str, annotations: &[(&str, &st
 /// A GET from 192.0.2.7.
 pub(in crate::network::ingress) fn visit(ingress: &Ingress, url: &str) -> Visit {
     let (request, ()) = Request::get(url).body(()).unwrap().into_parts();
-    let client = Client { address: [192, 0, 2, 7].into(), is_encrypted: url.starts_with("https") };
-    Visit::new(&Table::new([ingress], &Default::default()), request.uri.authority(), &request, client).unwrap()
+    let client = Client {
+        address: [192, 0, 2, 7].into(),
+        is_encrypted: url.starts_with("https"),
+    };
+    Visit::new(
+        &Table::new([ingress], &Default::default()),
+        request.uri.authority(),
+        &request,
+        client,
+    )
+    .unwrap()
 }
 
 #[track_caller]
 fn check(path: &str, annotations: &[(&str, &str)], url: &str, expected: &str) {
-    let url = if url.starts_with('/') { format!("http://shop.org{url}") } else { url.to_owned() };
+    let url = if url.starts_with('/') {
+        format!("http://shop.org{url}")
+    } else {
+        url.to_owned()
+    };
     let found = match visit(&ingress(path, annotations), &url).direct(&HeaderMap::new()) {
         Ok(uri) => uri.to_string(),
         Err(Reply::Refuse(status, _)) => status.as_str().to_owned(),
         Err(Reply::Undecided(why)) => panic!("{why}"),
-        Err(Reply::Empty(status, headers)) => format!("{} {}", status.as_str(), headers[LOCATION].to_str().unwrap()),
+        Err(Reply::Empty(status, headers)) => format!(
+            "{} {}",
+            status.as_str(),
+            headers[LOCATION].to_str().unwrap()
+        ),
     };
     assert_eq!(found, expected, "{url} with {path} and {annotations:?}");
 }
@@ -57,9 +77,19 @@ fn paths_are_rewritten() {
         ("/r(/|$)(.*)", "/$2", "/r/a%2Fb%3F%25%ff", "/a/b%3F%25%FF"),
         ("/r(/|$)(.*)", "/$2", "/r/a%0D%0Ab", "/a%0D%0Ab"),
         ("/r(.*)", "$1", "/r", "/"),
-        ("/q/(.*)", "/x?p=$1", "/q/a%26b%20+c?z=1", "/x?p=a%26b%20%2Bc&z=1"),
+        (
+            "/q/(.*)",
+            "/x?p=$1",
+            "/q/a%26b%20+c?z=1",
+            "/x?p=a%26b%20%2Bc&z=1",
+        ),
         ("/n/(.*)", "/x/$1?", "/n/a?z=1", "/x/a"),
-        ("/h/(.*)", "https://o.org/$1", "/h/a%20b?z=1", "302 https://o.org/a%20b?z=1"),
+        (
+            "/h/(.*)",
+            "https://o.org/$1",
+            "/h/a%20b?z=1",
+            "302 https://o.org/a%20b?z=1",
+        ),
         ("/app", "/", "/app/a", "/"),
         ("/", "/", "/app/a", "/app/a"),
         ("/files(.*)", "/public/$1", "/files../a", "400"),
@@ -72,20 +102,53 @@ fn paths_are_rewritten() {
 fn only_annotations_redirect() {
     let (prefer, force) = ([("ssl-redirect", "true")], [("force-ssl-redirect", "true")]);
     check("/", &[], "/a", "/a");
-    check("/", &prefer, "http://Shop.org:80/a/?b", "308 https://shop.org/a/?b");
+    check(
+        "/",
+        &prefer,
+        "http://Shop.org:80/a/?b",
+        "308 https://shop.org/a/?b",
+    );
     check("/", &prefer, "https://shop.org/a", "/a");
     check("/", &prefer, "http://plain.org/a", "/a");
     check("/", &force, "http://plain.org/a", "308 https://plain.org/a");
-    check("/.well-known/acme-challenge/a", &force, "/.well-known/acme-challenge/a", "/.well-known/acme-challenge/a");
-    check("/app", &[("app-root", "/app")], "http://shop.org:81/", "302 http://shop.org:81/app");
+    check(
+        "/.well-known/acme-challenge/a",
+        &force,
+        "/.well-known/acme-challenge/a",
+        "/.well-known/acme-challenge/a",
+    );
+    check(
+        "/app",
+        &[("app-root", "/app")],
+        "http://shop.org:81/",
+        "302 http://shop.org:81/app",
+    );
     check("/app", &[("app-root", "/app")], "/app", "/app");
     let moved = ("permanent-redirect", "https://new.org$request_uri");
     check("/", &[moved], "/a?b", "301 https://new.org/a?b");
-    check("/", &[moved, ("permanent-redirect-code", "308")], "/", "308 https://new.org/");
-    check("/", &[("temporal-redirect", "https://new.org")], "/a", "302 https://new.org");
+    check(
+        "/",
+        &[moved, ("permanent-redirect-code", "308")],
+        "/",
+        "308 https://new.org/",
+    );
+    check(
+        "/",
+        &[("temporal-redirect", "https://new.org")],
+        "/a",
+        "302 https://new.org",
+    );
 }
 
 #[test]
 fn a_restricted_path_that_cannot_be_compiled_is_closed() {
-    check("/a(?!b)", &[("use-regex", "true"), ("allowlist-source-range", "192.0.2.7")], "/ac", "503");
+    check(
+        "/a(?!b)",
+        &[
+            ("use-regex", "true"),
+            ("allowlist-source-range", "192.0.2.7"),
+        ],
+        "/ac",
+        "503",
+    );
 }

@@ -10,14 +10,27 @@ fn node(text: &str) -> Node {
     let network = |text: &str| Network::parse(text).unwrap();
     let link = Some(words[2]).filter(|link| *link != "-").map(network);
     let key = words.get(3).map(|key| [key.as_bytes()[0]; 32]);
-    Node { address: words[0].parse().unwrap(), pods: words[1].parse().unwrap(), link, key }
+    Node {
+        address: words[0].parse().unwrap(),
+        pods: words[1].parse().unwrap(),
+        link,
+        key,
+    }
 }
 
 fn check(mode: &str, own: &str, others: &str, expected: &Expect) {
     let node_of = node(own);
     let addresses = BTreeSet::from([node_of.address, IpAddr::from([192, 0, 2, 1])]);
-    let own = OwnNode { mode: mode.parse().unwrap(), node: node_of, addresses };
-    let others: Vec<Node> = others.lines().filter(|line| !line.trim().is_empty()).map(node).collect();
+    let own = OwnNode {
+        mode: mode.parse().unwrap(),
+        node: node_of,
+        addresses,
+    };
+    let others: Vec<Node> = others
+        .lines()
+        .filter(|line| !line.trim().is_empty())
+        .map(node)
+        .collect();
     let Routes { pods, hops } = routes(&own, &others);
     let mut text = String::new();
     for range in pods {
@@ -89,12 +102,23 @@ fn both_ends_decide_alike() {
         "10.0.1.4 10.244.3.0/24 10.0.1.4/32",
         "10.0.1.5 10.244.4.0/24 -",
     ];
-    for (own, other) in nodes.iter().flat_map(|own| nodes.iter().map(move |other| (node(own), node(other)))) {
+    for (own, other) in nodes
+        .iter()
+        .flat_map(|own| nodes.iter().map(move |other| (node(own), node(other))))
+    {
         let is_direct = |own: &Node, other: &Node| {
-            let own = OwnNode { mode: Mode::Auto, node: own.clone(), addresses: BTreeSet::new() };
+            let own = OwnNode {
+                mode: Mode::Auto,
+                node: own.clone(),
+                addresses: BTreeSet::new(),
+            };
             matches!(hop(&own, other, Family::V4), Some(Hop::Direct(_)))
         };
-        assert_eq!(is_direct(&own, &other), is_direct(&other, &own), "{own:?} {other:?}");
+        assert_eq!(
+            is_direct(&own, &other),
+            is_direct(&other, &own),
+            "{own:?} {other:?}"
+        );
     }
 }
 

@@ -18,7 +18,11 @@ fn slice(name: &str, service: &str) -> EndpointSlice {
 fn after(change: impl FnOnce(&mut BTreeSet<ServiceName>)) -> String {
     let mut changed = BTreeSet::new();
     change(&mut changed);
-    changed.into_iter().map(|name| name.name).collect::<Vec<_>>().join(" ")
+    changed
+        .into_iter()
+        .map(|name| name.name)
+        .collect::<Vec<_>>()
+        .join(" ")
 }
 
 #[test]
@@ -27,7 +31,9 @@ fn a_new_list_removes_what_it_lacks() {
     let mut list = |names: &[&str]| {
         after(|changed| {
             objects.apply_service(Event::Init, changed);
-            names.iter().for_each(|name| objects.apply_service(Event::InitApply(service(name)), changed));
+            names
+                .iter()
+                .for_each(|name| objects.apply_service(Event::InitApply(service(name)), changed));
             objects.apply_service(Event::InitDone, changed);
         })
     };
@@ -40,8 +46,20 @@ fn a_new_list_removes_what_it_lacks() {
 fn a_slice_can_move_to_another_service() {
     let mut objects = Objects::default();
     after(|changed| objects.apply_slice(Event::Apply(slice("s", "a")), changed));
-    assert_eq!(after(|changed| objects.apply_slice(Event::Apply(slice("s", "b")), changed)), "a b");
-    assert_eq!(objects.iter().map(|(name, _)| name.name.as_str()).collect::<Vec<_>>(), ["b"]);
-    assert_eq!(after(|changed| objects.apply_slice(Event::Delete(slice("s", "b")), changed)), "b");
+    assert_eq!(
+        after(|changed| objects.apply_slice(Event::Apply(slice("s", "b")), changed)),
+        "a b"
+    );
+    assert_eq!(
+        objects
+            .iter()
+            .map(|(name, _)| name.name.as_str())
+            .collect::<Vec<_>>(),
+        ["b"]
+    );
+    assert_eq!(
+        after(|changed| objects.apply_slice(Event::Delete(slice("s", "b")), changed)),
+        "b"
+    );
     assert_eq!(objects.iter().count(), 0);
 }

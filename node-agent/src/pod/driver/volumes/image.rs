@@ -10,7 +10,8 @@ use crate::io::files::write_text;
 use crate::pod::driver::context::Context;
 use crate::pod::driver::image_pull::ensure_image;
 
-/// Resolves the image once per pod, so that all its containers see the same files even if the tag moves.
+/// Resolves the image once per pod, so that all its containers see the same files even if the tag
+/// moves.
 pub(super) async fn prepare(
     context: &Arc<Context>,
     pod: &Pod,
@@ -25,8 +26,14 @@ pub(super) async fn prepare(
         image_pull_policy: source.pull_policy.clone(),
         ..Container::default()
     };
-    let image = ensure_image(context, pod, &wanted, None).await.map_err(|none| none.message)?;
+    let image = ensure_image(context, pod, &wanted, None)
+        .await
+        .map_err(|none| none.message)?;
     let layers = serde_json::to_string(&image.layers).map_err(|error| error.to_string())?;
-    let path = context.files.volume_dir(pod.metadata.uid.as_deref().unwrap_or_default(), IMAGES, name);
+    let path = context.files.volume_dir(
+        pod.metadata.uid.as_deref().unwrap_or_default(),
+        IMAGES,
+        name,
+    );
     blocking(move || write_text(&path, &layers).map_err(|error| with_path(&path, &error))).await
 }

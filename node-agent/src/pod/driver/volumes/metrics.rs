@@ -18,14 +18,36 @@ use crate::limits::VOLUME_STATS_TIMEOUT;
 type Stat = (&'static str, &'static str, fn(&StatVfs) -> u64);
 
 const STATS: [Stat; 6] = [
-    ("available_bytes", "Space left in the claim's file system", |of| of.f_bavail.saturating_mul(of.f_frsize)),
-    ("capacity_bytes", "Size of the claim's file system", |of| of.f_blocks.saturating_mul(of.f_frsize)),
-    ("used_bytes", "Space used in the claim's file system", |of| {
-        of.f_blocks.saturating_sub(of.f_bfree).saturating_mul(of.f_frsize)
+    (
+        "available_bytes",
+        "Space left in the claim's file system",
+        |of| of.f_bavail.saturating_mul(of.f_frsize),
+    ),
+    ("capacity_bytes", "Size of the claim's file system", |of| {
+        of.f_blocks.saturating_mul(of.f_frsize)
     }),
-    ("inodes", "Inodes of the claim's file system", |of| of.f_files),
-    ("inodes_free", "Inodes left in the claim's file system", |of| of.f_ffree),
-    ("inodes_used", "Inodes used in the claim's file system", |of| of.f_files.saturating_sub(of.f_ffree)),
+    (
+        "used_bytes",
+        "Space used in the claim's file system",
+        |of| {
+            of.f_blocks
+                .saturating_sub(of.f_bfree)
+                .saturating_mul(of.f_frsize)
+        },
+    ),
+    ("inodes", "Inodes of the claim's file system", |of| {
+        of.f_files
+    }),
+    (
+        "inodes_free",
+        "Inodes left in the claim's file system",
+        |of| of.f_ffree,
+    ),
+    (
+        "inodes_used",
+        "Inodes used in the claim's file system",
+        |of| of.f_files.saturating_sub(of.f_ffree),
+    ),
 ];
 
 /// A share whose server is away blocks the thread that asks it. Later scrapes must not add more.
@@ -43,24 +65,39 @@ pub(super) fn plugin(volume: &Volume) -> &'static str {
         (volume.nfs.is_some(), "kubernetes.io/nfs"),
         (volume.projected.is_some(), "kubernetes.io/projected"),
         (volume.secret.is_some(), "kubernetes.io/secret"),
-        (volume.persistent_volume_claim.is_some() || volume.ephemeral.is_some(), "kontiki/claim"),
+        (
+            volume.persistent_volume_claim.is_some() || volume.ephemeral.is_some(),
+            "kontiki/claim",
+        ),
     ];
-    types.into_iter().find(|(is_it, _)| *is_it).map_or("other", |(_, name)| name)
+    types
+        .into_iter()
+        .find(|(is_it, _)| *is_it)
+        .map_or("other", |(_, name)| name)
 }
 
 pub(crate) async fn write(page: &mut Page, files: &Files, pods: Vec<Pod>) {
     let mut counts = BTreeMap::<_, u32>::new();
-    pods.iter().flat_map(volumes_of).for_each(|volume| *counts.entry(plugin(volume)).or_default() += 1);
+    pods.iter()
+        .flat_map(volumes_of)
+        .for_each(|volume| *counts.entry(plugin(volume)).or_default() += 1);
     page.family("volume_manager_total_volumes", "Volumes of the node's pods");
     for (plugin, count) in counts {
-        page.add(&[("plugin_name", plugin), ("state", "desired_state_of_world")], count.into());
+        page.add(
+            &[("plugin_name", plugin), ("state", "desired_state_of_world")],
+            count.into(),
+        );
     }
-    let claims = tokio::time::timeout(VOLUME_STATS_TIMEOUT, measure(Arc::new(files.clone()), pods)).await;
+    let claims =
+        tokio::time::timeout(VOLUME_STATS_TIMEOUT, measure(Arc::new(files.clone()), pods)).await;
     let claims = claims.ok().flatten().unwrap_or_default();
     for (name, help, value) in STATS {
         page.family(&format!("kubelet_volume_stats_{name}"), help);
         for ((namespace, claim), stat) in &claims {
-            page.add(&[("namespace", namespace), ("persistentvolumeclaim", claim)], value(stat) as f64);
+            page.add(
+                &[("namespace", namespace), ("persistentvolumeclaim", claim)],
+                value(stat) as f64,
+            );
         }
     }
 }
@@ -70,8 +107,14 @@ async fn measure(files: Arc<Files>, pods: Vec<Pod>) -> Option<BTreeMap<(String, 
     let turn = MEASURING.acquire().await.ok()?;
     let measuring = tokio::task::spawn_blocking(move || {
         let _turn = turn;
-        let claims = pods.iter().flat_map(|pod| volumes_of(pod).iter().filter_map(|volume| claim(&files, pod, volume)));
-        claims.filter_map(|(key, path)| Some((key, rustix::fs::statvfs(&path).ok()?))).collect()
+        let claims = pods.iter().flat_map(|pod| {
+            volumes_of(pod)
+                .iter()
+                .filter_map(|volume| claim(&files, pod, volume))
+        });
+        claims
+            .filter_map(|(key, path)| Some((key, rustix::fs::statvfs(&path).ok()?)))
+            .collect()
     });
     measuring.await.ok()
 }
@@ -79,9 +122,15 @@ async fn measure(files: Arc<Files>, pods: Vec<Pod>) -> Option<BTreeMap<(String, 
 fn claim(files: &Files, pod: &Pod, volume: &Volume) -> Option<((String, String), PathBuf)> {
     let name = match &volume.persistent_volume_claim {
         Some(source) => source.claim_name.clone(),
-        None => volume.ephemeral.as_ref().map(|_| format!("{}-{}", pod.name_any(), volume.name))?,
+        None => volume
+            .ephemeral
+            .as_ref()
+            .map(|_| format!("{}-{}", pod.name_any(), volume.name))?,
     };
-    let (Place::Path(path) | Place::ReadOnly(path)) = place(files, pod, &volume.name)? else { return None };
+    let (Place::Path(path) | Place::ReadOnly(path)) = place(files, pod, &volume.name)? else {
+        return None;
+    };
     // Not a block device.
-    path.is_dir().then(|| ((pod.namespace().unwrap_or_default(), name), path))
+    path.is_dir()
+        .then(|| ((pod.namespace().unwrap_or_default(), name), path))
 }

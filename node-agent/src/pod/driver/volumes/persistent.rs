@@ -15,7 +15,11 @@ use crate::volume::nfs::{self, Share};
 
 /// Whether the pod has a local PersistentVolume, which ties it to this node.
 pub(crate) async fn has_local(context: &Context, pod: &Pod) -> Result<bool, String> {
-    for volume in pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()) {
+    for volume in pod
+        .spec
+        .iter()
+        .flat_map(|spec| spec.volumes.iter().flatten())
+    {
         if let Some((name, _)) = claim::claim_of(pod, volume)
             && let Source::Local { .. } = claim_source(context, pod, volume, &name).await?
         {
@@ -25,35 +29,61 @@ pub(crate) async fn has_local(context: &Context, pod: &Pod) -> Result<bool, Stri
     Ok(false)
 }
 
-async fn claim_source(context: &Context, pod: &Pod, volume: &Volume, name: &str) -> Result<Source, String> {
+async fn claim_source(
+    context: &Context,
+    pod: &Pod,
+    volume: &Volume,
+    name: &str,
+) -> Result<Source, String> {
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
     let found = context.api.claim(namespace, name).await;
     let found = found.map_err(|error| format!("failed to fetch PVC from API server: {error}"))?;
     let claim = found.ok_or_else(|| format!("persistentvolumeclaim \"{name}\" not found"))?;
     let name = claim::volume_of(pod, volume, &claim).map_err(|error| error.to_string())?;
     let found = context.api.volume(name).await;
-    let found = found.map_err(|error| format!("failed to fetch PV \"{name}\" from API server: {error}"))?;
+    let found =
+        found.map_err(|error| format!("failed to fetch PV \"{name}\" from API server: {error}"))?;
     let persistent = found.ok_or_else(|| format!("persistentvolume \"{name}\" not found"))?;
     claim::source(&claim, &persistent).map_err(|error| error.to_string())
 }
 
 /// For a volume that lies outside the pod's directory: whether it is read-only.
 pub(super) fn linked(pod: &Pod, volume: &Volume) -> Option<bool> {
-    let inline = volume.csi.as_ref().map(|csi| csi.read_only).or(volume.nfs.as_ref().map(|nfs| nfs.read_only));
-    inline.map(|read_only| read_only == Some(true)).or_else(|| Some(claim::claim_of(pod, volume)?.1))
+    let inline = volume
+        .csi
+        .as_ref()
+        .map(|csi| csi.read_only)
+        .or(volume.nfs.as_ref().map(|nfs| nfs.read_only));
+    inline
+        .map(|read_only| read_only == Some(true))
+        .or_else(|| Some(claim::claim_of(pod, volume)?.1))
 }
 
 /// Prepares such a volume, and a link by which [`super::place`] finds it, even without the API.
-pub(super) async fn prepare(context: &Context, pod: &Pod, volume: &Volume, is_read_only: bool) -> Result<(), String> {
+pub(super) async fn prepare(
+    context: &Context,
+    pod: &Pod,
+    volume: &Volume,
+    is_read_only: bool,
+) -> Result<(), String> {
     let uid = pod.metadata.uid.as_deref().unwrap_or_default();
     let source = match (claim::claim_of(pod, volume), volume.nfs.clone()) {
-        (Some((name, _)), _) => claim_source(context, pod, volume, &name).await.map_err(|error| {
-            format!("error processing PVC {}/{name}: {error}", pod.metadata.namespace.as_deref().unwrap_or_default())
-        })?,
-        (None, Some(source)) => Source::Nfs(Share::new(source, &[])),
-        (None, None) => {
-            Source::Csi(Box::new(CsiVolume::inline(pod, &volume.name, volume.csi.clone().unwrap_or_default())))
+        (Some((name, _)), _) => {
+            claim_source(context, pod, volume, &name)
+                .await
+                .map_err(|error| {
+                    format!(
+                        "error processing PVC {}/{name}: {error}",
+                        pod.metadata.namespace.as_deref().unwrap_or_default()
+                    )
+                })?
         }
+        (None, Some(source)) => Source::Nfs(Share::new(source, &[])),
+        (None, None) => Source::Csi(Box::new(CsiVolume::inline(
+            pod,
+            &volume.name,
+            volume.csi.clone().unwrap_or_default(),
+        ))),
     };
     let (path, group) = match source {
         Source::HostPath { path, type_ } => {
@@ -74,12 +104,18 @@ pub(super) async fn prepare(context: &Context, pod: &Pod, volume: &Volume, is_re
                 )),
                 Err(error) => Err(with_path(&path, &error)),
             };
-            (blocking(make).await?, fs_group(pod).filter(|_| !is_read_only))
+            (
+                blocking(make).await?,
+                fs_group(pod).filter(|_| !is_read_only),
+            )
         }
         Source::Nfs(mut share) => {
             share.is_read_only |= is_read_only;
             // As with a kubelet, `fsGroup` changes nothing on a share.
-            (nfs::mount(&context.files, uid, &volume.name, &share).await?, None)
+            (
+                nfs::mount(&context.files, uid, &volume.name, &share).await?,
+                None,
+            )
         }
         Source::Csi(mut csi) => {
             csi.source.read_only = Some(is_read_only || csi.source.read_only == Some(true));
@@ -87,8 +123,12 @@ pub(super) async fn prepare(context: &Context, pod: &Pod, volume: &Volume, is_re
             (path, group)
         }
     };
-    let security = pod.spec.as_ref().and_then(|spec| spec.security_context.as_ref());
-    let if_needed = security.and_then(|security| security.fs_group_change_policy.as_deref()) == Some("OnRootMismatch");
+    let security = pod
+        .spec
+        .as_ref()
+        .and_then(|spec| spec.security_context.as_ref());
+    let if_needed = security.and_then(|security| security.fs_group_change_policy.as_deref())
+        == Some("OnRootMismatch");
     let link = context.files.volume_dir(uid, CLAIMS, &volume.name);
     blocking(move || {
         // Only once: the pod may have chosen stricter modes since.

@@ -1,6 +1,7 @@
 //! Gets a pod's certificate from its signer, through a PodCertificateRequest, and renews it.
 //!
-//! The key never leaves the node. A restarted agent has forgotten it and asks anew; the pod keeps its files meanwhile.
+//! The key never leaves the node. A restarted agent has forgotten it and asks anew; the pod keeps
+//! its files meanwhile.
 
 #![allow(clippy::disallowed_methods, reason = "reads the clock")]
 
@@ -37,17 +38,29 @@ impl Credential {
         pod: &Pod,
         source: &PodCertificateProjection,
     ) -> Result<Vec<(String, String)>, String> {
-        let is_due = self.current.as_ref().is_none_or(|(_, renew_at)| *renew_at <= Timestamp::now());
+        let is_due = self
+            .current
+            .as_ref()
+            .is_none_or(|(_, renew_at)| *renew_at <= Timestamp::now());
         if is_due && let Err(error) = self.renew(api, pod, source).await {
             if self.current.is_none() {
                 return Err(error);
             }
-            warn_unless_outage!(pod = pod.metadata.name, error, "cannot renew the pod's certificate");
+            warn_unless_outage!(
+                pod = pod.metadata.name,
+                error,
+                "cannot renew the pod's certificate"
+            );
         }
         Ok(self.current.clone().unwrap_or_default().0)
     }
 
-    async fn renew(&mut self, api: &dyn PodApi, pod: &Pod, source: &PodCertificateProjection) -> Result<(), String> {
+    async fn renew(
+        &mut self,
+        api: &dyn PodApi,
+        pod: &Pod,
+        source: &PodCertificateProjection,
+    ) -> Result<(), String> {
         if let Some(refusal) = &self.refusal {
             return Err(refusal.clone());
         }
@@ -56,7 +69,8 @@ impl Credential {
             None => {
                 let (key, proof) = generate(&source.key_type)?;
                 let name = api.request_certificate(pod, source, proof).await;
-                let name = name.map_err(|error| format!("cannot create a PodCertificateRequest: {error}"))?;
+                let name = name
+                    .map_err(|error| format!("cannot create a PodCertificateRequest: {error}"))?;
                 self.pending.insert((name, key)).clone()
             }
         };
@@ -67,14 +81,20 @@ impl Credential {
         let status = status.map_err(|error| format!("PodCertificateRequest {name}: {error}"))?;
         match certificates::verdict(&status) {
             Some(Verdict::Issued { chain, renew_at }) => {
-                *self =
-                    Self { current: Some((certificates::files(source, &key, &chain), renew_at)), ..Self::default() };
+                *self = Self {
+                    current: Some((certificates::files(source, &key, &chain), renew_at)),
+                    ..Self::default()
+                };
                 Ok(())
             }
-            Some(Verdict::Refused(why)) => {
-                Err(self.refusal.insert(format!("PodCertificateRequest {name}: {why}")).clone())
-            }
-            None => Err(format!("the signer {} has not answered PodCertificateRequest {name}", source.signer_name)),
+            Some(Verdict::Refused(why)) => Err(self
+                .refusal
+                .insert(format!("PodCertificateRequest {name}: {why}"))
+                .clone()),
+            None => Err(format!(
+                "the signer {} has not answered PodCertificateRequest {name}",
+                source.signer_name
+            )),
         }
     }
 }
@@ -85,11 +105,22 @@ fn generate(key_type: &str) -> Result<(String, Vec<u8>), String> {
         "ECDSAP256" => &rcgen::PKCS_ECDSA_P256_SHA256,
         "ECDSAP384" => &rcgen::PKCS_ECDSA_P384_SHA384,
         "ED25519" => &rcgen::PKCS_ED25519,
-        other => return Err(format!("keyType {other:?} is not supported: use ECDSAP256, ECDSAP384 or ED25519")),
+        other => {
+            return Err(format!(
+                "keyType {other:?} is not supported: use ECDSAP256, ECDSAP384 or ED25519"
+            ));
+        }
     };
     let failed = |error: rcgen::Error| format!("cannot generate a key: {error}");
     let key = KeyPair::generate_for(algorithm).map_err(failed)?;
     let mut params = CertificateParams::default();
     params.distinguished_name = DistinguishedName::new();
-    Ok((key.serialize_pem(), params.serialize_request(&key).map_err(failed)?.der().to_vec()))
+    Ok((
+        key.serialize_pem(),
+        params
+            .serialize_request(&key)
+            .map_err(failed)?
+            .der()
+            .to_vec(),
+    ))
 }

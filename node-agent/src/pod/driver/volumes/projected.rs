@@ -1,4 +1,5 @@
-//! Volumes that are made of API objects: ConfigMaps, Secrets, tokens, certificates and the pod's own fields.
+//! Volumes that are made of API objects: ConfigMaps, Secrets, tokens, certificates and the pod's
+//! own fields.
 
 #![allow(clippy::disallowed_methods, reason = "reads the clock")]
 
@@ -27,19 +28,31 @@ pub(super) async fn prepare(
 ) -> Result<(), String> {
     let group = fs_group(pod);
     let references = plan::references(volume);
-    let (objects, mut tokens) =
-        tokio::try_join!(context.fetch(pod, &references), current_tokens(context, pod, volume, state))?;
+    let (objects, mut tokens) = tokio::try_join!(
+        context.fetch(pod, &references),
+        current_tokens(context, pod, volume, state)
+    )?;
     tokens.extend(Box::pin(pem_files(context, pod, volume, state)).await?);
     let facts = context.facts(&[]);
-    let inputs = plan::Inputs { pod, facts: &facts, objects: &objects, tokens: &tokens };
+    let inputs = plan::Inputs {
+        pod,
+        facts: &facts,
+        objects: &objects,
+        tokens: &tokens,
+    };
     let contents = plan::contents(volume, &inputs).map_err(|error| error.to_string())?;
-    let contents = contents.ok_or_else(|| plan::VolumeError::Unsupported(volume.name.clone()).to_string())?;
+    let contents =
+        contents.ok_or_else(|| plan::VolumeError::Unsupported(volume.name.clone()).to_string())?;
     let points = MountPoints::of(spec_of(pod), &volume.name);
-    let write = move || disk::write_around(&path, &contents, group, &points).map_err(|error| with_path(&path, &error));
+    let write = move || {
+        disk::write_around(&path, &contents, group, &points)
+            .map_err(|error| with_path(&path, &error))
+    };
     blocking(write).await.map(drop)
 }
 
-/// The service account tokens of a projected volume by path, renewed after four fifths of their lifetime.
+/// The service account tokens of a projected volume by path, renewed after four fifths of their
+/// lifetime.
 async fn current_tokens(
     context: &Arc<Context>,
     pod: &Pod,
@@ -47,22 +60,39 @@ async fn current_tokens(
     state: &Mutex<State>,
 ) -> Result<BTreeMap<String, String>, String> {
     let mut out = BTreeMap::new();
-    let projections = volume.projected.iter().flat_map(|projected| projected.sources.iter().flatten());
+    let projections = volume
+        .projected
+        .iter()
+        .flat_map(|projected| projected.sources.iter().flatten());
     for source in projections.filter_map(|source| source.service_account_token.as_ref()) {
         let now = Timestamp::now();
-        let current =
-            state.lock().tokens.get(&source.path).filter(|(_, due)| *due > now).map(|(token, _)| token.clone());
+        let current = state
+            .lock()
+            .tokens
+            .get(&source.path)
+            .filter(|(_, due)| *due > now)
+            .map(|(token, _)| token.clone());
         let token = match current {
             Some(token) => token,
             None => {
                 let lifetime_s = source.expiration_seconds.unwrap_or(TOKEN_LIFETIME_S);
-                let audience = source.audience.as_deref().filter(|audience| !audience.is_empty());
+                let audience = source
+                    .audience
+                    .as_deref()
+                    .filter(|audience| !audience.is_empty());
                 let response = context.api.token(pod, audience, lifetime_s).await;
-                let (token, expires) = response.map_err(|error| format!("failed to fetch token: {error}"))?;
-                let life_s = expires.map_or(lifetime_s, |expires| expires.duration_since(now).as_secs());
-                let due =
-                    crate::pod::backoff::after(now, SignedDuration::from_secs((life_s * 4 / 5).min(TOKEN_AGE_MAX_S)));
-                state.lock().tokens.insert(source.path.clone(), (token.clone(), due));
+                let (token, expires) =
+                    response.map_err(|error| format!("failed to fetch token: {error}"))?;
+                let life_s =
+                    expires.map_or(lifetime_s, |expires| expires.duration_since(now).as_secs());
+                let due = crate::pod::backoff::after(
+                    now,
+                    SignedDuration::from_secs((life_s * 4 / 5).min(TOKEN_AGE_MAX_S)),
+                );
+                state
+                    .lock()
+                    .tokens
+                    .insert(source.path.clone(), (token.clone(), due));
                 token
             }
         };
@@ -79,15 +109,30 @@ async fn pem_files(
     state: &Mutex<State>,
 ) -> Result<Vec<(String, String)>, String> {
     let mut files = Vec::new();
-    let sources = volume.projected.iter().flat_map(|projected| projected.sources.iter().flatten());
+    let sources = volume
+        .projected
+        .iter()
+        .flat_map(|projected| projected.sources.iter().flatten());
     for (index, source) in sources.enumerate() {
         if let Some(source) = &source.cluster_trust_bundle {
-            let bundles = context.api.trust_bundles(&certificates::candidates(source)).await;
-            let bundles = bundles.map_err(|error| format!("cannot list ClusterTrustBundles: {error}"))?;
-            files.push((source.path.clone(), certificates::trust_anchors(source, &bundles)?));
+            let bundles = context
+                .api
+                .trust_bundles(&certificates::candidates(source))
+                .await;
+            let bundles =
+                bundles.map_err(|error| format!("cannot list ClusterTrustBundles: {error}"))?;
+            files.push((
+                source.path.clone(),
+                certificates::trust_anchors(source, &bundles)?,
+            ));
         }
         if let Some(source) = &source.pod_certificate {
-            let mut credential = state.lock().credentials.get(&index).cloned().unwrap_or_default();
+            let mut credential = state
+                .lock()
+                .credentials
+                .get(&index)
+                .cloned()
+                .unwrap_or_default();
             let issued = credential.files(context.api.as_ref(), pod, source).await;
             state.lock().credentials.insert(index, credential);
             files.extend(issued?);

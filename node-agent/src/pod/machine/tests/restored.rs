@@ -9,7 +9,11 @@ impl Replay {
         reported.status = Some(status::of(&self.machine, None, &[], at(second)));
         let mut machine = Machine::new(Arc::new(reported), at(second));
         machine.restore(found, at(second));
-        let mut replay = Self { machine, script: String::new(), starts: self.starts };
+        let mut replay = Self {
+            machine,
+            script: String::new(),
+            starts: self.starts,
+        };
         replay.run(second);
         replay
     }
@@ -25,22 +29,41 @@ pub(super) fn running(containers: &[(&str, &str)]) -> Restored {
         state: RestoredState::Running,
     };
     let containers = containers.iter().map(container).collect();
-    Restored { sandbox_ips: Some(vec!["10.1.0.2".into()]), containers, ..Restored::default() }
+    Restored {
+        sandbox_ips: Some(vec!["10.1.0.2".into()]),
+        containers,
+        ..Restored::default()
+    }
 }
 
 /// The init container has succeeded and the main container runs.
 fn initialized(policy: &str) -> Replay {
     let spec = json!({"restartPolicy": policy, "initContainers": [{"name": "i"}], "containers": [{"name": "c"}]});
     let mut replay = Replay::new(pod(spec));
-    replay.prepared(0).started(1, 0, 0).exited(2, 0, 0, 0).image(2, 1).started(3, 1, 0);
+    replay
+        .prepared(0)
+        .started(1, 0, 0)
+        .exited(2, 0, 0, 0)
+        .image(2, 1)
+        .started(3, 1, 0);
     replay
 }
 
 #[test]
 fn init_containers_run_again_after_a_reboot() {
     for is_sandbox_lost in [false, true] {
-        let mut replay = initialized("Always").restarted(100, &Restored { is_sandbox_lost, ..Restored::default() });
-        replay.prepared(100).image(100, 1).started(101, 0, 1).exited(102, 0, 1, 0);
+        let mut replay = initialized("Always").restarted(
+            100,
+            &Restored {
+                is_sandbox_lost,
+                ..Restored::default()
+            },
+        );
+        replay
+            .prepared(100)
+            .image(100, 1)
+            .started(101, 0, 1)
+            .exited(102, 0, 1, 0);
         assert_eq!(
             replay.starts_and_stops(),
             "100: Start { container: 0, attempt: 1 }; 102: Start { container: 1, attempt: 1 }"
@@ -51,37 +74,67 @@ fn init_containers_run_again_after_a_reboot() {
 #[test]
 fn init_containers_do_not_run_again_in_the_same_sandbox_or_a_finished_pod() {
     let mut stopped = initialized("Always");
-    stopped.see(4, evicted(Cause::Pressure)).exited(5, 1, 0, 143);
+    stopped
+        .see(4, evicted(Cause::Pressure))
+        .exited(5, 1, 0, 143);
     for replay in [
         initialized("Always").restarted(100, &running(&[("c", "id2")])),
         initialized("Never").restarted(100, &Restored::default()),
         stopped.restarted(100, &Restored::default()),
     ] {
-        assert!(replay.machine.containers[0].has_succeeded(), "{}", replay.status(100));
+        assert!(
+            replay.machine.containers[0].has_succeeded(),
+            "{}",
+            replay.status(100)
+        );
     }
 }
 
 #[test]
 fn the_exits_that_a_dead_shim_has_recorded_count() {
-    let mut found = Restored { sandbox_ips: None, is_sandbox_lost: true, ..running(&[("c", "id2")]) };
-    found.containers[0].state = RestoredState::Exited { exit_code: 0, is_oom: false, finished_at: Some(at(50)) };
+    let mut found = Restored {
+        sandbox_ips: None,
+        is_sandbox_lost: true,
+        ..running(&[("c", "id2")])
+    };
+    found.containers[0].state = RestoredState::Exited {
+        exit_code: 0,
+        is_oom: false,
+        finished_at: Some(at(50)),
+    };
     let status = initialized("Never").restarted(100, &found).status(100);
     assert!(status.starts_with("Succeeded"), "{status}");
     found.containers[0].state = RestoredState::Unknown;
     let status = initialized("Never").restarted(100, &found).status(100);
-    assert!(status.starts_with("Failed") && status.ends_with("ready=false\n"), "{status}");
+    assert!(
+        status.starts_with("Failed") && status.ends_with("ready=false\n"),
+        "{status}"
+    );
 }
 
 #[test]
 fn probe_results_are_kept_only_for_the_same_instance() {
-    let mut replay = Replay::new(pod(json!({"containers": [{"name": "c", "startupProbe": {}, "readinessProbe": {}}]})));
+    let mut replay = Replay::new(pod(
+        json!({"containers": [{"name": "c", "startupProbe": {}, "readinessProbe": {}}]}),
+    ));
     replay.prepared(0).started(1, 0, 0);
     for verdict in [Verdict::Started, Verdict::Ready] {
-        replay.see(2, Input::Probed { container: 0, attempt: 0, verdict });
+        replay.see(
+            2,
+            Input::Probed {
+                container: 0,
+                attempt: 0,
+                verdict,
+            },
+        );
     }
     for (id, is_kept) in [("id1", true), ("unreported", false)] {
         let restarted = replay.restarted(100, &running(&[("c", id)]));
         let record = &restarted.machine.containers[0];
-        assert_eq!((record.is_started, record.is_ready), (is_kept, is_kept), "{id}");
+        assert_eq!(
+            (record.is_started, record.is_ready),
+            (is_kept, is_kept),
+            "{id}"
+        );
     }
 }

@@ -1,6 +1,8 @@
-//! Writes the bundle for an OCI runtime: the root file system, the sources of volumes, and `config.json`.
+//! Writes the bundle for an OCI runtime: the root file system, the sources of volumes, and
+//! `config.json`.
 //!
-//! The shim resolves the sources, as for its own containers. The runtime gets no path that a pod could change.
+//! The shim resolves the sources, as for its own containers. The runtime gets no path that a pod
+//! could change.
 
 #![allow(clippy::disallowed_methods, reason = "uses the disk")]
 
@@ -21,11 +23,34 @@ use crate::runtime::raw_bytes;
 
 pub(super) fn write(bundle: &Path, launch: &Launch<'_>, prepared: &Prepared) -> io::Result<()> {
     let plan = launch.plan;
-    mount(&tmpfs(&TmpfsPlan { size: None, mode: 0o711, group: None }, false)?, bundle, true)?;
+    mount(
+        &tmpfs(
+            &TmpfsPlan {
+                size: None,
+                mode: 0o711,
+                group: None,
+            },
+            false,
+        )?,
+        bundle,
+        true,
+    )?;
     mount(&prepared.root, &bundle.join("rootfs"), true)?;
-    let is_shared = plan.mounts.iter().any(|mount| mount.propagation == Propagation::Bidirectional);
-    let (nodes, rules): (Vec<_>, Vec<_>) = plan.devices.iter().filter(|_| !plan.privileged).map(device).unzip();
-    let rules = [vec![json!({"allow": plan.privileged, "access": "rwm"})], rules].concat();
+    let is_shared = plan
+        .mounts
+        .iter()
+        .any(|mount| mount.propagation == Propagation::Bidirectional);
+    let (nodes, rules): (Vec<_>, Vec<_>) = plan
+        .devices
+        .iter()
+        .filter(|_| !plan.privileged)
+        .map(device)
+        .unzip();
+    let rules = [
+        vec![json!({"allow": plan.privileged, "access": "rwm"})],
+        rules,
+    ]
+    .concat();
     let mut config = json!({
         "ociVersion": "1.0.2",
         "root": {"path": "rootfs", "readonly": plan.read_only_root},
@@ -50,7 +75,18 @@ pub(super) fn write(bundle: &Path, launch: &Launch<'_>, prepared: &Prepared) -> 
 
 /// The device node, and its rule for the cgroup.
 fn device(device: &Device) -> (Value, Value) {
-    let (Device { path, major, minor, mode, uid, gid, .. }, (kind, access)) = (device, device.letters());
+    let (
+        Device {
+            path,
+            major,
+            minor,
+            mode,
+            uid,
+            gid,
+            ..
+        },
+        (kind, access),
+    ) = (device, device.letters());
     (
         json!({"path": path, "type": kind, "major": major, "minor": minor, "fileMode": mode, "uid": uid, "gid": gid}),
         json!({"allow": true, "type": kind, "major": major, "minor": minor, "access": access}),
@@ -58,9 +94,14 @@ fn device(device: &Device) -> (Value, Value) {
 }
 
 fn process(plan: &ContainerPlan, prepared: &Prepared) -> io::Result<Value> {
-    let capabilities = plan.capabilities.names_within(rustix::thread::capabilities(None)?.permitted.bits());
+    let capabilities = plan
+        .capabilities
+        .names_within(rustix::thread::capabilities(None)?.permitted.bits());
     let groups = Vec::from_iter(prepared.process.groups.iter().map(|group| group.as_raw()));
-    let rlimits = plan.rlimits.iter().map(|limit| json!({"type": limit.name, "soft": limit.soft, "hard": limit.hard}));
+    let rlimits = plan
+        .rlimits
+        .iter()
+        .map(|limit| json!({"type": limit.name, "soft": limit.soft, "hard": limit.hard}));
     Ok(json!({
         "args": raw_bytes::lossy(&plan.argv), "env": raw_bytes::lossy(&prepared.env),
         "cwd": prepared.process.cwd.to_string_lossy(), "terminal": plan.tty,
@@ -76,11 +117,17 @@ fn namespaces(pids: &PidNamespace<'_>) -> io::Result<Vec<Value>> {
         PidNamespace::Node => None,
         PidNamespace::Of(pidfd) => {
             let about = fs::read_to_string(format!("/proc/self/fdinfo/{}", pidfd.as_raw_fd()))?;
-            let pid = about.lines().find_map(|line| line.strip_prefix("Pid:")).ok_or(io::ErrorKind::InvalidData)?;
+            let pid = about
+                .lines()
+                .find_map(|line| line.strip_prefix("Pid:"))
+                .ok_or(io::ErrorKind::InvalidData)?;
             Some(json!({"type": "pid", "path": format!("/proc/{}/ns/pid", pid.trim())}))
         }
     };
-    Ok([json!({"type": "mount"}), json!({"type": "cgroup"})].into_iter().chain(pids).collect())
+    Ok([json!({"type": "mount"}), json!({"type": "cgroup"})]
+        .into_iter()
+        .chain(pids)
+        .collect())
 }
 
 fn mounts(bundle: &Path, plan: &ContainerPlan, prepared: &Prepared) -> io::Result<Vec<Value>> {
@@ -88,10 +135,19 @@ fn mounts(bundle: &Path, plan: &ContainerPlan, prepared: &Prepared) -> io::Resul
     let bind = |tree: &OwnedFd, destination: &str, is_directory: bool| -> io::Result<Value> {
         let source = bundle.join(tree.as_raw_fd().to_string());
         mount(tree, &source, is_directory)?;
-        let wanted = plan.mounts.iter().find(|mount| mount.destination == Path::new(destination));
+        let wanted = plan
+            .mounts
+            .iter()
+            .find(|mount| mount.destination == Path::new(destination));
         let is_shared = wanted.is_some_and(|mount| mount.propagation == Propagation::Bidirectional);
-        let options = [vec!["rbind", if is_shared { "rshared" } else { "rslave" }], attributes(tree)?].concat();
-        Ok(json!({"destination": destination, "type": "bind", "source": source, "options": options}))
+        let options = [
+            vec!["rbind", if is_shared { "rshared" } else { "rslave" }],
+            attributes(tree)?,
+        ]
+        .concat();
+        Ok(
+            json!({"destination": destination, "type": "bind", "source": source, "options": options}),
+        )
     };
     let access = if plan.privileged { "rw" } else { "ro" };
     let mut mounts = vec![
@@ -107,7 +163,11 @@ fn mounts(bundle: &Path, plan: &ContainerPlan, prepared: &Prepared) -> io::Resul
         new("mqueue", "/dev/mqueue", &["nodev"]),
     ];
     for volume in &prepared.mounts {
-        mounts.push(bind(&volume.tree, &volume.target.to_string(), volume.is_directory)?);
+        mounts.push(bind(
+            &volume.tree,
+            &volume.target.to_string(),
+            volume.is_directory,
+        )?);
     }
     Ok(mounts)
 }
@@ -115,12 +175,25 @@ fn mounts(bundle: &Path, plan: &ContainerPlan, prepared: &Prepared) -> io::Resul
 /// crun clears the attributes of a source that the options do not repeat.
 fn attributes(tree: &OwnedFd) -> io::Result<Vec<&'static str>> {
     let flags = rustix::fs::fstatvfs(tree)?.f_flag;
-    let names = [(Flags::RDONLY, "ro"), (Flags::NOSUID, "nosuid"), (Flags::NODEV, "nodev"), (Flags::NOEXEC, "noexec")];
-    Ok(names.into_iter().filter(|(flag, _)| flags.contains(*flag)).map(|(_, name)| name).collect())
+    let names = [
+        (Flags::RDONLY, "ro"),
+        (Flags::NOSUID, "nosuid"),
+        (Flags::NODEV, "nodev"),
+        (Flags::NOEXEC, "noexec"),
+    ];
+    Ok(names
+        .into_iter()
+        .filter(|(flag, _)| flags.contains(*flag))
+        .map(|(_, name)| name)
+        .collect())
 }
 
 /// Creates `path` and attaches a detached mount to it.
 fn mount(tree: &OwnedFd, path: &Path, is_directory: bool) -> io::Result<()> {
-    if is_directory { fs::create_dir(path) } else { fs::write(path, "") }?;
+    if is_directory {
+        fs::create_dir(path)
+    } else {
+        fs::write(path, "")
+    }?;
     Ok(attach(tree, File::open(path)?)?)
 }

@@ -1,4 +1,5 @@
-//! The sets of system call numbers that this machine's programs use: its own, and those of 32-bit programs.
+//! The sets of system call numbers that this machine's programs use: its own, and those of 32-bit
+//! programs.
 
 /// One numbering of the system calls.
 pub(super) struct Abi {
@@ -22,22 +23,49 @@ macro_rules! calls {
 /// The machine's own comes first.
 #[cfg(target_arch = "x86_64")]
 pub(super) const ABIS: [Abi; 2] = [
-    Abi { name: "SCMP_ARCH_X86_64", audit_arch: 0xc000_003e, calls: || calls!(x86_64).collect() },
-    Abi { name: "SCMP_ARCH_X86", audit_arch: 0x4000_0003, calls: || calls!(x86).collect() },
+    Abi {
+        name: "SCMP_ARCH_X86_64",
+        audit_arch: 0xc000_003e,
+        calls: || calls!(x86_64).collect(),
+    },
+    Abi {
+        name: "SCMP_ARCH_X86",
+        audit_arch: 0x4000_0003,
+        calls: || calls!(x86).collect(),
+    },
 ];
 
 /// The machine's own comes first.
 #[cfg(target_arch = "aarch64")]
 pub(super) const ABIS: [Abi; 2] = [
-    Abi { name: "SCMP_ARCH_AARCH64", audit_arch: 0xc000_00b7, calls: || calls!(aarch64).map(by_usual_name).collect() },
-    Abi { name: "SCMP_ARCH_ARM", audit_arch: 0x4000_0028, calls: || calls!(arm).chain(ARM_PRIVATE).collect() },
+    Abi {
+        name: "SCMP_ARCH_AARCH64",
+        audit_arch: 0xc000_00b7,
+        calls: || calls!(aarch64).map(by_usual_name).collect(),
+    },
+    Abi {
+        name: "SCMP_ARCH_ARM",
+        audit_arch: 0x4000_0028,
+        calls: || calls!(arm).chain(ARM_PRIVATE).collect(),
+    },
 ];
 
 #[cfg(target_arch = "aarch64")]
-const ARM_PRIVATE: [(u32, &str); 3] = [(0xf_0001, "breakpoint"), (0xf_0002, "cacheflush"), (0xf_0005, "set_tls")];
+const ARM_PRIVATE: [(u32, &str); 3] = [
+    (0xf_0001, "breakpoint"),
+    (0xf_0002, "cacheflush"),
+    (0xf_0005, "set_tls"),
+];
 
 /// The crate has this name from the kernel's generic header, profiles have that of libseccomp.
 #[cfg(target_arch = "aarch64")]
 fn by_usual_name((number, name): (u32, &'static str)) -> (u32, &'static str) {
-    (number, if name == "fstatat" { "newfstatat" } else { name })
+    (
+        number,
+        if name == "fstatat" {
+            "newfstatat"
+        } else {
+            name
+        },
+    )
 }

@@ -50,12 +50,28 @@ struct Condition {
 
 pub(super) fn compile(json: &str) -> Result<Vec<sock_filter>, String> {
     let profile: Profile = serde_json::from_str(json).map_err(|error| error.to_string())?;
-    if let Some(flag) = profile.flags.iter().flatten().find(|flag| *flag != "SECCOMP_FILTER_FLAG_TSYNC") {
+    if let Some(flag) = profile
+        .flags
+        .iter()
+        .flatten()
+        .find(|flag| *flag != "SECCOMP_FILTER_FLAG_TSYNC")
+    {
         return Err(format!("flags: {flag} is not supported"));
     }
-    let is_named = |abi: &&Abi| profile.architectures.iter().flatten().any(|name| name == abi.name);
-    let abis = ABIS.iter().take(1).chain(ABIS.iter().skip(1).filter(is_named));
-    let codes = abis.map(|abi| Ok((abi, profile.compile(abi)?))).collect::<Result<Vec<_>, String>>()?;
+    let is_named = |abi: &&Abi| {
+        profile
+            .architectures
+            .iter()
+            .flatten()
+            .any(|name| name == abi.name)
+    };
+    let abis = ABIS
+        .iter()
+        .take(1)
+        .chain(ABIS.iter().skip(1).filter(is_named));
+    let codes = abis
+        .map(|abi| Ok((abi, profile.compile(abi)?)))
+        .collect::<Result<Vec<_>, String>>()?;
     let program = by_abi(codes.into_iter());
     if program.len() > libc::BPF_MAXINSNS as usize {
         return Err("too many rules for the kernel".to_owned());
@@ -66,12 +82,20 @@ pub(super) fn compile(json: &str) -> Result<Vec<sock_filter>, String> {
 impl Profile {
     fn compile(&self, abi: &Abi) -> Result<Vec<sock_filter>, String> {
         let otherwise = verdict(&self.default_action, self.default_errno_ret)?;
-        let numbers = BTreeMap::from_iter((abi.calls)().into_iter().map(|(number, name)| (name, number)));
+        let numbers = BTreeMap::from_iter(
+            (abi.calls)()
+                .into_iter()
+                .map(|(number, name)| (name, number)),
+        );
         let mut calls: BTreeMap<u32, Vec<sock_filter>> = BTreeMap::new();
         for rule in self.syscalls.iter().flatten() {
             let code = rule.compile()?;
             // Profiles also name the calls of other architectures.
-            for number in rule.names.iter().filter_map(|name| numbers.get(name.as_str())) {
+            for number in rule
+                .names
+                .iter()
+                .filter_map(|name| numbers.get(name.as_str()))
+            {
                 calls.entry(*number).or_default().extend(&code);
             }
         }
@@ -80,7 +104,8 @@ impl Profile {
             program.extend([instruction(JUMP_EQUAL, number, 1, 0), skip(code.len() + 1)]);
             program.extend(code.into_iter().chain([otherwise]));
         }
-        // As in runc: libc has a fallback for calls that are newer than the profile, but only uses it after ENOSYS.
+        // As in runc: libc has a fallback for calls that are newer than the profile, but only uses
+        // it after ENOSYS.
         if let Some(newest) = newest.filter(|_| self.default_action == "SCMP_ACT_ERRNO") {
             let unknown = verdict("SCMP_ACT_ERRNO", Some(libc::ENOSYS as u16))?;
             program.extend([instruction(JUMP_ABOVE, newest, 0, 1), unknown]);
@@ -93,22 +118,34 @@ impl Profile {
 impl Rule {
     /// Returns the rule's verdict, or falls through.
     fn compile(&self) -> Result<Vec<sock_filter>, String> {
-        if self.includes.iter().chain(&self.excludes).any(|conditions| !conditions.is_empty()) {
+        if self
+            .includes
+            .iter()
+            .chain(&self.excludes)
+            .any(|conditions| !conditions.is_empty())
+        {
             return Err("includes and excludes are not supported".to_owned());
         }
         let verdict = verdict(&self.action, self.errno_ret)?;
         let conditions = self.args.as_deref().unwrap_or_default();
         // As in runc, conditions are alternatives if two of them are on the same argument.
-        if (0..ARGUMENTS).any(|index| conditions.iter().filter(|each| each.index == index).count() > 1) {
-            let each = conditions.iter().map(|condition| condition.guard(vec![verdict]));
+        if (0..ARGUMENTS)
+            .any(|index| conditions.iter().filter(|each| each.index == index).count() > 1)
+        {
+            let each = conditions
+                .iter()
+                .map(|condition| condition.guard(vec![verdict]));
             return Ok(each.collect::<Result<Vec<_>, _>>()?.concat());
         }
-        conditions.iter().try_fold(vec![verdict], |code, condition| condition.guard(code))
+        conditions
+            .iter()
+            .try_fold(vec![verdict], |code, condition| condition.guard(code))
     }
 }
 
 impl Condition {
-    /// Runs `code` only if the condition holds. BPF compares the two halves of an argument separately.
+    /// Runs `code` only if the condition holds. BPF compares the two halves of an argument
+    /// separately.
     fn guard(&self, code: Vec<sock_filter>) -> Result<Vec<sock_filter>, String> {
         if self.index >= ARGUMENTS {
             return Err(format!("system calls have no argument {}", self.index));
@@ -123,8 +160,15 @@ impl Condition {
             other => return Err(format!("unknown operator {other}")),
         };
         let is_masked = self.op == "SCMP_CMP_MASKED_EQ";
-        let (mask, value) = if is_masked { (self.value, self.value_two & self.value) } else { (u64::MAX, self.value) };
-        let (high, offset) = (|number: u64| (number >> 32) as u32, FIRST_ARGUMENT + 8 * self.index);
+        let (mask, value) = if is_masked {
+            (self.value, self.value_two & self.value)
+        } else {
+            (u64::MAX, self.value)
+        };
+        let (high, offset) = (
+            |number: u64| (number >> 32) as u32,
+            FIRST_ARGUMENT + 8 * self.index,
+        );
         // Distances from the last comparison: 0 skips the code, 1 runs it.
         let (yes, no) = if is_negated { (0, 1) } else { (1, 0) };
         let above = if jump == JUMP_EQUAL { no } else { yes };
@@ -171,12 +215,20 @@ mod tests {
         let condition = |(op, value): &(&str, u64)| json!({"index": 1, "op": format!("SCMP_CMP_{op}"), "value": value, "valueTwo": 9});
         let args = Vec::from_iter(conditions.iter().map(condition));
         let rule = json!({"names": ["lseek", "_llseek"], "action": "SCMP_ACT_ERRNO", "args": args});
-        let program = compile(&json!({"defaultAction": "SCMP_ACT_ALLOW", "syscalls": [rule]}).to_string()).unwrap();
+        let program =
+            compile(&json!({"defaultAction": "SCMP_ACT_ALLOW", "syscalls": [rule]}).to_string())
+                .unwrap();
         let filtered = move || {
             let file = std::fs::File::open("/dev/null").unwrap();
             rustix::thread::set_no_new_privs(true).unwrap();
             crate::runtime::sys::load_seccomp(&program).unwrap();
-            let mark = |offset| if rustix::fs::seek(&file, SeekFrom::Start(offset)).is_err() { 'x' } else { '-' };
+            let mark = |offset| {
+                if rustix::fs::seek(&file, SeekFrom::Start(offset)).is_err() {
+                    'x'
+                } else {
+                    '-'
+                }
+            };
             String::from_iter([9, PIVOT - 1, PIVOT, PIVOT + 1, 6 << 32].map(mark))
         };
         std::thread::spawn(filtered).join().unwrap()

@@ -1,7 +1,9 @@
-//! The system calls of the default seccomp profile, by name, because each ABI numbers them differently.
+//! The system calls of the default seccomp profile, by name, because each ABI numbers them
+//! differently.
 //!
-//! [`ALLOWED`] are those that ordinary programs use, [`DENIED`] those that are dangerous or useless in a container, and
-//! [`FOR_CAPABILITY`] those that are allowed only with a capability. Any other is unknown to the profile.
+//! [`ALLOWED`] are those that ordinary programs use, [`DENIED`] those that are dangerous or useless
+//! in a container, and [`FOR_CAPABILITY`] those that are allowed only with a capability. Any other
+//! is unknown to the profile.
 
 pub(super) const ALLOWED: &str = "
     accept accept4 access adjtimex alarm arch_prctl bind brk cachestat capget capset chdir chmod chown clock_adjtime
@@ -34,8 +36,9 @@ pub(super) const ALLOWED: &str = "
     umask uname unlink unlinkat uretprobe utime utimensat utimes vfork vmsplice wait4 waitid write writev
 ";
 
-/// What only 32-bit programs use. A filter cannot see the address family of `socketcall`, which is behind a pointer.
-/// Docker and containerd allow it too, because glibc on x86 has no other way to a socket.
+/// What only 32-bit programs use. A filter cannot see the address family of `socketcall`, which is
+/// behind a pointer. Docker and containerd allow it too, because glibc on x86 has no other way to a
+/// socket.
 pub(super) const ALLOWED_32_BIT: &str = "
     _llseek _newselect arm_fadvise64_64 arm_sync_file_range breakpoint cacheflush chown32 clock_adjtime64
     clock_getres_time64 clock_gettime64 clock_nanosleep_time64 fadvise64_64 fchown32 fcntl64 fstat64 fstatat64 fstatfs64

@@ -11,8 +11,8 @@ use tokio::net::UdpSocket;
 use super::messages;
 use crate::runtime::sys;
 
-/// The upper half of the netlink port IDs from which agents change nf_tables. The kernel hands out only process IDs,
-/// which are smaller, and negative numbers.
+/// The upper half of the netlink port IDs from which agents change nf_tables. The kernel hands out
+/// only process IDs, which are smaller, and negative numbers.
 const AGENT_PORTS: u32 = 0x4b54_0000;
 const UPPER_HALF: u32 = 0xffff_0000;
 /// Of `nlmsg_pid` in a message's header.
@@ -20,8 +20,11 @@ const PORT_OFFSET: u32 = 12;
 
 /// Gives a socket a port ID by which [`Notices::of_rules`] recognises its changes.
 pub(crate) fn bind_as_agent(socket: &OwnedFd) -> io::Result<()> {
-    let mut bound = (0..=!UPPER_HALF).map(|port| bind(socket, &SocketAddrNetlink::new(AGENT_PORTS | port, 0)));
-    Ok(bound.find(|bound| *bound != Err(Errno::ADDRINUSE)).unwrap_or(Err(Errno::ADDRINUSE))?)
+    let mut bound =
+        (0..=!UPPER_HALF).map(|port| bind(socket, &SocketAddrNetlink::new(AGENT_PORTS | port, 0)));
+    Ok(bound
+        .find(|bound| *bound != Err(Errno::ADDRINUSE))
+        .unwrap_or(Err(Errno::ADDRINUSE))?)
 }
 
 #[derive(Debug)]
@@ -32,17 +35,31 @@ pub(crate) struct Notices {
 }
 
 impl Notices {
-    /// Changes of nf_tables by programs other than agents. The kernel has to drop those of agents: a large transaction
-    /// would overflow the socket, which counts as a change, and the repair would overflow it again.
+    /// Changes of nf_tables by programs other than agents. The kernel has to drop those of agents:
+    /// a large transaction would overflow the socket, which counts as a change, and the repair
+    /// would overflow it again.
     pub(crate) fn of_rules() -> io::Result<Self> {
         let notices = Self::open(Some(NETFILTER), 1 << (libc::NFNLGRP_NFTABLES - 1))?;
         // Classic BPF loads in network byte order.
         let loaded = |value: u32| u32::from_be_bytes(value.to_ne_bytes());
-        let step = |code: u32, jf, k| libc::sock_filter { code: code as u16, jt: 0, jf, k };
+        let step = |code: u32, jf, k| libc::sock_filter {
+            code: code as u16,
+            jt: 0,
+            jf,
+            k,
+        };
         let program = [
             step(libc::BPF_LD | libc::BPF_W | libc::BPF_ABS, 0, PORT_OFFSET),
-            step(libc::BPF_ALU | libc::BPF_AND | libc::BPF_K, 0, loaded(UPPER_HALF)),
-            step(libc::BPF_JMP | libc::BPF_JEQ | libc::BPF_K, 1, loaded(AGENT_PORTS)),
+            step(
+                libc::BPF_ALU | libc::BPF_AND | libc::BPF_K,
+                0,
+                loaded(UPPER_HALF),
+            ),
+            step(
+                libc::BPF_JMP | libc::BPF_JEQ | libc::BPF_K,
+                1,
+                loaded(AGENT_PORTS),
+            ),
             step(libc::BPF_RET | libc::BPF_K, 0, 0),
             step(libc::BPF_RET | libc::BPF_K, 0, u32::MAX),
         ];
@@ -53,14 +70,20 @@ impl Notices {
     pub(crate) fn of_links() -> io::Result<Self> {
         let addresses = libc::RTMGRP_IPV4_IFADDR | libc::RTMGRP_IPV6_IFADDR;
         let routes = libc::RTMGRP_IPV4_ROUTE | libc::RTMGRP_IPV6_ROUTE;
-        Self::open(None, (libc::RTMGRP_LINK | addresses | routes).cast_unsigned())
+        Self::open(
+            None,
+            (libc::RTMGRP_LINK | addresses | routes).cast_unsigned(),
+        )
     }
 
     fn open(protocol: Option<Protocol>, groups: u32) -> io::Result<Self> {
         let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
         let socket = socket_with(AddressFamily::NETLINK, SocketType::RAW, flags, protocol)?;
         bind(&socket, &SocketAddrNetlink::new(0, groups))?;
-        Ok(Self { socket: UdpSocket::from_std(socket.into())?, buffer: vec![0; 1 << 15] })
+        Ok(Self {
+            socket: UdpSocket::from_std(socket.into())?,
+            buffer: vec![0; 1 << 15],
+        })
     }
 
     /// The type and content of the next messages. `None` if some were lost. Cancel-safe.

@@ -7,7 +7,8 @@ use std::net::IpAddr;
 use kontiki_rules::network::{Network, octets};
 
 use super::{
-    CREATE, CREATE_OR_REPLACE, Encoder, IFLA_INFO_DATA, IFLA_INFO_KIND, Netlink, attributes, code, find, list, text,
+    CREATE, CREATE_OR_REPLACE, Encoder, IFLA_INFO_DATA, IFLA_INFO_KIND, Netlink, attributes, code,
+    find, list, text,
 };
 
 /// Marks the agent's routes. Below 255, and unknown to `/etc/iproute2/rt_protos`.
@@ -62,8 +63,13 @@ impl Link {
 pub(crate) enum Via {
     /// A neighbour on the link of this interface.
     Neighbour(IpAddr, u32),
-    /// The other end of a tunnel, on this interface. Packets of the machine itself get the source address.
-    Tunnel { end: Option<IpAddr>, interface: u32, source: IpAddr },
+    /// The other end of a tunnel, on this interface. Packets of the machine itself get the source
+    /// address.
+    Tunnel {
+        end: Option<IpAddr>,
+        interface: u32,
+        source: IpAddr,
+    },
 }
 
 /// A route of one agent, which it recognizes by the metric.
@@ -88,12 +94,20 @@ impl Netlink {
         request.raw(&[family(libc::AF_INET), 0, 0, 0, 0, 0, 0, 0]);
         let mut found = Vec::new();
         self.list(request, |message| {
-            let Some((header, rest)) = message.split_first_chunk::<8>() else { return };
+            let Some((header, rest)) = message.split_first_chunk::<8>() else {
+                return;
+            };
             let [_, prefix_length, _, _, interface @ ..] = *header;
-            let address = attributes(rest).find(|(kind, _)| *kind == libc::IFA_LOCAL).and_then(|(_, value)| ip(value));
+            let address = attributes(rest)
+                .find(|(kind, _)| *kind == libc::IFA_LOCAL)
+                .and_then(|(_, value)| ip(value));
             found.extend(address.and_then(|address| {
                 let network = Network::new(address, prefix_length)?;
-                Some(OwnAddress { address, network, interface: u32::from_ne_bytes(interface) })
+                Some(OwnAddress {
+                    address,
+                    network,
+                    interface: u32::from_ne_bytes(interface),
+                })
             }));
         })?;
         Ok(found)
@@ -113,24 +127,44 @@ impl Netlink {
         request.raw(&[family(libc::AF_INET), 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0]);
         let mut by_metric = BTreeMap::new();
         self.list(request, |message| {
-            let Some((header, rest)) = message.split_first_chunk::<12>() else { return };
+            let Some((header, rest)) = message.split_first_chunk::<12>() else {
+                return;
+            };
             let (prefix_length, table) = (header[1], header[4]);
             let value = |kind| find(rest, &[kind]).and_then(number);
             if prefix_length == 0
                 && table == libc::RT_TABLE_MAIN
                 && let Some(interface) = value(libc::RTA_OIF)
             {
-                by_metric.entry(value(libc::RTA_PRIORITY)).or_insert(interface);
+                by_metric
+                    .entry(value(libc::RTA_PRIORITY))
+                    .or_insert(interface);
             }
         })?;
         Ok(by_metric.into_values().next())
     }
 
     /// Adds the route that the kernel creates with an interface's address, if it has been deleted.
-    pub(crate) fn restore_prefix_route(&mut self, interface: u32, network: Network) -> io::Result<()> {
+    pub(crate) fn restore_prefix_route(
+        &mut self,
+        interface: u32,
+        network: Network,
+    ) -> io::Result<()> {
         const IPV6_PREFIX_METRIC: u32 = 256;
-        let metric = if network.first().is_ipv6() { IPV6_PREFIX_METRIC } else { 0 };
-        let mut request = encode(libc::RTM_NEWROUTE, CREATE, Route { destination: network, metric }, false);
+        let metric = if network.first().is_ipv6() {
+            IPV6_PREFIX_METRIC
+        } else {
+            0
+        };
+        let mut request = encode(
+            libc::RTM_NEWROUTE,
+            CREATE,
+            Route {
+                destination: network,
+                metric,
+            },
+            false,
+        );
         request.attribute(libc::RTA_OIF, &interface.to_ne_bytes());
         match self.exchange(request) {
             Err(error) if error.raw_os_error() == Some(libc::EEXIST) => Ok(()),
@@ -140,15 +174,24 @@ impl Netlink {
 
     /// The longest packet that an interface sends.
     pub(crate) fn mtu(&mut self, interface: u32) -> io::Result<Option<u32>> {
-        Ok(self.link_attribute(interface, libc::IFLA_MTU)?.as_deref().and_then(number))
+        Ok(self
+            .link_attribute(interface, libc::IFLA_MTU)?
+            .as_deref()
+            .and_then(number))
     }
 
-    pub(crate) fn link_attribute(&mut self, interface: u32, kind: u16) -> io::Result<Option<Vec<u8>>> {
+    pub(crate) fn link_attribute(
+        &mut self,
+        interface: u32,
+        kind: u16,
+    ) -> io::Result<Option<Vec<u8>>> {
         let mut request = dump(libc::RTM_GETLINK);
         request.raw(&[0; 16]);
         let mut value = None;
         self.list(request, |message| {
-            let Some((header, rest)) = message.split_first_chunk::<16>() else { return };
+            let Some((header, rest)) = message.split_first_chunk::<16>() else {
+                return;
+            };
             if header[4..8] == interface.to_ne_bytes() {
                 value = find(rest, &[kind]).map(<[u8]>::to_vec);
             }
@@ -162,14 +205,20 @@ impl Netlink {
         request.raw(&[0; 12]);
         let mut found = Vec::new();
         self.list(request, |message| {
-            let Some((header, rest)) = message.split_first_chunk::<12>() else { return };
+            let Some((header, rest)) = message.split_first_chunk::<12>() else {
+                return;
+            };
             let (prefix_length, protocol) = (header[1], header[5]);
             let values: BTreeMap<u16, &[u8]> = attributes(rest).collect();
             let value = |kind: u16| values.get(&kind).copied();
             if protocol == PROTOCOL && value(libc::RTA_PRIORITY).and_then(number) == Some(metric) {
-                let destination =
-                    value(libc::RTA_DST).and_then(ip).and_then(|first| Network::new(first, prefix_length));
-                found.extend(destination.map(|destination| Route { destination, metric }));
+                let destination = value(libc::RTA_DST)
+                    .and_then(ip)
+                    .and_then(|first| Network::new(first, prefix_length));
+                found.extend(destination.map(|destination| Route {
+                    destination,
+                    metric,
+                }));
             }
         })?;
         Ok(found)
@@ -181,11 +230,21 @@ impl Netlink {
             libc::RTM_NEWROUTE,
             CREATE_OR_REPLACE,
             route,
-            matches!(via, Via::Tunnel { end: Some(IpAddr::V4(_)), .. }),
+            matches!(
+                via,
+                Via::Tunnel {
+                    end: Some(IpAddr::V4(_)),
+                    ..
+                }
+            ),
         );
         let (gateway, interface) = match via {
             Via::Neighbour(address, interface) => (Some(address), interface),
-            Via::Tunnel { end, interface, source } => {
+            Via::Tunnel {
+                end,
+                interface,
+                source,
+            } => {
                 request.attribute(libc::RTA_PREFSRC, &octets(source));
                 (end, interface)
             }
@@ -199,7 +258,8 @@ impl Netlink {
         self.exchange(encode(libc::RTM_DELROUTE, 0, route, false))
     }
 
-    /// Creates an interface that wraps packets. Fails with `EEXIST` if the machine has one with this name or identifier.
+    /// Creates an interface that wraps packets. Fails with `EEXIST` if the machine has one with
+    /// this name or identifier.
     pub(crate) fn create_vxlan(
         &mut self,
         name: &str,
@@ -225,20 +285,31 @@ impl Netlink {
     }
 
     /// Whether the interface exists, and is as [`create_vxlan`](Self::create_vxlan) would make it.
-    pub(crate) fn has_vxlan(&mut self, name: &str, own: Tunnel, source: Option<IpAddr>, port: u16) -> io::Result<bool> {
-        let Some(interface) = self.index(name)? else { return Ok(false) };
+    pub(crate) fn has_vxlan(
+        &mut self,
+        name: &str,
+        own: Tunnel,
+        source: Option<IpAddr>,
+        port: u16,
+    ) -> io::Result<bool> {
+        let Some(interface) = self.index(name)? else {
+            return Ok(false);
+        };
         let mut request = dump(libc::RTM_GETLINK);
         request.raw(&[0; 16]);
         let mut is_same = false;
         self.list(request, |message| {
-            let Some((header, rest)) = message.split_first_chunk::<16>() else { return };
+            let Some((header, rest)) = message.split_first_chunk::<16>() else {
+                return;
+            };
             let inner = |bytes, wanted| find(bytes, &[wanted]);
             let data = find(rest, &[libc::IFLA_LINKINFO, IFLA_INFO_DATA]);
             if let Some(data) = data.filter(|_| header[4..8] == interface.to_ne_bytes()) {
                 let is_mac = inner(rest, libc::IFLA_ADDRESS) == Some(&own.mac);
                 let is_ours = inner(data, VXLAN_ID).and_then(number) == Some(own.vni);
                 let is_port = inner(data, VXLAN_PORT) == Some(&port.to_be_bytes());
-                is_same = is_mac && is_ours && is_port && inner(data, VXLAN_LOCAL).and_then(ip) == source;
+                is_same =
+                    is_mac && is_ours && is_port && inner(data, VXLAN_LOCAL).and_then(ip) == source;
             }
         })?;
         Ok(is_same)
@@ -251,23 +322,48 @@ impl Netlink {
     }
 
     /// Adds a permanent entry, which no packet can change.
-    pub(crate) fn set_neighbour(&mut self, interface: u32, address: IpAddr, mac: [u8; 6]) -> io::Result<()> {
-        let mut request = neighbour(libc::RTM_NEWNEIGH, CREATE_OR_REPLACE, super::family(address).into(), interface);
+    pub(crate) fn set_neighbour(
+        &mut self,
+        interface: u32,
+        address: IpAddr,
+        mac: [u8; 6],
+    ) -> io::Result<()> {
+        let mut request = neighbour(
+            libc::RTM_NEWNEIGH,
+            CREATE_OR_REPLACE,
+            super::family(address).into(),
+            interface,
+        );
         request.attribute(NEIGHBOUR_ADDRESS, &octets(address));
         request.attribute(NEIGHBOUR_MAC, &mac);
         self.exchange(request)
     }
 
     /// Sends the frames for the other end on a VXLAN interface to the machine with this address.
-    pub(crate) fn set_tunnel(&mut self, interface: u32, other: Tunnel, machine: IpAddr) -> io::Result<()> {
-        let mut forwarding = neighbour(libc::RTM_NEWNEIGH, CREATE_OR_REPLACE, libc::AF_BRIDGE, interface);
+    pub(crate) fn set_tunnel(
+        &mut self,
+        interface: u32,
+        other: Tunnel,
+        machine: IpAddr,
+    ) -> io::Result<()> {
+        let mut forwarding = neighbour(
+            libc::RTM_NEWNEIGH,
+            CREATE_OR_REPLACE,
+            libc::AF_BRIDGE,
+            interface,
+        );
         forwarding.attribute(NEIGHBOUR_MAC, &other.mac);
         forwarding.attribute(NEIGHBOUR_ADDRESS, &octets(machine));
         forwarding.attribute(NEIGHBOUR_VNI, &other.vni.to_ne_bytes());
         self.exchange(forwarding)
     }
 
-    pub(crate) fn delete_tunnel(&mut self, interface: u32, end: IpAddr, other: Tunnel) -> io::Result<()> {
+    pub(crate) fn delete_tunnel(
+        &mut self,
+        interface: u32,
+        end: IpAddr,
+        other: Tunnel,
+    ) -> io::Result<()> {
         let mut forwarding = neighbour(libc::RTM_DELNEIGH, 0, libc::AF_BRIDGE, interface);
         forwarding.attribute(NEIGHBOUR_MAC, &other.mac);
         self.exchange(forwarding)?;
@@ -288,7 +384,10 @@ pub(crate) fn dump(kind: u16) -> Encoder {
 
 /// A `struct rtmsg` with the attributes that identify the route.
 fn encode(kind: u16, flags: i32, route: Route, is_tunnel: bool) -> Encoder {
-    let Route { destination, metric } = route;
+    let Route {
+        destination,
+        metric,
+    } = route;
     let mut request = Encoder::new(kind, flags);
     let (table, scope) = (libc::RT_TABLE_MAIN, libc::RT_SCOPE_UNIVERSE);
     request.raw(&[
@@ -311,7 +410,11 @@ fn encode(kind: u16, flags: i32, route: Route, is_tunnel: bool) -> Encoder {
 
 /// A `struct ndmsg` for a permanent entry.
 fn neighbour(kind: u16, flags: i32, of: i32, interface: u32) -> Encoder {
-    let own = if of == libc::AF_BRIDGE { libc::NTF_SELF } else { 0 };
+    let own = if of == libc::AF_BRIDGE {
+        libc::NTF_SELF
+    } else {
+        0
+    };
     let mut request = Encoder::new(kind, flags);
     request.raw(&[family(of), 0, 0, 0]);
     request.raw(&interface.to_ne_bytes());
@@ -325,7 +428,10 @@ fn family(family: i32) -> u8 {
 }
 
 pub(crate) fn ip(bytes: &[u8]) -> Option<IpAddr> {
-    <[u8; 4]>::try_from(bytes).map(IpAddr::from).or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok()
+    <[u8; 4]>::try_from(bytes)
+        .map(IpAddr::from)
+        .or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from))
+        .ok()
 }
 
 fn number(bytes: &[u8]) -> Option<u32> {

@@ -11,7 +11,9 @@ use rustix::net::netlink::GENERIC;
 use rustix::net::{AddressFamily, SocketFlags, SocketType, socket_with};
 
 use super::routes::dump;
-use super::{CREATE, Encoder, IFLA_INFO_KIND, NESTED, Netlink, PublicKey, attributes, code, family, find};
+use super::{
+    CREATE, Encoder, IFLA_INFO_KIND, NESTED, Netlink, PublicKey, attributes, code, family, find,
+};
 
 // From linux/genetlink.h and linux/wireguard.h. A command is followed by the protocol's version.
 const CONTROLLER: u16 = 16;
@@ -46,14 +48,32 @@ impl WireGuard {
         if netlink.index(name)?.is_none() {
             let mut request = Encoder::link(libc::RTM_NEWLINK, CREATE, 0, 0, 0);
             request.string(libc::IFLA_IFNAME, name);
-            request.nested(libc::IFLA_LINKINFO, |info| info.string(IFLA_INFO_KIND, "wireguard"));
+            request.nested(libc::IFLA_LINKINFO, |info| {
+                info.string(IFLA_INFO_KIND, "wireguard")
+            });
             netlink.exchange(request)?;
         }
-        let interface = netlink.index(name)?.ok_or_else(|| io::Error::other("the interface disappeared"))?;
-        let socket = socket_with(AddressFamily::NETLINK, SocketType::RAW, SocketFlags::CLOEXEC, Some(GENERIC))?;
-        let mut generic = Netlink { socket, ..Netlink::open()? };
+        let interface = netlink
+            .index(name)?
+            .ok_or_else(|| io::Error::other("the interface disappeared"))?;
+        let socket = socket_with(
+            AddressFamily::NETLINK,
+            SocketType::RAW,
+            SocketFlags::CLOEXEC,
+            Some(GENERIC),
+        )?;
+        let mut generic = Netlink {
+            socket,
+            ..Netlink::open()?
+        };
         let id = family_id(&mut generic)?;
-        let mut device = Self { generic, id, interface, key: PublicKey::default(), peers: BTreeSet::new() };
+        let mut device = Self {
+            generic,
+            id,
+            interface,
+            key: PublicKey::default(),
+            peers: BTreeSet::new(),
+        };
         device.read()?;
         if device.key == PublicKey::default() {
             device.change(|request| {
@@ -67,10 +87,22 @@ impl WireGuard {
         Ok(device)
     }
 
-    /// Sends packets for `range` to the peer, and accepts packets from `range` only from it. `endpoint` is IPv4.
-    pub(crate) fn add_range(&mut self, key: &PublicKey, endpoint: SocketAddr, range: Network) -> io::Result<()> {
+    /// Sends packets for `range` to the peer, and accepts packets from `range` only from it.
+    /// `endpoint` is IPv4.
+    pub(crate) fn add_range(
+        &mut self,
+        key: &PublicKey,
+        endpoint: SocketAddr,
+        range: Network,
+    ) -> io::Result<()> {
         let kind = u16::from(family(endpoint.ip())).to_ne_bytes();
-        let socket_address = [&kind[..], &endpoint.port().to_be_bytes(), &octets(endpoint.ip()), &[0; 8]].concat();
+        let socket_address = [
+            &kind[..],
+            &endpoint.port().to_be_bytes(),
+            &octets(endpoint.ip()),
+            &[0; 8],
+        ]
+        .concat();
         self.change_peer(key, |peer| {
             peer.attribute(PEER_ENDPOINT, &socket_address);
             peer.nested(PEER_RANGES | NESTED, |ranges| {
@@ -84,7 +116,9 @@ impl WireGuard {
     }
 
     pub(crate) fn remove_peer(&mut self, key: &PublicKey) -> io::Result<()> {
-        self.change_peer(key, |peer| peer.attribute(PEER_FLAGS, &REMOVE_PEER.to_ne_bytes()))
+        self.change_peer(key, |peer| {
+            peer.attribute(PEER_FLAGS, &REMOVE_PEER.to_ne_bytes())
+        })
     }
 
     fn change_peer(&mut self, key: &PublicKey, fill: impl FnOnce(&mut Encoder)) -> io::Result<()> {
@@ -115,7 +149,8 @@ impl WireGuard {
             let device = message.get(GET_DEVICE.len()..).unwrap_or_default();
             self.key = key(device, DEVICE_PUBLIC_KEY).unwrap_or(self.key);
             let peers = attributes(find(device, &[DEVICE_PEERS]).unwrap_or_default());
-            self.peers.extend(peers.filter_map(|(_, peer)| key(peer, PEER_KEY)));
+            self.peers
+                .extend(peers.filter_map(|(_, peer)| key(peer, PEER_KEY)));
         })
     }
 }
@@ -127,7 +162,9 @@ fn family_id(generic: &mut Netlink) -> io::Result<u16> {
     generic.list(request, |message| {
         let family = message.get(GET_FAMILY.len()..).unwrap_or_default();
         if find(family, &[FAMILY_NAME]) == Some(b"wireguard\0") {
-            id = find(family, &[FAMILY_ID]).and_then(|id| id.try_into().ok()).map(u16::from_ne_bytes);
+            id = find(family, &[FAMILY_ID])
+                .and_then(|id| id.try_into().ok())
+                .map(u16::from_ne_bytes);
         }
     })?;
     id.ok_or_else(|| io::Error::other("the kernel has no WireGuard"))

@@ -51,7 +51,8 @@ pub(crate) enum Expression<'a> {
         register: u32,
         length: u8,
     },
-    /// Continues with the next rule if the address is outside of the network. Uses the first registers.
+    /// Continues with the next rule if the address is outside of the network. Uses the first
+    /// registers.
     Within(Side, Network),
     Outside(Side, Network),
     /// Bytes that follow the IP header.
@@ -85,13 +86,15 @@ pub(crate) enum Expression<'a> {
         from: u32,
         value: &'a [u8],
     },
-    /// Continues with the next rule if the register is outside of a range, in the network's byte order.
+    /// Continues with the next rule if the register is outside of a range, in the network's byte
+    /// order.
     InRange {
         from: u32,
         first: &'a [u8],
         last: &'a [u8],
     },
-    /// Continues with the next rule if the set has no such key. Maps write their value to a register.
+    /// Continues with the next rule if the set has no such key. Maps write their value to a
+    /// register.
     Lookup {
         set: &'a str,
         from: u32,
@@ -137,26 +140,51 @@ impl Expression<'_> {
         const OF_DESTINATION: u32 = 2;
         const VERDICT_REGISTER: u32 = libc::NFT_REG_VERDICT.cast_unsigned();
         match *self {
-            Self::Verdict(ref verdict) => expression(out, "immediate", &[(1, VERDICT_REGISTER)], |data| {
-                data.nested(2, |value| encode_verdict(value, verdict));
-            }),
-            Self::Constant { to, value } => {
-                expression(out, "immediate", &[(1, register(to))], |data| encode_data(data, 2, value));
+            Self::Verdict(ref verdict) => {
+                expression(out, "immediate", &[(1, VERDICT_REGISTER)], |data| {
+                    data.nested(2, |value| encode_verdict(value, verdict));
+                })
             }
-            Self::Meta { key, to } => numbers(out, "meta", &[(1, register(to)), (2, key.cast_unsigned())]),
+            Self::Constant { to, value } => {
+                expression(out, "immediate", &[(1, register(to))], |data| {
+                    encode_data(data, 2, value)
+                });
+            }
+            Self::Meta { key, to } => {
+                numbers(out, "meta", &[(1, register(to)), (2, key.cast_unsigned())])
+            }
             Self::SetMark { from } => {
-                numbers(out, "meta", &[(2, libc::NFT_META_MARK.cast_unsigned()), (3, register(from))]);
+                numbers(
+                    out,
+                    "meta",
+                    &[
+                        (2, libc::NFT_META_MARK.cast_unsigned()),
+                        (3, register(from)),
+                    ],
+                );
             }
             Self::Address(side, to) => load_address(out, family, side, to),
             Self::Prefix { register, length } => keep_prefix(out, family, register, length),
             Self::Within(side, network) => compare_network(out, side, libc::NFT_CMP_EQ, network),
             Self::Outside(side, network) => compare_network(out, side, libc::NFT_CMP_NEQ, network),
-            Self::Header { offset, length, to } => load(out, libc::NFT_PAYLOAD_TRANSPORT_HEADER, offset, length, to),
-            Self::Connection { key, to } => numbers(out, "ct", &[(1, register(to)), (2, key.cast_unsigned())]),
-            Self::DestinationType { to } => {
-                numbers(out, "fib", &[(1, register(to)), (2, ADDRESS_TYPE), (3, OF_DESTINATION)]);
+            Self::Header { offset, length, to } => {
+                load(out, libc::NFT_PAYLOAD_TRANSPORT_HEADER, offset, length, to)
             }
-            Self::Mask { register, mask, flip } => bitwise(out, register, &mask.to_ne_bytes(), &flip.to_ne_bytes()),
+            Self::Connection { key, to } => {
+                numbers(out, "ct", &[(1, register(to)), (2, key.cast_unsigned())])
+            }
+            Self::DestinationType { to } => {
+                numbers(
+                    out,
+                    "fib",
+                    &[(1, register(to)), (2, ADDRESS_TYPE), (3, OF_DESTINATION)],
+                );
+            }
+            Self::Mask {
+                register,
+                mask,
+                flip,
+            } => bitwise(out, register, &mask.to_ne_bytes(), &flip.to_ne_bytes()),
             Self::Equal { from, value } => compare(out, from, libc::NFT_CMP_EQ, value),
             Self::Different { from, value } => compare(out, from, libc::NFT_CMP_NEQ, value),
             Self::InRange { from, first, last } => {
@@ -168,39 +196,79 @@ impl Expression<'_> {
             }
             Self::Lookup { set, from, to } => look_up(out, set, from, to.map(register)),
             Self::Dispatch { map, from } => look_up(out, map, from, Some(VERDICT_REGISTER)),
-            Self::Remember { map, from, value, timeout_s } => {
+            Self::Remember {
+                map,
+                from,
+                value,
+                timeout_s,
+            } => {
                 let timeout_ms = u64::from(timeout_s) * 1000;
-                change_map(out, map, libc::NFT_DYNSET_OP_UPDATE.cast_unsigned(), [from, value], |data| {
-                    data.attribute(6, &timeout_ms.to_be_bytes());
-                });
+                change_map(
+                    out,
+                    map,
+                    libc::NFT_DYNSET_OP_UPDATE.cast_unsigned(),
+                    [from, value],
+                    |data| {
+                        data.attribute(6, &timeout_ms.to_be_bytes());
+                    },
+                );
             }
             // The kernel wants a value, and ignores it.
             Self::Forget { map, from } => change_map(out, map, DYNSET_DELETE, [from, from], |_| {}),
             Self::Random { first, count, to } => {
                 let kind = libc::NFT_NG_RANDOM.cast_unsigned();
-                numbers(out, "numgen", &[(1, register(to)), (2, count), (3, kind), (4, first)]);
+                numbers(
+                    out,
+                    "numgen",
+                    &[(1, register(to)), (2, count), (3, kind), (4, first)],
+                );
             }
             Self::Redirect { from } => {
-                let (kind, port) = (libc::NFT_NAT_DNAT.cast_unsigned(), register(from + width(family)));
-                numbers(out, "nat", &[(1, kind), (2, code(family).into()), (3, register(from)), (5, port)]);
+                let (kind, port) = (
+                    libc::NFT_NAT_DNAT.cast_unsigned(),
+                    register(from + width(family)),
+                );
+                numbers(
+                    out,
+                    "nat",
+                    &[
+                        (1, kind),
+                        (2, code(family).into()),
+                        (3, register(from)),
+                        (5, port),
+                    ],
+                );
             }
             Self::Masquerade => numbers(out, "masq", &[]),
             Self::Refuse => {
                 let kind = libc::NFT_REJECT_ICMP_UNREACH.cast_unsigned();
                 let port_unreachable = if family == Family::V4 { 3 } else { 4 };
-                expression(out, "reject", &[(1, kind)], |data| data.attribute(2, &[port_unreachable]));
+                expression(out, "reject", &[(1, kind)], |data| {
+                    data.attribute(2, &[port_unreachable])
+                });
             }
-            Self::Reset => numbers(out, "reject", &[(1, libc::NFT_REJECT_TCP_RST.cast_unsigned())]),
+            Self::Reset => numbers(
+                out,
+                "reject",
+                &[(1, libc::NFT_REJECT_TCP_RST.cast_unsigned())],
+            ),
         }
     }
 }
 
 /// An expression with its numeric attributes, and then others.
-fn expression(out: &mut Encoder, name: &str, first: &[(u16, u32)], rest: impl FnOnce(&mut Encoder)) {
+fn expression(
+    out: &mut Encoder,
+    name: &str,
+    first: &[(u16, u32)],
+    rest: impl FnOnce(&mut Encoder),
+) {
     out.nested(LIST_ELEMENT, |expression| {
         expression.string(1, name);
         expression.nested(2, |data| {
-            first.iter().for_each(|(attribute, value)| number(data, *attribute, *value));
+            first
+                .iter()
+                .for_each(|(attribute, value)| number(data, *attribute, *value));
             rest(data);
         });
     });
@@ -221,11 +289,22 @@ fn look_up(out: &mut Encoder, set: &str, from: u32, to: Option<u32>) {
     expression(out, "lookup", &attributes, |data| data.string(1, set));
 }
 
-fn change_map(out: &mut Encoder, map: &str, operation: u32, [key, value]: [u32; 2], rest: impl FnOnce(&mut Encoder)) {
-    expression(out, "dynset", &[(3, operation), (4, register(key)), (5, register(value))], |data| {
-        data.string(1, map);
-        rest(data);
-    });
+fn change_map(
+    out: &mut Encoder,
+    map: &str,
+    operation: u32,
+    [key, value]: [u32; 2],
+    rest: impl FnOnce(&mut Encoder),
+) {
+    expression(
+        out,
+        "dynset",
+        &[(3, operation), (4, register(key)), (5, register(value))],
+        |data| {
+            data.string(1, map);
+            rest(data);
+        },
+    );
 }
 
 fn encode_data(out: &mut Encoder, attribute: u16, value: &[u8]) {
@@ -263,7 +342,16 @@ pub(crate) fn width(family: Family) -> u32 {
 }
 
 fn load(out: &mut Encoder, base: i32, offset: u32, length: u32, to: u32) {
-    numbers(out, "payload", &[(1, register(to)), (2, base.cast_unsigned()), (3, offset), (4, length)]);
+    numbers(
+        out,
+        "payload",
+        &[
+            (1, register(to)),
+            (2, base.cast_unsigned()),
+            (3, offset),
+            (4, length),
+        ],
+    );
 }
 
 fn load_address(out: &mut Encoder, family: Family, side: Side, to: u32) {
@@ -273,18 +361,34 @@ fn load_address(out: &mut Encoder, family: Family, side: Side, to: u32) {
         (Family::V6, Side::Source) => 8,
         (Family::V6, Side::Destination) => 24,
     };
-    load(out, libc::NFT_PAYLOAD_NETWORK_HEADER, offset, 4 * width(family), to);
+    load(
+        out,
+        libc::NFT_PAYLOAD_NETWORK_HEADER,
+        offset,
+        4 * width(family),
+        to,
+    );
 }
 
 fn bitwise(out: &mut Encoder, of: u32, mask: &[u8], flip: &[u8]) {
-    expression(out, "bitwise", &[(1, register(of)), (2, register(of)), (3, mask.len() as u32)], |data| {
-        encode_data(data, 4, mask);
-        encode_data(data, 5, flip);
-    });
+    expression(
+        out,
+        "bitwise",
+        &[(1, register(of)), (2, register(of)), (3, mask.len() as u32)],
+        |data| {
+            encode_data(data, 4, mask);
+            encode_data(data, 5, flip);
+        },
+    );
 }
 
 fn keep_prefix(out: &mut Encoder, family: Family, register: u32, length: u8) {
-    bitwise(out, register, &octets(family.mask(length)), &octets(family.unspecified()));
+    bitwise(
+        out,
+        register,
+        &octets(family.mask(length)),
+        &octets(family.unspecified()),
+    );
 }
 
 fn compare_network(out: &mut Encoder, side: Side, operator: i32, network: Network) {
@@ -296,6 +400,9 @@ fn compare_network(out: &mut Encoder, side: Side, operator: i32, network: Networ
 /// The name of an interface, as it is in registers.
 pub(crate) fn interface(name: &str) -> [u8; 16] {
     let mut bytes = [0; 16];
-    bytes.iter_mut().zip(name.bytes().take(15)).for_each(|(to, from)| *to = from);
+    bytes
+        .iter_mut()
+        .zip(name.bytes().take(15))
+        .for_each(|(to, from)| *to = from);
     bytes
 }

@@ -33,11 +33,18 @@ fn servers(count: u64) -> Vec<Asked> {
         }),
         ..Overview::default()
     };
-    (1..=count).map(|n| Asked { member: listed(n), answer: Answer::Overview(Box::new(overview(n))) }).collect()
+    (1..=count)
+        .map(|n| Asked {
+            member: listed(n),
+            answer: Answer::Overview(Box::new(overview(n))),
+        })
+        .collect()
 }
 
 fn overview(asked: &mut Asked) -> &mut Overview {
-    let Answer::Overview(overview) = &mut asked.answer else { panic!("it is silent") };
+    let Answer::Overview(overview) = &mut asked.answer else {
+        panic!("it is silent")
+    };
     overview
 }
 
@@ -91,7 +98,9 @@ fn a_cluster_survives_the_failures_that_leave_a_majority() {
 #[test]
 fn a_leader_without_followers_is_no_quorum() {
     let mut asked = servers(3);
-    asked[1..].iter_mut().for_each(|one| one.answer = Answer::Silent("refused".to_owned()));
+    asked[1..]
+        .iter_mut()
+        .for_each(|one| one.answer = Answer::Silent("refused".to_owned()));
     check(
         &asked,
         Err("timed out".to_owned()),
@@ -179,11 +188,27 @@ fn a_node_that_evicts_pods_is_a_problem() {
         {"type": "DiskPressure", "status": "True"},
         {"type": "MemoryPressure", "status": "False"},
     ]);
-    let nodes = vec![serde_json::from_value(full).unwrap(), node("b", "True", "10.0.0")];
+    let nodes = vec![
+        serde_json::from_value(full).unwrap(),
+        node("b", "True", "10.0.0"),
+    ];
 
-    let report = Report::new(&servers(3), Ok(nodes), None, Timestamp::from_second(NOW_S).unwrap());
-    let messages = Vec::from_iter(report.problems.iter().map(|problem| problem.message.as_str()));
-    assert_eq!(messages, ["nodes that evict pods for lack of disk space: a"]);
+    let report = Report::new(
+        &servers(3),
+        Ok(nodes),
+        None,
+        Timestamp::from_second(NOW_S).unwrap(),
+    );
+    let messages = Vec::from_iter(
+        report
+            .problems
+            .iter()
+            .map(|problem| problem.message.as_str()),
+    );
+    assert_eq!(
+        messages,
+        ["nodes that evict pods for lack of disk space: a"]
+    );
     assert_eq!(report.status, Severity::Warning);
 }
 
@@ -196,8 +221,16 @@ fn a_cluster_with_a_quorum_may_still_be_broken() {
     overview(&mut asked[2]).note["undecryptable"] = json!(["cannot read /registry/pods/a/b"]);
     overview(&mut asked[3]).note["disk_free_bytes"] = 30_000_000.into();
 
-    let report = Report::new(&asked, Ok(Vec::new()), None, Timestamp::from_second(NOW_S).unwrap());
-    let lines = report.problems.iter().map(|problem| format!("{:?}: {}\n", problem.severity, problem.message));
+    let report = Report::new(
+        &asked,
+        Ok(Vec::new()),
+        None,
+        Timestamp::from_second(NOW_S).unwrap(),
+    );
+    let lines = report
+        .problems
+        .iter()
+        .map(|problem| format!("{:?}: {}\n", problem.severity, problem.message));
     expect![[r#"
         Critical: server c cannot read /registry/pods/a/b
         Critical: the cluster was restored on e at https://10.0.0.5:2380, and this server is from before that

@@ -1,6 +1,8 @@
-//! What a simulated disk holds: the page cache, the durable image, and the operations between the two.
+//! What a simulated disk holds: the page cache, the durable image, and the operations between the
+//! two.
 //!
-//! Changes of names reach the disk in order, as in ext4 and XFS. Writes reach it in any order until their file is synced.
+//! Changes of names reach the disk in order, as in ext4 and XFS. Writes reach it in any order until
+//! their file is synced.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -37,7 +39,10 @@ pub(super) enum Operation {
 
 impl Operation {
     pub(super) fn changes_names(&self) -> bool {
-        matches!(self, Self::Link { .. } | Self::Rename { .. } | Self::Remove { .. })
+        matches!(
+            self,
+            Self::Link { .. } | Self::Rename { .. } | Self::Remove { .. }
+        )
     }
 
     fn changes(&self, dir: &Path) -> bool {
@@ -63,14 +68,22 @@ pub(super) struct Image {
 impl Image {
     pub(super) fn apply(&mut self, operation: &Operation) {
         match operation {
-            Operation::Write { file, offset, bytes } => {
-                self.files[*file][*offset..][..bytes.len()].copy_from_slice(bytes)
-            }
+            Operation::Write {
+                file,
+                offset,
+                bytes,
+            } => self.files[*file][*offset..][..bytes.len()].copy_from_slice(bytes),
             Operation::Link { path, file } => drop(self.names.insert(path.clone(), *file)),
             Operation::Rename { from, to } => {
-                let moved: Vec<_> = self.names.extract_if(.., |path, _| path.starts_with(from)).collect();
+                let moved: Vec<_> = self
+                    .names
+                    .extract_if(.., |path, _| path.starts_with(from))
+                    .collect();
                 for (path, file) in moved {
-                    self.names.insert(to.iter().chain(path.strip_prefix(from).unwrap()).collect(), file);
+                    self.names.insert(
+                        to.iter().chain(path.strip_prefix(from).unwrap()).collect(),
+                        file,
+                    );
                 }
             }
             Operation::Remove { tree } => self.names.retain(|path, _| !path.starts_with(tree)),
@@ -83,8 +96,8 @@ impl Image {
 pub(super) struct Journal {
     pub(super) cached: Image,
     pub(super) durable: Image,
-    /// Not durable yet, each with the time at which it is done. A blocking step issues all of its operations at once,
-    /// so that time may be in the future.
+    /// Not durable yet, each with the time at which it is done. A blocking step issues all of its
+    /// operations at once, so that time may be in the future.
     pub(super) pending: Vec<(Duration, Operation)>,
 }
 
@@ -92,21 +105,32 @@ impl Journal {
     /// Carries out the syncs that are done by `now`.
     pub(super) fn settle(&mut self, now: Duration) {
         let is_due = |(done, operation): &(Duration, Operation)| {
-            *done <= now && matches!(operation, Operation::Sync { .. } | Operation::SyncDir { .. })
+            *done <= now
+                && matches!(
+                    operation,
+                    Operation::Sync { .. } | Operation::SyncDir { .. }
+                )
         };
         while let Some(at) = self.pending.iter().position(is_due) {
             let synced: Vec<_> = match self.pending.remove(at).1 {
-                Operation::Sync { file } => {
-                    self.pending.extract_if(..at, |(_, earlier)| earlier.writes(file)).collect()
-                }
+                Operation::Sync { file } => self
+                    .pending
+                    .extract_if(..at, |(_, earlier)| earlier.writes(file))
+                    .collect(),
                 Operation::SyncDir { dir } => {
-                    let last = self.pending[..at].iter().rposition(|(_, earlier)| earlier.changes(&dir));
+                    let last = self.pending[..at]
+                        .iter()
+                        .rposition(|(_, earlier)| earlier.changes(&dir));
                     let end = last.map_or(0, |last| last + 1);
-                    self.pending.extract_if(..end, |(_, earlier)| earlier.changes_names()).collect()
+                    self.pending
+                        .extract_if(..end, |(_, earlier)| earlier.changes_names())
+                        .collect()
                 }
                 _ => unreachable!("only syncs are due"),
             };
-            synced.iter().for_each(|(_, operation)| self.durable.apply(operation));
+            synced
+                .iter()
+                .for_each(|(_, operation)| self.durable.apply(operation));
         }
     }
 
@@ -116,12 +140,18 @@ impl Journal {
         if self.pending.iter().any(|(done, _)| *done > now) {
             self.pending.retain(|(done, _)| *done <= now);
             self.cached = self.durable.clone();
-            self.pending.iter().for_each(|(_, operation)| self.cached.apply(operation));
+            self.pending
+                .iter()
+                .for_each(|(_, operation)| self.cached.apply(operation));
         }
     }
 
     /// Empties the page cache, after `survivors` has chosen what else has reached the disk.
-    pub(super) fn lose_power(&mut self, now: Duration, survivors: impl FnOnce(Vec<Operation>) -> Vec<Operation>) {
+    pub(super) fn lose_power(
+        &mut self,
+        now: Duration,
+        survivors: impl FnOnce(Vec<Operation>) -> Vec<Operation>,
+    ) {
         self.settle(now);
         let issued = self.pending.drain(..).filter(|(done, _)| *done <= now);
         for operation in survivors(issued.map(|(_, operation)| operation).collect()) {

@@ -28,36 +28,64 @@ pub(super) fn cpu(percent: i64) -> Value {
 
 /// `cpu: 40%/50%, 3/10`.
 pub(super) fn cell(object: &Value) -> Value {
-    let (specs, statuses) = (items(object, "/spec/metrics"), items(object, "/status/currentMetrics"));
+    let (specs, statuses) = (
+        items(object, "/spec/metrics"),
+        items(object, "/status/currentMetrics"),
+    );
     if specs.is_empty() {
         return "<none>".into();
     }
     let shown = specs.iter().enumerate().take(SHOWN_MAX);
-    let shown: Vec<String> =
-        shown.map(|(index, spec)| one(spec, statuses.get(index).unwrap_or(&Value::Null))).collect();
+    let shown: Vec<String> = shown
+        .map(|(index, spec)| one(spec, statuses.get(index).unwrap_or(&Value::Null)))
+        .collect();
     let more = specs.len().saturating_sub(SHOWN_MAX);
     let shown = shown.join(", ");
-    if more == 0 { shown.into() } else { format!("{shown} + {more} more...").into() }
+    if more == 0 {
+        shown.into()
+    } else {
+        format!("{shown} + {more} more...").into()
+    }
 }
 
 fn one(spec: &Value, status: &Value) -> String {
     let kind = text(spec, "/type");
-    let Some(field) = field(kind) else { return "<unknown type>".to_owned() };
+    let Some(field) = field(kind) else {
+        return "<unknown type>".to_owned();
+    };
     let (source, current) = (&spec[field], &status[field]["current"]);
     let target = &source["target"];
-    let amount = |value: &Value| quantity::canonical(value).unwrap_or_else(|_| "<unknown>".to_owned());
+    let amount =
+        |value: &Value| quantity::canonical(value).unwrap_or_else(|_| "<unknown>".to_owned());
     let average = target.get("averageValue");
     if !matches!(kind, "Resource" | "ContainerResource") {
-        let name = if average.is_some() { "averageValue" } else { "value" };
-        let note = if average.is_some() && kind != "Pods" { " (avg)" } else { "" };
+        let name = if average.is_some() {
+            "averageValue"
+        } else {
+            "value"
+        };
+        let note = if average.is_some() && kind != "Pods" {
+            " (avg)"
+        } else {
+            ""
+        };
         return format!("{}/{}{note}", amount(&current[name]), amount(&target[name]));
     }
     let name = text(source, "/name");
     let percent = |value: &Value, absent: &str| {
-        integer(value, "/averageUtilization").map_or_else(|| absent.to_owned(), |percent| format!("{percent}%"))
+        integer(value, "/averageUtilization")
+            .map_or_else(|| absent.to_owned(), |percent| format!("{percent}%"))
     };
     match average {
-        Some(average) => format!("{name}: {}/{}", amount(&current["averageValue"]), amount(average)),
-        None => format!("{name}: {}/{}", percent(current, "<unknown>"), percent(target, "<auto>")),
+        Some(average) => format!(
+            "{name}: {}/{}",
+            amount(&current["averageValue"]),
+            amount(average)
+        ),
+        None => format!(
+            "{name}: {}/{}",
+            percent(current, "<unknown>"),
+            percent(target, "<auto>")
+        ),
     }
 }

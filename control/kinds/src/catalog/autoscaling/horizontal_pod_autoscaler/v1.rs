@@ -1,4 +1,5 @@
-//! Conversion between version 1 and 2, as upstream does it: annotations keep what version 1 has no fields for.
+//! Conversion between version 1 and 2, as upstream does it: annotations keep what version 1 has no
+//! fields for.
 
 use serde_json::{Map, Value, json};
 
@@ -10,7 +11,8 @@ const CURRENT_METRICS: &str = "autoscaling.alpha.kubernetes.io/current-metrics";
 const CONDITIONS: &str = "autoscaling.alpha.kubernetes.io/conditions";
 const BEHAVIOR: &str = "autoscaling.alpha.kubernetes.io/behavior";
 
-/// Where version 2 has the fields of a metric source or status. Version 1 names some differently for each kind.
+/// Where version 2 has the fields of a metric source or status. Version 1 names some differently
+/// for each kind.
 const SPEC_FIELDS: [(&str, &str, &str); 9] = [
     ("name", "name", ""),
     ("container", "container", ""),
@@ -43,31 +45,51 @@ pub(super) fn from_v2(object: &mut Value) {
     let mut notes = Vec::new();
     if let Some(spec) = object.get_mut("spec").filter(|spec| spec.is_object()) {
         let all = remove(spec, "metrics").unwrap_or_default();
-        let (cpu, others): (Vec<&Value>, Vec<&Value>) = items(&all, "").iter().partition(|metric| is_cpu(metric));
+        let (cpu, others): (Vec<&Value>, Vec<&Value>) =
+            items(&all, "").iter().partition(|metric| is_cpu(metric));
         if let Some(cpu) = cpu.first() {
-            spec["targetCPUUtilizationPercentage"] = cpu["resource"]["target"]["averageUtilization"].clone();
+            spec["targetCPUUtilizationPercentage"] =
+                cpu["resource"]["target"]["averageUtilization"].clone();
         }
-        let others: Vec<Value> = others.into_iter().map(|metric| metric_from_v2(metric, &SPEC_FIELDS)).collect();
+        let others: Vec<Value> = others
+            .into_iter()
+            .map(|metric| metric_from_v2(metric, &SPEC_FIELDS))
+            .collect();
         notes.push((METRICS, Value::from(others)));
-        notes.push((BEHAVIOR, with_case(&remove(spec, "behavior").unwrap_or_default(), char::to_ascii_uppercase)));
+        notes.push((
+            BEHAVIOR,
+            with_case(
+                &remove(spec, "behavior").unwrap_or_default(),
+                char::to_ascii_uppercase,
+            ),
+        ));
     }
     if let Some(status) = object.get_mut("status").filter(|status| status.is_object()) {
         let all = remove(status, "currentMetrics").unwrap_or_default();
         let is_cpu = |metric: &&Value| metric["resource"]["name"] == "cpu";
-        if let Some(percent) =
-            items(&all, "").iter().find(is_cpu).map(|cpu| &cpu["resource"]["current"]["averageUtilization"])
+        if let Some(percent) = items(&all, "")
+            .iter()
+            .find(is_cpu)
+            .map(|cpu| &cpu["resource"]["current"]["averageUtilization"])
             && percent.is_number()
         {
             status["currentCPUUtilizationPercentage"] = percent.clone();
         }
-        let all: Vec<Value> = items(&all, "").iter().map(|metric| metric_from_v2(metric, &STATUS_FIELDS)).collect();
+        let all: Vec<Value> = items(&all, "")
+            .iter()
+            .map(|metric| metric_from_v2(metric, &STATUS_FIELDS))
+            .collect();
         notes.push((CURRENT_METRICS, all.into()));
         notes.push((CONDITIONS, remove(status, "conditions").unwrap_or_default()));
         set_default(status, "currentReplicas", 0);
         set_default(status, "desiredReplicas", 0);
     }
-    for (name, note) in notes.into_iter().filter(|(_, note)| crate::catalog::json_fields::is_set(note, "")) {
-        let annotations = object_mut(object, "metadata").and_then(|metadata| object_mut(metadata, "annotations"));
+    for (name, note) in notes
+        .into_iter()
+        .filter(|(_, note)| crate::catalog::json_fields::is_set(note, ""))
+    {
+        let annotations =
+            object_mut(object, "metadata").and_then(|metadata| object_mut(metadata, "annotations"));
         if let Some(annotations) = annotations {
             annotations[name] = note.to_string().into();
         }
@@ -84,8 +106,14 @@ pub(super) fn to_v2(object: &mut Value) {
     let (others, behavior) = (note(METRICS), note(BEHAVIOR));
     let (current, conditions) = (note(CURRENT_METRICS), note(CONDITIONS));
     if let Some(spec) = object.get_mut("spec").filter(|spec| spec.is_object()) {
-        let mut all: Vec<Value> = items(&others, "").iter().map(|metric| metric_to_v2(metric, &SPEC_FIELDS)).collect();
-        if let Some(percent) = remove(spec, "targetCPUUtilizationPercentage").as_ref().and_then(Value::as_i64) {
+        let mut all: Vec<Value> = items(&others, "")
+            .iter()
+            .map(|metric| metric_to_v2(metric, &SPEC_FIELDS))
+            .collect();
+        if let Some(percent) = remove(spec, "targetCPUUtilizationPercentage")
+            .as_ref()
+            .and_then(Value::as_i64)
+        {
             all.push(metrics::cpu(percent));
         }
         if !all.is_empty() {
@@ -101,7 +129,9 @@ pub(super) fn to_v2(object: &mut Value) {
     if let Some(status) = object.get_mut("status").filter(|status| status.is_object()) {
         let percent = remove(status, "currentCPUUtilizationPercentage").filter(Value::is_number);
         if current.is_array() {
-            let all = items(&current, "").iter().map(|metric| metric_to_v2(metric, &STATUS_FIELDS));
+            let all = items(&current, "")
+                .iter()
+                .map(|metric| metric_to_v2(metric, &STATUS_FIELDS));
             status["currentMetrics"] = all.collect();
         } else if let Some(percent) = percent {
             let resource = json!({"name": "cpu", "current": {"averageUtilization": percent}});
@@ -125,16 +155,22 @@ fn is_cpu(metric: &Value) -> bool {
 
 /// Removes an annotation and parses it; `Null` if it is absent or malformed.
 fn take_annotation(object: &mut Value, name: &str) -> Value {
-    let Some(metadata) = object.get_mut("metadata") else { return Value::Null };
-    let Some(annotations) = metadata.get_mut("annotations") else { return Value::Null };
+    let Some(metadata) = object.get_mut("metadata") else {
+        return Value::Null;
+    };
+    let Some(annotations) = metadata.get_mut("annotations") else {
+        return Value::Null;
+    };
     let note = remove(annotations, name);
     if annotations.as_object().is_some_and(Map::is_empty) {
         remove(metadata, "annotations");
     }
-    note.and_then(|note| serde_json::from_str(note.as_str()?).ok()).unwrap_or_default()
+    note.and_then(|note| serde_json::from_str(note.as_str()?).ok())
+        .unwrap_or_default()
 }
 
-/// The name in version 1, which is shorter for objects, and for selectors longer for external metrics.
+/// The name in version 1, which is shorter for objects, and for selectors longer for external
+/// metrics.
 fn v1_name(field: &str, name: &'static str) -> Option<&'static str> {
     match (field, name) {
         ("object", "targetAverageValue" | "currentAverageValue") => Some("averageValue"),
@@ -147,10 +183,16 @@ fn v1_name(field: &str, name: &'static str) -> Option<&'static str> {
 fn metric_from_v2(metric: &Value, fields: &[(&'static str, &str, &str)]) -> Value {
     let kind = text(metric, "/type");
     let mut converted = json!({"type": kind});
-    let Some(field) = metrics::field(kind) else { return converted };
+    let Some(field) = metrics::field(kind) else {
+        return converted;
+    };
     let mut source = json!({});
     for (name, outer, inner) in fields {
-        let value = if inner.is_empty() { metric[field].get(outer) } else { metric[field][*outer].get(inner) };
+        let value = if inner.is_empty() {
+            metric[field].get(outer)
+        } else {
+            metric[field][*outer].get(inner)
+        };
         if let (Some(value), Some(name)) = (value, v1_name(field, name)) {
             source[name] = value.clone();
         }
@@ -166,10 +208,14 @@ fn metric_from_v2(metric: &Value, fields: &[(&'static str, &str, &str)]) -> Valu
 fn metric_to_v2(metric: &Value, fields: &[(&'static str, &str, &str)]) -> Value {
     let kind = text(metric, "/type");
     let mut converted = json!({"type": kind});
-    let Some(field) = metrics::field(kind) else { return converted };
+    let Some(field) = metrics::field(kind) else {
+        return converted;
+    };
     let mut source = json!({});
     for (name, outer, inner) in fields {
-        let Some(value) = v1_name(field, name).and_then(|name| metric[field].get(name)) else { continue };
+        let Some(value) = v1_name(field, name).and_then(|name| metric[field].get(name)) else {
+            continue;
+        };
         if inner.is_empty() {
             source[*outer] = value.clone();
         } else if let Some(outer) = object_mut(&mut source, outer) {
@@ -178,7 +224,9 @@ fn metric_to_v2(metric: &Value, fields: &[(&'static str, &str, &str)]) -> Value 
     }
     if let Some(current) = source.get_mut("current")
         && current["averageValue"] == "0"
-        && current["averageUtilization"].as_i64().is_some_and(|percent| percent != 0)
+        && current["averageUtilization"]
+            .as_i64()
+            .is_some_and(|percent| percent != 0)
     {
         // It was only there because version 1 requires it.
         remove(current, "averageValue");
@@ -199,11 +247,19 @@ fn metric_to_v2(metric: &Value, fields: &[(&'static str, &str, &str)]) -> Value 
 
 /// Upstream writes the behavior with the names of Go's fields: `ScaleUp`.
 fn with_case(value: &Value, change: fn(&char) -> char) -> Value {
-    let renamed = |name: &String| name.chars().take(1).map(|c| change(&c)).chain(name.chars().skip(1)).collect();
+    let renamed = |name: &String| {
+        name.chars()
+            .take(1)
+            .map(|c| change(&c))
+            .chain(name.chars().skip(1))
+            .collect()
+    };
     match value {
         Value::Object(map) => map
             .iter()
-            .map(|(name, member): (&String, _)| -> (String, Value) { (renamed(name), with_case(member, change)) })
+            .map(|(name, member): (&String, _)| -> (String, Value) {
+                (renamed(name), with_case(member, change))
+            })
             .collect(),
         Value::Array(items) => items.iter().map(|item| with_case(item, change)).collect(),
         other => other.clone(),

@@ -11,18 +11,35 @@ use crate::catalog::json_fields::{integer, items, text};
 
 const STABILIZATION_MAX_S: i64 = 3600;
 const PERIOD_MAX_S: i64 = 1800;
-const METRICS: [&str; 5] = ["ContainerResource", "External", "Object", "Pods", "Resource"];
+const METRICS: [&str; 5] = [
+    "ContainerResource",
+    "External",
+    "Object",
+    "Pods",
+    "Resource",
+];
 
 pub(super) fn spec(spec: &Value) -> Vec<FieldError> {
     let mut errors = Vec::new();
-    let (least, most) = (integer(spec, "/minReplicas"), integer(spec, "/maxReplicas").unwrap_or(0));
+    let (least, most) = (
+        integer(spec, "/minReplicas"),
+        integer(spec, "/maxReplicas").unwrap_or(0),
+    );
     if let Some(least) = least.filter(|least| *least < 0) {
         let detail = "must be greater than or equal to 0";
-        errors.push(FieldError::invalid("spec.minReplicas", &least.into(), detail));
+        errors.push(FieldError::invalid(
+            "spec.minReplicas",
+            &least.into(),
+            detail,
+        ));
     }
     if least.is_some_and(|least| most < least) {
         let detail = "must be greater than or equal to `minReplicas`";
-        errors.push(FieldError::invalid("spec.maxReplicas", &most.into(), detail));
+        errors.push(FieldError::invalid(
+            "spec.maxReplicas",
+            &most.into(),
+            detail,
+        ));
     }
     reference(&spec["scaleTargetRef"], "spec.scaleTargetRef", &mut errors);
     errors.extend(target_version(&spec["scaleTargetRef"]));
@@ -31,7 +48,11 @@ pub(super) fn spec(spec: &Value) -> Vec<FieldError> {
         metric(each, &format!("spec.metrics[{index}]"), &mut errors);
     }
     // Metrics of pods do not exist without pods.
-    if least == Some(0) && !all.iter().any(|metric| matches!(text(metric, "/type"), "Object" | "External")) {
+    if least == Some(0)
+        && !all
+            .iter()
+            .any(|metric| matches!(text(metric, "/type"), "Object" | "External"))
+    {
         let detail = "must specify at least one Object or External metric to support scaling to zero replicas";
         errors.push(FieldError::forbidden("spec.metrics", detail));
     }
@@ -43,7 +64,11 @@ pub(super) fn spec(spec: &Value) -> Vec<FieldError> {
     }
     match most {
         0 => errors.push(FieldError::required("spec.maxReplicas", "")),
-        ..0 => errors.push(FieldError::invalid("spec.maxReplicas", &most.into(), "must be greater than or equal to 1")),
+        ..0 => errors.push(FieldError::invalid(
+            "spec.maxReplicas",
+            &most.into(),
+            "must be greater than or equal to 1",
+        )),
         _ => {}
     }
     errors
@@ -58,7 +83,11 @@ pub(super) fn target_version(target: &Value) -> Option<FieldError> {
         1 => return None,
         _ => format!("unexpected GroupVersion string: {version}"),
     };
-    Some(FieldError::invalid("spec.scaleTargetRef.apiVersion", &version.into(), &detail))
+    Some(FieldError::invalid(
+        "spec.scaleTargetRef.apiVersion",
+        &version.into(),
+        &detail,
+    ))
 }
 
 fn reference(reference: &Value, path: &str, errors: &mut Vec<FieldError>) {
@@ -68,8 +97,17 @@ fn reference(reference: &Value, path: &str, errors: &mut Vec<FieldError>) {
 }
 
 /// The field becomes a part of a URL.
-fn path_segment(object: &Value, field: &str, path: &str, missing: &str, errors: &mut Vec<FieldError>) {
-    let (value, path) = (text(object, &format!("/{field}")), format!("{path}.{field}"));
+fn path_segment(
+    object: &Value,
+    field: &str,
+    path: &str,
+    missing: &str,
+    errors: &mut Vec<FieldError>,
+) {
+    let (value, path) = (
+        text(object, &format!("/{field}")),
+        format!("{path}.{field}"),
+    );
     let detail = match value {
         "" => return errors.push(FieldError::required(path, missing)),
         "." | ".." => format!("may not be '{value}'"),
@@ -83,14 +121,30 @@ fn path_segment(object: &Value, field: &str, path: &str, missing: &str, errors: 
 fn metric(metric: &Value, path: &str, errors: &mut Vec<FieldError>) {
     let kind = text(metric, "/type");
     if kind.is_empty() {
-        errors.push(FieldError::required(format!("{path}.type"), "must specify a metric source type"));
+        errors.push(FieldError::required(
+            format!("{path}.type"),
+            "must specify a metric source type",
+        ));
     }
     let expected = metrics::field(kind);
     if expected.is_none() {
-        errors.push(FieldError::not_supported(format!("{path}.type"), kind, &METRICS));
+        errors.push(FieldError::not_supported(
+            format!("{path}.type"),
+            kind,
+            &METRICS,
+        ));
     }
-    let fields = ["object", "external", "pods", "resource", "containerResource"];
-    let present: Vec<&str> = fields.into_iter().filter(|field| metric[*field].is_object()).collect();
+    let fields = [
+        "object",
+        "external",
+        "pods",
+        "resource",
+        "containerResource",
+    ];
+    let present: Vec<&str> = fields
+        .into_iter()
+        .filter(|field| metric[*field].is_object())
+        .collect();
     if let Some(first) = present.first() {
         source(first, &metric[*first], &format!("{path}.{first}"), errors);
     }
@@ -109,24 +163,39 @@ fn metric(metric: &Value, path: &str, errors: &mut Vec<FieldError>) {
 fn source(field: &str, source: &Value, path: &str, errors: &mut Vec<FieldError>) {
     let resource = matches!(field, "resource" | "containerResource");
     if field == "object" {
-        reference(&source["describedObject"], &format!("{path}.describedObject"), errors);
+        reference(
+            &source["describedObject"],
+            &format!("{path}.describedObject"),
+            errors,
+        );
     }
     if resource {
         if text(source, "/name").is_empty() {
-            errors.push(FieldError::required(format!("{path}.name"), "must specify a resource name"));
+            errors.push(FieldError::required(
+                format!("{path}.name"),
+                "must specify a resource name",
+            ));
         } else if field == "containerResource" {
             resource_names::container(text(source, "/name"), &format!("{path}.name"), errors);
         }
     } else {
-        path_segment(&source["metric"], "name", &format!("{path}.metric"), "must specify a metric name", errors);
+        path_segment(
+            &source["metric"],
+            "name",
+            &format!("{path}.metric"),
+            "must specify a metric name",
+            errors,
+        );
     }
     if field == "containerResource" {
         match text(source, "/container") {
-            "" => errors.push(FieldError::required(format!("{path}.container"), "must specify a container")),
-            name => errors.extend(
-                names::dns1123_label(name)
-                    .map(|message| FieldError::invalid(format!("{path}.container"), &name.into(), &message)),
-            ),
+            "" => errors.push(FieldError::required(
+                format!("{path}.container"),
+                "must specify a container",
+            )),
+            name => errors.extend(names::dns1123_label(name).map(|message| {
+                FieldError::invalid(format!("{path}.container"), &name.into(), &message)
+            })),
         }
     }
     let (goal, path) = (&source["target"], format!("{path}.target"));
@@ -134,49 +203,81 @@ fn source(field: &str, source: &Value, path: &str, errors: &mut Vec<FieldError>)
     let has = |name: &str| goal.get(name).is_some_and(|value| !value.is_null());
     let (value, average, percent) = (has("value"), has("averageValue"), has("averageUtilization"));
     let missing = match field {
-        "object" if !value && !average => Some(("averageValue", "must set either a target value or averageValue")),
-        "external" if !value && !average => {
-            Some(("averageValue", "must set either a target value for metric or a per-pod target"))
-        }
-        "pods" if !average => Some(("averageValue", "must specify a positive target averageValue")),
-        _ if resource && !percent && !average => {
-            Some(("averageUtilization", "must set either a target raw value or a target utilization"))
-        }
+        "object" if !value && !average => Some((
+            "averageValue",
+            "must set either a target value or averageValue",
+        )),
+        "external" if !value && !average => Some((
+            "averageValue",
+            "must set either a target value for metric or a per-pod target",
+        )),
+        "pods" if !average => Some((
+            "averageValue",
+            "must specify a positive target averageValue",
+        )),
+        _ if resource && !percent && !average => Some((
+            "averageUtilization",
+            "must set either a target raw value or a target utilization",
+        )),
         _ => None,
     };
-    errors.extend(missing.map(|(name, detail)| FieldError::required(format!("{path}.{name}"), detail)));
+    errors.extend(
+        missing.map(|(name, detail)| FieldError::required(format!("{path}.{name}"), detail)),
+    );
     if field == "external" && value && average {
         let detail = "may not set both a target value for metric and a per-pod target";
         errors.push(FieldError::forbidden(format!("{path}.value"), detail));
     }
     if resource && percent && average {
         let detail = "may not set both a target raw value and a target utilization";
-        errors.push(FieldError::forbidden(format!("{path}.averageValue"), detail));
+        errors.push(FieldError::forbidden(
+            format!("{path}.averageValue"),
+            detail,
+        ));
     }
 }
 
 fn target(target: &Value, path: &str, errors: &mut Vec<FieldError>) {
     let kind = text(target, "/type");
     if kind.is_empty() {
-        errors.push(FieldError::required(format!("{path}.type"), "must specify a metric target type"));
+        errors.push(FieldError::required(
+            format!("{path}.type"),
+            "must specify a metric target type",
+        ));
     }
     if !matches!(kind, "Utilization" | "Value" | "AverageValue") {
         let detail = "must be either Utilization, Value, or AverageValue";
-        errors.push(FieldError::invalid(format!("{path}.type"), &kind.into(), detail));
+        errors.push(FieldError::invalid(
+            format!("{path}.type"),
+            &kind.into(),
+            detail,
+        ));
     }
     for field in ["value", "averageValue"] {
-        let Some(value) = target.get(field) else { continue };
+        let Some(value) = target.get(field) else {
+            continue;
+        };
         let detail = match Quantity::from_json(value) {
             Ok(quantity) if quantity.nanos > 0 => continue,
             Ok(_) => "must be positive".to_owned(),
             Err(error) => error.to_string(),
         };
-        let shown = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
-        errors.push(FieldError::invalid(format!("{path}.{field}"), &json!(shown), &detail));
+        let shown = value
+            .as_str()
+            .map_or_else(|| value.to_string(), str::to_owned);
+        errors.push(FieldError::invalid(
+            format!("{path}.{field}"),
+            &json!(shown),
+            &detail,
+        ));
     }
     if let Some(percent) = integer(target, "/averageUtilization").filter(|percent| *percent < 1) {
         let path = format!("{path}.averageUtilization");
-        errors.push(FieldError::invalid(path, &percent.into(), "must be greater than 0"));
+        errors.push(FieldError::invalid(
+            path,
+            &percent.into(),
+            "must be greater than 0",
+        ));
     }
 }
 
@@ -185,33 +286,53 @@ fn scaling_rules(rules: &Value, path: &str, errors: &mut Vec<FieldError>) {
     let at_most = |object: &Value, field: &str, path: &str, most: i64| {
         let value = number(object, field);
         let detail = format!("must be less than or equal to {most}");
-        (value > most).then(|| FieldError::invalid(format!("{path}.{field}"), &value.into(), &detail))
+        (value > most)
+            .then(|| FieldError::invalid(format!("{path}.{field}"), &value.into(), &detail))
     };
     let field = "stabilizationWindowSeconds";
     if number(rules, field) < 0 {
         let detail = "must be greater than or equal to zero";
-        errors.push(FieldError::invalid(format!("{path}.{field}"), &rules[field], detail));
+        errors.push(FieldError::invalid(
+            format!("{path}.{field}"),
+            &rules[field],
+            detail,
+        ));
     }
     errors.extend(at_most(rules, field, path, STABILIZATION_MAX_S));
     let (select, selects) = (text(rules, "/selectPolicy"), ["Disabled", "Max", "Min"]);
     if !selects.contains(&select) {
-        errors.push(FieldError::not_supported(format!("{path}.selectPolicy"), select, &selects));
+        errors.push(FieldError::not_supported(
+            format!("{path}.selectPolicy"),
+            select,
+            &selects,
+        ));
     }
     let policies = items(rules, "/policies");
     if policies.is_empty() {
-        errors.push(FieldError::required(format!("{path}.policies"), "must specify at least one Policy"));
+        errors.push(FieldError::required(
+            format!("{path}.policies"),
+            "must specify at least one Policy",
+        ));
     }
     for (index, policy) in policies.iter().enumerate() {
         let path = format!("{path}.policies[{index}]");
         let (kind, kinds) = (text(policy, "/type"), ["Percent", "Pods"]);
         if !kinds.contains(&kind) {
-            errors.push(FieldError::not_supported(format!("{path}.type"), kind, &kinds));
+            errors.push(FieldError::not_supported(
+                format!("{path}.type"),
+                kind,
+                &kinds,
+            ));
         }
         for field in ["value", "periodSeconds"] {
             let value = number(policy, field);
             if value <= 0 {
                 let detail = "must be greater than zero";
-                errors.push(FieldError::invalid(format!("{path}.{field}"), &value.into(), detail));
+                errors.push(FieldError::invalid(
+                    format!("{path}.{field}"),
+                    &value.into(),
+                    detail,
+                ));
             }
         }
         errors.extend(at_most(policy, "periodSeconds", &path, PERIOD_MAX_S));
@@ -220,7 +341,11 @@ fn scaling_rules(rules: &Value, path: &str, errors: &mut Vec<FieldError>) {
         let negative = Quantity::from_json(tolerance).is_ok_and(|tolerance| tolerance.nanos < 0);
         if negative {
             let detail = "must be greater than or equal to 0";
-            errors.push(FieldError::invalid(format!("{path}.tolerance"), tolerance, detail));
+            errors.push(FieldError::invalid(
+                format!("{path}.tolerance"),
+                tolerance,
+                detail,
+            ));
         }
     }
 }

@@ -3,7 +3,8 @@ use expect_test::expect;
 use crate::catalog::kind;
 use crate::catalog::testing::{context, created_value, invalid, invalid_update, object, row, yaml};
 
-const DISK: &str = "{metadata: {name: disk}, spec: {capacity: {storage: 1024Mi}, accessModes: [ReadWriteOnce],
+const DISK: &str =
+    "{metadata: {name: disk}, spec: {capacity: {storage: 1024Mi}, accessModes: [ReadWriteOnce],
     hostPath: {path: /data}}}";
 
 #[test]
@@ -37,7 +38,10 @@ fn a_change_of_phase_is_timed() {
         strategy.prepare_for_status_update(&mut new, &old, &context());
         new["status"]["lastPhaseTransitionTime"].clone()
     };
-    assert_eq!((time("Pending"), time("Bound")), ("t".into(), context().now.into()));
+    assert_eq!(
+        (time("Pending"), time("Bound")),
+        ("t".into(), context().now.into())
+    );
 }
 
 #[test]
@@ -64,7 +68,10 @@ fn the_spec_is_validated() {
 #[test]
 fn the_source_is_immutable() {
     let volumes = kind("", "persistentvolumes");
-    assert_eq!(invalid_update(volumes, &DISK.replace("1024Mi", "2Gi"), DISK), "");
+    assert_eq!(
+        invalid_update(volumes, &DISK.replace("1024Mi", "2Gi"), DISK),
+        ""
+    );
     expect![[r#"
         spec.persistentvolumesource: Forbidden: spec.persistentvolumesource is immutable after creation
         - hostPath.path: "/data"
@@ -89,7 +96,9 @@ fn a_node_affinity_may_only_move_from_a_beta_label_to_its_successor() {
         let term = format!("{{matchExpressions: [{{key: {key}, operator: Exists}}]}}");
         format!("{{spec: {{nodeAffinity: {{required: {{nodeSelectorTerms: [{term}]}}}}}}}}")
     };
-    let errors = |new: &str, old: &str| invalid_update(kind("", "persistentvolumes"), &volume(new), &volume(old));
+    let errors = |new: &str, old: &str| {
+        invalid_update(kind("", "persistentvolumes"), &volume(new), &volume(old))
+    };
     assert_eq!(errors("kubernetes.io/os", "beta.kubernetes.io/os"), "");
     assert!(errors("beta.kubernetes.io/os", "kubernetes.io/os").contains("field is immutable"));
     assert!(errors("kubernetes.io/arch", "beta.kubernetes.io/os").contains("field is immutable"));

@@ -5,31 +5,44 @@ use serde_json::{Value, json};
 
 use crate::catalog::{Context, json_fields};
 
-/// Assigns the pod to the node of the binding, merges the binding's labels and annotations, and sets the condition
-/// PodScheduled. The caller must write the result only if the stored pod is still the same, and otherwise call this
-/// again.
+/// Assigns the pod to the node of the binding, merges the binding's labels and annotations, and
+/// sets the condition PodScheduled. The caller must write the result only if the stored pod is
+/// still the same, and otherwise call this again.
 pub fn bind(pod: &Value, binding: &Value, ctx: &Context) -> Result<Value, ApiError> {
     let name = json_fields::text(pod, "/metadata/name");
     let node = json_fields::text(binding, "/target/name");
     let errors = target_errors(binding);
     if !errors.is_empty() {
         // Upstream returns them as they are, not as a Status.
-        let texts: Vec<String> = errors.iter().map(|error| format!("{}: {}", error.field, error.message)).collect();
-        let message = if let [one] = texts.as_slice() { one.clone() } else { format!("[{}]", texts.join(", ")) };
+        let texts: Vec<String> = errors
+            .iter()
+            .map(|error| format!("{}: {}", error.field, error.message))
+            .collect();
+        let message = if let [one] = texts.as_slice() {
+            one.clone()
+        } else {
+            format!("[{}]", texts.join(", "))
+        };
         return Err(ApiError::new(500, "", message));
     }
     let conflict = |why: &str| Err(ApiError::conflict("", "pods/binding", name, why));
     let wanted_uid = json_fields::text(binding, "/metadata/uid");
     let uid = json_fields::text(pod, "/metadata/uid");
     if !wanted_uid.is_empty() && wanted_uid != uid {
-        return conflict(&format!("Precondition failed: UID in precondition: {wanted_uid}, UID in object meta: {uid}"));
+        return conflict(&format!(
+            "Precondition failed: UID in precondition: {wanted_uid}, UID in object meta: {uid}"
+        ));
     }
     if json_fields::is_set(pod, "/metadata/deletionTimestamp") {
-        return conflict(&format!("pod {name} is being deleted, cannot be assigned to a host"));
+        return conflict(&format!(
+            "pod {name} is being deleted, cannot be assigned to a host"
+        ));
     }
     let assigned = json_fields::text(pod, "/spec/nodeName");
     if !assigned.is_empty() {
-        return conflict(&format!("pod {name} is already assigned to node {assigned:?}"));
+        return conflict(&format!(
+            "pod {name} is already assigned to node {assigned:?}"
+        ));
     }
     if json_fields::is_set(pod, "/spec/schedulingGates") {
         return conflict(&format!("pod {name} has non-empty .spec.schedulingGates"));
@@ -47,7 +60,11 @@ fn target_errors(binding: &Value) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let kind = json_fields::text(binding, "/target/kind");
     if !kind.is_empty() && kind != "Node" {
-        errors.push(FieldError::not_supported("target.kind", kind, &["Node", "<empty>"]));
+        errors.push(FieldError::not_supported(
+            "target.kind",
+            kind,
+            &["Node", "<empty>"],
+        ));
     }
     if json_fields::text(binding, "/target/name").is_empty() {
         errors.push(FieldError::required("target.name", ""));
@@ -56,7 +73,9 @@ fn target_errors(binding: &Value) -> Vec<FieldError> {
 }
 
 fn merge(metadata: &mut Value, field: &str, from: &Value) {
-    let Some(from) = from.as_object().filter(|map| !map.is_empty()) else { return };
+    let Some(from) = from.as_object().filter(|map| !map.is_empty()) else {
+        return;
+    };
     if let Some(Value::Object(into)) = json_fields::object_mut(metadata, field) {
         into.extend(from.clone());
     }
@@ -64,7 +83,9 @@ fn merge(metadata: &mut Value, field: &str, from: &Value) {
 
 fn set_scheduled(pod: &mut Value, now: &str) {
     let condition = json!({"type": "PodScheduled", "status": "True", "lastTransitionTime": now});
-    let Some(status) = json_fields::object_mut(pod, "status") else { return };
+    let Some(status) = json_fields::object_mut(pod, "status") else {
+        return;
+    };
     json_fields::set_default(status, "conditions", Value::Array(Vec::new()));
     if let Some(conditions) = status["conditions"].as_array_mut() {
         conditions.retain(|c| c["type"] != "PodScheduled");
@@ -79,7 +100,8 @@ mod tests {
     use super::*;
     use crate::catalog::testing::{context, object, yaml};
 
-    const BINDING: &str = "{metadata: {name: p, annotations: {a: b}}, target: {kind: Node, name: n1}}";
+    const BINDING: &str =
+        "{metadata: {name: p, annotations: {a: b}}, target: {kind: Node, name: n1}}";
 
     fn refusal(pod: &str, binding: &str) -> String {
         let error = bind(&object(pod), &object(binding), &context()).unwrap_err();
@@ -88,8 +110,9 @@ mod tests {
 
     #[test]
     fn binding_sets_the_node_and_the_condition() {
-        let pod =
-            object("{metadata: {name: p}, spec: {}, status: {conditions: [{type: PodScheduled, status: 'False'}]}}");
+        let pod = object(
+            "{metadata: {name: p}, spec: {}, status: {conditions: [{type: PodScheduled, status: 'False'}]}}",
+        );
         expect![[r#"
             metadata:
               name: p

@@ -31,7 +31,9 @@ pub(crate) fn pod_spec(spec: &mut Value) {
 /// Defaults that only apply to pods, not to templates.
 pub(crate) fn pod_only(spec: &mut Value) {
     set_default(spec, "enableServiceLinks", true);
-    if json_fields::integer(spec, "/terminationGracePeriodSeconds").is_some_and(|seconds| seconds < 0) {
+    if json_fields::integer(spec, "/terminationGracePeriodSeconds")
+        .is_some_and(|seconds| seconds < 0)
+    {
         spec["terminationGracePeriodSeconds"] = 1.into();
     }
     let host_network = json_fields::flag(spec, "/hostNetwork");
@@ -59,7 +61,11 @@ fn service_account(spec: &mut Value) {
 }
 
 fn container(container: &mut Value) {
-    let policy = if is_latest(json_fields::text(container, "/image")) { "Always" } else { "IfNotPresent" };
+    let policy = if is_latest(json_fields::text(container, "/image")) {
+        "Always"
+    } else {
+        "IfNotPresent"
+    };
     set_default_zero(container, "imagePullPolicy", policy);
     set_default_zero(container, "terminationMessagePath", "/dev/termination-log");
     set_default_zero(container, "terminationMessagePolicy", "File");
@@ -106,8 +112,13 @@ fn http_get(action: &mut Value) {
 }
 
 fn volume(volume: &mut Value) {
-    let Some(map) = volume.as_object() else { return };
-    if map.iter().all(|(key, source)| key == "name" || source.is_null()) {
+    let Some(map) = volume.as_object() else {
+        return;
+    };
+    if map
+        .iter()
+        .all(|(key, source)| key == "name" || source.is_null())
+    {
         volume["emptyDir"] = json!({});
     }
     for source in ["secret", "configMap", "downwardAPI", "projected"] {
@@ -124,7 +135,10 @@ fn volume(volume: &mut Value) {
     }
     if let Some(projected) = volume.get_mut("projected") {
         for source in items_mut(projected, "sources") {
-            if let Some(token) = source.get_mut("serviceAccountToken").filter(|s| s.is_object()) {
+            if let Some(token) = source
+                .get_mut("serviceAccountToken")
+                .filter(|s| s.is_object())
+            {
                 set_default(token, "expirationSeconds", 3600);
             }
             if let Some(source) = source.get_mut("downwardAPI") {
@@ -138,10 +152,16 @@ fn volume(volume: &mut Value) {
 fn claims_and_images(volume: &mut Value) {
     if let Some(template) = at_mut(volume, "/ephemeral/volumeClaimTemplate") {
         set_default(template, "metadata", json!({}));
-        object_mut(template, "spec").into_iter().for_each(claim::default_spec);
+        object_mut(template, "spec")
+            .into_iter()
+            .for_each(claim::default_spec);
     }
     if let Some(image) = volume.get_mut("image").filter(|image| image.is_object()) {
-        let policy = if is_latest(json_fields::text(image, "/reference")) { "Always" } else { "IfNotPresent" };
+        let policy = if is_latest(json_fields::text(image, "/reference")) {
+            "Always"
+        } else {
+            "IfNotPresent"
+        };
         set_default_zero(image, "pullPolicy", policy);
     }
 }
@@ -156,11 +176,15 @@ fn downward_items(source: &mut Value) {
 
 /// A missing request defaults to the limit.
 fn requests_from_limits(container: &mut Value) {
-    let Some(limits) = container["resources"]["limits"].as_object().cloned() else { return };
+    let Some(limits) = container["resources"]["limits"].as_object().cloned() else {
+        return;
+    };
     if limits.is_empty() {
         return;
     }
-    let Some(requests) = object_mut(&mut container["resources"], "requests") else { return };
+    let Some(requests) = object_mut(&mut container["resources"], "requests") else {
+        return;
+    };
     for (name, limit) in limits {
         set_default(requests, &name, limit);
     }
@@ -309,10 +333,20 @@ mod tests {
 
     #[test]
     fn only_the_latest_tag_is_always_pulled() {
-        for image in ["debian", "debian:latest", "r.io:5000/debian", "r.io/debian:latest@sha256:00"] {
+        for image in [
+            "debian",
+            "debian:latest",
+            "r.io:5000/debian",
+            "r.io/debian:latest@sha256:00",
+        ] {
             assert!(is_latest(image), "{image}");
         }
-        for image in ["debian:12", "r.io:5000/debian:12", "debian@sha256:00", "r.io/a:1@sha256:00"] {
+        for image in [
+            "debian:12",
+            "r.io:5000/debian:12",
+            "debian@sha256:00",
+            "r.io/a:1@sha256:00",
+        ] {
             assert!(!is_latest(image), "{image}");
         }
     }

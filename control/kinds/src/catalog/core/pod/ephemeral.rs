@@ -1,4 +1,5 @@
-//! Ephemeral containers, which `kubectl debug` adds to a running pod through the subresource `ephemeralcontainers`.
+//! Ephemeral containers, which `kubectl debug` adds to a running pod through the subresource
+//! `ephemeralcontainers`.
 
 use std::collections::HashMap;
 
@@ -13,17 +14,30 @@ const FIELD: &str = "spec.ephemeralContainers";
 /// They can be added, but not changed or removed.
 pub(super) fn validate_change(new: &Value, old: &Value) -> Vec<FieldError> {
     if is_mirror(old) {
-        return vec![FieldError::forbidden("[]", "static pods do not support ephemeral containers")];
+        return vec![FieldError::forbidden(
+            "[]",
+            "static pods do not support ephemeral containers",
+        )];
     }
     let list = |pod| items(pod, "/spec/ephemeralContainers");
-    let by_name: HashMap<&str, &Value> = list(new).iter().rev().map(|after| (text(after, "/name"), after)).collect();
+    let by_name: HashMap<&str, &Value> = list(new)
+        .iter()
+        .rev()
+        .map(|after| (text(after, "/name"), after))
+        .collect();
     let check = |before: &Value| {
         let why = match by_name.get(text(before, "/name")) {
             Some(after) if same(after, before) => return None,
-            Some(after) => format!("changed\n{}", super::validate::difference(before, after, "")),
+            Some(after) => format!(
+                "changed\n{}",
+                super::validate::difference(before, after, "")
+            ),
             None => "removed\n".to_owned(),
         };
-        let detail = format!("existing ephemeral containers {:?} may not be {why}", text(before, "/name"));
+        let detail = format!(
+            "existing ephemeral containers {:?} may not be {why}",
+            text(before, "/name")
+        );
         Some(FieldError::forbidden(FIELD, &detail))
     };
     list(old).iter().filter_map(check).collect()
@@ -51,10 +65,20 @@ mod tests {
         let mut new = pod(containers);
         new["spec"]["containers"][0]["image"] = "other".into();
         let old = pod("[{name: old, image: b}]");
-        match update(pods, Some("n"), &old, new, Target::EphemeralContainers, &context()) {
+        match update(
+            pods,
+            Some("n"),
+            &old,
+            new,
+            Target::EphemeralContainers,
+            &context(),
+        ) {
             Ok(Update::Write(pod)) => {
                 let spec = &pod["spec"];
-                format!("{} {}", spec["containers"][0]["image"], spec["ephemeralContainers"][1]["name"])
+                format!(
+                    "{} {}",
+                    spec["containers"][0]["image"], spec["ephemeralContainers"][1]["name"]
+                )
             }
             Ok(other) => format!("{other:?}"),
             Err(error) => error.message,
@@ -63,7 +87,10 @@ mod tests {
 
     #[test]
     fn ephemeral_containers_can_only_be_added() {
-        assert_eq!(change("[{name: old, image: b}, {name: new, image: c}]"), r#""b" "new""#);
+        assert_eq!(
+            change("[{name: old, image: b}, {name: new, image: c}]"),
+            r#""b" "new""#
+        );
         expect![[r#"
             Pod "p" is invalid: spec.ephemeralContainers: Forbidden: existing ephemeral containers "old" may not be changed
             - image: "b"

@@ -1,22 +1,34 @@
-//! `matchLabelKeys` and `mismatchLabelKeys`: rules about other pods that refer to labels of the new pod itself.
+//! `matchLabelKeys` and `mismatchLabelKeys`: rules about other pods that refer to labels of the new
+//! pod itself.
 
 use serde_json::{Value, json};
 
 use crate::catalog::json_fields::{items, items_mut, object_mut, text};
 
-/// Adds what the keys mean to the label selectors, so that schedulers need not know them. The labels of a pod may change
-/// later; its rules do not.
+/// Adds what the keys mean to the label selectors, so that schedulers need not know them. The
+/// labels of a pod may change later; its rules do not.
 pub(crate) fn resolve(pod: &mut Value) {
     let labels = pod.pointer("/metadata/labels").cloned().unwrap_or_default();
     if let Some(spec) = object_mut(pod, "spec") {
         for kind in ["podAffinity", "podAntiAffinity"] {
-            let Some(affinity) = spec.get_mut("affinity").and_then(|affinity| affinity.get_mut(kind)) else { continue };
-            items_mut(affinity, "requiredDuringSchedulingIgnoredDuringExecution").for_each(|term| add(term, &labels));
-            for preferred in items_mut(affinity, "preferredDuringSchedulingIgnoredDuringExecution") {
-                preferred.get_mut("podAffinityTerm").into_iter().for_each(|term| add(term, &labels));
+            let Some(affinity) = spec
+                .get_mut("affinity")
+                .and_then(|affinity| affinity.get_mut(kind))
+            else {
+                continue;
+            };
+            items_mut(affinity, "requiredDuringSchedulingIgnoredDuringExecution")
+                .for_each(|term| add(term, &labels));
+            for preferred in items_mut(affinity, "preferredDuringSchedulingIgnoredDuringExecution")
+            {
+                preferred
+                    .get_mut("podAffinityTerm")
+                    .into_iter()
+                    .for_each(|term| add(term, &labels));
             }
         }
-        items_mut(spec, "topologySpreadConstraints").for_each(|constraint| add(constraint, &labels));
+        items_mut(spec, "topologySpreadConstraints")
+            .for_each(|constraint| add(constraint, &labels));
     }
 }
 
@@ -30,11 +42,16 @@ fn add(rule: &mut Value, labels: &Value) {
             }
         }
     }
-    let Some(selector) = rule.get_mut("labelSelector").and_then(Value::as_object_mut) else { return };
+    let Some(selector) = rule.get_mut("labelSelector").and_then(Value::as_object_mut) else {
+        return;
+    };
     if requirements.is_empty() {
         return;
     }
-    match selector.get_mut("matchExpressions").and_then(Value::as_array_mut) {
+    match selector
+        .get_mut("matchExpressions")
+        .and_then(Value::as_array_mut)
+    {
         Some(expressions) => expressions.append(&mut requirements),
         None => drop(selector.insert("matchExpressions".to_owned(), requirements.into())),
     }

@@ -18,18 +18,29 @@ pub(super) fn warn(spec: &Value, warnings: &mut Vec<String>) {
         let mut check = |what: String, files: Vec<File<'_>>| {
             let room = limits::WARNINGS_MAX.saturating_sub(warnings.len());
             warnings.extend(
-                pairs(&files).take(room).map(|pair| format!("volume {name} ({what}): overlapping paths: {pair}")),
+                pairs(&files)
+                    .take(room)
+                    .map(|pair| format!("volume {name} ({what}): overlapping paths: {pair}")),
             );
         };
         for (field, what) in [
-            ("configMap", format!("ConfigMap {}", quoted(text(volume, "/configMap/name")))),
-            ("secret", format!("Secret {}", quoted(text(volume, "/secret/secretName")))),
+            (
+                "configMap",
+                format!("ConfigMap {}", quoted(text(volume, "/configMap/name"))),
+            ),
+            (
+                "secret",
+                format!("Secret {}", quoted(text(volume, "/secret/secretName"))),
+            ),
             ("downwardAPI", "DownwardAPI".to_owned()),
         ] {
             check(what, listed(&volume[field], "").collect());
         }
         let sources = items(volume, "/projected/sources");
-        check("Projected".to_owned(), sources.iter().flat_map(projected).collect());
+        check(
+            "Projected".to_owned(),
+            sources.iter().flat_map(projected).collect(),
+        );
         if sources.iter().any(|source| !is_set(source, "")) {
             warnings.push(format!("volume {name} (Projected) has no sources provided"));
         }
@@ -37,21 +48,41 @@ pub(super) fn warn(spec: &Value, warnings: &mut Vec<String>) {
 }
 
 fn listed<'a>(source: &'a Value, origin: &str) -> impl Iterator<Item = File<'a>> {
-    items(source, "/items").iter().map(move |item| (text(item, "/path"), origin.to_owned()))
+    items(source, "/items")
+        .iter()
+        .map(move |item| (text(item, "/path"), origin.to_owned()))
 }
 
 fn projected(source: &Value) -> Vec<File<'_>> {
     let mut files = Vec::new();
-    files.extend(listed(&source["configMap"], &format!("ConfigMap {}", quoted(text(source, "/configMap/name")))));
-    files.extend(listed(&source["secret"], &format!("Secret {}", quoted(text(source, "/secret/name")))));
+    files.extend(listed(
+        &source["configMap"],
+        &format!("ConfigMap {}", quoted(text(source, "/configMap/name"))),
+    ));
+    files.extend(listed(
+        &source["secret"],
+        &format!("Secret {}", quoted(text(source, "/secret/name"))),
+    ));
     files.extend(listed(&source["downwardAPI"], "DownwardAPI"));
-    let bundle = first_set(text(source, "/clusterTrustBundle/name"), text(source, "/clusterTrustBundle/signerName"));
+    let bundle = first_set(
+        text(source, "/clusterTrustBundle/name"),
+        text(source, "/clusterTrustBundle/signerName"),
+    );
     for (pointer, origin) in [
         ("/serviceAccountToken/path", "ServiceAccountToken"),
-        ("/clusterTrustBundle/path", &format!("ClusterTrustBundle {}", quoted(bundle))),
-        ("/podCertificate/certificateChainPath", "PodCertificate chain"),
+        (
+            "/clusterTrustBundle/path",
+            &format!("ClusterTrustBundle {}", quoted(bundle)),
+        ),
+        (
+            "/podCertificate/certificateChainPath",
+            "PodCertificate chain",
+        ),
         ("/podCertificate/keyPath", "PodCertificate key"),
-        ("/podCertificate/credentialBundlePath", "PodCertificate credential bundle"),
+        (
+            "/podCertificate/credentialBundlePath",
+            "PodCertificate credential bundle",
+        ),
     ] {
         if is_set(source, pointer) {
             files.push((text(source, pointer), origin.to_owned()));
@@ -64,7 +95,9 @@ fn projected(source: &Value) -> Vec<File<'_>> {
 fn pairs(files: &[File<'_>]) -> impl Iterator<Item = String> {
     let files = &files[..files.len().min(limits::COMPARED_FILES_MAX)];
     files.iter().enumerate().flat_map(move |(index, file)| {
-        let earlier = files[..index].iter().filter(|other| covers(file.0, other.0) || covers(other.0, file.0));
+        let earlier = files[..index]
+            .iter()
+            .filter(|other| covers(file.0, other.0) || covers(other.0, file.0));
         earlier.map(|other| format!("{} with {}", shown(file), shown(other)))
     })
 }
@@ -76,7 +109,11 @@ fn covers(outer: &str, inner: &str) -> bool {
 
 fn shown((path, origin): &File<'_>) -> String {
     let path = quoted(path.trim_end_matches('/'));
-    if origin.is_empty() { path } else { format!("{path} ({origin})") }
+    if origin.is_empty() {
+        path
+    } else {
+        format!("{path} ({origin})")
+    }
 }
 
 fn quoted(text: &str) -> String {

@@ -1,28 +1,48 @@
 //! Defaults of `spec.resources`, the requests and limits of a whole pod.
 //!
-//! They are derived from the containers, so they are set after admission has completed those, and again at a resize.
+//! They are derived from the containers, so they are set after admission has completed those, and
+//! again at a resize.
 
 use serde_json::Value;
 
 use crate::catalog::json_fields::{items, object_mut, set_default};
 use crate::catalog::pod_resources::{Amounts, amounts, of_containers};
 
-/// A missing request is that of the containers, or else the limit. A missing limit is that of the containers, if all have
-/// one, and at least the request.
+/// A missing request is that of the containers, or else the limit. A missing limit is that of the
+/// containers, if all have one, and at least the request.
 pub(super) fn complete(spec: &mut Value) {
     let own = |list: &str| amounts(&spec["resources"][list]);
     let (mut requests, mut limits) = (own("requests"), own("limits"));
     if requests.is_empty() && limits.is_empty() {
         return;
     }
-    let (requested, limited) = (of_containers(spec, "requests"), of_containers(spec, "limits"));
+    let (requested, limited) = (
+        of_containers(spec, "requests"),
+        of_containers(spec, "limits"),
+    );
     for name in ["cpu", "memory"] {
-        let Some(request) = requests.get(name).or(requested.get(name)).or(limits.get(name)).copied() else { continue };
+        let Some(request) = requests
+            .get(name)
+            .or(requested.get(name))
+            .or(limits.get(name))
+            .copied()
+        else {
+            continue;
+        };
         requests.insert(name.to_owned(), request);
-        let mut containers = items(spec, "/initContainers").iter().chain(items(spec, "/containers"));
-        let are_all_limited = containers.all(|container| !container["resources"]["limits"][name].is_null());
+        let mut containers = items(spec, "/initContainers")
+            .iter()
+            .chain(items(spec, "/containers"));
+        let are_all_limited =
+            containers.all(|container| !container["resources"]["limits"][name].is_null());
         if let Some(sum) = limited.get(name).filter(|_| are_all_limited) {
-            limits.entry(name.to_owned()).or_insert(if request.nanos > sum.nanos { request } else { *sum });
+            limits
+                .entry(name.to_owned())
+                .or_insert(if request.nanos > sum.nanos {
+                    request
+                } else {
+                    *sum
+                });
         }
     }
     // Huge pages are never overcommitted.
@@ -48,14 +68,25 @@ mod tests {
 
     #[test]
     fn missing_amounts_come_from_the_containers() {
-        let limited = "{resources: {requests: {cpu: 100m, memory: 1Mi}, limits: {cpu: 200m, memory: 2Mi}}}";
+        let limited =
+            "{resources: {requests: {cpu: 100m, memory: 1Mi}, limits: {cpu: 200m, memory: 2Mi}}}";
         let table = [
             ("{}", limited, "{}"),
-            ("{limits: {cpu: '1'}}", "{}", "{limits: {cpu: '1'}, requests: {cpu: 100m, memory: 1Mi}}"),
-            ("{requests: {cpu: '1'}}", limited, "{requests: {cpu: '1', memory: 2Mi}, limits: {cpu: '1', memory: 4Mi}}"),
+            (
+                "{limits: {cpu: '1'}}",
+                "{}",
+                "{limits: {cpu: '1'}, requests: {cpu: 100m, memory: 1Mi}}",
+            ),
+            (
+                "{requests: {cpu: '1'}}",
+                limited,
+                "{requests: {cpu: '1', memory: 2Mi}, limits: {cpu: '1', memory: 4Mi}}",
+            ),
         ];
         for (own, second, expected) in table {
-            let mut spec = object(&format!("{{resources: {own}, containers: [{limited}, {second}]}}"));
+            let mut spec = object(&format!(
+                "{{resources: {own}, containers: [{limited}, {second}]}}"
+            ));
             complete(&mut spec);
             assert_eq!(spec["resources"], object(expected), "{own}");
         }

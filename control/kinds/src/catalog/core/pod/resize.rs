@@ -1,4 +1,5 @@
-//! In-place resize: the subresource `resize` changes the CPU and memory of a running pod and its containers.
+//! In-place resize: the subresource `resize` changes the CPU and memory of a running pod and its
+//! containers.
 
 use kontiki_schema::status::FieldError;
 use serde_json::{Value, json};
@@ -9,8 +10,8 @@ use crate::catalog::json_fields::{entries, first_set, items, items_mut, keep_fie
 const LISTS: [&str; 2] = ["containers", "initContainers"];
 const RESIZABLE: [&str; 2] = ["cpu", "memory"];
 
-/// Takes from `sent` what a resize may change. Lists with other containers are taken as they are, for
-/// [`validate_change`] to reject.
+/// Takes from `sent` what a resize may change. Lists with other containers are taken as they are,
+/// for [`validate_change`] to reject.
 pub(super) fn replace(spec: &mut Value, sent: &Value) {
     // Older clients do not know the field.
     if !sent["resources"].is_null() {
@@ -31,7 +32,10 @@ pub(super) fn replace(spec: &mut Value, sent: &Value) {
 }
 
 fn names<'a>(spec: &'a Value, list: &str) -> Vec<&'a str> {
-    items(spec, &format!("/{list}")).iter().map(|container| text(container, "/name")).collect()
+    items(spec, &format!("/{list}"))
+        .iter()
+        .map(|container| text(container, "/name"))
+        .collect()
 }
 
 pub(super) fn validate_change(new: &Value, old: &Value) -> Vec<FieldError> {
@@ -39,19 +43,37 @@ pub(super) fn validate_change(new: &Value, old: &Value) -> Vec<FieldError> {
         return vec![FieldError::forbidden("[]", "static pods cannot be resized")];
     }
     if text(old, "/spec/os/name") == "windows" {
-        return vec![FieldError::forbidden("[]", "windows pods cannot be resized")];
+        return vec![FieldError::forbidden(
+            "[]",
+            "windows pods cannot be resized",
+        )];
     }
     let mut errors = Vec::new();
     let class = first_set(text(old, "/status/qosClass"), qos::class(&old["spec"]));
     if class != qos::class(&new["spec"]) {
-        errors.push(FieldError::invalid("spec", &json!(class), "Pod QOS Class may not change as a result of resizing"));
+        errors.push(FieldError::invalid(
+            "spec",
+            &json!(class),
+            "Pod QOS Class may not change as a result of resizing",
+        ));
     }
     if !is_supported(new, old) {
-        errors.push(FieldError::forbidden("spec", "Pod running on node without support for resize"));
+        errors.push(FieldError::forbidden(
+            "spec",
+            "Pod running on node without support for resize",
+        ));
     }
-    errors.extend(removed(&new["spec"], &old["spec"], "spec", "pod-level resource"));
+    errors.extend(removed(
+        &new["spec"],
+        &old["spec"],
+        "spec",
+        "pod-level resource",
+    ));
     if !same(&fixed_amounts(&new["spec"]), &fixed_amounts(&old["spec"])) {
-        errors.push(FieldError::forbidden("spec", "only cpu and memory resources are mutable at pod-level"));
+        errors.push(FieldError::forbidden(
+            "spec",
+            "only cpu and memory resources are mutable at pod-level",
+        ));
     }
     let order = order(&new["spec"], &old["spec"]);
     if !order.is_empty() {
@@ -60,8 +82,18 @@ pub(super) fn validate_change(new: &Value, old: &Value) -> Vec<FieldError> {
     }
     for list in LISTS {
         let pointer = format!("/spec/{list}");
-        for (index, (new, old)) in items(new, &pointer).iter().zip(items(old, &pointer)).enumerate() {
-            container(new, old, list, &format!("spec.{list}[{index}]"), &mut errors);
+        for (index, (new, old)) in items(new, &pointer)
+            .iter()
+            .zip(items(old, &pointer))
+            .enumerate()
+        {
+            container(
+                new,
+                old,
+                list,
+                &format!("spec.{list}[{index}]"),
+                &mut errors,
+            );
         }
     }
     errors
@@ -70,7 +102,9 @@ pub(super) fn validate_change(new: &Value, old: &Value) -> Vec<FieldError> {
 /// An agent that can resize a container, or a whole pod, reports its present resources.
 fn is_supported(new: &Value, old: &Value) -> bool {
     let mut statuses = items(old, "/status/containerStatuses").iter();
-    let Some(running) = statuses.find(|status| status["state"]["running"].is_object()) else { return true };
+    let Some(running) = statuses.find(|status| status["state"]["running"].is_object()) else {
+        return true;
+    };
     let is_pod_resized = !same(&new["spec"]["resources"], &old["spec"]["resources"]);
     running["resources"].is_object() && (!is_pod_resized || old["status"]["resources"].is_object())
 }
@@ -87,7 +121,10 @@ fn order(new: &Value, old: &Value) -> Vec<FieldError> {
         }
         for index in (0..new.len()).filter(|index| new[*index] != old[*index]) {
             let detail = format!("{list} may not be renamed or reordered on resize");
-            errors.push(FieldError::forbidden(format!("spec.{list}[{index}].name"), &detail));
+            errors.push(FieldError::forbidden(
+                format!("spec.{list}[{index}].name"),
+                &detail,
+            ));
         }
     }
     errors
@@ -95,18 +132,32 @@ fn order(new: &Value, old: &Value) -> Vec<FieldError> {
 
 /// `new` and `old` are containers, or specs of pods.
 fn removed(new: &Value, old: &Value, path: &str, what: &str) -> Vec<FieldError> {
-    let lacks_one =
-        |kind: &&str| entries(&old["resources"][kind], "").any(|(name, _)| new["resources"][kind][name].is_null());
-    let error =
-        |kind| FieldError::forbidden(format!("{path}.resources.{kind}"), &format!("{what} {kind} cannot be removed"));
-    ["requests", "limits"].into_iter().filter(lacks_one).map(error).collect()
+    let lacks_one = |kind: &&str| {
+        entries(&old["resources"][kind], "").any(|(name, _)| new["resources"][kind][name].is_null())
+    };
+    let error = |kind| {
+        FieldError::forbidden(
+            format!("{path}.resources.{kind}"),
+            &format!("{what} {kind} cannot be removed"),
+        )
+    };
+    ["requests", "limits"]
+        .into_iter()
+        .filter(lacks_one)
+        .map(error)
+        .collect()
 }
 
 /// The pod's own amounts that no resize may change.
 fn fixed_amounts(spec: &Value) -> Value {
     let others = |kind: &str| {
-        let amounts = entries(&spec["resources"][kind], "").filter(|(name, _)| !RESIZABLE.contains(&name.as_str()));
-        Value::Object(amounts.map(|(name, amount)| (name.clone(), amount.clone())).collect())
+        let amounts = entries(&spec["resources"][kind], "")
+            .filter(|(name, _)| !RESIZABLE.contains(&name.as_str()));
+        Value::Object(
+            amounts
+                .map(|(name, amount)| (name.clone(), amount.clone()))
+                .collect(),
+        )
     };
     json!({"requests": others("requests"), "limits": others("limits")})
 }
@@ -117,11 +168,16 @@ fn container(new: &Value, old: &Value, list: &str, path: &str, errors: &mut Vec<
         errors.push(if list == "containers" {
             FieldError::forbidden("spec", "only cpu and memory resources are mutable")
         } else {
-            FieldError::forbidden(path, "only cpu and memory resources for init or sidecar containers are mutable")
+            FieldError::forbidden(
+                path,
+                "only cpu and memory resources for init or sidecar containers are mutable",
+            )
         });
     }
     let is_init = list == "initContainers" && text(new, "/restartPolicy") != "Always";
-    let restarts = items(new, "/resizePolicy").iter().any(|policy| policy["restartPolicy"] == "RestartContainer");
+    let restarts = items(new, "/resizePolicy")
+        .iter()
+        .any(|policy| policy["restartPolicy"] == "RestartContainer");
     if is_init && restarts && !same(new, old) {
         let detail = "non-sidecar init containers with a resize policy of RestartContainer cannot be resized";
         errors.push(FieldError::forbidden(path, detail));
@@ -147,8 +203,7 @@ mod tests {
     use crate::catalog::{Target, kind};
     use crate::verbs::{Update, update};
 
-    const CONTAINER: &str =
-        "name: a, image: i, resizePolicy: [{resourceName: memory, restartPolicy: RestartContainer}]";
+    const CONTAINER: &str = "name: a, image: i, resizePolicy: [{resourceName: memory, restartPolicy: RestartContainer}]";
 
     /// The containers' resources after a resize, or the error.
     fn resize(old: &str, new: &str) -> String {
@@ -165,7 +220,10 @@ mod tests {
         new["spec"]["nodeName"] = "other".into();
         match update(pods, Some("n"), &pod(old), new, Target::Resize, &context()) {
             Ok(Update::Write(pod)) => {
-                assert_eq!((&pod["metadata"]["generation"], pod["spec"].get("nodeName")), (&2.into(), None));
+                assert_eq!(
+                    (&pod["metadata"]["generation"], pod["spec"].get("nodeName")),
+                    (&2.into(), None)
+                );
                 pod["spec"]["containers"][0]["resources"].to_string()
             }
             Ok(other) => format!("{other:?}"),
@@ -180,11 +238,15 @@ mod tests {
         let table = [
             (
                 "requests: {cpu: 200m, memory: 32Mi}, limits: {memory: 128Mi}",
-                expect![[r#"{"requests":{"cpu":"200m","memory":"32Mi"},"limits":{"memory":"128Mi"}}"#]],
+                expect![[
+                    r#"{"requests":{"cpu":"200m","memory":"32Mi"},"limits":{"memory":"128Mi"}}"#
+                ]],
             ),
             (
                 "requests: {cpu: 200m, memory: 64Mi, ephemeral-storage: 1Gi}, limits: {memory: 64Mi}",
-                expect![[r#"Pod "p" is invalid: spec: Forbidden: only cpu and memory resources are mutable"#]],
+                expect![[
+                    r#"Pod "p" is invalid: spec: Forbidden: only cpu and memory resources are mutable"#
+                ]],
             ),
             (
                 "requests: {memory: 64Mi}",
@@ -224,10 +286,16 @@ mod tests {
                 Err(error) => error.message,
             }
         };
-        let (reported, larger) = ("resources: {requests: {cpu: 1}},", "{requests: {cpu: 1}, limits: {cpu: 3}}");
+        let (reported, larger) = (
+            "resources: {requests: {cpu: 1}},",
+            "{requests: {cpu: 1}, limits: {cpu: 3}}",
+        );
         assert_eq!(resize(reported, larger), r#"{"cpu":"3"}"#);
         assert!(resize("", larger).ends_with("Pod running on node without support for resize"));
-        assert!(resize(reported, "{requests: {cpu: 1}}").ends_with("pod-level resource limits cannot be removed"));
+        assert!(
+            resize(reported, "{requests: {cpu: 1}}")
+                .ends_with("pod-level resource limits cannot be removed")
+        );
     }
 
     #[test]
@@ -248,7 +316,9 @@ mod tests {
             ),
             (
                 "{name: a, image: i}, {name: b, image: i}".to_owned(),
-                expect![[r#"Pod "p" is invalid: spec: Forbidden: only cpu and memory resources are mutable"#]],
+                expect![[
+                    r#"Pod "p" is invalid: spec: Forbidden: only cpu and memory resources are mutable"#
+                ]],
             ),
         ];
         for (new, expected) in table {

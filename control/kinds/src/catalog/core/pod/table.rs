@@ -1,6 +1,7 @@
 //! The table row of a pod.
 //!
-//! The status column is derived from phase, reason and container states, with the precedence of upstream's `printPod`.
+//! The status column is derived from phase, reason and container states, with the precedence of
+//! upstream's `printPod`.
 
 use std::collections::HashSet;
 
@@ -11,18 +12,33 @@ use crate::catalog::{AGE_COLUMN, Column, NAME_COLUMN, age, age_cell, name_cell};
 
 pub(crate) static COLUMNS: [Column; 9] = [
     NAME_COLUMN,
-    Column::text("Ready", "The aggregate readiness state of this pod for accepting traffic."),
-    Column::text("Status", "The aggregate status of the containers in this pod."),
+    Column::text(
+        "Ready",
+        "The aggregate readiness state of this pod for accepting traffic.",
+    ),
+    Column::text(
+        "Status",
+        "The aggregate status of the containers in this pod.",
+    ),
     Column::text(
         "Restarts",
         "The number of times the containers in this pod have been restarted and when the last container in this pod \
          has restarted.",
     ),
     AGE_COLUMN,
-    Column::wide("IP", "IP address allocated to the pod, routable at least within the cluster."),
+    Column::wide(
+        "IP",
+        "IP address allocated to the pod, routable at least within the cluster.",
+    ),
     Column::wide("Node", "Name of the node the pod is scheduled to."),
-    Column::wide("Nominated Node", "The node on which this pod preempts other pods."),
-    Column::wide("Readiness Gates", "The number of readiness gates whose condition is true."),
+    Column::wide(
+        "Nominated Node",
+        "The node on which this pod preempts other pods.",
+    ),
+    Column::wide(
+        "Readiness Gates",
+        "The number of readiness gates whose condition is true.",
+    ),
 ];
 
 /// Container states, condensed for the row.
@@ -38,12 +54,20 @@ pub(crate) struct Summary {
 pub(crate) fn cells(pod: &Value, now: &str) -> Vec<Value> {
     let summary = summarise(pod);
     let total = items(pod, "/spec/containers").len()
-        + items(pod, "/spec/initContainers").iter().filter(|c| restarts(c)).count();
+        + items(pod, "/spec/initContainers")
+            .iter()
+            .filter(|c| restarts(c))
+            .count();
     let mut restart_text = summary.restarts.to_string();
     if summary.restarts != 0 && !summary.last_restart.is_empty() {
-        restart_text = format!("{restart_text} ({} ago)", age::since(&summary.last_restart, now));
+        restart_text = format!(
+            "{restart_text} ({} ago)",
+            age::since(&summary.last_restart, now)
+        );
     }
-    let ip = items(pod, "/status/podIPs").first().map_or(text(pod, "/status/podIP"), |ip| text(ip, "/ip"));
+    let ip = items(pod, "/status/podIPs")
+        .first()
+        .map_or(text(pod, "/status/podIP"), |ip| text(ip, "/ip"));
     vec![
         name_cell(pod),
         format!("{}/{total}", summary.ready).into(),
@@ -84,14 +108,21 @@ fn summarise(pod: &Value) -> Summary {
 }
 
 fn sidecar_names(pod: &Value) -> HashSet<&Value> {
-    items(pod, "/spec/initContainers").iter().filter(|spec| restarts(spec)).map(|spec| &spec["name"]).collect()
+    items(pod, "/spec/initContainers")
+        .iter()
+        .filter(|spec| restarts(spec))
+        .map(|spec| &spec["name"])
+        .collect()
 }
 
 /// Evaluates the init containers up to the first unfinished one. Returns whether there is one.
 fn add_init_containers(summary: &mut Summary, pod: &Value) -> bool {
     let specs = items(pod, "/spec/initContainers");
     let sidecars = sidecar_names(pod);
-    for (index, status) in items(pod, "/status/initContainerStatuses").iter().enumerate() {
+    for (index, status) in items(pod, "/status/initContainerStatuses")
+        .iter()
+        .enumerate()
+    {
         count_restarts(summary, status);
         let sidecar = sidecars.contains(&status["name"]);
         let terminated = &status["state"]["terminated"];
@@ -117,8 +148,8 @@ fn add_init_containers(summary: &mut Summary, pod: &Value) -> bool {
     false
 }
 
-/// After initialisation, init containers no longer count as restarts unless they are sidecars, and the first container
-/// determines the status.
+/// After initialisation, init containers no longer count as restarts unless they are sidecars, and
+/// the first container determines the status.
 fn add_containers(summary: &mut Summary, pod: &Value) {
     summary.restarts = 0;
     summary.last_restart.clear();
@@ -149,7 +180,10 @@ fn add_containers(summary: &mut Summary, pod: &Value) {
 }
 
 fn terminated_reason(terminated: &Value) -> String {
-    match (text(terminated, "/reason"), integer(terminated, "/signal").unwrap_or(0)) {
+    match (
+        text(terminated, "/reason"),
+        integer(terminated, "/signal").unwrap_or(0),
+    ) {
         ("", 0) => format!("ExitCode:{}", integer(terminated, "/exitCode").unwrap_or(0)),
         ("", signal) => format!("Signal:{signal}"),
         (reason, _) => reason.to_owned(),
@@ -170,7 +204,9 @@ fn restarts(container: &Value) -> bool {
 }
 
 fn condition_is_true(pod: &Value, name: &str) -> bool {
-    items(pod, "/status/conditions").iter().any(|c| c["type"] == name && c["status"] == "True")
+    items(pod, "/status/conditions")
+        .iter()
+        .any(|c| c["type"] == name && c["status"] == "True")
 }
 
 fn readiness_gates(pod: &Value) -> String {
@@ -178,7 +214,10 @@ fn readiness_gates(pod: &Value) -> String {
     if gates.is_empty() {
         return "<none>".to_owned();
     }
-    let open = gates.iter().filter(|gate| condition_is_true(pod, text(gate, "/conditionType"))).count();
+    let open = gates
+        .iter()
+        .filter(|gate| condition_is_true(pod, text(gate, "/conditionType")))
+        .count();
     format!("{open}/{}", gates.len())
 }
 
@@ -200,7 +239,8 @@ mod tests {
     const ONE: &str = "containers: [{name: a}]";
     const TWO: &str = "containers: [{name: a}, {name: b}]";
     const INIT: &str = "initContainers: [{name: i}, {name: j}], containers: [{name: a}]";
-    const SIDECAR: &str = "initContainers: [{name: i, restartPolicy: Always}], containers: [{name: a}]";
+    const SIDECAR: &str =
+        "initContainers: [{name: i, restartPolicy: Always}], containers: [{name: a}]";
 
     #[test]
     fn container_states_determine_the_status() {
@@ -289,9 +329,18 @@ mod tests {
     #[test]
     fn a_deleted_pod_is_terminating_unless_finished() {
         let deleted = ", deletionTimestamp: '2026-01-01T00:04:00Z'";
-        assert_eq!(shown(ONE, "phase: Running", deleted), "0/1 | Terminating | 0");
-        assert_eq!(shown(ONE, "phase: Running, reason: NodeLost", deleted), "0/1 | Unknown | 0");
-        assert_eq!(shown(ONE, "phase: Succeeded", deleted), "0/1 | Succeeded | 0");
+        assert_eq!(
+            shown(ONE, "phase: Running", deleted),
+            "0/1 | Terminating | 0"
+        );
+        assert_eq!(
+            shown(ONE, "phase: Running, reason: NodeLost", deleted),
+            "0/1 | Unknown | 0"
+        );
+        assert_eq!(
+            shown(ONE, "phase: Succeeded", deleted),
+            "0/1 | Succeeded | 0"
+        );
     }
 
     #[test]

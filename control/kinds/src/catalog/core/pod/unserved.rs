@@ -1,4 +1,5 @@
-//! Fields of pods that are stored, but that no controller or agent acts on yet. `docs/reference/pods.md` lists them, with all others.
+//! Fields of pods that are stored, but that no controller or agent acts on yet.
+//! `docs/reference/pods.md` lists them, with all others.
 
 use std::fmt::Display;
 
@@ -16,15 +17,39 @@ const NO_SELINUX: &str = "labels are not set";
 const UNSERVED: &[(&str, &str, &str)] = &[
     ("PodSpec", "evictionResponders", "nothing asks them"),
     ("PodSpec", "resourceClaims", "no device is allocated"),
-    ("PodSpec", "schedulingGroup", "each pod is scheduled by itself"),
-    ("Container", "volumeDevices", "block devices are not supported"),
-    ("EphemeralContainer", "volumeDevices", "block devices are not supported"),
-    ("PodSecurityContext", "appArmorProfile", "profiles are not applied"),
+    (
+        "PodSpec",
+        "schedulingGroup",
+        "each pod is scheduled by itself",
+    ),
+    (
+        "Container",
+        "volumeDevices",
+        "block devices are not supported",
+    ),
+    (
+        "EphemeralContainer",
+        "volumeDevices",
+        "block devices are not supported",
+    ),
+    (
+        "PodSecurityContext",
+        "appArmorProfile",
+        "profiles are not applied",
+    ),
     ("PodSecurityContext", "seLinuxChangePolicy", NO_SELINUX),
     ("PodSecurityContext", "seLinuxOptions", NO_SELINUX),
-    ("SecurityContext", "appArmorProfile", "profiles are not applied"),
+    (
+        "SecurityContext",
+        "appArmorProfile",
+        "profiles are not applied",
+    ),
     ("SecurityContext", "seLinuxOptions", NO_SELINUX),
-    ("VolumeMount", "bindMountOptions", "volumes are always mounted with nodev and nosuid"),
+    (
+        "VolumeMount",
+        "bindMountOptions",
+        "volumes are always mounted with nodev and nosuid",
+    ),
     ("HTTPGetAction", "protocol", "probes use HTTP/1.1"),
     ("GRPCAction", "mode", "probes do not use TLS"),
     ("EmptyDirVolumeSource", "mode", "the mode is 0777"),
@@ -58,27 +83,45 @@ const UNSERVED: &[(&str, &str, &str)] = &[
 
 /// Adds a warning for each of these fields that is set in the pod spec at `path`.
 pub(crate) fn warn(spec: &Value, path: &str, warnings: &mut Vec<String>) {
-    let message = Table::get().named("core.v1.PodSpec").expect("invariant: the schema has pods");
+    let message = Table::get()
+        .named("core.v1.PodSpec")
+        .expect("invariant: the schema has pods");
     in_message(message, spec, &path, warnings);
 }
 
 fn in_message(message: &Message, object: &Value, path: &dyn Display, warnings: &mut Vec<String>) {
-    for (name, value) in object.as_object().into_iter().flatten().filter(|(_, value)| is_set(value, "")) {
+    for (name, value) in object
+        .as_object()
+        .into_iter()
+        .flatten()
+        .filter(|(_, value)| is_set(value, ""))
+    {
         // A hostile pod has thousands of such fields.
         if warnings.len() >= limits::WARNINGS_MAX {
             return;
         }
-        let Some(field) = message.field(name) else { continue };
-        if let Some(missing) = missing(message, field).or_else(|| missing_for_value(message, field, value)) {
+        let Some(field) = message.field(name) else {
+            continue;
+        };
+        if let Some(missing) =
+            missing(message, field).or_else(|| missing_for_value(message, field, value))
+        {
             warnings.push(format!("{path}.{name} has no effect yet: {missing}"));
             continue;
         }
-        let Element::Message(inner) = field.element else { continue };
+        let Element::Message(inner) = field.element else {
+            continue;
+        };
         let inner = Table::get().message(inner);
         match value {
             Value::Array(items) => {
                 for (index, item) in items.iter().enumerate() {
-                    in_message(inner, item, &format_args!("{path}.{name}[{index}]"), warnings);
+                    in_message(
+                        inner,
+                        item,
+                        &format_args!("{path}.{name}[{index}]"),
+                        warnings,
+                    );
                 }
             }
             value => in_message(inner, value, &format_args!("{path}.{name}"), warnings),
@@ -87,7 +130,9 @@ fn in_message(message: &Message, object: &Value, path: &dyn Display, warnings: &
 }
 
 fn missing(message: &Message, field: &Field) -> Option<&'static str> {
-    let found = UNSERVED.iter().find(|(of, name, _)| *name == field.name && *of == message.short_name());
+    let found = UNSERVED
+        .iter()
+        .find(|(of, name, _)| *name == field.name && *of == message.short_name());
     found.map(|(.., missing)| *missing)
 }
 
@@ -109,8 +154,18 @@ mod tests {
     fn rows() -> BTreeMap<&'static str, Vec<(&'static str, &'static str)>> {
         let mut sections = BTreeMap::new();
         for section in DOCUMENT.split("\n## ").skip(1) {
-            let Some(message) = section.lines().next().and_then(|heading| heading.split('`').nth(1)) else { continue };
-            let row = |line: &'static str| line.strip_prefix("| `")?.strip_suffix(" |")?.split_once("` | ");
+            let Some(message) = section
+                .lines()
+                .next()
+                .and_then(|heading| heading.split('`').nth(1))
+            else {
+                continue;
+            };
+            let row = |line: &'static str| {
+                line.strip_prefix("| `")?
+                    .strip_suffix(" |")?
+                    .split_once("` | ")
+            };
             sections.insert(message, section.lines().filter_map(row).collect::<Vec<_>>());
         }
         sections
@@ -121,21 +176,31 @@ mod tests {
         let sections = rows();
         assert!(sections.len() > 8, "{:?}", sections.keys());
         for (message, rows) in &sections {
-            let schema = Table::get().named(&format!("core.v1.{message}")).expect("a message of the schema");
+            let schema = Table::get()
+                .named(&format!("core.v1.{message}"))
+                .expect("a message of the schema");
             let mut documented: Vec<&str> = rows.iter().map(|(field, _)| *field).collect();
             documented.sort_unstable();
             let fields: Vec<&str> = schema.fields().iter().map(|field| field.name).collect();
             assert_eq!(documented, fields, "docs/reference/pods.md, {message}");
             for (name, text) in rows {
                 let expected = missing(schema, schema.field(name).expect("compared above"));
-                let found = text.split_once("No effect yet: ").map(|(_, missing)| missing);
+                let found = text
+                    .split_once("No effect yet: ")
+                    .map(|(_, missing)| missing);
                 assert_eq!(found, expected, "docs/reference/pods.md, {message}.{name}");
             }
         }
-        for (message, field, missing) in UNSERVED.iter().filter(|(message, ..)| !sections.contains_key(message)) {
+        for (message, field, missing) in UNSERVED
+            .iter()
+            .filter(|(message, ..)| !sections.contains_key(message))
+        {
             if *message != "EphemeralContainer" {
                 let row = format!("| `{message}.{field}` | No effect yet: {missing} |");
-                assert!(DOCUMENT.contains(&row), "docs/reference/pods.md lacks {row}");
+                assert!(
+                    DOCUMENT.contains(&row),
+                    "docs/reference/pods.md lacks {row}"
+                );
             }
         }
     }
@@ -144,15 +209,26 @@ mod tests {
     fn every_entry_is_a_field_of_the_schema() {
         for (message, field, _) in UNSERVED {
             let schema = Table::get().named(&format!("core.v1.{message}"));
-            assert!(schema.is_some_and(|schema| schema.field(field).is_some()), "{message}.{field}");
+            assert!(
+                schema.is_some_and(|schema| schema.field(field).is_some()),
+                "{message}.{field}"
+            );
         }
     }
 
     #[test]
     fn huge_pages_as_a_medium_get_a_warning() {
-        let volumes = ["", "Memory", "HugePages-2Mi"].map(|medium| serde_json::json!({"emptyDir": {"medium": medium}}));
+        let volumes = ["", "Memory", "HugePages-2Mi"]
+            .map(|medium| serde_json::json!({"emptyDir": {"medium": medium}}));
         let mut warnings = Vec::new();
-        warn(&serde_json::json!({"volumes": volumes}), "spec", &mut warnings);
-        assert_eq!(warnings, ["spec.volumes[2].emptyDir.medium has no effect yet: the volume is on the disk"]);
+        warn(
+            &serde_json::json!({"volumes": volumes}),
+            "spec",
+            &mut warnings,
+        );
+        assert_eq!(
+            warnings,
+            ["spec.volumes[2].emptyDir.medium has no effect yet: the volume is on the disk"]
+        );
     }
 }

@@ -42,9 +42,14 @@ pub(crate) fn pod(pod: &Value) -> Vec<FieldError> {
     pod_spec(spec, "spec", &mut errors);
     if !json_fields::is_set(spec, "/serviceAccountName") {
         for (volume, index) in json_fields::items(spec, "/volumes").iter().zip(0..) {
-            for (source, part) in json_fields::items(volume, "/projected/sources").iter().zip(0..) {
+            for (source, part) in json_fields::items(volume, "/projected/sources")
+                .iter()
+                .zip(0..)
+            {
                 if source["serviceAccountToken"].is_object() {
-                    let path = format!("spec.volumes[{index}].projected.sources[{part}].serviceAccountToken");
+                    let path = format!(
+                        "spec.volumes[{index}].projected.sources[{part}].serviceAccountToken"
+                    );
                     let detail = "must not be specified when serviceAccountName is not set";
                     errors.push(FieldError::forbidden(path, detail));
                 }
@@ -56,50 +61,114 @@ pub(crate) fn pod(pod: &Value) -> Vec<FieldError> {
 
 /// Validates the pod spec at `path`, such as `spec.template.spec`.
 pub(crate) fn pod_spec(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
-    let volume_names = volumes::volumes(json_fields::items(spec, "/volumes"), &format!("{path}.volumes"), errors);
+    let volume_names = volumes::volumes(
+        json_fields::items(spec, "/volumes"),
+        &format!("{path}.volumes"),
+        errors,
+    );
     containers::containers(spec, path, &volume_names, errors);
-    enumerated(spec, path, "restartPolicy", &["Always", "OnFailure", "Never"], errors);
-    enumerated(spec, path, "dnsPolicy", &["ClusterFirstWithHostNet", "ClusterFirst", "Default", "None"], errors);
-    labels(spec.get("nodeSelector"), &format!("{path}.nodeSelector"), errors);
+    enumerated(
+        spec,
+        path,
+        "restartPolicy",
+        &["Always", "OnFailure", "Never"],
+        errors,
+    );
+    enumerated(
+        spec,
+        path,
+        "dnsPolicy",
+        &["ClusterFirstWithHostNet", "ClusterFirst", "Default", "None"],
+        errors,
+    );
+    labels(
+        spec.get("nodeSelector"),
+        &format!("{path}.nodeSelector"),
+        errors,
+    );
     for (field, rule) in [
-        ("serviceAccountName", names::dns1123_subdomain as fn(&str) -> Option<String>),
+        (
+            "serviceAccountName",
+            names::dns1123_subdomain as fn(&str) -> Option<String>,
+        ),
         ("nodeName", names::dns1123_subdomain),
         ("priorityClassName", names::dns1123_subdomain),
         ("hostname", names::dns1123_label),
         ("subdomain", names::dns1123_label),
     ] {
         let value = &spec[field];
-        if let Some(message) = value.as_str().filter(|text| !text.is_empty()).and_then(rule) {
-            errors.push(FieldError::invalid(format!("{path}.{field}"), value, &message));
+        if let Some(message) = value
+            .as_str()
+            .filter(|text| !text.is_empty())
+            .and_then(rule)
+        {
+            errors.push(FieldError::invalid(
+                format!("{path}.{field}"),
+                value,
+                &message,
+            ));
         }
     }
     if let Some(seconds) = json_fields::integer(spec, "/activeDeadlineSeconds")
         && !(1..=i64::from(i32::MAX)).contains(&seconds)
     {
         let detail = "must be between 1 and 2147483647, inclusive";
-        errors.push(FieldError::invalid(format!("{path}.activeDeadlineSeconds"), &json!(seconds), detail));
+        errors.push(FieldError::invalid(
+            format!("{path}.activeDeadlineSeconds"),
+            &json!(seconds),
+            detail,
+        ));
     }
     security::pod(spec, &format!("{path}.securityContext"), errors);
     if spec["shareProcessNamespace"] == true && spec["hostPID"] == true {
         let detail = "ShareProcessNamespace and HostPID cannot both be enabled";
-        errors.push(FieldError::invalid(format!("{path}.shareProcessNamespace"), &json!(true), detail));
+        errors.push(FieldError::invalid(
+            format!("{path}.shareProcessNamespace"),
+            &json!(true),
+            detail,
+        ));
     }
     dns::resolution(spec, path, errors);
-    for (index, gate) in json_fields::items(spec, "/readinessGates").iter().enumerate() {
+    for (index, gate) in json_fields::items(spec, "/readinessGates")
+        .iter()
+        .enumerate()
+    {
         let path = format!("{path}.readinessGates[{index}].conditionType");
-        checks::named(names::qualified_name_errors, json_fields::text(gate, "/conditionType"), path, errors);
+        checks::named(
+            names::qualified_name_errors,
+            json_fields::text(gate, "/conditionType"),
+            path,
+            errors,
+        );
     }
-    placement::tolerations(json_fields::items(spec, "/tolerations"), &format!("{path}.tolerations"), errors);
+    placement::tolerations(
+        json_fields::items(spec, "/tolerations"),
+        &format!("{path}.tolerations"),
+        errors,
+    );
     placement::affinity(&spec["affinity"], &format!("{path}.affinity"), errors);
     for field in ["podAffinity", "podAntiAffinity"] {
-        neighbours::pod_affinity(&spec["affinity"][field], &format!("{path}.affinity.{field}"), errors);
+        neighbours::pod_affinity(
+            &spec["affinity"][field],
+            &format!("{path}.affinity.{field}"),
+            errors,
+        );
     }
     let spread = json_fields::items(spec, "/topologySpreadConstraints");
     neighbours::spreading(spread, &format!("{path}.topologySpreadConstraints"), errors);
     resources::of_pod(spec, path, errors);
-    resources::claims(json_fields::items(spec, "/resourceClaims"), &format!("{path}.resourceClaims"), errors);
+    resources::claims(
+        json_fields::items(spec, "/resourceClaims"),
+        &format!("{path}.resourceClaims"),
+        errors,
+    );
     if let Some(class) = spec["runtimeClassName"].as_str() {
-        checks::named(names::dns1123_subdomain, class, format!("{path}.runtimeClassName"), errors);
+        checks::named(
+            names::dns1123_subdomain,
+            class,
+            format!("{path}.runtimeClassName"),
+            errors,
+        );
     }
     if spec["preemptionPolicy"].is_string() {
         enumerated(spec, path, "preemptionPolicy", &PREEMPTION_POLICIES, errors);
@@ -112,13 +181,19 @@ pub(crate) fn pod_spec(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
 pub(crate) fn pod_create(pod: &Value) -> Vec<FieldError> {
     let mut errors = new_pod_spec(&pod["spec"], "spec");
     if json_fields::is_set(pod, "/spec/ephemeralContainers") {
-        errors.push(FieldError::forbidden("spec.ephemeralContainers", "cannot be set on create"));
+        errors.push(FieldError::forbidden(
+            "spec.ephemeralContainers",
+            "cannot be set on create",
+        ));
     }
-    let init = json_fields::items(pod, "/spec/initContainers").iter().enumerate();
+    let init = json_fields::items(pod, "/spec/initContainers")
+        .iter()
+        .enumerate();
     for (container, spec) in init.filter(|(_, spec)| spec["restartPolicy"] != "Always") {
         for (index, policy) in json_fields::items(spec, "/resizePolicy").iter().enumerate() {
             if policy["restartPolicy"] == "RestartContainer" {
-                let path = format!("spec.initContainers[{container}].resizePolicy[{index}].restartPolicy");
+                let path =
+                    format!("spec.initContainers[{container}].resizePolicy[{index}].restartPolicy");
                 let detail = "must not be set to 'RestartContainer' for non-sidecar initContainers";
                 errors.push(FieldError::invalid(path, &policy["restartPolicy"], detail));
             }
@@ -133,22 +208,47 @@ pub(crate) fn pod_status(status: &Value) -> Vec<FieldError> {
     let mut errors = Vec::new();
     for (index, condition) in json_fields::items(status, "/conditions").iter().enumerate() {
         let kind = json_fields::text(condition, "/type");
-        checks::named(names::qualified_name_errors, kind, format!("status.conditions[{index}].Type"), &mut errors);
+        checks::named(
+            names::qualified_name_errors,
+            kind,
+            format!("status.conditions[{index}].Type"),
+            &mut errors,
+        );
     }
-    let (first, all) = (json_fields::text(status, "/podIP"), json_fields::items(status, "/podIPs"));
-    let mut addresses: Vec<&str> = all.iter().map(|address| json_fields::text(address, "/ip")).collect();
+    let (first, all) = (
+        json_fields::text(status, "/podIP"),
+        json_fields::items(status, "/podIPs"),
+    );
+    let mut addresses: Vec<&str> = all
+        .iter()
+        .map(|address| json_fields::text(address, "/ip"))
+        .collect();
     // Clients that do not know the list only change the first address.
     if !first.is_empty() && addresses.first() != Some(&first) {
         addresses = vec![first];
     }
-    for (index, address) in addresses.iter().enumerate().filter(|(_, address)| address.parse::<IpAddr>().is_err()) {
-        errors.push(FieldError::invalid(format!("status.podIPs[{index}]"), &json!(address), IP_RULE));
+    for (index, address) in addresses
+        .iter()
+        .enumerate()
+        .filter(|(_, address)| address.parse::<IpAddr>().is_err())
+    {
+        errors.push(FieldError::invalid(
+            format!("status.podIPs[{index}]"),
+            &json!(address),
+            IP_RULE,
+        ));
     }
-    let is_v4: Vec<bool> =
-        addresses.iter().filter_map(|address| Some(address.parse::<IpAddr>().ok()?.is_ipv4())).collect();
+    let is_v4: Vec<bool> = addresses
+        .iter()
+        .filter_map(|address| Some(address.parse::<IpAddr>().ok()?.is_ipv4()))
+        .collect();
     if is_v4.len() > 2 || is_v4.len() == 2 && is_v4[0] == is_v4[1] {
         let detail = "may specify no more than one IP for each IP family";
-        errors.push(FieldError::invalid("status.podIPs", &status["podIPs"], detail));
+        errors.push(FieldError::invalid(
+            "status.podIPs",
+            &status["podIPs"],
+            detail,
+        ));
     }
     errors
 }
@@ -184,7 +284,10 @@ pub(crate) fn pod_update(new: &Value, old: &Value) -> Vec<FieldError> {
     }
     let diff = difference(&allowed, new_spec, "");
     if !diff.is_empty() {
-        errors.push(FieldError::forbidden("spec", &format!("{UPDATE_RULE}\n{diff}")));
+        errors.push(FieldError::forbidden(
+            "spec",
+            &format!("{UPDATE_RULE}\n{diff}"),
+        ));
     }
     errors
 }
@@ -193,7 +296,9 @@ pub(crate) fn pod_update(new: &Value, old: &Value) -> Vec<FieldError> {
 fn with_allowed_changes(new: &Value, old: &Value) -> Value {
     let mut allowed = old.clone();
     for list in ["containers", "initContainers"] {
-        let images = json_fields::items(new, &format!("/{list}")).iter().map(|container| container.get("image"));
+        let images = json_fields::items(new, &format!("/{list}"))
+            .iter()
+            .map(|container| container.get("image"));
         for (container, image) in json_fields::items_mut(&mut allowed, list).zip(images) {
             if let Some(image) = image {
                 container["image"] = image.clone();
@@ -214,13 +319,20 @@ fn with_allowed_changes(new: &Value, old: &Value) -> Value {
 
 fn deadline_change(new: &Value, old: &Value, errors: &mut Vec<FieldError>) {
     let field = "spec.activeDeadlineSeconds";
-    match (json_fields::integer(old, "/activeDeadlineSeconds"), json_fields::integer(new, "/activeDeadlineSeconds")) {
+    match (
+        json_fields::integer(old, "/activeDeadlineSeconds"),
+        json_fields::integer(new, "/activeDeadlineSeconds"),
+    ) {
         (Some(_), None) => {
             let detail = "must not update from a positive integer to nil value";
             errors.push(FieldError::invalid(field, &Value::Null, detail));
         }
         (Some(old), Some(new)) if new > old => {
-            errors.push(FieldError::invalid(field, &json!(new), "must be less than or equal to previous value"));
+            errors.push(FieldError::invalid(
+                field,
+                &json!(new),
+                "must be less than or equal to previous value",
+            ));
         }
         _ => {}
     }
@@ -232,8 +344,14 @@ fn toleration_change(new: &Value, old: &Value, errors: &mut Vec<FieldError>) {
         json_fields::remove(&mut toleration, "tolerationSeconds");
         toleration
     };
-    let kept: HashSet<Value> = json_fields::items(new, "/tolerations").iter().map(without_time).collect();
-    if json_fields::items(old, "/tolerations").iter().any(|toleration| !kept.contains(&without_time(toleration))) {
+    let kept: HashSet<Value> = json_fields::items(new, "/tolerations")
+        .iter()
+        .map(without_time)
+        .collect();
+    if json_fields::items(old, "/tolerations")
+        .iter()
+        .any(|toleration| !kept.contains(&without_time(toleration)))
+    {
         let detail = "existing toleration can not be modified except its tolerationSeconds";
         errors.push(FieldError::forbidden("spec.tolerations", detail));
     }
@@ -241,11 +359,18 @@ fn toleration_change(new: &Value, old: &Value, errors: &mut Vec<FieldError>) {
 
 fn gate_change(new: &Value, old: &Value, errors: &mut Vec<FieldError>) {
     let before: HashSet<&Value> = json_fields::items(old, "/schedulingGates").iter().collect();
-    for (index, gate) in json_fields::items(new, "/schedulingGates").iter().enumerate() {
+    for (index, gate) in json_fields::items(new, "/schedulingGates")
+        .iter()
+        .enumerate()
+    {
         if !before.contains(gate) {
             let name = json_fields::text(gate, "/name");
-            let detail = format!("only deletion is allowed, but found new scheduling gate '{name}'");
-            errors.push(FieldError::forbidden(format!("spec.schedulingGates[{index}].name"), &detail));
+            let detail =
+                format!("only deletion is allowed, but found new scheduling gate '{name}'");
+            errors.push(FieldError::forbidden(
+                format!("spec.schedulingGates[{index}].name"),
+                &detail,
+            ));
         }
     }
 }
@@ -258,12 +383,24 @@ pub(crate) fn difference(old: &Value, new: &Value, path: &str) -> String {
         _ if old == new || (blank(old) && blank(new)) => String::new(),
         (Value::Object(before), Value::Object(after)) => {
             let added = after.keys().filter(|key| !before.contains_key(*key));
-            let at = |key: &String| if path.is_empty() { key.clone() } else { format!("{path}.{key}") };
-            before.keys().chain(added).map(|key| difference(&old[key], &new[key], &at(key))).collect()
+            let at = |key: &String| {
+                if path.is_empty() {
+                    key.clone()
+                } else {
+                    format!("{path}.{key}")
+                }
+            };
+            before
+                .keys()
+                .chain(added)
+                .map(|key| difference(&old[key], &new[key], &at(key)))
+                .collect()
         }
         (Value::Array(before), Value::Array(after)) if before.len() == after.len() => {
             let pairs = before.iter().zip(after).enumerate();
-            pairs.map(|(index, (a, b))| difference(a, b, &format!("{path}[{index}]"))).collect()
+            pairs
+                .map(|(index, (a, b))| difference(a, b, &format!("{path}[{index}]")))
+                .collect()
         }
         (Value::Null, _) => format!("+ {path}: {new}\n"),
         (_, Value::Null) => format!("- {path}: {old}\n"),
@@ -280,7 +417,10 @@ mod tests {
 
     #[test]
     fn a_pod_needs_a_container() {
-        assert_eq!(invalid(kind("", "pods"), "{spec: {}}"), "spec.containers: Required value");
+        assert_eq!(
+            invalid(kind("", "pods"), "{spec: {}}"),
+            "spec.containers: Required value"
+        );
     }
 
     #[test]
@@ -301,7 +441,10 @@ mod tests {
     #[test]
     fn dns_policy_none_needs_nameservers() {
         assert_eq!(
-            invalid(kind("", "pods"), "{spec: {dnsPolicy: None, dnsConfig: {}, containers: [{name: a, image: b}]}}"),
+            invalid(
+                kind("", "pods"),
+                "{spec: {dnsPolicy: None, dnsConfig: {}, containers: [{name: a, image: b}]}}"
+            ),
             "spec.dnsConfig.nameservers: Required value: must provide at least one DNS nameserver when `dnsPolicy` is None"
         );
     }
@@ -339,13 +482,22 @@ mod tests {
 
     #[test]
     fn gates_classes_and_shared_processes_are_validated() {
-        let spec =
-            "hostPID: true, shareProcessNamespace: true, readinessGates: [{conditionType: a b}], runtimeClassName: A";
-        let errors = invalid(kind("", "pods"), &format!("{{spec: {{containers: [{{name: a, image: b}}], {spec}}}}}"));
-        let fields: Vec<&str> = errors.lines().filter_map(|line| line.split(':').next()).collect();
+        let spec = "hostPID: true, shareProcessNamespace: true, readinessGates: [{conditionType: a b}], runtimeClassName: A";
+        let errors = invalid(
+            kind("", "pods"),
+            &format!("{{spec: {{containers: [{{name: a, image: b}}], {spec}}}}}"),
+        );
+        let fields: Vec<&str> = errors
+            .lines()
+            .filter_map(|line| line.split(':').next())
+            .collect();
         assert_eq!(
             fields,
-            ["spec.shareProcessNamespace", "spec.readinessGates[0].conditionType", "spec.runtimeClassName"]
+            [
+                "spec.shareProcessNamespace",
+                "spec.readinessGates[0].conditionType",
+                "spec.runtimeClassName"
+            ]
         );
     }
 }

@@ -1,4 +1,5 @@
-//! What authors of pods should know: parts of a pod spec that are allowed, but have no effect or a surprising one.
+//! What authors of pods should know: parts of a pod spec that are allowed, but have no effect or a
+//! surprising one.
 
 use std::collections::{HashMap, HashSet};
 
@@ -18,13 +19,19 @@ pub(crate) fn pod_spec(spec: &Value, path: &str) -> Vec<String> {
     let mut seen = HashSet::new();
     for (index, alias) in aliases.iter().enumerate() {
         if !seen.insert(text(alias, "/ip")) {
-            warnings.push(format!("{path}.hostAliases[{index}].ip: duplicate ip {:?}", text(alias, "/ip")));
+            warnings.push(format!(
+                "{path}.hostAliases[{index}].ip: duplicate ip {:?}",
+                text(alias, "/ip")
+            ));
         }
     }
     let secrets = items(spec, "/imagePullSecrets");
     let mut seen = HashSet::new();
     for (index, secret) in secrets.iter().enumerate() {
-        let (field, name) = (format!("{path}.imagePullSecrets[{index}].name"), text(secret, "/name"));
+        let (field, name) = (
+            format!("{path}.imagePullSecrets[{index}].name"),
+            text(secret, "/name"),
+        );
         if name.is_empty() {
             warnings.push(format!("{field}: invalid empty name \"\""));
         } else if !seen.insert(name) {
@@ -51,7 +58,9 @@ pub(crate) fn pod_spec(spec: &Value, path: &str) -> Vec<String> {
 fn selectors(spec: &Value, path: &str, warnings: &mut Vec<String>) {
     let mut check = |rule: &Value, path: String| {
         if rule["labelSelector"].is_null() {
-            warnings.push(format!("{path}.labelSelector: a null labelSelector results in matching no pod"));
+            warnings.push(format!(
+                "{path}.labelSelector: a null labelSelector results in matching no pod"
+            ));
         }
     };
     for (index, rule) in items(spec, "/topologySpreadConstraints").iter().enumerate() {
@@ -59,12 +68,21 @@ fn selectors(spec: &Value, path: &str, warnings: &mut Vec<String>) {
     }
     for kind in ["podAffinity", "podAntiAffinity"] {
         let field = "requiredDuringSchedulingIgnoredDuringExecution";
-        for (index, rule) in items(&spec["affinity"][kind], &format!("/{field}")).iter().enumerate() {
+        for (index, rule) in items(&spec["affinity"][kind], &format!("/{field}"))
+            .iter()
+            .enumerate()
+        {
             check(rule, format!("{path}.affinity.{kind}.{field}[{index}]"));
         }
         let field = "preferredDuringSchedulingIgnoredDuringExecution";
-        for (index, rule) in items(&spec["affinity"][kind], &format!("/{field}")).iter().enumerate() {
-            check(&rule["podAffinityTerm"], format!("{path}.affinity.{kind}.{field}[{index}].podAffinityTerm"));
+        for (index, rule) in items(&spec["affinity"][kind], &format!("/{field}"))
+            .iter()
+            .enumerate()
+        {
+            check(
+                &rule["podAffinityTerm"],
+                format!("{path}.affinity.{kind}.{field}[{index}].podAffinityTerm"),
+            );
         }
     }
 }
@@ -77,7 +95,9 @@ fn variables(variables: &[Value], path: &str, warnings: &mut Vec<String>) {
         let extends = text(variable, "/value").contains(&format!("$({name})"));
         let is_new = seen.insert(name);
         if !extends && !is_new {
-            let why = format!("hides previous definition of {name:?}, which may be dropped when using apply");
+            let why = format!(
+                "hides previous definition of {name:?}, which may be dropped when using apply"
+            );
             warnings.push(format!("{path}.env[{index}]: {why}"));
         }
     }
@@ -99,7 +119,12 @@ fn ports<'a>(
         let number = integer(port, "/containerPort").unwrap_or(0);
         let others = known.entry((number, text(port, "/protocol"))).or_default();
         for (other, other_path) in others.iter() {
-            let host = |port: &Value| (integer(port, "/hostPort").unwrap_or(0), text(port, "/hostIP").to_owned());
+            let host = |port: &Value| {
+                (
+                    integer(port, "/hostPort").unwrap_or(0),
+                    text(port, "/hostIP").to_owned(),
+                )
+            };
             let (mine, theirs) = (host(port), host(other));
             let what = if mine == theirs {
                 "duplicate"
@@ -130,7 +155,9 @@ mod tests {
         let port = |number: i32| serde_json::json!({"containerPort": 80, "hostPort": number, "hostIP": "10.0.0.1"});
         for ports in [vec![port(0); 100_000], (1..60_000).map(port).collect()] {
             let pod = serde_json::json!({"spec": {"containers": [{"ports": ports}]}});
-            assert!(kind("", "pods").strategy.warnings(&pod).len() <= 2 * crate::limits::WARNINGS_MAX);
+            assert!(
+                kind("", "pods").strategy.warnings(&pod).len() <= 2 * crate::limits::WARNINGS_MAX
+            );
         }
     }
 

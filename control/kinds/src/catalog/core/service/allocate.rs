@@ -1,7 +1,8 @@
 //! Allocation of cluster IPs and node ports.
 //!
-//! There is no separate allocator state that could leak or diverge: the Services themselves show what is in use. The
-//! search starts at a position derived from the uid, so a freed value is rarely reused at once.
+//! There is no separate allocator state that could leak or diverge: the Services themselves show
+//! what is in use. The search starts at a position derived from the uid, so a freed value is rarely
+//! reused at once.
 
 use std::collections::{HashMap, HashSet};
 use std::net::IpAddr;
@@ -19,7 +20,9 @@ pub(super) fn claims(service: &Value) -> Vec<Claim> {
     claims.extend(node_ports_of(&service["spec"]).map(Claim::NodePort));
     claims.extend(external_ips(service).map(Claim::ExternalAddress));
     if service["spec"]["type"] == "LoadBalancer" || is_set(service, "/spec/externalIPs") {
-        let ports = items(service, "/spec/ports").iter().filter_map(|port| integer(port, "/port"));
+        let ports = items(service, "/spec/ports")
+            .iter()
+            .filter_map(|port| integer(port, "/port"));
         claims.extend(ports.map(Claim::ExternalPort));
     }
     claims
@@ -27,18 +30,33 @@ pub(super) fn claims(service: &Value) -> Vec<Claim> {
 
 /// The `externalIPs`, and the addresses of the load balancer.
 pub(crate) fn external_ips(service: &Value) -> impl Iterator<Item = IpAddr> {
-    let balanced = items(service, "/status/loadBalancer/ingress").iter().map(|point| text(point, "/ip"));
-    checks::strings(service, "/spec/externalIPs").into_iter().chain(balanced).filter_map(|text| text.parse().ok())
+    let balanced = items(service, "/status/loadBalancer/ingress")
+        .iter()
+        .map(|point| text(point, "/ip"));
+    checks::strings(service, "/spec/externalIPs")
+        .into_iter()
+        .chain(balanced)
+        .filter_map(|text| text.parse().ok())
 }
 
-/// Allocates missing addresses and ports, and rejects requested ones that are taken or out of range.
-pub(super) fn allocate(service: &mut Value, taken: Taken<'_>, ranges: &Ranges, ctx: &Context) -> Result<(), ApiError> {
+/// Allocates missing addresses and ports, and rejects requested ones that are taken or out of
+/// range.
+pub(super) fn allocate(
+    service: &mut Value,
+    taken: Taken<'_>,
+    ranges: &Ranges,
+    ctx: &Context,
+) -> Result<(), ApiError> {
     let mut errors = Vec::new();
     if is_only_a_name(&service["spec"]) {
         errors.extend(single_stack_error(&service["spec"]));
         if text(service, "/spec/ipFamilyPolicy").ends_with("DualStack") {
             let is_v6_first = service["spec"]["ipFamilies"][0] == "IPv6";
-            service["spec"]["ipFamilies"] = json!(if is_v6_first { ["IPv6", "IPv4"] } else { ["IPv4", "IPv6"] });
+            service["spec"]["ipFamilies"] = json!(if is_v6_first {
+                ["IPv6", "IPv4"]
+            } else {
+                ["IPv4", "IPv6"]
+            });
         }
     } else if needs_cluster_ip(&service["spec"]) {
         match networks(&service["spec"], ranges) {
@@ -52,15 +70,24 @@ pub(super) fn allocate(service: &mut Value, taken: Taken<'_>, ranges: &Ranges, c
     if errors.is_empty() {
         return Ok(());
     }
-    Err(ApiError::invalid("", "Service", text(service, "/metadata/name"), &errors))
+    Err(ApiError::invalid(
+        "",
+        "Service",
+        text(service, "/metadata/name"),
+        &errors,
+    ))
 }
 
-/// Shows the address of the network for each cluster IP that was not `requested`, as upstream does: a dry run reserves
-/// nothing.
+/// Shows the address of the network for each cluster IP that was not `requested`, as upstream does:
+/// a dry run reserves nothing.
 pub(super) fn hide_cluster_ips(service: &mut Value, requested: &Value, ranges: &Ranges) {
     let mut addresses = cluster_ips_of(service);
     for address in addresses.iter_mut().skip(cluster_ips_of(requested).len()) {
-        if let Some(network) = ranges.services.iter().find(|network| network.offset(*address).is_some()) {
+        if let Some(network) = ranges
+            .services
+            .iter()
+            .find(|network| network.offset(*address).is_some())
+        {
             *address = network.nth(0);
         }
     }
@@ -71,11 +98,23 @@ pub(super) fn hide_cluster_ips(service: &mut Value, requested: &Value, ranges: &
 }
 
 fn single_stack_error(spec: &Value) -> Option<FieldError> {
-    let policy = Some(text(spec, "/ipFamilyPolicy")).filter(|policy| !policy.ends_with("DualStack"))?;
-    let lists = [("/clusterIPs", "cluster IPs"), ("/ipFamilies", "IP families")];
-    let (_, what) = lists.into_iter().find(|(list, _)| items(spec, list).len() > 1)?;
-    let detail = format!("must be 'RequireDualStack' or 'PreferDualStack' when multiple {what} are specified");
-    Some(FieldError::invalid("spec.ipFamilyPolicy", &json!(policy), &detail))
+    let policy =
+        Some(text(spec, "/ipFamilyPolicy")).filter(|policy| !policy.ends_with("DualStack"))?;
+    let lists = [
+        ("/clusterIPs", "cluster IPs"),
+        ("/ipFamilies", "IP families"),
+    ];
+    let (_, what) = lists
+        .into_iter()
+        .find(|(list, _)| items(spec, list).len() > 1)?;
+    let detail = format!(
+        "must be 'RequireDualStack' or 'PreferDualStack' when multiple {what} are specified"
+    );
+    Some(FieldError::invalid(
+        "spec.ipFamilyPolicy",
+        &json!(policy),
+        &detail,
+    ))
 }
 
 /// The networks in which the Service has an address, the primary one first.
@@ -85,10 +124,18 @@ fn networks(spec: &Value, ranges: &Ranges) -> Result<Vec<Network>, Vec<FieldErro
     let is_dual = policy.ends_with("DualStack");
     if policy == "RequireDualStack" && ranges.services.ipv6.is_none() {
         let detail = "this cluster is not configured for dual-stack services";
-        errors.push(FieldError::invalid("spec.ipFamilyPolicy", &json!(policy), detail));
+        errors.push(FieldError::invalid(
+            "spec.ipFamilyPolicy",
+            &json!(policy),
+            detail,
+        ));
     }
     for (index, family) in items(spec, "/ipFamilies").iter().enumerate() {
-        match ranges.services.iter().find(|network| family == network.family().name()) {
+        match ranges
+            .services
+            .iter()
+            .find(|network| family == network.family().name())
+        {
             Some(network) => networks.push(network),
             None => errors.push(FieldError::invalid(
                 format!("spec.ipFamilies[{index}]"),
@@ -102,7 +149,11 @@ fn networks(spec: &Value, ranges: &Ranges) -> Result<Vec<Network>, Vec<FieldErro
             networks.push(network);
         }
     }
-    if errors.is_empty() { Ok(networks) } else { Err(errors) }
+    if errors.is_empty() {
+        Ok(networks)
+    } else {
+        Err(errors)
+    }
 }
 
 fn cluster_ips(
@@ -127,25 +178,39 @@ fn cluster_ips(
     let mut addresses = cluster_ips_of(service);
     for (index, wanted) in addresses.iter().enumerate() {
         let network = networks[index % networks.len()];
-        let reason = if !network.offset(*wanted).is_some_and(|offset| (1..network.size() - 1).contains(&offset)) {
-            format!("the provided IP ({wanted}) is not in the valid range. The range of valid IPs is {network}")
+        let reason = if !network
+            .offset(*wanted)
+            .is_some_and(|offset| (1..network.size() - 1).contains(&offset))
+        {
+            format!(
+                "the provided IP ({wanted}) is not in the valid range. The range of valid IPs is {network}"
+            )
         } else if is_used(wanted) {
             "provided IP is already allocated".to_owned()
         } else {
             continue;
         };
         let detail = format!("failed to allocate IP {wanted}: {reason}");
-        errors.push(FieldError::invalid("spec.clusterIPs", &json!(addresses), &detail));
+        errors.push(FieldError::invalid(
+            "spec.clusterIPs",
+            &json!(addresses),
+            &detail,
+        ));
     }
     for network in networks.iter().skip(addresses.len()) {
         let size = u64::try_from(network.size()).unwrap_or(u64::MAX);
-        // The low end of the range is used last, like upstream, because people choose static addresses from it.
+        // The low end of the range is used last, like upstream, because people choose static
+        // addresses from it.
         let reserved = (size / 16).clamp(16, 256).min(size - 1);
         let offsets = probe(seed(&ctx.uid), reserved, size - 1).chain(1..reserved);
-        let free = offsets.map(|offset| network.nth(offset.into())).find(|address| !is_used(address));
+        let free = offsets
+            .map(|offset| network.nth(offset.into()))
+            .find(|address| !is_used(address));
         addresses.push(free.ok_or_else(|| {
             let name = text(service, "/metadata/name");
-            ApiError::internal(format!("failed to allocate a serviceIP for Service {name:?}: range is full"))
+            ApiError::internal(format!(
+                "failed to allocate a serviceIP for Service {name:?}: range is full"
+            ))
         })?);
     }
     json_fields::set(service, "/spec", "clusterIPs", json!(addresses));
@@ -154,8 +219,14 @@ fn cluster_ips(
 }
 
 fn cluster_ips_of(service: &Value) -> Vec<IpAddr> {
-    let secondary = checks::strings(service, "/spec/clusterIPs").into_iter().skip(1);
-    [text(service, "/spec/clusterIP")].into_iter().chain(secondary).filter_map(|text| text.parse().ok()).collect()
+    let secondary = checks::strings(service, "/spec/clusterIPs")
+        .into_iter()
+        .skip(1);
+    [text(service, "/spec/clusterIP")]
+        .into_iter()
+        .chain(secondary)
+        .filter_map(|text| text.parse().ok())
+        .collect()
 }
 
 fn node_ports(
@@ -165,14 +236,29 @@ fn node_ports(
     ctx: &Context,
     errors: &mut Vec<FieldError>,
 ) -> Result<(), ApiError> {
-    let (first, last) = (i64::from(*ranges.node_ports.start()), i64::from(*ranges.node_ports.end()));
+    let (first, last) = (
+        i64::from(*ranges.node_ports.start()),
+        i64::from(*ranges.node_ports.end()),
+    );
     let ports = items(service, "/spec/ports").iter().enumerate();
-    let ports = ports.map(|(index, port)| (format!("spec.ports[{index}].nodePort"), integer(port, "/nodePort")));
-    let health_check = ("spec.healthCheckNodePort".to_owned(), integer(service, "/spec/healthCheckNodePort"));
+    let ports = ports.map(|(index, port)| {
+        (
+            format!("spec.ports[{index}].nodePort"),
+            integer(port, "/nodePort"),
+        )
+    });
+    let health_check = (
+        "spec.healthCheckNodePort".to_owned(),
+        integer(service, "/spec/healthCheckNodePort"),
+    );
     for (path, number) in ports.chain([health_check]) {
-        let Some(number) = number.filter(|number| *number != 0) else { continue };
+        let Some(number) = number.filter(|number| *number != 0) else {
+            continue;
+        };
         let detail = if !(first..=last).contains(&number) {
-            format!("provided port is not in the valid range. The range of valid ports is {first}-{last}")
+            format!(
+                "provided port is not in the valid range. The range of valid ports is {first}-{last}"
+            )
         } else if taken.contains(&Claim::NodePort(number)) {
             "provided port is already allocated".to_owned()
         } else {
@@ -183,13 +269,17 @@ fn node_ports(
     let own: HashSet<i64> = node_ports_of(&service["spec"]).collect();
     // External ports may be ports of the nodes' addresses as well.
     let is_used = |port| {
-        own.contains(&port) || taken.contains(&Claim::NodePort(port)) || taken.contains(&Claim::ExternalPort(port))
+        own.contains(&port)
+            || taken.contains(&Claim::NodePort(port))
+            || taken.contains(&Claim::ExternalPort(port))
     };
-    let mut free = probe(seed(&ctx.uid), first as u64, last as u64 + 1).filter(|port| !is_used(*port as i64));
+    let mut free =
+        probe(seed(&ctx.uid), first as u64, last as u64 + 1).filter(|port| !is_used(*port as i64));
     let mut fill = |object: &mut Value, field: &str| {
         if object[field].as_i64().unwrap_or(0) == 0 {
-            let number =
-                free.next().ok_or_else(|| ApiError::internal("failed to allocate a nodePort: range is full"))?;
+            let number = free.next().ok_or_else(|| {
+                ApiError::internal("failed to allocate a nodePort: range is full")
+            })?;
             object[field] = number.into();
         }
         Ok(())
@@ -210,12 +300,17 @@ fn node_ports(
             assigned.insert((port["protocol"].clone(), number));
         }
     }
-    for port in json_fields::items_mut(spec, "ports").filter(|port| key(port, "nodePort").is_none()) {
+    for port in json_fields::items_mut(spec, "ports").filter(|port| key(port, "nodePort").is_none())
+    {
         match by_port.get(&key(port, "port")) {
-            Some(&number) if assigned.insert((port["protocol"].clone(), number)) => port["nodePort"] = number.into(),
+            Some(&number) if assigned.insert((port["protocol"].clone(), number)) => {
+                port["nodePort"] = number.into()
+            }
             _ => fill(port, "nodePort")?,
         }
-        by_port.entry(key(port, "port")).or_insert(key(port, "nodePort").unwrap_or(0));
+        by_port
+            .entry(key(port, "port"))
+            .or_insert(key(port, "nodePort").unwrap_or(0));
     }
     Ok(())
 }
@@ -225,8 +320,12 @@ fn has_health_port(spec: &Value) -> bool {
 }
 
 fn node_ports_of(spec: &Value) -> impl Iterator<Item = i64> {
-    let ports = items(spec, "/ports").iter().filter_map(|port| integer(port, "/nodePort"));
-    ports.chain(integer(spec, "/healthCheckNodePort")).filter(|number| *number != 0)
+    let ports = items(spec, "/ports")
+        .iter()
+        .filter_map(|port| integer(port, "/nodePort"));
+    ports
+        .chain(integer(spec, "/healthCheckNodePort"))
+        .filter(|number| *number != 0)
 }
 
 /// Iterates over `first..end` once, starting at a position that depends on the seed.
@@ -238,7 +337,9 @@ fn probe(seed: u64, first: u64, end: u64) -> impl Iterator<Item = u64> {
 
 /// FNV-1a.
 fn seed(uid: &str) -> u64 {
-    uid.bytes().fold(0xcbf2_9ce4_8422_2325, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3))
+    uid.bytes().fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
+        (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
+    })
 }
 
 /// Derives `clusterIPs` from `clusterIP`, or the other way round.
@@ -253,7 +354,8 @@ pub(super) fn pair_cluster_ips(spec: &mut Value) {
     }
 }
 
-/// On update, keeps allocated values that the client omitted, and drops those that the new type cannot have.
+/// On update, keeps allocated values that the client omitted, and drops those that the new type
+/// cannot have.
 pub(super) fn keep_allocated(new: &mut Value, old: &Value) {
     pair_cluster_ips(new);
     if needs_cluster_ip(new) && needs_cluster_ip(old) {
@@ -265,21 +367,36 @@ pub(super) fn keep_allocated(new: &mut Value, old: &Value) {
     }
     if new["ipFamilyPolicy"] == "SingleStack" && old["ipFamilyPolicy"] != "SingleStack" {
         for field in ["clusterIPs", "ipFamilies"] {
-            new.get_mut(field).and_then(Value::as_array_mut).into_iter().for_each(|list| list.truncate(1));
+            new.get_mut(field)
+                .and_then(Value::as_array_mut)
+                .into_iter()
+                .for_each(|list| list.truncate(1));
         }
     } else if new["clusterIP"] == old["clusterIP"] && items(new, "/clusterIPs").len() == 1 {
         json_fields::keep_field(new, old, "clusterIPs");
     }
     if !needs_cluster_ip(new) && new.get("clusterIP") == old.get("clusterIP") {
-        for field in ["clusterIP", "clusterIPs", "ipFamilies", "ipFamilyPolicy", "internalTrafficPolicy"] {
+        for field in [
+            "clusterIP",
+            "clusterIPs",
+            "ipFamilies",
+            "ipFamilyPolicy",
+            "internalTrafficPolicy",
+        ] {
             json_fields::remove(new, field);
         }
     }
     let (new_needs, old_needs) = (needs_node_port(new), needs_node_port(old));
-    if is_external(old) && !is_external(new) && new.get("externalTrafficPolicy") == old.get("externalTrafficPolicy") {
+    if is_external(old)
+        && !is_external(new)
+        && new.get("externalTrafficPolicy") == old.get("externalTrafficPolicy")
+    {
         json_fields::remove(new, "externalTrafficPolicy");
     }
-    let (is_balanced, was_balanced) = (text(new, "/type") == "LoadBalancer", text(old, "/type") == "LoadBalancer");
+    let (is_balanced, was_balanced) = (
+        text(new, "/type") == "LoadBalancer",
+        text(old, "/type") == "LoadBalancer",
+    );
     if let Some(port) = integer(old, "/healthCheckNodePort").filter(|_| has_health_port(new)) {
         json_fields::set_default_zero(new, "healthCheckNodePort", port);
     }
@@ -293,9 +410,15 @@ pub(super) fn keep_allocated(new: &mut Value, old: &Value) {
         }
     }
     let identity = |port: &Value| [port["port"].clone(), port["protocol"].clone()];
-    let old_ports: HashMap<_, _> = items(old, "/ports").iter().rev().map(|port| (identity(port), port)).collect();
+    let old_ports: HashMap<_, _> = items(old, "/ports")
+        .iter()
+        .rev()
+        .map(|port| (identity(port), port))
+        .collect();
     for port in json_fields::items_mut(new, "ports") {
-        let before = old_ports.get(&identity(port)).and_then(|port| integer(port, "/nodePort"));
+        let before = old_ports
+            .get(&identity(port))
+            .and_then(|port| integer(port, "/nodePort"));
         if old_needs && new_needs {
             if let Some(number) = before {
                 json_fields::set_default_zero(port, "nodePort", number);

@@ -26,27 +26,59 @@ pub(super) fn service(service: &Value) -> Vec<FieldError> {
     }
     if headless && needs_node_port(spec) {
         let detail = format!("may not be set to 'None' for {kind} services");
-        errors.push(FieldError::invalid("spec.clusterIPs[0]", &json!("None"), &detail));
+        errors.push(FieldError::invalid(
+            "spec.clusterIPs[0]",
+            &json!("None"),
+            &detail,
+        ));
     }
     if kind == "ExternalName" {
         external_name(spec, &mut errors);
     }
     ports(spec, &mut errors);
     labels(spec.get("selector"), "spec.selector", &mut errors);
-    enumerated(spec, "spec", "sessionAffinity", &["ClientIP", "None"], &mut errors);
-    enumerated(spec, "spec", "type", &["ClusterIP", "ExternalName", "LoadBalancer", "NodePort"], &mut errors);
+    enumerated(
+        spec,
+        "spec",
+        "sessionAffinity",
+        &["ClientIP", "None"],
+        &mut errors,
+    );
+    enumerated(
+        spec,
+        "spec",
+        "type",
+        &["ClusterIP", "ExternalName", "LoadBalancer", "NodePort"],
+        &mut errors,
+    );
     cluster_ips(spec, &mut errors);
     families(spec, &mut errors);
     load_balancer(spec, &mut errors);
     affinity(spec, &mut errors);
     let distributions = ["PreferClose", "PreferSameZone", "PreferSameNode"];
-    checks::optional_one_of(spec, "trafficDistribution", &distributions, "spec", &mut errors);
+    checks::optional_one_of(
+        spec,
+        "trafficDistribution",
+        &distributions,
+        "spec",
+        &mut errors,
+    );
     for (index, address) in items(spec, "/externalIPs").iter().enumerate() {
-        if address.as_str().is_none_or(|text| text.parse::<IpAddr>().is_err()) {
-            errors.push(FieldError::invalid(format!("spec.externalIPs[{index}]"), address, IP_RULE));
+        if address
+            .as_str()
+            .is_none_or(|text| text.parse::<IpAddr>().is_err())
+        {
+            errors.push(FieldError::invalid(
+                format!("spec.externalIPs[{index}]"),
+                address,
+                IP_RULE,
+            ));
         }
     }
-    for (field, allowed) in [("externalTrafficPolicy", is_external(spec)), ("internalTrafficPolicy", true)] {
+    for (field, allowed) in [
+        ("externalTrafficPolicy", is_external(spec)),
+        ("internalTrafficPolicy", true),
+    ] {
         let value = &spec[field];
         if allowed {
             checks::optional_one_of(spec, field, &["Cluster", "Local"], "spec", &mut errors);
@@ -61,16 +93,36 @@ pub(super) fn service(service: &Value) -> Vec<FieldError> {
 /// The rules that a stored Service may break.
 pub(super) fn new_service(service: &Value) -> Vec<FieldError> {
     let count = |list| items(&service["spec"], list).len();
-    let (frontends, sources) = (1 + count("/externalIPs"), count("/loadBalancerSourceRanges"));
+    let (frontends, sources) = (
+        1 + count("/externalIPs"),
+        count("/loadBalancerSourceRanges"),
+    );
     let sizes = [
-        (frontends, SERVICE_FRONTENDS_MAX, "ports times addresses (the cluster IP and externalIPs)"),
-        (sources, SERVICE_SOURCES_MAX, "ports times loadBalancerSourceRanges"),
+        (
+            frontends,
+            SERVICE_FRONTENDS_MAX,
+            "ports times addresses (the cluster IP and externalIPs)",
+        ),
+        (
+            sources,
+            SERVICE_SOURCES_MAX,
+            "ports times loadBalancerSourceRanges",
+        ),
     ];
-    let excess = |(factor, max, what)| checks::at_most(count("/ports").max(1) * factor, max, what, "spec.ports");
+    let excess = |(factor, max, what)| {
+        checks::at_most(count("/ports").max(1) * factor, max, what, "spec.ports")
+    };
     let mut errors: Vec<FieldError> = sizes.into_iter().filter_map(excess).collect();
-    for (index, text) in checks::strings(service, "/spec/externalIPs").into_iter().enumerate() {
+    for (index, text) in checks::strings(service, "/spec/externalIPs")
+        .into_iter()
+        .enumerate()
+    {
         if let Some(why) = text.parse().ok().and_then(addresses::endpoint_error) {
-            errors.push(FieldError::invalid(format!("spec.externalIPs[{index}]"), &json!(text), &why));
+            errors.push(FieldError::invalid(
+                format!("spec.externalIPs[{index}]"),
+                &json!(text),
+                &why,
+            ));
         }
     }
     errors
@@ -94,11 +146,16 @@ fn families(spec: &Value, errors: &mut Vec<FieldError>) {
 
 /// Validates what only load balancers have.
 fn load_balancer(spec: &Value, errors: &mut Vec<FieldError>) {
-    let (is_balanced, detail) =
-        (text(spec, "/type") == "LoadBalancer", "may only be used when `type` is 'LoadBalancer'");
+    let (is_balanced, detail) = (
+        text(spec, "/type") == "LoadBalancer",
+        "may only be used when `type` is 'LoadBalancer'",
+    );
     let ranges = checks::strings(spec, "/loadBalancerSourceRanges");
     if !is_balanced && !ranges.is_empty() {
-        errors.push(FieldError::forbidden("spec.LoadBalancerSourceRanges", detail));
+        errors.push(FieldError::forbidden(
+            "spec.LoadBalancerSourceRanges",
+            detail,
+        ));
     }
     for (index, range) in ranges.iter().enumerate().filter(|_| is_balanced) {
         if !is_cidr(range.trim()) {
@@ -111,10 +168,18 @@ fn load_balancer(spec: &Value, errors: &mut Vec<FieldError>) {
             errors.push(FieldError::forbidden(format!("spec.{field}"), detail));
         }
     }
-    let (port, is_local) = (&spec["healthCheckNodePort"], spec["externalTrafficPolicy"] == "Local");
+    let (port, is_local) = (
+        &spec["healthCheckNodePort"],
+        spec["externalTrafficPolicy"] == "Local",
+    );
     if port.as_i64().is_some_and(|port| port != 0) && !(is_balanced && is_local) {
-        let detail = "may only be set when `type` is 'LoadBalancer' and `externalTrafficPolicy` is 'Local'";
-        errors.push(FieldError::invalid("spec.healthCheckNodePort", port, detail));
+        let detail =
+            "may only be set when `type` is 'LoadBalancer' and `externalTrafficPolicy` is 'Local'";
+        errors.push(FieldError::invalid(
+            "spec.healthCheckNodePort",
+            port,
+            detail,
+        ));
     }
 }
 
@@ -141,13 +206,25 @@ pub(super) fn service_status(service: &Value) -> Vec<FieldError> {
     }
     let mut errors = Vec::new();
     for (index, point) in points.iter().enumerate() {
-        let (path, address, name) =
-            (format!("status.loadBalancer.ingress[{index}]"), text(point, "/ip"), text(point, "/hostname"));
+        let (path, address, name) = (
+            format!("status.loadBalancer.ingress[{index}]"),
+            text(point, "/ip"),
+            text(point, "/hostname"),
+        );
         if !address.is_empty() && address.parse::<IpAddr>().is_err() {
-            errors.push(FieldError::invalid(format!("{path}.ip"), &json!(address), IP_RULE));
+            errors.push(FieldError::invalid(
+                format!("{path}.ip"),
+                &json!(address),
+                IP_RULE,
+            ));
         }
         if !name.is_empty() {
-            checks::named(names::dns1123_subdomain, name, format!("{path}.hostname"), &mut errors);
+            checks::named(
+                names::dns1123_subdomain,
+                name,
+                format!("{path}.hostname"),
+                &mut errors,
+            );
         }
     }
     errors
@@ -156,30 +233,44 @@ pub(super) fn service_status(service: &Value) -> Vec<FieldError> {
 pub(super) fn warnings(service: &Value) -> Vec<String> {
     let (spec, mut warnings) = (&service["spec"], Vec::new());
     if is_set(spec, "/externalIPs") {
-        warnings.push("spec.externalIPs is deprecated and may no longer be implemented in some clusters".to_owned());
+        warnings.push(
+            "spec.externalIPs is deprecated and may no longer be implemented in some clusters"
+                .to_owned(),
+        );
     }
     if spec["trafficDistribution"] == "PreferClose" {
-        warnings.push(r#"spec.trafficDistribution: "PreferClose" is deprecated; use "PreferSameZone""#.to_owned());
+        warnings.push(
+            r#"spec.trafficDistribution: "PreferClose" is deprecated; use "PreferSameZone""#
+                .to_owned(),
+        );
     }
     warnings
 }
 
 fn external_name(spec: &Value, errors: &mut Vec<FieldError>) {
     if json_fields::is_set(spec, "/clusterIPs") || json_fields::is_set(spec, "/clusterIP") {
-        errors.push(FieldError::forbidden("spec.clusterIPs", "may not be set for ExternalName services"));
+        errors.push(FieldError::forbidden(
+            "spec.clusterIPs",
+            "may not be set for ExternalName services",
+        ));
     }
     // The trailing dot of a fully qualified name is allowed.
     let name = text(spec, "/externalName").trim_end_matches('.');
     if name.is_empty() {
         errors.push(FieldError::required("spec.externalName", ""));
     } else if let Some(message) = names::dns1123_subdomain(name) {
-        errors.push(FieldError::invalid("spec.externalName", &json!(name), &message));
+        errors.push(FieldError::invalid(
+            "spec.externalName",
+            &json!(name),
+            &message,
+        ));
     }
 }
 
 fn ports(spec: &Value, errors: &mut Vec<FieldError>) {
     let ports = items(spec, "/ports");
-    let (mut seen_names, mut seen_ports, mut seen_node_ports) = (HashSet::new(), HashSet::new(), HashSet::new());
+    let (mut seen_names, mut seen_ports, mut seen_node_ports) =
+        (HashSet::new(), HashSet::new(), HashSet::new());
     for (index, port) in ports.iter().enumerate() {
         let path = format!("spec.ports[{index}]");
         let name = text(port, "/name");
@@ -187,7 +278,11 @@ fn ports(spec: &Value, errors: &mut Vec<FieldError>) {
             errors.push(FieldError::required(format!("{path}.name"), ""));
         } else if !name.is_empty() {
             if let Some(message) = names::dns1123_label(name) {
-                errors.push(FieldError::invalid(format!("{path}.name"), &json!(name), &message));
+                errors.push(FieldError::invalid(
+                    format!("{path}.name"),
+                    &json!(name),
+                    &message,
+                ));
             } else if !seen_names.insert(name) {
                 errors.push(FieldError::duplicate(format!("{path}.name"), &json!(name)));
             }
@@ -196,7 +291,12 @@ fn ports(spec: &Value, errors: &mut Vec<FieldError>) {
         errors.extend(port_error(&format!("{path}.port"), number));
         enumerated(port, &path, "protocol", &["SCTP", "TCP", "UDP"], errors);
         if let Some(protocol) = port["appProtocol"].as_str() {
-            checks::named(names::qualified_name_errors, protocol, format!("{path}.appProtocol"), errors);
+            checks::named(
+                names::qualified_name_errors,
+                protocol,
+                format!("{path}.appProtocol"),
+                errors,
+            );
         }
         target_port(port, &path, errors);
         if !seen_ports.insert((text(port, "/protocol"), number)) {
@@ -211,7 +311,10 @@ fn ports(spec: &Value, errors: &mut Vec<FieldError>) {
             let detail = format!("may not be used when `type` is '{}'", text(spec, "/type"));
             errors.push(FieldError::forbidden(format!("{path}.nodePort"), &detail));
         } else if !seen_node_ports.insert((text(port, "/protocol"), node_port)) {
-            errors.push(FieldError::duplicate(format!("{path}.nodePort"), &json!(node_port)));
+            errors.push(FieldError::duplicate(
+                format!("{path}.nodePort"),
+                &json!(node_port),
+            ));
         }
     }
 }
@@ -225,20 +328,41 @@ fn target_port(port: &Value, path: &str, errors: &mut Vec<FieldError>) {
 }
 
 fn cluster_ips(spec: &Value, errors: &mut Vec<FieldError>) {
-    let first = items(spec, "/clusterIPs").first().and_then(Value::as_str).unwrap_or_default();
+    let first = items(spec, "/clusterIPs")
+        .first()
+        .and_then(Value::as_str)
+        .unwrap_or_default();
     let address = text(spec, "/clusterIP");
     if first != address {
-        errors.push(FieldError::invalid("spec.clusterIPs", &spec["clusterIPs"], "first value must match `clusterIP`"));
+        errors.push(FieldError::invalid(
+            "spec.clusterIPs",
+            &spec["clusterIPs"],
+            "first value must match `clusterIP`",
+        ));
     }
-    let is_invalid = |address: &str| !address.is_empty() && address != "None" && address.parse::<IpAddr>().is_err();
+    let is_invalid = |address: &str| {
+        !address.is_empty() && address != "None" && address.parse::<IpAddr>().is_err()
+    };
     if needs_cluster_ip(spec) && is_invalid(address) {
-        errors.push(FieldError::invalid("spec.clusterIPs[0]", &json!(address), IP_RULE));
+        errors.push(FieldError::invalid(
+            "spec.clusterIPs[0]",
+            &json!(address),
+            IP_RULE,
+        ));
     }
     match checks::strings(spec, "/clusterIPs")[..] {
         [] | [_] => {}
         [_, second] if second.parse::<IpAddr>().is_ok() => {}
-        [_, second] => errors.push(FieldError::invalid("spec.clusterIPs[1]", &json!(second), IP_RULE)),
-        _ => errors.push(FieldError::invalid("spec.clusterIPs", &spec["clusterIPs"], "may only hold up to 2 values")),
+        [_, second] => errors.push(FieldError::invalid(
+            "spec.clusterIPs[1]",
+            &json!(second),
+            IP_RULE,
+        )),
+        _ => errors.push(FieldError::invalid(
+            "spec.clusterIPs",
+            &spec["clusterIPs"],
+            "may only hold up to 2 values",
+        )),
     }
 }
 
@@ -247,10 +371,23 @@ pub(super) fn service_update(new: &Value, old: &Value) -> Vec<FieldError> {
     let (new, old) = (&new["spec"], &old["spec"]);
     let (new_ip, old_ip) = (text(new, "/clusterIP"), text(old, "/clusterIP"));
     if needs_cluster_ip(new) && needs_cluster_ip(old) && !old_ip.is_empty() && new_ip != old_ip {
-        return vec![FieldError::invalid("spec.clusterIPs[0]", &json!([new_ip]), "may not change once set")];
+        return vec![FieldError::invalid(
+            "spec.clusterIPs[0]",
+            &json!([new_ip]),
+            "may not change once set",
+        )];
     }
-    if items(new, "/clusterIPs").iter().zip(items(old, "/clusterIPs")).skip(1).any(|(new, old)| new != old) {
-        return vec![FieldError::invalid("spec.clusterIPs[1]", &new["clusterIPs"], "may not change once set")];
+    if items(new, "/clusterIPs")
+        .iter()
+        .zip(items(old, "/clusterIPs"))
+        .skip(1)
+        .any(|(new, old)| new != old)
+    {
+        return vec![FieldError::invalid(
+            "spec.clusterIPs[1]",
+            &new["clusterIPs"],
+            "may not change once set",
+        )];
     }
     Vec::new()
 }
@@ -264,8 +401,14 @@ mod tests {
 
     #[test]
     fn ports_are_validated() {
-        assert_eq!(invalid(kind("", "services"), "{spec: {selector: {a: b}}}"), "spec.ports: Required value");
-        assert_eq!(invalid(kind("", "services"), "{spec: {clusterIP: None}}"), "");
+        assert_eq!(
+            invalid(kind("", "services"), "{spec: {selector: {a: b}}}"),
+            "spec.ports: Required value"
+        );
+        assert_eq!(
+            invalid(kind("", "services"), "{spec: {clusterIP: None}}"),
+            ""
+        );
         expect![[r#"
             spec.ports[0].name: Required value
             spec.ports[1]: Duplicate value: {"port":80,"protocol":"TCP"}
@@ -286,7 +429,10 @@ mod tests {
         expect![[r#"
             spec.clusterIPs: Forbidden: may not be set for ExternalName services
             spec.externalName: Required value"#]]
-        .assert_eq(&invalid(kind("", "services"), "{spec: {type: ExternalName, clusterIP: 10.96.0.9}}"));
+        .assert_eq(&invalid(
+            kind("", "services"),
+            "{spec: {type: ExternalName, clusterIP: 10.96.0.9}}",
+        ));
         expect![[r#"spec.clusterIPs[0]: Invalid value: "None": may not be set to 'None' for NodePort services"#]]
             .assert_eq(&invalid(kind("", "services"), "{spec: {type: NodePort, clusterIP: None, ports: [{port: 1}]}}"));
     }
@@ -294,10 +440,20 @@ mod tests {
     #[test]
     fn the_cluster_ip_is_immutable() {
         let old = "{spec: {clusterIP: 10.96.0.9, ports: [{port: 1}]}}";
-        expect![[r#"spec.clusterIPs[0]: Invalid value: ["10.96.0.8"]: may not change once set"#]].assert_eq(
-            &invalid_update(kind("", "services"), "{spec: {clusterIP: 10.96.0.8, ports: [{port: 1}]}}", old),
+        expect![[r#"spec.clusterIPs[0]: Invalid value: ["10.96.0.8"]: may not change once set"#]]
+            .assert_eq(&invalid_update(
+                kind("", "services"),
+                "{spec: {clusterIP: 10.96.0.8, ports: [{port: 1}]}}",
+                old,
+            ));
+        assert_eq!(
+            invalid_update(
+                kind("", "services"),
+                "{spec: {type: ExternalName, externalName: a}}",
+                old
+            ),
+            ""
         );
-        assert_eq!(invalid_update(kind("", "services"), "{spec: {type: ExternalName, externalName: a}}", old), "");
     }
 
     #[test]
@@ -327,8 +483,9 @@ mod tests {
     #[test]
     fn only_load_balancers_have_addresses_in_their_status() {
         let errors = |kind_of: &str| {
-            let service =
-                format!("{{spec: {{type: {kind_of}}}, status: {{loadBalancer: {{ingress: [{{ip: here}}]}}}}}}");
+            let service = format!(
+                "{{spec: {{type: {kind_of}}}, status: {{loadBalancer: {{ingress: [{{ip: here}}]}}}}}}"
+            );
             invalid_status_update(kind("", "services"), &service, "{}")
         };
         expect![[r#"
@@ -338,17 +495,37 @@ mod tests {
 
     #[test]
     fn a_service_cannot_gain_products_of_its_lists_or_special_addresses() {
-        let list = |count: u32, item: fn(u32) -> String| Vec::from_iter((1..=count).map(item)).join(",");
+        let list =
+            |count: u32, item: fn(u32) -> String| Vec::from_iter((1..=count).map(item)).join(",");
         let ports = list(200, |n| format!("{{name: p{n}, port: {n}}}"));
         for (field, expected) in [
-            (format!("externalIPs: [{}]", list(50, |n| format!("192.0.2.{n}"))), "10200: must have at most 10000"),
-            (format!("loadBalancerSourceRanges: [{}]", list(251, |n| format!("10.{n}.0.0/16"))), "at most 50000"),
-            ("externalIPs: [0.0.0.0]".to_owned(), "may not be unspecified"),
-            ("externalIPs: [127.0.0.1]".to_owned(), "may not be in the loopback range"),
+            (
+                format!("externalIPs: [{}]", list(50, |n| format!("192.0.2.{n}"))),
+                "10200: must have at most 10000",
+            ),
+            (
+                format!(
+                    "loadBalancerSourceRanges: [{}]",
+                    list(251, |n| format!("10.{n}.0.0/16"))
+                ),
+                "at most 50000",
+            ),
+            (
+                "externalIPs: [0.0.0.0]".to_owned(),
+                "may not be unspecified",
+            ),
+            (
+                "externalIPs: [127.0.0.1]".to_owned(),
+                "may not be in the loopback range",
+            ),
         ] {
             let service = format!("{{spec: {{type: LoadBalancer, ports: [{ports}], {field}}}}}");
             let services = kind("", "services");
-            assert!(invalid(services, &service).contains(expected), "{}", invalid(services, &service));
+            assert!(
+                invalid(services, &service).contains(expected),
+                "{}",
+                invalid(services, &service)
+            );
             assert!(invalid_update(services, &service, "{spec: {}}").contains(expected));
             assert_eq!(invalid_update(services, &service, &service), "");
         }

@@ -12,7 +12,8 @@ const CONTENT_SIZE_MAX: u64 = REQUEST_SIZE_MAX - 2;
 const CHARACTER_SIZE_MAX: u64 = 4;
 const NAME_LENGTH_MAX: u64 = 253;
 
-/// The sizes that take long to compute. Each schema keeps its own, because every term of a rule may ask for them.
+/// The sizes that take long to compute. Each schema keeps its own, because every term of a rule may
+/// ask for them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Sizes {
     /// Of the smallest valid value, as JSON.
@@ -26,10 +27,16 @@ impl Sizes {
     #[must_use]
     pub fn of(schema: &Schema) -> Self {
         let choices = schema.limits.iter().flat_map(|limits| &limits.enumeration);
-        let choice_max = choices.map(|choice| choice.as_str().map_or(0, str::len)).max().unwrap_or(0);
+        let choice_max = choices
+            .map(|choice| choice.as_str().map_or(0, str::len))
+            .max()
+            .unwrap_or(0);
         let [json_min, choice_max] =
             [json_size_min(schema), choice_max].map(|size| size.try_into().unwrap_or(u32::MAX));
-        Self { json_min, choice_max }
+        Self {
+            json_min,
+            choice_max,
+        }
     }
 }
 
@@ -44,11 +51,18 @@ pub(super) enum Shape<'s> {
 
 impl<'s> Shape<'s> {
     fn of(schema: &'s Schema) -> Self {
-        Self::Declared(Object { schema, is_resource: schema.is_embedded_resource })
+        Self::Declared(Object {
+            schema,
+            is_resource: schema.is_embedded_resource,
+        })
     }
 
     fn schema(self) -> Option<&'s Schema> {
-        if let Self::Declared(object) = self { Some(object.schema) } else { None }
+        if let Self::Declared(object) = self {
+            Some(object.schema)
+        } else {
+            None
+        }
     }
 
     pub(super) fn field(self, field: &str) -> Option<Self> {
@@ -63,8 +77,11 @@ impl<'s> Shape<'s> {
             (Self::Declared(object), name) => object.schema.property(name).map(Self::of),
             (Self::Metadata(schema), name) => {
                 let limit = NAME_LENGTH_MAX - u64::from(name == "generateName");
-                let declared = schema.and_then(|schema| count(schema.property(name)?.limits.as_ref()?.max_length));
-                Some(Self::Text(declared.unwrap_or(limit).min(limit) * CHARACTER_SIZE_MAX))
+                let declared = schema
+                    .and_then(|schema| count(schema.property(name)?.limits.as_ref()?.max_length));
+                Some(Self::Text(
+                    declared.unwrap_or(limit).min(limit) * CHARACTER_SIZE_MAX,
+                ))
             }
             (Self::Text(_), _) => None,
         }
@@ -72,7 +89,9 @@ impl<'s> Shape<'s> {
 
     /// A list's item or a map's value.
     pub(super) fn element(self) -> Option<Self> {
-        self.schema().and_then(|schema| schema.item().or(schema.additional_schema())).map(Self::of)
+        self.schema()
+            .and_then(|schema| schema.item().or(schema.additional_schema()))
+            .map(Self::of)
     }
 
     /// A schema cannot limit the keys of a map, so they are free.
@@ -90,10 +109,14 @@ impl<'s> Shape<'s> {
         let limits = schema.limits.as_deref();
         if let Some(item) = schema.item() {
             let declared = limits.and_then(|limits| count(limits.max_items));
-            declared.unwrap_or_else(|| CONTENT_SIZE_MAX / (u64::from(item.sizes.json_min) + ",".len() as u64))
+            declared.unwrap_or_else(|| {
+                CONTENT_SIZE_MAX / (u64::from(item.sizes.json_min) + ",".len() as u64)
+            })
         } else if let Some(value) = schema.additional_schema() {
             let declared = limits.and_then(|limits| count(limits.max_properties));
-            declared.unwrap_or_else(|| CONTENT_SIZE_MAX / (u64::from(value.sizes.json_min) + r#""ab":,"#.len() as u64))
+            declared.unwrap_or_else(|| {
+                CONTENT_SIZE_MAX / (u64::from(value.sizes.json_min) + r#""ab":,"#.len() as u64)
+            })
         } else if schema.type_ == SchemaType::String || schema.is_int_or_string {
             text_size_max(schema)
         } else {
@@ -108,9 +131,12 @@ pub fn occurrences_max(schema: &Schema) -> u64 {
     REQUEST_SIZE_MAX / (u64::from(schema.sizes.json_min) + 1)
 }
 
-/// Whether `apiVersion`, `kind` and `metadata` are those of any resource, because the schema does not declare them all.
+/// Whether `apiVersion`, `kind` and `metadata` are those of any resource, because the schema does
+/// not declare them all.
 fn has_implied_head(object: Object<'_>) -> bool {
-    let declares = |schema: &Schema, names: [&str; 2]| names.iter().all(|name| schema.property(name).is_some());
+    let declares = |schema: &Schema, names: [&str; 2]| {
+        names.iter().all(|name| schema.property(name).is_some())
+    };
     let metadata = object.schema.property("metadata");
     let is_declared = declares(object.schema, ["apiVersion", "kind"])
         && metadata.is_some_and(|metadata| declares(metadata, ["name", "generateName"]));
@@ -118,7 +144,9 @@ fn has_implied_head(object: Object<'_>) -> bool {
 }
 
 fn text_size_max(schema: &Schema) -> u64 {
-    let Some(limits) = &schema.limits else { return CONTENT_SIZE_MAX };
+    let Some(limits) = &schema.limits else {
+        return CONTENT_SIZE_MAX;
+    };
     match (&*limits.format, count(limits.max_length)) {
         ("date", _) => 12,
         ("date-time" | "duration", _) => 32,
@@ -139,12 +167,19 @@ fn json_size_min(schema: &Schema) -> usize {
         (SchemaType::String, "date-time") => 21,
         (SchemaType::String | SchemaType::Array, _) => 2,
         (SchemaType::Object, _) => {
-            let required: HashSet<&str> =
-                limits.iter().flat_map(|limits| &limits.required).map(AsRef::as_ref).collect();
+            let required: HashSet<&str> = limits
+                .iter()
+                .flat_map(|limits| &limits.required)
+                .map(AsRef::as_ref)
+                .collect();
             let sent = schema.properties().filter(|(name, property)| {
-                required.contains(name) && property.default.is_none() && Type::of(property, false).is_some()
+                required.contains(name)
+                    && property.default.is_none()
+                    && Type::of(property, false).is_some()
             });
-            let sizes = sent.map(|(name, property)| name.len() + r#""":,"#.len() + property.sizes.json_min as usize);
+            let sizes = sent.map(|(name, property)| {
+                name.len() + r#""":,"#.len() + property.sizes.json_min as usize
+            });
             2 + sizes.sum::<usize>()
         }
     }

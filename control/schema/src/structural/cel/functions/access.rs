@@ -47,16 +47,24 @@ impl fmt::Debug for Access<'_> {
 }
 
 impl<'v> Value<'v> {
-    /// The variable `authorizer`. `request` describes the resource of the request, for `authorizer.requestResource`.
+    /// The variable `authorizer`. `request` describes the resource of the request, for
+    /// `authorizer.requestResource`.
     pub fn authorizer(ask: impl Fn(&Question) -> Decision + 'v, request: Question) -> Self {
-        let access = Access { ask: Rc::new(ask), question: Question::default(), request: Rc::new(request) };
+        let access = Access {
+            ask: Rc::new(ask),
+            question: Question::default(),
+            request: Rc::new(request),
+        };
         Self::Access(Rc::new(access))
     }
 }
 
 impl Access<'_> {
     pub(in crate::structural::cel) fn request_resource(&self) -> Self {
-        Self { question: self.request.as_ref().clone(), ..self.clone() }
+        Self {
+            question: self.request.as_ref().clone(),
+            ..self.clone()
+        }
     }
 }
 
@@ -69,7 +77,9 @@ pub(super) fn call<'v>(function: &str, args: &[Value<'v>], budget: &mut Budget) 
             "error" => decision.error.clone().unwrap_or_default().into(),
             _ => return None,
         })),
-        [Value::Access(access), Value::String(text), rest @ ..] => access_call(function, access, text, rest, budget),
+        [Value::Access(access), Value::String(text), rest @ ..] => {
+            access_call(function, access, text, rest, budget)
+        }
         _ => None,
     }
 }
@@ -85,12 +95,18 @@ fn access_call<'v>(
     let text = text.to_owned();
     let question = &mut access.question;
     match (function, rest) {
-        ("serviceAccount", [Value::String(name)]) => question.service_account = Some((text, name.to_string())),
+        ("serviceAccount", [Value::String(name)]) => {
+            question.service_account = Some((text, name.to_string()))
+        }
         (_, [_, ..]) => return None,
-        ("path", []) if text.is_empty() => return Some(Err(Error::failed("path must not be empty"))),
+        ("path", []) if text.is_empty() => {
+            return Some(Err(Error::failed("path must not be empty")));
+        }
         ("path", []) => question.path = text,
         ("group", []) => question.group = text,
-        ("resource", []) if text.is_empty() => return Some(Err(Error::failed("resource must not be empty"))),
+        ("resource", []) if text.is_empty() => {
+            return Some(Err(Error::failed("resource must not be empty")));
+        }
         ("resource", []) => question.resource = text,
         ("subresource", []) => question.subresource = text,
         ("namespace", []) => question.namespace = text,
@@ -101,7 +117,9 @@ fn access_call<'v>(
             question.verb = text;
             // As expensive as in Kubernetes: an expression may ask twice.
             let charged = budget.charge(350_000);
-            return Some(charged.map(|()| Value::Decision(Rc::new((access.ask)(&access.question)))));
+            return Some(
+                charged.map(|()| Value::Decision(Rc::new((access.ask)(&access.question)))),
+            );
         }
         _ => return None,
     }

@@ -7,20 +7,28 @@ use super::{Called, operators};
 use crate::structural::errors::go_float;
 
 pub(super) fn call<'v>(function: &str, args: &[Value<'v>], budget: &mut Budget) -> Called<'v> {
-    let [value] = args else { return operators::optional(function, args) };
+    let [value] = args else {
+        return operators::optional(function, args);
+    };
     let failed = || {
         let to = match function {
             "duration" => "google.protobuf.Duration",
             "timestamp" => "google.protobuf.Timestamp",
             _ => function,
         };
-        Error::failed(format!("type conversion error from '{}' to '{to}'", value.type_name()))
+        Error::failed(format!(
+            "type conversion error from '{}' to '{to}'",
+            value.type_name()
+        ))
     };
     let converted = match (function, value) {
-        ("dyn", _) | ("bool", Value::Bool(_)) | ("int", Value::Int(_)) | ("uint", Value::Uint(_)) => {
+        ("dyn", _)
+        | ("bool", Value::Bool(_))
+        | ("int", Value::Int(_))
+        | ("uint", Value::Uint(_)) => Some(value.clone()),
+        ("duration", Value::Duration(_)) | ("timestamp", Value::Timestamp(_)) => {
             Some(value.clone())
         }
-        ("duration", Value::Duration(_)) | ("timestamp", Value::Timestamp(_)) => Some(value.clone()),
         ("double", Value::Double(_)) | ("bytes", Value::Bytes(_)) => Some(value.clone()),
         ("type", _) => Some(Value::Type(value.type_name())),
         ("string", _) => {
@@ -30,7 +38,9 @@ pub(super) fn call<'v>(function: &str, args: &[Value<'v>], budget: &mut Budget) 
             to_text(value).map(Value::from)
         }
         ("int", Value::Uint(number)) => i64::try_from(*number).ok().map(Value::Int),
-        ("int", Value::Double(number)) => (number.abs() < i64::MAX as f64).then_some(Value::Int(*number as i64)),
+        ("int", Value::Double(number)) => {
+            (number.abs() < i64::MAX as f64).then_some(Value::Int(*number as i64))
+        }
         ("int", Value::String(text)) => text.parse().ok().map(Value::Int),
         ("int", Value::Timestamp(time)) => Some(Value::Int(time.as_second())),
         ("uint", Value::Int(number)) => u64::try_from(*number).ok().map(Value::Uint),
@@ -50,7 +60,9 @@ pub(super) fn call<'v>(function: &str, args: &[Value<'v>], budget: &mut Budget) 
         ("duration", Value::String(text)) => parse_duration(text).map(Value::Duration),
         ("duration", Value::Int(nanos)) => Some(Value::Duration(*nanos)),
         ("timestamp", Value::String(text)) => text.parse().ok().map(Value::Timestamp),
-        ("timestamp", Value::Int(seconds)) => jiff::Timestamp::from_second(*seconds).ok().map(Value::Timestamp),
+        ("timestamp", Value::Int(seconds)) => jiff::Timestamp::from_second(*seconds)
+            .ok()
+            .map(Value::Timestamp),
         _ => return operators::optional(function, args),
     };
     Some(converted.ok_or_else(failed))

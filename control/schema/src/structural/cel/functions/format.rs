@@ -4,7 +4,11 @@ use super::super::budget::{Budget, Error};
 use super::super::value::Value;
 use super::to_text;
 
-pub(super) fn format<'v>(template: &str, values: &[Value<'v>], budget: &mut Budget) -> Result<Value<'v>, Error> {
+pub(super) fn format<'v>(
+    template: &str,
+    values: &[Value<'v>],
+    budget: &mut Budget,
+) -> Result<Value<'v>, Error> {
     let mut out = String::new();
     let mut values = values.iter();
     let mut rest = template;
@@ -15,7 +19,9 @@ pub(super) fn format<'v>(template: &str, values: &[Value<'v>], budget: &mut Budg
             rest = after;
             continue;
         }
-        let digits = after.strip_prefix('.').map(|after| after.bytes().take_while(u8::is_ascii_digit).count());
+        let digits = after
+            .strip_prefix('.')
+            .map(|after| after.bytes().take_while(u8::is_ascii_digit).count());
         let precision = digits.and_then(|digits| after[1..=digits].parse::<usize>().ok());
         let clause = &after[digits.map_or(0, |digits| digits + 1)..];
         let Some(verb) = clause.chars().next() else {
@@ -41,7 +47,10 @@ fn failed(why: &str) -> Error {
 
 fn clause_text(verb: char, value: &Value<'_>, precision: usize) -> Result<String, Error> {
     let wrong = |clause: &str, expected: &str| {
-        failed(&format!("{clause} clause can only be used on {expected}, was given {}", value.type_name()))
+        failed(&format!(
+            "{clause} clause can only be used on {expected}, was given {}",
+            value.type_name()
+        ))
     };
     Ok(match (verb, value) {
         ('s', _) => shown(value, false)?,
@@ -55,7 +64,11 @@ fn clause_text(verb: char, value: &Value<'_>, precision: usize) -> Result<String
                 _ if verb == 'f' => return Err(wrong("fixed-point", "doubles")),
                 _ => return Err(wrong("scientific", "doubles")),
             };
-            if verb == 'f' { format!("{number:.precision$}") } else { scientific(number, precision) }
+            if verb == 'f' {
+                format!("{number:.precision$}")
+            } else {
+                scientific(number, precision)
+            }
         }
         ('b', Value::Bool(flag)) => u8::from(*flag).to_string(),
         ('b' | 'o' | 'x' | 'X', Value::Int(number)) => {
@@ -82,14 +95,27 @@ fn based(verb: char, number: u64) -> String {
 }
 
 fn hex(bytes: &[u8], verb: char) -> String {
-    bytes.iter().map(|byte| if verb == 'x' { format!("{byte:02x}") } else { format!("{byte:02X}") }).collect()
+    bytes
+        .iter()
+        .map(|byte| {
+            if verb == 'x' {
+                format!("{byte:02x}")
+            } else {
+                format!("{byte:02X}")
+            }
+        })
+        .collect()
 }
 
 /// `1.000000×10⁰³`.
 fn scientific(number: f64, precision: usize) -> String {
     let text = format!("{number:.precision$e}");
-    let Some((digits, exponent)) = text.split_once('e') else { return text };
-    let (sign, exponent) = exponent.strip_prefix('-').map_or(("", exponent), |exponent| ("⁻", exponent));
+    let Some((digits, exponent)) = text.split_once('e') else {
+        return text;
+    };
+    let (sign, exponent) = exponent
+        .strip_prefix('-')
+        .map_or(("", exponent), |exponent| ("⁻", exponent));
     let raised = format!("{exponent:0>2}")
         .bytes()
         .map(|b| ['⁰', '¹', '²', '³', '⁴', '⁵', '⁶', '⁷', '⁸', '⁹'][usize::from(b - b'0')])

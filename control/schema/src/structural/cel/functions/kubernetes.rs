@@ -37,7 +37,9 @@ pub(super) fn call<'v>(function: &str, args: &[Value<'v>], budget: &mut Budget) 
             let quantity = Quantity::parse(text).map_err(|error| Error::failed(error.to_string()));
             Some(quantity.map(|quantity| Value::Quantity(quantity.nanos)))
         }
-        ("isQuantity", [Value::String(text)]) => Some(Ok(Value::Bool(Quantity::parse(text).is_ok()))),
+        ("isQuantity", [Value::String(text)]) => {
+            Some(Ok(Value::Bool(Quantity::parse(text).is_ok())))
+        }
         (_, [Value::Quantity(a), rest @ ..]) => quantity(function, *a, rest),
         ("semver" | "isSemver", [Value::String(text), rest @ ..]) => {
             let version = match rest {
@@ -47,20 +49,29 @@ pub(super) fn call<'v>(function: &str, args: &[Value<'v>], budget: &mut Budget) 
             };
             Some(match function {
                 "isSemver" => Ok(Value::Bool(version.is_ok())),
-                _ => version.map(|version| Value::Semver(Rc::new(version))).map_err(Error::failed),
+                _ => version
+                    .map(|version| Value::Semver(Rc::new(version)))
+                    .map_err(Error::failed),
             })
         }
         (_, [Value::Semver(version), rest @ ..]) => semver(function, version, rest),
         ("format.named", [Value::String(name)]) => {
-            let known =
-                FORMATS.iter().find(|format| format.strip_prefix("format.") == Some(&**name) && &**name != "named");
-            Some(Ok(Value::Optional(known.map(|format| Rc::new(Value::Format(format))))))
+            let known = FORMATS.iter().find(|format| {
+                format.strip_prefix("format.") == Some(&**name) && &**name != "named"
+            });
+            Some(Ok(Value::Optional(
+                known.map(|format| Rc::new(Value::Format(format))),
+            )))
         }
-        (_, []) => FORMATS.iter().find(|format| **format == function).map(|format| Ok(Value::Format(format))),
+        (_, []) => FORMATS
+            .iter()
+            .find(|format| **format == function)
+            .map(|format| Ok(Value::Format(format))),
         ("validate", [Value::Format(format), Value::String(text)]) => {
             let charged = budget.charge_text(text.len());
             Some(charged.map(|()| {
-                let why = violation(format, text).map(|why| Rc::new([Value::from(why)].into_iter().collect()));
+                let why = violation(format, text)
+                    .map(|why| Rc::new([Value::from(why)].into_iter().collect()));
                 Value::Optional(why)
             }))
         }
@@ -69,7 +80,9 @@ pub(super) fn call<'v>(function: &str, args: &[Value<'v>], budget: &mut Budget) 
 }
 
 fn quantity<'v>(function: &str, a: i128, rest: &[Value<'v>]) -> Called<'v> {
-    let integer = (a % NANO == 0).then(|| i64::try_from(a / NANO).ok()).flatten();
+    let integer = (a % NANO == 0)
+        .then(|| i64::try_from(a / NANO).ok())
+        .flatten();
     let other = match rest {
         [Value::Quantity(other)] => Some(*other),
         [Value::Int(other)] if matches!(function, "add" | "sub") => Some(i128::from(*other) * NANO),
@@ -95,9 +108,13 @@ fn quantity<'v>(function: &str, a: i128, rest: &[Value<'v>]) -> Called<'v> {
 /// Why a text does not have a format.
 fn violation(format: &str, text: &str) -> Option<String> {
     // A prefix may end with a hyphen, because more follows.
-    let prefix = text.strip_suffix('-').filter(|text| !text.is_empty()).unwrap_or(text);
+    let prefix = text
+        .strip_suffix('-')
+        .filter(|text| !text.is_empty())
+        .unwrap_or(text);
     let name = format.strip_prefix("format.").unwrap_or(format);
-    let known = |shown: &str| (formats::matches(name, text) == Some(false)).then(|| shown.to_owned());
+    let known =
+        |shown: &str| (formats::matches(name, text) == Some(false)).then(|| shown.to_owned());
     match name {
         "dns1123Label" => names::dns1123_label(text),
         "dns1123LabelPrefix" => names::dns1123_label(prefix),
@@ -138,40 +155,61 @@ impl Semver {
         if parts.len() != 3 {
             return Err("No Major.Minor.Patch elements found".to_owned());
         }
-        for ((part, number), name) in parts.iter().zip(&mut numbers).zip(["major", "minor", "patch"]) {
+        for ((part, number), name) in parts
+            .iter()
+            .zip(&mut numbers)
+            .zip(["major", "minor", "patch"])
+        {
             if part.is_empty() || !part.bytes().all(|b| b.is_ascii_digit()) {
-                return Err(format!("Invalid character(s) found in {name} number {part:?}"));
+                return Err(format!(
+                    "Invalid character(s) found in {name} number {part:?}"
+                ));
             }
             if part.len() > 1 && part.starts_with('0') {
-                return Err(format!("{name} number must not contain leading zeroes {part:?}"));
+                return Err(format!(
+                    "{name} number must not contain leading zeroes {part:?}"
+                ));
             }
-            *number = part.parse().map_err(|_| format!("{name} number {part:?} is too large"))?;
+            *number = part
+                .parse()
+                .map_err(|_| format!("{name} number {part:?} is too large"))?;
         }
-        let pre_release =
-            if pre_release.is_empty() { vec![] } else { pre_release.split('.').map(str::to_owned).collect() };
-        Ok(Self { numbers, pre_release })
+        let pre_release = if pre_release.is_empty() {
+            vec![]
+        } else {
+            pre_release.split('.').map(str::to_owned).collect()
+        };
+        Ok(Self {
+            numbers,
+            pre_release,
+        })
     }
 
     /// A pre-release comes before its release.
     fn compare(&self, other: &Self) -> Ordering {
         let by_numbers = self.numbers.cmp(&other.numbers);
-        by_numbers.then_with(|| match (self.pre_release.is_empty(), other.pre_release.is_empty()) {
-            (true, true) => Ordering::Equal,
-            (true, false) => Ordering::Greater,
-            (false, true) => Ordering::Less,
-            (false, false) => {
-                let mut pairs = self.pre_release.iter().zip(&other.pre_release).map(|(a, b)| {
-                    match (a.parse::<u64>(), b.parse::<u64>()) {
-                        (Ok(a), Ok(b)) => a.cmp(&b),
-                        (Ok(_), Err(_)) => Ordering::Less,
-                        (Err(_), Ok(_)) => Ordering::Greater,
-                        (Err(_), Err(_)) => a.cmp(b),
-                    }
-                });
-                let different = pairs.find(|order| *order != Ordering::Equal);
-                different.unwrap_or_else(|| self.pre_release.len().cmp(&other.pre_release.len()))
-            }
-        })
+        by_numbers.then_with(
+            || match (self.pre_release.is_empty(), other.pre_release.is_empty()) {
+                (true, true) => Ordering::Equal,
+                (true, false) => Ordering::Greater,
+                (false, true) => Ordering::Less,
+                (false, false) => {
+                    let mut pairs =
+                        self.pre_release
+                            .iter()
+                            .zip(&other.pre_release)
+                            .map(|(a, b)| match (a.parse::<u64>(), b.parse::<u64>()) {
+                                (Ok(a), Ok(b)) => a.cmp(&b),
+                                (Ok(_), Err(_)) => Ordering::Less,
+                                (Err(_), Ok(_)) => Ordering::Greater,
+                                (Err(_), Err(_)) => a.cmp(b),
+                            });
+                    let different = pairs.find(|order| *order != Ordering::Equal);
+                    different
+                        .unwrap_or_else(|| self.pre_release.len().cmp(&other.pre_release.len()))
+                }
+            },
+        )
     }
 }
 
@@ -182,7 +220,11 @@ fn normalized(text: &str) -> String {
         .splitn(3, '.')
         .map(|part| {
             let trimmed = part.trim_start_matches('0');
-            if trimmed.starts_with(|c: char| c.is_ascii_digit()) { trimmed.to_owned() } else { format!("0{trimmed}") }
+            if trimmed.starts_with(|c: char| c.is_ascii_digit()) {
+                trimmed.to_owned()
+            } else {
+                format!("0{trimmed}")
+            }
         })
         .collect();
     if !text.contains(['+', '-']) {
@@ -196,8 +238,12 @@ fn semver<'v>(function: &str, version: &Semver, rest: &[Value<'v>]) -> Called<'v
         ("major", []) => Value::Int(version.numbers[0] as i64),
         ("minor", []) => Value::Int(version.numbers[1] as i64),
         ("patch", []) => Value::Int(version.numbers[2] as i64),
-        ("isGreaterThan", [Value::Semver(other)]) => Value::Bool(version.compare(other) == Ordering::Greater),
-        ("isLessThan", [Value::Semver(other)]) => Value::Bool(version.compare(other) == Ordering::Less),
+        ("isGreaterThan", [Value::Semver(other)]) => {
+            Value::Bool(version.compare(other) == Ordering::Greater)
+        }
+        ("isLessThan", [Value::Semver(other)]) => {
+            Value::Bool(version.compare(other) == Ordering::Less)
+        }
         ("compareTo", [Value::Semver(other)]) => Value::Int(version.compare(other) as i64),
         _ => return None,
     }))

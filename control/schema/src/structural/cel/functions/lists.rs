@@ -16,38 +16,62 @@ pub(super) fn call<'v>(function: &str, args: &[Value<'v>], budget: &mut Budget) 
         ("size", [Value::List(list)]) => Some(Ok(Value::Int(list.len() as i64))),
         ("size", [Value::Map(map)]) => Some(Ok(Value::Int(map.len() as i64))),
         ("lists.range", [Value::Int(count)]) => Some(range(*count, budget)),
-        ("sets.contains", [Value::List(a), Value::List(b)]) => Some(includes(a, b, budget).map(Value::Bool)),
-        ("sets.equivalent", [Value::List(a), Value::List(b)]) => {
-            Some(includes(a, b, budget).and_then(|all| Ok(Value::Bool(all && includes(b, a, budget)?))))
+        ("sets.contains", [Value::List(a), Value::List(b)]) => {
+            Some(includes(a, b, budget).map(Value::Bool))
         }
-        ("sets.intersects", [Value::List(a), Value::List(b)]) => Some(intersects(a, b, budget).map(Value::Bool)),
-        ("includes", [Value::List(list), item]) => Some(contains(list, item, budget).map(Value::Bool)),
+        ("sets.equivalent", [Value::List(a), Value::List(b)]) => Some(
+            includes(a, b, budget).and_then(|all| Ok(Value::Bool(all && includes(b, a, budget)?))),
+        ),
+        ("sets.intersects", [Value::List(a), Value::List(b)]) => {
+            Some(intersects(a, b, budget).map(Value::Bool))
+        }
+        ("includes", [Value::List(list), item]) => {
+            Some(contains(list, item, budget).map(Value::Bool))
+        }
         ("includes", [value, item]) => {
             Some(charge_comparison(value, item, budget).map(|()| Value::Bool(value == item)))
         }
-        (_, [Value::List(list), rest @ ..]) => {
-            Some(budget.charge(list.len()).and_then(|()| of_list(function, list, rest, budget)))
-        }
+        (_, [Value::List(list), rest @ ..]) => Some(
+            budget
+                .charge(list.len())
+                .and_then(|()| of_list(function, list, rest, budget)),
+        ),
         _ => None,
     }
 }
 
-fn of_list<'v>(function: &str, list: &List<'v>, args: &[Value<'v>], budget: &mut Budget) -> Result<Value<'v>, Error> {
+fn of_list<'v>(
+    function: &str,
+    list: &List<'v>,
+    args: &[Value<'v>],
+    budget: &mut Budget,
+) -> Result<Value<'v>, Error> {
     let mut items = list.items()?;
     match (function, args) {
         ("isSorted", []) => {
-            let is_ordered =
-                |pair: &[Value<'v>]| pair[0].compare(&pair[1]).is_some_and(|order| order != Ordering::Greater);
+            let is_ordered = |pair: &[Value<'v>]| {
+                pair[0]
+                    .compare(&pair[1])
+                    .is_some_and(|order| order != Ordering::Greater)
+            };
             Ok(Value::Bool(items.windows(2).all(is_ordered)))
         }
         ("sum", []) => {
             let first = items.first().cloned().unwrap_or(Value::Int(0));
-            items.iter().skip(1).try_fold(first, |sum, item| super::call("_+_", &[sum, item.clone()], budget))
+            items.iter().skip(1).try_fold(first, |sum, item| {
+                super::call("_+_", &[sum, item.clone()], budget)
+            })
         }
         ("min" | "max", []) => {
-            let wanted = if function == "min" { Ordering::Less } else { Ordering::Greater };
+            let wanted = if function == "min" {
+                Ordering::Less
+            } else {
+                Ordering::Greater
+            };
             let mut items = items.into_iter();
-            let first = items.next().ok_or_else(|| Error::failed(format!("{function} called on empty list")))?;
+            let first = items
+                .next()
+                .ok_or_else(|| Error::failed(format!("{function} called on empty list")))?;
             items.try_fold(first, |best, item| match item.compare(&best) {
                 Some(order) => Ok(if order == wanted { item } else { best }),
                 None => Err(no_overload()),
@@ -99,7 +123,9 @@ fn of_list<'v>(function: &str, list: &List<'v>, args: &[Value<'v>], budget: &mut
         ("slice", [Value::Int(from), Value::Int(to)]) => {
             let length = items.len() as i64;
             if *from < 0 || *to < 0 {
-                return Err(Error::failed(format!("cannot slice({from}, {to}), negative indexes not supported")));
+                return Err(Error::failed(format!(
+                    "cannot slice({from}, {to}), negative indexes not supported"
+                )));
             }
             if from > to {
                 return Err(Error::failed(format!(
@@ -107,7 +133,9 @@ fn of_list<'v>(function: &str, list: &List<'v>, args: &[Value<'v>], budget: &mut
                 )));
             }
             if *to > length {
-                return Err(Error::failed(format!("cannot slice({from}, {to}), list is length {length}")));
+                return Err(Error::failed(format!(
+                    "cannot slice({from}, {to}), list is length {length}"
+                )));
             }
             Ok(items.drain(*from as usize..*to as usize).collect())
         }
@@ -139,7 +167,11 @@ fn intersects<'v>(a: &List<'v>, b: &List<'v>, budget: &mut Budget) -> Result<boo
     Ok(false)
 }
 
-fn flatten<'v>(items: Vec<Value<'v>>, depth: usize, budget: &mut Budget) -> Result<Value<'v>, Error> {
+fn flatten<'v>(
+    items: Vec<Value<'v>>,
+    depth: usize,
+    budget: &mut Budget,
+) -> Result<Value<'v>, Error> {
     let mut flat = items;
     for _ in 0..depth {
         let mut next = Vec::new();
@@ -168,9 +200,19 @@ pub(in crate::structural::cel) fn sort<'v, T>(
     key: impl Fn(&T) -> &Value<'v>,
     budget: &mut Budget,
 ) -> Result<(), Error> {
-    budget.charge(items.len().saturating_mul(items.len().max(2).ilog2() as usize))?;
-    let Some(first) = items.first().map(&key) else { return Ok(()) };
-    if items.iter().map(&key).any(|other| other.type_name() != first.type_name() || other.compare(first).is_none()) {
+    budget.charge(
+        items
+            .len()
+            .saturating_mul(items.len().max(2).ilog2() as usize),
+    )?;
+    let Some(first) = items.first().map(&key) else {
+        return Ok(());
+    };
+    if items
+        .iter()
+        .map(&key)
+        .any(|other| other.type_name() != first.type_name() || other.compare(first).is_none())
+    {
         return Err(Error::failed("list elements must have the same type"));
     }
     items.sort_by(|a, b| key(a).compare(key(b)).unwrap_or(Ordering::Equal));

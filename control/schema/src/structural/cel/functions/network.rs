@@ -15,9 +15,13 @@ pub(super) fn call<'v>(function: &str, args: &[Value<'v>], _: &mut Budget) -> Ca
         ("ip.isCanonical", [Value::String(text)]) => {
             Some(parse_ip(text).map(|ip| Value::Bool(ip.to_string() == **text)))
         }
-        ("cidr", [Value::String(text)]) => Some(parse_cidr(text).map(|(ip, length)| Value::Cidr(ip, length))),
+        ("cidr", [Value::String(text)]) => {
+            Some(parse_cidr(text).map(|(ip, length)| Value::Cidr(ip, length)))
+        }
         ("isCIDR", [Value::String(text)]) => Some(Ok(Value::Bool(parse_cidr(text).is_ok()))),
-        ("url", [Value::String(text)]) => Some(Url::parse(text).map(|url| Value::Url(Rc::new(url)))),
+        ("url", [Value::String(text)]) => {
+            Some(Url::parse(text).map(|url| Value::Url(Rc::new(url))))
+        }
         ("isURL", [Value::String(text)]) => Some(Ok(Value::Bool(Url::parse(text).is_ok()))),
         (_, [Value::Ip(ip)]) => of_ip(function, *ip).map(Ok),
         (_, [Value::Cidr(ip, length), rest @ ..]) => of_cidr(function, *ip, *length, rest),
@@ -33,11 +37,14 @@ fn parse_ip(text: &str) -> Result<IpAddr, Error> {
         ))
     };
     match text.parse::<IpAddr>() {
-        Ok(IpAddr::V6(ip)) if ip.to_ipv4_mapped().is_some() => {
-            Err(Error::failed(format!("IPv4-mapped IPv6 address {text:?} is not allowed")))
-        }
+        Ok(IpAddr::V6(ip)) if ip.to_ipv4_mapped().is_some() => Err(Error::failed(format!(
+            "IPv4-mapped IPv6 address {text:?} is not allowed"
+        ))),
         Ok(ip) => Ok(ip),
-        Err(_) if text.split('.').count() < 4 && text.bytes().all(|b| b.is_ascii_digit() || b == b'.') => {
+        Err(_)
+            if text.split('.').count() < 4
+                && text.bytes().all(|b| b.is_ascii_digit() || b == b'.') =>
+        {
             Err(failed("IPv4 address too short"))
         }
         Err(_) => Err(failed("unable to parse IP")),
@@ -45,9 +52,15 @@ fn parse_ip(text: &str) -> Result<IpAddr, Error> {
 }
 
 fn parse_cidr(text: &str) -> Result<(IpAddr, u8), Error> {
-    let parsed = text.split_once('/').and_then(|(ip, length)| Some((parse_ip(ip).ok()?, length.parse::<u8>().ok()?)));
+    let parsed = text
+        .split_once('/')
+        .and_then(|(ip, length)| Some((parse_ip(ip).ok()?, length.parse::<u8>().ok()?)));
     let fits = |(ip, length): &(IpAddr, u8)| *length <= if ip.is_ipv4() { 32 } else { 128 };
-    let failed = || format!("network address parse error during conversion from string: network address {text:?}");
+    let failed = || {
+        format!(
+            "network address parse error during conversion from string: network address {text:?}"
+        )
+    };
     parsed.filter(fits).ok_or_else(|| Error::failed(failed()))
 }
 
@@ -69,7 +82,11 @@ fn of_ip<'v>(function: &str, ip: IpAddr) -> Option<Value<'v>> {
         "isGlobalUnicast" => {
             let is_broadcast = matches!(ip, IpAddr::V4(ip) if ip.is_broadcast());
             Value::Bool(
-                !ip.is_unspecified() && !ip.is_loopback() && !ip.is_multicast() && !is_link_local && !is_broadcast,
+                !ip.is_unspecified()
+                    && !ip.is_loopback()
+                    && !ip.is_multicast()
+                    && !is_link_local
+                    && !is_broadcast,
             )
         }
         _ => return None,
@@ -91,14 +108,19 @@ fn masked(ip: IpAddr, length: u8) -> IpAddr {
 }
 
 fn of_cidr<'v>(function: &str, ip: IpAddr, length: u8, rest: &[Value<'v>]) -> Called<'v> {
-    let contains = |other: IpAddr| other.is_ipv4() == ip.is_ipv4() && masked(other, length) == masked(ip, length);
+    let contains = |other: IpAddr| {
+        other.is_ipv4() == ip.is_ipv4() && masked(other, length) == masked(ip, length)
+    };
     Some(match (function, rest) {
         ("containsIP", [Value::Ip(other)]) => Ok(Value::Bool(contains(*other))),
-        ("containsIP", [Value::String(other)]) => parse_ip(other).map(|other| Value::Bool(contains(other))),
-        ("containsCIDR", [Value::Cidr(other, longer)]) => Ok(Value::Bool(*longer >= length && contains(*other))),
-        ("containsCIDR", [Value::String(other)]) => {
-            parse_cidr(other).map(|(other, longer)| Value::Bool(longer >= length && contains(other)))
+        ("containsIP", [Value::String(other)]) => {
+            parse_ip(other).map(|other| Value::Bool(contains(other)))
         }
+        ("containsCIDR", [Value::Cidr(other, longer)]) => {
+            Ok(Value::Bool(*longer >= length && contains(*other)))
+        }
+        ("containsCIDR", [Value::String(other)]) => parse_cidr(other)
+            .map(|(other, longer)| Value::Bool(longer >= length && contains(other))),
         ("ip", []) => Ok(Value::Ip(ip)),
         ("prefixLength", []) => Ok(Value::Int(length.into())),
         ("masked", []) => Ok(Value::Cidr(masked(ip, length), length)),
@@ -123,7 +145,9 @@ impl Url {
                 false => "invalid URI for request",
             };
             let why = format!("parse {text:?}: {why}");
-            return Err(Error::failed(format!("URL parse error during conversion from string: {why}")));
+            return Err(Error::failed(format!(
+                "URL parse error during conversion from string: {why}"
+            )));
         }
         let (rest, query) = text.split_once('?').unwrap_or((text, ""));
         let (scheme, rest) = rest.split_once("://").unwrap_or(("", rest));
@@ -132,7 +156,9 @@ impl Url {
             Some(at) => rest.split_at(at),
             None => (rest, ""),
         };
-        let host = authority.rsplit_once('@').map_or(authority, |(_, host)| host);
+        let host = authority
+            .rsplit_once('@')
+            .map_or(authority, |(_, host)| host);
         Ok(Self {
             scheme: scheme.to_lowercase(),
             host: host.to_owned(),
@@ -143,7 +169,11 @@ impl Url {
 
     /// Without brackets around an IPv6 address.
     fn host_and_port(&self) -> (&str, &str) {
-        if let Some((host, port)) = self.host.strip_prefix('[').and_then(|host| host.split_once(']')) {
+        if let Some((host, port)) = self
+            .host
+            .strip_prefix('[')
+            .and_then(|host| host.split_once(']'))
+        {
             return (host, port.trim_start_matches(':'));
         }
         self.host.rsplit_once(':').unwrap_or((&self.host, ""))
@@ -167,7 +197,11 @@ fn of_url<'v>(function: &str, url: &Url) -> Option<Value<'v>> {
                     None => values.push((name, vec![value])),
                 }
             }
-            Value::map(values.into_iter().map(|(name, values)| (name, values.into_iter().collect())))
+            Value::map(
+                values
+                    .into_iter()
+                    .map(|(name, values)| (name, values.into_iter().collect())),
+            )
         }
         _ => return None,
     })
@@ -178,8 +212,10 @@ fn decoded(text: &str) -> String {
     let mut bytes = Vec::new();
     let mut rest = text.bytes();
     while let Some(byte) = rest.next() {
-        let hex =
-            text.as_bytes().get(text.len() - rest.len()..).and_then(|rest| std::str::from_utf8(rest.get(..2)?).ok());
+        let hex = text
+            .as_bytes()
+            .get(text.len() - rest.len()..)
+            .and_then(|rest| std::str::from_utf8(rest.get(..2)?).ok());
         match (byte, hex.and_then(|hex| u8::from_str_radix(hex, 16).ok())) {
             (b'%', Some(decoded)) => {
                 bytes.push(decoded);

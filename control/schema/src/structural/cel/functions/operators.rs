@@ -13,9 +13,9 @@ use super::Called;
 
 pub(super) fn call<'v>(function: &str, args: &[Value<'v>], budget: &mut Budget) -> Called<'v> {
     match (function, args) {
-        ("_==_" | "_!=_", [a, b]) => {
-            Some(charge_comparison(a, b, budget).map(|()| Value::Bool((a == b) == (function == "_==_"))))
-        }
+        ("_==_" | "_!=_", [a, b]) => Some(
+            charge_comparison(a, b, budget).map(|()| Value::Bool((a == b) == (function == "_==_"))),
+        ),
         ("_<_" | "_<=_" | "_>_" | "_>=_", [a, b]) => {
             let order = a.compare(b)?;
             let holds = match function {
@@ -31,13 +31,20 @@ pub(super) fn call<'v>(function: &str, args: &[Value<'v>], budget: &mut Budget) 
         ("_+_", [a, b]) => add(a, b, budget),
         ("_-_" | "_*_" | "_/_" | "_%_", [a, b]) => arithmetic(function, a, b),
         ("!_", [Value::Bool(flag)]) => Some(Ok(Value::Bool(!flag))),
-        ("-_", [Value::Int(number)]) => Some(checked(number.checked_neg().map(Value::Int), "integer overflow")),
+        ("-_", [Value::Int(number)]) => Some(checked(
+            number.checked_neg().map(Value::Int),
+            "integer overflow",
+        )),
         ("-_", [Value::Double(number)]) => Some(Ok(Value::Double(-number))),
         _ => None,
     }
 }
 
-pub(super) fn contains<'v>(list: &List<'v>, item: &Value<'v>, budget: &mut Budget) -> Result<bool, Error> {
+pub(super) fn contains<'v>(
+    list: &List<'v>,
+    item: &Value<'v>,
+    budget: &mut Budget,
+) -> Result<bool, Error> {
     for other in list.iter() {
         let other = other?;
         charge_comparison(&other, item, budget)?;
@@ -49,7 +56,11 @@ pub(super) fn contains<'v>(list: &List<'v>, item: &Value<'v>, budget: &mut Budge
 }
 
 /// Comparing takes time proportional to the smaller value.
-pub(super) fn charge_comparison(a: &Value<'_>, b: &Value<'_>, budget: &mut Budget) -> Result<(), Error> {
+pub(super) fn charge_comparison(
+    a: &Value<'_>,
+    b: &Value<'_>,
+    budget: &mut Budget,
+) -> Result<(), Error> {
     budget.charge(a.size().min(b.size()) / 10 + 1)
 }
 
@@ -59,20 +70,28 @@ fn checked<'v>(value: Option<Value<'v>>, why: &str) -> Result<Value<'v>, Error> 
 
 fn add<'v>(a: &Value<'v>, b: &Value<'v>, budget: &mut Budget) -> Called<'v> {
     Some(match (a, b) {
-        (Value::String(a), Value::String(b)) => {
-            budget.charge_text(a.len() + b.len()).map(|()| [&**a, &**b].concat().into())
+        (Value::String(a), Value::String(b)) => budget
+            .charge_text(a.len() + b.len())
+            .map(|()| [&**a, &**b].concat().into()),
+        (Value::Bytes(a), Value::Bytes(b)) => budget
+            .charge_text(a.len() + b.len())
+            .map(|()| Value::Bytes([&**a, &**b].concat().into())),
+        (Value::List(a), Value::List(b)) => budget
+            .charge(a.len() + b.len())
+            .and_then(|()| concatenate(a, b, budget)),
+        (Value::Int(a), Value::Int(b)) => {
+            checked(a.checked_add(*b).map(Value::Int), "integer overflow")
         }
-        (Value::Bytes(a), Value::Bytes(b)) => {
-            budget.charge_text(a.len() + b.len()).map(|()| Value::Bytes([&**a, &**b].concat().into()))
-        }
-        (Value::List(a), Value::List(b)) => budget.charge(a.len() + b.len()).and_then(|()| concatenate(a, b, budget)),
-        (Value::Int(a), Value::Int(b)) => checked(a.checked_add(*b).map(Value::Int), "integer overflow"),
-        (Value::Uint(a), Value::Uint(b)) => checked(a.checked_add(*b).map(Value::Uint), "unsigned integer overflow"),
+        (Value::Uint(a), Value::Uint(b)) => checked(
+            a.checked_add(*b).map(Value::Uint),
+            "unsigned integer overflow",
+        ),
         (Value::Double(a), Value::Double(b)) => Ok(Value::Double(a + b)),
         (Value::Duration(a), Value::Duration(b)) => {
             checked(a.checked_add(*b).map(Value::Duration), "duration overflow")
         }
-        (Value::Timestamp(time), Value::Duration(by)) | (Value::Duration(by), Value::Timestamp(time)) => {
+        (Value::Timestamp(time), Value::Duration(by))
+        | (Value::Duration(by), Value::Timestamp(time)) => {
             let time = time.checked_add(SignedDuration::from_nanos(*by)).ok();
             checked(time.map(Value::Timestamp), "timestamp overflow")
         }
@@ -159,7 +178,9 @@ pub(super) fn optional<'v>(function: &str, args: &[Value<'v>]) -> Called<'v> {
     Some(Ok(match (function, args) {
         ("optional.none", []) => Value::Optional(None),
         ("optional.of", [value]) => Value::Optional(Some(Rc::new(value.clone()))),
-        ("optional.ofNonZeroValue", [value]) => Value::Optional((!value.is_zero()).then(|| Rc::new(value.clone()))),
+        ("optional.ofNonZeroValue", [value]) => {
+            Value::Optional((!value.is_zero()).then(|| Rc::new(value.clone())))
+        }
         ("hasValue", [Value::Optional(value)]) => Value::Bool(value.is_some()),
         ("value", [Value::Optional(value)]) => match value {
             Some(value) => value.as_ref().clone(),

@@ -12,9 +12,14 @@ pub(super) fn call<'v>(function: &str, args: &[Value<'v>], budget: &mut Budget) 
             [Value::String(separator)] => separator,
             _ => return None,
         };
-        return Some(list.items().and_then(|items| join(&items, separator, budget)));
+        return Some(
+            list.items()
+                .and_then(|items| join(&items, separator, budget)),
+        );
     }
-    let [Value::String(text), rest @ ..] = args else { return None };
+    let [Value::String(text), rest @ ..] = args else {
+        return None;
+    };
     if let Err(error) = budget.charge_text(text.len()) {
         return Some(Err(error));
     }
@@ -27,17 +32,28 @@ pub(super) fn call<'v>(function: &str, args: &[Value<'v>], budget: &mut Budget) 
         ("matches", [Value::String(pattern)]) => {
             Some(regex(text, pattern, budget).map(|regex| Value::Bool(regex.is_match(text))))
         }
-        ("find", [Value::String(pattern)]) => Some(
-            regex(text, pattern, budget)
-                .map(|regex| regex.find(text).map_or("", |found| found.as_str()).to_owned().into()),
-        ),
+        ("find", [Value::String(pattern)]) => Some(regex(text, pattern, budget).map(|regex| {
+            regex
+                .find(text)
+                .map_or("", |found| found.as_str())
+                .to_owned()
+                .into()
+        })),
         ("findAll", [Value::String(pattern), rest @ ..]) => {
             let count_max = count(rest)?;
             Some(regex(text, pattern, budget).map(|regex| {
-                regex.find_iter(text).take(count_max).map(|found| found.as_str().to_owned().into()).collect()
+                regex
+                    .find_iter(text)
+                    .take(count_max)
+                    .map(|found| found.as_str().to_owned().into())
+                    .collect()
             }))
         }
-        ("charAt", [Value::Int(at)]) => Some(substring(text, *at, (*at).saturating_add(1).min(length(text)).max(*at))),
+        ("charAt", [Value::Int(at)]) => Some(substring(
+            text,
+            *at,
+            (*at).saturating_add(1).min(length(text)).max(*at),
+        )),
         ("substring", [Value::Int(from)]) => Some(substring(text, *from, length(text).max(*from))),
         ("substring", [Value::Int(from), Value::Int(to)]) => Some(substring(text, *from, *to)),
         ("indexOf" | "lastIndexOf", [Value::String(part), rest @ ..]) => {
@@ -56,10 +72,14 @@ pub(super) fn call<'v>(function: &str, args: &[Value<'v>], budget: &mut Budget) 
             let charged = budget.charge_text(count.saturating_mul(to.len()));
             Some(charged.map(|()| text.replacen(&**from, to, count).into()))
         }
-        ("split", [Value::String(separator), rest @ ..]) => Some(Ok(split(text, separator, count(rest)?))),
-        ("format", [Value::List(values)]) => {
-            Some(values.items().and_then(|values| format::format(text, &values, budget)))
+        ("split", [Value::String(separator), rest @ ..]) => {
+            Some(Ok(split(text, separator, count(rest)?)))
         }
+        ("format", [Value::List(values)]) => Some(
+            values
+                .items()
+                .and_then(|values| format::format(text, &values, budget)),
+        ),
         ("strings.quote", []) => Some(Ok(format!("{:?}", &**text).into())),
         ("jsonpatch.escapeKey", []) => Some(Ok(text.replace('~', "~0").replace('/', "~1").into())),
         _ => None,
@@ -70,7 +90,8 @@ fn length(text: &str) -> i64 {
     text.chars().count() as i64
 }
 
-/// An optional last argument that limits how often something happens. Negative numbers do not limit it.
+/// An optional last argument that limits how often something happens. Negative numbers do not limit
+/// it.
 fn count(rest: &[Value<'_>]) -> Option<usize> {
     match rest {
         [] => Some(usize::MAX),
@@ -79,7 +100,11 @@ fn count(rest: &[Value<'_>]) -> Option<usize> {
     }
 }
 
-fn regex(text: &str, pattern: &str, budget: &mut Budget) -> Result<std::sync::Arc<regex::Regex>, Error> {
+fn regex(
+    text: &str,
+    pattern: &str,
+    budget: &mut Budget,
+) -> Result<std::sync::Arc<regex::Regex>, Error> {
     budget.charge((text.len() / 10 + 1).saturating_mul(pattern.len() / 4 + 1))?;
     pattern::compile(pattern).map_err(Error::failed)
 }
@@ -93,18 +118,33 @@ fn substring<'v>(text: &str, from: i64, to: i64) -> Result<Value<'v>, Error> {
         return Err(index_error(to));
     }
     if from > to {
-        return Err(Error::failed(format!("invalid substring range. start: {from}, end: {to}")));
+        return Err(Error::failed(format!(
+            "invalid substring range. start: {from}, end: {to}"
+        )));
     }
-    Ok(text.chars().skip(from as usize).take((to - from) as usize).collect::<String>().into())
+    Ok(text
+        .chars()
+        .skip(from as usize)
+        .take((to - from) as usize)
+        .collect::<String>()
+        .into())
 }
 
-fn position<'v>(text: &str, part: &str, from: Option<i64>, is_last: bool) -> Result<Value<'v>, Error> {
+fn position<'v>(
+    text: &str,
+    part: &str,
+    from: Option<i64>,
+    is_last: bool,
+) -> Result<Value<'v>, Error> {
     let length = length(text);
     let from = from.unwrap_or(if is_last { length } else { 0 });
     if !(0..=length).contains(&from) {
         return Err(index_error(from));
     }
-    let start = text.char_indices().nth(from as usize).map_or(text.len(), |(at, _)| at);
+    let start = text
+        .char_indices()
+        .nth(from as usize)
+        .map_or(text.len(), |(at, _)| at);
     let found = match is_last {
         // The last occurrence that starts at `from` or before.
         true => {
@@ -116,7 +156,9 @@ fn position<'v>(text: &str, part: &str, from: Option<i64>, is_last: bool) -> Res
         }
         false => text[start..].find(part).map(|at| at + start),
     };
-    Ok(Value::Int(found.map_or(-1, |at| text[..at].chars().count() as i64)))
+    Ok(Value::Int(
+        found.map_or(-1, |at| text[..at].chars().count() as i64),
+    ))
 }
 
 fn split<'v>(text: &str, separator: &str, count: usize) -> Value<'v> {
@@ -127,7 +169,11 @@ fn split<'v>(text: &str, separator: &str, count: usize) -> Value<'v> {
     // Without a separator, each character is a part.
     let mut parts: Vec<Value<'v>> = Vec::new();
     for (index, (at, c)) in text.char_indices().enumerate().take(count) {
-        let end = if index + 1 == count { text.len() } else { at + c.len_utf8() };
+        let end = if index + 1 == count {
+            text.len()
+        } else {
+            at + c.len_utf8()
+        };
         parts.push(owned(&text[at..end]));
     }
     parts.into_iter().collect()
@@ -136,7 +182,9 @@ fn split<'v>(text: &str, separator: &str, count: usize) -> Value<'v> {
 fn join<'v>(items: &[Value<'v>], separator: &str, budget: &mut Budget) -> Result<Value<'v>, Error> {
     let mut joined = String::new();
     for (at, item) in items.iter().enumerate() {
-        let Value::String(item) = item else { return Err(super::no_overload()) };
+        let Value::String(item) = item else {
+            return Err(super::no_overload());
+        };
         budget.charge_text(item.len() + separator.len())?;
         if at > 0 {
             joined.push_str(separator);

@@ -22,7 +22,8 @@ pub(super) fn call<'v>(function: &str, args: &[Value<'v>], _: &mut Budget) -> Ca
         }
         [Value::Timestamp(time)] => part(function, TimeZone::UTC.to_datetime(*time)).map(Ok),
         [Value::Timestamp(time), Value::String(zone)] => {
-            let zone = time_zone(zone).ok_or_else(|| Error::failed(format!("unknown time zone {}", &**zone)));
+            let zone = time_zone(zone)
+                .ok_or_else(|| Error::failed(format!("unknown time zone {}", &**zone)));
             match zone {
                 Ok(zone) => part(function, zone.to_datetime(*time)).map(Ok),
                 Err(error) => Some(Err(error)),
@@ -57,9 +58,14 @@ fn time_zone(name: &str) -> Option<TimeZone> {
         Some(offset) => (-1, offset),
         None => (1, name.strip_prefix('+').unwrap_or(name)),
     };
-    let Some((hours, minutes)) = offset.split_once(':') else { return TimeZone::get(name).ok() };
-    let seconds = hours.parse::<i32>().ok()?.checked_mul(3600)? + minutes.parse::<i32>().ok()?.checked_mul(60)?;
-    Offset::from_seconds(sign * seconds).ok().map(TimeZone::fixed)
+    let Some((hours, minutes)) = offset.split_once(':') else {
+        return TimeZone::get(name).ok();
+    };
+    let seconds = hours.parse::<i32>().ok()?.checked_mul(3600)?
+        + minutes.parse::<i32>().ok()?.checked_mul(60)?;
+    Offset::from_seconds(sign * seconds)
+        .ok()
+        .map(TimeZone::fixed)
 }
 
 /// Parses Go's durations, such as `1h30m` and `1.5s`, into nanoseconds.

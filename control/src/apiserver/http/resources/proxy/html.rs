@@ -37,7 +37,9 @@ pub(crate) fn rewrite(page: &str, rewrite: impl Fn(&str) -> String) -> String {
         let (text, tag) = rest.split_at(at);
         out.push_str(text);
         let name = &tag[1..];
-        let name = &name[..name.find(|c: char| !c.is_ascii_alphanumeric()).unwrap_or(name.len())];
+        let name = &name[..name
+            .find(|c: char| !c.is_ascii_alphanumeric())
+            .unwrap_or(name.len())];
         let lower = name.to_ascii_lowercase();
         let length = match lower.as_str() {
             _ if tag.starts_with("<!--") => tag.find("-->").map_or(tag.len(), |end| end + 3),
@@ -50,8 +52,16 @@ pub(crate) fn rewrite(page: &str, rewrite: impl Fn(&str) -> String) -> String {
         rest = &tag[length..];
         // The content of these is no HTML.
         if let "script" | "style" = lower.as_str() {
-            let closes = |at: usize| rest[at + 2..].get(..lower.len()).is_some_and(|n| n.eq_ignore_ascii_case(&lower));
-            let end = rest.match_indices("</").map(|(at, _)| at).find(|at| closes(*at)).unwrap_or(rest.len());
+            let closes = |at: usize| {
+                rest[at + 2..]
+                    .get(..lower.len())
+                    .is_some_and(|n| n.eq_ignore_ascii_case(&lower))
+            };
+            let end = rest
+                .match_indices("</")
+                .map(|(at, _)| at)
+                .find(|at| closes(*at))
+                .unwrap_or(rest.len());
             out.push_str(&rest[..end]);
             rest = &rest[end..];
         }
@@ -60,13 +70,25 @@ pub(crate) fn rewrite(page: &str, rewrite: impl Fn(&str) -> String) -> String {
     out
 }
 
-/// Copies a tag to `out`, with its links rewritten. `at` is the end of its name. Returns the tag's length.
-fn attributes(tag: &str, mut at: usize, element: &str, rewrite: &impl Fn(&str) -> String, out: &mut String) -> usize {
-    let links = LINKS.iter().find(|(name, _)| *name == element).map_or(&[][..], |(_, links)| links);
+/// Copies a tag to `out`, with its links rewritten. `at` is the end of its name. Returns the tag's
+/// length.
+fn attributes(
+    tag: &str,
+    mut at: usize,
+    element: &str,
+    rewrite: &impl Fn(&str) -> String,
+    out: &mut String,
+) -> usize {
+    let links = LINKS
+        .iter()
+        .find(|(name, _)| *name == element)
+        .map_or(&[][..], |(_, links)| links);
     let mut copied = 0;
     loop {
         let skip = |at: usize, accept: &dyn Fn(char) -> bool| {
-            tag[at..].find(|c: char| !accept(c)).map_or(tag.len(), |length| at + length)
+            tag[at..]
+                .find(|c: char| !accept(c))
+                .map_or(tag.len(), |length| at + length)
         };
         at = skip(at, &|c| c.is_ascii_whitespace() || c == '/');
         if at == tag.len() || tag[at..].starts_with('>') {
@@ -76,7 +98,9 @@ fn attributes(tag: &str, mut at: usize, element: &str, rewrite: &impl Fn(&str) -
         }
         // A name may start with `=`, but not contain one.
         let first = tag[at..].chars().next().map_or(1, char::len_utf8);
-        let name_end = skip(at + first, &|c| !c.is_ascii_whitespace() && !matches!(c, '/' | '>' | '='));
+        let name_end = skip(at + first, &|c| {
+            !c.is_ascii_whitespace() && !matches!(c, '/' | '>' | '=')
+        });
         let name = tag[at..name_end].to_ascii_lowercase();
         let equals = skip(name_end, &|c| c.is_ascii_whitespace());
         at = name_end;
@@ -84,17 +108,27 @@ fn attributes(tag: &str, mut at: usize, element: &str, rewrite: &impl Fn(&str) -
             continue;
         }
         let start = skip(equals + 1, &|c| c.is_ascii_whitespace());
-        let quote = tag[start..].chars().next().filter(|c| matches!(c, '"' | '\''));
+        let quote = tag[start..]
+            .chars()
+            .next()
+            .filter(|c| matches!(c, '"' | '\''));
         let (start, end) = match quote {
             Some(quote) => (start + 1, skip(start + 1, &|c| c != quote)),
-            None => (start, skip(start, &|c| !c.is_ascii_whitespace() && c != '>')),
+            None => (
+                start,
+                skip(start, &|c| !c.is_ascii_whitespace() && c != '>'),
+            ),
         };
         if links.contains(&name.as_str()) {
             out.push_str(&tag[copied..start]);
             out.push_str(&rewrite(&tag[start..end]));
             copied = end;
         }
-        at = if quote.is_some() { (end + 1).min(tag.len()) } else { end };
+        at = if quote.is_some() {
+            (end + 1).min(tag.len())
+        } else {
+            end
+        };
     }
 }
 
@@ -104,12 +138,24 @@ mod tests {
     fn only_links_are_rewritten() {
         let table = [
             (r#"<a href="/x">/x</a>"#, r#"<a href="P/x">/x</a>"#),
-            (r#"<A class=b HREF = '/x' title="/y">"#, r#"<A class=b HREF = 'P/x' title="/y">"#),
+            (
+                r#"<A class=b HREF = '/x' title="/y">"#,
+                r#"<A class=b HREF = 'P/x' title="/y">"#,
+            ),
             ("<img src=/x alt=/y><br/>", "<img src=P/x alt=/y><br/>"),
             ("<img alt src=/x/>", "<img alt src=P/x/>"),
-            (r#"<!-- <a href="/x"> --><a href="/x">"#, r#"<!-- <a href="/x"> --><a href="P/x">"#),
-            (r#"<script src="/x">"<a href='/y'>"</script>"#, r#"<script src="P/x">"<a href='/y'>"</script>"#),
-            ("1 < 2 <é> <p title='a>b'> <a href", "1 < 2 <é> <p title='a>b'> <a href"),
+            (
+                r#"<!-- <a href="/x"> --><a href="/x">"#,
+                r#"<!-- <a href="/x"> --><a href="P/x">"#,
+            ),
+            (
+                r#"<script src="/x">"<a href='/y'>"</script>"#,
+                r#"<script src="P/x">"<a href='/y'>"</script>"#,
+            ),
+            (
+                "1 < 2 <é> <p title='a>b'> <a href",
+                "1 < 2 <é> <p title='a>b'> <a href",
+            ),
             ("<a href=\"/x", "<a href=\"P/x"),
             ("<a ==é='/x' é=>", "<a ==é='/x' é=>"),
         ];

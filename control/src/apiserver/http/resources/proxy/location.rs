@@ -20,7 +20,11 @@ impl<'a> Target<'a> {
             _ => return None,
         };
         let is_valid = !name.is_empty() && matches!(scheme, "" | "http" | "https");
-        is_valid.then_some(Self { is_https: scheme == "https", name, port })
+        is_valid.then_some(Self {
+            is_https: scheme == "https",
+            name,
+            port,
+        })
     }
 }
 
@@ -28,7 +32,10 @@ impl<'a> Target<'a> {
 pub(crate) fn split(path: &str, is_namespaced: bool) -> (&str, &str) {
     // `/api/v1/namespaces/n/pods/p/proxy` or `/api/v1/nodes/n/proxy`.
     let segments = if is_namespaced { 7 } else { 5 };
-    let end = path.match_indices('/').nth(segments).map_or(path.len(), |(at, _)| at);
+    let end = path
+        .match_indices('/')
+        .nth(segments)
+        .map_or(path.len(), |(at, _)| at);
     path.split_at(end)
 }
 
@@ -46,8 +53,12 @@ impl Links {
     pub(crate) fn rewrite(&self, link: &str) -> String {
         let path = match link.parse::<Uri>() {
             Ok(uri) if uri.host().is_some() => {
-                let is_own = uri.authority().is_some_and(|host| self.hosts.iter().any(|own| own == host.as_str()));
-                let after_host = link.find("//").and_then(|at| link[at + 2..].find('/').map(|path| at + 2 + path));
+                let is_own = uri
+                    .authority()
+                    .is_some_and(|host| self.hosts.iter().any(|own| own == host.as_str()));
+                let after_host = link
+                    .find("//")
+                    .and_then(|at| link[at + 2..].find('/').map(|path| at + 2 + path));
                 match (is_own, after_host) {
                     (true, Some(at)) => &link[at..],
                     (true, None) => "/",
@@ -56,7 +67,9 @@ impl Links {
             }
             _ => link,
         };
-        let is_below = path.strip_prefix(&self.prefix).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'));
+        let is_below = path
+            .strip_prefix(&self.prefix)
+            .is_some_and(|rest| rest.is_empty() || rest.starts_with('/'));
         if !path.starts_with('/') || path.starts_with("//") || is_below {
             return path.to_owned();
         }
@@ -70,7 +83,13 @@ mod tests {
 
     #[test]
     fn targets_have_an_optional_scheme_and_port() {
-        let target = |is_https, name, port| Some(Target { is_https, name, port });
+        let target = |is_https, name, port| {
+            Some(Target {
+                is_https,
+                name,
+                port,
+            })
+        };
         let table = [
             ("a", target(false, "a", "")),
             ("a:80", target(false, "a", "80")),
@@ -92,12 +111,18 @@ mod tests {
         for rest in ["", "/", "/proxy/a%2Fb//"] {
             assert_eq!(split(&format!("{pod}{rest}"), true), (pod, rest));
         }
-        assert_eq!(split("/api/v1/nodes/n/proxy/pods", false), ("/api/v1/nodes/n/proxy", "/pods"));
+        assert_eq!(
+            split("/api/v1/nodes/n/proxy/pods", false),
+            ("/api/v1/nodes/n/proxy", "/pods")
+        );
     }
 
     #[test]
     fn links_to_the_server_lead_through_the_proxy() {
-        let links = Links { prefix: "/p/proxy".into(), hosts: vec!["10.0.0.1:80".into(), "api:6443".into()] };
+        let links = Links {
+            prefix: "/p/proxy".into(),
+            hosts: vec!["10.0.0.1:80".into(), "api:6443".into()],
+        };
         let table = [
             ("/a?b=c", "/p/proxy/a?b=c"),
             ("/", "/p/proxy/"),

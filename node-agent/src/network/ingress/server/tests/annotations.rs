@@ -12,29 +12,45 @@ const BASIC: [(&str, &str); 2] = [("auth-type", "basic"), ("auth-secret", "users
 /// `ann:sesame` and `ann:guess`.
 const CORRECT: &str = "Authorization: Basic YW5uOnNlc2FtZQ==\n";
 const WRONG: &str = "Authorization: Basic YW5uOmd1ZXNz\n";
-const LOGIN: (&str, &str) = ("auth-url", "http://kubernetes.default.svc.cluster.local/login");
+const LOGIN: (&str, &str) = (
+    "auth-url",
+    "http://kubernetes.default.svc.cluster.local/login",
+);
 
 impl World {
     /// These apply to `/private`. The other paths are open.
     fn annotate(&self, annotations: &[(&str, &str)]) {
         let all = [ingress("/private", annotations), ingress("/", &[])];
-        self.table.send_replace(Arc::new(Table::new(&all, &Default::default())));
+        self.table
+            .send_replace(Arc::new(Table::new(&all, &Default::default())));
     }
 
     fn set_users(&self, file: &str) {
         let data = BTreeMap::from([("auth".to_owned(), ByteString(file.into()))]);
-        let users = Arc::new(UserLists::new(&Secret { data: Some(data), ..Secret::default() }));
-        self.passwords.send_replace(BTreeMap::from([(("default".to_owned(), "users".to_owned()), users)]));
+        let users = Arc::new(UserLists::new(&Secret {
+            data: Some(data),
+            ..Secret::default()
+        }));
+        self.passwords.send_replace(BTreeMap::from([(
+            ("default".to_owned(), "users".to_owned()),
+            users,
+        )]));
     }
 
     async fn get(&self, path: &str, headers: &str) -> String {
-        self.ask(&format!("GET {path} HTTP/1.1\nHost: shop.org\nConnection: close\n{headers}\n")).await
+        self.ask(&format!(
+            "GET {path} HTTP/1.1\nHost: shop.org\nConnection: close\n{headers}\n"
+        ))
+        .await
     }
 }
 
 #[track_caller]
 fn check(response: &str, status: u16, parts: &[&str]) {
-    assert!(response.starts_with(&format!("HTTP/1.1 {status} ")), "{response}");
+    assert!(
+        response.starts_with(&format!("HTTP/1.1 {status} ")),
+        "{response}"
+    );
     for part in parts {
         match part.strip_prefix('!') {
             Some(absent) => assert!(!response.contains(absent), "{part}: {response}"),
@@ -47,14 +63,37 @@ fn check(response: &str, status: u16, parts: &[&str]) {
 async fn no_spelling_of_a_path_gets_around_its_password() {
     let world = World::start(pod().await, &[1], None).await;
     world.annotate(&[BASIC[0], BASIC[1], ("auth-realm", "The \"shop\"")]);
-    check(&world.get("/private", CORRECT).await, 503, &["users of the Ingress are not known"]);
+    check(
+        &world.get("/private", CORRECT).await,
+        503,
+        &["users of the Ingress are not known"],
+    );
     world.set_users("ann:$apr1$abcdefgh$GQVaHFsauSKl0cgw4bVFJ/");
-    for path in ["/private", "/public/../private", "/%70rivate", "//private/a", "/a/%2e%2e%2fprivate", "/private;a"] {
-        check(&world.get(path, "").await, 401, &[r#"www-authenticate: Basic realm="The \"shop\"""#]);
-        check(&world.get(path, CORRECT).await, 200, &["!seen-authorization"]);
+    for path in [
+        "/private",
+        "/public/../private",
+        "/%70rivate",
+        "//private/a",
+        "/a/%2e%2e%2fprivate",
+        "/private;a",
+    ] {
+        check(
+            &world.get(path, "").await,
+            401,
+            &[r#"www-authenticate: Basic realm="The \"shop\"""#],
+        );
+        check(
+            &world.get(path, CORRECT).await,
+            200,
+            &["!seen-authorization"],
+        );
         check(&world.get(path, WRONG).await, 401, &[]);
     }
-    check(&world.get("/private/../public", CORRECT).await, 200, &["GET /public ", "seen-authorization"]);
+    check(
+        &world.get("/private/../public", CORRECT).await,
+        200,
+        &["GET /public ", "seen-authorization"],
+    );
     world.set_users("ann:{PLAIN}changed");
     check(&world.get("/private", CORRECT).await, 401, &[]);
 }
@@ -63,12 +102,29 @@ async fn no_spelling_of_a_path_gets_around_its_password() {
 async fn an_authentication_service_decides_and_names_the_user() {
     let world = World::start(pod().await, &[1], None).await;
     for url in [LOGIN, ("auth-url", "https://$host/login")] {
-        world.annotate(&[url, ("auth-response-headers", "X-User, X-Groups"), ("auth-signin", "https://login.org/")]);
-        let forged = "Cookie: 200\nX-User: forged\nX-Groups: forged\nX_User: forged\nConnection: x-user\n";
-        check(&world.get("/private", forged).await, 200, &["seen-x-user: ann", "set-cookie: renewed", "!forged"]);
+        world.annotate(&[
+            url,
+            ("auth-response-headers", "X-User, X-Groups"),
+            ("auth-signin", "https://login.org/"),
+        ]);
+        let forged =
+            "Cookie: 200\nX-User: forged\nX-Groups: forged\nX_User: forged\nConnection: x-user\n";
+        check(
+            &world.get("/private", forged).await,
+            200,
+            &["seen-x-user: ann", "set-cookie: renewed", "!forged"],
+        );
         let sign_in = "location: https://login.org/?rd=http://shop.org%2Fprivate";
-        check(&world.get("/private", "Cookie: 401\n").await, 302, &[sign_in]);
-        check(&world.get("/private", "Cookie: 403\n").await, 403, &["!set-cookie"]);
+        check(
+            &world.get("/private", "Cookie: 401\n").await,
+            302,
+            &[sign_in],
+        );
+        check(
+            &world.get("/private", "Cookie: 403\n").await,
+            403,
+            &["!set-cookie"],
+        );
         check(&world.get("/private", "Cookie: 302\n").await, 500, &[]);
     }
 }
@@ -78,7 +134,10 @@ async fn any_failure_of_the_authentication_service_denies() {
     let port = pod().await;
     let world = World::start(port, &[1], None).await;
     for (url, why) in [
-        ("http://missing.default.svc/login", "the Service does not exist"),
+        (
+            "http://missing.default.svc/login",
+            "the Service does not exist",
+        ),
         ("https://kubernetes.default.svc:80/login", "no TLS"),
         ("https://$host/private/login", "itself restricted"),
         // The pod would admit the client.
@@ -117,7 +176,11 @@ async fn satisfy_chooses_between_all_checks_and_any() {
                 ("auth-response-headers", "X-User"),
                 ("satisfy", satisfy),
             ]);
-            check(&ask(&mut world.connect_as_trusted().await, &request).await, status, &["!forged"]);
+            check(
+                &ask(&mut world.connect_as_trusted().await, &request).await,
+                status,
+                &["!forged"],
+            );
         }
     }
 }
@@ -126,9 +189,18 @@ async fn satisfy_chooses_between_all_checks_and_any() {
 async fn only_a_trusted_proxy_can_say_that_the_client_has_used_https() {
     let world = World::start(pod().await, &[1], None).await;
     world.annotate(&[("force-ssl-redirect", "true")]);
-    let request = "GET /private HTTP/1.1\nHost: shop.org\nConnection: close\nX-Forwarded-Proto: https\n\n";
-    check(&world.ask(request).await, 308, &["location: https://shop.org/private"]);
-    check(&ask(&mut world.connect_as_trusted().await, request).await, 200, &["by https"]);
+    let request =
+        "GET /private HTTP/1.1\nHost: shop.org\nConnection: close\nX-Forwarded-Proto: https\n\n";
+    check(
+        &world.ask(request).await,
+        308,
+        &["location: https://shop.org/private"],
+    );
+    check(
+        &ask(&mut world.connect_as_trusted().await, request).await,
+        200,
+        &["by https"],
+    );
 }
 
 #[tokio::test]
@@ -142,7 +214,11 @@ async fn a_body_is_limited_with_and_without_a_length() {
         ("Transfer-Encoding: chunked\n\n3\n123\n3\n456\n0\n\n", 413),
     ] {
         check(
-            &world.ask(&format!("PUT /private HTTP/1.1\nHost: shop.org\nConnection: close\n{rest}")).await,
+            &world
+                .ask(&format!(
+                    "PUT /private HTTP/1.1\nHost: shop.org\nConnection: close\n{rest}"
+                ))
+                .await,
             status,
             &[],
         );
@@ -161,14 +237,30 @@ async fn a_silent_backend_times_out() {
 async fn a_preflight_needs_no_password_and_errors_have_cors_headers() {
     let world = World::start(pod().await, &[1], None).await;
     world.set_users("");
-    world.annotate(&[BASIC[0], BASIC[1], ("enable-cors", "true"), ("cors-allow-origin", "https://app.org")]);
+    world.annotate(&[
+        BASIC[0],
+        BASIC[1],
+        ("enable-cors", "true"),
+        ("cors-allow-origin", "https://app.org"),
+    ]);
     for (method, origin, status, header) in [
-        ("OPTIONS", "app.org", 204, "access-control-allow-origin: https://app.org"),
-        ("GET", "app.org", 401, "access-control-allow-origin: https://app.org"),
+        (
+            "OPTIONS",
+            "app.org",
+            204,
+            "access-control-allow-origin: https://app.org",
+        ),
+        (
+            "GET",
+            "app.org",
+            401,
+            "access-control-allow-origin: https://app.org",
+        ),
         ("OPTIONS", "else.org", 401, "!access-control"),
     ] {
-        let request =
-            format!("{method} /private HTTP/1.1\nHost: shop.org\nConnection: close\nOrigin: https://{origin}\n\n");
+        let request = format!(
+            "{method} /private HTTP/1.1\nHost: shop.org\nConnection: close\nOrigin: https://{origin}\n\n"
+        );
         check(&world.ask(&request).await, status, &[header]);
     }
 }
@@ -179,20 +271,45 @@ async fn the_affinity_cookie_names_the_pod_that_has_answered() {
     let world = World::start(pod().await, &[1, 2], None).await;
     world.annotate(&[("affinity", "cookie")]);
     let first = world.get("/private", "").await;
-    let cookie = first.split_once("set-cookie: ").unwrap().1.split_once(';').unwrap().0;
+    let cookie = first
+        .split_once("set-cookie: ")
+        .unwrap()
+        .1
+        .split_once(';')
+        .unwrap()
+        .0;
     for _ in 0..8 {
-        check(&world.get("/private", "Cookie: INGRESSCOOKIE=gone\n").await, 200, &[cookie]);
-        check(&world.get("/private", &format!("Cookie: {cookie}\n")).await, 200, &["!set-cookie"]);
+        check(
+            &world.get("/private", "Cookie: INGRESSCOOKIE=gone\n").await,
+            200,
+            &[cookie],
+        );
+        check(
+            &world.get("/private", &format!("Cookie: {cookie}\n")).await,
+            200,
+            &["!set-cookie"],
+        );
     }
 }
 
 #[tokio::test]
 async fn backends_are_spoken_to_in_their_protocol() {
     let plain = World::start(pod().await, &[1], None).await;
-    plain.annotate(&[("backend-protocol", "GRPC"), ("upstream-vhost", "inner.org")]);
-    check(&plain.get("/private", "").await, 200, &["GET /private HTTP/2.0", "to shop.org"]);
+    plain.annotate(&[
+        ("backend-protocol", "GRPC"),
+        ("upstream-vhost", "inner.org"),
+    ]);
+    check(
+        &plain.get("/private", "").await,
+        200,
+        &["GET /private HTTP/2.0", "to shop.org"],
+    );
     plain.annotate(&[("upstream-vhost", "inner.org")]);
-    check(&plain.get("/private", "").await, 200, &["seen-host: inner.org", "to shop.org"]);
+    check(
+        &plain.get("/private", "").await,
+        200,
+        &["seen-host: inner.org", "to shop.org"],
+    );
     // The first proxy is a backend with TLS.
     let world = World::start(plain.https.port(), &[1], None).await;
     for protocol in ["HTTPS", "GRPCS"] {
@@ -204,29 +321,65 @@ async fn backends_are_spoken_to_in_their_protocol() {
 #[tokio::test]
 async fn every_url_that_nginx_accepts_reaches_the_backend() {
     let world = World::start(pod().await, &[1], None).await;
-    let bytes = Vec::from_iter((b'!'..=b'~').chain(0x80..=0xff).filter(|byte| !b"#%?".contains(byte)));
+    let bytes = Vec::from_iter(
+        (b'!'..=b'~')
+            .chain(0x80..=0xff)
+            .filter(|byte| !b"#%?".contains(byte)),
+    );
     let request = |end: &str| {
-        [b"GET /", &bytes[..], b"?", &bytes[..], b" HTTP/1.1\r\nHost: shop.org\r\n", end.as_bytes()].concat()
+        [
+            b"GET /",
+            &bytes[..],
+            b"?",
+            &bytes[..],
+            b" HTTP/1.1\r\nHost: shop.org\r\n",
+            end.as_bytes(),
+        ]
+        .concat()
     };
     let mut stream = TcpStream::connect(world.http).await.unwrap();
-    stream.write_all(&[request("\r\n"), request("Connection: close\r\n\r\n")].concat()).await.unwrap();
+    stream
+        .write_all(&[request("\r\n"), request("Connection: close\r\n\r\n")].concat())
+        .await
+        .unwrap();
     let responses = ask(&mut stream, "").await;
-    let paths = responses.lines().filter_map(|line| line.strip_prefix("GET /")?.split(' ').next());
-    let paths = Vec::from_iter(paths.map(|path| Vec::from_iter(percent_encoding::percent_decode_str(path))));
+    let paths = responses
+        .lines()
+        .filter_map(|line| line.strip_prefix("GET /")?.split(' ').next());
+    let paths = Vec::from_iter(
+        paths.map(|path| Vec::from_iter(percent_encoding::percent_decode_str(path))),
+    );
     assert_eq!(paths, [bytes.clone(), bytes], "{responses}");
 }
 
 #[tokio::test]
 async fn a_request_that_keeps_leaving_the_cluster_is_stopped() {
     let backends = backends::Backends::new(Services::of(Objects::default()));
-    let link = link::Link { protocol: Protocol::Http1, tls: None, timeouts: Default::default() };
-    let to = backends::Destination { addresses: vec![([127, 0, 0, 1], pod().await).into()], link, is_outside: true };
+    let link = link::Link {
+        protocol: Protocol::Http1,
+        tls: None,
+        timeouts: Default::default(),
+    };
+    let to = backends::Destination {
+        addresses: vec![([127, 0, 0, 1], pod().await).into()],
+        link,
+        is_outside: true,
+    };
     let (mut request, ()) = Request::new(()).into_parts();
-    let send = async |request| backends.send(&to, request, http_body_util::Either::Right(Empty::new())).await;
+    let send = async |request| {
+        backends
+            .send(&to, request, http_body_util::Either::Right(Empty::new()))
+            .await
+    };
     for _ in 0..crate::limits::INGRESS_PASSES_MAX {
         let (response, _) = send(request.clone()).await.unwrap();
         let seen = response.headers().get_all("seen-cdn-loop").iter();
-        request.headers = seen.map(|mark| ("cdn-loop".parse().unwrap(), mark.clone())).collect();
+        request.headers = seen
+            .map(|mark| ("cdn-loop".parse().unwrap(), mark.clone()))
+            .collect();
     }
-    assert_eq!(Response::<proxy::Body>::from(send(request).await.unwrap_err()).status(), StatusCode::LOOP_DETECTED);
+    assert_eq!(
+        Response::<proxy::Body>::from(send(request).await.unwrap_err()).status(),
+        StatusCode::LOOP_DETECTED
+    );
 }

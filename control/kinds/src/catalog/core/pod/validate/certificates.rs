@@ -12,45 +12,88 @@ use crate::catalog::label_selector;
 
 /// The fields of `podCertificate` that name a file.
 pub(super) const FILES: [&str; 3] = ["credentialBundlePath", "keyPath", "certificateChainPath"];
-const KEY_TYPES: [&str; 6] = ["RSA3072", "RSA4096", "ECDSAP256", "ECDSAP384", "ECDSAP521", "ED25519"];
+const KEY_TYPES: [&str; 6] = [
+    "RSA3072",
+    "RSA4096",
+    "ECDSAP256",
+    "ECDSAP384",
+    "ECDSAP521",
+    "ED25519",
+];
 
 pub(super) fn trust_bundle(source: &Value, path: &str, errors: &mut Vec<FieldError>) {
     let selector = &source["labelSelector"];
     match (source["name"].as_str(), source["signerName"].as_str()) {
-        (Some(_), Some(_)) => {
-            errors.push(FieldError::invalid(path, source, "only one of name and signerName may be used"))
-        }
-        (Some(""), None) => errors.push(FieldError::required(format!("{path}.name"), "must be a valid object name")),
+        (Some(_), Some(_)) => errors.push(FieldError::invalid(
+            path,
+            source,
+            "only one of name and signerName may be used",
+        )),
+        (Some(""), None) => errors.push(FieldError::required(
+            format!("{path}.name"),
+            "must be a valid object name",
+        )),
         (Some(_), None) if selector.is_object() => {
             let detail = "labelSelector must be unset if name is specified";
-            errors.push(FieldError::invalid(format!("{path}.labelSelector"), selector, detail));
+            errors.push(FieldError::invalid(
+                format!("{path}.labelSelector"),
+                selector,
+                detail,
+            ));
         }
         (Some(_), None) => {}
         (None, Some(signer)) => {
             signer_name(signer, &format!("{path}.signerName"), errors);
             label_selector::validate(selector, &format!("{path}.labelSelector"), errors);
         }
-        (None, None) => errors.push(FieldError::required(path, "either name or signerName must be specified")),
+        (None, None) => errors.push(FieldError::required(
+            path,
+            "either name or signerName must be specified",
+        )),
     }
     required(source, "path", path, errors);
     relative_path(source, "path", path, errors);
 }
 
 pub(super) fn pod_certificate(source: &Value, path: &str, errors: &mut Vec<FieldError>) {
-    signer_name(text(source, "/signerName"), &format!("{path}.signerName"), errors);
+    signer_name(
+        text(source, "/signerName"),
+        &format!("{path}.signerName"),
+        errors,
+    );
     let key_type = text(source, "/keyType");
     if !KEY_TYPES.contains(&key_type) {
-        errors.push(FieldError::not_supported(format!("{path}.keyType"), key_type, &KEY_TYPES));
+        errors.push(FieldError::not_supported(
+            format!("{path}.keyType"),
+            key_type,
+            &KEY_TYPES,
+        ));
     }
-    if let Some(lifetime_s) = integer(source, "/maxExpirationSeconds").filter(|seconds| !LIFETIME_S.contains(seconds)) {
+    if let Some(lifetime_s) =
+        integer(source, "/maxExpirationSeconds").filter(|seconds| !LIFETIME_S.contains(seconds))
+    {
         let (min, max) = LIFETIME_S.into_inner();
-        let bound = if lifetime_s < min { format!(">= {min}") } else { format!("<= {max}") };
+        let bound = if lifetime_s < min {
+            format!(">= {min}")
+        } else {
+            format!("<= {max}")
+        };
         let detail = format!("if provided, maxExpirationSeconds must be {bound}");
-        errors.push(FieldError::invalid(format!("{path}.maxExpirationSeconds"), &json!(lifetime_s), &detail));
+        errors.push(FieldError::invalid(
+            format!("{path}.maxExpirationSeconds"),
+            &json!(lifetime_s),
+            &detail,
+        ));
     }
-    FILES.iter().for_each(|file| relative_path(source, file, path, errors));
-    if FILES.iter().all(|file| source[file].as_str().is_none_or(str::is_empty)) {
-        let detail = "specify at least one of credentialBundlePath, keyPath, and certificateChainPath";
+    FILES
+        .iter()
+        .for_each(|file| relative_path(source, file, path, errors));
+    if FILES
+        .iter()
+        .all(|file| source[file].as_str().is_none_or(str::is_empty))
+    {
+        let detail =
+            "specify at least one of credentialBundlePath, keyPath, and certificateChainPath";
         errors.push(FieldError::required(path, detail));
     }
 }
@@ -65,11 +108,23 @@ mod tests {
     #[test]
     fn certificate_projections_are_validated() {
         let mut errors = Vec::new();
-        for source in ["{path: a, signerName: a.b/c}", "{path: /a}", "{path: a, name: b, labelSelector: {}}"] {
+        for source in [
+            "{path: a, signerName: a.b/c}",
+            "{path: /a}",
+            "{path: a, name: b, labelSelector: {}}",
+        ] {
             trust_bundle(&object(source), "bundle", &mut errors);
         }
-        for rest in ["keyPath: k", "keyPath: k, maxExpirationSeconds: 3599", "maxExpirationSeconds: 7862401"] {
-            pod_certificate(&object(&format!("{{signerName: a.b/c, keyType: ED25519, {rest}}}")), "own", &mut errors);
+        for rest in [
+            "keyPath: k",
+            "keyPath: k, maxExpirationSeconds: 3599",
+            "maxExpirationSeconds: 7862401",
+        ] {
+            pod_certificate(
+                &object(&format!("{{signerName: a.b/c, keyType: ED25519, {rest}}}")),
+                "own",
+                &mut errors,
+            );
         }
         expect![[r#"
             bundle: Required value: either name or signerName must be specified

@@ -12,7 +12,12 @@ use crate::catalog::{checks, json_fields};
 use crate::limits;
 
 /// Validates all containers of the pod spec at `path`.
-pub(super) fn containers(spec: &Value, path: &str, volume_names: &HashSet<&str>, errors: &mut Vec<FieldError>) {
+pub(super) fn containers(
+    spec: &Value,
+    path: &str,
+    volume_names: &HashSet<&str>,
+    errors: &mut Vec<FieldError>,
+) {
     let init = json_fields::items(spec, "/initContainers");
     let main = json_fields::items(spec, "/containers");
     let mut seen = HashSet::new();
@@ -37,12 +42,18 @@ pub(super) fn containers(spec: &Value, path: &str, volume_names: &HashSet<&str>,
         }
     }
     let targets = seen.clone();
-    for (index, item) in json_fields::items(spec, "/ephemeralContainers").iter().enumerate() {
+    for (index, item) in json_fields::items(spec, "/ephemeralContainers")
+        .iter()
+        .enumerate()
+    {
         let path = format!("{path}.ephemeralContainers[{index}]");
         container(item, &path, volume_names, errors);
         let target = json_fields::text(item, "/targetContainerName");
         if !target.is_empty() && !targets.contains(target) {
-            errors.push(FieldError::not_found(format!("{path}.targetContainerName"), &json!(target)));
+            errors.push(FieldError::not_found(
+                format!("{path}.targetContainerName"),
+                &json!(target),
+            ));
         }
         let name = json_fields::text(item, "/name");
         if !name.is_empty() && !seen.insert(name) {
@@ -67,51 +78,119 @@ fn ephemeral_rules(container: &Value, path: &str, errors: &mut Vec<FieldError>) 
         "startupProbe",
         "lifecycle",
     ];
-    for field in fields.into_iter().filter(|field| json_fields::is_set(container, &format!("/{field}"))) {
+    for field in fields
+        .into_iter()
+        .filter(|field| json_fields::is_set(container, &format!("/{field}")))
+    {
         errors.push(FieldError::forbidden(format!("{path}.{field}"), detail));
     }
-    for (index, mount) in json_fields::items(container, "/volumeMounts").iter().enumerate() {
+    for (index, mount) in json_fields::items(container, "/volumeMounts")
+        .iter()
+        .enumerate()
+    {
         for field in ["subPath", "subPathExpr"] {
             if !json_fields::text(mount, &format!("/{field}")).is_empty() {
-                errors.push(FieldError::forbidden(format!("{path}.volumeMounts[{index}].{field}"), detail));
+                errors.push(FieldError::forbidden(
+                    format!("{path}.volumeMounts[{index}].{field}"),
+                    detail,
+                ));
             }
         }
     }
 }
 
-fn container(container: &Value, path: &str, volume_names: &HashSet<&str>, errors: &mut Vec<FieldError>) {
+fn container(
+    container: &Value,
+    path: &str,
+    volume_names: &HashSet<&str>,
+    errors: &mut Vec<FieldError>,
+) {
     let name = json_fields::text(container, "/name");
     if name.is_empty() {
         errors.push(FieldError::required(format!("{path}.name"), ""));
     } else if let Some(message) = names::dns1123_label(name) {
-        errors.push(FieldError::invalid(format!("{path}.name"), &json!(name), &message));
+        errors.push(FieldError::invalid(
+            format!("{path}.name"),
+            &json!(name),
+            &message,
+        ));
     }
     let image = json_fields::text(container, "/image");
     if image.trim().is_empty() {
         errors.push(FieldError::required(format!("{path}.image"), ""));
     } else if image.trim() != image {
         let detail = "must not have leading or trailing whitespace";
-        errors.push(FieldError::invalid(format!("{path}.image"), &json!(image), detail));
+        errors.push(FieldError::invalid(
+            format!("{path}.image"),
+            &json!(image),
+            detail,
+        ));
     }
-    enumerated(container, path, "terminationMessagePolicy", &["File", "FallbackToLogsOnError"], errors);
-    enumerated(container, path, "imagePullPolicy", &["Always", "IfNotPresent", "Never"], errors);
-    ports(json_fields::items(container, "/ports"), &format!("{path}.ports"), errors);
-    environment::variables(json_fields::items(container, "/env"), &format!("{path}.env"), errors);
-    environment::sources(json_fields::items(container, "/envFrom"), &format!("{path}.envFrom"), errors);
-    mounts(container, &format!("{path}.volumeMounts"), volume_names, errors);
-    resources::requirements(&container["resources"], &format!("{path}.resources"), errors);
-    security::container(&container["securityContext"], &format!("{path}.securityContext"), errors);
+    enumerated(
+        container,
+        path,
+        "terminationMessagePolicy",
+        &["File", "FallbackToLogsOnError"],
+        errors,
+    );
+    enumerated(
+        container,
+        path,
+        "imagePullPolicy",
+        &["Always", "IfNotPresent", "Never"],
+        errors,
+    );
+    ports(
+        json_fields::items(container, "/ports"),
+        &format!("{path}.ports"),
+        errors,
+    );
+    environment::variables(
+        json_fields::items(container, "/env"),
+        &format!("{path}.env"),
+        errors,
+    );
+    environment::sources(
+        json_fields::items(container, "/envFrom"),
+        &format!("{path}.envFrom"),
+        errors,
+    );
+    mounts(
+        container,
+        &format!("{path}.volumeMounts"),
+        volume_names,
+        errors,
+    );
+    resources::requirements(
+        &container["resources"],
+        &format!("{path}.resources"),
+        errors,
+    );
+    security::container(
+        &container["securityContext"],
+        &format!("{path}.securityContext"),
+        errors,
+    );
     for probe in ["livenessProbe", "readinessProbe", "startupProbe"] {
         probes::probe(&container[probe], probe, &format!("{path}.{probe}"), errors);
     }
 }
 
 fn restart_rules(container: &Value, path: &str, errors: &mut Vec<FieldError>) {
-    checks::optional_one_of(container, "restartPolicy", &["Always", "Never", "OnFailure"], path, errors);
+    checks::optional_one_of(
+        container,
+        "restartPolicy",
+        &["Always", "Never", "OnFailure"],
+        path,
+        errors,
+    );
     let rules = json_fields::items(container, "/restartPolicyRules");
     if !rules.is_empty() && container["restartPolicy"].is_null() {
         let detail = "must specify restartPolicy when restart rules are used";
-        errors.push(FieldError::required(format!("{path}.restartPolicy"), detail));
+        errors.push(FieldError::required(
+            format!("{path}.restartPolicy"),
+            detail,
+        ));
     }
     if rules.len() > limits::RESTART_RULES_MAX {
         return errors.push(FieldError::too_many(
@@ -143,7 +222,12 @@ fn init_rules(container: &Value, path: &str, errors: &mut Vec<FieldError>) {
         return;
     }
     let detail = "may not be set for init containers without restartPolicy=Always";
-    for field in ["lifecycle", "livenessProbe", "readinessProbe", "startupProbe"] {
+    for field in [
+        "lifecycle",
+        "livenessProbe",
+        "readinessProbe",
+        "startupProbe",
+    ] {
         if json_fields::is_set(container, &format!("/{field}")) {
             errors.push(FieldError::forbidden(format!("{path}.{field}"), detail));
         }
@@ -157,7 +241,12 @@ fn ports(ports: &[Value], path: &str, errors: &mut Vec<FieldError>) {
         let name = json_fields::text(port, "/name");
         if !name.is_empty() {
             if names::port_name(name).is_some() {
-                checks::named(names::port_name_errors, name, format!("{path}.name"), errors);
+                checks::named(
+                    names::port_name_errors,
+                    name,
+                    format!("{path}.name"),
+                    errors,
+                );
             } else if !seen.insert(name) {
                 errors.push(FieldError::duplicate(format!("{path}.name"), &json!(name)));
             }
@@ -186,20 +275,38 @@ fn host_ports(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
             // Templates leave it to the pod's defaults.
             if host_network && host_port != 0 && host_port != container_port {
                 let detail = "must match `containerPort` when `hostNetwork` is true";
-                errors.push(FieldError::invalid(format!("{path}.hostPort"), &json!(host_port), detail));
+                errors.push(FieldError::invalid(
+                    format!("{path}.hostPort"),
+                    &json!(host_port),
+                    detail,
+                ));
             }
-            let (protocol, ip) = (json_fields::text(port, "/protocol"), json_fields::text(port, "/hostIP"));
+            let (protocol, ip) = (
+                json_fields::text(port, "/protocol"),
+                json_fields::text(port, "/hostIP"),
+            );
             let taken = format!("{protocol}/{ip}/{host_port}");
             if host_port != 0 && !seen.insert(taken.clone()) {
-                errors.push(FieldError::duplicate(format!("{path}.hostPort"), &json!(taken)));
+                errors.push(FieldError::duplicate(
+                    format!("{path}.hostPort"),
+                    &json!(taken),
+                ));
             }
         }
     }
 }
 
-fn mounts(container: &Value, path: &str, volume_names: &HashSet<&str>, errors: &mut Vec<FieldError>) {
+fn mounts(
+    container: &Value,
+    path: &str,
+    volume_names: &HashSet<&str>,
+    errors: &mut Vec<FieldError>,
+) {
     let mut seen = HashSet::new();
-    for (index, mount) in json_fields::items(container, "/volumeMounts").iter().enumerate() {
+    for (index, mount) in json_fields::items(container, "/volumeMounts")
+        .iter()
+        .enumerate()
+    {
         let path = format!("{path}[{index}]");
         required(mount, "name", &path, errors);
         let name = json_fields::text(mount, "/name");
@@ -209,12 +316,20 @@ fn mounts(container: &Value, path: &str, volume_names: &HashSet<&str>, errors: &
         required(mount, "mountPath", &path, errors);
         let mount_path = json_fields::text(mount, "/mountPath");
         if !mount_path.is_empty() && !seen.insert(mount_path) {
-            errors.push(FieldError::invalid(format!("{path}.mountPath"), &json!(mount_path), "must be unique"));
+            errors.push(FieldError::invalid(
+                format!("{path}.mountPath"),
+                &json!(mount_path),
+                "must be unique",
+            ));
         }
         volumes::relative_path(mount, "subPath", &path, errors);
         if json_fields::is_set(mount, "/subPath") && json_fields::is_set(mount, "/subPathExpr") {
             let detail = "subPathExpr and subPath are mutually exclusive";
-            errors.push(FieldError::invalid(format!("{path}.subPathExpr"), &mount["subPathExpr"], detail));
+            errors.push(FieldError::invalid(
+                format!("{path}.subPathExpr"),
+                &mount["subPathExpr"],
+                detail,
+            ));
         }
         volumes::relative_path(mount, "subPathExpr", &path, errors);
         submounts(container, mount, &path, errors);
@@ -223,23 +338,48 @@ fn mounts(container: &Value, path: &str, volume_names: &HashSet<&str>, errors: &
 
 /// Validates what happens to the mounts below a volume.
 fn submounts(container: &Value, mount: &Value, path: &str, errors: &mut Vec<FieldError>) {
-    checks::optional_one_of(mount, "mountPropagation", &["Bidirectional", "HostToContainer", "None"], path, errors);
+    checks::optional_one_of(
+        mount,
+        "mountPropagation",
+        &["Bidirectional", "HostToContainer", "None"],
+        path,
+        errors,
+    );
     let propagation = mount["mountPropagation"].as_str().unwrap_or("None");
-    if propagation == "Bidirectional" && !json_fields::flag(container, "/securityContext/privileged") {
+    if propagation == "Bidirectional"
+        && !json_fields::flag(container, "/securityContext/privileged")
+    {
         let detail = "Bidirectional mount propagation is available only to privileged containers";
-        errors.push(FieldError::forbidden(format!("{path}.mountPropagation"), detail));
+        errors.push(FieldError::forbidden(
+            format!("{path}.mountPropagation"),
+            detail,
+        ));
     }
-    checks::optional_one_of(mount, "recursiveReadOnly", &["Disabled", "Enabled", "IfPossible"], path, errors);
-    if !matches!(json_fields::text(mount, "/recursiveReadOnly"), "Enabled" | "IfPossible") {
+    checks::optional_one_of(
+        mount,
+        "recursiveReadOnly",
+        &["Disabled", "Enabled", "IfPossible"],
+        path,
+        errors,
+    );
+    if !matches!(
+        json_fields::text(mount, "/recursiveReadOnly"),
+        "Enabled" | "IfPossible"
+    ) {
         return;
     }
     let path = format!("{path}.recursiveReadOnly");
     if !json_fields::flag(mount, "/readOnly") {
-        errors.push(FieldError::forbidden(&path, "may only be specified when readOnly is true"));
+        errors.push(FieldError::forbidden(
+            &path,
+            "may only be specified when readOnly is true",
+        ));
     }
     if propagation != "None" {
-        errors
-            .push(FieldError::forbidden(path, "may only be specified when mountPropagation is None or not specified"));
+        errors.push(FieldError::forbidden(
+            path,
+            "may only be specified when mountPropagation is None or not specified",
+        ));
     }
 }
 

@@ -19,23 +19,37 @@ pub(super) fn resolution(spec: &Value, path: &str, errors: &mut Vec<FieldError>)
         let path = format!("{path}.hostAliases[{index}]");
         address(text(alias, "/ip"), format!("{path}.ip"), errors);
         for (index, name) in checks::strings(alias, "/hostnames").into_iter().enumerate() {
-            checks::named(names::dns1123_subdomain, name, format!("{path}.hostnames[{index}]"), errors);
+            checks::named(
+                names::dns1123_subdomain,
+                name,
+                format!("{path}.hostnames[{index}]"),
+                errors,
+            );
         }
     }
 }
 
 fn config(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
-    let (servers, searches) =
-        (checks::strings(spec, "/dnsConfig/nameservers"), checks::strings(spec, "/dnsConfig/searches"));
+    let (servers, searches) = (
+        checks::strings(spec, "/dnsConfig/nameservers"),
+        checks::strings(spec, "/dnsConfig/searches"),
+    );
     if text(spec, "/dnsPolicy") == "None" && !spec["dnsConfig"].is_object() {
-        errors.push(FieldError::required(path, "must provide `dnsConfig` when `dnsPolicy` is None"));
+        errors.push(FieldError::required(
+            path,
+            "must provide `dnsConfig` when `dnsPolicy` is None",
+        ));
     } else if text(spec, "/dnsPolicy") == "None" && servers.is_empty() {
         let detail = "must provide at least one DNS nameserver when `dnsPolicy` is None";
         errors.push(FieldError::required(format!("{path}.nameservers"), detail));
     }
     if servers.len() > NAMESERVERS_MAX {
         let detail = format!("must not have more than {NAMESERVERS_MAX} nameservers");
-        errors.push(FieldError::invalid(format!("{path}.nameservers"), &json!(servers), &detail));
+        errors.push(FieldError::invalid(
+            format!("{path}.nameservers"),
+            &json!(servers),
+            &detail,
+        ));
     }
     for (index, server) in servers.into_iter().enumerate() {
         address(server, format!("{path}.nameservers[{index}]"), errors);
@@ -43,19 +57,40 @@ fn config(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
     let size = searches.join(" ").len();
     if searches.len() > SEARCHES_MAX {
         let detail = format!("must not have more than {SEARCHES_MAX} search paths");
-        errors.push(FieldError::invalid(format!("{path}.searches"), &json!(searches), &detail));
+        errors.push(FieldError::invalid(
+            format!("{path}.searches"),
+            &json!(searches),
+            &detail,
+        ));
     } else if size > SEARCHES_SIZE_MAX {
-        let detail =
-            format!("must not have more than {SEARCHES_SIZE_MAX} characters (including spaces) in the search list");
-        errors.push(FieldError::invalid(format!("{path}.searches"), &json!(searches), &detail));
+        let detail = format!(
+            "must not have more than {SEARCHES_SIZE_MAX} characters (including spaces) in the search list"
+        );
+        errors.push(FieldError::invalid(
+            format!("{path}.searches"),
+            &json!(searches),
+            &detail,
+        ));
     }
-    for (index, search) in searches.into_iter().enumerate().filter(|(_, search)| *search != ".") {
+    for (index, search) in searches
+        .into_iter()
+        .enumerate()
+        .filter(|(_, search)| *search != ".")
+    {
         let domain = search.strip_suffix('.').unwrap_or(search);
-        checks::named(names::search_domain, domain, format!("{path}.searches[{index}]"), errors);
+        checks::named(
+            names::search_domain,
+            domain,
+            format!("{path}.searches[{index}]"),
+            errors,
+        );
     }
     for (index, option) in items(spec, "/dnsConfig/options").iter().enumerate() {
         if !is_set(option, "/name") {
-            errors.push(FieldError::required(format!("{path}.options[{index}]"), "must not be empty"));
+            errors.push(FieldError::required(
+                format!("{path}.options[{index}]"),
+                "must not be empty",
+            ));
         }
     }
 }

@@ -8,11 +8,21 @@ use crate::catalog::field_rules::required;
 use crate::catalog::{checks, json_fields};
 
 /// Fields of a pod that can be referred to at all, besides those of [`VARIABLE_FIELDS`].
-const OTHER_FIELDS: [&str; 5] =
-    ["metadata.annotations", "metadata.labels", "spec.restartPolicy", "spec.schedulerName", "status.phase"];
+const OTHER_FIELDS: [&str; 5] = [
+    "metadata.annotations",
+    "metadata.labels",
+    "spec.restartPolicy",
+    "spec.schedulerName",
+    "status.phase",
+];
 /// Fields of a pod that files can have.
-pub(super) const FILE_FIELDS: [&str; 5] =
-    ["metadata.annotations", "metadata.labels", "metadata.name", "metadata.namespace", "metadata.uid"];
+pub(super) const FILE_FIELDS: [&str; 5] = [
+    "metadata.annotations",
+    "metadata.labels",
+    "metadata.name",
+    "metadata.namespace",
+    "metadata.uid",
+];
 /// Fields of a pod that variables can have.
 const VARIABLE_FIELDS: [&str; 9] = [
     "metadata.name",
@@ -43,7 +53,11 @@ pub(super) fn variables(variables: &[Value], path: &str, errors: &mut Vec<FieldE
         if name.is_empty() {
             errors.push(FieldError::required(format!("{path}.name"), ""));
         } else if let Some(message) = names::env_name(name) {
-            errors.push(FieldError::invalid(format!("{path}.name"), &json!(name), &message));
+            errors.push(FieldError::invalid(
+                format!("{path}.name"),
+                &json!(name),
+                &message,
+            ));
         }
         if variable["valueFrom"].is_object() {
             value_from(variable, &format!("{path}.valueFrom"), errors);
@@ -55,7 +69,10 @@ fn value_from(variable: &Value, path: &str, errors: &mut Vec<FieldError>) {
     let source = &variable["valueFrom"];
     let mut count = 0;
     for (kind, check) in [
-        ("fieldRef", variable_field as fn(&Value, &str, &mut Vec<FieldError>)),
+        (
+            "fieldRef",
+            variable_field as fn(&Value, &str, &mut Vec<FieldError>),
+        ),
         ("resourceFieldRef", resource_ref),
         ("configMapKeyRef", key_ref),
         ("secretKeyRef", key_ref),
@@ -90,22 +107,34 @@ fn variable_field(source: &Value, path: &str, errors: &mut Vec<FieldError>) {
 }
 
 /// Validates a reference to one of the `supported` fields of the pod.
-pub(super) fn field_ref(source: &Value, supported: &[&str], path: &str, errors: &mut Vec<FieldError>) {
+pub(super) fn field_ref(
+    source: &Value,
+    supported: &[&str],
+    path: &str,
+    errors: &mut Vec<FieldError>,
+) {
     required(source, "fieldPath", path, errors);
     let field_path = json_fields::text(source, "/fieldPath");
     let subscripted = ["metadata.labels['", "metadata.annotations['"]
         .iter()
-        .any(|start| field_path.strip_prefix(start).is_some_and(|rest| rest.ends_with("']")));
+        .any(|start| {
+            field_path
+                .strip_prefix(start)
+                .is_some_and(|rest| rest.ends_with("']"))
+        });
     if field_path.is_empty() || subscripted || supported.contains(&field_path) {
         return;
     }
     let path = format!("{path}.fieldPath");
-    errors.push(if OTHER_FIELDS.contains(&field_path) || VARIABLE_FIELDS.contains(&field_path) {
-        FieldError::not_supported(path, field_path, supported)
-    } else {
-        let detail = format!("error converting fieldPath: field label not supported: {field_path}");
-        FieldError::invalid(path, &json!(field_path), &detail)
-    });
+    errors.push(
+        if OTHER_FIELDS.contains(&field_path) || VARIABLE_FIELDS.contains(&field_path) {
+            FieldError::not_supported(path, field_path, supported)
+        } else {
+            let detail =
+                format!("error converting fieldPath: field label not supported: {field_path}");
+            FieldError::invalid(path, &json!(field_path), &detail)
+        },
+    );
 }
 
 pub(super) fn resource_ref(source: &Value, path: &str, errors: &mut Vec<FieldError>) {
@@ -113,17 +142,30 @@ pub(super) fn resource_ref(source: &Value, path: &str, errors: &mut Vec<FieldErr
     let resource = json_fields::text(source, "/resource");
     let known = RESOURCES.contains(&resource) || resource.contains(".hugepages-");
     if !resource.is_empty() && !known {
-        errors.push(FieldError::not_supported(format!("{path}.resource"), resource, &RESOURCES));
+        errors.push(FieldError::not_supported(
+            format!("{path}.resource"),
+            resource,
+            &RESOURCES,
+        ));
     }
 }
 
 fn key_ref(source: &Value, path: &str, errors: &mut Vec<FieldError>) {
-    checks::named(names::dns1123_subdomain, json_fields::text(source, "/name"), format!("{path}.name"), errors);
+    checks::named(
+        names::dns1123_subdomain,
+        json_fields::text(source, "/name"),
+        format!("{path}.name"),
+        errors,
+    );
     let key = json_fields::text(source, "/key");
     if key.is_empty() {
         errors.push(FieldError::required(format!("{path}.key"), ""));
     } else if let Some(message) = names::config_key(key) {
-        errors.push(FieldError::invalid(format!("{path}.key"), &json!(key), &message));
+        errors.push(FieldError::invalid(
+            format!("{path}.key"),
+            &json!(key),
+            &message,
+        ));
     }
 }
 
@@ -132,14 +174,28 @@ pub(super) fn sources(sources: &[Value], path: &str, errors: &mut Vec<FieldError
     for (index, source) in sources.iter().enumerate() {
         let path = format!("{path}[{index}]");
         let prefix = json_fields::text(source, "/prefix");
-        if let Some(message) = Some(prefix).filter(|p| !p.is_empty()).and_then(names::env_name) {
-            errors.push(FieldError::invalid(format!("{path}.prefix"), &json!(prefix), &message));
+        if let Some(message) = Some(prefix)
+            .filter(|p| !p.is_empty())
+            .and_then(names::env_name)
+        {
+            errors.push(FieldError::invalid(
+                format!("{path}.prefix"),
+                &json!(prefix),
+                &message,
+            ));
         }
-        let given: Vec<&str> =
-            ["configMapRef", "secretRef"].into_iter().filter(|kind| source[*kind].is_object()).collect();
+        let given: Vec<&str> = ["configMapRef", "secretRef"]
+            .into_iter()
+            .filter(|kind| source[*kind].is_object())
+            .collect();
         for kind in &given {
             let name = json_fields::text(&source[*kind], "/name");
-            checks::required_name(names::dns1123_subdomain, name, format!("{path}.{kind}.name"), errors);
+            checks::required_name(
+                names::dns1123_subdomain,
+                name,
+                format!("{path}.{kind}.name"),
+                errors,
+            );
         }
         match given.len() {
             1 => {}

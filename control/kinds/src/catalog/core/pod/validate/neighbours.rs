@@ -20,19 +20,34 @@ pub(super) fn pod_affinity(affinity: &Value, path: &str, errors: &mut Vec<FieldE
         let path = format!("{path}.{field}[{index}]");
         let weight = integer(item, "/weight").unwrap_or(0);
         if !(1..=100).contains(&weight) {
-            errors.push(FieldError::invalid(format!("{path}.weight"), &weight.into(), "must be in the range 1-100"));
+            errors.push(FieldError::invalid(
+                format!("{path}.weight"),
+                &weight.into(),
+                "must be in the range 1-100",
+            ));
         }
-        term(&item["podAffinityTerm"], &format!("{path}.podAffinityTerm"), errors);
+        term(
+            &item["podAffinityTerm"],
+            &format!("{path}.podAffinityTerm"),
+            errors,
+        );
     }
 }
 
 fn term(term: &Value, path: &str, errors: &mut Vec<FieldError>) {
     for selector in ["labelSelector", "namespaceSelector"] {
-        errors.extend(label_selector::errors(&term[selector], &format!("{path}.{selector}")));
+        errors.extend(label_selector::errors(
+            &term[selector],
+            &format!("{path}.{selector}"),
+        ));
     }
     for namespace in items(term, "/namespaces").iter().filter_map(Value::as_str) {
         if let Some(message) = names::dns1123_label(namespace) {
-            errors.push(FieldError::invalid(format!("{path}.namespace"), &namespace.into(), &message));
+            errors.push(FieldError::invalid(
+                format!("{path}.namespace"),
+                &namespace.into(),
+                &message,
+            ));
         }
     }
     label_keys(term, path, errors);
@@ -47,76 +62,137 @@ fn term(term: &Value, path: &str, errors: &mut Vec<FieldError>) {
 
 /// Validates topology spread constraints.
 pub(super) fn spreading(constraints: &[Value], path: &str, errors: &mut Vec<FieldError>) {
-    let pairs = constraints.iter().map(|each| (text(each, "/topologyKey"), text(each, "/whenUnsatisfiable")));
+    let pairs = constraints
+        .iter()
+        .map(|each| (text(each, "/topologyKey"), text(each, "/whenUnsatisfiable")));
     let last: HashMap<(&str, &str), usize> = pairs.zip(0..).collect();
     for (index, constraint) in constraints.iter().enumerate() {
         let path = format!("{path}[{index}]");
-        let (key, action) = (text(constraint, "/topologyKey"), text(constraint, "/whenUnsatisfiable"));
+        let (key, action) = (
+            text(constraint, "/topologyKey"),
+            text(constraint, "/whenUnsatisfiable"),
+        );
         let positive = |field: &str, number: i64| {
             let detail = "must be greater than zero";
-            (number <= 0).then(|| FieldError::invalid(format!("{path}.{field}"), &number.into(), detail))
+            (number <= 0)
+                .then(|| FieldError::invalid(format!("{path}.{field}"), &number.into(), detail))
         };
-        errors.extend(positive("maxSkew", integer(constraint, "/maxSkew").unwrap_or(0)));
+        errors.extend(positive(
+            "maxSkew",
+            integer(constraint, "/maxSkew").unwrap_or(0),
+        ));
         if key.is_empty() {
-            errors.push(FieldError::required(format!("{path}.topologyKey"), "can not be empty"));
+            errors.push(FieldError::required(
+                format!("{path}.topologyKey"),
+                "can not be empty",
+            ));
         }
         let actions = ["DoNotSchedule", "ScheduleAnyway"];
         if !actions.contains(&action) {
-            errors.push(FieldError::not_supported(format!("{path}.whenUnsatisfiable"), action, &actions));
+            errors.push(FieldError::not_supported(
+                format!("{path}.whenUnsatisfiable"),
+                action,
+                &actions,
+            ));
         }
         if last[&(key, action)] > index {
             let pair = json!(format!("{{{key}, {action}}}"));
-            errors.push(FieldError::duplicate(format!("{path}.{{topologyKey, whenUnsatisfiable}}"), &pair));
+            errors.push(FieldError::duplicate(
+                format!("{path}.{{topologyKey, whenUnsatisfiable}}"),
+                &pair,
+            ));
         }
         if let Some(least) = integer(constraint, "/minDomains") {
             errors.extend(positive("minDomains", least));
             if action != "DoNotSchedule" {
-                let detail = format!("can only use minDomains if whenUnsatisfiable=DoNotSchedule, not {action}");
-                errors.push(FieldError::invalid(format!("{path}.minDomains"), &least.into(), &detail));
+                let detail = format!(
+                    "can only use minDomains if whenUnsatisfiable=DoNotSchedule, not {action}"
+                );
+                errors.push(FieldError::invalid(
+                    format!("{path}.minDomains"),
+                    &least.into(),
+                    &detail,
+                ));
             }
         }
         for field in ["nodeAffinityPolicy", "nodeTaintsPolicy"] {
             let (policy, policies) = (text(constraint, &format!("/{field}")), ["Honor", "Ignore"]);
             if !policy.is_empty() && !policies.contains(&policy) {
-                errors.push(FieldError::not_supported(format!("{path}.{field}"), policy, &policies));
+                errors.push(FieldError::not_supported(
+                    format!("{path}.{field}"),
+                    policy,
+                    &policies,
+                ));
             }
         }
         label_keys(constraint, &path, errors);
-        errors.extend(label_selector::errors(&constraint["labelSelector"], &format!("{path}.labelSelector")));
+        errors.extend(label_selector::errors(
+            &constraint["labelSelector"],
+            &format!("{path}.labelSelector"),
+        ));
     }
 }
 
-/// Keys of labels whose values are taken from the new pod. Its creation has added them to the selector's expressions, so
-/// a key may be there once, but not in the client's own requirements as well.
+/// Keys of labels whose values are taken from the new pod. Its creation has added them to the
+/// selector's expressions, so a key may be there once, but not in the client's own requirements as
+/// well.
 fn label_keys(rule: &Value, path: &str, errors: &mut Vec<FieldError>) {
     let selector = &rule["labelSelector"];
     for field in ["matchLabelKeys", "mismatchLabelKeys"] {
         let (keys, path) = (items(rule, &format!("/{field}")), format!("{path}.{field}"));
         if !keys.is_empty() && !selector.is_object() {
-            errors.push(FieldError::forbidden(path, "must not be specified when labelSelector is not set"));
+            errors.push(FieldError::forbidden(
+                path,
+                "must not be specified when labelSelector is not set",
+            ));
             continue;
         }
         for (index, key) in keys.iter().enumerate() {
             for message in names::qualified_name_errors(text(key, "")) {
-                errors.push(FieldError::invalid(format!("{path}[{index}]"), key, &message));
+                errors.push(FieldError::invalid(
+                    format!("{path}[{index}]"),
+                    key,
+                    &message,
+                ));
             }
         }
     }
     let keys = items(rule, "/matchLabelKeys");
-    let positions: HashMap<&str, usize> = keys.iter().enumerate().map(|(index, key)| (text(key, ""), index)).collect();
-    let mut selected: HashSet<&str> = entries(selector, "/matchLabels").map(|(key, _)| key.as_str()).collect();
+    let positions: HashMap<&str, usize> = keys
+        .iter()
+        .enumerate()
+        .map(|(index, key)| (text(key, ""), index))
+        .collect();
+    let mut selected: HashSet<&str> = entries(selector, "/matchLabels")
+        .map(|(key, _)| key.as_str())
+        .collect();
     for requirement in items(selector, "/matchExpressions") {
         let key = text(requirement, "/key");
         let is_new = selected.insert(key);
         if let Some(index) = positions.get(key).filter(|_| !is_new) {
             let detail = "exists in both matchLabelKeys and labelSelector";
-            errors.push(FieldError::invalid(format!("{path}[{index}]"), &key.into(), detail));
+            errors.push(FieldError::invalid(
+                format!("{path}[{index}]"),
+                &key.into(),
+                detail,
+            ));
         }
     }
-    let mismatched: HashSet<&str> = items(rule, "/mismatchLabelKeys").iter().map(|key| text(key, "")).collect();
-    for (index, key) in keys.iter().enumerate().filter(|(_, key)| mismatched.contains(text(key, ""))) {
+    let mismatched: HashSet<&str> = items(rule, "/mismatchLabelKeys")
+        .iter()
+        .map(|key| text(key, ""))
+        .collect();
+    for (index, key) in keys
+        .iter()
+        .enumerate()
+        .filter(|(_, key)| mismatched.contains(text(key, "")))
+    {
         let detail = "exists in both matchLabelKeys and mismatchLabelKeys";
-        errors.push(FieldError::invalid(format!("{path}.matchLabelKeys[{index}]"), key, detail));
+        errors.push(FieldError::invalid(
+            format!("{path}.matchLabelKeys[{index}]"),
+            key,
+            detail,
+        ));
     }
 }
 
@@ -131,12 +207,18 @@ mod tests {
     fn affinity_to_pods_needs_a_topology() {
         let term = "labelSelector: {matchLabels: {a: b}}, topologyKey: kubernetes.io/hostname";
         let pod = |affinity: &str| {
-            let spec = format!("{{spec: {{containers: [{{name: a, image: b}}], affinity: {affinity}}}}}");
+            let spec =
+                format!("{{spec: {{containers: [{{name: a, image: b}}], affinity: {affinity}}}}}");
             invalid(kind("", "pods"), &spec)
         };
         let required = "requiredDuringSchedulingIgnoredDuringExecution";
         let preferred = "preferredDuringSchedulingIgnoredDuringExecution";
-        assert_eq!(pod(&format!("{{podAntiAffinity: {{{required}: [{{{term}}}]}}}}")), "");
+        assert_eq!(
+            pod(&format!(
+                "{{podAntiAffinity: {{{required}: [{{{term}}}]}}}}"
+            )),
+            ""
+        );
         expect![[r#"
             spec.affinity.podAffinity.preferredDuringSchedulingIgnoredDuringExecution[0].weight: Invalid value: 0: must be in the range 1-100
             spec.affinity.podAffinity.preferredDuringSchedulingIgnoredDuringExecution[0].podAffinityTerm.topologyKey: Required value: can not be empty

@@ -1,7 +1,8 @@
-//! Validation of text that ends up in a pod's files or in other programs' output, and of the number of host ports.
+//! Validation of text that ends up in a pod's files or in other programs' output, and of the number
+//! of host ports.
 //!
-//! Stored pods and templates may break these rules, and must stay writable. So they are errors only for a new pod,
-//! whose fields cannot change later, and warnings for a template.
+//! Stored pods and templates may break these rules, and must stay writable. So they are errors only
+//! for a new pod, whose fields cannot change later, and warnings for a template.
 
 use std::collections::HashSet;
 
@@ -22,26 +23,49 @@ pub(crate) fn new_pod_spec(spec: &Value, path: &str) -> Vec<FieldError> {
     let mut errors = Vec::new();
     hostname_override(spec, &format!("{path}.hostnameOverride"), &mut errors);
     for (index, option) in items(spec, "/dnsConfig/options").iter().enumerate() {
-        for field in ["name", "value"].into_iter().filter(|field| !is_plain(option[field].as_str().unwrap_or_default()))
+        for field in ["name", "value"]
+            .into_iter()
+            .filter(|field| !is_plain(option[field].as_str().unwrap_or_default()))
         {
             let path = format!("{path}.dnsConfig.options[{index}].{field}");
-            errors.push(FieldError::invalid(path, &option[field], "must not contain control characters"));
+            errors.push(FieldError::invalid(
+                path,
+                &option[field],
+                "must not contain control characters",
+            ));
         }
     }
     let mut seen = HashSet::new();
     for (index, gate) in items(spec, "/schedulingGates").iter().enumerate() {
-        let (name, path) = (text(gate, "/name"), format!("{path}.schedulingGates[{index}]"));
-        checks::named(names::qualified_name_errors, name, path.clone(), &mut errors);
+        let (name, path) = (
+            text(gate, "/name"),
+            format!("{path}.schedulingGates[{index}]"),
+        );
+        checks::named(
+            names::qualified_name_errors,
+            name,
+            path.clone(),
+            &mut errors,
+        );
         if !seen.insert(name) {
             errors.push(FieldError::duplicate(path, &json!(name)));
         }
     }
     // On the host network, the pod's programs open the ports themselves.
     if !flag(spec, "/hostNetwork") {
-        let containers = items(spec, "/initContainers").iter().chain(items(spec, "/containers"));
+        let containers = items(spec, "/initContainers")
+            .iter()
+            .chain(items(spec, "/containers"));
         let ports = containers.flat_map(|container| items(container, "/ports"));
-        let count = ports.filter(|port| integer(port, "/hostPort") > Some(0)).count();
-        errors.extend(checks::at_most(count, HELD_PORTS_MAX, "host ports", &format!("{path}.containers")));
+        let count = ports
+            .filter(|port| integer(port, "/hostPort") > Some(0))
+            .count();
+        errors.extend(checks::at_most(
+            count,
+            HELD_PORTS_MAX,
+            "host ports",
+            &format!("{path}.containers"),
+        ));
     }
     errors
 }
@@ -51,8 +75,14 @@ fn hostname_override(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
     if name.is_empty() {
         return;
     }
-    for other in ["setHostnameAsFQDN", "hostNetwork"].into_iter().filter(|other| spec[other] == true) {
-        errors.push(FieldError::forbidden(path, &format!("may not be specified when {other} is true")));
+    for other in ["setHostnameAsFQDN", "hostNetwork"]
+        .into_iter()
+        .filter(|other| spec[other] == true)
+    {
+        errors.push(FieldError::forbidden(
+            path,
+            &format!("may not be specified when {other} is true"),
+        ));
     }
     if name.len() > HOSTNAME_SIZE_MAX {
         errors.push(FieldError::too_long(path, HOSTNAME_SIZE_MAX));
@@ -67,24 +97,63 @@ mod tests {
 
     #[test]
     fn new_pods_are_refused_while_stored_ones_stay_writable_and_templates_warn() {
-        let ports = Vec::from_iter((1..=1001).map(|port| format!("{{containerPort: 1, hostPort: {port}}}"))).join(", ");
+        let ports = Vec::from_iter(
+            (1..=1001).map(|port| format!("{{containerPort: 1, hostPort: {port}}}")),
+        )
+        .join(", ");
         for (fields, expected) in [
-            (r#"hostnameOverride: "a\n192.0.2.9 b""#, "spec.hostnameOverride: Invalid value"),
-            (&format!("hostnameOverride: {}.a", "a".repeat(63)), "spec.hostnameOverride: Too long"),
-            ("hostnameOverride: a, hostNetwork: true", "spec.hostnameOverride: Forbidden"),
-            (r#"dnsConfig: {options: [{name: a, value: "1\nsearch b"}]}"#, "spec.dnsConfig.options[0].value: Invalid"),
-            (r#"schedulingGates: [{name: "a\nb"}]"#, "spec.schedulingGates[0]: Invalid value"),
-            ("schedulingGates: [{name: a}, {name: a}]", "spec.schedulingGates[1]: Duplicate value"),
-            (&format!("initContainers: [{{name: i, image: i, ports: [{ports}]}}]"), "spec.containers: Too many: 1001"),
+            (
+                r#"hostnameOverride: "a\n192.0.2.9 b""#,
+                "spec.hostnameOverride: Invalid value",
+            ),
+            (
+                &format!("hostnameOverride: {}.a", "a".repeat(63)),
+                "spec.hostnameOverride: Too long",
+            ),
+            (
+                "hostnameOverride: a, hostNetwork: true",
+                "spec.hostnameOverride: Forbidden",
+            ),
+            (
+                r#"dnsConfig: {options: [{name: a, value: "1\nsearch b"}]}"#,
+                "spec.dnsConfig.options[0].value: Invalid",
+            ),
+            (
+                r#"schedulingGates: [{name: "a\nb"}]"#,
+                "spec.schedulingGates[0]: Invalid value",
+            ),
+            (
+                "schedulingGates: [{name: a}, {name: a}]",
+                "spec.schedulingGates[1]: Duplicate value",
+            ),
+            (
+                &format!("initContainers: [{{name: i, image: i, ports: [{ports}]}}]"),
+                "spec.containers: Too many: 1001",
+            ),
         ] {
-            let (pods, pod) =
-                (kind("", "pods"), format!("{{spec: {{{fields}, containers: [{{name: c, image: i}}]}}}}"));
-            assert!(invalid(pods, &pod).starts_with(expected), "{expected}: {}", invalid(pods, &pod));
+            let (pods, pod) = (
+                kind("", "pods"),
+                format!("{{spec: {{{fields}, containers: [{{name: c, image: i}}]}}}}"),
+            );
+            assert!(
+                invalid(pods, &pod).starts_with(expected),
+                "{expected}: {}",
+                invalid(pods, &pod)
+            );
             let stored = created_value(pods, &pod);
-            assert_eq!(pods.strategy.validate_change(&stored, &stored, Target::Main), []);
+            assert_eq!(
+                pods.strategy
+                    .validate_change(&stored, &stored, Target::Main),
+                []
+            );
             let templates = kind("", "podtemplates");
-            let warnings = templates.strategy.warnings(&created_value(templates, &format!("{{template: {pod}}}")));
-            assert!(warnings.iter().any(|warning| warning.contains(expected)), "{expected}: {warnings:?}");
+            let warnings = templates
+                .strategy
+                .warnings(&created_value(templates, &format!("{{template: {pod}}}")));
+            assert!(
+                warnings.iter().any(|warning| warning.contains(expected)),
+                "{expected}: {warnings:?}"
+            );
         }
     }
 }

@@ -42,7 +42,11 @@ pub(super) fn pod(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
     let containers = container_contexts(spec, path);
     let all = || [&own].into_iter().chain(&containers);
     for (context, path) in all() {
-        windows_options(&context["windowsOptions"], &format!("{path}.windowsOptions"), errors);
+        windows_options(
+            &context["windowsOptions"],
+            &format!("{path}.windowsOptions"),
+            errors,
+        );
     }
     host_processes(spec, &containers, path, errors);
     if !spec["os"].is_object() {
@@ -52,7 +56,13 @@ pub(super) fn pod(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
         "" => errors.push(FieldError::required(format!("{path}.os.name"), "")),
         "linux" => {
             for (context, path) in all() {
-                forbid(context, &["windowsOptions"], path, "windows options cannot be set for a linux pod", errors);
+                forbid(
+                    context,
+                    &["windowsOptions"],
+                    path,
+                    "windows options cannot be set for a linux pod",
+                    errors,
+                );
             }
         }
         "windows" => {
@@ -63,7 +73,11 @@ pub(super) fn pod(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
                 forbid(context, &LINUX_CONTAINER_FIELDS, path, detail, errors);
             }
         }
-        other => errors.push(FieldError::not_supported(format!("{path}.os"), other, &["linux", "windows"])),
+        other => errors.push(FieldError::not_supported(
+            format!("{path}.os"),
+            other,
+            &["linux", "windows"],
+        )),
     }
 }
 
@@ -72,7 +86,10 @@ fn container_contexts<'a>(spec: &'a Value, path: &str) -> Vec<(&'a Value, String
     let mut contexts = Vec::new();
     for list in ["initContainers", "containers", "ephemeralContainers"] {
         for (index, container) in items(&spec[list], "").iter().enumerate() {
-            contexts.push((&container["securityContext"], format!("{path}.{list}[{index}].securityContext")));
+            contexts.push((
+                &container["securityContext"],
+                format!("{path}.{list}[{index}].securityContext"),
+            ));
         }
     }
     contexts
@@ -85,16 +102,33 @@ fn forbid(object: &Value, fields: &[&str], path: &str, detail: &str, errors: &mu
 
 fn windows_options(options: &Value, path: &str, errors: &mut Vec<FieldError>) {
     if let Some(name) = options["gmsaCredentialSpecName"].as_str() {
-        checks::named(names::dns1123_subdomain, name, format!("{path}.gmsaCredentialSpecName"), errors);
+        checks::named(
+            names::dns1123_subdomain,
+            name,
+            format!("{path}.gmsaCredentialSpecName"),
+            errors,
+        );
     }
-    for field in ["gmsaCredentialSpec", "runAsUserName"].into_iter().filter(|field| options[*field] == "") {
+    for field in ["gmsaCredentialSpec", "runAsUserName"]
+        .into_iter()
+        .filter(|field| options[*field] == "")
+    {
         let detail = format!("{field} cannot be an empty string");
-        errors.push(FieldError::invalid(format!("{path}.{field}"), &json!(""), &detail));
+        errors.push(FieldError::invalid(
+            format!("{path}.{field}"),
+            &json!(""),
+            &detail,
+        ));
     }
 }
 
 /// A pod runs on its Windows host entirely, or not at all.
-fn host_processes(spec: &Value, containers: &[(&Value, String)], path: &str, errors: &mut Vec<FieldError>) {
+fn host_processes(
+    spec: &Value,
+    containers: &[(&Value, String)],
+    path: &str,
+    errors: &mut Vec<FieldError>,
+) {
     let setting = |context: &Value| context["windowsOptions"]["hostProcess"].as_bool();
     let inherited = setting(&spec["securityContext"]);
     let mut count = 0;
@@ -102,8 +136,14 @@ fn host_processes(spec: &Value, containers: &[(&Value, String)], path: &str, err
         if let (Some(own), Some(inherited)) = (setting(context), inherited)
             && own != inherited
         {
-            let detail = format!("pod hostProcess value must be identical if both are specified, was {inherited}");
-            errors.push(FieldError::invalid(format!("{path}.windowsOptions.hostProcess"), &json!(own), &detail));
+            let detail = format!(
+                "pod hostProcess value must be identical if both are specified, was {inherited}"
+            );
+            errors.push(FieldError::invalid(
+                format!("{path}.windowsOptions.hostProcess"),
+                &json!(own),
+                &detail,
+            ));
         }
         count += usize::from(setting(context).or(inherited) == Some(true));
     }
@@ -113,7 +153,11 @@ fn host_processes(spec: &Value, containers: &[(&Value, String)], path: &str, err
     }
     if count > 0 && !flag(spec, "/hostNetwork") {
         let detail = "hostNetwork must be true if pod contains any hostProcess containers";
-        errors.push(FieldError::invalid(format!("{path}.hostNetwork"), &json!(false), detail));
+        errors.push(FieldError::invalid(
+            format!("{path}.hostNetwork"),
+            &json!(false),
+            detail,
+        ));
     }
 }
 
@@ -125,16 +169,30 @@ mod tests {
     use crate::catalog::testing::invalid;
 
     fn errors(spec: &str, context: &str) -> String {
-        let containers = format!("[{{name: a, image: i, securityContext: {{{context}}}}}, {{name: b, image: i}}]");
-        invalid(kind("", "pods"), &format!("{{spec: {{{spec}, containers: {containers}}}}}"))
+        let containers = format!(
+            "[{{name: a, image: i, securityContext: {{{context}}}}}, {{name: b, image: i}}]"
+        );
+        invalid(
+            kind("", "pods"),
+            &format!("{{spec: {{{spec}, containers: {containers}}}}}"),
+        )
     }
 
     #[test]
     fn a_pod_has_only_the_fields_of_its_operating_system() {
-        assert_eq!(errors("os: {name: linux}, hostPID: true", "runAsUser: 0"), "");
-        assert_eq!(errors("os: {name: windows}", "windowsOptions: {runAsUserName: a}"), "");
+        assert_eq!(
+            errors("os: {name: linux}, hostPID: true", "runAsUser: 0"),
+            ""
+        );
+        assert_eq!(
+            errors("os: {name: windows}", "windowsOptions: {runAsUserName: a}"),
+            ""
+        );
         let all = [
-            errors("os: {name: windows}, hostPID: true, securityContext: {fsGroup: 0}", "privileged: false"),
+            errors(
+                "os: {name: windows}, hostPID: true, securityContext: {fsGroup: 0}",
+                "privileged: false",
+            ),
             errors("os: {name: linux}", "windowsOptions: {}"),
             errors("os: {name: plan9}", "windowsOptions: {runAsUserName: ''}"),
             errors("os: {name: windows}", "windowsOptions: {hostProcess: true}"),

@@ -17,34 +17,75 @@ pub(crate) fn tolerations(tolerations: &[Value], path: &str, errors: &mut Vec<Fi
 }
 
 fn toleration(toleration: &Value, path: &str, errors: &mut Vec<FieldError>) {
-    let text = |key: &str| toleration.get(key).and_then(Value::as_str).unwrap_or_default();
-    let (key, operator, value, effect) = (text("key"), text("operator"), text("value"), text("effect"));
-    if let Some(message) = Some(key).filter(|key| !key.is_empty()).and_then(names::qualified_name) {
-        errors.push(FieldError::invalid(format!("{path}.key"), &json!(key), &message));
+    let text = |key: &str| {
+        toleration
+            .get(key)
+            .and_then(Value::as_str)
+            .unwrap_or_default()
+    };
+    let (key, operator, value, effect) =
+        (text("key"), text("operator"), text("value"), text("effect"));
+    if let Some(message) = Some(key)
+        .filter(|key| !key.is_empty())
+        .and_then(names::qualified_name)
+    {
+        errors.push(FieldError::invalid(
+            format!("{path}.key"),
+            &json!(key),
+            &message,
+        ));
     }
     if key.is_empty() && operator != "Exists" {
         let detail = "operator must be Exists when `key` is empty, which means \"match all values and all keys\"";
-        errors.push(FieldError::invalid(format!("{path}.operator"), &json!(operator), detail));
+        errors.push(FieldError::invalid(
+            format!("{path}.operator"),
+            &json!(operator),
+            detail,
+        ));
     }
-    if toleration.get("tolerationSeconds").is_some_and(Value::is_number) && effect != "NoExecute" {
+    if toleration
+        .get("tolerationSeconds")
+        .is_some_and(Value::is_number)
+        && effect != "NoExecute"
+    {
         let detail = "effect must be 'NoExecute' when `tolerationSeconds` is set";
-        errors.push(FieldError::invalid(format!("{path}.effect"), &json!(effect), detail));
+        errors.push(FieldError::invalid(
+            format!("{path}.effect"),
+            &json!(effect),
+            detail,
+        ));
     }
     match operator {
         "" | "Equal" => {
             if let Some(message) = names::label_value(value) {
-                errors.push(FieldError::invalid(format!("{path}.operator"), &json!(value), &message));
+                errors.push(FieldError::invalid(
+                    format!("{path}.operator"),
+                    &json!(value),
+                    &message,
+                ));
             }
         }
         "Exists" if value.is_empty() => {}
         "Exists" => {
             let detail = "value must be empty when `operator` is 'Exists'";
-            errors.push(FieldError::invalid(format!("{path}.operator"), &json!(value), detail));
+            errors.push(FieldError::invalid(
+                format!("{path}.operator"),
+                &json!(value),
+                detail,
+            ));
         }
-        other => errors.push(FieldError::not_supported(format!("{path}.operator"), other, &["Equal", "Exists"])),
+        other => errors.push(FieldError::not_supported(
+            format!("{path}.operator"),
+            other,
+            &["Equal", "Exists"],
+        )),
     }
     if !effect.is_empty() && !EFFECTS.contains(&effect) {
-        errors.push(FieldError::not_supported(format!("{path}.effect"), effect, &EFFECTS));
+        errors.push(FieldError::not_supported(
+            format!("{path}.effect"),
+            effect,
+            &EFFECTS,
+        ));
     }
 }
 
@@ -55,11 +96,18 @@ pub(super) fn affinity(affinity: &Value, path: &str, errors: &mut Vec<FieldError
         node_selector(required, &format!("{path}.nodeAffinity.{field}"), errors);
     }
     let field = "preferredDuringSchedulingIgnoredDuringExecution";
-    for (index, term) in json_fields::items(&affinity["nodeAffinity"], &format!("/{field}")).iter().enumerate() {
+    for (index, term) in json_fields::items(&affinity["nodeAffinity"], &format!("/{field}"))
+        .iter()
+        .enumerate()
+    {
         let path = format!("{path}.nodeAffinity.{field}[{index}]");
         let weight = json_fields::integer(term, "/weight").unwrap_or(0);
         if !(1..=100).contains(&weight) {
-            errors.push(FieldError::invalid(format!("{path}.weight"), &json!(weight), "must be in the range 1-100"));
+            errors.push(FieldError::invalid(
+                format!("{path}.weight"),
+                &json!(weight),
+                "must be in the range 1-100",
+            ));
         }
         node_term(&term["preference"], &format!("{path}.preference"), errors);
     }
@@ -70,7 +118,10 @@ pub(crate) fn node_selector(selector: &Value, path: &str, errors: &mut Vec<Field
     let path = format!("{path}.nodeSelectorTerms");
     let terms = json_fields::items(selector, "/nodeSelectorTerms");
     if terms.is_empty() {
-        errors.push(FieldError::required(path.as_str(), "must have at least one node selector term"));
+        errors.push(FieldError::required(
+            path.as_str(),
+            "must have at least one node selector term",
+        ));
     }
     for (index, term) in terms.iter().enumerate() {
         let path = format!("{path}[{index}]");
@@ -78,19 +129,34 @@ pub(crate) fn node_selector(selector: &Value, path: &str, errors: &mut Vec<Field
         // Preferences may name impossible values.
         for (index, requirement) in items(term, "/matchExpressions").iter().enumerate() {
             let path = format!("{path}.matchExpressions[{index}].values");
-            for (index, value) in checks::strings(requirement, "/values").into_iter().enumerate() {
-                checks::named(names::label_value, value, format!("{path}[{index}]"), errors);
+            for (index, value) in checks::strings(requirement, "/values")
+                .into_iter()
+                .enumerate()
+            {
+                checks::named(
+                    names::label_value,
+                    value,
+                    format!("{path}[{index}]"),
+                    errors,
+                );
             }
         }
     }
 }
 
 fn node_term(term: &Value, path: &str, errors: &mut Vec<FieldError>) {
-    for (index, requirement) in json_fields::items(term, "/matchExpressions").iter().enumerate() {
+    for (index, requirement) in json_fields::items(term, "/matchExpressions")
+        .iter()
+        .enumerate()
+    {
         let path = format!("{path}.matchExpressions[{index}]");
         let key = json_fields::text(requirement, "/key");
         for message in names::qualified_name_errors(key) {
-            errors.push(FieldError::invalid(format!("{path}.key"), &json!(key), &message));
+            errors.push(FieldError::invalid(
+                format!("{path}.key"),
+                &json!(key),
+                &message,
+            ));
         }
         node_operator(requirement, &path, errors);
     }
@@ -98,18 +164,35 @@ fn node_term(term: &Value, path: &str, errors: &mut Vec<FieldError>) {
         let path = format!("{path}.matchFields[{index}]");
         let key = json_fields::text(requirement, "/key");
         if key != "metadata.name" {
-            errors.push(FieldError::invalid(format!("{path}.key"), &json!(key), "not a valid field selector key"));
+            errors.push(FieldError::invalid(
+                format!("{path}.key"),
+                &json!(key),
+                "not a valid field selector key",
+            ));
         }
         let operator = json_fields::text(requirement, "/operator");
         if !matches!(operator, "In" | "NotIn") {
             let detail = "not a valid selector operator";
-            errors.push(FieldError::invalid(format!("{path}.operator"), &json!(operator), detail));
+            errors.push(FieldError::invalid(
+                format!("{path}.operator"),
+                &json!(operator),
+                detail,
+            ));
         } else if json_fields::items(requirement, "/values").len() != 1 {
-            let detail = "must be only one value when `operator` is 'In' or 'NotIn' for node field selector";
+            let detail =
+                "must be only one value when `operator` is 'In' or 'NotIn' for node field selector";
             errors.push(FieldError::required(format!("{path}.values"), detail));
         }
-        for (index, name) in checks::strings(requirement, "/values").into_iter().enumerate() {
-            checks::named(names::dns1123_subdomain, name, format!("{path}.values[{index}]"), errors);
+        for (index, name) in checks::strings(requirement, "/values")
+            .into_iter()
+            .enumerate()
+        {
+            checks::named(
+                names::dns1123_subdomain,
+                name,
+                format!("{path}.values[{index}]"),
+                errors,
+            );
         }
     }
 }
@@ -119,7 +202,10 @@ fn node_operator(requirement: &Value, path: &str, errors: &mut Vec<FieldError>) 
     let values = format!("{path}.values");
     match (json_fields::text(requirement, "/operator"), count) {
         ("In" | "NotIn", 0) => {
-            errors.push(FieldError::required(values, "must be specified when `operator` is 'In' or 'NotIn'"));
+            errors.push(FieldError::required(
+                values,
+                "must be specified when `operator` is 'In' or 'NotIn'",
+            ));
         }
         ("Exists" | "DoesNotExist", 1..) => {
             let detail = "may not be specified when `operator` is 'Exists' or 'DoesNotExist'";
@@ -132,7 +218,11 @@ fn node_operator(requirement: &Value, path: &str, errors: &mut Vec<FieldError>) 
         ("In" | "NotIn" | "Exists" | "DoesNotExist" | "Gt" | "Lt", _) => {}
         (other, _) => {
             let detail = "not a valid selector operator";
-            errors.push(FieldError::invalid(format!("{path}.operator"), &json!(other), detail));
+            errors.push(FieldError::invalid(
+                format!("{path}.operator"),
+                &json!(other),
+                detail,
+            ));
         }
     }
 }

@@ -12,20 +12,39 @@ pub(super) fn probe(probe: &Value, kind: &str, path: &str, errors: &mut Vec<Fiel
     if !probe.is_object() {
         return;
     }
-    handler(probe, &["exec", "httpGet", "tcpSocket", "grpc"], path, errors);
-    for field in ["initialDelaySeconds", "timeoutSeconds", "periodSeconds", "successThreshold", "failureThreshold"] {
+    handler(
+        probe,
+        &["exec", "httpGet", "tcpSocket", "grpc"],
+        path,
+        errors,
+    );
+    for field in [
+        "initialDelaySeconds",
+        "timeoutSeconds",
+        "periodSeconds",
+        "successThreshold",
+        "failureThreshold",
+    ] {
         if let Some(number) = probe.get(field).and_then(Value::as_i64)
             && number < 0
         {
             let detail = "must be greater than or equal to 0";
-            errors.push(FieldError::invalid(format!("{path}.{field}"), &json!(number), detail));
+            errors.push(FieldError::invalid(
+                format!("{path}.{field}"),
+                &json!(number),
+                detail,
+            ));
         }
     }
     if kind != "readinessProbe"
         && let Some(number) = json_fields::integer(probe, "/successThreshold")
         && number != 1
     {
-        errors.push(FieldError::invalid(format!("{path}.successThreshold"), &json!(number), "must be 1"));
+        errors.push(FieldError::invalid(
+            format!("{path}.successThreshold"),
+            &json!(number),
+            "must be 1",
+        ));
     }
 }
 
@@ -33,28 +52,48 @@ pub(super) fn probe(probe: &Value, kind: &str, path: &str, errors: &mut Vec<Fiel
 pub(super) fn hooks(spec: &Value, container: &Value, path: &str, errors: &mut Vec<FieldError>) {
     let grace_period_s = json_fields::integer(spec, "/terminationGracePeriodSeconds");
     for name in ["postStart", "preStop"] {
-        let (hook, path) = (&container["lifecycle"][name], format!("{path}.lifecycle.{name}"));
+        let (hook, path) = (
+            &container["lifecycle"][name],
+            format!("{path}.lifecycle.{name}"),
+        );
         if hook.is_object() {
-            handler(hook, &["exec", "httpGet", "tcpSocket", "sleep"], &path, errors);
+            handler(
+                hook,
+                &["exec", "httpGet", "tcpSocket", "sleep"],
+                &path,
+                errors,
+            );
         }
-        if let (Some(seconds), Some(most)) = (json_fields::integer(hook, "/sleep/seconds"), grace_period_s)
+        if let (Some(seconds), Some(most)) =
+            (json_fields::integer(hook, "/sleep/seconds"), grace_period_s)
             && !(0..=most).contains(&seconds)
         {
-            let detail = format!("must be non-negative and less than terminationGracePeriodSeconds ({most})");
-            errors.push(FieldError::invalid(format!("{path}.sleep"), &json!(seconds), &detail));
+            let detail = format!(
+                "must be non-negative and less than terminationGracePeriodSeconds ({most})"
+            );
+            errors.push(FieldError::invalid(
+                format!("{path}.sleep"),
+                &json!(seconds),
+                &detail,
+            ));
         }
     }
 }
 
 /// There must be exactly one handler.
 fn handler(object: &Value, kinds: &[&str], path: &str, errors: &mut Vec<FieldError>) {
-    let given = kinds.iter().filter(|kind| object.get(**kind).is_some_and(Value::is_object));
+    let given = kinds
+        .iter()
+        .filter(|kind| object.get(**kind).is_some_and(Value::is_object));
     let mut count = 0;
     for kind in given {
         let (action, path) = (&object[*kind], format!("{path}.{kind}"));
         count += 1;
         if count > 1 {
-            errors.push(FieldError::forbidden(path, "may not specify more than 1 handler type"));
+            errors.push(FieldError::forbidden(
+                path,
+                "may not specify more than 1 handler type",
+            ));
             continue;
         }
         match *kind {

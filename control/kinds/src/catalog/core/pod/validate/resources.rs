@@ -21,42 +21,73 @@ pub(super) fn requirements(resources: &Value, path: &str, errors: &mut Vec<Field
         }
     }
     for (name, value) in json_fields::entries(resources, "/requests") {
-        let limit = resources.pointer("/limits").and_then(|limits| limits.get(name));
+        let limit = resources
+            .pointer("/limits")
+            .and_then(|limits| limits.get(name));
         // Devices cannot be shared.
         let is_native = !name.contains('/') || name.contains("kubernetes.io/");
         if limit.is_none() && (!is_native || name.starts_with("hugepages-")) {
             let detail = "Limit must be set for non overcommitable resources";
             errors.push(FieldError::required(format!("{path}.limits"), detail));
         }
-        let (Ok(request), Some(Ok(limit))) = (Quantity::from_json(value), limit.map(Quantity::from_json)) else {
+        let (Ok(request), Some(Ok(limit))) =
+            (Quantity::from_json(value), limit.map(Quantity::from_json))
+        else {
             continue;
         };
         if request.nanos > limit.nanos {
             let detail = format!("must be less than or equal to {name} limit of {limit}");
-            errors.push(FieldError::invalid(format!("{path}.requests"), &json!(request.to_string()), &detail));
+            errors.push(FieldError::invalid(
+                format!("{path}.requests"),
+                &json!(request.to_string()),
+                &detail,
+            ));
         }
     }
 }
 
 /// Validates the `resources` of the pod spec at `path`, which must cover those of its containers.
 pub(super) fn of_pod(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
-    let Some(resources) = spec.get("resources") else { return };
+    let Some(resources) = spec.get("resources") else {
+        return;
+    };
     let path = format!("{path}.resources");
     requirements(resources, &path, errors);
     if json_fields::is_set(resources, "/claims") {
-        errors
-            .push(FieldError::forbidden(format!("{path}.claims"), "claims may not be set for Resources at pod-level"));
+        errors.push(FieldError::forbidden(
+            format!("{path}.claims"),
+            "claims may not be set for Resources at pod-level",
+        ));
     }
-    let (requests, limits) = (amounts(&resources["requests"]), amounts(&resources["limits"]));
+    let (requests, limits) = (
+        amounts(&resources["requests"]),
+        amounts(&resources["limits"]),
+    );
     for (list, declared) in [("limits", &limits), ("requests", &requests)] {
-        for name in declared.keys().filter(|name| !matches!(name.as_str(), "cpu" | "memory")) {
-            errors.push(FieldError::not_supported(format!("{path}.{list}[{name}]"), name, &["cpu", "memory"]));
+        for name in declared
+            .keys()
+            .filter(|name| !matches!(name.as_str(), "cpu" | "memory"))
+        {
+            errors.push(FieldError::not_supported(
+                format!("{path}.{list}[{name}]"),
+                name,
+                &["cpu", "memory"],
+            ));
         }
     }
     for (name, needed) in of_containers(spec, "requests") {
-        if let Some(request) = requests.get(&name).filter(|request| request.nanos < needed.nanos) {
-            let detail = format!("must be greater than or equal to aggregate container requests of {needed}");
-            errors.push(FieldError::invalid(format!("{path}.requests[{name}]"), &json!(request.to_string()), &detail));
+        if let Some(request) = requests
+            .get(&name)
+            .filter(|request| request.nanos < needed.nanos)
+        {
+            let detail = format!(
+                "must be greater than or equal to aggregate container requests of {needed}"
+            );
+            errors.push(FieldError::invalid(
+                format!("{path}.requests[{name}]"),
+                &json!(request.to_string()),
+                &detail,
+            ));
         }
     }
     for list in ["initContainers", "containers"] {
@@ -76,16 +107,33 @@ pub(super) fn of_pod(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
 }
 
 /// Validates what a resize of a container does.
-pub(super) fn resize_policies(spec: &Value, container: &Value, path: &str, errors: &mut Vec<FieldError>) {
-    let (path, never_restarts) = (format!("{path}.resizePolicy"), spec["restartPolicy"] == "Never");
+pub(super) fn resize_policies(
+    spec: &Value,
+    container: &Value,
+    path: &str,
+    errors: &mut Vec<FieldError>,
+) {
+    let (path, never_restarts) = (
+        format!("{path}.resizePolicy"),
+        spec["restartPolicy"] == "Never",
+    );
     let mut seen = HashSet::new();
-    for (index, policy) in json_fields::items(container, "/resizePolicy").iter().enumerate() {
+    for (index, policy) in json_fields::items(container, "/resizePolicy")
+        .iter()
+        .enumerate()
+    {
         let resource = json_fields::text(policy, "/resourceName");
         if !seen.insert(resource) {
-            errors.push(FieldError::duplicate(format!("{path}[{index}]"), &json!(resource)));
+            errors.push(FieldError::duplicate(
+                format!("{path}[{index}]"),
+                &json!(resource),
+            ));
         }
         let restart = json_fields::text(policy, "/restartPolicy");
-        for (value, known) in [(resource, ["cpu", "memory"]), (restart, ["NotRequired", "RestartContainer"])] {
+        for (value, known) in [
+            (resource, ["cpu", "memory"]),
+            (restart, ["NotRequired", "RestartContainer"]),
+        ] {
             if value.is_empty() {
                 errors.push(FieldError::required(path.as_str(), ""));
             } else if !known.contains(&value) {
@@ -103,26 +151,43 @@ pub(super) fn resize_policies(spec: &Value, container: &Value, path: &str, error
 pub(super) fn claims(claims: &[Value], path: &str, errors: &mut Vec<FieldError>) {
     let mut seen = HashSet::new();
     for (index, claim) in claims.iter().enumerate() {
-        let (name, path) = (json_fields::text(claim, "/name"), format!("{path}[{index}]"));
+        let (name, path) = (
+            json_fields::text(claim, "/name"),
+            format!("{path}[{index}]"),
+        );
         if name.is_empty() {
             errors.push(FieldError::required(format!("{path}.name"), ""));
         } else if !seen.insert(name) {
             errors.push(FieldError::duplicate(format!("{path}.name"), &json!(name)));
         } else if let Some(message) = names::dns1123_label(name) {
-            errors.push(FieldError::invalid(format!("{path}.name"), &json!(name), &message));
+            errors.push(FieldError::invalid(
+                format!("{path}.name"),
+                &json!(name),
+                &message,
+            ));
         }
         let sources = ["resourceClaimName", "resourceClaimTemplateName"];
-        let detail = match sources.iter().filter(|field| claim[**field].is_string()).count() {
+        let detail = match sources
+            .iter()
+            .filter(|field| claim[**field].is_string())
+            .count()
+        {
             0 => "must specify one of: `resourceClaimName`, `resourceClaimTemplateName`",
             1 => "",
-            _ => "at most one of `resourceClaimName` or `resourceClaimTemplateName` may be specified",
+            _ => {
+                "at most one of `resourceClaimName` or `resourceClaimTemplateName` may be specified"
+            }
         };
         if !detail.is_empty() {
             errors.push(FieldError::invalid(path.as_str(), claim, detail));
         }
         for field in sources {
             if let Some(message) = claim[field].as_str().and_then(names::dns1123_subdomain) {
-                errors.push(FieldError::invalid(format!("{path}.{field}"), &claim[field], &message));
+                errors.push(FieldError::invalid(
+                    format!("{path}.{field}"),
+                    &claim[field],
+                    &message,
+                ));
             }
         }
     }
@@ -187,8 +252,18 @@ mod tests {
             "{spec: {resources: {requests: {cpu: 1, ephemeral-storage: 1}, limits: {cpu: 2}},
               containers: [{name: a, image: b, resources: {requests: {cpu: 2}, limits: {cpu: 3}}}]}}",
         );
-        let fields =
-            Vec::from_iter(errors.lines().filter_map(|line| line.strip_prefix("spec.resources.")?.split(':').next()));
-        assert_eq!(fields, ["requests[ephemeral-storage]", "requests[cpu]", "containers[0][cpu].limits"]);
+        let fields = Vec::from_iter(
+            errors
+                .lines()
+                .filter_map(|line| line.strip_prefix("spec.resources.")?.split(':').next()),
+        );
+        assert_eq!(
+            fields,
+            [
+                "requests[ephemeral-storage]",
+                "requests[cpu]",
+                "containers[0][cpu].limits"
+            ]
+        );
     }
 }

@@ -13,13 +13,22 @@ const SYSCTL_NAME_MAX: usize = 253;
 /// Validates the security context of a pod, which is at `path`.
 pub(super) fn pod(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
     let context = &spec["securityContext"];
-    ids(context, &["runAsUser", "runAsGroup", "fsGroup"], path, errors);
-    for (index, group) in json_fields::items(context, "/supplementalGroups").iter().enumerate() {
+    ids(
+        context,
+        &["runAsUser", "runAsGroup", "fsGroup"],
+        path,
+        errors,
+    );
+    for (index, group) in json_fields::items(context, "/supplementalGroups")
+        .iter()
+        .enumerate()
+    {
         errors.extend(id(group, format!("{path}.supplementalGroups[{index}]")));
     }
-    for (field, policies) in
-        [("fsGroupChangePolicy", ["Always", "OnRootMismatch"]), ("supplementalGroupsPolicy", ["Merge", "Strict"])]
-    {
+    for (field, policies) in [
+        ("fsGroupChangePolicy", ["Always", "OnRootMismatch"]),
+        ("supplementalGroupsPolicy", ["Merge", "Strict"]),
+    ] {
         checks::optional_one_of(context, field, &policies, path, errors);
     }
     profiles(context, path, errors);
@@ -34,14 +43,23 @@ pub(super) fn pod(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
         }
         if !is_sysctl_name(name) {
             let rule = r"^([a-z0-9]([-_a-z0-9]*[a-z0-9])?[\./])*[a-z0-9]([-_a-z0-9]*[a-z0-9])?$";
-            let detail = format!("must have at most {SYSCTL_NAME_MAX} characters and match regex {rule}");
-            errors.push(FieldError::invalid(format!("{path}.name"), &json!(name), &detail));
+            let detail =
+                format!("must have at most {SYSCTL_NAME_MAX} characters and match regex {rule}");
+            errors.push(FieldError::invalid(
+                format!("{path}.name"),
+                &json!(name),
+                &detail,
+            ));
         } else if !seen.insert(name) {
             errors.push(FieldError::duplicate(format!("{path}.name"), &json!(name)));
         }
         if let Some(field) = shared_namespace(spec, name) {
             let detail = format!("may not be specified when '{field}' is true");
-            errors.push(FieldError::invalid(format!("{path}.name"), &json!(name), &detail));
+            errors.push(FieldError::invalid(
+                format!("{path}.name"),
+                &json!(name),
+                &detail,
+            ));
         }
     }
 }
@@ -53,24 +71,47 @@ pub(super) fn container(context: &Value, path: &str, errors: &mut Vec<FieldError
     if context["allowPrivilegeEscalation"] == false {
         let detail = "cannot set `allowPrivilegeEscalation` to false and ";
         if json_fields::flag(context, "/privileged") {
-            errors.push(FieldError::invalid(path, context, &format!("{detail}`privileged` to true")));
+            errors.push(FieldError::invalid(
+                path,
+                context,
+                &format!("{detail}`privileged` to true"),
+            ));
         }
-        if json_fields::items(context, "/capabilities/add").iter().any(|name| name == "CAP_SYS_ADMIN") {
-            errors.push(FieldError::invalid(path, context, &format!("{detail}`capabilities.Add` CAP_SYS_ADMIN")));
+        if json_fields::items(context, "/capabilities/add")
+            .iter()
+            .any(|name| name == "CAP_SYS_ADMIN")
+        {
+            errors.push(FieldError::invalid(
+                path,
+                context,
+                &format!("{detail}`capabilities.Add` CAP_SYS_ADMIN"),
+            ));
         }
     }
 }
 
-/// Without the masks on `/proc`, root in a container can set the program that the kernel runs on the node after a
-/// crash. Root in a user namespace cannot.
-pub(super) fn proc_mount(spec: &Value, container: &Value, path: &str, errors: &mut Vec<FieldError>) {
+/// Without the masks on `/proc`, root in a container can set the program that the kernel runs on
+/// the node after a crash. Root in a user namespace cannot.
+pub(super) fn proc_mount(
+    spec: &Value,
+    container: &Value,
+    path: &str,
+    errors: &mut Vec<FieldError>,
+) {
     const KINDS: [&str; 2] = ["Default", "Unmasked"];
-    let (field, value) = (format!("{path}.securityContext.procMount"), &container["securityContext"]["procMount"]);
+    let (field, value) = (
+        format!("{path}.securityContext.procMount"),
+        &container["securityContext"]["procMount"],
+    );
     match value.as_str() {
         None | Some("Default") => {}
         Some("Unmasked") if spec["hostUsers"] == false => {}
         Some("Unmasked") => {
-            errors.push(FieldError::invalid(field, value, "`hostUsers` must be false to use `Unmasked`"));
+            errors.push(FieldError::invalid(
+                field,
+                value,
+                "`hostUsers` must be false to use `Unmasked`",
+            ));
         }
         Some(other) => errors.push(FieldError::not_supported(field, other, &KINDS)),
     }
@@ -78,50 +119,78 @@ pub(super) fn proc_mount(spec: &Value, container: &Value, path: &str, errors: &m
 
 /// User and group ids must be valid on Linux.
 fn ids(context: &Value, names: &[&str], path: &str, errors: &mut Vec<FieldError>) {
-    errors.extend(names.iter().filter_map(|field| id(context.get(*field)?, format!("{path}.{field}"))));
+    errors.extend(
+        names
+            .iter()
+            .filter_map(|field| id(context.get(*field)?, format!("{path}.{field}"))),
+    );
 }
 
 fn id(id: &Value, path: String) -> Option<FieldError> {
     let detail = "must be between 0 and 2147483647, inclusive";
-    id.as_i64().filter(|id| !(0..=i64::from(i32::MAX)).contains(id)).map(|_| FieldError::invalid(path, id, detail))
+    id.as_i64()
+        .filter(|id| !(0..=i64::from(i32::MAX)).contains(id))
+        .map(|_| FieldError::invalid(path, id, detail))
 }
 
 /// Validates the seccomp and AppArmor profiles of a security context.
 fn profiles(context: &Value, path: &str, errors: &mut Vec<FieldError>) {
-    for (field, word) in [("seccompProfile", "seccomp"), ("appArmorProfile", "AppArmor")] {
+    for (field, word) in [
+        ("seccompProfile", "seccomp"),
+        ("appArmorProfile", "AppArmor"),
+    ] {
         let (profile, path) = (&context[field], format!("{path}.{field}"));
         if !profile.is_object() {
             continue;
         }
-        let (kind, has_file) = (json_fields::text(profile, "/type"), profile["localhostProfile"].is_string());
+        let (kind, has_file) = (
+            json_fields::text(profile, "/type"),
+            profile["localhostProfile"].is_string(),
+        );
         match kind {
-            "" => errors
-                .push(FieldError::required(format!("{path}.type"), &format!("type is required when {field} is set"))),
-            kind => {
-                checks::one_of(kind, &["Localhost", "RuntimeDefault", "Unconfined"], format!("{path}.type"), errors)
-            }
+            "" => errors.push(FieldError::required(
+                format!("{path}.type"),
+                &format!("type is required when {field} is set"),
+            )),
+            kind => checks::one_of(
+                kind,
+                &["Localhost", "RuntimeDefault", "Unconfined"],
+                format!("{path}.type"),
+                errors,
+            ),
         }
         let path = format!("{path}.localhostProfile");
         if kind == "Localhost" && !has_file {
-            errors.push(FieldError::required(path, &format!("must be set when {word} type is Localhost")));
+            errors.push(FieldError::required(
+                path,
+                &format!("must be set when {word} type is Localhost"),
+            ));
         } else if kind != "Localhost" && has_file {
             let detail = format!("can only be set when {word} type is Localhost");
-            errors.push(FieldError::invalid(path, &profile["localhostProfile"], &detail));
+            errors.push(FieldError::invalid(
+                path,
+                &profile["localhostProfile"],
+                &detail,
+            ));
         }
     }
 }
 
-/// A pod with its own users must not share the node's other linux namespaces, which belong to the node's users.
+/// A pod with its own users must not share the node's other linux namespaces, which belong to the
+/// node's users.
 fn shared_with_node(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
-    let shared = ["hostNetwork", "hostPID", "hostIPC"].into_iter().filter(|field| spec[*field] == true);
+    let shared = ["hostNetwork", "hostPID", "hostIPC"]
+        .into_iter()
+        .filter(|field| spec[*field] == true);
     if spec["hostUsers"] == false {
-        errors
-            .extend(shared.map(|field| FieldError::forbidden(format!("{path}.{field}"), "when `hostUsers` is false")));
+        errors.extend(shared.map(|field| {
+            FieldError::forbidden(format!("{path}.{field}"), "when `hostUsers` is false")
+        }));
     }
 }
 
-/// A sysctl of a linux namespace that the pod shares with the node would change the node. Returns the field that shares
-/// it.
+/// A sysctl of a linux namespace that the pod shares with the node would change the node. Returns
+/// the field that shares it.
 fn shared_namespace(spec: &Value, name: &str) -> Option<&'static str> {
     let name = name.replace('/', ".");
     let is_in = |prefixes: &[&str]| prefixes.iter().any(|prefix| name.starts_with(prefix));
@@ -134,7 +203,9 @@ fn shared_namespace(spec: &Value, name: &str) -> Option<&'static str> {
 
 fn is_sysctl_name(name: &str) -> bool {
     let is_valid = |part: &str| {
-        let inner = part.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-' || b == b'_');
+        let inner = part
+            .bytes()
+            .all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-' || b == b'_');
         let ends = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
         inner && part.starts_with(ends) && part.ends_with(ends)
     };
@@ -192,9 +263,15 @@ mod tests {
             )
         };
         let unsupported = r#"spec.containers[1].securityContext.procMount: Unsupported value: "Open": supported values: "Default", "Unmasked""#;
-        assert_eq!(invalid(kind("", "pods"), &spec("hostUsers: false,")), unsupported);
+        assert_eq!(
+            invalid(kind("", "pods"), &spec("hostUsers: false,")),
+            unsupported
+        );
         let refused = r#"spec.containers[0].securityContext.procMount: Invalid value: "Unmasked": `hostUsers` must be false to use `Unmasked`"#;
-        assert_eq!(invalid(kind("", "pods"), &spec("")), format!("{refused}\n{unsupported}"));
+        assert_eq!(
+            invalid(kind("", "pods"), &spec("")),
+            format!("{refused}\n{unsupported}")
+        );
     }
 
     #[test]

@@ -12,14 +12,30 @@ use crate::catalog::field_rules::required;
 use crate::catalog::{checks, json_fields};
 
 const CLAIM_NAME_SIZE_MAX: usize = 253;
-const HOST_PATH_TYPES: [&str; 8] =
-    ["", "BlockDevice", "CharDevice", "Directory", "DirectoryOrCreate", "File", "FileOrCreate", "Socket"];
+const HOST_PATH_TYPES: [&str; 8] = [
+    "",
+    "BlockDevice",
+    "CharDevice",
+    "Directory",
+    "DirectoryOrCreate",
+    "File",
+    "FileOrCreate",
+    "Socket",
+];
 
 /// Validates the volumes and returns the names of the valid ones.
-pub(super) fn volumes<'a>(volumes: &'a [Value], path: &str, errors: &mut Vec<FieldError>) -> HashSet<&'a str> {
+pub(super) fn volumes<'a>(
+    volumes: &'a [Value],
+    path: &str,
+    errors: &mut Vec<FieldError>,
+) -> HashSet<&'a str> {
     let mut valid = HashSet::new();
     for (index, volume) in volumes.iter().enumerate() {
-        let (path, name, earlier) = (format!("{path}[{index}]"), json_fields::text(volume, "/name"), errors.len());
+        let (path, name, earlier) = (
+            format!("{path}[{index}]"),
+            json_fields::text(volume, "/name"),
+            errors.len(),
+        );
         source(volume, &path, errors);
         checks::required_name(names::dns1123_label, name, format!("{path}.name"), errors);
         if valid.contains(name) {
@@ -43,17 +59,28 @@ pub(super) fn claim_names(pod: &Value, errors: &mut Vec<FieldError>) {
         let claim = format!("{}-{name}", truncated(owner, CLAIM_NAME_SIZE_MAX));
         if let Some(message) = names::dns1123_subdomain(&claim) {
             let detail = format!("PVC name {claim:?}: {message}");
-            errors.push(FieldError::invalid(format!("spec.volumes[{index}].name"), &json!(name), &detail));
+            errors.push(FieldError::invalid(
+                format!("spec.volumes[{index}].name"),
+                &json!(name),
+                &detail,
+            ));
         }
     }
 }
 
 fn source(volume: &Value, path: &str, errors: &mut Vec<FieldError>) {
-    let sources = volume.as_object().into_iter().flatten().filter(|(key, value)| *key != "name" && !value.is_null());
+    let sources = volume
+        .as_object()
+        .into_iter()
+        .flatten()
+        .filter(|(key, value)| *key != "name" && !value.is_null());
     for (extra, (kind, source)) in sources.enumerate() {
         let path = format!("{path}.{kind}");
         if extra > 0 {
-            errors.push(FieldError::forbidden(path, "may not specify more than 1 volume type"));
+            errors.push(FieldError::forbidden(
+                path,
+                "may not specify more than 1 volume type",
+            ));
             continue;
         }
         volume_source(kind, source, &path, errors);
@@ -86,15 +113,26 @@ pub(crate) fn volume_source(kind: &str, source: &Value, path: &str, errors: &mut
             let exported = json_fields::text(source, "/path");
             if !exported.starts_with('/') {
                 let detail = "must be an absolute path";
-                errors.push(FieldError::invalid(format!("{path}.path"), &json!(exported), detail));
+                errors.push(FieldError::invalid(
+                    format!("{path}.path"),
+                    &json!(exported),
+                    detail,
+                ));
             }
         }
         "csi" => required(source, "driver", path, errors),
         "ephemeral" => match &source["volumeClaimTemplate"] {
             template if template.is_object() => {
-                claim::spec(&template["spec"], &format!("{path}.volumeClaimTemplate.spec"), errors);
+                claim::spec(
+                    &template["spec"],
+                    &format!("{path}.volumeClaimTemplate.spec"),
+                    errors,
+                );
             }
-            _ => errors.push(FieldError::required(format!("{path}.volumeClaimTemplate"), "")),
+            _ => errors.push(FieldError::required(
+                format!("{path}.volumeClaimTemplate"),
+                "",
+            )),
         },
         "image" => image(source, path, errors),
         _ => {}
@@ -103,9 +141,16 @@ pub(crate) fn volume_source(kind: &str, source: &Value, path: &str, errors: &mut
 
 fn image(source: &Value, path: &str, errors: &mut Vec<FieldError>) {
     required(source, "reference", path, errors);
-    let (policy, policies) = (json_fields::text(source, "/pullPolicy"), ["Always", "IfNotPresent", "Never"]);
+    let (policy, policies) = (
+        json_fields::text(source, "/pullPolicy"),
+        ["Always", "IfNotPresent", "Never"],
+    );
     if !policies.contains(&policy) {
-        errors.push(FieldError::not_supported(format!("{path}.pullPolicy"), policy, &policies));
+        errors.push(FieldError::not_supported(
+            format!("{path}.pullPolicy"),
+            policy,
+            &policies,
+        ));
     }
 }
 
@@ -113,11 +158,19 @@ fn host_path(source: &Value, path: &str, errors: &mut Vec<FieldError>) {
     required(source, "path", path, errors);
     let host_path = json_fields::text(source, "/path");
     if host_path.split('/').any(|part| part == "..") {
-        errors.push(FieldError::invalid(format!("{path}.path"), &json!(host_path), "must not contain '..'"));
+        errors.push(FieldError::invalid(
+            format!("{path}.path"),
+            &json!(host_path),
+            "must not contain '..'",
+        ));
     }
     let kind = json_fields::text(source, "/type");
     if !HOST_PATH_TYPES.contains(&kind) {
-        errors.push(FieldError::not_supported(format!("{path}.type"), kind, &HOST_PATH_TYPES));
+        errors.push(FieldError::not_supported(
+            format!("{path}.type"),
+            kind,
+            &HOST_PATH_TYPES,
+        ));
     }
 }
 
@@ -128,18 +181,36 @@ fn projected(source: &Value, path: &str, errors: &mut Vec<FieldError>) {
         let twice = ["secret", "configMap", "downwardAPI"]
             .iter()
             .flat_map(|kind| json_fields::items(&source[*kind], "/items"))
-            .chain([&source["serviceAccountToken"], &source["clusterTrustBundle"]])
+            .chain([
+                &source["serviceAccountToken"],
+                &source["clusterTrustBundle"],
+            ])
             .map(|file| json_fields::text(file, "/path"))
-            .chain(certificates::FILES.iter().filter_map(|file| source["podCertificate"][file].as_str()))
+            .chain(
+                certificates::FILES
+                    .iter()
+                    .filter_map(|file| source["podCertificate"][file].as_str()),
+            )
             .filter(|file| !file.is_empty() && !files.insert(*file));
         for file in twice {
-            errors.push(FieldError::invalid(path, &json!(file), "conflicting duplicate paths"));
+            errors.push(FieldError::invalid(
+                path,
+                &json!(file),
+                "conflicting duplicate paths",
+            ));
         }
         let path = format!("{path}.sources[{index}]");
         if json_fields::entries(source, "").count() > 1 {
-            errors.push(FieldError::forbidden(&path, "may not specify more than 1 volume type per source"));
+            errors.push(FieldError::forbidden(
+                &path,
+                "may not specify more than 1 volume type per source",
+            ));
         }
-        pod_fields(&source["downwardAPI"], &format!("{path}.downwardAPI"), errors);
+        pod_fields(
+            &source["downwardAPI"],
+            &format!("{path}.downwardAPI"),
+            errors,
+        );
         for kind in ["secret", "configMap"] {
             if source[kind].is_object() {
                 required(&source[kind], "name", &format!("{path}.{kind}"), errors);
@@ -147,10 +218,18 @@ fn projected(source: &Value, path: &str, errors: &mut Vec<FieldError>) {
             }
         }
         if source["clusterTrustBundle"].is_object() {
-            certificates::trust_bundle(&source["clusterTrustBundle"], &format!("{path}.clusterTrustBundle"), errors);
+            certificates::trust_bundle(
+                &source["clusterTrustBundle"],
+                &format!("{path}.clusterTrustBundle"),
+                errors,
+            );
         }
         if source["podCertificate"].is_object() {
-            certificates::pod_certificate(&source["podCertificate"], &format!("{path}.podCertificate"), errors);
+            certificates::pod_certificate(
+                &source["podCertificate"],
+                &format!("{path}.podCertificate"),
+                errors,
+            );
         }
         if source["serviceAccountToken"].is_object() {
             let token = &source["serviceAccountToken"];
@@ -159,7 +238,11 @@ fn projected(source: &Value, path: &str, errors: &mut Vec<FieldError>) {
             let seconds = json_fields::integer(token, "/expirationSeconds").unwrap_or(3600);
             if seconds < 600 {
                 let detail = "may not specify a duration less than 10 minutes";
-                errors.push(FieldError::invalid(format!("{path}.expirationSeconds"), &json!(seconds), detail));
+                errors.push(FieldError::invalid(
+                    format!("{path}.expirationSeconds"),
+                    &json!(seconds),
+                    detail,
+                ));
             }
         }
     }
@@ -169,7 +252,10 @@ fn projected(source: &Value, path: &str, errors: &mut Vec<FieldError>) {
 fn pod_fields(source: &Value, path: &str, errors: &mut Vec<FieldError>) {
     for file in json_fields::items(source, "/items") {
         file_path(file, path, errors);
-        match (file["fieldRef"].is_object(), file["resourceFieldRef"].is_object()) {
+        match (
+            file["fieldRef"].is_object(),
+            file["resourceFieldRef"].is_object(),
+        ) {
             (true, true) => {
                 let detail = "fieldRef and resourceFieldRef can not be specified simultaneously";
                 errors.push(FieldError::invalid(path, &json!("resource"), detail));
@@ -179,12 +265,18 @@ fn pod_fields(source: &Value, path: &str, errors: &mut Vec<FieldError>) {
                 environment::field_ref(&file["fieldRef"], &environment::FILE_FIELDS, &path, errors);
             }
             (false, true) => {
-                let (resource, path) = (&file["resourceFieldRef"], format!("{path}.resourceFieldRef"));
+                let (resource, path) = (
+                    &file["resourceFieldRef"],
+                    format!("{path}.resourceFieldRef"),
+                );
                 required(resource, "containerName", &path, errors);
                 environment::resource_ref(resource, &path, errors);
             }
             (false, false) => {
-                errors.push(FieldError::required(path, "one of fieldRef and resourceFieldRef is required"));
+                errors.push(FieldError::required(
+                    path,
+                    "one of fieldRef and resourceFieldRef is required",
+                ));
             }
         }
         mode(file, "mode", path, errors);
@@ -207,18 +299,32 @@ fn file_path(file: &Value, path: &str, errors: &mut Vec<FieldError>) {
     relative_path(file, "path", path, errors);
     let text = json_fields::text(file, "/path");
     if text.starts_with("..") && !text.starts_with("../") {
-        errors.push(FieldError::invalid(format!("{path}.path"), &json!(text), "must not start with '..'"));
+        errors.push(FieldError::invalid(
+            format!("{path}.path"),
+            &json!(text),
+            "must not start with '..'",
+        ));
     }
 }
 
 /// Paths inside a volume must be relative and must not contain `..`.
 pub(super) fn relative_path(object: &Value, field: &str, path: &str, errors: &mut Vec<FieldError>) {
-    let Some(text) = object.get(field).and_then(Value::as_str) else { return };
+    let Some(text) = object.get(field).and_then(Value::as_str) else {
+        return;
+    };
     if text.starts_with('/') {
-        errors.push(FieldError::invalid(format!("{path}.{field}"), &json!(text), "must be a relative path"));
+        errors.push(FieldError::invalid(
+            format!("{path}.{field}"),
+            &json!(text),
+            "must be a relative path",
+        ));
     }
     if text.split('/').any(|part| part == "..") {
-        errors.push(FieldError::invalid(format!("{path}.{field}"), &json!(text), "must not contain '..'"));
+        errors.push(FieldError::invalid(
+            format!("{path}.{field}"),
+            &json!(text),
+            "must not contain '..'",
+        ));
     }
 }
 
@@ -227,7 +333,11 @@ fn mode(object: &Value, field: &str, path: &str, errors: &mut Vec<FieldError>) {
         && !(0..=0o777).contains(&mode)
     {
         let detail = "must be a number between 0 and 0777 (octal), both inclusive";
-        errors.push(FieldError::invalid(format!("{path}.{field}"), &json!(mode), detail));
+        errors.push(FieldError::invalid(
+            format!("{path}.{field}"),
+            &json!(mode),
+            detail,
+        ));
     }
 }
 
@@ -278,7 +388,8 @@ mod tests {
 
     #[test]
     fn a_projected_source_has_one_type_and_no_reserved_path() {
-        let sources = "[{serviceAccountToken: {path: ..data}}, {secret: {name: s}, configMap: {name: c}}]";
+        let sources =
+            "[{serviceAccountToken: {path: ..data}}, {secret: {name: s}, configMap: {name: c}}]";
         let spec = format!(
             "{{volumes: [{{name: v, projected: {{sources: {sources}}}}}], containers: [{{name: a, image: b}}]}}"
         );

@@ -4,13 +4,22 @@ use super::*;
 use crate::catalog::kind;
 use crate::catalog::testing::{context, object, yaml};
 
-fn allocate(service: &mut Value, others: &[&Value], ranges: &Ranges, ctx: &Context) -> Result<(), ApiError> {
-    kind("", "services").strategy.allocate(service, others, ranges, ctx)
+fn allocate(
+    service: &mut Value,
+    others: &[&Value],
+    ranges: &Ranges,
+    ctx: &Context,
+) -> Result<(), ApiError> {
+    kind("", "services")
+        .strategy
+        .allocate(service, others, ranges, ctx)
 }
 
 /// The spec after allocation, or the error.
 fn allocated(spec: &str, others: &[&str]) -> String {
-    let mut service = object(&format!("{{metadata: {{name: s, uid: mine}}, spec: {spec}}}"));
+    let mut service = object(&format!(
+        "{{metadata: {{name: s, uid: mine}}, spec: {spec}}}"
+    ));
     let others: Vec<Value> = others.iter().map(|other| object(other)).collect();
     let others: Vec<&Value> = others.iter().collect();
     match allocate(&mut service, &others, &Ranges::default(), &context()) {
@@ -19,7 +28,8 @@ fn allocated(spec: &str, others: &[&str]) -> String {
     }
 }
 
-const OTHER: &str = "{metadata: {uid: other}, spec: {clusterIP: 10.96.0.10, ports: [{port: 1, nodePort: 30080}]}}";
+const OTHER: &str =
+    "{metadata: {uid: other}, spec: {clusterIP: 10.96.0.10, ports: [{port: 1, nodePort: 30080}]}}";
 
 #[test]
 fn an_address_and_node_ports_are_chosen() {
@@ -34,7 +44,10 @@ fn an_address_and_node_ports_are_chosen() {
         - "10.96.98.5"
         clusterIP: "10.96.98.5"
     "#]]
-    .assert_eq(&allocated("{type: NodePort, ports: [{port: 80}, {port: 81, nodePort: 31000}]}", &[OTHER]));
+    .assert_eq(&allocated(
+        "{type: NodePort, ports: [{port: 80}, {port: 81, nodePort: 31000}]}",
+        &[OTHER],
+    ));
 }
 
 #[test]
@@ -49,30 +62,61 @@ fn values_of_other_services_are_rejected() {
 fn a_service_can_keep_its_own_values() {
     let own = "{metadata: {uid: mine}, spec: {clusterIP: 10.96.0.10, ports: [{port: 1, nodePort: 30080}]}}";
     assert!(
-        allocated("{type: NodePort, clusterIP: 10.96.0.10, ports: [{nodePort: 30080}]}", &[own]).starts_with("type")
+        allocated(
+            "{type: NodePort, clusterIP: 10.96.0.10, ports: [{nodePort: 30080}]}",
+            &[own]
+        )
+        .starts_with("type")
     );
 }
 
 #[test]
 fn headless_and_external_services_get_none() {
-    assert_eq!(allocated("{type: ClusterIP, clusterIP: None}", &[]), "type: ClusterIP\nclusterIP: None\n");
-    assert_eq!(allocated("{type: ExternalName}", &[]), "type: ExternalName\n");
+    assert_eq!(
+        allocated("{type: ClusterIP, clusterIP: None}", &[]),
+        "type: ClusterIP\nclusterIP: None\n"
+    );
+    assert_eq!(
+        allocated("{type: ExternalName}", &[]),
+        "type: ExternalName\n"
+    );
 }
 
 #[test]
 fn the_whole_range_can_be_allocated() {
-    let ranges = Ranges { services: "10.96.0.0/29".parse().unwrap(), ..Ranges::default() };
+    let ranges = Ranges {
+        services: "10.96.0.0/29".parse().unwrap(),
+        ..Ranges::default()
+    };
     let mut taken: Vec<Value> = Vec::new();
     for _ in 0..6 {
         let mut service = object("{metadata: {name: s}, spec: {type: ClusterIP}}");
-        allocate(&mut service, &taken.iter().collect::<Vec<_>>(), &ranges, &context()).unwrap();
+        allocate(
+            &mut service,
+            &taken.iter().collect::<Vec<_>>(),
+            &ranges,
+            &context(),
+        )
+        .unwrap();
         taken.push(service);
     }
-    let mut addresses: Vec<&str> = taken.iter().map(|service| text(service, "/spec/clusterIP")).collect();
+    let mut addresses: Vec<&str> = taken
+        .iter()
+        .map(|service| text(service, "/spec/clusterIP"))
+        .collect();
     addresses.sort_unstable();
-    assert_eq!(addresses, (1..7).map(|n| format!("10.96.0.{n}")).collect::<Vec<_>>());
+    assert_eq!(
+        addresses,
+        (1..7).map(|n| format!("10.96.0.{n}")).collect::<Vec<_>>()
+    );
     let mut service = object("{metadata: {name: s}, spec: {type: ClusterIP}}");
-    let error = allocate(&mut service, &taken.iter().collect::<Vec<_>>(), &ranges, &context()).unwrap_err();
+    let error = allocate(
+        &mut service,
+        &taken.iter().collect::<Vec<_>>(),
+        &ranges,
+        &context(),
+    )
+    .unwrap_err();
     assert_eq!(error.code, 500);
 }
 
@@ -106,7 +150,10 @@ fn a_service_that_is_no_longer_balanced_loses_what_only_load_balancers_have() {
     let mut new = old.clone();
     new["type"] = "NodePort".into();
     keep_allocated(&mut new, &old);
-    assert_eq!(new, object("{type: NodePort, externalTrafficPolicy: Local}"));
+    assert_eq!(
+        new,
+        object("{type: NodePort, externalTrafficPolicy: Local}")
+    );
 }
 
 #[test]
@@ -114,18 +161,48 @@ fn the_policy_and_the_cluster_decide_about_address_families() {
     let (single, dual) = ("10.96.0.0/16", "10.96.0.0/16,fd00::/112");
     for (services, spec, expected) in [
         (dual, "ipFamilies: [IPv6]", "fd00::6205"),
-        (dual, "ipFamilies: [IPv6], ipFamilyPolicy: PreferDualStack", "fd00::6205 10.96.98.5"),
-        (dual, "clusterIP: 10.96.0.9, ipFamilyPolicy: RequireDualStack", "10.96.0.9 fd00::6205"),
-        (dual, "ipFamilies: [IPv4, IPv6]", "when multiple IP families are specified"),
+        (
+            dual,
+            "ipFamilies: [IPv6], ipFamilyPolicy: PreferDualStack",
+            "fd00::6205 10.96.98.5",
+        ),
+        (
+            dual,
+            "clusterIP: 10.96.0.9, ipFamilyPolicy: RequireDualStack",
+            "10.96.0.9 fd00::6205",
+        ),
+        (
+            dual,
+            "ipFamilies: [IPv4, IPv6]",
+            "when multiple IP families are specified",
+        ),
         (single, "ipFamilyPolicy: PreferDualStack", "10.96.98.5"),
-        (single, "ipFamilyPolicy: RequireDualStack", "not configured for dual-stack services"),
-        (single, "ipFamilies: [IPv6]", "not configured on this cluster"),
+        (
+            single,
+            "ipFamilyPolicy: RequireDualStack",
+            "not configured for dual-stack services",
+        ),
+        (
+            single,
+            "ipFamilies: [IPv6]",
+            "not configured on this cluster",
+        ),
     ] {
-        let ranges = Ranges { services: services.parse().unwrap(), ..Ranges::default() };
+        let ranges = Ranges {
+            services: services.parse().unwrap(),
+            ..Ranges::default()
+        };
         let mut service = object(&format!("{{spec: {{type: ClusterIP, {spec}}}}}"));
         match allocate(&mut service, &[], &ranges, &context()) {
-            Ok(()) => assert_eq!(checks::strings(&service, "/spec/clusterIPs").join(" "), expected),
-            Err(error) => assert!(error.message.ends_with(expected), "{spec}: {}", error.message),
+            Ok(()) => assert_eq!(
+                checks::strings(&service, "/spec/clusterIPs").join(" "),
+                expected
+            ),
+            Err(error) => assert!(
+                error.message.ends_with(expected),
+                "{spec}: {}",
+                error.message
+            ),
         }
     }
 }
@@ -133,11 +210,25 @@ fn the_policy_and_the_cluster_decide_about_address_families() {
 #[test]
 fn the_protocols_of_a_port_share_its_node_port_if_they_can() {
     let node_ports = |ports: &str| -> Vec<Value> {
-        let spec = object(&allocated(&format!("{{type: NodePort, ports: [{ports}]}}"), &[]));
-        items(&spec, "/ports").iter().map(|port| port["nodePort"].clone()).collect()
+        let spec = object(&allocated(
+            &format!("{{type: NodePort, ports: [{ports}]}}"),
+            &[],
+        ));
+        items(&spec, "/ports")
+            .iter()
+            .map(|port| port["nodePort"].clone())
+            .collect()
     };
-    assert_eq!(node_ports("{port: 53, protocol: TCP}, {port: 53, protocol: UDP}"), [31681, 31681]);
+    assert_eq!(
+        node_ports("{port: 53, protocol: TCP}, {port: 53, protocol: UDP}"),
+        [31681, 31681]
+    );
     let dns = "{port: 53, protocol: TCP}, {port: 53, protocol: UDP, nodePort: 30053}";
     assert_eq!(node_ports(dns), [30053, 30053]);
-    assert_eq!(node_ports(&format!("{dns}, {{port: 80, protocol: TCP, nodePort: 30053}}")), [31681, 30053, 30053]);
+    assert_eq!(
+        node_ports(&format!(
+            "{dns}, {{port: 80, protocol: TCP, nodePort: 30053}}"
+        )),
+        [31681, 30053, 30053]
+    );
 }
